@@ -42,7 +42,7 @@ enum CertCommand {
     /// Make or renew the certificate of a node
     CreateNode {
         #[command(flatten)]
-        certificate: Certificate,
+        certificate: CertificateArgs,
         /// IP addresses and DNS names at which clients reach the node, besides localhost
         #[arg(value_name = "HOST", value_delimiter = ',')]
         hosts: Vec<String>,
@@ -50,7 +50,7 @@ enum CertCommand {
     /// Make or renew the certificate of a person or a program
     CreateClient {
         #[command(flatten)]
-        certificate: Certificate,
+        certificate: CertificateArgs,
         /// What it may do
         #[arg(long, value_parser = roles(&["reader", "kv", "backup", "operator", "client"]))]
         role: Role,
@@ -78,7 +78,7 @@ enum CertCommand {
 }
 
 #[derive(Args, Debug)]
-struct Certificate {
+struct CertificateArgs {
     /// The authority's directory
     dir: PathBuf,
     /// A node's --id, or a client's name in the audit log
@@ -148,7 +148,7 @@ Next, for each node: rangekv cert create-node {0} NAME HOST --out OTHER",
     })
 }
 
-impl Certificate {
+impl CertificateArgs {
     fn create(self, role: Role, hosts: &[String]) -> anyhow::Result<String> {
         let principal = Principal::new(role, &self.name).map_err(Error::msg)?;
         let out = SecureDir(self.out.unwrap_or_else(|| self.dir.clone()));

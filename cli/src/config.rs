@@ -4,7 +4,7 @@
 //! needs no definitions or checks of its own.
 
 use super::Cli;
-use crate::terminal::Invalid;
+use crate::terminal::UsageError;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory};
 use std::ffi::OsString;
@@ -21,7 +21,7 @@ pub struct ConfigFile {
 
 impl ConfigFile {
     /// Adds the flags of the file to `arguments`, which begin with the program. `None` = they start no node, or name no file.
-    pub fn apply(arguments: &mut Vec<OsString>) -> Result<Option<ConfigFile>, Invalid> {
+    pub fn apply(arguments: &mut Vec<OsString>) -> Result<Option<ConfigFile>, UsageError> {
         let Some(name @ ("start" | "pd")) = arguments.get(1).and_then(|it| it.to_str()) else {
             return Ok(None);
         };
@@ -34,7 +34,7 @@ impl ConfigFile {
         let Some(path) = given.get_one::<PathBuf>("config").cloned() else {
             return Ok(None);
         };
-        let invalid = |why: String| Invalid(format!("{}: {}", path.display(), why.trim_end()));
+        let invalid = |why: String| UsageError(format!("{}: {}", path.display(), why.trim_end()));
         let text = std::fs::read_to_string(&path).map_err(|error| invalid(error.to_string()))?;
         let table = DeTable::parse(&text).map_err(|error| invalid(error.to_string()))?;
         let (mut keys, mut added) = (Vec::new(), Vec::new());
@@ -63,12 +63,12 @@ impl ConfigFile {
     }
 
     /// Adds the file to an error about flags, and the keys of the flags that the error names.
-    pub fn explain(&self, error: &str) -> Invalid {
+    pub fn explain(&self, error: &str) -> UsageError {
         let words = Vec::from_iter(error.split(|c: char| !c.is_alphanumeric() && c != '-'));
         let named = self.keys.iter().filter(|it| words.contains(&it.1.as_str()));
         let named = Vec::from_iter(named.map(|it| format!("key '{}'", it.0)));
         let path = self.path.display();
-        Invalid(if named.is_empty() {
+        UsageError(if named.is_empty() {
             format!("{error}\n(flags were also read from {path})")
         } else {
             format!("{path}: {}: {error}", named.join(", "))
@@ -113,7 +113,7 @@ fn flags(arg: &Arg, flag: &str, value: &DeValue<'_>) -> Result<Vec<String>, &'st
 
 #[cfg(test)]
 mod tests {
-    use crate::{Cli, Command};
+    use crate::{Cli, CliCommand};
     use std::ffi::OsString;
 
     /// The parsed arguments, or the error. FILE stands for a file with `text`.
@@ -124,7 +124,7 @@ mod tests {
         let words = ["rangekv"].into_iter().chain(line.split(' '));
         let words = words.map(|word| OsString::from(word.replace("FILE", path)));
         let shown = match Cli::from_arguments(words) {
-            Ok((Command::Start(args), Some(file))) => match args.plan(false) {
+            Ok((CliCommand::Start(args), Some(file))) => match args.plan(false) {
                 Ok(_) => format!("{args:?}"),
                 Err(invalid) => file.explain(&invalid.0).0,
             },

@@ -51,7 +51,7 @@ struct Ports {
     kv_http: u16,
 }
 
-struct Store {
+struct DemoStore {
     name: String,
     ports: Ports,
     log: PathBuf,
@@ -97,7 +97,7 @@ async fn run(args: &DemoArgs) -> anyhow::Result<()> {
 }
 
 /// Starts the stores, says what to type, and watches over them until dropped.
-async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<Store>) -> anyhow::Result<()> {
+async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<DemoStore>) -> anyhow::Result<()> {
     let began = Instant::now();
     let is_used =
         |target: &&String| Path::new(target).join("README").exists() && !dir.join("n1").exists();
@@ -106,9 +106,9 @@ async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<Store>) -> anyhow::
     }
     let ports = choose_ports(args, dir)?;
     let probe = if args.secure {
-        Probe::secure(&SecureDir(dir.join(CERTS)))?
+        RedisProbe::secure(&SecureDir(dir.join(CERTS)))?
     } else {
-        Probe::default()
+        RedisProbe::default()
     };
     let members = ports
         .iter()
@@ -219,7 +219,7 @@ fn start_store(
     i: usize,
     ports: Ports,
     members: &str,
-) -> anyhow::Result<Store> {
+) -> anyhow::Result<DemoStore> {
     let name = format!("n{}", i + 1);
     let log = dir.join(format!("{name}.log"));
     let out = File::options().create(true).append(true).open(&log)?;
@@ -266,7 +266,7 @@ fn start_store(
         }
     }
     let child = command.spawn().context("starting a store")?;
-    Ok(Store {
+    Ok(DemoStore {
         name,
         ports,
         log,
@@ -276,18 +276,18 @@ fn start_store(
 
 /// A Redis client that finds out whether stores serve.
 #[derive(Default)]
-struct Probe {
+struct RedisProbe {
     dialer: Dialer,
     password: Option<String>,
 }
 
-impl Probe {
+impl RedisProbe {
     /// Makes the authority in `certs`, unless an earlier demo has. The stores make their own certificates.
     fn secure(certs: &SecureDir) -> anyhow::Result<Self> {
         if !certs.has(CA)? {
             issue::create_authority(certs)?;
         }
-        Ok(Probe {
+        Ok(RedisProbe {
             dialer: Dialer::new(Some(Tls::new(certs.pem(None)?.parse()?, false))),
             password: Some(certs.read(REDIS_PASSWORD)?.trim().to_owned()),
         })
@@ -326,7 +326,7 @@ impl Probe {
 }
 
 /// Fails with the end of its log if a store has ended.
-fn check_all(stores: &mut [Store]) -> anyhow::Result<()> {
+fn check_all(stores: &mut [DemoStore]) -> anyhow::Result<()> {
     for store in stores {
         if let Some(status) = store.child.try_wait()? {
             let log = fs::read_to_string(&store.log).unwrap_or_default();
@@ -338,7 +338,7 @@ fn check_all(stores: &mut [Store]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[Store], elapsed: Duration) {
+fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[DemoStore], elapsed: Duration) {
     let scheme = if args.secure { "https" } else { "http" };
     let who = match stores.len() {
         1 => "1 store serves".to_string(),
@@ -419,7 +419,7 @@ fn quoted(text: &str) -> String {
     }
 }
 
-fn print_commands(rangekv: &str, first: &Store, last: &Store) {
+fn print_commands(rangekv: &str, first: &DemoStore, last: &DemoStore) {
     println!("\nWrite through one store, read through another:");
     println!("  redis-cli -p {} SET greeting hello", first.ports.redis);
     println!("  redis-cli -p {} GET greeting", last.ports.redis);
@@ -495,7 +495,7 @@ The status page takes any user name, and the text of token.reader.monitor as the
 }
 
 /// Asks all children to stop, and makes sure that they do.
-async fn stop(stores: &mut [Store]) {
+async fn stop(stores: &mut [DemoStore]) {
     let began = Instant::now();
     ask_to_stop(stores);
     let mut hurried = false;
@@ -503,7 +503,7 @@ async fn stop(stores: &mut [Store]) {
         let running = stores
             .iter_mut()
             .filter_map(|s| matches!(s.child.try_wait(), Ok(None)).then_some(s));
-        let running: Vec<&mut Store> = running.collect();
+        let running: Vec<&mut DemoStore> = running.collect();
         if running.is_empty() {
             return;
         }
@@ -524,7 +524,7 @@ async fn stop(stores: &mut [Store]) {
     }
 }
 
-fn ask_to_stop(stores: &mut [Store]) {
+fn ask_to_stop(stores: &mut [DemoStore]) {
     for store in stores {
         // A child that has ended and was waited for has no id any more.
         if let Ok(None) = store.child.try_wait() {

@@ -16,8 +16,8 @@ pub mod cert;
 pub mod config;
 pub mod demo;
 pub mod pd;
-pub mod secure;
 mod redis_flags;
+pub mod secure;
 pub mod start;
 pub mod trace;
 
@@ -31,7 +31,7 @@ pub mod terminal;
 use crate::backup_restore::args::{BackupArgs, RestoreArgs};
 use crate::ctl::args::{CtlArgs, ProbeArgs};
 use crate::import_export::args::{ExportArgs, ImportArgs};
-use crate::terminal::Invalid;
+use crate::terminal::UsageError;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use config::ConfigFile;
@@ -53,12 +53,12 @@ pub static VERSION: LazyLock<String> = LazyLock::new(|| {
 pub struct Cli {
     /// What to do.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CliCommand,
 }
 
 /// What to do.
 #[derive(Subcommand, Debug)]
-pub enum Command {
+pub enum CliCommand {
     /// Run a store; without flags, a cluster of one in ./rangekv-data
     Start(Box<start::StartArgs>),
     /// Run a placement node, which holds no data. Stores join it with --pd
@@ -100,7 +100,7 @@ pub enum Command {
     Version,
 }
 
-/// What [`Command::Completions`] asks for.
+/// What [`CliCommand::Completions`] asks for.
 pub fn completions(shell: Shell) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "rangekv", &mut script);
@@ -167,14 +167,14 @@ pub struct DemoArgs {
 
     /// For applications that expect a single Redis.
     #[command(flatten)]
-    pub single: redis_flags::SingleArgs,
+    pub single: redis_flags::RedisModeArgs,
 }
 
 impl Cli {
     /// Parses a process's arguments and its `--config` file. clap ends the process for `--help`, and for an error if there is no file.
     pub fn from_arguments(
         arguments: impl Iterator<Item = OsString>,
-    ) -> Result<(Command, Option<ConfigFile>), Invalid> {
+    ) -> Result<(CliCommand, Option<ConfigFile>), UsageError> {
         let mut arguments = with_command(arguments);
         let file = ConfigFile::apply(&mut arguments)?;
         match (Self::try_parse_from(arguments), file) {

@@ -5,14 +5,14 @@
 //! with `rangekv start --pd`.
 
 use super::secure::SecureArgs;
-use super::start::{entries, given, Start};
+use super::start::{entries, given, StartOptions};
 use super::trace::TraceArgs;
 use crate::container::User;
 use crate::terminal::address::{self, Address};
-use crate::terminal::Invalid;
+use crate::terminal::UsageError;
 use clap::Args;
-use rangekv_net::listen::Listen;
-use rangekv_node::identity::{Contacts, FirstStart};
+use rangekv_net::listen::ListenAddress;
+use rangekv_node::identity::{FirstStartMode, SeedAddresses};
 use rangekv_pd::state::StoreRole;
 use rangekv_runtime::log::LogFormat;
 use rangekv_runtime::options::NodeOptions;
@@ -107,7 +107,7 @@ pub struct PdArgs {
 
 impl PdArgs {
     /// Checks everything that can be checked without touching disk or network.
-    pub fn plan(&self) -> Result<Start, Invalid> {
+    pub fn plan(&self) -> Result<StartOptions, UsageError> {
         let grpc = address::listen("--addr", &self.addr)?;
         let told = given(&self.advertise_addr);
         let advertised = address::advertised("--advertise-addr", told, &grpc, "pd1:50051")?;
@@ -117,7 +117,7 @@ impl PdArgs {
             .collect::<Result<Vec<_>, _>>()?;
         let remote = peers.iter().chain(&join).any(|other| !other.is_own());
         if advertised.is_any() || (remote && advertised.is_own()) {
-            return Err(Invalid(format!(
+            return Err(UsageError(format!(
                 "stores and other placement nodes would be told to reach this one at \
                  '{advertised}', which is not reachable from other machines: set --advertise-addr to an \
                  address of this machine that they can reach"
@@ -125,7 +125,7 @@ impl PdArgs {
         }
         let id = self.id.trim();
         if id.is_empty() || id.contains(char::is_whitespace) {
-            return Err(Invalid(format!(
+            return Err(UsageError(format!(
                 "--id '{}': expected a name or a number without spaces",
                 self.id
             )));
@@ -137,21 +137,21 @@ impl PdArgs {
             role: StoreRole::Placement,
             data_dir: self.storage_dir.clone(),
             first_start: if join.is_empty() {
-                FirstStart::Peers(text(&peers))
+                FirstStartMode::Peers(text(&peers))
             } else {
-                FirstStart::Join(text(&join))
+                FirstStartMode::Join(text(&join))
             },
-            contacts: Contacts {
+            contacts: SeedAddresses {
                 grpc: text(&join),
                 http: text(&peers),
             },
-            http: Listen {
+            http: ListenAddress {
                 bind: format!("{}:{}", grpc.host, self.http_port),
                 advertise: grpc.is_any().then(|| advertised.host.clone()),
             },
             http_asked_for: true,
             audit_log: self.audit_log.clone(),
-            grpc: Listen {
+            grpc: ListenAddress {
                 bind: grpc.to_string(),
                 advertise: told.map(str::to_owned),
             },
@@ -159,21 +159,21 @@ impl PdArgs {
             trace: self.trace.plan()?,
             ..NodeOptions::default()
         };
-        Ok(Start {
+        Ok(StartOptions {
             options,
             log_format: self.log_format,
             user: self.user,
         })
     }
 
-    fn peers(&self) -> Result<Vec<Address>, Invalid> {
+    fn peers(&self) -> Result<Vec<Address>, UsageError> {
         let peer = |entry: &str| {
             let with_tls = entry
                 .strip_prefix("https://")
                 .filter(|_| self.secure.plan().is_some());
             let address = with_tls.or(entry.strip_prefix("http://")).unwrap_or(entry);
             address::check(PEERS, address.trim_end_matches('/')).map_err(|_| {
-                Invalid(format!(
+                UsageError(format!(
                     "{PEERS} '{entry}': expected the status address of one machine, with or \
                      without http://, for example http://pd2:8080"
                 ))
@@ -186,14 +186,14 @@ impl PdArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Cli, Command};
+    use crate::{Cli, CliCommand};
     use clap::Parser;
 
-    fn parse(line: &str) -> Result<Start, String> {
+    fn parse(line: &str) -> Result<StartOptions, String> {
         let words = ["rangekv", "pd"].into_iter().chain(line.split_whitespace());
         let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
         match cli.command {
-            Command::Pd(args) => args.plan().map_err(|error| error.to_string()),
+            CliCommand::Pd(args) => args.plan().map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }
@@ -206,7 +206,7 @@ mod tests {
         let options = parse(line).unwrap().options;
         assert_eq!(options.name.as_deref(), Some("1"));
         assert_eq!(options.role, StoreRole::Placement);
-        let peers = FirstStart::Peers(vec!["pd2:8080".into(), "pd3:8080".into()]);
+        let peers = FirstStartMode::Peers(vec!["pd2:8080".into(), "pd3:8080".into()]);
         assert_eq!(options.first_start, peers);
         assert_eq!(options.grpc.bind, "0.0.0.0:50051");
         assert_eq!(options.grpc.advertise.as_deref(), Some("pd1:50051"));
@@ -224,8 +224,8 @@ mod tests {
     #[test]
     fn ways_to_begin() {
         let first = |line| parse(line).unwrap().options.first_start;
-        assert_eq!(first("--id pd1"), FirstStart::Peers(vec![]));
-        let join = FirstStart::Join(vec!["10.0.0.11:50051".into()]);
+        assert_eq!(first("--id pd1"), FirstStartMode::Peers(vec![]));
+        let join = FirstStartMode::Join(vec!["10.0.0.11:50051".into()]);
         assert_eq!(
             first("--id pd1 --addr 10.0.0.9:50051 --join 10.0.0.11:50051"),
             join

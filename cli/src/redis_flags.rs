@@ -5,7 +5,7 @@ use rangekv_router_redis::session::ClusterMode;
 
 /// How much a node behaves like a single Redis.
 #[derive(Args, Debug, Clone, Copy, Default)]
-pub struct SingleArgs {
+pub struct RedisModeArgs {
     /// Say cluster_enabled:1 in INFO. For `redis-cli --cluster`, and the cluster client of redis-py before 5.0.8. Other
     /// cluster clients work without it.
     #[arg(long, conflicts_with = "redis_standalone")]
@@ -26,7 +26,7 @@ pub struct SingleArgs {
     pub redis_ordered_pipelines: bool,
 }
 
-impl SingleArgs {
+impl RedisModeArgs {
     /// What the Redis frontend shows of the cluster.
     pub fn cluster_mode(self) -> ClusterMode {
         match (self.redis_cluster, self.redis_standalone) {

@@ -1,7 +1,7 @@
 //! The flags for a node's security, which `rangekv start` and `rangekv pd` share.
 
 use clap::Args;
-use rangekv_runtime::secure::access::Public;
+use rangekv_runtime::secure::access::PublicEndpoint;
 use rangekv_runtime::secure::dir::SecureDir;
 use rangekv_runtime::secure::SecureOptions;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ pub struct SecureArgs {
 
     /// Serve these to everybody, with or without TLS.
     #[arg(long, value_name = "WHAT,…", value_delimiter = ',', requires = "secure", help_heading = HEADING)]
-    open: Vec<Public>,
+    open: Vec<PublicEndpoint>,
 
     /// Redis and DynamoDB clients must show a certificate, besides their password or signature.
     #[arg(long, requires = "secure", conflicts_with = "allow_plain", help_heading = HEADING)]

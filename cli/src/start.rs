@@ -7,23 +7,23 @@
 //! same flags is fine, even at another address. The addresses in it are places where to look for
 //! the other stores if they are not where they were.
 
+use super::redis_flags::RedisModeArgs;
 use super::secure::SecureArgs;
-use super::redis_flags::SingleArgs;
 use super::trace::TraceArgs;
-use crate::backup_restore::args::ContinuousArgs;
+use crate::backup_restore::args::ContinuousBackupArgs;
 use crate::container::{self, User};
 use crate::terminal::address::{self, Address};
-use crate::terminal::Invalid;
+use crate::terminal::UsageError;
 use clap::builder::RangedU64ValueParser;
 use clap::Args;
-use rangekv_net::listen::Listen;
+use rangekv_net::listen::ListenAddress;
 use rangekv_node::identity::DataDir;
-use rangekv_node::identity::{FirstStart, Member};
+use rangekv_node::identity::{FirstStartMode, InitialMember};
 use rangekv_proto::settings;
 use rangekv_runtime::backup_io::target::Location;
+use rangekv_runtime::cors::AllowedOrigins;
 use rangekv_runtime::log::LogFormat;
 use rangekv_runtime::options::{NodeOptions, CACHE_BYTES_MIN};
-use rangekv_runtime::cors::Pages;
 use rangekv_runtime::with_causes;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -123,9 +123,9 @@ pub struct StartArgs {
         value_name = "SITE,…",
         env = "DYNAMO_PAGES",
         hide_env_values = true,
-        value_parser = |typed: &str| Pages::parse(typed)
+        value_parser = |typed: &str| AllowedOrigins::parse(typed)
     )]
-    pub dynamo_pages: Option<Pages>,
+    pub dynamo_pages: Option<AllowedOrigins>,
 
     /// Access keys that may do everything at the DynamoDB address, in the format of ~/.aws/credentials. With this file,
     /// all requests must be signed. Give it to every node. `rangekv ctl key` makes keys with fewer permissions.
@@ -218,7 +218,7 @@ pub struct StartArgs {
 
     /// For applications that expect a single Redis.
     #[command(flatten)]
-    pub single: SingleArgs,
+    pub single: RedisModeArgs,
 
     /// All memory that this process may use, such as 2GiB, at least 256MiB [default: the machine's, or the limit of
     /// its control group]. Caches and buffers are sized by it. Near it, requests are refused.
@@ -258,7 +258,7 @@ pub struct StartArgs {
 
     /// The continuous backup.
     #[command(flatten)]
-    pub backup: ContinuousArgs,
+    pub backup: ContinuousBackupArgs,
 
     /// What is traced.
     #[command(flatten)]
@@ -276,7 +276,7 @@ pub struct StartArgs {
 
 /// What the command line asks for.
 #[derive(Clone, Debug)]
-pub struct Start {
+pub struct StartOptions {
     /// What the node is told.
     pub options: NodeOptions,
     /// How to write the log.
@@ -285,7 +285,7 @@ pub struct Start {
     pub user: Option<User>,
 }
 
-impl Start {
+impl StartOptions {
     /// Becomes the right user, and notes where a health check finds this node.
     pub fn settle(&self) -> Result<(), String> {
         let secure = self.options.secure.as_ref().map(|secure| &*secure.dir.0);
@@ -336,7 +336,12 @@ pub fn ranges_parser() -> RangedU64ValueParser {
 }
 
 /// The address that was `typed` after `flag`; without one, `host` and `port`.
-fn listened(flag: &str, typed: &Option<String>, host: &str, port: u16) -> Result<Address, Invalid> {
+fn listened(
+    flag: &str,
+    typed: &Option<String>,
+    host: &str,
+    port: u16,
+) -> Result<Address, UsageError> {
     match given(typed) {
         Some(text) => address::listen(flag, text),
         None => Ok(Address {
@@ -353,7 +358,7 @@ fn redis_advertised(
     advertised: &Address,
     map: &BTreeMap<String, String>,
     remote: bool,
-) -> Result<Option<String>, Invalid> {
+) -> Result<Option<String>, UsageError> {
     let found = match map.get(&advertised.to_string()) {
         Some(mapped) => Some(mapped.clone()),
         // The host that others reach, with the port that is listened on.
@@ -365,7 +370,7 @@ fn redis_advertised(
         Some(mapped) => address::check("--redis-map", mapped).unwrap_or(advertised.clone()),
     };
     if remote && told.is_own() {
-        return Err(Invalid(format!(
+        return Err(UsageError(format!(
             "Redis clients would be told to reach this store at '{told}', which is not \
              reachable from other machines: change --redis-address (or this store's entry in \
              --redis-map) to an address of this machine that they can reach"
@@ -390,7 +395,7 @@ impl StartArgs {
 
     /// Checks everything that can be checked without touching disk or network. A member makes no cluster, so its
     /// flags for that may be out of date.
-    pub fn plan(&self, is_member: bool) -> Result<Start, Invalid> {
+    pub fn plan(&self, is_member: bool) -> Result<StartOptions, UsageError> {
         let grpc = listened("--address", &self.address, "127.0.0.1", GRPC_PORT)?;
         let beside = |flag, typed, port| listened(flag, typed, &self.client_host(&grpc), port);
         let redis = beside("--redis-address", &self.redis_address, REDIS_PORT)?;
@@ -426,7 +431,10 @@ impl StartArgs {
             );
         let others: Vec<Address> = others.filter(|other| *other != advertised).collect();
         let remote = others.iter().any(|other| !other.is_own());
-        let waits = !matches!(first_start, FirstStart::Single | FirstStart::Bootstrap(_));
+        let waits = !matches!(
+            first_start,
+            FirstStartMode::Single | FirstStartMode::Bootstrap(_)
+        );
         if (remote && advertised.is_own()) || (waits && advertised.is_any()) {
             return Err(self.not_reached(&advertised));
         }
@@ -441,16 +449,16 @@ impl StartArgs {
         options.zone = self.zone.clone().unwrap_or_default();
         options.first_start = first_start;
         options.contacts.grpc = others.iter().map(Address::to_string).collect();
-        options.grpc = Listen {
+        options.grpc = ListenAddress {
             bind: grpc.to_string(),
             advertise: given_address.map(str::to_owned),
         };
-        options.redis = Listen {
+        options.redis = ListenAddress {
             bind: redis.to_string(),
             advertise: redis_advertised,
         };
         // The host that others reach, with the port that is listened on.
-        let elsewhere = |address: &Address| Listen {
+        let elsewhere = |address: &Address| ListenAddress {
             bind: address.to_string(),
             advertise: (address.is_any() && !advertised.is_any()).then(|| advertised.host.clone()),
         };
@@ -479,7 +487,7 @@ impl StartArgs {
             .redis_threads
             .and_then(|n| NonZeroUsize::new(n as usize));
         if let Some((least, most)) = self.workers_min.zip(self.workers).filter(|(a, b)| a > b) {
-            return Err(Invalid(format!(
+            return Err(UsageError(format!(
                 "--workers-min {least} is more than --workers {most}"
             )));
         }
@@ -489,7 +497,7 @@ impl StartArgs {
         options.backup = self.backup.plan(options.secure.is_some())?;
         options.buckets = self.backup.dynamo_bucket.iter().cloned().collect();
         options.trace = self.trace.plan()?;
-        Ok(Start {
+        Ok(StartOptions {
             options,
             log_format: self.log_format,
             user: self.user,
@@ -523,21 +531,21 @@ impl StartArgs {
     fn first_start(
         &self,
         name: Option<&str>,
-        members: &[Member],
+        members: &[InitialMember],
         join: &[Address],
         mapped: bool,
-    ) -> FirstStart {
+    ) -> FirstStartMode {
         let join = Vec::from_iter(join.iter().map(Address::to_string));
         if self.bootstrap && !members.is_empty() {
-            FirstStart::Bootstrap(members.to_vec())
+            FirstStartMode::Bootstrap(members.to_vec())
         } else if self.bootstrap && !join.is_empty() {
-            FirstStart::BootstrapOrJoin(join)
+            FirstStartMode::BootstrapOrJoin(join)
         } else if !join.is_empty() {
-            FirstStart::Join(join)
+            FirstStartMode::Join(join)
         } else if !self.bootstrap && (name.is_some() || mapped) {
-            FirstStart::Wait
+            FirstStartMode::Wait
         } else {
-            FirstStart::Single
+            FirstStartMode::Single
         }
     }
 
@@ -546,11 +554,11 @@ impl StartArgs {
         &self,
         name: Option<&str>,
         advertised: &Address,
-        members: &[Member],
+        members: &[InitialMember],
         join: &[Address],
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), UsageError> {
         if self.bootstrap && !join.is_empty() && !members.is_empty() {
-            return Err(Invalid(
+            return Err(UsageError(
                 "--join and --bootstrap-members contradict each other: expected --bootstrap with \
                  one of them"
                     .into(),
@@ -560,8 +568,8 @@ impl StartArgs {
             .iter()
             .find(|member| Some(member.name.as_str()) == name);
         match own {
-            Some(Member { name, address }) if *address != advertised.to_string() => {
-                Err(Invalid(format!(
+            Some(InitialMember { name, address }) if *address != advertised.to_string() => {
+                Err(UsageError(format!(
                     "--bootstrap-members '{name}={address}': this store says that it is reached at \
                      '{advertised}'; expected '{name}={advertised}', or another --address or \
                      --advertise-address"
@@ -572,23 +580,23 @@ impl StartArgs {
     }
 
     /// The refusal of an address at which no other machine reaches this store.
-    fn not_reached(&self, advertised: &Address) -> Invalid {
+    fn not_reached(&self, advertised: &Address) -> UsageError {
         let flag = match given(&self.advertise_address) {
             Some(_) => "change --advertise-address",
             None => "set --advertise-address",
         };
-        Invalid(format!(
+        UsageError(format!(
             "other stores would be told to reach this one at '{advertised}', which is not \
              reachable from other machines: {flag} to an address of this machine that they can reach"
         ))
     }
 
-    fn members(&self) -> Result<Vec<Member>, Invalid> {
+    fn members(&self) -> Result<Vec<InitialMember>, UsageError> {
         const FLAG: &str = "--bootstrap-members";
         const EXPECTED: &str = "expected name=host:port,… as in n1=10.0.0.11:50051";
-        let mut members: Vec<Member> = Vec::new();
+        let mut members: Vec<InitialMember> = Vec::new();
         for entry in entries(&self.bootstrap_members) {
-            let malformed = || Invalid(format!("{FLAG} '{entry}': {EXPECTED}"));
+            let malformed = || UsageError(format!("{FLAG} '{entry}': {EXPECTED}"));
             let (name, address) = entry.split_once('=').ok_or_else(malformed)?;
             let address = address::check(FLAG, address)
                 .map_err(|_| malformed())?
@@ -599,7 +607,7 @@ impl StartArgs {
             for earlier in &members {
                 let twice = |what, value| {
                     let earlier = format!("{}={}", earlier.name, earlier.address);
-                    Invalid(format!(
+                    UsageError(format!(
                         "{FLAG} '{entry}': {what} '{value}' is also in '{earlier}'; expected \
                          each member once"
                     ))
@@ -611,23 +619,23 @@ impl StartArgs {
                     return Err(twice("address", &address));
                 }
             }
-            members.push(Member {
+            members.push(InitialMember {
                 name: name.to_owned(),
                 address,
             });
         }
         if members.is_empty() && given(&self.bootstrap_members).is_some() {
-            return Err(Invalid(format!("{FLAG}: no member in it; {EXPECTED}")));
+            return Err(UsageError(format!("{FLAG}: no member in it; {EXPECTED}")));
         }
         Ok(members)
     }
 
-    fn redis_map(&self) -> Result<BTreeMap<String, String>, Invalid> {
+    fn redis_map(&self) -> Result<BTreeMap<String, String>, UsageError> {
         const FLAG: &str = "--redis-map (--raftRedisMap)";
         let mut map = BTreeMap::new();
         for entry in entries(&self.redis_map) {
             let malformed = || {
-                Invalid(format!(
+                UsageError(format!(
                     "{FLAG} '{entry}': expected gRPC address=Redis address,… as in \
                      10.0.0.11:50051=10.0.0.11:6379"
                 ))
@@ -640,7 +648,7 @@ impl StartArgs {
                 .map_err(|_| malformed())?
                 .to_string();
             if map.insert(grpc.clone(), redis).is_some() {
-                return Err(Invalid(format!(
+                return Err(UsageError(format!(
                     "{FLAG} '{entry}': '{grpc}' is given twice; expected each gRPC address once"
                 )));
             }
@@ -648,7 +656,7 @@ impl StartArgs {
         Ok(map)
     }
 
-    fn join(&self) -> Result<Vec<Address>, Invalid> {
+    fn join(&self) -> Result<Vec<Address>, UsageError> {
         entries(&self.join)
             .map(|entry| address::check("--join (--pd, JOIN_ADDR)", entry))
             .collect()
@@ -656,7 +664,7 @@ impl StartArgs {
 
     /// A node described by the environment must be described in full: containers whose
     /// variables are misspelled shall not come up as a cluster of their own.
-    fn check_environment(&self, name: Option<&str>) -> Result<(), Invalid> {
+    fn check_environment(&self, name: Option<&str>) -> Result<(), UsageError> {
         if given(&self.join).is_none() {
             return Ok(());
         }
@@ -676,7 +684,9 @@ impl StartArgs {
             ),
         ] {
             if missing {
-                return Err(Invalid(format!("to join a cluster, a store needs {what}")));
+                return Err(UsageError(format!(
+                    "to join a cluster, a store needs {what}"
+                )));
             }
         }
         Ok(())
@@ -687,26 +697,26 @@ impl StartArgs {
         &self,
         name: Option<&str>,
         advertised: &Address,
-        members: &[Member],
-    ) -> Result<(), Invalid> {
+        members: &[InitialMember],
+    ) -> Result<(), UsageError> {
         if members.is_empty() {
             return Ok(());
         }
         let all = given(&self.bootstrap_members).unwrap_or_default();
         let Some(name) = name else {
-            return Err(Invalid(format!(
+            return Err(UsageError(format!(
                 "--bootstrap-members '{all}': which of them is this store? Expected its name in \
                  --id (--raftId)"
             )));
         };
         let Some(own) = members.iter().find(|member| member.name == name) else {
-            return Err(Invalid(format!(
+            return Err(UsageError(format!(
                 "--bootstrap-members '{all}': this store, '{name}', is not among them; expected \
                  an entry '{name}={advertised}'"
             )));
         };
         if advertised.is_any() {
-            return Err(Invalid(format!(
+            return Err(UsageError(format!(
                 "--bootstrap-members '{name}={}': this store would tell the others '{advertised}', \
                  which is not reachable from other machines: set --advertise-address; expected '{}'",
                 own.address, own.address

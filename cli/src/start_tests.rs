@@ -1,16 +1,16 @@
 //! Command lines, and what becomes of them.
 
 use super::*;
-use crate::{Cli, Command};
+use crate::{Cli, CliCommand};
 use clap::Parser;
 
-fn parse(line: &str) -> Result<Start, String> {
+fn parse(line: &str) -> Result<StartOptions, String> {
     let words = ["rangekv", "start"]
         .into_iter()
         .chain(line.split_whitespace());
     let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
     match cli.command {
-        Command::Start(args) => args.plan(false).map_err(|error| error.to_string()),
+        CliCommand::Start(args) => args.plan(false).map_err(|error| error.to_string()),
         other => panic!("{other:?}"),
     }
 }
@@ -21,10 +21,10 @@ fn options(line: &str) -> NodeOptions {
         .options
 }
 
-fn members(list: &str) -> Vec<Member> {
+fn members(list: &str) -> Vec<InitialMember> {
     let member = |entry: &str| {
         let (name, address) = entry.split_once('=').unwrap();
-        Member {
+        InitialMember {
             name: name.into(),
             address: address.into(),
         }
@@ -95,7 +95,7 @@ fn sizes_are_checked() {
 #[test]
 fn no_flags_make_a_cluster_of_one() {
     let options = options("");
-    assert_eq!(options.first_start, FirstStart::Single);
+    assert_eq!(options.first_start, FirstStartMode::Single);
     assert_eq!(options.data_dir, PathBuf::from("rangekv-data"));
     assert_eq!(options.grpc.bind, "127.0.0.1:50051");
     assert_eq!(options.redis.bind, "127.0.0.1:6379");
@@ -123,7 +123,10 @@ fn camel_case_flags_of_the_vm_guide() {
     ] {
         let start = parse(&line).unwrap();
         let options = start.options;
-        assert_eq!(options.first_start, FirstStart::Bootstrap(members(MEMBERS)));
+        assert_eq!(
+            options.first_start,
+            FirstStartMode::Bootstrap(members(MEMBERS))
+        );
         assert_eq!(options.name.as_deref(), Some("n1"));
         assert_eq!(options.data_dir, PathBuf::from("/var/lib/n1"));
         assert_eq!(options.redis.advertise.as_deref(), Some("10.0.0.11:6379"));
@@ -142,7 +145,7 @@ fn without_bootstrap_a_named_store_waits() {
         format!("{base} --raftBootstrap=false"),
         format!("{base} --raftBootstrapMembers {MEMBERS}"),
     ] {
-        assert_eq!(options(&line).first_start, FirstStart::Wait, "{line}");
+        assert_eq!(options(&line).first_start, FirstStartMode::Wait, "{line}");
     }
 }
 
@@ -150,10 +153,13 @@ fn without_bootstrap_a_named_store_waits() {
 fn booleans_take_true_and_false_after_an_equals_sign_only() {
     let base = "--id n1 --bootstrap";
     for (line, first_start) in [
-        (base.to_string(), FirstStart::Single),
-        (format!("{base}=true"), FirstStart::Single),
-        (format!("{base}=false"), FirstStart::Wait),
-        (format!("{base} --address 127.0.0.1:1"), FirstStart::Single),
+        (base.to_string(), FirstStartMode::Single),
+        (format!("{base}=true"), FirstStartMode::Single),
+        (format!("{base}=false"), FirstStartMode::Wait),
+        (
+            format!("{base} --address 127.0.0.1:1"),
+            FirstStartMode::Single,
+        ),
     ] {
         assert_eq!(options(&line).first_start, first_start, "{line}");
     }
@@ -164,9 +170,12 @@ fn booleans_take_true_and_false_after_an_equals_sign_only() {
 fn joining() {
     let line = "--id n4 --address 10.0.0.14:50051 --data-dir d --join 10.0.0.11:50051,n2:50051";
     let join = vec!["10.0.0.11:50051".to_string(), "n2:50051".to_string()];
-    assert_eq!(options(line).first_start, FirstStart::Join(join.clone()));
+    assert_eq!(
+        options(line).first_start,
+        FirstStartMode::Join(join.clone())
+    );
     let either = options(&format!("{line} --bootstrap"));
-    assert_eq!(either.first_start, FirstStart::BootstrapOrJoin(join));
+    assert_eq!(either.first_start, FirstStartMode::BootstrapOrJoin(join));
 }
 
 /// Containers have variables instead of flags. Compose files set unused ones to nothing.
@@ -185,7 +194,7 @@ fn variables_of_a_container() {
     assert_eq!(start.options.name.as_deref(), Some("node4"));
     assert_eq!(
         start.options.first_start,
-        FirstStart::Join(vec!["node1:50051".into()])
+        FirstStartMode::Join(vec!["node1:50051".into()])
     );
     assert_eq!(start.options.http.bind, "0.0.0.0:8080");
     assert_eq!(start.options.http.advertise.as_deref(), Some("10.0.0.14"));
@@ -197,7 +206,7 @@ fn variables_of_a_container() {
     };
     assert_eq!(
         first.plan(false).unwrap().options.first_start,
-        FirstStart::Wait
+        FirstStartMode::Wait
     );
 
     for (missing, named) in [

@@ -2,7 +2,7 @@
 
 use super::start::given;
 use crate::terminal::address;
-use crate::terminal::Invalid;
+use crate::terminal::UsageError;
 use clap::Args;
 use rangekv_runtime::trace::TraceOptions;
 
@@ -39,12 +39,12 @@ pub struct TraceArgs {
 
 impl TraceArgs {
     /// What they ask for.
-    pub fn plan(&self) -> Result<Option<TraceOptions>, Invalid> {
+    pub fn plan(&self) -> Result<Option<TraceOptions>, UsageError> {
         let sample = given(&self.trace_sample);
         let share = match sample {
             None => SHARE,
             Some(text) => share(text).ok_or_else(|| {
-                Invalid(format!(
+                UsageError(format!(
                     "{SAMPLE} '{text}': expected a share from 0 to 1, for example 0.01"
                 ))
             })?,
@@ -54,7 +54,7 @@ impl TraceArgs {
                 endpoint: endpoint(text)?,
                 share,
             })),
-            (None, Some(text)) => Err(Invalid(format!(
+            (None, Some(text)) => Err(UsageError(format!(
                 "{SAMPLE} '{text}': nothing is traced without --otlp-endpoint (OTLP_ENDPOINT)"
             ))),
             (None, None) => Ok(None),
@@ -67,9 +67,9 @@ fn share(text: &str) -> Option<f64> {
     (0.0..=1.0).contains(&share).then_some(share)
 }
 
-fn endpoint(text: &str) -> Result<String, Invalid> {
+fn endpoint(text: &str) -> Result<String, UsageError> {
     let invalid = |more: &str| {
-        Invalid(format!(
+        UsageError(format!(
             "{ENDPOINT} '{text}': expected http://host:port, for example http://10.0.0.9:4317{more}"
         ))
     };

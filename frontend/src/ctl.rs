@@ -3,21 +3,21 @@
 
 use rangekv_net::tls::Role;
 use rangekv_node::admin::commands::carry_out;
-use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::wire::{CtlCommand, UNKNOWN_COMMAND};
-use rangekv_runtime::running_node::Running;
-use rangekv_runtime::secure::access::{Caller, Refusal};
+use rangekv_runtime::running_node::RunningNode;
+use rangekv_runtime::secure::access::{AccessRefusal, Caller};
 use std::sync::Arc;
 
 /// Answers a reader's command. One that changes something needs the role `operator`, and goes to the audit log.
 pub async fn answer(
-    (node, passed_on): (&Arc<Running>, bool),
+    (node, passed_on): (&Arc<RunningNode>, bool),
     caller: &Caller,
     json: &str,
-) -> Result<Result<String, Failure>, Refusal> {
+) -> Result<Result<String, AdminError>, AccessRefusal> {
     let command: CtlCommand = match serde_json::from_str(json) {
         Ok(command) => command,
-        Err(e) => return Ok(Err(Failure::Invalid(format!("{UNKNOWN_COMMAND}: {e}")))),
+        Err(e) => return Ok(Err(AdminError::Invalid(format!("{UNKNOWN_COMMAND}: {e}")))),
     };
     let (may_read_keys, report) = (caller.has(Role::Kv), super::report::of(node));
     if let CtlCommand::NodeReport { .. }
@@ -50,6 +50,6 @@ pub async fn answer(
     caller.require(Role::Operator, &action)?;
     let change = caller.begin(&action, fields.to_owned());
     let answer = carry_out(node, passed_on, may_read_keys, report, command).await;
-    change.end(answer.as_ref().err().map(Failure::message));
+    change.end(answer.as_ref().err().map(AdminError::message));
     Ok(answer)
 }

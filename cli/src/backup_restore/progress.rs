@@ -2,9 +2,9 @@
 
 use crate::ctl::table::{bytes, duration};
 use indicatif::{ProgressBar, ProgressStyle};
-use rangekv_backup::restore::Observer;
+use rangekv_backup::restore::RestoreObserver;
 use rangekv_backup::time_text;
-use rangekv_transfer::Unit;
+use rangekv_transfer::ProgressUnit;
 use serde_json::{json, Value as Json};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -17,34 +17,34 @@ const KEYS_TEMPLATE: &str = "{msg} {wide_bar} {human_pos} of {human_len}, {eta} 
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
 /// Shows progress on standard error, as a bar or as occasional lines. The bar goes when this is dropped.
-pub struct Display {
+pub struct ProgressDisplay {
     bar: ProgressBar,
     pub doing: &'static str,
-    unit: Unit,
+    unit: ProgressUnit,
     /// Lines are JSON.
     json: bool,
     /// When the last line was written.
     shown: Cell<Instant>,
 }
 
-impl Display {
+impl ProgressDisplay {
     /// For work that is counted in bytes.
-    pub fn new(doing: &'static str, json: bool) -> Display {
-        Display::counting(doing, Unit::Bytes, json)
+    pub fn new(doing: &'static str, json: bool) -> ProgressDisplay {
+        ProgressDisplay::counting(doing, ProgressUnit::Bytes, json)
     }
 
-    pub fn counting(doing: &'static str, unit: Unit, json: bool) -> Display {
+    pub fn counting(doing: &'static str, unit: ProgressUnit, json: bool) -> ProgressDisplay {
         let bar = if json {
             ProgressBar::hidden()
         } else {
             ProgressBar::no_length()
         };
         let template = match unit {
-            Unit::Bytes => BYTES_TEMPLATE,
-            Unit::Keys => KEYS_TEMPLATE,
+            ProgressUnit::Bytes => BYTES_TEMPLATE,
+            ProgressUnit::Keys => KEYS_TEMPLATE,
         };
         bar.set_style(ProgressStyle::with_template(template).expect("our own template"));
-        Display {
+        ProgressDisplay {
             bar: bar.with_message(doing),
             doing,
             unit,
@@ -83,8 +83,8 @@ impl Display {
             let rate = self.bar.per_sec() as u64;
             let left_ms = self.bar.eta().as_millis() as u64;
             let (unit, shown): (_, fn(u64) -> String) = match self.unit {
-                Unit::Bytes => ("bytes", bytes),
-                Unit::Keys => ("keys", |count| count.to_string()),
+                ProgressUnit::Bytes => ("bytes", bytes),
+                ProgressUnit::Keys => ("keys", |count| count.to_string()),
             };
             self.say(
                 &format!("{doing}: {} of {}, {}/s, {} left", shown(done), shown(total), shown(rate), duration(left_ms)),
@@ -97,13 +97,13 @@ impl Display {
     }
 }
 
-impl Drop for Display {
+impl Drop for ProgressDisplay {
     fn drop(&mut self) {
         self.bar.finish_and_clear();
     }
 }
 
-impl Observer for Display {
+impl RestoreObserver for ProgressDisplay {
     fn chosen(&self, time_ms: u64, resumes: bool) {
         let time = time_text(time_ms);
         let how = if resumes {

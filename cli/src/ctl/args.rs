@@ -4,14 +4,14 @@ use super::keys::KeyCommand;
 use super::login::LoginArgs;
 use super::recover::RecoverCommand;
 use crate::container::{check_only_local_node, local_node};
-use crate::terminal::Invalid;
+use crate::terminal::UsageError;
 use clap::{ArgGroup, Args, Subcommand};
 use rangekv_bench::args::parse_duration;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_node::admin::wire::CtlCommand;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::PLACEMENT_RANGE;
-use rangekv_runtime::secure::login::Login;
+use rangekv_runtime::secure::login::ClientCredentials;
 use std::time::Duration;
 
 /// Looks at a running cluster and changes it.
@@ -81,7 +81,7 @@ impl ClusterArgs {
     }
 
     /// Reads the [credentials](Self::credentials). Fails, too, if it is not clear which cluster is meant.
-    pub fn log_in(&self) -> anyhow::Result<Login> {
+    pub fn log_in(&self) -> anyhow::Result<ClientCredentials> {
         if self.endpoints.is_empty() {
             check_only_local_node()?;
         }
@@ -90,7 +90,7 @@ impl ClusterArgs {
 }
 
 /// Exit statuses of `rangekv ctl`, as its help explains them; 2 is a wrong command line.
-pub struct Exits {
+pub struct ExitCodes {
     /// The cluster refused, or failed.
     pub refused: u8,
     /// Nobody answered; nothing was changed.
@@ -103,8 +103,8 @@ pub struct Exits {
     pub unhealthy: u8,
 }
 
-/// See [`Exits`].
-pub const CTL_EXIT: Exits = Exits {
+/// See [`ExitCodes`].
+pub const CTL_EXIT: ExitCodes = ExitCodes {
     refused: 1,
     unavailable: 3,
     unknown: 4,
@@ -495,7 +495,7 @@ pub struct ProbeArgs {
 
 impl CtlSubcommand {
     /// What to ask the cluster.
-    pub fn command(&self) -> Result<CtlCommand, Invalid> {
+    pub fn command(&self) -> Result<CtlCommand, UsageError> {
         Ok(match self {
             Self::Status => CtlCommand::Status,
             Self::Store(command) => command.command(),
@@ -535,7 +535,7 @@ impl CtlSubcommand {
             Self::Schedulers => CtlCommand::SchedulerList,
             Self::Why { range } => CtlCommand::RangeWhy { range: *range },
             Self::Recover(_) => {
-                return Err(Invalid(
+                return Err(UsageError(
                     "recover works on data directories, not on a cluster".into(),
                 ))
             }
@@ -596,7 +596,7 @@ impl StoreCommand {
 }
 
 impl RangeCommand {
-    fn command(&self) -> Result<CtlCommand, Invalid> {
+    fn command(&self) -> Result<CtlCommand, UsageError> {
         Ok(match self {
             Self::List => CtlCommand::RangeList,
             Self::Show { id } => CtlCommand::RangeShow { range: *id },
@@ -655,9 +655,9 @@ impl ConfigCommand {
 }
 
 impl SplitArgs {
-    fn raw_key(&self) -> Result<String, Invalid> {
+    fn raw_key(&self) -> Result<String, UsageError> {
         if self.db.is_some() && self.raw_key.is_some() {
-            return Err(Invalid(
+            return Err(UsageError(
                 "--db has a meaning with --key or --slot only".into(),
             ));
         }
@@ -668,7 +668,7 @@ impl SplitArgs {
         }
         if let Some(slot) = self.slot {
             if slot >= keys::SLOTS {
-                return Err(Invalid(format!(
+                return Err(UsageError(format!(
                     "--slot {slot}: expected 0 to {}",
                     keys::SLOTS - 1
                 )));
@@ -681,7 +681,7 @@ impl SplitArgs {
         let raw_key = self.raw_key.as_deref().unwrap_or_default();
         match unhex(raw_key) {
             Some(key) if !key.is_empty() => Ok(raw_key.to_ascii_lowercase()),
-            _ => Err(Invalid(format!(
+            _ => Err(UsageError(format!(
                 "--raw-key '{raw_key}': expected hex digits, two per byte"
             ))),
         }
@@ -691,7 +691,7 @@ impl SplitArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Cli, Command};
+    use crate::{Cli, CliCommand};
     use clap::Parser;
 
     fn parse(line: &str) -> Result<CtlCommand, String> {
@@ -700,7 +700,7 @@ mod tests {
             .chain(line.split_whitespace());
         let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
         match cli.command {
-            Command::Ctl(args) => args.command.command().map_err(|error| error.to_string()),
+            CliCommand::Ctl(args) => args.command.command().map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }
@@ -798,7 +798,7 @@ mod tests {
             ("placement members remove n2", Some(300)),
         ] {
             let words = ["rangekv", "ctl"].into_iter().chain(line.split(' '));
-            let Command::Ctl(args) = Cli::try_parse_from(words).unwrap().command else {
+            let CliCommand::Ctl(args) = Cli::try_parse_from(words).unwrap().command else {
                 panic!("{line}");
             };
             let wait = args.command.wait().map(|wait| wait.as_secs());

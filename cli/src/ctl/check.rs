@@ -1,11 +1,11 @@
 //! `rangekv ctl range check`: its result for people.
 
-use super::table::{bytes, Names};
-use rangekv_node::consistency::record::{Finding, FindingState, ConsistencyCheck};
+use super::table::{bytes, StoreNameMap};
+use rangekv_node::consistency::record::{ConsistencyCheck, FindingState, ReplicaFinding};
 
 /// A line for each finding and each range that was left out, then the sum.
-pub fn render(check: &ConsistencyCheck, names: &Names) -> String {
-    let line = |it: &Finding| {
+pub fn render(check: &ConsistencyCheck, names: &StoreNameMap) -> String {
+    let line = |it: &ReplicaFinding| {
         let store = names.get(&it.store).cloned();
         let store = store.unwrap_or_else(|| format!("store {}", it.store));
         let state = match it.state {

@@ -2,17 +2,17 @@
 //! asked about again until it is done.
 
 use super::args::{CtlArgs, CtlSubcommand, ProbeArgs, CTL_EXIT};
-use super::table::{self, Names};
+use super::table::{self, StoreNameMap};
 use super::{recover, report};
 use crate::container::noted_address;
 use crate::terminal::{exit_code, output};
+use rangekv_node::admin::wire::{
+    self, CtlCommand, ProgressReply, StoreInfo, LEADER_HINT, UNKNOWN_COMMAND,
+};
 use rangekv_node::consistency::record::ConsistencyCheck;
 use rangekv_node::health::Severity;
-use rangekv_node::admin::wire::{
-    self, CtlCommand, StoreInfo, Underway, LEADER_HINT, UNKNOWN_COMMAND,
-};
 use rangekv_proto::internal as pb;
-use rangekv_runtime::secure::login::Login;
+use rangekv_runtime::secure::login::ClientCredentials;
 use rangekv_runtime::with_causes;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why there is nothing to print.
 #[derive(Debug)]
-enum Problem {
+enum CtlError {
     /// The cluster refused.
     Refused(String),
     /// Nobody answered, and nothing was changed.
@@ -36,7 +36,7 @@ enum Problem {
     Unknown(String),
 }
 
-impl Problem {
+impl CtlError {
     fn exit(&self) -> ExitCode {
         let (why, code) = match self {
             Self::Refused(why) => (why, CTL_EXIT.refused),
@@ -59,11 +59,11 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
     };
     let runtime = match runtime() {
         Ok(runtime) => runtime,
-        Err(error) => return Problem::Refused(error).exit(),
+        Err(error) => return CtlError::Refused(error).exit(),
     };
     let login = &match args.cluster.log_in() {
         Ok(login) => login,
-        Err(error) => return Problem::Refused(with_causes(&error)).exit(),
+        Err(error) => return CtlError::Refused(with_causes(&error)).exit(),
     };
     let (json, done) = match runtime.block_on(pursue(args, login, &command)) {
         Ok(answer) => answer,
@@ -71,10 +71,10 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
     };
     if let CtlSubcommand::Report { file } = &args.command {
         let written = runtime.block_on(write_report(args, login, file.as_deref(), &json));
-        return written.map_or_else(|why| Problem::Refused(why).exit(), |()| ExitCode::SUCCESS);
+        return written.map_or_else(|why| CtlError::Refused(why).exit(), |()| ExitCode::SUCCESS);
     }
     let names = if args.json {
-        Names::new()
+        StoreNameMap::new()
     } else {
         runtime.block_on(names(args, login))
     };
@@ -82,13 +82,17 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
         Ok(Some(status)) => ExitCode::from(status),
         Ok(None) if done => ExitCode::SUCCESS,
         Ok(None) => ExitCode::from(CTL_EXIT.underway),
-        Err(why) => Problem::Refused(why).exit(),
+        Err(why) => CtlError::Refused(why).exit(),
     }
 }
 
 /// The exit status for the answer `json` to `command`; `None` = it shows no problem.
 fn exit_status(command: &CtlCommand, json: &str) -> Option<u8> {
-    let health = || serde_json::from_str::<wire::Status>(json).ok()?.health;
+    let health = || {
+        serde_json::from_str::<wire::ClusterStatus>(json)
+            .ok()?
+            .health
+    };
     match command {
         CtlCommand::Status if health() == Some(Severity::Critical) => Some(CTL_EXIT.unhealthy),
         CtlCommand::RangeCheck { .. } => match serde_json::from_str::<ConsistencyCheck>(json) {
@@ -102,14 +106,14 @@ fn exit_status(command: &CtlCommand, json: &str) -> Option<u8> {
 
 async fn write_report(
     args: &CtlArgs,
-    login: &Login,
+    login: &ClientCredentials,
     file: Option<&std::path::Path>,
     overview: &str,
 ) -> Result<(), String> {
     let ask = |command| async move {
         let answer = ask(args, login, &command).await;
         answer.map_err(
-            |(Problem::Refused(why) | Problem::Unavailable(why) | Problem::Unknown(why))| why,
+            |(CtlError::Refused(why) | CtlError::Unavailable(why) | CtlError::Unknown(why))| why,
         )
     };
     let (path, missing) = report::write(file, overview, ask).await?;
@@ -126,9 +130,9 @@ async fn write_report(
 /// The answer to `command`, and whether it is done; waits for that as long as it was asked to.
 async fn pursue(
     args: &CtlArgs,
-    login: &Login,
+    login: &ClientCredentials,
     command: &CtlCommand,
-) -> Result<(String, bool), Problem> {
+) -> Result<(String, bool), CtlError> {
     let began = Instant::now();
     let (mut shown, mut is_first) = (String::new(), true);
     let mut command = command.clone();
@@ -140,10 +144,10 @@ async fn pursue(
         let Some(wait) = args.command.wait() else {
             return Ok((json, true));
         };
-        let Underway { done, waits_for } = serde_json::from_str(&json)
-            .map_err(|error| Problem::Unknown(not_understood(&error, &json)))?;
+        let ProgressReply { done, waits_for } = serde_json::from_str(&json)
+            .map_err(|error| CtlError::Unknown(not_understood(&error, &json)))?;
         if std::mem::take(&mut is_first) && done && matches!(command, CtlCommand::Promote) {
-            return Err(Problem::Refused(
+            return Err(CtlError::Refused(
                 "this cluster is open, and no standby: nothing was done".into(),
             ));
         }
@@ -189,7 +193,7 @@ pub fn probe(args: &ProbeArgs) -> ExitCode {
 }
 
 /// The address and the credentials for `rangekv probe`.
-fn probed(args: &ProbeArgs) -> Result<(String, Login), String> {
+fn probed(args: &ProbeArgs) -> Result<(String, ClientCredentials), String> {
     let (address, noted) = match &args.address {
         Some(address) => (address.clone(), None),
         None => noted_address()?,
@@ -205,8 +209,12 @@ fn runtime() -> Result<tokio::runtime::Runtime, String> {
     runtime.map_err(|error| format!("can't start a runtime: {error}"))
 }
 
-async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<String, Problem> {
-    let json = serde_json::to_string(command).map_err(|e| Problem::Refused(e.to_string()))?;
+async fn ask(
+    args: &CtlArgs,
+    login: &ClientCredentials,
+    command: &CtlCommand,
+) -> Result<String, CtlError> {
+    let json = serde_json::to_string(command).map_err(|e| CtlError::Refused(e.to_string()))?;
     let deadline = Instant::now() + args.cluster.timeout;
     let mut pause = RETRY_PAUSE_MIN;
     // Whether a store may have got the command, and carried it out, without an answer to us.
@@ -229,12 +237,12 @@ async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<Stri
                     ));
                     continue;
                 }
-                Ok(reply) => return Err(Problem::Refused(reply.error)),
+                Ok(reply) => return Err(CtlError::Refused(reply.error)),
                 Err(status) => status,
             };
             if !may_be_asked_again(&status) {
                 let about = about(&endpoint, &status);
-                return Err(Problem::Refused(format!("{about} ({:?})", status.code())));
+                return Err(CtlError::Refused(format!("{about} ({:?})", status.code())));
             }
             sent |= status.code() != Code::Unavailable;
             if let Some(leader) = hint(&status).filter(|leader| !endpoints.contains(leader)) {
@@ -246,16 +254,16 @@ async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<Stri
         }
         if failures.is_empty() && !sent {
             let why = outdated.join("; ");
-            return Err(Problem::Refused(format!(
+            return Err(CtlError::Refused(format!(
                 "{why}. Name an upgraded node in --endpoints"
             )));
         }
         if Instant::now() + pause >= deadline {
             let why = [failures, outdated].concat().join("; ");
             return Err(if sent && command.changes() {
-                Problem::Unknown(format!("it may or may not have been done: {why}"))
+                CtlError::Unknown(format!("it may or may not have been done: {why}"))
             } else {
-                Problem::Unavailable(format!("no answer within --timeout: {why}"))
+                CtlError::Unavailable(format!("no answer within --timeout: {why}"))
             });
         }
         tokio::time::sleep(pause).await;
@@ -264,7 +272,7 @@ async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<Stri
 }
 
 async fn ask_one(
-    login: &Login,
+    login: &ClientCredentials,
     endpoint: &str,
     json: &str,
     deadline: Instant,
@@ -318,14 +326,19 @@ fn not_understood(error: &serde_json::Error, json: &str) -> String {
 }
 
 /// What people call the stores; who can't be asked now is shown by number.
-async fn names(args: &CtlArgs, login: &Login) -> Names {
+async fn names(args: &CtlArgs, login: &ClientCredentials) -> StoreNameMap {
     let stores = ask(args, login, &CtlCommand::StoreList).await.ok();
     let stores = stores.and_then(|json| serde_json::from_str::<Vec<StoreInfo>>(&json).ok());
     let stores = stores.unwrap_or_default().into_iter();
     stores.map(|store| (store.id, store.name)).collect()
 }
 
-fn print(args: &CtlArgs, command: &CtlCommand, json: &str, names: &Names) -> Result<(), String> {
+fn print(
+    args: &CtlArgs,
+    command: &CtlCommand,
+    json: &str,
+    names: &StoreNameMap,
+) -> Result<(), String> {
     let unexpected = |error| not_understood(&error, json);
     let text = if args.json {
         let value: serde_json::Value = serde_json::from_str(json).map_err(unexpected)?;
@@ -336,7 +349,11 @@ fn print(args: &CtlArgs, command: &CtlCommand, json: &str, names: &Names) -> Res
     output::print(text)
 }
 
-async fn identify(login: &Login, address: &str, timeout: Duration) -> Result<pb::Identity, String> {
+async fn identify(
+    login: &ClientCredentials,
+    address: &str,
+    timeout: Duration,
+) -> Result<pb::Identity, String> {
     let asking = async {
         let mut client = login.dialer.dial(address).await?;
         let request = login.request(pb::ProbeRequest::default());

@@ -3,7 +3,7 @@
 use super::table::{bytes, duration, table};
 use rangekv_backup::time_text;
 use rangekv_node::admin::clients::{ClientInfo, ClientLoad, SlowCommand};
-use rangekv_node::admin::history::{Period, Timeline};
+use rangekv_node::admin::history::{LoadPeriod, LoadTimeline};
 use rangekv_node::admin::hot_keys::{HotKeys, KeyInfo};
 use rangekv_node::admin::tenants::{TenantInfo, Tenants};
 
@@ -190,8 +190,8 @@ pub fn tenants(all: &Tenants) -> String {
     parts.join("\n\n")
 }
 
-pub fn timeline(timeline: &Timeline) -> String {
-    let row = |it: &Period| {
+pub fn timeline(timeline: &LoadTimeline) -> String {
+    let row = |it: &LoadPeriod| {
         let rate = |count: u64| format!("{:.1}", count as f64 * 1_000.0 / it.length_ms as f64);
         let latency =
             |us: Option<u64>| us.map_or("-".into(), |us| format!("{} ms", us as f64 / 1_000.0));

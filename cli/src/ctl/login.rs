@@ -5,7 +5,7 @@ use clap::Args;
 use rangekv_net::dial::Dialer;
 use rangekv_net::tls::Tls;
 use rangekv_runtime::secure::dir::SecureDir;
-use rangekv_runtime::secure::login::Login;
+use rangekv_runtime::secure::login::ClientCredentials;
 use std::path::PathBuf;
 use tonic::metadata::AsciiMetadataValue;
 
@@ -40,14 +40,14 @@ pub struct LoginArgs {
 
 impl LoginArgs {
     /// Reads the files. Refuses to send a token without TLS.
-    pub fn read(&self) -> anyhow::Result<Login> {
+    pub fn read(&self) -> anyhow::Result<ClientCredentials> {
         let authorization = self.authorization()?;
         let Some(dir) = self.secure.clone().map(SecureDir) else {
             ensure!(
                 authorization.is_none() && self.client.is_none(),
                 "--client, --token-file and {TOKEN} need TLS: add --secure with a directory that holds ca.crt"
             );
-            return Ok(Login {
+            return Ok(ClientCredentials {
                 dialer: Dialer::default(),
                 authorization,
             });
@@ -61,7 +61,7 @@ impl LoginArgs {
             None => dir.usual_stem()?,
         };
         let tls = Tls::new(dir.pem(stem.as_deref())?.parse()?, false);
-        Ok(Login {
+        Ok(ClientCredentials {
             dialer: Dialer::new(Some(tls)),
             authorization,
         })

@@ -2,11 +2,11 @@
 //!
 //! A node that does not answer gets a file that says so. The report is most wanted when something is down.
 
-use super::table::{self, Names};
+use super::table::{self, StoreNameMap};
 use flate2::write::GzEncoder;
 use futures::future::join_all;
 use rangekv_node::admin::wire::NodeReport;
-use rangekv_node::admin::wire::{CtlCommand, Overview};
+use rangekv_node::admin::wire::{ClusterOverview, CtlCommand};
 use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,10 +22,10 @@ where
 {
     let unexpected =
         |error: serde_json::Error| format!("the store's answer is not understood: {error}");
-    let overview: Overview = serde_json::from_str(overview_json).map_err(unexpected)?;
+    let overview: ClusterOverview = serde_json::from_str(overview_json).map_err(unexpected)?;
     let stores = overview.status.stores.iter();
     let stores = Vec::from_iter(stores.filter(|it| it.state != "removed"));
-    let names = Names::from_iter(stores.iter().map(|it| (it.id, it.name.clone())));
+    let names = StoreNameMap::from_iter(stores.iter().map(|it| (it.id, it.name.clone())));
     let settings = serde_json::to_string(&overview.settings).map_err(unexpected)?;
     let status = table::render(&CtlCommand::Overview, overview_json, &names).map_err(unexpected)?;
     let settings = table::render(&CtlCommand::ConfigList, &settings, &names).map_err(unexpected)?;

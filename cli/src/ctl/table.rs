@@ -4,11 +4,12 @@ use super::load;
 use comfy_table::{presets, CellAlignment, ContentArrangement, Table};
 use rangekv_backup::time_text;
 use rangekv_model_redis::layout::keys;
-use rangekv_node::admin::upgrade::Upgrade;
+use rangekv_node::admin::upgrade::UpgradeProgress;
 use rangekv_node::admin::wire::{
-    AccessKey, Change, CtlCommand, Drain, JobInfo, JobProgress, MovesInfo, OperatorInfo, Overview,
-    Promotion, RaftState, RangeDetail, RangeInfo, ReplicaInfo, ReplicaState, SchedulerInfo,
-    SecretKey, Setting, SplitDone, Status, Stopping, StoreDetail, StoreInfo, TransferDone, WhyInfo,
+    AccessKey, CanStopReply, ClusterOverview, ClusterStatus, CtlCommand, DrainReply, JobInfo,
+    JobProgress, LeaderTransferSummary, MemberChangeReply, MovesInfo, OperatorInfo,
+    PlacementReason, PromotionProgress, RaftState, RangeDetail, RangeInfo, ReplicaInfo,
+    ReplicaState, SchedulerInfo, SecretKey, Setting, SplitSummary, StoreDetail, StoreInfo,
 };
 use rangekv_proto::hex::unhex;
 use serde::de::DeserializeOwned;
@@ -17,14 +18,18 @@ use std::collections::BTreeMap;
 pub use rangekv_node::units::{bytes, duration};
 
 /// What people call the stores; who is not in it is shown by number.
-pub type Names = BTreeMap<u64, String>;
+pub type StoreNameMap = BTreeMap<u64, String>;
 
 /// The answer to `command` as text.
-pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Result<String> {
+pub fn render(
+    command: &CtlCommand,
+    json: &str,
+    names: &StoreNameMap,
+) -> serde_json::Result<String> {
     Ok(match command {
         CtlCommand::Status => status(&parse(json)?, names),
         CtlCommand::Overview => {
-            let all: Overview = parse(json)?;
+            let all: ClusterOverview = parse(json)?;
             let ranges = ranges(&all.ranges, names);
             format!("{}\n\n{ranges}", status(&all.status, names))
         }
@@ -49,7 +54,10 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
             let store: StoreInfo = parse(json)?;
             let failed_checks = store.failed_checks.iter().map(|why| format!("; {why}"));
             let failed_checks = Vec::from_iter(failed_checks).concat();
-            format!("store {} ({}) is removed{failed_checks}", store.id, store.name)
+            format!(
+                "store {} ({}) is removed{failed_checks}",
+                store.id, store.name
+            )
         }
         CtlCommand::KeyList => access_keys(parse(json)?),
         CtlCommand::KeySet { .. } => access_keys(vec![parse(json)?]),
@@ -67,7 +75,7 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         CtlCommand::RangeShow { .. } => detail(&parse(json)?, names),
         CtlCommand::RangeSplit { .. } => split(&parse(json)?, names),
         CtlCommand::RangeTransferLeader { .. } => {
-            let done: TransferDone = parse(json)?;
+            let done: LeaderTransferSummary = parse(json)?;
             let leader = name(names, done.leader);
             format!("{leader} leads range {} in term {}", done.range, done.term)
         }
@@ -76,7 +84,7 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         | CtlCommand::PlacementAdd { .. }
         | CtlCommand::PlacementRemove { .. } => change(&parse(json)?, names),
         CtlCommand::RangeCheck { .. } => super::check::render(&parse(json)?, names),
-        CtlCommand::RangeWhy { .. } => why(&parse::<Vec<WhyInfo>>(json)?),
+        CtlCommand::RangeWhy { .. } => why(&parse::<Vec<PlacementReason>>(json)?),
         CtlCommand::OperatorList | CtlCommand::OperatorHistory => {
             operators(&parse::<Vec<OperatorInfo>>(json)?)
         }
@@ -94,10 +102,12 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         CtlCommand::DatabaseSet { database, .. } => format!("database {database} is configured"),
         CtlCommand::UserSet { user, .. } => format!("the limits of {user} are set, for each node"),
         CtlCommand::UserResetDefault => "the user default is as in a new cluster".into(),
-        CtlCommand::Promote => match parse::<Promotion>(json)? {
-            Promotion { loss: Some(it), .. } => format!("the cluster is open, but {it}"),
-            Promotion { done: true, .. } => "the cluster is open".into(),
-            Promotion { waits_for, .. } => format!("the cluster is not open yet: {waits_for}"),
+        CtlCommand::Promote => match parse::<PromotionProgress>(json)? {
+            PromotionProgress { loss: Some(it), .. } => format!("the cluster is open, but {it}"),
+            PromotionProgress { done: true, .. } => "the cluster is open".into(),
+            PromotionProgress { waits_for, .. } => {
+                format!("the cluster is not open yet: {waits_for}")
+            }
         },
         CtlCommand::UpgradeStatus | CtlCommand::UpgradeFinalize => upgrade(&parse(json)?),
         CtlCommand::ConfigGet { .. } => parse::<Setting>(json)?.value,
@@ -113,12 +123,12 @@ fn parse<T: DeserializeOwned>(json: &str) -> serde_json::Result<T> {
     serde_json::from_str(json)
 }
 
-fn name(names: &Names, store: u64) -> String {
+fn name(names: &StoreNameMap, store: u64) -> String {
     let name = names.get(&store).cloned();
     name.unwrap_or_else(|| format!("store {store}"))
 }
 
-fn status(status: &Status, names: &Names) -> String {
+fn status(status: &ClusterStatus, names: &StoreNameMap) -> String {
     let placement = match status.placement_leader {
         Some(store) => format!("led by {}", name(names, store)),
         None => "does not answer".into(),
@@ -148,12 +158,12 @@ fn status(status: &Status, names: &Names) -> String {
     )
 }
 
-fn upgrade(it: &Upgrade) -> String {
+fn upgrade(it: &UpgradeProgress) -> String {
     let (version, newest, state) = (it.cluster_version, it.newest_version, upgrade_state(it));
     format!("cluster version   {version}\nnewest version    {newest}\n{state}")
 }
 
-fn upgrade_state(upgrade: &Upgrade) -> String {
+fn upgrade_state(upgrade: &UpgradeProgress) -> String {
     let mut text = format!("upgrade           {}", upgrade.waits_for);
     if !upgrade.waiting_features.is_empty() {
         text += "\nwaiting features  ";
@@ -163,7 +173,7 @@ fn upgrade_state(upgrade: &Upgrade) -> String {
 }
 
 /// The health in a word, and three lines for each check that fails.
-fn health(status: &Status) -> String {
+fn health(status: &ClusterStatus) -> String {
     let Some(health) = status.health else {
         return "health            not known: this node's release has no checks\n".into();
     };
@@ -183,7 +193,7 @@ fn progress(moving: Option<MovesInfo>, stores: &[StoreInfo]) -> String {
 }
 
 /// A line with the stores of each zone; nothing if there are no zones.
-fn zones(status: &Status) -> String {
+fn zones(status: &ClusterStatus) -> String {
     let mut zones = BTreeMap::<_, Vec<_>>::new();
     let present = status.stores.iter().filter(|it| it.state != "removed");
     for store in present.filter(|it| !it.zone.is_empty()) {
@@ -207,7 +217,7 @@ fn across_ranges(per_10_000: u64) -> String {
     format!("across ranges     {percent} % of the requests\n")
 }
 
-fn backups(status: &Status, names: &Names) -> String {
+fn backups(status: &ClusterStatus, names: &StoreNameMap) -> String {
     let mut text = String::new();
     if let Some(backup) = &status.backup {
         let by = backup
@@ -324,7 +334,7 @@ fn stores(stores: &[StoreInfo]) -> String {
     table(header, &[0, 6, 7, 8, 9, 10], rows)
 }
 
-fn store(detail: &StoreDetail, names: &Names) -> String {
+fn store(detail: &StoreDetail, names: &StoreNameMap) -> String {
     let store = std::slice::from_ref(&detail.store);
     let mut text = progress(detail.moves, store) + &failed_checks_of(store) + &stores(store);
     if let Some(progress) = &detail.drain {
@@ -333,8 +343,8 @@ fn store(detail: &StoreDetail, names: &Names) -> String {
     format!("{text}\n\n{}", ranges(&detail.ranges, names))
 }
 
-fn stopping(stopping: &Stopping) -> String {
-    let Stopping { store, name, .. } = stopping;
+fn stopping(stopping: &CanStopReply) -> String {
+    let CanStopReply { store, name, .. } = stopping;
     if stopping.done {
         format!("store {store} ({name}) may be stopped")
     } else {
@@ -343,8 +353,8 @@ fn stopping(stopping: &Stopping) -> String {
     }
 }
 
-fn drain(drain: &Drain) -> String {
-    let Drain { store, name, .. } = drain;
+fn drain(drain: &DrainReply) -> String {
+    let DrainReply { store, name, .. } = drain;
     match (drain.draining, drain.done) {
         (false, _) => format!("store {store} ({name}) is used again"),
         (true, true) => format!("store {store} ({name}) is empty; it can be removed"),
@@ -352,7 +362,7 @@ fn drain(drain: &Drain) -> String {
     }
 }
 
-fn change(change: &Change, names: &Names) -> String {
+fn change(change: &MemberChangeReply, names: &StoreNameMap) -> String {
     let after = if change.done {
         "done".into()
     } else {
@@ -361,12 +371,12 @@ fn change(change: &Change, names: &Names) -> String {
     format!("{}\n\n{after}", ranges([&change.range], names))
 }
 
-fn why(reasons: &[WhyInfo]) -> String {
+fn why(reasons: &[PlacementReason]) -> String {
     if reasons.is_empty() {
         return "nothing is to be done, and nothing is in the way".into();
     }
     let header = ["SCHEDULER", "ABOUT", "SAYS"];
-    let row = |reason: &WhyInfo| {
+    let row = |reason: &PlacementReason| {
         let about = if reason.about_range {
             "this range"
         } else {
@@ -401,7 +411,7 @@ fn operators(operators: &[OperatorInfo]) -> String {
     table(header, &[0, 1, 6], operators.iter().map(row))
 }
 
-fn jobs(jobs: Vec<JobInfo>, names: &Names) -> String {
+fn jobs(jobs: Vec<JobInfo>, names: &StoreNameMap) -> String {
     let header = ["JOB", "STATE", "STORE", "PROGRESS", "DESCRIPTION", "ERROR"];
     let progress = |JobProgress { done, total, unit }| {
         let amount = |count| match &unit[..] {
@@ -432,7 +442,7 @@ fn schedulers(schedulers: &[SchedulerInfo]) -> String {
     table(header, &[], schedulers.iter().map(row))
 }
 
-fn ranges<'a>(ranges: impl IntoIterator<Item = &'a RangeInfo>, names: &Names) -> String {
+fn ranges<'a>(ranges: impl IntoIterator<Item = &'a RangeInfo>, names: &StoreNameMap) -> String {
     let header = [
         "RANGE", "START", "END", "EPOCH", "LEADER", "TERM", "REPLICAS", "SIZE", "KEYS",
     ];
@@ -455,7 +465,7 @@ fn ranges<'a>(ranges: impl IntoIterator<Item = &'a RangeInfo>, names: &Names) ->
 }
 
 /// Anything but a healthy voter says so.
-fn replicas(range: &RangeInfo, names: &Names) -> String {
+fn replicas(range: &RangeInfo, names: &StoreNameMap) -> String {
     let replica = |replica: &ReplicaInfo| {
         let role = match replica.role.as_str() {
             "voter" => String::new(),
@@ -470,7 +480,7 @@ fn replicas(range: &RangeInfo, names: &Names) -> String {
     Vec::from_iter(range.replicas.iter().map(replica)).join(", ")
 }
 
-fn detail(detail: &RangeDetail, names: &Names) -> String {
+fn detail(detail: &RangeDetail, names: &StoreNameMap) -> String {
     let header = [
         "REPLICA",
         "STORE",
@@ -524,7 +534,7 @@ fn note(raft: &RaftState) -> String {
     notes.join(", ")
 }
 
-fn split(done: &SplitDone, names: &Names) -> String {
+fn split(done: &SplitSummary, names: &StoreNameMap) -> String {
     ranges([&done.left, &done.right], names)
 }
 
@@ -620,7 +630,7 @@ mod tests {
     }
 
     fn render_json<T: serde::Serialize>(command: &CtlCommand, reply: &T) -> String {
-        let names = Names::from([(1, "n1".to_owned())]);
+        let names = StoreNameMap::from([(1, "n1".to_owned())]);
         render(command, &serde_json::to_string(reply).unwrap(), &names).unwrap()
     }
 
@@ -665,11 +675,11 @@ mod tests {
 
     #[test]
     fn status_shows_the_checks_and_what_is_under_way() {
-        use rangekv_node::health::{Check, Severity};
-        use rangekv_node::admin::wire::{CatchUpInfo, HeldBack};
-        let status = Status {
+        use rangekv_node::admin::wire::{BlockingStore, CatchUpInfo};
+        use rangekv_node::health::{FailingCheck, Severity};
+        let status = ClusterStatus {
             health: Some(Severity::Urgent),
-            checks: vec![Check {
+            checks: vec![FailingCheck {
                 name: "store-down".into(),
                 severity: Severity::Urgent,
                 store: Some(3),
@@ -679,7 +689,7 @@ mod tests {
                 remedy: "start it".into(),
             }],
             cluster_version: 1,
-            version_held_back: vec![HeldBack {
+            version_held_back: vec![BlockingStore {
                 store: 3,
                 why: "it has not been heard".into(),
             }],
@@ -691,7 +701,7 @@ mod tests {
                 }),
                 ..StoreInfo::default()
             }],
-            ..Status::default()
+            ..ClusterStatus::default()
         };
         let text = render_json(&CtlCommand::Status, &status);
         for line in [
@@ -703,7 +713,7 @@ mod tests {
         ] {
             assert!(text.contains(line), "{text}");
         }
-        let older = render_json(&CtlCommand::Status, &Status::default());
+        let older = render_json(&CtlCommand::Status, &ClusterStatus::default());
         assert!(older.starts_with("health            not known"), "{older}");
     }
 

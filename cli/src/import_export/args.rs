@@ -140,7 +140,7 @@ pub enum ImportCommand {
     /// applications to RangeKV meanwhile. DynamoDB can't be paused, so stop its writers first.
     Cutover {
         #[command(flatten)]
-        which: Which,
+        which: ImportFilterArgs,
 
         /// How long Redis stays paused when RangeKV is open. `CLIENT UNPAUSE` ends that
         #[arg(long, value_name = "DURATION", value_parser = pause, default_value = "1h")]
@@ -163,7 +163,7 @@ pub enum ImportCommand {
         source_lost: bool,
     },
     /// Give up imports: remove what they have loaded, and open their destinations
-    Abort(Which),
+    Abort(ImportFilterArgs),
 }
 
 /// Accepts a time that may be 0.
@@ -176,7 +176,7 @@ fn pause(typed: &str) -> Result<Duration, String> {
 
 // This is no doc comment, as above.
 #[derive(Args, Debug)]
-pub struct Which {
+pub struct ImportFilterArgs {
     /// Only the import into this Redis database [default: all imports]
     #[arg(long, value_name = "N", value_parser = database)]
     pub database: Option<u8>,
@@ -205,7 +205,7 @@ pub struct ExportArgs {
         conflicts_with = "table",
         default_value = "redis-7.2"
     )]
-    pub reader: Reader,
+    pub reader: RdbConsumer,
 
     /// Write only this database
     #[arg(long, value_name = "N", value_parser = database, conflicts_with = "table")]
@@ -248,7 +248,7 @@ pub struct ExportArgs {
 
 /// The values of `--for`.
 #[derive(ValueEnum, Clone, Copy, Debug)]
-pub enum Reader {
+pub enum RdbConsumer {
     #[value(name = "redis-6.2")]
     Redis6_2,
     #[value(name = "redis-7.0")]
@@ -263,15 +263,15 @@ pub enum Reader {
     Valkey9,
 }
 
-impl From<Reader> for Dialect {
-    fn from(reader: Reader) -> Dialect {
+impl From<RdbConsumer> for Dialect {
+    fn from(reader: RdbConsumer) -> Dialect {
         match reader {
-            Reader::Redis6_2 => Dialect::Redis6_2,
-            Reader::Redis7_0 => Dialect::Redis7_0,
-            Reader::Redis7_2 => Dialect::Redis7_2,
-            Reader::Redis7_4 => Dialect::Redis7_4,
-            Reader::Redis8_8 => Dialect::Redis8_8,
-            Reader::Valkey9 => Dialect::Valkey9,
+            RdbConsumer::Redis6_2 => Dialect::Redis6_2,
+            RdbConsumer::Redis7_0 => Dialect::Redis7_0,
+            RdbConsumer::Redis7_2 => Dialect::Redis7_2,
+            RdbConsumer::Redis7_4 => Dialect::Redis7_4,
+            RdbConsumer::Redis8_8 => Dialect::Redis8_8,
+            RdbConsumer::Valkey9 => Dialect::Valkey9,
         }
     }
 }

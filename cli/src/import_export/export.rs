@@ -3,18 +3,18 @@
 use super::args::ExportArgs;
 use super::terminal::{run, with_scratch};
 use crate::backup_restore::commands::{await_point, back_up, connect, open, Report};
-use crate::backup_restore::progress::Display;
+use crate::backup_restore::progress::ProgressDisplay;
 use crate::ctl::table::bytes;
 use base64::prelude::{Engine, BASE64_STANDARD};
 use prost::Message;
-use rangekv_backup::archive::{Archive, Keys};
+use rangekv_backup::archive::{Archive, EncryptionKeys};
 use rangekv_backup::time_text;
 use rangekv_proto::backup::TableTransfer;
-use rangekv_router_dynamo::transfers::{new_id, Output};
+use rangekv_router_dynamo::transfers::{new_id, ExportOutput};
 use rangekv_runtime::backup_io::target::Location;
 use rangekv_runtime::clock;
-use rangekv_transfer::export::{Export, Part};
-use rangekv_transfer::{Error, Process, Result, Scratch, Unit};
+use rangekv_transfer::export::{PointExport, RdbScope};
+use rangekv_transfer::{Error, ProgressUnit, Result, ScratchSpace, TransferContext};
 use rustix::process::{set_parent_process_death_signal, Signal};
 use serde_json::json;
 use std::fs::File;
@@ -46,7 +46,7 @@ pub fn export(args: &ExportArgs) -> ExitCode {
             .transpose()?;
         with_scratch(args.scratch.as_deref(), |scratch| {
             let archive = archive(args, scratch, process)?;
-            let export = Export::of(&archive, args.at, scratch, process)?;
+            let export = PointExport::of(&archive, args.at, scratch, process)?;
             let (mut text, mut json) = match (file, bucket.zip(to).zip(args.table.as_deref())) {
                 (Some((path, file)), _) => rdb(args, &export, path, file)?,
                 (_, Some(((bucket, to), name))) => {
@@ -87,14 +87,18 @@ fn beside(path: &Path) -> Result<NamedTempFile> {
 }
 
 /// The backup that is named, or else a new one of the cluster in the scratch directory. Its key is forgotten with this process.
-fn archive(args: &ExportArgs, scratch: Scratch<'_>, process: &Process<'_>) -> Result<Rc<Archive>> {
+fn archive(
+    args: &ExportArgs,
+    scratch: ScratchSpace<'_>,
+    process: &TransferContext<'_>,
+) -> Result<Rc<Archive>> {
     if let Some(from) = &args.from {
         let archive = open(&args.common, from)?;
         if let Some(at_ms) = args.at {
             process.runtime.block_on(await_point(
                 &archive,
                 at_ms,
-                &Display::new("waiting", args.common.json),
+                &ProgressDisplay::new("waiting", args.common.json),
             ));
         }
         return Ok(Rc::new(archive));
@@ -102,7 +106,7 @@ fn archive(args: &ExportArgs, scratch: Scratch<'_>, process: &Process<'_>) -> Re
     let target = Location::Directory(std::path::absolute(scratch.directory.join("archive"))?)
         .open()
         .map_err(Error::Refused)?;
-    let keys = Keys::parse(
+    let keys = EncryptionKeys::parse(
         BASE64_STANDARD
             .encode(rand::random::<[u8; 32]>())
             .as_bytes(),
@@ -113,7 +117,7 @@ fn archive(args: &ExportArgs, scratch: Scratch<'_>, process: &Process<'_>) -> Re
     let progress = |done, total| {
         process
             .observer
-            .progress("reading", Unit::Bytes, done, total)
+            .progress("reading", ProgressUnit::Bytes, done, total)
     };
     process.runtime.block_on(async {
         tokio::select! {
@@ -126,14 +130,14 @@ fn archive(args: &ExportArgs, scratch: Scratch<'_>, process: &Process<'_>) -> Re
 
 fn rdb(
     args: &ExportArgs,
-    export: &Export<'_>,
+    export: &PointExport<'_>,
     path: &Path,
     mut file: NamedTempFile,
 ) -> Result<Report> {
     let part = match args.database {
-        Some(db) => Part::Database(db),
-        None if args.only_functions => Part::Functions,
-        None => Part::All,
+        Some(db) => RdbScope::Database(db),
+        None if args.only_functions => RdbScope::Functions,
+        None => RdbScope::All,
     };
     let written = export.rdb(part, args.reader.into(), file.as_file_mut())?;
     let keep = || {
@@ -162,14 +166,14 @@ fn rdb(
 }
 
 /// What the manifest says: as a node's job has it, or else of a new export.
-fn output(args: &ExportArgs) -> Result<Output> {
+fn output(args: &ExportArgs) -> Result<ExportOutput> {
     if let Some(job) = &args.job {
         let job = BASE64_STANDARD
             .decode(job)
             .ok()
             .and_then(|bytes| TableTransfer::decode(&bytes[..]).ok());
         let job = job.ok_or_else(|| Error::Refused("--job is no record of an export".into()))?;
-        return Output::of(&job).map_err(|error| Error::Refused(error.message));
+        return ExportOutput::of(&job).map_err(|error| Error::Refused(error.message));
     }
     let (bucket, prefix) = match &args.to {
         Some(Location::S3 { bucket, prefix, .. }) => (bucket.clone(), prefix.to_string()),
@@ -177,7 +181,7 @@ fn output(args: &ExportArgs) -> Result<Output> {
     };
     let started_ms = clock::wall_ms();
     let region = std::env::var("AWS_REGION").unwrap_or("us-east-1".into());
-    Ok(Output {
+    Ok(ExportOutput {
         bucket,
         prefix,
         id: new_id(started_ms, &format!("{:08x}", rand::random::<u32>())),

@@ -1,28 +1,30 @@
 //! Carries out `rangekv import`, and words its results.
 
-use super::args::{DynamoArgs, ImportArgs, ImportCommand, RedisArgs, Which};
-use super::terminal::{run, with_scratch, Outcome};
+use super::args::{DynamoArgs, ImportArgs, ImportCommand, ImportFilterArgs, RedisArgs};
+use super::terminal::{run, with_scratch, TransferReport};
 use crate::backup_restore::args;
 use crate::backup_restore::commands::{connect, Report};
 use crate::ctl::table::duration;
-use crate::terminal::Invalid;
-use rangekv_backup::restore::closing::{self, Chosen};
-use rangekv_backup::restore::Site;
+use crate::terminal::UsageError;
+use rangekv_backup::restore::closing::{self, ImportSelection};
+use rangekv_backup::restore::RestoreSite;
 use rangekv_proto::backup::Cutover;
 use rangekv_router_dynamo::request::{check_table_name, table_of_arn};
 use rangekv_runtime::backup_io::world;
-use rangekv_transfer::redis::address::{without_password, Address};
-use rangekv_transfer::redis::{Options, Server, Source, Tally, TlsFiles};
-use rangekv_transfer::{cutover, dynamo, redis, Cluster, Compared, Result, Scratch};
+use rangekv_transfer::redis::address::{without_password, RedisUrl};
+use rangekv_transfer::redis::{Options, RedisSource, SourceCounts, SourceServer, TlsFiles};
+use rangekv_transfer::{
+    cutover, dynamo, redis, ComparisonResult, ImportCluster, Result, ScratchSpace,
+};
 use serde_json::{json, Value as Json};
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 use std::time::Instant;
 
 /// What the command line asks for.
-enum Plan<'a> {
+enum ImportPlan<'a> {
     Command(&'a ImportCommand),
-    Redis(Source, Options),
+    Redis(RedisSource, Options),
     /// The table's names in the source, and here.
     Table(&'a str, &'a str),
 }
@@ -31,21 +33,21 @@ enum Plan<'a> {
 pub fn import(args: &ImportArgs) -> ExitCode {
     let plan = match plan(args) {
         Ok(plan) => plan,
-        Err(why) => return Invalid(why).exit(),
+        Err(why) => return UsageError(why).exit(),
     };
     run(args.json, |process| {
         let remote = connect(&args.cluster)?;
-        let cluster = Cluster {
-            site: Site {
+        let cluster = ImportCluster {
+            site: RestoreSite {
                 destination: &remote,
-                world: &world::Process,
+                world: &world::TokioEnvironment,
             },
             process,
         };
         let scratch = args.scratch.as_deref();
         match plan {
-            Plan::Command(command) => end(cluster, command).map(Outcome::from),
-            Plan::Redis(source, options) => with_scratch(scratch, |scratch| {
+            ImportPlan::Command(command) => end(cluster, command).map(TransferReport::from),
+            ImportPlan::Redis(source, options) => with_scratch(scratch, |scratch| {
                 from_redis(
                     args,
                     cluster,
@@ -56,14 +58,14 @@ pub fn import(args: &ImportArgs) -> ExitCode {
                     },
                 )
             }),
-            Plan::Table(name, new_name) => with_scratch(scratch, |scratch| {
+            ImportPlan::Table(name, new_name) => with_scratch(scratch, |scratch| {
                 from_table(args, cluster, (name, new_name), scratch)
             }),
         }
     })
 }
 
-fn plan(args: &ImportArgs) -> std::result::Result<Plan<'_>, String> {
+fn plan(args: &ImportArgs) -> std::result::Result<ImportPlan<'_>, String> {
     let has_redis_flags = args.redis != RedisArgs::default();
     let has_dynamo_flags = args.dynamo != DynamoArgs::default();
     let typed = match (&args.source, &args.command) {
@@ -75,7 +77,7 @@ fn plan(args: &ImportArgs) -> std::result::Result<Plan<'_>, String> {
                 || args.check
                 || args.compare) =>
         {
-            return Ok(Plan::Command(command))
+            return Ok(ImportPlan::Command(command))
         }
         _ => {
             return Err(
@@ -93,7 +95,7 @@ fn plan(args: &ImportArgs) -> std::result::Result<Plan<'_>, String> {
         let check =
             |name| check_table_name(name).map_err(|error| format!("'{name}': {}", error.message));
         let name = check(table_of_arn(table))?;
-        return Ok(Plan::Table(name, check(renamed.unwrap_or(name))?));
+        return Ok(ImportPlan::Table(name, check(renamed.unwrap_or(name))?));
     }
     if has_dynamo_flags {
         return Err(format!(
@@ -107,7 +109,7 @@ fn plan(args: &ImportArgs) -> std::result::Result<Plan<'_>, String> {
         ..
     } = args.redis;
     let source = if typed.contains("://") {
-        let address: Address = typed.parse().map_err(|why| format!("'{shown}': {why}"))?;
+        let address: RedisUrl = typed.parse().map_err(|why| format!("'{shown}': {why}"))?;
         if database
             .zip(address.database)
             .is_some_and(|(one, other)| one != other)
@@ -115,7 +117,7 @@ fn plan(args: &ImportArgs) -> std::result::Result<Plan<'_>, String> {
             return Err(format!("'{shown}' names another database than --database"));
         }
         database = database.or(address.database);
-        Source::Server(server(address, &args.redis)?)
+        RedisSource::Server(server(address, &args.redis)?)
     } else if args.follow
         || scan
         || args.redis.source_ca.is_some()
@@ -124,7 +126,7 @@ fn plan(args: &ImportArgs) -> std::result::Result<Plan<'_>, String> {
         return Err(format!("'{shown}' is a file. --follow, --scan and --source-… are for a server, such as redis://{shown}"));
     } else {
         let path = std::path::absolute(if typed == "-" { "/dev/stdin" } else { typed });
-        Source::File(path.map_err(|error| format!("'{shown}': {error}"))?)
+        RedisSource::File(path.map_err(|error| format!("'{shown}': {error}"))?)
     };
     let to = renamed
         .map(|typed| args::database(typed).map_err(|why| format!("--as '{typed}': {why}")))
@@ -139,10 +141,10 @@ fn plan(args: &ImportArgs) -> std::result::Result<Plan<'_>, String> {
         skips: skip_unsupported,
         compares: !args.no_compare,
     };
-    Ok(Plan::Redis(source, options))
+    Ok(ImportPlan::Redis(source, options))
 }
 
-fn server(mut address: Address, args: &RedisArgs) -> std::result::Result<Server, String> {
+fn server(mut address: RedisUrl, args: &RedisArgs) -> std::result::Result<SourceServer, String> {
     let variable = |name| {
         std::env::var_os(name)
             .filter(|it| !it.is_empty())
@@ -167,18 +169,18 @@ fn server(mut address: Address, args: &RedisArgs) -> std::result::Result<Server,
         .then(|| files.read())
         .transpose()
         .map_err(|error| error.to_string())?;
-    Ok(Server {
+    Ok(SourceServer {
         address,
         tls,
         sentinel_password: variable("RANGEKV_SENTINEL_PASSWORD"),
     })
 }
 
-fn end(cluster: Cluster<'_>, command: &ImportCommand) -> Result<Report> {
-    let chosen = |which: &Which| match (which.database, &which.table) {
-        (Some(db), _) => Chosen::Database(db),
-        (_, Some(table)) => Chosen::Table(table.clone()),
-        _ => Chosen::All,
+fn end(cluster: ImportCluster<'_>, command: &ImportCommand) -> Result<Report> {
+    let chosen = |which: &ImportFilterArgs| match (which.database, &which.table) {
+        (Some(db), _) => ImportSelection::Database(db),
+        (_, Some(table)) => ImportSelection::Table(table.clone()),
+        _ => ImportSelection::All,
     };
     match *command {
         ImportCommand::Abort(ref which) => {
@@ -243,26 +245,26 @@ fn end(cluster: Cluster<'_>, command: &ImportCommand) -> Result<Report> {
     }
 }
 
-fn checked(problems: u64, (text, mut json): Report) -> Outcome {
+fn checked(problems: u64, (text, mut json): Report) -> TransferReport {
     json["problems"] = problems.into();
     let text = match problems {
         0 => format!("nothing would stop the import{text}"),
         1 => format!("1 thing would stop the import{text}"),
         _ => format!("{problems} things would stop the import{text}"),
     };
-    Outcome {
+    TransferReport {
         report: (text, json),
         is_well: problems == 0,
     }
 }
 
-fn compared(comparison: Compared) -> Outcome {
+fn compared(comparison: ComparisonResult) -> TransferReport {
     let (values, differences) = (comparison.values, comparison.differences);
     let text = match differences {
         0 => format!("compared {values} values: all are the same"),
         _ => format!("compared {values} values: {differences} differ"),
     };
-    Outcome {
+    TransferReport {
         report: (
             text,
             json!({ "compared": values, "differences": differences }),
@@ -272,7 +274,11 @@ fn compared(comparison: Compared) -> Outcome {
 }
 
 /// Adds the time and the comparison to the report of an import.
-fn imported((mut text, mut json): Report, began: Instant, comparison: Option<Compared>) -> Report {
+fn imported(
+    (mut text, mut json): Report,
+    began: Instant,
+    comparison: Option<ComparisonResult>,
+) -> Report {
     let took_ms = began.elapsed().as_millis() as u64;
     text = format!("imported {text} in {}", duration(took_ms));
     json["took_ms"] = took_ms.into();
@@ -286,10 +292,10 @@ fn imported((mut text, mut json): Report, began: Instant, comparison: Option<Com
 
 fn from_redis(
     args: &ImportArgs,
-    cluster: Cluster<'_>,
+    cluster: ImportCluster<'_>,
     run: &redis::RedisTransfer<'_>,
-) -> Result<Outcome> {
-    let counted = |Tally {
+) -> Result<TransferReport> {
+    let counted = |SourceCounts {
                        keys,
                        libraries,
                        commands,
@@ -309,7 +315,7 @@ fn from_redis(
     }
     if args.check {
         let tally = run.check(cluster)?;
-        let (text, json) = counted(Tally {
+        let (text, json) = counted(SourceCounts {
             skipped: 0,
             ..tally
         });
@@ -317,7 +323,7 @@ fn from_redis(
     }
     let (began, done) = (Instant::now(), run.import(cluster)?);
     let (mut text, mut json) = imported(counted(done.tally), began, done.compared);
-    let Tally {
+    let SourceCounts {
         skipped, excluded, ..
     } = done.tally;
     text.extend((skipped > 0).then(|| {
@@ -339,10 +345,10 @@ fn from_redis(
 
 fn from_table(
     args: &ImportArgs,
-    cluster: Cluster<'_>,
+    cluster: ImportCluster<'_>,
     (name, new_name): (&str, &str),
-    scratch: Scratch<'_>,
-) -> Result<Outcome> {
+    scratch: ScratchSpace<'_>,
+) -> Result<TransferReport> {
     let DynamoArgs {
         source_endpoint,
         source_region,

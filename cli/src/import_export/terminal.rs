@@ -1,12 +1,14 @@
 //! What an import or export gets from its process: a runtime, signals, a scratch directory, and the screen.
 
 use crate::backup_restore::commands::Report;
-use crate::backup_restore::progress::Display;
+use crate::backup_restore::progress::ProgressDisplay;
 use crate::ctl::args::CTL_EXIT;
 use crate::terminal::output;
 use parking_lot::Mutex;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
-use rangekv_transfer::{Error, Observer, Process, Result, Scratch, Stop, Unit};
+use rangekv_transfer::{
+    Error, ProgressUnit, Result, ScratchSpace, StopFlag, TransferContext, TransferObserver,
+};
 use rustix::fs::{flock, FlockOperation};
 use serde_json::Value as Json;
 use std::fs::File;
@@ -26,20 +28,20 @@ const ENGINE: RocksConfig = RocksConfig {
 const LISTED: [&str; 2] = ["differs", "unsupported"];
 
 /// Shows progress and events on standard error.
-struct Screen {
+struct TerminalObserver {
     is_json: bool,
     /// Of the present step.
-    display: Mutex<Option<Display>>,
+    display: Mutex<Option<ProgressDisplay>>,
     /// The events about single keys.
     listed: Mutex<Vec<Json>>,
 }
 
-impl Observer for Screen {
-    fn progress(&self, doing: &'static str, unit: Unit, done: u64, total: u64) {
+impl TransferObserver for TerminalObserver {
+    fn progress(&self, doing: &'static str, unit: ProgressUnit, done: u64, total: u64) {
         let mut display = self.display.lock();
         drop(display.take_if(|it| it.doing != doing));
         display
-            .get_or_insert_with(|| Display::counting(doing, unit, self.is_json))
+            .get_or_insert_with(|| ProgressDisplay::counting(doing, unit, self.is_json))
             .set(done, total);
     }
 
@@ -58,15 +60,15 @@ impl Observer for Screen {
 }
 
 /// The result of a command that has run to its end.
-pub struct Outcome {
+pub struct TransferReport {
     pub report: Report,
     /// Otherwise it has found something wrong.
     pub is_well: bool,
 }
 
-impl From<Report> for Outcome {
+impl From<Report> for TransferReport {
     fn from(report: Report) -> Self {
-        Outcome {
+        TransferReport {
             report,
             is_well: true,
         }
@@ -74,7 +76,7 @@ impl From<Report> for Outcome {
 }
 
 /// The first signal stops the work, which then cleans up. The second one ends the process.
-fn heed_signals(stop: Stop) -> std::io::Result<()> {
+fn heed_signals(stop: StopFlag) -> std::io::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::spawn(async move {
@@ -90,8 +92,11 @@ fn heed_signals(stop: Stop) -> std::io::Result<()> {
 }
 
 /// Runs a command, and prints its result.
-pub fn run(is_json: bool, command: impl FnOnce(&Process<'_>) -> Result<Outcome>) -> ExitCode {
-    let screen = Screen {
+pub fn run(
+    is_json: bool,
+    command: impl FnOnce(&TransferContext<'_>) -> Result<TransferReport>,
+) -> ExitCode {
+    let screen = TerminalObserver {
         is_json,
         display: Mutex::default(),
         listed: Mutex::default(),
@@ -101,10 +106,10 @@ pub fn run(is_json: bool, command: impl FnOnce(&Process<'_>) -> Result<Outcome>)
         .enable_all()
         .build();
     let outcome = runtime.map_err(Error::from).and_then(|runtime| {
-        let process = Process {
+        let process = TransferContext {
             runtime: runtime.handle().clone(),
             observer: &screen,
-            stop: Stop::default(),
+            stop: StopFlag::default(),
         };
         let outcome = runtime.block_on(async { heed_signals(process.stop.clone()) });
         let outcome = outcome
@@ -114,7 +119,7 @@ pub fn run(is_json: bool, command: impl FnOnce(&Process<'_>) -> Result<Outcome>)
         outcome
     });
     drop(screen.display.into_inner());
-    let printed = outcome.and_then(|Outcome { report, is_well }| {
+    let printed = outcome.and_then(|TransferReport { report, is_well }| {
         let (text, mut json) = report;
         let listed = screen.listed.into_inner();
         if !listed.is_empty() {
@@ -147,7 +152,7 @@ fn lock(directory: &Path) -> std::io::Result<File> {
 /// Runs `work` with a new directory inside `parent`, which is removed afterwards. So are those that killed processes have left.
 pub fn with_scratch<T>(
     parent: Option<&Path>,
-    work: impl FnOnce(Scratch<'_>) -> Result<T>,
+    work: impl FnOnce(ScratchSpace<'_>) -> Result<T>,
 ) -> Result<T> {
     const PREFIX: &str = "rangekv-transfer-";
     const ENGINE_FOLDER: &str = "engine";
@@ -175,7 +180,7 @@ pub fn with_scratch<T>(
     let _locked = lock(directory.path()).map_err(|error| failed(&error))?;
     let engine = RocksEngine::open(&directory.path().join(ENGINE_FOLDER), &ENGINE)
         .map_err(|error| failed(&error))?;
-    work(Scratch {
+    work(ScratchSpace {
         directory: directory.path(),
         engine: &engine,
     })

@@ -1,6 +1,6 @@
 //! Addresses as they are typed.
 
-use super::Invalid;
+use super::UsageError;
 
 /// Host and port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,9 +43,9 @@ impl std::fmt::Display for Address {
 }
 
 /// An address to listen on; `what` is the flag that it was given with.
-pub fn listen(what: &str, text: &str) -> Result<Address, Invalid> {
+pub fn listen(what: &str, text: &str) -> Result<Address, UsageError> {
     let mut address = Address::parse(text).ok_or_else(|| {
-        Invalid(format!(
+        UsageError(format!(
             "{what} '{text}': expected host:port, for example 10.0.0.11:50051"
         ))
     })?;
@@ -62,7 +62,7 @@ pub fn advertised(
     told: Option<&str>,
     listens: &Address,
     example: &str,
-) -> Result<Address, Invalid> {
+) -> Result<Address, UsageError> {
     let Some(text) = told else {
         return Ok(listens.clone());
     };
@@ -72,17 +72,17 @@ pub fn advertised(
         format!("{text}:{}", listens.port)
     };
     listen(what, &whole).map_err(|_| {
-        Invalid(format!(
+        UsageError(format!(
             "{what} '{text}': expected host:port or host, for example {example}"
         ))
     })
 }
 
 /// An address that others shall reach.
-pub fn check(what: &str, text: &str) -> Result<Address, Invalid> {
+pub fn check(what: &str, text: &str) -> Result<Address, UsageError> {
     match Address::parse(text) {
         Some(address) if !address.is_any() && address.port != 0 => Ok(address),
-        _ => Err(Invalid(format!(
+        _ => Err(UsageError(format!(
             "{what} '{text}': expected host:port of one machine, for example 10.0.0.11:50051"
         ))),
     }

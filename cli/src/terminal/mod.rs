@@ -9,17 +9,17 @@ use std::process::ExitCode;
 
 /// A command line that makes no sense; the message quotes what, and says what is expected.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Invalid(pub String);
+pub struct UsageError(pub String);
 
-impl fmt::Display for Invalid {
+impl fmt::Display for UsageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Invalid {}
+impl std::error::Error for UsageError {}
 
-impl Invalid {
+impl UsageError {
     /// Prints the message as clap prints its own, with clap's exit status.
     pub fn exit(&self) -> ExitCode {
         eprintln!("error: {self}\n\nFor more information, try '--help'.");

@@ -1,7 +1,7 @@
 //! The DynamoDB frontend's entries in the audit log: refusals, and changes of tables. Reads and writes of items are left out.
 
-use rangekv_net::audit::{self, Entry, Outcome};
-use rangekv_router_dynamo::access::{table_of, Access};
+use rangekv_net::audit::{self, AuditOutcome, Entry};
+use rangekv_router_dynamo::access::{table_of, RequestPermissions};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::request::Parameters;
 use std::net::SocketAddr;
@@ -49,7 +49,7 @@ pub fn record(
     from: SocketAddr,
     operation: &str,
     json: &[u8],
-    access: Option<&Access>,
+    access: Option<&RequestPermissions>,
     error: Option<&DynamoError>,
 ) {
     let table = || {
@@ -63,21 +63,21 @@ pub fn record(
         }
         Some(object)
     };
-    let (object, outcome) = match (access.and_then(Access::denied), error) {
+    let (object, outcome) = match (access.and_then(RequestPermissions::denied), error) {
         (Some(denied), _) => (
             Some(denied.to_owned()),
-            Outcome::Refused(Exception::AccessDenied.short_name()),
+            AuditOutcome::Refused(Exception::AccessDenied.short_name()),
         ),
         (_, Some(error)) if REFUSALS.contains(&error.kind) => {
-            (None, Outcome::Refused(error.kind.short_name()))
+            (None, AuditOutcome::Refused(error.kind.short_name()))
         }
         _ if json.is_empty() || !CHANGES.contains(&operation) => return,
-        (_, Some(error)) => (table(), Outcome::Failed(&error.message)),
-        (_, None) => (table(), Outcome::Done),
+        (_, Some(error)) => (table(), AuditOutcome::Failed(&error.message)),
+        (_, None) => (table(), AuditOutcome::Done),
     };
     audit::record(&Entry {
         frontend: "dynamodb",
-        who: access.map_or("", Access::name),
+        who: access.map_or("", RequestPermissions::name),
         from: &from.to_string(),
         action: operation,
         object: &object.unwrap_or_default(),

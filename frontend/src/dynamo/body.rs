@@ -1,7 +1,7 @@
 //! Reads the body of a request, and undoes its encodings: `aws-chunked` and `gzip`.
 
 use super::super::http::body::next_bytes;
-use super::signature::{header, Chain};
+use super::signature::{header, SignatureChain};
 use axum::body::{Body, HttpBody};
 use axum::http::request::Parts;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -78,7 +78,7 @@ pub async fn discard(mut body: Body) {
 }
 
 /// The JSON in a body. `chain` verifies signed chunks; `None` = signatures don't count.
-pub fn decode(request: &Parts, sent: Vec<u8>, chain: Option<Chain>) -> Result<Vec<u8>> {
+pub fn decode(request: &Parts, sent: Vec<u8>, chain: Option<SignatureChain>) -> Result<Vec<u8>> {
     let bytes = match word_for_hash(request) {
         None | Some(UNSIGNED) => sent,
         Some(SIGNED_CHUNKS) => unchunk(&sent, chain)?,
@@ -111,7 +111,7 @@ pub fn decode(request: &Parts, sent: Vec<u8>, chain: Option<Chain>) -> Result<Ve
 }
 
 /// Joins chunks of the form `SIZE[;chunk-signature=…] CRLF DATA CRLF`. An empty chunk ends them. A checksum may follow.
-fn unchunk(mut rest: &[u8], mut chain: Option<Chain>) -> Result<Vec<u8>> {
+fn unchunk(mut rest: &[u8], mut chain: Option<SignatureChain>) -> Result<Vec<u8>> {
     let broken =
         || DynamoError::serialization("the body is not a complete sequence of aws-chunked chunks");
     let mut joined = Vec::new();

@@ -14,22 +14,22 @@ const STEP_BYTES: usize = 64 << 10;
 
 /// A content coding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Coding {
+pub enum ContentCoding {
     /// RFC 1952.
     Gzip,
     /// RFC 1950: HTTP's `deflate` has the frame of zlib.
     Deflate,
 }
 
-impl Coding {
+impl ContentCoding {
     /// The coding with the greatest weight above 0 in a request's headers. Among equals the first that is named wins.
-    pub fn accepted(headers: &HeaderMap) -> Option<Coding> {
+    pub fn accepted(headers: &HeaderMap) -> Option<ContentCoding> {
         let entries = || {
             let values = headers.get_all(ACCEPT_ENCODING).into_iter();
             let lists = values.filter_map(|value| value.to_str().ok());
             lists.flat_map(|list| list.split(',')).map(weighted)
         };
-        let all = [Coding::Gzip, Coding::Deflate];
+        let all = [ContentCoding::Gzip, ContentCoding::Deflate];
         let named = entries().filter_map(|(name, weight)| {
             Some((all.into_iter().find(|one| one.is_called(name))?, weight))
         });
@@ -47,8 +47,8 @@ impl Coding {
     /// Its name in headers.
     pub fn name(self) -> &'static str {
         match self {
-            Coding::Gzip => "gzip",
-            Coding::Deflate => "deflate",
+            ContentCoding::Gzip => "gzip",
+            ContentCoding::Deflate => "deflate",
         }
     }
 
@@ -56,10 +56,10 @@ impl Coding {
     pub async fn compress(self, body: &[u8]) -> io::Result<Vec<u8>> {
         let level = Compression::fast();
         match self {
-            Coding::Gzip => feed(GzEncoder::new(Vec::new(), level), body)
+            ContentCoding::Gzip => feed(GzEncoder::new(Vec::new(), level), body)
                 .await?
                 .finish(),
-            Coding::Deflate => feed(ZlibEncoder::new(Vec::new(), level), body)
+            ContentCoding::Deflate => feed(ZlibEncoder::new(Vec::new(), level), body)
                 .await?
                 .finish(),
         }
@@ -113,8 +113,8 @@ mod tests {
             ("br\ndeflate", "deflate"),
         ] {
             let line = |line: &str| (ACCEPT_ENCODING, line.parse().unwrap());
-            let coding = Coding::accepted(&lines.lines().map(line).collect());
-            assert_eq!(coding.map_or("", Coding::name), expected, "{lines}");
+            let coding = ContentCoding::accepted(&lines.lines().map(line).collect());
+            assert_eq!(coding.map_or("", ContentCoding::name), expected, "{lines}");
         }
     }
 }

@@ -15,4 +15,4 @@ mod signature;
 mod verifier;
 
 pub use server::{counters, run};
-pub use verifier::Verifier;
+pub use verifier::SignatureVerifier;

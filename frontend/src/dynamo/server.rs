@@ -1,27 +1,27 @@
 //! HTTP of the DynamoDB frontend: headers, sizes, checksums. `router/dynamo/src/` understands the requests.
 //!
-//! SDKs in web pages may use this frontend if [`Pages`] allows their site. Browsers ask with a preflight request first,
+//! SDKs in web pages may use this frontend if [`AllowedOrigins`] allows their site. Browsers ask with a preflight request first,
 //! since the header `X-Amz-Target` names the operation, and no HTML form can send it.
 
-use super::compression::{self, Coding};
+use super::compression::{self, ContentCoding};
 use super::memory_budget::ParseBudget;
-use super::verifier::Verifier;
+use super::verifier::SignatureVerifier;
 use super::{audit, deletions, signature};
-use crate::http::server::{Counted, FrontendCounters};
+use crate::http::server::{CountedListener, FrontendCounters};
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use axum::http::{Method, Response, StatusCode};
-use rangekv_net::audit::Outcome;
-use rangekv_net::acceptor::{Gate, Visitor};
+use rangekv_net::acceptor::{Acceptor, PeerInfo};
+use rangekv_net::audit::AuditOutcome;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::request_memory;
-use rangekv_node::tables::{memory_budget, uuid, with_used_tables, Ranges};
+use rangekv_node::tables::{memory_budget, uuid, with_used_tables, DynamoBackend};
 use rangekv_proto::reservation::Reservation;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::{answer, Caller, OPERATIONS};
 use rangekv_router_redis::metrics::FrontendMetrics;
-use rangekv_runtime::memory::Budget;
-use rangekv_runtime::cors::Pages;
-use rangekv_runtime::running_node::{why_waiting, Here, Running};
+use rangekv_runtime::cors::AllowedOrigins;
+use rangekv_runtime::memory::MemoryBudgets;
+use rangekv_runtime::running_node::{why_waiting, LocalStoreHandle, RunningNode};
 use rangekv_runtime::trace::Tracer;
 use std::convert::Infallible;
 use std::future::Future;
@@ -41,23 +41,25 @@ const CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
 /// What requests need.
 struct DynamoFrontend {
     membership: Arc<Membership>,
-    node: Arc<OnceLock<Arc<Running>>>,
-    ranges: OnceLock<Ranges>,
+    node: Arc<OnceLock<Arc<RunningNode>>>,
+    ranges: OnceLock<DynamoBackend>,
     counters: Arc<FrontendCounters>,
-    pages: Pages,
-    verifier: Verifier,
+    pages: AllowedOrigins,
+    verifier: SignatureVerifier,
     memory_budget: ParseBudget,
 }
 
 impl DynamoFrontend {
     /// The cluster, once this store is a member of one.
-    fn ranges(&self) -> Result<(&Running, &Ranges), DynamoError> {
+    fn ranges(&self) -> Result<(&RunningNode, &DynamoBackend), DynamoError> {
         let why = match self.node.get() {
             Some(node) if node.backups.closed.has_cluster() => {
                 "RangeKV is restoring the dataset from a backup".into()
             }
             Some(node) => {
-                let ranges = self.ranges.get_or_init(|| Ranges::new(node.node.clone()));
+                let ranges = self
+                    .ranges
+                    .get_or_init(|| DynamoBackend::new(node.node.clone()));
                 return Ok((node, ranges));
             }
             None if self.membership.identity().is_some() => {
@@ -80,15 +82,15 @@ pub fn counters() -> Arc<FrontendCounters> {
 
 /// Serves until `closing` ends; requests that were read are answered.
 pub async fn run(
-    gate: Gate,
-    here: Here,
+    gate: Acceptor,
+    here: LocalStoreHandle,
     counters: Arc<FrontendCounters>,
-    pages: Pages,
-    verifier: Verifier,
+    pages: AllowedOrigins,
+    verifier: SignatureVerifier,
     closing: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
     let memory_budget =
-        u32::try_from(2 * Budget::of_this_process(None).replies).unwrap_or(u32::MAX);
+        u32::try_from(2 * MemoryBudgets::of_this_process(None).replies).unwrap_or(u32::MAX);
     let frontend = DynamoFrontend {
         memory_budget: ParseBudget::new(memory_budget),
         membership: here.membership,
@@ -100,13 +102,15 @@ pub async fn run(
     };
     let frontend = Arc::new(frontend);
     let handle = move |visitor, request| serve(frontend.clone(), visitor, request);
-    Counted::new(gate, counters).serve_by(handle, closing).await;
+    CountedListener::new(gate, counters)
+        .serve_by(handle, closing)
+        .await;
     Ok(())
 }
 
 async fn serve(
     frontend: Arc<DynamoFrontend>,
-    visitor: Arc<Visitor>,
+    visitor: Arc<PeerInfo>,
     request: Request,
 ) -> Result<Response<Body>, Infallible> {
     let is_head = request.method() == Method::HEAD;
@@ -118,9 +122,13 @@ async fn serve(
     Ok(response)
 }
 
-async fn respond(frontend: &Arc<DynamoFrontend>, visitor: &Arc<Visitor>, request: Request) -> Response<Body> {
+async fn respond(
+    frontend: &Arc<DynamoFrontend>,
+    visitor: &Arc<PeerInfo>,
+    request: Request,
+) -> Response<Body> {
     if let Err(why) = visitor.check() {
-        visitor.audit(None, "connect", "", Outcome::Refused(&why));
+        visitor.audit(None, "connect", "", AuditOutcome::Refused(&why));
         return denied(&why);
     }
     let origin = request.headers().get(header::ORIGIN).cloned();
@@ -217,7 +225,7 @@ fn preflight(asked: &HeaderMap) -> Response<Body> {
     response
 }
 
-async fn post(frontend: &DynamoFrontend, visitor: &Visitor, request: Request) -> Response<Body> {
+async fn post(frontend: &DynamoFrontend, visitor: &PeerInfo, request: Request) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let body = axum::body::Body::new(body);
     let mut caller = Caller {
@@ -284,7 +292,8 @@ async fn post(frontend: &DynamoFrontend, visitor: &Visitor, request: Request) ->
     }
     if let Err(error) = &answered {
         stripe.error(
-            frontend.counters
+            frontend
+                .counters
                 .metrics
                 .kind(error.kind.short_name().as_bytes()),
         );
@@ -307,7 +316,7 @@ async fn post(frontend: &DynamoFrontend, visitor: &Visitor, request: Request) ->
 /// A response that is compressed if it is large, and if the request's headers allow that.
 async fn encoded_response(asked: &HeaderMap, status: StatusCode, body: String) -> Response<Body> {
     let is_large = body.len() >= compression::BYTES_MIN;
-    let Some(coding) = is_large.then(|| Coding::accepted(asked)).flatten() else {
+    let Some(coding) = is_large.then(|| ContentCoding::accepted(asked)).flatten() else {
         return response(status, body);
     };
     match coding.compress(body.as_bytes()).await {

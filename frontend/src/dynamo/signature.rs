@@ -26,7 +26,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 /// The signature that a request states. Nothing of it is verified yet.
-pub struct Claim<'a> {
+pub struct UnverifiedSignature<'a> {
     /// The id of the access key.
     pub id: &'a str,
     /// `day/region/service/aws4_request`.
@@ -39,15 +39,15 @@ pub struct Claim<'a> {
 }
 
 /// A verified signature. The signature of the next chunk of the body builds on it.
-pub struct Chain {
+pub struct SignatureChain {
     key: hmac::Key,
     time_and_scope: String,
     last: String,
 }
 
-impl<'a> Claim<'a> {
+impl<'a> UnverifiedSignature<'a> {
     /// Reads the claim from the head of a request. `now_s` is in seconds since the Unix epoch.
-    pub fn of(request: &'a Parts, now_s: i64) -> Result<Claim<'a>> {
+    pub fn of(request: &'a Parts, now_s: i64) -> Result<UnverifiedSignature<'a>> {
         if request.uri.query().is_some_and(|query| !query.is_empty()) {
             return Err(incomplete("Presigned requests and query strings are not supported. Sign with the Authorization header."));
         }
@@ -73,7 +73,7 @@ impl<'a> Claim<'a> {
         let time = header(request, "x-amz-date").unwrap_or_default();
         check_time(time, now_s)?;
         match scope.splitn(5, '/').collect::<Vec<_>>()[..] {
-            [day, _, "dynamodb", "aws4_request"] if day == &time[..8] => Ok(Claim { id, scope, time, head, signature }),
+            [day, _, "dynamodb", "aws4_request"] if day == &time[..8] => Ok(UnverifiedSignature { id, scope, time, head, signature }),
             [_, _, "dynamodb", "aws4_request"] => Err(invalid("Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP.")),
             [_, _, _, "aws4_request"] => Err(invalid("Credential should be scoped to correct service: 'dynamodb'.")),
             _ => Err(incomplete("Credential must have exactly 5 slash-delimited elements, e.g. keyid/date/region/service/term.")),
@@ -81,10 +81,10 @@ impl<'a> Claim<'a> {
     }
 
     /// Verifies the signature. `payload` is the [`sha256`] of the body, or the word that the client has signed instead.
-    pub fn verify(&self, secret: &str, payload: &str) -> Result<Chain> {
+    pub fn verify(&self, secret: &str, payload: &str) -> Result<SignatureChain> {
         let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
         let derive = |from: hmac::Key, part: &str| key(hmac::sign(&from, part.as_bytes()).as_ref());
-        let mut chain = Chain {
+        let mut chain = SignatureChain {
             key: self
                 .scope
                 .split('/')
@@ -101,7 +101,7 @@ impl<'a> Claim<'a> {
     }
 }
 
-impl Chain {
+impl SignatureChain {
     /// Verifies the signature of the next chunk.
     pub fn verify_chunk(&mut self, chunk: &[u8], signature: &str) -> Result<()> {
         let signed = format!("{}\n{}\n{}", self.last, sha256(b""), sha256(chunk));
@@ -252,7 +252,7 @@ mod tests {
             |request, (name, value)| request.header(name, value),
         );
         let (head, ()) = request.body(()).unwrap().into_parts();
-        let verified = Claim::of(&head, now_s)
+        let verified = UnverifiedSignature::of(&head, now_s)
             .and_then(|claim| claim.verify(secret, &sha256(lines[1].as_bytes())));
         verified.err().map(|error| error.kind)
     }

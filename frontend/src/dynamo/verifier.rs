@@ -5,19 +5,19 @@
 //! - Nothing of a body is parsed or decompressed before its signature is verified.
 
 use super::body;
-use super::signature::{sha256, Claim};
+use super::signature::{sha256, UnverifiedSignature};
 use anyhow::{bail, Context};
 use axum::body::Body;
 use axum::http::request::Parts;
 use parking_lot::Mutex;
-use rangekv_net::acceptor::Visitor;
+use rangekv_net::acceptor::PeerInfo;
 use rangekv_node::admin::access_keys;
 use rangekv_node::request_memory as request;
 use rangekv_proto::internal::MetadataSet;
-use rangekv_router_dynamo::access::{Access, Grant};
+use rangekv_router_dynamo::access::{Grant, RequestPermissions};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
-use rangekv_runtime::memory::Budget;
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::memory::MemoryBudgets;
+use rangekv_runtime::running_node::RunningNode;
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -31,31 +31,31 @@ const UNVERIFIED_BYTES_MAX: usize = 128 << 20;
 const KEYS_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// By id. `None` = the key's record can't be read.
-type Keys = HashMap<String, Option<Arc<Key>>>;
+type AccessKeyMap = HashMap<String, Option<Arc<SigningCredential>>>;
 
-struct Key {
+struct SigningCredential {
     name: Arc<str>,
     secret: String,
     grants: Arc<[Grant]>,
 }
 
 /// Checks the signatures of requests against the access keys of the cluster and of this node's file.
-pub struct Verifier {
-    of_file: Keys,
+pub struct SignatureVerifier {
+    of_file: AccessKeyMap,
     /// All keys, and the revision of the metadata that they were made of. Never locked while waiting.
-    all: Mutex<Option<(u64, Arc<Keys>)>>,
+    all: Mutex<Option<(u64, Arc<AccessKeyMap>)>>,
     memory_budget: Semaphore,
 }
 
-impl Verifier {
+impl SignatureVerifier {
     /// `file` is in the format of AWS's credentials file. The key of each profile may do everything.
-    pub fn new(file: Option<&Path>) -> anyhow::Result<Verifier> {
+    pub fn new(file: Option<&Path>) -> anyhow::Result<SignatureVerifier> {
         let read = |path: &Path| profiles(&std::fs::read_to_string(path)?);
         let of_file = file.map(|path| {
             read(path).with_context(|| format!("the access keys in {}", path.display()))
         });
-        let for_requests = 2 * Budget::of_this_process(None).requests as usize;
-        Ok(Verifier {
+        let for_requests = 2 * MemoryBudgets::of_this_process(None).requests as usize;
+        Ok(SignatureVerifier {
             of_file: of_file.transpose()?.unwrap_or_default(),
             all: Mutex::default(),
             memory_budget: Semaphore::new(UNVERIFIED_BYTES_MAX.min(for_requests)),
@@ -66,11 +66,11 @@ impl Verifier {
     /// request has named a key, so that the audit log can tell whose signature was wrong.
     pub async fn admit(
         &self,
-        node: &Running,
-        visitor: &Visitor,
+        node: &RunningNode,
+        visitor: &PeerInfo,
         head: &Parts,
         body: Body,
-        access: &mut Option<Access>,
+        access: &mut Option<RequestPermissions>,
     ) -> Result<Vec<u8>, DynamoError> {
         let (claim, key) = match self.claimed(node, head).await {
             Ok(Some(claimed)) => claimed,
@@ -83,7 +83,10 @@ impl Verifier {
                 return Err(error);
             }
         };
-        *access = Some(Access::new(key.name.clone(), key.grants.clone()));
+        *access = Some(RequestPermissions::new(
+            key.name.clone(),
+            key.grants.clone(),
+        ));
         // The signature covers the body. From here on `memory_budget` bounds the bytes.
         visitor.read_on();
         let sent = body::read(body, Some(&self.memory_budget), request::reserve).await?;
@@ -94,9 +97,9 @@ impl Verifier {
     /// The signature in `head`, and the key that it names; `None` if the frontend is open.
     async fn claimed<'a>(
         &self,
-        node: &Running,
+        node: &RunningNode,
         head: &'a Parts,
-    ) -> Result<Option<(Claim<'a>, Arc<Key>)>, DynamoError> {
+    ) -> Result<Option<(UnverifiedSignature<'a>, Arc<SigningCredential>)>, DynamoError> {
         let Some(metadata) = node.metadata.confirmed(&*node.world, KEYS_TIME_MAX).await else {
             let why = "this node has not reached the cluster since it started, and does not know the access keys";
             return Err(DynamoError::new(Exception::Unavailable, why));
@@ -105,7 +108,7 @@ impl Verifier {
         if keys.is_empty() {
             return Ok(None);
         }
-        let claim = Claim::of(head, (node.time_ms() / 1000) as i64)?;
+        let claim = UnverifiedSignature::of(head, (node.time_ms() / 1000) as i64)?;
         let Some(Some(key)) = keys.get(claim.id) else {
             let why = "The security token included in the request is invalid.";
             return Err(DynamoError::new(Exception::UnrecognizedClient, why));
@@ -114,7 +117,7 @@ impl Verifier {
     }
 
     /// The keys of `metadata` or of a later revision, and those of the file.
-    fn keys(&self, metadata: &MetadataSet) -> Arc<Keys> {
+    fn keys(&self, metadata: &MetadataSet) -> Arc<AccessKeyMap> {
         let mut all = self.all.lock();
         if let Some((_, keys)) = all
             .as_ref()
@@ -122,11 +125,11 @@ impl Verifier {
         {
             return keys.clone();
         }
-        let mut keys = Keys::new();
+        let mut keys = AccessKeyMap::new();
         for (id, stored) in access_keys::stored(&metadata.records) {
             let key = stored.and_then(|stored| {
                 let grants = access_keys::grants(&stored.key.allow)?.into();
-                Ok(Arc::new(Key {
+                Ok(Arc::new(SigningCredential {
                     name: stored.key.name.into(),
                     secret: stored.secret,
                     grants,
@@ -142,7 +145,7 @@ impl Verifier {
 }
 
 /// The keys in a credentials file. Errors quote no line, because it may hold a secret.
-fn profiles(text: &str) -> anyhow::Result<Keys> {
+fn profiles(text: &str) -> anyhow::Result<AccessKeyMap> {
     let mut profiles: Vec<(&str, HashMap<String, &str>)> = Vec::new();
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.is_empty() || line.starts_with(['#', ';']) {
@@ -160,7 +163,7 @@ fn profiles(text: &str) -> anyhow::Result<Keys> {
         }
     }
     let everything: Grant = "all:*".parse().map_err(anyhow::Error::msg)?;
-    let mut keys = Keys::new();
+    let mut keys = AccessKeyMap::new();
     for (name, values) in profiles {
         let value = |wanted: &str| {
             let value = values.get(wanted).filter(|value| !value.is_empty());
@@ -168,7 +171,7 @@ fn profiles(text: &str) -> anyhow::Result<Keys> {
                 .map(|value| value.to_string())
                 .with_context(|| format!("[{name}] has no {wanted}"))
         };
-        let key = Key {
+        let key = SigningCredential {
             name: name.into(),
             secret: value("aws_secret_access_key")?,
             grants: [everything.clone()].into(),
@@ -211,7 +214,7 @@ mod tests {
 
     #[test]
     fn unreadable_keys_close_the_frontend_and_no_thread_gets_older_keys_than_it_knows() {
-        let verifier = Verifier::new(None).unwrap();
+        let verifier = SignatureVerifier::new(None).unwrap();
         let follow = || {
             for revision in 0..50 {
                 let records = (0..revision)

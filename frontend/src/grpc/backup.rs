@@ -1,22 +1,22 @@
 //! The gRPC service for backups and restores: the answering end of `runtime/src/backup_io/remote.rs`.
 
 use super::guard::caller;
+use rangekv_node::admin::failure::AdminError;
+use rangekv_node::admin::ClusterAdmin;
 use rangekv_node::backups::requests;
-use rangekv_node::admin::failure::Failure;
-use rangekv_node::admin::Cluster;
 use rangekv_proto::backup::backup_server::Backup;
 use rangekv_proto::backup::{load, order, question, Answer, Order, Outcome, Question};
 use rangekv_proto::internal::placement_command::Kind;
-use rangekv_runtime::running_node::{Here, Running};
+use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 /// The gRPC service for backups and restores.
-pub struct BackupService(pub Here);
+pub struct BackupService(pub LocalStoreHandle);
 
 impl BackupService {
     /// This store, if it is the one that the caller means. An id of 0 means any.
-    fn node(&self, cluster: u64, store: u64) -> Result<&Arc<Running>, Status> {
+    fn node(&self, cluster: u64, store: u64) -> Result<&Arc<RunningNode>, Status> {
         let node = self.0.running()?;
         let me = &node.identity;
         if ![0, me.cluster].contains(&cluster) || ![0, me.store].contains(&store) {
@@ -50,7 +50,7 @@ impl Backup for BackupService {
         };
         let answer = requests::answer(node, question).await;
         if let Some(change) = change {
-            change.end(answer.as_ref().err().map(Failure::message));
+            change.end(answer.as_ref().err().map(AdminError::message));
         }
         let kind = answer.map_err(super::status)?;
         Ok(Response::new(Answer { kind: Some(kind) }))
@@ -64,11 +64,11 @@ impl Backup for BackupService {
             caller.audit_bulk("restore or import", object);
         }
         let change = audited(&order).map(|object| caller.begin("restore", object));
-        let outcome = Cluster::of(node).answer_restore(order).await;
+        let outcome = ClusterAdmin::of(node).answer_restore(order).await;
         if let Some(change) = change {
             let failure = outcome
                 .as_ref()
-                .map_or_else(Failure::message, |it| &it.refusal);
+                .map_or_else(AdminError::message, |it| &it.refusal);
             change.end(Some(failure).filter(|why| !why.is_empty()));
         }
         outcome.map(Response::new).map_err(super::status)

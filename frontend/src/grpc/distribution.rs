@@ -3,17 +3,17 @@
 
 use super::status;
 use futures::Stream;
-use rangekv_node::admin::catalog::{Catalog, Entry, Table};
-use rangekv_node::admin::failure::Failure;
-use rangekv_node::admin::forward::NotHere;
+use rangekv_node::admin::catalog::{CatalogRange, CatalogSnapshot, RangeCatalog};
+use rangekv_node::admin::failure::AdminError;
+use rangekv_node::admin::forward::NotPdLeader;
 use rangekv_node::admin::stores::{role_name, store_name};
-use rangekv_node::admin::{versioned_changes, Cluster, CALL_TIME_MAX};
+use rangekv_node::admin::{versioned_changes, ClusterAdmin, CALL_TIME_MAX};
 use rangekv_proto::admin as pb;
 use rangekv_proto::admin::distribution_client::DistributionClient;
 use rangekv_proto::admin::distribution_server::Distribution;
 use rangekv_proto::admin::watch_catalog_event::Payload;
 use rangekv_proto::RangeId;
-use rangekv_runtime::running_node::{Here, Running};
+use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use rangekv_runtime::world::{passed_on, PASSED_ON};
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -32,28 +32,28 @@ const WATCH_BEHIND_MAX: usize = 16;
 
 /// The gRPC service `Distribution`, which forwards its calls to the placement driver's leader.
 pub struct DistributionService {
-    here: Here,
-    catalog: Arc<Catalog>,
+    here: LocalStoreHandle,
+    catalog: Arc<RangeCatalog>,
 }
 
 /// A client of the placement driver's leader.
-type Leader = DistributionClient<Channel>;
+type PdLeaderClient = DistributionClient<Channel>;
 
 type Answer<T> = Result<Response<T>, Status>;
 
 /// What a watcher gets.
-type Events = Pin<Box<dyn Stream<Item = Result<pb::WatchCatalogEvent, Status>> + Send>>;
+type CatalogEventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchCatalogEvent, Status>> + Send>>;
 
 /// The kind of a call: a question, or an order that changes something. A question may be asked again if the leader did not answer.
 #[derive(Clone, Copy, PartialEq)]
-enum Call {
+enum CallEffect {
     Question,
     Order,
 }
 
 impl DistributionService {
     /// Answers for the store that is here, once it runs.
-    pub fn new(here: Here) -> Self {
+    pub fn new(here: LocalStoreHandle) -> Self {
         DistributionService {
             here,
             catalog: Arc::default(),
@@ -64,32 +64,32 @@ impl DistributionService {
     /// The leader runs `here`. Any other store passes the request on by `there`.
     async fn answer<C: Clone, T, H, R>(
         &self,
-        call: Call,
+        call: CallEffect,
         request: &Request<C>,
         here: impl Fn() -> H,
-        there: impl Fn(Leader, Request<C>) -> R,
+        there: impl Fn(PdLeaderClient, Request<C>) -> R,
     ) -> Answer<T>
     where
-        H: Future<Output = Result<T, NotHere>>,
+        H: Future<Output = Result<T, NotPdLeader>>,
         R: Future<Output = Answer<T>>,
     {
         let (node, there) = (self.here.running()?, &there);
-        let here = || async { Ok::<_, NotHere>(Ok(Response::new(here().await?))) };
+        let here = || async { Ok::<_, NotPdLeader>(Ok(Response::new(here().await?))) };
         let there = |leader| async move {
             let dialer = node.process.dialer_of(&leader);
             let connected = dialer.connect(&leader.address).await;
             let channel =
-                connected.map_err(|error| Failure::Unavailable(error.message().into()))?;
+                connected.map_err(|error| AdminError::Unavailable(error.message().into()))?;
             let leader = DistributionClient::new(channel);
             match there(leader, passed_on(request.get_ref().clone())).await {
-                Err(error) if call == Call::Question && error.code() == Code::Unavailable => {
-                    Err(Failure::Unavailable(error.message().into()))
+                Err(error) if call == CallEffect::Question && error.code() == Code::Unavailable => {
+                    Err(AdminError::Unavailable(error.message().into()))
                 }
                 // The leader's own words, and status.
                 reply => Ok(reply),
             }
         };
-        let cluster = Cluster::asked_by(node, request.metadata().contains_key(PASSED_ON));
+        let cluster = ClusterAdmin::asked_by(node, request.metadata().contains_key(PASSED_ON));
         let answered = cluster.forward(CALL_TIME_MAX, here, there).await;
         answered.map_err(status)?
     }
@@ -103,8 +103,9 @@ impl Distribution for DistributionService {
     ) -> Answer<pb::ListRoutesResponse> {
         let (node, catalog) = (self.here.running()?, &self.catalog);
         let here = || async { Ok(listed(node, &catalog.table(node).await?)) };
-        let there = |mut leader: Leader, it| async move { leader.list_routes(it).await };
-        self.answer(Call::Question, &request, here, there).await
+        let there = |mut leader: PdLeaderClient, it| async move { leader.list_routes(it).await };
+        self.answer(CallEffect::Question, &request, here, there)
+            .await
     }
 
     async fn get_route(
@@ -123,8 +124,9 @@ impl Distribution for DistributionService {
                 route: Some(route),
             })
         };
-        let there = |mut leader: Leader, it| async move { leader.get_route(it).await };
-        self.answer(Call::Question, &request, here, there).await
+        let there = |mut leader: PdLeaderClient, it| async move { leader.get_route(it).await };
+        self.answer(CallEffect::Question, &request, here, there)
+            .await
     }
 
     async fn split_range(
@@ -135,7 +137,8 @@ impl Distribution for DistributionService {
         let here = || async {
             let id = RangeId(asked.route_id);
             let version = asked.expected_catalog_version;
-            let done = versioned_changes::split(node, catalog, version, id, &asked.split_key).await?;
+            let done =
+                versioned_changes::split(node, catalog, version, id, &asked.split_key).await?;
             let (table, left, right) = done;
             Ok(pb::SplitRangeResponse {
                 catalog_version: table.version,
@@ -143,8 +146,8 @@ impl Distribution for DistributionService {
                 right: Some(route(node, table.range(right)?)),
             })
         };
-        let there = |mut leader: Leader, it| async move { leader.split_range(it).await };
-        self.answer(Call::Order, &request, here, there).await
+        let there = |mut leader: PdLeaderClient, it| async move { leader.split_range(it).await };
+        self.answer(CallEffect::Order, &request, here, there).await
     }
 
     async fn merge_range(
@@ -154,14 +157,15 @@ impl Distribution for DistributionService {
         let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
         let here = || async {
             let id = RangeId(asked.route_id);
-            let table = versioned_changes::merge(node, catalog, asked.expected_catalog_version, id).await?;
+            let table =
+                versioned_changes::merge(node, catalog, asked.expected_catalog_version, id).await?;
             Ok(pb::MergeRangeResponse {
                 catalog_version: table.version,
                 merged: Some(route(node, table.range(id)?)),
             })
         };
-        let there = |mut leader: Leader, it| async move { leader.merge_range(it).await };
-        self.answer(Call::Order, &request, here, there).await
+        let there = |mut leader: PdLeaderClient, it| async move { leader.merge_range(it).await };
+        self.answer(CallEffect::Order, &request, here, there).await
     }
 
     async fn move_replica(
@@ -179,8 +183,8 @@ impl Distribution for DistributionService {
                 route: Some(route(node, table.range(id)?)),
             })
         };
-        let there = |mut leader: Leader, it| async move { leader.move_replica(it).await };
-        self.answer(Call::Order, &request, here, there).await
+        let there = |mut leader: PdLeaderClient, it| async move { leader.move_replica(it).await };
+        self.answer(CallEffect::Order, &request, here, there).await
     }
 
     async fn transfer_leader(
@@ -195,27 +199,36 @@ impl Distribution for DistributionService {
                 route: entry.map(|entry| route(node, &entry)),
             })
         };
-        let there = |mut leader: Leader, it| async move { leader.transfer_leader(it).await };
-        self.answer(Call::Order, &request, here, there).await
+        let there =
+            |mut leader: PdLeaderClient, it| async move { leader.transfer_leader(it).await };
+        self.answer(CallEffect::Order, &request, here, there).await
     }
 
-    type WatchCatalogStream = Events;
+    type WatchCatalogStream = CatalogEventStream;
 
-    async fn watch_catalog(&self, request: Request<pb::WatchCatalogRequest>) -> Answer<Events> {
+    async fn watch_catalog(
+        &self,
+        request: Request<pb::WatchCatalogRequest>,
+    ) -> Answer<CatalogEventStream> {
         let (node, catalog) = (self.here.running()?, &self.catalog);
         let here = || async {
             let first = catalog.table(node).await?;
             Ok(watch(node.clone(), catalog.clone(), first))
         };
-        let there = |mut leader: Leader, it| async move {
-            let events: Events = Box::pin(leader.watch_catalog(it).await?.into_inner());
+        let there = |mut leader: PdLeaderClient, it| async move {
+            let events: CatalogEventStream = Box::pin(leader.watch_catalog(it).await?.into_inner());
             Ok(Response::new(events))
         };
-        self.answer(Call::Question, &request, here, there).await
+        self.answer(CallEffect::Question, &request, here, there)
+            .await
     }
 }
 
-fn watch(node: Arc<Running>, catalog: Arc<Catalog>, first: Table) -> Events {
+fn watch(
+    node: Arc<RunningNode>,
+    catalog: Arc<RangeCatalog>,
+    first: CatalogSnapshot,
+) -> CatalogEventStream {
     let (sender, receiver) = mpsc::channel(WATCH_BEHIND_MAX);
     tokio::spawn(async move {
         let event = |payload| pb::WatchCatalogEvent {
@@ -240,8 +253,8 @@ fn watch(node: Arc<Running>, catalog: Arc<Catalog>, first: Table) -> Events {
                             break Ok(event(Payload::Delta(delta)));
                         }
                     }
-                    Err(NotHere::Failed(failure)) => break Err(status(failure)),
-                    Err(NotHere::Leads(why)) => {
+                    Err(NotPdLeader::Failed(failure)) => break Err(status(failure)),
+                    Err(NotPdLeader::Leads(why)) => {
                         break Err(Status::unavailable(format!(
                             "the placement driver's leader has moved; watch again: {why}"
                         )))
@@ -254,7 +267,11 @@ fn watch(node: Arc<Running>, catalog: Arc<Catalog>, first: Table) -> Events {
 }
 
 /// From one table to a later one; `None` = they tell the same.
-fn delta(node: &Running, before: &Table, after: &Table) -> Option<pb::CatalogDelta> {
+fn delta(
+    node: &RunningNode,
+    before: &CatalogSnapshot,
+    after: &CatalogSnapshot,
+) -> Option<pb::CatalogDelta> {
     let (changed, removed) = difference(before, after);
     if changed.is_empty() && removed.is_empty() && before.version == after.version {
         return None;
@@ -268,9 +285,13 @@ fn delta(node: &Running, before: &Table, after: &Table) -> Option<pb::CatalogDel
 }
 
 /// Ranges that are new or other than before, sizes aside; ids of those that are gone.
-fn difference<'a>(before: &Table, after: &'a Table) -> (Vec<&'a Entry>, Vec<u64>) {
-    let known: BTreeMap<RangeId, &Entry> = before.entries.iter().map(|e| (e.range.id, e)).collect();
-    let same = |e: &&Entry| {
+fn difference<'a>(
+    before: &CatalogSnapshot,
+    after: &'a CatalogSnapshot,
+) -> (Vec<&'a CatalogRange>, Vec<u64>) {
+    let known: BTreeMap<RangeId, &CatalogRange> =
+        before.entries.iter().map(|e| (e.range.id, e)).collect();
+    let same = |e: &&CatalogRange| {
         let known = known.get(&e.range.id);
         known.is_some_and(|k| (&k.range, k.leader) == (&e.range, e.leader))
     };
@@ -280,14 +301,14 @@ fn difference<'a>(before: &Table, after: &'a Table) -> (Vec<&'a Entry>, Vec<u64>
     (changed, removed)
 }
 
-fn listed(node: &Running, table: &Table) -> pb::ListRoutesResponse {
+fn listed(node: &RunningNode, table: &CatalogSnapshot) -> pb::ListRoutesResponse {
     pb::ListRoutesResponse {
         catalog_version: table.version,
         routes: table.entries.iter().map(|e| route(node, e)).collect(),
     }
 }
 
-fn route(node: &Running, entry: &Entry) -> pb::RouteDescriptor {
+fn route(node: &RunningNode, entry: &CatalogRange) -> pb::RouteDescriptor {
     let range = &entry.range;
     let address = |store| node.book.grpc(store).unwrap_or_default();
     let state = match entry.leader {
@@ -325,8 +346,8 @@ mod tests {
     use bytes::Bytes;
     use rangekv_proto::{Epoch, LeaderHint, RangeDescriptor, StoreId};
 
-    fn entry(id: u64, start: &str, end: &str, version: u64, leader: u64) -> Entry {
-        Entry {
+    fn entry(id: u64, start: &str, end: &str, version: u64, leader: u64) -> CatalogRange {
+        CatalogRange {
             range: RangeDescriptor {
                 id: RangeId(id),
                 start: Bytes::copy_from_slice(start.as_bytes()),
@@ -347,7 +368,7 @@ mod tests {
 
     #[test]
     fn what_has_changed_between_two_tables() {
-        let table = |entries| Table {
+        let table = |entries| CatalogSnapshot {
             version: 1,
             entries,
         };
@@ -360,7 +381,7 @@ mod tests {
         let led = table(vec![entry(1, "", "b", 1, 1), entry(2, "b", "", 1, 3)]);
         let mut larger = whole.clone();
         larger.entries[1].size_bytes += 1;
-        let ids = |(changed, removed): (Vec<&Entry>, Vec<u64>)| {
+        let ids = |(changed, removed): (Vec<&CatalogRange>, Vec<u64>)| {
             let changed: Vec<u64> = changed.iter().map(|e| e.range.id.0).collect();
             (changed, removed)
         };

@@ -8,10 +8,10 @@ use axum::extract::{Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::middleware::{from_fn_with_state, Next};
 use axum::response::Response;
-use rangekv_net::acceptor::Visitor;
+use rangekv_net::acceptor::PeerInfo;
 use rangekv_net::tls::Role;
 use rangekv_proto::admin::*;
-use rangekv_runtime::secure::access::{Access, Caller, Public};
+use rangekv_runtime::secure::access::{AccessControl, Caller, PublicEndpoint};
 use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::Status;
@@ -22,15 +22,15 @@ const PREFIX_BYTES: usize = 5;
 /// As tonic's own limit for a message.
 const ORDER_BYTES_MAX: usize = 4 << 20;
 
-enum Method {
+enum MethodPolicy {
     /// It needs this role.
     For(Role),
     /// An administrator changes the cluster. The function describes the message.
     Order(fn(&[u8]) -> String),
 }
 
-fn method(service: &str, name: &str) -> Method {
-    use Method::{For, Order};
+fn method(service: &str, name: &str) -> MethodPolicy {
+    use MethodPolicy::{For, Order};
     match (service, name) {
         (
             HEALTH
@@ -73,8 +73,8 @@ fn show<M: prost::Message + Default + std::fmt::Debug>(message: &[u8]) -> String
 }
 
 /// Puts the guard before all of `routes`.
-pub fn guarded(routes: Routes, access: Arc<Access>) -> Routes {
-    let guard = |State(access): State<Arc<Access>>, request: Request, next: Next| async move {
+pub fn guarded(routes: Routes, access: Arc<AccessControl>) -> Routes {
+    let guard = |State(access): State<Arc<AccessControl>>, request: Request, next: Next| async move {
         pass(&access, request, next)
             .await
             .unwrap_or_else(Status::into_http)
@@ -92,23 +92,23 @@ fn unguarded() -> Status {
     Status::internal("the caller is not known")
 }
 
-async fn pass(access: &Access, request: Request, next: Next) -> Result<Response, Status> {
+async fn pass(access: &AccessControl, request: Request, next: Next) -> Result<Response, Status> {
     let action = request.uri().path().trim_start_matches('/').to_owned();
     let (service, name) = action.split_once('/').unwrap_or_default();
-    let visitor = request.extensions().get::<Option<Arc<Visitor>>>();
+    let visitor = request.extensions().get::<Option<Arc<PeerInfo>>>();
     let visitor = visitor.cloned().flatten().ok_or_else(unguarded)?;
     let authorization = request.headers().get(AUTHORIZATION).map(AsRef::as_ref);
-    if service == HEALTH && access.public.contains(&Public::Health) {
+    if service == HEALTH && access.public.contains(&PublicEndpoint::Health) {
         return Ok(next.run(request).await);
     }
     let method = method(service, name);
     let needed = match method {
-        Method::For(role) => role,
-        Method::Order(_) => Role::Operator,
+        MethodPolicy::For(role) => role,
+        MethodPolicy::Order(_) => Role::Operator,
     };
     let caller = access.admit(&visitor, authorization, &action, needed)?;
     let (mut head, body) = request.into_parts();
-    let Method::Order(show) = method else {
+    let MethodPolicy::Order(show) = method else {
         head.extensions.insert(caller);
         return Ok(next.run(Request::from_parts(head, body)).await);
     };

@@ -9,7 +9,7 @@ use axum::response::Response;
 use futures::StreamExt;
 use parking_lot::Mutex;
 use rangekv_model::memory::is_safe;
-use rangekv_net::acceptor::Visitor;
+use rangekv_net::acceptor::PeerInfo;
 use rangekv_proto::reservation::copies;
 use std::sync::{Arc, Weak};
 use tonic::service::Routes;
@@ -22,11 +22,11 @@ const REQUEST_BYTES_MIN: usize = 4 << 10;
 
 /// The open connections for gRPC.
 #[derive(Default)]
-pub struct Connections(Mutex<Vec<Weak<Visitor>>>);
+pub struct Connections(Mutex<Vec<Weak<PeerInfo>>>);
 
 impl Connections {
     /// Counts a new connection, unless there is no memory for it. Returns whether it did.
-    pub fn admit(&self, visitor: &Arc<Visitor>) -> bool {
+    pub fn admit(&self, visitor: &Arc<PeerInfo>) -> bool {
         let mut open = self.0.lock();
         open.retain(|visitor| visitor.strong_count() > 0);
         let fits = open.len() < CONNECTIONS_MIN || is_safe(0);

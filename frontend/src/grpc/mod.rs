@@ -15,18 +15,18 @@ mod group;
 mod guard;
 mod operations;
 
-use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::failure::AdminError;
 use tonic::Status;
 
 /// A failure in gRPC's words.
-fn status(failure: Failure) -> Status {
+fn status(failure: AdminError) -> Status {
     let message = failure.message().to_owned();
     match failure {
-        Failure::Invalid(_) => Status::invalid_argument(message),
-        Failure::NotFound(_) => Status::not_found(message),
-        Failure::Stale(_) => Status::aborted(message),
-        Failure::Refused(_) => Status::failed_precondition(message),
-        Failure::Unavailable(_) => Status::unavailable(message),
-        Failure::Unknown(_) => Status::unknown(message),
+        AdminError::Invalid(_) => Status::invalid_argument(message),
+        AdminError::NotFound(_) => Status::not_found(message),
+        AdminError::Stale(_) => Status::aborted(message),
+        AdminError::Refused(_) => Status::failed_precondition(message),
+        AdminError::Unavailable(_) => Status::unavailable(message),
+        AdminError::Unknown(_) => Status::unknown(message),
     }
 }

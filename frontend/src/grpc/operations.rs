@@ -1,7 +1,7 @@
 //! Operations that were begun, by token. An operation goes on even if nobody waits for it.
 
 use parking_lot::Mutex;
-use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::failure::AdminError;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::time::Duration;
@@ -11,22 +11,22 @@ use tokio::sync::watch;
 const KEPT_MAX: usize = 1_024;
 
 /// What came of an operation; `None` = it goes on.
-type Outcome = Option<Result<u64, Failure>>;
+type Outcome = Option<Result<u64, AdminError>>;
 
 /// The operations that callers have begun, by token.
 #[derive(Default)]
-pub struct Operations {
+pub struct OperationRegistry {
     /// Held to look at, never across a wait.
     kept: Mutex<VecDeque<(String, watch::Receiver<Outcome>)>>,
 }
 
-impl Operations {
+impl OperationRegistry {
     /// Begins `work`, which ends with an index, and waits for its end up to `time_budget`. Its
     /// token, and what came of it.
     pub async fn begin(
         &self,
         time_budget: Duration,
-        work: impl Future<Output = Result<u64, Failure>> + Send + 'static,
+        work: impl Future<Output = Result<u64, AdminError>> + Send + 'static,
     ) -> (String, Outcome) {
         let (sender, receiver) = watch::channel(None);
         tokio::spawn(async move {
@@ -64,11 +64,11 @@ impl Operations {
     }
 }
 
-async fn end_of(mut receiver: watch::Receiver<Outcome>) -> Result<u64, Failure> {
+async fn end_of(mut receiver: watch::Receiver<Outcome>) -> Result<u64, AdminError> {
     match receiver.wait_for(Option::is_some).await {
         Ok(outcome) => outcome.clone().expect("waited for"),
         // Its task panicked.
-        Err(_) => Err(Failure::Unknown("the operation was dropped".into())),
+        Err(_) => Err(AdminError::Unknown("the operation was dropped".into())),
     }
 }
 
@@ -79,7 +79,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_operation_outlives_the_time_budget_of_its_caller() {
-        let operations = Operations::default();
+        let operations = OperationRegistry::default();
         let (finish, finished) = oneshot::channel();
         let work = async { Ok(finished.await.unwrap_or(0)) };
         let (token, outcome) = operations.begin(Duration::from_millis(1), work).await;
@@ -94,7 +94,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_token_goes_first() {
-        let operations = Operations::default();
+        let operations = OperationRegistry::default();
         let mut tokens = Vec::new();
         for index in 0..KEPT_MAX as u64 + 1 {
             let (token, outcome) = operations

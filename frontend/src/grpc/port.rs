@@ -5,21 +5,21 @@ use crate::grpc::backup::BackupService;
 use crate::grpc::distribution::DistributionService;
 use crate::grpc::guard::guarded;
 use crate::grpc::memory_budget::{bounded, Connections};
-use crate::grpc::raft_admin::Groups;
-use crate::grpc::stores::Service;
+use crate::grpc::raft_admin::RaftAdminService;
+use crate::grpc::stores::InterStoreService;
 use crate::http::wrong_port::tell_http_clients;
 use anyhow::Context;
+use rangekv_net::acceptor::{Acceptor, PeerInfo};
 use rangekv_net::dial::{
     CONNECTION_WINDOW, CONNECT_TIME_MAX, GRPC_MESSAGE_BYTES_MAX, STREAM_WINDOW,
 };
-use rangekv_net::acceptor::{Gate, Visitor};
-use rangekv_net::stream::Stream;
+use rangekv_net::stream::MaybeTlsStream;
 use rangekv_proto::admin::distribution_server::DistributionServer;
 use rangekv_proto::admin::raft_admin_server::RaftAdminServer;
 use rangekv_proto::backup::backup_server::BackupServer;
 use rangekv_proto::internal::internal_server::InternalServer;
 use rangekv_proto::FILE_DESCRIPTOR_SET;
-use rangekv_runtime::running_node::Here;
+use rangekv_runtime::running_node::LocalStoreHandle;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,13 +49,13 @@ const HEALTH_BYTES_MAX: usize = 1024;
 /// Calls at the same time on one connection.
 const CALLS_MAX: u32 = 256;
 
-type Accepted = std::io::Result<Stream>;
+type AcceptResult = std::io::Result<MaybeTlsStream>;
 
 /// Serves until dropped. HTTP clients are told where `http` is. The reporter says how the store is; at
 /// first, that it is not serving.
 pub async fn serve(
-    gate: Gate,
-    here: Here,
+    gate: Acceptor,
+    here: LocalStoreHandle,
     http: &str,
 ) -> anyhow::Result<(HealthReporter, impl Future<Output = anyhow::Result<()>>)> {
     let (reporter, health) = tonic_health::server::health_reporter();
@@ -71,7 +71,7 @@ pub async fn serve(
     };
     let (grpc, incoming) = mpsc::channel(ACCEPTED_MAX);
     let access = here.access.clone();
-    let service = Service { here: here.clone() };
+    let service = InterStoreService { here: here.clone() };
     let accepting = accept(gate, service.clone(), grpc);
     let internal = InternalServer::new(service)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
@@ -81,7 +81,7 @@ pub async fn serve(
         .max_encoding_message_size(usize::MAX);
     let routes = Routes::new(internal)
         .add_service(backup)
-        .add_service(RaftAdminServer::new(Groups::new(here.clone())))
+        .add_service(RaftAdminServer::new(RaftAdminService::new(here.clone())))
         .add_service(DistributionServer::new(DistributionService::new(here)))
         .add_service(health.max_decoding_message_size(HEALTH_BYTES_MAX))
         .add_service(reflection().build_v1().context("gRPC reflection")?)
@@ -107,7 +107,7 @@ pub async fn serve(
 }
 
 /// Deals out connections: gRPC's to `grpc`, links to the service itself.
-async fn accept(mut gate: Gate, service: Service, grpc: mpsc::Sender<Accepted>) {
+async fn accept(mut gate: Acceptor, service: InterStoreService, grpc: mpsc::Sender<AcceptResult>) {
     let (mut connections, open) = (JoinSet::new(), Arc::<Connections>::default());
     loop {
         tokio::select! {
@@ -123,10 +123,10 @@ async fn accept(mut gate: Gate, service: Service, grpc: mpsc::Sender<Accepted>) 
 }
 
 async fn serve_one(
-    mut stream: Stream,
-    visitor: Arc<Visitor>,
-    service: Service,
-    grpc: mpsc::Sender<Accepted>,
+    mut stream: MaybeTlsStream,
+    visitor: Arc<PeerInfo>,
+    service: InterStoreService,
+    grpc: mpsc::Sender<AcceptResult>,
     open: Arc<Connections>,
 ) {
     match tokio::time::timeout(CONNECT_TIME_MAX, stream.is_link()).await {

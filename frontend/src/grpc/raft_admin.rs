@@ -1,22 +1,22 @@
 //! The service `RaftAdmin`, which is about one Raft group at a time.
 
 use super::group::group as group_of;
-use super::operations::Operations;
+use super::operations::OperationRegistry;
 use super::status;
-use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::groups::{
-    ask_leader_here, best_successor, truncate_log, is_here, leader_address, leader_status, not_here,
-    own_status,
+    ask_leader_here, best_successor, is_here, leader_address, leader_status, not_here, own_status,
+    truncate_log,
 };
 use rangekv_node::admin::members::MembershipChange::{Demoted, Gone, Learner, Promoted, Voter};
 use rangekv_node::admin::members::{check_version, ChangeProgress, MembershipChange};
 use rangekv_node::admin::stores::{role_name, store_name};
-use rangekv_node::admin::{Cluster, CALL_TIME_MAX};
+use rangekv_node::admin::{ClusterAdmin, CALL_TIME_MAX};
 use rangekv_proto::admin::raft_admin_server::RaftAdmin;
 use rangekv_proto::admin::{Future as Begun, *};
 use rangekv_proto::internal::{admin_command::Kind, ReplicaStatus};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId, PLACEMENT_RANGE};
-use rangekv_runtime::running_node::{Here, Running};
+use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -28,37 +28,37 @@ const TIME_BUDGET: Duration = Duration::from_secs(8);
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The gRPC service `RaftAdmin`, whose calls each concern one Raft group.
-pub struct Groups {
-    here: Here,
-    operations: Operations,
+pub struct RaftAdminService {
+    here: LocalStoreHandle,
+    operations: OperationRegistry,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
 
 /// The group that a request is about, as the store that was asked sees it.
-struct Group {
-    node: Arc<Running>,
+struct RaftGroupView {
+    node: Arc<RunningNode>,
     range: RangeId,
 }
 
-impl Groups {
+impl RaftAdminService {
     /// Answers for the store that is here, once it runs.
-    pub fn new(here: Here) -> Self {
-        Groups {
+    pub fn new(here: LocalStoreHandle) -> Self {
+        RaftAdminService {
             here,
-            operations: Operations::default(),
+            operations: OperationRegistry::default(),
         }
     }
 
-    fn asked<T>(&self, request: &Request<T>, group_id: u64) -> Result<Group, Status> {
+    fn asked<T>(&self, request: &Request<T>, group_id: u64) -> Result<RaftGroupView, Status> {
         let range = group_of(request.metadata(), group_id)?;
         let node = self.here.running()?.clone();
-        Ok(Group { node, range })
+        Ok(RaftGroupView { node, range })
     }
 
     async fn begin(
         &self,
-        work: impl Future<Output = Result<u64, Failure>> + Send + 'static,
+        work: impl Future<Output = Result<u64, AdminError>> + Send + 'static,
     ) -> Answer<Begun> {
         let (operation_token, outcome) = self.operations.begin(TIME_BUDGET, work).await;
         let index = match outcome {
@@ -78,7 +78,7 @@ impl Groups {
     /// A change of the members, checked before it begins.
     async fn change(
         &self,
-        group: Group,
+        group: RaftGroupView,
         (id, address): (&str, &str),
         previous_index: u64,
         wanted_change: impl FnOnce(StoreId) -> MembershipChange,
@@ -88,11 +88,11 @@ impl Groups {
         let store = group.store(id, address).await?;
         let wanted_change = wanted_change(store);
         self.begin(async move {
-            let cluster = Cluster::of(&group.node);
+            let cluster = ClusterAdmin::of(&group.node);
             let progress = cluster.pursue(group.range, wanted_change, CHANGE_TIME_MAX);
             match progress.await? {
                 ChangeProgress::Met(range) => Ok(range.epoch.conf_version),
-                ChangeProgress::UnderWay(what) => Err(Failure::Unknown(format!(
+                ChangeProgress::UnderWay(what) => Err(AdminError::Unknown(format!(
                     "not done after {CHANGE_TIME_MAX:?}: {what}"
                 ))),
             }
@@ -101,7 +101,7 @@ impl Groups {
     }
 
     /// A transfer of the leadership, to the best suited voter if `id` and `address` are empty.
-    async fn transfer(&self, group: Group, id: &str, address: &str) -> Answer<Begun> {
+    async fn transfer(&self, group: RaftGroupView, id: &str, address: &str) -> Answer<Begun> {
         let (leader, range) = group.leader().await?;
         let target = match (id, address) {
             ("", "") => best_successor(&leader, &range).map_err(status)?,
@@ -114,14 +114,14 @@ impl Groups {
             (id, address) => group.store(id, address).await?,
         };
         self.begin(async move {
-            let cluster = Cluster::of(&group.node);
+            let cluster = ClusterAdmin::of(&group.node);
             Ok(cluster.transfer_leader(group.range, target).await?.term)
         })
         .await
     }
 }
 
-impl Group {
+impl RaftGroupView {
     /// What this store's replica says of itself.
     async fn replica(&self) -> Result<(ReplicaStatus, RangeDescriptor), Status> {
         own_status(&self.node, self.range).await.map_err(status)
@@ -147,7 +147,7 @@ impl Group {
 
     /// The registered store called `id`.
     async fn store(&self, id: &str, address: &str) -> Result<StoreId, Status> {
-        let found = Cluster::of(&self.node).find(id, address).await;
+        let found = ClusterAdmin::of(&self.node).find(id, address).await;
         found.map_err(status)
     }
 
@@ -161,7 +161,7 @@ impl Group {
 }
 
 #[tonic::async_trait]
-impl RaftAdmin for Groups {
+impl RaftAdmin for RaftAdminService {
     async fn state(&self, request: Request<StateRequest>) -> Answer<StateResponse> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let state = match group.replica().await?.0.role.as_str() {
@@ -268,13 +268,13 @@ impl RaftAdmin for Groups {
     }
 
     async fn verify_leader(&self, request: Request<VerifyLeaderRequest>) -> Answer<Begun> {
-        let Group { node, range } = self.asked(&request, request.get_ref().group_id)?;
+        let RaftGroupView { node, range } = self.asked(&request, request.get_ref().group_id)?;
         let work = async move { ask_leader_here(&node, range, Kind::VerifyLeader(true)).await };
         self.begin(work).await
     }
 
     async fn barrier(&self, request: Request<BarrierRequest>) -> Answer<Begun> {
-        let Group { node, range } = self.asked(&request, request.get_ref().group_id)?;
+        let RaftGroupView { node, range } = self.asked(&request, request.get_ref().group_id)?;
         let work = async move { ask_leader_here(&node, range, Kind::Barrier(true)).await };
         self.begin(work).await
     }
@@ -403,7 +403,7 @@ fn unknown_token(token: &str) -> Status {
     ))
 }
 
-impl Group {
+impl RaftGroupView {
     fn describe(&self, replica: &ReplicaStatus, range: &RangeDescriptor) -> StatusResponse {
         let leader = replica.leader.map(|hint| StoreId(hint.store));
         let state = match replica.role.as_str() {

@@ -7,21 +7,21 @@
 
 use super::guard::caller;
 use crate::ctl;
+use rangekv_net::acceptor::PeerInfo;
 use rangekv_net::dial::CONNECT_TIME_MAX;
 use rangekv_net::frame::Frame;
-use rangekv_net::acceptor::Visitor;
-use rangekv_net::greeting::Greeting;
-use rangekv_net::link::{self, Open};
-use rangekv_net::reader::Reader;
-use rangekv_net::replies::Replies;
-use rangekv_net::stream::Stream;
+use rangekv_net::greeting::StoreHandshake;
+use rangekv_net::link::{self, OpenLink};
+use rangekv_net::reader::FrameReader;
+use rangekv_net::replies::ResponseSender;
+use rangekv_net::stream::MaybeTlsStream;
 use rangekv_net::tls::Role;
-use rangekv_net::SentCall;
-use rangekv_node::client::Target;
-use rangekv_node::identity::join;
-use rangekv_node::identity::rejoin;
+use rangekv_net::OutgoingCall;
 use rangekv_node::admin::commands;
 use rangekv_node::admin::wire::LEADER_HINT;
+use rangekv_node::client::RouteTarget;
+use rangekv_node::identity::join;
+use rangekv_node::identity::rejoin;
 use rangekv_proto::frame::get_call;
 use rangekv_proto::internal::internal_server::Internal;
 use rangekv_proto::internal::{
@@ -29,8 +29,8 @@ use rangekv_proto::internal::{
     ProbeRequest, SnapshotAck, SnapshotChunk,
 };
 use rangekv_proto::{ReplySink, StoreId};
-use rangekv_runtime::pubsub::Incoming;
-use rangekv_runtime::running_node::{Here, Running};
+use rangekv_runtime::pubsub::IncomingLink;
+use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use rangekv_runtime::secure::access::Caller;
 use rangekv_runtime::world::PASSED_ON;
 use std::sync::Arc;
@@ -38,16 +38,16 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// The gRPC service that answers the calls of other stores.
 #[derive(Clone)]
-pub struct Service {
-    pub here: Here,
+pub struct InterStoreService {
+    pub here: LocalStoreHandle,
 }
 
-impl Service {
+impl InterStoreService {
     /// Somebody else may have the answer: the placement driver's leader, if it is known.
     fn unavailable(&self, why: String) -> Status {
         let mut status = Status::unavailable(why);
         let hint = self.here.running.get().and_then(|node| {
-            let leader = node.client.route(Target::Placement)?.leader?.store;
+            let leader = node.client.route(RouteTarget::Placement)?.leader?.store;
             node.book.grpc(leader)
         });
         if let Some(address) = hint.and_then(|address| address.parse().ok()) {
@@ -57,7 +57,11 @@ impl Service {
     }
 
     /// The caller, if it is of this cluster and means this store.
-    fn greeted(&self, caller: &Caller, greeting: &Greeting) -> Result<&Arc<Running>, Status> {
+    fn greeted(
+        &self,
+        caller: &Caller,
+        greeting: &StoreHandshake,
+    ) -> Result<&Arc<RunningNode>, Status> {
         if self.here.membership.identity().is_none() {
             self.here.membership.was_called(greeting);
         }
@@ -69,7 +73,7 @@ impl Service {
     }
 
     /// Serves a connection that began as a link until it ends.
-    pub async fn link(self, mut stream: Stream, visitor: &Arc<Visitor>) {
+    pub async fn link(self, mut stream: MaybeTlsStream, visitor: &Arc<PeerInfo>) {
         let greeting = tokio::time::timeout(CONNECT_TIME_MAX, link::read_greeting(&mut stream));
         let Ok(Ok((greeting, target))) = greeting.await else {
             return tracing::debug!("a link without a greeting");
@@ -101,9 +105,9 @@ impl Service {
             Ok(socket) => Arc::new(socket),
             Err(error) => return tracing::warn!(%error, "a link's socket"),
         };
-        let replies = Arc::new(Replies::default());
+        let replies = Arc::new(ResponseSender::default());
         let session = replies.open(stream.clone());
-        let link = Open {
+        let link = OpenLink {
             stream,
             sending: replies.clone(),
             session,
@@ -116,7 +120,7 @@ impl Service {
             sink: replies.clone(),
         };
         let ended = tokio::select! {
-            ended = link::run(link, &worker, Reader::default(), move |frame| receiver.take(frame), || false) => ended.to_string(),
+            ended = link::run(link, &worker, FrameReader::default(), move |frame| receiver.take(frame), || false) => ended.to_string(),
             why = dialer.revoked(visitor.principal.clone()) => why,
         };
         tracing::debug!(from = %greeting.from, %ended, "link from store ended");
@@ -125,7 +129,7 @@ impl Service {
 }
 
 /// Refuses a caller whose certificate is not that of `store`.
-fn check_id(caller: &Caller, running: &Running, store: StoreId) -> Result<(), Status> {
+fn check_id(caller: &Caller, running: &RunningNode, store: StoreId) -> Result<(), Status> {
     match &caller.principal {
         Some(principal) if !running.book.may_be(store, &principal.name) => {
             let why = format!(
@@ -140,9 +144,9 @@ fn check_id(caller: &Caller, running: &Running, store: StoreId) -> Result<(), St
 /// Takes what comes on a link, on the worker's thread.
 struct LinkReceiver {
     from: StoreId,
-    running: Arc<Running>,
+    running: Arc<RunningNode>,
     /// Begins with the first Pub/Sub message: they all come on one of a store's links.
-    messages: Option<Incoming>,
+    messages: Option<IncomingLink>,
     sink: Arc<dyn ReplySink>,
 }
 
@@ -153,7 +157,7 @@ impl LinkReceiver {
         if !frame.raft.is_empty() {
             running.mailbox.push_raft(self.from, frame.raft);
         }
-        let (mut requests, mut calls): (_, Vec<SentCall>) = (frame.requests, Vec::new());
+        let (mut requests, mut calls): (_, Vec<OutgoingCall>) = (frame.requests, Vec::new());
         while !requests.is_empty() {
             match get_call(&mut requests) {
                 Ok((token, message)) if message.message().is_some() => {
@@ -176,12 +180,15 @@ impl LinkReceiver {
 }
 
 #[tonic::async_trait]
-impl Internal for Service {
+impl Internal for InterStoreService {
     async fn send_snapshot(
         &self,
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<SnapshotAck>, Status> {
-        let running = self.greeted(&caller(&request)?, &Greeting::read(request.metadata())?)?;
+        let running = self.greeted(
+            &caller(&request)?,
+            &StoreHandshake::read(request.metadata())?,
+        )?;
         let ack = running.snapshots.receive(request.into_inner()).await?;
         Ok(Response::new(ack))
     }

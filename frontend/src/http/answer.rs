@@ -14,7 +14,7 @@ const JSON: &str = "application/json; charset=utf-8";
 
 /// The cause of a failed request.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Failure {
+pub enum HttpError {
     /// 400: the request is malformed. The text quotes the malformed part.
     BadRequest(String),
     /// 401: the credentials are missing or wrong.
@@ -42,10 +42,10 @@ pub enum Failure {
     },
 }
 
-impl Failure {
+impl HttpError {
     /// A 503 that names no leader.
     pub fn unavailable(why: impl Into<String>) -> Self {
-        Failure::Unavailable {
+        HttpError::Unavailable {
             why: why.into(),
             leader: None,
         }
@@ -53,62 +53,62 @@ impl Failure {
 
     fn status(&self) -> StatusCode {
         match self {
-            Failure::BadRequest(_) => StatusCode::BAD_REQUEST,
-            Failure::Unauthorized(_) => StatusCode::UNAUTHORIZED,
-            Failure::Forbidden(_) => StatusCode::FORBIDDEN,
-            Failure::NotFound(_) => StatusCode::NOT_FOUND,
-            Failure::MethodNotAllowed { .. } => StatusCode::METHOD_NOT_ALLOWED,
-            Failure::UnsupportedMediaType(_) => StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            Failure::Misdirected(_) => StatusCode::MISDIRECTED_REQUEST,
-            Failure::Unavailable { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            HttpError::BadRequest(_) => StatusCode::BAD_REQUEST,
+            HttpError::Unauthorized(_) => StatusCode::UNAUTHORIZED,
+            HttpError::Forbidden(_) => StatusCode::FORBIDDEN,
+            HttpError::NotFound(_) => StatusCode::NOT_FOUND,
+            HttpError::MethodNotAllowed { .. } => StatusCode::METHOD_NOT_ALLOWED,
+            HttpError::UnsupportedMediaType(_) => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            HttpError::Misdirected(_) => StatusCode::MISDIRECTED_REQUEST,
+            HttpError::Unavailable { .. } => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
 
     /// The kind of the failure in one word.
     pub fn word(&self) -> &'static str {
         match self {
-            Failure::BadRequest(_) => "bad-request",
-            Failure::Unauthorized(_) => "unauthorized",
-            Failure::Forbidden(_) => "forbidden",
-            Failure::NotFound(_) => "not-found",
-            Failure::MethodNotAllowed { .. } => "method-not-allowed",
-            Failure::UnsupportedMediaType(_) => "unsupported-media-type",
-            Failure::Misdirected(_) => "misdirected",
-            Failure::Unavailable { .. } => "unavailable",
+            HttpError::BadRequest(_) => "bad-request",
+            HttpError::Unauthorized(_) => "unauthorized",
+            HttpError::Forbidden(_) => "forbidden",
+            HttpError::NotFound(_) => "not-found",
+            HttpError::MethodNotAllowed { .. } => "method-not-allowed",
+            HttpError::UnsupportedMediaType(_) => "unsupported-media-type",
+            HttpError::Misdirected(_) => "misdirected",
+            HttpError::Unavailable { .. } => "unavailable",
         }
     }
 
     /// The HTTP response for this failure.
     pub fn response(&self) -> Response {
         let message = match self {
-            Failure::MethodNotAllowed { asked, allowed } => {
+            HttpError::MethodNotAllowed { asked, allowed } => {
                 format!("{asked}: this path takes {allowed}")
             }
-            Failure::BadRequest(why)
-            | Failure::Unauthorized(why)
-            | Failure::Forbidden(why)
-            | Failure::NotFound(why)
-            | Failure::UnsupportedMediaType(why)
-            | Failure::Misdirected(why)
-            | Failure::Unavailable { why, .. } => why.clone(),
+            HttpError::BadRequest(why)
+            | HttpError::Unauthorized(why)
+            | HttpError::Forbidden(why)
+            | HttpError::NotFound(why)
+            | HttpError::UnsupportedMediaType(why)
+            | HttpError::Misdirected(why)
+            | HttpError::Unavailable { why, .. } => why.clone(),
         };
         let mut body = json!({ "success": false, "error": self.word(), "message": message });
-        if let Failure::Unavailable { leader, .. } = self {
+        if let HttpError::Unavailable { leader, .. } = self {
             body["leader"] = leader.clone().unwrap_or(Value::Null);
         }
         let mut response = bytes_response(self.status(), JSON, encode(&body));
         let headers = response.headers_mut();
         match self {
-            Failure::MethodNotAllowed { allowed, .. } => {
+            HttpError::MethodNotAllowed { allowed, .. } => {
                 headers.insert(header::ALLOW, HeaderValue::from_static(allowed));
             }
-            Failure::Unauthorized(_) => {
+            HttpError::Unauthorized(_) => {
                 // A browser then asks for a password, which is the token.
                 for scheme in ["Basic realm=\"RangeKV\"", "Bearer realm=\"RangeKV\""] {
                     headers.append(header::WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
                 }
             }
-            Failure::Unavailable { .. } => {
+            HttpError::Unavailable { .. } => {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
             }
             _ => {}
@@ -119,30 +119,30 @@ impl Failure {
 
 /// JSON with an ETag, so that unchanged content is not sent again.
 #[derive(Debug)]
-pub struct Answer {
+pub struct JsonResponse {
     status: StatusCode,
     body: Vec<u8>,
     etag: String,
 }
 
-impl Answer {
+impl JsonResponse {
     /// An answer with status 200.
-    pub fn json(value: &impl Serialize) -> Answer {
-        Answer::with_status(StatusCode::OK, value)
+    pub fn json(value: &impl Serialize) -> JsonResponse {
+        JsonResponse::with_status(StatusCode::OK, value)
     }
 
     /// As [`json`](Self::json), with another status.
-    pub fn with_status(status: StatusCode, value: &impl Serialize) -> Answer {
+    pub fn with_status(status: StatusCode, value: &impl Serialize) -> JsonResponse {
         let body = encode(value);
         let etag = format!("W/\"{}\"", digest(&body));
-        Answer { status, body, etag }
+        JsonResponse { status, body, etag }
     }
 
     /// An answer with status 200 whose ETag begins with `revision`.
-    pub fn revised(revision: u64, value: &impl Serialize) -> Answer {
+    pub fn revised(revision: u64, value: &impl Serialize) -> JsonResponse {
         let body = encode(value);
         let etag = format!("W/\"{revision}-{}\"", digest(&body));
-        Answer {
+        JsonResponse {
             status: StatusCode::OK,
             body,
             etag,
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn what_a_client_has_is_not_sent_again() {
-        let answer = || Answer::revised(7, &json!({ "nodes": [] }));
+        let answer = || JsonResponse::revised(7, &json!({ "nodes": [] }));
         let etag = answer().etag;
         assert!(etag.starts_with("W/\"7-"), "{etag}");
         let status = |method: Method, asked: &str| {
@@ -249,14 +249,14 @@ mod tests {
 
     #[test]
     fn failures_carry_their_remedy() {
-        let not_allowed = Failure::MethodNotAllowed {
+        let not_allowed = HttpError::MethodNotAllowed {
             asked: "DELETE /health".into(),
             allowed: "GET, HEAD",
         };
         let response = not_allowed.response();
         assert_eq!(response.status(), 405);
         assert_eq!(response.headers()[header::ALLOW], "GET, HEAD");
-        let unavailable = Failure::Unavailable {
+        let unavailable = HttpError::Unavailable {
             why: "range 1 has no leader".into(),
             leader: Some(json!({ "store": 2 })),
         };

@@ -16,7 +16,7 @@
 //!
 //! The DynamoDB frontend has a rule of its own (`runtime/src/cors.rs`), because SDKs in web pages are meant to use it.
 
-use super::answer::Failure;
+use super::answer::HttpError;
 use axum::http::{header, HeaderMap, Method, Uri};
 use rangekv_node::identity::membership::Addresses;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -43,7 +43,7 @@ pub fn check(
     uri: &Uri,
     headers: &HeaderMap,
     own: &Addresses,
-) -> Result<(), Failure> {
+) -> Result<(), HttpError> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or(""));
     let called = text(header::HOST.as_str())
         .or(uri.authority().map(|authority| authority.as_str()))
@@ -52,13 +52,13 @@ pub fn check(
     if let (true, Some(origin)) = (changes, text(header::ORIGIN.as_str())) {
         let site = origin.split_once("://").map_or("", |(_, site)| site);
         if !site.eq_ignore_ascii_case(called) || site.is_empty() {
-            return Err(Failure::Forbidden(format!(
+            return Err(HttpError::Forbidden(format!(
                 "a web page of {origin:?} asked for a change: {called} takes changes from its own pages, and from clients that are no browsers"
             )));
         }
     }
     if is_browser(headers) && !is_own_name(host(called), own) {
-        return Err(Failure::Misdirected(format!(
+        return Err(HttpError::Misdirected(format!(
             "a browser called this store {called:?}, a name that might belong to a page of somebody else: call it by its address, or start it with that name as --advertise-address"
         )));
     }

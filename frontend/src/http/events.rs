@@ -5,8 +5,8 @@
 //! unavailable, `trouble` says why. A page that receives no events therefore knows that its
 //! connection is broken.
 
-use super::answer::Failure;
-use super::routes::Site;
+use super::answer::HttpError;
+use super::routes::StatusSite;
 use axum::extract::State;
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
@@ -21,23 +21,23 @@ use std::time::Duration;
 const VIEWERS_MAX: usize = 64;
 
 /// A page that follows the events.
-struct Viewer {
-    site: Arc<Site>,
+struct EventSubscriber {
+    site: Arc<StatusSite>,
     turn: Duration,
     first: bool,
     seen: Option<Arc<str>>,
 }
 
-impl Drop for Viewer {
+impl Drop for EventSubscriber {
     fn drop(&mut self) {
         self.site.viewers.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// `GET /events`
-pub async fn follow(State(site): State<Arc<Site>>) -> Response {
+pub async fn follow(State(site): State<Arc<StatusSite>>) -> Response {
     let viewers = site.viewers.fetch_add(1, Ordering::Relaxed);
-    let viewer = Viewer {
+    let viewer = EventSubscriber {
         site,
         turn: Duration::from_secs(1),
         first: true,
@@ -45,12 +45,12 @@ pub async fn follow(State(site): State<Arc<Site>>) -> Response {
     };
     if viewers >= VIEWERS_MAX {
         let why = format!("{VIEWERS_MAX} pages follow this store already; try another store");
-        return Failure::unavailable(why).response();
+        return HttpError::unavailable(why).response();
     }
     Sse::new(events(viewer)).into_response()
 }
 
-fn events(viewer: Viewer) -> impl Stream<Item = Result<Event, Infallible>> {
+fn events(viewer: EventSubscriber) -> impl Stream<Item = Result<Event, Infallible>> {
     stream::unfold(viewer, |mut viewer| async move {
         if !std::mem::take(&mut viewer.first) {
             tokio::time::sleep(viewer.turn).await;
@@ -60,11 +60,11 @@ fn events(viewer: Viewer) -> impl Stream<Item = Result<Event, Infallible>> {
     })
 }
 
-impl Viewer {
+impl EventSubscriber {
     async fn next(&mut self) -> Event {
         let snapshot = match self.site.snapshot().await {
             Ok(snapshot) => snapshot,
-            Err(Failure::Unavailable { why, .. }) => {
+            Err(HttpError::Unavailable { why, .. }) => {
                 self.seen = None;
                 let failure = json!({ "why": why });
                 return Event::default().event("trouble").data(failure.to_string());

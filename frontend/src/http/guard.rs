@@ -1,30 +1,32 @@
 //! Checks the caller of every request to the status and key-value ports, before the body is read.
 
-use super::answer::Failure;
-use super::server::Guest;
+use super::answer::HttpError;
+use super::server::RequestConnection;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::http::Method;
 use axum::middleware::Next;
 use axum::response::Response;
 use rangekv_net::tls::Role;
-use rangekv_runtime::secure::access::{Access, Caller, Public, Refusal};
+use rangekv_runtime::secure::access::{AccessControl, AccessRefusal, Caller, PublicEndpoint};
 use std::sync::Arc;
 
 /// The guard of the status port: readers may look, and everything else needs the role `operator`. Handlers find the
 /// [`Caller`] among the request's extensions, except on paths that are open.
 pub async fn status(
-    State(access): State<Arc<Access>>,
-    ConnectInfo(guest): ConnectInfo<Guest>,
+    State(access): State<Arc<AccessControl>>,
+    ConnectInfo(guest): ConnectInfo<RequestConnection>,
     request: Request,
     next: Next,
 ) -> Response {
     let needed = match request.uri().path() {
         _ if ![Method::GET, Method::HEAD].contains(request.method()) => Role::Operator,
-        "/health" | "/ready" if access.public.contains(&Public::Health) => {
+        "/health" | "/ready" if access.public.contains(&PublicEndpoint::Health) => {
             return next.run(request).await
         }
-        "/metrics" if access.public.contains(&Public::Metrics) => return next.run(request).await,
+        "/metrics" if access.public.contains(&PublicEndpoint::Metrics) => {
+            return next.run(request).await
+        }
         _ => Role::Reader,
     };
     pass(&access, &guest, needed, request, next).await
@@ -32,8 +34,8 @@ pub async fn status(
 
 /// The guard of the key-value port.
 pub async fn kv(
-    State(access): State<Arc<Access>>,
-    ConnectInfo(guest): ConnectInfo<Guest>,
+    State(access): State<Arc<AccessControl>>,
+    ConnectInfo(guest): ConnectInfo<RequestConnection>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -41,8 +43,8 @@ pub async fn kv(
 }
 
 async fn pass(
-    access: &Access,
-    Guest(visitor): &Guest,
+    access: &AccessControl,
+    RequestConnection(visitor): &RequestConnection,
     needed: Role,
     mut request: Request,
     next: Next,
@@ -54,15 +56,17 @@ async fn pass(
             request.extensions_mut().insert::<Caller>(caller);
             next.run(request).await
         }
-        Err(refusal) => Failure::from(refusal).response(),
+        Err(refusal) => HttpError::from(refusal).response(),
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
+impl From<AccessRefusal> for HttpError {
+    fn from(refusal: AccessRefusal) -> Self {
         match refusal {
-            Refusal::Unknown(why) => Failure::Unauthorized(why),
-            Refusal::Connection(why) | Refusal::Denied(why) => Failure::Forbidden(why),
+            AccessRefusal::Unknown(why) => HttpError::Unauthorized(why),
+            AccessRefusal::Connection(why) | AccessRefusal::Denied(why) => {
+                HttpError::Forbidden(why)
+            }
         }
     }
 }

@@ -11,17 +11,17 @@
 //! Short memory doesn't make a store unhealthy, because supervisors restart unhealthy stores. Under
 //! too much load, one restart would only pass the load on to the next store.
 
-use super::answer::Answer;
-use super::snapshot::{hint, Snapshot};
+use super::answer::JsonResponse;
+use super::snapshot::{hint, StatusSnapshot};
 use axum::http::StatusCode;
 use futures::future::join_all;
+use rangekv_node::admin::groups::replica_status;
 use rangekv_node::health::checks::CERTIFICATE_ENDED;
 use rangekv_node::health::Severity;
-use rangekv_node::admin::groups::replica_status;
-use rangekv_pd::client::Behind;
+use rangekv_pd::client::LaggingVoters;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 use serde_json::{json, Value};
 use std::sync::atomic::Ordering;
 
@@ -49,7 +49,7 @@ pub struct LocalStatus {
     /// Whether the cluster has accepted this store since the process started.
     pub registered: bool,
     /// The store's replicas have yet to catch up, since the process started.
-    pub catching_up: Option<Behind>,
+    pub catching_up: Option<LaggingVoters>,
     /// Number of ranges to which the store can route requests.
     pub ranges_known: usize,
     /// Whether the store was asked to stop.
@@ -60,7 +60,7 @@ pub struct LocalStatus {
 
 impl LocalStatus {
     /// The facts about a store that has its place in a cluster.
-    pub fn of(node: &Running, stopping: bool) -> LocalStatus {
+    pub fn of(node: &RunningNode, stopping: bool) -> LocalStatus {
         let findings = node.health.findings();
         LocalStatus {
             node: node.identity.name.clone(),
@@ -70,9 +70,17 @@ impl LocalStatus {
             disk_full: node.disk.failure(),
             memory_short: node.stores.memory.failure(),
             certificate_ended: findings.iter().any(|it| *it.kind == CERTIFICATE_ENDED),
-            registered: node.heartbeats.membership_state.registered.load(Ordering::Relaxed),
-            catching_up: (!node.heartbeats.membership_state.caught_up.load(Ordering::Relaxed))
-                .then(|| *node.heartbeats.membership_state.behind.lock()),
+            registered: node
+                .heartbeats
+                .membership_state
+                .registered
+                .load(Ordering::Relaxed),
+            catching_up: (!node
+                .heartbeats
+                .membership_state
+                .caught_up
+                .load(Ordering::Relaxed))
+            .then(|| *node.heartbeats.membership_state.behind.lock()),
             ranges_known: node.cache.snapshot().cache.routes().len(),
             stopping,
             ..LocalStatus::default()
@@ -108,9 +116,9 @@ impl LocalStatus {
             Some(_) if self.ranges_known == 0 => obstacles.push("it knows no ranges".into()),
             Some(_) => match self.catching_up {
                 None => {}
-                Some(Behind::Unknown) => obstacles
+                Some(LaggingVoters::Unknown) => obstacles
                     .push("the placement driver has yet to hear how far its replicas are".into()),
-                Some(Behind::Voters(count)) => {
+                Some(LaggingVoters::Voters(count)) => {
                     obstacles.push(format!("it is catching up: {count} of its replicas lag"));
                 }
             },
@@ -135,13 +143,13 @@ impl LocalStatus {
 }
 
 /// `/health`, and `/health/detailed` of a store without a place in a cluster.
-pub fn health(local_status: &LocalStatus) -> Answer {
+pub fn health(local_status: &LocalStatus) -> JsonResponse {
     let why = local_status.ailments();
     with_reasons(&why, &local_status.body("healthy", "unhealthy", &why))
 }
 
 /// `/ready`. With `strictly`, it is `/ready?strict=1` of that node, for load balancers. A node that is cut off or drained then fails.
-pub fn ready(local_status: &LocalStatus, strictly: Option<&Running>) -> Answer {
+pub fn ready(local_status: &LocalStatus, strictly: Option<&RunningNode>) -> JsonResponse {
     let mut why = local_status.obstacles();
     if let Some(node) = strictly {
         why.extend(
@@ -157,7 +165,11 @@ pub fn ready(local_status: &LocalStatus, strictly: Option<&Running>) -> Answer {
 }
 
 /// `/health/detailed`
-pub async fn detailed(node: &Running, local_status: &LocalStatus, snapshot: Option<&Snapshot>) -> Answer {
+pub async fn detailed(
+    node: &RunningNode,
+    local_status: &LocalStatus,
+    snapshot: Option<&StatusSnapshot>,
+) -> JsonResponse {
     let me = node.identity.store_id();
     let held: Vec<RangeId> = node.shared.routes().iter().map(|r| r.range.id).collect();
     let ask = |range| async move {
@@ -191,7 +203,7 @@ pub async fn detailed(node: &Running, local_status: &LocalStatus, snapshot: Opti
         "replicas": held.len(),
         "leaders": leaders,
         "leaders_with_replicas_elsewhere": movable,
-        "placement_leader": snapshot.map(Snapshot::leader),
+        "placement_leader": snapshot.map(StatusSnapshot::leader),
         "raft": placement,
         "groups": groups,
         "groups_omitted": held.len() - groups.len(),
@@ -238,13 +250,13 @@ fn merge(body: &mut Value, more: Value) {
     }
 }
 
-fn with_reasons(why: &[String], body: &Value) -> Answer {
+fn with_reasons(why: &[String], body: &Value) -> JsonResponse {
     let status = if why.is_empty() {
         StatusCode::OK
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
-    Answer::with_status(status, body)
+    JsonResponse::with_status(status, body)
 }
 
 #[cfg(test)]
@@ -252,7 +264,7 @@ mod tests {
     use super::*;
     use axum::http::{HeaderMap, Method};
 
-    fn status(answer: Answer) -> u16 {
+    fn status(answer: JsonResponse) -> u16 {
         let response = answer.response(&Method::GET, &HeaderMap::new());
         response.status().as_u16()
     }
@@ -318,7 +330,7 @@ mod tests {
             ),
             (
                 LocalStatus {
-                    catching_up: Some(Behind::Voters(17)),
+                    catching_up: Some(LaggingVoters::Voters(17)),
                     ..well.clone()
                 },
                 true,
@@ -334,8 +346,16 @@ mod tests {
             ),
         ] {
             let code = |good| if good { 200 } else { 503 };
-            assert_eq!(status(health(&local_status)), code(healthy), "{local_status:?}");
-            assert_eq!(status(ready(&local_status, None)), code(is_ready), "{local_status:?}");
+            assert_eq!(
+                status(health(&local_status)),
+                code(healthy),
+                "{local_status:?}"
+            );
+            assert_eq!(
+                status(ready(&local_status, None)),
+                code(is_ready),
+                "{local_status:?}"
+            );
         }
     }
 

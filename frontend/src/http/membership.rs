@@ -4,9 +4,9 @@
 //! `/cluster` contains nothing that changes all the time, such as ages or loads. Its ETag begins
 //! with the placement revision, and changes when a node joins, leaves, fails or becomes the leader.
 
-use super::answer::{Answer, Failure};
+use super::answer::{HttpError, JsonResponse};
 use super::query::Query;
-use super::snapshot::{hint, range, Snapshot};
+use super::snapshot::{hint, range, StatusSnapshot};
 use rangekv_model_redis::layout::keys;
 use rangekv_node::admin::wire::{RangeInfo, StoreInfo};
 use rangekv_proto::hex::{hex, unhex};
@@ -14,7 +14,7 @@ use rangekv_proto::PLACEMENT_RANGE;
 use serde_json::{json, Value};
 
 /// All nodes of the cluster.
-pub fn cluster(snapshot: &Snapshot) -> Answer {
+pub fn cluster(snapshot: &StatusSnapshot) -> JsonResponse {
     let status = &snapshot.overview.status;
     let nodes: Vec<Value> = snapshot.present().map(|s| node(snapshot, s)).collect();
     let active = snapshot.present().filter(|s| s.state == "up").count();
@@ -37,10 +37,10 @@ pub fn cluster(snapshot: &Snapshot) -> Answer {
         },
         "nodes": nodes,
     });
-    Answer::revised(status.catalog_version, &body)
+    JsonResponse::revised(status.catalog_version, &body)
 }
 
-fn node(snapshot: &Snapshot, store: &StoreInfo) -> Value {
+fn node(snapshot: &StatusSnapshot, store: &StoreInfo) -> Value {
     let ranges = snapshot.overview.ranges.iter();
     let placement = ranges
         .filter(|r| r.id == PLACEMENT_RANGE.0)
@@ -70,10 +70,10 @@ fn activity(store: &StoreInfo) -> &str {
 }
 
 /// All ranges, in key order.
-pub fn partitions(snapshot: &Snapshot) -> Answer {
+pub fn partitions(snapshot: &StatusSnapshot) -> JsonResponse {
     let all = snapshot.overview.ranges.iter();
     let partitions: Vec<Value> = all.map(|r| partition(snapshot, r)).collect();
-    Answer::json(&json!({
+    JsonResponse::json(&json!({
         "success": true,
         "source": snapshot.source(),
         "count": partitions.len(),
@@ -81,7 +81,7 @@ pub fn partitions(snapshot: &Snapshot) -> Answer {
     }))
 }
 
-fn partition(snapshot: &Snapshot, info: &RangeInfo) -> Value {
+fn partition(snapshot: &StatusSnapshot, info: &RangeInfo) -> Value {
     let replicas: Vec<Value> = info
         .replicas
         .iter()
@@ -113,7 +113,7 @@ fn partition(snapshot: &Snapshot, info: &RangeInfo) -> Value {
 }
 
 /// Totals per node, and the number of ranges with problems.
-pub fn stats(snapshot: &Snapshot) -> Answer {
+pub fn stats(snapshot: &StatusSnapshot) -> JsonResponse {
     let ranges = &snapshot.overview.ranges;
     let nodes: Vec<Value> = snapshot
         .present()
@@ -143,7 +143,7 @@ pub fn stats(snapshot: &Snapshot) -> Answer {
     let moves = snapshot
         .is_of_leader()
         .then(|| operators.filter(|o| o.state == "running").count());
-    Answer::json(&json!({
+    JsonResponse::json(&json!({
         "success": true,
         "source": snapshot.source(),
         "partitions": ranges.len(),
@@ -159,7 +159,7 @@ pub fn stats(snapshot: &Snapshot) -> Answer {
 
 /// The range of a key. The query names a Redis key by `key` and its database by `db`, or a key of
 /// the keyspace in hex by `raw_key`.
-pub fn of_key(snapshot: &Snapshot, query: &Query) -> Result<Answer, Failure> {
+pub fn of_key(snapshot: &StatusSnapshot, query: &Query) -> Result<JsonResponse, HttpError> {
     let (record, slot) = match (query.bytes("key"), query.text("raw_key")) {
         (Some(key), None) => {
             let layout = snapshot.layout;
@@ -173,18 +173,18 @@ pub fn of_key(snapshot: &Snapshot, query: &Query) -> Result<Answer, Failure> {
                 (record, slot)
             }
             None => {
-                return Err(Failure::BadRequest(format!(
+                return Err(HttpError::BadRequest(format!(
                     "raw_key={raw:?}: expected hex digits, two per byte"
                 )))
             }
         },
         (Some(_), Some(_)) => {
-            return Err(Failure::BadRequest(
+            return Err(HttpError::BadRequest(
                 "key and raw_key: expected one of them".into(),
             ))
         }
         (None, None) => {
-            return Err(Failure::BadRequest(
+            return Err(HttpError::BadRequest(
                 "no key: expected ?key=… (a Redis key, with &db= if it is not in database 0) \
                  or ?raw_key=… (hex)"
                     .into(),
@@ -192,14 +192,14 @@ pub fn of_key(snapshot: &Snapshot, query: &Query) -> Result<Answer, Failure> {
         }
     };
     let found = snapshot.range_of(&record).ok_or_else(|| {
-        Failure::unavailable(format!(
+        HttpError::unavailable(format!(
             "the range that holds {} is not known yet",
             hex(&record)
         ))
     })?;
     let replicas = found.replicas.iter();
     let nodes = replicas.filter_map(|r| snapshot.store(r.store)).map(hint);
-    Ok(Answer::json(&json!({
+    Ok(JsonResponse::json(&json!({
         "success": true,
         "source": snapshot.source(),
         "key": query.text("key"),
@@ -216,7 +216,7 @@ mod tests {
     use crate::http::snapshot::tests::example;
     use axum::http::{HeaderMap, Method};
 
-    fn json_of(answer: Answer) -> Value {
+    fn json_of(answer: JsonResponse) -> Value {
         let body = answer.response(&Method::GET, &HeaderMap::new()).into_body();
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         let bytes = axum::body::to_bytes(body, usize::MAX);
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn a_dead_node_stays_listed_and_a_removed_one_does_not() {
         let mut snapshot = example();
-        let cluster = |snapshot: &Snapshot| json_of(super::cluster(snapshot));
+        let cluster = |snapshot: &StatusSnapshot| json_of(super::cluster(snapshot));
         let body = cluster(&snapshot);
         assert_eq!(body["nodes"], body["cluster"]["nodes"]);
         let states: Vec<&str> = body["nodes"]
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn the_etag_of_the_cluster_ignores_what_moves_by_itself() {
-        let etag = |snapshot: &Snapshot| {
+        let etag = |snapshot: &StatusSnapshot| {
             let response = cluster(snapshot).response(&Method::GET, &HeaderMap::new());
             response.headers()["etag"].to_str().unwrap().to_owned()
         };
@@ -280,7 +280,7 @@ mod tests {
         ] {
             let refused = ask(text);
             assert!(
-                matches!(&refused, Err(Failure::BadRequest(why)) if why.contains(said)),
+                matches!(&refused, Err(HttpError::BadRequest(why)) if why.contains(said)),
                 "{text}: {refused:?}"
             );
         }

@@ -1,12 +1,12 @@
 //! Carries out one survivor's part of a plan.
 
-use super::survey::Stopped;
+use super::survey::StoppedStore;
 use super::ApplyArgs;
 use anyhow::Context;
 use prost::Message;
 use rangekv_model::eval::View;
 use rangekv_node::identity::atomic_file;
-use rangekv_node::recover::plan::{RangeOutcome, Plan};
+use rangekv_node::recover::plan::{RangeOutcome, RecoveryPlan};
 use rangekv_node::recover::survey::FORMAT;
 use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
 use rangekv_pd::keys;
@@ -14,26 +14,26 @@ use rangekv_pd::state::StoreState;
 use rangekv_proto::internal::StoreRecord;
 use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
 use rangekv_store::log::RaftLog;
-use rangekv_store::payload::{self, Payload, Writes};
-use rangekv_store::recover::Survivor;
+use rangekv_store::payload::{self, EntryPayload, Writes};
+use rangekv_store::recover::SurvivorState;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
 
 /// The ranges that live on or end on this store.
-struct RangesHere {
+struct LocalRangePlan {
     alone: Vec<RangeId>,
     ends: Vec<RangeId>,
 }
 
 /// Carries out the plan after the administrator has agreed.
 pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
-    let plan: Plan = super::read(&args.plan, "plan")?;
+    let plan: RecoveryPlan = super::read(&args.plan, "plan")?;
     anyhow::ensure!(
         plan.format == FORMAT,
         "the plan has format {}, this version knows {FORMAT}",
         plan.format
     );
-    let mut store = Stopped::open(&args.data_dir)?;
+    let mut store = StoppedStore::open(&args.data_dir)?;
     let (id, name) = (plan.id(), store.identity.name.clone());
     let participant = check(&plan, &store)?;
     let Some(participant) = participant else {
@@ -68,7 +68,7 @@ pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
 }
 
 /// Checks that the plan fits this store, and returns the store's part. `None` = it is already done.
-fn check(plan: &Plan, store: &Stopped) -> anyhow::Result<Option<RangesHere>> {
+fn check(plan: &RecoveryPlan, store: &StoppedStore) -> anyhow::Result<Option<LocalRangePlan>> {
     let me = &store.identity;
     let survey = store.survey()?;
     let planned = plan.stores.iter().find(|s| s.store == me.store);
@@ -78,7 +78,7 @@ fn check(plan: &Plan, store: &Stopped) -> anyhow::Result<Option<RangesHere>> {
         "{} was not surveyed for this plan: survey it, and plan again",
         me.name
     );
-    let mut participant = RangesHere {
+    let mut participant = LocalRangePlan {
         alone: Vec::new(),
         ends: Vec::new(),
     };
@@ -135,7 +135,11 @@ const IDS_FORGOTTEN_MAX: u64 = 1_000_000;
 
 /// Builds the log entry that removes the lost stores from the registry. It also raises the id
 /// counters, so that no id is assigned twice, even if the registry has lost the first assignment.
-fn forget_lost(plan: &Plan, store: &Stopped, survivor: &Survivor) -> anyhow::Result<Vec<u8>> {
+fn forget_lost(
+    plan: &RecoveryPlan,
+    store: &StoppedStore,
+    survivor: &SurvivorState,
+) -> anyhow::Result<Vec<u8>> {
     let mut clock_ms = survivor.applied.clock_ms;
     let registered = store.registered().into_iter();
     let mut records: BTreeMap<u64, StoreRecord> = registered.map(|r| (r.store, r)).collect();
@@ -150,7 +154,7 @@ fn forget_lost(plan: &Plan, store: &Stopped, survivor: &Survivor) -> anyhow::Res
     });
     // Changes that are in the log but not yet applied.
     for entry in survivor.tail().filter(|e| !e.data.is_empty()) {
-        let Ok(Payload::Data {
+        let Ok(EntryPayload::Data {
             clock_ms: then,
             writes,
             ..

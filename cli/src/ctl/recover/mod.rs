@@ -21,7 +21,7 @@ use crate::terminal::{exit_code, output};
 use clap::{Args, Subcommand};
 use rangekv_node::identity::DataDir;
 use rangekv_node::recover::plan;
-use rangekv_node::recover::survey::Survey;
+use rangekv_node::recover::survey::StoreSurvey;
 use rangekv_runtime::with_causes;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -83,7 +83,7 @@ pub fn run(command: &RecoverCommand) -> ExitCode {
 /// Reads the surveys, makes and describes the plan, and writes it to a file if asked to.
 fn make_plan(args: &PlanArgs) -> anyhow::Result<String> {
     let surveys = args.surveys.iter().map(|path| read(path, "survey"));
-    let surveys = surveys.collect::<anyhow::Result<Vec<Survey>>>()?;
+    let surveys = surveys.collect::<anyhow::Result<Vec<StoreSurvey>>>()?;
     let plan = plan::plan(&surveys, &args.lost)?;
     let mut text = plan::describe(&plan, &surveys);
     if let Some(out) = &args.out {

@@ -4,7 +4,7 @@ use anyhow::Context;
 use rangekv_model::eval::View;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::{DataDir, Identity};
-use rangekv_node::recover::survey::{ReplicaFound, Survey, FORMAT};
+use rangekv_node::recover::survey::{StoreSurvey, SurveyedReplica, FORMAT};
 use rangekv_pd::keys;
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::StoreRecord;
@@ -14,13 +14,13 @@ use rangekv_store::log::disk::FileDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::Tombstone;
 use rangekv_store::meta;
-use rangekv_store::recover::Survivor;
+use rangekv_store::recover::SurvivorState;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
 
 /// The opened data directory of a stopped store.
-pub struct Stopped {
+pub struct StoppedStore {
     /// Keeps the directory locked.
     pub data: DataDir,
     pub identity: Identity,
@@ -29,12 +29,12 @@ pub struct Stopped {
     /// Raft log.
     pub log: SegmentedLog<FileDisk>,
     /// The store's replicas.
-    pub survivors: BTreeMap<RangeId, Survivor>,
+    pub survivors: BTreeMap<RangeId, SurvivorState>,
     /// Tombstones of replicas that were removed from this store.
     pub tombstones: BTreeMap<RangeId, Tombstone>,
 }
 
-impl Stopped {
+impl StoppedStore {
     /// Opens a data directory that no process uses.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         anyhow::ensure!(path.is_dir(), "{} is no directory", path.display());
@@ -64,10 +64,10 @@ impl Stopped {
             }
             let merging = engine.get(&meta::merging_key(range)).is_some();
             let log = recovered.groups.remove(&range);
-            let survivor = Survivor::new(id, descriptor, applied, merging, log);
+            let survivor = SurvivorState::new(id, descriptor, applied, merging, log);
             survivors.insert(range, survivor);
         }
-        Ok(Stopped {
+        Ok(StoppedStore {
             data,
             identity,
             engine,
@@ -78,7 +78,7 @@ impl Stopped {
     }
 
     /// Records the contents of the store.
-    pub fn survey(&self) -> anyhow::Result<Survey> {
+    pub fn survey(&self) -> anyhow::Result<StoreSurvey> {
         let mut stores: BTreeMap<u64, String> = AddressBook::open(self.data.files.clone())?
             .all()
             .into_iter()
@@ -87,7 +87,7 @@ impl Stopped {
         let registered = self.registered().into_iter();
         stores.extend(registered.map(|record| (record.store, record.name)));
         stores.insert(self.identity.store, self.identity.name.clone());
-        Ok(Survey {
+        Ok(StoreSurvey {
             format: FORMAT,
             cluster: format!("{:016x}", self.identity.cluster),
             store: self.identity.store,
@@ -129,7 +129,7 @@ impl Stopped {
     }
 }
 
-fn found(survivor: &Survivor) -> ReplicaFound {
+fn found(survivor: &SurvivorState) -> SurveyedReplica {
     let committed = survivor.committed_members();
     let committed = committed.unwrap_or_else(|_| survivor.descriptor.clone());
     let (members, refused) = match (survivor.members(), survivor.merging) {
@@ -138,7 +138,7 @@ fn found(survivor: &Survivor) -> ReplicaFound {
         (Err(why), _) => (survivor.descriptor.clone(), why.to_string()),
     };
     let position = survivor.position();
-    ReplicaFound {
+    SurveyedReplica {
         range: survivor.descriptor.id.0,
         replica: survivor.id.0,
         committed_range: hex(&committed.encode()),
@@ -155,6 +155,6 @@ fn found(survivor: &Survivor) -> ReplicaFound {
 
 /// Surveys a data directory, and returns the survey as JSON.
 pub fn run(data_dir: &Path) -> anyhow::Result<String> {
-    let survey = Stopped::open(data_dir)?.survey()?;
+    let survey = StoppedStore::open(data_dir)?.survey()?;
     Ok(serde_json::to_string_pretty(&survey)?)
 }

@@ -1,20 +1,20 @@
 //! Metrics of backups. Every node has the age of the newest restore point, so that a dead log shipper shows.
 
-use super::{gauge, Family, Unit, Value};
+use super::{gauge, MetricFamily, MetricUnit, SampleValue};
 use rangekv_node::admin::wire::BackupInfo;
 use rangekv_store::metrics::Histogram;
 
 /// `barriers` has the lengths of this store's barriers, ns.
-pub(super) fn of(backup: Option<&BackupInfo>, barriers: &Histogram) -> [Family; 4] {
+pub(super) fn of(backup: Option<&BackupInfo>, barriers: &Histogram) -> [MetricFamily; 4] {
     let flag = |name, help, is: fn(&BackupInfo) -> bool| {
-        let value = Value::Whole(backup.is_some_and(is).into());
+        let value = SampleValue::Whole(backup.is_some_and(is).into());
         gauge(name, help).with(value)
     };
     let mut age = gauge("rangekv_backup_age_seconds",
         "Age of the newest restore point that is stored, or of a continuous backup that has none yet. Absent without backups.",
     );
     if let Some(backup) = backup {
-        age = age.with(Value::Number(backup.age_ms as f64 / 1e3));
+        age = age.with(SampleValue::Number(backup.age_ms as f64 / 1e3));
     }
     [
         age,
@@ -24,6 +24,6 @@ pub(super) fn of(backup: Option<&BackupInfo>, barriers: &Histogram) -> [Family; 
             "1 if the continuous backup, or a job for a table's backup or restore, fails. `rangekv ctl status` says why.",
             |backup| backup.failure.is_some(),
         ),
-        Family::histogram("rangekv_backup_barrier_seconds", "How long this store's writes have stood still for a backup's consistent point.", Unit::Seconds, barriers),
+        MetricFamily::histogram("rangekv_backup_barrier_seconds", "How long this store's writes have stood still for a backup's consistent point.", MetricUnit::Seconds, barriers),
     ]
 }

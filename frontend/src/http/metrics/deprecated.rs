@@ -1,7 +1,7 @@
 //! The names that metrics had in release 0.2.0. They stay as aliases until 0.4, so that dashboards
 //! and alerts go on working after an upgrade.
 
-use super::Family;
+use super::MetricFamily;
 
 /// A label that was renamed together with its metric.
 #[derive(Clone, Copy)]
@@ -64,10 +64,10 @@ const HELP: &str =
     "Deprecated, and will be removed in 0.4. The reference of metrics has the new name.";
 
 /// A copy of each renamed metric among `families`, with its old name and labels.
-pub(super) fn aliases(families: &[Family]) -> Vec<Family> {
-    let alias = |family: &Family| {
+pub(super) fn aliases(families: &[MetricFamily]) -> Vec<MetricFamily> {
+    let alias = |family: &MetricFamily| {
         let &(_, name, change) = RENAMED.iter().find(|it| it.0 == family.name)?;
-        let mut alias = Family {
+        let mut alias = MetricFamily {
             name,
             help: HELP,
             ..family.clone()

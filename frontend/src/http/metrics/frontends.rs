@@ -1,14 +1,14 @@
 //! Metrics of this store's frontends: requests by name, errors by kind, latencies, bytes.
 
-use super::{counter, gauge, Family, MetricKind, Unit, Value};
+use super::{counter, gauge, MetricFamily, MetricKind, MetricUnit, SampleValue};
+use crate::http::routes::StatusSite;
 use crate::http::server::FrontendCounters;
-use crate::http::routes::Site;
 use rangekv_router_redis::metrics::{FrontendMetricsSnapshot, LATENCY_BOUNDS_US};
 use std::borrow::Cow;
 
 /// The counters of one frontend at one moment.
 #[derive(Default)]
-pub(super) struct Seen {
+pub(super) struct CounterSnapshot {
     pub(super) frontend: &'static str,
     pub(super) snapshot: FrontendMetricsSnapshot,
     pub(super) connections: u64,
@@ -20,8 +20,8 @@ pub(super) struct Seen {
 }
 
 /// The metrics of all open frontends.
-pub fn families(site: &Site) -> Vec<Family> {
-    let seen = |frontend, counters: &FrontendCounters| Seen {
+pub fn families(site: &StatusSite) -> Vec<MetricFamily> {
+    let seen = |frontend, counters: &FrontendCounters| CounterSnapshot {
         frontend,
         snapshot: counters.metrics.snapshot(),
         connections: counters.connections(),
@@ -31,7 +31,7 @@ pub fn families(site: &Site) -> Vec<Family> {
     };
     let mut frontends = vec![seen("http", &site.http), seen("dynamodb", &site.dynamo)];
     if let Some(redis) = site.redis() {
-        frontends.push(Seen {
+        frontends.push(CounterSnapshot {
             frontend: "redis",
             snapshot: redis.metrics.snapshot(),
             connections: redis.clients.count() as u64,
@@ -44,7 +44,7 @@ pub fn families(site: &Site) -> Vec<Family> {
 }
 
 /// The metrics made from `frontends`.
-pub(super) fn of(frontends: &[Seen]) -> Vec<Family> {
+pub(super) fn of(frontends: &[CounterSnapshot]) -> Vec<MetricFamily> {
     let mut requests = counter(
         "rangekv_frontend_requests_total",
         "Requests received, by frontend and command. other: commands that the frontend does not have.",
@@ -53,13 +53,16 @@ pub(super) fn of(frontends: &[Seen]) -> Vec<Family> {
         "rangekv_frontend_errors_total",
         "Requests answered with an error, by frontend and kind of error.",
     );
-    let mut latency = Family::new(
+    let mut latency = MetricFamily::new(
         "rangekv_frontend_request_seconds",
         MetricKind::Histogram,
-        Unit::Seconds,
+        MetricUnit::Seconds,
         "Time from reading a request to queueing its answer for sending, by frontend.",
     );
-    let mut connections = gauge("rangekv_frontend_connections", "Open connections, by frontend.");
+    let mut connections = gauge(
+        "rangekv_frontend_connections",
+        "Open connections, by frontend.",
+    );
     let mut accepted = counter(
         "rangekv_frontend_connections_accepted_total",
         "Connections accepted, by frontend.",
@@ -77,21 +80,24 @@ pub(super) fn of(frontends: &[Seen]) -> Vec<Family> {
         "rangekv_frontend_received_bytes_total",
         "Bytes received, by frontend.",
     );
-    let mut sent = counter("rangekv_frontend_sent_bytes_total", "Bytes sent, by frontend.");
+    let mut sent = counter(
+        "rangekv_frontend_sent_bytes_total",
+        "Bytes sent, by frontend.",
+    );
     for seen in frontends {
         let frontend = || ("frontend", Cow::Borrowed(seen.frontend));
         for (command, count) in &seen.snapshot.requests {
             let labels = [frontend(), ("command", Cow::Borrowed(*command))];
-            requests.add(labels, Value::Whole(*count));
+            requests.add(labels, SampleValue::Whole(*count));
         }
         for (kind, count) in &seen.snapshot.errors {
             let labels = [frontend(), ("kind", Cow::Borrowed(*kind))];
-            errors.add(labels, Value::Whole(*count));
+            errors.add(labels, SampleValue::Whole(*count));
         }
         let times = histogram(&seen.snapshot.latency_buckets, seen.snapshot.latency_sum_us);
         latency.add([frontend()], times);
         if let Some(count) = seen.cut_off {
-            cut_off.add([frontend()], Value::Whole(count));
+            cut_off.add([frontend()], SampleValue::Whole(count));
         }
         for (family, count) in [
             (&mut connections, seen.connections),
@@ -100,7 +106,7 @@ pub(super) fn of(frontends: &[Seen]) -> Vec<Family> {
             (&mut received, seen.snapshot.bytes_in),
             (&mut sent, seen.snapshot.bytes_out),
         ] {
-            family.add([frontend()], Value::Whole(count));
+            family.add([frontend()], SampleValue::Whole(count));
         }
     }
     vec![
@@ -116,7 +122,7 @@ pub(super) fn of(frontends: &[Seen]) -> Vec<Family> {
     ]
 }
 
-pub(super) fn histogram(buckets: &[u64], sum_us: u64) -> Value {
+pub(super) fn histogram(buckets: &[u64], sum_us: u64) -> SampleValue {
     let mut count = 0;
     let mut at_most = Vec::with_capacity(LATENCY_BOUNDS_US.len());
     for (bound, bucket) in LATENCY_BOUNDS_US.iter().zip(buckets) {
@@ -124,7 +130,7 @@ pub(super) fn histogram(buckets: &[u64], sum_us: u64) -> Value {
         at_most.push((*bound as f64 / 1e6, count));
     }
     count += buckets.last().copied().unwrap_or(0);
-    Value::Histogram {
+    SampleValue::Histogram {
         at_most,
         count,
         sum: sum_us as f64 / 1e6,

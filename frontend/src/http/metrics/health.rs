@@ -1,14 +1,14 @@
 //! The metric of the health checks, on which all alerts rest.
 
-use super::{gauge, Family, Value};
-use rangekv_node::health::{checks, Check};
-use rangekv_node::admin::Cluster;
-use rangekv_runtime::running_node::Running;
+use super::{gauge, MetricFamily, SampleValue};
+use rangekv_node::admin::ClusterAdmin;
+use rangekv_node::health::{checks, FailingCheck};
+use rangekv_runtime::running_node::RunningNode;
 use std::collections::BTreeMap;
 
 /// The checks as this node sees them. It waits for the placement driver's leader for 2.5 seconds at most.
-pub async fn collect(node: &Running) -> Option<Family> {
-    match Cluster::of(node).status().await {
+pub async fn collect(node: &RunningNode) -> Option<MetricFamily> {
+    match ClusterAdmin::of(node).status().await {
         Ok(status) => Some(of(&status.checks)),
         Err(error) => {
             tracing::warn!(%error, "the health checks are not known");
@@ -18,7 +18,7 @@ pub async fn collect(node: &Running) -> Option<Family> {
 }
 
 /// A series for each check of the table, and for those of a newer release that fail.
-pub(super) fn of(failing: &[Check]) -> Family {
+pub(super) fn of(failing: &[FailingCheck]) -> MetricFamily {
     let mut family = gauge(
         "rangekv_health_check",
         "1 while this check of the cluster's health fails, as this node sees it, else 0. `rangekv ctl status` has the facts.",
@@ -31,7 +31,7 @@ pub(super) fn of(failing: &[Check]) -> Family {
         let (name, severity) = (name.to_owned().into(), severity.name().into());
         family.add(
             [("check", name), ("severity", severity)],
-            Value::Whole(value),
+            SampleValue::Whole(value),
         );
     }
     family

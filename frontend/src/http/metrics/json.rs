@@ -1,10 +1,10 @@
 //! Encodes metrics as JSON: `{"rangekv_…": {"help", "kind", "samples": [{"labels", "value"}]}}`.
 
-use super::{Family, Value};
+use super::{MetricFamily, SampleValue};
 use serde_json::{json, Map, Value as Json};
 
 /// A JSON object with all `families` by name.
-pub fn json(families: &[Family]) -> Json {
+pub fn json(families: &[MetricFamily]) -> Json {
     let families = families.iter().map(|family| {
         let samples: Vec<Json> = family
             .samples
@@ -15,9 +15,9 @@ pub fn json(families: &[Family]) -> Json {
                     .map(|(name, value)| ((*name).to_owned(), json!(value)))
                     .collect();
                 match &sample.value {
-                    Value::Whole(n) => json!({ "labels": labels, "value": n }),
-                    Value::Number(n) => json!({ "labels": labels, "value": n }),
-                    Value::Histogram {
+                    SampleValue::Whole(n) => json!({ "labels": labels, "value": n }),
+                    SampleValue::Number(n) => json!({ "labels": labels, "value": n }),
+                    SampleValue::Histogram {
                         at_most,
                         count,
                         sum,

@@ -1,6 +1,6 @@
 //! `/metrics`: all metrics of this store, as text for Prometheus and as JSON for people.
 //!
-//! A scrape collects [`Family`]s from the places that count; nothing is stored here. Every family
+//! A scrape collects [`MetricFamily`]s from the places that count; nothing is stored here. Every family
 //! has a help text and a unit. Labels come from fixed lists, or have at most one value per store or tenant.
 //! No family has a series per range or per key, so the number of series does not grow with the
 //! data. docs/reference/metrics.md is generated from the same families.
@@ -26,16 +26,19 @@ mod tests;
 pub use json::json;
 pub use text::{text, CONTENT_TYPE};
 
-use super::routes::Site;
+use super::routes::StatusSite;
 use rangekv_node::admin::backups::{backup_info, restore_infos};
 use rangekv_node::admin::tenants::Tenants;
-use rangekv_store::metrics::{Family, MetricKind, Unit, Value};
+use rangekv_store::metrics::{MetricFamily, MetricKind, MetricUnit, SampleValue};
 use std::sync::Arc;
 use tokio::task::JoinError;
 
 /// Collects all metrics, sorted by name. While the store has no place in a cluster, the metrics
 /// that depend on it are missing. Users are told apart only `with_names`. A renamed metric appears under its old name too.
-pub async fn gather(site: &Arc<Site>, with_names: bool) -> Result<Vec<Family>, JoinError> {
+pub async fn gather(
+    site: &Arc<StatusSite>,
+    with_names: bool,
+) -> Result<Vec<MetricFamily>, JoinError> {
     let (placement, health, load) = match site.running() {
         Some(node) => tokio::join!(
             placement::collect(node),
@@ -73,20 +76,20 @@ pub async fn gather(site: &Arc<Site>, with_names: bool) -> Result<Vec<Family>, J
 }
 
 /// A gauge without series.
-fn gauge(name: &'static str, help: &'static str) -> Family {
-    Family::new(name, MetricKind::Gauge, unit_of(name), help)
+fn gauge(name: &'static str, help: &'static str) -> MetricFamily {
+    MetricFamily::new(name, MetricKind::Gauge, unit_of(name), help)
 }
 
 /// A counter without series.
-fn counter(name: &'static str, help: &'static str) -> Family {
-    Family::new(name, MetricKind::Counter, unit_of(name), help)
+fn counter(name: &'static str, help: &'static str) -> MetricFamily {
+    MetricFamily::new(name, MetricKind::Counter, unit_of(name), help)
 }
 
 /// By Prometheus's rules, a metric's name ends with its unit.
-fn unit_of(name: &str) -> Unit {
+fn unit_of(name: &str) -> MetricUnit {
     match name.trim_end_matches("_total").rsplit('_').next() {
-        Some("bytes") => Unit::Bytes,
-        Some("seconds") => Unit::Seconds,
-        _ => Unit::Count,
+        Some("bytes") => MetricUnit::Bytes,
+        Some("seconds") => MetricUnit::Seconds,
+        _ => MetricUnit::Count,
     }
 }

@@ -1,13 +1,13 @@
 //! Metrics of the placement driver, on the store that leads it.
 
-use super::{counter, gauge, Family, Value};
-use rangekv_pd::leader::Leader;
+use super::{counter, gauge, MetricFamily, SampleValue};
+use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::moves::MoveProgress;
 use rangekv_pd::schedule::split_ranges::SplitVeto;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::StoreId;
 use rangekv_runtime::clock::now_ms;
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 use std::borrow::Cow;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const COLLECT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The state of the placement driver at one moment.
 #[derive(Debug, Default)]
-pub(super) struct Facts {
+pub(super) struct PlacementGauges {
     /// Number of running operators by scheduler.
     pub(super) running: Vec<(&'static str, u64)>,
     /// Number of operators proposed in this term, by scheduler.
@@ -32,16 +32,16 @@ pub(super) struct Facts {
 }
 
 /// The metrics, if this store leads the placement driver.
-pub async fn collect(node: &Running) -> Option<Vec<Family>> {
+pub async fn collect(node: &RunningNode) -> Option<Vec<MetricFamily>> {
     let seen = node
         .placement
-        .inspect(|leader, _, state| Facts::of(leader, state));
+        .inspect(|leader, _, state| PlacementGauges::of(leader, state));
     let seen = tokio::time::timeout(COLLECT_TIME_MAX, seen).await.ok()?;
     Some(of(&seen.ok()?))
 }
 
-impl Facts {
-    fn of(leader: &Leader, state: &PlacementState) -> Self {
+impl PlacementGauges {
+    fn of(leader: &DriverLeaderState, state: &PlacementState) -> Self {
         let status = leader.scheduler_status();
         let running = |name| {
             let of_it = leader.operators().filter(|o| o.scheduler.name() == name);
@@ -51,7 +51,7 @@ impl Facts {
         let stores = state.stores.iter().map(|record| StoreId(record.store));
         let lags = stores.filter_map(|store| leader.catching_up(store));
         let view = leader.view(now_ms(), state);
-        Facts {
+        PlacementGauges {
             cross_range_share: view.cross_range_share(),
             split_veto: view.ranges.iter().filter_map(SplitVeto::of).collect(),
             catching_up: lags.fold((0, 0), |(entries, ms), lag| {
@@ -69,7 +69,7 @@ impl Facts {
 }
 
 /// The metrics made from `facts`.
-pub(super) fn of(facts: &Facts) -> Vec<Family> {
+pub(super) fn of(facts: &PlacementGauges) -> Vec<MetricFamily> {
     let mut running = gauge(
         "rangekv_placement_operators",
         "Operators under way, by scheduler. Only the placement driver's leader has the metrics \
@@ -85,7 +85,7 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
     ] {
         for (scheduler, count) in metrics {
             let labels = [("scheduler", Cow::Borrowed(*scheduler))];
-            family.add(labels, Value::Whole(*count));
+            family.add(labels, SampleValue::Whole(*count));
         }
     }
     let under_replicated = gauge(
@@ -110,20 +110,20 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
     );
     let (entries, missed_ms) = facts.catching_up;
     let mut all = vec![
-        missed_entries.with(Value::Whole(entries)),
-        missed_seconds.with(Value::Whole(missed_ms.div_ceil(1_000))),
-        left_bytes.with(Value::Whole(facts.moves.left_bytes)),
-        left_seconds.with(Value::Whole(left_ms.div_ceil(1_000))),
+        missed_entries.with(SampleValue::Whole(entries)),
+        missed_seconds.with(SampleValue::Whole(missed_ms.div_ceil(1_000))),
+        left_bytes.with(SampleValue::Whole(facts.moves.left_bytes)),
+        left_seconds.with(SampleValue::Whole(left_ms.div_ceil(1_000))),
         running,
         proposed,
-        under_replicated.with(Value::Whole(facts.under_replicated)),
+        under_replicated.with(SampleValue::Whole(facts.under_replicated)),
     ];
     all.extend(of_transactions(facts));
     all
 }
 
 /// How transactions and the bounds of ranges affect each other.
-fn of_transactions(facts: &Facts) -> [Family; 2] {
+fn of_transactions(facts: &PlacementGauges) -> [MetricFamily; 2] {
     let share = gauge(
         "rangekv_placement_cross_range_ratio",
         "The part of the cluster's requests that are transactions across ranges, from 0 to 1, over the last few seconds.",
@@ -138,11 +138,11 @@ fn of_transactions(facts: &Facts) -> [Family; 2] {
         let count = facts.split_veto.iter().filter(|is| **is == reason).count();
         split_veto.add(
             [("reason", reason.name().into())],
-            Value::Whole(count as u64),
+            SampleValue::Whole(count as u64),
         );
     }
     [
-        share.with(Value::Number(facts.cross_range_share)),
+        share.with(SampleValue::Number(facts.cross_range_share)),
         split_veto,
     ]
 }

@@ -3,53 +3,55 @@
 //! The names are those of Prometheus's own client libraries. Values that the system does not
 //! provide are left out.
 
-use super::{counter, gauge, Family, Value};
+use super::{counter, gauge, MetricFamily, SampleValue};
 use rangekv_runtime::procfs;
 use std::fs;
 use std::time::Duration;
 
 /// The current metrics of the process.
-pub fn families(uptime: Duration) -> Vec<Family> {
+pub fn families(uptime: Duration) -> Vec<MetricFamily> {
     let (stat, memory) = (procfs::stat(), procfs::memory());
     let files = fs::read_dir("/proc/self/fd").ok().map(Iterator::count);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let all = [
         (
             gauge("process_uptime_seconds", "Time since the process started."),
-            Some(Value::Number(uptime.as_secs_f64())),
+            Some(SampleValue::Number(uptime.as_secs_f64())),
         ),
         (
             counter(
                 "process_cpu_seconds_total",
                 "Processor time used, in user and system mode.",
             ),
-            stat.map(|it| Value::Number(it.user_seconds + it.system_seconds)),
+            stat.map(|it| SampleValue::Number(it.user_seconds + it.system_seconds)),
         ),
         (
             gauge(
                 "process_resident_memory_bytes",
                 "Memory that is resident (RSS).",
             ),
-            memory.as_ref().map(|it| Value::Whole(it.resident_bytes)),
+            memory
+                .as_ref()
+                .map(|it| SampleValue::Whole(it.resident_bytes)),
         ),
         (
             gauge("process_virtual_memory_bytes", "Address space in use."),
-            memory.map(|it| Value::Whole(it.virtual_bytes)),
+            memory.map(|it| SampleValue::Whole(it.virtual_bytes)),
         ),
         (
             gauge("process_open_fds", "Open files, sockets among them."),
-            files.map(|count| Value::Whole(count as u64)),
+            files.map(|count| SampleValue::Whole(count as u64)),
         ),
         (
             gauge(
                 "process_max_fds",
                 "Files that may be open at the same time.",
             ),
-            limit.current.map(Value::Whole),
+            limit.current.map(SampleValue::Whole),
         ),
         (
             gauge("process_threads", "Threads."),
-            stat.map(|it| Value::Whole(it.threads)),
+            stat.map(|it| SampleValue::Whole(it.threads)),
         ),
     ];
     all.into_iter()

@@ -1,10 +1,10 @@
 //! Metrics of search.
 
-use super::{gauge, Family, Value};
+use super::{gauge, MetricFamily, SampleValue};
 use rangekv_model_search::Indexes;
 
 /// Without `indexes`, all are 0.
-pub(super) fn of(indexes: Option<&Indexes>) -> [Family; 4] {
+pub(super) fn of(indexes: Option<&Indexes>) -> [MetricFamily; 4] {
     [
         (
             "rangekv_search_memory_bytes",
@@ -27,5 +27,5 @@ pub(super) fn of(indexes: Option<&Indexes>) -> [Family; 4] {
             indexes.map_or(0, |it| it.failures().len()),
         ),
     ]
-    .map(|(name, help, value)| gauge(name, help).with(Value::Whole(value as u64)))
+    .map(|(name, help, value)| gauge(name, help).with(SampleValue::Whole(value as u64)))
 }

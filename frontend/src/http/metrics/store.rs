@@ -1,15 +1,15 @@
 //! Metrics of this store: its own, its view of the cluster, and those of its worker, Raft log and
 //! state engine.
 
-use super::{gauge, Family, Value};
-use rangekv_pd::client::Behind;
+use super::{gauge, MetricFamily, SampleValue};
+use rangekv_pd::client::LaggingVoters;
 use rangekv_proto::StoreId;
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 use std::borrow::Cow;
 
 /// Values collected in the process, in addition to the metrics of the worker and the engine.
 #[derive(Debug, Default)]
-pub(super) struct Facts {
+pub(super) struct ProcessGauges {
     pub(super) node: String,
     pub(super) store: u64,
     pub(super) cluster: u64,
@@ -29,13 +29,13 @@ pub(super) struct Facts {
 }
 
 /// The metrics of a store that has its place in a cluster.
-pub fn families(node: &Running) -> Vec<Family> {
+pub fn families(node: &RunningNode) -> Vec<MetricFamily> {
     let me = node.identity.store_id();
     let disk = &node.disk;
     let transport = &node.stores.transport;
     let routes = node.client.routes();
     let others = node.book.all().into_keys().filter(|store| *store != me);
-    let mut families = of(&Facts {
+    let mut families = of(&ProcessGauges {
         node: node.identity.name.clone(),
         store: node.identity.store,
         cluster: node.identity.cluster,
@@ -52,8 +52,8 @@ pub fn families(node: &Running) -> Vec<Family> {
         memory_short: node.stores.memory.is_short(),
         slow: node.heartbeats.is_slow(),
         replicas_behind: match *node.heartbeats.membership_state.behind.lock() {
-            Behind::Voters(count) => count,
-            Behind::Unknown => 0,
+            LaggingVoters::Voters(count) => count,
+            LaggingVoters::Unknown => 0,
         },
     });
     families.extend(node.shared.metrics.families());
@@ -62,8 +62,8 @@ pub fn families(node: &Running) -> Vec<Family> {
 }
 
 /// The metrics made from `facts`.
-pub(super) fn of(facts: &Facts) -> Vec<Family> {
-    let bytes = |name, help, number| gauge(name, help).with(Value::Whole(number));
+pub(super) fn of(facts: &ProcessGauges) -> Vec<MetricFamily> {
+    let bytes = |name, help, number| gauge(name, help).with(SampleValue::Whole(number));
     let text = |text: String| Cow::<'static, str>::Owned(text);
     let mut streams = gauge(
         "rangekv_stream_up",
@@ -72,7 +72,7 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
     for (store, up) in &facts.streams {
         streams.add(
             [("store", text(store.0.to_string()))],
-            Value::Whole((*up).into()),
+            SampleValue::Whole((*up).into()),
         );
     }
     let build = gauge(
@@ -87,9 +87,9 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
                 ("store", text(facts.store.to_string())),
                 ("cluster", text(format!("{:016x}", facts.cluster))),
             ],
-            Value::Whole(1),
+            SampleValue::Whole(1),
         ),
-        Family::gauge(
+        MetricFamily::gauge(
             "rangekv_cluster_version",
             "The cluster version, as far as this store knows. All nodes understand the formats \
              and messages of this version.",
@@ -100,30 +100,30 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
             "How far this store's clock is ahead of the majority's clock; negative: behind it. \
              Keys expire by the majority's clock.",
         )
-        .with(Value::Number(facts.clock_ahead_ms as f64 / 1e3)),
+        .with(SampleValue::Number(facts.clock_ahead_ms as f64 / 1e3)),
         streams,
-        Family::counter(
+        MetricFamily::counter(
             "rangekv_local_reads_total",
             "Reads that connections' own threads answered, under the leader's lease. The others \
              are in rangekv_worker_reads_total.",
             facts.local_reads,
         ),
-        Family::gauge(
+        MetricFamily::gauge(
             "rangekv_ranges_known",
             "Ranges of the cluster that this store can route to.",
             facts.ranges,
         ),
-        Family::gauge(
+        MetricFamily::gauge(
             "rangekv_ranges_without_known_leader",
             "Ranges whose leader this store does not know.",
             facts.leaderless,
         ),
-        Family::gauge(
+        MetricFamily::gauge(
             "rangekv_worker_stuck",
             "1 while the worker is stuck, as in a disk that hangs, else 0.",
             facts.stuck.into(),
         ),
-        Family::gauge(
+        MetricFamily::gauge(
             "rangekv_disk_full",
             "1 while so little of the disk is free that only deletions are carried out, else 0.",
             facts.disk_full.into(),
@@ -138,19 +138,19 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
             "Bytes in the data directory.",
             facts.disk_used_bytes,
         ),
-        Family::gauge(
+        MetricFamily::gauge(
             "rangekv_memory_short",
             "1 while clients' requests are refused because the process uses almost all of its \
              memory, else 0.",
             facts.memory_short.into(),
         ),
-        Family::gauge(
+        MetricFamily::gauge(
             "rangekv_store_slow",
             "1 while this store leads no data because it is several times slower than the others, \
              else 0.",
             facts.slow.into(),
         ),
-        Family::gauge(
+        MetricFamily::gauge(
             "rangekv_replicas_behind",
             "Voting replicas of this store that lag behind their leaders, as the placement driver \
              last said. While there are any, the store is catching up.",

@@ -1,10 +1,10 @@
 //! A node's part in `rangekv ctl report`.
 
 use rangekv_node::admin::wire::NodeReport;
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 
 /// The report about this node.
-pub async fn of(node: &Running) -> NodeReport {
+pub async fn of(node: &RunningNode) -> NodeReport {
     let about = format!(
         "rangekv {}\nsystem: {} {}\ncores: {}\nmemory: {} bytes\n",
         env!("CARGO_PKG_VERSION"),

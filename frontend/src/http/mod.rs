@@ -14,9 +14,9 @@
 //!
 //! [`guard`] checks the caller's role before any handler runs.
 
-pub mod server;
 pub mod guard;
 pub mod routes;
+pub mod server;
 pub mod wrong_port;
 
 pub mod answer;

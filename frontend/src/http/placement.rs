@@ -4,8 +4,8 @@
 //! Every answer says whose view it shows. Information that only the placement driver's leader has
 //! is answered with 503 while there is no leader.
 
-use super::answer::{Answer, Failure};
-use super::snapshot::{self, Snapshot};
+use super::answer::{HttpError, JsonResponse};
+use super::snapshot::{self, StatusSnapshot};
 use rangekv_node::admin::wire::{OperatorInfo, RangeDetail};
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
@@ -23,17 +23,17 @@ pub const PATHS: &[&str] = &[
 ];
 
 /// An overview of the cluster.
-pub fn status(snapshot: &Snapshot) -> Answer {
+pub fn status(snapshot: &StatusSnapshot) -> JsonResponse {
     answer(snapshot, "status", &snapshot.overview.status)
 }
 
 /// All stores.
-pub fn stores(snapshot: &Snapshot) -> Answer {
+pub fn stores(snapshot: &StatusSnapshot) -> JsonResponse {
     answer(snapshot, "stores", &snapshot.overview.status.stores)
 }
 
 /// All ranges, in key order.
-pub fn ranges(snapshot: &Snapshot) -> Answer {
+pub fn ranges(snapshot: &StatusSnapshot) -> JsonResponse {
     let ranges: Vec<Value> = snapshot
         .overview
         .ranges
@@ -44,7 +44,7 @@ pub fn ranges(snapshot: &Snapshot) -> Answer {
 }
 
 /// One range, with the state of each of its replicas.
-pub fn range(snapshot: &Snapshot, mut detail: RangeDetail) -> Answer {
+pub fn range(snapshot: &StatusSnapshot, mut detail: RangeDetail) -> JsonResponse {
     // The replicas know their own state. The load is known to the placement driver.
     let known = snapshot.overview.ranges.iter();
     if let Some(known) = known.into_iter().find(|r| r.id == detail.range.id) {
@@ -61,30 +61,30 @@ pub fn range(snapshot: &Snapshot, mut detail: RangeDetail) -> Answer {
         "range": snapshot::range(&detail.range),
         "replicas": detail.replicas,
     });
-    Answer::json(&value)
+    JsonResponse::json(&value)
 }
 
 /// Running operators.
-pub fn operators(snapshot: &Snapshot) -> Result<Answer, Failure> {
+pub fn operators(snapshot: &StatusSnapshot) -> Result<JsonResponse, HttpError> {
     of_leader(snapshot, "operators")?;
     Ok(answer(snapshot, "operators", &select(snapshot, true)))
 }
 
 /// Finished operators, the newest last.
-pub fn history(snapshot: &Snapshot) -> Result<Answer, Failure> {
+pub fn history(snapshot: &StatusSnapshot) -> Result<JsonResponse, HttpError> {
     of_leader(snapshot, "the history of operators")?;
     Ok(answer(snapshot, "history", &select(snapshot, false)))
 }
 
 /// The schedulers, what they do, and why they do no more.
-pub fn schedulers(snapshot: &Snapshot) -> Result<Answer, Failure> {
+pub fn schedulers(snapshot: &StatusSnapshot) -> Result<JsonResponse, HttpError> {
     of_leader(snapshot, "schedulers")?;
     let schedulers = &snapshot.overview.schedulers;
     Ok(answer(snapshot, "schedulers", schedulers))
 }
 
 /// All settings, with their values, defaults and meanings.
-pub fn config(snapshot: &Snapshot) -> Result<Answer, Failure> {
+pub fn config(snapshot: &StatusSnapshot) -> Result<JsonResponse, HttpError> {
     of_leader(snapshot, "the configuration")?;
     let settings = &snapshot.overview.settings;
     Ok(answer(snapshot, "settings", settings))
@@ -93,7 +93,7 @@ pub fn config(snapshot: &Snapshot) -> Result<Answer, Failure> {
 /// The body of `POST /pd/api/v1/config`.
 #[derive(Deserialize, Debug, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
-pub struct SetConfig {
+pub struct SetConfigBody {
     /// A name from `/pd/api/v1/config`.
     pub name: String,
     /// The new value, with a unit if the setting has one.
@@ -102,20 +102,20 @@ pub struct SetConfig {
 
 /// Parses the body of `POST /pd/api/v1/config`. `content_type` must be JSON: a page of another site
 /// can't send that without a preflight request, which is never granted here.
-pub fn set_config(content_type: Option<&str>, body: &[u8]) -> Result<SetConfig, Failure> {
+pub fn set_config(content_type: Option<&str>, body: &[u8]) -> Result<SetConfigBody, HttpError> {
     let expected = r#"expected {"name":"replication-factor","value":"3"}"#;
     let essence = content_type
         .and_then(|t| t.split(';').next())
         .map(str::trim);
     if !essence.is_some_and(|t| t.eq_ignore_ascii_case("application/json")) {
-        return Err(Failure::UnsupportedMediaType(format!(
+        return Err(HttpError::UnsupportedMediaType(format!(
             "Content-Type {:?}: expected application/json",
             content_type.unwrap_or_default()
         )));
     }
     match serde_json::from_slice(body) {
         Ok(set) => Ok(set),
-        Err(error) => Err(Failure::BadRequest(format!(
+        Err(error) => Err(HttpError::BadRequest(format!(
             "{:?}: {error}; {expected}",
             String::from_utf8_lossy(&body[..body.len().min(200)])
         ))),
@@ -123,35 +123,35 @@ pub fn set_config(content_type: Option<&str>, body: &[u8]) -> Result<SetConfig, 
 }
 
 /// Parses the id in `/pd/api/v1/ranges/{id}`.
-pub fn range_id(text: &str) -> Result<u64, Failure> {
+pub fn range_id(text: &str) -> Result<u64, HttpError> {
     let digits = text.bytes().all(|b| b.is_ascii_digit());
     text.parse().ok().filter(|_| digits).ok_or_else(|| {
-        Failure::BadRequest(format!(
+        HttpError::BadRequest(format!(
             "range {text:?}: expected a number; /pd/api/v1/ranges lists them"
         ))
     })
 }
 
-fn select(snapshot: &Snapshot, running: bool) -> Vec<&OperatorInfo> {
+fn select(snapshot: &StatusSnapshot, running: bool) -> Vec<&OperatorInfo> {
     let all = snapshot.overview.operators.iter();
     all.filter(|o| (o.state == "running") == running).collect()
 }
 
-fn answer(snapshot: &Snapshot, name: &str, value: &impl Serialize) -> Answer {
+fn answer(snapshot: &StatusSnapshot, name: &str, value: &impl Serialize) -> JsonResponse {
     let value = serde_json::to_value(value).expect("plain data");
     let mut body = json!({ "source": snapshot.source() });
     if let Value::Array(list) = &value {
         body["count"] = json!(list.len());
     }
     body[name] = value;
-    Answer::json(&body)
+    JsonResponse::json(&body)
 }
 
-fn of_leader(snapshot: &Snapshot, what: &str) -> Result<(), Failure> {
+fn of_leader(snapshot: &StatusSnapshot, what: &str) -> Result<(), HttpError> {
     if snapshot.is_of_leader() {
         Ok(())
     } else {
-        Err(Failure::Unavailable {
+        Err(HttpError::Unavailable {
             why: format!("{what}: the placement driver has no leader that this store can reach"),
             leader: None,
         })
@@ -174,7 +174,7 @@ mod tests {
             schedulers(&snapshot),
             config(&snapshot),
         ] {
-            assert!(matches!(refused, Err(Failure::Unavailable { .. })));
+            assert!(matches!(refused, Err(HttpError::Unavailable { .. })));
         }
     }
 
@@ -184,17 +184,17 @@ mod tests {
         let set = |content_type, body: &[u8]| set_config(content_type, body);
         assert_eq!(
             set(Some("application/json; charset=utf-8"), body),
-            Ok(SetConfig {
+            Ok(SetConfigBody {
                 name: "replication-factor".into(),
                 value: "3".into()
             })
         );
         for content_type in [None, Some("text/plain"), Some("application/jsonp")] {
             let refused = set(content_type, body);
-            assert!(matches!(refused, Err(Failure::UnsupportedMediaType(_))));
+            assert!(matches!(refused, Err(HttpError::UnsupportedMediaType(_))));
         }
         let refused = set(Some("application/json"), br#"{"name":3}"#);
-        let Err(Failure::BadRequest(why)) = refused else {
+        let Err(HttpError::BadRequest(why)) = refused else {
             panic!("{refused:?}");
         };
         assert!(why.contains("name") && why.contains("expected {"), "{why}");
@@ -206,7 +206,7 @@ mod tests {
         for text in ["", "x", "-1", "+7", "99999999999999999999"] {
             let refused = range_id(text);
             assert!(
-                matches!(&refused, Err(Failure::BadRequest(why)) if why.contains(text)),
+                matches!(&refused, Err(HttpError::BadRequest(why)) if why.contains(text)),
                 "{refused:?}"
             );
         }

@@ -1,6 +1,6 @@
 //! Parses the query part of a URL. Values are bytes, because keys are bytes.
 
-use super::answer::Failure;
+use super::answer::HttpError;
 use percent_encoding::percent_decode_str;
 
 /// The decoded names and values of a query such as `a=1&b=%ff`.
@@ -36,17 +36,17 @@ impl Query {
     }
 
     /// The value of `name` as a number from 0 to `max`.
-    pub fn number(&self, name: &str, max: u64) -> Result<Option<u64>, Failure> {
+    pub fn number(&self, name: &str, max: u64) -> Result<Option<u64>, HttpError> {
         let Some(text) = self.text(name) else {
             return Ok(None);
         };
         let digits = text.bytes().all(|b| b.is_ascii_digit());
         match text.parse() {
             Ok(number) if digits && number <= max => Ok(Some(number)),
-            _ if max == u64::MAX => Err(Failure::BadRequest(format!(
+            _ if max == u64::MAX => Err(HttpError::BadRequest(format!(
                 "{name}={text:?}: expected a number"
             ))),
-            _ => Err(Failure::BadRequest(format!(
+            _ => Err(HttpError::BadRequest(format!(
                 "{name}={text:?}: expected a number from 0 to {max}"
             ))),
         }
@@ -76,7 +76,7 @@ mod tests {
             ("sign", 9, r#"sign="+1": expected a number from 0 to 9"#),
         ] {
             match query.number(name, max) {
-                Err(Failure::BadRequest(why)) => assert_eq!(why, said),
+                Err(HttpError::BadRequest(why)) => assert_eq!(why, said),
                 other => panic!("{other:?}"),
             }
         }

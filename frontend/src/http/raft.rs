@@ -1,22 +1,26 @@
 //! `/raft/state`: the Raft state of one group, as seen by this store's replica. If this store has
 //! none, a replica on another store is asked.
 
-use super::answer::{Answer, Failure};
-use super::snapshot::{hint, Snapshot};
-use rangekv_node::client::Target;
+use super::answer::{HttpError, JsonResponse};
+use super::snapshot::{hint, StatusSnapshot};
 use rangekv_node::admin::groups::replica_status;
 use rangekv_node::admin::stores::role_name;
+use rangekv_node::client::RouteTarget;
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 use serde_json::{json, Value};
 
 /// The state of a group. Fails if no replica answers.
-pub async fn state(node: &Running, snapshot: &Snapshot, group: u64) -> Result<Answer, Failure> {
-    let route = node.client.route(Target::Range(RangeId(group)));
+pub async fn state(
+    node: &RunningNode,
+    snapshot: &StatusSnapshot,
+    group: u64,
+) -> Result<JsonResponse, HttpError> {
+    let route = node.client.route(RouteTarget::Range(RangeId(group)));
     let route = route.ok_or_else(|| {
-        Failure::NotFound(format!(
+        HttpError::NotFound(format!(
             "group={group}: there is no such group; /pd/api/v1/ranges lists them"
         ))
     })?;
@@ -30,18 +34,18 @@ pub async fn state(node: &Running, snapshot: &Snapshot, group: u64) -> Result<An
     let mut failures = Vec::new();
     for store in stores {
         match replica_status(node, RangeId(group), store).await {
-            Ok(status) => return Ok(Answer::json(&body(snapshot, group, store, &status))),
+            Ok(status) => return Ok(JsonResponse::json(&body(snapshot, group, store, &status))),
             Err(why) => failures.push(format!("store {store}: {why}")),
         }
     }
     let leader = leader.and_then(|store| snapshot.store(store.0)).map(hint);
-    Err(Failure::Unavailable {
+    Err(HttpError::Unavailable {
         why: format!("group={group}: no replica answers: {}", failures.join("; ")),
         leader,
     })
 }
 
-fn body(snapshot: &Snapshot, group: u64, store: StoreId, status: &ReplicaStatus) -> Value {
+fn body(snapshot: &StatusSnapshot, group: u64, store: StoreId, status: &ReplicaStatus) -> Value {
     let range = status.range.as_ref().map(RangeDescriptor::from);
     let leader = status.leader.as_ref();
     let members = range.iter().flat_map(|range| &range.replicas);

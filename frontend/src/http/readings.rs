@@ -1,19 +1,23 @@
 //! What the [health monitor](rangekv_node::health::monitor) is told of this process: its gauges, and the counters of its frontends.
 
-use super::routes::Site;
-use rangekv_node::health::monitor::Readings;
+use super::routes::StatusSite;
+use rangekv_node::health::monitor::ProcessReadings;
 use rangekv_node::identity::address_book::StoreEntry;
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 
 /// The present readings. It waits for neither the worker nor the disk.
-pub fn of(node: &Running, site: &Site) -> Readings {
+pub fn of(node: &RunningNode, site: &StatusSite) -> ProcessReadings {
     let dead_link = |(StoreEntry { name, grpc, .. }, relay)| {
         format!("it reaches {name} only through {relay}: mend the network to {grpc}")
     };
     let relayed = node.stores.transport.relayed();
     let (answered, mut errors) = (site.answered(), site.dynamo.metrics.errors());
-    errors.extend(site.redis().iter().flat_map(|frontend| frontend.metrics.errors()));
-    Readings {
+    errors.extend(
+        site.redis()
+            .iter()
+            .flat_map(|frontend| frontend.metrics.errors()),
+    );
+    ProcessReadings {
         is_disk_full: node.disk.is_full(),
         disk_free_bytes: node.disk.free_bytes(),
         disk_used_percent: node.disk.used_percent(),
@@ -22,7 +26,9 @@ pub fn of(node: &Running, site: &Site) -> Readings {
         write_stop: node.disk.write_stop(),
         dead_links: relayed.into_iter().map(dead_link).collect(),
         certificate_ends_ms: site.certificate_ends_ms(),
-        refused_connections: site.redis().map_or(0, |frontend| frontend.clients.refused()),
+        refused_connections: site
+            .redis()
+            .map_or(0, |frontend| frontend.clients.refused()),
         pauses_clients: node.hub.pauses_clients(node.time_ms()),
         requests: answered.requests,
         errors: errors.into_iter().collect(),

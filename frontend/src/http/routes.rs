@@ -3,11 +3,11 @@
 //! Every request is counted. An unknown path is answered with 404, and a method that the path does
 //! not accept with 405, both in JSON.
 
-use super::answer::{bytes_response, Answer, Failure};
-use super::server::FrontendCounters;
-use super::placement::SetConfig;
+use super::answer::{bytes_response, HttpError, JsonResponse};
+use super::placement::SetConfigBody;
 use super::query::Query;
-use super::snapshot::{Snapshot, Snapshots};
+use super::server::FrontendCounters;
+use super::snapshot::{StatusCache, StatusSnapshot};
 use super::{browsers, events, guard, health, membership, metrics, page, placement, raft};
 use axum::body::{Body, Bytes};
 use axum::extract::{MatchedPath, Path, Request, State};
@@ -19,17 +19,17 @@ use axum::routing::{get, MethodRouter};
 use axum::{Extension, Router};
 use rangekv_model_redis::table::spec;
 use rangekv_net::tls::Role;
-use rangekv_node::activity::history::Answered;
-use rangekv_node::identity::membership::Membership;
-use rangekv_node::identity::peers::Introduction;
-use rangekv_node::admin::failure::Failure as AdminFailure;
+use rangekv_node::activity::history::AnswerStats;
+use rangekv_node::admin::failure::AdminError as AdminFailure;
 use rangekv_node::admin::tenants::Tenants;
-use rangekv_node::admin::{clients, hot_keys, Cluster};
+use rangekv_node::admin::{clients, hot_keys, ClusterAdmin};
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::identity::peers::PeerIntroduction;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_router_redis::session::RedisFrontend;
-use rangekv_runtime::running_node::{Here, Metrics, Running};
-use rangekv_runtime::secure::access::{Access, Caller};
+use rangekv_runtime::running_node::{LocalStoreHandle, MetricsRenderer, RunningNode};
+use rangekv_runtime::secure::access::{AccessControl, Caller};
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -60,12 +60,12 @@ const PATHS: &[&str] = &[
 ];
 
 /// State shared by all requests.
-pub struct Site {
+pub struct StatusSite {
     membership: Arc<Membership>,
-    running: Arc<OnceLock<Arc<Running>>>,
-    access: Arc<Access>,
+    running: Arc<OnceLock<Arc<RunningNode>>>,
+    access: Arc<AccessControl>,
     redis: OnceLock<Arc<RedisFrontend>>,
-    snapshots: Snapshots,
+    snapshots: StatusCache,
     stopping: AtomicBool,
     started: Instant,
     /// Counters of this port.
@@ -76,19 +76,19 @@ pub struct Site {
     pub viewers: AtomicUsize,
 }
 
-type Shared = State<Arc<Site>>;
-type Reply = Result<Response, Failure>;
+type SiteState = State<Arc<StatusSite>>;
+type Reply = Result<Response, HttpError>;
 
-impl Site {
+impl StatusSite {
     /// Creates the site of the store that is `here`. Some handlers are available only once it runs.
-    pub fn new(here: &Here, started: Instant) -> Arc<Self> {
+    pub fn new(here: &LocalStoreHandle, started: Instant) -> Arc<Self> {
         let paths = PATHS.iter().chain(placement::PATHS).copied();
-        Arc::new(Site {
+        Arc::new(StatusSite {
             membership: here.membership.clone(),
             running: here.running.clone(),
             access: here.access.clone(),
             redis: OnceLock::new(),
-            snapshots: Snapshots::default(),
+            snapshots: StatusCache::default(),
             stopping: AtomicBool::new(false),
             started,
             http: FrontendCounters::status(paths.collect()),
@@ -115,15 +115,15 @@ impl Site {
     }
 
     /// The running store. `None` = it has no place in a cluster yet.
-    pub fn running(&self) -> Option<&Arc<Running>> {
+    pub fn running(&self) -> Option<&Arc<RunningNode>> {
         self.running.get()
     }
 
     /// What the Redis and DynamoDB frontends have answered so far.
-    pub fn answered(&self) -> Answered {
+    pub fn answered(&self) -> AnswerStats {
         let of = |metrics: &FrontendMetrics, is_timed: fn(&str) -> bool| {
             let snapshot = metrics.snapshot();
-            Answered {
+            AnswerStats {
                 requests: snapshot.latency_buckets.iter().sum(),
                 errors: snapshot.errors.iter().map(|it| it.1).sum(),
                 latencies: metrics.latencies_where(is_timed),
@@ -134,14 +134,14 @@ impl Site {
             // An idle worker's `BRPOP` takes seconds.
             sum.add(&of(&frontend.metrics, |name| {
                 spec::lookup(name.as_bytes())
-                    .is_none_or(|it| !it.flags.contains(spec::Flags::BLOCKING))
+                    .is_none_or(|it| !it.flags.contains(spec::CommandFlags::BLOCKING))
             }));
         }
         sum
     }
 
     /// Gathers the text of `/metrics`, or else says why it can't.
-    pub fn gatherer(self: &Arc<Self>) -> Metrics {
+    pub fn gatherer(self: &Arc<Self>) -> MetricsRenderer {
         let site = self.clone();
         Box::new(move || {
             let site = site.clone();
@@ -166,10 +166,10 @@ impl Site {
         self.started.elapsed()
     }
 
-    fn node(&self) -> Result<&Arc<Running>, Failure> {
+    fn node(&self) -> Result<&Arc<RunningNode>, HttpError> {
         self.running().ok_or_else(|| {
             let notice = self.membership.notice().map(|n| format!(": {n}"));
-            Failure::unavailable(format!(
+            HttpError::unavailable(format!(
                 "{} waits for its place in a cluster{}",
                 self.membership.name(),
                 notice.unwrap_or_default()
@@ -178,7 +178,7 @@ impl Site {
     }
 
     /// The state of the cluster, at most a moment old.
-    pub async fn snapshot(&self) -> Result<Arc<Snapshot>, Failure> {
+    pub async fn snapshot(&self) -> Result<Arc<StatusSnapshot>, HttpError> {
         self.snapshots.get(self.node()?).await
     }
 
@@ -198,7 +198,7 @@ impl Site {
 }
 
 /// The router for all paths.
-pub fn routes(site: Arc<Site>) -> Router {
+pub fn routes(site: Arc<StatusSite>) -> Router {
     let pd = |name: &str| format!("/pd/api/v1/{name}");
     Router::new()
         .route("/", get(page::index))
@@ -208,11 +208,14 @@ pub fn routes(site: Arc<Site>) -> Router {
         .route("/hot-keys", get(get_hot_keys))
         .route("/clients", get(get_clients))
         .route("/databases", get(get_databases))
-        .route("/health", of_store(|site| health::health(&site.local_status())))
+        .route(
+            "/health",
+            of_store(|site| health::health(&site.local_status())),
+        )
         .route("/ready", get(ready))
         .route(
             "/identity",
-            of_store(|site| Answer::json(&Introduction::of(&site.membership))),
+            of_store(|site| JsonResponse::json(&PeerIntroduction::of(&site.membership))),
         )
         .route("/health/detailed", get(health_detailed))
         .route("/metrics", get(get_metrics))
@@ -246,9 +249,13 @@ pub fn routes(site: Arc<Site>) -> Router {
 
 /// A handler that shows the cluster.
 fn of(
-    show: impl Fn(&Snapshot, &Query) -> Result<Answer, Failure> + Clone + Send + Sync + 'static,
-) -> MethodRouter<Arc<Site>> {
-    get(|State(site): Shared, head: Parts| async move {
+    show: impl Fn(&StatusSnapshot, &Query) -> Result<JsonResponse, HttpError>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
+) -> MethodRouter<Arc<StatusSite>> {
+    get(|State(site): SiteState, head: Parts| async move {
         let snapshot = site.snapshot().await?;
         reply(&head, show(&snapshot, &Query::parse(head.uri.query()))?)
     })
@@ -256,45 +263,45 @@ fn of(
 
 /// A handler that shows this store.
 fn of_store(
-    show: impl Fn(&Site) -> Answer + Clone + Send + Sync + 'static,
-) -> MethodRouter<Arc<Site>> {
-    get(|State(site): Shared, head: Parts| async move { reply(&head, show(&site)) })
+    show: impl Fn(&StatusSite) -> JsonResponse + Clone + Send + Sync + 'static,
+) -> MethodRouter<Arc<StatusSite>> {
+    get(|State(site): SiteState, head: Parts| async move { reply(&head, show(&site)) })
 }
 
-fn reply(head: &Parts, answer: Answer) -> Reply {
+fn reply(head: &Parts, answer: JsonResponse) -> Reply {
     Ok(answer.response(&head.method, &head.headers))
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         self.response()
     }
 }
 
-async fn ready(State(site): Shared, head: Parts) -> Reply {
+async fn ready(State(site): SiteState, head: Parts) -> Reply {
     let is_strict = Query::parse(head.uri.query()).number("strict", 1)? == Some(1);
     let strictly = site.running().filter(|_| is_strict).map(|it| &**it);
     reply(&head, health::ready(&site.local_status(), strictly))
 }
 
-async fn timeline(State(site): Shared, head: Parts) -> Reply {
+async fn timeline(State(site): SiteState, head: Parts) -> Reply {
     let since_ms = Query::parse(head.uri.query()).number("since_ms", u64::MAX)?;
-    let timeline = Cluster::of(site.node()?).timeline(since_ms.unwrap_or(0));
-    reply(&head, Answer::json(&json!(timeline.await)))
+    let timeline = ClusterAdmin::of(site.node()?).timeline(since_ms.unwrap_or(0));
+    reply(&head, JsonResponse::json(&json!(timeline.await)))
 }
 
 async fn get_hot_keys(
-    State(site): Shared,
+    State(site): SiteState,
     Extension(caller): Extension<Caller>,
     head: Parts,
 ) -> Reply {
     let largest = Query::parse(head.uri.query()).number("largest", 1)? == Some(1);
     let keys = hot_keys::of_cluster(site.node()?, largest, caller.has(Role::Kv)).await;
-    reply(&head, Answer::json(&json!(keys)))
+    reply(&head, JsonResponse::json(&json!(keys)))
 }
 
 async fn get_clients(
-    State(site): Shared,
+    State(site): SiteState,
     Extension(caller): Extension<Caller>,
     head: Parts,
 ) -> Reply {
@@ -303,19 +310,19 @@ async fn get_clients(
     for command in &mut load.slowest {
         command.keep_first_key();
     }
-    reply(&head, Answer::json(&json!(load)))
+    reply(&head, JsonResponse::json(&json!(load)))
 }
 
 async fn get_databases(
-    State(site): Shared,
+    State(site): SiteState,
     Extension(caller): Extension<Caller>,
     head: Parts,
 ) -> Reply {
     let tenants = Tenants::of_cluster(site.node()?, caller.has(Role::Kv)).await;
-    reply(&head, Answer::json(&json!(tenants)))
+    reply(&head, JsonResponse::json(&json!(tenants)))
 }
 
-async fn health_detailed(State(site): Shared, head: Parts) -> Reply {
+async fn health_detailed(State(site): SiteState, head: Parts) -> Reply {
     let local_status = site.local_status();
     let answer = match site.running() {
         Some(node) => {
@@ -327,28 +334,26 @@ async fn health_detailed(State(site): Shared, head: Parts) -> Reply {
     reply(&head, answer)
 }
 
-async fn raft_state(State(site): Shared, head: Parts) -> Reply {
+async fn raft_state(State(site): SiteState, head: Parts) -> Reply {
     let group = Query::parse(head.uri.query()).number("group", u64::MAX)?;
     let snapshot = site.snapshot().await?;
     let group = group.unwrap_or(PLACEMENT_RANGE.0);
     reply(&head, raft::state(site.node()?, &snapshot, group).await?)
 }
 
-async fn one_range(State(site): Shared, Path(id): Path<String>, head: Parts) -> Reply {
+async fn one_range(State(site): SiteState, Path(id): Path<String>, head: Parts) -> Reply {
     let range = placement::range_id(&id)?;
     let snapshot = site.snapshot().await?;
-    let detail = Cluster::of(site.node()?).range(RangeId(range)).await;
+    let detail = ClusterAdmin::of(site.node()?).range(RangeId(range)).await;
     let detail = detail.map_err(|failure| match failure {
-        AdminFailure::Unavailable(why) | AdminFailure::Unknown(why) => {
-            unavailable(&snapshot, why)
-        }
-        refused => Failure::NotFound(refused.to_string()),
+        AdminFailure::Unavailable(why) | AdminFailure::Unknown(why) => unavailable(&snapshot, why),
+        refused => HttpError::NotFound(refused.to_string()),
     })?;
     reply(&head, placement::range(&snapshot, detail))
 }
 
 async fn set_config(
-    State(site): Shared,
+    State(site): SiteState,
     Extension(caller): Extension<Caller>,
     head: Parts,
     body: Body,
@@ -356,40 +361,40 @@ async fn set_config(
     let body = read(body).await?;
     let content_type = head.headers.get(header::CONTENT_TYPE);
     let content_type = content_type.and_then(|value| value.to_str().ok());
-    let SetConfig { name, value } = placement::set_config(content_type, &body)?;
-    let cluster = Cluster::of(site.node()?);
+    let SetConfigBody { name, value } = placement::set_config(content_type, &body)?;
+    let cluster = ClusterAdmin::of(site.node()?);
     let change = caller.begin("config set", format!("{name}={value}"));
     let set = cluster.set(&name, &value).await;
     change.end(set.as_ref().err().map(AdminFailure::message));
     match set {
-        Ok(setting) => reply(&head, Answer::json(&json!(setting))),
+        Ok(setting) => reply(&head, JsonResponse::json(&json!(setting))),
         Err(AdminFailure::Unavailable(why) | AdminFailure::Unknown(why)) => {
             match site.snapshot().await {
                 Ok(snapshot) => Err(unavailable(&snapshot, why)),
-                Err(_) => Err(Failure::unavailable(why)),
+                Err(_) => Err(HttpError::unavailable(why)),
             }
         }
-        Err(refused) => Err(Failure::BadRequest(refused.to_string())),
+        Err(refused) => Err(HttpError::BadRequest(refused.to_string())),
     }
 }
 
-async fn read(body: Body) -> Result<Bytes, Failure> {
+async fn read(body: Body) -> Result<Bytes, HttpError> {
     let read = axum::body::to_bytes(body, BODY_BYTES_MAX).await;
     read.map_err(|error| {
-        Failure::BadRequest(format!(
+        HttpError::BadRequest(format!(
             "the body: {error}; expected {BODY_BYTES_MAX} bytes at most"
         ))
     })
 }
 
-fn unavailable(snapshot: &Snapshot, why: impl ToString) -> Failure {
-    Failure::Unavailable {
+fn unavailable(snapshot: &StatusSnapshot, why: impl ToString) -> HttpError {
+    HttpError::Unavailable {
         why: why.to_string(),
         leader: Some(snapshot.leader()).filter(|leader| !leader.is_null()),
     }
 }
 
-async fn get_metrics(State(site): Shared, head: Parts) -> Reply {
+async fn get_metrics(State(site): SiteState, head: Parts) -> Reply {
     let query = Query::parse(head.uri.query());
     let accept = head.headers.get(header::ACCEPT);
     let accept = accept.and_then(|value| value.to_str().ok());
@@ -397,22 +402,22 @@ async fn get_metrics(State(site): Shared, head: Parts) -> Reply {
     let caller = head.extensions.get::<Caller>();
     let with_names = caller.is_some_and(|it| it.has(Role::Kv));
     let families = metrics::gather(&site, with_names).await;
-    let families = families.map_err(|error| Failure::unavailable(error.to_string()))?;
+    let families = families.map_err(|error| HttpError::unavailable(error.to_string()))?;
     if !as_text {
-        return reply(&head, Answer::json(&metrics::json(&families)));
+        return reply(&head, JsonResponse::json(&metrics::json(&families)));
     }
     let text = metrics::text(families).map(String::into_bytes);
-    let text = text.map_err(|error| Failure::unavailable(format!("the metrics: {error}")))?;
+    let text = text.map_err(|error| HttpError::unavailable(format!("the metrics: {error}")))?;
     Ok(bytes_response(StatusCode::OK, metrics::CONTENT_TYPE, text))
 }
 
 /// Whether `/metrics` is sent as text. The URL decides, or else the client's `Accept`.
-fn wants_text(format: Option<&str>, accept: Option<&str>) -> Result<bool, Failure> {
+fn wants_text(format: Option<&str>, accept: Option<&str>) -> Result<bool, HttpError> {
     match format {
         Some("prometheus" | "openmetrics" | "text") => return Ok(true),
         Some("json") => return Ok(false),
         Some(other) => {
-            return Err(Failure::BadRequest(format!(
+            return Err(HttpError::BadRequest(format!(
                 "format={other:?}: expected prometheus or json"
             )))
         }
@@ -433,7 +438,7 @@ fn wants_text(format: Option<&str>, accept: Option<&str>) -> Result<bool, Failur
 
 async fn method_not_allowed(method: Method, matched: Option<MatchedPath>, uri: Uri) -> Response {
     let takes_settings = matched.is_some_and(|path| path.as_str().ends_with("/config"));
-    let failure = Failure::MethodNotAllowed {
+    let failure = HttpError::MethodNotAllowed {
         asked: format!("{method} {}", uri.path()),
         allowed: if takes_settings {
             "GET, HEAD, POST, PUT"
@@ -447,7 +452,7 @@ async fn method_not_allowed(method: Method, matched: Option<MatchedPath>, uri: U
 async fn not_found(uri: Uri) -> Response {
     let mut paths: Vec<&str> = PATHS.iter().chain(placement::PATHS).copied().collect();
     paths.retain(|path| !path.starts_with("/assets/"));
-    let failure = Failure::NotFound(format!(
+    let failure = HttpError::NotFound(format!(
         "{:?} is no path of this store; there are {}",
         uri.path(),
         paths.join(", ")
@@ -456,7 +461,7 @@ async fn not_found(uri: Uri) -> Response {
 }
 
 /// Counts a request and its answer. Tells gRPC clients that this is the HTTP port.
-async fn count(State(site): Shared, request: Request, next: Next) -> Response {
+async fn count(State(site): SiteState, request: Request, next: Next) -> Response {
     let began = Instant::now();
     let stripe = site.http.metrics.stripe(0);
     let matched = request.extensions().get::<MatchedPath>();
@@ -489,7 +494,7 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 /// The answer to a gRPC call: UNIMPLEMENTED, with a message that names the right port.
-fn not_grpc(site: &Site) -> Response {
+fn not_grpc(site: &StatusSite) -> Response {
     let grpc = &site.membership.addresses().grpc;
     let message = format!("this is the HTTP port of a RangeKV store; gRPC is at {grpc}");
     let mut response = Response::new(Body::empty());
@@ -535,6 +540,6 @@ mod tests {
             );
         }
         let refused = wants_text(Some("xml"), None);
-        assert!(matches!(refused, Err(Failure::BadRequest(why)) if why.contains("\"xml\"")));
+        assert!(matches!(refused, Err(HttpError::BadRequest(why)) if why.contains("\"xml\"")));
     }
 }

@@ -3,7 +3,7 @@
 //! People and scripts use HTTP/1.1. HTTP/2 is accepted as well, so that a gRPC client at the wrong
 //! port gets an answer that it understands.
 
-use super::routes::{self, Site};
+use super::routes::{self, StatusSite};
 use axum::extract::ConnectInfo;
 use axum::http::header::{HeaderValue, CONNECTION};
 use axum::Router;
@@ -15,8 +15,8 @@ use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use rangekv_model::memory::is_safe;
-use rangekv_net::acceptor::{Gate, Visitor};
-use rangekv_net::stream::Stream;
+use rangekv_net::acceptor::{Acceptor, PeerInfo};
+use rangekv_net::stream::MaybeTlsStream;
 use rangekv_router_redis::metrics::FrontendMetrics;
 use std::convert::Infallible;
 use std::future::Future;
@@ -93,8 +93,8 @@ impl FrontendCounters {
 }
 
 /// Serves the site until the future is dropped.
-pub async fn serve(gate: Gate, site: Arc<Site>) -> anyhow::Result<()> {
-    let counted = Counted::new(gate, site.http.clone());
+pub async fn serve(gate: Acceptor, site: Arc<StatusSite>) -> anyhow::Result<()> {
+    let counted = CountedListener::new(gate, site.http.clone());
     counted
         .serve(routes::routes(site), std::future::pending())
         .await;
@@ -103,24 +103,26 @@ pub async fn serve(gate: Gate, site: Arc<Site>) -> anyhow::Result<()> {
 
 /// The connection that a request came on. Handlers get it as `ConnectInfo`.
 #[derive(Clone)]
-pub struct Guest(pub Arc<Visitor>);
+pub struct RequestConnection(pub Arc<PeerInfo>);
 
 /// A port whose connections are counted.
-pub struct Counted {
-    gate: Gate,
+pub struct CountedListener {
+    gate: Acceptor,
     counters: Arc<FrontendCounters>,
 }
 
-impl Counted {
+impl CountedListener {
     /// Counts the connections of `gate` in `counters`.
-    pub fn new(gate: Gate, counters: Arc<FrontendCounters>) -> Self {
-        Counted { gate, counters }
+    pub fn new(gate: Acceptor, counters: Arc<FrontendCounters>) -> Self {
+        CountedListener { gate, counters }
     }
 
-    /// Serves `app` until [`CLOSE_DELAY`] after `closing` ends; requests that were read are answered. The app must check each [`Guest`].
+    /// Serves `app` until [`CLOSE_DELAY`] after `closing` ends; requests that were read are answered. The app must check each [`RequestConnection`].
     pub async fn serve(self, app: Router, closing: impl Future<Output = ()>) {
         let handle = move |visitor, mut request: Request<Incoming>| {
-            request.extensions_mut().insert(ConnectInfo(Guest(visitor)));
+            request
+                .extensions_mut()
+                .insert(ConnectInfo(RequestConnection(visitor)));
             app.clone().oneshot(request)
         };
         self.serve_by(handle, closing).await;
@@ -130,7 +132,7 @@ impl Counted {
     /// of each request. The handler must check each visitor.
     pub async fn serve_by<H, F, B>(mut self, handle: H, closing: impl Future<Output = ()>)
     where
-        H: Fn(Arc<Visitor>, Request<Incoming>) -> F + Clone + Send + 'static,
+        H: Fn(Arc<PeerInfo>, Request<Incoming>) -> F + Clone + Send + 'static,
         F: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: std::error::Error + Send + Sync,
@@ -179,12 +181,13 @@ impl Counted {
     }
 
     /// The next connection that there is room for.
-    async fn accept(&mut self) -> (CountedStream, Arc<Visitor>) {
+    async fn accept(&mut self) -> (CountedStream, Arc<PeerInfo>) {
         let counters = &self.counters;
         loop {
             let (stream, visitor) = self.gate.next().await;
             let connections = counters.connections();
-            if connections >= counters.connections_max || connections >= CONNECTIONS_MIN && !is_safe(0)
+            if connections >= counters.connections_max
+                || connections >= CONNECTIONS_MIN && !is_safe(0)
             {
                 counters.refused.fetch_add(1, Ordering::Relaxed);
                 continue;
@@ -206,7 +209,7 @@ impl Counted {
 
 /// Ends a connection with its answer if that `is_last`, or if it is unauthenticated. Otherwise its end could cut a later request.
 fn see_off<B>(
-    visitor: &Visitor,
+    visitor: &PeerInfo,
     version: Version,
     is_last: bool,
     mut response: Response<B>,
@@ -220,7 +223,7 @@ fn see_off<B>(
 
 /// A connection whose bytes are counted.
 struct CountedStream {
-    stream: Stream,
+    stream: MaybeTlsStream,
     counters: Arc<FrontendCounters>,
     number: u64,
     /// Received since something was last sent.

@@ -4,15 +4,15 @@
 //! moment. All requests in that time share the answer, and only one question is sent at a time.
 //! Without a leader the snapshot shows what this store itself knows, and says so.
 
-use crate::http::answer::Failure;
-use rangekv_model_redis::layout::keys::{self, Database, Layout};
-use rangekv_node::admin::wire::{Overview, RangeInfo, StoreInfo};
-use rangekv_node::admin::Cluster;
+use crate::http::answer::HttpError;
+use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
+use rangekv_node::admin::wire::{ClusterOverview, RangeInfo, StoreInfo};
+use rangekv_node::admin::ClusterAdmin;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::PLACEMENT_RANGE;
 use rangekv_router_dynamo::indexes;
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 use serde::Serialize;
 use serde_json::{json, Value};
 use std::sync::{Arc, OnceLock};
@@ -24,7 +24,7 @@ const AGE_MAX: Duration = Duration::from_millis(500);
 
 /// The store that answers a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Answerer {
+pub struct AnsweringStore {
     /// Store id.
     pub store: u64,
     pub name: String,
@@ -34,14 +34,14 @@ pub struct Answerer {
 
 /// The state of the cluster at one moment.
 #[derive(Debug)]
-pub struct Snapshot {
+pub struct StatusSnapshot {
     /// The store that took the snapshot.
-    pub me: Answerer,
+    pub me: AnsweringStore,
     /// Time of the snapshot, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
-    pub overview: Overview,
+    pub overview: ClusterOverview,
     /// Where the Redis databases lie.
-    pub layout: Layout,
+    pub layout: DatabaseLayout,
     /// The indexes of DynamoDB tables that are being filled.
     backfills: Vec<Value>,
     /// The JSON that [`events`](super::events) sends, made when it is first needed.
@@ -50,43 +50,44 @@ pub struct Snapshot {
 
 /// Keeps the latest snapshot for a moment.
 #[derive(Default)]
-pub struct Snapshots {
+pub struct StatusCache {
     /// Locked while the leader is asked, so that other requests wait for the same answer.
-    latest: Mutex<Option<(Instant, Arc<Snapshot>)>>,
+    latest: Mutex<Option<(Instant, Arc<StatusSnapshot>)>>,
 }
 
-impl Snapshots {
+impl StatusCache {
     /// A snapshot that is at most [`AGE_MAX`] old.
-    pub async fn get(&self, node: &Running) -> Result<Arc<Snapshot>, Failure> {
+    pub async fn get(&self, node: &RunningNode) -> Result<Arc<StatusSnapshot>, HttpError> {
         let mut latest = self.latest.lock().await;
         if let Some((taken, snapshot)) = &*latest {
             if taken.elapsed() <= AGE_MAX {
                 return Ok(snapshot.clone());
             }
         }
-        let snapshot = Arc::new(Snapshot::take(node).await?);
+        let snapshot = Arc::new(StatusSnapshot::take(node).await?);
         *latest = Some((Instant::now(), snapshot.clone()));
         Ok(snapshot)
     }
 }
 
-impl Snapshot {
+impl StatusSnapshot {
     /// Creates a snapshot of `overview`.
-    pub fn new(me: Answerer, taken_ms: u64, overview: Overview) -> Self {
-        Snapshot {
+    pub fn new(me: AnsweringStore, taken_ms: u64, overview: ClusterOverview) -> Self {
+        StatusSnapshot {
             me,
             taken_ms,
             overview,
-            layout: Layout::DEFAULT,
+            layout: DatabaseLayout::DEFAULT,
             backfills: Vec::new(),
             page: OnceLock::new(),
         }
     }
 
-    async fn take(node: &Running) -> Result<Self, Failure> {
-        let overview = Cluster::of(node).overview().await;
-        let overview = overview.map_err(|failure| Failure::unavailable(failure.to_string()))?;
-        let mut snapshot = Snapshot::new(me(node), rangekv_runtime::clock::wall_ms(), overview);
+    async fn take(node: &RunningNode) -> Result<Self, HttpError> {
+        let overview = ClusterAdmin::of(node).overview().await;
+        let overview = overview.map_err(|failure| HttpError::unavailable(failure.to_string()))?;
+        let mut snapshot =
+            StatusSnapshot::new(me(node), rangekv_runtime::clock::wall_ms(), overview);
         snapshot.layout = node.layout();
         if snapshot.is_of_leader() {
             snapshot.backfills = backfills(node).await;
@@ -182,7 +183,7 @@ impl Snapshot {
 }
 
 /// The indexes that are being filled. The page does without them if the catalog does not answer at once.
-async fn backfills(node: &Running) -> Vec<Value> {
+async fn backfills(node: &RunningNode) -> Vec<Value> {
     let read = node
         .client
         .placement(Kind::ReadTables(ReadTables {}), AGE_MAX);
@@ -275,8 +276,8 @@ pub fn hint(store: &StoreInfo) -> Value {
 }
 
 /// Describes this store as the answerer.
-pub fn me(node: &Running) -> Answerer {
-    Answerer {
+pub fn me(node: &RunningNode) -> AnsweringStore {
+    AnsweringStore {
         store: node.identity.store,
         name: node.identity.name.clone(),
         version: env!("CARGO_PKG_VERSION"),
@@ -286,11 +287,11 @@ pub fn me(node: &Running) -> Answerer {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use rangekv_node::admin::wire::{ReplicaInfo, Status};
+    use rangekv_node::admin::wire::{ClusterStatus, ReplicaInfo};
 
     /// Three stores, of which n3 is down and n2 leads the placement driver. Three ranges: the
     /// placement driver's, and two that meet at slot 8192.
-    pub fn example() -> Snapshot {
+    pub fn example() -> StatusSnapshot {
         let store = |id: u64, state: &str| StoreInfo {
             zone: String::new(),
             id,
@@ -337,8 +338,8 @@ pub mod tests {
             cross_range: 0,
             not_split: None,
         };
-        let overview = Overview {
-            status: Status {
+        let overview = ClusterOverview {
+            status: ClusterStatus {
                 health: None,
                 checks: Vec::new(),
                 zone_warnings: Vec::new(),
@@ -368,12 +369,12 @@ pub mod tests {
             schedulers: Vec::new(),
             settings: Vec::new(),
         };
-        let me = Answerer {
+        let me = AnsweringStore {
             store: 1,
             name: "n1".into(),
             version: "0",
         };
-        Snapshot::new(me, 1_000, overview)
+        StatusSnapshot::new(me, 1_000, overview)
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Answers HTTP clients that were given the gRPC port. For gRPC clients at the HTTP port, see
 //! [`routes`](super::routes).
 
-use super::answer::Failure;
+use super::answer::HttpError;
 use axum::extract::{Request, State};
 use axum::http::Version;
 use axum::middleware::{from_fn_with_state, Next};
@@ -23,7 +23,7 @@ pub fn tell_http_clients(routes: Routes, scheme: &str, http: &str) -> Routes {
 
 async fn answer(State(message): State<Arc<str>>, request: Request, next: Next) -> Response {
     if request.version() < Version::HTTP_2 {
-        Failure::Misdirected(message.to_string()).response()
+        HttpError::Misdirected(message.to_string()).response()
     } else {
         next.run(request).await
     }

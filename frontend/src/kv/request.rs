@@ -1,6 +1,6 @@
 //! Reads keys and values from requests, and writes them into answers.
 
-use super::super::http::answer::Failure;
+use super::super::http::answer::HttpError;
 use super::super::http::query::Query;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
@@ -11,9 +11,9 @@ use serde_json::{Map, Value};
 const QUOTED_MAX: usize = 80;
 
 /// The key and the value of a body such as `{"key": "a", "value_base64": "/wA="}`.
-pub fn pair(body: &[u8]) -> Result<(Bytes, Bytes), Failure> {
+pub fn pair(body: &[u8]) -> Result<(Bytes, Bytes), HttpError> {
     let expected = r#"expected {"key": "…", "value": "…"}, with key_base64 and value_base64 for bytes that are not UTF-8"#;
-    let bad = |why: String| Failure::BadRequest(format!("{why}; {expected}"));
+    let bad = |why: String| HttpError::BadRequest(format!("{why}; {expected}"));
     let quoted = || {
         let text = String::from_utf8_lossy(body);
         let mut shown: String = text.chars().take(QUOTED_MAX).collect();
@@ -53,10 +53,10 @@ fn field(fields: &mut Map<String, Value>, name: &str) -> Result<Bytes, String> {
 }
 
 /// The key that a query names.
-pub fn key(query: &Query) -> Result<Bytes, Failure> {
+pub fn key(query: &Query) -> Result<Bytes, HttpError> {
     match query.bytes("key") {
         Some(key) => Ok(Bytes::copy_from_slice(key)),
-        None => Err(Failure::BadRequest(
+        None => Err(HttpError::BadRequest(
             "which key? Expected ?key=…, percent-encoded".into(),
         )),
     }
@@ -104,7 +104,7 @@ mod tests {
             (r#"{"key":"a","value_base64":"*"}"#, r#""*" is no Base64"#),
         ] {
             match pair(body.as_bytes()) {
-                Err(Failure::BadRequest(why)) => assert!(why.contains(quoted), "{body}: {why}"),
+                Err(HttpError::BadRequest(why)) => assert!(why.contains(quoted), "{body}: {why}"),
                 other => panic!("{body}: {other:?}"),
             }
         }

@@ -1,10 +1,10 @@
 //! HTTP of the KV frontend: paths, methods, sizes.
 
 use super::request::{key, pair, put};
-use crate::http::answer::{Answer, Failure};
+use crate::http::answer::{HttpError, JsonResponse};
 use crate::http::body::next_bytes;
-use crate::http::server::{Counted, FrontendCounters};
 use crate::http::query::Query;
+use crate::http::server::{CountedListener, FrontendCounters};
 use crate::http::{browsers, guard};
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -12,7 +12,7 @@ use axum::http::{Method, Response};
 use axum::middleware::from_fn_with_state;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
-use rangekv_net::acceptor::Gate;
+use rangekv_net::acceptor::Acceptor;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::redis::strings;
 use rangekv_node::request_memory::{self as memory, tree_bytes, FREE_BYTES, NO_MEMORY};
@@ -21,7 +21,7 @@ use rangekv_proto::reservation::copies;
 use rangekv_proto::reservation::Reservation;
 use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_router_redis::users::default_is_unrestricted;
-use rangekv_runtime::running_node::{why_waiting, Here, Running};
+use rangekv_runtime::running_node::{why_waiting, LocalStoreHandle, RunningNode};
 use rangekv_runtime::secure::access::Caller;
 use rangekv_runtime::trace::Tracer;
 use serde_json::{json, Map, Value};
@@ -43,15 +43,15 @@ const KEYS_MAX: u64 = 10_000;
 #[derive(Clone)]
 struct KvFrontend {
     membership: Arc<Membership>,
-    node: Arc<OnceLock<Arc<Running>>>,
+    node: Arc<OnceLock<Arc<RunningNode>>>,
     /// The node was started with a password for Redis.
     has_password: bool,
 }
 
 /// Serves until `closing` ends; requests that were read are answered.
 pub async fn run(
-    gate: Gate,
-    here: Here,
+    gate: Acceptor,
+    here: LocalStoreHandle,
     has_password: bool,
     closing: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
@@ -64,20 +64,22 @@ pub async fn run(
             has_password,
         });
     let counters = FrontendCounters::new(FrontendMetrics::new(Vec::new(), &[]), CONNECTIONS_MAX);
-    Counted::new(gate, counters).serve(app, closing).await;
+    CountedListener::new(gate, counters)
+        .serve(app, closing)
+        .await;
     Ok(())
 }
 
 async fn serve(State(frontend): State<KvFrontend>, request: Request) -> Response<Body> {
     let (method, headers) = (request.method().clone(), request.headers().clone());
     match traced(&frontend, request).await {
-        Ok(value) => Answer::json(&value).response(&method, &headers),
+        Ok(value) => JsonResponse::json(&value).response(&method, &headers),
         Err(failure) => failure.response(),
     }
 }
 
 /// [`answer`], which may be traced.
-async fn traced(frontend: &KvFrontend, request: Request) -> Result<Value, Failure> {
+async fn traced(frontend: &KvFrontend, request: Request) -> Result<Value, HttpError> {
     let name = match request.uri().path() {
         "/kv/set" => "set",
         "/kv/get" => "get",
@@ -86,14 +88,20 @@ async fn traced(frontend: &KvFrontend, request: Request) -> Result<Value, Failur
         _ => "unknown",
     };
     let tracer = frontend.node.get().and_then(|node| node.tracer.as_ref());
-    let work = Tracer::sampled(tracer, "kv", name, Failure::word, answer(frontend, request));
+    let work = Tracer::sampled(
+        tracer,
+        "kv",
+        name,
+        HttpError::word,
+        answer(frontend, request),
+    );
     match frontend.node.get() {
         Some(node) => memory::run(Reservation::new(node.stores.memory.clone()), work).await,
         None => work.await,
     }
 }
 
-async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, Failure> {
+async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, HttpError> {
     let (parts, body) = request.into_parts();
     browsers::check(
         &parts.method,
@@ -106,13 +114,13 @@ async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, Failur
         "/kv/set" | "/kv/delete" => (Method::POST, "POST"),
         "/kv/get" | "/kv/list" => (Method::GET, "GET"),
         _ => {
-            return Err(Failure::NotFound(format!(
+            return Err(HttpError::NotFound(format!(
                 "{path:?}: expected /kv/set, /kv/get, /kv/delete or /kv/list"
             )))
         }
     };
     if parts.method != method {
-        return Err(Failure::MethodNotAllowed {
+        return Err(HttpError::MethodNotAllowed {
             asked: format!("{} {path}", parts.method),
             allowed,
         });
@@ -133,7 +141,7 @@ async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, Failur
             let key = key(&query)?;
             match strings::get(frontend.node()?, &key).await? {
                 Some(value) => Ok(success(&key, |answer| put(answer, "value", &value))),
-                None => Err(Failure::NotFound(format!(
+                None => Err(HttpError::NotFound(format!(
                     "there is no key {:?}",
                     String::from_utf8_lossy(&key)
                 ))),
@@ -157,7 +165,7 @@ async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, Failur
                 Some(text) if !text.is_empty() => {
                     let bytes = URL_SAFE_NO_PAD.decode(&text).map_err(|e| {
                         let why = format!("cursor={text:?} is none that was given out: {e}");
-                        Failure::BadRequest(why)
+                        HttpError::BadRequest(why)
                     })?;
                     Some(bytes.into())
                 }
@@ -186,14 +194,14 @@ async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, Failur
 }
 
 /// Reads a body, and reserves memory for it, for its tree and for the command.
-async fn read(mut body: Body) -> Result<Vec<u8>, Failure> {
+async fn read(mut body: Body) -> Result<Vec<u8>, HttpError> {
     let (mut bytes, mut length, mut fits) = (Vec::new(), 0, true);
-    let broken = |why| Failure::BadRequest(format!("the body broke off: {why}"));
+    let broken = |why| HttpError::BadRequest(format!("the body broke off: {why}"));
     while let Some(data) = next_bytes(&mut body).await.map_err(broken)? {
         length += data.len();
         if length > BODY_BYTES_MAX {
             let why = format!("the body is longer than {BODY_BYTES_MAX} bytes");
-            return Err(Failure::BadRequest(why));
+            return Err(HttpError::BadRequest(why));
         }
         fits = fits && (length < FREE_BYTES || memory::reserve(data.len()));
         if fits {
@@ -209,7 +217,7 @@ async fn read(mut body: Body) -> Result<Vec<u8>, Failure> {
     {
         Ok(bytes)
     } else {
-        Err(Failure::unavailable(NO_MEMORY))
+        Err(HttpError::unavailable(NO_MEMORY))
     }
 }
 
@@ -223,11 +231,11 @@ fn success(key: &[u8], more: impl FnOnce(&mut Map<String, Value>)) -> Value {
 
 impl KvFrontend {
     /// Refuses a caller without credentials unless Redis would let it do everything: both ports have the same keys.
-    async fn check_anybody(&self, caller: &Caller, path: &str) -> Result<(), Failure> {
+    async fn check_anybody(&self, caller: &Caller, path: &str) -> Result<(), HttpError> {
         let node = self.node()?;
         let metadata = node.metadata.confirmed(&*node.world, USERS_TIME_MAX).await;
         let metadata = metadata.ok_or_else(|| {
-            Failure::unavailable("this node has not reached the cluster since it started")
+            HttpError::unavailable("this node has not reached the cluster since it started")
         })?;
         if self.has_password || !default_is_unrestricted(&metadata.records) {
             let why = "Redis's user `default` has a password or limits, so this port needs --secure and the role kv";
@@ -237,17 +245,19 @@ impl KvFrontend {
     }
 
     /// This store, once it is a member of a cluster.
-    fn node(&self) -> Result<&Running, Failure> {
+    fn node(&self) -> Result<&RunningNode, HttpError> {
         let node = self.node.get().map(|node| &**node);
-        node.ok_or_else(|| Failure::unavailable(why_waiting(&self.membership)))
+        node.ok_or_else(|| HttpError::unavailable(why_waiting(&self.membership)))
     }
 }
 
-impl From<strings::Failure> for Failure {
-    fn from(failure: strings::Failure) -> Self {
+impl From<strings::StringRequestError> for HttpError {
+    fn from(failure: strings::StringRequestError) -> Self {
         match failure {
-            strings::Failure::Invalid(why) => Failure::BadRequest(why),
-            strings::Failure::Unavailable { why, leader } => Failure::Unavailable { why, leader },
+            strings::StringRequestError::Invalid(why) => HttpError::BadRequest(why),
+            strings::StringRequestError::Unavailable { why, leader } => {
+                HttpError::Unavailable { why, leader }
+            }
         }
     }
 }

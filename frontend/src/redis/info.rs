@@ -6,34 +6,34 @@ use rand::Rng;
 use rangekv_model::cache::CacheState;
 use rangekv_model::database::DatabaseSet;
 use rangekv_node::backups;
-use rangekv_node::eviction::Memory;
+use rangekv_node::eviction::MemoryQuota;
 use rangekv_node::sentinel::{self, cluster_view};
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink};
 use rangekv_router_redis::session::{
-    human_bytes, ClusterView, Lookups, Node, NodeRequest, SentinelView,
+    human_bytes, ClusterView, LookupTotals, NodeRequest, NodeServices, SentinelView,
 };
 use rangekv_runtime::procfs;
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// The node's answers to Redis commands such as `INFO`, `TIME` and `CLUSTER`.
 pub struct NodeInfo {
-    node: Arc<Running>,
+    node: Arc<RunningNode>,
     runtime: Handle,
 }
 
 impl NodeInfo {
     /// Node requests run on this thread's runtime.
-    pub fn new(node: Arc<Running>) -> Self {
+    pub fn new(node: Arc<RunningNode>) -> Self {
         let runtime = Handle::current();
         NodeInfo { node, runtime }
     }
 }
 
-impl Node for NodeInfo {
+impl NodeServices for NodeInfo {
     fn note_deletion(&self, (kind, db): (Kind, u8), user: &[u8], count: u64, began_us: u64) {
         let series = (kind, db.to_string(), String::from_utf8_lossy(user).into());
         self.node
@@ -56,14 +56,14 @@ impl Node for NodeInfo {
         self.node.eviction.full_databases()
     }
 
-    fn memory(&self, db: u8) -> Option<Memory> {
+    fn memory(&self, db: u8) -> Option<MemoryQuota> {
         Some(self.node.eviction.memory(db))
     }
 
-    fn lookups(&self) -> Option<Lookups> {
+    fn lookups(&self) -> Option<LookupTotals> {
         let [found, missed] = self.node.shared.found_and_missed();
         let counters = &self.node.shared.metrics.lookups;
-        Some(Lookups {
+        Some(LookupTotals {
             found,
             missed,
             expired: counters.expired.get(),

@@ -3,10 +3,10 @@
 
 use bytes::BytesMut;
 use rangekv_model_redis::reply;
-use rangekv_net::acceptor::Gate;
-use rangekv_net::stream::Stream;
+use rangekv_net::acceptor::Acceptor;
+use rangekv_net::stream::MaybeTlsStream;
 use rangekv_node::identity::membership::Membership;
-use rangekv_router_redis::resp::{Limits, Parser};
+use rangekv_router_redis::resp::{Parser, RequestLimits};
 use rangekv_router_redis::server::admit;
 use rangekv_runtime::running_node::why_waiting;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 /// Serves until `membership` is taken.
-pub async fn serve(gate: &mut Gate, membership: &Arc<Membership>) {
+pub async fn serve(gate: &mut Acceptor, membership: &Arc<Membership>) {
     let mut clients = JoinSet::new();
     loop {
         tokio::select! {
@@ -35,10 +35,10 @@ pub async fn serve(gate: &mut Gate, membership: &Arc<Membership>) {
     }
 }
 
-async fn refuse(mut stream: Stream, membership: Arc<Membership>) -> std::io::Result<()> {
-    let limits = Limits {
+async fn refuse(mut stream: MaybeTlsStream, membership: Arc<Membership>) -> std::io::Result<()> {
+    let limits = RequestLimits {
         request_bytes_max: BUFFER_BYTES_MAX,
-        ..Limits::default()
+        ..RequestLimits::default()
     };
     let (mut parser, mut buffer, mut args) = (Parser::new(limits), BytesMut::new(), Vec::new());
     while stream.read_buf(&mut buffer).await? > 0 {

@@ -4,6 +4,6 @@
 //! answers clients of a store that is not a member of a cluster yet.
 
 pub mod info;
+pub mod joining_port;
 pub mod node_requests;
 mod snapshot;
-pub mod joining_port;

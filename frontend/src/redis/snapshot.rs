@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use rangekv_model_redis::reply;
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 use std::io::{self, Read};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const CHUNKS_MAX: usize = 16;
 const EMPTY_LINE_EVERY: Duration = Duration::from_secs(1);
 
 /// Begins the work, on a thread of its own. It ends when the receiver is dropped.
-pub fn begin(node: Arc<Running>, is_only_functions: bool) -> Receiver<Bytes> {
+pub fn begin(node: Arc<RunningNode>, is_only_functions: bool) -> Receiver<Bytes> {
     let (chunks, receiver) = mpsc::sync_channel(CHUNKS_MAX);
     let failed = chunks.clone();
     let work = move || {
@@ -32,7 +32,7 @@ pub fn begin(node: Arc<Running>, is_only_functions: bool) -> Receiver<Bytes> {
     receiver
 }
 
-fn send(node: &Running, is_only_functions: bool, chunks: &SyncSender<Bytes>) -> io::Result<()> {
+fn send(node: &RunningNode, is_only_functions: bool, chunks: &SyncSender<Bytes>) -> io::Result<()> {
     let mut sent = Instant::now();
     let mut is_wanted = || {
         if sent.elapsed() < EMPTY_LINE_EVERY {

@@ -7,7 +7,7 @@
 //! True, false and null are type bytes alone. Never change a code: old records are read for ever.
 
 use super::number::Number;
-use super::value::{item_size, Item, Value, DEPTH_MAX};
+use super::value::{item_size, DynamoValue, Item, DEPTH_MAX};
 use bytes::Bytes;
 use rangekv_model::memory::make;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ pub fn encode_item(item: &Item) -> Vec<u8> {
 
 /// The item of a record; `None` if it is damaged or of a later format.
 pub fn decode_item(record: &[u8]) -> Option<Item> {
-    let mut input = Input(map_of(record)?);
+    let mut input = DecodeCursor(map_of(record)?);
     let item = input.map(0)?;
     input.0.is_empty().then_some(item)
 }
@@ -56,40 +56,40 @@ pub(super) fn map_of(record: &[u8]) -> Option<&[u8]> {
 }
 
 /// Appends `value`.
-pub fn put_value(out: &mut Vec<u8>, value: &Value) {
+pub fn put_value(out: &mut Vec<u8>, value: &DynamoValue) {
     match value {
-        Value::S(s) => put_string(out, s),
-        Value::N(n) => {
+        DynamoValue::S(s) => put_string(out, s),
+        DynamoValue::N(n) => {
             out.push(code::N);
             put_number(out, n);
         }
-        Value::B(b) => {
+        DynamoValue::B(b) => {
             out.push(code::B);
             put_bytes(out, b);
         }
-        Value::Bool(false) => out.push(code::FALSE),
-        Value::Bool(true) => out.push(code::TRUE),
-        Value::Null => out.push(code::NULL),
-        Value::L(list) => {
+        DynamoValue::Bool(false) => out.push(code::FALSE),
+        DynamoValue::Bool(true) => out.push(code::TRUE),
+        DynamoValue::Null => out.push(code::NULL),
+        DynamoValue::L(list) => {
             out.push(code::L);
             put_length(out, list.len() as u128);
             list.iter().for_each(|v| put_value(out, v));
         }
-        Value::M(map) => {
+        DynamoValue::M(map) => {
             out.push(code::M);
             put_map(out, map);
         }
-        Value::Ss(set) => {
+        DynamoValue::Ss(set) => {
             out.push(code::SS);
             put_length(out, set.len() as u128);
             set.iter().for_each(|s| put_bytes(out, s.as_bytes()));
         }
-        Value::Ns(set) => {
+        DynamoValue::Ns(set) => {
             out.push(code::NS);
             put_length(out, set.len() as u128);
             set.iter().for_each(|n| put_number(out, n));
         }
-        Value::Bs(set) => {
+        DynamoValue::Bs(set) => {
             out.push(code::BS);
             put_length(out, set.len() as u128);
             set.iter().for_each(|b| put_bytes(out, b));
@@ -97,14 +97,14 @@ pub fn put_value(out: &mut Vec<u8>, value: &Value) {
     }
 }
 
-/// Appends a [`Value::S`].
+/// Appends a [`DynamoValue::S`].
 pub fn put_string(out: &mut Vec<u8>, text: &str) {
     out.push(code::S);
     put_bytes(out, text.as_bytes());
 }
 
-/// Appends a map as [`Input::map`] reads it.
-pub fn put_map(out: &mut Vec<u8>, map: &BTreeMap<String, Value>) {
+/// Appends a map as [`DecodeCursor::map`] reads it.
+pub fn put_map(out: &mut Vec<u8>, map: &BTreeMap<String, DynamoValue>) {
     put_length(out, map.len() as u128);
     for (name, value) in map {
         put_bytes(out, name.as_bytes());
@@ -138,7 +138,7 @@ fn put_number(out: &mut Vec<u8>, n: &Number) {
 /// The beginning of an encoded value. So many elements follow that of a list, a map or a set.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs, reason = "named as the variants of `Value`")]
-pub enum Head<'a> {
+pub enum ValueHeader<'a> {
     /// Not checked for being UTF-8.
     S(&'a [u8]),
     N(Number),
@@ -153,9 +153,9 @@ pub enum Head<'a> {
 }
 
 /// The bytes that are left to decode.
-pub struct Input<'a>(pub &'a [u8]);
+pub struct DecodeCursor<'a>(pub &'a [u8]);
 
-impl<'a> Input<'a> {
+impl<'a> DecodeCursor<'a> {
     /// One byte.
     #[inline]
     pub fn byte(&mut self) -> Option<u8> {
@@ -221,56 +221,56 @@ impl<'a> Input<'a> {
 
     /// The beginning of a value that lies in `depth` lists and maps.
     #[inline(always)]
-    pub fn head(&mut self, depth: usize) -> Option<Head<'a>> {
+    pub fn head(&mut self, depth: usize) -> Option<ValueHeader<'a>> {
         if depth > DEPTH_MAX + 1 {
             return None;
         }
         Some(match self.byte()? {
-            code::S => Head::S(self.bytes()?),
-            code::N => Head::N(self.decimal()?),
-            code::B => Head::B(self.bytes()?),
-            code::FALSE => Head::Bool(false),
-            code::TRUE => Head::Bool(true),
-            code::NULL => Head::Null,
-            code::L => Head::L(self.count()?),
-            code::M => Head::M(self.count()?),
-            code::SS => Head::Ss(self.count()?),
-            code::NS => Head::Ns(self.count()?),
-            code::BS => Head::Bs(self.count()?),
+            code::S => ValueHeader::S(self.bytes()?),
+            code::N => ValueHeader::N(self.decimal()?),
+            code::B => ValueHeader::B(self.bytes()?),
+            code::FALSE => ValueHeader::Bool(false),
+            code::TRUE => ValueHeader::Bool(true),
+            code::NULL => ValueHeader::Null,
+            code::L => ValueHeader::L(self.count()?),
+            code::M => ValueHeader::M(self.count()?),
+            code::SS => ValueHeader::Ss(self.count()?),
+            code::NS => ValueHeader::Ns(self.count()?),
+            code::BS => ValueHeader::Bs(self.count()?),
             _ => return None,
         })
     }
 
     /// A value that lies in `depth` lists and maps.
-    pub fn value(&mut self, depth: usize) -> Option<Value> {
+    pub fn value(&mut self, depth: usize) -> Option<DynamoValue> {
         Some(match self.head(depth)? {
-            Head::S(text) => Value::S(String::from_utf8(text.to_vec()).ok()?),
-            Head::N(number) => Value::N(number),
-            Head::B(bytes) => Value::B(Bytes::copy_from_slice(bytes)),
-            Head::Bool(truth) => Value::Bool(truth),
-            Head::Null => Value::Null,
-            Head::L(count) => {
-                make(count * size_of::<Value>());
+            ValueHeader::S(text) => DynamoValue::S(String::from_utf8(text.to_vec()).ok()?),
+            ValueHeader::N(number) => DynamoValue::N(number),
+            ValueHeader::B(bytes) => DynamoValue::B(Bytes::copy_from_slice(bytes)),
+            ValueHeader::Bool(truth) => DynamoValue::Bool(truth),
+            ValueHeader::Null => DynamoValue::Null,
+            ValueHeader::L(count) => {
+                make(count * size_of::<DynamoValue>());
                 let elements = (0..count).map(|_| self.value(depth + 1));
-                Value::L(elements.collect::<Option<_>>()?)
+                DynamoValue::L(elements.collect::<Option<_>>()?)
             }
-            Head::M(count) => Value::M(self.entries(count, depth + 1)?),
-            Head::Ss(count) => Value::Ss(self.set(count, Input::text)?),
-            Head::Ns(count) => Value::Ns(self.set(count, Input::decimal)?),
-            Head::Bs(count) => {
-                Value::Bs(self.set(count, |input| input.bytes().map(Bytes::copy_from_slice))?)
+            ValueHeader::M(count) => DynamoValue::M(self.entries(count, depth + 1)?),
+            ValueHeader::Ss(count) => DynamoValue::Ss(self.set(count, DecodeCursor::text)?),
+            ValueHeader::Ns(count) => DynamoValue::Ns(self.set(count, DecodeCursor::decimal)?),
+            ValueHeader::Bs(count) => {
+                DynamoValue::Bs(self.set(count, |input| input.bytes().map(Bytes::copy_from_slice))?)
             }
         })
     }
 
     /// Reads a map whose values lie at this depth; `None` = the bytes are no map.
-    pub fn map(&mut self, depth: usize) -> Option<BTreeMap<String, Value>> {
+    pub fn map(&mut self, depth: usize) -> Option<BTreeMap<String, DynamoValue>> {
         let count = self.count()?;
         self.entries(count, depth)
     }
 
-    fn entries(&mut self, count: usize, depth: usize) -> Option<BTreeMap<String, Value>> {
-        make(tree_bytes::<(String, Value)>(count));
+    fn entries(&mut self, count: usize, depth: usize) -> Option<BTreeMap<String, DynamoValue>> {
+        make(tree_bytes::<(String, DynamoValue)>(count));
         let mut entry = || Some((self.text()?, self.value(depth)?));
         // `collect` fills the tree's nodes, but first copies everything into a vector.
         if count > NODE_ELEMENTS {
@@ -310,22 +310,22 @@ pub(crate) mod tests {
     }
 
     /// Values of all types, a few levels deep.
-    pub(crate) fn values() -> impl Strategy<Value = Value> {
+    pub(crate) fn values() -> impl Strategy<Value = DynamoValue> {
         let bytes = || prop::collection::vec(any::<u8>(), 0..8).prop_map(Bytes::from);
         let leaf = prop_oneof![
-            "[a-c]{0,4}".prop_map(Value::S),
-            decimals().prop_map(Value::N),
-            bytes().prop_map(Value::B),
-            any::<bool>().prop_map(Value::Bool),
-            Just(Value::Null),
-            prop::collection::btree_set("[a-d]{1,3}", 1..4).prop_map(Value::Ss),
-            prop::collection::btree_set(decimals(), 1..4).prop_map(Value::Ns),
-            prop::collection::btree_set(bytes(), 1..4).prop_map(Value::Bs),
+            "[a-c]{0,4}".prop_map(DynamoValue::S),
+            decimals().prop_map(DynamoValue::N),
+            bytes().prop_map(DynamoValue::B),
+            any::<bool>().prop_map(DynamoValue::Bool),
+            Just(DynamoValue::Null),
+            prop::collection::btree_set("[a-d]{1,3}", 1..4).prop_map(DynamoValue::Ss),
+            prop::collection::btree_set(decimals(), 1..4).prop_map(DynamoValue::Ns),
+            prop::collection::btree_set(bytes(), 1..4).prop_map(DynamoValue::Bs),
         ];
         leaf.prop_recursive(4, 24, 4, |inner| {
             prop_oneof![
-                prop::collection::vec(inner.clone(), 0..4).prop_map(Value::L),
-                prop::collection::btree_map("[a-c]{1,2}", inner, 0..4).prop_map(Value::M),
+                prop::collection::vec(inner.clone(), 0..4).prop_map(DynamoValue::L),
+                prop::collection::btree_map("[a-c]{1,2}", inner, 0..4).prop_map(DynamoValue::M),
             ]
         })
     }

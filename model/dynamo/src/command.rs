@@ -3,22 +3,22 @@
 //! Expressions travel as text with their placeholders, because all versions understand this text. The frontend
 //! has already parsed them, so a parse error here means that the frontend and the leader are of different versions.
 
-use super::codec::{put_bytes, put_length, put_map, Input};
-use super::effects::Effect;
+use super::codec::{put_bytes, put_length, put_map, DecodeCursor};
+use super::effects::SideEffect;
 use super::encoded_items::EncodedItems;
 use super::keys::TOKENS;
-use super::plan::Plan;
-use super::schema::{Invalid, KeyAttribute, KeySchema, KeyType};
-use super::stream::Shard;
-use super::token::Token;
-use super::value::{Item, Value};
+use super::plan::TableWritePlan;
+use super::schema::{InvalidOperation, KeyAttribute, KeySchema, KeyType};
+use super::stream::StreamShard;
+use super::token::IdempotencyToken;
+use super::value::{DynamoValue, Item};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Format of commands and replies.
 pub(super) const FORMAT: u8 = 1;
-/// The codes of [`Command::One`], [`Command::Each`], [`Reply::Ended`], and of [`Ended::Done`] without entries.
+/// The codes of [`DynamoCommand::One`], [`DynamoCommand::Each`], [`DynamoReply::Ended`], and of [`OperationResult::Done`] without entries.
 pub(super) const ONE: u8 = 1;
 pub(super) const EACH: u8 = 2;
 pub(super) const ENDED: u8 = 1;
@@ -26,7 +26,7 @@ pub(super) const DONE: u8 = 1;
 
 /// The id and key schema of a table, as evaluation needs them.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Table {
+pub struct TableInfo {
     /// The table's id, which all its keys begin with after the tag.
     pub id: u32,
     /// What identifies an item.
@@ -45,12 +45,12 @@ pub struct Expressions {
     /// `ExpressionAttributeNames`.
     pub names: BTreeMap<String, String>,
     /// `ExpressionAttributeValues`.
-    pub values: BTreeMap<String, Value>,
+    pub values: BTreeMap<String, DynamoValue>,
 }
 
 /// The action on one item.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verb {
+pub enum ItemAction {
     /// Reads it.
     Get,
     /// Replaces or creates it.
@@ -69,12 +69,12 @@ pub enum Verb {
 
 /// An operation on one item.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Operation {
+pub struct ItemOperation {
     /// What to do.
-    pub verb: Verb,
+    pub verb: ItemAction,
     /// The item's table.
-    pub table: Table,
-    /// The key attributes; for [`Verb::Put`] the whole item.
+    pub table: TableInfo,
+    /// The key attributes; for [`ItemAction::Put`] the whole item.
     pub item: Item,
     /// Conditions and the like.
     pub expressions: Expressions,
@@ -88,9 +88,9 @@ pub struct Operation {
 
 /// A scan over items in key order.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Page {
+pub struct PageRequest {
     /// The table that the items belong to.
-    pub table: Table,
+    pub table: TableInfo,
     /// First key of the scan.
     pub start: Bytes,
     /// End of the scan, exclusive.
@@ -109,22 +109,22 @@ pub struct Page {
 
 /// A command to one range.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Command {
+pub enum DynamoCommand {
     /// Evaluated alone, as most requests are.
-    One(Operation),
+    One(ItemOperation),
     /// Several operations, none of which depends on another.
-    Each(Vec<Operation>),
+    Each(Vec<ItemOperation>),
     /// Several operations: all are carried out, or none.
-    All(Vec<Operation>),
-    /// As [`Command::All`], unless the token was claimed before. The token's record lies at a place of its own. Without
+    All(Vec<ItemOperation>),
+    /// As [`DynamoCommand::All`], unless the token was claimed before. The token's record lies at a place of its own. Without
     /// operations this is the token's participant in a cross-range transaction.
-    Claim(Vec<Operation>, Token),
+    Claim(Vec<ItemOperation>, IdempotencyToken),
     /// Reads for a transaction that reads in several ranges.
-    OptimisticRead(Vec<Operation>),
-    /// Whether items, given by their keys, are unchanged since these stamps of [`Reply::Stamped`].
+    OptimisticRead(Vec<ItemOperation>),
+    /// Whether items, given by their keys, are unchanged since these stamps of [`DynamoReply::Stamped`].
     AreUnchanged(Vec<(Bytes, Bytes)>),
     /// Reads one page of items.
-    Page(Page),
+    Page(PageRequest),
     /// Removes at most `max` records of a deleted table.
     Drop {
         /// The table's id.
@@ -140,15 +140,15 @@ pub enum Command {
         max: u32,
     },
     /// A command that writes items, as a step of a transaction: its effects in other ranges are answered.
-    WithEffects(Box<Command>),
+    WithEffects(Box<DynamoCommand>),
     /// Writes effects of items in other ranges.
-    Apply(Vec<Effect>),
+    Apply(Vec<SideEffect>),
     /// Gives the range the plan of the table with this id.
-    Publish(u32, Plan),
+    Publish(u32, TableWritePlan),
     /// Makes the changes of a shard so far final.
     Seal {
         /// Its seal lies in the range.
-        shard: Shard,
+        shard: StreamShard,
         /// Whether the shard takes no further changes.
         closes: bool,
     },
@@ -161,7 +161,7 @@ pub enum Command {
         /// The read stops after the change with which it has so many bytes.
         bytes_max: u32,
     },
-    /// As [`Command::Drop`], for the shards of a generation.
+    /// As [`DynamoCommand::Drop`], for the shards of a generation.
     Trim {
         /// The generation's id.
         generation: u32,
@@ -172,19 +172,19 @@ pub enum Command {
 
 /// The result of one operation.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Ended {
+pub enum OperationResult {
     /// It was carried out.
-    Done(Done),
+    Done(OperationOutput),
     /// The item does not fulfil the condition. Contains the item if it was wanted and exists.
     ConditionFailed(Option<Item>),
     /// The operation can't be carried out on this item.
-    Invalid(Invalid),
+    Invalid(InvalidOperation),
 }
 
-/// See [`Ended::Done`].
+/// See [`OperationResult::Done`].
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Done {
-    /// The item as it was (for [`Verb::Get`] as it is), if it was wanted and exists.
+pub struct OperationOutput {
+    /// The item as it was (for [`ItemAction::Get`] as it is), if it was wanted and exists.
     pub old: Option<Item>,
     /// The item as it became, if it was wanted.
     pub new: Option<Item>,
@@ -198,7 +198,7 @@ pub struct Done {
 
 /// The result of a scan.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct PageFound {
+pub struct PageResult {
     /// The items that passed the filter, projected.
     pub items: EncodedItems,
     /// The number of items that passed the filter, even if only this number was asked for.
@@ -213,36 +213,36 @@ pub struct PageFound {
     pub covered_to: Bytes,
 }
 
-/// The answer to a [`Command`].
+/// The answer to a [`DynamoCommand`].
 #[derive(Clone, PartialEq, Debug)]
-pub enum Reply {
-    /// To [`Command::One`] and [`Command::Each`]. To [`Command::All`] and [`Command::Claim`] if all
+pub enum DynamoReply {
+    /// To [`DynamoCommand::One`] and [`DynamoCommand::Each`]. To [`DynamoCommand::All`] and [`DynamoCommand::Claim`] if all
     /// operations were carried out.
-    Ended(Vec<Ended>),
-    /// To [`Command::All`] and [`Command::Claim`] if an operation failed: nothing was written.
-    Cancelled(Vec<Ended>),
-    /// To [`Command::Claim`]: the operations were carried out before, and not again.
+    Ended(Vec<OperationResult>),
+    /// To [`DynamoCommand::All`] and [`DynamoCommand::Claim`] if an operation failed: nothing was written.
+    Cancelled(Vec<OperationResult>),
+    /// To [`DynamoCommand::Claim`]: the operations were carried out before, and not again.
     Repeated,
-    /// To [`Command::Claim`]: the token was used before, for other operations. Nothing was written.
+    /// To [`DynamoCommand::Claim`]: the token was used before, for other operations. Nothing was written.
     OtherContent,
-    /// To [`Command::OptimisticRead`]: the stamp, and the results.
-    Stamped(Bytes, Vec<Ended>),
-    /// To [`Command::AreUnchanged`].
+    /// To [`DynamoCommand::OptimisticRead`]: the stamp, and the results.
+    Stamped(Bytes, Vec<OperationResult>),
+    /// To [`DynamoCommand::AreUnchanged`].
     Unchanged(bool),
-    /// To [`Command::Page`].
-    Page(PageFound),
-    /// To [`Command::Drop`] and [`Command::Gc`]: the number of records removed, and where
+    /// To [`DynamoCommand::Page`].
+    Page(PageResult),
+    /// To [`DynamoCommand::Drop`] and [`DynamoCommand::Gc`]: the number of records removed, and where
     /// to continue. This is a key within the range, or the end of the range or the table, whichever comes first.
     Removed(u32, Bytes),
     /// The command has effects in other ranges, and needs a transaction. Nothing was written.
     NeedsOtherRanges,
-    /// To [`Command::WithEffects`], if it was not refused: the results, and the effects in other ranges.
-    WithEffects(Vec<Ended>, Vec<Effect>),
-    /// To [`Command::Publish`]: the end of the range or the table, whichever comes first.
+    /// To [`DynamoCommand::WithEffects`], if it was not refused: the results, and the effects in other ranges.
+    WithEffects(Vec<OperationResult>, Vec<SideEffect>),
+    /// To [`DynamoCommand::Publish`]: the end of the range or the table, whichever comes first.
     Published(Bytes),
-    /// To [`Command::Seal`]: the time of the seal, in milliseconds since the Unix epoch.
+    /// To [`DynamoCommand::Seal`]: the time of the seal, in milliseconds since the Unix epoch.
     Sealed(u64),
-    /// To [`Command::Changes`]: keys and records, and the end of the range or the span, whichever comes first.
+    /// To [`DynamoCommand::Changes`]: keys and records, and the end of the range or the span, whichever comes first.
     Changes(Vec<(Bytes, Bytes)>, Bytes),
     /// A key lies in another range.
     OutsideRange,
@@ -283,14 +283,14 @@ pub(super) fn list<T>(out: &mut Vec<u8>, all: &[T], put: impl Fn(&mut Vec<u8>, &
     all.iter().for_each(|one| put(out, one));
 }
 
-impl Token {
+impl IdempotencyToken {
     fn put(&self, out: &mut Vec<u8>) {
         text(out, &self.text);
         out.extend(self.digest.to_be_bytes());
     }
 
-    fn get(input: &mut Input<'_>) -> Option<Token> {
-        Some(Token {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<IdempotencyToken> {
+        Some(IdempotencyToken {
             text: input.text()?,
             digest: wide(input)?,
         })
@@ -303,25 +303,25 @@ impl KeyAttribute {
         put_bytes(out, self.kind.name().as_bytes());
     }
 
-    pub(super) fn get(input: &mut Input<'_>) -> Option<KeyAttribute> {
+    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<KeyAttribute> {
         let name = input.text()?;
         let kind = KeyType::named(std::str::from_utf8(input.bytes()?).ok()?)?;
         Some(KeyAttribute { name, kind })
     }
 }
 
-impl Table {
+impl TableInfo {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         put_length(out, self.id.into());
         self.schema.partition.put(out);
         optional(out, self.schema.sort.as_ref(), |out, sort| sort.put(out));
     }
 
-    pub(super) fn get(input: &mut Input<'_>) -> Option<Table> {
+    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<TableInfo> {
         let id = small(input)?;
         let partition = KeyAttribute::get(input)?;
         let sort = maybe(input, KeyAttribute::get)?;
-        Some(Table {
+        Some(TableInfo {
             id,
             schema: KeySchema { partition, sort },
         })
@@ -329,8 +329,8 @@ impl Table {
 }
 
 pub(super) fn maybe<T>(
-    input: &mut Input<'_>,
-    get: impl Fn(&mut Input<'_>) -> Option<T>,
+    input: &mut DecodeCursor<'_>,
+    get: impl Fn(&mut DecodeCursor<'_>) -> Option<T>,
 ) -> Option<Option<T>> {
     match input.byte()? {
         0 => Some(None),
@@ -339,7 +339,7 @@ pub(super) fn maybe<T>(
     }
 }
 
-pub(super) fn truth(input: &mut Input<'_>) -> Option<bool> {
+pub(super) fn truth(input: &mut DecodeCursor<'_>) -> Option<bool> {
     match input.byte()? {
         0 => Some(false),
         1 => Some(true),
@@ -347,19 +347,19 @@ pub(super) fn truth(input: &mut Input<'_>) -> Option<bool> {
     }
 }
 
-pub(super) fn small(input: &mut Input<'_>) -> Option<u32> {
+pub(super) fn small(input: &mut DecodeCursor<'_>) -> Option<u32> {
     u32::try_from(input.number()?).ok()
 }
 
-fn wide(input: &mut Input<'_>) -> Option<u128> {
+fn wide(input: &mut DecodeCursor<'_>) -> Option<u128> {
     let (first, rest) = input.0.split_first_chunk()?;
     input.0 = rest;
     Some(u128::from_be_bytes(*first))
 }
 
 pub(super) fn many<T>(
-    input: &mut Input<'_>,
-    get: impl Fn(&mut Input<'_>) -> Option<T>,
+    input: &mut DecodeCursor<'_>,
+    get: impl Fn(&mut DecodeCursor<'_>) -> Option<T>,
 ) -> Option<Vec<T>> {
     let count = input.count()?;
     // The count is the sender's word.
@@ -370,11 +370,11 @@ pub(super) fn many<T>(
     Some(all)
 }
 
-fn item(input: &mut Input<'_>) -> Option<Item> {
+fn item(input: &mut DecodeCursor<'_>) -> Option<Item> {
     input.map(0)
 }
 
-pub(super) fn bytes(input: &mut Input<'_>) -> Option<Bytes> {
+pub(super) fn bytes(input: &mut DecodeCursor<'_>) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(input.bytes()?))
 }
 
@@ -391,7 +391,7 @@ impl Expressions {
         put_map(out, &self.values);
     }
 
-    fn get(input: &mut Input<'_>) -> Option<Expressions> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Expressions> {
         let condition = maybe(input, |i| i.text())?;
         let update = maybe(input, |i| i.text())?;
         let projection = maybe(input, |i| i.text())?;
@@ -406,31 +406,31 @@ impl Expressions {
     }
 }
 
-const VERBS: [Verb; 7] = [
-    Verb::Get,
-    Verb::Put,
-    Verb::Update,
-    Verb::Delete,
-    Verb::Check,
-    Verb::Expire,
-    Verb::Fill,
+const VERBS: [ItemAction; 7] = [
+    ItemAction::Get,
+    ItemAction::Put,
+    ItemAction::Update,
+    ItemAction::Delete,
+    ItemAction::Check,
+    ItemAction::Expire,
+    ItemAction::Fill,
 ];
 
-impl Verb {
+impl ItemAction {
     pub(super) fn put(self, out: &mut Vec<u8>) {
         let verb = VERBS.iter().position(|v| *v == self);
         out.push(verb.expect("all verbs are listed") as u8);
     }
 
-    pub(super) fn get(input: &mut Input<'_>) -> Option<Verb> {
+    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<ItemAction> {
         VERBS.get(usize::from(input.byte()?)).copied()
     }
 }
 
-impl Operation {
+impl ItemOperation {
     /// An operation without expressions that wants no item back.
-    pub fn plain(verb: Verb, table: Table, item: Item) -> Self {
-        Operation {
+    pub fn plain(verb: ItemAction, table: TableInfo, item: Item) -> Self {
+        ItemOperation {
             verb,
             table,
             item,
@@ -441,7 +441,7 @@ impl Operation {
         }
     }
 
-    /// The encoding, for [`Command::encode_each`].
+    /// The encoding, for [`DynamoCommand::encode_each`].
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(128);
         self.put(&mut out);
@@ -449,8 +449,8 @@ impl Operation {
     }
 
     /// Reads what [`encode`](Self::encode) wrote.
-    pub fn decode(encoded: &[u8]) -> Option<Operation> {
-        Operation::get(&mut Input(encoded))
+    pub fn decode(encoded: &[u8]) -> Option<ItemOperation> {
+        ItemOperation::get(&mut DecodeCursor(encoded))
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -463,10 +463,10 @@ impl Operation {
         flag(out, self.want_failed);
     }
 
-    fn get(input: &mut Input<'_>) -> Option<Operation> {
-        Some(Operation {
-            verb: Verb::get(input)?,
-            table: Table::get(input)?,
+    fn get(input: &mut DecodeCursor<'_>) -> Option<ItemOperation> {
+        Some(ItemOperation {
+            verb: ItemAction::get(input)?,
+            table: TableInfo::get(input)?,
             item: item(input)?,
             expressions: Expressions::get(input)?,
             want_old: truth(input)?,
@@ -476,7 +476,7 @@ impl Operation {
     }
 }
 
-impl Page {
+impl PageRequest {
     fn put(&self, out: &mut Vec<u8>) {
         self.table.put(out);
         put_bytes(out, &self.start);
@@ -495,13 +495,13 @@ fn pair(out: &mut Vec<u8>, (first, second): &(Bytes, Bytes)) {
 }
 
 /// Appends the encoding of some operations.
-pub(super) fn encode_operations(out: &mut Vec<u8>, operations: &[Operation]) {
+pub(super) fn encode_operations(out: &mut Vec<u8>, operations: &[ItemOperation]) {
     put_length(out, operations.len() as u128);
     operations.iter().for_each(|o| o.put(out));
 }
 
-impl Command {
-    /// The encoding of a [`Command::Each`] with these encoded operations.
+impl DynamoCommand {
+    /// The encoding of a [`DynamoCommand::Each`] with these encoded operations.
     pub fn encode_each(operations: &[&[u8]]) -> Bytes {
         let mut head = vec![FORMAT, EACH];
         put_length(&mut head, operations.len() as u128);
@@ -512,65 +512,65 @@ impl Command {
     pub fn encode(&self) -> Bytes {
         let mut out = begin();
         match self {
-            Command::One(one) => {
+            DynamoCommand::One(one) => {
                 out.push(ONE);
                 one.put(&mut out);
             }
-            Command::Each(each) => {
+            DynamoCommand::Each(each) => {
                 out.push(EACH);
                 encode_operations(&mut out, each);
             }
-            Command::All(all) => {
+            DynamoCommand::All(all) => {
                 out.push(3);
                 encode_operations(&mut out, all);
             }
-            Command::Page(page) => {
+            DynamoCommand::Page(page) => {
                 out.push(4);
                 page.put(&mut out);
             }
-            Command::Drop { table, max } => {
+            DynamoCommand::Drop { table, max } => {
                 out.push(5);
                 put_length(&mut out, (*table).into());
                 put_length(&mut out, (*max).into());
             }
-            Command::Claim(all, token) => {
+            DynamoCommand::Claim(all, token) => {
                 out.push(11);
                 encode_operations(&mut out, all);
                 token.put(&mut out);
             }
-            Command::OptimisticRead(all) => {
+            DynamoCommand::OptimisticRead(all) => {
                 out.push(9);
                 encode_operations(&mut out, all);
             }
-            Command::AreUnchanged(items) => {
+            DynamoCommand::AreUnchanged(items) => {
                 out.push(10);
                 list(&mut out, items, pair);
             }
-            Command::Gc { start, max } => {
+            DynamoCommand::Gc { start, max } => {
                 out.push(8);
                 put_length(&mut out, TOKENS.into());
                 put_bytes(&mut out, start);
                 put_length(&mut out, (*max).into());
             }
-            Command::WithEffects(command) => {
+            DynamoCommand::WithEffects(command) => {
                 out.push(12);
                 out.extend(&command.encode()[1..]);
             }
-            Command::Apply(effects) => {
+            DynamoCommand::Apply(effects) => {
                 out.push(13);
                 list(&mut out, effects, |out, effect| effect.put(out));
             }
-            Command::Publish(table, plan) => {
+            DynamoCommand::Publish(table, plan) => {
                 out.push(14);
                 put_length(&mut out, (*table).into());
                 plan.put(&mut out);
             }
-            Command::Seal { shard, closes } => {
+            DynamoCommand::Seal { shard, closes } => {
                 out.push(15);
                 shard.put(&mut out);
                 flag(&mut out, *closes);
             }
-            Command::Changes {
+            DynamoCommand::Changes {
                 span,
                 max,
                 bytes_max,
@@ -581,7 +581,7 @@ impl Command {
                 put_length(&mut out, (*max).into());
                 put_length(&mut out, (*bytes_max).into());
             }
-            Command::Trim { generation, max } => {
+            DynamoCommand::Trim { generation, max } => {
                 out.push(17);
                 put_length(&mut out, (*generation).into());
                 put_length(&mut out, (*max).into());
@@ -591,19 +591,19 @@ impl Command {
     }
 
     /// Reads what [`encode`](Self::encode) wrote; `None` if it is of another version.
-    pub fn decode(encoded: &[u8]) -> Option<Command> {
-        let mut input = Input(encoded.strip_prefix(&[FORMAT])?);
+    pub fn decode(encoded: &[u8]) -> Option<DynamoCommand> {
+        let mut input = DecodeCursor(encoded.strip_prefix(&[FORMAT])?);
         let command = Self::get(&mut input)?;
         input.0.is_empty().then_some(command)
     }
 
-    fn get(input: &mut Input<'_>) -> Option<Command> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<DynamoCommand> {
         Some(match input.byte()? {
-            ONE => Command::One(Operation::get(input)?),
-            EACH => Command::Each(many(input, Operation::get)?),
-            3 => Command::All(many(input, Operation::get)?),
-            4 => Command::Page(Page {
-                table: Table::get(input)?,
+            ONE => DynamoCommand::One(ItemOperation::get(input)?),
+            EACH => DynamoCommand::Each(many(input, ItemOperation::get)?),
+            3 => DynamoCommand::All(many(input, ItemOperation::get)?),
+            4 => DynamoCommand::Page(PageRequest {
+                table: TableInfo::get(input)?,
                 start: bytes(input)?,
                 end: bytes(input)?,
                 reverse: truth(input)?,
@@ -612,32 +612,37 @@ impl Command {
                 expressions: Expressions::get(input)?,
                 count_only: truth(input)?,
             }),
-            5 => Command::Drop {
+            5 => DynamoCommand::Drop {
                 table: small(input)?,
                 max: small(input)?,
             },
             // 6 and 7 were used below cluster version 8.
-            8 if small(input)? == TOKENS => Command::Gc {
+            8 if small(input)? == TOKENS => DynamoCommand::Gc {
                 start: bytes(input)?,
                 max: small(input)?,
             },
-            9 => Command::OptimisticRead(many(input, Operation::get)?),
-            10 => Command::AreUnchanged(many(input, |i| Some((bytes(i)?, bytes(i)?)))?),
-            11 => Command::Claim(many(input, Operation::get)?, Token::get(input)?),
+            9 => DynamoCommand::OptimisticRead(many(input, ItemOperation::get)?),
+            10 => DynamoCommand::AreUnchanged(many(input, |i| Some((bytes(i)?, bytes(i)?)))?),
+            11 => DynamoCommand::Claim(
+                many(input, ItemOperation::get)?,
+                IdempotencyToken::get(input)?,
+            ),
             // One within another is refused, so that no input makes this recurse without a bound.
-            12 if input.0.first() != Some(&12) => Command::WithEffects(Box::new(Self::get(input)?)),
-            13 => Command::Apply(many(input, Effect::get)?),
-            14 => Command::Publish(small(input)?, Plan::get(input)?),
-            15 => Command::Seal {
-                shard: Shard::get(input)?,
+            12 if input.0.first() != Some(&12) => {
+                DynamoCommand::WithEffects(Box::new(Self::get(input)?))
+            }
+            13 => DynamoCommand::Apply(many(input, SideEffect::get)?),
+            14 => DynamoCommand::Publish(small(input)?, TableWritePlan::get(input)?),
+            15 => DynamoCommand::Seal {
+                shard: StreamShard::get(input)?,
                 closes: truth(input)?,
             },
-            16 => Command::Changes {
+            16 => DynamoCommand::Changes {
                 span: bytes(input)?..bytes(input)?,
                 max: small(input)?,
                 bytes_max: small(input)?,
             },
-            17 => Command::Trim {
+            17 => DynamoCommand::Trim {
                 generation: small(input)?,
                 max: small(input)?,
             },
@@ -646,10 +651,10 @@ impl Command {
     }
 }
 
-impl Ended {
+impl OperationResult {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Ended::Done(done) => {
+            OperationResult::Done(done) => {
                 // The first form is for tables without indexes.
                 out.push(if done.entries.is_empty() { DONE } else { 4 });
                 optional(out, done.old.as_ref(), put_map);
@@ -663,24 +668,24 @@ impl Ended {
                     });
                 }
             }
-            Ended::ConditionFailed(item) => {
+            OperationResult::ConditionFailed(item) => {
                 out.push(2);
                 optional(out, item.as_ref(), put_map);
             }
-            Ended::Invalid(Invalid::Other(why)) => {
+            OperationResult::Invalid(InvalidOperation::Other(why)) => {
                 out.push(3);
                 text(out, why);
             }
-            Ended::Invalid(Invalid::EmptyKey(why)) => {
+            OperationResult::Invalid(InvalidOperation::EmptyKey(why)) => {
                 out.push(5);
                 text(out, why);
             }
         }
     }
 
-    fn get(input: &mut Input<'_>) -> Option<Ended> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<OperationResult> {
         Some(match input.byte()? {
-            form @ (DONE | 4) => Ended::Done(Done {
+            form @ (DONE | 4) => OperationResult::Done(OperationOutput {
                 old: maybe(input, item)?,
                 new: maybe(input, item)?,
                 old_bytes: small(input)?,
@@ -690,32 +695,32 @@ impl Ended {
                     _ => many(input, |i| Some((small(i)?, small(i)?)))?,
                 },
             }),
-            2 => Ended::ConditionFailed(maybe(input, item)?),
-            3 => Ended::Invalid(Invalid::Other(input.text()?)),
-            5 => Ended::Invalid(Invalid::EmptyKey(input.text()?)),
+            2 => OperationResult::ConditionFailed(maybe(input, item)?),
+            3 => OperationResult::Invalid(InvalidOperation::Other(input.text()?)),
+            5 => OperationResult::Invalid(InvalidOperation::EmptyKey(input.text()?)),
             _ => return None,
         })
     }
 }
 
-impl Reply {
+impl DynamoReply {
     /// The encoding for the wire.
     pub fn encode(&self) -> Bytes {
         let mut out = begin();
-        let ended = |out: &mut Vec<u8>, all: &[Ended]| {
+        let ended = |out: &mut Vec<u8>, all: &[OperationResult]| {
             put_length(out, all.len() as u128);
             all.iter().for_each(|e| e.put(out));
         };
         match self {
-            Reply::Ended(all) => {
+            DynamoReply::Ended(all) => {
                 out.push(ENDED);
                 ended(&mut out, all);
             }
-            Reply::Cancelled(all) => {
+            DynamoReply::Cancelled(all) => {
                 out.push(2);
                 ended(&mut out, all);
             }
-            Reply::Page(found) => {
+            DynamoReply::Page(found) => {
                 out.push(3);
                 found.items.put(&mut out);
                 for n in [found.count, found.scanned, found.bytes] {
@@ -724,42 +729,42 @@ impl Reply {
                 optional(&mut out, found.stopped_at.as_deref(), put_bytes);
                 put_bytes(&mut out, &found.covered_to);
             }
-            Reply::Removed(count, next) => {
+            DynamoReply::Removed(count, next) => {
                 out.push(4);
                 put_length(&mut out, (*count).into());
                 put_bytes(&mut out, next);
             }
-            Reply::OutsideRange => out.push(5),
-            Reply::Failed(why) => {
+            DynamoReply::OutsideRange => out.push(5),
+            DynamoReply::Failed(why) => {
                 out.push(6);
                 text(&mut out, why);
             }
-            Reply::Repeated => out.push(7),
-            Reply::OtherContent => out.push(8),
-            Reply::Stamped(stamp, all) => {
+            DynamoReply::Repeated => out.push(7),
+            DynamoReply::OtherContent => out.push(8),
+            DynamoReply::Stamped(stamp, all) => {
                 out.push(9);
                 put_bytes(&mut out, stamp);
                 ended(&mut out, all);
             }
-            Reply::Unchanged(all) => {
+            DynamoReply::Unchanged(all) => {
                 out.push(10);
                 flag(&mut out, *all);
             }
-            Reply::NeedsOtherRanges => out.push(12),
-            Reply::WithEffects(all, effects) => {
+            DynamoReply::NeedsOtherRanges => out.push(12),
+            DynamoReply::WithEffects(all, effects) => {
                 out.push(13);
                 ended(&mut out, all);
                 list(&mut out, effects, |out, effect| effect.put(out));
             }
-            Reply::Published(end) => {
+            DynamoReply::Published(end) => {
                 out.push(14);
                 put_bytes(&mut out, end);
             }
-            Reply::Sealed(time_ms) => {
+            DynamoReply::Sealed(time_ms) => {
                 out.push(15);
                 put_length(&mut out, (*time_ms).into());
             }
-            Reply::Changes(found, end) => {
+            DynamoReply::Changes(found, end) => {
                 out.push(16);
                 list(&mut out, found, pair);
                 put_bytes(&mut out, end);
@@ -769,17 +774,17 @@ impl Reply {
     }
 
     /// Reads what [`encode`](Self::encode) wrote; `None` if it is of another version.
-    pub fn decode(encoded: &[u8]) -> Option<Reply> {
-        let mut input = Input(encoded.strip_prefix(&[FORMAT])?);
+    pub fn decode(encoded: &[u8]) -> Option<DynamoReply> {
+        let mut input = DecodeCursor(encoded.strip_prefix(&[FORMAT])?);
         let reply = Self::get(&mut input)?;
         input.0.is_empty().then_some(reply)
     }
 
-    fn get(input: &mut Input<'_>) -> Option<Reply> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<DynamoReply> {
         Some(match input.byte()? {
-            ENDED => Reply::Ended(many(input, Ended::get)?),
-            2 => Reply::Cancelled(many(input, Ended::get)?),
-            3 => Reply::Page(PageFound {
+            ENDED => DynamoReply::Ended(many(input, OperationResult::get)?),
+            2 => DynamoReply::Cancelled(many(input, OperationResult::get)?),
+            3 => DynamoReply::Page(PageResult {
                 items: EncodedItems::get(input)?,
                 count: small(input)?,
                 scanned: small(input)?,
@@ -787,18 +792,21 @@ impl Reply {
                 stopped_at: maybe(input, bytes)?,
                 covered_to: bytes(input)?,
             }),
-            4 => Reply::Removed(small(input)?, bytes(input)?),
-            5 => Reply::OutsideRange,
-            6 => Reply::Failed(input.text()?),
-            7 => Reply::Repeated,
-            8 => Reply::OtherContent,
-            9 => Reply::Stamped(bytes(input)?, many(input, Ended::get)?),
-            10 => Reply::Unchanged(truth(input)?),
-            12 => Reply::NeedsOtherRanges,
-            13 => Reply::WithEffects(many(input, Ended::get)?, many(input, Effect::get)?),
-            14 => Reply::Published(bytes(input)?),
-            15 => Reply::Sealed(input.number()?.try_into().ok()?),
-            16 => Reply::Changes(
+            4 => DynamoReply::Removed(small(input)?, bytes(input)?),
+            5 => DynamoReply::OutsideRange,
+            6 => DynamoReply::Failed(input.text()?),
+            7 => DynamoReply::Repeated,
+            8 => DynamoReply::OtherContent,
+            9 => DynamoReply::Stamped(bytes(input)?, many(input, OperationResult::get)?),
+            10 => DynamoReply::Unchanged(truth(input)?),
+            12 => DynamoReply::NeedsOtherRanges,
+            13 => DynamoReply::WithEffects(
+                many(input, OperationResult::get)?,
+                many(input, SideEffect::get)?,
+            ),
+            14 => DynamoReply::Published(bytes(input)?),
+            15 => DynamoReply::Sealed(input.number()?.try_into().ok()?),
+            16 => DynamoReply::Changes(
                 many(input, |i| Some((bytes(i)?, bytes(i)?)))?,
                 bytes(input)?,
             ),

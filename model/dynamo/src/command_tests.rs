@@ -4,19 +4,19 @@ use super::*;
 use crate::codec::tests::items;
 use proptest::prelude::*;
 
-fn tables() -> impl Strategy<Value = Table> {
+fn tables() -> impl Strategy<Value = TableInfo> {
     let kinds = || prop_oneof![Just(KeyType::S), Just(KeyType::N), Just(KeyType::B)];
     let attribute =
         move || ("[a-z]{1,3}", kinds()).prop_map(|(name, kind)| KeyAttribute { name, kind });
     (any::<u32>(), attribute(), prop::option::of(attribute())).prop_map(|(id, partition, sort)| {
-        Table {
+        TableInfo {
             id,
             schema: KeySchema { partition, sort },
         }
     })
 }
 
-fn operations() -> impl Strategy<Value = Operation> {
+fn operations() -> impl Strategy<Value = ItemOperation> {
     let expression = || prop::option::of("[a-z =]{1,6}");
     let names = prop::collection::btree_map("#[a-z]", "[a-z]", 0..3);
     (
@@ -30,7 +30,7 @@ fn operations() -> impl Strategy<Value = Operation> {
         any::<[bool; 3]>(),
     )
         .prop_map(
-            |(table, item, verb, condition, update, names, values, want)| Operation {
+            |(table, item, verb, condition, update, names, values, want)| ItemOperation {
                 verb: VERBS[verb],
                 table,
                 item,
@@ -52,7 +52,7 @@ proptest! {
     #[test]
     fn commands_are_read_back(one in operations(), more in prop::collection::vec(operations(), 0..3), page in any::<(bool, u32, u32, bool)>()) {
         let commands = [
-            Command::Page(Page {
+            DynamoCommand::Page(PageRequest {
                 table: one.table.clone(),
                 start: Bytes::from_static(b"a"),
                 end: Bytes::from_static(b"\xff"),
@@ -62,46 +62,46 @@ proptest! {
                 expressions: one.expressions.clone(),
                 count_only: page.3,
             }),
-            Command::Drop { table: page.1, max: page.2 },
-            Command::Gc { start: Bytes::from_static(b"s"), max: page.2 },
-            Command::Claim(more.clone(), Token::of("token", &more)),
-            Command::OptimisticRead(more.clone()),
-            Command::AreUnchanged(vec![(Bytes::from_static(b"k"), Bytes::new())]),
-            Command::WithEffects(Box::new(Command::Each(more.clone()))),
-            Command::One(one),
-            Command::Each(more.clone()),
-            Command::All(more),
+            DynamoCommand::Drop { table: page.1, max: page.2 },
+            DynamoCommand::Gc { start: Bytes::from_static(b"s"), max: page.2 },
+            DynamoCommand::Claim(more.clone(), IdempotencyToken::of("token", &more)),
+            DynamoCommand::OptimisticRead(more.clone()),
+            DynamoCommand::AreUnchanged(vec![(Bytes::from_static(b"k"), Bytes::new())]),
+            DynamoCommand::WithEffects(Box::new(DynamoCommand::Each(more.clone()))),
+            DynamoCommand::One(one),
+            DynamoCommand::Each(more.clone()),
+            DynamoCommand::All(more),
         ];
         for command in commands {
-            prop_assert_eq!(Command::decode(&command.encode()), Some(command));
+            prop_assert_eq!(DynamoCommand::decode(&command.encode()), Some(command));
         }
     }
 
     #[test]
     fn replies_are_read_back(old in prop::option::of(items()), found in prop::collection::vec(items(), 0..4), n in any::<u32>()) {
-        let done = Done { old: old.clone(), new: None, old_bytes: n, new_bytes: 0, entries: vec![(n, 7); found.len()] };
-        let ended = vec![Ended::Done(done), Ended::ConditionFailed(old), Ended::Invalid(Invalid::Other("why".into())), Ended::Invalid(Invalid::EmptyKey("why".into()))];
-        let page = PageFound { items: found.iter().collect(), count: n, scanned: n, bytes: n, stopped_at: Some(Bytes::from_static(b"k")), covered_to: Bytes::new() };
+        let done = OperationOutput { old: old.clone(), new: None, old_bytes: n, new_bytes: 0, entries: vec![(n, 7); found.len()] };
+        let ended = vec![OperationResult::Done(done), OperationResult::ConditionFailed(old), OperationResult::Invalid(InvalidOperation::Other("why".into())), OperationResult::Invalid(InvalidOperation::EmptyKey("why".into()))];
+        let page = PageResult { items: found.iter().collect(), count: n, scanned: n, bytes: n, stopped_at: Some(Bytes::from_static(b"k")), covered_to: Bytes::new() };
         let replies = [
-            Reply::Ended(ended.clone()),
-            Reply::Cancelled(ended),
-            Reply::Page(page),
-            Reply::Removed(n, Bytes::from_static(b"next")),
-            Reply::OutsideRange,
-            Reply::Repeated,
-            Reply::OtherContent,
-            Reply::Stamped(Bytes::from_static(b"now"), Vec::new()),
-            Reply::Unchanged(true),
-            Reply::Failed("x".into()),
+            DynamoReply::Ended(ended.clone()),
+            DynamoReply::Cancelled(ended),
+            DynamoReply::Page(page),
+            DynamoReply::Removed(n, Bytes::from_static(b"next")),
+            DynamoReply::OutsideRange,
+            DynamoReply::Repeated,
+            DynamoReply::OtherContent,
+            DynamoReply::Stamped(Bytes::from_static(b"now"), Vec::new()),
+            DynamoReply::Unchanged(true),
+            DynamoReply::Failed("x".into()),
         ];
         for reply in replies {
-            prop_assert_eq!(Reply::decode(&reply.encode()), Some(reply));
+            prop_assert_eq!(DynamoReply::decode(&reply.encode()), Some(reply));
         }
     }
 
     #[test]
     fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
-        let _ = Command::decode(&bytes);
-        let _ = Reply::decode(&bytes);
+        let _ = DynamoCommand::decode(&bytes);
+        let _ = DynamoReply::decode(&bytes);
     }
 }

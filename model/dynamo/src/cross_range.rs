@@ -7,27 +7,27 @@
 //! One that only reads asks each range for its items and a stamp (`Command::OptimisticRead`), then whether the items are unchanged
 //! since (`Command::AreUnchanged`).
 
-use super::command::{Operation, Reply};
-use super::effects::Effects;
-use super::evaluate::{all_or_none, invalid_key, is_inside, key_of, Stop};
+use super::command::{DynamoReply, ItemOperation};
+use super::effects::SideEffects;
+use super::evaluate::{all_or_none, invalid_key, is_inside, key_of, CommandAbort};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View};
 
 /// Reads items, and watches them from now on.
 pub(super) fn optimistic_read(
     context: &Context<'_>,
-    operations: &[Operation],
+    operations: &[ItemOperation],
     txn: &mut Txn<'_>,
-) -> Result<Reply, Stop> {
+) -> Result<DynamoReply, CommandAbort> {
     let mut stamp = None;
     for one in operations {
         stamp = txn.watch(key_of(&one.table, &one.item).ok_or_else(invalid_key)?);
     }
     let Some(stamp) = stamp else {
-        return Err(Stop::Failed("only a leader can watch items".into()));
+        return Err(CommandAbort::Failed("only a leader can watch items".into()));
     };
-    match all_or_none(context, operations, &mut Effects::default(), txn)? {
-        Reply::Ended(ended) => Ok(Reply::Stamped(stamp, ended)),
+    match all_or_none(context, operations, &mut SideEffects::default(), txn)? {
+        DynamoReply::Ended(ended) => Ok(DynamoReply::Stamped(stamp, ended)),
         other => Ok(other),
     }
 }
@@ -37,15 +37,15 @@ pub(super) fn are_unchanged(
     context: &Context<'_>,
     items: &[(Bytes, Bytes)],
     txn: &mut Txn<'_>,
-) -> Result<Reply, Stop> {
+) -> Result<DynamoReply, CommandAbort> {
     let mut all = true;
     for (key, stamp) in items {
         if !is_inside(context, key) {
-            return Err(Stop::OutsideRange);
+            return Err(CommandAbort::OutsideRange);
         }
         // A leader lets nobody read what a transaction has locked.
         txn.get(key);
         all &= txn.is_unchanged(key, stamp);
     }
-    Ok(Reply::Unchanged(all))
+    Ok(DynamoReply::Unchanged(all))
 }

@@ -1,4 +1,4 @@
-//! Effects: what the write of an item writes besides the item, by its table's [`Plan`].
+//! Effects: what the write of an item writes besides the item, by its table's [`TableWritePlan`].
 //!
 //! Effects in the item's own range are written at once. If some lie elsewhere, the command writes nothing and answers
 //! `Reply::NeedsOtherRanges`. The gateway then repeats it as the first step of a transaction (`Command::WithEffects`), and brings the
@@ -6,54 +6,54 @@
 //!
 //! Invariant (effects-with-the-item): an item and its effects are written by one evaluation, or by one transaction.
 
-use super::codec::{encode_item, put_bytes, put_length, Input};
-use super::command::{bytes, maybe, optional, small, Operation, Verb};
-use super::evaluate::{is_inside, Stop};
+use super::codec::{encode_item, put_bytes, put_length, DecodeCursor};
+use super::command::{bytes, maybe, optional, small, ItemAction, ItemOperation};
+use super::evaluate::{is_inside, CommandAbort};
 use super::index::Index;
-use super::plan::{self, Plan};
-use super::schema::Invalid;
-use super::stream::{self, Change, Event, Shard};
+use super::plan::{self, TableWritePlan};
+use super::schema::InvalidOperation;
+use super::stream::{self, ItemChangeRecord, ItemEventKind, StreamShard};
 use super::value::{item_size, Item};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn};
 
 /// A write that accompanies the write of an item: an index entry or a stream record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Effect {
+pub enum SideEffect {
     /// The key of an entry of an index, and its new record; `None` removes the entry.
     Entry(Bytes, Option<Bytes>),
     /// A shard, the item's part of the position there, and the record of a change.
-    Change(Shard, u32, Bytes),
+    Change(StreamShard, u32, Bytes),
 }
 
-impl Effect {
+impl SideEffect {
     /// A lock key in the range where the effect belongs, and whether the effect writes it.
     pub fn lock_key(&self) -> (Bytes, bool) {
         match self {
-            Effect::Entry(key, _) => (key.clone(), true),
-            Effect::Change(shard, ..) => (shard.seal(), false),
+            SideEffect::Entry(key, _) => (key.clone(), true),
+            SideEffect::Change(shard, ..) => (shard.seal(), false),
         }
     }
 
     pub(super) fn may_grow(&self) -> bool {
         match self {
-            Effect::Entry(_, record) => record.is_some(),
+            SideEffect::Entry(_, record) => record.is_some(),
             // Items must be removable from a full disk.
-            Effect::Change(.., record) => matches!(
+            SideEffect::Change(.., record) => matches!(
                 stream::event_of(record),
-                Some(Event::Insert | Event::Modify)
+                Some(ItemEventKind::Insert | ItemEventKind::Modify)
             ),
         }
     }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Effect::Entry(key, record) => {
+            SideEffect::Entry(key, record) => {
                 out.push(1);
                 put_bytes(out, key);
                 optional(out, record.as_deref(), put_bytes);
             }
-            Effect::Change(shard, item, record) => {
+            SideEffect::Change(shard, item, record) => {
                 out.push(2);
                 shard.put(out);
                 put_length(out, (*item).into());
@@ -62,10 +62,10 @@ impl Effect {
         }
     }
 
-    pub(super) fn get(input: &mut Input<'_>) -> Option<Effect> {
+    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<SideEffect> {
         Some(match input.byte()? {
-            1 => Effect::Entry(bytes(input)?, maybe(input, bytes)?),
-            2 => Effect::Change(Shard::get(input)?, small(input)?, bytes(input)?),
+            1 => SideEffect::Entry(bytes(input)?, maybe(input, bytes)?),
+            2 => SideEffect::Change(StreamShard::get(input)?, small(input)?, bytes(input)?),
             _ => return None,
         })
     }
@@ -73,16 +73,21 @@ impl Effect {
 
 /// Collects the effects of one command.
 #[derive(Default)]
-pub(super) struct Effects {
+pub(super) struct SideEffects {
     /// The table whose plan was read last, and this plan.
     table: Option<u32>,
-    plan: Plan,
-    all: Vec<Effect>,
+    plan: TableWritePlan,
+    all: Vec<SideEffect>,
 }
 
-impl Effects {
+impl SideEffects {
     /// The next item belongs to `table`.
-    pub fn begin(&mut self, context: &Context<'_>, table: u32, txn: &Txn<'_>) -> Result<(), Stop> {
+    pub fn begin(
+        &mut self,
+        context: &Context<'_>,
+        table: u32,
+        txn: &Txn<'_>,
+    ) -> Result<(), CommandAbort> {
         if self.table.replace(table) != Some(table) {
             self.plan = plan::read(context, table, txn)?;
         }
@@ -95,7 +100,10 @@ impl Effects {
     }
 
     /// Runs one of the checks of [`Index`] for all indexes.
-    pub fn check(&self, check: impl Fn(&Index) -> Result<(), Invalid>) -> Result<(), Invalid> {
+    pub fn check(
+        &self,
+        check: impl Fn(&Index) -> Result<(), InvalidOperation>,
+    ) -> Result<(), InvalidOperation> {
         self.plan.indexes.iter().try_for_each(check)
     }
 
@@ -103,7 +111,7 @@ impl Effects {
     /// that is written or removed.
     pub fn note_entries(
         &mut self,
-        one: &Operation,
+        one: &ItemOperation,
         old: Option<&Item>,
         new: Option<&Item>,
     ) -> Vec<(u32, u32)> {
@@ -114,8 +122,8 @@ impl Effects {
         let mut written = Vec::new();
         for index in &self.plan.indexes {
             let (old, new) = match one.verb {
-                Verb::Fill if index.is_filling => (None, entry(index, old)),
-                Verb::Fill => continue,
+                ItemAction::Fill if index.is_filling => (None, entry(index, old)),
+                ItemAction::Fill => continue,
                 _ => (entry(index, old), entry(index, new)),
             };
             if old == new {
@@ -128,14 +136,14 @@ impl Effects {
                 }
                 Some((key, item)) => {
                     written.push((index.id, item_size(&item) as u32));
-                    self.all.push(Effect::Entry(key, None));
+                    self.all.push(SideEffect::Entry(key, None));
                 }
                 None => {}
             }
             if let Some((key, item)) = new {
                 written.push((index.id, item_size(&item).max(replaced) as u32));
                 self.all
-                    .push(Effect::Entry(key, Some(encode_item(&item).into())));
+                    .push(SideEffect::Entry(key, Some(encode_item(&item).into())));
             }
         }
         written
@@ -144,7 +152,7 @@ impl Effects {
     /// Notes the change for an operation that has made `new` of `old` at `key`, if they differ.
     pub fn note_change(
         &mut self,
-        one: &Operation,
+        one: &ItemOperation,
         key: &[u8],
         at_ms: u64,
         old: Option<&Item>,
@@ -153,17 +161,17 @@ impl Effects {
         let Some(stream) = self
             .plan
             .stream
-            .filter(|_| one.verb != Verb::Fill && old != new)
+            .filter(|_| one.verb != ItemAction::Fill && old != new)
         else {
             return;
         };
         let event = match (old, new) {
-            (None, _) => Event::Insert,
-            (_, Some(_)) => Event::Modify,
-            _ if one.verb == Verb::Expire => Event::Expire,
-            _ => Event::Remove,
+            (None, _) => ItemEventKind::Insert,
+            (_, Some(_)) => ItemEventKind::Modify,
+            _ if one.verb == ItemAction::Expire => ItemEventKind::Expire,
+            _ => ItemEventKind::Remove,
         };
-        let change = Change {
+        let change = ItemChangeRecord {
             event,
             at_ms,
             key: one.table.schema.key_in(&one.item),
@@ -174,11 +182,15 @@ impl Effects {
     }
 
     /// Writes the effects that lie in this range, and returns the others. A command that was refused has none.
-    pub fn end(self, context: &Context<'_>, txn: &mut Txn<'_>) -> Result<Vec<Effect>, Stop> {
+    pub fn end(
+        self,
+        context: &Context<'_>,
+        txn: &mut Txn<'_>,
+    ) -> Result<Vec<SideEffect>, CommandAbort> {
         if txn.is_refused() {
             return Ok(Vec::new());
         }
-        let is_here = |effect: &Effect| is_inside(context, &effect.lock_key().0);
+        let is_here = |effect: &SideEffect| is_inside(context, &effect.lock_key().0);
         let (here, elsewhere) = self.all.into_iter().partition(is_here);
         apply(context, here, txn)?;
         Ok(elsewhere)
@@ -188,19 +200,19 @@ impl Effects {
 /// Writes effects, all of which must lie in this range.
 pub(super) fn apply(
     context: &Context<'_>,
-    all: Vec<Effect>,
+    all: Vec<SideEffect>,
     txn: &mut Txn<'_>,
-) -> Result<(), Stop> {
+) -> Result<(), CommandAbort> {
     for effect in all {
         let (lock_key, _) = effect.lock_key();
         if !is_inside(context, &lock_key) {
-            return Err(Stop::OutsideRange);
+            return Err(CommandAbort::OutsideRange);
         }
         txn.uses(&lock_key);
         match effect {
-            Effect::Entry(key, Some(record)) => txn.put(key, record),
-            Effect::Entry(key, None) => txn.delete(key),
-            Effect::Change(shard, item, record) => {
+            SideEffect::Entry(key, Some(record)) => txn.put(key, record),
+            SideEffect::Entry(key, None) => txn.delete(key),
+            SideEffect::Change(shard, item, record) => {
                 stream::append(context, shard, item, record, txn)?
             }
         }

@@ -3,7 +3,7 @@
 //! To decode an item takes an allocation for each name and value. Most items of a page only pass through: from their
 //! records to the reply, and from there to JSON. So they are only measured on the way.
 
-use super::codec::{map_of, put_length, put_map, Head, Input};
+use super::codec::{map_of, put_length, put_map, DecodeCursor, ValueHeader};
 use super::value::Item;
 use rangekv_model::memory::make;
 
@@ -33,8 +33,8 @@ impl EncodedItems {
     }
 
     /// Reads the items, each as a map.
-    pub fn input(&self) -> Input<'_> {
-        Input(&self.maps)
+    pub fn input(&self) -> DecodeCursor<'_> {
+        DecodeCursor(&self.maps)
     }
 
     /// All items; `None` if a text in them is not UTF-8.
@@ -79,7 +79,7 @@ impl EncodedItems {
         out.extend_from_slice(&self.maps);
     }
 
-    pub(super) fn get(input: &mut Input<'_>) -> Option<Self> {
+    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
         let count = input.count()?;
         let (all, mut values) = (input.0, 0);
         for _ in 0..count {
@@ -104,7 +104,7 @@ impl<'a> FromIterator<&'a Item> for EncodedItems {
 
 /// The [size](super::value::item_size) of a record's item, and its number of values; `None` if the record is damaged.
 pub fn measure(record: &[u8]) -> Option<(usize, usize)> {
-    let (mut input, mut values) = (Input(map_of(record)?), 0);
+    let (mut input, mut values) = (DecodeCursor(map_of(record)?), 0);
     let attributes = input.count()?;
     let size = pass_entries(&mut input, attributes, 0, &mut values)?;
     input.0.is_empty().then_some((size, values))
@@ -112,7 +112,7 @@ pub fn measure(record: &[u8]) -> Option<(usize, usize)> {
 
 /// Passes names and values. Returns the sum of their sizes, and counts the values.
 pub(super) fn pass_entries(
-    input: &mut Input<'_>,
+    input: &mut DecodeCursor<'_>,
     count: usize,
     depth: usize,
     values: &mut usize,
@@ -123,19 +123,23 @@ pub(super) fn pass_entries(
 }
 
 /// Returns what [`Value::size`](super::value::Value::size) would.
-pub(super) fn pass_value(input: &mut Input<'_>, depth: usize, values: &mut usize) -> Option<usize> {
+pub(super) fn pass_value(
+    input: &mut DecodeCursor<'_>,
+    depth: usize,
+    values: &mut usize,
+) -> Option<usize> {
     *values += 1;
     Some(match input.head(depth)? {
-        Head::S(bytes) | Head::B(bytes) => bytes.len(),
-        Head::N(number) => number.size(),
-        Head::Bool(_) | Head::Null => 1,
-        Head::L(count) => 3 + count + sum(count, || pass_value(input, depth + 1, values))?,
-        Head::M(count) => 3 + count + pass_entries(input, count, depth + 1, values)?,
-        Head::Ss(count) | Head::Bs(count) => {
+        ValueHeader::S(bytes) | ValueHeader::B(bytes) => bytes.len(),
+        ValueHeader::N(number) => number.size(),
+        ValueHeader::Bool(_) | ValueHeader::Null => 1,
+        ValueHeader::L(count) => 3 + count + sum(count, || pass_value(input, depth + 1, values))?,
+        ValueHeader::M(count) => 3 + count + pass_entries(input, count, depth + 1, values)?,
+        ValueHeader::Ss(count) | ValueHeader::Bs(count) => {
             *values += count;
             sum(count, || Some(input.bytes()?.len()))?
         }
-        Head::Ns(count) => {
+        ValueHeader::Ns(count) => {
             *values += count;
             sum(count, || Some(input.decimal()?.size()))?
         }

@@ -1,14 +1,14 @@
 //! Metrics of Redis's databases and users, and of DynamoDB's tables.
 
 use super::frontends::histogram;
-use super::{counter, gauge, Family, MetricKind, Unit, Value};
+use super::{counter, gauge, MetricFamily, MetricKind, MetricUnit, SampleValue};
 use rangekv_node::admin::tenants::Tenants;
 use std::borrow::Cow;
 
 /// So many tables have series, and so many users.
 const SERIES_MAX: usize = 256;
 
-pub(super) fn of(all: &Tenants) -> Vec<Family> {
+pub(super) fn of(all: &Tenants) -> Vec<MetricFamily> {
     let mut sums = [
         gauge("rangekv_tenant_keys", "Keys of a database or items of a table, in the ranges that this store leads. An estimate."),
         gauge("rangekv_tenant_bytes", "Data of a database or table before compression, in the ranges that this store leads. An estimate."),
@@ -17,10 +17,10 @@ pub(super) fn of(all: &Tenants) -> Vec<Family> {
         counter("rangekv_tenant_evicted_keys_total", "Keys of a database that this store has evicted for maxmemory."),
         gauge("rangekv_tenant_maxmemory_bytes", "A database's own maxmemory; 0 if it has none."),
     ];
-    let mut latency = Family::new(
+    let mut latency = MetricFamily::new(
         "rangekv_tenant_request_seconds",
         MetricKind::Histogram,
-        Unit::Seconds,
+        MetricUnit::Seconds,
         "Latency of the requests that do not block, by database or table.",
     );
     let databases = all
@@ -40,7 +40,7 @@ pub(super) fn of(all: &Tenants) -> Vec<Family> {
             bound,
         ];
         for (family, value) in sums.iter_mut().zip(values) {
-            family.add(labels.clone(), Value::Whole(value));
+            family.add(labels.clone(), SampleValue::Whole(value));
         }
         let mut buckets = load.latencies.clone();
         buckets.resize(rangekv_router_redis::metrics::BUCKETS, 0);
@@ -52,8 +52,12 @@ pub(super) fn of(all: &Tenants) -> Vec<Family> {
         counter("rangekv_user_throttled_seconds_total", "Time for which connections have waited because of their user's present limit."),
     ];
     for (name, it) in all.users.iter().take(SERIES_MAX) {
-        let waited = Value::Number(it.throttled_ms as f64 / 1e3);
-        let values = [Value::Whole(it.requests), Value::Whole(it.bytes), waited];
+        let waited = SampleValue::Number(it.throttled_ms as f64 / 1e3);
+        let values = [
+            SampleValue::Whole(it.requests),
+            SampleValue::Whole(it.bytes),
+            waited,
+        ];
         for (family, value) in users.iter_mut().zip(values) {
             family.add([("user", Cow::from(name.clone()))], value);
         }
@@ -62,7 +66,7 @@ pub(super) fn of(all: &Tenants) -> Vec<Family> {
         "rangekv_evicted_keys_total",
         "Keys that this store has evicted for maxmemory.",
     );
-    let evicted = evicted.with(Value::Whole(
+    let evicted = evicted.with(SampleValue::Whole(
         all.databases.values().map(|it| it.evictions).sum(),
     ));
     let families = sums.into_iter().chain(users).chain([latency, evicted]);

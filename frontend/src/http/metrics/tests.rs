@@ -3,15 +3,15 @@
 use super::deprecated::LabelChange;
 use super::*;
 use rangekv_router_redis::metrics::{FrontendMetrics, RESP_ERRORS};
-use rangekv_store::engine::record_cache::Cached;
+use rangekv_store::engine::record_cache::CachedEngine;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
-use rangekv_store::engine::statistics::Statistics;
+use rangekv_store::engine::statistics::StatisticsEngine;
 use rangekv_store::engine::StateEngine;
 use rangekv_store::metrics::{Histogram, Metrics};
 use std::time::Duration;
 
 /// Generates the content of docs/reference/metrics.md.
-fn markdown(families: &[Family]) -> String {
+fn markdown(families: &[MetricFamily]) -> String {
     let mut text = String::from(
         "# Metrics\n\n\
          `GET /metrics` on a store's HTTP address answers in the OpenMetrics text format if the URL \
@@ -52,20 +52,20 @@ fn markdown(families: &[Family]) -> String {
 }
 
 /// Every metric that a store can have.
-fn all() -> Vec<Family> {
+fn all() -> Vec<MetricFamily> {
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksEngine::open(dir.path(), &RocksConfig::default()).unwrap();
-    let engine = Statistics::open(
+    let engine = StatisticsEngine::open(
         std::sync::Arc::new(engine),
         &rangekv_model_redis::RedisModel,
     );
-    let engine = Cached::new(std::sync::Arc::new(engine), 1 << 16, 0);
+    let engine = CachedEngine::new(std::sync::Arc::new(engine), 1 << 16, 0);
     let stream = (rangekv_proto::StoreId(2), true);
-    let facts = store::Facts {
+    let facts = store::ProcessGauges {
         streams: vec![stream],
         ..Default::default()
     };
-    let seen = frontends::Seen {
+    let seen = frontends::CounterSnapshot {
         frontend: "redis",
         snapshot: FrontendMetrics::new(vec!["get"], RESP_ERRORS).snapshot(),
         cut_off: Some(0),
@@ -94,7 +94,7 @@ fn all() -> Vec<Family> {
     families.extend(search::of(None));
     families.extend(transactions::of(&Default::default()));
     families.extend(transactions::of_ambiguous_results(&Default::default()));
-    families.extend(placement::of(&placement::Facts {
+    families.extend(placement::of(&placement::PlacementGauges {
         running: vec![("manual", 0)],
         proposed: vec![("balance-leaders", 0)],
         ..Default::default()
@@ -119,9 +119,9 @@ fn names_are_unique_explained_and_end_in_their_unit() {
         assert_eq!(total, family.kind == MetricKind::Counter, "{name}");
         let stem = name.strip_suffix("_total").unwrap_or(name);
         match family.unit {
-            Unit::Bytes => assert!(stem.contains("_bytes"), "{name}"),
-            Unit::Seconds => assert!(stem.ends_with("_seconds"), "{name}"),
-            Unit::Count => assert!(
+            MetricUnit::Bytes => assert!(stem.contains("_bytes"), "{name}"),
+            MetricUnit::Seconds => assert!(stem.ends_with("_seconds"), "{name}"),
+            MetricUnit::Count => assert!(
                 !stem.contains("bytes") && !stem.contains("seconds"),
                 "{name}"
             ),
@@ -206,11 +206,11 @@ fn reference_of_metrics() {
     rangekv_testing::golden_page("docs/reference/metrics.md", &markdown(&all()));
 }
 
-fn example() -> Vec<Family> {
-    let requests = Family::new(
+fn example() -> Vec<MetricFamily> {
+    let requests = MetricFamily::new(
         "rangekv_example_requests_total",
         MetricKind::Counter,
-        Unit::Count,
+        MetricUnit::Count,
         "Requests.",
     )
     .with_labels(
@@ -218,33 +218,33 @@ fn example() -> Vec<Family> {
             ("frontend", "redis".into()),
             ("command", "say \"hi\"\\\n".into()),
         ],
-        Value::Whole(3),
+        SampleValue::Whole(3),
     );
-    let latency = Family::new(
+    let latency = MetricFamily::new(
         "rangekv_example_seconds",
         MetricKind::Histogram,
-        Unit::Seconds,
+        MetricUnit::Seconds,
         "Time.",
     )
-    .with(Value::Histogram {
+    .with(SampleValue::Histogram {
         at_most: vec![(0.001, 2), (0.01, 5)],
         count: 6,
         sum: 1.5,
     });
-    let sent = Family::new(
+    let sent = MetricFamily::new(
         "sent_bytes_total",
         MetricKind::Counter,
-        Unit::Bytes,
+        MetricUnit::Bytes,
         "Bytes.",
     )
-    .with(Value::Number(0.5));
-    let odd = Family::new(
+    .with(SampleValue::Number(0.5));
+    let odd = MetricFamily::new(
         "delayed_bytes_per_second",
         MetricKind::Gauge,
-        Unit::Bytes,
+        MetricUnit::Bytes,
         "Rate.",
     )
-    .with(Value::Whole(7));
+    .with(SampleValue::Whole(7));
     vec![requests, latency, sent, odd]
 }
 

@@ -1,6 +1,6 @@
 //! Encodes metrics as OpenMetrics text, with `prometheus-client`.
 
-use super::{Family, MetricKind, Unit, Value};
+use super::{MetricFamily, MetricKind, MetricUnit, SampleValue};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{text::encode, DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -12,18 +12,18 @@ use std::fmt;
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The text of all `families`.
-pub fn text(families: Vec<Family>) -> Result<String, fmt::Error> {
+pub fn text(families: Vec<MetricFamily>) -> Result<String, fmt::Error> {
     let mut registry = registry::Registry::default();
-    registry.register_collector(Box::new(Gathered(families)));
+    registry.register_collector(Box::new(GatheredFamilies(families)));
     let mut text = String::new();
     encode(&mut text, &registry)?;
     Ok(text)
 }
 
 #[derive(Debug)]
-struct Gathered(Vec<Family>);
+struct GatheredFamilies(Vec<MetricFamily>);
 
-impl Collector for Gathered {
+impl Collector for GatheredFamilies {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         for family in &self.0 {
             let (name, unit) = stem(family);
@@ -49,12 +49,12 @@ impl Collector for Gathered {
 }
 
 /// The name without the unit and `_total`, which the encoder appends.
-fn stem(family: &Family) -> (&str, Option<registry::Unit>) {
+fn stem(family: &MetricFamily) -> (&str, Option<registry::Unit>) {
     let name = family.name.strip_suffix("_total").unwrap_or(family.name);
     let (suffix, unit) = match family.unit {
-        Unit::Count => return (name, None),
-        Unit::Bytes => ("_bytes", registry::Unit::Bytes),
-        Unit::Seconds => ("_seconds", registry::Unit::Seconds),
+        MetricUnit::Count => return (name, None),
+        MetricUnit::Bytes => ("_bytes", registry::Unit::Bytes),
+        MetricUnit::Seconds => ("_seconds", registry::Unit::Seconds),
     };
     match name.strip_suffix(suffix) {
         Some(stem) => (stem, Some(unit)),
@@ -66,20 +66,20 @@ fn stem(family: &Family) -> (&str, Option<registry::Unit>) {
 fn encode_value(
     encoder: &mut MetricEncoder<'_>,
     kind: MetricKind,
-    value: &Value,
+    value: &SampleValue,
 ) -> Result<(), fmt::Error> {
     match (kind, value) {
-        (MetricKind::Counter, Value::Whole(n)) => {
+        (MetricKind::Counter, SampleValue::Whole(n)) => {
             encoder.encode_counter::<NoLabelSet, _, u64>(n, None)
         }
-        (MetricKind::Counter, Value::Number(n)) => {
+        (MetricKind::Counter, SampleValue::Number(n)) => {
             encoder.encode_counter::<NoLabelSet, _, u64>(n, None)
         }
-        (MetricKind::Gauge, Value::Whole(n)) => encoder.encode_gauge(n),
-        (MetricKind::Gauge, Value::Number(n)) => encoder.encode_gauge(n),
+        (MetricKind::Gauge, SampleValue::Whole(n)) => encoder.encode_gauge(n),
+        (MetricKind::Gauge, SampleValue::Number(n)) => encoder.encode_gauge(n),
         (
             _,
-            Value::Histogram {
+            SampleValue::Histogram {
                 at_most,
                 count,
                 sum,
@@ -94,6 +94,6 @@ fn encode_value(
             buckets.push((f64::INFINITY, count - below));
             encoder.encode_histogram::<NoLabelSet>(*sum, *count, &buckets, None)
         }
-        (MetricKind::Histogram, Value::Whole(_) | Value::Number(_)) => Err(fmt::Error),
+        (MetricKind::Histogram, SampleValue::Whole(_) | SampleValue::Number(_)) => Err(fmt::Error),
     }
 }

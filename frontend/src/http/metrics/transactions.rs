@@ -1,12 +1,12 @@
 //! Metrics of the transactions across ranges that this node runs as a gateway, and of writes whose outcome it had to ask for.
 
-use super::{counter, Family, Value};
+use super::{counter, MetricFamily, SampleValue};
 use rangekv_router::ambiguous_result;
 use rangekv_router::txn::Metrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The metrics made from the gateway's counters.
-pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
+pub(super) fn of(metrics: &Metrics) -> Vec<MetricFamily> {
     let mut ended = counter("rangekv_gateway_transactions_total",
         "Transactions of this node's clients that locked keys in several ranges, by outcome. refused: a condition did not hold, \
          outside a batch; unknown: a range did not answer in time.",
@@ -21,7 +21,7 @@ pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
         ("refused", &metrics.refused),
         ("unknown", &metrics.unknown),
     ] {
-        let count = Value::Whole(counter.load(Ordering::Relaxed));
+        let count = SampleValue::Whole(counter.load(Ordering::Relaxed));
         ended.add([("outcome", label.into())], count);
     }
     for (label, counter) in [
@@ -29,7 +29,7 @@ pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
         ("disturbed", &metrics.disturbed),
         ("changed", &metrics.reads_repeated),
     ] {
-        let count = Value::Whole(counter.load(Ordering::Relaxed));
+        let count = SampleValue::Whole(counter.load(Ordering::Relaxed));
         repeated.add([("reason", label.into())], count);
     }
     [ended, repeated]
@@ -38,7 +38,7 @@ pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
         .collect()
 }
 
-fn of_batches(metrics: &Metrics) -> [Family; 9] {
+fn of_batches(metrics: &Metrics) -> [MetricFamily; 9] {
     [
         (
             "rangekv_gateway_groups_total",
@@ -87,14 +87,14 @@ fn of_batches(metrics: &Metrics) -> [Family; 9] {
         ),
     ]
     .map(|(name, help, counter)| {
-        Family::counter( name, help, counter.load(Ordering::Relaxed))
+        MetricFamily::counter( name, help, counter.load(Ordering::Relaxed))
     })
 }
 
 /// The metrics made from the counters of writes whose outcome was unknown.
-pub(super) fn of_ambiguous_results(metrics: &ambiguous_result::Metrics) -> Vec<Family> {
+pub(super) fn of_ambiguous_results(metrics: &ambiguous_result::Metrics) -> Vec<MetricFamily> {
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let asked = Family::counter(
+    let asked = MetricFamily::counter(
         "rangekv_gateway_outcomes_asked_total",
         "Writes of this node's clients whose leader was lost before it answered, so that the gateway began to ask what \
          became of them.",
@@ -109,7 +109,10 @@ pub(super) fn of_ambiguous_results(metrics: &ambiguous_result::Metrics) -> Vec<F
         ("absent", &metrics.absent),
         ("unknown", &metrics.unknown),
     ] {
-        found.add([("outcome", label.into())], Value::Whole(count(counter)));
+        found.add(
+            [("outcome", label.into())],
+            SampleValue::Whole(count(counter)),
+        );
     }
     vec![asked, found]
 }

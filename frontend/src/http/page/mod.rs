@@ -1,7 +1,7 @@
 //! `/`: the status page. Its files are part of the program. The browser may neither run nor load
 //! anything else (`CONTENT_SECURITY_POLICY`).
 
-use super::answer::{bytes_response, digest, has, Failure};
+use super::answer::{bytes_response, digest, has, HttpError};
 use axum::body::Body;
 use axum::extract::Path;
 use axum::http::{header, HeaderMap, HeaderValue, StatusCode};
@@ -12,34 +12,34 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
      frame-ancestors 'none'";
 
 /// One file of the page.
-pub struct File {
+pub struct StaticFile {
     name: &'static str,
     content_type: &'static str,
     content: &'static str,
 }
 
-const fn script(name: &'static str, content: &'static str) -> File {
-    File {
+const fn script(name: &'static str, content: &'static str) -> StaticFile {
+    StaticFile {
         name,
         content_type: "text/javascript; charset=utf-8",
         content,
     }
 }
 
-static INDEX: File = File {
+static INDEX: StaticFile = StaticFile {
     name: "",
     content_type: "text/html; charset=utf-8",
     content: include_str!("index.html"),
 };
 
 /// The files below `/assets/`.
-static ASSETS: &[File] = &[
-    File {
+static ASSETS: &[StaticFile] = &[
+    StaticFile {
         name: "page.css",
         content_type: "text/css; charset=utf-8",
         content: include_str!("assets/page.css"),
     },
-    File {
+    StaticFile {
         name: "icon.svg",
         content_type: "image/svg+xml",
         content: include_str!("assets/icon.svg"),
@@ -68,7 +68,7 @@ pub async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
         None => {
             let known: Vec<&str> = ASSETS.iter().map(|file| file.name).collect();
             let known = known.join(", ");
-            Failure::NotFound(format!(
+            HttpError::NotFound(format!(
                 "{name:?} is no file of the page; there are {known}"
             ))
             .response()
@@ -76,7 +76,7 @@ pub async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
     }
 }
 
-impl File {
+impl StaticFile {
     fn response(&self, headers: &HeaderMap) -> Response {
         let etag = format!("\"{}\"", digest(self.content.as_bytes()));
         let mut response = if has(headers, &etag) {
@@ -105,7 +105,7 @@ impl File {
 mod tests {
     use super::*;
 
-    fn all() -> impl Iterator<Item = &'static File> {
+    fn all() -> impl Iterator<Item = &'static StaticFile> {
         ASSETS.iter().chain([&INDEX])
     }
 

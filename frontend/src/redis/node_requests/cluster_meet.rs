@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_net::dial::Dialer;
+use rangekv_node::admin::failure::AdminError;
 use rangekv_node::identity::join;
-use rangekv_node::admin::failure::Failure;
 use rangekv_node::rpc::Peer;
 use rangekv_proto::internal::{Identity, JoinRequest};
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -22,11 +22,11 @@ const INFO_BYTES_MAX: usize = 64 << 10;
 
 /// Meets the store whose Redis port, or port for other stores, is `port`.
 pub(super) async fn meet(
-    node: &Running,
+    node: &RunningNode,
     host: &str,
     port: u16,
     bus_port: Option<u16>,
-) -> Result<Bytes, Failure> {
+) -> Result<Bytes, AdminError> {
     let host = if host.contains(':') {
         format!("[{host}]")
     } else {
@@ -42,7 +42,7 @@ pub(super) async fn meet(
     }
     let me = &node.membership.addresses().grpc;
     let (grpc, identity) = find(node, &address, bus).await.map_err(|why| {
-        Failure::Refused(format!(
+        AdminError::Refused(format!(
             "no RangeKV store answers at {address}: {why}; start it with `--join {me}`, and it \
              comes by itself"
         ))
@@ -52,7 +52,7 @@ pub(super) async fn meet(
         0 => {}
         cluster if cluster == ours => return Ok(reply::ok()),
         cluster => {
-            return Err(Failure::Refused(format!(
+            return Err(AdminError::Refused(format!(
                 "{} at {address} belongs to another cluster, {cluster:016x}; to join this one it \
                  must be started with an empty data directory and `--join {me}`",
                 identity.name
@@ -60,7 +60,7 @@ pub(super) async fn meet(
         }
     }
     if identity.founding != 0 {
-        return Err(Failure::Refused(format!(
+        return Err(AdminError::Refused(format!(
             "{} at {address} is about to make a cluster of its own; start it with `--join {me}` \
              instead",
             identity.name
@@ -71,31 +71,31 @@ pub(super) async fn meet(
         identity: Some(identity),
         ..JoinRequest::default()
     };
-    let unavailable = |status: tonic::Status| Failure::Unavailable(status.message().into());
+    let unavailable = |status: tonic::Status| AdminError::Unavailable(status.message().into());
     let mut store = dialer.dial(&grpc).await.map_err(unavailable)?;
     let membership = join::answer(&node.client, &node.book, request).await;
     let membership = membership.map_err(unavailable)?;
     if !membership.error.is_empty() {
-        return Err(Failure::Refused(membership.error));
+        return Err(AdminError::Refused(membership.error));
     }
     let Some(offer) = membership.initialise else {
         let why = "the placement driver's leader can't say yet";
-        return Err(Failure::Unavailable(why.into()));
+        return Err(AdminError::Unavailable(why.into()));
     };
     let reply = store.initialise_store(offer).await.map_err(|status| {
-        Failure::Unknown(format!("whether it took its place: {}", status.message()))
+        AdminError::Unknown(format!("whether it took its place: {}", status.message()))
     })?;
     let reply = reply.into_inner();
     if reply.accepted {
         Ok(reply::ok())
     } else {
-        Err(Failure::Refused(reply.reason))
+        Err(AdminError::Refused(reply.reason))
     }
 }
 
 /// Where the store takes a place, and who it is.
 async fn find(
-    node: &Running,
+    node: &RunningNode,
     address: &str,
     bus: Option<String>,
 ) -> Result<(String, Identity), String> {

@@ -5,21 +5,21 @@
 
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
-use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::failure::AdminError;
 use rangekv_proto::{EvaluatorId, PeerCall};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::stores::Stores;
 use rangekv_router_redis::functions::FRESH_MS;
-use rangekv_router_redis::pubsub::Ask;
-use rangekv_runtime::running_node::Running;
+use rangekv_router_redis::pubsub::PubSubRequest;
+use rangekv_runtime::running_node::RunningNode;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// The range of the libraries has this long to answer.
 const TIME_MAX: Duration = Duration::from_secs(3);
 
-pub async fn run(node: &Running, command: Bytes, changes: bool) -> Result<Bytes, Failure> {
+pub async fn run(node: &RunningNode, command: Bytes, changes: bool) -> Result<Bytes, AdminError> {
     let key = Bytes::from_static(keys::FUNCTIONS);
     let command = RangeCommand::at(key, EvaluatorId::REDIS, !changes, command);
     let reply = node.client.within(TIME_MAX).command(command).await;
@@ -30,9 +30,9 @@ pub async fn run(node: &Running, command: Bytes, changes: bool) -> Result<Bytes,
     Ok(reply?)
 }
 
-async fn forget_everywhere(node: &Running) {
+async fn forget_everywhere(node: &RunningNode) {
     node.hub.functions.forget();
-    let ask = Ask::ForgetFunctions.encode();
+    let ask = PubSubRequest::ForgetFunctions.encode();
     let mut asked = JoinSet::new();
     for store in node.stores.others() {
         let (calls, ask) = (node.client.clone(), ask.clone());

@@ -2,20 +2,20 @@
 //! `MIGRATE`, `SHUTDOWN`, `WAIT` and changes of users and settings.
 //! The client's connection waits for the node request, which has a time limit.
 
-mod functions;
 mod cluster_meet;
+mod functions;
 mod migrate;
 
 use bytes::Bytes;
 use rangekv_model_redis::reply;
-use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::stores::store_name;
-use rangekv_node::admin::Cluster;
+use rangekv_node::admin::ClusterAdmin;
 use rangekv_node::redis::{metaraft, wait};
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
 use rangekv_router::retry::RouterError;
 use rangekv_router_redis::session::NodeRequest;
-use rangekv_runtime::running_node::Running;
+use rangekv_runtime::running_node::RunningNode;
 use rustix::process::Signal;
 use std::future::Future;
 use std::sync::Arc;
@@ -48,12 +48,12 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        self.complete(error(&Failure::Unknown("the node stops".into())));
+        self.complete(error(&AdminError::Unknown("the node stops".into())));
     }
 }
 
 /// Runs a node request, and returns its reply.
-pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
+pub async fn run(node: Arc<RunningNode>, node_request: NodeRequest) -> Bytes {
     let done = match node_request {
         NodeRequest::Wait {
             key,
@@ -64,7 +64,7 @@ pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
             protocol,
         } => {
             let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
-            let wanted = wait::Wanted { replicas, local };
+            let wanted = wait::RequiredAcks { replicas, local };
             let held = wait::wait(&node, key, wanted, timeout, &waiter).await;
             return held.reply(local.is_some(), protocol);
         }
@@ -79,12 +79,12 @@ pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
             within(functions::run(&node, command, changes)).await
         }
         NodeRequest::Users(change) => {
-            let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
-            Cluster::of(&node).change_metadata(edit).await
+            let edit = |records: &mut _| change.apply(records).map_err(AdminError::Invalid);
+            ClusterAdmin::of(&node).change_metadata(edit).await
         }
         NodeRequest::Settings(change) => {
-            let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
-            Cluster::of(&node).change_metadata(edit).await
+            let edit = |records: &mut _| change.apply(records).map_err(AdminError::Invalid);
+            ClusterAdmin::of(&node).change_metadata(edit).await
         }
         NodeRequest::Search(command, user, reader) => {
             return rangekv_runtime::search::answer(&node, &command, user, reader).await
@@ -102,19 +102,19 @@ pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
 }
 
 async fn within(
-    node_request: impl Future<Output = Result<Bytes, Failure>>,
-) -> Result<Bytes, Failure> {
-    let late = |_| Failure::Unknown(format!("it is not done after {TIME_MAX:?}"));
+    node_request: impl Future<Output = Result<Bytes, AdminError>>,
+) -> Result<Bytes, AdminError> {
+    let late = |_| AdminError::Unknown(format!("it is not done after {TIME_MAX:?}"));
     tokio::time::timeout(TIME_MAX, node_request)
         .await
         .map_err(late)?
 }
 
 /// What a Redis client is told.
-fn error(failure: &Failure) -> Bytes {
+fn error(failure: &AdminError) -> Bytes {
     reply::error(&match failure {
-        Failure::Unavailable(why) => format!("CLUSTERDOWN The cluster is down: {why}"),
-        Failure::Unknown(why) => format!("UNKNOWN outcome unknown: {why}"),
+        AdminError::Unavailable(why) => format!("CLUSTERDOWN The cluster is down: {why}"),
+        AdminError::Unknown(why) => format!("UNKNOWN outcome unknown: {why}"),
         failure => format!("ERR {failure}"),
     })
 }
@@ -132,7 +132,7 @@ fn end(now: bool) -> Bytes {
 }
 
 /// Waits for a new restore point. Without a backup there is nothing to do, since all answered writes are on disk.
-async fn save(node: &Running) -> Result<Bytes, Failure> {
+async fn save(node: &RunningNode) -> Result<Bytes, AdminError> {
     let error = match rangekv_node::backups::restore_point(node).await {
         Ok(None) if node.has_backup_target => RouterError::Unavailable(
             "no restore point: the backup has not begun. It begins within seconds".into(),
@@ -140,18 +140,18 @@ async fn save(node: &Running) -> Result<Bytes, Failure> {
         Ok(_) => return Ok(reply::ok()),
         Err(error) => error,
     };
-    Err(Failure::Refused(error.to_string()))
+    Err(AdminError::Refused(error.to_string()))
 }
 
 /// Takes `store` out of the cluster, if that hurts nobody.
-async fn forget(node: &Running, store: StoreId) -> Result<Bytes, Failure> {
+async fn forget(node: &RunningNode, store: StoreId) -> Result<Bytes, AdminError> {
     let name = store_name(node, store);
-    Cluster::of(node).remove(&name).await?;
+    ClusterAdmin::of(node).remove(&name).await?;
     Ok(reply::ok())
 }
 
 /// Makes this store the leader of all data ranges of which it has a voter.
-async fn take_over(node: &Arc<Running>) -> Result<Bytes, Failure> {
+async fn take_over(node: &Arc<RunningNode>) -> Result<Bytes, AdminError> {
     let me = node.identity.store_id();
     let mut transfers = JoinSet::new();
     for Route { range, leader } in node.shared.routes() {
@@ -159,13 +159,14 @@ async fn take_over(node: &Arc<Running>) -> Result<Bytes, Failure> {
         let leads = leader.is_some_and(|hint| hint.store == me);
         if votes && !leads && range.id != PLACEMENT_RANGE {
             let node = node.clone();
-            transfers.spawn(async move { Cluster::of(&node).transfer_leader(range.id, me).await });
+            transfers
+                .spawn(async move { ClusterAdmin::of(&node).transfer_leader(range.id, me).await });
         }
     }
     if transfers.is_empty() {
         let why = "this store leads all ranges of which it has a voter; send CLUSTER FAILOVER to \
                    another one";
-        return Err(Failure::Refused(why.into()));
+        return Err(AdminError::Refused(why.into()));
     }
     let (mut done, mut failed) = (0, None);
     while let Some(transfer) = transfers.join_next().await {
@@ -177,7 +178,7 @@ async fn take_over(node: &Arc<Running>) -> Result<Bytes, Failure> {
     }
     match failed {
         None => Ok(reply::ok()),
-        Some(why) => Err(Failure::Refused(format!(
+        Some(why) => Err(AdminError::Refused(format!(
             "{done} ranges were taken over, not all: {why}"
         ))),
     }

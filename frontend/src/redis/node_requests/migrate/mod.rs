@@ -19,10 +19,10 @@ mod server;
 use super::error;
 use bytes::Bytes;
 use futures::future::join_all;
-use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::migrate;
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::types::generic::dump;
 use rangekv_model_redis::{exec, reply};
@@ -33,8 +33,8 @@ use rangekv_router::retry::RouterError;
 use rangekv_router_redis::reply as parse;
 use rangekv_router_redis::session::Migration;
 use rangekv_runtime::clock;
-use rangekv_runtime::running_node::Running;
-use server::{command, Server};
+use rangekv_runtime::running_node::RunningNode;
+use server::{command, TargetConnection};
 use std::time::{Duration, Instant};
 
 /// A range has this long to answer.
@@ -51,7 +51,7 @@ const CLOCK_JUMP_MS: i64 = 1000;
 
 /// The reason why a key stays, with the reply that says so.
 #[derive(Debug, PartialEq, Eq)]
-enum Refusal {
+enum MigrateError {
     /// Other keys may still move.
     Key(Bytes),
     /// The target is of no use. The command ends.
@@ -59,8 +59,8 @@ enum Refusal {
 }
 
 /// Carries out a `MIGRATE`; its reply.
-pub async fn run(node: &Running, job: &Migration) -> Bytes {
-    let mut moving = Moving {
+pub async fn run(node: &RunningNode, job: &Migration) -> Bytes {
+    let mut moving = MigrationRun {
         node,
         job,
         idle: None,
@@ -68,7 +68,9 @@ pub async fn run(node: &Running, job: &Migration) -> Bytes {
         first_error: None,
     };
     for some in job.keys.chunks(KEYS_AT_ONCE) {
-        if let Err(Refusal::Key(error) | Refusal::Server(error)) = moving.move_some(some).await {
+        if let Err(MigrateError::Key(error) | MigrateError::Server(error)) =
+            moving.move_some(some).await
+        {
             return error;
         }
     }
@@ -79,18 +81,18 @@ pub async fn run(node: &Running, job: &Migration) -> Bytes {
     }
 }
 
-struct Moving<'a> {
-    node: &'a Running,
+struct MigrationRun<'a> {
+    node: &'a RunningNode,
     job: &'a Migration,
     /// A connection with no open transaction. The first is made when a key is found.
-    idle: Option<Server>,
+    idle: Option<TargetConnection>,
     /// Whether the target has taken a key.
     has_sent: bool,
     first_error: Option<Bytes>,
 }
 
 /// A key as it was when it was read.
-struct Value {
+struct DumpedKey {
     key: Bytes,
     /// Tells whether it was changed since.
     stamp: Bytes,
@@ -100,9 +102,9 @@ struct Value {
     read_at: Instant,
 }
 
-impl Moving<'_> {
+impl MigrationRun<'_> {
     /// Sends keys together, overwriting nothing. Then sends those again, one by one, that must overwrite something.
-    async fn move_some(&mut self, keys: &[Bytes]) -> Result<(), Refusal> {
+    async fn move_some(&mut self, keys: &[Bytes]) -> Result<(), MigrateError> {
         let mut values = Vec::new();
         for read in join_all(keys.iter().map(|key| self.read(key))).await {
             values.extend(self.note(read)?.flatten());
@@ -138,10 +140,14 @@ impl Moving<'_> {
     }
 
     /// Moves a key that the target has, too. `sent` is the value that this command has put there, if any.
-    async fn replace(&mut self, key: &Bytes, mut sent: Option<Value>) -> Result<(), Refusal> {
+    async fn replace(
+        &mut self,
+        key: &Bytes,
+        mut sent: Option<DumpedKey>,
+    ) -> Result<(), MigrateError> {
         let stays = |why: &str| {
             let key = String::from_utf8_lossy(key);
-            Refusal::Key(reply::error(&format!("ERR '{key}' {why}, and stays here")))
+            MigrateError::Key(reply::error(&format!("ERR '{key}' {why}, and stays here")))
         };
         for tries in 0..=TRIES_MAX {
             let mut server = self.connection().await?;
@@ -189,8 +195,8 @@ impl Moving<'_> {
     }
 
     /// Keeps an error that concerns one key for the reply, and gives `None` for it.
-    fn note<T>(&mut self, outcome: Result<T, Refusal>) -> Result<Option<T>, Refusal> {
-        if let Err(Refusal::Key(error)) = outcome {
+    fn note<T>(&mut self, outcome: Result<T, MigrateError>) -> Result<Option<T>, MigrateError> {
+        if let Err(MigrateError::Key(error)) = outcome {
             self.first_error.get_or_insert(error);
             return Ok(None);
         }
@@ -198,17 +204,18 @@ impl Moving<'_> {
     }
 
     /// The idle connection, or a new one. Dropping it ends its transaction.
-    async fn connection(&mut self) -> Result<Server, Refusal> {
+    async fn connection(&mut self) -> Result<TargetConnection, MigrateError> {
         match self.idle.take() {
             Some(server) => Ok(server),
-            None => Server::connect(self.job, self.node.identity.cluster).await,
+            None => TargetConnection::connect(self.job, self.node.identity.cluster).await,
         }
     }
 
     /// The key's current value; `None` if there is no such key.
-    async fn read(&self, key: &Bytes) -> Result<Option<Value>, Refusal> {
+    async fn read(&self, key: &Bytes) -> Result<Option<DumpedKey>, MigrateError> {
         let record_key = keys::record_key(self.job.from_db, key);
-        let lock_keys = [migrate::mark(&record_key), record_key].map(|lock_key| (lock_key, Bytes::new()));
+        let lock_keys =
+            [migrate::mark(&record_key), record_key].map(|lock_key| (lock_key, Bytes::new()));
         let commands = ["DUMP", "PTTL"].map(|name| self.encode(&command(name, key)));
         // A slow evaluation begins to watch its lock keys only when it ends, so its stamp would be too old for them.
         let watch = exec::optimistic_read_arguments(&lock_keys, commands[1..].to_vec());
@@ -217,7 +224,7 @@ impl Moving<'_> {
         let seen = self.evaluate(key, true, &optimistic_read).await?;
         let unreadable = || {
             let text = "ERR a range answered with a reply that can't be read";
-            Refusal::Key(reply::error(text))
+            MigrateError::Key(reply::error(text))
         };
         let seen = parse::array(&seen).ok_or_else(unreadable)?;
         let [stamp, both] = &seen[..] else {
@@ -229,12 +236,12 @@ impl Moving<'_> {
             return Err(unreadable());
         };
         if parse::is_error(dumped) {
-            return Err(Refusal::Key(dumped.clone()));
+            return Err(MigrateError::Key(dumped.clone()));
         }
         let Some(payload) = parse::bulk(dumped).ok_or_else(unreadable)? else {
             return Ok(None);
         };
-        Ok(Some(Value {
+        Ok(Some(DumpedKey {
             key: key.clone(),
             stamp,
             payload,
@@ -244,7 +251,7 @@ impl Moving<'_> {
     }
 
     /// Removes a key that the target has taken, unless it is only copied. `false` if it may have changed, and stays.
-    async fn finish(&self, value: &Value) -> Result<bool, Refusal> {
+    async fn finish(&self, value: &DumpedKey) -> Result<bool, MigrateError> {
         if self.job.copies {
             return Ok(true);
         }
@@ -252,7 +259,7 @@ impl Moving<'_> {
         let watched = [(keys::record_key(self.job.from_db, key), value.stamp.clone())];
         let commands = [
             command("DEL", key),
-            vec![Internal::Migrated.arg(), key.clone()],
+            vec![InternalCommand::Migrated.arg(), key.clone()],
         ];
         let args = exec::arguments(&watched, commands.map(|args| self.encode(&args)).to_vec());
         let done = self.evaluate(key, false, &args).await?;
@@ -260,13 +267,13 @@ impl Moving<'_> {
             return Ok(false);
         };
         match replies.into_iter().find(|reply| parse::is_error(reply)) {
-            Some(error) => Err(Refusal::Key(error)),
+            Some(error) => Err(MigrateError::Key(error)),
             None => Ok(true),
         }
     }
 
     /// Whether a `MIGRATE` has removed the key since this value was read, or the leader can't tell.
-    async fn may_have_migrated(&self, value: &Value) -> Result<bool, Refusal> {
+    async fn may_have_migrated(&self, value: &DumpedKey) -> Result<bool, MigrateError> {
         let mark = migrate::mark(&keys::record_key(self.job.from_db, &value.key));
         let check = exec::arguments(&[(mark, value.stamp.clone())], Vec::new());
         let unchanged = self.evaluate(&value.key, true, &check).await?;
@@ -278,12 +285,17 @@ impl Moving<'_> {
     }
 
     /// Evaluates a command in the range of `key`.
-    async fn evaluate(&self, key: &[u8], reads: bool, args: &[Bytes]) -> Result<Bytes, Refusal> {
+    async fn evaluate(
+        &self,
+        key: &[u8],
+        reads: bool,
+        args: &[Bytes],
+    ) -> Result<Bytes, MigrateError> {
         let record_key = keys::record_key(self.job.from_db, key);
         let command = RangeCommand::at(record_key, EvaluatorId::REDIS, reads, self.encode(args));
         let answer = self.node.client.within(TIME_MAX).command(command).await;
-        let answer = answer.map(|answer| Answer::decode(answer).into_reply().1);
-        Err(Refusal::Key(match answer {
+        let answer = answer.map(|answer| RangeAnswer::decode(answer).into_reply().1);
+        Err(MigrateError::Key(match answer {
             Ok(answer) if !parse::is_error(&answer) => return Ok(answer),
             Ok(error) => error,
             Err(RouterError::Busy(why)) => {
@@ -295,14 +307,14 @@ impl Moving<'_> {
     }
 }
 
-impl Value {
+impl DumpedKey {
     /// Milliseconds from now until it expires; negative if it has expired.
     fn left_ms(&self) -> Option<i64> {
         Some(self.ttl_ms? - self.read_at.elapsed().as_millis() as i64)
     }
 
     /// The `RESTORE` of this value, without options.
-    async fn restore(&self, server: &Server) -> Vec<Bytes> {
+    async fn restore(&self, server: &TargetConnection) -> Vec<Bytes> {
         let mut payload = self.payload.clone();
         if server.is_valkey {
             payload = offloaded(move || dump::for_valkey(payload)).await;
@@ -314,7 +326,7 @@ impl Value {
     }
 
     /// Whether the target has this value, with this expiry.
-    async fn is_at(&self, server: &mut Server) -> Result<bool, Refusal> {
+    async fn is_at(&self, server: &mut TargetConnection) -> Result<bool, MigrateError> {
         let Some((payload, ttl_ms)) = server.read(&self.key).await? else {
             return Ok(false);
         };

@@ -3,11 +3,11 @@
 //! The target may be any program. Each reply must be an error, or exactly what Redis answers to that command. Anything
 //! else ends the `MIGRATE`.
 
-use super::Refusal;
+use super::MigrateError;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::number::parse_int;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_router_redis::session::Migration;
 use std::future::Future;
 use std::io;
@@ -21,8 +21,8 @@ const BYTES_AT_ONCE: usize = 64 << 10;
 /// The longest string in a reply: a value of 64 MiB, in a form that takes more room than ours.
 const BULK_BYTES_MAX: i64 = 128 << 20;
 
-/// The connection of a `MIGRATE` to its target. Each method passes on an error that the target answers as a [`Refusal::Key`].
-pub(super) struct Server {
+/// The connection of a `MIGRATE` to its target. Each method passes on an error that the target answers as a [`MigrateError::Key`].
+pub(super) struct TargetConnection {
     stream: BufReader<TcpStream>,
     time_max: Duration,
     pub is_valkey: bool,
@@ -41,35 +41,35 @@ enum ServerReply {
     OneElement,
 }
 
-impl Server {
+impl TargetConnection {
     /// Logs in, and selects the database. Refuses the keys' own database in the cluster with the id `own_cluster`.
-    pub async fn connect(job: &Migration, own_cluster: u64) -> Result<Self, Refusal> {
+    pub async fn connect(job: &Migration, own_cluster: u64) -> Result<Self, MigrateError> {
         let time_max = Duration::from_millis(job.timeout_ms);
         let connected = within(time_max, TcpStream::connect((&job.host[..], job.port))).await;
         // Several small commands are written before their replies are read.
         let connected = connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
         let stream = connected.map_err(|_| broken("connecting to the client"))?;
-        let mut server = Server {
+        let mut server = TargetConnection {
             stream: BufReader::new(stream),
             time_max,
             is_valkey: false,
         };
         let info = server.greet(job).await.map_err(|refusal| match refusal {
-            Refusal::Key(error) | Refusal::Server(error) => Refusal::Server(error),
+            MigrateError::Key(error) | MigrateError::Server(error) => MigrateError::Server(error),
         })?;
         let says = |line: &str| info.lines().any(|said| said == line);
         if says(&format!("rangekv_cluster:{own_cluster:016x}"))
             && job.to_db == i64::from(job.from_db.number)
         {
             let text = "ERR The target is this cluster, and the keys are in that database already";
-            return Err(Refusal::Server(reply::error(text)));
+            return Err(MigrateError::Server(reply::error(text)));
         }
         server.is_valkey = says("server_name:valkey");
         Ok(server)
     }
 
     /// Returns what the target says about itself. That is nothing if the user may not ask.
-    async fn greet(&mut self, job: &Migration) -> Result<String, Refusal> {
+    async fn greet(&mut self, job: &Migration) -> Result<String, MigrateError> {
         if !job.auth.is_empty() {
             self.send(&[&[Bytes::from_static(b"AUTH")], &job.auth[..]].concat())
                 .await?;
@@ -88,8 +88,8 @@ impl Server {
     }
 
     /// Sends a command, and reads no reply.
-    pub async fn send(&mut self, command: &[Bytes]) -> Result<(), Refusal> {
-        let mut out = Reply::new(Protocol::Resp2);
+    pub async fn send(&mut self, command: &[Bytes]) -> Result<(), MigrateError> {
+        let mut out = ReplyWriter::new(Protocol::Resp2);
         out.array(command.len());
         for arg in command {
             out.bulk(arg);
@@ -102,7 +102,7 @@ impl Server {
     }
 
     /// Reads the reply to a `RESTORE`. `false` if the name is taken.
-    pub async fn restored(&mut self) -> Result<bool, Refusal> {
+    pub async fn restored(&mut self) -> Result<bool, MigrateError> {
         match self.answer().await? {
             ServerReply::Ok => Ok(true),
             ServerReply::Error(error) if error.starts_with("BUSYKEY") => Ok(false),
@@ -111,13 +111,13 @@ impl Server {
     }
 
     /// Lets the next [`commit`](Self::commit) fail if anybody writes the key from now on.
-    pub async fn watch(&mut self, key: &Bytes) -> Result<(), Refusal> {
+    pub async fn watch(&mut self, key: &Bytes) -> Result<(), MigrateError> {
         self.send(&command("WATCH", key)).await?;
         self.expect(ServerReply::Ok).await
     }
 
     /// What `DUMP` and `PTTL` answer for a key; `None` if there is no such key.
-    pub async fn read(&mut self, key: &Bytes) -> Result<Option<(Bytes, i64)>, Refusal> {
+    pub async fn read(&mut self, key: &Bytes) -> Result<Option<(Bytes, i64)>, MigrateError> {
         self.send(&command("DUMP", key)).await?;
         self.send(&command("PTTL", key)).await?;
         match (self.answer().await?, self.answer().await?) {
@@ -128,13 +128,13 @@ impl Server {
     }
 
     /// Begins a transaction. Its command must not be sent before this has succeeded, or it would run unguarded.
-    pub async fn begin(&mut self) -> Result<(), Refusal> {
+    pub async fn begin(&mut self) -> Result<(), MigrateError> {
         self.send(&[Bytes::from_static(b"MULTI")]).await?;
         self.expect(ServerReply::Ok).await
     }
 
     /// Ends the transaction with its one command, a `RESTORE` or a `DEL`. `false` if the watched key was written.
-    pub async fn commit(&mut self, command: &[Bytes]) -> Result<bool, Refusal> {
+    pub async fn commit(&mut self, command: &[Bytes]) -> Result<bool, MigrateError> {
         self.send(command).await?;
         self.send(&[Bytes::from_static(b"EXEC")]).await?;
         self.expect(ServerReply::Queued).await?;
@@ -150,14 +150,14 @@ impl Server {
         }
     }
 
-    async fn expect(&mut self, expected: ServerReply) -> Result<(), Refusal> {
+    async fn expect(&mut self, expected: ServerReply) -> Result<(), MigrateError> {
         match self.answer().await? {
             answer if answer == expected => Ok(()),
             other => Err(unexpected(other)),
         }
     }
 
-    async fn answer(&mut self) -> Result<ServerReply, Refusal> {
+    async fn answer(&mut self) -> Result<ServerReply, MigrateError> {
         let mut line = Vec::new();
         let mut limited = (&mut self.stream).take(BYTES_AT_ONCE as u64);
         let read = within(self.time_max, limited.read_until(b'\n', &mut line)).await;
@@ -180,7 +180,7 @@ impl Server {
     }
 
     /// Reads a string of so many bytes, and the line end behind it.
-    async fn bulk(&mut self, length: usize) -> Result<Bytes, Refusal> {
+    async fn bulk(&mut self, length: usize) -> Result<Bytes, MigrateError> {
         let mut bytes = vec![0; length + 2];
         for chunk in bytes.chunks_mut(BYTES_AT_ONCE) {
             let read = within(self.time_max, self.stream.read_exact(chunk)).await;
@@ -199,31 +199,31 @@ pub(super) fn command(name: &'static str, argument: &Bytes) -> Vec<Bytes> {
 }
 
 /// The refusal of a key whose name the target has already.
-pub(super) fn name_is_taken() -> Refusal {
+pub(super) fn name_is_taken() -> MigrateError {
     unexpected(ServerReply::Error(
         "BUSYKEY Target key name already exists.".into(),
     ))
 }
 
-fn unexpected(answer: ServerReply) -> Refusal {
+fn unexpected(answer: ServerReply) -> MigrateError {
     let ServerReply::Error(error) = answer else {
         return not_redis();
     };
-    Refusal::Key(reply::error(&format!(
+    MigrateError::Key(reply::error(&format!(
         "ERR Target instance replied with error: {error}"
     )))
 }
 
-fn not_redis() -> Refusal {
-    Refusal::Server(reply::error(
+fn not_redis() -> MigrateError {
+    MigrateError::Server(reply::error(
         "ERR Target instance does not answer as Redis does",
     ))
 }
 
 const READING: &str = "reading from target instance";
 
-fn broken(doing: &str) -> Refusal {
-    Refusal::Server(reply::error(&format!("IOERR error or timeout {doing}")))
+fn broken(doing: &str) -> MigrateError {
+    MigrateError::Server(reply::error(&format!("IOERR error or timeout {doing}")))
 }
 
 async fn within<T>(time: Duration, done: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -241,7 +241,7 @@ mod tests {
     const GREETING: &str = "+OK\r\n+OK\r\n$0\r\n\r\n";
 
     /// Connects cluster 7 to a server that says this, whatever it is asked.
-    async fn connect(says: &str, to_db: i64) -> Result<Server, Refusal> {
+    async fn connect(says: &str, to_db: i64) -> Result<TargetConnection, MigrateError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let says = says.to_owned();
@@ -262,14 +262,14 @@ mod tests {
             auth: vec![Bytes::from_static(b"secret")],
             keys: Vec::new(),
         };
-        Server::connect(&job, 7).await
+        TargetConnection::connect(&job, 7).await
     }
 
     #[tokio::test]
     async fn what_the_other_server_says_is_passed_on() {
         let error = |text| reply::error(&format!("ERR Target instance replied with error: {text}"));
         let refusal = connect("-WRONGPASS no\r\n", 0).await.err();
-        assert_eq!(refusal, Some(Refusal::Server(error("WRONGPASS no"))));
+        assert_eq!(refusal, Some(MigrateError::Server(error("WRONGPASS no"))));
 
         let says = format!("{GREETING}+OK\r\n-BUSYKEY there\r\n-OOM full\r\n");
         let mut server = connect(&says, 0).await.unwrap();
@@ -277,7 +277,7 @@ mod tests {
         assert_eq!(server.restored().await, Ok(false));
         assert_eq!(
             server.restored().await,
-            Err(Refusal::Key(error("OOM full")))
+            Err(MigrateError::Key(error("OOM full")))
         );
         assert_eq!(server.restored().await, Err(broken(READING)));
     }

@@ -2,25 +2,28 @@
 //!
 //! Invariants:
 //! - An operation whose condition fails, or that can't be carried out, writes nothing.
-//! - Either all operations of a [`Command::All`] write, or none.
-//! - [`Command::Claim`] writes its items and the record that identifies a repetition together, or neither of them.
+//! - Either all operations of a [`DynamoCommand::All`] write, or none.
+//! - [`DynamoCommand::Claim`] writes its items and the record that identifies a repetition together, or neither of them.
 //! - A page never leaves its range. It says where it stopped, or how far the range reaches.
 
 use super::codec::{decode_item, encode_item};
-use super::command::{Command, Done, Ended, Operation, Page, PageFound, Reply, Table, Verb};
+use super::command::{
+    DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
+    PageRequest, PageResult, TableInfo,
+};
 use super::cross_range;
-use super::effects::{self, Effect, Effects};
+use super::effects::{self, SideEffect, SideEffects};
 use super::encoded_items::measure;
 use super::expr::ast::{Condition, Update};
 use super::expr::path::{project, Path};
 use super::expr::{condition, parse_condition, parse_projection, parse_update, update};
 use super::expr::{ExpressionKind, Placeholders};
-use super::keys;
 use super::fast_path;
+use super::keys;
 use super::plan;
-use super::schema::Invalid;
-use super::stream::{self, Shard};
-use super::token::{self, Token};
+use super::schema::InvalidOperation;
+use super::stream::{self, StreamShard};
+use super::token::{self, IdempotencyToken};
 use super::value::{item_size, Item, DEPTH_MAX, ITEM_BYTES_MAX};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View, Visitor};
@@ -45,14 +48,14 @@ impl Evaluator for DynamoModel {
             let reply = fast_path::evaluate(context, command, txn);
             reply.unwrap_or_else(|| evaluate_generally(context, command, txn))
         });
-        let reply = reply.unwrap_or_else(|| Err(Stop::Failed(quarantine::REFUSAL.into())));
+        let reply = reply.unwrap_or_else(|| Err(CommandAbort::Failed(quarantine::REFUSAL.into())));
         reply.unwrap_or_else(|stop| {
             txn.clear();
             txn.refuse();
             let reply = match stop {
-                Stop::OutsideRange => Reply::OutsideRange,
-                Stop::NeedsOtherRanges => Reply::NeedsOtherRanges,
-                Stop::Failed(why) => Reply::Failed(why),
+                CommandAbort::OutsideRange => DynamoReply::OutsideRange,
+                CommandAbort::NeedsOtherRanges => DynamoReply::NeedsOtherRanges,
+                CommandAbort::Failed(why) => DynamoReply::Failed(why),
             };
             reply.encode()
         })
@@ -90,90 +93,92 @@ impl Evaluator for DynamoModel {
     /// An item is written by its table's plan, and a change above its shard's seal.
     fn guard(&self, start: &[u8], lock_key: &[u8]) -> Option<Bytes> {
         let plan = keys::table_of(lock_key).map(|table| keys::plan(table, start));
-        plan.or(Shard::of(lock_key).map(Shard::seal))
+        plan.or(StreamShard::of(lock_key).map(StreamShard::seal))
     }
 
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
         let mut token = None;
-        let operations = match Command::decode(command).map(Command::bare) {
-            Some(Command::One(operation)) => vec![operation],
-            Some(Command::Each(all) | Command::All(all)) => all,
-            Some(Command::Claim(all, claimed)) => {
+        let operations = match DynamoCommand::decode(command).map(DynamoCommand::bare) {
+            Some(DynamoCommand::One(operation)) => vec![operation],
+            Some(DynamoCommand::Each(all) | DynamoCommand::All(all)) => all,
+            Some(DynamoCommand::Claim(all, claimed)) => {
                 token = Some(keys::token(&claimed.text));
                 all
             }
-            Some(Command::OptimisticRead(all)) => all,
-            Some(Command::AreUnchanged(items)) => {
+            Some(DynamoCommand::OptimisticRead(all)) => all,
+            Some(DynamoCommand::AreUnchanged(items)) => {
                 return items.into_iter().map(|(key, _)| key).collect();
             }
-            Some(Command::Apply(effects)) => {
-                let lock_keys = effects.iter().map(Effect::lock_key);
+            Some(DynamoCommand::Apply(effects)) => {
+                let lock_keys = effects.iter().map(SideEffect::lock_key);
                 return lock_keys
                     .filter_map(|(lock_key, writes)| writes.then_some(lock_key))
                     .collect();
             }
-            Some(Command::Seal { shard, .. }) => return vec![shard.seal()],
+            Some(DynamoCommand::Seal { shard, .. }) => return vec![shard.seal()],
             _ => Vec::new(),
         };
-        let key = |operation: &Operation| key_of(&operation.table, &operation.item);
+        let key = |operation: &ItemOperation| key_of(&operation.table, &operation.item);
         operations.iter().filter_map(key).chain(token).collect()
     }
 
     /// A query uses its partition, and a scan a quarter of its table: see [`keys::paged`].
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
-        let access = |one: &Operation| {
-            let writes = writes && !matches!(one.verb, Verb::Get | Verb::Check);
+        let access = |one: &ItemOperation| {
+            let writes = writes && !matches!(one.verb, ItemAction::Get | ItemAction::Check);
             Some((key_of(&one.table, &one.item)?, writes))
         };
-        match Command::decode(command).map(Command::bare) {
-            Some(Command::One(one)) => Vec::from_iter(access(&one)),
+        match DynamoCommand::decode(command).map(DynamoCommand::bare) {
+            Some(DynamoCommand::One(one)) => Vec::from_iter(access(&one)),
             Some(
-                Command::Each(all)
-                | Command::All(all)
-                | Command::Claim(all, _)
-                | Command::OptimisticRead(all),
+                DynamoCommand::Each(all)
+                | DynamoCommand::All(all)
+                | DynamoCommand::Claim(all, _)
+                | DynamoCommand::OptimisticRead(all),
             ) => all.iter().filter_map(access).collect(),
-            Some(Command::Page(page)) => {
+            Some(DynamoCommand::Page(page)) => {
                 let (table, kind) = (page.table.id, page.table.schema.partition.kind);
                 vec![(keys::paged(table, kind, &page.start, &page.end), false)]
             }
-            Some(Command::Apply(_)) => {
-                Vec::from_iter(self.named(command).into_iter().map(|lock_key| (lock_key, true)))
-            }
+            Some(DynamoCommand::Apply(_)) => Vec::from_iter(
+                self.named(command)
+                    .into_iter()
+                    .map(|lock_key| (lock_key, true)),
+            ),
             _ => Vec::new(),
         }
     }
 
     /// The record of a transaction's token does not count: it is small, and gone after ten minutes.
     fn may_grow(&self, command: &Bytes) -> bool {
-        match Command::decode(command).map(Command::bare) {
-            Some(Command::One(operation)) => operation.may_grow(),
-            Some(Command::Each(all) | Command::All(all) | Command::Claim(all, _)) => {
-                all.iter().any(Operation::may_grow)
-            }
-            Some(Command::Apply(effects)) => effects.iter().any(Effect::may_grow),
+        match DynamoCommand::decode(command).map(DynamoCommand::bare) {
+            Some(DynamoCommand::One(operation)) => operation.may_grow(),
+            Some(
+                DynamoCommand::Each(all) | DynamoCommand::All(all) | DynamoCommand::Claim(all, _),
+            ) => all.iter().any(ItemOperation::may_grow),
+            Some(DynamoCommand::Apply(effects)) => effects.iter().any(SideEffect::may_grow),
             _ => false,
         }
     }
 }
 
-impl Command {
-    /// The command, without a [`Command::WithEffects`] around it.
-    fn bare(self) -> Command {
+impl DynamoCommand {
+    /// The command, without a [`DynamoCommand::WithEffects`] around it.
+    fn bare(self) -> DynamoCommand {
         match self {
-            Command::WithEffects(command) => *command,
+            DynamoCommand::WithEffects(command) => *command,
             command => command,
         }
     }
 }
 
-impl Operation {
+impl ItemOperation {
     /// An update that only removes attributes, or elements of sets, does not make an item larger.
     fn may_grow(&self) -> bool {
         match self.verb {
-            Verb::Get | Verb::Delete | Verb::Check | Verb::Expire => false,
-            Verb::Put | Verb::Fill => true,
-            Verb::Update => {
+            ItemAction::Get | ItemAction::Delete | ItemAction::Check | ItemAction::Expire => false,
+            ItemAction::Put | ItemAction::Fill => true,
+            ItemAction::Update => {
                 let e = &self.expressions;
                 let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
                 let update = e.update.as_deref();
@@ -185,7 +190,7 @@ impl Operation {
 }
 
 /// Why a command as a whole has no result.
-pub(super) enum Stop {
+pub(super) enum CommandAbort {
     OutsideRange,
     NeedsOtherRanges,
     Failed(String),
@@ -196,62 +201,72 @@ pub(super) fn evaluate_generally(
     context: &Context<'_>,
     command: &[u8],
     txn: &mut Txn<'_>,
-) -> Result<Bytes, Stop> {
-    match Command::decode(command) {
+) -> Result<Bytes, CommandAbort> {
+    match DynamoCommand::decode(command) {
         Some(command) => Ok(run(context, command, txn)?.encode()),
-        None => Err(Stop::Failed("a DynamoDB command of another version".into())),
+        None => Err(CommandAbort::Failed(
+            "a DynamoDB command of another version".into(),
+        )),
     }
 }
 
-fn run(context: &Context<'_>, command: Command, txn: &mut Txn<'_>) -> Result<Reply, Stop> {
-    let returns_effects = matches!(command, Command::WithEffects(_));
-    let mut effects = Effects::default();
+fn run(
+    context: &Context<'_>,
+    command: DynamoCommand,
+    txn: &mut Txn<'_>,
+) -> Result<DynamoReply, CommandAbort> {
+    let returns_effects = matches!(command, DynamoCommand::WithEffects(_));
+    let mut effects = SideEffects::default();
     let reply = carry_out(context, command, &mut effects, txn)?;
     let elsewhere = effects.end(context, txn)?;
     match reply {
-        Reply::Ended(ended) if returns_effects => Ok(Reply::WithEffects(ended, elsewhere)),
+        DynamoReply::Ended(ended) if returns_effects => {
+            Ok(DynamoReply::WithEffects(ended, elsewhere))
+        }
         reply if elsewhere.is_empty() => Ok(reply),
         // effects-with-the-item
-        _ => Err(Stop::NeedsOtherRanges),
+        _ => Err(CommandAbort::NeedsOtherRanges),
     }
 }
 
 fn carry_out(
     context: &Context<'_>,
-    command: Command,
-    effects: &mut Effects,
+    command: DynamoCommand,
+    effects: &mut SideEffects,
     txn: &mut Txn<'_>,
-) -> Result<Reply, Stop> {
+) -> Result<DynamoReply, CommandAbort> {
     match command {
-        Command::One(operation) => Ok(Reply::Ended(vec![operate(
+        DynamoCommand::One(operation) => Ok(DynamoReply::Ended(vec![operate(
             context, &operation, effects, txn,
         )?])),
-        Command::Each(each) => {
+        DynamoCommand::Each(each) => {
             let ended = each.iter().map(|one| operate(context, one, effects, txn));
-            Ok(Reply::Ended(ended.collect::<Result<_, _>>()?))
+            Ok(DynamoReply::Ended(ended.collect::<Result<_, _>>()?))
         }
-        Command::All(all) => all_or_none(context, &all, effects, txn),
-        Command::Claim(all, token) => claim(context, &all, &token, effects, txn),
-        Command::OptimisticRead(all) => cross_range::optimistic_read(context, &all, txn),
-        Command::AreUnchanged(items) => cross_range::are_unchanged(context, &items, txn),
-        Command::Page(page) => scan_page(context, &page, txn),
-        Command::Drop { table, max } => drop_records(
+        DynamoCommand::All(all) => all_or_none(context, &all, effects, txn),
+        DynamoCommand::Claim(all, token) => claim(context, &all, &token, effects, txn),
+        DynamoCommand::OptimisticRead(all) => cross_range::optimistic_read(context, &all, txn),
+        DynamoCommand::AreUnchanged(items) => cross_range::are_unchanged(context, &items, txn),
+        DynamoCommand::Page(page) => scan_page(context, &page, txn),
+        DynamoCommand::Drop { table, max } => drop_records(
             context,
             keys::table_start(table)..keys::table_end(table),
             max,
             txn,
         ),
-        Command::Gc { start, max } => collect_garbage(context, &start, max, txn),
-        Command::WithEffects(command) => carry_out(context, *command, effects, txn),
-        Command::Apply(all) => effects::apply(context, all, txn).map(|()| Reply::Ended(Vec::new())),
-        Command::Publish(table, plan) => plan::publish(context, table, &plan, txn),
-        Command::Seal { shard, closes } => stream::seal(context, shard, closes, txn),
-        Command::Changes {
+        DynamoCommand::Gc { start, max } => collect_garbage(context, &start, max, txn),
+        DynamoCommand::WithEffects(command) => carry_out(context, *command, effects, txn),
+        DynamoCommand::Apply(all) => {
+            effects::apply(context, all, txn).map(|()| DynamoReply::Ended(Vec::new()))
+        }
+        DynamoCommand::Publish(table, plan) => plan::publish(context, table, &plan, txn),
+        DynamoCommand::Seal { shard, closes } => stream::seal(context, shard, closes, txn),
+        DynamoCommand::Changes {
             span,
             max,
             bytes_max,
         } => stream::read(context, &span, max, bytes_max, txn),
-        Command::Trim { generation, max } => {
+        DynamoCommand::Trim { generation, max } => {
             drop_records(context, stream::span(generation), max, txn)
         }
     }
@@ -259,35 +274,38 @@ fn carry_out(
 
 pub(super) fn all_or_none(
     context: &Context<'_>,
-    all: &[Operation],
-    effects: &mut Effects,
+    all: &[ItemOperation],
+    effects: &mut SideEffects,
     txn: &mut Txn<'_>,
-) -> Result<Reply, Stop> {
+) -> Result<DynamoReply, CommandAbort> {
     for key in all.iter().filter_map(|one| key_of(&one.table, &one.item)) {
         txn.uses(&key);
     }
     // Each operation sees the items as they were, because no two are about the same item.
     let ended = all.iter().map(|one| operate(context, one, effects, txn));
     let ended = ended.collect::<Result<Vec<_>, _>>()?;
-    if ended.iter().all(|one| matches!(one, Ended::Done(_))) {
-        return Ok(Reply::Ended(ended));
+    if ended
+        .iter()
+        .all(|one| matches!(one, OperationResult::Done(_)))
+    {
+        return Ok(DynamoReply::Ended(ended));
     }
     txn.clear();
     txn.refuse();
-    Ok(Reply::Cancelled(ended))
+    Ok(DynamoReply::Cancelled(ended))
 }
 
 /// Carries out the operations, unless their token was claimed before.
 fn claim(
     context: &Context<'_>,
-    all: &[Operation],
-    token: &Token,
-    effects: &mut Effects,
+    all: &[ItemOperation],
+    token: &IdempotencyToken,
+    effects: &mut SideEffects,
     txn: &mut Txn<'_>,
-) -> Result<Reply, Stop> {
+) -> Result<DynamoReply, CommandAbort> {
     let at = keys::token(&token.text);
     if !is_inside(context, &at) {
-        return Err(Stop::OutsideRange);
+        return Err(CommandAbort::OutsideRange);
     }
     txn.uses(&at);
     // The token comes before the items, because some of the items may lie in another range by now.
@@ -296,25 +314,25 @@ fn claim(
         if seen.text == token.text && !token::is_over(at_ms, context.now_ms) {
             txn.refuse();
             return Ok(if seen.digest == token.digest {
-                Reply::Repeated
+                DynamoReply::Repeated
             } else {
-                Reply::OtherContent
+                DynamoReply::OtherContent
             });
         }
     }
     let reply = all_or_none(context, all, effects, txn)?;
-    if matches!(reply, Reply::Ended(_)) {
+    if matches!(reply, DynamoReply::Ended(_)) {
         txn.put(at, token.record(context.now_ms));
     }
     Ok(reply)
 }
 
-pub(super) fn invalid_key() -> Stop {
-    Stop::Failed("a key that does not fit its table".into())
+pub(super) fn invalid_key() -> CommandAbort {
+    CommandAbort::Failed("a key that does not fit its table".into())
 }
 
-pub(super) fn unreadable(key: &[u8]) -> Stop {
-    Stop::Failed(format!("the record at {key:02x?} is unreadable"))
+pub(super) fn unreadable(key: &[u8]) -> CommandAbort {
+    CommandAbort::Failed(format!("the record at {key:02x?} is unreadable"))
 }
 
 pub(super) fn is_inside(context: &Context<'_>, key: &[u8]) -> bool {
@@ -323,16 +341,16 @@ pub(super) fn is_inside(context: &Context<'_>, key: &[u8]) -> bool {
 
 fn operate(
     context: &Context<'_>,
-    one: &Operation,
-    effects: &mut Effects,
+    one: &ItemOperation,
+    effects: &mut SideEffects,
     txn: &mut Txn<'_>,
-) -> Result<Ended, Stop> {
+) -> Result<OperationResult, CommandAbort> {
     let key = key_of(&one.table, &one.item).ok_or_else(invalid_key)?;
     if !is_inside(context, &key) {
-        return Err(Stop::OutsideRange);
+        return Err(CommandAbort::OutsideRange);
     }
     let record = txn.get(&key);
-    let writes = !matches!(one.verb, Verb::Get | Verb::Check);
+    let writes = !matches!(one.verb, ItemAction::Get | ItemAction::Check);
     if writes {
         effects.begin(context, one.table.id, txn)?;
         if !effects.are_none() {
@@ -341,7 +359,7 @@ fn operate(
     }
     let e = &one.expressions;
     let is_blind = e.condition.is_none() && !(one.want_old || one.want_new) && effects.are_none();
-    if is_blind && one.verb == Verb::Put {
+    if is_blind && one.verb == ItemAction::Put {
         return replace(key, record.as_deref(), &one.item, txn);
     }
     let old = match &record {
@@ -353,7 +371,7 @@ fn operate(
         .update
         .as_deref()
         .map(|text| parse_update(text, &placeholders));
-    let mut changes = changes.transpose().map_err(Stop::Failed)?;
+    let mut changes = changes.transpose().map_err(CommandAbort::Failed)?;
     if let (Some(changes), None) = (&mut changes, &old) {
         // Nothing can be removed from a missing item. DynamoDB does not ask for the parents of these paths then.
         changes.remove.clear();
@@ -361,26 +379,30 @@ fn operate(
     }
     // As in DynamoDB, these faults of the request come before the condition.
     let checked = effects.check(|index| match (one.verb, &changes) {
-        (Verb::Put, _) => index.check(&one.item),
+        (ItemAction::Put, _) => index.check(&one.item),
         (_, Some(changes)) => index.check_assignments(changes),
         _ => Ok(()),
     });
     if let Err(why) = checked {
-        return Ok(Ended::Invalid(why));
+        return Ok(OperationResult::Invalid(why));
     }
     if let Some(text) = &e.condition {
         let wanted = parse_condition(ExpressionKind::Condition, text, &placeholders)
-            .map_err(Stop::Failed)?;
+            .map_err(CommandAbort::Failed)?;
         let empty = Item::new();
         if !condition::holds(&wanted, old.as_ref().unwrap_or(&empty)) {
-            return Ok(Ended::ConditionFailed(old.filter(|_| one.want_failed)));
+            return Ok(OperationResult::ConditionFailed(
+                old.filter(|_| one.want_failed),
+            ));
         }
     }
     let mut new = None;
     match one.verb {
-        Verb::Get => {
+        ItemAction::Get => {
             let paths = match &e.projection {
-                Some(text) => Some(parse_projection(text, &placeholders).map_err(Stop::Failed)?),
+                Some(text) => {
+                    Some(parse_projection(text, &placeholders).map_err(CommandAbort::Failed)?)
+                }
                 None => None,
             };
             let old_bytes = old.as_ref().map_or(0, item_size) as u32;
@@ -388,22 +410,22 @@ fn operate(
                 Some(paths) => project(&item, paths),
                 None => item,
             };
-            return Ok(Ended::Done(Done {
+            return Ok(OperationResult::Done(OperationOutput {
                 old: old.map(shown),
                 old_bytes,
-                ..Done::default()
+                ..OperationOutput::default()
             }));
         }
-        Verb::Check | Verb::Fill => {}
-        Verb::Delete | Verb::Expire => {
+        ItemAction::Check | ItemAction::Fill => {}
+        ItemAction::Delete | ItemAction::Expire => {
             if record.is_some() {
                 txn.delete(key.clone());
             }
         }
-        Verb::Put => new = Some(one.item.clone()),
-        Verb::Update => match updated(one, changes.as_ref(), old.as_ref(), effects) {
+        ItemAction::Put => new = Some(one.item.clone()),
+        ItemAction::Update => match updated(one, changes.as_ref(), old.as_ref(), effects) {
             Ok(updated) => new = updated,
-            Err(why) => return Ok(Ended::Invalid(why)),
+            Err(why) => return Ok(OperationResult::Invalid(why)),
         },
     }
     let new_bytes = new.as_ref().map_or(0, item_size);
@@ -418,7 +440,7 @@ fn operate(
         entries = effects.note_entries(one, old.as_ref(), new.as_ref());
         effects.note_change(one, &key, context.now_ms, old.as_ref(), new.as_ref());
     }
-    Ok(Ended::Done(Done {
+    Ok(OperationResult::Done(OperationOutput {
         entries,
         old_bytes: old.as_ref().map_or(0, item_size) as u32,
         new_bytes: new_bytes as u32,
@@ -427,17 +449,17 @@ fn operate(
     }))
 }
 
-fn too_large() -> Ended {
-    Ended::Invalid(update::UpdateError::TooLarge.to_string().into())
+fn too_large() -> OperationResult {
+    OperationResult::Invalid(update::UpdateError::TooLarge.to_string().into())
 }
 
 /// The item that an update leaves in place of `old`; `None` = there is still none. The error is for the client.
 fn updated(
-    one: &Operation,
+    one: &ItemOperation,
     changes: Option<&Update>,
     old: Option<&Item>,
-    effects: &Effects,
-) -> Result<Option<Item>, Invalid> {
+    effects: &SideEffects,
+) -> Result<Option<Item>, InvalidOperation> {
     let before = old.unwrap_or(&one.item);
     let after = match changes {
         Some(changes) => update::apply(changes, before).map_err(|why| why.to_string())?,
@@ -445,7 +467,7 @@ fn updated(
     };
     // Each value is within the limit, but values nested in one another may exceed it.
     if after.values().any(|value| value.deeper_than(DEPTH_MAX)) {
-        return Err(Invalid::Other(NESTED_TOO_DEEP.into()));
+        return Err(InvalidOperation::Other(NESTED_TOO_DEEP.into()));
     }
     // An update that only removes creates no item.
     if old.is_none() && changes.is_some_and(|changes| !changes.gives()) {
@@ -456,7 +478,12 @@ fn updated(
 }
 
 /// Writes an item where only the size of the one before matters.
-fn replace(key: Bytes, old: Option<&[u8]>, new: &Item, txn: &mut Txn<'_>) -> Result<Ended, Stop> {
+fn replace(
+    key: Bytes,
+    old: Option<&[u8]>,
+    new: &Item,
+    txn: &mut Txn<'_>,
+) -> Result<OperationResult, CommandAbort> {
     let (old_bytes, _) = old
         .map_or(Some((0, 0)), measure)
         .ok_or_else(|| unreadable(&key))?;
@@ -465,15 +492,15 @@ fn replace(key: Bytes, old: Option<&[u8]>, new: &Item, txn: &mut Txn<'_>) -> Res
         return Ok(too_large());
     }
     txn.put(key, encode_item(new));
-    Ok(Ended::Done(Done {
+    Ok(OperationResult::Done(OperationOutput {
         old_bytes: old_bytes as u32,
         new_bytes: new_bytes as u32,
-        ..Done::default()
+        ..OperationOutput::default()
     }))
 }
 
 /// The key of an item; `None` if a key attribute is absent or of another type.
-pub fn key_of(table: &Table, item: &Item) -> Option<Bytes> {
+pub fn key_of(table: &TableInfo, item: &Item) -> Option<Bytes> {
     let value = |attribute: &super::schema::KeyAttribute| {
         item.get(&attribute.name)
             .filter(|value| attribute.kind.fits(value))
@@ -486,7 +513,7 @@ pub fn key_of(table: &Table, item: &Item) -> Option<Bytes> {
     Some(keys::item(table.id, partition, sort))
 }
 
-fn read(record: &[u8], key: &[u8]) -> Result<Item, Stop> {
+fn read(record: &[u8], key: &[u8]) -> Result<Item, CommandAbort> {
     decode_item(record).ok_or_else(|| unreadable(key))
 }
 
@@ -518,7 +545,11 @@ pub(super) fn clip<'a>(
     (start.max(context.start), end)
 }
 
-fn scan_page(context: &Context<'_>, page: &Page, txn: &Txn<'_>) -> Result<Reply, Stop> {
+fn scan_page(
+    context: &Context<'_>,
+    page: &PageRequest,
+    txn: &Txn<'_>,
+) -> Result<DynamoReply, CommandAbort> {
     // A scan that began in another range would leave out the items in between.
     let begins_here = if page.reverse {
         context.end.is_empty() || (&page.end[..] <= context.end && !page.end.is_empty())
@@ -526,28 +557,29 @@ fn scan_page(context: &Context<'_>, page: &Page, txn: &Txn<'_>) -> Result<Reply,
         &page.start[..] >= context.start
     };
     if !begins_here {
-        return Err(Stop::OutsideRange);
+        return Err(CommandAbort::OutsideRange);
     }
     let (start, end) = clip(context, &page.start, &page.end);
     let e = &page.expressions;
     let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
     let filter: Option<Condition> = match &e.condition {
         Some(text) => Some(
-            parse_condition(ExpressionKind::Filter, text, &placeholders).map_err(Stop::Failed)?,
+            parse_condition(ExpressionKind::Filter, text, &placeholders)
+                .map_err(CommandAbort::Failed)?,
         ),
         None => None,
     };
     let paths: Option<Vec<Path>> = match &e.projection {
-        Some(text) => Some(parse_projection(text, &placeholders).map_err(Stop::Failed)?),
+        Some(text) => Some(parse_projection(text, &placeholders).map_err(CommandAbort::Failed)?),
         None => None,
     };
-    let mut found = PageFound {
+    let mut found = PageResult {
         covered_to: Bytes::copy_from_slice(if page.reverse { start } else { end }),
-        ..PageFound::default()
+        ..PageResult::default()
     };
     let mut stop = None;
     // Takes the item of a record in, and returns its size.
-    let take = |found: &mut PageFound, record: &[u8]| {
+    let take = |found: &mut PageResult, record: &[u8]| {
         if filter.is_none() && paths.is_none() {
             found.count += 1;
             if page.count_only {
@@ -579,7 +611,7 @@ fn scan_page(context: &Context<'_>, page: &Page, txn: &Txn<'_>) -> Result<Reply,
         ControlFlow::Continue(())
     };
     scan_items(txn, start, end, page.reverse, &mut visit);
-    stop.map_or(Ok(Reply::Page(found)), Err)
+    stop.map_or(Ok(DynamoReply::Page(found)), Err)
 }
 
 fn drop_records(
@@ -587,7 +619,7 @@ fn drop_records(
     span: Range<Bytes>,
     max: u32,
     txn: &mut Txn<'_>,
-) -> Result<Reply, Stop> {
+) -> Result<DynamoReply, CommandAbort> {
     let (start, end) = clip(context, &span.start, &span.end);
     if let Some(reply) = clear(start, end, txn) {
         return Ok(reply);
@@ -610,7 +642,7 @@ fn drop_records(
 
 /// Removes `[start, end)` at once, up to the first item that others hold. `None` if little lies there, or if that is not
 /// possible now.
-fn clear(start: &[u8], end: &[u8], txn: &mut Txn<'_>) -> Option<Reply> {
+fn clear(start: &[u8], end: &[u8], txn: &mut Txn<'_>) -> Option<DynamoReply> {
     let least = txn.clears_from()?;
     let (mut first, mut seen) = (None, 0);
     if start < end {
@@ -622,10 +654,15 @@ fn clear(start: &[u8], end: &[u8], txn: &mut Txn<'_>) -> Option<Reply> {
     }
     let first = first.filter(|_| seen >= least)?;
     let stopped = txn.clear_span(first.clone(), Bytes::copy_from_slice(end));
-    (stopped > first).then(|| Reply::Removed(seen as u32, stopped))
+    (stopped > first).then(|| DynamoReply::Removed(seen as u32, stopped))
 }
 
-fn collect_garbage(context: &Context<'_>, from: &[u8], max: u32, txn: &mut Txn<'_>) -> Result<Reply, Stop> {
+fn collect_garbage(
+    context: &Context<'_>,
+    from: &[u8],
+    max: u32,
+    txn: &mut Txn<'_>,
+) -> Result<DynamoReply, CommandAbort> {
     let (first, to) = (
         keys::table_start(keys::TOKENS),
         keys::table_end(keys::TOKENS),
@@ -660,10 +697,10 @@ fn collect_garbage(context: &Context<'_>, from: &[u8], max: u32, txn: &mut Txn<'
     }
 }
 
-fn removed(doomed: Vec<Bytes>, next: Bytes, txn: &mut Txn<'_>) -> Reply {
+fn removed(doomed: Vec<Bytes>, next: Bytes, txn: &mut Txn<'_>) -> DynamoReply {
     let count = doomed.len() as u32;
     doomed.into_iter().for_each(|key| txn.delete(key));
-    Reply::Removed(count, next)
+    DynamoReply::Removed(count, next)
 }
 
 #[cfg(test)]

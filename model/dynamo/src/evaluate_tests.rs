@@ -2,17 +2,17 @@ use super::*;
 use crate::command::Expressions;
 use crate::number::Number;
 use crate::schema::{KeyAttribute, KeySchema, KeyType};
-use crate::value::Value;
+use crate::value::DynamoValue;
 use std::collections::BTreeMap;
 
 type Records = BTreeMap<Bytes, Bytes>;
 
-fn table() -> Table {
+fn table() -> TableInfo {
     let attribute = |name: &str, kind| KeyAttribute {
         name: name.into(),
         kind,
     };
-    Table {
+    TableInfo {
         id: 9,
         schema: KeySchema {
             partition: attribute("pk", KeyType::S),
@@ -21,33 +21,36 @@ fn table() -> Table {
     }
 }
 
-fn n(n: i64) -> Value {
-    Value::N(Number::parse(&n.to_string()).unwrap())
+fn n(n: i64) -> DynamoValue {
+    DynamoValue::N(Number::parse(&n.to_string()).unwrap())
 }
 
-fn item(pk: &str, sk: i64, more: &[(&str, Value)]) -> Item {
-    let mut item = Item::from([("pk".into(), Value::S(pk.into())), ("sk".into(), n(sk))]);
+fn item(pk: &str, sk: i64, more: &[(&str, DynamoValue)]) -> Item {
+    let mut item = Item::from([
+        ("pk".into(), DynamoValue::S(pk.into())),
+        ("sk".into(), n(sk)),
+    ]);
     item.extend(more.iter().map(|(k, v)| (k.to_string(), v.clone())));
     item
 }
 
-fn operation(verb: Verb, item: Item) -> Operation {
-    Operation::plain(verb, table(), item)
+fn operation(verb: ItemAction, item: Item) -> ItemOperation {
+    ItemOperation::plain(verb, table(), item)
 }
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-fn within(records: &mut Records, command: &Command, start: &[u8], end: &[u8]) -> Reply {
+fn within(records: &mut Records, command: &DynamoCommand, start: &[u8], end: &[u8]) -> DynamoReply {
     within_at(records, command, start, end, NOW_MS)
 }
 
 fn within_at(
     records: &mut Records,
-    command: &Command,
+    command: &DynamoCommand,
     start: &[u8],
     end: &[u8],
     now_ms: u64,
-) -> Reply {
+) -> DynamoReply {
     let context = Context {
         now_ms,
         latest_ms: now_ms,
@@ -66,15 +69,15 @@ fn within_at(
             None => records.remove(&key),
         };
     }
-    Reply::decode(&reply).expect("a reply")
+    DynamoReply::decode(&reply).expect("a reply")
 }
 
-fn run(records: &mut Records, command: &Command) -> Reply {
+fn run(records: &mut Records, command: &DynamoCommand) -> DynamoReply {
     within(records, command, b"", b"")
 }
 
-fn page(start: Bytes, end: Bytes) -> Page {
-    Page {
+fn page(start: Bytes, end: Bytes) -> PageRequest {
+    PageRequest {
         table: table(),
         start,
         end,
@@ -89,37 +92,37 @@ fn page(start: Bytes, end: Bytes) -> Page {
 #[test]
 fn a_put_is_read_back_and_a_condition_that_fails_writes_nothing() {
     let mut records = Records::new();
-    let put = Command::One(operation(Verb::Put, item("a", 1, &[("x", n(1))])));
+    let put = DynamoCommand::One(operation(ItemAction::Put, item("a", 1, &[("x", n(1))])));
     let done = |old: u32, new: u32| {
-        Reply::Ended(vec![Ended::Done(Done {
+        DynamoReply::Ended(vec![OperationResult::Done(OperationOutput {
             old_bytes: old,
             new_bytes: new,
-            ..Done::default()
+            ..OperationOutput::default()
         })])
     };
     assert_eq!(run(&mut records, &put), done(0, 10));
     let before = records.clone();
-    let mut again = operation(Verb::Put, item("a", 1, &[]));
+    let mut again = operation(ItemAction::Put, item("a", 1, &[]));
     again.expressions.condition = Some("attribute_not_exists(pk)".into());
     again.want_failed = true;
-    let failed = Ended::ConditionFailed(Some(item("a", 1, &[("x", n(1))])));
+    let failed = OperationResult::ConditionFailed(Some(item("a", 1, &[("x", n(1))])));
     assert_eq!(
-        run(&mut records, &Command::One(again)),
-        Reply::Ended(vec![failed])
+        run(&mut records, &DynamoCommand::One(again)),
+        DynamoReply::Ended(vec![failed])
     );
     assert_eq!(records, before);
-    let mut get = operation(Verb::Get, item("a", 1, &[]));
+    let mut get = operation(ItemAction::Get, item("a", 1, &[]));
     get.expressions.projection = Some("x".into());
-    let found = Done {
+    let found = OperationOutput {
         old: Some(Item::from([("x".into(), n(1))])),
         old_bytes: 10,
-        ..Done::default()
+        ..OperationOutput::default()
     };
     assert_eq!(
-        run(&mut records, &Command::One(get)),
-        Reply::Ended(vec![Ended::Done(found)])
+        run(&mut records, &DynamoCommand::One(get)),
+        DynamoReply::Ended(vec![OperationResult::Done(found)])
     );
-    let delete = Command::One(operation(Verb::Delete, item("a", 1, &[])));
+    let delete = DynamoCommand::One(operation(ItemAction::Delete, item("a", 1, &[])));
     assert_eq!(run(&mut records, &delete), done(10, 0));
     assert!(records.is_empty());
 }
@@ -127,53 +130,56 @@ fn a_put_is_read_back_and_a_condition_that_fails_writes_nothing() {
 #[test]
 fn a_transaction_is_all_or_nothing() {
     let mut records = Records::new();
-    let put = operation(Verb::Put, item("a", 1, &[]));
-    let mut check = operation(Verb::Check, item("b", 1, &[]));
+    let put = operation(ItemAction::Put, item("a", 1, &[]));
+    let mut check = operation(ItemAction::Check, item("b", 1, &[]));
     check.expressions.condition = Some("attribute_exists(pk)".into());
-    let both = Command::All(vec![put, check]);
-    assert!(matches!(run(&mut records, &both), Reply::Cancelled(ended)
-        if matches!(ended[..], [Ended::Done(_), Ended::ConditionFailed(None)])));
+    let both = DynamoCommand::All(vec![put, check]);
+    assert!(
+        matches!(run(&mut records, &both), DynamoReply::Cancelled(ended)
+        if matches!(ended[..], [OperationResult::Done(_), OperationResult::ConditionFailed(None)]))
+    );
     assert!(records.is_empty());
     run(
         &mut records,
-        &Command::One(operation(Verb::Put, item("b", 1, &[]))),
+        &DynamoCommand::One(operation(ItemAction::Put, item("b", 1, &[]))),
     );
-    assert!(matches!(run(&mut records, &both), Reply::Ended(_)));
+    assert!(matches!(run(&mut records, &both), DynamoReply::Ended(_)));
     assert_eq!(records.len(), 2);
 }
 
 #[test]
 fn an_update_creates_counts_and_keeps_to_the_size_limit() {
     let mut records = Records::new();
-    let mut add = operation(Verb::Update, item("a", 1, &[]));
+    let mut add = operation(ItemAction::Update, item("a", 1, &[]));
     add.expressions.update = Some("ADD c :one".into());
     add.expressions.values = Item::from([(":one".into(), n(1))]);
     add.want_new = true;
     for count in 1..4 {
-        let reply = run(&mut records, &Command::One(add.clone()));
-        let Reply::Ended(ended) = reply else {
+        let reply = run(&mut records, &DynamoCommand::One(add.clone()));
+        let DynamoReply::Ended(ended) = reply else {
             panic!("{reply:?}")
         };
-        let Ended::Done(done) = &ended[0] else {
+        let OperationResult::Done(done) = &ended[0] else {
             panic!("{ended:?}")
         };
         assert_eq!(done.new, Some(item("a", 1, &[("c", n(count))])));
     }
     add.expressions.update = Some("SET c = :one".into());
-    add.expressions.values = Item::from([(":one".into(), Value::S("x".repeat(ITEM_BYTES_MAX)))]);
+    add.expressions.values =
+        Item::from([(":one".into(), DynamoValue::S("x".repeat(ITEM_BYTES_MAX)))]);
     let why = "Item size to update has exceeded the maximum allowed size".to_string();
     assert_eq!(
-        run(&mut records, &Command::One(add)),
-        Reply::Ended(vec![Ended::Invalid(why.into())])
+        run(&mut records, &DynamoCommand::One(add)),
+        DynamoReply::Ended(vec![OperationResult::Invalid(why.into())])
     );
 }
 
 #[test]
 fn an_update_that_only_takes_away_creates_nothing() {
     let mut records = Records::new();
-    let mut update = operation(Verb::Update, item("a", 1, &[]));
+    let mut update = operation(ItemAction::Update, item("a", 1, &[]));
     (update.want_old, update.want_new) = (true, true);
-    let names = Value::Ss(["x".to_string()].into());
+    let names = DynamoValue::Ss(["x".to_string()].into());
     let cases = [
         ("REMOVE b", false),
         ("DELETE b :names", false),
@@ -185,14 +191,14 @@ fn an_update_that_only_takes_away_creates_nothing() {
         update.expressions.update = Some(text.into());
         update.expressions.values = Item::from([(":names".into(), names.clone())]);
         for command in [
-            Command::One(update.clone()),
-            Command::All(vec![update.clone()]),
+            DynamoCommand::One(update.clone()),
+            DynamoCommand::All(vec![update.clone()]),
         ] {
             let reply = run(&mut records, &command);
-            let Reply::Ended(ended) = &reply else {
+            let DynamoReply::Ended(ended) = &reply else {
                 panic!("{text}: {reply:?}")
             };
-            let [Ended::Done(done)] = &ended[..] else {
+            let [OperationResult::Done(done)] = &ended[..] else {
                 panic!("{text}: {ended:?}")
             };
             assert_eq!(done.old, None, "{text}");
@@ -205,16 +211,16 @@ fn an_update_that_only_takes_away_creates_nothing() {
     // An item does not disappear with its last attribute.
     run(
         &mut records,
-        &Command::One(operation(Verb::Put, item("a", 1, &[("b", n(1))]))),
+        &DynamoCommand::One(operation(ItemAction::Put, item("a", 1, &[("b", n(1))]))),
     );
     update.expressions.update = Some("REMOVE b".into());
     update.expressions.values.clear();
-    run(&mut records, &Command::One(update.clone()));
+    run(&mut records, &DynamoCommand::One(update.clone()));
     assert_eq!(records.len(), 1);
     // An update without changes creates the item.
     records.clear();
     update.expressions.update = None;
-    run(&mut records, &Command::One(update));
+    run(&mut records, &DynamoCommand::One(update));
     assert_eq!(records.len(), 1);
 }
 
@@ -224,17 +230,17 @@ fn pages_keep_order_limits_and_their_range() {
     for sk in [5, -3, 40, 0, 7] {
         run(
             &mut records,
-            &Command::One(operation(Verb::Put, item("a", sk, &[]))),
+            &DynamoCommand::One(operation(ItemAction::Put, item("a", sk, &[]))),
         );
     }
     run(
         &mut records,
-        &Command::One(operation(Verb::Put, item("b", 1, &[]))),
+        &DynamoCommand::One(operation(ItemAction::Put, item("b", 1, &[]))),
     );
-    let prefix = keys::partition(9, &Value::S("a".into()));
+    let prefix = keys::partition(9, &DynamoValue::S("a".into()));
     let all = page(prefix.clone().into(), keys::after_prefix(&prefix));
-    let sorts = |reply: &Reply| match reply {
-        Reply::Page(found) => found
+    let sorts = |reply: &DynamoReply| match reply {
+        DynamoReply::Page(found) => found
             .items
             .decode()
             .unwrap()
@@ -243,38 +249,43 @@ fn pages_keep_order_limits_and_their_range() {
             .collect::<Vec<_>>(),
         other => panic!("{other:?}"),
     };
-    let reply = run(&mut records, &Command::Page(all.clone()));
+    let reply = run(&mut records, &DynamoCommand::Page(all.clone()));
     assert_eq!(sorts(&reply), [-3, 0, 5, 7, 40].map(n));
-    let backwards = Page {
+    let backwards = PageRequest {
         reverse: true,
         items_max: 2,
         ..all.clone()
     };
-    let reply = run(&mut records, &Command::Page(backwards));
+    let reply = run(&mut records, &DynamoCommand::Page(backwards));
     assert_eq!(sorts(&reply), [40, 7].map(n));
-    let key = |sk| keys::item(9, &Value::S("a".into()), Some(&n(sk)));
-    let Reply::Page(found) = &reply else {
+    let key = |sk| keys::item(9, &DynamoValue::S("a".into()), Some(&n(sk)));
+    let DynamoReply::Page(found) = &reply else {
         unreachable!()
     };
     assert_eq!(found.stopped_at, Some(key(7)));
     // A range that ends within the partition.
-    let reply = within(&mut records, &Command::Page(all.clone()), b"", &key(5));
+    let reply = within(
+        &mut records,
+        &DynamoCommand::Page(all.clone()),
+        b"",
+        &key(5),
+    );
     assert_eq!(sorts(&reply), [-3, 0].map(n));
-    let Reply::Page(found) = &reply else {
+    let DynamoReply::Page(found) = &reply else {
         unreachable!()
     };
     assert_eq!(
         (found.covered_to.clone(), found.stopped_at.clone()),
         (key(5), None)
     );
-    let mut filtered = Page {
+    let mut filtered = PageRequest {
         count_only: true,
         ..all
     };
     filtered.expressions.condition = Some("sk > :five".into());
     filtered.expressions.values = Item::from([(":five".into(), n(5))]);
-    let reply = run(&mut records, &Command::Page(filtered));
-    let Reply::Page(found) = &reply else {
+    let reply = run(&mut records, &DynamoCommand::Page(filtered));
+    let DynamoReply::Page(found) = &reply else {
         unreachable!()
     };
     assert_eq!((found.count, found.scanned, found.items.len()), (2, 5, 0));
@@ -286,17 +297,19 @@ fn a_dropped_table_goes_with_all_its_items() {
     for sk in 1..=3 {
         run(
             &mut records,
-            &Command::One(operation(Verb::Put, item("a", sk, &[]))),
+            &DynamoCommand::One(operation(ItemAction::Put, item("a", sk, &[]))),
         );
     }
     assert_eq!(records.len(), 3);
-    let Reply::Removed(2, next) = run(&mut records, &Command::Drop { table: 9, max: 2 }) else {
+    let DynamoReply::Removed(2, next) =
+        run(&mut records, &DynamoCommand::Drop { table: 9, max: 2 })
+    else {
         panic!()
     };
     assert!(next < keys::table_end(9));
     assert_eq!(
-        run(&mut records, &Command::Drop { table: 9, max: 2 }),
-        Reply::Removed(1, keys::table_end(9))
+        run(&mut records, &DynamoCommand::Drop { table: 9, max: 2 }),
+        DynamoReply::Removed(1, keys::table_end(9))
     );
     assert!(records.is_empty());
 }
@@ -304,32 +317,32 @@ fn a_dropped_table_goes_with_all_its_items() {
 #[test]
 fn keys_of_other_ranges_and_versions_are_refused() {
     let mut records = Records::new();
-    let put = Command::One(operation(Verb::Put, item("a", 1, &[])));
+    let put = DynamoCommand::One(operation(ItemAction::Put, item("a", 1, &[])));
     assert_eq!(
         within(&mut records, &put, b"", &[keys::TAG]),
-        Reply::OutsideRange
+        DynamoReply::OutsideRange
     );
-    let wrong = Command::One(operation(Verb::Put, Item::new()));
-    assert!(matches!(run(&mut records, &wrong), Reply::Failed(_)));
+    let wrong = DynamoCommand::One(operation(ItemAction::Put, Item::new()));
+    assert!(matches!(run(&mut records, &wrong), DynamoReply::Failed(_)));
     assert!(records.is_empty());
 }
 
 /// Adds one to the counters of these items, once per token.
-fn count_once(sorts: &[i64], text: &str) -> Command {
+fn count_once(sorts: &[i64], text: &str) -> DynamoCommand {
     let add = |sk: &i64| {
-        let mut add = operation(Verb::Update, item("a", *sk, &[]));
+        let mut add = operation(ItemAction::Update, item("a", *sk, &[]));
         add.expressions.update = Some("ADD c :one".into());
         add.expressions.values = Item::from([(":one".into(), n(1))]);
         add
     };
-    let all: Vec<Operation> = sorts.iter().map(add).collect();
-    let token = Token::of(text, &all);
-    Command::Claim(all, token)
+    let all: Vec<ItemOperation> = sorts.iter().map(add).collect();
+    let token = IdempotencyToken::of(text, &all);
+    DynamoCommand::Claim(all, token)
 }
 
-fn counters(records: &mut Records) -> Vec<(Value, Value)> {
+fn counters(records: &mut Records) -> Vec<(DynamoValue, DynamoValue)> {
     let all = page(keys::table_start(9), keys::table_end(9));
-    let Reply::Page(found) = run(records, &Command::Page(all)) else {
+    let DynamoReply::Page(found) = run(records, &DynamoCommand::Page(all)) else {
         panic!("no page")
     };
     let counted = |item: &Item| (item["sk"].clone(), item["c"].clone());
@@ -340,50 +353,57 @@ fn counters(records: &mut Records) -> Vec<(Value, Value)> {
 fn a_transaction_with_a_token_is_done_once_for_ten_minutes() {
     let mut records = Records::new();
     let transaction = count_once(&[1, 2], "t");
-    assert!(matches!(run(&mut records, &transaction), Reply::Ended(ended) if ended.len() == 2));
+    assert!(
+        matches!(run(&mut records, &transaction), DynamoReply::Ended(ended) if ended.len() == 2)
+    );
     assert_eq!(records.len(), 3);
     let after = records.clone();
-    let later = |records: &mut Records, command: &Command, ms: u64| {
+    let later = |records: &mut Records, command: &DynamoCommand, ms: u64| {
         within_at(records, command, b"", b"", NOW_MS + ms)
     };
     for ms in [0, 1, token::WINDOW_MS - 1] {
-        assert_eq!(later(&mut records, &transaction, ms), Reply::Repeated);
+        assert_eq!(later(&mut records, &transaction, ms), DynamoReply::Repeated);
     }
     let other = count_once(&[1, 3], "t");
-    assert_eq!(later(&mut records, &other, 5), Reply::OtherContent);
+    assert_eq!(later(&mut records, &other, 5), DynamoReply::OtherContent);
     assert_eq!(records, after);
     // Another token, or the same one later, stands for another transaction.
     let another = count_once(&[1, 2], "u");
-    assert!(matches!(later(&mut records, &another, 5), Reply::Ended(_)));
+    assert!(matches!(
+        later(&mut records, &another, 5),
+        DynamoReply::Ended(_)
+    ));
     let over = later(&mut records, &transaction, token::WINDOW_MS);
-    assert!(matches!(over, Reply::Ended(_)));
+    assert!(matches!(over, DynamoReply::Ended(_)));
     assert_eq!(counters(&mut records), [1, 2].map(|sk| (n(sk), n(3))));
     // The token counts from its last execution on.
     let again = later(&mut records, &transaction, 2 * token::WINDOW_MS - 1);
-    assert_eq!(again, Reply::Repeated);
+    assert_eq!(again, DynamoReply::Repeated);
 }
 
 #[test]
 fn a_claimed_token_is_known_whatever_the_items_are() {
     let mut records = Records::new();
     let transaction = count_once(&[1, 2], "t");
-    assert!(matches!(run(&mut records, &transaction), Reply::Ended(ended) if ended.len() == 2));
+    assert!(
+        matches!(run(&mut records, &transaction), DynamoReply::Ended(ended) if ended.len() == 2)
+    );
     assert!(records.contains_key(&keys::token("t")));
     let after = records.clone();
-    let later = |records: &mut Records, command: &Command, ms: u64| {
+    let later = |records: &mut Records, command: &DynamoCommand, ms: u64| {
         within_at(records, command, b"", b"", NOW_MS + ms)
     };
     for ms in [0, token::WINDOW_MS - 1] {
-        assert_eq!(later(&mut records, &transaction, ms), Reply::Repeated);
+        assert_eq!(later(&mut records, &transaction, ms), DynamoReply::Repeated);
         for other in [&[3][..], &[2, 1], &[1], &[1, 2, 3]] {
             let other = count_once(other, "t");
-            assert_eq!(later(&mut records, &other, ms), Reply::OtherContent);
+            assert_eq!(later(&mut records, &other, ms), DynamoReply::OtherContent);
         }
     }
     assert_eq!(records, after);
     let other = count_once(&[3], "t");
     let over = later(&mut records, &other, token::WINDOW_MS);
-    assert!(matches!(over, Reply::Ended(_)));
+    assert!(matches!(over, DynamoReply::Ended(_)));
     let counted = [(n(1), n(1)), (n(2), n(1)), (n(3), n(1))];
     assert_eq!(counters(&mut records), counted);
 }
@@ -392,19 +412,22 @@ fn a_claimed_token_is_known_whatever_the_items_are() {
 #[test]
 fn a_token_is_claimed_without_items() {
     let mut records = Records::new();
-    let Command::Claim(_, token) = count_once(&[1], "t") else {
+    let DynamoCommand::Claim(_, token) = count_once(&[1], "t") else {
         unreachable!()
     };
-    let claim = Command::Claim(Vec::new(), token);
+    let claim = DynamoCommand::Claim(Vec::new(), token);
     let (start, end) = (keys::table_start(keys::TOKENS), keys::table_start(1));
     let outside = within(&mut records, &claim, &end, b"");
-    assert_eq!(outside, Reply::OutsideRange);
+    assert_eq!(outside, DynamoReply::OutsideRange);
     let claimed = within(&mut records, &claim, &start, &end);
-    assert_eq!(claimed, Reply::Ended(Vec::new()));
-    assert_eq!(within(&mut records, &claim, &start, &end), Reply::Repeated);
+    assert_eq!(claimed, DynamoReply::Ended(Vec::new()));
+    assert_eq!(
+        within(&mut records, &claim, &start, &end),
+        DynamoReply::Repeated
+    );
     // It is the transaction of the whole command as well.
     let transaction = count_once(&[1], "t");
-    assert_eq!(run(&mut records, &transaction), Reply::Repeated);
+    assert_eq!(run(&mut records, &transaction), DynamoReply::Repeated);
     assert_eq!(DynamoModel.named(&claim.encode()), [keys::token("t")]);
     assert!(!DynamoModel.may_grow(&claim.encode()));
 }
@@ -412,23 +435,26 @@ fn a_token_is_claimed_without_items() {
 #[test]
 fn a_transaction_that_fails_is_not_remembered() {
     let mut records = Records::new();
-    let Command::Claim(mut all, _) = count_once(&[1, 2], "t") else {
+    let DynamoCommand::Claim(mut all, _) = count_once(&[1, 2], "t") else {
         unreachable!()
     };
     all[1].expressions.condition = Some("attribute_exists(c)".into());
-    let token = Token::of("t", &all);
-    let transaction = Command::Claim(all, token);
+    let token = IdempotencyToken::of("t", &all);
+    let transaction = DynamoCommand::Claim(all, token);
     for _ in 0..2 {
         assert!(matches!(
             run(&mut records, &transaction),
-            Reply::Cancelled(_)
+            DynamoReply::Cancelled(_)
         ));
         assert!(records.is_empty());
     }
-    let put = operation(Verb::Put, item("a", 2, &[("c", n(5))]));
-    run(&mut records, &Command::One(put));
-    assert!(matches!(run(&mut records, &transaction), Reply::Ended(_)));
-    assert_eq!(run(&mut records, &transaction), Reply::Repeated);
+    let put = operation(ItemAction::Put, item("a", 2, &[("c", n(5))]));
+    run(&mut records, &DynamoCommand::One(put));
+    assert!(matches!(
+        run(&mut records, &transaction),
+        DynamoReply::Ended(_)
+    ));
+    assert_eq!(run(&mut records, &transaction), DynamoReply::Repeated);
 }
 
 #[test]
@@ -440,8 +466,8 @@ fn what_is_remembered_is_collected_when_it_is_over() {
     let collect_garbage = |records: &mut Records, now_ms: u64, max: u32| {
         let (mut start, mut collected) = (Bytes::new(), 0);
         while start < keys::table_end(keys::TOKENS) {
-            let reply = within_at(records, &Command::Gc { start, max }, b"", b"", now_ms);
-            let Reply::Removed(removed, next) = reply else {
+            let reply = within_at(records, &DynamoCommand::Gc { start, max }, b"", b"", now_ms);
+            let DynamoReply::Removed(removed, next) = reply else {
                 panic!("{reply:?}")
             };
             (start, collected) = (next, collected + removed);
@@ -463,21 +489,25 @@ fn an_update_can_not_nest_deeper_than_a_put() {
     let mut records = Records::new();
     let mut deep = n(1);
     for _ in 0..20 {
-        deep = Value::L(vec![deep]);
+        deep = DynamoValue::L(vec![deep]);
     }
-    let mut update = operation(Verb::Update, item("a", 1, &[]));
+    let mut update = operation(ItemAction::Update, item("a", 1, &[]));
     update.expressions.update = Some("SET d = list_append(if_not_exists(d, :none), :deep)".into());
-    let none = Value::L(Vec::new());
+    let none = DynamoValue::L(Vec::new());
     update.expressions.values =
         Item::from([(":deep".into(), deep.clone()), (":none".into(), none)]);
-    let reply = run(&mut records, &Command::One(update.clone()));
-    assert!(matches!(reply, Reply::Ended(ended) if matches!(ended[..], [Ended::Done(_)])));
+    let reply = run(&mut records, &DynamoCommand::One(update.clone()));
+    assert!(
+        matches!(reply, DynamoReply::Ended(ended) if matches!(ended[..], [OperationResult::Done(_)]))
+    );
     let path = format!("d{}", "[0]".repeat(18));
     update.expressions.update = Some(format!("SET {path} = :deep"));
     update.expressions.values = Item::from([(":deep".into(), deep)]);
     let before = records.clone();
-    let reply = run(&mut records, &Command::One(update));
-    let refused = Reply::Ended(vec![Ended::Invalid(NESTED_TOO_DEEP.to_owned().into())]);
+    let reply = run(&mut records, &DynamoCommand::One(update));
+    let refused = DynamoReply::Ended(vec![OperationResult::Invalid(
+        NESTED_TOO_DEEP.to_owned().into(),
+    )]);
     assert_eq!((reply, &records), (refused, &before));
 }
 
@@ -486,28 +516,31 @@ fn an_update_can_not_nest_deeper_than_a_put() {
 fn commands_that_free_disk_space_are_told_from_those_that_may_grow() {
     let one = |verb| operation(verb, item("a", 1, &[]));
     let update = |text: &str| {
-        let mut update = one(Verb::Update);
+        let mut update = one(ItemAction::Update);
         update.expressions.update = Some(text.into());
         update.expressions.values = Item::from([(":v".into(), n(1))]);
         update
     };
     for (command, expected) in [
-        (Command::One(one(Verb::Put)), true),
-        (Command::One(one(Verb::Delete)), false),
-        (Command::One(update("REMOVE x, y")), false),
-        (Command::One(update("REMOVE x SET y = :v")), true),
-        (Command::One(update("ADD y :v")), true),
-        (Command::One(one(Verb::Update)), true),
+        (DynamoCommand::One(one(ItemAction::Put)), true),
+        (DynamoCommand::One(one(ItemAction::Delete)), false),
+        (DynamoCommand::One(update("REMOVE x, y")), false),
+        (DynamoCommand::One(update("REMOVE x SET y = :v")), true),
+        (DynamoCommand::One(update("ADD y :v")), true),
+        (DynamoCommand::One(one(ItemAction::Update)), true),
         (
-            Command::Each(vec![one(Verb::Delete), one(Verb::Delete)]),
+            DynamoCommand::Each(vec![one(ItemAction::Delete), one(ItemAction::Delete)]),
             false,
         ),
-        (Command::All(vec![one(Verb::Delete), one(Verb::Put)]), true),
         (
-            Command::All(vec![one(Verb::Delete), one(Verb::Check)]),
+            DynamoCommand::All(vec![one(ItemAction::Delete), one(ItemAction::Put)]),
+            true,
+        ),
+        (
+            DynamoCommand::All(vec![one(ItemAction::Delete), one(ItemAction::Check)]),
             false,
         ),
-        (Command::Drop { table: 1, max: 10 }, false),
+        (DynamoCommand::Drop { table: 1, max: 10 }, false),
     ] {
         assert_eq!(
             DynamoModel.may_grow(&command.encode()),
@@ -519,7 +552,7 @@ fn commands_that_free_disk_space_are_told_from_those_that_may_grow() {
 
 #[test]
 fn transactions_and_effects_use_several_keys_and_batches_do_not() {
-    let uses_several = |records: &Records, command: &Command| {
+    let uses_several = |records: &Records, command: &DynamoCommand| {
         let context = Context {
             now_ms: NOW_MS,
             latest_ms: NOW_MS,
@@ -533,32 +566,32 @@ fn transactions_and_effects_use_several_keys_and_batches_do_not() {
         DynamoModel.evaluate(&context, &command.encode(), &mut txn);
         txn.footprint().has_several_keys()
     };
-    let put = |pk| operation(Verb::Put, item(pk, 1, &[]));
+    let put = |pk| operation(ItemAction::Put, item(pk, 1, &[]));
     let mut records = Records::new();
-    assert!(!uses_several(&records, &Command::One(put("a"))));
+    assert!(!uses_several(&records, &DynamoCommand::One(put("a"))));
     assert!(!uses_several(
         &records,
-        &Command::Each(vec![put("a"), put("b")])
+        &DynamoCommand::Each(vec![put("a"), put("b")])
     ));
     assert!(uses_several(
         &records,
-        &Command::All(vec![put("a"), put("b")])
+        &DynamoCommand::All(vec![put("a"), put("b")])
     ));
-    let stream = stream::Stream {
+    let stream = stream::StreamSettings {
         generation: 10,
         shards: 1,
         has_old: false,
         has_new: false,
     };
-    let plan = plan::Plan {
+    let plan = plan::TableWritePlan {
         version: 1,
         indexes: Vec::new(),
         stream: Some(stream),
     };
-    run(&mut records, &Command::Publish(table().id, plan));
-    assert!(uses_several(&records, &Command::One(put("a"))));
+    run(&mut records, &DynamoCommand::Publish(table().id, plan));
+    assert!(uses_several(&records, &DynamoCommand::One(put("a"))));
     assert!(!uses_several(
         &records,
-        &Command::One(operation(Verb::Get, item("a", 1, &[])))
+        &DynamoCommand::One(operation(ItemAction::Get, item("a", 1, &[])))
     ));
 }

@@ -6,12 +6,12 @@
 //! Invariant (plain-is-the-same): commands, writes and replies are byte for byte those of the general path. Whatever
 //! is unusual or invalid is left to that path.
 
-use super::codec::{map_of, put_length, put_map, record_of, Head, Input};
-use super::command::{begin, flag, small, Table, Verb, DONE, EACH, ENDED, FORMAT, ONE};
+use super::codec::{map_of, put_length, put_map, record_of, DecodeCursor, ValueHeader};
+use super::command::{begin, flag, small, ItemAction, TableInfo, DONE, EACH, ENDED, FORMAT, ONE};
 use super::encoded_items::{measure, pass_entries, pass_value};
-use super::evaluate::{is_inside, unreadable, Stop};
+use super::evaluate::{is_inside, unreadable, CommandAbort};
 use super::keys;
-use super::plan::{self, Plan};
+use super::plan::{self, TableWritePlan};
 use super::schema::{KeyAttribute, KeyType, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use super::value::{Item, ITEM_BYTES_MAX};
 use bytes::Bytes;
@@ -35,26 +35,26 @@ impl From<&Item> for EncodedItem {
 impl EncodedItem {
     /// The item; `None` if it is damaged.
     pub fn decode(&self) -> Option<Item> {
-        Input(&self.0).map(0)
+        DecodeCursor(&self.0).map(0)
     }
 
-    /// The key of the item's record. `None` unless this is a valid item of `table` for [`Verb::Put`], or a valid key for
+    /// The key of the item's record. `None` unless this is a valid item of `table` for [`ItemAction::Put`], or a valid key for
     /// another verb.
-    pub fn key(&self, verb: Verb, table: &Table) -> Option<Bytes> {
-        Operation::read(&mut Input(&self.0), verb, table).map(|operation| operation.key)
+    pub fn key(&self, verb: ItemAction, table: &TableInfo) -> Option<Bytes> {
+        PlainOperation::read(&mut DecodeCursor(&self.0), verb, table).map(|operation| operation.key)
     }
 
     /// The encoding of a plain operation on this item, for [`Command::encode_each`](super::command::Command::encode_each).
-    pub fn operation(&self, verb: Verb, table: &Table) -> Vec<u8> {
+    pub fn operation(&self, verb: ItemAction, table: &TableInfo) -> Vec<u8> {
         self.operation_behind(&[], verb, table)
     }
 
     /// The encoding of a [`Command::One`](super::command::Command::One) with a plain operation on this item.
-    pub fn command(&self, verb: Verb, table: &Table) -> Bytes {
+    pub fn command(&self, verb: ItemAction, table: &TableInfo) -> Bytes {
         self.operation_behind(&[FORMAT, ONE], verb, table).into()
     }
 
-    fn operation_behind(&self, head: &[u8], verb: Verb, table: &Table) -> Vec<u8> {
+    fn operation_behind(&self, head: &[u8], verb: ItemAction, table: &TableInfo) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.0.len() + 64);
         out.extend_from_slice(head);
         verb.put(&mut out);
@@ -68,7 +68,7 @@ impl EncodedItem {
 /// The result of a plain operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PlainResult<'a> {
-    /// For [`Verb::Get`]: the encoded item, if it exists.
+    /// For [`ItemAction::Get`]: the encoded item, if it exists.
     pub item: Option<&'a [u8]>,
     /// Bytes of the item before the operation; 0 = it did not exist.
     pub old_bytes: u32,
@@ -80,7 +80,7 @@ impl<'a> PlainResult<'a> {
     /// Reads the reply to [`EncodedItem::command`]. `None` unless it says that the operation was carried out, and has
     /// written no entry of an index.
     pub fn read(reply: &'a [u8]) -> Option<Self> {
-        let mut input = Input(reply.strip_prefix(&[FORMAT, ENDED, 1, DONE])?);
+        let mut input = DecodeCursor(reply.strip_prefix(&[FORMAT, ENDED, 1, DONE])?);
         let item = match input.byte()? {
             0 => None,
             _ => {
@@ -108,27 +108,27 @@ impl<'a> PlainResult<'a> {
 }
 
 /// A plain operation that fits its table.
-struct Operation<'a> {
-    verb: Verb,
+struct PlainOperation<'a> {
+    verb: ItemAction,
     key: Bytes,
     map: &'a [u8],
     /// Of the item, as DynamoDB counts.
     bytes: usize,
 }
 
-impl<'a> Operation<'a> {
+impl<'a> PlainOperation<'a> {
     /// Reads the item.
-    fn read(input: &mut Input<'a>, verb: Verb, table: &Table) -> Option<Self> {
+    fn read(input: &mut DecodeCursor<'a>, verb: ItemAction, table: &TableInfo) -> Option<Self> {
         let (all, count, schema) = (input.0, input.count()?, &table.schema);
         let (mut bytes, mut partition, mut sort) = (0, None, None);
         for _ in 0..count {
             let name = input.bytes()?;
             let is_named = |key: &KeyAttribute| key.name.as_bytes() == name;
             if is_named(&schema.partition) {
-                partition = Input(input.0).head(0);
+                partition = DecodeCursor(input.0).head(0);
             } else if schema.sort.as_ref().is_some_and(is_named) {
-                sort = Input(input.0).head(0);
-            } else if verb != Verb::Put {
+                sort = DecodeCursor(input.0).head(0);
+            } else if verb != ItemAction::Put {
                 return None;
             }
             bytes += name.len() + pass_value(input, 0, &mut 0)?;
@@ -142,7 +142,7 @@ impl<'a> Operation<'a> {
                 &mut key,
             );
         }
-        (bytes <= ITEM_BYTES_MAX).then(|| Operation {
+        (bytes <= ITEM_BYTES_MAX).then(|| PlainOperation {
             verb,
             key: key.into(),
             map: &all[..all.len() - input.0.len()],
@@ -151,46 +151,48 @@ impl<'a> Operation<'a> {
     }
 }
 
-fn fits(value: &Head<'_>, attribute: &KeyAttribute, bytes_max: usize) -> bool {
+fn fits(value: &ValueHeader<'_>, attribute: &KeyAttribute, bytes_max: usize) -> bool {
     match (value, attribute.kind) {
-        (Head::S(bytes), KeyType::S) | (Head::B(bytes), KeyType::B) => {
+        (ValueHeader::S(bytes), KeyType::S) | (ValueHeader::B(bytes), KeyType::B) => {
             (1..=bytes_max).contains(&bytes.len())
         }
-        (Head::N(_), KeyType::N) => true,
+        (ValueHeader::N(_), KeyType::N) => true,
         _ => false,
     }
 }
 
 /// As [`keys::encode`], for a value that [`fits`].
-fn encode(value: Head<'_>, key: &mut Vec<u8>) {
+fn encode(value: ValueHeader<'_>, key: &mut Vec<u8>) {
     match value {
-        Head::S(bytes) | Head::B(bytes) => keys::escape(bytes, key),
-        Head::N(number) => number.encode_ordered(key),
+        ValueHeader::S(bytes) | ValueHeader::B(bytes) => keys::escape(bytes, key),
+        ValueHeader::N(number) => number.encode_ordered(key),
         other => unreachable!("{other:?} is no key"),
     }
 }
 
 /// The table's id and the operations of a command, if all are plain and in one table.
-fn operations(command: &[u8]) -> Option<(u32, Vec<Operation<'_>>)> {
+fn operations(command: &[u8]) -> Option<(u32, Vec<PlainOperation<'_>>)> {
     // Most other commands end here.
     command.ends_with(&NOTHING_ELSE).then_some(())?;
-    let mut input = Input(command.strip_prefix(&[FORMAT])?);
+    let mut input = DecodeCursor(command.strip_prefix(&[FORMAT])?);
     let count = match input.byte()? {
         ONE => 1,
         EACH => input.count()?,
         _ => return None,
     };
     let behind_verb = input.0.get(1..)?;
-    let mut behind_table = Input(behind_verb);
-    let table = Table::get(&mut behind_table)?;
+    let mut behind_table = DecodeCursor(behind_verb);
+    let table = TableInfo::get(&mut behind_table)?;
     let encoded_table = &behind_verb[..behind_verb.len() - behind_table.0.len()];
     // The count is the sender's word.
     let mut all = Vec::with_capacity(count.min(128));
     for _ in 0..count {
-        let verb = Verb::get(&mut input);
-        let verb = verb.filter(|verb| matches!(verb, Verb::Get | Verb::Put | Verb::Delete))?;
+        let verb = ItemAction::get(&mut input);
+        let verb = verb.filter(|verb| {
+            matches!(verb, ItemAction::Get | ItemAction::Put | ItemAction::Delete)
+        })?;
         input.0 = input.0.strip_prefix(encoded_table)?;
-        all.push(Operation::read(&mut input, verb, &table)?);
+        all.push(PlainOperation::read(&mut input, verb, &table)?);
         input.0 = input.0.strip_prefix(&NOTHING_ELSE)?;
     }
     input.0.is_empty().then_some((table.id, all))
@@ -201,7 +203,7 @@ pub(super) fn evaluate(
     context: &Context<'_>,
     command: &[u8],
     txn: &mut Txn<'_>,
-) -> Option<Result<Bytes, Stop>> {
+) -> Option<Result<Bytes, CommandAbort>> {
     let (table, operations) = operations(command)?;
     if !operations.iter().all(|one| is_inside(context, &one.key)) {
         return None;
@@ -213,10 +215,10 @@ pub(super) fn evaluate(
     for one in operations {
         // Before the plan: the first key that is read stands for the load of the range.
         let old = txn.get(&one.key);
-        if one.verb != Verb::Get && !may_write {
+        if one.verb != ItemAction::Get && !may_write {
             plan::read(context, table, txn)
                 .ok()
-                .filter(Plan::is_empty)?;
+                .filter(TableWritePlan::is_empty)?;
             may_write = true;
         }
         let Some((old_bytes, _)) = old.as_deref().map_or(Some((0, 0)), measure) else {
@@ -228,11 +230,11 @@ pub(super) fn evaluate(
             new_bytes: 0,
         };
         match (one.verb, &old) {
-            (Verb::Put, _) => {
+            (ItemAction::Put, _) => {
                 found.new_bytes = one.bytes as u32;
                 txn.put(one.key, record_of(one.map));
             }
-            (Verb::Delete, Some(_)) => txn.delete(one.key),
+            (ItemAction::Delete, Some(_)) => txn.delete(one.key),
             (_, Some(record)) => found.item = map_of(record),
             (_, None) => {}
         }

@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::codec::tests::{items, values};
-use crate::command::{Command, Ended, Operation as General, Reply};
+use crate::command::{DynamoCommand, DynamoReply, ItemOperation as General, OperationResult};
 use crate::evaluate::{evaluate_generally, key_of};
 use crate::schema::KeySchema;
-use crate::value::Value;
+use crate::value::DynamoValue;
 use proptest::prelude::*;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ const CONTEXT: Context<'static> = Context {
     cache: None,
 };
 
-fn table() -> Table {
+fn table() -> TableInfo {
     let attribute = |name: &str, kind| KeyAttribute {
         name: name.into(),
         kind,
@@ -29,16 +29,16 @@ fn table() -> Table {
         partition: attribute("bp", KeyType::S),
         sort: Some(attribute("as", KeyType::N)),
     };
-    Table { id: 7, schema }
+    TableInfo { id: 7, schema }
 }
 
 /// Plain operations on a few keys.
 fn plain() -> impl Strategy<Value = General> {
-    let verbs = prop::sample::select(&[Verb::Get, Verb::Put, Verb::Delete][..]);
+    let verbs = prop::sample::select(&[ItemAction::Get, ItemAction::Put, ItemAction::Delete][..]);
     (verbs, "[a\\x00]", 0..2usize, items()).prop_map(|(verb, partition, sort, mut item)| {
-        item.retain(|_, _| verb == Verb::Put);
-        item.insert("bp".into(), Value::S(partition));
-        item.insert("as".into(), Value::N(sort.into()));
+        item.retain(|_, _| verb == ItemAction::Put);
+        item.insert("bp".into(), DynamoValue::S(partition));
+        item.insert("as".into(), DynamoValue::N(sort.into()));
         General::plain(verb, table(), item)
     })
 }
@@ -71,10 +71,10 @@ proptest! {
             let item = EncodedItem::from(&one.item);
             prop_assert_eq!(item.key(one.verb, &one.table), key_of(&one.table, &one.item));
             let command = item.command(one.verb, &one.table);
-            prop_assert_eq!(&command, &Command::One(one).encode());
+            prop_assert_eq!(&command, &DynamoCommand::One(one).encode());
             let reply = both_ways(&mut records, &command).unwrap();
-            let Some(Reply::Ended(ended)) = Reply::decode(&reply) else { panic!() };
-            let [Ended::Done(done)] = &ended[..] else { panic!() };
+            let Some(DynamoReply::Ended(ended)) = DynamoReply::decode(&reply) else { panic!() };
+            let [OperationResult::Done(done)] = &ended[..] else { panic!() };
             let old = done.old.as_ref().map(EncodedItem::from);
             let found = PlainResult::read(&reply).unwrap();
             prop_assert_eq!(found.item, old.as_ref().map(|old| &old.0[..]));
@@ -86,8 +86,8 @@ proptest! {
     fn batches_are_the_same_in_both_ways(all in prop::collection::vec(plain(), 1..12)) {
         let encode = |one: &General| EncodedItem::from(&one.item).operation(one.verb, &one.table);
         let encoded: Vec<_> = all.iter().map(encode).collect();
-        let command = Command::encode_each(&encoded.iter().map(Vec::as_slice).collect::<Vec<_>>());
-        prop_assert_eq!(&command, &Command::Each(all).encode());
+        let command = DynamoCommand::encode_each(&encoded.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        prop_assert_eq!(&command, &DynamoCommand::Each(all).encode());
         prop_assert!(both_ways(&mut BTreeMap::new(), &command).is_some());
     }
 
@@ -97,13 +97,13 @@ proptest! {
         match how {
             0 => one.want_old = true,
             1 => one.expressions.condition = Some("attribute_exists(a)".into()),
-            2 => one.verb = Verb::Check,
+            2 => one.verb = ItemAction::Check,
             3 => drop(one.item.remove("as")),
-            4 => drop(one.item.insert("bp".into(), Value::L(vec![value]))),
-            5 => drop(one.item.insert("big".into(), Value::S("x".repeat(ITEM_BYTES_MAX)))),
-            _ => others.push(General { table: Table { id: 8, ..table() }, ..one.clone() }),
+            4 => drop(one.item.insert("bp".into(), DynamoValue::L(vec![value]))),
+            5 => drop(one.item.insert("big".into(), DynamoValue::S("x".repeat(ITEM_BYTES_MAX)))),
+            _ => others.push(General { table: TableInfo { id: 8, ..table() }, ..one.clone() }),
         }
         others.push(one);
-        prop_assert_eq!(both_ways(&mut BTreeMap::new(), &Command::Each(others).encode()), None);
+        prop_assert_eq!(both_ways(&mut BTreeMap::new(), &DynamoCommand::Each(others).encode()), None);
     }
 }

@@ -10,9 +10,9 @@
 
 use super::expr::ast::{SetOperand, Update};
 use super::keys;
-use super::schema::{check_key_sizes, Invalid, KeyAttribute, KeySchema, EMPTY_KEY};
+use super::schema::{check_key_sizes, InvalidOperation, KeyAttribute, KeySchema, EMPTY_KEY};
 use super::schema::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
-use super::value::{Item, Value};
+use super::value::{DynamoValue, Item};
 use bytes::Bytes;
 
 /// The definition of a secondary index, as evaluation needs it.
@@ -68,7 +68,7 @@ impl Index {
             return None;
         }
         let value = |a: &KeyAttribute| item.get(&a.name).filter(|value| a.kind.fits(value));
-        let partition: Option<Vec<&Value>> = self.partition.iter().map(value).collect();
+        let partition: Option<Vec<&DynamoValue>> = self.partition.iter().map(value).collect();
         let mut key = keys::partition_of(self.id, partition?);
         for attribute in self.sort.iter().chain(table.attributes()) {
             keys::encode(value(attribute)?, &mut key);
@@ -77,7 +77,7 @@ impl Index {
     }
 
     /// Refuses a whole item with a value that can't be a key of this index. Errors here and below are in DynamoDB's words.
-    pub fn check(&self, item: &Item) -> Result<(), Invalid> {
+    pub fn check(&self, item: &Item) -> Result<(), InvalidOperation> {
         match self.invalid_keys(|name| item.get(name)).next() {
             Some((key, value, invalid_key)) => Err(self.refusal(key, value, &invalid_key)),
             None => self.check_sums(item),
@@ -85,7 +85,7 @@ impl Index {
     }
 
     /// Refuses an update that assigns a value of the wrong type or size to a key attribute. This needs no item.
-    pub fn check_assignments(&self, update: &Update) -> Result<(), Invalid> {
+    pub fn check_assignments(&self, update: &Update) -> Result<(), InvalidOperation> {
         let assigned = |name: &str| {
             update.set.iter().find_map(|(path, operand)| match operand {
                 SetOperand::Value(value) if path.attribute == name && path.steps.is_empty() => {
@@ -102,20 +102,24 @@ impl Index {
     }
 
     /// Refuses the result of an update. Values that the item had `before` are not checked: they may be older than the index.
-    pub fn check_updated(&self, item: &Item, before: Option<&Item>) -> Result<(), Invalid> {
+    pub fn check_updated(
+        &self,
+        item: &Item,
+        before: Option<&Item>,
+    ) -> Result<(), InvalidOperation> {
         const ATTEMPTED: &str = "The update expression attempted to update";
         let changed = |name: &str| {
             let old = before.and_then(|old| old.get(name));
             item.get(name).filter(|value| old != Some(*value))
         };
         let too_large = || {
-            Invalid::Other(format!(
+            InvalidOperation::Other(format!(
                 "{ATTEMPTED} the secondary index key beyond allowed size limits"
             ))
         };
         match self.invalid_keys(changed).next().map(|(.., invalid_key)| invalid_key) {
             Some(InvalidKey::Type) => Err(format!("{ATTEMPTED} the secondary index key to unsupported type").into()),
-            Some(InvalidKey::Empty(what)) => Err(Invalid::EmptyKey(format!(
+            Some(InvalidKey::Empty(what)) => Err(InvalidOperation::EmptyKey(format!(
                 "One or more parameter values are not valid. {ATTEMPTED} a secondary index key to a value that is not supported. {EMPTY_KEY} {what} value."
             ))),
             Some(InvalidKey::Size(_)) => Err(too_large()),
@@ -127,33 +131,33 @@ impl Index {
     }
 
     /// Refuses an item whose key attributes are too large together. An older such item has an entry all the same.
-    fn check_sums(&self, item: &Item) -> Result<(), Invalid> {
+    fn check_sums(&self, item: &Item) -> Result<(), InvalidOperation> {
         if self.partition.len() == 1 && self.sort.len() <= 1 {
             return Ok(());
         }
         let sizes = |keys: &[KeyAttribute]| -> Option<Vec<usize>> {
-            let size = |key: &KeyAttribute| item.get(&key.name).map(Value::size);
+            let size = |key: &KeyAttribute| item.get(&key.name).map(DynamoValue::size);
             keys.iter().map(size).collect()
         };
         let both = sizes(&self.partition).zip(sizes(&self.sort));
         both.map_or(Ok(()), |(partition, sort)| {
-            check_key_sizes(&partition, &sort).map_err(Invalid::Other)
+            check_key_sizes(&partition, &sort).map_err(InvalidOperation::Other)
         })
     }
 
     /// The key attributes for which `value_of` has a value that does not fit.
     fn invalid_keys<'a>(
         &'a self,
-        value_of: impl Fn(&str) -> Option<&'a Value> + 'a,
-    ) -> impl Iterator<Item = (&'a KeyAttribute, &'a Value, InvalidKey)> {
+        value_of: impl Fn(&str) -> Option<&'a DynamoValue> + 'a,
+    ) -> impl Iterator<Item = (&'a KeyAttribute, &'a DynamoValue, InvalidKey)> {
         let partition = self.partition.iter().map(|a| (a, PARTITION_KEY_BYTES_MAX));
         let sort = self.sort.iter().map(|a| (a, SORT_KEY_BYTES_MAX));
         partition.chain(sort).filter_map(move |(key, bytes_max)| {
             let value = value_of(&key.name)?;
             let invalid_key = match value {
                 _ if !key.kind.fits(value) => InvalidKey::Type,
-                Value::S(text) if text.is_empty() => InvalidKey::Empty("string"),
-                Value::B(bytes) if bytes.is_empty() => InvalidKey::Empty("binary"),
+                DynamoValue::S(text) if text.is_empty() => InvalidKey::Empty("string"),
+                DynamoValue::B(bytes) if bytes.is_empty() => InvalidKey::Empty("binary"),
                 _ if value.size() > bytes_max => InvalidKey::Size(bytes_max),
                 _ => return None,
             };
@@ -161,18 +165,23 @@ impl Index {
         })
     }
 
-    fn refusal(&self, key: &KeyAttribute, value: &Value, invalid_key: &InvalidKey) -> Invalid {
+    fn refusal(
+        &self,
+        key: &KeyAttribute,
+        value: &DynamoValue,
+        invalid_key: &InvalidKey,
+    ) -> InvalidOperation {
         let (index, name) = (&self.name, &key.name);
         match invalid_key {
-            InvalidKey::Type => Invalid::Other(format!(
+            InvalidKey::Type => InvalidOperation::Other(format!(
                 "One or more parameter values were invalid: Type mismatch for Index Key {name} Expected: {} Actual: {} IndexName: {index}",
                 key.kind.name(),
                 value.type_name()
             )),
-            InvalidKey::Empty(what) => Invalid::EmptyKey(format!(
+            InvalidKey::Empty(what) => InvalidOperation::EmptyKey(format!(
                 "One or more parameter values are not valid. A value specified for a secondary index key is not supported. {EMPTY_KEY} {what} value. IndexName: {index}, IndexKey: {name}"
             )),
-            InvalidKey::Size(bytes_max) => Invalid::Other(format!(
+            InvalidKey::Size(bytes_max) => InvalidOperation::Other(format!(
                 "One or more parameter values were invalid: Size limit exceeded for Index Key {name} Actual Size: {} bytes Max Size: {bytes_max} bytes IndexName: {index}",
                 value.size()
             )),

@@ -27,7 +27,7 @@
 
 use super::number::Number;
 use super::schema::{KeyAttribute, KeyType};
-use super::value::{Item, Value};
+use super::value::{DynamoValue, Item};
 use bytes::Bytes;
 use std::ops::Range;
 
@@ -89,12 +89,12 @@ pub fn hash_of(key: &[u8]) -> Option<u16> {
 }
 
 /// The beginning of the keys of all items in a partition.
-pub fn partition(table: u32, partition_key: &Value) -> Vec<u8> {
+pub fn partition(table: u32, partition_key: &DynamoValue) -> Vec<u8> {
     partition_of(table, [partition_key])
 }
 
 /// As [`partition`], for a partition key of several attributes.
-pub fn partition_of<'a>(table: u32, values: impl IntoIterator<Item = &'a Value>) -> Vec<u8> {
+pub fn partition_of<'a>(table: u32, values: impl IntoIterator<Item = &'a DynamoValue>) -> Vec<u8> {
     partition_by(table, |key| values.into_iter().for_each(|v| encode(v, key)))
 }
 
@@ -111,7 +111,7 @@ pub(super) fn partition_by(table: u32, encode: impl FnOnce(&mut Vec<u8>)) -> Vec
 }
 
 /// The key of an item.
-pub fn item(table: u32, partition_key: &Value, sort_key: Option<&Value>) -> Bytes {
+pub fn item(table: u32, partition_key: &DynamoValue, sort_key: Option<&DynamoValue>) -> Bytes {
     let mut key = partition(table, partition_key);
     if let Some(sort_key) = sort_key {
         encode(sort_key, &mut key);
@@ -185,11 +185,11 @@ pub fn after_prefix(prefix: &[u8]) -> Bytes {
 }
 
 /// Appends a key attribute, which must be a string, a number or a binary.
-pub fn encode(value: &Value, out: &mut Vec<u8>) {
+pub fn encode(value: &DynamoValue, out: &mut Vec<u8>) {
     match value {
-        Value::S(s) => escape(s.as_bytes(), out),
-        Value::B(b) => escape(b, out),
-        Value::N(n) => n.encode_ordered(out),
+        DynamoValue::S(s) => escape(s.as_bytes(), out),
+        DynamoValue::B(b) => escape(b, out),
+        DynamoValue::N(n) => n.encode_ordered(out),
         other => panic!("a key attribute of type {}", other.type_name()),
     }
 }
@@ -210,11 +210,11 @@ pub fn escape_open(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-fn decode_value(kind: KeyType, rest: &mut &[u8]) -> Option<Value> {
+fn decode_value(kind: KeyType, rest: &mut &[u8]) -> Option<DynamoValue> {
     if kind == KeyType::N {
         let (number, length) = Number::decode_ordered(rest)?;
         *rest = &rest[length..];
-        return Some(Value::N(number));
+        return Some(DynamoValue::N(number));
     }
     let mut bytes = Vec::new();
     let mut at = 0;
@@ -234,8 +234,8 @@ fn decode_value(kind: KeyType, rest: &mut &[u8]) -> Option<Value> {
     }
     *rest = &rest[at + 2..];
     Some(match kind {
-        KeyType::S => Value::S(String::from_utf8(bytes).ok()?),
-        _ => Value::B(bytes.into()),
+        KeyType::S => DynamoValue::S(String::from_utf8(bytes).ok()?),
+        _ => DynamoValue::B(bytes.into()),
     })
 }
 
@@ -263,20 +263,22 @@ mod tests {
     use crate::schema::KeySchema;
     use proptest::prelude::*;
 
-    fn keys_of(kind: KeyType) -> BoxedStrategy<Value> {
+    fn keys_of(kind: KeyType) -> BoxedStrategy<DynamoValue> {
         match kind {
-            KeyType::S => "[\\x00\\x01a-b\u{ff}]{0,5}".prop_map(Value::S).boxed(),
-            KeyType::N => decimals().prop_map(Value::N).boxed(),
+            KeyType::S => "[\\x00\\x01a-b\u{ff}]{0,5}"
+                .prop_map(DynamoValue::S)
+                .boxed(),
+            KeyType::N => decimals().prop_map(DynamoValue::N).boxed(),
             KeyType::B => prop::collection::vec(
                 prop_oneof![Just(0u8), Just(1), Just(255), any::<u8>()],
                 0..5,
             )
-            .prop_map(|b| Value::B(b.into()))
+            .prop_map(|b| DynamoValue::B(b.into()))
             .boxed(),
         }
     }
 
-    fn pairs() -> impl Strategy<Value = (KeyType, Value, Value)> {
+    fn pairs() -> impl Strategy<Value = (KeyType, DynamoValue, DynamoValue)> {
         prop_oneof![Just(KeyType::S), Just(KeyType::N), Just(KeyType::B)]
             .prop_flat_map(|kind| (Just(kind), keys_of(kind), keys_of(kind)))
     }
@@ -286,8 +288,8 @@ mod tests {
         assert_eq!(hash(b""), hash(&[]));
         let key = item(
             7,
-            &Value::S("a\0b".into()),
-            Some(&Value::N(Number::parse("-1").unwrap())),
+            &DynamoValue::S("a\0b".into()),
+            Some(&DynamoValue::N(Number::parse("-1").unwrap())),
         );
         let body = &key[PREFIX..];
         assert_eq!(&key[..5], [0x40, 0, 0, 0, 7]);
@@ -298,7 +300,7 @@ mod tests {
     fn hashes_spread() {
         let mut buckets = [0; 16];
         for i in 0..16_000 {
-            let key = partition(1, &Value::S(format!("user-{i}")));
+            let key = partition(1, &DynamoValue::S(format!("user-{i}")));
             buckets[usize::from(key[5] >> 4)] += 1;
         }
         assert!(

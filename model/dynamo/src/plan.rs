@@ -11,13 +11,13 @@
 //!
 //! A record is the format byte 0x03, then the plan. It is not an item, and scans skip it.
 
-use super::codec::{put_length, Input};
-use super::command::{flag, list, many, maybe, optional, small, text, truth, Reply};
-use super::evaluate::{clip, is_inside, unreadable, Stop};
+use super::codec::{put_length, DecodeCursor};
+use super::command::{flag, list, many, maybe, optional, small, text, truth, DynamoReply};
+use super::evaluate::{clip, is_inside, unreadable, CommandAbort};
 use super::index::Index;
 use super::keys;
 use super::schema::KeyAttribute;
-use super::stream::Stream;
+use super::stream::StreamSettings;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View};
 
@@ -25,16 +25,16 @@ const FORMAT: u8 = 3;
 
 /// The indexes and the stream that each write to a table must update.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Plan {
+pub struct TableWritePlan {
     /// Grows with each change; 0 = the table has never had a plan.
     pub version: u32,
     /// The indexes that writes keep up to date.
     pub indexes: Vec<Index>,
     /// Where writes leave their changes.
-    pub stream: Option<Stream>,
+    pub stream: Option<StreamSettings>,
 }
 
-impl Plan {
+impl TableWritePlan {
     /// Whether a write of an item writes nothing else.
     pub fn is_empty(&self) -> bool {
         self.indexes.is_empty() && self.stream.is_none()
@@ -60,8 +60,8 @@ impl Plan {
         });
     }
 
-    pub(super) fn get(input: &mut Input<'_>) -> Option<Plan> {
-        let index = |input: &mut Input<'_>| {
+    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<TableWritePlan> {
+        let index = |input: &mut DecodeCursor<'_>| {
             Some(Index {
                 id: small(input)?,
                 name: input.text()?,
@@ -71,11 +71,11 @@ impl Plan {
                 is_filling: truth(input)?,
             })
         };
-        Some(Plan {
+        Some(TableWritePlan {
             version: small(input)?,
             indexes: many(input, index)?,
             stream: maybe(input, |input| {
-                Some(Stream {
+                Some(StreamSettings {
                     generation: small(input)?,
                     shards: input.byte()?,
                     has_old: truth(input)?,
@@ -92,14 +92,18 @@ pub(super) fn is_plan(record: &[u8]) -> bool {
 }
 
 /// The plan of a table in this range.
-pub(super) fn read(context: &Context<'_>, table: u32, view: &dyn View) -> Result<Plan, Stop> {
+pub(super) fn read(
+    context: &Context<'_>,
+    table: u32,
+    view: &dyn View,
+) -> Result<TableWritePlan, CommandAbort> {
     let key = keys::plan(table, context.start);
     let Some(record) = is_inside(context, &key).then(|| view.get(&key)).flatten() else {
-        return Ok(Plan::default());
+        return Ok(TableWritePlan::default());
     };
     let plan = record
         .strip_prefix(&[FORMAT])
-        .and_then(|rest| Plan::get(&mut Input(rest)));
+        .and_then(|rest| TableWritePlan::get(&mut DecodeCursor(rest)));
     plan.ok_or_else(|| unreadable(&key))
 }
 
@@ -107,17 +111,17 @@ pub(super) fn read(context: &Context<'_>, table: u32, view: &dyn View) -> Result
 pub(super) fn publish(
     context: &Context<'_>,
     table: u32,
-    plan: &Plan,
+    plan: &TableWritePlan,
     txn: &mut Txn<'_>,
-) -> Result<Reply, Stop> {
+) -> Result<DynamoReply, CommandAbort> {
     let (first, last) = (keys::table_start(table), keys::table_end(table));
     let (start, end) = clip(context, &first, &last);
     if start >= end {
-        return Err(Stop::OutsideRange);
+        return Err(CommandAbort::OutsideRange);
     }
     let key = keys::plan(table, context.start);
     if !is_inside(context, &key) {
-        return Err(Stop::Failed(format!(
+        return Err(CommandAbort::Failed(format!(
             "the range that begins at {start:02x?} is too narrow for its table's plan: merge it with its neighbour"
         )));
     }
@@ -126,7 +130,7 @@ pub(super) fn publish(
         plan.put(&mut record);
         txn.put(key, record);
     }
-    Ok(Reply::Published(Bytes::copy_from_slice(end)))
+    Ok(DynamoReply::Published(Bytes::copy_from_slice(end)))
 }
 
 /// Copies the plan of the table in which `cut` lies to the right half of a split.

@@ -1,6 +1,6 @@
 //! The key schema of a table.
 
-use super::value::{Item, Value};
+use super::value::{DynamoValue, Item};
 
 /// Most bytes of a partition key.
 pub const PARTITION_KEY_BYTES_MAX: usize = 2048;
@@ -12,7 +12,7 @@ pub const EMPTY_KEY: &str = "The AttributeValue for a key attribute cannot conta
 
 /// Why an operation can't be carried out on an item, in DynamoDB's words.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Invalid {
+pub enum InvalidOperation {
     /// A key of a table or of an index is empty. That makes a whole transaction invalid.
     #[error("{0}")]
     EmptyKey(String),
@@ -21,9 +21,9 @@ pub enum Invalid {
     Other(String),
 }
 
-impl From<String> for Invalid {
+impl From<String> for InvalidOperation {
     fn from(why: String) -> Self {
-        Invalid::Other(why)
+        InvalidOperation::Other(why)
     }
 }
 
@@ -56,7 +56,7 @@ impl KeyType {
     }
 
     /// Whether `value` is of this type.
-    pub fn fits(self, value: &Value) -> bool {
+    pub fn fits(self, value: &DynamoValue) -> bool {
         value.type_name() == self.name()
     }
 }

@@ -17,10 +17,10 @@
 //!   never runs backwards.
 //! - tail-with-the-seal: all positions that may still be given lie in the seal's range.
 
-use super::codec::{put_length, put_map, Input};
-use super::command::{maybe, optional, Reply};
-use super::effects::Effect;
-use super::evaluate::{clip, is_inside, unreadable, Stop};
+use super::codec::{put_length, put_map, DecodeCursor};
+use super::command::{maybe, optional, DynamoReply};
+use super::effects::SideEffect;
+use super::evaluate::{clip, is_inside, unreadable, CommandAbort};
 use super::keys;
 use super::value::Item;
 use bytes::Bytes;
@@ -42,7 +42,7 @@ const FORMAT: u8 = 1;
 
 /// The settings of a table's stream, as its plan has them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Stream {
+pub struct StreamSettings {
     /// The id of the open generation of shards.
     pub generation: u32,
     /// How many shards it has, at least 1. They divide the hashes of partition keys evenly.
@@ -55,7 +55,7 @@ pub struct Stream {
 
 /// One log of changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shard {
+pub struct StreamShard {
     /// The id of its generation.
     pub generation: u32,
     /// Its number there, from 0.
@@ -64,7 +64,7 @@ pub struct Shard {
 
 /// The kind of change to an item. The numbers are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Event {
+pub enum ItemEventKind {
     /// It did not exist before.
     Insert = 0,
     /// Some attribute is different.
@@ -77,9 +77,9 @@ pub enum Event {
 
 /// One record of a shard.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Change {
+pub struct ItemChangeRecord {
     /// What has happened.
-    pub event: Event,
+    pub event: ItemEventKind,
     /// When, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// The item's key attributes.
@@ -90,21 +90,21 @@ pub struct Change {
     pub new: Option<Item>,
 }
 
-impl Stream {
+impl StreamSettings {
     /// The shard for the item with this stored key.
-    pub fn shard(&self, item: &[u8]) -> Shard {
+    pub fn shard(&self, item: &[u8]) -> StreamShard {
         let hash = u32::from(keys::hash_of(item).unwrap_or(0));
-        Shard {
+        StreamShard {
             generation: self.generation,
             number: ((hash * u32::from(self.shards)) >> 16) as u8,
         }
     }
 
     /// The effect that appends a change of the item with this stored key.
-    pub(super) fn effect(&self, item: &[u8], change: &Change) -> Effect {
+    pub(super) fn effect(&self, item: &[u8], change: &ItemChangeRecord) -> SideEffect {
         let shard = self.shard(item);
         let digest = (keys::digest(item) % 0xff_ffff) as u32;
-        Effect::Change(
+        SideEffect::Change(
             shard,
             u32::from(shard.number) << 24 | digest,
             change.encode(),
@@ -112,7 +112,7 @@ impl Stream {
     }
 }
 
-impl Shard {
+impl StreamShard {
     /// The key of the change at `position`, which is below 2^112.
     pub fn key(self, position: u128) -> Bytes {
         self.with(&position.to_be_bytes()[2..])
@@ -135,25 +135,25 @@ impl Shard {
     }
 
     /// The shard in which `key` lies.
-    pub fn of(key: &[u8]) -> Option<Shard> {
-        Shard::get(&mut Input(key.strip_prefix(&[TAG])?))
+    pub fn of(key: &[u8]) -> Option<StreamShard> {
+        StreamShard::get(&mut DecodeCursor(key.strip_prefix(&[TAG])?))
     }
 
     pub(super) fn put(self, out: &mut Vec<u8>) {
         out.extend(&self.with(&[])[1..]);
     }
 
-    pub(super) fn get(input: &mut Input<'_>) -> Option<Shard> {
+    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<StreamShard> {
         let (id, rest) = input.0.split_first_chunk()?;
         input.0 = rest;
-        Some(Shard {
+        Some(StreamShard {
             generation: u32::from_be_bytes(*id),
             number: input.byte()?,
         })
     }
 }
 
-impl Change {
+impl ItemChangeRecord {
     fn encode(&self) -> Bytes {
         let mut out = vec![FORMAT, self.event as u8];
         put_length(&mut out, self.at_ms.into());
@@ -164,9 +164,9 @@ impl Change {
     }
 
     /// The change in a record; `None` if it is damaged or of a later format.
-    pub fn decode(record: &[u8]) -> Option<Change> {
-        let input = &mut Input(record.get(2..)?);
-        Some(Change {
+    pub fn decode(record: &[u8]) -> Option<ItemChangeRecord> {
+        let input = &mut DecodeCursor(record.get(2..)?);
+        Some(ItemChangeRecord {
             event: event_of(record)?,
             at_ms: input.number()?.try_into().ok()?,
             key: input.map(0)?,
@@ -176,8 +176,13 @@ impl Change {
     }
 }
 
-pub(super) fn event_of(record: &[u8]) -> Option<Event> {
-    let all = [Event::Insert, Event::Modify, Event::Remove, Event::Expire];
+pub(super) fn event_of(record: &[u8]) -> Option<ItemEventKind> {
+    let all = [
+        ItemEventKind::Insert,
+        ItemEventKind::Modify,
+        ItemEventKind::Remove,
+        ItemEventKind::Expire,
+    ];
     all.into_iter()
         .find(|event| record.starts_with(&[FORMAT, *event as u8]))
 }
@@ -211,10 +216,14 @@ pub(super) fn cut_at(key: &[u8]) -> &[u8] {
     key.get(..TIME_END).or(key.get(..SHARD_END)).unwrap_or(key)
 }
 
-fn sealed_ms(context: &Context<'_>, shard: Shard, txn: &Txn<'_>) -> Result<u64, Stop> {
+fn sealed_ms(
+    context: &Context<'_>,
+    shard: StreamShard,
+    txn: &Txn<'_>,
+) -> Result<u64, CommandAbort> {
     let key = shard.seal();
     if !is_inside(context, &key) {
-        return Err(Stop::OutsideRange);
+        return Err(CommandAbort::OutsideRange);
     }
     let time = txn
         .get(&key)
@@ -225,16 +234,16 @@ fn sealed_ms(context: &Context<'_>, shard: Shard, txn: &Txn<'_>) -> Result<u64, 
 /// Adds a change of `item` to a shard.
 pub(super) fn append(
     context: &Context<'_>,
-    shard: Shard,
+    shard: StreamShard,
     item: u32,
     change: Bytes,
     txn: &mut Txn<'_>,
-) -> Result<(), Stop> {
+) -> Result<(), CommandAbort> {
     // nothing-below-the-seal
     let time_ms = sealed_ms(context, shard, txn)?.max(context.latest_ms);
     if time_ms >= CLOSED_MS {
         // The gateway begins again, and the item's range has a later plan by now.
-        return Err(Stop::OutsideRange);
+        return Err(CommandAbort::OutsideRange);
     }
     let mut position = position_at(time_ms) | u128::from(item) << 32;
     let first = shard.key(position);
@@ -252,10 +261,10 @@ pub(super) fn append(
 /// Raises the seal above all changes so far, or `closes` the shard. If nothing is new, nothing is written.
 pub(super) fn seal(
     context: &Context<'_>,
-    shard: Shard,
+    shard: StreamShard,
     closes: bool,
     txn: &mut Txn<'_>,
-) -> Result<Reply, Stop> {
+) -> Result<DynamoReply, CommandAbort> {
     let before = sealed_ms(context, shard, txn)?;
     let open = shard.key(position_at(before)).slice(..TIME_END);
     let has_updates = &open[..] < context.start || txn.first_key(&open, &shard.seal()).is_some();
@@ -267,7 +276,7 @@ pub(super) fn seal(
     if after > before {
         txn.put(shard.seal(), after.to_be_bytes().to_vec());
     }
-    Ok(Reply::Sealed(after))
+    Ok(DynamoReply::Sealed(after))
 }
 
 /// Reads the changes of `span` that lie in this range, until there are `max` of them or `bytes_max` bytes.
@@ -277,9 +286,9 @@ pub(super) fn read(
     max: u32,
     bytes_max: u32,
     txn: &Txn<'_>,
-) -> Result<Reply, Stop> {
+) -> Result<DynamoReply, CommandAbort> {
     if !is_inside(context, &span.start) {
-        return Err(Stop::OutsideRange);
+        return Err(CommandAbort::OutsideRange);
     }
     let (start, end) = clip(context, &span.start, &span.end);
     let (mut found, mut bytes) = (Vec::new(), 0);
@@ -291,7 +300,7 @@ pub(super) fn read(
         }
         continue_if(found.len() < max as usize && bytes < bytes_max as usize)
     });
-    Ok(Reply::Changes(found, Bytes::copy_from_slice(end)))
+    Ok(DynamoReply::Changes(found, Bytes::copy_from_slice(end)))
 }
 
 /// Refuses a split that would separate a seal from positions that may still be given (tail-with-the-seal).
@@ -300,10 +309,10 @@ pub(super) fn before_split(
     cut: &[u8],
     txn: &mut Txn<'_>,
 ) -> Result<(), String> {
-    let is_parted = |shard: &Shard| {
+    let is_parted = |shard: &StreamShard| {
         cut.len() > SHARD_END && cut <= &shard.seal()[..] && is_inside(context, &shard.seal())
     };
-    let Some(shard) = Shard::of(cut).filter(is_parted) else {
+    let Some(shard) = StreamShard::of(cut).filter(is_parted) else {
         return Ok(());
     };
     let sealed_ms =

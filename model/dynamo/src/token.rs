@@ -8,8 +8,8 @@
 //!
 //! A record is the format byte 0x02, then time, token and digest.
 
-use super::codec::{put_bytes, put_length, Input};
-use super::command::{encode_operations, Operation};
+use super::codec::{put_bytes, put_length, DecodeCursor};
+use super::command::{encode_operations, ItemOperation};
 use super::keys;
 
 const FORMAT: u8 = 2;
@@ -19,19 +19,19 @@ pub const WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// `ClientRequestToken` of a transaction, and the digest of its operations.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Token {
+pub struct IdempotencyToken {
     /// As the client sent it.
     pub text: String,
     /// Digest of the transaction's operations.
     pub digest: u128,
 }
 
-impl Token {
+impl IdempotencyToken {
     /// The token `text` of a transaction that consists of `operations`.
-    pub fn of(text: &str, operations: &[Operation]) -> Token {
+    pub fn of(text: &str, operations: &[ItemOperation]) -> IdempotencyToken {
         let mut encoded = Vec::new();
         encode_operations(&mut encoded, operations);
-        Token {
+        IdempotencyToken {
             text: text.to_owned(),
             digest: keys::digest(&encoded),
         }
@@ -48,12 +48,12 @@ impl Token {
 }
 
 /// When the transaction was carried out, and its token; `None` if the record is damaged.
-pub fn read(record: &[u8]) -> Option<(u64, Token)> {
-    let mut input = Input(record.strip_prefix(&[FORMAT])?);
+pub fn read(record: &[u8]) -> Option<(u64, IdempotencyToken)> {
+    let mut input = DecodeCursor(record.strip_prefix(&[FORMAT])?);
     let at_ms = u64::try_from(input.number()?).ok()?;
     let text = input.text()?;
     let digest = u128::from_be_bytes(input.0.try_into().ok()?);
-    Some((at_ms, Token { text, digest }))
+    Some((at_ms, IdempotencyToken { text, digest }))
 }
 
 /// Whether a transaction that was carried out at `at_ms` no longer counts.

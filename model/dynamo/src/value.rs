@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An item: attribute values by name.
-pub type Item = BTreeMap<String, Value>;
+pub type Item = BTreeMap<String, DynamoValue>;
 
 /// The most bytes of an item ("Item size", Amazon DynamoDB Developer Guide).
 pub const ITEM_BYTES_MAX: usize = 400 * 1024;
@@ -19,7 +19,7 @@ pub const DEPTH_MAX: usize = 32;
 
 /// One attribute's value.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Value {
+pub enum DynamoValue {
     /// String.
     S(String),
     /// Number.
@@ -31,9 +31,9 @@ pub enum Value {
     /// Null.
     Null,
     /// List.
-    L(Vec<Value>),
+    L(Vec<DynamoValue>),
     /// Map.
-    M(BTreeMap<String, Value>),
+    M(BTreeMap<String, DynamoValue>),
     /// String set; never empty.
     Ss(BTreeSet<String>),
     /// Number set; never empty.
@@ -42,29 +42,29 @@ pub enum Value {
     Bs(BTreeSet<Bytes>),
 }
 
-impl Value {
+impl DynamoValue {
     /// The type's name in requests.
     pub fn type_name(&self) -> &'static str {
         match self {
-            Value::S(_) => "S",
-            Value::N(_) => "N",
-            Value::B(_) => "B",
-            Value::Bool(_) => "BOOL",
-            Value::Null => "NULL",
-            Value::L(_) => "L",
-            Value::M(_) => "M",
-            Value::Ss(_) => "SS",
-            Value::Ns(_) => "NS",
-            Value::Bs(_) => "BS",
+            DynamoValue::S(_) => "S",
+            DynamoValue::N(_) => "N",
+            DynamoValue::B(_) => "B",
+            DynamoValue::Bool(_) => "BOOL",
+            DynamoValue::Null => "NULL",
+            DynamoValue::L(_) => "L",
+            DynamoValue::M(_) => "M",
+            DynamoValue::Ss(_) => "SS",
+            DynamoValue::Ns(_) => "NS",
+            DynamoValue::Bs(_) => "BS",
         }
     }
 
     /// The order of two strings, two numbers or two binaries; no others have one.
-    pub fn compare(&self, other: &Value) -> Option<Ordering> {
+    pub fn compare(&self, other: &DynamoValue) -> Option<Ordering> {
         match (self, other) {
-            (Value::S(a), Value::S(b)) => Some(a.as_bytes().cmp(b.as_bytes())),
-            (Value::N(a), Value::N(b)) => Some(a.cmp(b)),
-            (Value::B(a), Value::B(b)) => Some(a.cmp(b)),
+            (DynamoValue::S(a), DynamoValue::S(b)) => Some(a.as_bytes().cmp(b.as_bytes())),
+            (DynamoValue::N(a), DynamoValue::N(b)) => Some(a.cmp(b)),
+            (DynamoValue::B(a), DynamoValue::B(b)) => Some(a.cmp(b)),
             _ => None,
         }
     }
@@ -72,18 +72,18 @@ impl Value {
     /// The value's size in bytes, as DynamoDB counts it.
     pub fn size(&self) -> usize {
         match self {
-            Value::S(s) => s.len(),
-            Value::N(n) => n.size(),
-            Value::B(b) => b.len(),
-            Value::Bool(_) | Value::Null => 1,
-            Value::L(list) => 3 + list.iter().map(|v| v.size() + 1).sum::<usize>(),
-            Value::M(map) => {
-                let entry = |(k, v): (&String, &Value)| k.len() + v.size() + 1;
+            DynamoValue::S(s) => s.len(),
+            DynamoValue::N(n) => n.size(),
+            DynamoValue::B(b) => b.len(),
+            DynamoValue::Bool(_) | DynamoValue::Null => 1,
+            DynamoValue::L(list) => 3 + list.iter().map(|v| v.size() + 1).sum::<usize>(),
+            DynamoValue::M(map) => {
+                let entry = |(k, v): (&String, &DynamoValue)| k.len() + v.size() + 1;
                 3 + map.iter().map(entry).sum::<usize>()
             }
-            Value::Ss(set) => set.iter().map(String::len).sum(),
-            Value::Ns(set) => set.iter().map(Number::size).sum(),
-            Value::Bs(set) => set.iter().map(Bytes::len).sum(),
+            DynamoValue::Ss(set) => set.iter().map(String::len).sum(),
+            DynamoValue::Ns(set) => set.iter().map(Number::size).sum(),
+            DynamoValue::Bs(set) => set.iter().map(Bytes::len).sum(),
         }
     }
 
@@ -91,22 +91,22 @@ impl Value {
     /// it is the number of UTF-16 units, while sizes and limits of keys and items count UTF-8 bytes.
     pub fn length(&self) -> Option<usize> {
         match self {
-            Value::S(s) => Some(s.encode_utf16().count()),
-            Value::B(b) => Some(b.len()),
-            Value::L(list) => Some(list.len()),
-            Value::M(map) => Some(map.len()),
-            Value::Ss(set) => Some(set.len()),
-            Value::Ns(set) => Some(set.len()),
-            Value::Bs(set) => Some(set.len()),
-            Value::N(_) | Value::Bool(_) | Value::Null => None,
+            DynamoValue::S(s) => Some(s.encode_utf16().count()),
+            DynamoValue::B(b) => Some(b.len()),
+            DynamoValue::L(list) => Some(list.len()),
+            DynamoValue::M(map) => Some(map.len()),
+            DynamoValue::Ss(set) => Some(set.len()),
+            DynamoValue::Ns(set) => Some(set.len()),
+            DynamoValue::Bs(set) => Some(set.len()),
+            DynamoValue::N(_) | DynamoValue::Bool(_) | DynamoValue::Null => None,
         }
     }
 
     /// Whether lists and maps are nested deeper than `levels`.
     pub fn deeper_than(&self, levels: usize) -> bool {
         match self {
-            Value::L(list) => levels == 0 || list.iter().any(|v| v.deeper_than(levels - 1)),
-            Value::M(map) => levels == 0 || map.values().any(|v| v.deeper_than(levels - 1)),
+            DynamoValue::L(list) => levels == 0 || list.iter().any(|v| v.deeper_than(levels - 1)),
+            DynamoValue::M(map) => levels == 0 || map.values().any(|v| v.deeper_than(levels - 1)),
             _ => false,
         }
     }
@@ -114,14 +114,18 @@ impl Value {
 
 /// The number of values in an item, those inside lists, maps and sets included.
 pub fn item_values(item: &Item) -> usize {
-    fn count(value: &Value) -> usize {
+    fn count(value: &DynamoValue) -> usize {
         1 + match value {
-            Value::L(list) => list.iter().map(count).sum(),
-            Value::M(map) => item_values(map),
-            Value::Ss(set) => set.len(),
-            Value::Ns(set) => set.len(),
-            Value::Bs(set) => set.len(),
-            Value::S(_) | Value::N(_) | Value::B(_) | Value::Bool(_) | Value::Null => 0,
+            DynamoValue::L(list) => list.iter().map(count).sum(),
+            DynamoValue::M(map) => item_values(map),
+            DynamoValue::Ss(set) => set.len(),
+            DynamoValue::Ns(set) => set.len(),
+            DynamoValue::Bs(set) => set.len(),
+            DynamoValue::S(_)
+            | DynamoValue::N(_)
+            | DynamoValue::B(_)
+            | DynamoValue::Bool(_)
+            | DynamoValue::Null => 0,
         }
     }
     item.values().map(count).sum()

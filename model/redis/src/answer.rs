@@ -11,27 +11,27 @@
 //! ranges" travels with an empty list of messages. The bytes 2 and 3 begin the replies to garbage collection and to eviction, which never
 //! reach a router.
 //!
-//! Invariant: no reply is ever decoded as another status. Only [`Answer::decode`] reads a status from bytes.
+//! Invariant: no reply is ever decoded as another status. Only [`RangeAnswer::decode`] reads a status from bytes.
 //!
 //! The router also sends commands of its own choice, such as `TYPE` before an `LMOVE` across ranges, and tries blocking commands
-//! again. [`Verdict::of`] decodes the replies to those. No script and no user's value can shape them.
+//! again. [`ReplyCategory::of`] decodes the replies to those. No script and no user's value can shape them.
 
 use crate::internal::download;
 use crate::reply;
-use crate::script::messages::{self, Message};
+use crate::script::messages::{self, ScriptMessage};
 use bytes::Bytes;
 
 /// A range's answer to the router: a reply with its status.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum RangeAnswer {
     /// The command was evaluated, and this is its reply.
     Done(Bytes),
     /// As `Done`. The router passes the messages on.
-    WithMessages(Vec<Message>, Bytes),
+    WithMessages(Vec<ScriptMessage>, Bytes),
     /// The command uses a key outside the range, and has had no effect.
     NeedsOtherRanges,
     /// The string of a `GET` is fetched in chunks.
-    Large(download::Fetched),
+    Large(download::DownloadReply),
 }
 
 /// The reply of [`CommandError::OutsideRange`](crate::error::CommandError).
@@ -42,45 +42,45 @@ pub(crate) const NEEDS_OTHER_RANGES: &str =
 const SORT_NEEDS_OTHER_RANGES: &[u8] = b"-CROSSSLOT a pattern of SORT names keys in other ranges, which can't be stored, \
                                          nor be part of a transaction; use a {hash tag} in key and pattern\r\n";
 
-impl Answer {
+impl RangeAnswer {
     /// Reads what a range has sent. Malformed bytes become an error reply.
     #[inline]
-    pub fn decode(encoded: Bytes) -> Answer {
+    pub fn decode(encoded: Bytes) -> RangeAnswer {
         match encoded.first() {
-            Some(&download::TAG | &messages::TAG | b'-') => Answer::decode_rare(encoded),
-            _ => Answer::Done(encoded),
+            Some(&download::TAG | &messages::TAG | b'-') => RangeAnswer::decode_rare(encoded),
+            _ => RangeAnswer::Done(encoded),
         }
     }
 
     #[cold]
-    fn decode_rare(encoded: Bytes) -> Answer {
+    fn decode_rare(encoded: Bytes) -> RangeAnswer {
         if reads_as_other_ranges(&encoded) {
-            return Answer::NeedsOtherRanges;
+            return RangeAnswer::NeedsOtherRanges;
         }
         if let Some(large) = download::parse(&encoded) {
-            return Answer::Large(large);
+            return RangeAnswer::Large(large);
         }
         match messages::unwrap(encoded) {
-            Some((messages, reply)) if messages.is_empty() => Answer::Done(reply),
-            Some((messages, reply)) => Answer::WithMessages(messages, reply),
-            None => Answer::Done(unreadable()),
+            Some((messages, reply)) if messages.is_empty() => RangeAnswer::Done(reply),
+            Some((messages, reply)) => RangeAnswer::WithMessages(messages, reply),
+            None => RangeAnswer::Done(unreadable()),
         }
     }
 
     /// The messages and the reply, for a caller that expects the command to be done. Another status becomes an error reply.
-    pub fn into_reply(self) -> (Vec<Message>, Bytes) {
+    pub fn into_reply(self) -> (Vec<ScriptMessage>, Bytes) {
         match self {
-            Answer::Done(reply) => (Vec::new(), reply),
-            Answer::WithMessages(messages, reply) => (messages, reply),
-            Answer::NeedsOtherRanges => (Vec::new(), needs_other_ranges(false)),
-            Answer::Large(_) => (Vec::new(), unreadable()),
+            RangeAnswer::Done(reply) => (Vec::new(), reply),
+            RangeAnswer::WithMessages(messages, reply) => (messages, reply),
+            RangeAnswer::NeedsOtherRanges => (Vec::new(), needs_other_ranges(false)),
+            RangeAnswer::Large(_) => (Vec::new(), unreadable()),
         }
     }
 }
 
 /// The class of a command's reply, as far as the router acts on it. Not for the replies of scripts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum ReplyCategory {
     /// A null of either protocol: there was nothing.
     Nothing,
     /// A key holds another type.
@@ -93,22 +93,22 @@ pub enum Verdict {
     Value,
 }
 
-impl Verdict {
+impl ReplyCategory {
     /// Decodes a reply in RESP.
-    pub fn of(reply: &[u8]) -> Verdict {
+    pub fn of(reply: &[u8]) -> ReplyCategory {
         match reply {
-            b"*-1\r\n" | b"$-1\r\n" | b"_\r\n" => Verdict::Nothing,
+            b"*-1\r\n" | b"$-1\r\n" | b"_\r\n" => ReplyCategory::Nothing,
             [b'-', error @ ..] => match error.split(|byte| *byte == b' ').next() {
-                Some(b"WRONGTYPE") => Verdict::WrongType,
-                Some(b"NOGROUP") => Verdict::NoGroup,
-                _ => Verdict::Failed,
+                Some(b"WRONGTYPE") => ReplyCategory::WrongType,
+                Some(b"NOGROUP") => ReplyCategory::NoGroup,
+                _ => ReplyCategory::Failed,
             },
-            _ => Verdict::Value,
+            _ => ReplyCategory::Value,
         }
     }
 }
 
-/// Encodes a reply with messages, each of which is [encoded](Message::encode).
+/// Encodes a reply with messages, each of which is [encoded](ScriptMessage::encode).
 pub(crate) fn done(messages: &[Bytes], reply: Bytes) -> Bytes {
     if messages.is_empty() && !reads_as_other_ranges(&reply) {
         return reply;
@@ -141,7 +141,10 @@ mod tests {
     #[test]
     fn no_reply_is_taken_for_a_status() {
         let outside = CommandError::OutsideRange.to_reply();
-        assert_eq!(Answer::decode(outside.clone()), Answer::NeedsOtherRanges);
+        assert_eq!(
+            RangeAnswer::decode(outside.clone()),
+            RangeAnswer::NeedsOtherRanges
+        );
         for reply in [
             outside,
             SORT_NEEDS_OTHER_RANGES.into(),
@@ -149,13 +152,13 @@ mod tests {
             reply::error("ERR x"),
         ] {
             assert_eq!(
-                Answer::decode(done(&[], reply.clone())),
-                Answer::Done(reply.clone())
+                RangeAnswer::decode(done(&[], reply.clone())),
+                RangeAnswer::Done(reply.clone())
             );
-            let with = done(&[Message::Turn.encode()], reply.clone());
+            let with = done(&[ScriptMessage::Turn.encode()], reply.clone());
             assert_eq!(
-                Answer::decode(with),
-                Answer::WithMessages(vec![Message::Turn], reply)
+                RangeAnswer::decode(with),
+                RangeAnswer::WithMessages(vec![ScriptMessage::Turn], reply)
             );
         }
     }

@@ -1,7 +1,7 @@
 //! Parsed expressions.
 
 use super::path::Path;
-use crate::value::Value;
+use crate::value::DynamoValue;
 
 /// An operand of a condition.
 #[derive(Clone, PartialEq, Debug)]
@@ -9,7 +9,7 @@ pub enum Operand {
     /// An attribute, or a part of one.
     Path(Path),
     /// A `:placeholder`.
-    Value(Value),
+    Value(DynamoValue),
     /// `size(path)`.
     Size(Path),
 }
@@ -119,7 +119,7 @@ pub enum SetOperand {
     /// An attribute, or a part of one.
     Path(Path),
     /// A `:placeholder`.
-    Value(Value),
+    Value(DynamoValue),
     /// `if_not_exists(path, otherwise)`.
     IfNotExists(Path, Box<SetOperand>),
     /// `list_append(a, b)`.
@@ -138,9 +138,9 @@ pub struct Update {
     /// `REMOVE path`.
     pub remove: Vec<Path>,
     /// `ADD path :value`: numbers and sets.
-    pub add: Vec<(Path, Value)>,
+    pub add: Vec<(Path, DynamoValue)>,
     /// `DELETE path :value`: sets.
-    pub delete: Vec<(Path, Value)>,
+    pub delete: Vec<(Path, DynamoValue)>,
 }
 
 impl Update {

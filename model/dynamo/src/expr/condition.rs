@@ -4,7 +4,7 @@
 
 use super::ast::{Comparator, Condition, Operand};
 use crate::number::Number;
-use crate::value::{Item, Value};
+use crate::value::{DynamoValue, Item};
 use rangekv_model::time_budget;
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -33,8 +33,8 @@ pub fn holds(condition: &Condition, item: &Item) -> bool {
         Condition::Type(a, name) => operand(a, item).is_some_and(|v| v.type_name() == name),
         Condition::BeginsWith(a, b) => match (operand(a, item), operand(b, item)) {
             (Some(a), Some(b)) => match (&*a, &*b) {
-                (Value::S(a), Value::S(b)) => a.starts_with(&**b),
-                (Value::B(a), Value::B(b)) => a.starts_with(b),
+                (DynamoValue::S(a), DynamoValue::S(b)) => a.starts_with(&**b),
+                (DynamoValue::B(a), DynamoValue::B(b)) => a.starts_with(b),
                 _ => false,
             },
             _ => false,
@@ -49,18 +49,22 @@ pub fn holds(condition: &Condition, item: &Item) -> bool {
     }
 }
 
-fn operand<'a>(operand: &'a Operand, item: &'a Item) -> Option<Cow<'a, Value>> {
+fn operand<'a>(operand: &'a Operand, item: &'a Item) -> Option<Cow<'a, DynamoValue>> {
     match operand {
         Operand::Path(path) => path.find(item).map(Cow::Borrowed),
         Operand::Value(value) => Some(Cow::Borrowed(value)),
         Operand::Size(path) => {
             let length = path.find(item)?.length()?;
-            Some(Cow::Owned(Value::N(Number::from(length))))
+            Some(Cow::Owned(DynamoValue::N(Number::from(length))))
         }
     }
 }
 
-fn compare(comparator: Comparator, a: Option<Cow<'_, Value>>, b: Option<Cow<'_, Value>>) -> bool {
+fn compare(
+    comparator: Comparator,
+    a: Option<Cow<'_, DynamoValue>>,
+    b: Option<Cow<'_, DynamoValue>>,
+) -> bool {
     let (Some(a), Some(b)) = (a, b) else {
         return comparator == Comparator::Ne;
     };
@@ -76,14 +80,14 @@ fn compare(comparator: Comparator, a: Option<Cow<'_, Value>>, b: Option<Cow<'_, 
 }
 
 /// Whether a string or binary contains `b`, or a list or set has the element `b`.
-fn contains(a: &Value, b: &Value) -> bool {
+fn contains(a: &DynamoValue, b: &DynamoValue) -> bool {
     match (a, b) {
-        (Value::S(a), Value::S(b)) => a.contains(&**b),
-        (Value::B(a), Value::B(b)) => memchr::memmem::find(a, b).is_some(),
-        (Value::L(list), b) => list.contains(b),
-        (Value::Ss(set), Value::S(b)) => set.contains(b),
-        (Value::Ns(set), Value::N(b)) => set.contains(b),
-        (Value::Bs(set), Value::B(b)) => set.contains(b),
+        (DynamoValue::S(a), DynamoValue::S(b)) => a.contains(&**b),
+        (DynamoValue::B(a), DynamoValue::B(b)) => memchr::memmem::find(a, b).is_some(),
+        (DynamoValue::L(list), b) => list.contains(b),
+        (DynamoValue::Ss(set), DynamoValue::S(b)) => set.contains(b),
+        (DynamoValue::Ns(set), DynamoValue::N(b)) => set.contains(b),
+        (DynamoValue::Bs(set), DynamoValue::B(b)) => set.contains(b),
         _ => false,
     }
 }

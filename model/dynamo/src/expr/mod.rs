@@ -12,7 +12,7 @@ pub mod path;
 mod reserved_words;
 pub mod update;
 
-use super::value::Value;
+use super::value::DynamoValue;
 use ast::{Condition, Update};
 use path::Path;
 use std::cell::RefCell;
@@ -92,13 +92,13 @@ pub struct Placeholders {
     /// By placeholder, `#` included.
     pub names: BTreeMap<String, String>,
     /// By placeholder, `:` included.
-    pub values: BTreeMap<String, Value>,
+    pub values: BTreeMap<String, DynamoValue>,
     used: RefCell<BTreeSet<String>>,
 }
 
 impl Placeholders {
     /// Placeholders that were not used yet.
-    pub fn new(names: BTreeMap<String, String>, values: BTreeMap<String, Value>) -> Self {
+    pub fn new(names: BTreeMap<String, String>, values: BTreeMap<String, DynamoValue>) -> Self {
         Placeholders {
             names,
             values,
@@ -112,7 +112,7 @@ impl Placeholders {
         Some(name)
     }
 
-    fn value(&self, placeholder: &str) -> Option<&Value> {
+    fn value(&self, placeholder: &str) -> Option<&DynamoValue> {
         let value = self.values.get(placeholder)?;
         self.used.borrow_mut().insert(placeholder.to_owned());
         Some(value)

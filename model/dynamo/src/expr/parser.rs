@@ -6,11 +6,11 @@
 
 use super::ast::{Comparator, Condition, Operand, SetOperand, Update};
 use super::lexer::{tokens, Token, TokenKind};
-use super::path::{Clash, Path, PathStep};
+use super::path::{Path, PathConflict, PathStep};
 use super::reserved_words::is_reserved;
 use super::{ExpressionKind, Placeholders, BYTES_MAX, OPERATORS_MAX};
 use crate::number::Number;
-use crate::value::{Value, DEPTH_MAX};
+use crate::value::{DynamoValue, DEPTH_MAX};
 use std::cmp::Ordering;
 
 /// How deep parentheses and functions may be nested in an operand. There is a bound because the parser recurses.
@@ -22,7 +22,7 @@ const IN_MAX: usize = 100;
 
 /// The kind of an error, in the order in which errors are reported.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Grade {
+enum ErrorPriority {
     Reserved,
     Meaning,
     Clash,
@@ -41,30 +41,30 @@ const CONDITION_FUNCTIONS: [&str; 6] = [
 const UPDATE_FUNCTIONS: [&str; 2] = ["if_not_exists", "list_append"];
 
 /// A part of a condition, before its use is known.
-enum Term<'a> {
+enum ConditionTerm<'a> {
     Operand(Operand),
     /// A function and its name.
-    Call(&'a str, Called),
+    Call(&'a str, FunctionResult),
 }
 
 /// The operators within one pair of parentheses that wait for their right side.
 #[derive(Default)]
-struct Group {
+struct ParenthesisGroup {
     before_or: Option<Box<Condition>>,
     before_and: Option<Box<Condition>>,
     nots: usize,
 }
 
 /// The result of a function.
-enum Called {
+enum FunctionResult {
     Truth(Condition),
     Value(Operand),
 }
 
 /// Why an expression can't be parsed. A syntax error has its whole text here.
-pub struct Failed(String);
+pub struct ExpressionError(String);
 
-type Parsed<T> = Result<T, Failed>;
+type ExpressionResult<T> = Result<T, ExpressionError>;
 
 /// A recursive descent parser for one expression.
 pub struct Parser<'a> {
@@ -73,7 +73,7 @@ pub struct Parser<'a> {
     next: usize,
     placeholders: &'a Placeholders,
     nesting: usize,
-    problem: Option<(Grade, String)>,
+    problem: Option<(ErrorPriority, String)>,
 }
 
 /// Parses all of `text` by `rule`.
@@ -81,7 +81,7 @@ pub fn parse<'a, T>(
     kind: ExpressionKind,
     text: &'a str,
     placeholders: &'a Placeholders,
-    rule: impl Fn(&mut Parser<'a>) -> Parsed<T>,
+    rule: impl Fn(&mut Parser<'a>) -> ExpressionResult<T>,
 ) -> Result<T, String> {
     let invalid = |why: String| format!("Invalid {}: {why}", kind.name());
     if text.is_empty() {
@@ -104,7 +104,7 @@ pub fn parse<'a, T>(
     });
     match (parsed, parser.problem) {
         (Ok(parsed), None) => Ok(parsed),
-        (Err(Failed(why)), _) | (_, Some((_, why))) => Err(invalid(why)),
+        (Err(ExpressionError(why)), _) | (_, Some((_, why))) => Err(invalid(why)),
     }
 }
 
@@ -144,7 +144,7 @@ impl<'a> Parser<'a> {
         word
     }
 
-    fn symbol(&mut self, symbol: &str) -> Parsed<()> {
+    fn symbol(&mut self, symbol: &str) -> ExpressionResult<()> {
         if self.accept(symbol) {
             Ok(())
         } else {
@@ -169,7 +169,7 @@ impl<'a> Parser<'a> {
     }
 
     /// The error at the next token, with its neighbours.
-    fn syntax(&self) -> Failed {
+    fn syntax(&self) -> ExpressionError {
         let token = match self.peek().kind {
             TokenKind::End => "<EOF>",
             _ => self.word(),
@@ -179,12 +179,12 @@ impl<'a> Parser<'a> {
             .at
             .end;
         let near = &self.text[from..to];
-        Failed(format!(
+        ExpressionError(format!(
             "Syntax error; token: \"{token}\", near: \"{near}\""
         ))
     }
 
-    fn note(&mut self, grade: Grade, why: String) {
+    fn note(&mut self, grade: ErrorPriority, why: String) {
         if self
             .problem
             .as_ref()
@@ -194,7 +194,10 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn nested<T>(&mut self, rule: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
+    fn nested<T>(
+        &mut self,
+        rule: impl FnOnce(&mut Self) -> ExpressionResult<T>,
+    ) -> ExpressionResult<T> {
         if self.nesting == NESTING_MAX {
             return Err(too_deep(NESTING_MAX));
         }
@@ -208,9 +211,9 @@ impl<'a> Parser<'a> {
 
     /// `a OR b`, `a AND b`, `NOT a`, and everything that binds more tightly. Open parentheses are kept in a list:
     /// hundreds of them would not fit on the stack.
-    pub fn condition(&mut self) -> Parsed<Condition> {
+    pub fn condition(&mut self) -> ExpressionResult<Condition> {
         let mut outer = Vec::new();
-        let mut group = Group::default();
+        let mut group = ParenthesisGroup::default();
         loop {
             while self.keyword("NOT") {
                 group.nots += 1;
@@ -235,7 +238,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Gives the operators of `group` their right side. Returns the whole group, unless another operator follows.
-    fn extend(&mut self, group: &mut Group, mut right: Condition) -> Option<Condition> {
+    fn extend(&mut self, group: &mut ParenthesisGroup, mut right: Condition) -> Option<Condition> {
         for _ in 0..std::mem::take(&mut group.nots) {
             right = Condition::Not(right.into());
         }
@@ -256,7 +259,10 @@ impl<'a> Parser<'a> {
         Some(right)
     }
 
-    fn parentheses<T>(&mut self, rule: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
+    fn parentheses<T>(
+        &mut self,
+        rule: impl FnOnce(&mut Self) -> ExpressionResult<T>,
+    ) -> ExpressionResult<T> {
         let open = self.next;
         self.symbol("(")?;
         let inner = self.nested(rule)?;
@@ -265,12 +271,14 @@ impl<'a> Parser<'a> {
     }
 
     /// Closes the parenthesis at token `open`, and refuses `(( … ))`.
-    fn close(&mut self, open: usize) -> Parsed<()> {
+    fn close(&mut self, open: usize) -> ExpressionResult<()> {
         let close = self.next;
         self.symbol(")")?;
         let doubled = self.text_of(open + 1) == "(" && self.text_of(close - 1) == ")";
         if doubled && self.closes(open + 1) == close - 1 {
-            Err(Failed("The expression has redundant parentheses;".into()))
+            Err(ExpressionError(
+                "The expression has redundant parentheses;".into(),
+            ))
         } else {
             Ok(())
         }
@@ -316,7 +324,7 @@ impl<'a> Parser<'a> {
             && !self.is_keyword("IN")
     }
 
-    fn predicate(&mut self) -> Parsed<Condition> {
+    fn predicate(&mut self) -> ExpressionResult<Condition> {
         let left = self.term()?;
         if self.keyword("BETWEEN") {
             let left = self.as_operand(left);
@@ -334,7 +342,7 @@ impl<'a> Parser<'a> {
             if list.len() > IN_MAX {
                 let count = list.len();
                 let why = format!("The IN operator is provided with too many operands; number of operands: {count}");
-                self.note(Grade::Meaning, why);
+                self.note(ErrorPriority::Meaning, why);
             }
             list.iter()
                 .for_each(|other| self.distinct("IN", &left, other));
@@ -342,12 +350,12 @@ impl<'a> Parser<'a> {
         }
         let Some(comparator) = comparator(self.word()) else {
             return match left {
-                Term::Call(_, Called::Truth(condition)) => Ok(condition),
-                Term::Call(name, Called::Value(_)) => {
+                ConditionTerm::Call(_, FunctionResult::Truth(condition)) => Ok(condition),
+                ConditionTerm::Call(name, FunctionResult::Value(_)) => {
                     self.misused(name);
                     Ok(unread())
                 }
-                Term::Operand(_) => Err(self.syntax()),
+                ConditionTerm::Operand(_) => Err(self.syntax()),
             };
         };
         self.take();
@@ -363,7 +371,7 @@ impl<'a> Parser<'a> {
     }
 
     /// `(a, b, …)`, at least one.
-    fn arguments(&mut self) -> Parsed<Vec<Operand>> {
+    fn arguments(&mut self) -> ExpressionResult<Vec<Operand>> {
         self.symbol("(")?;
         let mut arguments = vec![self.operand()?];
         while self.accept(",") {
@@ -373,7 +381,7 @@ impl<'a> Parser<'a> {
         Ok(arguments)
     }
 
-    fn call(&mut self) -> Parsed<Term<'a>> {
+    fn call(&mut self) -> ExpressionResult<ConditionTerm<'a>> {
         let name = self.take();
         let arguments = self.nested(Self::arguments)?;
         let count = arguments.len();
@@ -382,17 +390,26 @@ impl<'a> Parser<'a> {
             "attribute_type" | "begins_with" | "contains" => 2,
             _ => {
                 self.unknown(name, &UPDATE_FUNCTIONS, "a condition");
-                return Ok(Term::Call(name, Called::Truth(unread())));
+                return Ok(ConditionTerm::Call(name, FunctionResult::Truth(unread())));
             }
         };
         if count != expected {
             self.wrong_count(name, count);
         }
         let mut arguments = arguments.into_iter();
-        let mut next = || arguments.next().unwrap_or(Operand::Value(Value::Null));
+        let mut next = || {
+            arguments
+                .next()
+                .unwrap_or(Operand::Value(DynamoValue::Null))
+        };
         let first = next();
         let condition = match name {
-            "size" => return Ok(Term::Call(name, Called::Value(self.size_of(first)))),
+            "size" => {
+                return Ok(ConditionTerm::Call(
+                    name,
+                    FunctionResult::Value(self.size_of(first)),
+                ))
+            }
             "attribute_exists" => Condition::Exists(self.path_argument(name, first)),
             "attribute_not_exists" => Condition::NotExists(self.path_argument(name, first)),
             "attribute_type" => {
@@ -413,7 +430,7 @@ impl<'a> Parser<'a> {
                 Condition::Contains(first, second)
             }
         };
-        Ok(Term::Call(name, Called::Truth(condition)))
+        Ok(ConditionTerm::Call(name, FunctionResult::Truth(condition)))
     }
 
     /// Notes a function that expressions of this kind don't have. `elsewhere` has the functions of the other kind.
@@ -423,21 +440,21 @@ impl<'a> Parser<'a> {
         } else {
             format!("Invalid function name; function: {name}")
         };
-        self.note(Grade::Meaning, why);
+        self.note(ErrorPriority::Meaning, why);
     }
 
     fn misused(&mut self, name: &str) {
         let why = format!(
             "The function is not allowed to be used this way in an expression; function: {name}"
         );
-        self.note(Grade::Meaning, why);
+        self.note(ErrorPriority::Meaning, why);
     }
 
     fn wrong_count(&mut self, name: &str, count: usize) {
         let why = format!(
             "Incorrect number of operands for operator or function; operator or function: {name}, number of operands: {count}"
         );
-        self.note(Grade::Meaning, why);
+        self.note(ErrorPriority::Meaning, why);
     }
 
     fn path_argument(&mut self, name: &str, operand: Operand) -> Path {
@@ -446,25 +463,27 @@ impl<'a> Parser<'a> {
         }
         let why =
             format!("Operator or function requires a document path; operator or function: {name}");
-        self.note(Grade::Meaning, why);
+        self.note(ErrorPriority::Meaning, why);
         Path::of("")
     }
 
     fn type_name(&mut self, operand: &Operand) -> String {
         const TYPES: [&str; 10] = ["S", "SS", "N", "NS", "B", "BS", "BOOL", "NULL", "L", "M"];
         match operand {
-            Operand::Value(Value::S(name)) if TYPES.contains(&&**name) => return name.clone(),
-            Operand::Value(Value::S(name)) => {
+            Operand::Value(DynamoValue::S(name)) if TYPES.contains(&&**name) => {
+                return name.clone()
+            }
+            Operand::Value(DynamoValue::S(name)) => {
                 let why = format!(
                     "Invalid attribute type name found; type: {name}, valid types: {{{}}}",
                     TYPES.join(",")
                 );
-                self.note(Grade::Meaning, why);
+                self.note(ErrorPriority::Meaning, why);
             }
             Operand::Path(_) => {
                 // DynamoDB names all its types, even those that no client can write.
                 let why = "Incorrect operand type for operator or function; operator or function: attribute_type, operand type: {S,SS,N,NS,B,BS,BOOL,NULL,L,M,HD,DOUBLE,FLOAT,HDS,FS,DOUBLESET,DICT,DECIMAL,INT,DECIMALSET,INTSET}";
-                self.note(Grade::Meaning, why.into());
+                self.note(ErrorPriority::Meaning, why.into());
             }
             other => self.check_type("attribute_type", other, &["S"]),
         }
@@ -485,7 +504,7 @@ impl<'a> Parser<'a> {
             let why = format!(
                 "Incorrect operand type for operator or function; operator or function: {name}, operand type: {found}"
             );
-            self.note(Grade::Meaning, why);
+            self.note(ErrorPriority::Meaning, why);
         }
     }
 
@@ -514,7 +533,7 @@ impl<'a> Parser<'a> {
             ),
             _ => return,
         };
-        self.note(Grade::Meaning, why);
+        self.note(ErrorPriority::Meaning, why);
     }
 
     fn distinct(&mut self, name: &str, first: &Operand, other: &Operand) {
@@ -522,19 +541,20 @@ impl<'a> Parser<'a> {
             let why = format!(
                 "The first operand must be distinct from the remaining operands for this operator or function; operator: {name}, first operand: {path}"
             );
-            self.note(Grade::Meaning, why);
+            self.note(ErrorPriority::Meaning, why);
         }
     }
 
-    fn operand(&mut self) -> Parsed<Operand> {
+    fn operand(&mut self) -> ExpressionResult<Operand> {
         let term = self.term()?;
         Ok(self.as_operand(term))
     }
 
-    fn as_operand(&mut self, term: Term<'_>) -> Operand {
+    fn as_operand(&mut self, term: ConditionTerm<'_>) -> Operand {
         match term {
-            Term::Operand(operand) | Term::Call(_, Called::Value(operand)) => operand,
-            Term::Call(name, Called::Truth(_)) => {
+            ConditionTerm::Operand(operand)
+            | ConditionTerm::Call(_, FunctionResult::Value(operand)) => operand,
+            ConditionTerm::Call(name, FunctionResult::Truth(_)) => {
                 self.misused(name);
                 Operand::Path(Path::of(""))
             }
@@ -542,14 +562,14 @@ impl<'a> Parser<'a> {
     }
 
     /// A path, a placeholder or a function, perhaps in parentheses.
-    fn term(&mut self) -> Parsed<Term<'a>> {
+    fn term(&mut self) -> ExpressionResult<ConditionTerm<'a>> {
         if self.is_symbol("(") {
             return self.parentheses(Self::term);
         }
         if self.is_call() {
             return self.call();
         }
-        Ok(Term::Operand(match self.peek().kind {
+        Ok(ConditionTerm::Operand(match self.peek().kind {
             TokenKind::Value => Operand::Value(self.value()?),
             _ => Operand::Path(self.path()?),
         }))
@@ -558,16 +578,16 @@ impl<'a> Parser<'a> {
     fn size_of(&mut self, operand: Operand) -> Operand {
         let value = match operand {
             Operand::Path(path) => return Operand::Size(path),
-            Operand::Size(_) => Value::N(Number::ZERO),
+            Operand::Size(_) => DynamoValue::N(Number::ZERO),
             Operand::Value(value) => value,
         };
         if value.length().is_none() {
             self.check_value("size", value.type_name(), &[]);
         }
-        Operand::Value(Value::N(Number::from(value.length().unwrap_or(0))))
+        Operand::Value(DynamoValue::N(Number::from(value.length().unwrap_or(0))))
     }
 
-    fn value(&mut self) -> Parsed<Value> {
+    fn value(&mut self) -> ExpressionResult<DynamoValue> {
         if self.peek().kind != TokenKind::Value {
             return Err(self.syntax());
         }
@@ -576,14 +596,14 @@ impl<'a> Parser<'a> {
             Some(value) => value.clone(),
             None => {
                 let why = format!("An expression attribute value used in expression is not defined; attribute value: {placeholder}");
-                self.note(Grade::Meaning, why);
+                self.note(ErrorPriority::Meaning, why);
                 // All checks accept this type.
-                Value::S(String::new())
+                DynamoValue::S(String::new())
             }
         })
     }
 
-    fn path(&mut self) -> Parsed<Path> {
+    fn path(&mut self) -> ExpressionResult<Path> {
         let mut path = Path::of(self.name()?);
         loop {
             if self.accept(".") {
@@ -604,19 +624,19 @@ impl<'a> Parser<'a> {
         if levels > DEPTH_MAX {
             let why =
                 format!("The document path has too many nesting levels; nesting levels: {levels}");
-            self.note(Grade::Meaning, why);
+            self.note(ErrorPriority::Meaning, why);
         }
         Ok(path)
     }
 
-    fn name(&mut self) -> Parsed<String> {
+    fn name(&mut self) -> ExpressionResult<String> {
         match self.peek().kind {
             TokenKind::Word => {
                 let name = self.take();
                 if is_reserved(name) {
                     let why =
                         format!("Attribute name is a reserved keyword; reserved keyword: {name}");
-                    self.note(Grade::Reserved, why);
+                    self.note(ErrorPriority::Reserved, why);
                 }
                 Ok(name.to_owned())
             }
@@ -626,7 +646,7 @@ impl<'a> Parser<'a> {
                     Some(name) => Ok(name.clone()),
                     None => {
                         let why = format!("An expression attribute name used in the document path is not defined; attribute name: {placeholder}");
-                        self.note(Grade::Meaning, why);
+                        self.note(ErrorPriority::Meaning, why);
                         Ok(placeholder.to_owned())
                     }
                 }
@@ -638,7 +658,7 @@ impl<'a> Parser<'a> {
     // ---- Projections
 
     /// `path, path, …`.
-    pub fn projection(&mut self) -> Parsed<Vec<Path>> {
+    pub fn projection(&mut self) -> ExpressionResult<Vec<Path>> {
         let mut paths = vec![self.path()?];
         while self.accept(",") {
             paths.push(self.path()?);
@@ -651,12 +671,12 @@ impl<'a> Parser<'a> {
         for (i, one) in paths.iter().enumerate() {
             for two in &paths[i + 1..] {
                 let clash = match one.clash(two) {
-                    Some(Clash::Overlap) => "overlap",
-                    Some(Clash::Conflict) => "conflict",
+                    Some(PathConflict::Overlap) => "overlap",
+                    Some(PathConflict::Conflict) => "conflict",
                     None => continue,
                 };
                 let why = format!("Two document paths {clash} with each other; must remove or rewrite one of these paths; path one: {one}, path two: {two}");
-                return self.note(Grade::Clash, why);
+                return self.note(ErrorPriority::Clash, why);
             }
         }
     }
@@ -664,7 +684,7 @@ impl<'a> Parser<'a> {
     // ---- Updates
 
     /// `SET …`, `REMOVE …`, `ADD …`, `DELETE …`, each once, in any order.
-    pub fn update(&mut self) -> Parsed<Update> {
+    pub fn update(&mut self) -> ExpressionResult<Update> {
         let mut update = Update::default();
         let mut seen = Vec::new();
         while self.peek().kind != TokenKind::End {
@@ -685,7 +705,7 @@ impl<'a> Parser<'a> {
                 let why = format!(
                     "The \"{section}\" section can only be used once in an update expression;"
                 );
-                self.note(Grade::Meaning, why);
+                self.note(ErrorPriority::Meaning, why);
             }
             seen.push(section);
         }
@@ -697,7 +717,7 @@ impl<'a> Parser<'a> {
         Ok(update)
     }
 
-    fn clause(&mut self, section: &str, update: &mut Update) -> Parsed<()> {
+    fn clause(&mut self, section: &str, update: &mut Update) -> ExpressionResult<()> {
         let path = self.path()?;
         match section {
             "SET" => {
@@ -711,9 +731,15 @@ impl<'a> Parser<'a> {
                 let fits = match section {
                     "ADD" => matches!(
                         value,
-                        Value::N(_) | Value::Ss(_) | Value::Ns(_) | Value::Bs(_)
+                        DynamoValue::N(_)
+                            | DynamoValue::Ss(_)
+                            | DynamoValue::Ns(_)
+                            | DynamoValue::Bs(_)
                     ),
-                    _ => matches!(value, Value::Ss(_) | Value::Ns(_) | Value::Bs(_)),
+                    _ => matches!(
+                        value,
+                        DynamoValue::Ss(_) | DynamoValue::Ns(_) | DynamoValue::Bs(_)
+                    ),
                 };
                 if !fits {
                     let why = format!(
@@ -721,7 +747,7 @@ impl<'a> Parser<'a> {
                         long_type(&value),
                         if section == "ADD" { "ALLOWED_FOR_ADD_OPERAND" } else { "ALLOWED_FOR_DELETE_OPERAND" },
                     );
-                    self.note(Grade::Meaning, why);
+                    self.note(ErrorPriority::Meaning, why);
                 }
                 match section {
                     "ADD" => update.add.push((path, value)),
@@ -732,7 +758,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    fn set_value(&mut self) -> Parsed<SetOperand> {
+    fn set_value(&mut self) -> ExpressionResult<SetOperand> {
         let left = self.set_operand()?;
         let symbol = match self.word() {
             symbol @ ("+" | "-") => symbol,
@@ -761,7 +787,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn set_operand(&mut self) -> Parsed<SetOperand> {
+    fn set_operand(&mut self) -> ExpressionResult<SetOperand> {
         if self.is_symbol("(") {
             return self.parentheses(Self::set_value);
         }
@@ -790,7 +816,7 @@ impl<'a> Parser<'a> {
         let mut arguments = arguments.into_iter();
         let (Some(first), Some(second), 2) = (arguments.next(), arguments.next(), count) else {
             self.wrong_count(name, count);
-            return Ok(SetOperand::Value(Value::Null));
+            return Ok(SetOperand::Value(DynamoValue::Null));
         };
         if name == "list_append" {
             for operand in [&first, &second] {
@@ -806,15 +832,15 @@ impl<'a> Parser<'a> {
                 let why = format!(
                     "Operator or function requires a document path; operator or function: {name}"
                 );
-                self.note(Grade::Meaning, why);
+                self.note(ErrorPriority::Meaning, why);
                 Ok(second)
             }
         }
     }
 }
 
-fn too_deep(allowed: usize) -> Failed {
-    Failed(format!(
+fn too_deep(allowed: usize) -> ExpressionError {
+    ExpressionError(format!(
         "The expression is nested too deeply; allowed: {allowed}"
     ))
 }
@@ -837,25 +863,25 @@ fn comparator(symbol: &str) -> Option<Comparator> {
 }
 
 /// A scalar as errors show it.
-fn shown(value: &Value) -> String {
+fn shown(value: &DynamoValue) -> String {
     match value {
-        Value::S(s) => format!("{{S:{s}}}"),
-        Value::N(n) => format!("{{N:{n}}}"),
+        DynamoValue::S(s) => format!("{{S:{s}}}"),
+        DynamoValue::N(n) => format!("{{N:{n}}}"),
         other => format!("{{{}}}", other.type_name()),
     }
 }
 
-fn long_type(value: &Value) -> &'static str {
+fn long_type(value: &DynamoValue) -> &'static str {
     match value {
-        Value::S(_) => "STRING",
-        Value::N(_) => "NUMBER",
-        Value::B(_) => "BINARY",
-        Value::Bool(_) => "BOOLEAN",
-        Value::Null => "NULL",
-        Value::L(_) => "LIST",
-        Value::M(_) => "MAP",
-        Value::Ss(_) => "STRING_SET",
-        Value::Ns(_) => "NUMBER_SET",
-        Value::Bs(_) => "BINARY_SET",
+        DynamoValue::S(_) => "STRING",
+        DynamoValue::N(_) => "NUMBER",
+        DynamoValue::B(_) => "BINARY",
+        DynamoValue::Bool(_) => "BOOLEAN",
+        DynamoValue::Null => "NULL",
+        DynamoValue::L(_) => "LIST",
+        DynamoValue::M(_) => "MAP",
+        DynamoValue::Ss(_) => "STRING_SET",
+        DynamoValue::Ns(_) => "NUMBER_SET",
+        DynamoValue::Bs(_) => "BINARY_SET",
     }
 }

@@ -1,6 +1,6 @@
 //! Document paths: `a.b[3].c`.
 
-use crate::value::{Item, Value};
+use crate::value::{DynamoValue, Item};
 use std::fmt;
 
 /// A step into a document.
@@ -23,7 +23,7 @@ pub struct Path {
 
 /// The kind of conflict between two paths.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Clash {
+pub enum PathConflict {
     /// One is the beginning of the other, or both are the same.
     Overlap,
     /// One continues with a name where the other has an index.
@@ -40,12 +40,12 @@ impl Path {
     }
 
     /// The value that the path leads to.
-    pub fn find<'a>(&self, item: &'a Item) -> Option<&'a Value> {
+    pub fn find<'a>(&self, item: &'a Item) -> Option<&'a DynamoValue> {
         let mut value = item.get(&self.attribute)?;
         for step in &self.steps {
             value = match (step, value) {
-                (PathStep::Name(name), Value::M(map)) => map.get(name)?,
-                (PathStep::Index(index), Value::L(list)) => list.get(*index)?,
+                (PathStep::Name(name), DynamoValue::M(map)) => map.get(name)?,
+                (PathStep::Index(index), DynamoValue::L(list)) => list.get(*index)?,
                 _ => return None,
             };
         }
@@ -53,7 +53,7 @@ impl Path {
     }
 
     /// How the paths conflict; `None` if both may be in one update or projection.
-    pub fn clash(&self, other: &Path) -> Option<Clash> {
+    pub fn clash(&self, other: &Path) -> Option<PathConflict> {
         if self.attribute != other.attribute {
             return None;
         }
@@ -61,11 +61,11 @@ impl Path {
             match (a, b) {
                 _ if a == b => {}
                 (PathStep::Name(_), PathStep::Index(_))
-                | (PathStep::Index(_), PathStep::Name(_)) => return Some(Clash::Conflict),
+                | (PathStep::Index(_), PathStep::Name(_)) => return Some(PathConflict::Conflict),
                 _ => return None,
             }
         }
-        Some(Clash::Overlap)
+        Some(PathConflict::Overlap)
     }
 }
 
@@ -85,7 +85,7 @@ impl fmt::Display for Path {
 
 /// The parts of `item` that `paths` lead to. Selected elements of a list keep their order, without gaps.
 pub fn project(item: &Item, paths: &[Path]) -> Item {
-    let mut tree = Tree::default();
+    let mut tree = PathTree::default();
     for path in paths {
         let mut node = tree.child(PathStep::Name(path.attribute.clone()));
         for step in &path.steps {
@@ -101,37 +101,37 @@ pub fn project(item: &Item, paths: &[Path]) -> Item {
 }
 
 #[derive(Default)]
-struct Tree {
+struct PathTree {
     whole: bool,
-    children: std::collections::BTreeMap<PathStep, Tree>,
+    children: std::collections::BTreeMap<PathStep, PathTree>,
 }
 
-impl Tree {
-    fn child(&mut self, step: PathStep) -> &mut Tree {
+impl PathTree {
+    fn child(&mut self, step: PathStep) -> &mut PathTree {
         self.children.entry(step).or_default()
     }
 
     /// `None` if nothing is there.
-    fn pick(&self, value: &Value) -> Option<Value> {
+    fn pick(&self, value: &DynamoValue) -> Option<DynamoValue> {
         if self.whole {
             return Some(value.clone());
         }
         match value {
-            Value::M(map) => {
+            DynamoValue::M(map) => {
                 let kept = self.children.iter().filter_map(|(step, node)| match step {
                     PathStep::Name(name) => Some((name.clone(), node.pick(map.get(name)?)?)),
                     PathStep::Index(_) => None,
                 });
                 let kept: std::collections::BTreeMap<_, _> = kept.collect();
-                (!kept.is_empty()).then_some(Value::M(kept))
+                (!kept.is_empty()).then_some(DynamoValue::M(kept))
             }
-            Value::L(list) => {
+            DynamoValue::L(list) => {
                 let kept = self.children.iter().filter_map(|(step, node)| match step {
                     PathStep::Index(index) => node.pick(list.get(*index)?),
                     PathStep::Name(_) => None,
                 });
                 let kept: Vec<_> = kept.collect();
-                (!kept.is_empty()).then_some(Value::L(kept))
+                (!kept.is_empty()).then_some(DynamoValue::L(kept))
             }
             _ => None,
         }

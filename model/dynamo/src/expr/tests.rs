@@ -5,19 +5,19 @@ use crate::number::Number;
 use crate::value::Item;
 use proptest::prelude::*;
 
-fn s(text: &str) -> Value {
-    Value::S(text.into())
+fn s(text: &str) -> DynamoValue {
+    DynamoValue::S(text.into())
 }
 
-fn n(text: &str) -> Value {
-    Value::N(Number::parse(text).expect("a number"))
+fn n(text: &str) -> DynamoValue {
+    DynamoValue::N(Number::parse(text).expect("a number"))
 }
 
-fn ss(texts: &[&str]) -> Value {
-    Value::Ss(texts.iter().map(|t| t.to_string()).collect())
+fn ss(texts: &[&str]) -> DynamoValue {
+    DynamoValue::Ss(texts.iter().map(|t| t.to_string()).collect())
 }
 
-fn map<const N: usize>(entries: [(&str, Value); N]) -> BTreeMap<String, Value> {
+fn map<const N: usize>(entries: [(&str, DynamoValue); N]) -> BTreeMap<String, DynamoValue> {
     entries
         .into_iter()
         .map(|(k, v)| (k.to_owned(), v))
@@ -31,17 +31,17 @@ fn item() -> Item {
         ("txt", s("hello")),
         ("wide", s("ä😀")),
         ("tags", ss(&["x", "y"])),
-        ("flag", Value::Bool(true)),
-        ("nothing", Value::Null),
+        ("flag", DynamoValue::Bool(true)),
+        ("nothing", DynamoValue::Null),
         (
             "lst",
-            Value::L(vec![n("1"), s("two"), Value::L(vec![n("3")])]),
+            DynamoValue::L(vec![n("1"), s("two"), DynamoValue::L(vec![n("3")])]),
         ),
         (
             "doc",
-            Value::M(map([
+            DynamoValue::M(map([
                 ("a", n("1")),
-                ("b", Value::M(map([("c", s("deep"))]))),
+                ("b", DynamoValue::M(map([("c", s("deep"))]))),
             ])),
         ),
     ])
@@ -63,8 +63,8 @@ fn placeholders() -> Placeholders {
         (":xy", ss(&["x", "y"])),
         (":N", s("N")),
         (":bad", s("NUMBER")),
-        (":true", Value::Bool(true)),
-        (":list", Value::L(vec![s("end")])),
+        (":true", DynamoValue::Bool(true)),
+        (":list", DynamoValue::L(vec![s("end")])),
     ]);
     let names = names.map(|(k, v)| (k.to_owned(), v.to_owned()));
     Placeholders::new(names.into(), values)
@@ -198,7 +198,7 @@ fn updated(text: &str) -> Result<Item, String> {
 
 #[test]
 fn an_update_that_copies_too_much_is_refused_before_it_has_the_copies() {
-    let big = Item::from([("v".into(), Value::L(vec![Value::Null; 60_000]))]);
+    let big = Item::from([("v".into(), DynamoValue::L(vec![DynamoValue::Null; 60_000]))]);
     let copies: Vec<_> = (0..290).map(|n| format!("a{n}=v")).collect();
     let parsed = parse_update(&format!("SET {}", copies.join(",")), &placeholders()).unwrap();
     let made = update::apply(&parsed, &big).map(drop);
@@ -207,7 +207,7 @@ fn an_update_that_copies_too_much_is_refused_before_it_has_the_copies() {
 
 #[test]
 fn updates() {
-    let cases: [(&str, &str, Option<Value>); 20] = [
+    let cases: [(&str, &str, Option<DynamoValue>); 20] = [
         ("SET n1 = n1 + :one", "n1", Some(n("6"))),
         ("SET n1 = :one - n1", "n1", Some(n("-4"))),
         (
@@ -219,25 +219,29 @@ fn updates() {
         (
             "SET lst = list_append(:list, lst)",
             "lst",
-            Some(Value::L(vec![
+            Some(DynamoValue::L(vec![
                 s("end"),
                 n("1"),
                 s("two"),
-                Value::L(vec![n("3")]),
+                DynamoValue::L(vec![n("3")]),
             ])),
         ),
         (
             "SET lst[1] = :n",
             "lst",
-            Some(Value::L(vec![n("1"), n("5"), Value::L(vec![n("3")])])),
+            Some(DynamoValue::L(vec![
+                n("1"),
+                n("5"),
+                DynamoValue::L(vec![n("3")]),
+            ])),
         ),
         (
             "SET lst[10] = :n, lst[9] = :one",
             "lst",
-            Some(Value::L(vec![
+            Some(DynamoValue::L(vec![
                 n("1"),
                 s("two"),
-                Value::L(vec![n("3")]),
+                DynamoValue::L(vec![n("3")]),
                 n("1"),
                 n("5"),
             ])),
@@ -245,17 +249,21 @@ fn updates() {
         (
             "SET doc.b.d = :n",
             "doc",
-            Some(Value::M(map([
+            Some(DynamoValue::M(map([
                 ("a", n("1")),
-                ("b", Value::M(map([("c", s("deep")), ("d", n("5"))]))),
+                ("b", DynamoValue::M(map([("c", s("deep")), ("d", n("5"))]))),
             ]))),
         ),
         (
             "REMOVE lst[0], lst[1]",
             "lst",
-            Some(Value::L(vec![Value::L(vec![n("3")])])),
+            Some(DynamoValue::L(vec![DynamoValue::L(vec![n("3")])])),
         ),
-        ("REMOVE doc.b", "doc", Some(Value::M(map([("a", n("1"))])))),
+        (
+            "REMOVE doc.b",
+            "doc",
+            Some(DynamoValue::M(map([("a", n("1"))]))),
+        ),
         ("REMOVE absent", "absent", None),
         ("REMOVE n1 SET fresh = n1", "fresh", Some(n("5"))),
         ("ADD n1 :six", "n1", Some(n("11"))),
@@ -264,9 +272,9 @@ fn updates() {
         (
             "ADD doc.a :one",
             "doc",
-            Some(Value::M(map([
+            Some(DynamoValue::M(map([
                 ("a", n("2")),
-                ("b", Value::M(map([("c", s("deep"))]))),
+                ("b", DynamoValue::M(map([("c", s("deep"))]))),
             ]))),
         ),
         ("DELETE tags :y", "tags", Some(ss(&["x"]))),
@@ -285,7 +293,7 @@ fn updates() {
 #[test]
 fn emptied_sets_leave_lists_as_removed_elements_do() {
     let strings = |texts: &[&str]| texts.iter().map(|text| s(text)).collect::<Vec<_>>();
-    let cases: [(&str, Vec<Value>); 8] = [
+    let cases: [(&str, Vec<DynamoValue>); 8] = [
         ("DELETE bags[0] :y", {
             vec![s("one"), ss(&["x", "y"]), s("three"), ss(&["y"])]
         }),
@@ -324,10 +332,10 @@ fn emptied_sets_leave_lists_as_removed_elements_do() {
             s("three"),
             ss(&["y"]),
         ];
-        item.insert("bags".into(), Value::L(bags));
+        item.insert("bags".into(), DynamoValue::L(bags));
         let parsed = parse_update(text, &placeholders()).unwrap_or_else(|e| panic!("{text}: {e}"));
         let new = update::apply(&parsed, &item).unwrap_or_else(|e| panic!("{text}: {e}"));
-        assert_eq!(new["bags"], Value::L(expected), "{text}");
+        assert_eq!(new["bags"], DynamoValue::L(expected), "{text}");
     }
 }
 
@@ -382,9 +390,12 @@ fn projections() {
         map([
             (
                 "doc",
-                Value::M(map([("b", Value::M(map([("c", s("deep"))])))]))
+                DynamoValue::M(map([("b", DynamoValue::M(map([("c", s("deep"))])))]))
             ),
-            ("lst", Value::L(vec![n("1"), Value::L(vec![n("3")])])),
+            (
+                "lst",
+                DynamoValue::L(vec![n("1"), DynamoValue::L(vec![n("3")])])
+            ),
         ])
     );
     assert_eq!(

@@ -5,7 +5,7 @@
 use super::ast::{SetOperand, Update};
 use super::path::{Path, PathStep};
 use crate::number::NumberError;
-use crate::value::{Item, Value, ITEM_BYTES_MAX};
+use crate::value::{DynamoValue, Item, ITEM_BYTES_MAX};
 use std::collections::BTreeMap;
 
 /// Why an update can't be carried out on an item. The words are DynamoDB's.
@@ -30,7 +30,7 @@ pub enum UpdateError {
 
 /// The item that `update` makes of `item`.
 pub fn apply(update: &Update, item: &Item) -> Result<Item, UpdateError> {
-    let mut puts: Vec<(&Path, Value)> = Vec::new();
+    let mut puts: Vec<(&Path, DynamoValue)> = Vec::new();
     let mut gone: Vec<&Path> = update.remove.iter().collect();
     let mut budget = CopyBudget(2 * ITEM_BYTES_MAX);
     for (path, value) in &update.set {
@@ -69,7 +69,7 @@ pub fn apply(update: &Update, item: &Item) -> Result<Item, UpdateError> {
 struct CopyBudget(usize);
 
 impl CopyBudget {
-    fn copy(&mut self, value: &Value) -> Result<Value, UpdateError> {
+    fn copy(&mut self, value: &DynamoValue) -> Result<DynamoValue, UpdateError> {
         let left = self.0.checked_sub(value.size());
         self.0 = left.ok_or(UpdateError::TooLarge)?;
         Ok(value.clone())
@@ -80,7 +80,7 @@ fn evaluate(
     operand: &SetOperand,
     item: &Item,
     budget: &mut CopyBudget,
-) -> Result<Value, UpdateError> {
+) -> Result<DynamoValue, UpdateError> {
     Ok(match operand {
         SetOperand::Value(value) => budget.copy(value)?,
         SetOperand::Path(path) => budget.copy(path.find(item).ok_or(UpdateError::Missing)?)?,
@@ -90,77 +90,85 @@ fn evaluate(
         },
         SetOperand::ListAppend(a, b) => {
             match (evaluate(a, item, budget)?, evaluate(b, item, budget)?) {
-                (Value::L(mut a), Value::L(b)) => {
+                (DynamoValue::L(mut a), DynamoValue::L(b)) => {
                     a.extend(b);
-                    Value::L(a)
+                    DynamoValue::L(a)
                 }
                 _ => return Err(UpdateError::Type),
             }
         }
         SetOperand::Plus(a, b) | SetOperand::Minus(a, b) => {
             match (evaluate(a, item, budget)?, evaluate(b, item, budget)?) {
-                (Value::N(a), Value::N(b)) if matches!(operand, SetOperand::Plus(..)) => {
-                    Value::N(a.plus(b)?)
+                (DynamoValue::N(a), DynamoValue::N(b))
+                    if matches!(operand, SetOperand::Plus(..)) =>
+                {
+                    DynamoValue::N(a.plus(b)?)
                 }
-                (Value::N(a), Value::N(b)) => Value::N(a.plus(b.negate())?),
+                (DynamoValue::N(a), DynamoValue::N(b)) => DynamoValue::N(a.plus(b.negate())?),
                 _ => return Err(UpdateError::Type),
             }
         }
     })
 }
 
-fn add(old: Option<&Value>, value: &Value) -> Result<Value, UpdateError> {
+fn add(old: Option<&DynamoValue>, value: &DynamoValue) -> Result<DynamoValue, UpdateError> {
     Ok(match (old, value) {
         (None, value) => value.clone(),
-        (Some(Value::N(a)), Value::N(b)) => Value::N(a.plus(*b)?),
-        (Some(Value::Ss(a)), Value::Ss(b)) => Value::Ss(a.union(b).cloned().collect()),
-        (Some(Value::Ns(a)), Value::Ns(b)) => Value::Ns(a.union(b).copied().collect()),
-        (Some(Value::Bs(a)), Value::Bs(b)) => Value::Bs(a.union(b).cloned().collect()),
+        (Some(DynamoValue::N(a)), DynamoValue::N(b)) => DynamoValue::N(a.plus(*b)?),
+        (Some(DynamoValue::Ss(a)), DynamoValue::Ss(b)) => {
+            DynamoValue::Ss(a.union(b).cloned().collect())
+        }
+        (Some(DynamoValue::Ns(a)), DynamoValue::Ns(b)) => {
+            DynamoValue::Ns(a.union(b).copied().collect())
+        }
+        (Some(DynamoValue::Bs(a)), DynamoValue::Bs(b)) => {
+            DynamoValue::Bs(a.union(b).cloned().collect())
+        }
         _ => return Err(UpdateError::Type),
     })
 }
 
 /// `None` if no element is left, because there are no empty sets.
-fn subtract(old: &Value, value: &Value) -> Result<Option<Value>, UpdateError> {
+fn subtract(old: &DynamoValue, value: &DynamoValue) -> Result<Option<DynamoValue>, UpdateError> {
     Ok(match (old, value) {
-        (Value::Ss(a), Value::Ss(b)) => {
+        (DynamoValue::Ss(a), DynamoValue::Ss(b)) => {
             let rest: std::collections::BTreeSet<_> = a.difference(b).cloned().collect();
-            (!rest.is_empty()).then_some(Value::Ss(rest))
+            (!rest.is_empty()).then_some(DynamoValue::Ss(rest))
         }
-        (Value::Ns(a), Value::Ns(b)) => {
+        (DynamoValue::Ns(a), DynamoValue::Ns(b)) => {
             let rest: std::collections::BTreeSet<_> = a.difference(b).copied().collect();
-            (!rest.is_empty()).then_some(Value::Ns(rest))
+            (!rest.is_empty()).then_some(DynamoValue::Ns(rest))
         }
-        (Value::Bs(a), Value::Bs(b)) => {
+        (DynamoValue::Bs(a), DynamoValue::Bs(b)) => {
             let rest: std::collections::BTreeSet<_> = a.difference(b).cloned().collect();
-            (!rest.is_empty()).then_some(Value::Bs(rest))
+            (!rest.is_empty()).then_some(DynamoValue::Bs(rest))
         }
         _ => return Err(UpdateError::Type),
     })
 }
 
 /// The map or list that the last step of a path leads into.
-enum Parent<'a> {
-    Map(&'a mut BTreeMap<String, Value>, &'a str),
-    List(&'a mut Vec<Value>, usize),
+enum ParentContainer<'a> {
+    Map(&'a mut BTreeMap<String, DynamoValue>, &'a str),
+    List(&'a mut Vec<DynamoValue>, usize),
 }
 
-fn parent<'a>(item: &'a mut Item, path: &'a Path) -> Result<Parent<'a>, UpdateError> {
+fn parent<'a>(item: &'a mut Item, path: &'a Path) -> Result<ParentContainer<'a>, UpdateError> {
     let Some((last, through)) = path.steps.split_last() else {
-        return Ok(Parent::Map(item, &path.attribute));
+        return Ok(ParentContainer::Map(item, &path.attribute));
     };
     let mut value = item.get_mut(&path.attribute).ok_or(UpdateError::Path)?;
     for step in through {
         value = match (step, value) {
-            (PathStep::Name(name), Value::M(map)) => map.get_mut(name),
-            (PathStep::Index(index), Value::L(list)) => list.get_mut(*index),
+            (PathStep::Name(name), DynamoValue::M(map)) => map.get_mut(name),
+            (PathStep::Index(index), DynamoValue::L(list)) => list.get_mut(*index),
             _ => None,
         }
         .ok_or(UpdateError::Path)?;
     }
     match (last, value) {
-        (PathStep::Name(name), Value::M(map)) => Ok(Parent::Map(map, name)),
-        (PathStep::Index(index), Value::L(list)) => Ok(Parent::List(list, *index)),
+        (PathStep::Name(name), DynamoValue::M(map)) => Ok(ParentContainer::Map(map, name)),
+        (PathStep::Index(index), DynamoValue::L(list)) => Ok(ParentContainer::List(list, *index)),
         _ => Err(UpdateError::Path),
     }
 }
@@ -174,18 +182,19 @@ fn check_parent(item: &Item, path: &Path) -> Result<(), UpdateError> {
         steps: through.to_vec(),
     };
     match (last, parent.find(item)) {
-        (PathStep::Name(_), Some(Value::M(_))) | (PathStep::Index(_), Some(Value::L(_))) => Ok(()),
+        (PathStep::Name(_), Some(DynamoValue::M(_)))
+        | (PathStep::Index(_), Some(DynamoValue::L(_))) => Ok(()),
         _ => Err(UpdateError::Path),
     }
 }
 
-fn put(item: &mut Item, path: &Path, value: Value) -> Result<(), UpdateError> {
+fn put(item: &mut Item, path: &Path, value: DynamoValue) -> Result<(), UpdateError> {
     match parent(item, path)? {
-        Parent::Map(map, name) => {
+        ParentContainer::Map(map, name) => {
             map.insert(name.to_owned(), value);
         }
-        Parent::List(list, index) if index < list.len() => list[index] = value,
-        Parent::List(list, _) => list.push(value),
+        ParentContainer::List(list, index) if index < list.len() => list[index] = value,
+        ParentContainer::List(list, _) => list.push(value),
     }
     Ok(())
 }
@@ -193,13 +202,13 @@ fn put(item: &mut Item, path: &Path, value: Value) -> Result<(), UpdateError> {
 /// An attribute that does not exist can be removed, but its parent must exist.
 fn remove(item: &mut Item, path: &Path) -> Result<(), UpdateError> {
     match parent(item, path)? {
-        Parent::Map(map, name) => {
+        ParentContainer::Map(map, name) => {
             map.remove(name);
         }
-        Parent::List(list, index) if index < list.len() => {
+        ParentContainer::List(list, index) if index < list.len() => {
             list.remove(index);
         }
-        Parent::List(..) => {}
+        ParentContainer::List(..) => {}
     }
     Ok(())
 }

@@ -6,19 +6,19 @@ use crate::number;
 
 /// A set of database numbers. The default has all databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Databases(DatabaseSet);
+pub struct AllowedDatabases(DatabaseSet);
 
-impl Default for Databases {
+impl Default for AllowedDatabases {
     fn default() -> Self {
-        Databases::ALL
+        AllowedDatabases::ALL
     }
 }
 
-impl Databases {
+impl AllowedDatabases {
     /// `alldbs`.
-    pub const ALL: Databases = Databases(DatabaseSet::ALL);
+    pub const ALL: AllowedDatabases = AllowedDatabases(DatabaseSet::ALL);
     /// `resetdbs`.
-    pub const NONE: Databases = Databases(DatabaseSet::NONE);
+    pub const NONE: AllowedDatabases = AllowedDatabases(DatabaseSet::NONE);
 
     /// Whether `db` is in the set.
     pub fn contains(self, db: u8) -> bool {
@@ -34,14 +34,14 @@ impl Databases {
         let digits = rest.split(|byte| *byte == b'_').next();
         let db = digits.and_then(number::parse_int);
         let db = db.and_then(|db| u8::try_from(db).ok());
-        db.map_or(self == Databases::ALL, |db| self.contains(db))
+        db.map_or(self == AllowedDatabases::ALL, |db| self.contains(db))
     }
 
     /// The rule that gives this set. `None` for all databases, since Redis does not know `alldbs`.
     pub fn rule(self) -> Option<Vec<u8>> {
         match self {
-            Databases::ALL => None,
-            Databases::NONE => Some(b"resetdbs".to_vec()),
+            AllowedDatabases::ALL => None,
+            AllowedDatabases::NONE => Some(b"resetdbs".to_vec()),
             _ => {
                 let all = Vec::from_iter(self.0.iter().map(|db| db.to_string()));
                 Some(format!("db={}", all.join(",")).into_bytes())
@@ -51,7 +51,7 @@ impl Databases {
 
     /// Reads the list behind `db=`. The error is Valkey's explanation.
     pub(super) fn parse(list: &[u8]) -> Result<Self, &'static str> {
-        let mut set = Databases::NONE;
+        let mut set = AllowedDatabases::NONE;
         for digits in list.split(|byte| *byte == b',') {
             let db = number::parse_int(digits).ok_or(SYNTAX)?;
             let db = u8::try_from(db).map_err(|_| "The provided database ID is out of range")?;
@@ -60,7 +60,7 @@ impl Databases {
         Ok(set)
     }
 
-    pub(super) fn union(self, other: Databases) -> Databases {
-        Databases(self.0.union(other.0))
+    pub(super) fn union(self, other: AllowedDatabases) -> AllowedDatabases {
+        AllowedDatabases(self.0.union(other.0))
     }
 }

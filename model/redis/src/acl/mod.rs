@@ -3,18 +3,18 @@
 //! The frontend checks each command. A script runs elsewhere, so its user's rights [travel with it](script_rights). Names and
 //! passwords are the frontend's affair.
 
-pub mod script_rights;
 mod databases;
 mod required_rights;
+pub mod script_rights;
 mod selector;
 
-pub use databases::Databases;
+pub use databases::AllowedDatabases;
 pub use selector::{has_blank, Selector};
 
 use super::reply;
-use crate::table::spec::{self, Spec};
+use crate::table::spec::{self, CommandSpec};
 use bytes::Bytes;
-use required_rights::Needs;
+use required_rights::CommandToAuthorize;
 
 /// The rights of a user. A command is allowed if one selector allows all of it. The default allows nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct Rights {
 
 /// The kind of right that a user lacks, in the order in which they are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lack {
+pub enum MissingRight {
     /// To run the command.
     Command = 0,
     /// To read or write a key.
@@ -42,7 +42,7 @@ pub enum Lack {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     /// The kind of `object`.
-    pub lack: Lack,
+    pub lack: MissingRight,
     /// The name of the command, key or channel, or the number of the database.
     pub object: Bytes,
 }
@@ -79,30 +79,34 @@ impl Rights {
 
     /// Whether any selector lacks a database.
     pub fn are_confined(&self) -> bool {
-        self.selectors().any(|it| it.databases != Databases::ALL)
+        self.selectors()
+            .any(|it| it.databases != AllowedDatabases::ALL)
     }
 
     /// The databases that a command such as `INFO` or `MONITOR` may show: those of the selectors that allow it.
-    pub fn visible_databases(&self, args: &[Bytes]) -> Databases {
+    pub fn visible_databases(&self, args: &[Bytes]) -> AllowedDatabases {
         if !self.are_confined() {
-            return Databases::ALL;
+            return AllowedDatabases::ALL;
         }
-        let Some(needs) = spec::lookup(&args[0]).map(|spec| Needs::of(spec, args)) else {
-            return Databases::NONE;
+        let Some(needs) = spec::lookup(&args[0]).map(|spec| CommandToAuthorize::of(spec, args))
+        else {
+            return AllowedDatabases::NONE;
         };
         // Such a command does not depend on the selected database.
         let allowing = self.selectors().filter(|it| it.check(&needs, 0).is_ok());
-        allowing.fold(Databases::NONE, |all, it| all.union(it.databases))
+        allowing.fold(AllowedDatabases::NONE, |all, it| all.union(it.databases))
     }
 
     /// Checks a command in database `db`. If all selectors refuse it, the denial is that of the selector that came furthest.
-    pub fn check(&self, spec: &'static Spec, db: u8, args: &[Bytes]) -> Result<(), Denial> {
-        let needs = Needs::of(spec, args);
-        let mut furthest = (false, Lack::Database, 0);
+    pub fn check(&self, spec: &'static CommandSpec, db: u8, args: &[Bytes]) -> Result<(), Denial> {
+        let needs = CommandToAuthorize::of(spec, args);
+        let mut furthest = (false, MissingRight::Database, 0);
         for selector in self.selectors() {
             match selector.check(&needs, db) {
                 Ok(()) => return Ok(()),
-                Err((lack, at)) => furthest = furthest.max((lack != Lack::Database, lack, at)),
+                Err((lack, at)) => {
+                    furthest = furthest.max((lack != MissingRight::Database, lack, at))
+                }
             }
         }
         let (_, lack, at) = furthest;
@@ -114,8 +118,8 @@ impl Rights {
     }
 
     /// Only the selectors that allow a command, which finds its keys as it runs.
-    pub fn narrowed(&self, spec: &'static Spec, db: u8, args: &[Bytes]) -> Rights {
-        let needs = Needs::of(spec, args);
+    pub fn narrowed(&self, spec: &'static CommandSpec, db: u8, args: &[Bytes]) -> Rights {
+        let needs = CommandToAuthorize::of(spec, args);
         let mut kept = self
             .selectors()
             .filter(|it| it.check(&needs, db).is_ok())
@@ -127,8 +131,13 @@ impl Rights {
     }
 
     /// The error for a `SORT` with patterns, unless the user may read all keys. `None` for other commands.
-    pub fn sort_refusal(&self, spec: &'static Spec, db: u8, args: &[Bytes]) -> Option<Bytes> {
-        let needs = spec.is_sort().then(|| Needs::of(spec, args))?;
+    pub fn sort_refusal(
+        &self,
+        spec: &'static CommandSpec,
+        db: u8,
+        args: &[Bytes],
+    ) -> Option<Bytes> {
+        let needs = spec.is_sort().then(|| CommandToAuthorize::of(spec, args))?;
         let option = needs.sort_pattern()?;
         let text =
             format!("ERR {option} option of SORT denied due to insufficient ACL permissions.");
@@ -172,17 +181,22 @@ impl Rights {
     }
 }
 
-impl Lack {
+impl MissingRight {
     /// All kinds, each at the index of its number.
-    pub const ALL: [Lack; 4] = [Lack::Command, Lack::Key, Lack::Channel, Lack::Database];
+    pub const ALL: [MissingRight; 4] = [
+        MissingRight::Command,
+        MissingRight::Key,
+        MissingRight::Channel,
+        MissingRight::Database,
+    ];
 
     /// The `reason` in `ACL LOG`.
     pub fn name(self) -> &'static str {
         match self {
-            Lack::Command => "command",
-            Lack::Key => "key",
-            Lack::Channel => "channel",
-            Lack::Database => "database",
+            MissingRight::Command => "command",
+            MissingRight::Key => "key",
+            MissingRight::Channel => "channel",
+            MissingRight::Database => "database",
         }
     }
 }
@@ -191,8 +205,8 @@ impl Denial {
     /// What the refused user is told. It names no key and no channel.
     pub fn text(&self, user: &[u8]) -> String {
         match self.lack {
-            Lack::Command => self.full_text(user),
-            Lack::Database => "No permissions to access database".into(),
+            MissingRight::Command => self.full_text(user),
+            MissingRight::Database => "No permissions to access database".into(),
             lack => format!("No permissions to access a {}", lack.name()),
         }
     }
@@ -201,9 +215,9 @@ impl Denial {
     pub fn full_text(&self, user: &[u8]) -> String {
         let [user, object] = [user, &self.object].map(String::from_utf8_lossy);
         let verb = match self.lack {
-            Lack::Command => "run",
-            Lack::Key | Lack::Channel => "access",
-            Lack::Database => {
+            MissingRight::Command => "run",
+            MissingRight::Key | MissingRight::Channel => "access",
+            MissingRight::Database => {
                 return format!("User {user} has no permissions to access database {object}");
             }
         };

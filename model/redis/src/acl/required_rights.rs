@@ -2,12 +2,14 @@
 //!
 //! Invariant: every key that the command's arguments name is checked. They are found as for routing.
 
-use super::Databases;
-use crate::layout::keys::Layout;
+use super::AllowedDatabases;
+use crate::layout::keys::DatabaseLayout;
 use crate::number;
-use crate::table::action::{Action, Broadcast, Local};
-use crate::table::key_specs::{self, Movable};
-use crate::table::spec::{self, Channels, Flags, Group, Scope, Spec};
+use crate::table::action::{BroadcastCommand, LocalCommand, RouterAction};
+use crate::table::key_specs::{self, MovableKeys};
+use crate::table::spec::{
+    self, ChannelArguments, CommandFlags, CommandGroup, CommandScope, CommandSpec,
+};
 use crate::table::subcommands::{self, Subcommand};
 use crate::types::generic::keyspace;
 use bytes::Bytes;
@@ -19,19 +21,19 @@ pub(super) const READ: u8 = 1;
 pub(super) const WRITE: u8 = 2;
 
 /// A command that is checked. It may have too few arguments.
-pub(super) struct Needs<'a> {
-    pub spec: &'static Spec,
+pub(super) struct CommandToAuthorize<'a> {
+    pub spec: &'static CommandSpec,
     sub: Option<&'static Subcommand>,
     pub args: &'a [Bytes],
 }
 
-impl<'a> Needs<'a> {
-    pub fn of(spec: &'static Spec, args: &'a [Bytes]) -> Self {
-        let is_container = spec.flags.contains(Flags::CONTAINER);
+impl<'a> CommandToAuthorize<'a> {
+    pub fn of(spec: &'static CommandSpec, args: &'a [Bytes]) -> Self {
+        let is_container = spec.flags.contains(CommandFlags::CONTAINER);
         let sub = is_container
             .then(|| subcommands::named(spec, args))
             .flatten();
-        Needs { spec, sub, args }
+        CommandToAuthorize { spec, sub, args }
     }
 
     /// Such as `get`, or `config|get`.
@@ -40,29 +42,34 @@ impl<'a> Needs<'a> {
     }
 
     /// The index of an argument that names a database outside `allowed`. It is 0 if the command itself needs such a database.
-    pub fn refused_database(&self, allowed: Databases, selected: u8) -> Option<usize> {
-        if allowed == Databases::ALL {
+    pub fn refused_database(&self, allowed: AllowedDatabases, selected: u8) -> Option<usize> {
+        if allowed == AllowedDatabases::ALL {
             return None;
         }
-        let Needs { spec, sub, args } = *self;
+        let CommandToAuthorize { spec, sub, args } = *self;
         let has = |flag| sub.map_or(spec.flags, |sub| sub.flags).contains(flag);
-        let needs_all = has(Flags::ALL_DATABASES) || has(Flags::ADMIN) && !has(Flags::ANY_DATABASE);
+        let needs_all = has(CommandFlags::ALL_DATABASES)
+            || has(CommandFlags::ADMIN) && !has(CommandFlags::ANY_DATABASE);
         let needs_selected = match sub {
-            Some(sub) => sub.has_key() || has(Flags::READS_DATABASE),
-            None => matches!(spec.scope, Scope::Data | Scope::Keyspace),
-        } || spec.group == Group::Search;
+            Some(sub) => sub.has_key() || has(CommandFlags::READS_DATABASE),
+            None => matches!(spec.scope, CommandScope::Data | CommandScope::Keyspace),
+        } || spec.group == CommandGroup::Search;
         if needs_all || needs_selected && !allowed.contains(selected) {
             return Some(0);
         }
         // A number that no cluster has as a database gets the command's own error.
         let (at, named) = match (spec.action, spec.movable) {
-            (Action::Local(Local::Select), _) => (
+            (RouterAction::Local(LocalCommand::Select), _) => (
                 1,
-                keyspace::parse_database(Layout::WIDEST, args.get(1)?).ok()?,
+                keyspace::parse_database(DatabaseLayout::WIDEST, args.get(1)?).ok()?,
             ),
-            (_, Movable::SameInDatabase) => (2, keyspace::move_destination(Layout::WIDEST, args)?),
-            (_, Movable::DatabaseOption) => (0, keyspace::copy_destination(Layout::WIDEST, args)?),
-            (Action::Broadcast(Broadcast::Subscribers), _) => {
+            (_, MovableKeys::SameInDatabase) => {
+                (2, keyspace::move_destination(DatabaseLayout::WIDEST, args)?)
+            }
+            (_, MovableKeys::DatabaseOption) => {
+                (0, keyspace::copy_destination(DatabaseLayout::WIDEST, args)?)
+            }
+            (RouterAction::Broadcast(BroadcastCommand::Subscribers), _) => {
                 return args.iter().position(|arg| !allowed.cover_channel(arg));
             }
             _ => return None,
@@ -72,11 +79,11 @@ impl<'a> Needs<'a> {
 
     /// The index of the first key that `allows` refuses. It is given a key and the bits of the rights needed.
     pub fn refused_key(&self, allows: impl Fn(&[u8], u8) -> bool) -> Option<usize> {
-        let Needs { spec, sub, args } = *self;
+        let CommandToAuthorize { spec, sub, args } = *self;
         if !spec.has_keys() || sub.is_some_and(|sub| !sub.has_key()) {
             return None;
         }
-        if spec.movable == Movable::KeysOption {
+        if spec.movable == MovableKeys::KeysOption {
             return migrated(args).find(|at| !allows(&args[*at], READ | WRITE));
         }
         spec::keys(spec, args).enumerate().find_map(|(n, at)| {
@@ -94,9 +101,9 @@ impl<'a> Needs<'a> {
     /// The indexes of the channels.
     pub fn channels(&self) -> Range<usize> {
         match self.spec.channels {
-            Channels::None => 0..0,
-            Channels::First => 1..self.args.len().min(2),
-            Channels::All | Channels::Patterns => 1..self.args.len(),
+            ChannelArguments::None => 0..0,
+            ChannelArguments::First => 1..self.args.len().min(2),
+            ChannelArguments::All | ChannelArguments::Patterns => 1..self.args.len(),
         }
     }
 

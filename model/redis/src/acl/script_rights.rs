@@ -13,14 +13,14 @@
 use super::Rights;
 use crate::codec::{decode_command, encode_command, Protocol};
 use crate::layout::keys::{Database, DatabaseSet};
-use crate::table::spec::{self, Group};
+use crate::table::spec::{self, CommandGroup};
 use bytes::Bytes;
 
 const MARK: &[u8] = b"\0\0rights\0";
 
 /// The user who has started a script.
 #[derive(Debug, Default)]
-pub struct Caller {
+pub struct ScriptCaller {
     /// The user's name.
     pub name: Bytes,
     /// What the script may do.
@@ -65,7 +65,7 @@ pub fn typed(args: &[Bytes]) -> &[Bytes] {
 }
 
 /// The user that [`attach`] has appended. A user whose rules can't be read may do nothing.
-pub fn caller(args: &[Bytes]) -> Option<Caller> {
+pub fn caller(args: &[Bytes]) -> Option<ScriptCaller> {
     let attached = args.get(typed(args).len())?;
     let read = || {
         // The flag is taken out, because release 0.2.0 sets it in the short header, which has no database 1.
@@ -83,7 +83,7 @@ pub fn caller(args: &[Bytes]) -> Option<Caller> {
                 _ => rights.apply(rule).ok()?,
             }
         }
-        Some(Caller {
+        Some(ScriptCaller {
             name,
             rights,
             is_tracking,
@@ -98,7 +98,8 @@ fn is_marked(args: &[Bytes]) -> bool {
 }
 
 fn runs_script(args: &[Bytes]) -> bool {
-    spec::lookup(&args[0]).is_some_and(|spec| spec.group == Group::Scripting && spec.count_at > 0)
+    spec::lookup(&args[0])
+        .is_some_and(|spec| spec.group == CommandGroup::Scripting && spec.count_at > 0)
 }
 
 #[cfg(test)]

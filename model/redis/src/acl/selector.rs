@@ -2,12 +2,12 @@
 //!
 //! The rules about commands are kept in order, and the last one that names a command decides.
 
-use super::required_rights::{Needs, READ, WRITE};
-use super::{Databases, Lack};
+use super::required_rights::{CommandToAuthorize, READ, WRITE};
+use super::{AllowedDatabases, MissingRight};
 use crate::glob;
 use crate::table::command_docs::{self, CATEGORIES};
-use crate::table::spec::Channels;
-use crate::table::spec::{self, Flags};
+use crate::table::spec::ChannelArguments;
+use crate::table::spec::{self, CommandFlags};
 use crate::table::subcommands;
 
 pub(super) const SYNTAX: &str = "Syntax error";
@@ -26,19 +26,19 @@ pub struct Selector {
     /// Whether a command is allowed that no rule names.
     all_commands: bool,
     /// Each with whether it is allowed.
-    commands: Vec<(Commands, bool)>,
+    commands: Vec<(CommandMatcher, bool)>,
     all_keys: bool,
     /// Patterns, each with the bits of its rights.
     keys: Vec<(Vec<u8>, u8)>,
     all_channels: bool,
     channels: Vec<Vec<u8>>,
     /// The databases in which the other rules apply.
-    pub databases: Databases,
+    pub databases: AllowedDatabases,
 }
 
 /// The commands that a rule names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Commands {
+enum CommandMatcher {
     /// By its index in [`CATEGORIES`].
     Category(usize),
     /// One command, with all its subcommands.
@@ -61,11 +61,13 @@ impl Selector {
             .commands
             .iter()
             .map(|(commands, allows)| match commands {
-                Commands::Category(index) => {
+                CommandMatcher::Category(index) => {
                     [sign(*allows), b"@", CATEGORIES[*index].as_bytes()].concat()
                 }
-                Commands::Whole(name) => [sign(*allows), name.as_bytes()].concat(),
-                Commands::With(name, word) => [sign(*allows), name.as_bytes(), b"|", word].concat(),
+                CommandMatcher::Whole(name) => [sign(*allows), name.as_bytes()].concat(),
+                CommandMatcher::With(name, word) => {
+                    [sign(*allows), name.as_bytes(), b"|", word].concat()
+                }
             });
         let first = [sign(self.all_commands), b"@all"].concat();
         std::iter::once(first).chain(rules).collect()
@@ -124,9 +126,9 @@ impl Selector {
             b"resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
             b"allchannels" | b"&*" => (self.all_channels, self.channels) = (true, Vec::new()),
             b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
-            b"alldbs" => self.databases = Databases::ALL,
-            b"resetdbs" => self.databases = Databases::NONE,
-            [b'd', b'b', b'=', list @ ..] => self.databases = Databases::parse(list)?,
+            b"alldbs" => self.databases = AllowedDatabases::ALL,
+            b"resetdbs" => self.databases = AllowedDatabases::NONE,
+            [b'd', b'b', b'=', list @ ..] => self.databases = AllowedDatabases::parse(list)?,
             b"allcommands" | b"+@all" => (self.all_commands, self.commands) = (true, Vec::new()),
             b"nocommands" | b"-@all" => (self.all_commands, self.commands) = (false, Vec::new()),
             [b'~' | b'%', ..] if self.all_keys => return Err(AFTER_ALL_KEYS),
@@ -137,7 +139,7 @@ impl Selector {
             [b'&', ..] => self.channels.push(rule[1..].to_vec()),
             [sign @ (b'+' | b'-'), name @ ..] => {
                 let allows = *sign == b'+';
-                let named = Commands::parse(name, allows)?;
+                let named = CommandMatcher::parse(name, allows)?;
                 self.commands
                     .retain(|(earlier, _)| !named.replaces(earlier));
                 self.commands.push((named, allows));
@@ -168,7 +170,7 @@ impl Selector {
             && self.commands.is_empty()
             && self.all_keys
             && self.all_channels
-            && self.databases == Databases::ALL
+            && self.databases == AllowedDatabases::ALL
     }
 
     pub(super) fn reads_all(&self) -> bool {
@@ -207,44 +209,48 @@ impl Selector {
     }
 
     /// The error has the index of the argument that is not allowed.
-    pub(super) fn check(&self, needs: &Needs<'_>, db: u8) -> Result<(), (Lack, usize)> {
+    pub(super) fn check(
+        &self,
+        needs: &CommandToAuthorize<'_>,
+        db: u8,
+    ) -> Result<(), (MissingRight, usize)> {
         if let Some(at) = needs.refused_database(self.databases, db) {
-            return Err((Lack::Database, at));
+            return Err((MissingRight::Database, at));
         }
         let rule = self
             .commands
             .iter()
             .rfind(|(commands, _)| commands.include(needs));
         let may_run = rule.map_or(self.all_commands, |(_, allows)| *allows);
-        if !may_run && !needs.spec.flags.contains(Flags::NO_AUTH) {
-            return Err((Lack::Command, 0));
+        if !may_run && !needs.spec.flags.contains(CommandFlags::NO_AUTH) {
+            return Err((MissingRight::Command, 0));
         }
         if !self.all_keys {
             let refused = needs.refused_key(|key, needed| self.allows_key(key, needed));
             if let Some(at) = refused {
-                return Err((Lack::Key, at));
+                return Err((MissingRight::Key, at));
             }
         }
-        let is_pattern = needs.spec.channels == Channels::Patterns;
+        let is_pattern = needs.spec.channels == ChannelArguments::Patterns;
         let is_refused = |at: &usize| !self.allows_channel(&needs.args[*at], is_pattern);
         let refused = needs.channels().find(is_refused);
-        refused.map_or(Ok(()), |at| Err((Lack::Channel, at)))
+        refused.map_or(Ok(()), |at| Err((MissingRight::Channel, at)))
     }
 }
 
-impl Commands {
+impl CommandMatcher {
     /// `name` is a rule in lower case without its sign.
     fn parse(name: &[u8], allows: bool) -> Result<Self, &'static str> {
         if let Some(category) = name.strip_prefix(b"@") {
             let index = CATEGORIES
                 .iter()
                 .position(|known| known.as_bytes() == category);
-            return index.map(Commands::Category).ok_or(UNKNOWN);
+            return index.map(CommandMatcher::Category).ok_or(UNKNOWN);
         }
         let Some(bar) = name.iter().rposition(|byte| *byte == b'|') else {
             let absent = ABSENT.into_iter().find(|absent| absent.as_bytes() == name);
             let known = spec::lookup(name).map(|spec| spec.name).or(absent);
-            return known.map(Commands::Whole).ok_or(UNKNOWN);
+            return known.map(CommandMatcher::Whole).ok_or(UNKNOWN);
         };
         let (command, word) = (&name[..bar], &name[bar + 1..]);
         if allows && subcommands::lookup(command).is_some() {
@@ -259,22 +265,22 @@ impl Commands {
         if !is_first_argument && subcommands::lookup(name).is_none() {
             return Err(UNKNOWN);
         }
-        Ok(Commands::With(spec.name, word.to_vec()))
+        Ok(CommandMatcher::With(spec.name, word.to_vec()))
     }
 
     /// Whether a rule about these commands takes the place of an earlier rule.
-    fn replaces(&self, earlier: &Commands) -> bool {
+    fn replaces(&self, earlier: &CommandMatcher) -> bool {
         match (self, earlier) {
-            (Commands::Whole(name), Commands::With(other, _)) => name == other,
+            (CommandMatcher::Whole(name), CommandMatcher::With(other, _)) => name == other,
             _ => self == earlier,
         }
     }
 
-    fn include(&self, needs: &Needs<'_>) -> bool {
+    fn include(&self, needs: &CommandToAuthorize<'_>) -> bool {
         match self {
-            Commands::Category(index) => command_docs::is_in_category(needs.name(), *index),
-            Commands::Whole(name) => *name == needs.spec.name,
-            Commands::With(name, word) => {
+            CommandMatcher::Category(index) => command_docs::is_in_category(needs.name(), *index),
+            CommandMatcher::Whole(name) => *name == needs.spec.name,
+            CommandMatcher::With(name, word) => {
                 let first = needs.args.get(1);
                 *name == needs.spec.name && first.is_some_and(|arg| arg.eq_ignore_ascii_case(word))
             }

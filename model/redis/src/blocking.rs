@@ -1,29 +1,29 @@
 //! `BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP`: as their namesakes without the B, in one evaluation.
 //!
 //! In `MULTI` and in scripts that is all, as in Redis: if there is nothing, the reply is a null. For a command that was sent
-//! alone, the router then waits, and tries again. It waits by [`Internal::Await`]: the leader answers when one of these record keys
+//! alone, the router then waits, and tries again. It waits by [`InternalCommand::Await`]: the leader answers when one of these record keys
 //! has been written (`store/src/replica/blocked_requests.rs`). That decides nothing, so a lost answer loses no element.
 
-use super::call::{Call, Outcome};
-use super::codec::{encode_command, Command, Protocol};
+use super::call::{CommandCall, CommandResult};
+use super::codec::{encode_command, DecodedCommand, Protocol};
 use super::error::CommandError;
 use super::float;
 use super::number::parse_int;
-use super::reply::{self, Reply};
-use crate::internal::Internal;
+use super::reply::{self, ReplyWriter};
+use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database};
-use crate::layout::meta::Meta;
-use crate::layout::position::End;
-use crate::layout::value::{Value, ValueKind};
-use crate::table::key_specs::{Movable, Uses, TAKES};
-use crate::table::plan::Plan;
-use crate::table::spec::{self, Flags, Group, Spec};
+use crate::layout::meta::CollectionMeta;
+use crate::layout::position::ListEnd;
+use crate::layout::value::{ValueKind, ValueRecord};
+use crate::table::key_specs::{KeyUses, MovableKeys, TAKES};
+use crate::table::plan::CrossRangePlan;
+use crate::table::spec::{self, CommandFlags, CommandGroup, CommandSpec};
 use crate::types::list;
-use crate::types::stream::blocking_read::Follow;
-use crate::types::stream::{self, Stream};
+use crate::types::stream::blocking_read::BlockingReadArgs;
+use crate::types::stream::{self, RedisStream};
 use crate::types::zset::zset_pop;
 use bytes::Bytes;
-use rangekv_model::eval::{Line, Parking, LockKeyChange, WOKEN};
+use rangekv_model::eval::{LockKeyChange, WaitRequest, WakeGroup, WOKEN};
 
 /// The name of a wait for a value of this type. No other wait has this `id`.
 pub fn wait_name(kind: ValueKind, id: &[u8]) -> Bytes {
@@ -38,10 +38,10 @@ pub fn first_wait_name(kind: ValueKind, id: &[u8]) -> Bytes {
 /// No id begins with this.
 const FIRST: &[u8] = b"\xff";
 
-/// The command that [waits](Internal::Await) for a write to one of these record keys.
+/// The command that [waits](InternalCommand::Await) for a write to one of these record keys.
 pub fn await_command(name: &Bytes, waited_ms: u64, keys: impl Iterator<Item = Bytes>) -> Bytes {
     let head = [
-        Internal::Await.arg(),
+        InternalCommand::Await.arg(),
         name.clone(),
         waited_ms.to_string().into(),
     ];
@@ -52,9 +52,9 @@ pub fn await_command(name: &Bytes, waited_ms: u64, keys: impl Iterator<Item = By
 /// The timeout among the arguments of a blocking command, in milliseconds; 0 = none.
 pub fn timeout_ms(args: &[Bytes]) -> Result<u64, CommandError> {
     let at = match spec::lookup(&args[0]).map(|spec| spec.movable) {
-        Some(Movable::AfterStreams(_)) => return Ok(stream::waits_ms(args).unwrap_or(0)),
+        Some(MovableKeys::AfterStreams(_)) => return Ok(stream::waits_ms(args).unwrap_or(0)),
         // The timeout stands before the number of keys.
-        Some(Movable::Counted(at)) => usize::from(at) - 1,
+        Some(MovableKeys::Counted(at)) => usize::from(at) - 1,
         _ => args.len() - 1,
     };
     let typed = &args[at];
@@ -81,45 +81,56 @@ pub fn timeout_ms(args: &[Bytes]) -> Result<u64, CommandError> {
 
 /// Whether the command waits if there is nothing.
 #[inline]
-pub fn may_block(spec: &Spec, args: &[Bytes]) -> bool {
+pub fn may_block(spec: &CommandSpec, args: &[Bytes]) -> bool {
     // `WAIT` and `WAITAOF` wait for replicas, not for keys.
-    let never_waits = spec.group == Group::Generic
-        || spec.group == Group::Stream && Follow::parse(args).is_none();
-    spec.flags.contains(Flags::BLOCKING) && !never_waits
+    let never_waits = spec.group == CommandGroup::Generic
+        || spec.group == CommandGroup::Stream && BlockingReadArgs::parse(args).is_none();
+    spec.flags.contains(CommandFlags::BLOCKING) && !never_waits
 }
 
 /// Whether the command takes elements from a list or a sorted set, and answers them.
-pub fn pops(spec: &Spec) -> bool {
-    matches!(spec.group, Group::List | Group::SortedSet)
-        && matches!(spec.uses, Uses::All(TAKES) | Uses::FirstThen(TAKES, _))
+pub fn pops(spec: &CommandSpec) -> bool {
+    matches!(spec.group, CommandGroup::List | CommandGroup::SortedSet)
+        && matches!(
+            spec.uses,
+            KeyUses::All(TAKES) | KeyUses::FirstThen(TAKES, _)
+        )
 }
 
 /// The record keys whose writes may give a blocking command something.
-pub fn sources(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
-    let moves = matches!(spec.plan, Plan::MoveElement | Plan::MoveLastElement);
+pub fn sources(spec: &CommandSpec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
+    let moves = matches!(
+        spec.plan,
+        CrossRangePlan::MoveElement | CrossRangePlan::MoveLastElement
+    );
     let keys = spec::keys(spec, args).take(if moves { 1 } else { usize::MAX });
     keys.map(|index| keys::record_key(db, &args[index]))
         .collect()
 }
 
 /// The type of value that a blocking command waits for.
-pub fn kind_of(spec: &Spec) -> ValueKind {
+pub fn kind_of(spec: &CommandSpec) -> ValueKind {
     match spec.group {
-        Group::List => ValueKind::List,
-        Group::SortedSet => ValueKind::SortedSet,
+        CommandGroup::List => ValueKind::List,
+        CommandGroup::SortedSet => ValueKind::SortedSet,
         _ => ValueKind::Stream,
     }
 }
 
 /// See [`Evaluator::change`](rangekv_model::eval::Evaluator::change). It goes by the number of elements, and so holds for scripts and
 /// transactions, too.
-pub(crate) fn change(command: &Command, key: &Bytes, records: [Option<Bytes>; 2]) -> LockKeyChange {
+pub(crate) fn change(
+    command: &DecodedCommand,
+    key: &Bytes,
+    records: [Option<Bytes>; 2],
+) -> LockKeyChange {
     let (db, args) = (command.db, &command.args[..]);
     let spec = spec::lookup(&args[0]);
     let waits = spec.is_some_and(|spec| may_block(spec, args));
     // A delivery leaves its entries in the stream.
-    if spec.is_some_and(|spec| spec.group == Group::Stream && spec.flags.contains(Flags::BLOCKING))
-    {
+    if spec.is_some_and(|spec| {
+        spec.group == CommandGroup::Stream && spec.flags.contains(CommandFlags::BLOCKING)
+    }) {
         return if waits {
             LockKeyChange::Serves
         } else {
@@ -127,26 +138,32 @@ pub(crate) fn change(command: &Command, key: &Bytes, records: [Option<Bytes>; 2]
         };
     }
     // A client is not woken for the destination of its move, and has no turn at a value of another type.
-    let kind = records[0].clone().map(|record| Value::parse(record).kind);
+    let kind = records[0]
+        .clone()
+        .map(|record| ValueRecord::parse(record).kind);
     let is_source = |spec| kind == Some(kind_of(spec)) && sources(spec, db, args).contains(key);
     let has_turn = waits && spec.is_some_and(is_source);
     let elements = |record: Bytes| {
-        let value = Value::parse(record);
+        let value = ValueRecord::parse(record);
         match value.kind {
-            ValueKind::List | ValueKind::SortedSet => Meta::parse(&value).map(|meta| meta.size),
-            _ => Stream::parse(key, &value).map(|stream| stream.length),
+            ValueKind::List | ValueKind::SortedSet => {
+                CollectionMeta::parse(&value).map(|meta| meta.size)
+            }
+            _ => RedisStream::parse(key, &value).map(|stream| stream.length),
         }
     };
     match records.map(|record| record.and_then(elements).unwrap_or(0)) {
         [before, after] if after < before && !waits => LockKeyChange::Takes,
         // A woken client may move its element to the same list.
-        [before, after] if before > 0 && after >= before + u64::from(has_turn) => LockKeyChange::Keeps,
+        [before, after] if before > 0 && after >= before + u64::from(has_turn) => {
+            LockKeyChange::Keeps
+        }
         _ => LockKeyChange::Other,
     }
 }
 
 /// `BLPOP key … timeout` and `BRPOP`: from the first list that exists.
-pub(crate) fn pop(call: &mut Call<'_, '_>, end: End) -> Outcome {
+pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     timeout_ms(call.args)?;
     for index in 1..call.args.len() - 1 {
         let key = call.key(index);
@@ -155,7 +172,7 @@ pub(crate) fn pop(call: &mut Call<'_, '_>, end: End) -> Outcome {
         };
         let popped = crate::layout::position::pop(call, &mut list, end, 1);
         call.save_and_notify(&list, list::pop_event(end));
-        let mut reply = Reply::new(call.protocol);
+        let mut reply = ReplyWriter::new(call.protocol);
         reply.array(2).bulk(&call.args[index]).bulk(&popped[0]);
         return Ok(reply.finish());
     }
@@ -163,32 +180,32 @@ pub(crate) fn pop(call: &mut Call<'_, '_>, end: End) -> Outcome {
 }
 
 /// `BLMOVE source destination end end timeout`.
-pub(crate) fn lmove(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn lmove(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let ends = list::ends(call.args)?;
     timeout_ms(call.args)?;
     list::move_element(call, ends)
 }
 
 /// `BRPOPLPUSH source destination timeout`.
-pub(crate) fn rpoplpush(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn rpoplpush(call: &mut CommandCall<'_, '_>) -> CommandResult {
     timeout_ms(call.args)?;
     list::rpoplpush(call)
 }
 
 /// `BLMPOP timeout numkeys key … end [COUNT count]`.
-pub(crate) fn lmpop(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn lmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     timeout_ms(call.args)?;
     list::pop_first(call, 1)
 }
 
 /// `BZMPOP timeout numkeys key … end [COUNT count]`.
-pub(crate) fn zmpop(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     timeout_ms(call.args)?;
     zset_pop::pop_first(call, 1)
 }
 
 /// `BZPOPMIN key … timeout` and `BZPOPMAX`: from the first sorted set that exists.
-pub(crate) fn zpop(call: &mut Call<'_, '_>, highest: bool) -> Outcome {
+pub(crate) fn zpop(call: &mut CommandCall<'_, '_>, highest: bool) -> CommandResult {
     timeout_ms(call.args)?;
     for index in 1..call.args.len() - 1 {
         let key = call.key(index);
@@ -196,7 +213,7 @@ pub(crate) fn zpop(call: &mut Call<'_, '_>, highest: bool) -> Outcome {
             continue;
         };
         let popped = zset_pop::pop(call, set, highest, 1);
-        let mut reply = Reply::new(call.protocol);
+        let mut reply = ReplyWriter::new(call.protocol);
         reply.array(3).bulk(&call.args[index]);
         for (member, score) in &popped {
             reply.bulk(member).double(*score);
@@ -207,13 +224,13 @@ pub(crate) fn zpop(call: &mut Call<'_, '_>, highest: bool) -> Outcome {
 }
 
 /// `\0AWAIT name waited-ms record-key …`: 1 if one of the keys has the type that the [name](wait_name) asks for, and more
-/// than earlier clients will take. Otherwise the leader answers later, see [`Parking::Wait`]. Without keys, it ends the wait of this name.
-pub(crate) fn wait(call: &mut Call<'_, '_>) -> Outcome {
+/// than earlier clients will take. Otherwise the leader answers later, see [`WaitRequest::Wait`]. Without keys, it ends the wait of this name.
+pub(crate) fn wait(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let [_, name, _, keys @ ..] = call.args else {
         return Err(CommandError::Syntax);
     };
     if keys.is_empty() {
-        call.txn.park(Parking::Leave(name.clone()));
+        call.txn.park(WaitRequest::Leave(name.clone()));
         return Ok(reply::int(0));
     }
     let is_named = |kind: &ValueKind| name.starts_with(kind.name().as_bytes());
@@ -235,13 +252,17 @@ pub(crate) fn wait(call: &mut Call<'_, '_>) -> Outcome {
     // A client that waits for a sorted set must not use up the turn of one that waits for a list.
     park(
         call,
-        Line::One((wanted == Some(ValueKind::SortedSet)).into()),
+        WakeGroup::One((wanted == Some(ValueKind::SortedSet)).into()),
         found,
     )
 }
 
 /// Lets the leader answer later. The first arguments are the wait's name, and for how long its client has waited before.
-pub(super) fn park(call: &mut Call<'_, '_>, line: Line, found: Vec<(Bytes, u64)>) -> Outcome {
+pub(super) fn park(
+    call: &mut CommandCall<'_, '_>,
+    line: WakeGroup,
+    found: Vec<(Bytes, u64)>,
+) -> CommandResult {
     let [_, name, waited_ms, ..] = call.args else {
         return Err(CommandError::Syntax);
     };
@@ -252,7 +273,7 @@ pub(super) fn park(call: &mut Call<'_, '_>, line: Line, found: Vec<(Bytes, u64)>
         return Ok(WOKEN);
     }
     let reply = reply::int((!found.is_empty()).into());
-    call.txn.park(Parking::Wait {
+    call.txn.park(WaitRequest::Wait {
         name: name.clone(),
         waited_ms,
         line,

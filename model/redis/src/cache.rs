@@ -1,21 +1,21 @@
 //! Redis as a cache: the policies of `maxmemory`, the commands that it refuses, and the removal of the keys that a node has chosen to evict.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::{encode_command, Protocol};
 use crate::error::CommandError;
-use crate::events::{self, Classes};
-use crate::internal::Internal;
-use crate::layout::keys::{self, Database, DatabaseSet, Layout};
-use crate::layout::value::Value;
-use crate::table::plan::Plan;
-use crate::table::spec::{self, Flags, Spec};
+use crate::events::{self, EventClasses};
+use crate::internal::InternalCommand;
+use crate::layout::keys::{self, Database, DatabaseLayout, DatabaseSet};
+use crate::layout::value::ValueRecord;
+use crate::table::plan::CrossRangePlan;
+use crate::table::spec::{self, CommandFlags, CommandSpec};
 use crate::table::subcommands;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, View};
 
 /// The order in which keys are evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum EvictionOrder {
     /// Those that were not used for longest.
     LeastRecentlyUsed,
     /// Those that were not written for longest.
@@ -30,25 +30,25 @@ pub enum Order {
 
 /// A `maxmemory-policy` that evicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub struct EvictionPolicy {
     /// Only keys with an expiry time are evicted.
     pub is_volatile: bool,
     /// Which of them go first.
-    pub order: Order,
+    pub order: EvictionOrder,
 }
 
-impl Policy {
+impl EvictionPolicy {
     /// The policy with one of the names in [`POLICIES`](rangekv_proto::settings::POLICIES); `None` = `noeviction`.
-    pub fn named(name: &str) -> Option<Policy> {
+    pub fn named(name: &str) -> Option<EvictionPolicy> {
         let (keys, order) = name.split_once('-')?;
         let order = match order {
-            "lru" => Order::LeastRecentlyUsed,
-            "lrm" => Order::LeastRecentlyModified,
-            "lfu" => Order::LeastFrequentlyUsed,
-            "random" => Order::Random,
-            _ => Order::Expiry,
+            "lru" => EvictionOrder::LeastRecentlyUsed,
+            "lrm" => EvictionOrder::LeastRecentlyModified,
+            "lfu" => EvictionOrder::LeastFrequentlyUsed,
+            "random" => EvictionOrder::Random,
+            _ => EvictionOrder::Expiry,
         };
-        Some(Policy {
+        Some(EvictionPolicy {
             is_volatile: keys == "volatile",
             order,
         })
@@ -57,7 +57,7 @@ impl Policy {
 
 /// The bound of a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Memory {
+pub struct MemoryQuota {
     /// Its own `maxmemory`, or else the cluster's; 0 = none.
     pub limit_bytes: u64,
     /// The keys and values of all databases that share this bound; `None` without a bound.
@@ -69,19 +69,24 @@ pub struct Memory {
 /// The error for a client's command in database `db`, if it may add data to one of the `full` databases.
 /// A value that has been uploaded is not refused, since its chunks would stay.
 #[inline]
-pub fn refusal(full: DatabaseSet, db: Database, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+pub fn refusal(
+    full: DatabaseSet,
+    db: Database,
+    spec: &CommandSpec,
+    args: &[Bytes],
+) -> Option<Bytes> {
     (!full.is_empty() && is_refused(full, db, spec, args))
         .then(|| CommandError::MemoryExceeded.to_reply())
 }
 
 #[cold]
-fn is_refused(full: DatabaseSet, db: Database, spec: &Spec, args: &[Bytes]) -> bool {
+fn is_refused(full: DatabaseSet, db: Database, spec: &CommandSpec, args: &[Bytes]) -> bool {
     let is_full = |db: Database| full.contains(db.number);
     let flags = subcommands::named(spec, args).map_or(spec.flags, |sub| sub.flags);
-    let grows = flags.contains(Flags::DENYOOM)
+    let grows = flags.contains(CommandFlags::DENYOOM)
         && !spec::only_reads(args)
-        && !Internal::is_reserved(&args[0]);
-    if !matches!(spec.plan, Plan::Transfer(_)) {
+        && !InternalCommand::is_reserved(&args[0]);
+    if !matches!(spec.plan, CrossRangePlan::Transfer(_)) {
         return grows && is_full(db);
     }
     let destination = spec::record_keys(spec, db, args)
@@ -99,7 +104,11 @@ pub(crate) fn touch(context: &Context<'_>, key: &[u8], writes: bool) {
 }
 
 /// The command that evicts the keys with these record keys, as far as `policy` still allows it.
-pub fn command(layout: Layout, policy: Policy, keys: impl Iterator<Item = Bytes>) -> Bytes {
+pub fn command(
+    layout: DatabaseLayout,
+    policy: EvictionPolicy,
+    keys: impl Iterator<Item = Bytes>,
+) -> Bytes {
     let which = Bytes::from_static(if policy.is_volatile {
         b"volatile"
     } else {
@@ -108,18 +117,22 @@ pub fn command(layout: Layout, policy: Policy, keys: impl Iterator<Item = Bytes>
     encode_command(
         Protocol::Resp2,
         layout.first(),
-        &Vec::from_iter([Internal::Evict.arg(), which].into_iter().chain(keys)),
+        &Vec::from_iter(
+            [InternalCommand::Evict.arg(), which]
+                .into_iter()
+                .chain(keys),
+        ),
     )
 }
 
 /// The reply to [`command`]. A store sends that command only to itself, so the encoding needs no cluster version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Evicted {
+pub struct EvictionReply {
     /// The number of keys that were removed.
     pub keys: u64,
 }
 
-impl Evicted {
+impl EvictionReply {
     /// The first byte of the encoding. No other [answer](crate::answer) begins with it.
     const TAG: u8 = 3;
 
@@ -128,31 +141,31 @@ impl Evicted {
     }
 
     /// Reads a reply; `None` if it is an error.
-    pub fn parse(reply: &[u8]) -> Option<Evicted> {
+    pub fn parse(reply: &[u8]) -> Option<EvictionReply> {
         let keys = reply.strip_prefix(&[Self::TAG])?.try_into().ok()?;
-        Some(Evicted {
+        Some(EvictionReply {
             keys: u64::from_be_bytes(keys),
         })
     }
 }
 
-/// `\0EVICT volatile|allkeys record-key …`: answers [`Evicted`]. The elements of the keys become garbage.
-pub(crate) fn evict(call: &mut Call<'_, '_>) -> Outcome {
+/// `\0EVICT volatile|allkeys record-key …`: answers [`EvictionReply`]. The elements of the keys become garbage.
+pub(crate) fn evict(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (is_volatile, mut evicted) = (call.args[1] == "volatile", 0);
     for key in &call.args[2..] {
         let value = call
             .contains(key)
             .then(|| call.txn.get(key))
             .flatten()
-            .map(Value::parse);
+            .map(ValueRecord::parse);
         // Garbage collection removes keys that have expired, with another event.
         if value.is_some_and(|it| {
             !it.is_expired(call.context.now_ms) && (!is_volatile || it.expires_at_ms.is_some())
         }) {
             call.delete(key.clone());
-            events::note(call.txn, Classes::EVICTED, "evicted", key);
+            events::note(call.txn, EventClasses::EVICTED, "evicted", key);
             evicted += 1;
         }
     }
-    Ok(Evicted { keys: evicted }.encode())
+    Ok(EvictionReply { keys: evicted }.encode())
 }

@@ -6,19 +6,19 @@
 
 use super::codec::Protocol;
 use super::error::CommandError;
-use super::events::{self, Classes};
+use super::events::{self, EventClasses};
 use crate::layout::keys::{self, Database};
-use crate::layout::text::Text;
-use crate::layout::value::Value;
+use crate::layout::text::StoredString;
+use crate::layout::value::ValueRecord;
 use crate::types::hash::hash_expiry;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Lookups, Txn, View};
+use rangekv_model::eval::{Context, KeyLookupCounts, Txn, View};
 
 /// A command's reply or error.
-pub(crate) type Outcome = Result<Bytes, CommandError>;
+pub(crate) type CommandResult = Result<Bytes, CommandError>;
 
 /// A command being evaluated.
-pub(crate) struct Call<'a, 'v> {
+pub(crate) struct CommandCall<'a, 'v> {
     pub context: &'a Context<'a>,
     pub protocol: Protocol,
     pub db: Database,
@@ -39,7 +39,7 @@ pub(crate) struct Call<'a, 'v> {
     pub reported_if_missing: Vec<Bytes>,
 }
 
-impl<'a, 'v> Call<'a, 'v> {
+impl<'a, 'v> CommandCall<'a, 'v> {
     /// A command that has not been looked up yet.
     pub fn new(
         context: &'a Context<'a>,
@@ -48,7 +48,7 @@ impl<'a, 'v> Call<'a, 'v> {
         args: &'a [Bytes],
         txn: &'a mut Txn<'v>,
     ) -> Self {
-        Call {
+        CommandCall {
             context,
             protocol,
             db,
@@ -64,7 +64,7 @@ impl<'a, 'v> Call<'a, 'v> {
     }
 }
 
-impl Call<'_, '_> {
+impl CommandCall<'_, '_> {
     /// The record key of the user key at `index` of the arguments.
     pub fn key(&self, index: usize) -> Bytes {
         keys::record_key(self.db, &self.args[index])
@@ -87,48 +87,51 @@ impl Call<'_, '_> {
     }
 
     /// The value at a record key, if it exists now. Removes it if it has expired.
-    pub fn read(&mut self, key: &Bytes) -> Option<Value<Bytes>> {
+    pub fn read(&mut self, key: &Bytes) -> Option<ValueRecord<Bytes>> {
         let value = self.inspect(key)?;
         crate::cache::touch(self.context, key, self.writes);
         Some(value)
     }
 
     /// As [`read`](Self::read), but it is no access to the key that would keep it from being evicted.
-    pub fn inspect(&mut self, key: &Bytes) -> Option<Value<Bytes>> {
+    pub fn inspect(&mut self, key: &Bytes) -> Option<ValueRecord<Bytes>> {
         if !self.contains(key) {
             return None;
         }
-        let mut value = self.txn.get(key).map(Value::parse);
+        let mut value = self.txn.get(key).map(ValueRecord::parse);
         let now_ms = self.expired_until_ms();
         let expired = value.take_if(|value| value.is_expired(now_ms)).is_some();
         if expired {
             self.txn.delete(key.clone());
-            events::note(self.txn, Classes::EXPIRED, "expired", key);
+            events::note(self.txn, EventClasses::EXPIRED, "expired", key);
         }
         if let Some(hash) = value.take_if(|value| hash_expiry::is_due(value, now_ms)) {
             hash_expiry::remove_due(self, key, &hash, usize::MAX);
-            value = self.txn.get(key).map(Value::parse);
+            value = self.txn.get(key).map(ValueRecord::parse);
         }
         if value.is_none() {
             if let Ok(at) = self.reported_if_missing.binary_search(key) {
                 // A handler may read a key again.
                 self.reported_if_missing.remove(at);
-                self.notify_key(Classes::MISS, "keymiss", key);
+                self.notify_key(EventClasses::MISS, "keymiss", key);
             }
         }
-        self.txn.count(Lookups {
+        self.txn.count(KeyLookupCounts {
             all: u32::from(!self.writes),
             missed: u32::from(!self.writes && value.is_none()),
             expired: u32::from(expired),
-            ..Lookups::default()
+            ..KeyLookupCounts::default()
         });
         value
     }
 
     /// As [`read`](Self::read), for commands on strings.
-    pub fn read_string<'k>(&mut self, key: &'k Bytes) -> Result<Option<Text<'k>>, CommandError> {
+    pub fn read_string<'k>(
+        &mut self,
+        key: &'k Bytes,
+    ) -> Result<Option<StoredString<'k>>, CommandError> {
         match self.read(key) {
-            Some(value) => Text::new(key, value)
+            Some(value) => StoredString::new(key, value)
                 .map(Some)
                 .ok_or(CommandError::WrongType),
             None => Ok(None),

@@ -3,9 +3,9 @@
 //! Invariant (closed-while-loading): no command reads or writes a record of a closed database, and garbage collection passes it by.
 //! A command that runs there, or names a key there, gets `LOADING`, as from a Redis that reads its file.
 
-use crate::codec::{self, Command};
+use crate::codec::{self, DecodedCommand};
 use crate::error::CommandError;
-use crate::internal::{flush, Internal};
+use crate::internal::{flush, InternalCommand};
 use crate::layout::keys::{self, ClosedDatabases};
 use crate::{exec, RedisModel};
 use bytes::Bytes;
@@ -59,7 +59,7 @@ pub(crate) fn refuse(txn: &mut Txn<'_>) -> CommandError {
 }
 
 /// Whether a command runs in a closed database, or names a closed record.
-pub(crate) fn touches(closed: ClosedDatabases, command: &Command) -> bool {
+pub(crate) fn touches(closed: ClosedDatabases, command: &DecodedCommand) -> bool {
     let named = crate::record_keys(command.db, &command.args);
     runs_in(closed, command) || named.iter().any(|key| has_record(closed, key))
 }
@@ -71,14 +71,20 @@ fn has_record(closed: ClosedDatabases, key: &[u8]) -> bool {
     }
 }
 
-fn runs_in(closed: ClosedDatabases, command: &Command) -> bool {
-    match command.args.first().and_then(|name| Internal::parse(name)) {
-        Some(Internal::Exec | Internal::OptimisticRead) => {
+fn runs_in(closed: ClosedDatabases, command: &DecodedCommand) -> bool {
+    match command
+        .args
+        .first()
+        .and_then(|name| InternalCommand::parse(name))
+    {
+        Some(InternalCommand::Exec | InternalCommand::OptimisticRead) => {
             let commands = exec::commands(&command.args).unwrap_or_default();
             commands.iter().any(|one| runs_in(closed, one))
         }
-        Some(Internal::Flush) if flush::is_of_all(&command.args) => !closed.loading.is_empty(),
-        Some(Internal::Metrics | Internal::Gc) => false,
+        Some(InternalCommand::Flush) if flush::is_of_all(&command.args) => {
+            !closed.loading.is_empty()
+        }
+        Some(InternalCommand::Metrics | InternalCommand::Gc) => false,
         Some(internal) if internal.names_records() => false,
         _ => closed.contains(command.db),
     }
@@ -109,7 +115,7 @@ mod tests {
         }
         let interleaved = Bytes::from_static(b"\x20\x00\x00\x03k\0\x01");
         let wait = [
-            Internal::Await.arg(),
+            InternalCommand::Await.arg(),
             "blpop".into(),
             "0".into(),
             interleaved,

@@ -14,7 +14,7 @@
 //! the router forwards without parsing. Varints are LEB128: 7 bits per byte, low bits first.
 //! Arguments are slices of the request's one buffer; nothing is copied.
 
-use crate::layout::keys::{Database, Layout};
+use crate::layout::keys::{Database, DatabaseLayout};
 use bytes::Bytes;
 use rangekv_proto::varint::{self, VarintError};
 use std::ops::Deref;
@@ -44,10 +44,10 @@ const INLINE_ARGS: usize = 5;
 
 /// The arguments of a command, its name first; reads as a slice.
 #[derive(Clone, Debug)]
-pub struct Args(Repr);
+pub struct Args(ArgsRepr);
 
 #[derive(Clone, Debug)]
-enum Repr {
+enum ArgsRepr {
     Inline([Bytes; INLINE_ARGS], usize),
     Heap(Vec<Bytes>),
 }
@@ -55,27 +55,27 @@ enum Repr {
 impl Args {
     fn with_capacity(count: usize) -> Self {
         Args(if count <= INLINE_ARGS {
-            Repr::Inline([const { Bytes::new() }; INLINE_ARGS], 0)
+            ArgsRepr::Inline([const { Bytes::new() }; INLINE_ARGS], 0)
         } else {
-            Repr::Heap(Vec::with_capacity(count))
+            ArgsRepr::Heap(Vec::with_capacity(count))
         })
     }
 
     /// Appends within the capacity given to [`with_capacity`](Self::with_capacity).
     fn push(&mut self, arg: Bytes) {
         match &mut self.0 {
-            Repr::Inline(args, length) => {
+            ArgsRepr::Inline(args, length) => {
                 args[*length] = arg;
                 *length += 1;
             }
-            Repr::Heap(args) => args.push(arg),
+            ArgsRepr::Heap(args) => args.push(arg),
         }
     }
 }
 
 impl From<Vec<Bytes>> for Args {
     fn from(args: Vec<Bytes>) -> Self {
-        Args(Repr::Heap(args))
+        Args(ArgsRepr::Heap(args))
     }
 }
 
@@ -84,15 +84,15 @@ impl Deref for Args {
 
     fn deref(&self) -> &[Bytes] {
         match &self.0 {
-            Repr::Inline(args, length) => &args[..*length],
-            Repr::Heap(args) => args,
+            ArgsRepr::Inline(args, length) => &args[..*length],
+            ArgsRepr::Heap(args) => args,
         }
     }
 }
 
 /// A decoded command.
 #[derive(Clone, Debug)]
-pub struct Command {
+pub struct DecodedCommand {
     /// The protocol version of the reply.
     pub protocol: Protocol,
     /// The connection's database.
@@ -164,7 +164,7 @@ const LONG: u8 = 0x10;
 
 /// The layout of a command with the short header. It reaches no database but 0: a gateway of release 0.2.0 that has missed the end of
 /// its migration sends that header for its clients, too, and looks for the other databases in the wrong ranges.
-pub(crate) const SHORT_HEADER_LAYOUT: Layout = Layout::up_to(0);
+pub(crate) const SHORT_HEADER_LAYOUT: DatabaseLayout = DatabaseLayout::up_to(0);
 
 /// The header of a command.
 #[inline]
@@ -177,7 +177,7 @@ pub(crate) fn header(protocol: Protocol, db: Database) -> [u8; 3] {
 pub(crate) fn read_header(bytes: &[u8]) -> Result<(Protocol, Database, usize), CodecError> {
     let (first, number, layout, length) = match *bytes {
         [first, number, ..] if first & LONG == 0 => (first, number, SHORT_HEADER_LAYOUT, 2),
-        [first, number, last, ..] => (first, number, Layout::up_to(last), 3),
+        [first, number, last, ..] => (first, number, DatabaseLayout::up_to(last), 3),
         _ => return Err(CodecError::Truncated { at: bytes.len() }),
     };
     let protocol = match first & !LONG {
@@ -213,7 +213,7 @@ pub fn split_author(command: &[u8]) -> (u64, &[u8]) {
 }
 
 /// Decodes what [`encode_command`] wrote; the arguments share the memory of `bytes`.
-pub fn decode_command(bytes: &Bytes) -> Result<Command, CodecError> {
+pub fn decode_command(bytes: &Bytes) -> Result<DecodedCommand, CodecError> {
     let (_, command) = split_author(bytes);
     let (protocol, db, header_bytes) = read_header(command)?;
     let mut at = bytes.len() - command.len() + header_bytes;
@@ -237,7 +237,7 @@ pub fn decode_command(bytes: &Bytes) -> Result<Command, CodecError> {
     if at != bytes.len() {
         return Err(CodecError::Trailing(bytes.len() - at));
     }
-    Ok(Command { protocol, db, args })
+    Ok(DecodedCommand { protocol, db, args })
 }
 
 /// The database, the number of arguments with the name, the name, and the argument behind it, which is empty if there is

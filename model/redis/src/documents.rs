@@ -3,8 +3,8 @@
 use crate::continue_if;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, Database};
-use crate::layout::meta::Meta;
-use crate::layout::value::Value;
+use crate::layout::meta::CollectionMeta;
+use crate::layout::value::ValueRecord;
 use crate::types::hash::hash_expiry;
 use bytes::Bytes;
 use rangekv_model::database::HEADER_BYTES;
@@ -17,18 +17,23 @@ const PAGE: (usize, usize) = (1_000, 1 << 20);
 const SEEK: (usize, usize) = (32, 16 << 10);
 
 /// The fields of a hash that have not expired at one time.
-pub struct Hash<'a> {
+pub struct HashView<'a> {
     view: &'a dyn View,
     collection: Collection,
     now_ms: u64,
 }
 
-impl<'a> Hash<'a> {
+impl<'a> HashView<'a> {
     /// The hash whose metadata record is `value`; `None` if that has another type.
-    pub fn new(view: &'a dyn View, key: &Bytes, value: &Value<Bytes>, now_ms: u64) -> Option<Self> {
+    pub fn new(
+        view: &'a dyn View,
+        key: &Bytes,
+        value: &ValueRecord<Bytes>,
+        now_ms: u64,
+    ) -> Option<Self> {
         let collection = Collection::parse(key, value)
             .filter(|it| it.meta.kind == crate::layout::value::ValueKind::Hash)?;
-        Some(Hash {
+        Some(HashView {
             view,
             collection,
             now_ms,
@@ -64,36 +69,36 @@ impl<'a> Hash<'a> {
 }
 
 /// No field of the value expires before this time, ms since the Unix epoch. `None` = none expires.
-pub fn next_expiry_ms(value: &Value<Bytes>) -> Option<u64> {
-    Meta::next_expiry_of(value)
+pub fn next_expiry_ms(value: &ValueRecord<Bytes>) -> Option<u64> {
+    CollectionMeta::next_expiry_of(value)
 }
 
 /// The keys of one database that begin with any of some prefixes.
-pub struct Prefixes {
+pub struct KeyPrefixes {
     db: Database,
     /// As record keys have them behind their header. They are sorted, and none begins with another.
     escaped: Vec<Bytes>,
 }
 
-impl Prefixes {
+impl KeyPrefixes {
     /// `prefixes` are those of user keys.
-    pub fn new(db: Database, prefixes: &[Bytes]) -> Prefixes {
+    pub fn new(db: Database, prefixes: &[Bytes]) -> KeyPrefixes {
         let escape = |prefix: &Bytes| {
             let key = keys::record_key(db, prefix);
             key.slice(HEADER_BYTES..HEADER_BYTES + key.len() - keys::PLAIN_KEY_EXTRA_BYTES)
         };
-        Prefixes::of_escaped(db, prefixes.iter().map(escape).collect())
+        KeyPrefixes::of_escaped(db, prefixes.iter().map(escape).collect())
     }
 
     /// The keys that any of `all` has. They all belong to `db`.
-    pub fn union<'a>(db: Database, all: impl Iterator<Item = &'a Prefixes>) -> Prefixes {
-        Prefixes::of_escaped(db, all.flat_map(|it| &it.escaped).cloned().collect())
+    pub fn union<'a>(db: Database, all: impl Iterator<Item = &'a KeyPrefixes>) -> KeyPrefixes {
+        KeyPrefixes::of_escaped(db, all.flat_map(|it| &it.escaped).cloned().collect())
     }
 
-    fn of_escaped(db: Database, mut escaped: Vec<Bytes>) -> Prefixes {
+    fn of_escaped(db: Database, mut escaped: Vec<Bytes>) -> KeyPrefixes {
         escaped.sort();
         escaped.dedup_by(|later, earlier| later.starts_with(earlier));
-        Prefixes { db, escaped }
+        KeyPrefixes { db, escaped }
     }
 
     /// Whether a record key has one of the prefixes.

@@ -189,7 +189,10 @@ impl CommandError {
     /// For a command that is not in the table; quotes it as Redis does.
     pub fn unknown_command(args: &[Bytes]) -> Self {
         const QUOTED_BYTES_MAX: usize = 128;
-        if let Some(error) = args.first().and_then(|name| crate::unsupported::command(name)) {
+        if let Some(error) = args
+            .first()
+            .and_then(|name| crate::unsupported::command(name))
+        {
             return error;
         }
         let name = args.first().map_or(String::new(), |name| printable(name));

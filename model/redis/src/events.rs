@@ -1,14 +1,14 @@
 //! Keyspace events: what a subscriber to `__keyspace@0__:key` or `__keyevent@0__:event` hears, as in Redis 8.8.
 //!
-//! A handler emits its own events, from what it has parsed and done, with `Call::notify`. They become notes of the
+//! A handler emits its own events, from what it has parsed and done, with `CommandCall::notify`. They become notes of the
 //! evaluation if its [subscription mask](Txn::with_subscriptions) has their class. The leader passes them on when the command has
 //! taken effect. Three events come from the access to a key instead, so no handler emits them:
 //!
 //! | event | comes from |
 //! |---|---|
-//! | `new` | `Call::put`, if the key did not exist |
+//! | `new` | `CommandCall::put`, if the key did not exist |
 //! | `expired` | whoever removes or overwrites the expired key: a command, or garbage collection. So there is one event for it |
-//! | `keymiss` | `Call::read`, if the command's row says that it reads this key |
+//! | `keymiss` | `CommandCall::read`, if the command's row says that it reads this key |
 //!
 //! Invariant: a handler emits an event after the write that it reports, and after its last check. So a command that answers
 //! an error has no event, except for keys that it has found expired or missing.
@@ -19,9 +19,9 @@
 //!
 //! Without subscribers, the only cost is to look at the mask.
 
-use crate::call::Call;
+use crate::call::CommandCall;
 use crate::layout::keys;
-use crate::layout::value::{Value, ValueKind};
+use crate::layout::value::{ValueKind, ValueRecord};
 use bytes::{Buf, Bytes};
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::varint;
@@ -32,72 +32,74 @@ pub const CALLS: u32 = 1 << 30;
 
 /// A set of classes of events, and whether they are published by key and by event: `notify-keyspace-events`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Classes(u32);
+pub struct EventClasses(u32);
 
-impl Classes {
+impl EventClasses {
     /// `K`: published to `__keyspace@<db>__:<key>`.
-    pub const BY_KEY: Classes = Classes(1);
+    pub const BY_KEY: EventClasses = EventClasses(1);
     /// `E`: published to `__keyevent@<db>__:<event>`.
-    pub const BY_EVENT: Classes = Classes(1 << 1);
+    pub const BY_EVENT: EventClasses = EventClasses(1 << 1);
     /// `g`: events of keys of any type, such as `del`.
-    pub const GENERIC: Classes = Classes(1 << 2);
+    pub const GENERIC: EventClasses = EventClasses(1 << 2);
     /// `$`: strings.
-    pub const STRING: Classes = Classes(1 << 3);
+    pub const STRING: EventClasses = EventClasses(1 << 3);
     /// `l`: lists.
-    pub const LIST: Classes = Classes(1 << 4);
+    pub const LIST: EventClasses = EventClasses(1 << 4);
     /// `s`: sets.
-    pub const SET: Classes = Classes(1 << 5);
+    pub const SET: EventClasses = EventClasses(1 << 5);
     /// `h`: hashes.
-    pub const HASH: Classes = Classes(1 << 6);
+    pub const HASH: EventClasses = EventClasses(1 << 6);
     /// `z`: sorted sets.
-    pub const SORTED_SET: Classes = Classes(1 << 7);
+    pub const SORTED_SET: EventClasses = EventClasses(1 << 7);
     /// `x`: keys that have expired.
-    pub const EXPIRED: Classes = Classes(1 << 8);
+    pub const EXPIRED: EventClasses = EventClasses(1 << 8);
     /// `e`: keys that were evicted.
-    pub const EVICTED: Classes = Classes(1 << 9);
+    pub const EVICTED: EventClasses = EventClasses(1 << 9);
     /// `t`: streams.
-    pub const STREAM: Classes = Classes(1 << 10);
+    pub const STREAM: EventClasses = EventClasses(1 << 10);
     /// `m`: reads of keys that do not exist.
-    pub const MISS: Classes = Classes(1 << 11);
+    pub const MISS: EventClasses = EventClasses(1 << 11);
     /// `d`: JSON documents, which are a module in Redis.
-    pub const MODULE: Classes = Classes(1 << 13);
+    pub const MODULE: EventClasses = EventClasses(1 << 13);
     /// `n`: new keys.
-    pub const NEW: Classes = Classes(1 << 14);
+    pub const NEW: EventClasses = EventClasses(1 << 14);
     /// `o`: keys whose whole value is replaced.
-    pub const OVERWRITTEN: Classes = Classes(1 << 15);
+    pub const OVERWRITTEN: EventClasses = EventClasses(1 << 15);
     /// `c`: keys whose value is replaced by one of another type.
-    pub const TYPE_CHANGED: Classes = Classes(1 << 16);
+    pub const TYPE_CHANGED: EventClasses = EventClasses(1 << 16);
     /// `A`: all but `m`, `n`, `o` and `c`.
-    const ALL: Classes = Classes(0b10_0111_1111_1100);
+    const ALL: EventClasses = EventClasses(0b10_0111_1111_1100);
 
     /// Letters in the order in which `CONFIG GET` answers them.
     const LETTERS: [(u8, u32); 16] = [
-        (b'g', Classes::GENERIC.0),
-        (b'$', Classes::STRING.0),
-        (b'l', Classes::LIST.0),
-        (b's', Classes::SET.0),
-        (b'h', Classes::HASH.0),
-        (b'z', Classes::SORTED_SET.0),
-        (b'x', Classes::EXPIRED.0),
-        (b'e', Classes::EVICTED.0),
-        (b't', Classes::STREAM.0),
-        (b'd', Classes::MODULE.0),
-        (b'n', Classes::NEW.0),
-        (b'o', Classes::OVERWRITTEN.0),
-        (b'c', Classes::TYPE_CHANGED.0),
-        (b'K', Classes::BY_KEY.0),
-        (b'E', Classes::BY_EVENT.0),
-        (b'm', Classes::MISS.0),
+        (b'g', EventClasses::GENERIC.0),
+        (b'$', EventClasses::STRING.0),
+        (b'l', EventClasses::LIST.0),
+        (b's', EventClasses::SET.0),
+        (b'h', EventClasses::HASH.0),
+        (b'z', EventClasses::SORTED_SET.0),
+        (b'x', EventClasses::EXPIRED.0),
+        (b'e', EventClasses::EVICTED.0),
+        (b't', EventClasses::STREAM.0),
+        (b'd', EventClasses::MODULE.0),
+        (b'n', EventClasses::NEW.0),
+        (b'o', EventClasses::OVERWRITTEN.0),
+        (b'c', EventClasses::TYPE_CHANGED.0),
+        (b'K', EventClasses::BY_KEY.0),
+        (b'E', EventClasses::BY_EVENT.0),
+        (b'm', EventClasses::MISS.0),
     ];
 
     /// Reads the value of `notify-keyspace-events`; `None` if it has another letter.
-    pub fn parse(text: &[u8]) -> Option<Classes> {
-        let mut all = Classes::default();
+    pub fn parse(text: &[u8]) -> Option<EventClasses> {
+        let mut all = EventClasses::default();
         for letter in text {
-            let known = Classes::LETTERS.iter().find(|(known, _)| known == letter);
+            let known = EventClasses::LETTERS
+                .iter()
+                .find(|(known, _)| known == letter);
             all.0 |= match known {
                 Some((_, class)) => *class,
-                None if *letter == b'A' => Classes::ALL.0,
+                None if *letter == b'A' => EventClasses::ALL.0,
                 None => return None,
             };
         }
@@ -106,10 +108,12 @@ impl Classes {
 
     /// The value as `CONFIG GET` answers it. As in Redis, `n`, `o` and `c` do not show beside `A`.
     pub fn text(self) -> String {
-        let has_all = self.has(Classes::ALL);
-        let hidden =
-            Classes::ALL.0 | Classes::NEW.0 | Classes::OVERWRITTEN.0 | Classes::TYPE_CHANGED.0;
-        let shown = Classes::LETTERS.iter().filter(|(_, class)| {
+        let has_all = self.has(EventClasses::ALL);
+        let hidden = EventClasses::ALL.0
+            | EventClasses::NEW.0
+            | EventClasses::OVERWRITTEN.0
+            | EventClasses::TYPE_CHANGED.0;
+        let shown = EventClasses::LETTERS.iter().filter(|(_, class)| {
             let is_hidden = has_all && hidden & class != 0;
             self.0 & class != 0 && !is_hidden
         });
@@ -118,13 +122,13 @@ impl Classes {
     }
 
     /// Whether all of `other` are in this set.
-    pub fn has(self, other: Classes) -> bool {
+    pub fn has(self, other: EventClasses) -> bool {
         self.0 & other.0 == other.0
     }
 
     /// What an evaluation has to note, as [subscriptions](Txn::with_subscriptions). 0 if nothing is published.
     pub fn subscriptions(self) -> u32 {
-        let published = Classes::BY_KEY.0 | Classes::BY_EVENT.0;
+        let published = EventClasses::BY_KEY.0 | EventClasses::BY_EVENT.0;
         if self.0 & published == 0 {
             return 0;
         }
@@ -139,9 +143,9 @@ impl Classes {
 
 /// A keyspace event about one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Event {
+pub struct KeyspaceEvent {
     /// The event's class.
-    pub class: Classes,
+    pub class: EventClasses,
     /// Its name, such as `set`.
     pub name: Bytes,
     /// The database.
@@ -150,9 +154,9 @@ pub struct Event {
     pub key: Bytes,
 }
 
-impl Call<'_, '_> {
+impl CommandCall<'_, '_> {
     /// Emits an event for the key at `index` of the arguments.
-    pub fn notify(&mut self, class: Classes, event: &str, index: usize) {
+    pub fn notify(&mut self, class: EventClasses, event: &str, index: usize) {
         if self.is_subscribed(class) {
             let key = self.key(index);
             note(self.txn, class, event, &key);
@@ -160,15 +164,15 @@ impl Call<'_, '_> {
     }
 
     /// Emits an event for a record key.
-    pub fn notify_key(&mut self, class: Classes, event: &str, key: &[u8]) {
+    pub fn notify_key(&mut self, class: EventClasses, event: &str, key: &[u8]) {
         note(self.txn, class, event, key);
     }
 
     /// Deletes a key, and emits `del` if it existed. It reads the key only for subscribers.
     pub fn delete_and_notify(&mut self, key: Bytes) {
-        let classes = Classes(Classes::GENERIC.0 | Classes::EXPIRED.0);
+        let classes = EventClasses(EventClasses::GENERIC.0 | EventClasses::EXPIRED.0);
         if self.is_subscribed(classes) && self.contains(&key) && self.overwrites(&key) {
-            self.notify_key(Classes::GENERIC, "del", &key);
+            self.notify_key(EventClasses::GENERIC, "del", &key);
         }
         self.delete(key);
     }
@@ -181,13 +185,13 @@ impl Call<'_, '_> {
         write: impl FnOnce(&mut Self) -> Result<(), E>,
     ) -> Result<(), E> {
         let now_ms = self.context.now_ms;
-        let is_live = |record| !Value::parse(record).is_expired(now_ms);
-        let existed = self.is_subscribed(Classes::NEW)
+        let is_live = |record| !ValueRecord::parse(record).is_expired(now_ms);
+        let existed = self.is_subscribed(EventClasses::NEW)
             && self.contains(key)
             && self.txn.get(key).is_some_and(is_live);
         write(self)?;
         if existed {
-            self.notify_key(Classes::NEW, "new", key);
+            self.notify_key(EventClasses::NEW, "new", key);
         }
         Ok(())
     }
@@ -195,11 +199,11 @@ impl Call<'_, '_> {
     /// The type of a key whose whole value is about to be replaced, for [`notify_overwritten`](Self::notify_overwritten).
     /// `None` if the key does not exist, or nobody wants these events.
     pub fn kind_before_overwrite(&mut self, key: &[u8]) -> Option<ValueKind> {
-        let classes = Classes(Classes::OVERWRITTEN.0 | Classes::TYPE_CHANGED.0);
+        let classes = EventClasses(EventClasses::OVERWRITTEN.0 | EventClasses::TYPE_CHANGED.0);
         if !self.is_subscribed(classes) || !self.contains(key) {
             return None;
         }
-        let value = Value::parse(self.txn.get(key)?);
+        let value = ValueRecord::parse(self.txn.get(key)?);
         (!value.is_expired(self.context.now_ms)).then_some(value.kind)
     }
 
@@ -208,10 +212,13 @@ impl Call<'_, '_> {
         let Some(before) = before else {
             return;
         };
-        self.notify_key(Classes::OVERWRITTEN, "overwritten", key);
-        let now = self.txn.get(key).map(|record| Value::parse(record).kind);
+        self.notify_key(EventClasses::OVERWRITTEN, "overwritten", key);
+        let now = self
+            .txn
+            .get(key)
+            .map(|record| ValueRecord::parse(record).kind);
         if now.is_some_and(|now| now.name() != before.name()) {
-            self.notify_key(Classes::TYPE_CHANGED, "type_changed", key);
+            self.notify_key(EventClasses::TYPE_CHANGED, "type_changed", key);
         }
     }
 
@@ -219,32 +226,33 @@ impl Call<'_, '_> {
     #[inline]
     pub(crate) fn before_put(&mut self, key: &[u8]) {
         crate::cache::touch(self.context, key, true);
-        if self.is_subscribed(Classes(Classes::NEW.0 | Classes::EXPIRED.0)) && !self.overwrites(key)
+        if self.is_subscribed(EventClasses(EventClasses::NEW.0 | EventClasses::EXPIRED.0))
+            && !self.overwrites(key)
         {
-            self.notify_key(Classes::NEW, "new", key);
+            self.notify_key(EventClasses::NEW, "new", key);
         }
     }
 
     /// Whether somebody wants events of one of these classes.
-    pub(crate) fn is_subscribed(&self, classes: Classes) -> bool {
+    pub(crate) fn is_subscribed(&self, classes: EventClasses) -> bool {
         self.txn.subscriptions() & classes.0 != 0
     }
 
     /// Whether a key exists that is about to be written. A blind write may meet an expired key: then this emits `expired`.
     fn overwrites(&mut self, key: &[u8]) -> bool {
-        let Some(value) = self.txn.get(key).map(Value::parse) else {
+        let Some(value) = self.txn.get(key).map(ValueRecord::parse) else {
             return false;
         };
         let is_expired = value.is_expired(self.context.now_ms);
         if is_expired {
-            self.notify_key(Classes::EXPIRED, "expired", key);
+            self.notify_key(EventClasses::EXPIRED, "expired", key);
         }
         !is_expired
     }
 }
 
 /// Notes an event if somebody wants events of its class. `key` is the record key.
-pub(super) fn note(txn: &mut Txn<'_>, class: Classes, name: &str, key: &[u8]) {
+pub(super) fn note(txn: &mut Txn<'_>, class: EventClasses, name: &str, key: &[u8]) {
     if txn.subscriptions() & class.0 == 0 {
         return;
     }
@@ -257,15 +265,15 @@ pub(super) fn note(txn: &mut Txn<'_>, class: Classes, name: &str, key: &[u8]) {
 }
 
 /// Takes the next event from the notes of an evaluation. `None` at their end, or if they are malformed.
-pub fn take(notes: &mut Bytes) -> Option<Event> {
+pub fn take(notes: &mut Bytes) -> Option<KeyspaceEvent> {
     let class = notes.try_get_u8().ok().filter(|class| *class < 32)?;
     let length = usize::from(notes.try_get_u8().ok()?);
     let name = (length <= notes.len()).then(|| notes.split_to(length))?;
     let length = usize::try_from(varint::take(notes).ok()?).ok()?;
     let key = (length <= notes.len()).then(|| notes.split_to(length))?;
     let (_, db, key) = keys::decode(&key)?;
-    Some(Event {
-        class: Classes(1 << class),
+    Some(KeyspaceEvent {
+        class: EventClasses(1 << class),
         name,
         db: db.number,
         key: Bytes::copy_from_slice(&key),
@@ -277,7 +285,7 @@ mod tests {
     use super::super::harness::Keyspace;
     use super::*;
     use crate::internal::gc;
-    use crate::internal::Internal;
+    use crate::internal::InternalCommand;
     use crate::layout::keys::Database;
 
     #[test]
@@ -295,12 +303,18 @@ mod tests {
             ("mEK", "KEm"),
             ("ttt", "t"),
         ] {
-            let classes = Classes::parse(typed.as_bytes()).expect(typed);
+            let classes = EventClasses::parse(typed.as_bytes()).expect(typed);
             assert_eq!(classes.text(), shown, "{typed}");
         }
-        assert_eq!(Classes::parse(b"Ky"), None);
-        assert_eq!(Classes::parse(b"g").map(Classes::subscriptions), Some(0));
-        assert_eq!(Classes::parse(b"gE").map(Classes::subscriptions), Some(4));
+        assert_eq!(EventClasses::parse(b"Ky"), None);
+        assert_eq!(
+            EventClasses::parse(b"g").map(EventClasses::subscriptions),
+            Some(0)
+        );
+        assert_eq!(
+            EventClasses::parse(b"gE").map(EventClasses::subscriptions),
+            Some(4)
+        );
     }
 
     /// Runs a command; returns its events.
@@ -323,7 +337,7 @@ mod tests {
     fn a_key_expires_once_whoever_finds_it() {
         let mut keyspace = Keyspace::new();
         assert_eq!(run(&mut keyspace, "SET k v PX 10"), "");
-        keyspace.subscriptions = Classes::parse(b"KAn").map_or(0, Classes::subscriptions);
+        keyspace.subscriptions = EventClasses::parse(b"KAn").map_or(0, EventClasses::subscriptions);
         keyspace.now_ms += 10;
         assert_eq!(run(&mut keyspace, "GET k"), "expired k");
         assert_eq!(run(&mut keyspace, "GET k"), "");
@@ -336,8 +350,8 @@ mod tests {
         assert_eq!(run(&mut keyspace, "PEXPIRE k 10"), "expire k");
         assert_eq!(run(&mut keyspace, "SADD s a b"), "new s, sadd s");
         keyspace.now_ms += 10;
-        let page = [Internal::Gc.name(), b"", b"100"].map(Bytes::from_static);
-        let collected = gc::Page::parse(&keyspace.run_args(&page)).expect("a page");
+        let page = [InternalCommand::Gc.name(), b"", b"100"].map(Bytes::from_static);
+        let collected = gc::GcPage::parse(&keyspace.run_args(&page)).expect("a page");
         assert_eq!(
             (collected.removed, told(&mut keyspace)),
             (1, "expired k".into())
@@ -358,7 +372,8 @@ mod tests {
             let mut keyspace = Keyspace::new();
             keyspace.run("HSET h a 1 b 2");
             keyspace.run(&format!("HPEXPIRE h 10 FIELDS {fields}"));
-            keyspace.subscriptions = Classes::parse(b"KAn").map_or(0, Classes::subscriptions);
+            keyspace.subscriptions =
+                EventClasses::parse(b"KAn").map_or(0, EventClasses::subscriptions);
             keyspace.now_ms += 10;
             assert_eq!(run(&mut keyspace, line), expected, "{fields}: {line}");
         }
@@ -380,7 +395,8 @@ mod tests {
         ] {
             let mut keyspace = Keyspace::new();
             keyspace.run("SADD set x");
-            keyspace.subscriptions = Classes::parse(b"KAm").map_or(0, Classes::subscriptions);
+            keyspace.subscriptions =
+                EventClasses::parse(b"KAm").map_or(0, EventClasses::subscriptions);
             assert_eq!(run(&mut keyspace, line), expected, "{line}");
         }
     }
@@ -388,7 +404,7 @@ mod tests {
     #[test]
     fn commands_in_a_script_and_only_what_is_wanted() {
         let mut keyspace = Keyspace::new();
-        keyspace.subscriptions = Classes::parse(b"Eg").map_or(0, Classes::subscriptions);
+        keyspace.subscriptions = EventClasses::parse(b"Eg").map_or(0, EventClasses::subscriptions);
         let script = "redis.call('set',KEYS[1],1) redis.call('del',KEYS[1]) redis.pcall('incr')";
         let args = ["EVAL", script, "1", "k"].map(Bytes::from);
         keyspace.run_args(&args);
@@ -399,7 +415,7 @@ mod tests {
     fn a_key_that_changes_its_database_has_an_event_in_both() {
         let mut keyspace = Keyspace::new();
         keyspace.run("SET k v");
-        keyspace.subscriptions = Classes::parse(b"KAn").map_or(0, Classes::subscriptions);
+        keyspace.subscriptions = EventClasses::parse(b"KAn").map_or(0, EventClasses::subscriptions);
         assert_eq!(run(&mut keyspace, "MOVE none 1"), "");
         keyspace.run("MOVE k 1");
         let mut notes = Bytes::from(std::mem::take(&mut keyspace.notes));
@@ -415,13 +431,13 @@ mod tests {
         let mut txn = Txn::new(&records).with_subscriptions(u32::MAX);
         note(
             &mut txn,
-            Classes::LIST,
+            EventClasses::LIST,
             "lpush",
             &keys::record_key(Database::new(3), b"a\0b"),
         );
         let notes = Bytes::from(txn.take_notes());
-        let event = Event {
-            class: Classes::LIST,
+        let event = KeyspaceEvent {
+            class: EventClasses::LIST,
             name: "lpush".into(),
             db: 3,
             key: Bytes::from_static(b"a\0b"),

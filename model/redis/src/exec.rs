@@ -29,7 +29,7 @@
 //!   The other commands take effect.
 //! - Unless every watched key is certainly unchanged since its `WATCH`, nothing is written and the
 //!   reply is a null:
-//!   1. The stamp names the evaluation, and its leader, that answered the `WATCH` ([`Watches`]).
+//!   1. The stamp names the evaluation, and its leader, that answered the `WATCH` ([`WatchTracker`]).
 //!      Only this leader knows, in memory, what was written since. Any other leader refuses, and so
 //!      does the same one after a split or merge. A digest of the value would not be enough: a
 //!      value that changed and changed back may have been read in between.
@@ -42,23 +42,23 @@
 //!   too many keys to remember, when garbage below the key was collected, or while a large value arrives
 //!   for the key. A real conflict is never missed.
 //!
-//! [`Watches`]: rangekv_model::eval::Watches
+//! [`WatchTracker`]: rangekv_model::eval::WatchTracker
 
-use super::call::{Call, Outcome};
-use super::codec::{self, Command};
+use super::call::{CommandCall, CommandResult};
+use super::codec::{self, DecodedCommand};
 use super::error::CommandError;
 use super::number::parse_int;
-use super::reply::{self, Reply};
-use super::{Ran, WRITTEN_BYTES_MAX};
+use super::reply::{self, ReplyWriter};
+use super::{RunOutcome, WRITTEN_BYTES_MAX};
 use crate::closed_databases;
-use crate::internal::Internal;
+use crate::internal::InternalCommand;
 use crate::layout::keys::Database;
-use crate::layout::value::Value;
-use crate::table::action::{Action, Multi};
-use crate::table::key_specs::{Movable, Uses, CHANGES};
-use crate::table::plan::Plan;
+use crate::layout::value::ValueRecord;
+use crate::table::action::{RouterAction, TransactionCommand};
+use crate::table::key_specs::{KeyUses, MovableKeys, CHANGES};
+use crate::table::plan::CrossRangePlan;
 use crate::table::row;
-use crate::table::spec::{self, Flags, Group, Scope, Spec};
+use crate::table::spec::{self, CommandFlags, CommandGroup, CommandScope, CommandSpec};
 use crate::table::subcommands;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, View, SEED_STEP};
@@ -70,30 +70,34 @@ pub const COMMANDS_MAX: usize = 1 << 17;
 const REPLIES_BYTES_MAX: usize = 201 << 20;
 
 /// The command that carries a read-only transaction.
-pub static READS: Spec = sent_as(Flags::READONLY);
+pub static READS: CommandSpec = sent_as(CommandFlags::READONLY);
 
 /// The command that carries a transaction that may write.
-pub static WRITES: Spec = sent_as(Flags::WRITE);
+pub static WRITES: CommandSpec = sent_as(CommandFlags::WRITE);
 
-const fn sent_as(flags: Flags) -> Spec {
+const fn sent_as(flags: CommandFlags) -> CommandSpec {
     let keys = row::movable(
         row::NOWHERE,
-        Movable::Transaction,
-        Uses::All(CHANGES),
-        Plan::BySession,
+        MovableKeys::Transaction,
+        KeyUses::All(CHANGES),
+        CrossRangePlan::BySession,
     );
     let docs = (
-        Group::Transactions,
+        CommandGroup::Transactions,
         "1.2.0",
         "A transaction on its way to a range.",
     );
-    row::in_range("exec", -2, flags, keys, evaluate, docs).with_action(Action::Multi(Multi::Exec))
+    row::in_range("exec", -2, flags, keys, evaluate, docs)
+        .with_action(RouterAction::Multi(TransactionCommand::Exec))
 }
 
 /// Whether the router answers a queued command, rather than the range. The command has its place in
 /// the transaction nevertheless.
 pub fn is_answered_by_router(args: &[Bytes]) -> bool {
-    if args.first().is_some_and(|name| Internal::is_reserved(name)) {
+    if args
+        .first()
+        .is_some_and(|name| InternalCommand::is_reserved(name))
+    {
         return false;
     }
     let spec = args.first().and_then(|name| spec::lookup(name));
@@ -101,15 +105,15 @@ pub fn is_answered_by_router(args: &[Bytes]) -> bool {
 }
 
 /// As [`is_answered_by_router`], for a command that has been looked up.
-pub fn is_for_router(spec: &'static Spec, args: &[Bytes]) -> bool {
+pub fn is_for_router(spec: &'static CommandSpec, args: &[Bytes]) -> bool {
     let scope = subcommands::row(spec, args).scope;
-    matches!(scope, Scope::Connection | Scope::Node)
+    matches!(scope, CommandScope::Connection | CommandScope::Node)
 }
 
 /// The arguments that carry a transaction. `watched` are record keys with their stamps; `commands` are encoded.
 pub fn arguments(watched: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes> {
     let mut args = Vec::with_capacity(2 + 2 * watched.len() + commands.len());
-    args.push(Internal::Exec.arg());
+    args.push(InternalCommand::Exec.arg());
     args.push(watched.len().to_string().into());
     for (key, stamp) in watched {
         args.extend([key.clone(), stamp.clone()]);
@@ -122,7 +126,7 @@ pub fn arguments(watched: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes>
 /// stamp are watched from now on.
 pub fn optimistic_read_arguments(lock_keys: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes> {
     let mut args = arguments(lock_keys, commands);
-    args[0] = Internal::OptimisticRead.arg();
+    args[0] = InternalCommand::OptimisticRead.arg();
     args
 }
 
@@ -144,7 +148,7 @@ pub fn watched(args: &[Bytes]) -> Option<Vec<(Bytes, Bytes)>> {
 }
 
 /// The commands in [`arguments`]; `None` if they are malformed.
-pub fn commands(args: &[Bytes]) -> Option<Vec<Command>> {
+pub fn commands(args: &[Bytes]) -> Option<Vec<DecodedCommand>> {
     let (_, commands) = parts(args)?;
     let decode = |command| codec::decode_command(command).ok();
     commands.iter().map(decode).collect()
@@ -159,7 +163,7 @@ pub(crate) fn may_grow(args: &[Bytes]) -> bool {
 }
 
 /// Whether a transaction has a command of a kind. `kind` gets the command and its first argument, which may be empty.
-pub fn has(args: &[Bytes], kind: impl Fn(&'static Spec, &[u8]) -> bool) -> bool {
+pub fn has(args: &[Bytes], kind: impl Fn(&'static CommandSpec, &[u8]) -> bool) -> bool {
     let (_, commands) = parts(args).unwrap_or_default();
     commands.iter().any(|command| {
         codec::beginning(command).is_some_and(|(_, _, name, first)| {
@@ -200,16 +204,16 @@ pub(crate) fn record_keys(_: Database, args: &[Bytes]) -> Vec<Bytes> {
 fn only_key(command: &[u8]) -> Option<(Database, &[u8])> {
     let (db, count, name, key) = codec::beginning(command)?;
     let spec = spec::lookup(name)?;
-    let is_simple = spec.scope == Scope::Data
+    let is_simple = spec.scope == CommandScope::Data
         && spec.first_key == 1
         && count > 1
-        && !spec.flags.contains(Flags::CONTAINER)
+        && !spec.flags.contains(CommandFlags::CONTAINER)
         && !spec.may_have_several_keys(count);
     is_simple.then_some((db, key))
 }
 
 /// `WATCH key …`: the stamp of this evaluation, for the router.
-pub(crate) fn watch(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn watch(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut stamp = None;
     for index in 1..call.args.len() {
         let key = call.key(index);
@@ -221,7 +225,7 @@ pub(crate) fn watch(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// Evaluates a transaction.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let outcome = execute(call);
     if outcome.is_err() {
         call.txn.refuse();
@@ -230,7 +234,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `\0LOOK`: the stamp, and the reply of [`evaluate`].
-pub(crate) fn optimistic_read(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn optimistic_read(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (lock_keys, _) = parts(call.args).ok_or(CommandError::Of("ERR malformed transaction"))?;
     let mut stamp = None;
     for pair in lock_keys.chunks_exact(2).filter(|pair| pair[1].is_empty()) {
@@ -242,13 +246,13 @@ pub(crate) fn optimistic_read(call: &mut Call<'_, '_>) -> Outcome {
     if call.txn.is_refused() && replies == closed_databases::refusal() {
         return Ok(replies);
     }
-    let mut both = Reply::with_capacity(call.protocol, stamp.len() + replies.len() + 32);
+    let mut both = ReplyWriter::with_capacity(call.protocol, stamp.len() + replies.len() + 32);
     both.array(2).bulk(&stamp).raw(&replies);
     Ok(both.finish())
 }
 
 /// `\0ABSENT key …`: 1 if none of the keys exists. Otherwise the transaction is refused.
-pub(crate) fn absent(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn absent(call: &mut CommandCall<'_, '_>) -> CommandResult {
     for index in 1..call.args.len() {
         let key = call.key(index);
         if call.read(&key).is_some() {
@@ -259,7 +263,7 @@ pub(crate) fn absent(call: &mut Call<'_, '_>) -> Outcome {
     Ok(reply::int(1))
 }
 
-fn execute(call: &mut Call<'_, '_>) -> Outcome {
+fn execute(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let malformed = CommandError::Of("ERR malformed transaction");
     let (watched, commands) = parts(call.args).ok_or(malformed.clone())?;
     if commands.len() > COMMANDS_MAX {
@@ -282,7 +286,7 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
         }
     }
     let mut seeds = 0;
-    let mut replies = Reply::new(call.protocol);
+    let mut replies = ReplyWriter::new(call.protocol);
     replies.array(commands.len());
     let mut bytes = 0;
     // Decoded one by one: a worker that gives up a large transaction has not looked at all of it.
@@ -307,7 +311,7 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
         // A script takes more than one.
         seeds += u64::from(txn.seeds());
         let done = txn.into_done();
-        let Ran::Done(reply) = ran else {
+        let RunOutcome::Done(reply) = ran else {
             call.outside = true;
             return Err(CommandError::OutsideRange);
         };
@@ -338,9 +342,9 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// Whether there is an expired record at a key.
-fn has_expired(call: &Call<'_, '_>, key: &[u8]) -> bool {
+fn has_expired(call: &CommandCall<'_, '_>, key: &[u8]) -> bool {
     let record = call.txn.get(key);
-    record.is_some_and(|record| Value::parse(record).is_expired(call.context.now_ms))
+    record.is_some_and(|record| ValueRecord::parse(record).is_expired(call.context.now_ms))
 }
 
 #[cfg(test)]
@@ -350,7 +354,7 @@ mod tests {
     use super::*;
     use crate::layout::keys;
     use codec::{encode_command, Protocol};
-    use rangekv_model::eval::{attempt, Evaluator, Txn, Watches};
+    use rangekv_model::eval::{attempt, Evaluator, Txn, WatchTracker};
     use std::collections::{BTreeMap, BTreeSet};
 
     fn encoded(line: &str) -> Bytes {
@@ -427,7 +431,7 @@ mod tests {
     /// Says of only one key that it is unchanged.
     struct Only(Bytes);
 
-    impl Watches for Only {
+    impl WatchTracker for Only {
         fn stamp(&self) -> Bytes {
             Bytes::from_static(b"now")
         }

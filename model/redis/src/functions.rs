@@ -13,14 +13,14 @@
 //! - No two libraries have the same name. No two functions have, whatever the case of their letters.
 //! - Each library could be loaded when it was written, and registers the functions that stand behind it.
 
-use super::call::{Call, Outcome};
+use super::call::{CommandCall, CommandResult};
 use super::codec::Protocol;
 use super::error::CommandError;
 use super::glob;
 use super::rdb::kind::LIBRARY;
 use super::rdb::{self, Reader, Writer};
-use super::reply::{self, Reply};
-use super::script::{Registered, Source, FLAGS};
+use super::reply::{self, ReplyWriter};
+use super::script::{RegisteredFunction, ScriptSource, FLAGS};
 use crate::layout::keys;
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -39,7 +39,7 @@ pub struct Library {
     /// The whole text.
     pub code: Bytes,
     /// What the library registers; at least one.
-    pub functions: Vec<Registered>,
+    pub functions: Vec<RegisteredFunction>,
 }
 
 /// Reads what `\0LIBRARIES` answered. `None` if it is damaged.
@@ -52,7 +52,7 @@ pub fn read(record: &Bytes) -> Option<Vec<Library>> {
             return None;
         }
         let code = reader.text().ok()?;
-        let name = Source::of_library(code.clone()).ok()?;
+        let name = ScriptSource::of_library(code.clone()).ok()?;
         let mut functions = Vec::new();
         for _ in 0..reader.length().ok()? {
             let name = String::from_utf8(reader.text().ok()?.to_vec()).ok()?;
@@ -60,7 +60,7 @@ pub fn read(record: &Bytes) -> Option<Vec<Library>> {
                 0 => None,
                 _ => Some(reader.text().ok()?),
             };
-            functions.push(Registered {
+            functions.push(RegisteredFunction {
                 name,
                 description,
                 flags: reader.byte().ok()?,
@@ -93,7 +93,7 @@ fn write(libraries: &[Library]) -> Bytes {
 }
 
 /// Evaluates `\0LIBRARIES`.
-pub(crate) fn record(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn record(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = Bytes::from_static(keys::FUNCTIONS);
     if !call.contains(&key) {
         return Err(CommandError::OutsideRange);
@@ -102,7 +102,7 @@ pub(crate) fn record(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// Evaluates `\0FUNCTION`.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = Bytes::from_static(keys::FUNCTIONS);
     if !call.contains(&key) {
         return Err(CommandError::OutsideRange);
@@ -210,7 +210,7 @@ impl Libraries {
     }
 
     fn load(&self, code: Bytes) -> Result<Library, Bytes> {
-        let source = Source::of_library(code.clone())?;
+        let source = ScriptSource::of_library(code.clone())?;
         let functions = source.load(self.steps)?;
         if functions.is_empty() {
             return refuse("No functions registered");
@@ -227,7 +227,7 @@ impl Libraries {
         let at = self.find(&library.name);
         let others = self.all.iter().filter(|other| other.name != library.name);
         let mut taken = others.flat_map(|other| &other.functions);
-        let collides = |function: &&Registered| {
+        let collides = |function: &&RegisteredFunction| {
             let mut own = library.functions.iter();
             own.any(|own| own.name.eq_ignore_ascii_case(&function.name))
         };
@@ -301,7 +301,7 @@ impl Libraries {
             })
         };
         let shown: Vec<&Library> = self.all.iter().filter(wanted).collect();
-        let mut reply = Reply::new(protocol);
+        let mut reply = ReplyWriter::new(protocol);
         reply.array(shown.len());
         for library in shown {
             reply.map(3 + usize::from(with_code));
@@ -320,7 +320,7 @@ impl Libraries {
 
     fn stats(&self, protocol: Protocol) -> Bytes {
         let functions = self.all.iter().map(|library| library.functions.len());
-        let mut reply = Reply::new(protocol);
+        let mut reply = ReplyWriter::new(protocol);
         reply.map(2).bulk(b"running_script").nil();
         reply.bulk(b"engines").map(1).bulk(b"LUA").map(2);
         reply.bulk(b"libraries_count").int(self.all.len() as i64);
@@ -331,7 +331,7 @@ impl Libraries {
     }
 }
 
-fn describe(reply: &mut Reply, function: &Registered) {
+fn describe(reply: &mut ReplyWriter, function: &RegisteredFunction) {
     reply.map(3).bulk(b"name").bulk(function.name.as_bytes());
     reply.bulk(b"description");
     match &function.description {
@@ -360,7 +360,7 @@ mod tests {
     use super::super::harness::Keyspace;
     use super::super::script::called;
     use super::*;
-    use crate::internal::Internal;
+    use crate::internal::InternalCommand;
 
     fn run(keyspace: &mut Keyspace, args: &[&[u8]]) -> Bytes {
         let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
@@ -368,7 +368,7 @@ mod tests {
     }
 
     fn function(keyspace: &mut Keyspace, args: &[&str]) -> String {
-        let mut all = vec![Internal::Function.name()];
+        let mut all = vec![InternalCommand::Function.name()];
         all.extend(args.iter().map(|arg| arg.as_bytes()));
         shown(&run(keyspace, &all))
     }
@@ -380,7 +380,7 @@ mod tests {
     }
 
     fn libraries(keyspace: &mut Keyspace) -> Vec<Library> {
-        let reply = run(keyspace, &[Internal::Libraries.name()]);
+        let reply = run(keyspace, &[InternalCommand::Libraries.name()]);
         let start = reply.iter().position(|byte| *byte == b'\n').unwrap() + 1;
         read(&reply.slice(start..reply.len() - 2)).unwrap()
     }
@@ -638,18 +638,18 @@ redis.register_function{function_name='bad',callback=function(k,a) return redis.
         // FLUSHALL leaves functions alone, and so does garbage collection.
         run(
             &mut keyspace,
-            &[Internal::Flush.name(), b"", b"100", b"ALL"],
+            &[InternalCommand::Flush.name(), b"", b"100", b"ALL"],
         );
-        run(&mut keyspace, &[Internal::Gc.name(), b"", b"100"]);
+        run(&mut keyspace, &[InternalCommand::Gc.name(), b"", b"100"]);
         let before = libraries(&mut keyspace);
         assert_eq!(before.len(), 2);
-        let dump = run(&mut keyspace, &[Internal::Function.name(), b"DUMP"]);
+        let dump = run(&mut keyspace, &[InternalCommand::Function.name(), b"DUMP"]);
         let start = dump.iter().position(|byte| *byte == b'\n').unwrap() + 1;
         let dump = &dump[start..dump.len() - 2];
         let restore = |keyspace: &mut Keyspace, policy: &[u8]| {
             shown(&run(
                 keyspace,
-                &[Internal::Function.name(), b"RESTORE", dump, policy],
+                &[InternalCommand::Function.name(), b"RESTORE", dump, policy],
             ))
         };
         assert_eq!(
@@ -666,7 +666,7 @@ redis.register_function{function_name='bad',callback=function(k,a) return redis.
         let payload = b"\xf5\xc3@Y@a\x1f#!lua name=sums\x0aredis.register_f\x0eunction('add', \xe0\x00\x0f\x11keys, args) return`\x0c\x04[1] +\x80\x09\x062] end)\x0b\x00\xe0\xe6\x03\x93\xcf\x8cm\xe6";
         let restored = run(
             &mut keyspace,
-            &[Internal::Function.name(), b"RESTORE", payload],
+            &[InternalCommand::Function.name(), b"RESTORE", payload],
         );
         assert_eq!(shown(&restored), "+OK");
         assert_eq!(call(&mut keyspace, "FCALL add 0 1 2"), ":3");

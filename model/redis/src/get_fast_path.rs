@@ -7,11 +7,11 @@
 
 use super::codec::{self, Protocol};
 use super::reply;
-use crate::internal::Internal;
+use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database};
-use crate::layout::value::{Value, ValueKind};
+use crate::layout::value::{ValueKind, ValueRecord};
 use bytes::{Bytes, BytesMut};
-use rangekv_model::eval::{Context, Lookups, Txn, View, BYTES_PER_STEP};
+use rangekv_model::eval::{Context, KeyLookupCounts, Txn, View, BYTES_PER_STEP};
 
 /// The length of a key takes one byte up to this.
 const KEY_BYTES_MAX: usize = 127;
@@ -19,19 +19,19 @@ const KEY_BYTES_MAX: usize = 127;
 const NAME: [u8; 6] = [
     3,
     4,
-    Internal::Get.name()[0],
-    Internal::Get.name()[1],
-    Internal::Get.name()[2],
-    Internal::Get.name()[3],
+    InternalCommand::Get.name()[0],
+    InternalCommand::Get.name()[1],
+    InternalCommand::Get.name()[2],
+    InternalCommand::Get.name()[3],
 ];
 /// Requests are written into blocks of this size, bytes.
 const BLOCK_BYTES: usize = 1 << 10;
 
 /// Writes record keys and requests into a block, which is used again when all of them are dropped.
 #[derive(Default)]
-pub struct Writer(BytesMut);
+pub struct GetRequestWriter(BytesMut);
 
-impl Writer {
+impl GetRequestWriter {
     /// As [`keys::record_key`]; `None` if the key is not short.
     pub fn record_key(&mut self, db: Database, key: &[u8]) -> Option<Bytes> {
         with_record_key(db, key, |record_key| self.write([record_key]))
@@ -87,7 +87,7 @@ pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> 
         let (mut found, mut bytes) = (None, 0);
         txn.peek(key, &mut |record| {
             bytes = record.len();
-            let value = Value::parse(record);
+            let value = ValueRecord::parse(record);
             let is_plain = value.kind == ValueKind::String
                 && value.payload().len() as u64 <= whole_max.into()
                 && !value.is_expired(context.now_ms);
@@ -99,10 +99,10 @@ pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> 
             crate::cache::touch(context, key, false);
         }
         txn.spend(1 + (bytes / BYTES_PER_STEP) as u64);
-        txn.count(Lookups {
+        txn.count(KeyLookupCounts {
             all: 1,
             missed,
-            ..Lookups::default()
+            ..KeyLookupCounts::default()
         });
         Some(reply)
     })?
@@ -146,7 +146,7 @@ mod tests {
             (&long, false),
             (b"a\0", false),
         ];
-        let (mut writer, whole_max) = (Writer::default(), 5u32.to_be_bytes());
+        let (mut writer, whole_max) = (GetRequestWriter::default(), 5u32.to_be_bytes());
         for (protocol, db) in [
             (Protocol::Resp2, Database::ZERO),
             (Protocol::Resp3, Database::new(255)),
@@ -157,8 +157,11 @@ mod tests {
                     writer.record_key(db, key),
                     is_short.then(|| record_key.clone())
                 );
-                let encoded =
-                    codec::encode_slices(protocol, db, &[Internal::Get.name(), key, &whole_max]);
+                let encoded = codec::encode_slices(
+                    protocol,
+                    db,
+                    &[InternalCommand::Get.name(), key, &whole_max],
+                );
                 let written = writer.request(protocol, db, key, whole_max);
                 assert_eq!(written, (key != long).then(|| encoded.clone()));
                 let behind = keys::after_user_key(&record_key);
@@ -183,11 +186,11 @@ mod tests {
                     let (short, mut general) = (Txn::new(&view), Txn::new(&view));
                     let command = codec::decode_command(&encoded).unwrap();
                     let expected = match run(&context, &command, &mut general) {
-                        crate::Ran::Done(reply) => {
+                        crate::RunOutcome::Done(reply) => {
                             assert!(is_inside);
                             (is_short && is_plain).then(|| (reply, general.lookups()))
                         }
-                        crate::Ran::NeedsOtherRanges => None,
+                        crate::RunOutcome::NeedsOtherRanges => None,
                     };
                     let found = evaluate(&context, &encoded, &short);
                     assert_eq!(
@@ -195,7 +198,7 @@ mod tests {
                         expected,
                         "{key:?} {record:?}"
                     );
-                    assert!(expected.is_some() || short.lookups() == Lookups::default());
+                    assert!(expected.is_some() || short.lookups() == KeyLookupCounts::default());
                 }
             }
         }

@@ -78,7 +78,7 @@ fn is_match(mut pattern: &[u8], mut text: &[u8], spend: &dyn Fn(u64)) -> bool {
     }
     let mut after_star = false;
     loop {
-        let Some(part) = Segment::first(pattern, text.len()) else {
+        let Some(part) = GlobSegment::first(pattern, text.len()) else {
             return false;
         };
         pattern = &pattern[part.pattern.len()..];
@@ -101,7 +101,7 @@ fn is_match(mut pattern: &[u8], mut text: &[u8], spend: &dyn Fn(u64)) -> bool {
 }
 
 /// The part of a pattern before its first star.
-struct Segment<'a> {
+struct GlobSegment<'a> {
     pattern: &'a [u8],
     /// Number of bytes that it matches.
     length: usize,
@@ -114,7 +114,7 @@ const SIMPLE_MAX: usize = 4096;
 /// Words of 64 comparisons each that take as long as one step.
 const WORDS_PER_STEP: usize = 256;
 
-impl<'a> Segment<'a> {
+impl<'a> GlobSegment<'a> {
     /// `None` if it matches more than `length_max` bytes.
     fn first(pattern: &'a [u8], length_max: usize) -> Option<Self> {
         let (mut at, mut length, mut is_literal) = (0, 0, true);
@@ -126,7 +126,7 @@ impl<'a> Segment<'a> {
             at += match_one(&pattern[at..], 0).0;
             length += 1;
         }
-        Some(Segment {
+        Some(GlobSegment {
             pattern: &pattern[..at],
             length,
             is_literal,
@@ -282,7 +282,7 @@ fn write_class(class: &[bool; 256], pattern: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{covers, matches, Pattern, Segment};
+    use super::{covers, matches, GlobSegment, Pattern};
     use proptest::prelude::*;
     use std::cell::Cell;
 
@@ -444,7 +444,7 @@ mod tests {
             text in bytes(b"aaaaaaaaaaaaaaaaaaaaaaaab]", 400),
         ) {
             let pattern = Pattern::new(&pattern);
-            if let Some(part) = Segment::first(&pattern.0, text.len()) {
+            if let Some(part) = GlobSegment::first(&pattern.0, text.len()) {
                 let mut places = 0..=text.len() - part.length;
                 let expected = places.find(|at| part.fits(&text[*at..]));
                 prop_assert_eq!(part.find_all_at_once(&text, &|_| {}), expected);

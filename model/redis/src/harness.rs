@@ -1,11 +1,11 @@
 //! A range for tests: a map in memory, and a clock that the test sets.
 
-use super::call::Call;
+use super::call::CommandCall;
 use super::codec::{encode_command, Protocol};
 use crate::layout::collection::Collection;
 use crate::layout::{keys, value};
 use bytes::Bytes;
-use rangekv_model::eval::{Clearing, Context, Txn, View, Visitor};
+use rangekv_model::eval::{ClearPolicy, Context, Txn, View, Visitor};
 use rangekv_model::footprint::Footprint;
 use rangekv_proto::ClusterVersion;
 use std::cell::Cell;
@@ -22,7 +22,7 @@ pub(crate) struct Keyspace {
     pub end: Bytes,
     pub db: u8,
     /// `None` = that of a new cluster.
-    pub layout: Option<keys::Layout>,
+    pub layout: Option<keys::DatabaseLayout>,
     pub closed: keys::ClosedDatabases,
     /// Whether the disk has free space.
     pub has_disk_space: bool,
@@ -65,12 +65,17 @@ impl Keyspace {
     }
 
     pub fn run_args(&mut self, args: &[Bytes]) -> Bytes {
-        let view = Counting {
+        let view = CountingView {
             below: &self.records,
             reads: Cell::new(0),
         };
-        let held = |from: &[u8]| self.held.iter().find(|lock_key| &lock_key[..] >= from).cloned();
-        let clearing = self.clears_from.map(|records_min| Clearing {
+        let held = |from: &[u8]| {
+            self.held
+                .iter()
+                .find(|lock_key| &lock_key[..] >= from)
+                .cloned()
+        };
+        let clearing = self.clears_from.map(|records_min| ClearPolicy {
             records_min,
             held: &held,
         });
@@ -93,7 +98,10 @@ impl Keyspace {
         self.cleared += cleared.len();
         for (start, end) in cleared {
             assert!(start < end && writes.is_empty(), "{start:?} {end:?}");
-            assert!(!self.held.iter().any(|lock_key| start <= *lock_key && *lock_key < end));
+            assert!(!self
+                .held
+                .iter()
+                .any(|lock_key| start <= *lock_key && *lock_key < end));
             let inside = self.records.range(start..end).map(|(key, _)| key.clone());
             for key in inside.collect::<Vec<_>>() {
                 self.records.remove(&key);
@@ -124,12 +132,12 @@ impl Keyspace {
     }
 
     /// Changes records as no command does.
-    pub fn edit(&mut self, edit: impl FnOnce(&mut Call<'_, '_>)) {
+    pub fn edit(&mut self, edit: impl FnOnce(&mut CommandCall<'_, '_>)) {
         let mut txn = Txn::new(&self.records);
         let context = self.context();
-        edit(&mut Call {
+        edit(&mut CommandCall {
             writes: true,
-            ..Call::new(&context, Protocol::Resp2, self.database(), &[], &mut txn)
+            ..CommandCall::new(&context, Protocol::Resp2, self.database(), &[], &mut txn)
         });
         let writes = txn.into_writes();
         self.seed = self.seed.wrapping_add(1);
@@ -164,12 +172,12 @@ impl Keyspace {
     }
 }
 
-struct Counting<'a> {
+struct CountingView<'a> {
     below: &'a BTreeMap<Bytes, Bytes>,
     reads: Cell<usize>,
 }
 
-impl View for Counting<'_> {
+impl View for CountingView<'_> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.reads.set(self.reads.get() + 1);
         View::get(self.below, key)

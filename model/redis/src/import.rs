@@ -7,15 +7,17 @@
 //! Invariant (source-decides-expiry): expiry times are stored and not heeded. Only the source's `DEL` removes a key. Otherwise a key
 //! whose renewal is still on its way would be lost for good.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
 use crate::error::CommandError;
-use crate::internal::{gc, Internal};
-use crate::layout::keys::{self, ClosedDatabases, Database, DatabaseSet, Layout};
+use crate::internal::{gc, InternalCommand};
+use crate::layout::keys::{self, ClosedDatabases, Database, DatabaseLayout, DatabaseSet};
 use crate::number::parse_int;
 use crate::rdb::file::Chunk;
-use crate::table::action::{Action, Broadcast, KeyspaceCommand, Local, NodeCommand, ServerCommand};
-use crate::table::plan::{Plan, Transfer};
+use crate::table::action::{
+    BroadcastCommand, KeyspaceCommand, LocalCommand, NodeCommand, RouterAction, ServerCommand,
+};
+use crate::table::plan::{CrossRangePlan, KeyTransfer};
 use crate::table::spec;
 use crate::types;
 use crate::types::data_type::BAD_CONTENT;
@@ -25,7 +27,7 @@ use rangekv_model::eval::{Context, Evaluator, Txn};
 
 /// The kind of a command in the replication stream.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Meaning {
+pub enum ReplicatedCommandKind {
     /// It changes no data, like `PING`, `PUBLISH` and `MULTI`.
     Nothing,
     /// The following commands are for this database.
@@ -47,38 +49,45 @@ pub enum Meaning {
 }
 
 /// What a command means. `args` is not empty.
-pub fn meaning(args: &[Bytes]) -> Meaning {
+pub fn meaning(args: &[Bytes]) -> ReplicatedCommandKind {
     let Some(spec) = spec::lookup(&args[0]).filter(|spec| spec.accepts(args.len())) else {
-        return Meaning::Unsupported;
+        return ReplicatedCommandKind::Unsupported;
     };
     match spec.action {
-        Action::Forward if matches!(spec.plan, Plan::Script) => Meaning::Script,
-        Action::Forward | Action::Get => {
+        RouterAction::Forward if matches!(spec.plan, CrossRangePlan::Script) => {
+            ReplicatedCommandKind::Script
+        }
+        RouterAction::Forward | RouterAction::Get => {
             let name = |key: &Bytes| Some(keys::decode(key)?.2.into_owned().into());
-            Meaning::Keys(
-                spec::record_keys(spec, Layout::WIDEST.first(), args)
+            ReplicatedCommandKind::Keys(
+                spec::record_keys(spec, DatabaseLayout::WIDEST.first(), args)
                     .iter()
                     .filter_map(name)
                     .collect(),
             )
         }
-        Action::Local(Local::Select) => {
-            database(&args[1]).map_or(Meaning::Unsupported, Meaning::Select)
+        RouterAction::Local(LocalCommand::Select) => database(&args[1]).map_or(
+            ReplicatedCommandKind::Unsupported,
+            ReplicatedCommandKind::Select,
+        ),
+        RouterAction::Keyspace(KeyspaceCommand::FlushDb) => ReplicatedCommandKind::FlushDatabase,
+        RouterAction::Keyspace(KeyspaceCommand::FlushAll) => ReplicatedCommandKind::FlushAll,
+        RouterAction::Node(NodeCommand::Function) => ReplicatedCommandKind::Functions,
+        RouterAction::Server(ServerCommand::SwapDb) if args[1] == args[2] => {
+            ReplicatedCommandKind::Nothing
         }
-        Action::Keyspace(KeyspaceCommand::FlushDb) => Meaning::FlushDatabase,
-        Action::Keyspace(KeyspaceCommand::FlushAll) => Meaning::FlushAll,
-        Action::Node(NodeCommand::Function) => Meaning::Functions,
-        Action::Server(ServerCommand::SwapDb) if args[1] == args[2] => Meaning::Nothing,
-        Action::Server(ServerCommand::SwapDb) => match [&args[1], &args[2]].map(|it| database(it)) {
-            [Some(one), Some(other)] => Meaning::Swap([one, other]),
-            _ => Meaning::Unsupported,
-        },
+        RouterAction::Server(ServerCommand::SwapDb) => {
+            match [&args[1], &args[2]].map(|it| database(it)) {
+                [Some(one), Some(other)] => ReplicatedCommandKind::Swap([one, other]),
+                _ => ReplicatedCommandKind::Unsupported,
+            }
+        }
         // Clients load their scripts again after `NOSCRIPT`.
-        Action::Broadcast(Broadcast::Publish(_) | Broadcast::Scripts)
-        | Action::Local(Local::Ping)
-        | Action::Server(ServerCommand::ReplConf)
-        | Action::Multi(_) => Meaning::Nothing,
-        _ => Meaning::Unsupported,
+        RouterAction::Broadcast(BroadcastCommand::Publish(_) | BroadcastCommand::Scripts)
+        | RouterAction::Local(LocalCommand::Ping)
+        | RouterAction::Server(ServerCommand::ReplConf)
+        | RouterAction::Multi(_) => ReplicatedCommandKind::Nothing,
+        _ => ReplicatedCommandKind::Unsupported,
     }
 }
 
@@ -89,8 +98,8 @@ fn database(typed: &[u8]) -> Option<u64> {
 /// The database to which a command takes a value, if it names one.
 pub fn other_database(args: &[Bytes]) -> Option<u64> {
     match spec::lookup(&args[0])?.plan {
-        Plan::Transfer(Transfer::Move) => database(args.get(2)?),
-        Plan::Transfer(Transfer::Copy) => {
+        CrossRangePlan::Transfer(KeyTransfer::Move) => database(args.get(2)?),
+        CrossRangePlan::Transfer(KeyTransfer::Copy) => {
             let option = args
                 .get(3..)?
                 .windows(2)
@@ -113,7 +122,8 @@ pub fn has_command(name: &[u8]) -> bool {
     spec::lookup(name).is_some_and(|spec| {
         !matches!(
             spec.action,
-            Action::Server(ServerCommand::SwapDb) | Action::Node(NodeCommand::Search(_))
+            RouterAction::Server(ServerCommand::SwapDb)
+                | RouterAction::Node(NodeCommand::Search(_))
         ) || spec.is_readonly()
     })
 }
@@ -122,17 +132,23 @@ pub fn has_command(name: &[u8]) -> bool {
 fn evaluate(
     (context, txn): (&Context<'_>, &mut Txn<'_>),
     (db, args): (Database, &[Bytes]),
-    handler: impl FnOnce(&mut Call<'_, '_>) -> Outcome,
+    handler: impl FnOnce(&mut CommandCall<'_, '_>) -> CommandResult,
 ) -> Result<(), String> {
     let db = Database {
-        layout: Layout::WIDEST,
+        layout: DatabaseLayout::WIDEST,
         ..db
     };
     txn.close(ClosedDatabases {
         loading: DatabaseSet::ALL,
         ..ClosedDatabases::default()
     });
-    let outcome = handler(&mut Call::new(context, Protocol::Resp2, db, args, txn));
+    let outcome = handler(&mut CommandCall::new(
+        context,
+        Protocol::Resp2,
+        db,
+        args,
+        txn,
+    ));
     match &outcome.unwrap_or_else(|error| CommandError::to_reply(&error))[..] {
         [b'-', error @ ..] => Err(String::from_utf8_lossy(error.trim_ascii_end()).into_owned()),
         _ => Ok(()),
@@ -163,7 +179,7 @@ pub fn run_function(
     run(
         context,
         Database::ZERO,
-        &[&[Internal::Function.arg()], args].concat(),
+        &[&[InternalCommand::Function.arg()], args].concat(),
         txn,
     )
 }
@@ -189,17 +205,22 @@ pub fn put(
 
 /// Removes the elements of deleted values among so many records from `start` on. Returns where to go on; empty = from the
 /// beginning.
-pub fn collect_garbage(context: &Context<'_>, start: &Bytes, records: u32, txn: &mut Txn<'_>) -> Bytes {
+pub fn collect_garbage(
+    context: &Context<'_>,
+    start: &Bytes,
+    records: u32,
+    txn: &mut Txn<'_>,
+) -> Bytes {
     let context = Context {
         now_ms: 0,
         ..*context
     };
     let reply = crate::RedisModel.evaluate(
         &context,
-        &gc::command(Layout::WIDEST, start, records),
+        &gc::command(DatabaseLayout::WIDEST, start, records),
         txn,
     );
-    gc::Page::parse(&reply)
+    gc::GcPage::parse(&reply)
         .expect("garbage collection has no errors")
         .next
 }

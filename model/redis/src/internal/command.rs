@@ -1,7 +1,9 @@
 //! The table of internal commands. Users can't type them: their names begin with a zero byte, which the router refuses.
 
-use super::{download, dry_run, flush, migrate, paging, sub_request, records, serialized_value, gc, upload};
-use crate::call::{Call, Outcome};
+use super::{
+    download, dry_run, flush, gc, migrate, paging, records, serialized_value, sub_request, upload,
+};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::layout::keys::{self, Database};
 use crate::types::stream::blocking_read;
@@ -11,7 +13,7 @@ use std::ops::RangeInclusive;
 
 /// The positions of the record keys among the arguments.
 #[derive(Clone, Copy)]
-enum Keys {
+enum KeyArguments {
     /// The command names none. Its range finds out what it uses.
     Unnamed,
     /// The command is a page of a keyspace scan that clients can ask for, and visits all keys of its range.
@@ -30,50 +32,50 @@ enum Keys {
 
 /// Whether a command may make the data larger.
 #[derive(Clone, Copy)]
-enum MayGrow {
+enum GrowthRule {
     No,
     Yes,
     If(fn(&[Bytes]) -> bool),
 }
 
-struct Row {
+struct InternalCommandSpec {
     /// Number of arguments, including the name.
     arity: RangeInclusive<usize>,
-    keys: Keys,
-    grows: MayGrow,
-    evaluate: fn(&mut Call<'_, '_>) -> Outcome,
+    keys: KeyArguments,
+    grows: GrowthRule,
+    evaluate: fn(&mut CommandCall<'_, '_>) -> CommandResult,
 }
 
 macro_rules! commands {
     ($($(#[$doc:meta])* $command:ident = $name:literal, $arity:expr, $keys:expr, $grows:expr, $evaluate:expr;)*) => {
         /// A command that only routers and stores send. The module of its handler gives its arguments and its reply.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum Internal {
+        pub enum InternalCommand {
             $($(#[$doc])* $command,)*
         }
 
-        impl Internal {
+        impl InternalCommand {
             /// The name, as it travels.
             pub const fn name(self) -> &'static [u8] {
                 match self {
-                    $(Internal::$command => $name,)*
+                    $(InternalCommand::$command => $name,)*
                 }
             }
 
             /// The command of this name, if it is an internal one.
-            pub fn parse(name: &[u8]) -> Option<Internal> {
-                if !Internal::is_reserved(name) {
+            pub fn parse(name: &[u8]) -> Option<InternalCommand> {
+                if !InternalCommand::is_reserved(name) {
                     return None;
                 }
                 match name {
-                    $($name => Some(Internal::$command),)*
-                    _ => name.starts_with(Internal::With.name()).then_some(Internal::With),
+                    $($name => Some(InternalCommand::$command),)*
+                    _ => name.starts_with(InternalCommand::With.name()).then_some(InternalCommand::With),
                 }
             }
 
-            fn row(self) -> Row {
+            fn row(self) -> InternalCommandSpec {
                 match self {
-                    $(Internal::$command => Row { arity: $arity, keys: $keys, grows: $grows, evaluate: $evaluate },)*
+                    $(InternalCommand::$command => InternalCommandSpec { arity: $arity, keys: $keys, grows: $grows, evaluate: $evaluate },)*
                 }
             }
         }
@@ -84,77 +86,77 @@ const ANY: usize = usize::MAX;
 
 commands! {
     /// The keys of a [page](paging).
-    Keys = b"\0KEYS", 5..=5, Keys::All, MayGrow::No, paging::page_of_keys;
+    Keys = b"\0KEYS", 5..=5, KeyArguments::All, GrowthRule::No, paging::page_of_keys;
     /// The number of keys in a [page](paging).
-    Count = b"\0COUNT", 3..=3, Keys::All, MayGrow::No, paging::count;
+    Count = b"\0COUNT", 3..=3, KeyArguments::All, GrowthRule::No, paging::count;
     /// Numbers about the keys of a [page](paging), in all databases.
-    Metrics = b"\0FIGURES", 3..=4, Keys::Unnamed, MayGrow::No, paging::metrics;
+    Metrics = b"\0FIGURES", 3..=4, KeyArguments::Unnamed, GrowthRule::No, paging::metrics;
     /// Some key of the range, see [`paging`].
-    Random = b"\0RANDOM", 2..=2, Keys::All, MayGrow::No, |call| Ok(paging::random(call));
+    Random = b"\0RANDOM", 2..=2, KeyArguments::All, GrowthRule::No, |call| Ok(paging::random(call));
     /// Deletes the keys of a page, see [`flush`].
-    Flush = b"\0FLUSH", 3..=5, Keys::All, MayGrow::No, flush::evaluate;
+    Flush = b"\0FLUSH", 3..=5, KeyArguments::All, GrowthRule::No, flush::evaluate;
     /// Removes the garbage of a page, see [`gc`].
-    Gc = b"\0SWEEP", 3..=ANY, Keys::Unnamed, MayGrow::No, gc::evaluate;
+    Gc = b"\0SWEEP", 3..=ANY, KeyArguments::Unnamed, GrowthRule::No, gc::evaluate;
 
     /// Evicts keys, see [`cache`].
-    Evict = b"\0EVICT", 2..=ANY, Keys::Records(2, 1), MayGrow::No, cache::evict;
+    Evict = b"\0EVICT", 2..=ANY, KeyArguments::Records(2, 1), GrowthRule::No, cache::evict;
     /// Carries a transaction, see [`exec`].
-    Exec = b"\0EXEC", 2..=ANY, Keys::Found(exec::record_keys), MayGrow::If(exec::may_grow), exec::evaluate;
+    Exec = b"\0EXEC", 2..=ANY, KeyArguments::Found(exec::record_keys), GrowthRule::If(exec::may_grow), exec::evaluate;
     /// Carries one range's share of a read-only transaction, see [`exec`].
-    OptimisticRead = b"\0LOOK", 2..=ANY, Keys::Found(exec::record_keys), MayGrow::No, exec::optimistic_read;
+    OptimisticRead = b"\0LOOK", 2..=ANY, KeyArguments::Found(exec::record_keys), GrowthRule::No, exec::optimistic_read;
     /// Refuses a transaction if one of the keys exists, see [`exec`].
-    Absent = b"\0ABSENT", 1..=ANY, Keys::Each, MayGrow::No, exec::absent;
+    Absent = b"\0ABSENT", 1..=ANY, KeyArguments::Each, GrowthRule::No, exec::absent;
 
     /// Waits for a write to a list or a sorted set, see [`blocking`]. Without keys, it ends the wait.
-    Await = b"\0AWAIT", 3..=ANY, Keys::Records(3, 1), MayGrow::No, blocking::wait;
+    Await = b"\0AWAIT", 3..=ANY, KeyArguments::Records(3, 1), GrowthRule::No, blocking::wait;
     /// The last ids of streams, see [`blocking_read`].
-    Ends = b"\0ENDS", 1..=ANY, Keys::Records(1, 1), MayGrow::No, blocking_read::ends;
+    Ends = b"\0ENDS", 1..=ANY, KeyArguments::Records(1, 1), GrowthRule::No, blocking_read::ends;
     /// Waits for new entries of streams, see [`blocking_read`].
-    Follow = b"\0FOLLOW", 1..=ANY, Keys::Records(4, 2), MayGrow::No, blocking_read::follow;
+    Follow = b"\0FOLLOW", 1..=ANY, KeyArguments::Records(4, 2), GrowthRule::No, blocking_read::follow;
 
     /// `GET` of a string that may be large, see [`download`].
-    Get = b"\0GET", 3..=3, Keys::First, MayGrow::No, download::get;
+    Get = b"\0GET", 3..=3, KeyArguments::First, GrowthRule::No, download::get;
     /// Some chunks of a large string, see [`download`].
-    Page = b"\0PAGE", 3..=3, Keys::First, MayGrow::No, download::page;
+    Page = b"\0PAGE", 3..=3, KeyArguments::First, GrowthRule::No, download::page;
     /// Says whether a large string is unchanged, see [`download`].
-    Seal = b"\0SEAL", 3..=3, Keys::First, MayGrow::No, download::seal;
+    Seal = b"\0SEAL", 3..=3, KeyArguments::First, GrowthRule::No, download::seal;
     /// The chunks of a large string that have changed, see [`download`].
-    Mend = b"\0MEND", 4..=4, Keys::First, MayGrow::No, download::mend;
+    Mend = b"\0MEND", 4..=4, KeyArguments::First, GrowthRule::No, download::mend;
     /// A chunk of a large value, see [`upload`].
-    Upload = b"\0UPLOAD", 5..=5, Keys::First, MayGrow::Yes, upload::evaluate;
+    Upload = b"\0UPLOAD", 5..=5, KeyArguments::First, GrowthRule::Yes, upload::evaluate;
     /// A command whose values were uploaded. Its name goes on after these bytes, see [`upload`].
-    With = b"\0WITH ", 1..=ANY, Keys::Found(upload::record_keys), MayGrow::Yes, upload::evaluate_with;
+    With = b"\0WITH ", 1..=ANY, KeyArguments::Found(upload::record_keys), GrowthRule::Yes, upload::evaluate_with;
 
     /// A [`sub_request`] of a command across ranges.
-    SubRequest = b"\0PIECE", 3..=ANY, Keys::Found(sub_request::record_keys), MayGrow::If(sub_request::may_grow), sub_request::evaluate;
+    SubRequest = b"\0PIECE", 3..=ANY, KeyArguments::Found(sub_request::record_keys), GrowthRule::If(sub_request::may_grow), sub_request::evaluate;
     /// A command without its writes, see [`dry_run`].
-    DryRun = b"\0DRYRUN", 2..=ANY, Keys::Found(dry_run::record_keys), MayGrow::If(dry_run::may_grow), dry_run::evaluate;
+    DryRun = b"\0DRYRUN", 2..=ANY, KeyArguments::Found(dry_run::record_keys), GrowthRule::If(dry_run::may_grow), dry_run::evaluate;
     /// The records of keys, for a command that the router evaluates, see [`records`].
-    Records = b"\0RECORDS", 2..=ANY, Keys::Unnamed, MayGrow::No, records::evaluate;
+    Records = b"\0RECORDS", 2..=ANY, KeyArguments::Unnamed, GrowthRule::No, records::evaluate;
     /// The strings and fields that the patterns of a `SORT` name, see [`records`].
-    Named = b"\0NAMED", 1..=ANY, Keys::Unnamed, MayGrow::No, records::evaluate_named;
+    Named = b"\0NAMED", 1..=ANY, KeyArguments::Unnamed, GrowthRule::No, records::evaluate_named;
     /// Serializes a value for another range, see [`serialized_value`].
-    Take = b"\0TAKE", 2..=2, Keys::First, MayGrow::No, serialized_value::take;
+    Take = b"\0TAKE", 2..=2, KeyArguments::First, GrowthRule::No, serialized_value::take;
     /// Serializes the value that a command would store, see [`serialized_value`].
-    Make = b"\0MAKE", 3..=ANY, Keys::Found(serialized_value::record_keys), MayGrow::No, serialized_value::make;
+    Make = b"\0MAKE", 3..=ANY, KeyArguments::Found(serialized_value::record_keys), GrowthRule::No, serialized_value::make;
     /// Stores a serialized value, see [`serialized_value`].
-    Put = b"\0PUT", 4..=4, Keys::First, MayGrow::Yes, serialized_value::put;
+    Put = b"\0PUT", 4..=4, KeyArguments::First, GrowthRule::Yes, serialized_value::put;
     /// The digest of a value, see [`serialized_value`].
-    Digest = b"\0DIGEST", 2..=2, Keys::First, MayGrow::No, serialized_value::digest;
+    Digest = b"\0DIGEST", 2..=2, KeyArguments::First, GrowthRule::No, serialized_value::digest;
     /// Stores a serialized value if the key has a given digest, see [`serialized_value`].
-    PutIf = b"\0PUTIF", 4..=4, Keys::First, MayGrow::Yes, serialized_value::put_if;
+    PutIf = b"\0PUTIF", 4..=4, KeyArguments::First, GrowthRule::Yes, serialized_value::put_if;
     /// Removes a key whose value another range has stored, see [`serialized_value`].
-    Moved = b"\0MOVED", 2..=3, Keys::First, MayGrow::No, serialized_value::moved;
+    Moved = b"\0MOVED", 2..=3, KeyArguments::First, GrowthRule::No, serialized_value::moved;
     /// Says that a `MIGRATE` has removed a key, see [`migrate`].
-    Migrated = b"\0MIGRATED", 2..=2, Keys::First, MayGrow::No, migrate::evaluate;
+    Migrated = b"\0MIGRATED", 2..=2, KeyArguments::First, GrowthRule::No, migrate::evaluate;
 
     /// Changes the libraries of [`functions`].
-    Function = b"\0FUNCTION", 2..=ANY, Keys::Functions, MayGrow::If(functions::may_grow), functions::evaluate;
+    Function = b"\0FUNCTION", 2..=ANY, KeyArguments::Functions, GrowthRule::If(functions::may_grow), functions::evaluate;
     /// The record of all libraries of [`functions`].
-    Libraries = b"\0LIBRARIES", 1..=1, Keys::Functions, MayGrow::No, functions::record;
+    Libraries = b"\0LIBRARIES", 1..=1, KeyArguments::Functions, GrowthRule::No, functions::record;
 }
 
-impl Internal {
+impl InternalCommand {
     /// Whether a name is that of an internal command, of this version or of a later one.
     pub fn is_reserved(name: &[u8]) -> bool {
         name.first() == Some(&0)
@@ -169,41 +171,46 @@ impl Internal {
     pub(crate) fn record_keys(self, db: Database, args: &[Bytes]) -> Vec<Bytes> {
         let user_keys = args[1..].iter().map(|key| keys::record_key(db, key));
         match self.row().keys {
-            Keys::Unnamed | Keys::All => Vec::new(),
-            Keys::First => user_keys.take(1).collect(),
-            Keys::Each => user_keys.collect(),
-            Keys::Records(first, step) => args.iter().skip(first).step_by(step).cloned().collect(),
-            Keys::Functions => vec![Bytes::from_static(keys::FUNCTIONS)],
-            Keys::Found(find) => find(db, args),
+            KeyArguments::Unnamed | KeyArguments::All => Vec::new(),
+            KeyArguments::First => user_keys.take(1).collect(),
+            KeyArguments::Each => user_keys.collect(),
+            KeyArguments::Records(first, step) => {
+                args.iter().skip(first).step_by(step).cloned().collect()
+            }
+            KeyArguments::Functions => vec![Bytes::from_static(keys::FUNCTIONS)],
+            KeyArguments::Found(find) => find(db, args),
         }
     }
 
     /// Whether the command names whole record keys, so that its database means nothing.
     pub(crate) fn names_records(self) -> bool {
-        matches!(self.row().keys, Keys::Records(..) | Keys::Functions)
+        matches!(
+            self.row().keys,
+            KeyArguments::Records(..) | KeyArguments::Functions
+        )
     }
 
     /// Whether the command is a page of a client's keyspace scan.
     pub(crate) fn scans(self) -> bool {
-        matches!(self.row().keys, Keys::All)
+        matches!(self.row().keys, KeyArguments::All)
     }
 
     /// Whether the command may make the data larger.
     pub(crate) fn may_grow(self, args: &[Bytes]) -> bool {
         match self.row().grows {
-            MayGrow::No => false,
-            MayGrow::Yes => true,
-            MayGrow::If(grows) => grows(args),
+            GrowthRule::No => false,
+            GrowthRule::Yes => true,
+            GrowthRule::If(grows) => grows(args),
         }
     }
 
-    pub(crate) fn evaluate(self, call: &mut Call<'_, '_>) -> Outcome {
+    pub(crate) fn evaluate(self, call: &mut CommandCall<'_, '_>) -> CommandResult {
         let row = self.row();
         if !row.arity.contains(&call.args.len()) {
             let name = String::from_utf8_lossy(&self.name()[1..]);
             return Err(CommandError::Arity(name.to_ascii_lowercase()));
         }
-        if let Keys::Records(first, step) = row.keys {
+        if let KeyArguments::Records(first, step) = row.keys {
             // As for `SHORT_HEADER_LAYOUT`, the sender has missed the end of the migration.
             let mut named = call.args.iter().skip(first).step_by(step);
             if named.any(|key| crate::layout::keys::is_interleaved(key)) {

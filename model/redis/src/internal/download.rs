@@ -16,10 +16,10 @@
 //! A page that finds no string says so. The seal would not: a key that has expired by one reading of the clock is alive by
 //! an earlier one, and need not have been written in between.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::layout::text::{trimmed, Text, CHUNK_BYTES};
+use crate::layout::text::{trimmed, StoredString, CHUNK_BYTES};
 use crate::layout::value::ValueKind;
 use crate::number::parse_int;
 use crate::reply;
@@ -35,7 +35,7 @@ const DIGEST_STEPS: u64 = 4;
 /// Bytes of a chunk's number and digest.
 const KNOWN_BYTES: usize = 4 + 16;
 
-/// First byte of an [`Fetched`].
+/// First byte of an [`DownloadReply`].
 pub(crate) const TAG: u8 = 0;
 
 const LONG: u8 = 1;
@@ -48,7 +48,7 @@ pub type Chunks = Vec<(u32, Bytes)>;
 
 /// An answer for the router.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Fetched {
+pub enum DownloadReply {
     /// The string is to be fetched in chunks.
     Large {
         /// Length of the string in bytes.
@@ -71,7 +71,7 @@ pub enum Fetched {
 }
 
 /// Reads an answer; `None` if the reply is for the client.
-pub fn parse(reply: &Bytes) -> Option<Fetched> {
+pub fn parse(reply: &Bytes) -> Option<DownloadReply> {
     let [TAG, kind, rest @ ..] = &reply[..] else {
         return None;
     };
@@ -79,7 +79,7 @@ pub fn parse(reply: &Bytes) -> Option<Fetched> {
         .first_chunk::<8>()
         .map(|number| u64::from_be_bytes(*number));
     Some(match (*kind, number) {
-        (LONG, Some(length)) => Fetched::Large {
+        (LONG, Some(length)) => DownloadReply::Large {
             length,
             stamp: reply.slice_ref(&rest[8..]),
         },
@@ -92,10 +92,10 @@ pub fn parse(reply: &Bytes) -> Option<Fetched> {
                 chunks.push(((header >> 32) as u32, reply.slice_ref(chunk)));
                 rest = after;
             }
-            Fetched::Chunks { next, chunks }
+            DownloadReply::Chunks { next, chunks }
         }
-        (SEALED, _) => Fetched::Sealed,
-        _ => Fetched::Changed,
+        (SEALED, _) => DownloadReply::Sealed,
+        _ => DownloadReply::Changed,
     })
 }
 
@@ -137,7 +137,7 @@ pub fn known<'a>(chunks: impl ExactSizeIterator<Item = (&'a u32, &'a Bytes)>) ->
     known.into()
 }
 
-pub(super) fn seal(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn seal(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let is_sealed = call.txn.is_unchanged(&key, &call.args[2]);
     let answer: &[u8] = if is_sealed {
@@ -168,9 +168,9 @@ fn push_chunk(answer: &mut Vec<u8>, number: u32, chunk: &[u8]) {
 
 /// The string at `key`, or the reply if it is not large.
 fn large_string<'k>(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     key: &'k Bytes,
-) -> Result<Result<Text<'k>, Bytes>, CommandError> {
+) -> Result<Result<StoredString<'k>, Bytes>, CommandError> {
     let Some(value) = call.read(key) else {
         return Ok(Err(reply::nil(call.protocol)));
     };
@@ -179,7 +179,7 @@ fn large_string<'k>(
     if value.kind == ValueKind::String && value.payload().len() as u64 <= whole_max {
         return Ok(Err(reply::bulk(value.payload())));
     }
-    let text = Text::new(key, value).ok_or(CommandError::WrongType)?;
+    let text = StoredString::new(key, value).ok_or(CommandError::WrongType)?;
     Ok(if text.len() <= whole_max {
         Err(text.reply(call))
     } else {
@@ -187,10 +187,10 @@ fn large_string<'k>(
     })
 }
 
-pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     // It stands for a client's `GET`.
-    if call.is_subscribed(crate::events::Classes::MISS) {
+    if call.is_subscribed(crate::events::EventClasses::MISS) {
         call.reported_if_missing = vec![key.clone()];
     }
     let length = match large_string(call, &key)? {
@@ -204,7 +204,7 @@ pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
     Ok(answer.into())
 }
 
-pub(super) fn page(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn page(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let from = number(&call.args[2])?;
     let Ok(Some(text)) = call.read_string(&key) else {
@@ -231,7 +231,7 @@ pub(super) fn page(call: &mut Call<'_, '_>) -> Outcome {
     Ok(page.into())
 }
 
-pub(super) fn mend(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn mend(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let text = match large_string(call, &key)? {
         Ok(text) => text,
@@ -272,7 +272,7 @@ pub(super) fn mend(call: &mut Call<'_, '_>) -> Outcome {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
-    use crate::internal::Internal;
+    use crate::internal::InternalCommand;
     use std::collections::BTreeMap;
 
     fn run(keyspace: &mut Keyspace, args: &[&[u8]]) -> Bytes {
@@ -285,10 +285,14 @@ mod tests {
         loop {
             let page = run(
                 keyspace,
-                &[Internal::Page.name(), b"k", from.to_string().as_bytes()],
+                &[
+                    InternalCommand::Page.name(),
+                    b"k",
+                    from.to_string().as_bytes(),
+                ],
             );
             assert!(page.len() < PAGE_BYTES + 2 * CHUNK_BYTES);
-            let Some(Fetched::Chunks { next, chunks }) = parse(&page) else {
+            let Some(DownloadReply::Chunks { next, chunks }) = parse(&page) else {
                 panic!("{page:?}");
             };
             all.extend(chunks);
@@ -305,13 +309,13 @@ mod tests {
         let reply = run(
             keyspace,
             &[
-                Internal::Mend.name(),
+                InternalCommand::Mend.name(),
                 b"k",
                 &whole_max(100),
                 &known(chunks.iter()),
             ],
         );
-        let Some(Fetched::Chunks {
+        let Some(DownloadReply::Chunks {
             next,
             chunks: other,
         }) = parse(&reply)
@@ -337,27 +341,31 @@ mod tests {
         keyspace.run("SET k value");
         keyspace.run("SADD s member");
         assert_eq!(
-            &run(&mut keyspace, &[Internal::Get.name(), b"k", &whole_max(5)])[..],
+            &run(
+                &mut keyspace,
+                &[InternalCommand::Get.name(), b"k", &whole_max(5)]
+            )[..],
             b"$5\r\nvalue\r\n"
         );
         assert_eq!((keyspace.reads, keyspace.writes), (1, 0));
         assert_eq!(
             &run(
                 &mut keyspace,
-                &[Internal::Get.name(), b"none", &whole_max(5)]
+                &[InternalCommand::Get.name(), b"none", &whole_max(5)]
             )[..],
             b"$-1\r\n"
         );
-        assert!(
-            run(&mut keyspace, &[Internal::Get.name(), b"s", &whole_max(5)])
-                .starts_with(b"-WRONGTYPE ")
-        );
+        assert!(run(
+            &mut keyspace,
+            &[InternalCommand::Get.name(), b"s", &whole_max(5)]
+        )
+        .starts_with(b"-WRONGTYPE "));
         let large = parse(&run(
             &mut keyspace,
-            &[Internal::Get.name(), b"k", &whole_max(4)],
+            &[InternalCommand::Get.name(), b"k", &whole_max(4)],
         ));
         assert!(
-            matches!(large, Some(Fetched::Large { length: 5, .. })),
+            matches!(large, Some(DownloadReply::Large { length: 5, .. })),
             "{large:?}"
         );
         assert_eq!(parse(&Bytes::from("$1\r\n\0\r\n")), None);
@@ -399,8 +407,8 @@ mod tests {
         let mut keyspace = Keyspace::new();
         keyspace.run("SADD s member");
         for key in [&b"none"[..], b"s"] {
-            let page = run(&mut keyspace, &[Internal::Page.name(), key, b"0"]);
-            assert_eq!(parse(&page), Some(Fetched::Changed));
+            let page = run(&mut keyspace, &[InternalCommand::Page.name(), key, b"0"]);
+            assert_eq!(parse(&page), Some(DownloadReply::Changed));
         }
     }
 
@@ -409,8 +417,11 @@ mod tests {
         for length in [1, 9, 11, CHUNK_BYTES, 3 << 20] {
             let mut keyspace = Keyspace::new();
             keyspace.set_whole("k", &vec![b'x'; length]);
-            let page = parse(&run(&mut keyspace, &[Internal::Page.name(), b"k", b"0"]));
-            let Some(Fetched::Chunks { next: 0, chunks }) = page else {
+            let page = parse(&run(
+                &mut keyspace,
+                &[InternalCommand::Page.name(), b"k", b"0"],
+            ));
+            let Some(DownloadReply::Chunks { next: 0, chunks }) = page else {
                 panic!("{page:?}");
             };
             let bytes: usize = chunks.iter().map(|(_, chunk)| chunk.len()).sum();
@@ -429,7 +440,7 @@ mod tests {
         assert_eq!(
             run(
                 &mut keyspace,
-                &[Internal::Mend.name(), b"k", &whole_max(100), &known]
+                &[InternalCommand::Mend.name(), b"k", &whole_max(100), &known]
             )
             .len(),
             10

@@ -6,15 +6,15 @@
 //!
 //! A command across ranges must not fail in its last round. So `JSON.MSET` first runs this way in each range.
 
-use super::Internal;
-use crate::call::{Call, Outcome};
+use super::InternalCommand;
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::layout::keys::Database;
 use bytes::Bytes;
 
 /// The command, unless it is an internal one.
 fn command(args: &[Bytes]) -> Option<&[Bytes]> {
-    (!Internal::is_reserved(args.get(1)?)).then(|| &args[1..])
+    (!InternalCommand::is_reserved(args.get(1)?)).then(|| &args[1..])
 }
 
 pub(super) fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
@@ -25,10 +25,10 @@ pub(super) fn may_grow(args: &[Bytes]) -> bool {
     command(args).is_some_and(crate::may_grow)
 }
 
-pub(super) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let args = command(call.args).ok_or(CommandError::Syntax)?;
     let mut txn = call.txn.nested();
-    let mut inner = Call::new(call.context, call.protocol, call.db, args, &mut txn);
+    let mut inner = CommandCall::new(call.context, call.protocol, call.db, args, &mut txn);
     let outcome = crate::dispatch(&mut inner);
     (call.name, call.outside) = (inner.name, inner.outside);
     outcome

@@ -12,7 +12,7 @@
 //!   that are still [arriving](super::upload): their marks and their chunks go together.
 
 use super::paging::{bounds, limit, page_of_number};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::keys;
@@ -26,7 +26,7 @@ pub(crate) fn is_of_all(args: &[Bytes]) -> bool {
         .is_some_and(|option| option.eq_ignore_ascii_case(b"ALL"))
 }
 
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let all = match call.args.get(3) {
         None => false,
         Some(_) if is_of_all(call.args) => true,
@@ -46,7 +46,12 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// Removes key by key. Returns where to continue (empty = finished), and how many keys were removed.
-fn delete(call: &mut Call<'_, '_>, limit: usize, mut cursor: Bytes, end: &Bytes) -> (Bytes, usize) {
+fn delete(
+    call: &mut CommandCall<'_, '_>,
+    limit: usize,
+    mut cursor: Bytes,
+    end: &Bytes,
+) -> (Bytes, usize) {
     let mut doomed = Vec::new();
     let mut visited = 0;
     let next = loop {
@@ -93,7 +98,7 @@ fn delete(call: &mut Call<'_, '_>, limit: usize, mut cursor: Bytes, end: &Bytes)
 
 /// Removes everything at once. Returns where to continue (empty = finished), and how many records were seen. `None` if
 /// little lies ahead, or if spans can't be cleared here and now.
-fn clear(call: &mut Call<'_, '_>, cursor: &Bytes, end: &Bytes) -> Option<(Bytes, usize)> {
+fn clear(call: &mut CommandCall<'_, '_>, cursor: &Bytes, end: &Bytes) -> Option<(Bytes, usize)> {
     let least = call.txn.clears_from()?;
     let (mut first, mut seen) = (None, 0);
     if cursor < end {
@@ -119,7 +124,7 @@ fn clear(call: &mut Call<'_, '_>, cursor: &Bytes, end: &Bytes) -> Option<(Bytes,
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
-    use crate::internal::Internal;
+    use crate::internal::InternalCommand;
     use crate::layout::keys::Database;
     use std::collections::BTreeMap;
 
@@ -155,7 +160,7 @@ mod tests {
     fn flush(keyspace: &mut Keyspace, all: bool) -> usize {
         let mut at = Bytes::new();
         for pages in 1.. {
-            let mut args = vec![Internal::Flush.arg(), at.clone(), Bytes::from("50")];
+            let mut args = vec![InternalCommand::Flush.arg(), at.clone(), Bytes::from("50")];
             args.extend(all.then(|| Bytes::from("ALL")));
             let reply = keyspace.run_args(&args);
             let rest = reply.strip_prefix(b"*2\r\n$").expect("a page");
@@ -224,7 +229,8 @@ mod tests {
         let mut keyspace = filled(&[0]);
         let key = keys::record_key(Database::new(0), b"{t}key:6");
         let element = Bytes::from([&key[..], &[0; 9]].concat());
-        let args = [Internal::Flush.name(), &element, b"50", b"ALL"].map(Bytes::copy_from_slice);
+        let args =
+            [InternalCommand::Flush.name(), &element, b"50", b"ALL"].map(Bytes::copy_from_slice);
         keyspace.run_args(&args);
         assert_eq!(keyspace.cleared, 1);
         assert!(keyspace.records.contains_key(&key) && keyspace.records.contains_key(&element));
@@ -237,7 +243,13 @@ mod tests {
             keyspace.clears_from = Some(least);
             let end = keys::slot_start(8_000);
             let behind = keyspace.records.clone().split_off(&end);
-            let args = [Internal::Flush.name(), b"", b"1000", which.as_bytes(), &end];
+            let args = [
+                InternalCommand::Flush.name(),
+                b"",
+                b"1000",
+                which.as_bytes(),
+                &end,
+            ];
             keyspace.run_args(&args.map(Bytes::copy_from_slice));
             assert_eq!(keyspace.records.split_off(&end), behind);
             assert!(!keyspace.records.keys().any(|key| keys::is_metadata(key)));

@@ -3,7 +3,7 @@
 //!
 //! `\0SWEEP start limit [metadata record …]` goes through a range's records of its layout's databases from a record key on (empty = the start of
 //! the range), or only through those of the named keys, which are in order. It looks at no more than `limit` records, and removes those
-//! that no command can see any more. It answers a [`Page`]. A store sends the command only to itself, so it needs no cluster version.
+//! that no command can see any more. It answers a [`GcPage`]. A store sends the command only to itself, so it needs no cluster version.
 //!
 //! Garbage collection needs only the records themselves. So a `SET` over a huge collection stays a blind write of one record. The store's
 //! [statistics](rangekv_model::statistics) notice such writes, and name the keys.
@@ -13,31 +13,36 @@
 
 use super::paging;
 use super::upload;
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::{encode_command, Protocol};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::events::{self, Classes};
-use crate::internal::Internal;
-use crate::layout::keys::{self, ClosedDatabases, DatabaseSet, Layout};
-use crate::layout::value::{Value, ValueKind};
+use crate::events::{self, EventClasses};
+use crate::internal::InternalCommand;
+use crate::layout::keys::{self, ClosedDatabases, DatabaseLayout, DatabaseSet};
+use crate::layout::value::{ValueKind, ValueRecord};
 use crate::types;
-use crate::types::data_type::{Judged, Owner};
+use crate::types::data_type::{ElementOwnership, GarbageVerdict};
 use crate::types::hash::hash_expiry;
 use crate::RedisModel;
 use bytes::Bytes;
-use rangekv_model::eval::{Lookups, View};
+use rangekv_model::eval::{KeyLookupCounts, View};
 use rangekv_model::statistics::RecordModel;
 
 /// The command for a page, in the model's encoding.
-pub fn command(layout: Layout, start: &Bytes, records_max: u32) -> Bytes {
+pub fn command(layout: DatabaseLayout, start: &Bytes, records_max: u32) -> Bytes {
     command_for(layout, &[], start, records_max)
 }
 
 /// As [`command`], for the records of these keys only, unless there are none. Of an expired key, it removes only the metadata record.
-pub fn command_for(layout: Layout, owners: &[Bytes], start: &Bytes, records_max: u32) -> Bytes {
+pub fn command_for(
+    layout: DatabaseLayout,
+    owners: &[Bytes],
+    start: &Bytes,
+    records_max: u32,
+) -> Bytes {
     let head = [
-        Internal::Gc.arg(),
+        InternalCommand::Gc.arg(),
         start.clone(),
         records_max.to_string().into(),
     ];
@@ -46,14 +51,14 @@ pub fn command_for(layout: Layout, owners: &[Bytes], start: &Bytes, records_max:
 
 /// The result of a page.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Page {
+pub struct GcPage {
     /// Where to continue; empty = the range is finished.
     pub next: Bytes,
     /// Records removed.
     pub removed: u64,
 }
 
-impl Page {
+impl GcPage {
     /// The first byte of the encoding. No other [answer](crate::answer) begins with it.
     const TAG: u8 = 2;
 
@@ -63,9 +68,9 @@ impl Page {
     }
 
     /// Reads a reply; `None` if it is an error.
-    pub fn parse(reply: &Bytes) -> Option<Page> {
+    pub fn parse(reply: &Bytes) -> Option<GcPage> {
         let (removed, next) = reply.strip_prefix(&[Self::TAG])?.split_first_chunk()?;
-        Some(Page {
+        Some(GcPage {
             next: reply.slice_ref(next),
             removed: u64::from_be_bytes(*removed),
         })
@@ -83,10 +88,10 @@ const FIELDS_MAX: usize = 10_000;
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// What a key's metadata record says about the records under the key.
-fn owner(key: &[u8], value: &Value<&[u8]>, now_ms: u64) -> Owner {
+fn owner(key: &[u8], value: &ValueRecord<&[u8]>, now_ms: u64) -> ElementOwnership {
     match types::of(value.kind) {
-        None => Owner::Unknown(Bytes::copy_from_slice(key)),
-        Some(_) if value.is_expired(now_ms) => Owner::None,
+        None => ElementOwnership::Unknown(Bytes::copy_from_slice(key)),
+        Some(_) if value.is_expired(now_ms) => ElementOwnership::None,
         Some(data_type) => data_type.live_records(key, value),
     }
 }
@@ -99,7 +104,7 @@ struct GarbageCollector {
     closed: ClosedDatabases,
     /// Those that refuse writes for `maxmemory`.
     full: DatabaseSet,
-    owner: Owner,
+    owner: ElementOwnership,
     /// Records looked at, and their bytes.
     visited: usize,
     bytes: usize,
@@ -138,7 +143,7 @@ impl GarbageCollector {
 
     fn visit_metadata(&mut self, key: &[u8], record: &[u8]) -> Option<Bytes> {
         self.live = 0;
-        let value = Value::parse(record);
+        let value = ValueRecord::parse(record);
         self.owner = owner(key, &value, self.now_ms);
         if value.kind == ValueKind::Unknown {
             return Some(keys::after_user_key(key));
@@ -157,13 +162,15 @@ impl GarbageCollector {
         keys::element_version(key)?;
         // The elements of a key without metadata are its first records, so the owner may belong to an earlier key.
         let judged = match &self.owner {
-            Owner::Unknown(owner) if key.starts_with(owner) => return None,
-            Owner::ElementRecords { prefix, judge } if key.starts_with(prefix) => judge(key),
-            _ => Judged::Garbage,
+            ElementOwnership::Unknown(owner) if key.starts_with(owner) => return None,
+            ElementOwnership::ElementRecords { prefix, judge } if key.starts_with(prefix) => {
+                judge(key)
+            }
+            _ => GarbageVerdict::Garbage,
         };
         match judged {
-            Judged::LivesUntil(next) => Some(next),
-            Judged::FewLiveUntil(next) => {
+            GarbageVerdict::LivesUntil(next) => Some(next),
+            GarbageVerdict::FewLiveUntil(next) => {
                 self.live += 1;
                 if self.live <= ELEMENTS_READ_MAX {
                     return None;
@@ -171,7 +178,7 @@ impl GarbageCollector {
                 self.live = 0;
                 Some(next)
             }
-            Judged::Garbage => {
+            GarbageVerdict::Garbage => {
                 if upload::kept_until_ms(key, record, self.full).is_some_and(|at| at > self.now_ms)
                 {
                     self.has_upload = true;
@@ -192,8 +199,8 @@ impl GarbageCollector {
     ) -> Option<Bytes> {
         if let Some(own) = RedisModel.owner(&cursor) {
             let record = view.get(own);
-            self.owner = record.map_or(Owner::None, |it| {
-                owner(own, &Value::parse(&it[..]), self.now_ms)
+            self.owner = record.map_or(ElementOwnership::None, |it| {
+                owner(own, &ValueRecord::parse(&it[..]), self.now_ms)
             });
         }
         while cursor < end {
@@ -230,7 +237,7 @@ pub(crate) fn has_garbage(view: &dyn View, owner: &[u8]) -> bool {
 }
 
 /// `\0SWEEP start limit [metadata record …]`.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (limit, owners) = (paging::limit(call)?, &call.args[3..]);
     let (start, end) = paging::bounds(call, true, &call.args[1]);
     if !owners
@@ -259,7 +266,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
             let record = (*own >= start && !is_full(&page)).then(|| call.txn.get(own));
             if let Some(record) = record
                 .flatten()
-                .filter(|it| Value::parse(&it[..]).is_expired(page.now_ms))
+                .filter(|it| ValueRecord::parse(&it[..]).is_expired(page.now_ms))
             {
                 page.visit(own, &record);
                 return None;
@@ -271,25 +278,25 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
             )
         })
     };
-    call.txn.count(Lookups {
+    call.txn.count(KeyLookupCounts {
         expired: page.expired,
-        ..Lookups::default()
+        ..KeyLookupCounts::default()
     });
     let mut removed = page.doomed.len();
     for key in std::mem::take(&mut page.doomed) {
         // The metadata record of a key is removed for no other reason.
         if call.txn.subscriptions() != 0 && keys::is_metadata(&key) {
-            events::note(call.txn, Classes::EXPIRED, "expired", &key);
+            events::note(call.txn, EventClasses::EXPIRED, "expired", &key);
         }
         call.txn.delete(key);
     }
     for key in std::mem::take(&mut page.due) {
-        let Some(hash) = call.txn.get(&key).map(Value::parse) else {
+        let Some(hash) = call.txn.get(&key).map(ValueRecord::parse) else {
             continue;
         };
         removed += hash_expiry::remove_due(call, &key, &hash, FIELDS_MAX);
     }
-    let page = Page {
+    let page = GcPage {
         next: next.unwrap_or_default(),
         removed: removed as u64,
     };
@@ -308,8 +315,8 @@ mod tests {
         let mut removed = 0;
         loop {
             let limit = Bytes::from(limit.to_string());
-            let args = [Internal::Gc.arg(), start.clone(), limit];
-            let page = Page::parse(&keyspace.run_args(&args)).expect("a page");
+            let args = [InternalCommand::Gc.arg(), start.clone(), limit];
+            let page = GcPage::parse(&keyspace.run_args(&args)).expect("a page");
             assert_eq!(page.removed as usize, keyspace.writes);
             removed += keyspace.writes;
             let next = page.next;
@@ -388,12 +395,12 @@ mod tests {
             keyspace.run(&format!("SADD big {n}"));
         }
         keyspace.run("SET z v PXAT 5000000");
-        let request = [Internal::Gc.name(), b"", b"100"].map(Bytes::from_static);
-        let expected = Page {
+        let request = [InternalCommand::Gc.name(), b"", b"100"].map(Bytes::from_static);
+        let expected = GcPage {
             next: Bytes::new(),
             removed: 0,
         };
-        assert_eq!(Page::parse(&keyspace.run_args(&request)), Some(expected));
+        assert_eq!(GcPage::parse(&keyspace.run_args(&request)), Some(expected));
     }
 
     #[test]

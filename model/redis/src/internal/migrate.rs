@@ -4,7 +4,7 @@
 //! its [`mark`]. A `MIGRATE` watches the mark when it reads the key, and writes it with `\0MIGRATED key` when it removes the
 //! key. The mark is written by deleting it, so it is never stored.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::reply;
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ pub fn mark(record_key: &[u8]) -> Bytes {
 }
 
 /// `\0MIGRATED key`.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     if call.contains(&key) {
         call.txn.delete(mark(&key));

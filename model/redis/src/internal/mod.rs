@@ -6,12 +6,12 @@ mod command;
 pub mod download;
 pub mod dry_run;
 pub(crate) mod flush;
+pub mod gc;
 pub mod migrate;
 pub mod paging;
-pub mod sub_request;
 pub mod records;
 pub mod serialized_value;
-pub mod gc;
+pub mod sub_request;
 pub mod upload;
 
-pub use command::Internal;
+pub use command::InternalCommand;

@@ -19,17 +19,17 @@
 //! Expired keys are skipped. Only `\0FLUSH` and `\0SWEEP` remove them; all other keyspace scans stay
 //! read-only.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
 use crate::error::CommandError;
 use crate::glob::Pattern;
 use crate::layout::keys;
-use crate::layout::value::Value;
+use crate::layout::value::ValueRecord;
 use crate::number;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use rangekv_model::statistics::{Counts, Sum};
+use rangekv_model::statistics::{RecordCounts, SumQuery};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
@@ -54,7 +54,7 @@ pub fn pattern(typed: &Bytes) -> Bytes {
     }
 }
 
-pub(super) fn page_of_keys(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn page_of_keys(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let [_, start, _, pattern, kind] = call.args else {
         return Err(CommandError::Syntax);
     };
@@ -74,7 +74,7 @@ pub(super) fn page_of_keys(call: &mut Call<'_, '_>) -> Outcome {
         ControlFlow::Continue(())
     });
     let bytes = found.iter().map(|key| key.len() + 16).sum::<usize>();
-    let mut reply = Reply::with_capacity(Protocol::Resp2, next.len() + bytes + 32);
+    let mut reply = ReplyWriter::with_capacity(Protocol::Resp2, next.len() + bytes + 32);
     reply.array(2).bulk(&next).array(found.len());
     for key in &found {
         reply.bulk(key);
@@ -82,7 +82,7 @@ pub(super) fn page_of_keys(call: &mut Call<'_, '_>) -> Outcome {
     Ok(reply.finish())
 }
 
-pub(super) fn count(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn count(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (next, _, databases) = count_page(call, false, call.context.now_ms)?;
     Ok(page_of_number(
         &next,
@@ -93,13 +93,13 @@ pub(super) fn count(call: &mut Call<'_, '_>) -> Outcome {
 /// Counts the keys of one database or of all: by the store's statistics as far as they go, and then by a scan. The statistics leave out
 /// the keys that have expired by `now_ms`. Returns where to continue, the number of reads, and the counts.
 fn count_page(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     all: bool,
     now_ms: u64,
-) -> Result<(Bytes, usize, Vec<Counts>), CommandError> {
+) -> Result<(Bytes, usize, Vec<RecordCounts>), CommandError> {
     let ((mut start, end), limit) = (bounds(call, all, &call.args[1]), limit(call)?);
     let (statistics, layout, mut reads) = (call.txn.statistics(), call.db.layout, 0);
-    let mut databases = vec![Counts::default(); usize::from(layout.last()) + 1];
+    let mut databases = vec![RecordCounts::default(); usize::from(layout.last()) + 1];
     let database = |key: &[u8]| {
         let (_, db) = keys::slot_and_database(key)?;
         (db == call.db || all && db.number <= layout.last()).then_some(usize::from(db.number))
@@ -107,7 +107,7 @@ fn count_page(
     let live = |record: &Option<Bytes>| {
         let counts = record
             .as_deref()
-            .map(|it| Value::parse(it).summary().counts);
+            .map(|it| ValueRecord::parse(it).summary().counts);
         counts
             .filter(|it| !it.is_expired(now_ms))
             .unwrap_or_default()
@@ -115,7 +115,7 @@ fn count_page(
     while start < end && reads < limit {
         let mut rest = (start.clone(), end.clone());
         if let Some(applied) = &statistics {
-            let sum = Sum {
+            let sum = SumQuery {
                 now_ms,
                 wants: &|prefix| database(prefix).is_some(),
                 may_read: &mut || {
@@ -157,10 +157,11 @@ fn count_page(
 }
 
 /// As in Redis, a key that has expired may count until it is removed.
-pub(super) fn metrics(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn metrics(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (next, visited, databases) = count_page(call, true, 0)?;
     let databases = Vec::from_iter((0..).zip(databases).filter(|it| it.1.keys > 0));
-    let mut reply = Reply::with_capacity(Protocol::Resp2, next.len() + 32 + 64 * databases.len());
+    let mut reply =
+        ReplyWriter::with_capacity(Protocol::Resp2, next.len() + 32 + 64 * databases.len());
     reply.array(2).bulk(&next).array(1 + 5 * databases.len());
     reply.int(visited as i64);
     for (db, it) in databases {
@@ -183,7 +184,7 @@ pub(super) fn metrics(call: &mut Call<'_, '_>) -> Outcome {
 /// Looks for a key from a given place on, or from one that the seed chooses. The seed picks a slot of the
 /// range. In the first slot at or after it that has keys, it then picks a point between the first key and the
 /// last. Keys after a gap are therefore more likely than others, as are keys after an empty bucket in Redis.
-pub(super) fn random(call: &mut Call<'_, '_>) -> Bytes {
+pub(super) fn random(call: &mut CommandCall<'_, '_>) -> Bytes {
     let start = &call.args[1];
     let found = if start.is_empty() {
         let (low, end) = bounds(call, false, b"");
@@ -207,7 +208,7 @@ pub(super) fn random(call: &mut Call<'_, '_>) -> Bytes {
 }
 
 /// The record key of the first key at or after `from`.
-fn first_key(call: &Call<'_, '_>, from: &[u8]) -> Option<Bytes> {
+fn first_key(call: &CommandCall<'_, '_>, from: &[u8]) -> Option<Bytes> {
     let mut found = None;
     scan_page(call, from, RANDOM_VISITS_MAX, &mut |_, user_key, _| {
         found = Some(keys::record_key(call.db, &user_key));
@@ -218,7 +219,7 @@ fn first_key(call: &Call<'_, '_>, from: &[u8]) -> Option<Bytes> {
 
 /// A key between `first` and the last record of its slot and database. The seed chooses the 8 bytes
 /// from where these two begin to differ.
-fn point_in_slot(call: &Call<'_, '_>, first: &Bytes) -> Bytes {
+fn point_in_slot(call: &CommandCall<'_, '_>, first: &Bytes) -> Bytes {
     let Some((slot, db)) = keys::slot_and_database(first) else {
         return first.clone();
     };
@@ -242,11 +243,11 @@ fn point_in_slot(call: &Call<'_, '_>, first: &Bytes) -> Bytes {
 }
 
 /// Called with each key: its database, the user key, its record.
-type KeyVisitor<'a> = &'a mut dyn FnMut(u8, Cow<'_, [u8]>, &Value<&[u8]>) -> ControlFlow<()>;
+type KeyVisitor<'a> = &'a mut dyn FnMut(u8, Cow<'_, [u8]>, &ValueRecord<&[u8]>) -> ControlFlow<()>;
 
 /// Visits the unexpired keys of the command's database from `from` on, as [`visit`] does. Returns
 /// where to continue; empty = finished.
-fn scan_page(call: &Call<'_, '_>, from: &[u8], limit: usize, each: KeyVisitor<'_>) -> Bytes {
+fn scan_page(call: &CommandCall<'_, '_>, from: &[u8], limit: usize, each: KeyVisitor<'_>) -> Bytes {
     visit(call, bounds(call, false, from), limit, each).0
 }
 
@@ -254,7 +255,7 @@ fn scan_page(call: &Call<'_, '_>, from: &[u8], limit: usize, each: KeyVisitor<'_
 /// records were looked at. It jumps over elements of collections; each jump
 /// counts as one record. Returns where to continue (empty = finished), and how many records were looked at.
 fn visit(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     (mut cursor, end): (Bytes, Bytes),
     limit: usize,
     each: KeyVisitor<'_>,
@@ -277,7 +278,7 @@ fn visit(
                 resume = keys::next_user_key_prefix(key);
                 return ControlFlow::Break(());
             }
-            let value = Value::parse(record);
+            let value = ValueRecord::parse(record);
             if value.is_expired(call.context.now_ms) {
                 return ControlFlow::Continue(());
             }
@@ -298,7 +299,7 @@ fn visit(
 }
 
 /// `[start, end)`: the part of the range that lies in the span of the command's database, or of `all`, and is not before `from`.
-pub(super) fn bounds(call: &Call<'_, '_>, all: bool, from: &[u8]) -> (Bytes, Bytes) {
+pub(super) fn bounds(call: &CommandCall<'_, '_>, all: bool, from: &[u8]) -> (Bytes, Bytes) {
     let Range { start: first, end } = if all {
         keys::all_databases()
     } else {
@@ -314,13 +315,13 @@ pub(super) fn bounds(call: &Call<'_, '_>, all: bool, from: &[u8]) -> (Bytes, Byt
 }
 
 /// The most records that the command may look at.
-pub(crate) fn limit(call: &Call<'_, '_>) -> Result<usize, CommandError> {
+pub(crate) fn limit(call: &CommandCall<'_, '_>) -> Result<usize, CommandError> {
     let limit = number::parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
     Ok(usize::try_from(limit).unwrap_or(0).max(1))
 }
 
 pub(crate) fn page_of_number(next: &[u8], number: usize) -> Bytes {
-    let mut reply = Reply::with_capacity(Protocol::Resp2, next.len() + 48);
+    let mut reply = ReplyWriter::with_capacity(Protocol::Resp2, next.len() + 48);
     reply.array(2).bulk(next).int(number as i64);
     reply.finish()
 }
@@ -329,7 +330,7 @@ pub(crate) fn page_of_number(next: &[u8], number: usize) -> Bytes {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
-    use crate::internal::Internal;
+    use crate::internal::InternalCommand;
     use crate::layout::keys::Database;
     use std::collections::BTreeMap;
     use std::collections::BTreeSet;
@@ -401,7 +402,7 @@ mod tests {
             let (next, mut keys) = page(
                 keyspace,
                 &[
-                    Internal::Keys.name(),
+                    InternalCommand::Keys.name(),
                     &start,
                     limit.as_bytes(),
                     pattern,
@@ -473,7 +474,10 @@ mod tests {
         let mut keyspace = filled();
         let (mut start, mut sum) = (Bytes::new(), 0);
         loop {
-            let (next, number) = page(&mut keyspace, &[Internal::Count.name(), &start, b"13"]);
+            let (next, number) = page(
+                &mut keyspace,
+                &[InternalCommand::Count.name(), &start, b"13"],
+            );
             let text = std::str::from_utf8(&number[0]).unwrap();
             sum += text[1..].parse::<i32>().unwrap();
             if next.is_empty() {
@@ -499,7 +503,7 @@ mod tests {
             let (mut start, mut sums, mut visits) = (Bytes::new(), BTreeMap::new(), 0);
             loop {
                 let args = [
-                    Internal::Metrics.name(),
+                    InternalCommand::Metrics.name(),
                     &start,
                     limit.as_bytes(),
                     b"HASHES",
@@ -532,7 +536,7 @@ mod tests {
             let others: BTreeMap<_, _> = keyspace.records.clone();
             let mut start = Bytes::new();
             loop {
-                let mut args = vec![Internal::Flush.name(), &start, &b"11"[..]];
+                let mut args = vec![InternalCommand::Flush.name(), &start, &b"11"[..]];
                 if all {
                     args.push(b"all");
                 }
@@ -558,7 +562,7 @@ mod tests {
     fn random_finds_a_key_if_there_is_one_and_not_always_the_same() {
         let mut keyspace = filled();
         let random = |keyspace: &mut Keyspace, start: &[u8]| {
-            let args = [Internal::Random.arg(), Bytes::copy_from_slice(start)];
+            let args = [InternalCommand::Random.arg(), Bytes::copy_from_slice(start)];
             keyspace.run_args(&args)
         };
         let distinct = |keyspace: &mut Keyspace| {

@@ -16,17 +16,17 @@
 //! Each range answers its sub-command in one evaluation, without expired keys. The sub-commands are steps of one transaction
 //! across ranges.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::{encode_command, Protocol};
 use crate::error::CommandError;
-use crate::internal::Internal;
+use crate::internal::InternalCommand;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, Database};
-use crate::layout::meta::{Meta, NO_VERSION};
-use crate::layout::text::Text;
-use crate::layout::value::{self, Value, ValueKind, RAW};
-use crate::reply::Reply;
-use crate::table::spec::{self, Group};
+use crate::layout::meta::{CollectionMeta, NO_VERSION};
+use crate::layout::text::StoredString;
+use crate::layout::value::{self, ValueKind, ValueRecord, RAW};
+use crate::reply::ReplyWriter;
+use crate::table::spec::{self, CommandGroup};
 use crate::types::generic::sort;
 use crate::RedisModel;
 use bytes::Bytes;
@@ -50,20 +50,20 @@ const TOO_MANY: CommandError = CommandError::Of(
 
 /// The command that asks a range for the records of some keys of the command `name`.
 pub fn arguments(name: &Bytes, user_keys: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
-    let mut args = vec![Internal::Records.arg(), name.clone()];
+    let mut args = vec![InternalCommand::Records.arg(), name.clone()];
     args.extend(user_keys);
     args
 }
 
 /// Pairs of a user key and a field, as `\0NAMED` has them.
-pub type Pairs = Vec<(Bytes, Bytes)>;
+pub type KeyFieldPairs = Vec<(Bytes, Bytes)>;
 
 /// The keys and fields that the patterns of a `SORT` name, given the records of its source; or its error reply.
 pub fn named(
     records: &BTreeMap<Bytes, Bytes>,
     db: Database,
     args: &[Bytes],
-) -> Result<Pairs, Bytes> {
+) -> Result<KeyFieldPairs, Bytes> {
     let named = sort::named(records, db, args).map_err(|error| error.to_reply())?;
     if named.len() > NAMED_MAX {
         return Err(TOO_MANY.to_reply());
@@ -80,7 +80,7 @@ pub fn named(
 
 /// The command that asks a range for the keys and fields of some pairs.
 pub fn named_arguments<'a>(pairs: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Vec<Bytes> {
-    let mut args = vec![Internal::Named.arg()];
+    let mut args = vec![InternalCommand::Named.arg()];
     for (key, field) in pairs {
         args.extend([key.clone(), field.clone()]);
     }
@@ -119,9 +119,9 @@ pub(crate) fn evaluate_in(
 }
 
 /// Evaluates `\0RECORDS`.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let spec = spec::lookup(&call.args[1]).ok_or(CommandError::Syntax)?;
-    let (sorts, of_sorted_sets) = (spec.is_sort(), spec.group == Group::SortedSet);
+    let (sorts, of_sorted_sets) = (spec.is_sort(), spec.group == CommandGroup::SortedSet);
     let mut found: BTreeMap<Bytes, Bytes> = BTreeMap::new();
     let mut bytes = 0;
     for index in 2..call.args.len() {
@@ -136,13 +136,16 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         bytes += key.len() + record.len();
         found.insert(key.clone(), record);
         let wanted = match value.kind {
-            ValueKind::Set if sorts || of_sorted_sets || spec.group == Group::Set => keys::MEMBERS,
+            ValueKind::Set if sorts || of_sorted_sets || spec.group == CommandGroup::Set => {
+                keys::MEMBERS
+            }
             ValueKind::SortedSet if sorts => keys::SCORES,
             ValueKind::SortedSet if of_sorted_sets => keys::MEMBERS,
             ValueKind::List if sorts => keys::POSITIONS,
             _ => continue,
         };
-        let Some(meta) = Meta::parse(&value).filter(|meta| meta.version != NO_VERSION) else {
+        let Some(meta) = CollectionMeta::parse(&value).filter(|meta| meta.version != NO_VERSION)
+        else {
             continue;
         };
         let set = Collection::new(key, meta);
@@ -164,7 +167,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// Evaluates `\0NAMED`.
-pub(crate) fn evaluate_named(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate_named(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut fields: BTreeMap<&Bytes, Vec<&[u8]>> = BTreeMap::new();
     for pair in call.args[1..].chunks(2) {
         let field = pair.get(1).and_then(|field| field.strip_prefix(b"+"));
@@ -179,7 +182,9 @@ pub(crate) fn evaluate_named(call: &mut Call<'_, '_>) -> Outcome {
         };
         let record = metadata_record(call, &key, &value)?;
         if let (ValueKind::Hash, Some([b'+', field @ ..])) = (value.kind, field.map(|f| &f[..])) {
-            if let Some(meta) = Meta::parse(&value).filter(|meta| meta.version != NO_VERSION) {
+            if let Some(meta) =
+                CollectionMeta::parse(&value).filter(|meta| meta.version != NO_VERSION)
+            {
                 let element = Collection::new(key.clone(), meta).member_key(field);
                 if let Some(value) = call.txn.get(&element) {
                     bytes += element.len() + value.len();
@@ -201,11 +206,11 @@ pub(crate) fn evaluate_named(call: &mut Call<'_, '_>) -> Outcome {
 
 /// The record at a key. A string in chunks is put together into one record.
 fn metadata_record(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     key: &Bytes,
-    value: &Value<Bytes>,
+    value: &ValueRecord<Bytes>,
 ) -> Result<Bytes, CommandError> {
-    match Text::new(key, value.clone()).filter(|text| text.whole().is_none()) {
+    match StoredString::new(key, value.clone()).filter(|text| text.whole().is_none()) {
         Some(text) if text.len() > BYTES_MAX as u64 => Err(TOO_LARGE),
         Some(text) => {
             let bytes = text.all(&*call.txn);
@@ -215,11 +220,11 @@ fn metadata_record(
     }
 }
 
-fn records(found: &BTreeMap<Bytes, Bytes>, bytes: usize) -> Outcome {
+fn records(found: &BTreeMap<Bytes, Bytes>, bytes: usize) -> CommandResult {
     if bytes > BYTES_MAX {
         return Err(TOO_LARGE);
     }
-    let mut reply = Reply::with_capacity(Protocol::Resp2, bytes + 32 * found.len() + 16);
+    let mut reply = ReplyWriter::with_capacity(Protocol::Resp2, bytes + 32 * found.len() + 16);
     reply.array(2 * found.len());
     for (key, record) in found {
         reply.bulk(key).bulk(record);

@@ -27,17 +27,17 @@
 //! garbage that is still there, nor the other way round.
 
 use super::records;
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::events::Classes;
+use crate::events::EventClasses;
 use crate::layout::keys::{self, Database};
-use crate::layout::text::{Text, WHOLE_BYTES_MAX};
-use crate::layout::value::{string, Value};
+use crate::layout::text::{StoredString, WHOLE_BYTES_MAX};
+use crate::layout::value::{string, ValueRecord};
 use crate::number::parse_int;
-use crate::reply::{self, Reply};
-use crate::table::plan::{Plan, Transfer};
+use crate::reply::{self, ReplyWriter};
+use crate::table::plan::{CrossRangePlan, KeyTransfer};
 use crate::table::spec;
 use crate::types::{self, data_type::DataType};
 use bytes::Bytes;
@@ -57,7 +57,7 @@ const DAMAGED: CommandError = CommandError::Of("ERR a value from another range c
 
 /// The effect of a command on its destination key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Stored {
+pub enum StoreEffect {
     /// The key stays as it is.
     Nothing,
     /// The key is removed, because the result is empty.
@@ -66,15 +66,15 @@ pub enum Stored {
     Value(Bytes),
 }
 
-impl Stored {
+impl StoreEffect {
     /// What a command has done to a key, given all its writes.
-    pub(crate) fn of(txn: &Txn<'_>, key: &Bytes) -> Result<Stored, CommandError> {
+    pub(crate) fn of(txn: &Txn<'_>, key: &Bytes) -> Result<StoreEffect, CommandError> {
         if !txn.has_written(key) {
-            return Ok(Stored::Nothing);
+            return Ok(StoreEffect::Nothing);
         }
         match txn.get(key) {
-            Some(record) => Ok(Stored::Value(pack(txn, key, record)?)),
-            None => Ok(Stored::Removed),
+            Some(record) => Ok(StoreEffect::Value(pack(txn, key, record)?)),
+            None => Ok(StoreEffect::Removed),
         }
     }
 }
@@ -87,12 +87,12 @@ pub fn store_over(
     db: Database,
     args: &[Bytes],
     destination: &Bytes,
-) -> (Bytes, Stored) {
+) -> (Bytes, StoreEffect) {
     let mut txn = Txn::new(records);
     let reply = records::evaluate_in(&mut txn, protocol, db, args);
-    match Stored::of(&txn, destination) {
+    match StoreEffect::of(&txn, destination) {
         Ok(stored) => (reply, stored),
-        Err(error) => (error.to_reply(), Stored::Nothing),
+        Err(error) => (error.to_reply(), StoreEffect::Nothing),
     }
 }
 
@@ -118,7 +118,7 @@ fn next(serialized: &mut Bytes) -> Option<Bytes> {
 
 /// The value of a key whose metadata record is `record`.
 fn pack(view: &dyn View, key: &Bytes, record: Bytes) -> Result<Bytes, CommandError> {
-    let value = Value::parse(record.clone());
+    let value = ValueRecord::parse(record.clone());
     let mut serialized = Vec::with_capacity(record.len() + 4);
     push(&mut serialized, &record);
     let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
@@ -135,7 +135,7 @@ fn pack(view: &dyn View, key: &Bytes, record: Bytes) -> Result<Bytes, CommandErr
 }
 
 /// `\0TAKE key`.
-pub(crate) fn take(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn take(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let record = call.read(&key).and_then(|_| call.txn.get(&key));
     match record {
@@ -145,7 +145,7 @@ pub(crate) fn take(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `\0PUT key value`.
-pub(crate) fn put(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn put(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     if !call.contains(&key) {
         return Err(CommandError::OutsideRange);
@@ -160,38 +160,38 @@ pub(crate) fn put(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// Stores the value, and emits the event that the plan of the command in the last argument names.
-fn arrive(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
+fn arrive(call: &mut CommandCall<'_, '_>, key: &Bytes) -> CommandResult {
     let plan = spec::lookup(&call.args[3]).map(|spec| spec.plan);
     let before = call.kind_before_overwrite(key);
-    if let Some(Plan::Transfer(transfer)) = plan {
+    if let Some(CrossRangePlan::Transfer(transfer)) = plan {
         call.replace(key, |call| unpack(call, key.clone()))?;
         let event = match transfer {
-            Transfer::Rename | Transfer::RenameIfAbsent => "rename_to",
-            Transfer::Copy => "copy_to",
-            Transfer::Move => "move_to",
+            KeyTransfer::Rename | KeyTransfer::RenameIfAbsent => "rename_to",
+            KeyTransfer::Copy => "copy_to",
+            KeyTransfer::Move => "move_to",
         };
-        call.notify_key(Classes::GENERIC, event, key);
+        call.notify_key(EventClasses::GENERIC, event, key);
         call.notify_overwritten(key, before);
         return Ok(reply::ok());
     }
     unpack(call, key.clone())?;
     call.notify_overwritten(key, before);
     // A router of a later version may name a command that this one does not know.
-    if let Some(store) = plan.and_then(Plan::store) {
+    if let Some(store) = plan.and_then(CrossRangePlan::store) {
         call.notify_key(store.class, store.event, key);
     }
     Ok(reply::ok())
 }
 
 /// `\0DIGEST key`. It leaves out the version and skip marks, so a value keeps its digest when it is stored again.
-pub(crate) fn digest(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn digest(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let Some(value) = call.inspect(&key) else {
         return Ok(reply::bulk(b""));
     };
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
-    let is_short = |text: &Text<'_>| text.len() <= WHOLE_BYTES_MAX as u64;
-    if let Some(text) = Text::new(&key, value.clone()).filter(is_short) {
+    let is_short = |text: &StoredString<'_>| text.len() <= WHOLE_BYTES_MAX as u64;
+    if let Some(text) = StoredString::new(&key, value.clone()).filter(is_short) {
         // If it is in chunks, it is stored again as one record.
         hash.update(&string(0, value.expires_at_ms, &[&text.all(&*call.txn)]));
         return Ok(reply::bulk(&hash.digest128().to_be_bytes()));
@@ -206,16 +206,16 @@ pub(crate) fn digest(call: &mut Call<'_, '_>) -> Outcome {
     })?;
     let mut discarded = call.txn.nested();
     if data_type.version(&key, &value).is_some() {
-        let mut inner = Call::new(call.context, call.protocol, call.db, &[], &mut discarded);
+        let mut inner = CommandCall::new(call.context, call.protocol, call.db, &[], &mut discarded);
         data_type.put_with_version(&mut inner, &key, &value, 1)?;
     }
-    let own = Value::parse(discarded.get(&key).unwrap_or_default());
+    let own = ValueRecord::parse(discarded.get(&key).unwrap_or_default());
     hash.update(&own.without_skip_marks());
     Ok(reply::bulk(&hash.digest128().to_be_bytes()))
 }
 
 /// `\0PUTIF key value digest`. It has the events of `RESTORE`.
-pub(crate) fn put_if(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn put_if(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     if !call.contains(&key) || digest(call)? != reply::bulk(&call.args[3]) {
         return Ok(reply::int(0));
@@ -223,13 +223,13 @@ pub(crate) fn put_if(call: &mut Call<'_, '_>) -> Outcome {
     let before = call.kind_before_overwrite(&key);
     let stored = call.replace(&key, |call| unpack(call, key.clone()));
     stored.inspect_err(|_| call.txn.clear())?;
-    call.notify_key(Classes::GENERIC, "restore", &key);
+    call.notify_key(EventClasses::GENERIC, "restore", &key);
     call.notify_overwritten(&key, before);
     Ok(reply::int(1))
 }
 
 /// `\0MOVED key [MOVE]`.
-pub(crate) fn moved(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn moved(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let is_there = call.read(&key).is_some();
     if is_there {
@@ -237,17 +237,17 @@ pub(crate) fn moved(call: &mut Call<'_, '_>) -> Outcome {
             Some(_) => "move_from",
             None => "rename_from",
         };
-        call.notify_key(Classes::GENERIC, event, &key);
+        call.notify_key(EventClasses::GENERIC, event, &key);
         call.delete(key);
     }
     Ok(reply::int(is_there.into()))
 }
 
 /// Sets a key of this range to the value in the second argument.
-fn unpack(call: &mut Call<'_, '_>, key: Bytes) -> Result<(), CommandError> {
+fn unpack(call: &mut CommandCall<'_, '_>, key: Bytes) -> Result<(), CommandError> {
     let mut serialized = call.args[2].clone();
     let record = next(&mut serialized).ok_or(DAMAGED)?;
-    let value = Value::parse(record);
+    let value = ValueRecord::parse(record);
     let has_element_records = |data_type: &&dyn DataType| data_type.version(&key, &value).is_some();
     let Some(data_type) = types::of(value.kind).filter(has_element_records) else {
         call.put(key, value.without_skip_marks());
@@ -266,7 +266,7 @@ fn unpack(call: &mut Call<'_, '_>, key: Bytes) -> Result<(), CommandError> {
 }
 
 /// `\0MAKE n command`.
-pub(crate) fn make(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn make(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let [_, at, args @ ..] = call.args else {
         return Err(CommandError::Syntax);
     };
@@ -274,16 +274,16 @@ pub(crate) fn make(call: &mut Call<'_, '_>) -> Outcome {
     let key = at.and_then(|at| args.get(at)).ok_or(CommandError::Syntax)?;
     let key = keys::record_key(call.db, key);
     let mut txn = call.txn.nested();
-    let mut inner = Call::new(call.context, call.protocol, call.db, args, &mut txn);
+    let mut inner = CommandCall::new(call.context, call.protocol, call.db, args, &mut txn);
     let outcome = crate::dispatch(&mut inner);
     (call.name, call.outside) = (inner.name, inner.outside);
     let reply = outcome?;
-    let (kind, serialized) = match Stored::of(&txn, &key)? {
-        Stored::Nothing => (0, None),
-        Stored::Removed => (1, None),
-        Stored::Value(serialized) => (2, Some(serialized)),
+    let (kind, serialized) = match StoreEffect::of(&txn, &key)? {
+        StoreEffect::Nothing => (0, None),
+        StoreEffect::Removed => (1, None),
+        StoreEffect::Value(serialized) => (2, Some(serialized)),
     };
-    let mut whole = Reply::with_capacity(
+    let mut whole = ReplyWriter::with_capacity(
         call.protocol,
         serialized.as_ref().map_or(0, Bytes::len) + 64,
     );
@@ -299,14 +299,14 @@ pub(crate) fn make(call: &mut Call<'_, '_>) -> Outcome {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
-    use crate::internal::Internal;
+    use crate::internal::InternalCommand;
 
     fn args(line: &str) -> Vec<Bytes> {
         line.split(' ').map(|arg| arg.to_owned().into()).collect()
     }
 
     fn taken(keyspace: &mut Keyspace, key: &str) -> Option<Bytes> {
-        let reply = keyspace.run_args(&[Internal::Take.arg(), key.to_owned().into()]);
+        let reply = keyspace.run_args(&[InternalCommand::Take.arg(), key.to_owned().into()]);
         assert_eq!(keyspace.writes, 0);
         let header = reply.iter().position(|b| *b == b'\n')? + 1;
         (!reply.starts_with(b"$-1")).then(|| reply.slice(header..reply.len() - 2))
@@ -315,7 +315,7 @@ mod tests {
     fn put(keyspace: &mut Keyspace, key: &str, serialized: Bytes) {
         let command = Bytes::from_static(b"rename");
         let args = [
-            Internal::Put.arg(),
+            InternalCommand::Put.arg(),
             key.to_owned().into(),
             serialized,
             command,
@@ -406,7 +406,7 @@ mod tests {
         keyspace.run("ZADD z 1 a 2 b 3 c");
         keyspace.run("ZADD y 9 c");
         let mut made = |line: &str| {
-            let mut all = vec![Internal::Make.arg(), Bytes::from_static(b"1")];
+            let mut all = vec![InternalCommand::Make.arg(), Bytes::from_static(b"1")];
             all.extend(args(line));
             let reply = keyspace.run_args(&all);
             assert_eq!(keyspace.writes, 0, "{line}");
@@ -438,7 +438,7 @@ mod tests {
         let length = u32::from_be_bytes(*serialized.first_chunk::<4>().unwrap()) as usize + 4;
         for end in (0..serialized.len()).filter(|end| *end != length) {
             let args = [
-                Internal::Put.arg(),
+                InternalCommand::Put.arg(),
                 Bytes::from_static(b"k"),
                 serialized.slice(..end),
                 Bytes::from_static(b"rename"),

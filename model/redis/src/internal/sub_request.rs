@@ -10,8 +10,8 @@
 //! Each of the `n` keys gets the event if it is missing. The command itself reports none. Routers send this only while somebody
 //! listens for `keymiss`.
 
-use super::Internal;
-use crate::call::{Call, Outcome};
+use super::InternalCommand;
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::layout::keys::Database;
 use crate::number::parse_int;
@@ -19,7 +19,10 @@ use bytes::Bytes;
 
 /// The arguments that run `command`, and report those of the record keys `read` that are missing.
 pub fn arguments(read: Vec<Bytes>, command: &[Bytes]) -> Vec<Bytes> {
-    let head = [Internal::SubRequest.arg(), read.len().to_string().into()];
+    let head = [
+        InternalCommand::SubRequest.arg(),
+        read.len().to_string().into(),
+    ];
     head.into_iter()
         .chain(read)
         .chain(command.iter().cloned())
@@ -30,7 +33,8 @@ pub fn arguments(read: Vec<Bytes>, command: &[Bytes]) -> Vec<Bytes> {
 fn split(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes])> {
     let count = usize::try_from(parse_int(args.get(1)?)?).ok()?;
     let (read, command) = args[2..].split_at_checked(count)?;
-    (Internal::parse(command.first()?) != Some(Internal::SubRequest)).then_some((read, command))
+    (InternalCommand::parse(command.first()?) != Some(InternalCommand::SubRequest))
+        .then_some((read, command))
 }
 
 pub(super) fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
@@ -41,7 +45,7 @@ pub(super) fn may_grow(args: &[Bytes]) -> bool {
     split(args).is_some_and(|(_, command)| crate::may_grow(command))
 }
 
-pub(super) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (read, command) = split(call.args).ok_or(CommandError::Syntax)?;
     // Only the command's own reads count as lookups.
     call.writes = true;
@@ -49,9 +53,9 @@ pub(super) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         call.reported_if_missing = vec![key.clone()];
         call.read(key);
     }
-    let mut inner = Call {
+    let mut inner = CommandCall {
         reports_misses: false,
-        ..Call::new(
+        ..CommandCall::new(
             call.context,
             call.protocol,
             call.db,

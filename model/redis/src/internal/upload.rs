@@ -25,11 +25,11 @@
 //! - A `FLUSHDB` either skips an upload, or [clears](super::flush) its mark and all its chunks at once. The command then
 //!   fails: the router no longer has the chunks, and to look for marks would take as long as to remove key by key.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::internal::Internal;
+use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database, DatabaseSet};
-use crate::layout::text::{self, Large};
+use crate::layout::text::{self, LargeStringMeta};
 use crate::number::parse_int;
 use crate::table::spec;
 use crate::types::string::STRING_BYTES_MAX;
@@ -52,14 +52,14 @@ const GIVEN_UP: CommandError = CommandError::Of(
 
 /// An argument that stands in the place of an uploaded value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reference {
+pub struct UploadReference {
     /// The version in the sub-keys of its chunks.
     pub version: u64,
     /// Bytes stored so far.
     pub length: u64,
 }
 
-impl Reference {
+impl UploadReference {
     /// The reference as an argument.
     pub fn to_bytes(self) -> Bytes {
         let (version, length) = (self.version.to_be_bytes(), self.length.to_be_bytes());
@@ -67,9 +67,9 @@ impl Reference {
     }
 
     /// `None` if the bytes are not a reference.
-    pub fn parse(bytes: &[u8]) -> Option<Reference> {
+    pub fn parse(bytes: &[u8]) -> Option<UploadReference> {
         let (version, length) = two_numbers(bytes)?;
-        Some(Reference { version, length })
+        Some(UploadReference { version, length })
     }
 }
 
@@ -79,7 +79,13 @@ pub fn part(key: &Bytes, upload: Option<u64>, offset: u64, bytes: Bytes) -> [Byt
         version.to_be_bytes().to_vec().into()
     });
     let offset = Bytes::from(offset.to_string());
-    [Internal::Upload.arg(), key.clone(), version, offset, bytes]
+    [
+        InternalCommand::Upload.arg(),
+        key.clone(),
+        version,
+        offset,
+        bytes,
+    ]
 }
 
 /// The index of the key whose value is at `position` among a command's arguments. `None` if that value can't be
@@ -94,7 +100,7 @@ pub fn key_of_value(name: &str, position: usize) -> Option<usize> {
 
 /// The name of a command with references at `positions`.
 pub fn name_with(positions: impl Iterator<Item = usize>, name: &str) -> Bytes {
-    let mut with = Internal::With.name().to_vec();
+    let mut with = InternalCommand::With.name().to_vec();
     for position in positions {
         with.extend_from_slice(format!("{position} ").as_bytes());
     }
@@ -104,7 +110,7 @@ pub fn name_with(positions: impl Iterator<Item = usize>, name: &str) -> Bytes {
 
 /// Splits a [`name_with`] into the positions and the command's name. `None` if it is another name.
 pub fn parse_name(with: &Bytes) -> Option<(Vec<usize>, Bytes)> {
-    let words = with.strip_prefix(Internal::With.name())?;
+    let words = with.strip_prefix(InternalCommand::With.name())?;
     let mut words: Vec<&[u8]> = words.split(|byte| *byte == b' ').collect();
     let name = with.slice_ref(words.pop()?);
     let number = |word: &&[u8]| usize::try_from(parse_int(word)?).ok();
@@ -130,7 +136,7 @@ fn two_numbers(bytes: &[u8]) -> Option<(u64, u64)> {
 }
 
 /// Number of bytes of an upload that are stored.
-fn uploaded(call: &Call<'_, '_>, key: &[u8], version: u64) -> Result<u64, CommandError> {
+fn uploaded(call: &CommandCall<'_, '_>, key: &[u8], version: u64) -> Result<u64, CommandError> {
     let mark = call.txn.get(&mark_key(key, version));
     let mark = mark.and_then(|mark| two_numbers(&mark));
     mark.map(|(length, _)| length).ok_or(GIVEN_UP)
@@ -148,7 +154,7 @@ pub(crate) fn kept_until_ms(key: &[u8], record: &[u8], full: DatabaseSet) -> Opt
 }
 
 /// `\0UPLOAD key version offset bytes`.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let [_, _, version, offset, bytes] = call.args else {
         return Err(CommandError::Syntax);
     };
@@ -166,17 +172,17 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         Some(version) => {
             let version = u64::from_be_bytes(*version);
             let length = uploaded(call, &key, version)?;
-            Reference { version, length }
+            UploadReference { version, length }
         }
-        None => Reference {
+        None => UploadReference {
             version: call.fresh_version(),
             length: 0,
         },
     };
     if (offset..end).contains(&upload.length) {
         let fresh = &bytes[(upload.length - offset) as usize..];
-        let Reference { version, length } = upload;
-        text::add_chunks(call, &key, Large { version, length }, fresh)?;
+        let UploadReference { version, length } = upload;
+        text::add_chunks(call, &key, LargeStringMeta { version, length }, fresh)?;
         upload.length = end;
         let now_ms = call.context.now_ms;
         let mark = [end.to_be_bytes(), now_ms.to_be_bytes()].concat();
@@ -186,7 +192,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `\0WITH positions name`.
-pub(crate) fn evaluate_with(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate_with(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (positions, name) = parse_name(&call.args[0]).ok_or(CommandError::Syntax)?;
     let typed = name.to_ascii_lowercase();
     let typed = std::str::from_utf8(&typed).unwrap_or_default();
@@ -198,16 +204,16 @@ pub(crate) fn evaluate_with(call: &mut Call<'_, '_>) -> Outcome {
     }
     let mut args = call.args.to_vec();
     args[0] = name;
-    let mut inner = Call {
+    let mut inner = CommandCall {
         uploaded: &positions,
-        ..Call::new(call.context, call.protocol, call.db, &args, &mut *call.txn)
+        ..CommandCall::new(call.context, call.protocol, call.db, &args, &mut *call.txn)
     };
     let outcome = crate::dispatch(&mut inner);
     (call.name, call.outside) = (inner.name, inner.outside);
     outcome
 }
 
-impl Call<'_, '_> {
+impl CommandCall<'_, '_> {
     /// Sets a key to an uploaded value.
     pub fn adopt(
         &mut self,
@@ -218,8 +224,8 @@ impl Call<'_, '_> {
         if !self.contains(&key) {
             return Ok(());
         }
-        let Reference { version, length } =
-            Reference::parse(reference).ok_or(CommandError::Syntax)?;
+        let UploadReference { version, length } =
+            UploadReference::parse(reference).ok_or(CommandError::Syntax)?;
         if uploaded(self, &key, version) != Ok(length) {
             // `MSET` may have set other keys already, here and in other ranges.
             self.txn.clear();
@@ -227,13 +233,18 @@ impl Call<'_, '_> {
             return Err(GIVEN_UP);
         }
         self.txn.delete(mark_key(&key, version));
-        text::put_chunks(self, key, expires_at_ms, Large { version, length })
+        text::put_chunks(
+            self,
+            key,
+            expires_at_ms,
+            LargeStringMeta { version, length },
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::gc::Page;
+    use super::super::gc::GcPage;
     use super::*;
     use crate::codec::{encode_command, Protocol};
     use crate::harness::Keyspace;
@@ -252,23 +263,28 @@ mod tests {
         version: Option<u64>,
         offset: usize,
         bytes: &Bytes,
-    ) -> Reference {
+    ) -> UploadReference {
         let key = Bytes::from_static(b"k");
         let reply = keyspace.run_args(&part(&key, version, offset as u64, bytes.clone()));
         let reference = reply.strip_prefix(b"$16\r\n").expect("a reference");
-        Reference::parse(&reference[..16]).unwrap()
+        UploadReference::parse(&reference[..16]).unwrap()
     }
 
-    fn upload(keyspace: &mut Keyspace, value: &Bytes) -> Reference {
+    fn upload(keyspace: &mut Keyspace, value: &Bytes) -> UploadReference {
         let mut upload = None;
         for (chunk, n) in value.chunks(PART).zip(0..) {
-            let version = upload.map(|reference: Reference| reference.version);
+            let version = upload.map(|reference: UploadReference| reference.version);
             upload = Some(send(keyspace, version, n * PART, &value.slice_ref(chunk)));
         }
         upload.expect("a value has bytes")
     }
 
-    fn run(keyspace: &mut Keyspace, line: &[&[u8]], at: usize, reference: Reference) -> String {
+    fn run(
+        keyspace: &mut Keyspace,
+        line: &[&[u8]],
+        at: usize,
+        reference: UploadReference,
+    ) -> String {
         let mut args: Vec<Bytes> = line.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         let name = String::from_utf8_lossy(line[0]).into_owned();
         args[0] = name_with(std::iter::once(at), &name);
@@ -282,9 +298,9 @@ mod tests {
         reply.slice(header..reply.len().saturating_sub(2).max(header))
     }
 
-    fn collect_garbage(keyspace: &mut Keyspace) -> Page {
-        let args = [Internal::Gc.name(), b"", b"1000000"].map(Bytes::from_static);
-        Page::parse(&keyspace.run_args(&args)).expect("a page")
+    fn collect_garbage(keyspace: &mut Keyspace) -> GcPage {
+        let args = [InternalCommand::Gc.name(), b"", b"1000000"].map(Bytes::from_static);
+        GcPage::parse(&keyspace.run_args(&args)).expect("a page")
     }
 
     #[test]
@@ -339,7 +355,7 @@ mod tests {
     #[test]
     fn a_transaction_writes_nothing_if_an_uploaded_value_is_gone() {
         let mut keyspace = Keyspace::new();
-        let gone = Reference {
+        let gone = UploadReference {
             version: 1,
             length: 80_000,
         };
@@ -412,7 +428,7 @@ mod tests {
         assert_eq!(keyspace.writes, 0);
         for length in [0, PART, 2 * PART - 1, 3 * PART] {
             let length = length as u64;
-            let wrong = Reference { length, ..second };
+            let wrong = UploadReference { length, ..second };
             let reply = run(&mut keyspace, &[b"SET", b"k", b""], 2, wrong);
             assert!(reply.starts_with("-TRYAGAIN "), "{length}: {reply}");
         }
@@ -436,7 +452,7 @@ mod tests {
         keyspace.now_ms += KEEP_MS - 1;
         let page = collect_garbage(&mut keyspace);
         assert_eq!(page.removed, 0);
-        let flush = [Internal::Flush.name(), b"", b"1000000"].map(Bytes::from_static);
+        let flush = [InternalCommand::Flush.name(), b"", b"1000000"].map(Bytes::from_static);
         keyspace.run_args(&flush);
         assert_eq!(keyspace.writes, 1, "the key alone");
         run(&mut keyspace, &[b"SET", b"k", b""], 2, other);
@@ -445,7 +461,7 @@ mod tests {
         // Whatever their size, pages remove the mark no later than the chunks.
         loop {
             let start = Bytes::new();
-            let args = [Internal::Gc.arg(), start, Bytes::from("3")];
+            let args = [InternalCommand::Gc.arg(), start, Bytes::from("3")];
             keyspace.run_args(&args);
             let reply = run(&mut keyspace, &[b"SET", b"k", b""], 2, reference);
             assert!(reply.starts_with("-TRYAGAIN "), "{reply}");

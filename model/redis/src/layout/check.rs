@@ -2,8 +2,8 @@
 
 use super::collection::Collection;
 use super::keys::{self, DatabaseSet};
-use super::meta::Meta;
-use super::value::{Value, ValueKind};
+use super::meta::CollectionMeta;
+use super::value::{ValueKind, ValueRecord};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
@@ -32,7 +32,7 @@ pub fn check_all(view: &dyn View, closed: DatabaseSet) -> Result<u64, String> {
 }
 
 fn check(view: &dyn View, key: &[u8], record: &[u8]) -> Result<(), String> {
-    let value = Value::parse(record);
+    let value = ValueRecord::parse(record);
     let sub_keys: &[u8] = match value.kind {
         ValueKind::Unknown => return Err("has a type that this version does not know".into()),
         ValueKind::Hash | ValueKind::Set => &[keys::MEMBERS],
@@ -41,7 +41,7 @@ fn check(view: &dyn View, key: &[u8], record: &[u8]) -> Result<(), String> {
         ValueKind::Suggestions => &[keys::SUGGESTIONS],
         _ => return Ok(()),
     };
-    let meta = Meta::parse(&value).ok_or("has a record that does not decode")?;
+    let meta = CollectionMeta::parse(&value).ok_or("has a record that does not decode")?;
     // Garbage collection removes the elements of an expired key in several steps, but its metadata record in the first.
     for sub_key in sub_keys.iter().filter(|_| !value.is_packed()) {
         let bound = |sub_key| -> Bytes {

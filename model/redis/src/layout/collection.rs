@@ -18,13 +18,13 @@
 //!   says so, which saves reading them in vain each time.
 
 use super::keys;
-use super::meta::{Encoding, Meta, NO_VERSION};
-use super::packed::{self, Order, Packed};
-use super::value::{Value, ValueKind};
-use crate::call::Call;
+use super::meta::{CollectionMeta, Encoding, NO_VERSION};
+use super::packed::{self, ElementOrder, PackedElements};
+use super::value::{ValueKind, ValueRecord};
+use crate::call::CommandCall;
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::events::Classes;
+use crate::events::EventClasses;
 use crate::number::parse_int;
 use crate::types::hash::hash_expiry;
 use crate::types::zset;
@@ -40,21 +40,21 @@ const PACKED_AGAIN_MAX: u64 = 64;
 /// breaks. The hash is 0 if the collection is packed.
 pub(crate) type MemberVisitor<'a> = &'a mut dyn FnMut(u64, &[u8], &[u8]) -> ControlFlow<()>;
 
-/// An opened collection. Changes of `meta` take effect with [`Call::save`].
+/// An opened collection. Changes of `meta` take effect with [`CommandCall::save`].
 #[derive(Clone, Debug)]
 pub(crate) struct Collection {
     /// The record key.
     pub key: Bytes,
-    pub meta: Meta,
+    pub meta: CollectionMeta,
     /// The metadata when the collection was opened. `None` if its record has skip marks, which any write must drop.
-    stored: Option<Meta>,
+    stored: Option<CollectionMeta>,
     /// The elements, unless they are spread.
-    packed: Option<Packed>,
+    packed: Option<PackedElements>,
     /// The beginning of all its sub-keys; empty if it has none.
     prefix: Vec<u8>,
 }
 
-impl Call<'_, '_> {
+impl CommandCall<'_, '_> {
     /// The collection at a record key, if there is one; an error if something else is there.
     pub fn open(
         &mut self,
@@ -81,12 +81,12 @@ impl Call<'_, '_> {
     /// An empty collection. Saving it replaces whatever is at the key.
     pub fn create(&self, key: &Bytes, kind: ValueKind) -> Collection {
         if !kind.may_be_packed() {
-            let new = Collection::new(key.clone(), Meta::new(kind, self.fresh_version()));
+            let new = Collection::new(key.clone(), CollectionMeta::new(kind, self.fresh_version()));
             self.txn.begin_prefix(new.prefix.clone());
             return new;
         }
-        let elements = Packed::new(kind, Bytes::new());
-        Collection::of_packed(key.clone(), Meta::new(kind, NO_VERSION), elements)
+        let elements = PackedElements::new(kind, Bytes::new());
+        Collection::of_packed(key.clone(), CollectionMeta::new(kind, NO_VERSION), elements)
     }
 
     /// A version that no collection at any key had: `latest_ms` never runs backwards in a range, and
@@ -139,22 +139,22 @@ impl Call<'_, '_> {
     /// Emits an event in the class of a collection's type, and then `del` if no elements are left.
     pub fn notify_changed(&mut self, collection: &Collection, event: &str) {
         let class = match collection.meta.kind {
-            ValueKind::Hash => Classes::HASH,
-            ValueKind::List => Classes::LIST,
-            ValueKind::Set => Classes::SET,
-            ValueKind::SortedSet => Classes::SORTED_SET,
+            ValueKind::Hash => EventClasses::HASH,
+            ValueKind::List => EventClasses::LIST,
+            ValueKind::Set => EventClasses::SET,
+            ValueKind::SortedSet => EventClasses::SORTED_SET,
             other => unreachable!("{other:?} is no collection"),
         };
         self.notify_key(class, event, &collection.key);
         if collection.meta.size == 0 {
-            self.notify_key(Classes::GENERIC, "del", &collection.key);
+            self.notify_key(EventClasses::GENERIC, "del", &collection.key);
         }
     }
 }
 
 impl Collection {
     /// The collection at `key` with this metadata, whose elements are spread.
-    pub fn new(key: Bytes, meta: Meta) -> Self {
+    pub fn new(key: Bytes, meta: CollectionMeta) -> Self {
         let prefix = keys::version_prefix(&key, meta.version);
         Collection {
             key,
@@ -165,7 +165,7 @@ impl Collection {
         }
     }
 
-    fn of_packed(key: Bytes, meta: Meta, elements: Packed) -> Self {
+    fn of_packed(key: Bytes, meta: CollectionMeta, elements: PackedElements) -> Self {
         Collection {
             key,
             meta,
@@ -176,10 +176,10 @@ impl Collection {
     }
 
     /// The collection in a record at `key`. `None` if it is not a collection, or not one that this version can read.
-    pub fn parse(key: &Bytes, value: &Value<Bytes>) -> Option<Self> {
-        let meta = Meta::parse(value)?;
+    pub fn parse(key: &Bytes, value: &ValueRecord<Bytes>) -> Option<Self> {
+        let meta = CollectionMeta::parse(value)?;
         if value.is_packed() {
-            let elements = Packed::new(meta.kind, Meta::elements(value));
+            let elements = PackedElements::new(meta.kind, CollectionMeta::elements(value));
             return Some(Collection::of_packed(key.clone(), meta, elements));
         }
         let stored = value.skip_marks().next().is_none().then(|| meta.clone());
@@ -190,20 +190,20 @@ impl Collection {
     }
 
     /// The elements if they stand in the key's metadata record.
-    pub fn packed(&self) -> Option<&Packed> {
+    pub fn packed(&self) -> Option<&PackedElements> {
         self.packed.as_ref()
     }
 
     /// The record that a packed collection would have with only these members; `None` if it is spread.
     pub fn record_of(&self, members: &[&[u8]]) -> Option<Bytes> {
         let all = self.packed.as_ref()?;
-        let mut some = Packed::new(self.meta.kind, Bytes::new());
+        let mut some = PackedElements::new(self.meta.kind, Bytes::new());
         let mut meta = self.meta.clone();
         meta.size = 0;
         for member in members {
             let put = all
                 .value(member)
-                .and_then(|value| some.put(Order::Arrival, member, &value));
+                .and_then(|value| some.put(ElementOrder::Arrival, member, &value));
             meta.size += u64::from(put == Some(true));
         }
         Some(meta.packed_record(&some))
@@ -264,7 +264,7 @@ impl Collection {
     }
 
     /// Says that the evaluation will visit so many elements, see [`Txn::foresee`](rangekv_model::eval::Txn::foresee).
-    pub fn foresee(&self, call: &Call<'_, '_>, elements: usize) {
+    pub fn foresee(&self, call: &CommandCall<'_, '_>, elements: usize) {
         if self.packed.is_none() {
             call.txn.foresee(elements);
         }
@@ -284,7 +284,12 @@ impl Collection {
     }
 
     /// Sets a member or field; returns whether it is new. Updates the size, but does not write the key's metadata record.
-    pub fn put_member(&mut self, call: &mut Call<'_, '_>, member: &[u8], value: &[u8]) -> bool {
+    pub fn put_member(
+        &mut self,
+        call: &mut CommandCall<'_, '_>,
+        member: &[u8],
+        value: &[u8],
+    ) -> bool {
         if let Some(new) = self.put_packed(call, member, value) {
             return new;
         }
@@ -301,7 +306,7 @@ impl Collection {
     /// or becomes spread now because there was no room: then the caller has to write a record for the element.
     pub fn put_packed(
         &mut self,
-        call: &mut Call<'_, '_>,
+        call: &mut CommandCall<'_, '_>,
         member: &[u8],
         value: &[u8],
     ) -> Option<bool> {
@@ -322,17 +327,19 @@ impl Collection {
         put
     }
 
-    fn order(&self, member: &[u8]) -> Order {
+    fn order(&self, member: &[u8]) -> ElementOrder {
         match (self.meta.kind, self.meta.encoding) {
-            (ValueKind::SortedSet, _) => Order::Scores,
-            (ValueKind::Set, Encoding::Integers) if parse_int(member).is_some() => Order::Integers,
-            _ => Order::Arrival,
+            (ValueKind::SortedSet, _) => ElementOrder::Scores,
+            (ValueKind::Set, Encoding::Integers) if parse_int(member).is_some() => {
+                ElementOrder::Integers
+            }
+            _ => ElementOrder::Arrival,
         }
     }
 
     /// Packs a spread collection if that is allowed and the elements fit. This writes nothing: the
     /// old records become garbage when the collection is saved.
-    pub fn pack(&mut self, call: &Call<'_, '_>) {
+    pub fn pack(&mut self, call: &CommandCall<'_, '_>) {
         if self.packed.is_some()
             || !self.meta.kind.may_be_packed()
             || self.meta.next_expiry_ms.is_some()
@@ -346,7 +353,7 @@ impl Collection {
         if self.meta.long {
             return;
         }
-        let mut elements = Packed::new(self.meta.kind, Bytes::new());
+        let mut elements = PackedElements::new(self.meta.kind, Bytes::new());
         let mut fits = true;
         self.members(&*call.txn, 0, &mut |_, member, value| {
             fits = elements.put(self.order(member), member, value).is_some();
@@ -362,7 +369,7 @@ impl Collection {
     }
 
     /// Gives each element a record of its own, even if there is room in the key's metadata record.
-    pub fn use_records(&mut self, call: &mut Call<'_, '_>) {
+    pub fn use_records(&mut self, call: &mut CommandCall<'_, '_>) {
         if self.packed.is_some() {
             self.spread(call);
             // It may be packed again when nothing speaks against it.
@@ -371,7 +378,7 @@ impl Collection {
     }
 
     /// Writes packed elements as records of their own.
-    fn spread(&mut self, call: &mut Call<'_, '_>) {
+    fn spread(&mut self, call: &mut CommandCall<'_, '_>) {
         let Some(elements) = self.packed.take() else {
             return;
         };
@@ -393,7 +400,7 @@ impl Collection {
     }
 
     /// Removes a member or field; returns whether it existed.
-    pub fn remove_member(&mut self, call: &mut Call<'_, '_>, member: &[u8]) -> bool {
+    pub fn remove_member(&mut self, call: &mut CommandCall<'_, '_>, member: &[u8]) -> bool {
         if let Some(elements) = &mut self.packed {
             let found = elements.remove(member);
             self.meta.size -= u64::from(found);
@@ -438,7 +445,7 @@ impl Collection {
     }
 
     /// Writes all its records again under another key, with a version that is new there.
-    pub fn copy_to(mut self, call: &mut Call<'_, '_>, key: &Bytes) {
+    pub fn copy_to(mut self, call: &mut CommandCall<'_, '_>, key: &Bytes) {
         self.pack(call);
         if self.packed.is_some() {
             self.key = key.clone();
@@ -621,7 +628,7 @@ mod tests {
     /// 1 if the elements of `k` stand in its metadata record.
     fn record_count(keyspace: &Keyspace) -> usize {
         let record = &keyspace.records[&keys::record_key(Database::new(0), b"k")];
-        if super::Value::parse(record).is_packed() {
+        if super::ValueRecord::parse(record).is_packed() {
             1
         } else {
             2

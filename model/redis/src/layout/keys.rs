@@ -57,7 +57,7 @@ use rangekv_model::database::HEADER_BYTES;
 use std::borrow::Cow;
 
 pub use rangekv_model::database::{
-    all_databases, is_interleaved, ClosedDatabases, Database, DatabaseSet, Layout,
+    all_databases, is_interleaved, ClosedDatabases, Database, DatabaseLayout, DatabaseSet,
     DATABASES_DEFAULT,
 };
 pub use rangekv_model::slots::{hash_tag, slot, slot_at, slot_start, SLOTS, TAG};

@@ -22,8 +22,8 @@
 //!
 //! Invariant: a collection that exists has at least one element.
 
-use super::packed::Packed;
-use super::value::{self, Value, ValueKind};
+use super::packed::PackedElements;
+use super::value::{self, ValueKind, ValueRecord};
 use bytes::Bytes;
 
 /// How Redis would have stored the collection: what `OBJECT ENCODING` answers.
@@ -50,7 +50,7 @@ pub(crate) const NO_VERSION: u64 = 0;
 
 /// The metadata of a collection, such as its type, version and size.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Meta {
+pub(crate) struct CollectionMeta {
     pub kind: ValueKind,
     pub encoding: Encoding,
     pub expires_at_ms: Option<u64>,
@@ -74,10 +74,10 @@ pub(crate) struct Meta {
     pub height: u8,
 }
 
-impl Meta {
+impl CollectionMeta {
     /// Metadata of an empty collection, which must not be written.
     pub fn new(kind: ValueKind, version: u64) -> Self {
-        Meta {
+        CollectionMeta {
             kind,
             encoding: match kind {
                 ValueKind::Set => Encoding::Integers,
@@ -97,7 +97,7 @@ impl Meta {
     }
 
     /// `None` if the value is not a collection, or not one that this version can read.
-    pub fn parse<B: AsRef<[u8]>>(value: &Value<B>) -> Option<Self> {
+    pub fn parse<B: AsRef<[u8]>>(value: &ValueRecord<B>) -> Option<Self> {
         if !value.kind.is_collection() {
             return None;
         }
@@ -108,9 +108,9 @@ impl Meta {
             Some(u64::from_be_bytes(*first))
         };
         let mut meta = if value.is_packed() {
-            Meta::new(value.kind, NO_VERSION)
+            CollectionMeta::new(value.kind, NO_VERSION)
         } else {
-            Meta::new(value.kind, number()?)
+            CollectionMeta::new(value.kind, number()?)
         };
         meta.size = if value.is_packed() {
             u64::from(u16::from_be_bytes(*value.payload().first_chunk()?))
@@ -170,23 +170,23 @@ impl Meta {
     }
 
     /// The elements in a record that holds them after the metadata.
-    pub fn elements(value: &Value<Bytes>) -> Bytes {
+    pub fn elements(value: &ValueRecord<Bytes>) -> Bytes {
         value.clone().into_payload().slice(PACKED_SIZE_BYTES..)
     }
 
     /// The key's metadata record if it holds the elements as well.
-    pub fn packed_record(&self, elements: &Packed) -> Bytes {
+    pub fn packed_record(&self, elements: &PackedElements) -> Bytes {
         let size = (self.size as u16).to_be_bytes();
         let payload = [&size, elements.bytes()];
         value::packed(self.kind, self.flags(), self.expires_at_ms, &payload)
     }
 
     /// [`next_expiry_ms`](Self::next_expiry_ms) of the value, which may be of any type.
-    pub fn next_expiry_of<B: AsRef<[u8]>>(value: &Value<B>) -> Option<u64> {
+    pub fn next_expiry_of<B: AsRef<[u8]>>(value: &ValueRecord<B>) -> Option<u64> {
         if value.kind != ValueKind::Hash || value.flags & EXPIRIES == 0 {
             return None;
         }
-        Meta::parse(value)?.next_expiry_ms
+        CollectionMeta::parse(value)?.next_expiry_ms
     }
 
     fn flags(&self) -> u8 {
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn meta() -> impl Strategy<Value = Meta> {
+    fn meta() -> impl Strategy<Value = CollectionMeta> {
         let kind = prop_oneof![
             Just(ValueKind::Hash),
             Just(ValueKind::List),
@@ -235,7 +235,7 @@ mod tests {
         )
             .prop_map(
                 |(kind, encoding, expires_at_ms, numbers, (fractional, height))| {
-                    let mut meta = Meta::new(kind, numbers.0);
+                    let mut meta = CollectionMeta::new(kind, numbers.0);
                     (meta.encoding, meta.expires_at_ms) = (encoding, expires_at_ms);
                     meta.size = numbers.1;
                     match kind {
@@ -252,25 +252,31 @@ mod tests {
 
     #[test]
     fn layout_is_as_documented() {
-        let mut meta = Meta::new(ValueKind::SortedSet, 0x0102);
+        let mut meta = CollectionMeta::new(ValueKind::SortedSet, 0x0102);
         (meta.encoding, meta.size, meta.salt, meta.height) = (Encoding::Large, 3, 4, 2);
         let number = |last: [u8; 2]| [[0; 6].as_slice(), &last].concat();
         let numbers = [number([1, 2]), number([0, 3]), number([0, 4])].concat();
         let record = |height: u8| [&[0x05, 0x02][..], &numbers, &[height]].concat();
         assert_eq!(meta.record(), record(0x82));
-        assert_eq!(Meta::parse(&Value::parse(record(0x82))), Some(meta));
-        assert_eq!(Meta::parse(&Value::parse(record(0x02))), None);
+        assert_eq!(
+            CollectionMeta::parse(&ValueRecord::parse(record(0x82))),
+            Some(meta)
+        );
+        assert_eq!(
+            CollectionMeta::parse(&ValueRecord::parse(record(0x02))),
+            None
+        );
     }
 
     proptest! {
         #[test]
         fn metadata_round_trips(meta in meta()) {
             let record = meta.record();
-            let value = Value::parse(record.clone());
+            let value = ValueRecord::parse(record.clone());
             prop_assert_eq!(value.kind, meta.kind);
-            prop_assert_eq!(Meta::parse(&value), Some(meta));
-            let short = Value::parse(record.slice(..record.len() - 1));
-            prop_assert_eq!(Meta::parse(&short), None);
+            prop_assert_eq!(CollectionMeta::parse(&value), Some(meta));
+            let short = ValueRecord::parse(record.slice(..record.len() - 1));
+            prop_assert_eq!(CollectionMeta::parse(&short), None);
         }
     }
 }

@@ -29,7 +29,7 @@ pub const BYTES_MAX: usize = 4096;
 
 /// The order of elements, which decides where a new one goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Order {
+pub(crate) enum ElementOrder {
     /// To the end.
     Arrival,
     /// Among members that are all integers: before the first greater one.
@@ -40,7 +40,7 @@ pub(crate) enum Order {
 
 /// The elements of a small collection, encoded one after another in a single record. Shares the memory of the record it was read from.
 #[derive(Clone, Debug)]
-pub(crate) struct Packed {
+pub(crate) struct PackedElements {
     kind: ValueKind,
     bytes: Bytes,
 }
@@ -53,10 +53,10 @@ pub(crate) struct Element<'p> {
     at: Range<usize>,
 }
 
-impl Packed {
+impl PackedElements {
     /// The elements that a record of `kind` holds.
     pub fn new(kind: ValueKind, bytes: Bytes) -> Self {
-        Packed { kind, bytes }
+        PackedElements { kind, bytes }
     }
 
     /// The elements as the record holds them.
@@ -65,9 +65,9 @@ impl Packed {
     }
 
     /// All elements in their order.
-    pub fn elements(&self) -> Elements<'_> {
+    pub fn elements(&self) -> PackedIter<'_> {
         rangekv_model::time_budget::go_through(self.bytes.len());
-        Elements {
+        PackedIter {
             kind: self.kind,
             rest: &self.bytes,
             end: self.bytes.len(),
@@ -87,7 +87,7 @@ impl Packed {
     }
 
     /// Sets a member or field; returns whether it is new. `None` if there is no room for it.
-    pub fn put(&mut self, order: Order, member: &[u8], value: &[u8]) -> Option<bool> {
+    pub fn put(&mut self, order: ElementOrder, member: &[u8], value: &[u8]) -> Option<bool> {
         let old = self.find(member).map(|element| element.at);
         let new = old.is_none();
         if !new && self.kind == ValueKind::Set {
@@ -109,7 +109,7 @@ impl Packed {
             return None;
         }
         match (old, order) {
-            (Some(at), Order::Scores) => {
+            (Some(at), ElementOrder::Scores) => {
                 self.replace(at, &[]);
                 let place = self.place(order, member, value);
                 self.replace(place..place, &element);
@@ -151,15 +151,15 @@ impl Packed {
     }
 
     /// Where a new element begins.
-    fn place(&self, order: Order, member: &[u8], value: &[u8]) -> usize {
+    fn place(&self, order: ElementOrder, member: &[u8], value: &[u8]) -> usize {
         let after = match order {
-            Order::Arrival => None,
-            Order::Integers => {
+            ElementOrder::Arrival => None,
+            ElementOrder::Integers => {
                 let number = parse_int(member);
                 self.elements()
                     .find(|other| number.is_some() && parse_int(other.member) > number)
             }
-            Order::Scores => {
+            ElementOrder::Scores => {
                 let place = (score_bytes(value), member);
                 self.elements()
                     .find(|other| (score_bytes(other.value), other.member) > place)
@@ -179,13 +179,13 @@ fn score_bytes(value: &[u8]) -> [u8; 8] {
 }
 
 /// Visits elements.
-pub(crate) struct Elements<'p> {
+pub(crate) struct PackedIter<'p> {
     kind: ValueKind,
     rest: &'p [u8],
     end: usize,
 }
 
-impl<'p> Iterator for Elements<'p> {
+impl<'p> Iterator for PackedIter<'p> {
     type Item = Element<'p>;
 
     fn next(&mut self) -> Option<Element<'p>> {
@@ -235,28 +235,28 @@ mod tests {
 
     #[test]
     fn layout_is_as_documented() {
-        let mut hash = Packed::new(ValueKind::Hash, Bytes::new());
-        hash.put(Order::Arrival, b"f", b"value");
+        let mut hash = PackedElements::new(ValueKind::Hash, Bytes::new());
+        hash.put(ElementOrder::Arrival, b"f", b"value");
         assert_eq!(hash.bytes(), b"\x01f\x05value");
         let long = [b'x'; 0x123];
-        hash.put(Order::Arrival, b"", &long);
+        hash.put(ElementOrder::Arrival, b"", &long);
         assert_eq!(&hash.bytes()[8..], [&b"\0\x81\x23"[..], &long].concat());
-        let mut set = Packed::new(ValueKind::SortedSet, Bytes::new());
-        set.put(Order::Scores, b"m", &1.5f64.to_bits().to_be_bytes());
+        let mut set = PackedElements::new(ValueKind::SortedSet, Bytes::new());
+        set.put(ElementOrder::Scores, b"m", &1.5f64.to_bits().to_be_bytes());
         assert_eq!(set.bytes(), b"\x01m\x3f\xf8\0\0\0\0\0\0");
     }
 
     #[test]
     fn what_does_not_fit_changes_nothing() {
-        let mut hash = Packed::new(ValueKind::Hash, Bytes::new());
+        let mut hash = PackedElements::new(ValueKind::Hash, Bytes::new());
         let half = [b'x'; BYTES_MAX / 2];
-        assert_eq!(hash.put(Order::Arrival, b"a", &half), Some(true));
-        assert_eq!(hash.put(Order::Arrival, b"b", &half), None);
-        assert_eq!(hash.put(Order::Arrival, b"a", &[0; 1 << 20]), None);
-        assert_eq!(hash.put(Order::Arrival, b"a", &half), Some(false));
+        assert_eq!(hash.put(ElementOrder::Arrival, b"a", &half), Some(true));
+        assert_eq!(hash.put(ElementOrder::Arrival, b"b", &half), None);
+        assert_eq!(hash.put(ElementOrder::Arrival, b"a", &[0; 1 << 20]), None);
+        assert_eq!(hash.put(ElementOrder::Arrival, b"a", &half), Some(false));
         assert_eq!(hash.elements().count(), 1);
-        assert_eq!(hash.put(Order::Arrival, b"a", b""), Some(false));
-        assert_eq!(hash.put(Order::Arrival, b"b", &half), Some(true));
+        assert_eq!(hash.put(ElementOrder::Arrival, b"a", b""), Some(false));
+        assert_eq!(hash.put(ElementOrder::Arrival, b"b", &half), Some(true));
     }
 
     proptest! {
@@ -264,7 +264,7 @@ mod tests {
         fn elements_are_those_of_a_list(
             changes in proptest::collection::vec(("[a-d]{0,2}", "[a-z]{0,200}", 0..3u8), 0..40),
         ) {
-            let mut hash = Packed::new(ValueKind::Hash, Bytes::new());
+            let mut hash = PackedElements::new(ValueKind::Hash, Bytes::new());
             let mut model: Vec<(String, String)> = Vec::new();
             for (field, value, action) in changes {
                 let at = model.iter().position(|(other, _)| *other == field);
@@ -273,7 +273,7 @@ mod tests {
                     at.map(|at| model.remove(at));
                     continue;
                 }
-                let put = hash.put(Order::Arrival, field.as_bytes(), value.as_bytes());
+                let put = hash.put(ElementOrder::Arrival, field.as_bytes(), value.as_bytes());
                 match (put, at) {
                     (None, _) => continue,
                     (Some(new), Some(at)) => {

@@ -14,7 +14,7 @@
 
 use super::collection::{position_bytes, position_of, Collection};
 use super::keys::POSITIONS;
-use crate::call::Call;
+use crate::call::CommandCall;
 use crate::continue_if;
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
@@ -22,14 +22,14 @@ use std::ops::ControlFlow;
 
 /// An end of a list, or of a part of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum End {
+pub(crate) enum ListEnd {
     /// Where the element of index 0 is.
     Left,
     Right,
 }
 
 /// A position, and the element there.
-pub(crate) type Placed = (Vec<u8>, Bytes);
+pub(crate) type PositionedElement = (Vec<u8>, Bytes);
 
 const WHOLE: usize = 8;
 const CHUNK: usize = 8;
@@ -45,7 +45,7 @@ fn whole(position: &[u8]) -> i64 {
 }
 
 /// A position strictly between two others. Further elements are expected beside the neighbour on the side of `pivot`.
-fn between(left: &[u8], right: &[u8], pivot: End) -> Vec<u8> {
+fn between(left: &[u8], right: &[u8], pivot: ListEnd) -> Vec<u8> {
     debug_assert!(left < right);
     let (low, high) = (whole(left), whole(right));
     if low + 1 < high || (low + 1 == high && right.len() > WHOLE) {
@@ -60,8 +60,8 @@ fn between(left: &[u8], right: &[u8], pivot: End) -> Vec<u8> {
             let step = ((b - a) / 2).min(STEP);
             // Leaves room where further elements are expected.
             let new = match pivot {
-                End::Right => a + step,
-                End::Left => b - step,
+                ListEnd::Right => a + step,
+                ListEnd::Left => b - step,
             };
             position.extend_from_slice(&new.to_be_bytes());
             return position;
@@ -115,7 +115,12 @@ fn visit_from(
 }
 
 /// The elements from index `start` to `stop`, both inclusive and within the list.
-pub(crate) fn range(list: &Collection, view: &dyn View, start: u64, stop: u64) -> Vec<Placed> {
+pub(crate) fn range(
+    list: &Collection,
+    view: &dyn View,
+    start: u64,
+    stop: u64,
+) -> Vec<PositionedElement> {
     let count = (stop - start + 1) as usize;
     let mut found = Vec::with_capacity(count.min(1 << 16));
     let (from_end, mut skip) = match list.meta.size - 1 - stop {
@@ -153,13 +158,18 @@ pub(crate) fn range(list: &Collection, view: &dyn View, start: u64, stop: u64) -
 }
 
 /// Adds an element at an end.
-pub(crate) fn push(call: &mut Call<'_, '_>, list: &mut Collection, end: End, value: Bytes) {
+pub(crate) fn push(
+    call: &mut CommandCall<'_, '_>,
+    list: &mut Collection,
+    end: ListEnd,
+    value: Bytes,
+) {
     let position = match end {
-        End::Left => {
+        ListEnd::Left => {
             list.meta.first -= 1;
             list.meta.first
         }
-        End::Right => {
+        ListEnd::Right => {
             list.meta.last += 1;
             list.meta.last
         }
@@ -170,9 +180,9 @@ pub(crate) fn push(call: &mut Call<'_, '_>, list: &mut Collection, end: End, val
 
 /// Removes up to `count` elements from an end, the outermost first.
 pub(crate) fn pop(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     list: &mut Collection,
-    end: End,
+    end: ListEnd,
     count: usize,
 ) -> Vec<Bytes> {
     let size = list.meta.size;
@@ -181,10 +191,10 @@ pub(crate) fn pop(
         return Vec::new();
     }
     let mut popped = match end {
-        End::Left => range(list, &*call.txn, 0, count - 1),
-        End::Right => range(list, &*call.txn, size - count, size - 1),
+        ListEnd::Left => range(list, &*call.txn, 0, count - 1),
+        ListEnd::Right => range(list, &*call.txn, size - count, size - 1),
     };
-    if end == End::Right {
+    if end == ListEnd::Right {
         popped.reverse();
     }
     remove(call, list, popped.iter().map(|(position, _)| &position[..]));
@@ -193,7 +203,7 @@ pub(crate) fn pop(
 
 /// Removes elements by their positions.
 pub(crate) fn remove<'p>(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     list: &mut Collection,
     positions: impl Iterator<Item = &'p [u8]>,
 ) {
@@ -233,7 +243,7 @@ pub(crate) fn remove<'p>(
 }
 
 /// Keeps the elements from index `start` to `stop`, both inclusive and within the list.
-pub(crate) fn trim(call: &mut Call<'_, '_>, list: &mut Collection, start: u64, stop: u64) {
+pub(crate) fn trim(call: &mut CommandCall<'_, '_>, list: &mut Collection, start: u64, stop: u64) {
     /// If more elements than this are removed, they are left behind as garbage.
     const DELETED_MAX: u64 = 64;
     let removed = list.meta.size - (stop - start + 1);
@@ -261,16 +271,21 @@ pub(crate) fn trim(call: &mut Call<'_, '_>, list: &mut Collection, start: u64, s
 }
 
 /// Replaces an element.
-pub(crate) fn set(call: &mut Call<'_, '_>, list: &Collection, position: &[u8], value: Bytes) {
+pub(crate) fn set(
+    call: &mut CommandCall<'_, '_>,
+    list: &Collection,
+    position: &[u8],
+    value: Bytes,
+) {
     call.txn.put(key(list, position), value);
 }
 
 /// Adds an element between two neighbours.
 pub(crate) fn insert(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     list: &mut Collection,
     (left, right): (&[u8], &[u8]),
-    pivot: End,
+    pivot: ListEnd,
     value: Bytes,
 ) {
     let mut position = between(left, right, pivot);
@@ -300,9 +315,9 @@ pub(crate) fn insert(
 
 /// Gives the elements that share a whole number with `left` new fractions of one chunk, evenly
 /// spread. Returns the new position of `left`.
-fn spread(call: &mut Call<'_, '_>, list: &Collection, left: &[u8]) -> Vec<u8> {
+fn spread(call: &mut CommandCall<'_, '_>, list: &Collection, left: &[u8]) -> Vec<u8> {
     let base = &left[..WHOLE];
-    let mut crowded: Vec<Placed> = Vec::new();
+    let mut crowded: Vec<PositionedElement> = Vec::new();
     visit_from(
         list,
         &*call.txn,
@@ -345,7 +360,7 @@ mod tests {
             let mut positions = vec![position_bytes(-1).to_vec(), position_bytes(0).to_vec()];
             for (index, right) in choices {
                 let at = index.index(positions.len() - 1);
-                let pivot = if right { End::Right } else { End::Left };
+                let pivot = if right { ListEnd::Right } else { ListEnd::Left };
                 let new = between(&positions[at], &positions[at + 1], pivot);
                 prop_assert!(positions[at] < new && new < positions[at + 1]);
                 positions.insert(at + 1, new);
@@ -361,14 +376,14 @@ mod tests {
 
     #[test]
     fn insertions_at_one_place_stay_short() {
-        for pivot in [End::Left, End::Right] {
+        for pivot in [ListEnd::Left, ListEnd::Right] {
             let (mut left, mut right) = (position_bytes(0).to_vec(), position_bytes(1).to_vec());
             for _ in 0..10_000 {
                 let new = between(&left, &right, pivot);
                 assert_eq!(new.len(), WHOLE + CHUNK);
                 match pivot {
-                    End::Left => right = new,
-                    End::Right => left = new,
+                    ListEnd::Left => right = new,
+                    ListEnd::Right => left = new,
                 }
             }
         }

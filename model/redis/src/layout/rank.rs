@@ -306,7 +306,7 @@ pub(crate) fn check(set: &Collection, view: &dyn View) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::meta::Meta;
+    use super::super::meta::CollectionMeta;
     use super::super::value::ValueKind;
     use super::*;
     use proptest::prelude::*;
@@ -317,7 +317,10 @@ mod tests {
 
     /// A spread sorted set without members.
     fn empty() -> Collection {
-        Collection::new(Bytes::from("key"), Meta::new(ValueKind::SortedSet, 7))
+        Collection::new(
+            Bytes::from("key"),
+            CollectionMeta::new(ValueKind::SortedSet, 7),
+        )
     }
 
     /// A few members on each of the levels 0 to 3. By chance, only one of 262,144 members is on level 3.

@@ -2,22 +2,22 @@
 
 use super::collection::position_bytes;
 use super::keys::{self, VERSION_BYTES};
-use super::meta::Meta;
-use super::text::Large;
-use super::value::{Value, ValueKind};
+use super::meta::CollectionMeta;
+use super::text::LargeStringMeta;
+use super::value::{ValueKind, ValueRecord};
 use crate::internal::gc;
 use crate::RedisModel;
 use rangekv_model::eval::View;
-use rangekv_model::statistics::{Counts, Extent, RecordModel, Summary};
+use rangekv_model::statistics::{ElementExtent, RecordCounts, RecordModel, RecordSummary};
 
 impl RecordModel for RedisModel {
-    fn summarize(&self, key: &[u8], record: &[u8]) -> Summary {
+    fn summarize(&self, key: &[u8], record: &[u8]) -> RecordSummary {
         let mut summary = match keys::user_key_prefix(key).map(|own| &key[own.len()..]) {
-            None => Summary::default(),
-            Some([]) => Value::parse(record).summary(),
-            Some(sub_key) => Summary {
-                extent: place(sub_key).unwrap_or(Extent::Unknown),
-                ..Summary::default()
+            None => RecordSummary::default(),
+            Some([]) => ValueRecord::parse(record).summary(),
+            Some(sub_key) => RecordSummary {
+                extent: place(sub_key).unwrap_or(ElementExtent::Unknown),
+                ..RecordSummary::default()
             },
         };
         (summary.counts.records, summary.counts.bytes) = (1, (key.len() + record.len()) as i64);
@@ -33,48 +33,51 @@ impl RecordModel for RedisModel {
     }
 }
 
-fn place(sub_key: &[u8]) -> Option<Extent> {
+fn place(sub_key: &[u8]) -> Option<ElementExtent> {
     let (version, rest) = sub_key.split_first_chunk::<VERSION_BYTES>()?;
     let position = match rest {
         [keys::POSITIONS, position @ ..] => u64::from_be_bytes(*position.first_chunk()?),
         _ => 0,
     };
-    Some(Extent::Positions(
+    Some(ElementExtent::Positions(
         u64::from_be_bytes(*version),
         position,
         position,
     ))
 }
 
-impl Value<&[u8]> {
+impl ValueRecord<&[u8]> {
     /// Without the count of records and bytes.
-    pub(crate) fn summary(&self) -> Summary {
-        let fields_ms = Meta::next_expiry_of(self);
-        Summary {
-            counts: Counts {
+    pub(crate) fn summary(&self) -> RecordSummary {
+        let fields_ms = CollectionMeta::next_expiry_of(self);
+        RecordSummary {
+            counts: RecordCounts {
                 keys: 1,
                 expiring: self.expires_at_ms.is_some().into(),
                 expiry_sum_ms: self.expires_at_ms.unwrap_or(0) as i64,
                 with_expiring_fields: fields_ms.is_some().into(),
-                ..Counts::default()
+                ..RecordCounts::default()
             },
             due_ms: self.expires_at_ms.into_iter().chain(fields_ms).min(),
-            extent: self.extent().unwrap_or(Extent::Unknown),
+            extent: self.extent().unwrap_or(ElementExtent::Unknown),
         }
     }
 
-    fn extent(&self) -> Option<Extent> {
+    fn extent(&self) -> Option<ElementExtent> {
         let position = |whole| u64::from_be_bytes(position_bytes(whole));
         Some(match self.kind {
-            ValueKind::String | ValueKind::Json => Extent::Empty,
-            _ if self.is_packed() => Extent::Empty,
-            ValueKind::LargeString => Extent::Positions(Large::parse(self)?.version, 0, 0),
-            ValueKind::Hash | ValueKind::Set | ValueKind::SortedSet | ValueKind::Suggestions => {
-                Extent::Positions(Meta::parse(self)?.version, 0, 0)
+            ValueKind::String | ValueKind::Json => ElementExtent::Empty,
+            _ if self.is_packed() => ElementExtent::Empty,
+            ValueKind::LargeString => {
+                ElementExtent::Positions(LargeStringMeta::parse(self)?.version, 0, 0)
             }
-            ValueKind::List => Meta::parse(self)
-                .map(|it| Extent::Positions(it.version, position(it.first), position(it.last)))?,
-            ValueKind::Stream | ValueKind::Unknown => Extent::Unknown,
+            ValueKind::Hash | ValueKind::Set | ValueKind::SortedSet | ValueKind::Suggestions => {
+                ElementExtent::Positions(CollectionMeta::parse(self)?.version, 0, 0)
+            }
+            ValueKind::List => CollectionMeta::parse(self).map(|it| {
+                ElementExtent::Positions(it.version, position(it.first), position(it.last))
+            })?,
+            ValueKind::Stream | ValueKind::Unknown => ElementExtent::Unknown,
         })
     }
 }

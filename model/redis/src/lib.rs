@@ -30,16 +30,16 @@ pub mod documents;
 pub mod error;
 pub mod events;
 pub mod exec;
-mod long_double;
 mod float;
 pub mod functions;
+pub mod get_fast_path;
 pub mod glob;
 #[cfg(test)]
 mod harness;
 pub mod import;
 pub mod internal;
 pub mod layout;
-mod unsupported;
+mod long_double;
 #[cfg(test)]
 mod memory_tests;
 pub mod number;
@@ -48,22 +48,22 @@ pub mod rdb;
 pub mod reply;
 pub mod script;
 pub mod search;
-pub mod get_fast_path;
 pub mod table;
 pub mod types;
+mod unsupported;
 pub mod wait;
 
-use crate::internal::Internal;
+use crate::internal::InternalCommand;
 use bytes::Bytes;
-use call::{Call, Outcome};
+use call::{CommandCall, CommandResult};
 use error::CommandError;
 use internal::{accesses, migrate};
 use layout::keys::{self, Database};
 use rangekv_model::database::HEADER_BYTES;
-use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, LockKeyChange, LOCK_KEYS};
+use rangekv_model::eval::{continue_if, Context, Evaluator, LockKeyChange, Txn, LOCK_KEYS};
 use rangekv_model::quarantine;
-use table::plan::Plan;
-use table::spec::{Flags, Spec};
+use table::plan::CrossRangePlan;
+use table::spec::{CommandFlags, CommandSpec};
 use table::{spec, subcommands};
 pub use types::generic::object::BOUNDS;
 pub use types::string::lcs::lcs;
@@ -96,7 +96,12 @@ impl Evaluator for RedisModel {
         command.map_or(Vec::new(), |command| record_keys(command.db, &command.args))
     }
 
-    fn change(&self, command: &Bytes, lock_key: &Bytes, records: [Option<Bytes>; 2]) -> LockKeyChange {
+    fn change(
+        &self,
+        command: &Bytes,
+        lock_key: &Bytes,
+        records: [Option<Bytes>; 2],
+    ) -> LockKeyChange {
         let command = codec::decode_command(command);
         command.map_or(LockKeyChange::Other, |command| {
             blocking::change(&command, lock_key, records)
@@ -148,10 +153,12 @@ fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes 
     }
     let size_max = (WRITTEN_RECORDS_FREE, WRITTEN_BYTES_MAX);
     match txn.bounded(size_max, |txn| run(context, &command, txn)) {
-        Some(Ran::Done(reply)) => answer::done(&txn.take_messages(), reply),
-        Some(Ran::NeedsOtherRanges) => {
+        Some(RunOutcome::Done(reply)) => answer::done(&txn.take_messages(), reply),
+        Some(RunOutcome::NeedsOtherRanges) => {
             txn.hand_back();
-            answer::needs_other_ranges(spec::lookup(&command.args[0]).is_some_and(Spec::is_sort))
+            answer::needs_other_ranges(
+                spec::lookup(&command.args[0]).is_some_and(CommandSpec::is_sort),
+            )
         }
         None => {
             txn.clear();
@@ -163,7 +170,7 @@ fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes 
 
 /// The record keys that a command names, one of the router's own commands included.
 fn record_keys(db: Database, args: &[Bytes]) -> Vec<Bytes> {
-    match Internal::parse(&args[0]) {
+    match InternalCommand::parse(&args[0]) {
         Some(internal) => internal.record_keys(db, args),
         None => spec::lookup(&args[0]).map_or(Vec::new(), |spec| spec::record_keys(spec, db, args)),
     }
@@ -180,25 +187,27 @@ fn may_grow(args: &[Bytes]) -> bool {
     if spec::only_reads(args) {
         return false;
     }
-    if let Some(internal) = Internal::parse(name) {
+    if let Some(internal) = InternalCommand::parse(name) {
         return internal.may_grow(args);
     }
     spec::lookup(name).is_some_and(|spec| {
-        let has_writing_subcommands = spec.flags.contains(Flags::WRITE.and(Flags::CONTAINER));
+        let has_writing_subcommands = spec
+            .flags
+            .contains(CommandFlags::WRITE.and(CommandFlags::CONTAINER));
         let sub = has_writing_subcommands.then(|| subcommands::named(spec, args));
         let flags = sub.flatten().map_or(spec.flags, |sub| sub.flags);
-        flags.contains(Flags::DENYOOM) || matches!(spec.plan, Plan::Transfer(_))
+        flags.contains(CommandFlags::DENYOOM) || matches!(spec.plan, CrossRangePlan::Transfer(_))
     })
 }
 
 /// Whether a command, or one of those in a transaction, is a page of a keyspace scan.
 fn scans_keyspace(args: &[Bytes]) -> bool {
-    match args.first().and_then(|name| Internal::parse(name)) {
-        Some(Internal::Exec | Internal::OptimisticRead) => {
+    match args.first().and_then(|name| InternalCommand::parse(name)) {
+        Some(InternalCommand::Exec | InternalCommand::OptimisticRead) => {
             let commands = exec::commands(args).unwrap_or_default();
             commands.iter().any(|command| scans_keyspace(&command.args))
         }
-        internal => internal.is_some_and(Internal::scans),
+        internal => internal.is_some_and(InternalCommand::scans),
     }
 }
 
@@ -210,26 +219,26 @@ const WRITTEN_BYTES_MAX: usize = 256 << 20;
 const WRITTEN_RECORDS_FREE: usize = 1000;
 
 /// The result of a command.
-enum Ran {
+enum RunOutcome {
     /// Its reply.
     Done(Bytes),
     /// It uses a key outside this range, and has had no effect.
     NeedsOtherRanges,
 }
 
-fn run(context: &Context<'_>, command: &codec::Command, txn: &mut Txn<'_>) -> Ran {
-    let mut call = Call::new(context, command.protocol, command.db, &command.args, txn);
+fn run(context: &Context<'_>, command: &codec::DecodedCommand, txn: &mut Txn<'_>) -> RunOutcome {
+    let mut call = CommandCall::new(context, command.protocol, command.db, &command.args, txn);
     let outcome = dispatch(&mut call);
     if call.outside {
         call.txn.clear();
-        return Ran::NeedsOtherRanges;
+        return RunOutcome::NeedsOtherRanges;
     }
-    Ran::Done(outcome.unwrap_or_else(|error| error.to_reply()))
+    RunOutcome::Done(outcome.unwrap_or_else(|error| error.to_reply()))
 }
 
-fn dispatch(call: &mut Call<'_, '_>) -> Outcome {
+fn dispatch(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = &call.args[0];
-    if let Some(internal) = Internal::parse(name) {
+    if let Some(internal) = InternalCommand::parse(name) {
         return internal.evaluate(call);
     }
     let Some(spec) = spec::lookup(name) else {
@@ -239,8 +248,8 @@ fn dispatch(call: &mut Call<'_, '_>) -> Outcome {
         return Err(CommandError::Arity(spec.name.to_owned()));
     }
     call.name = spec.name;
-    call.writes = spec.flags.contains(spec::Flags::WRITE);
-    if call.is_subscribed(events::Classes::MISS) && call.reports_misses {
+    call.writes = spec.flags.contains(spec::CommandFlags::WRITE);
+    if call.is_subscribed(events::EventClasses::MISS) && call.reports_misses {
         call.reported_if_missing = table::key_specs::read_keys(spec, call.db, call.args);
     }
     (spec.evaluate)(call)
@@ -340,7 +349,7 @@ mod tests {
     #[test]
     fn every_command_of_the_data_is_evaluated() {
         for spec in spec::all() {
-            use spec::Scope::{Connection, Keyspace as KeyspaceScan, Node};
+            use spec::CommandScope::{Connection, Keyspace as KeyspaceScan, Node};
             let evaluated = !matches!(spec.scope, Connection | Node | KeyspaceScan);
             let argc = usize::from(spec.arity.unsigned_abs());
             let args = vec![spec.name; argc].join(" ");
@@ -364,7 +373,7 @@ mod tests {
         };
         let writes = spec::all()
             .iter()
-            .filter(|spec| spec.flags.contains(Flags::WRITE));
+            .filter(|spec| spec.flags.contains(CommandFlags::WRITE));
         let shrinking: Vec<&str> = writes
             .map(|spec| spec.name)
             .filter(|name| !RedisModel.may_grow(&encode(name)))
@@ -393,7 +402,10 @@ mod tests {
             (encode_args(&set), true),
             (transaction(&["DEL a", "HDEL h f", "GET a", "PING"]), false),
             (transaction(&["DEL a", "SET b c"]), true),
-            (gc::command(keys::Layout::DEFAULT, &start, 10), false),
+            (
+                gc::command(keys::DatabaseLayout::DEFAULT, &start, 10),
+                false,
+            ),
             (encode("get a"), false),
             (encode("XGROUP DESTROY a g"), false),
             (encode("XGROUP CREATE a g $ MKSTREAM"), true),

@@ -13,31 +13,31 @@ const DECIMALS: usize = 17;
 
 /// An 80-bit extended-precision number.
 #[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
-pub(crate) struct Extended(X87DoubleExtended);
+pub(crate) struct LongDouble(X87DoubleExtended);
 
-impl Extended {
-    pub const ZERO: Extended = Extended(X87DoubleExtended::ZERO);
+impl LongDouble {
+    pub const ZERO: LongDouble = LongDouble(X87DoubleExtended::ZERO);
 
     /// Reads a number, or `inf`. `None` for anything else, `nan`, and numbers too large or too small for the format.
-    pub fn parse(text: &[u8]) -> Option<Extended> {
+    pub fn parse(text: &[u8]) -> Option<LongDouble> {
         let StatusAnd { status, value } = read::<X87DoubleExtended>(text)?;
         let is_lost = status.contains(Status::OVERFLOW)
             || status.contains(Status::UNDERFLOW) && value.is_zero();
-        (!is_lost).then_some(Extended(value))
+        (!is_lost).then_some(LongDouble(value))
     }
 
     /// The greatest finite number.
-    pub fn largest() -> Extended {
-        Extended(X87DoubleExtended::largest())
+    pub fn largest() -> LongDouble {
+        LongDouble(X87DoubleExtended::largest())
     }
 
-    pub fn negated(self) -> Extended {
-        Extended(-self.0)
+    pub fn negated(self) -> LongDouble {
+        LongDouble(-self.0)
     }
 
     /// The rounded sum.
-    pub fn add(self, other: Extended) -> Extended {
-        Extended((self.0 + other.0).value)
+    pub fn add(self, other: LongDouble) -> LongDouble {
+        LongDouble((self.0 + other.0).value)
     }
 
     /// Whether the number is infinite, as parsed or as a sum.
@@ -148,8 +148,8 @@ mod tests {
 
     fn sum(a: &str, b: &str) -> Option<String> {
         let (a, b) = (
-            Extended::parse(a.as_bytes())?,
-            Extended::parse(b.as_bytes())?,
+            LongDouble::parse(a.as_bytes())?,
+            LongDouble::parse(b.as_bytes())?,
         );
         Some(a.add(b).to_decimal().unwrap_or("too large".to_owned()))
     }
@@ -205,9 +205,9 @@ mod tests {
             "", "-", "+", ".", "e5", "1e", "1e+", "1 ", " 1", "1.2.3", "abc", "nan", "-nan", "0x",
             "0x.p1", "1p3", "1e5000", "1e-5000", "--1", "1\0", "infinit", "1f", "0x1e+", "1,5",
         ] {
-            assert!(Extended::parse(text.as_bytes()).is_none(), "{text:?}");
+            assert!(LongDouble::parse(text.as_bytes()).is_none(), "{text:?}");
         }
-        assert!(Extended::parse("1".repeat(TEXT_BYTES_MAX).as_bytes()).is_none());
+        assert!(LongDouble::parse("1".repeat(TEXT_BYTES_MAX).as_bytes()).is_none());
         let long = format!("0.{}", "1".repeat(TEXT_BYTES_MAX - 3));
         assert_eq!(sum(&long, "0").unwrap(), "0.11111111111111111");
     }
@@ -215,7 +215,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_text_is_a_number_or_refused(text in "[-+]?(0[xX])?[0-9a-fpE.+-]{0,12}") {
-            if let Some(number) = Extended::parse(text.as_bytes()) {
+            if let Some(number) = LongDouble::parse(text.as_bytes()) {
                 prop_assert!(number.to_decimal().is_some());
             }
         }

@@ -2,9 +2,9 @@
 
 use super::error::CommandError;
 use super::harness::Keyspace;
-use crate::internal::Internal;
+use crate::internal::InternalCommand;
 use bytes::Bytes;
-use rangekv_model::memory::{briefly, guarded, Guard, Usage};
+use rangekv_model::memory::{briefly, guarded, EvaluationMemory, MemoryCheck};
 use std::sync::Arc;
 
 const MB: u64 = 1_000_000;
@@ -27,7 +27,7 @@ fn keyspace() -> Keyspace {
 #[test]
 fn a_command_that_makes_much_is_given_up_and_writes_nothing() {
     let script = |code: &str| format!("EVAL {} 1 new", code.replace(' ', "\t"));
-    let guard: Guard = Arc::new(|usage: Usage| usage.made_bytes < 16 * MB);
+    let guard: MemoryCheck = Arc::new(|usage: EvaluationMemory| usage.made_bytes < 16 * MB);
     for line in [
         "LCS text text".into(),
         format!("SORT list BY nosort{}", " GET #".repeat(500)),
@@ -56,7 +56,7 @@ fn a_command_that_makes_much_is_given_up_and_writes_nothing() {
 
 #[test]
 fn a_command_that_makes_little_is_never_asked() {
-    let (mut keyspace, never): (_, Guard) = (keyspace(), Arc::new(|_| false));
+    let (mut keyspace, never): (_, MemoryCheck) = (keyspace(), Arc::new(|_| false));
     for line in [
         "LRANGE list 0 -1",
         "SRANDMEMBER set -100",
@@ -78,19 +78,19 @@ fn a_command_that_writes_too_much_ends_at_the_bound() {
     let members: String = (0..20_000).map(|n| format!(" {n} m{n}")).collect();
     keyspace.run(&format!("ZADD z{members}"));
     let (before, long) = (keyspace.records.clone(), "k".repeat(60_000));
-    let taken = keyspace.run_args(&[Internal::Take.name().into(), "z".into()]);
+    let taken = keyspace.run_args(&[InternalCommand::Take.name().into(), "z".into()]);
     let header = taken.iter().position(|byte| *byte == b'\n').unwrap() + 1;
     let value = taken.slice(header..taken.len() - 2);
     let args =
         |line: &str| -> Vec<Bytes> { line.split(' ').map(|arg| arg.to_owned().into()).collect() };
     let caught = "pcall(redis.call,'ZRANGESTORE',KEYS[1],'z',0,-1)\treturn\t1";
-    let guard: Guard = Arc::new(|usage: Usage| usage.made_bytes < 400 * MB);
+    let guard: MemoryCheck = Arc::new(|usage: EvaluationMemory| usage.made_bytes < 400 * MB);
     for args in [
         args(&format!("ZRANGESTORE {long} z 0 -1")),
         args(&format!("ZADD {long}{members}")),
         args(&format!("EVAL {caught} 1 {long}")),
         vec![
-            Internal::Put.name().into(),
+            InternalCommand::Put.name().into(),
             long.into(),
             value,
             "rename".into(),

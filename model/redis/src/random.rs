@@ -4,7 +4,7 @@
 //! not quite even: an element after a wide gap is chosen more often. So one of the next [`NEIGHBOURS`] elements
 //! is taken, as Redis takes one from a sample of its buckets. In a small collection the choice is even.
 
-use super::call::Call;
+use super::call::CommandCall;
 use super::continue_if;
 use super::error::CommandError;
 use crate::layout::collection::Collection;
@@ -42,10 +42,14 @@ impl Random {
 }
 
 /// A member or field with its value.
-pub(crate) type Chosen = (Bytes, Bytes);
+pub(crate) type RandomMember = (Bytes, Bytes);
 
 /// One element of a collection, which must not be empty.
-pub(crate) fn one(call: &Call<'_, '_>, of: &Collection, random: &mut Random) -> Chosen {
+pub(crate) fn one(
+    call: &CommandCall<'_, '_>,
+    of: &Collection,
+    random: &mut Random,
+) -> RandomMember {
     if let Some(elements) = of.packed() {
         let chosen = elements.elements().nth(random.below(of.len()));
         let chosen = chosen.expect("a collection has as many elements as it says");
@@ -83,11 +87,11 @@ fn is_small(of: &Collection) -> bool {
 
 /// `count` different elements, or all if there are no more.
 pub(crate) fn distinct(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     of: &Collection,
     count: usize,
     random: &mut Random,
-) -> Vec<Chosen> {
+) -> Vec<RandomMember> {
     // As in Redis: finding most of the elements by chance would take long.
     if is_small(of) || count.saturating_mul(3) >= of.len() {
         let mut all = of.all_members(&*call.txn);
@@ -115,18 +119,18 @@ pub(crate) fn distinct(
 
 /// `count` elements, each chosen independently.
 fn repeated(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     of: &Collection,
     count: usize,
     random: &mut Random,
-) -> Result<Vec<Chosen>, CommandError> {
+) -> Result<Vec<RandomMember>, CommandError> {
     let all = if count.saturating_mul(3) >= of.len() || is_small(of) {
         call.txn.spend(count as u64);
         of.all_members(&*call.txn)
     } else {
         Vec::new()
     };
-    make(count * size_of::<Chosen>());
+    make(count * size_of::<RandomMember>());
     let mut bytes = 0;
     let choose = |_| {
         let chosen = if all.is_empty() {
@@ -151,11 +155,11 @@ fn repeated(
 
 /// `count` different elements, or, if `count` is negative, so many independent choices.
 pub(crate) fn choose(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     of: &Collection,
     count: i64,
     random: &mut Random,
-) -> Result<Vec<Chosen>, CommandError> {
+) -> Result<Vec<RandomMember>, CommandError> {
     if count >= 0 {
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         return Ok(distinct(call, of, count, random));

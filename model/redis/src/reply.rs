@@ -1,7 +1,7 @@
 //! Replies as RESP bytes in the client's own protocol version.
 //!
 //! The router forwards them without parsing. The most common replies are static; a bulk string takes one allocation
-//! of exactly its size. [`Reply`] writes nested replies front to back, and turns the types that RESP3 added into
+//! of exactly its size. [`ReplyWriter`] writes nested replies front to back, and turns the types that RESP3 added into
 //! their RESP2 equivalents. The source is the Redis documentation's "Redis serialization protocol specification".
 
 pub mod parse;
@@ -73,16 +73,16 @@ pub fn nil_array(protocol: Protocol) -> Bytes {
     })
 }
 
-/// A double: see [`Reply::double`].
+/// A double: see [`ReplyWriter::double`].
 pub(crate) fn double(protocol: Protocol, value: f64) -> Bytes {
-    let mut reply = Reply::with_capacity(protocol, 32);
+    let mut reply = ReplyWriter::with_capacity(protocol, 32);
     reply.double(value);
     reply.finish()
 }
 
 /// An array of statuses, such as the lines of a help text.
 pub fn lines(protocol: Protocol, lines: &[&str]) -> Bytes {
-    let mut reply = Reply::new(protocol);
+    let mut reply = ReplyWriter::new(protocol);
     reply.array(lines.len());
     for line in lines {
         reply.simple(line);
@@ -106,12 +106,12 @@ pub fn error(message: &str) -> Bytes {
 /// Writes a nested reply front to back. The caller announces the length of each array or map
 /// before its elements, and then writes just as many.
 #[derive(Debug)]
-pub struct Reply {
+pub struct ReplyWriter {
     protocol: Protocol,
     out: Vec<u8>,
 }
 
-impl Reply {
+impl ReplyWriter {
     /// An empty reply.
     pub fn new(protocol: Protocol) -> Self {
         Self::with_capacity(protocol, 64)
@@ -121,7 +121,7 @@ impl Reply {
     pub fn with_capacity(protocol: Protocol, bytes: usize) -> Self {
         make(bytes);
         let out = Vec::with_capacity(bytes);
-        Reply { protocol, out }
+        ReplyWriter { protocol, out }
     }
 
     /// Begins an array of `length` elements.
@@ -399,7 +399,7 @@ mod tests {
     #[test]
     fn nested_replies_in_both_versions() {
         let write = |protocol| {
-            let mut reply = Reply::new(protocol);
+            let mut reply = ReplyWriter::new(protocol);
             reply.map(1).bulk(b"k").set(1).simple("s").push(1).nil();
             reply.array(4).boolean(true).double(1.5).int(-7);
             reply.verbatim(b"txt", b"hi").nil_array().error("ERR no");

@@ -3,14 +3,14 @@
 use crate::acl::Rights;
 use crate::codec::Protocol;
 use crate::layout::keys::Database;
-use crate::table::action::Search;
+use crate::table::action::SearchCommand;
 use bytes::Bytes;
 
 /// An `FT.*` command with its arguments, and the client's database, protocol and rights.
 #[derive(Clone, Debug)]
-pub struct Command {
+pub struct SearchInvocation {
     /// Which one it is.
-    pub name: Search,
+    pub name: SearchCommand,
     /// The arguments, beginning with the name. Their number fits the command's arity.
     pub args: Vec<Bytes>,
     /// The connection's database.

@@ -23,11 +23,11 @@
 //!   write replaces it.
 
 use super::keys;
-use super::value::{self, Value, ValueKind, RAW};
-use crate::call::Call;
+use super::value::{self, ValueKind, ValueRecord, RAW};
+use crate::call::CommandCall;
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use crate::WRITTEN_BYTES_MAX;
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View, BYTES_PER_STEP};
@@ -51,22 +51,22 @@ pub(crate) type ChunkVisitor<'a> = &'a mut dyn FnMut(u64, &[u8]) -> ControlFlow<
 
 /// The content of the metadata record of a string in chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Large {
+pub(crate) struct LargeStringMeta {
     /// The version in the sub-keys of its chunks.
     pub version: u64,
     /// Length of the string in bytes.
     pub length: u64,
 }
 
-impl Large {
+impl LargeStringMeta {
     /// `None` if the value is not a string in chunks.
-    pub fn parse<B: AsRef<[u8]>>(value: &Value<B>) -> Option<Large> {
+    pub fn parse<B: AsRef<[u8]>>(value: &ValueRecord<B>) -> Option<LargeStringMeta> {
         if value.kind != ValueKind::LargeString {
             return None;
         }
         let (version, rest) = value.payload().split_first_chunk::<8>()?;
         let (length, rest) = rest.split_first_chunk::<8>()?;
-        rest.is_empty().then_some(Large {
+        rest.is_empty().then_some(LargeStringMeta {
             version: u64::from_be_bytes(*version),
             length: u64::from_be_bytes(*length),
         })
@@ -108,22 +108,22 @@ pub(crate) fn trimmed(chunk: &[u8]) -> usize {
 
 /// The string at a key.
 #[derive(Clone, Debug)]
-pub(crate) struct Text<'k> {
+pub(crate) struct StoredString<'k> {
     /// The record key.
     key: &'k Bytes,
-    value: Value<Bytes>,
+    value: ValueRecord<Bytes>,
     /// Set if the string is in chunks.
-    large: Option<Large>,
+    large: Option<LargeStringMeta>,
 }
 
-impl<'k> Text<'k> {
+impl<'k> StoredString<'k> {
     /// `None` if the value is not a string.
-    pub fn new(key: &'k Bytes, value: Value<Bytes>) -> Option<Self> {
+    pub fn new(key: &'k Bytes, value: ValueRecord<Bytes>) -> Option<Self> {
         let large = match value.kind {
             ValueKind::String => None,
-            _ => Some(Large::parse(&value)?),
+            _ => Some(LargeStringMeta::parse(&value)?),
         };
-        Some(Text { key, value, large })
+        Some(StoredString { key, value, large })
     }
 
     /// Length in bytes.
@@ -138,7 +138,7 @@ impl<'k> Text<'k> {
     }
 
     /// The key's metadata record, for changes that do not concern the string itself.
-    pub fn into_value(self) -> Value<Bytes> {
+    pub fn into_value(self) -> ValueRecord<Bytes> {
         self.value
     }
 
@@ -156,7 +156,7 @@ impl<'k> Text<'k> {
     }
 
     /// The string as a bulk string.
-    pub fn reply(&self, call: &Call<'_, '_>) -> Bytes {
+    pub fn reply(&self, call: &CommandCall<'_, '_>) -> Bytes {
         match self.whole() {
             Some(bytes) => reply::bulk(bytes),
             None => self.reply_part(call, 0, self.len()),
@@ -164,15 +164,19 @@ impl<'k> Text<'k> {
     }
 
     /// The bytes of `[from, to)`, which must lie within the string, as a bulk string.
-    pub fn reply_part(&self, call: &Call<'_, '_>, from: u64, to: u64) -> Bytes {
+    pub fn reply_part(&self, call: &CommandCall<'_, '_>, from: u64, to: u64) -> Bytes {
         let length = (to - from) as usize;
-        let mut reply = Reply::with_capacity(call.protocol, length + 32);
+        let mut reply = ReplyWriter::with_capacity(call.protocol, length + 32);
         reply.bulk_of(length, |out| self.append_to(&*call.txn, from, to, out));
         reply.finish()
     }
 
     /// Adds the string to a reply, as a bulk string.
-    pub fn add_to<'r>(&self, reply: &'r mut Reply, call: &Call<'_, '_>) -> &'r mut Reply {
+    pub fn add_to<'r>(
+        &self,
+        reply: &'r mut ReplyWriter,
+        call: &CommandCall<'_, '_>,
+    ) -> &'r mut ReplyWriter {
         let length = self.len();
         reply.bulk_of(length as usize, |out| {
             self.append_to(&*call.txn, 0, length, out)
@@ -244,12 +248,12 @@ impl<'k> Text<'k> {
     }
 
     /// Writes the same string, with its expiry, under another record key.
-    pub fn copy_to(&self, call: &mut Call<'_, '_>, to: Bytes) -> Result<(), CommandError> {
+    pub fn copy_to(&self, call: &mut CommandCall<'_, '_>, to: Bytes) -> Result<(), CommandError> {
         let Some(from) = self.large else {
             call.put(to, self.value.with_expiry(self.value.expires_at_ms));
             return Ok(());
         };
-        let copy = Large {
+        let copy = LargeStringMeta {
             version: call.fresh_version(),
             ..from
         };
@@ -273,10 +277,10 @@ impl<'k> Text<'k> {
 
 /// The source of an edited string's bytes.
 #[derive(Debug)]
-enum Source {
+enum StringSource {
     /// The bytes of one record; empty if there was no such key.
     Whole(Bytes),
-    Chunks(Large),
+    Chunks(LargeStringMeta),
 }
 
 /// A chunk of a string that is being edited.
@@ -287,22 +291,22 @@ struct Chunk {
     changed: bool,
 }
 
-/// A string that is being edited, or a new one. Changes take effect when it is [saved](Edit::save).
+/// A string that is being edited, or a new one. Changes take effect when it is [saved](StringEdit::save).
 #[derive(Debug)]
-pub(crate) struct Edit {
+pub(crate) struct StringEdit {
     key: Bytes,
-    source: Source,
+    source: StringSource,
     expires_at_ms: Option<u64>,
     length: u64,
     chunks: BTreeMap<u32, Chunk>,
 }
 
-impl Edit {
+impl StringEdit {
     /// The string that was found at a key, followed by zeros up to `length` if it is shorter.
-    pub fn new(key: &Bytes, found: Option<Text<'_>>, length: u64) -> Self {
-        let mut edit = Edit {
+    pub fn new(key: &Bytes, found: Option<StoredString<'_>>, length: u64) -> Self {
+        let mut edit = StringEdit {
             key: key.clone(),
-            source: Source::Whole(Bytes::new()),
+            source: StringSource::Whole(Bytes::new()),
             expires_at_ms: None,
             length,
             chunks: BTreeMap::new(),
@@ -311,8 +315,8 @@ impl Edit {
             edit.length = length.max(found.len());
             edit.expires_at_ms = found.expires_at_ms();
             edit.source = match found.large {
-                Some(large) => Source::Chunks(large),
-                None => Source::Whole(found.value.into_payload()),
+                Some(large) => StringSource::Chunks(large),
+                None => StringSource::Whole(found.value.into_payload()),
             };
         }
         edit
@@ -327,8 +331,8 @@ impl Edit {
         let (key, source) = (&self.key, &self.source);
         self.chunks.entry(number).or_insert_with(|| {
             let bytes = match source {
-                Source::Whole(bytes) => chunk_of(bytes, number).to_vec(),
-                Source::Chunks(large) => {
+                StringSource::Whole(bytes) => chunk_of(bytes, number).to_vec(),
+                StringSource::Chunks(large) => {
                     let chunk = view.get(&large.chunk_key(key, number));
                     chunk.map_or(Vec::new(), Vec::from)
                 }
@@ -373,16 +377,16 @@ impl Edit {
     }
 
     /// Writes the changes. For `OBJECT ENCODING`, the string counts as edited.
-    pub fn save(mut self, call: &mut Call<'_, '_>) -> Result<(), CommandError> {
+    pub fn save(mut self, call: &mut CommandCall<'_, '_>) -> Result<(), CommandError> {
         self.chunks.retain(|_, chunk| chunk.changed);
         let before = match &self.source {
-            Source::Whole(bytes) if !self.is_cut(bytes, CHUNK_BYTES) => {
+            StringSource::Whole(bytes) if !self.is_cut(bytes, CHUNK_BYTES) => {
                 let record = self.whole(bytes);
                 call.put(self.key, record);
                 return Ok(());
             }
-            Source::Whole(_) => None,
-            Source::Chunks(large) => Some(*large),
+            StringSource::Whole(_) => None,
+            StringSource::Chunks(large) => Some(*large),
         };
         self.save_chunks(call, before)
     }
@@ -398,8 +402,8 @@ impl Edit {
     /// The most chunks that saving the string writes.
     fn written_chunks(&self) -> usize {
         let cut = match &self.source {
-            Source::Whole(bytes) => bytes.len().div_ceil(CHUNK_BYTES),
-            Source::Chunks(_) => 0,
+            StringSource::Whole(bytes) => bytes.len().div_ceil(CHUNK_BYTES),
+            StringSource::Chunks(_) => 0,
         };
         cut + self.chunks.len()
     }
@@ -420,19 +424,19 @@ impl Edit {
 
     fn save_chunks(
         self,
-        call: &mut Call<'_, '_>,
-        before: Option<Large>,
+        call: &mut CommandCall<'_, '_>,
+        before: Option<LargeStringMeta>,
     ) -> Result<(), CommandError> {
         let length = self.length;
         let large = match before {
-            Some(before) => Large { length, ..before },
+            Some(before) => LargeStringMeta { length, ..before },
             None => self.begin(call),
         };
         debug_assert!(
             before.is_none_or(|before| before.length <= length),
             "{before:?} → {large:?}"
         );
-        if let (Source::Whole(bytes), None) = (&self.source, before) {
+        if let (StringSource::Whole(bytes), None) = (&self.source, before) {
             for (start, number) in (0..bytes.len()).step_by(CHUNK_BYTES).zip(0..) {
                 let length = trimmed(chunk_of(bytes, number));
                 if length > 0 && !self.chunks.contains_key(&number) {
@@ -453,8 +457,8 @@ impl Edit {
     /// Writes the edited chunks. With `removes`, it deletes chunks that have become zeros, because they may exist.
     fn write_chunks(
         self,
-        call: &mut Call<'_, '_>,
-        large: Large,
+        call: &mut CommandCall<'_, '_>,
+        large: LargeStringMeta,
         removes: bool,
     ) -> Result<(), CommandError> {
         for (number, mut chunk) in self.chunks {
@@ -479,12 +483,12 @@ impl Edit {
     ///
     /// If it replaces another string in chunks, it removes as many old chunks as it writes new ones. So a
     /// large value that is set again and again leaves nothing to garbage collection.
-    fn begin(&self, call: &mut Call<'_, '_>) -> Large {
+    fn begin(&self, call: &mut CommandCall<'_, '_>) -> LargeStringMeta {
         let (version, length) = (call.fresh_version(), self.length);
         let record = call.contains(&self.key).then(|| call.txn.get(&self.key));
         let replaced = record
             .flatten()
-            .and_then(|record| Large::parse(&Value::parse(record)));
+            .and_then(|record| LargeStringMeta::parse(&ValueRecord::parse(record)));
         if let Some(replaced) = replaced {
             let removed_max = if replaced.version == version {
                 // `MSET` has named the key twice: no chunk of the first value may stay.
@@ -497,40 +501,40 @@ impl Edit {
                 call.txn.delete(replaced.chunk_key(&self.key, number));
             }
         }
-        Large { version, length }
+        LargeStringMeta { version, length }
     }
 }
 
 /// Appends bytes to the first `large.length` ones of a version that no key has.
 pub(crate) fn add_chunks(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     key: &Bytes,
-    large: Large,
+    large: LargeStringMeta,
     bytes: &[u8],
 ) -> Result<(), CommandError> {
     let length = large.length + bytes.len() as u64;
-    let mut edit = Edit::new(key, None, length);
-    edit.source = Source::Chunks(large);
+    let mut edit = StringEdit::new(key, None, length);
+    edit.source = StringSource::Chunks(large);
     edit.write(&*call.txn, large.length, bytes);
-    edit.write_chunks(call, Large { length, ..large }, false)
+    edit.write_chunks(call, LargeStringMeta { length, ..large }, false)
 }
 
 /// Sets a key to a string whose chunks already exist, under a version that no key has. A short string becomes one
 /// record.
 pub(crate) fn put_chunks(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     key: Bytes,
     expires_at_ms: Option<u64>,
-    large: Large,
+    large: LargeStringMeta,
 ) -> Result<(), CommandError> {
     let record = large.record(expires_at_ms);
     if large.length > WHOLE_BYTES_MAX as u64 {
         call.put(key, record);
         return Ok(());
     }
-    let text = Text {
+    let text = StoredString {
         key: &key,
-        value: Value::parse(record),
+        value: ValueRecord::parse(record),
         large: Some(large),
     };
     let bytes = text.all(&*call.txn).into();
@@ -559,7 +563,7 @@ fn each_part(offset: u64, length: usize, mut each: impl FnMut(u32, usize, std::o
     }
 }
 
-impl Call<'_, '_> {
+impl CommandCall<'_, '_> {
     /// Sets a key to a string that is not an edit of the old one. A short string is written without
     /// reading the old one.
     pub fn put_string(
@@ -569,9 +573,9 @@ impl Call<'_, '_> {
         bytes: &Bytes,
     ) -> Result<(), CommandError> {
         if bytes.len() > WHOLE_BYTES_MAX {
-            let mut edit = Edit::new(&key, None, bytes.len() as u64);
+            let mut edit = StringEdit::new(&key, None, bytes.len() as u64);
             edit.expires_at_ms = expires_at_ms;
-            edit.source = Source::Whole(bytes.clone());
+            edit.source = StringSource::Whole(bytes.clone());
             if edit.is_cut(bytes, WHOLE_BYTES_MAX) {
                 return edit.save_chunks(self, None);
             }
@@ -585,8 +589,8 @@ impl Call<'_, '_> {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
-    use crate::internal::gc::Page;
-    use crate::internal::Internal;
+    use crate::internal::gc::GcPage;
+    use crate::internal::InternalCommand;
     use crate::layout::keys::Database;
     use crate::RedisModel;
     use proptest::prelude::*;
@@ -613,9 +617,9 @@ mod tests {
         &reply[header..reply.len() - 2]
     }
 
-    fn large(keyspace: &Keyspace, user_key: &str) -> Option<Large> {
+    fn large(keyspace: &Keyspace, user_key: &str) -> Option<LargeStringMeta> {
         let key = keys::record_key(Database::new(0), user_key.as_bytes());
-        Large::parse(&Value::parse(keyspace.records.get(&key)?.clone()))
+        LargeStringMeta::parse(&ValueRecord::parse(keyspace.records.get(&key)?.clone()))
     }
 
     /// The number of chunk records that a string has.
@@ -644,8 +648,8 @@ mod tests {
     /// Collects all garbage; returns how many records were removed.
     fn collect_garbage(keyspace: &mut Keyspace) -> usize {
         let before = keyspace.records.len();
-        let reply = keyspace.run_args(&command(&[Internal::Gc.name(), b"", b"1000000"]));
-        assert!(Page::parse(&reply).unwrap().next.is_empty(), "one page");
+        let reply = keyspace.run_args(&command(&[InternalCommand::Gc.name(), b"", b"1000000"]));
+        assert!(GcPage::parse(&reply).unwrap().next.is_empty(), "one page");
         before - keyspace.records.len()
     }
 
@@ -756,8 +760,8 @@ mod tests {
     fn gc_jumps_over_chunks_that_live() {
         let mut keyspace = Keyspace::new();
         keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * CHUNK, 1)]));
-        let page = keyspace.run_args(&command(&[Internal::Gc.name(), b"", b"2"]));
-        let page = Page::parse(&page).unwrap();
+        let page = keyspace.run_args(&command(&[InternalCommand::Gc.name(), b"", b"2"]));
+        let page = GcPage::parse(&page).unwrap();
         assert_eq!((page.next.len(), page.removed), (0, 0));
     }
 

@@ -17,7 +17,7 @@
 //!   and [`TEXT`], for collections see [`meta`](super::meta)); bits 3 to 5, see [`meta`](super::meta); bit 6,
 //!   there are skip marks; bit 7 is 0.
 //! - Skip marks: a count of 4 bytes, and so many numbers of 8, big-endian. Each stands for a search index with `SKIPINITIALSCAN`
-//!   that is newer than the key's last write. Only [`Value::with_skip_marks`] encodes them, so every other write drops them.
+//!   that is newer than the key's last write. Only [`ValueRecord::with_skip_marks`] encodes them, so every other write drops them.
 //! - Expiry: milliseconds since the Unix epoch. From that moment on the key does not exist, whether or not
 //!   its record has been removed yet.
 //!
@@ -130,7 +130,7 @@ impl ValueKind {
 /// A parsed record. It shares the memory of the bytes it was parsed from if these are `Bytes`, and
 /// borrows them if they are a slice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Value<B> {
+pub struct ValueRecord<B> {
     /// Type of the value.
     pub kind: ValueKind,
     /// [`RAW`], [`TEXT`], the flags of a collection, or 0.
@@ -141,11 +141,11 @@ pub struct Value<B> {
     bytes: B,
 }
 
-impl<B: AsRef<[u8]>> Value<B> {
+impl<B: AsRef<[u8]>> ValueRecord<B> {
     /// Parses a record.
     pub fn parse(bytes: B) -> Self {
         let (kind, flags, expires_at_ms, payload_at) = parse_header(bytes.as_ref());
-        Value {
+        ValueRecord {
             kind,
             flags,
             expires_at_ms,
@@ -201,7 +201,7 @@ impl<B: AsRef<[u8]>> Value<B> {
     }
 }
 
-impl Value<Bytes> {
+impl ValueRecord<Bytes> {
     /// The record as a write of the same value would leave it.
     pub fn without_skip_marks(self) -> Bytes {
         if self.skip_marks().next().is_some() {
@@ -331,45 +331,49 @@ mod tests {
         );
         let set = packed(ValueKind::Set, 0, None, &[b"\0\x01", b"\x01a"]);
         assert_eq!(&set[..], b"\x14\0\0\x01\x01a");
-        assert!(Value::parse(set).is_packed());
+        assert!(ValueRecord::parse(set).is_packed());
     }
 
     #[test]
     fn unknown_types_and_damaged_records_have_no_payload_to_misread() {
         for bytes in [&b""[..], b"\x01", b"\x01\x01\0\0", b"\x09\0abc"] {
-            assert_eq!(Value::parse(bytes).kind, ValueKind::Unknown, "{bytes:02x?}");
+            assert_eq!(
+                ValueRecord::parse(bytes).kind,
+                ValueKind::Unknown,
+                "{bytes:02x?}"
+            );
         }
     }
 
     #[test]
     fn expiry_is_the_first_moment_of_absence() {
         let record = string(0, Some(100), &[]);
-        let value = Value::parse(&record);
+        let value = ValueRecord::parse(&record);
         assert_eq!(
             [99, 100, 101].map(|now| value.is_expired(now)),
             [false, true, true]
         );
-        assert!(!Value::parse(&value.with_expiry(None)).is_expired(u64::MAX));
+        assert!(!ValueRecord::parse(&value.with_expiry(None)).is_expired(u64::MAX));
     }
 
     proptest! {
         #[test]
         fn skip_marks_round_trip(expiry: Option<u64>, marks: Vec<u64>, payload: Vec<u8>) {
             let plain = json(expiry, &payload);
-            prop_assert_eq!(Value::parse(&plain).skip_marks().count(), 0);
-            let record = Value::parse(&plain).with_skip_marks(&marks);
-            let value = Value::parse(&record);
+            prop_assert_eq!(ValueRecord::parse(&plain).skip_marks().count(), 0);
+            let record = ValueRecord::parse(&plain).with_skip_marks(&marks);
+            let value = ValueRecord::parse(&record);
             prop_assert_eq!(Vec::from_iter(value.skip_marks()), marks);
             prop_assert_eq!(value.with_expiry(value.expires_at_ms), plain);
             let cut = &record[..record.len() - payload.len() - 1];
-            prop_assert_eq!(Value::parse(cut).kind, ValueKind::Unknown);
+            prop_assert_eq!(ValueRecord::parse(cut).kind, ValueKind::Unknown);
         }
 
         #[test]
         fn records_round_trip(raw: bool, expiry: Option<u64>, other: Option<u64>, payload: Vec<u8>) {
             let flags = if raw { RAW } else { 0 };
             let record = string(flags, expiry, &[&payload]);
-            let value = Value::parse(&record);
+            let value = ValueRecord::parse(&record);
             prop_assert_eq!(value.kind, ValueKind::String);
             prop_assert_eq!(value.flags, flags);
             prop_assert_eq!(value.expires_at_ms, expiry);

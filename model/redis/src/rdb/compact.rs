@@ -10,28 +10,28 @@
 //! Numbers are little-endian, except in the lengths within a ziplist. Redis 7 writes listpacks and intsets. Counts and
 //! totals are not needed to read the elements, and not compared with them.
 
-use super::read::{Elements, BAD};
+use super::read::{ElementBuffer, BAD};
 use crate::error::CommandError;
 use crate::number::parse_int;
 use bytes::Bytes;
 
-type Read<T> = Result<T, CommandError>;
+type CompactResult<T> = Result<T, CommandError>;
 
 const END: u8 = 0xFF;
 
-fn take(from: &mut Bytes, count: usize) -> Read<Bytes> {
+fn take(from: &mut Bytes, count: usize) -> CompactResult<Bytes> {
     if count > from.len() {
         return Err(BAD);
     }
     Ok(from.split_to(count))
 }
 
-fn byte(from: &mut Bytes) -> Read<u8> {
+fn byte(from: &mut Bytes) -> CompactResult<u8> {
     Ok(take(from, 1)?[0])
 }
 
 /// A big-endian number.
-fn length(from: &mut Bytes, bytes: usize) -> Read<usize> {
+fn length(from: &mut Bytes, bytes: usize) -> CompactResult<usize> {
     let bytes = take(from, bytes)?;
     Ok(bytes
         .iter()
@@ -39,14 +39,14 @@ fn length(from: &mut Bytes, bytes: usize) -> Read<usize> {
 }
 
 /// A little-endian number without sign.
-fn little(from: &mut Bytes, bytes: usize) -> Read<usize> {
+fn little(from: &mut Bytes, bytes: usize) -> CompactResult<usize> {
     let bytes = take(from, bytes)?;
     let digits = bytes.iter().rev();
     Ok(digits.fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
 }
 
 /// The text of a little-endian integer of so many bytes, with sign.
-fn integer(from: &mut Bytes, bytes: usize) -> Read<Bytes> {
+fn integer(from: &mut Bytes, bytes: usize) -> CompactResult<Bytes> {
     let bytes = take(from, bytes)?;
     let sign = bytes.last().map_or(0, |last| i64::from(*last as i8 >> 7));
     let digits = bytes.iter().rev();
@@ -58,7 +58,7 @@ fn number(number: i64) -> Bytes {
     number.to_string().into()
 }
 
-pub(super) fn listpack(mut from: Bytes, elements: &mut Elements<'_>) -> Read<()> {
+pub(super) fn listpack(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> CompactResult<()> {
     take(&mut from, 6)?;
     loop {
         let before = from.len();
@@ -177,7 +177,7 @@ fn backwards(length: usize) -> usize {
     }
 }
 
-pub(super) fn ziplist(mut from: Bytes, elements: &mut Elements<'_>) -> Read<()> {
+pub(super) fn ziplist(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> CompactResult<()> {
     take(&mut from, 10)?;
     loop {
         match byte(&mut from)? {
@@ -209,7 +209,7 @@ pub(super) fn ziplist(mut from: Bytes, elements: &mut Elements<'_>) -> Read<()> 
     }
 }
 
-pub(super) fn zipmap(mut from: Bytes, elements: &mut Elements<'_>) -> Read<()> {
+pub(super) fn zipmap(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> CompactResult<()> {
     take(&mut from, 1)?;
     // `None` at the end.
     let length = |from: &mut Bytes| match byte(from)? {
@@ -227,7 +227,7 @@ pub(super) fn zipmap(mut from: Bytes, elements: &mut Elements<'_>) -> Read<()> {
     Ok(())
 }
 
-pub(super) fn intset(mut from: Bytes, elements: &mut Elements<'_>) -> Read<()> {
+pub(super) fn intset(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> CompactResult<()> {
     let (width, count) = (little(&mut from, 4)?, little(&mut from, 4)?);
     if !matches!(width, 2 | 4 | 8) || from.len() != count.saturating_mul(width) {
         return Err(BAD);

@@ -5,7 +5,7 @@
 //! members of a JSON object is left out, too: Redis may change it when it removes one.
 
 use super::file::Chunk;
-use super::Content;
+use super::ValueContent;
 use sha1::{Digest as _, Sha1};
 
 /// A digest of a value's content that does not depend on the server that wrote the value.
@@ -38,31 +38,31 @@ impl Digest {
     /// Adds the next chunk of the value. Fields that have expired at `now_ms` don't count.
     pub fn add(&mut self, chunk: &Chunk, now_ms: u64) {
         match &chunk.content {
-            Content::String(bytes) => {
+            ValueContent::String(bytes) => {
                 self.has_elements = true;
                 self.ordered.update(bytes);
             }
-            Content::List(elements) => self.add_ordered(elements.iter().map(|it| &it[..])),
-            Content::Set(members) => members.iter().for_each(|it| self.add_unordered(&[it])),
-            Content::Hash(fields) => {
+            ValueContent::List(elements) => self.add_ordered(elements.iter().map(|it| &it[..])),
+            ValueContent::Set(members) => members.iter().for_each(|it| self.add_unordered(&[it])),
+            ValueContent::Hash(fields) => {
                 for field in fields.iter().filter(|field| field.is_live(now_ms)) {
                     let expiry = field.expiry_ms.unwrap_or(0).to_le_bytes();
                     self.add_unordered(&[&field.name, &field.value, &expiry]);
                 }
             }
-            Content::SortedSet(members) => {
+            ValueContent::SortedSet(members) => {
                 for (member, score) in members {
                     // A small sorted set of Redis turns -0 into 0.
                     self.add_unordered(&[member, &(score + 0.0).to_le_bytes()]);
                 }
             }
-            Content::Suggestions(all) => {
+            ValueContent::Suggestions(all) => {
                 for it in all {
                     self.add_unordered(&[&it.text, &it.score.to_le_bytes(), &it.payload]);
                 }
             }
-            Content::Stream(saved) => saved.add_to(self),
-            Content::Json(text) => {
+            ValueContent::Stream(saved) => saved.add_to(self),
+            ValueContent::Json(text) => {
                 let sorted = crate::types::json::parse(text).map(|mut document| {
                     document.sort_all_objects();
                     document.to_string()

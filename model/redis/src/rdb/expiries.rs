@@ -10,12 +10,12 @@
 //!
 //! Expiry times are milliseconds since the Unix epoch.
 
-use super::{Content, Dialect, Emit, Field, Reader, Writer, BAD};
+use super::{ContentSink, Dialect, Field, Reader, ValueContent, Writer, BAD};
 use crate::error::CommandError;
 use crate::number::parse_int;
 use bytes::Bytes;
 
-type Read<T> = Result<T, CommandError>;
+type ExpiriesResult<T> = Result<T, CommandError>;
 
 /// The types that are written.
 pub(crate) const KIND: u8 = 24;
@@ -47,12 +47,12 @@ pub(crate) fn write(out: &mut Writer, field: &Field, earliest_ms: u64) {
 }
 
 /// Reads the fields after Redis's type byte `kind`, 22 to 25.
-pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> {
+pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> ExpiriesResult<()> {
     let earliest_ms = if kind >= KIND { reader.time()? } else { 1 };
     if matches!(kind, 23 | 25) {
-        return Content::Hash(of_listpack(&reader.listpack()?)?).emit_unless_empty(emit);
+        return ValueContent::Hash(of_listpack(&reader.listpack()?)?).emit_unless_empty(emit);
     }
-    reader.parts((Content::Hash, emit), |reader, fields| {
+    reader.parts((ValueContent::Hash, emit), |reader, fields| {
         let later_ms = reader.number()?.checked_sub(1);
         let expiry_ms = later_ms.map(|later_ms| earliest_ms.saturating_add(later_ms));
         fields.push(field(reader.element()?, reader.element()?, expiry_ms)?);
@@ -61,8 +61,8 @@ pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()
 }
 
 /// Reads the fields after [`KIND_VALKEY`].
-pub(super) fn read_valkey(reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> {
-    reader.parts((Content::Hash, emit), |reader, fields| {
+pub(super) fn read_valkey(reader: &mut Reader<'_>, emit: ContentSink<'_>) -> ExpiriesResult<()> {
+    reader.parts((ValueContent::Hash, emit), |reader, fields| {
         let (name, value) = (reader.element()?, reader.element()?);
         let expiry_ms = Some(reader.time()?).filter(|at| *at != NEVER);
         fields.push(field(name, value, expiry_ms)?);
@@ -70,7 +70,7 @@ pub(super) fn read_valkey(reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> {
     })
 }
 
-fn of_listpack(elements: &[Bytes]) -> Read<Vec<Field>> {
+fn of_listpack(elements: &[Bytes]) -> ExpiriesResult<Vec<Field>> {
     let (triples, []) = elements.as_chunks() else {
         return Err(BAD);
     };
@@ -82,7 +82,7 @@ fn of_listpack(elements: &[Bytes]) -> Read<Vec<Field>> {
 }
 
 /// Refuses an expiry time that is negative as a signed number.
-fn field(name: Bytes, value: Bytes, expiry_ms: Option<u64>) -> Read<Field> {
+fn field(name: Bytes, value: Bytes, expiry_ms: Option<u64>) -> ExpiriesResult<Field> {
     if expiry_ms.is_some_and(|at| i64::try_from(at).is_err()) {
         return Err(BAD);
     }

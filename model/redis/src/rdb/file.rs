@@ -12,11 +12,11 @@
 //! Invariant (nothing-skipped): each entry that holds data becomes an [`Entry`], or else the reading fails. Entries come before the
 //! checksum is known, so nobody may rely on them until [`read`] has succeeded.
 
-use super::write::{version_of, Output};
-use super::{checksum, kind, module, Content, Dialect, Reader, Writer, BAD, VALKEY_VERSION};
+use super::write::{version_of, RdbOutput};
+use super::{checksum, kind, module, Dialect, Reader, ValueContent, Writer, BAD, VALKEY_VERSION};
 use crate::error::CommandError;
 use crate::layout::keys;
-use crate::layout::value::Value;
+use crate::layout::value::ValueRecord;
 use crate::number::parse_int;
 use crate::{functions, types};
 use bytes::Bytes;
@@ -57,7 +57,7 @@ pub enum Entry {
     /// Data that RangeKV can't hold. The reading may go on behind it.
     Unsupported {
         /// Its key; `None` = it belongs to none, as the indexes of a search module.
-        key: Option<Name>,
+        key: Option<DatabaseKey>,
         /// What it is, such as `a value of the module vectorset`.
         what: String,
     },
@@ -65,14 +65,14 @@ pub enum Entry {
 
 /// A key with its database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Name {
+pub struct DatabaseKey {
     /// Any number: Redis may have more databases than RangeKV.
     pub db: u64,
     /// As clients know it.
     pub key: Bytes,
 }
 
-impl std::fmt::Display for Name {
+impl std::fmt::Display for DatabaseKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (shown, db) = (&self.key[..self.key.len().min(200)], self.db);
         let more = if shown.len() < self.key.len() {
@@ -91,14 +91,14 @@ impl std::fmt::Display for Name {
 /// Some elements of a value, or some bytes of a string.
 pub struct Chunk {
     /// The value's key.
-    pub name: Name,
+    pub name: DatabaseKey,
     /// When the key expires, ms since the Unix epoch.
     pub expires_at_ms: Option<u64>,
     /// It begins the value.
     pub is_first: bool,
     /// It ends the value.
     pub is_last: bool,
-    pub(crate) content: Content,
+    pub(crate) content: ValueContent,
 }
 
 impl Chunk {
@@ -110,7 +110,7 @@ impl Chunk {
 
 /// Why a file can't be read or written. The text names the place.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub enum RdbFileError {
     /// The bytes can't be had, or can't be passed on.
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -120,33 +120,33 @@ pub enum Fault {
 }
 
 /// Takes the next entry. An error ends the reading.
-pub type Take<'a, E> = &'a mut dyn FnMut(Entry) -> Result<(), E>;
+pub type EntrySink<'a, E> = &'a mut dyn FnMut(Entry) -> Result<(), E>;
 
 struct Parser<'a, 't, E> {
     reader: Reader<'a>,
     is_of_valkey: bool,
-    take: Take<'t, E>,
+    take: EntrySink<'t, E>,
     /// The error of `take`.
     refusal: Option<E>,
     /// The last key that has begun, and whether its value is being read.
-    last: Option<(Name, bool)>,
+    last: Option<(DatabaseKey, bool)>,
 }
 
-type Parsed<T> = Result<T, CommandError>;
+type FileParseResult<T> = Result<T, CommandError>;
 
 /// Reads a whole file.
-pub fn read<E: From<Fault>>(source: &mut dyn Read, take: Take<'_, E>) -> Result<(), E> {
+pub fn read<E: From<RdbFileError>>(source: &mut dyn Read, take: EntrySink<'_, E>) -> Result<(), E> {
     let mut parser = Parser::new(source, false, take);
     let parsed = parser.file();
     parser.end(parsed)
 }
 
 /// Reads the reply to a `DUMP` of the key `name`, which is all that `source` has.
-pub fn read_payload<E: From<Fault>>(
+pub fn read_payload<E: From<RdbFileError>>(
     source: &mut dyn Read,
-    (name, expires_at_ms): (Name, Option<u64>),
+    (name, expires_at_ms): (DatabaseKey, Option<u64>),
     is_of_valkey: bool,
-    take: Take<'_, E>,
+    take: EntrySink<'_, E>,
 ) -> Result<(), E> {
     let mut parser = Parser::new(source, is_of_valkey, take);
     let parsed = parser.reader.byte().and_then(|kind| {
@@ -157,8 +157,8 @@ pub fn read_payload<E: From<Fault>>(
     parser.end(parsed)
 }
 
-impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
-    fn new(source: &'a mut dyn Read, is_of_valkey: bool, take: Take<'t, E>) -> Self {
+impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
+    fn new(source: &'a mut dyn Read, is_of_valkey: bool, take: EntrySink<'t, E>) -> Self {
         Parser {
             reader: Reader::of_file(source),
             is_of_valkey,
@@ -169,12 +169,12 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
     }
 
     /// Adds the place to an error.
-    fn end(self, parsed: Parsed<()>) -> Result<(), E> {
+    fn end(self, parsed: FileParseResult<()>) -> Result<(), E> {
         let input = self.reader.input.expect("it reads a file");
         let (_, offset) = input.taken(&self.reader.rest);
         let error = match (self.refusal, input.error, parsed) {
             (Some(refusal), ..) => return Err(refusal),
-            (_, Some(error), _) => return Err(Fault::Io(error).into()),
+            (_, Some(error), _) => return Err(RdbFileError::Io(error).into()),
             (_, _, Ok(())) => return Ok(()),
             (_, _, Err(error)) => error,
         };
@@ -191,15 +191,15 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
             Some((name, false)) => format!(", behind {name}"),
             None => String::new(),
         };
-        Err(Fault::Data(format!("{why} (at byte {offset}{place})")).into())
+        Err(RdbFileError::Data(format!("{why} (at byte {offset}{place})")).into())
     }
 
-    fn emit(&mut self, entry: Entry) -> Parsed<()> {
+    fn emit(&mut self, entry: Entry) -> FileParseResult<()> {
         self.refusal = (self.take)(entry).err();
         self.refusal.is_none().then_some(()).ok_or(BAD)
     }
 
-    fn file(&mut self) -> Parsed<()> {
+    fn file(&mut self) -> FileParseResult<()> {
         const NO_RDB: CommandError =
             CommandError::Of("ERR it is no RDB file: it begins neither with REDIS nor with VALKEY");
         let header = self.reader.take(HEADER_BYTES).map_err(|_| NO_RDB)?;
@@ -228,7 +228,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
         ))
     }
 
-    fn checksum(&mut self) -> Parsed<()> {
+    fn checksum(&mut self) -> FileParseResult<()> {
         let input = self.reader.input.as_ref().expect("it reads a file");
         let (expected, _) = input.taken(&self.reader.rest);
         if ![0, expected].contains(&self.reader.time()?) {
@@ -237,7 +237,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
         Ok(())
     }
 
-    fn entries(&mut self) -> Parsed<()> {
+    fn entries(&mut self) -> FileParseResult<()> {
         let (mut db, mut expires_at_ms) = (0, None);
         loop {
             let reader = &mut self.reader;
@@ -279,13 +279,18 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
                 }
                 kind => {
                     let key = reader.text()?;
-                    self.value(kind, Name { db, key }, expires_at_ms.take())?;
+                    self.value(kind, DatabaseKey { db, key }, expires_at_ms.take())?;
                 }
             }
         }
     }
 
-    fn value(&mut self, kind: u8, name: Name, expires_at_ms: Option<u64>) -> Parsed<()> {
+    fn value(
+        &mut self,
+        kind: u8,
+        name: DatabaseKey,
+        expires_at_ms: Option<u64>,
+    ) -> FileParseResult<()> {
         self.last = Some((name.clone(), true));
         let chunk = |content, is_first, is_last| {
             let name = name.clone();
@@ -299,7 +304,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
         };
         let mut module_id = None;
         let unsupported = match kind {
-            kind::MODULE => match module::Id(self.reader.number()?) {
+            kind::MODULE => match module::ModuleId(self.reader.number()?) {
                 id if id.is_supported() => {
                     module_id = Some(id);
                     None
@@ -338,7 +343,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
     }
 
     /// `count | 0, or 1 and the last index | (index | tag | element) × count`. The tags 1 and 2 are numbers of 8 bytes.
-    fn pass_array(&mut self) -> Parsed<()> {
+    fn pass_array(&mut self) -> FileParseResult<()> {
         let count = self.reader.number()?;
         if self.reader.number()? == 1 {
             self.reader.number()?;
@@ -359,7 +364,7 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
 
 /// A summary of a written file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct FileSummary {
     /// Keys of all databases.
     pub keys: u64,
     /// Libraries of functions.
@@ -369,7 +374,7 @@ pub struct Written {
 }
 
 /// The data that [`write()`] exports.
-pub struct Selection<'a> {
+pub struct ExportSelection<'a> {
     /// The records, in the separate layout. It must allow reads while it is scanned.
     pub view: &'a dyn View,
     /// Who must be able to read the file.
@@ -389,26 +394,29 @@ fn header(version: u16) -> String {
 
 /// Writes a file with all functions and keys, in the order of their records. Its header has the dialect's version:
 /// see [`lower_version`].
-pub fn write(selection: &Selection<'_>, sink: Box<dyn Write>) -> Result<Written, Fault> {
+pub fn write(
+    selection: &ExportSelection<'_>,
+    sink: Box<dyn Write>,
+) -> Result<FileSummary, RdbFileError> {
     write_keys(selection, None, sink)
 }
 
 /// As [`write()`]. With `only`, the file has no functions, and only the keys whose metadata records these are.
 pub fn write_keys(
-    selection: &Selection<'_>,
+    selection: &ExportSelection<'_>,
     only: Option<&[Bytes]>,
     sink: Box<dyn Write>,
-) -> Result<Written, Fault> {
-    let Selection { view, dialect, .. } = *selection;
+) -> Result<FileSummary, RdbFileError> {
+    let ExportSelection { view, dialect, .. } = *selection;
     let mut file = FileWriter {
         selection,
         out: Writer::default(),
         db: None,
-        written: Written::default(),
+        written: FileSummary::default(),
     };
     file.written.version = VERSION_MIN;
     (file.out.dialect, file.out.now_ms) = (dialect, selection.now_ms);
-    file.out.file = Some(Box::new(Output {
+    file.out.file = Some(Box::new(RdbOutput {
         sink,
         error: None,
         checksum: 0,
@@ -458,23 +466,23 @@ pub fn write_keys(
 }
 
 struct FileWriter<'a> {
-    selection: &'a Selection<'a>,
+    selection: &'a ExportSelection<'a>,
     out: Writer,
     /// The database that is selected.
     db: Option<u8>,
-    written: Written,
+    written: FileSummary,
 }
 
-fn unreadable(what: &dyn std::fmt::Display) -> Fault {
-    Fault::Data(format!("{what} was written by a later version of RangeKV"))
+fn unreadable(what: &dyn std::fmt::Display) -> RdbFileError {
+    RdbFileError::Data(format!("{what} was written by a later version of RangeKV"))
 }
 
 impl FileWriter<'_> {
     /// Writes the value whose metadata record this is.
-    fn key(&mut self, key: &[u8], record: &[u8]) -> Result<(), Fault> {
+    fn key(&mut self, key: &[u8], record: &[u8]) -> Result<(), RdbFileError> {
         let (key, value) = (
             Bytes::copy_from_slice(key),
-            Value::parse(Bytes::copy_from_slice(record)),
+            ValueRecord::parse(Bytes::copy_from_slice(record)),
         );
         let (slot, db, name) = keys::decode(&key).expect("it is a key's metadata record");
         if value.is_expired(self.selection.now_ms) {
@@ -488,7 +496,7 @@ impl FileWriter<'_> {
             self.out.byte(EXPIRY_MS).raw(&at_ms.to_le_bytes());
         }
         name[..].clone_into(&mut self.output().key);
-        let name = Name {
+        let name = DatabaseKey {
             db: db.into(),
             key: name.into_owned().into(),
         };
@@ -501,12 +509,12 @@ impl FileWriter<'_> {
         self.needs(kind, &name)
     }
 
-    fn output(&mut self) -> &mut Output {
+    fn output(&mut self) -> &mut RdbOutput {
         self.out.file.as_mut().expect("it writes a file")
     }
 
     /// Notes that `what` has this type byte. Fails if the dialect lacks it.
-    fn needs(&mut self, kind: u8, what: &dyn std::fmt::Display) -> Result<(), Fault> {
+    fn needs(&mut self, kind: u8, what: &dyn std::fmt::Display) -> Result<(), RdbFileError> {
         let version = version_of(kind);
         self.written.version = self.written.version.max(version);
         let needed = match version {
@@ -518,11 +526,11 @@ impl FileWriter<'_> {
             12 => "has fields with TTLs, which need Redis 7.4 or Valkey 9",
             _ => "is a stream with idempotent ids or released entries, which need Redis 8.8",
         };
-        Err(Fault::Data(format!("{what} {needed}")))
+        Err(RdbFileError::Data(format!("{what} {needed}")))
     }
 }
 
-/// Gives a file the [version](Written::version) that it needs, so that older servers read it. This reads the file once.
+/// Gives a file the [version](FileSummary::version) that it needs, so that older servers read it. This reads the file once.
 pub fn lower_version(file: &mut (impl Read + Write + Seek), version: u16) -> io::Result<()> {
     let mut left = file.seek(SeekFrom::End(-8))?;
     file.rewind()?;

@@ -8,7 +8,7 @@ use std::io::{self, Read};
 const CHUNK_BYTES: usize = 128 << 10;
 
 /// The buffered input of an RDB file, with the checksum of the bytes consumed so far.
-pub(super) struct Input<'a> {
+pub(super) struct RdbInput<'a> {
     source: &'a mut dyn Read,
     /// The last bytes that were read. The reader has a suffix of them left.
     buffer: Bytes,
@@ -19,9 +19,9 @@ pub(super) struct Input<'a> {
     pub error: Option<io::Error>,
 }
 
-impl<'a> Input<'a> {
+impl<'a> RdbInput<'a> {
     pub fn new(source: &'a mut dyn Read) -> Self {
-        Input {
+        RdbInput {
             source,
             buffer: Bytes::new(),
             checksum: 0,

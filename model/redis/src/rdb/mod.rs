@@ -32,7 +32,7 @@ mod write;
 use super::error::CommandError;
 use bytes::Bytes;
 pub(crate) use compact::Listpack;
-pub(crate) use read::{Content, Emit, Reader, BAD};
+pub(crate) use read::{ContentSink, Reader, ValueContent, BAD};
 pub use write::Dialect;
 pub(crate) use write::Writer;
 
@@ -92,7 +92,10 @@ pub(crate) fn check(payload: &Bytes) -> Result<(Bytes, u16), CommandError> {
 }
 
 /// The value in a payload. A payload is read whole or not at all: the error says what RangeKV can't hold.
-pub(crate) fn value(payload: &Bytes, spend: read::Spend<'_>) -> Result<Content, CommandError> {
+pub(crate) fn value(
+    payload: &Bytes,
+    spend: read::WorkCallback<'_>,
+) -> Result<ValueContent, CommandError> {
     let (payload, version) = check(payload)?;
     let mut reader = Reader::new(payload, spend);
     let (kind, mut whole) = (reader.byte()?, None);

@@ -9,11 +9,11 @@
 //! A dictionary is a count, and for each entry a text, a score and a payload. In encoding 2, a number follows each entry.
 //! Its strings end with a zero byte.
 
-use super::{kind, Content, Emit, Reader, Writer, BAD};
+use super::{kind, ContentSink, Reader, ValueContent, Writer, BAD};
 use crate::error::CommandError;
 use bytes::Bytes;
 
-type Read<T> = Result<T, CommandError>;
+type ModuleReadResult<T> = Result<T, CommandError>;
 
 pub(super) const UNSUPPORTED: CommandError = CommandError::Of(
     "ERR Bad data format: RangeKV can't hold values of modules other than suggestions and RedisJSON 2 and later, such as vector sets",
@@ -45,9 +45,9 @@ pub(crate) struct Suggestion {
 
 /// Says whose data follows.
 #[derive(Clone, Copy)]
-pub(super) struct Id(pub u64);
+pub(super) struct ModuleId(pub u64);
 
-impl Id {
+impl ModuleId {
     fn name(self) -> String {
         let letter = |at: u64| char::from(LETTERS[(self.0 >> (58 - 6 * at) & 63) as usize]);
         (0..9).map(letter).collect()
@@ -66,7 +66,7 @@ impl Id {
     }
 }
 
-impl std::fmt::Display for Id {
+impl std::fmt::Display for ModuleId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.name() {
             name if name == JSON => write!(f, "{name} in its encoding {}", self.encoding()),
@@ -108,16 +108,20 @@ pub(crate) fn write_suggestion(text: &[u8], score: f32, payload: &[u8], out: &mu
 }
 
 /// Reads a value behind its id.
-pub(super) fn read(id: Id, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> {
+pub(super) fn read(
+    id: ModuleId,
+    reader: &mut Reader<'_>,
+    emit: ContentSink<'_>,
+) -> ModuleReadResult<()> {
     if !id.is_supported() {
         return Err(UNSUPPORTED);
     }
     if id.name() == JSON {
         let text = tagged(reader, STRING)?.text()?;
         pass(reader, None)?;
-        return emit(Content::Json(text));
+        return emit(ValueContent::Json(text));
     }
-    tagged(reader, UNSIGNED)?.parts((Content::Suggestions, emit), |reader, all| {
+    tagged(reader, UNSIGNED)?.parts((ValueContent::Suggestions, emit), |reader, all| {
         all.push(Suggestion {
             text: terminated(reader)?,
             score: tagged(reader, DOUBLE)?.score(true)? as f32,
@@ -132,19 +136,22 @@ pub(super) fn read(id: Id, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> 
 }
 
 /// The reader behind the next tag, which must be `tag`.
-fn tagged<'r, 'a>(reader: &'r mut Reader<'a>, tag: u64) -> Read<&'r mut Reader<'a>> {
+fn tagged<'r, 'a>(reader: &'r mut Reader<'a>, tag: u64) -> ModuleReadResult<&'r mut Reader<'a>> {
     (reader.number()? == tag).then_some(reader).ok_or(BAD)
 }
 
 /// A string without the zero byte at its end.
-fn terminated(reader: &mut Reader<'_>) -> Read<Bytes> {
+fn terminated(reader: &mut Reader<'_>) -> ModuleReadResult<Bytes> {
     let string = tagged(reader, STRING)?.element()?;
     Ok(string.slice(..string.len().checked_sub(1).ok_or(BAD)?))
 }
 
 /// Passes over data that belongs to no key. Returns its module, unless the data only says that there are no indexes.
-pub(super) fn pass_keyless(reader: &mut Reader<'_>, chunk_bytes: usize) -> Read<Option<Id>> {
-    let id = Id(reader.number()?);
+pub(super) fn pass_keyless(
+    reader: &mut Reader<'_>,
+    chunk_bytes: usize,
+) -> ModuleReadResult<Option<ModuleId>> {
+    let id = ModuleId(reader.number()?);
     // This says whether the data stands before or behind the keys.
     if reader.number()? != UNSIGNED {
         return Err(BAD);
@@ -156,7 +163,7 @@ pub(super) fn pass_keyless(reader: &mut Reader<'_>, chunk_bytes: usize) -> Read<
 
 /// Passes over the rest of a module's data. Returns whether it has nothing but zeros. In a file, each string is read in
 /// chunks of `chunk_bytes`.
-pub(super) fn pass(reader: &mut Reader<'_>, chunk_bytes: Option<usize>) -> Read<bool> {
+pub(super) fn pass(reader: &mut Reader<'_>, chunk_bytes: Option<usize>) -> ModuleReadResult<bool> {
     let mut is_empty = true;
     loop {
         if let Some(bytes) = chunk_bytes {

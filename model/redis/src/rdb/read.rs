@@ -1,8 +1,8 @@
 //! Reads values in all forms that Redis has written since its first version.
 //!
-//! A value comes in *chunks*. Each is a [`Content`] with some of its elements, or of a string's bytes. A payload is one chunk.
+//! A value comes in *chunks*. Each is a [`ValueContent`] with some of its elements, or of a string's bytes. A payload is one chunk.
 
-use super::input::Input;
+use super::input::RdbInput;
 use super::{compact, expiries, lzf, module, Field};
 use crate::error::CommandError;
 use crate::float;
@@ -12,38 +12,40 @@ use bytes::Bytes;
 
 /// A value that was read, or a chunk of one.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Content {
+pub(crate) enum ValueContent {
     String(Bytes),
     List(Vec<Bytes>),
     Set(Vec<Bytes>),
     Hash(Vec<Field>),
     SortedSet(Vec<(Bytes, f64)>),
-    Stream(stream::Saved),
+    Stream(stream::SavedStream),
     /// The text of a whole document, not yet checked.
     Json(Bytes),
     Suggestions(Vec<module::Suggestion>),
 }
 
-impl Content {
+impl ValueContent {
     /// The kind of value that holds it.
     pub fn kind(&self) -> ValueKind {
         match self {
-            Content::String(_) => ValueKind::String,
-            Content::List(_) => ValueKind::List,
-            Content::Set(_) => ValueKind::Set,
-            Content::Hash(_) => ValueKind::Hash,
-            Content::SortedSet(_) => ValueKind::SortedSet,
-            Content::Stream(_) => ValueKind::Stream,
-            Content::Json(_) => ValueKind::Json,
-            Content::Suggestions(_) => ValueKind::Suggestions,
+            ValueContent::String(_) => ValueKind::String,
+            ValueContent::List(_) => ValueKind::List,
+            ValueContent::Set(_) => ValueKind::Set,
+            ValueContent::Hash(_) => ValueKind::Hash,
+            ValueContent::SortedSet(_) => ValueKind::SortedSet,
+            ValueContent::Stream(_) => ValueKind::Stream,
+            ValueContent::Json(_) => ValueKind::Json,
+            ValueContent::Suggestions(_) => ValueKind::Suggestions,
         }
     }
 
-    pub(super) fn emit_unless_empty(self, emit: Emit<'_>) -> Read<()> {
+    pub(super) fn emit_unless_empty(self, emit: ContentSink<'_>) -> RdbResult<()> {
         match &self {
-            Content::List(elements) | Content::Set(elements) if elements.is_empty() => Ok(()),
-            Content::Hash(fields) if fields.is_empty() => Ok(()),
-            Content::SortedSet(members) if members.is_empty() => Ok(()),
+            ValueContent::List(elements) | ValueContent::Set(elements) if elements.is_empty() => {
+                Ok(())
+            }
+            ValueContent::Hash(fields) if fields.is_empty() => Ok(()),
+            ValueContent::SortedSet(members) if members.is_empty() => Ok(()),
             _ => emit(self),
         }
     }
@@ -51,11 +53,14 @@ impl Content {
     /// Sorts what has no order, and drops what has expired at `now_ms`. Equal values then have equal contents.
     pub fn normalize(&mut self, now_ms: u64) {
         match self {
-            Content::String(_) | Content::List(_) | Content::Stream(_) | Content::Json(_) => {}
-            Content::Set(members) => members.sort_unstable(),
-            Content::Suggestions(all) => all.sort_unstable_by(|a, b| a.text.cmp(&b.text)),
-            Content::SortedSet(members) => members.sort_unstable_by(|a, b| a.0.cmp(&b.0)),
-            Content::Hash(fields) => {
+            ValueContent::String(_)
+            | ValueContent::List(_)
+            | ValueContent::Stream(_)
+            | ValueContent::Json(_) => {}
+            ValueContent::Set(members) => members.sort_unstable(),
+            ValueContent::Suggestions(all) => all.sort_unstable_by(|a, b| a.text.cmp(&b.text)),
+            ValueContent::SortedSet(members) => members.sort_unstable_by(|a, b| a.0.cmp(&b.0)),
+            ValueContent::Hash(fields) => {
                 fields.retain(|field| field.is_live(now_ms));
                 fields.sort_unstable();
             }
@@ -63,7 +68,7 @@ impl Content {
     }
 }
 
-type Read<T> = Result<T, CommandError>;
+type RdbResult<T> = Result<T, CommandError>;
 
 pub(crate) const BAD: CommandError = CommandError::Of("ERR Bad data format");
 
@@ -86,28 +91,28 @@ const ELEMENT_BYTES: usize = 40;
 const TEXT_BYTES_MAX: usize = 64 << 20;
 
 /// Takes the next chunk of a value. An error ends the reading.
-pub(crate) type Emit<'a> = &'a mut dyn FnMut(Content) -> Read<()>;
+pub(crate) type ContentSink<'a> = &'a mut dyn FnMut(ValueContent) -> RdbResult<()>;
 
 /// Called with a number of bytes before they are worked on.
-pub(crate) type Spend<'a> = &'a dyn Fn(usize);
+pub(crate) type WorkCallback<'a> = &'a dyn Fn(usize);
 
 /// Elements of a collection, up to a bound.
-pub(super) struct Elements<'a> {
+pub(super) struct ElementBuffer<'a> {
     found: Vec<Bytes>,
     budget_bytes: usize,
     /// The chunk is full after so many more bytes.
     chunk_bytes: usize,
-    spend: Spend<'a>,
+    spend: WorkCallback<'a>,
 }
 
-impl Elements<'_> {
-    pub fn push(&mut self, element: Bytes) -> Read<()> {
+impl ElementBuffer<'_> {
+    pub fn push(&mut self, element: Bytes) -> RdbResult<()> {
         self.count_memory(ELEMENT_BYTES)?;
         self.found.push(element);
         Ok(())
     }
 
-    fn count_memory(&mut self, bytes: usize) -> Read<()> {
+    fn count_memory(&mut self, bytes: usize) -> RdbResult<()> {
         (self.spend)(bytes);
         rangekv_model::memory::make(bytes);
         self.chunk_bytes = self.chunk_bytes.saturating_sub(bytes);
@@ -123,25 +128,25 @@ impl Elements<'_> {
 pub(crate) struct Reader<'a> {
     pub(super) rest: Bytes,
     /// The bytes behind `rest`.
-    pub(super) input: Option<Input<'a>>,
+    pub(super) input: Option<RdbInput<'a>>,
     /// A chunk ends with the element that exceeds so many bytes.
     chunk_bytes: usize,
-    elements: Elements<'a>,
+    elements: ElementBuffer<'a>,
 }
 
 /// The kind of a string in [LZF](lzf).
 const COMPRESSED: u8 = 3;
 
 /// A length, or the kind of a string that does not begin with its length.
-enum Prefix {
+enum LengthPrefix {
     Length(u64),
     Special(u8),
 }
 
 impl<'a> Reader<'a> {
     /// Reads a payload without its footer.
-    pub fn new(payload: Bytes, spend: Spend<'a>) -> Self {
-        let elements = Elements {
+    pub fn new(payload: Bytes, spend: WorkCallback<'a>) -> Self {
+        let elements = ElementBuffer {
             found: Vec::new(),
             budget_bytes: BUDGET_BYTES,
             chunk_bytes: usize::MAX,
@@ -158,7 +163,7 @@ impl<'a> Reader<'a> {
     /// Reads a file.
     pub(super) fn of_file(source: &'a mut dyn std::io::Read) -> Self {
         Reader {
-            input: Some(Input::new(source)),
+            input: Some(RdbInput::new(source)),
             ..Reader::new(Bytes::new(), &|_| {})
         }
     }
@@ -184,7 +189,7 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    pub fn take(&mut self, count: usize) -> Read<Bytes> {
+    pub fn take(&mut self, count: usize) -> RdbResult<Bytes> {
         if count > self.rest.len() {
             self.refill(count)?;
         }
@@ -192,7 +197,7 @@ impl<'a> Reader<'a> {
         Ok(self.rest.split_to(count))
     }
 
-    fn refill(&mut self, count: usize) -> Read<()> {
+    fn refill(&mut self, count: usize) -> RdbResult<()> {
         let input = self.input.as_mut().ok_or(BAD)?;
         if count > TEXT_BYTES_MAX {
             return Err(TOO_LONG);
@@ -201,45 +206,45 @@ impl<'a> Reader<'a> {
         (count <= self.rest.len()).then_some(()).ok_or(CUT_SHORT)
     }
 
-    pub fn byte(&mut self) -> Read<u8> {
+    pub fn byte(&mut self) -> RdbResult<u8> {
         Ok(self.take(1)?[0])
     }
 
-    fn prefix(&mut self) -> Read<Prefix> {
+    fn prefix(&mut self) -> RdbResult<LengthPrefix> {
         let first = self.byte()?;
         let low = first & 0x3F;
         let more = match (first >> 6, low) {
-            (0, _) => return Ok(Prefix::Length(u64::from(low))),
+            (0, _) => return Ok(LengthPrefix::Length(u64::from(low))),
             (1, _) => {
                 let length = u64::from(low) << 8 | u64::from(self.byte()?);
-                return Ok(Prefix::Length(length));
+                return Ok(LengthPrefix::Length(length));
             }
             (2, 0) => 4,
             (2, 1) => 8,
-            (3, _) => return Ok(Prefix::Special(low)),
+            (3, _) => return Ok(LengthPrefix::Special(low)),
             _ => return Err(BAD),
         };
         let bytes = self.take(more)?;
         let length = bytes
             .iter()
             .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        Ok(Prefix::Length(length))
+        Ok(LengthPrefix::Length(length))
     }
 
-    pub fn length(&mut self) -> Read<usize> {
+    pub fn length(&mut self) -> RdbResult<usize> {
         usize::try_from(self.number()?).map_err(|_| BAD)
     }
 
     /// A number that may have 64 bits.
-    pub fn number(&mut self) -> Read<u64> {
+    pub fn number(&mut self) -> RdbResult<u64> {
         match self.prefix()? {
-            Prefix::Length(length) => Ok(length),
-            Prefix::Special(_) => Err(BAD),
+            LengthPrefix::Length(length) => Ok(length),
+            LengthPrefix::Special(_) => Err(BAD),
         }
     }
 
     /// Milliseconds since the Unix epoch.
-    pub fn time(&mut self) -> Read<u64> {
+    pub fn time(&mut self) -> RdbResult<u64> {
         let bytes = self.take(8)?;
         bytes
             .first_chunk()
@@ -248,31 +253,31 @@ impl<'a> Reader<'a> {
     }
 
     /// Counts an element that the caller keeps.
-    pub fn note_element(&mut self) -> Read<()> {
+    pub fn note_element(&mut self) -> RdbResult<()> {
         self.elements.count_memory(ELEMENT_BYTES)
     }
 
     /// The elements of a `listpack`.
-    pub fn listpack(&mut self) -> Read<Vec<Bytes>> {
+    pub fn listpack(&mut self) -> RdbResult<Vec<Bytes>> {
         self.all_of(compact::listpack)
     }
 
-    pub fn text(&mut self) -> Read<Bytes> {
+    pub fn text(&mut self) -> RdbResult<Bytes> {
         let prefix = self.prefix()?;
         self.text_after(prefix)
     }
 
-    fn text_after(&mut self, prefix: Prefix) -> Read<Bytes> {
+    fn text_after(&mut self, prefix: LengthPrefix) -> RdbResult<Bytes> {
         let bytes = match prefix {
-            Prefix::Length(length) => {
+            LengthPrefix::Length(length) => {
                 return self.take(usize::try_from(length).map_err(|_| BAD)?);
             }
-            Prefix::Special(COMPRESSED) => {
+            LengthPrefix::Special(COMPRESSED) => {
                 let (from, to) = (self.length()?, self.length()?);
                 return self.decompress(from, to);
             }
-            Prefix::Special(width @ 0..3) => self.take(1 << width)?,
-            Prefix::Special(_) => return Err(BAD),
+            LengthPrefix::Special(width @ 0..3) => self.take(1 << width)?,
+            LengthPrefix::Special(_) => return Err(BAD),
         };
         let number = match bytes[..] {
             [one] => i32::from(one as i8),
@@ -282,33 +287,38 @@ impl<'a> Reader<'a> {
         Ok(number.to_string().into())
     }
 
-    fn decompress(&mut self, from: usize, to: usize) -> Read<Bytes> {
+    fn decompress(&mut self, from: usize, to: usize) -> RdbResult<Bytes> {
         let compressed = self.take(from)?;
         self.elements.count_memory(to)?;
         Ok(lzf::decompress(&compressed, to).ok_or(BAD)?.into())
     }
 
     /// A string of any length.
-    fn string(&mut self, emit: Emit<'_>) -> Read<()> {
+    fn string(&mut self, emit: ContentSink<'_>) -> RdbResult<()> {
         match self.prefix()? {
-            Prefix::Length(mut left) if left > self.chunk_bytes as u64 => {
+            LengthPrefix::Length(mut left) if left > self.chunk_bytes as u64 => {
                 while left > 0 {
                     let chunk = self.take(left.min(self.chunk_bytes as u64) as usize)?;
                     left -= chunk.len() as u64;
-                    emit(Content::String(chunk))?;
+                    emit(ValueContent::String(chunk))?;
                 }
                 Ok(())
             }
-            Prefix::Special(COMPRESSED) => match (self.length()?, self.length()?) {
+            LengthPrefix::Special(COMPRESSED) => match (self.length()?, self.length()?) {
                 (from, to) if to > self.chunk_bytes => self.decompress_in_chunks(from, to, emit),
-                (from, to) => emit(Content::String(self.decompress(from, to)?)),
+                (from, to) => emit(ValueContent::String(self.decompress(from, to)?)),
             },
-            prefix => emit(Content::String(self.text_after(prefix)?)),
+            prefix => emit(ValueContent::String(self.text_after(prefix)?)),
         }
     }
 
     /// Makes `to` bytes of `from` bytes.
-    fn decompress_in_chunks(&mut self, mut from: usize, mut to: usize, emit: Emit<'_>) -> Read<()> {
+    fn decompress_in_chunks(
+        &mut self,
+        mut from: usize,
+        mut to: usize,
+        emit: ContentSink<'_>,
+    ) -> RdbResult<()> {
         let (mut compressed, mut output) = (Vec::new(), Vec::new());
         while from > 0 {
             let more = self.take(from.min(lzf::WINDOW_BYTES))?;
@@ -324,21 +334,21 @@ impl<'a> Reader<'a> {
                 let later = output.split_off(self.chunk_bytes);
                 let chunk = std::mem::replace(&mut output, later);
                 to = to.checked_sub(chunk.len()).ok_or(BAD)?;
-                emit(Content::String(chunk.into()))?;
+                emit(ValueContent::String(chunk.into()))?;
             }
         }
         if output.len() != to {
             return Err(BAD);
         }
-        emit(Content::String(output.into()))
+        emit(ValueContent::String(output.into()))
     }
 
     /// A number, and so many parts of a collection. `part` reads one of them, and adds its elements.
     pub(super) fn parts<T>(
         &mut self,
-        (content, emit): (fn(Vec<T>) -> Content, Emit<'_>),
-        mut part: impl FnMut(&mut Self, &mut Vec<T>) -> Read<()>,
-    ) -> Read<()> {
+        (content, emit): (fn(Vec<T>) -> ValueContent, ContentSink<'_>),
+        mut part: impl FnMut(&mut Self, &mut Vec<T>) -> RdbResult<()>,
+    ) -> RdbResult<()> {
         let mut elements = Vec::new();
         for left in (0..self.number()?).rev() {
             part(self, &mut elements)?;
@@ -350,52 +360,60 @@ impl<'a> Reader<'a> {
     }
 
     /// A string that the caller keeps.
-    pub(super) fn element(&mut self) -> Read<Bytes> {
+    pub(super) fn element(&mut self) -> RdbResult<Bytes> {
         self.note_element()?;
         self.text()
     }
 
     /// The elements of a string that holds a whole collection.
-    fn all_of(&mut self, read: fn(Bytes, &mut Elements<'_>) -> Read<()>) -> Read<Vec<Bytes>> {
+    fn all_of(
+        &mut self,
+        read: fn(Bytes, &mut ElementBuffer<'_>) -> RdbResult<()>,
+    ) -> RdbResult<Vec<Bytes>> {
         read(self.text()?, &mut self.elements)?;
         Ok(std::mem::take(&mut self.elements.found))
     }
 
     /// The value after the type byte `kind`. A collection without elements has no chunk.
-    pub(super) fn value(&mut self, kind: u8, is_of_valkey: bool, emit: Emit<'_>) -> Read<()> {
+    pub(super) fn value(
+        &mut self,
+        kind: u8,
+        is_of_valkey: bool,
+        emit: ContentSink<'_>,
+    ) -> RdbResult<()> {
         let element = |this: &mut Self, all: &mut Vec<Bytes>| this.element().map(|it| all.push(it));
         let whole = match kind {
             expiries::KIND_VALKEY if is_of_valkey => return expiries::read_valkey(self, emit),
             22.. if is_of_valkey => return Err(UNKNOWN),
             0 => return self.string(emit),
-            1 => return self.parts((Content::List, emit), element),
-            2 => return self.parts((Content::Set, emit), element),
+            1 => return self.parts((ValueContent::List, emit), element),
+            2 => return self.parts((ValueContent::Set, emit), element),
             3 | 5 => {
                 let member = |this: &mut Self, all: &mut Vec<_>| {
                     all.push((this.element()?, this.score(kind == 5)?));
                     Ok(())
                 };
-                return self.parts((Content::SortedSet, emit), member);
+                return self.parts((ValueContent::SortedSet, emit), member);
             }
             4 => {
                 let field = |this: &mut Self, all: &mut Vec<_>| {
                     all.push(Field::lasting([this.element()?, this.element()?]));
                     Ok(())
                 };
-                return self.parts((Content::Hash, emit), field);
+                return self.parts((ValueContent::Hash, emit), field);
             }
             6 => return Err(module::UNSUPPORTED),
-            7 => return module::read(module::Id(self.number()?), self, emit),
+            7 => return module::read(module::ModuleId(self.number()?), self, emit),
             9 => hash_of(&self.all_of(compact::zipmap)?)?,
-            10 => Content::List(self.all_of(compact::ziplist)?),
-            11 => Content::Set(self.all_of(compact::intset)?),
+            10 => ValueContent::List(self.all_of(compact::ziplist)?),
+            11 => ValueContent::Set(self.all_of(compact::intset)?),
             12 => sorted_set_of(&self.all_of(compact::ziplist)?)?,
             13 => hash_of(&self.all_of(compact::ziplist)?)?,
             14 => {
                 let node = |this: &mut Self, all: &mut Vec<_>| {
                     this.all_of(compact::ziplist).map(|it| all.extend(it))
                 };
-                return self.parts((Content::List, emit), node);
+                return self.parts((ValueContent::List, emit), node);
             }
             16 => hash_of(&self.listpack()?)?,
             17 => sorted_set_of(&self.listpack()?)?,
@@ -406,9 +424,9 @@ impl<'a> Reader<'a> {
                     2 => this.listpack().map(|it| all.extend(it)),
                     _ => Err(BAD),
                 };
-                return self.parts((Content::List, emit), node);
+                return self.parts((ValueContent::List, emit), node);
             }
-            20 => Content::Set(self.listpack()?),
+            20 => ValueContent::Set(self.listpack()?),
             15 | 19 | 21 | 26 | 27 => return stream::read(kind, self, emit),
             22..=25 => return expiries::read(kind, self, emit),
             28 => return Err(ARRAY),
@@ -418,7 +436,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A score of eight bytes, or one as a text.
-    pub(super) fn score(&mut self, binary: bool) -> Read<f64> {
+    pub(super) fn score(&mut self, binary: bool) -> RdbResult<f64> {
         let score = if binary {
             f64::from_le_bytes(*self.take(8)?.first_chunk().ok_or(BAD)?)
         } else {
@@ -434,22 +452,22 @@ impl<'a> Reader<'a> {
 }
 
 /// The sorted set of members that are each followed by the text of their score.
-fn sorted_set_of(texts: &[Bytes]) -> Read<Content> {
+fn sorted_set_of(texts: &[Bytes]) -> RdbResult<ValueContent> {
     let (pairs, []) = texts.as_chunks() else {
         return Err(BAD);
     };
     let scored = pairs
         .iter()
         .map(|[member, score]| Ok((member.clone(), float::parse(score).ok_or(BAD)?)));
-    Ok(Content::SortedSet(scored.collect::<Read<_>>()?))
+    Ok(ValueContent::SortedSet(scored.collect::<RdbResult<_>>()?))
 }
 
 /// The hash of fields that are each followed by their value.
-fn hash_of(texts: &[Bytes]) -> Read<Content> {
+fn hash_of(texts: &[Bytes]) -> RdbResult<ValueContent> {
     let (pairs, []) = texts.as_chunks() else {
         return Err(BAD);
     };
-    Ok(Content::Hash(
+    Ok(ValueContent::Hash(
         pairs.iter().cloned().map(Field::lasting).collect(),
     ))
 }

@@ -68,11 +68,11 @@ pub(crate) struct Writer {
     pub dialect: Dialect,
     /// Idempotent ids that have expired at this time are left out, ms since the Unix epoch.
     pub now_ms: u64,
-    pub(super) file: Option<Box<Output>>,
+    pub(super) file: Option<Box<RdbOutput>>,
 }
 
 /// The destination of a file that is being written.
-pub(super) struct Output {
+pub(super) struct RdbOutput {
     pub sink: Box<dyn io::Write>,
     /// Nothing is written after an error.
     pub error: Option<io::Error>,

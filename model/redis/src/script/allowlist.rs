@@ -4,37 +4,37 @@
 //! `hostile_tests.rs` walks through all that a script can reach.
 //!
 //! The interpreter's functions are written in C, and nothing interrupts them. These are their bounds:
-//! - Time: the [`Bound`] of each. Work is [counted](work) before it is done, so the script can be given up or killed.
+//! - Time: the [`CallTimeBound`] of each. Work is [counted](work) before it is done, so the script can be given up or killed.
 //! - Stack: the interpreter nests at most 200 calls in C. Only patterns, JSON and MessagePack nest below them, and each
 //!   of these limits its depth. A script's [stack](super::coroutines) has room for all of that.
 //! - Memory: the interpreter's [limit](super::limit_memory). What Rust builds for it has [one too](super::fault).
 
 use super::interpreter::{memory_max, spend_compiling, work, WORK_PER_STEP};
-use super::metering::{self, Check, Checked, Stack};
+use super::metering::{self, CostCheck, CostCheckResult, LuaStack};
 use super::patterns;
 use mlua::{Lua, Table, Value};
 
 /// The mechanism that limits the time of one call.
 #[derive(Clone, Copy)]
-pub enum Bound {
+pub enum CallTimeBound {
     /// It takes no longer than one instruction may, which copies or compares one string.
     Instruction,
     /// A check counts its work first, or refuses the call.
-    Checked(Check),
-    /// As `Checked`, for a function that takes a text and a pattern.
-    Search(Check),
+    Checked(CostCheck),
+    /// As `CostCheckResult`, for a function that takes a text and a pattern.
+    Search(CostCheck),
     /// It returns an iterator with the bound `Search`.
-    Iterator(Check),
+    Iterator(CostCheck),
     /// Each of its comparisons is counted.
     Sort,
     /// It is ours. The interpreter counts the instructions of `prelude.lua`, and functions in Rust count their work.
     Own,
 }
 
-use Bound::{Checked as By, Instruction, Iterator, Own, Search, Sort};
+use CallTimeBound::{Checked as By, Instruction, Iterator, Own, Search, Sort};
 
 /// The names of the functions of a library, by their bound. The library `_G` has the global functions.
-pub const ALLOWED: &[(&str, Bound, &str)] = &[
+pub const ALLOWED: &[(&str, CallTimeBound, &str)] = &[
     ("_G", Instruction, "assert error getmetatable ipairs next rawequal select tonumber tostring type"),
     // `prelude.lua` puts functions of its own before these.
     ("_G", Instruction, "pairs pcall rawget rawset setmetatable xpcall"),
@@ -102,8 +102,8 @@ pub fn apply(lua: &Lua) -> mlua::Result<()> {
     Ok(())
 }
 
-fn bound_of(library: &str, function: &str) -> Option<&'static Bound> {
-    let is_it = |(of, _, names): &&(&str, Bound, &str)| {
+fn bound_of(library: &str, function: &str) -> Option<&'static CallTimeBound> {
+    let is_it = |(of, _, names): &&(&str, CallTimeBound, &str)| {
         *of == library && names.split(' ').any(|name| name == function)
     };
     ALLOWED.iter().find(is_it).map(|(_, bound, _)| bound)
@@ -115,31 +115,31 @@ pub fn work_on(bytes: usize) {
 }
 
 /// Goes through all that the interpreter holds, at most. That depends on earlier scripts, which a cost must not.
-fn heap(_: &Stack) -> Checked {
+fn heap(_: &LuaStack) -> CostCheckResult {
     work(1_000 * WORK_PER_STEP);
     Ok(())
 }
 
 /// A coroutine counts its instructions from zero. So many short ones would else take no steps.
-fn coroutine(_: &Stack) -> Checked {
+fn coroutine(_: &LuaStack) -> CostCheckResult {
     work(WORK_PER_STEP);
     Ok(())
 }
 
-fn loadstring(stack: &Stack) -> Checked {
+fn loadstring(stack: &LuaStack) -> CostCheckResult {
     let text = stack.text(1).unwrap_or_default();
     spend_compiling(text).map(drop)
 }
 
 /// Goes through each argument once, and may print each as a number.
-fn bytes(stack: &Stack) -> Checked {
+fn bytes(stack: &LuaStack) -> CostCheckResult {
     let texts = (1..=stack.count()).filter_map(|at| stack.text(at));
     work_on(texts.map(<[u8]>::len).sum());
     work(stack.count() as u64 * 4 * ELEMENT);
     Ok(())
 }
 
-fn byte(stack: &Stack) -> Checked {
+fn byte(stack: &LuaStack) -> CostCheckResult {
     // The stack has room for 8,000 results.
     let length = stack.text(1).map_or(0, <[u8]>::len).min(8_000) as i64;
     let (first, last) = (stack.integer(2).unwrap_or(1), stack.integer(3));
@@ -152,7 +152,7 @@ fn byte(stack: &Stack) -> Checked {
     Ok(())
 }
 
-fn rep(stack: &Stack) -> Checked {
+fn rep(stack: &LuaStack) -> CostCheckResult {
     let count = stack.int(2).unwrap_or(0).max(0) as usize;
     match stack.text(1).map(<[u8]>::len) {
         // It would loop all the same.
@@ -162,7 +162,7 @@ fn rep(stack: &Stack) -> Checked {
     Ok(())
 }
 
-fn unpack(stack: &Stack) -> Checked {
+fn unpack(stack: &LuaStack) -> CostCheckResult {
     let Some(length) = stack.length(1) else {
         return Ok(());
     };
@@ -179,7 +179,7 @@ fn unpack(stack: &Stack) -> Checked {
     Ok(())
 }
 
-fn concat(stack: &Stack) -> Checked {
+fn concat(stack: &LuaStack) -> CostCheckResult {
     let Some(length) = stack.length(1) else {
         return Ok(());
     };
@@ -193,7 +193,7 @@ fn concat(stack: &Stack) -> Checked {
     Ok(())
 }
 
-fn insert(stack: &Stack) -> Checked {
+fn insert(stack: &LuaStack) -> CostCheckResult {
     // It writes past `__newindex`.
     if stack.is_read_only(1) {
         return Err(c"Attempt to modify a readonly table");
@@ -207,13 +207,13 @@ fn insert(stack: &Stack) -> Checked {
     }
 }
 
-fn remove(stack: &Stack) -> Checked {
+fn remove(stack: &LuaStack) -> CostCheckResult {
     let at = stack.int(2).filter(|at| *at >= 1);
     at.map_or(Ok(()), |at| move_from(stack, at))
 }
 
 /// Moves each element from the index `at` to the table's length.
-fn move_from(stack: &Stack, at: i64) -> Checked {
+fn move_from(stack: &LuaStack, at: i64) -> CostCheckResult {
     let moved = (stack.length(1).unwrap_or(0) - at).max(0);
     if moved > MOVED_MAX {
         return Err(c"too many elements to move");

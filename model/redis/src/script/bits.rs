@@ -1,10 +1,10 @@
 //! The library `bit`: operations on 32 bits, as in Lua BitOp (Mike Pall, 2012).
 
-use super::fault::{native, Arguments, Fault};
+use super::fault::{native, Arguments, LuaFunctionError};
 use mlua::{Lua, Table};
 
 /// Operations by their names in Lua.
-type Named<F, const N: usize> = [(&'static str, F); N];
+type NamedOperations<F, const N: usize> = [(&'static str, F); N];
 
 /// The lowest 32 bits of a number, which is rounded to an integer.
 fn bits(number: f64) -> u32 {
@@ -18,24 +18,24 @@ fn signed(bits: u32) -> i64 {
 /// Makes the library.
 pub fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    let unary: Named<fn(u32) -> u32, 3> = [
+    let unary: NamedOperations<fn(u32) -> u32, 3> = [
         ("tobit", |x| x),
         ("bnot", |x| !x),
         ("bswap", u32::swap_bytes),
     ];
     for (name, f) in unary {
-        let f = move |lua: &Lua, args: Arguments<'_>| -> Result<i64, Fault> {
+        let f = move |lua: &Lua, args: Arguments<'_>| -> Result<i64, LuaFunctionError> {
             Ok(signed(f(bits(args.number(lua, 0)?))))
         };
         library.raw_set(name, native(lua, name, f)?)?;
     }
-    let folds: Named<fn(u32, u32) -> u32, 3> = [
+    let folds: NamedOperations<fn(u32, u32) -> u32, 3> = [
         ("band", |a, b| a & b),
         ("bor", |a, b| a | b),
         ("bxor", |a, b| a ^ b),
     ];
     for (name, f) in folds {
-        let f = move |lua: &Lua, args: Arguments<'_>| -> Result<i64, Fault> {
+        let f = move |lua: &Lua, args: Arguments<'_>| -> Result<i64, LuaFunctionError> {
             let mut all = bits(args.number(lua, 0)?);
             for index in 1..args.len() {
                 all = f(all, bits(args.number(lua, index)?));
@@ -44,7 +44,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
         };
         library.raw_set(name, native(lua, name, f)?)?;
     }
-    let shifts: Named<fn(u32, u32) -> u32, 5> = [
+    let shifts: NamedOperations<fn(u32, u32) -> u32, 5> = [
         ("lshift", |x, by| x << by),
         ("rshift", |x, by| x >> by),
         ("arshift", |x, by| ((x as i32) >> by) as u32),
@@ -52,7 +52,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
         ("ror", u32::rotate_right),
     ];
     for (name, f) in shifts {
-        let f = move |lua: &Lua, args: Arguments<'_>| -> Result<i64, Fault> {
+        let f = move |lua: &Lua, args: Arguments<'_>| -> Result<i64, LuaFunctionError> {
             let (x, by) = (args.number(lua, 0)?, args.number(lua, 1)?);
             Ok(signed(f(bits(x), bits(by) & 31)))
         };
@@ -63,7 +63,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
 }
 
 /// `tohex(x [, digits])`: the lowest digits, in capitals if their number is negative.
-fn hexadecimal(lua: &Lua, args: Arguments<'_>) -> Result<String, Fault> {
+fn hexadecimal(lua: &Lua, args: Arguments<'_>) -> Result<String, LuaFunctionError> {
     let x = bits(args.number(lua, 0)?);
     let digits = args.integer_or(lua, 1, 8)?;
     let count = digits.unsigned_abs().min(8) as usize;

@@ -1,8 +1,8 @@
 //! `busy-reply-threshold`: commands that wait for the keys of a long script get `BUSY`.
 
 use crate::codec::decode_command;
-use crate::internal::Internal;
-use crate::table::spec::{self, Group, Spec};
+use crate::internal::InternalCommand;
+use crate::table::spec::{self, CommandGroup, CommandSpec};
 use crate::{exec, reply};
 use bytes::Bytes;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,16 +20,17 @@ pub fn set_threshold(ms: u64) {
 /// See [`Evaluator::refusal_behind`](rangekv_model::eval::Evaluator::refusal_behind).
 pub(crate) fn refusal(slow: &Bytes, running_ms: u64, waiting: &Bytes) -> Option<Bytes> {
     let is_late = (1..=running_ms).contains(&THRESHOLD_MS.load(Ordering::Relaxed));
-    let is_busy =
-        is_late && has(slow, |spec| spec.group == Group::Scripting) && has(waiting, |_| true);
+    let is_busy = is_late
+        && has(slow, |spec| spec.group == CommandGroup::Scripting)
+        && has(waiting, |_| true);
     is_busy.then(|| reply::error(BUSY))
 }
 
 /// Whether an encoded command is a client's command of a kind, or a transaction with one.
-fn has(encoded: &Bytes, kind: impl Fn(&Spec) -> bool) -> bool {
-    decode_command(encoded).is_ok_and(|command| match Internal::parse(&command.args[0]) {
-        Some(Internal::Exec) => exec::has(&command.args, |spec, _| kind(spec)),
-        Some(Internal::Get) => spec::lookup(b"get").is_some_and(kind),
+fn has(encoded: &Bytes, kind: impl Fn(&CommandSpec) -> bool) -> bool {
+    decode_command(encoded).is_ok_and(|command| match InternalCommand::parse(&command.args[0]) {
+        Some(InternalCommand::Exec) => exec::has(&command.args, |spec, _| kind(spec)),
+        Some(InternalCommand::Get) => spec::lookup(b"get").is_some_and(kind),
         Some(_) => false,
         None => spec::lookup(&command.args[0]).is_some_and(kind),
     })

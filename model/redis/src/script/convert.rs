@@ -1,6 +1,6 @@
 //! Replies as values of Lua, and values of Lua as replies, in the ways of Redis 7.4.
 
-use super::super::reply::Reply;
+use super::super::reply::ReplyWriter;
 use super::interpreter::spend;
 use bytes::Bytes;
 use mlua::{Lua, Table, Value};
@@ -111,12 +111,12 @@ fn array(lua: &Lua, rest: &mut &[u8], length: i64) -> mlua::Result<Table> {
 /// Writes what a script returns. `resp3`: the script has chosen RESP3 for itself.
 ///
 /// Elements are taken one by one, because Rust can hold only about 8,000 strings and tables of Lua at a time.
-pub fn write(value: &Value, resp3: bool, reply: &mut Reply) -> mlua::Result<()> {
+pub fn write(value: &Value, resp3: bool, reply: &mut ReplyWriter) -> mlua::Result<()> {
     write_at(value, resp3, 0, reply)
 }
 
 /// Counts the work of writing `bytes` more, and fails if the reply would be too long with them.
-fn reserve(reply: &Reply, bytes: usize) -> mlua::Result<()> {
+fn reserve(reply: &ReplyWriter, bytes: usize) -> mlua::Result<()> {
     if reply.written() + bytes > REPLY_BYTES_MAX {
         let why = "the reply would have more than 200 MiB";
         return Err(mlua::Error::external(why));
@@ -133,7 +133,7 @@ fn counted(elements: usize) -> usize {
     elements
 }
 
-fn write_at(value: &Value, resp3: bool, depth: usize, reply: &mut Reply) -> mlua::Result<()> {
+fn write_at(value: &Value, resp3: bool, depth: usize, reply: &mut ReplyWriter) -> mlua::Result<()> {
     let text = value.as_string();
     reserve(reply, text.map_or(0, |text| text.as_bytes().len()))?;
     match value {
@@ -167,7 +167,7 @@ fn truncated(number: f64) -> i64 {
 }
 
 /// Writes a table that stands for an error, a status or a single value of RESP3. Returns whether it is such a table.
-fn write_special(table: &Table, reply: &mut Reply) -> mlua::Result<bool> {
+fn write_special(table: &Table, reply: &mut ReplyWriter) -> mlua::Result<bool> {
     if let Value::String(text) = table.raw_get("err")? {
         reply.error(&text.to_string_lossy());
         return Ok(true);
@@ -207,7 +207,12 @@ fn write_special(table: &Table, reply: &mut Reply) -> mlua::Result<bool> {
 }
 
 /// Writes a map, a set or an array.
-fn write_table(table: &Table, resp3: bool, depth: usize, reply: &mut Reply) -> mlua::Result<()> {
+fn write_table(
+    table: &Table,
+    resp3: bool,
+    depth: usize,
+    reply: &mut ReplyWriter,
+) -> mlua::Result<()> {
     let size = |table: &Table| {
         let mut pairs = table.pairs::<Value, Value>();
         let size = pairs.try_fold(0, |size, pair| pair.map(|_| size + 1));

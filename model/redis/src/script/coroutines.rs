@@ -5,7 +5,7 @@
 //!
 //! Invariant: this is a cache. A script does the same whether it goes on or starts again, on this thread or another.
 
-use super::Progress;
+use super::ScriptProgress;
 use bytes::Bytes;
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
@@ -24,22 +24,22 @@ pub(super) const COMMANDS_FEW: usize = 16;
 const STACK_BYTES: usize = 8 << 20;
 
 /// Suspends a script at a command. The script gets the reply, or `None` if it must end.
-pub(super) type Pause = Yielder<Option<Bytes>, Progress>;
+pub(super) type ScriptYielder = Yielder<Option<Bytes>, ScriptProgress>;
 
 /// Reserves a place for one try of a script. Dropping it ends the suspended script.
 #[derive(Debug, Default)]
-pub(super) struct Ticket(Arc<()>);
+pub(super) struct SuspensionPermit(Arc<()>);
 
-struct Suspended {
+struct SuspendedScript {
     ticket: Weak<()>,
     /// How many replies the script has seen.
     replies: usize,
-    script: Coroutine<Option<Bytes>, Progress, Progress>,
+    script: Coroutine<Option<Bytes>, ScriptProgress, ScriptProgress>,
 }
 
 thread_local! {
     // A script can't be ended while its thread ends: the interpreter's thread-local state may be gone.
-    static WAITING: RefCell<ManuallyDrop<Vec<Suspended>>> = const { RefCell::new(ManuallyDrop::new(Vec::new())) };
+    static WAITING: RefCell<ManuallyDrop<Vec<SuspendedScript>>> = const { RefCell::new(ManuallyDrop::new(Vec::new())) };
     static STACKS: RefCell<Vec<DefaultStack>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -73,9 +73,9 @@ pub fn forget_all() {
     WAITING.with_borrow_mut(|waiting| waiting.shrink_to_fit());
 }
 
-impl Ticket {
+impl SuspensionPermit {
     /// Lets the script go on with those of `replies` that it has not seen on this thread. `None`: it does not wait here.
-    pub fn resume(&self, replies: &[Bytes]) -> Option<Progress> {
+    pub fn resume(&self, replies: &[Bytes]) -> Option<ScriptProgress> {
         let mut suspended = self.take()?;
         loop {
             let Some(reply) = replies.get(suspended.replies) else {
@@ -94,9 +94,9 @@ impl Ticket {
 
     /// Runs the script that `make` returns, which knows so many `replies`, up to its next command. `None`: there is no
     /// room for it.
-    pub fn start<S>(&self, replies: usize, make: impl FnOnce() -> S) -> Option<Progress>
+    pub fn start<S>(&self, replies: usize, make: impl FnOnce() -> S) -> Option<ScriptProgress>
     where
-        S: FnOnce(&Pause) -> Progress + 'static,
+        S: FnOnce(&ScriptYielder) -> ScriptProgress + 'static,
     {
         forget_ended();
         let places = if replies < COMMANDS_FEW {
@@ -110,7 +110,7 @@ impl Ticket {
         let spare = STACKS.with_borrow_mut(Vec::pop);
         let stack = spare.or_else(|| DefaultStack::new(STACK_BYTES).ok())?;
         let script = make();
-        let suspended = Suspended {
+        let suspended = SuspendedScript {
             ticket: Arc::downgrade(&self.0),
             replies,
             script: Coroutine::with_stack(stack, |pause, _| script(pause)),
@@ -118,12 +118,12 @@ impl Ticket {
         Some(suspended.go_on(None))
     }
 
-    fn take(&self) -> Option<Suspended> {
+    fn take(&self) -> Option<SuspendedScript> {
         take(|suspended| suspended.ticket.as_ptr() == Arc::as_ptr(&self.0))
     }
 }
 
-impl Drop for Ticket {
+impl Drop for SuspensionPermit {
     fn drop(&mut self) {
         if let Some(suspended) = self.take() {
             suspended.end();
@@ -131,8 +131,8 @@ impl Drop for Ticket {
     }
 }
 
-impl Suspended {
-    fn go_on(mut self, reply: Option<Bytes>) -> Progress {
+impl SuspendedScript {
+    fn go_on(mut self, reply: Option<Bytes>) -> ScriptProgress {
         match self.script.resume(reply) {
             CoroutineResult::Yield(progress) => {
                 WAITING.with_borrow_mut(|waiting| waiting.push(self));
@@ -156,7 +156,7 @@ impl Suspended {
     }
 }
 
-fn take(is_it: impl Fn(&Suspended) -> bool) -> Option<Suspended> {
+fn take(is_it: impl Fn(&SuspendedScript) -> bool) -> Option<SuspendedScript> {
     WAITING.with_borrow_mut(|waiting| {
         let at = waiting.iter().position(is_it)?;
         Some(waiting.swap_remove(at))

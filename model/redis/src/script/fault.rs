@@ -18,28 +18,28 @@ const RESULTS_MAX: usize = 8_000;
 
 /// Why a function has failed: a text for the script, or an error of the interpreter.
 #[derive(Debug)]
-pub enum Fault {
+pub enum LuaFunctionError {
     /// Raised at the place of the call.
     Text(String),
     /// Memory is used up.
     Lua(Error),
 }
 
-impl From<Error> for Fault {
+impl From<Error> for LuaFunctionError {
     fn from(error: Error) -> Self {
-        Fault::Lua(error)
+        LuaFunctionError::Lua(error)
     }
 }
 
-impl From<String> for Fault {
+impl From<String> for LuaFunctionError {
     fn from(text: String) -> Self {
-        Fault::Text(text)
+        LuaFunctionError::Text(text)
     }
 }
 
-impl From<&str> for Fault {
+impl From<&str> for LuaFunctionError {
     fn from(text: &str) -> Self {
-        Fault::Text(text.into())
+        LuaFunctionError::Text(text.into())
     }
 }
 
@@ -61,12 +61,12 @@ impl<'a> Arguments<'a> {
     }
 
     /// An error about the argument at `index`, which counts from 0.
-    pub fn bad(&self, index: usize, why: &str) -> Fault {
+    pub fn bad(&self, index: usize, why: &str) -> LuaFunctionError {
         let (at, name) = (index + 1, self.name);
-        Fault::Text(format!("bad argument #{at} to '{name}' ({why})"))
+        LuaFunctionError::Text(format!("bad argument #{at} to '{name}' ({why})"))
     }
 
-    fn wrong_type(&self, index: usize, expected: &str) -> Fault {
+    fn wrong_type(&self, index: usize, expected: &str) -> LuaFunctionError {
         let found = self.values.get(index);
         let found = found.map_or("no value", |value| type_name(value));
         self.bad(index, &format!("{expected} expected, got {found}"))
@@ -78,7 +78,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// A string, or a number as text.
-    pub fn string(&self, lua: &Lua, index: usize) -> Result<LuaString, Fault> {
+    pub fn string(&self, lua: &Lua, index: usize) -> Result<LuaString, LuaFunctionError> {
         let value = self.value(index);
         let text = match value {
             Value::String(_) | Value::Integer(_) | Value::Number(_) => lua.coerce_string(value)?,
@@ -88,7 +88,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// A number, or a text that reads as one.
-    pub fn number(&self, lua: &Lua, index: usize) -> Result<f64, Fault> {
+    pub fn number(&self, lua: &Lua, index: usize) -> Result<f64, LuaFunctionError> {
         let value = self.value(index);
         let number = match value {
             Value::String(_) | Value::Integer(_) | Value::Number(_) => lua.coerce_number(value)?,
@@ -98,7 +98,12 @@ impl<'a> Arguments<'a> {
     }
 
     /// An integer, or `default` if there is no such argument.
-    pub fn integer_or(&self, lua: &Lua, index: usize, default: i64) -> Result<i64, Fault> {
+    pub fn integer_or(
+        &self,
+        lua: &Lua,
+        index: usize,
+        default: i64,
+    ) -> Result<i64, LuaFunctionError> {
         match self.value(index) {
             Value::Nil => Ok(default),
             _ => Ok(self.number(lua, index)? as i64),
@@ -107,7 +112,7 @@ impl<'a> Arguments<'a> {
 }
 
 /// Counts the work of adding `bytes` to the string `built`, and fails if the string would be too long with them.
-pub fn reserve(built: &[u8], bytes: usize) -> Result<(), Fault> {
+pub fn reserve(built: &[u8], bytes: usize) -> Result<(), LuaFunctionError> {
     if built.len() + bytes > BUILT_BYTES_MAX {
         return Err("not enough memory".into());
     }
@@ -120,7 +125,7 @@ pub fn reserve(built: &[u8], bytes: usize) -> Result<(), Fault> {
 }
 
 /// Adds one to the results of a function, unless there are too many.
-pub fn push_result(results: &mut Vec<Value>, result: Value) -> Result<(), Fault> {
+pub fn push_result(results: &mut Vec<Value>, result: Value) -> Result<(), LuaFunctionError> {
     if results.len() == RESULTS_MAX {
         return Err("too many results".into());
     }
@@ -141,7 +146,7 @@ pub fn type_name(value: &Value) -> &'static str {
 pub fn native<R: mlua::IntoLuaMulti>(
     lua: &Lua,
     name: &'static str,
-    f: impl Fn(&Lua, Arguments<'_>) -> Result<R, Fault> + 'static,
+    f: impl Fn(&Lua, Arguments<'_>) -> Result<R, LuaFunctionError> + 'static,
 ) -> mlua::Result<Function> {
     lua.create_function(move |lua, values: MultiValue| {
         let arguments = Arguments {
@@ -154,8 +159,8 @@ pub fn native<R: mlua::IntoLuaMulti>(
                 results.push_front(Value::Boolean(false));
                 Ok(results)
             }
-            Err(Fault::Text(text)) => (true, text).into_lua_multi(lua),
-            Err(Fault::Lua(error)) => Err(error),
+            Err(LuaFunctionError::Text(text)) => (true, text).into_lua_multi(lua),
+            Err(LuaFunctionError::Lua(error)) => Err(error),
         }
     })
 }

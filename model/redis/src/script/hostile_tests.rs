@@ -129,8 +129,9 @@ fn a_script_that_catches_its_end_is_void_all_the_same() {
         // The router must hear of the first command that has no reply.
         let script = format!("local function f() redis.call('get', 'first') end {catcher} redis.call('get', 'second')");
         let args = ["EVAL".into(), script, "0".into()].map(Bytes::from);
-        let progress = Rerun::new(Protocol::Resp2, Database::new(0), args.to_vec(), 0, 0)
-            .go_on(&Replies::default(), true);
+        let progress =
+            CrossRangeScript::new(Protocol::Resp2, Database::new(0), args.to_vec(), 0, 0)
+                .go_on(&RecordedReplies::default(), true);
         assert!(
             format!("{progress:?}").contains("first"),
             "{catcher}: {progress:?}"
@@ -194,10 +195,11 @@ fn nesting_needs_no_more_stack_than_there_is() {
     // The router runs it from the start, and suspended.
     for (before, count) in [("", 0), ("redis.call('get', 'k') ", 1)] {
         let args = ["EVAL".into(), format!("{before}{decode}"), "0".into()].map(Bytes::from);
-        let mut replies = Replies::default();
+        let mut replies = RecordedReplies::default();
         (0..count).for_each(|_| replies.push(reply::ok()));
-        let progress = Rerun::new(Protocol::Resp2, Database::new(0), args.to_vec(), 0, 0)
-            .go_on(&replies, true);
+        let progress =
+            CrossRangeScript::new(Protocol::Resp2, Database::new(0), args.to_vec(), 0, 0)
+                .go_on(&replies, true);
         assert!(format!("{progress:?}").contains("(2001)"), "{progress:?}");
     }
 }

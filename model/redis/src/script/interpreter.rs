@@ -5,13 +5,13 @@
 //! - A script can be ended at any instruction ([`give_up`], [`abandon`]). It ends by unwinding, which Lua may turn into an
 //!   error that the script catches. So the end is also noted. Such a script calls no further command, and its result is void.
 
-use super::super::reply::Reply;
+use super::super::reply::ReplyWriter;
 use super::allowlist;
 use super::convert;
-use super::json;
-use super::kill::Since;
 use super::coroutines::SPARES_MAX;
-use super::Source;
+use super::json;
+use super::kill::SlowScriptStart;
+use super::ScriptSource;
 use crate::types::generic::sort;
 use bytes::Bytes;
 use mlua::{
@@ -75,7 +75,7 @@ const LOADING_NS: u64 = 5_000_000_000;
 const LATE: &str = "ERR Error registering functions: ERR FUNCTION LOAD timeout";
 
 /// The interface through which a script calls the server.
-pub trait Host {
+pub trait ScriptHost {
     /// Carries out a command, and returns the reply in the protocol that the script has chosen.
     fn call(&mut self, args: Vec<Bytes>, resp3: bool) -> Bytes;
 
@@ -91,7 +91,7 @@ pub trait Host {
 
 /// A function that a library has registered.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Registered {
+pub struct RegisteredFunction {
     /// As it was typed. Callers may use other cases.
     pub name: String,
     /// What the library says about it.
@@ -100,7 +100,7 @@ pub struct Registered {
     pub flags: u8,
 }
 
-type Loaded = (Registered, Function);
+type LoadedFunction = (RegisteredFunction, Function);
 
 /// What functions can say about themselves. Only the first two matter here.
 pub const FLAGS: [&str; 5] = [
@@ -115,18 +115,18 @@ const ALLOW_OOM: u8 = 2;
 
 /// The settings of the running script, and the steps that it may still take.
 #[derive(Default)]
-struct Now {
+struct ScriptRunState {
     steps: Cell<u64>,
     /// The units of [`work`] that it has done, with its instructions.
     worked: Cell<u64>,
-    ending: Cell<Option<Ending>>,
+    ending: Cell<Option<AbortReason>>,
     /// Runs while others wait for the thread. One instruction can take long.
     stopwatch: Cell<Stopwatch>,
     /// Steps that are left to load a library, and the [time](time_budget::now_ns) at which it is too late.
     loading: Cell<Option<(u64, u64)>>,
-    /// See [`Start::slow`].
-    slow: Cell<Option<Since>>,
-    /// See [`Start::is_speculative`].
+    /// See [`ScriptInput::slow`].
+    slow: Cell<Option<SlowScriptStart>>,
+    /// See [`ScriptInput::is_speculative`].
     is_speculative: Cell<bool>,
     resp3: Cell<bool>,
     /// State of the random numbers, 48 bits.
@@ -141,12 +141,12 @@ struct Interpreter {
     load: Function,
     /// By their hashes, with the steps that their compilation costs.
     scripts: BTreeMap<[u8; 20], (Function, u64)>,
-    now: Rc<Now>,
-    json: Rc<Cell<json::Settings>>,
+    now: Rc<ScriptRunState>,
+    json: Rc<Cell<json::CjsonSettings>>,
 }
 
 /// The outcome of a script.
-pub enum Ended {
+pub enum ScriptOutcome {
     /// The reply to the client.
     Replied(Bytes),
     /// Somebody has [abandoned](abandon) it.
@@ -157,7 +157,7 @@ pub enum Ended {
 
 /// Why a script must end, unless it is [given up](give_up). This is also the payload of its unwinding.
 #[derive(Clone, Copy)]
-enum Ending {
+enum AbortReason {
     Abandoned,
     Killed,
     /// A library takes too long to load.
@@ -174,14 +174,14 @@ pub fn memory_max() -> usize {
     MEMORY_MAX.load(Ordering::Relaxed)
 }
 
-/// Ends the running script, from within [`Host::call`].
+/// Ends the running script, from within [`ScriptHost::call`].
 pub fn abandon() -> ! {
-    NOW.with(Rc::clone).end(Ending::Abandoned)
+    NOW.with(Rc::clone).end(AbortReason::Abandoned)
 }
 
 thread_local! {
     static IDLE: RefCell<Vec<Interpreter>> = const { RefCell::new(Vec::new()) };
-    static NOW: Rc<Now> = Rc::default();
+    static NOW: Rc<ScriptRunState> = Rc::default();
 }
 
 /// Counts steps of work that the running script has done or is about to do. Functions that the interpreter can't
@@ -224,7 +224,7 @@ pub fn allow(steps: u64) {
     });
 }
 
-/// Lets other scripts use this thread during `pause`, from within [`Host::call`].
+/// Lets other scripts use this thread during `pause`, from within [`ScriptHost::call`].
 pub fn wait<T>(pause: impl FnOnce() -> T) -> T {
     let now = NOW.with(Rc::clone);
     let (steps, resp3, random) = (now.steps.get(), now.resp3.get(), now.random.get());
@@ -241,8 +241,8 @@ pub fn wait<T>(pause: impl FnOnce() -> T) -> T {
 
 /// The script or function to run.
 #[derive(Clone, Copy)]
-pub struct Code<'a> {
-    pub source: &'a Source,
+pub struct ScriptCode<'a> {
+    pub source: &'a ScriptSource,
     /// The function of a library; `None` for a script.
     pub function: Option<&'a str>,
     /// The client allows no function that may write.
@@ -250,43 +250,47 @@ pub struct Code<'a> {
 }
 
 /// The inputs of a script, and the format of its reply.
-pub struct Start<'a> {
+pub struct ScriptInput<'a> {
     pub keys: &'a [Bytes],
     pub args: &'a [Bytes],
     /// An empty reply in the client's protocol.
-    pub reply: Reply,
+    pub reply: ReplyWriter,
     /// Steps that the script may take before the evaluation is [given up](give_up).
     pub steps: u64,
     /// Since when `SCRIPT KILL` ends the script; `None` = it is short, and is left alone.
-    pub slow: Option<Since>,
+    pub slow: Option<SlowScriptStart>,
     pub seed: u64,
     /// Its replies may be predictions. It is [given up](give_up) before it writes to the node's log.
     pub is_speculative: bool,
 }
 
 /// Runs a script or function on this thread's interpreter.
-pub fn run(code: Code<'_>, start: Start<'_>, host: &mut dyn Host) -> Ended {
+pub fn run(
+    code: ScriptCode<'_>,
+    start: ScriptInput<'_>,
+    host: &mut dyn ScriptHost,
+) -> ScriptOutcome {
     let known = IDLE.with_borrow_mut(Vec::pop);
     let interpreter = known.map_or_else(Interpreter::new, Ok);
     let mut interpreter = match interpreter {
         Ok(interpreter) => interpreter,
-        Err(error) => return Ended::Replied(failed(&error)),
+        Err(error) => return ScriptOutcome::Replied(failed(&error)),
     };
     let ran = to_its_end(|| interpreter.run(code, start, host));
     if interpreter.lua.used_memory() < MEMORY_KEPT {
         interpreter.put_back();
     }
     match ran.unwrap_or_else(|payload| resume_unwind(payload)) {
-        Ok(Ok(reply)) => Ended::Replied(reply),
-        Ok(Err(error)) => Ended::Replied(failed(&error)),
-        Err(Ending::Abandoned) => Ended::Abandoned,
-        Err(Ending::Killed) => Ended::Killed,
-        Err(Ending::Late) => Ended::Replied(super::super::reply::error(LATE)),
+        Ok(Ok(reply)) => ScriptOutcome::Replied(reply),
+        Ok(Err(error)) => ScriptOutcome::Replied(failed(&error)),
+        Err(AbortReason::Abandoned) => ScriptOutcome::Abandoned,
+        Err(AbortReason::Killed) => ScriptOutcome::Killed,
+        Err(AbortReason::Late) => ScriptOutcome::Replied(super::super::reply::error(LATE)),
     }
 }
 
 /// Runs Lua. What ends it early counts even if the script has caught that. The outer error is an unwinding to be resumed.
-fn to_its_end<T>(lua: impl FnOnce() -> T) -> Result<Result<T, Ending>, Box<dyn Any + Send>> {
+fn to_its_end<T>(lua: impl FnOnce() -> T) -> Result<Result<T, AbortReason>, Box<dyn Any + Send>> {
     let ran = catch_unwind(AssertUnwindSafe(|| {
         let result = lua();
         NOW.with(Rc::clone).stay_ended();
@@ -294,12 +298,12 @@ fn to_its_end<T>(lua: impl FnOnce() -> T) -> Result<Result<T, Ending>, Box<dyn A
     }));
     match ran {
         Ok(result) => Ok(Ok(result)),
-        Err(payload) => payload.downcast::<Ending>().map(|ending| Err(*ending)),
+        Err(payload) => payload.downcast::<AbortReason>().map(|ending| Err(*ending)),
     }
 }
 
 /// Checks that a script can be compiled. The error is the reply to the client.
-pub fn compile(source: &Source) -> Result<(), Bytes> {
+pub fn compile(source: &ScriptSource) -> Result<(), Bytes> {
     let known = IDLE.with_borrow_mut(Vec::pop);
     let mut interpreter = known
         .map_or_else(Interpreter::new, Ok)
@@ -311,8 +315,8 @@ pub fn compile(source: &Source) -> Result<(), Bytes> {
 }
 
 /// Loads a library; returns the functions that it registers. The error is the reply to the client. `steps` are as in
-/// [`Start`].
-pub fn load(source: &Source, steps: u64) -> Result<Vec<Registered>, Bytes> {
+/// [`ScriptInput`].
+pub fn load(source: &ScriptSource, steps: u64) -> Result<Vec<RegisteredFunction>, Bytes> {
     let known = IDLE.with_borrow_mut(Vec::pop);
     let mut interpreter = known
         .map_or_else(Interpreter::new, Ok)
@@ -331,8 +335,8 @@ pub fn load(source: &Source, steps: u64) -> Result<Vec<Registered>, Bytes> {
     }
 }
 
-impl Now {
-    fn end(&self, ending: Ending) -> ! {
+impl ScriptRunState {
+    fn end(&self, ending: AbortReason) -> ! {
         self.ending.set(Some(ending));
         resume_unwind(Box::new(ending))
     }
@@ -349,14 +353,14 @@ impl Now {
 
     fn spend(&self, steps: u64) {
         self.stay_ended();
-        if self.slow.get().is_some_and(Since::is_killed) {
-            self.end(Ending::Killed);
+        if self.slow.get().is_some_and(SlowScriptStart::is_killed) {
+            self.end(AbortReason::Killed);
         }
         if let Some((left, until_ns)) = self.loading.get() {
             let left = left.checked_sub(steps);
             self.loading.set(left.map(|left| (left, until_ns)));
             if left.is_none() || time_budget::now_ns() > until_ns {
-                self.end(Ending::Late);
+                self.end(AbortReason::Late);
             }
         }
         let Some(left) = self.steps.get().checked_sub(steps) else {
@@ -370,7 +374,7 @@ impl Now {
         }
     }
 
-    fn begin(&self, steps: u64, slow: Option<Since>) {
+    fn begin(&self, steps: u64, slow: Option<SlowScriptStart>) {
         self.steps.set(steps);
         self.worked.set(0);
         self.ending.set(None);
@@ -426,7 +430,7 @@ impl Interpreter {
 
     /// Begins to count steps and instructions. What a script costs must not depend on the scripts before it, so Lua's own
     /// count begins anew as well.
-    fn begin(&self, steps: u64, slow: Option<Since>) -> mlua::Result<()> {
+    fn begin(&self, steps: u64, slow: Option<SlowScriptStart>) -> mlua::Result<()> {
         self.now.begin(steps, slow);
         let hook = HookTriggers::new().every_nth_instruction(INSTRUCTIONS);
         let meter = self.now.clone();
@@ -446,7 +450,7 @@ impl Interpreter {
         })
     }
 
-    fn compile(&mut self, source: &Source) -> Result<Function, Bytes> {
+    fn compile(&mut self, source: &ScriptSource) -> Result<Function, Bytes> {
         // A script costs the same whether it was compiled before or not.
         if let Some((script, steps)) = self.scripts.get(&source.sha1) {
             spend(*steps);
@@ -476,7 +480,7 @@ impl Interpreter {
     }
 
     /// Loads a library: what its functions are, and the functions.
-    fn load(&mut self, source: &Source) -> mlua::Result<Result<Vec<Loaded>, Bytes>> {
+    fn load(&mut self, source: &ScriptSource) -> mlua::Result<Result<Vec<LoadedFunction>, Bytes>> {
         let library = match self.compile(source) {
             Ok(library) => library,
             Err(reply) => return Ok(Err(reply)),
@@ -502,7 +506,7 @@ impl Interpreter {
             let name: LuaString = function.raw_get("name")?;
             let texts = description.iter().chain([&name]);
             rangekv_model::memory::make(texts.map(|text| text.as_bytes().len()).sum());
-            let registered = Registered {
+            let registered = RegisteredFunction {
                 name: name.to_str()?.to_owned(),
                 description: description.map(|text| Bytes::copy_from_slice(&text.as_bytes())),
                 flags: flags.sum::<mlua::Result<u8>>()?,
@@ -515,15 +519,15 @@ impl Interpreter {
     /// The function that a client calls.
     fn function(
         &mut self,
-        code: Code<'_>,
+        code: ScriptCode<'_>,
         name: &str,
-        host: &mut dyn Host,
+        host: &mut dyn ScriptHost,
     ) -> mlua::Result<Result<Function, Bytes>> {
         let loaded = match self.load(code.source)? {
             Ok(loaded) => loaded,
             Err(reply) => return Ok(Err(reply)),
         };
-        let is_it = |(function, _): &Loaded| function.name.eq_ignore_ascii_case(name);
+        let is_it = |(function, _): &LoadedFunction| function.name.eq_ignore_ascii_case(name);
         let Some((function, callback)) = loaded.into_iter().find(is_it) else {
             return Ok(Err(super::super::reply::error("ERR Function not found")));
         };
@@ -542,9 +546,9 @@ impl Interpreter {
 
     fn run(
         &mut self,
-        code: Code<'_>,
-        start: Start<'_>,
-        host: &mut dyn Host,
+        code: ScriptCode<'_>,
+        start: ScriptInput<'_>,
+        host: &mut dyn ScriptHost,
     ) -> mlua::Result<Bytes> {
         self.begin(start.steps, start.slow)?;
         self.now.is_speculative.set(start.is_speculative);
@@ -581,7 +585,7 @@ impl Interpreter {
                 (keys, args).into_lua_multi(lua)?
             }
         };
-        self.json.set(json::Settings::default());
+        self.json.set(json::CjsonSettings::default());
         now.random.set(start.seed >> 16);
         let host = RefCell::new(host);
         let mut reply = start.reply;
@@ -621,7 +625,7 @@ impl Interpreter {
 }
 
 /// Carries out a command of a script, which sees no set in a random order.
-fn call(host: &mut dyn Host, args: Vec<Bytes>, resp3: bool) -> Bytes {
+fn call(host: &mut dyn ScriptHost, args: Vec<Bytes>, resp3: bool) -> Bytes {
     if let Some(sorted) = sort::of_open_order(&args) {
         let kind = vec![Bytes::from_static(b"TYPE"), args[1].clone()];
         if &host.call(kind, resp3)[..] == b"+set\r\n" {
@@ -699,7 +703,11 @@ fn error_text(error: &Value, title: Option<&str>) -> mlua::Result<String> {
 }
 
 /// What `prelude.lua` needs of Rust.
-fn natives(lua: &Lua, now: &Rc<Now>, json: &Rc<Cell<json::Settings>>) -> mlua::Result<Table> {
+fn natives(
+    lua: &Lua,
+    now: &Rc<ScriptRunState>,
+    json: &Rc<Cell<json::CjsonSettings>>,
+) -> mlua::Result<Table> {
     let natives = lua.create_table()?;
     for (server, [major, minor, patch]) in [("redis", VERSION), ("valkey", VALKEY_VERSION)] {
         let (text, number) = (

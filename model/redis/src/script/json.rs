@@ -1,7 +1,7 @@
 //! The library `cjson`, as in Lua CJSON 2.1.0 (Mark Pulford), which Redis has: the same texts, the same errors.
 
 use super::allowlist::work_on;
-use super::fault::{native, reserve, type_name, Arguments, Fault, BUILT_BYTES_MAX};
+use super::fault::{native, reserve, type_name, Arguments, LuaFunctionError, BUILT_BYTES_MAX};
 use super::interpreter::{spend, work, WORK_PER_STEP};
 use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 use std::cell::Cell;
@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 /// The settings of `cjson` that scripts can change. The settings last until the script ends.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct CjsonSettings {
     /// Very sparse arrays become objects, instead of an error.
     sparse_convert: bool,
     /// An array is very sparse if it has more than so many places for each element, and more than `sparse_safe`.
@@ -19,7 +19,7 @@ pub struct Settings {
     decode_depth: i64,
     /// Significant digits of numbers.
     precision: usize,
-    encode_invalid: Invalid,
+    encode_invalid: InvalidNumberPolicy,
     decode_invalid: bool,
     keep_buffer: bool,
 }
@@ -29,22 +29,22 @@ const DEPTH_MAX: i64 = 2_000;
 
 /// The treatment of numbers that JSON can't represent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Invalid {
+enum InvalidNumberPolicy {
     Refused,
     Written,
     Null,
 }
 
-impl Default for Settings {
+impl Default for CjsonSettings {
     fn default() -> Self {
-        Settings {
+        CjsonSettings {
             sparse_convert: false,
             sparse_ratio: 2,
             sparse_safe: 10,
             encode_depth: 1000,
             decode_depth: 1000,
             precision: 14,
-            encode_invalid: Invalid::Refused,
+            encode_invalid: InvalidNumberPolicy::Refused,
             decode_invalid: true,
             keep_buffer: true,
         }
@@ -52,9 +52,14 @@ impl Default for Settings {
 }
 
 /// Makes the library's functions.
-pub fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> {
+pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    let add = |name, f: fn(&Lua, &Arguments<'_>, &mut Settings) -> Result<MultiValue, Fault>| {
+    let add = |name,
+               f: fn(
+        &Lua,
+        &Arguments<'_>,
+        &mut CjsonSettings,
+    ) -> Result<MultiValue, LuaFunctionError>| {
         let settings = settings.clone();
         let f = move |lua: &Lua, args: Arguments<'_>| {
             let mut now = settings.get();
@@ -86,7 +91,7 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> 
         settings.sparse_convert = flag(args, 0, settings.sparse_convert)?;
         settings.sparse_ratio = count(lua, args, 1, 0, settings.sparse_ratio)?;
         settings.sparse_safe = count(lua, args, 2, 0, settings.sparse_safe)?;
-        let Settings {
+        let CjsonSettings {
             sparse_convert,
             sparse_ratio,
             sparse_safe,
@@ -118,17 +123,17 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> 
     add("encode_invalid_numbers", |lua, args, settings| {
         settings.encode_invalid = match args.value(0) {
             Value::Nil => settings.encode_invalid,
-            Value::Boolean(false) => Invalid::Refused,
-            Value::Boolean(true) => Invalid::Written,
-            Value::String(text) if text == "off" => Invalid::Refused,
-            Value::String(text) if text == "on" => Invalid::Written,
-            Value::String(text) if text == "null" => Invalid::Null,
+            Value::Boolean(false) => InvalidNumberPolicy::Refused,
+            Value::Boolean(true) => InvalidNumberPolicy::Written,
+            Value::String(text) if text == "off" => InvalidNumberPolicy::Refused,
+            Value::String(text) if text == "on" => InvalidNumberPolicy::Written,
+            Value::String(text) if text == "null" => InvalidNumberPolicy::Null,
             _ => return Err(args.bad(0, "invalid option")),
         };
         let now = match settings.encode_invalid {
-            Invalid::Refused => Value::Boolean(false),
-            Invalid::Written => Value::Boolean(true),
-            Invalid::Null => Value::String(lua.create_string("null")?),
+            InvalidNumberPolicy::Refused => Value::Boolean(false),
+            InvalidNumberPolicy::Written => Value::Boolean(true),
+            InvalidNumberPolicy::Null => Value::String(lua.create_string("null")?),
         };
         Ok(now.into_lua_multi(lua)?)
     })?;
@@ -139,7 +144,7 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> 
     Ok(library)
 }
 
-fn flag(args: &Arguments<'_>, index: usize, now: bool) -> Result<bool, Fault> {
+fn flag(args: &Arguments<'_>, index: usize, now: bool) -> Result<bool, LuaFunctionError> {
     match args.value(index) {
         Value::Nil => Ok(now),
         Value::Boolean(flag) => Ok(flag),
@@ -155,7 +160,7 @@ fn count(
     index: usize,
     least: i64,
     now: i64,
-) -> Result<i64, Fault> {
+) -> Result<i64, LuaFunctionError> {
     let count = args.integer_or(lua, index, now)?;
     let most = i64::from(i32::MAX);
     if !(least..=most).contains(&count) {
@@ -165,11 +170,16 @@ fn count(
     Ok(count)
 }
 
-fn cannot(value: &Value, why: &str) -> Fault {
-    Fault::Text(format!("Cannot serialise {}: {why}", type_name(value)))
+fn cannot(value: &Value, why: &str) -> LuaFunctionError {
+    LuaFunctionError::Text(format!("Cannot serialise {}: {why}", type_name(value)))
 }
 
-fn encode(value: &Value, settings: &Settings, depth: i64, out: &mut Vec<u8>) -> Result<(), Fault> {
+fn encode(
+    value: &Value,
+    settings: &CjsonSettings,
+    depth: i64,
+    out: &mut Vec<u8>,
+) -> Result<(), LuaFunctionError> {
     spend(1);
     reserve(out, 0)?;
     match value {
@@ -207,10 +217,10 @@ fn encode(value: &Value, settings: &Settings, depth: i64, out: &mut Vec<u8>) -> 
 
 fn encode_object(
     table: &Table,
-    settings: &Settings,
+    settings: &CjsonSettings,
     depth: i64,
     out: &mut Vec<u8>,
-) -> Result<(), Fault> {
+) -> Result<(), LuaFunctionError> {
     out.push(b'{');
     let mut is_first = true;
     for pair in table.pairs::<Value, Value>() {
@@ -240,7 +250,11 @@ fn encode_object(
 }
 
 /// The length of a table whose keys are all integers above 0; `None` for others.
-fn array_length(table: &Table, value: &Value, settings: &Settings) -> Result<Option<i64>, Fault> {
+fn array_length(
+    table: &Table,
+    value: &Value,
+    settings: &CjsonSettings,
+) -> Result<Option<i64>, LuaFunctionError> {
     let (mut most, mut items) = (0, 0);
     for pair in table.pairs::<Value, Value>() {
         work(WORK_PER_STEP / 8);
@@ -267,19 +281,19 @@ fn array_length(table: &Table, value: &Value, settings: &Settings) -> Result<Opt
 fn encode_number(
     number: f64,
     value: &Value,
-    settings: &Settings,
+    settings: &CjsonSettings,
     out: &mut Vec<u8>,
-) -> Result<(), Fault> {
+) -> Result<(), LuaFunctionError> {
     if number.is_finite() {
         out.extend_from_slice(general(number, settings.precision).as_bytes());
         return Ok(());
     }
     match settings.encode_invalid {
-        Invalid::Refused => return Err(cannot(value, "must not be NaN or Inf")),
-        Invalid::Null => out.extend_from_slice(b"null"),
-        Invalid::Written if number.is_nan() => out.extend_from_slice(b"nan"),
-        Invalid::Written if number > 0.0 => out.extend_from_slice(b"inf"),
-        Invalid::Written => out.extend_from_slice(b"-inf"),
+        InvalidNumberPolicy::Refused => return Err(cannot(value, "must not be NaN or Inf")),
+        InvalidNumberPolicy::Null => out.extend_from_slice(b"null"),
+        InvalidNumberPolicy::Written if number.is_nan() => out.extend_from_slice(b"nan"),
+        InvalidNumberPolicy::Written if number > 0.0 => out.extend_from_slice(b"inf"),
+        InvalidNumberPolicy::Written => out.extend_from_slice(b"-inf"),
     }
     Ok(())
 }
@@ -304,7 +318,7 @@ pub fn general(number: f64, digits: usize) -> String {
     trimmed(&format!("{number:.places$}"))
 }
 
-fn encode_text(text: &[u8], out: &mut Vec<u8>) -> Result<(), Fault> {
+fn encode_text(text: &[u8], out: &mut Vec<u8>) -> Result<(), LuaFunctionError> {
     reserve(out, text.len())?;
     out.push(b'"');
     for byte in text {
@@ -368,11 +382,11 @@ struct Reader<'a> {
     /// Where the last token began, or was wrong.
     began: usize,
     depth: i64,
-    settings: Settings,
+    settings: CjsonSettings,
 }
 
 impl<'a> Reader<'a> {
-    fn new(text: &'a [u8], settings: Settings) -> Self {
+    fn new(text: &'a [u8], settings: CjsonSettings) -> Self {
         Reader {
             text,
             at: 0,
@@ -382,7 +396,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn read_all(&mut self, lua: &Lua) -> Result<Value, Fault> {
+    fn read_all(&mut self, lua: &Lua) -> Result<Value, LuaFunctionError> {
         // Another encoding of Unicode than UTF-8 has a zero among the first two bytes.
         if self.text.len() >= 2 && (self.text[0] == 0 || self.text[1] == 0) {
             return Err("JSON parser does not support UTF-16 or UTF-32".into());
@@ -395,14 +409,14 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn unexpected(&self, expected: &str, found: &Token) -> Fault {
+    fn unexpected(&self, expected: &str, found: &Token) -> LuaFunctionError {
         let (found, at) = (found.name(), self.began + 1);
-        Fault::Text(format!(
+        LuaFunctionError::Text(format!(
             "Expected {expected} but found {found} at character {at}"
         ))
     }
 
-    fn value(&mut self, lua: &Lua, token: Token) -> Result<Value, Fault> {
+    fn value(&mut self, lua: &Lua, token: Token) -> Result<Value, LuaFunctionError> {
         spend(1);
         Ok(match token {
             Token::Text(text) => Value::String(lua.create_string(text)?),
@@ -427,7 +441,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn object(&mut self, lua: &Lua) -> Result<Table, Fault> {
+    fn object(&mut self, lua: &Lua) -> Result<Table, LuaFunctionError> {
         let table = lua.create_table()?;
         let mut token = self.next();
         if matches!(token, Token::End(b'}')) {
@@ -452,7 +466,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn array(&mut self, lua: &Lua) -> Result<Table, Fault> {
+    fn array(&mut self, lua: &Lua) -> Result<Table, LuaFunctionError> {
         let table = lua.create_table()?;
         let mut token = self.next();
         if matches!(token, Token::End(b']')) {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// How often [`kill`] has found scripts.
 static KILLS: AtomicU64 = AtomicU64::new(0);
-/// How many [`Slow`] exist.
+/// How many [`SlowScriptGuard`] exist.
 static SLOW: AtomicUsize = AtomicUsize::new(0);
 
 /// Ends the slow scripts of this process, and returns how many there were. They have no effect.
@@ -21,28 +21,28 @@ pub fn kill() -> usize {
 
 /// Counts a slow script, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Slow(pub Since);
+pub(super) struct SlowScriptGuard(pub SlowScriptStart);
 
 /// The moment since which a script is slow.
 #[derive(Clone, Copy, Debug)]
-pub struct Since(u64);
+pub struct SlowScriptStart(u64);
 
-impl Since {
+impl SlowScriptStart {
     /// Whether [`kill`] was called since then.
     pub fn is_killed(self) -> bool {
         KILLS.load(Ordering::Relaxed) != self.0
     }
 }
 
-impl Slow {
-    pub fn new() -> Slow {
-        let since = Since(KILLS.load(Ordering::Relaxed));
+impl SlowScriptGuard {
+    pub fn new() -> SlowScriptGuard {
+        let since = SlowScriptStart(KILLS.load(Ordering::Relaxed));
         SLOW.fetch_add(1, Ordering::Release);
-        Slow(since)
+        SlowScriptGuard(since)
     }
 }
 
-impl Drop for Slow {
+impl Drop for SlowScriptGuard {
     fn drop(&mut self) {
         SLOW.fetch_sub(1, Ordering::Relaxed);
     }

@@ -15,7 +15,7 @@
 //! only sent to those who [subscribe](crate::events::CALLS) to it, and keys to those who
 //! [track](crate::acl::script_rights::Caller::is_tracking) them. Turns never leave the router.
 
-use crate::acl::{Denial, Lack};
+use crate::acl::{Denial, MissingRight};
 use bytes::{Buf, Bytes};
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::varint;
@@ -34,7 +34,7 @@ const READ: u8 = 5;
 
 /// A message from a script to the rest of the system.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Message {
+pub enum ScriptMessage {
     /// A message to a channel.
     Published {
         /// `SPUBLISH`.
@@ -56,12 +56,12 @@ pub enum Message {
     Read(Option<Vec<Bytes>>),
 }
 
-impl Message {
+impl ScriptMessage {
     /// The message as it stands before a reply.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
-            Message::Published {
+            ScriptMessage::Published {
                 is_shard,
                 channel,
                 payload,
@@ -70,20 +70,20 @@ impl Message {
                 put_text(&mut out, channel);
                 put_text(&mut out, payload);
             }
-            Message::Denied(denial) => {
+            ScriptMessage::Denied(denial) => {
                 out.extend([DENIED, denial.lack as u8]);
                 put_text(&mut out, &denial.object);
             }
-            Message::Called(command) => {
+            ScriptMessage::Called(command) => {
                 out.push(CALLED);
                 put_text(&mut out, command);
             }
-            Message::Deleted(kind, db, count) => {
+            ScriptMessage::Deleted(kind, db, count) => {
                 out.extend([CALLED, 11, 0, *kind as u8, *db]);
                 out.extend(count.to_be_bytes());
             }
-            Message::Turn => out.push(TURN),
-            Message::Read(keys) => {
+            ScriptMessage::Turn => out.push(TURN),
+            ScriptMessage::Read(keys) => {
                 out.push(READ);
                 let count = keys.as_ref().map_or(0, |keys| keys.len() + 1);
                 varint::put(&mut out, count as u64);
@@ -97,12 +97,12 @@ impl Message {
 }
 
 /// Encodes a reply and its messages as an [`Answer`](crate::answer::Answer).
-pub fn wrap(messages: &[Message], reply: Bytes) -> Bytes {
-    let encoded: Vec<Bytes> = messages.iter().map(Message::encode).collect();
+pub fn wrap(messages: &[ScriptMessage], reply: Bytes) -> Bytes {
+    let encoded: Vec<Bytes> = messages.iter().map(ScriptMessage::encode).collect();
     crate::answer::done(&encoded, reply)
 }
 
-/// Puts [encoded](Message::encode) messages before a reply, even if there are none.
+/// Puts [encoded](ScriptMessage::encode) messages before a reply, even if there are none.
 pub(crate) fn wrap_encoded(messages: &[Bytes], reply: &Bytes) -> Bytes {
     let mut out = vec![TAG];
     varint::put(&mut out, messages.len() as u64);
@@ -113,7 +113,7 @@ pub(crate) fn wrap_encoded(messages: &[Bytes], reply: &Bytes) -> Bytes {
 }
 
 /// Takes the messages off a reply. `None` if it is malformed.
-pub(crate) fn unwrap(mut reply: Bytes) -> Option<(Vec<Message>, Bytes)> {
+pub(crate) fn unwrap(mut reply: Bytes) -> Option<(Vec<ScriptMessage>, Bytes)> {
     if reply.first() != Some(&TAG) {
         return Some((Vec::new(), reply));
     }
@@ -124,7 +124,7 @@ pub(crate) fn unwrap(mut reply: Bytes) -> Option<(Vec<Message>, Bytes)> {
             return None;
         }
         messages.push(match reply.get_u8() {
-            kind @ (0 | 1) => Message::Published {
+            kind @ (0 | 1) => ScriptMessage::Published {
                 is_shard: kind == 1,
                 channel: take_text(&mut reply)?,
                 payload: take_text(&mut reply)?,
@@ -134,17 +134,17 @@ pub(crate) fn unwrap(mut reply: Bytes) -> Option<(Vec<Message>, Bytes)> {
                 match command[..] {
                     [0, kind, db, ref count @ ..] => {
                         let count = u64::from_be_bytes(count.try_into().ok()?);
-                        Message::Deleted(i32::from(kind).try_into().ok()?, db, count)
+                        ScriptMessage::Deleted(i32::from(kind).try_into().ok()?, db, count)
                     }
-                    _ => Message::Called(command),
+                    _ => ScriptMessage::Called(command),
                 }
             }
-            DENIED => Message::Denied(Denial {
-                lack: *Lack::ALL.get(take_number(&mut reply)? as usize)?,
+            DENIED => ScriptMessage::Denied(Denial {
+                lack: *MissingRight::ALL.get(take_number(&mut reply)? as usize)?,
                 object: take_text(&mut reply)?,
             }),
-            TURN => Message::Turn,
-            READ => Message::Read(match take_number(&mut reply)? {
+            TURN => ScriptMessage::Turn,
+            READ => ScriptMessage::Read(match take_number(&mut reply)? {
                 0 => None,
                 end => Some(
                     (1..end)
@@ -180,19 +180,19 @@ mod tests {
 
     #[test]
     fn messages_come_back() {
-        let message = |is_shard, channel: &'static str| Message::Published {
+        let message = |is_shard, channel: &'static str| ScriptMessage::Published {
             is_shard,
             channel: channel.into(),
             payload: Bytes::from(vec![7; 300]),
         };
-        let called = Message::Called("GET".into());
+        let called = ScriptMessage::Called("GET".into());
         let all = vec![
             message(false, "a"),
             called,
-            Message::Deleted(Kind::Keys, 3, 500),
-            Message::Turn,
-            Message::Read(None),
-            Message::Read(Some(vec!["a".into(), "".into()])),
+            ScriptMessage::Deleted(Kind::Keys, 3, 500),
+            ScriptMessage::Turn,
+            ScriptMessage::Read(None),
+            ScriptMessage::Read(Some(vec!["a".into(), "".into()])),
             message(true, ""),
         ];
         let reply = Bytes::from("+OK\r\n");

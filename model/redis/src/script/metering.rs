@@ -1,13 +1,13 @@
-//! Puts a function of the interpreter behind its [`Bound`].
+//! Puts a function of the interpreter behind its [`CallTimeBound`].
 //!
 //! The check runs in the function's own call. It sees the same arguments, and the function's errors name the script's line.
 //!
 //! The interpreter raises errors by `longjmp`, and a check ends a script by unwinding. Neither may cross the other. So a
-//! [`Stack`] has only methods that raise no error, and unwinding stops in [`check`].
+//! [`LuaStack`] has only methods that raise no error, and unwinding stops in [`check`].
 
 #![allow(unsafe_code)]
 
-use super::allowlist::{work_on, Bound};
+use super::allowlist::{work_on, CallTimeBound};
 use super::interpreter::work;
 use mlua::ffi::{self, lua_State};
 use mlua::{Function, LightUserData, Lua};
@@ -15,9 +15,9 @@ use std::ffi::{c_int, CStr};
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
 /// Counts the work of a call.
-pub type Check = fn(&Stack) -> Checked;
+pub type CostCheck = fn(&LuaStack) -> CostCheckResult;
 /// An error refuses the call, and is raised in the script.
-pub type Checked = Result<(), &'static CStr>;
+pub type CostCheckResult = Result<(), &'static CStr>;
 
 /// The upvalues of a closure. The first three are the function's own, which only the iterator of `gmatch` has.
 const OWN: c_int = 3;
@@ -28,11 +28,11 @@ const BOUND: c_int = 5;
 const COMPARISON: u64 = 8;
 
 /// The arguments of the running call. Indexes count from 1.
-pub struct Stack(*mut lua_State);
+pub struct LuaStack(*mut lua_State);
 
-// SAFETY, for all methods: a `Stack` exists only during a call from the interpreter, which gives the call 20 free places.
+// SAFETY, for all methods: a `LuaStack` exists only during a call from the interpreter, which gives the call 20 free places.
 // None of these functions allocates or calls a metamethod.
-impl Stack {
+impl LuaStack {
     /// The index of one of the function's own upvalues.
     pub const fn upvalue(number: c_int) -> c_int {
         ffi::lua_upvalueindex(number)
@@ -115,7 +115,11 @@ impl Stack {
 }
 
 /// A function in C behind its bound.
-pub fn bind(lua: &Lua, function: Function, bound: &'static Bound) -> mlua::Result<Function> {
+pub fn bind(
+    lua: &Lua,
+    function: Function,
+    bound: &'static CallTimeBound,
+) -> mlua::Result<Function> {
     let bound = LightUserData(std::ptr::from_ref(bound).cast_mut().cast());
     // SAFETY: the stack holds the function and its bound, as `enclose` needs.
     unsafe { lua.exec_raw((function, bound), |state| enclose(state, call)) }
@@ -144,22 +148,22 @@ unsafe fn enclose(state: *mut lua_State, outer: ffi::lua_CFunction) {
 unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
     unsafe {
         match bound(state) {
-            Bound::Checked(how) => check(state, how),
-            Bound::Search(how) => {
+            CallTimeBound::Checked(how) => check(state, how),
+            CallTimeBound::Search(how) => {
                 // Numbers become strings, as they will in the function.
                 for at in 1..=ffi::lua_gettop(state).min(2) {
                     ffi::lua_tolstring(state, at, std::ptr::null_mut());
                 }
                 check(state, how);
             }
-            Bound::Iterator(_) => {
+            CallTimeBound::Iterator(_) => {
                 go_on(state);
-                ffi::lua_pushvalue(state, Stack::upvalue(BOUND));
+                ffi::lua_pushvalue(state, LuaStack::upvalue(BOUND));
                 enclose(state, iterate);
                 return 1;
             }
             // Any other second argument is an error.
-            Bound::Sort
+            CallTimeBound::Sort
                 if ffi::lua_isnoneornil(state, 2) != 0 || ffi::lua_isfunction(state, 2) != 0 =>
             {
                 if ffi::lua_gettop(state) > 0 {
@@ -167,7 +171,7 @@ unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
                     ffi::lua_pushcclosure(state, compare, 1);
                 }
             }
-            Bound::Sort | Bound::Instruction | Bound::Own => {}
+            CallTimeBound::Sort | CallTimeBound::Instruction | CallTimeBound::Own => {}
         }
         go_on(state)
     }
@@ -175,7 +179,7 @@ unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
 
 unsafe extern "C-unwind" fn iterate(state: *mut lua_State) -> c_int {
     unsafe {
-        if let Bound::Iterator(how) = bound(state) {
+        if let CallTimeBound::Iterator(how) = bound(state) {
             check(state, how);
         }
         go_on(state)
@@ -191,10 +195,10 @@ unsafe extern "C-unwind" fn compare(state: *mut lua_State) -> c_int {
             work_on(length(1).min(length(2)) / 16);
             Ok(())
         });
-        if ffi::lua_isnil(state, Stack::upvalue(1)) != 0 {
+        if ffi::lua_isnil(state, LuaStack::upvalue(1)) != 0 {
             ffi::lua_pushboolean(state, ffi::lua_lessthan(state, 1, 2));
         } else {
-            ffi::lua_pushvalue(state, Stack::upvalue(1));
+            ffi::lua_pushvalue(state, LuaStack::upvalue(1));
             ffi::lua_insert(state, 1);
             ffi::lua_call(state, 2, 1);
         }
@@ -202,20 +206,21 @@ unsafe extern "C-unwind" fn compare(state: *mut lua_State) -> c_int {
     }
 }
 
-unsafe fn bound(state: *mut lua_State) -> Bound {
-    unsafe { *ffi::lua_touserdata(state, Stack::upvalue(BOUND)).cast::<Bound>() }
+unsafe fn bound(state: *mut lua_State) -> CallTimeBound {
+    unsafe { *ffi::lua_touserdata(state, LuaStack::upvalue(BOUND)).cast::<CallTimeBound>() }
 }
 
 /// Runs the function in this call's frame.
 unsafe fn go_on(state: *mut lua_State) -> c_int {
     unsafe {
-        ffi::lua_tocfunction(state, Stack::upvalue(FUNCTION)).map_or(0, |function| function(state))
+        ffi::lua_tocfunction(state, LuaStack::upvalue(FUNCTION))
+            .map_or(0, |function| function(state))
     }
 }
 
 /// Raises an error unless the call may go on. If the check ends the script, the interpreter remembers that.
-unsafe fn check(state: *mut lua_State, how: Check) {
-    let checked = catch_unwind(AssertUnwindSafe(|| how(&Stack(state))));
+unsafe fn check(state: *mut lua_State, how: CostCheck) {
+    let checked = catch_unwind(AssertUnwindSafe(|| how(&LuaStack(state))));
     if let Err(why) = checked.unwrap_or(Err(c"the script has ended")) {
         unsafe {
             ffi::luaL_where(state, 1);

@@ -27,7 +27,7 @@ mod allowlist;
 mod bits;
 pub mod busy;
 mod convert;
-mod publish_counts;
+mod coroutines;
 mod fault;
 mod interpreter;
 mod json;
@@ -37,27 +37,31 @@ mod metering;
 mod msgpack;
 mod packing;
 mod patterns;
-mod coroutines;
+mod publish_counts;
 pub mod words;
 
-use super::acl::script_rights::{self, Caller};
-use super::call::{Call, Outcome};
-use super::codec::{encode_command, Args, Command, Protocol};
+use super::acl::script_rights::{self, ScriptCaller};
+use super::call::{CommandCall, CommandResult};
+use super::codec::{encode_command, Args, DecodedCommand, Protocol};
 use super::error::CommandError;
 use super::events::CALLS;
 use super::exec::COMMANDS_MAX;
 use super::number::parse_int;
-use super::reply::{self, Reply};
-use super::wait::Wanted;
+use super::reply::{self, ReplyWriter};
+use super::wait::WaitTarget;
 use crate::layout::keys::{Database, DatabaseSet};
-use crate::table::spec::{self, Flags, Group, InScript, Scope, Spec};
+use crate::table::spec::{
+    self, CommandFlags, CommandGroup, CommandScope, CommandSpec, ScriptBehavior,
+};
 use crate::table::subcommands;
 use bytes::Bytes;
-pub use interpreter::{limit_memory, memory_max, Registered, FLAGS};
-use interpreter::{Code, Ended, Host, Start};
+pub use coroutines::{forget_all, forget_ended};
+use coroutines::{on_own_stack, ScriptYielder, SuspensionPermit, COMMANDS_FEW};
+pub use interpreter::{limit_memory, memory_max, RegisteredFunction, FLAGS};
+use interpreter::{ScriptCode, ScriptHost, ScriptInput, ScriptOutcome};
 pub use kill::kill;
-use kill::{Since, Slow};
-use messages::Message;
+use kill::{SlowScriptGuard, SlowScriptStart};
+use messages::ScriptMessage;
 use rangekv_model::eval::{Context, Txn, SEED_STEP};
 use rangekv_model::quarantine;
 use rangekv_proto::backup::deletion;
@@ -65,8 +69,6 @@ use sha1::{Digest, Sha1};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
-pub use coroutines::{forget_all, forget_ended};
-use coroutines::{on_own_stack, Pause, Ticket, COMMANDS_FEW};
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
@@ -75,7 +77,7 @@ const TOO_MANY: &str = "ERR a script may call 131072 commands on keys";
 
 /// A script's text.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct ScriptSource {
     text: Bytes,
     sha1: [u8; 20],
     /// Bytes of the first line if that is a shebang.
@@ -102,10 +104,10 @@ fn shebang_words(line: Bytes) -> Option<Vec<String>> {
     )
 }
 
-impl Source {
+impl ScriptSource {
     /// Reads the first line. The error is the reply to the client.
-    pub fn new(text: Bytes) -> Result<Source, Bytes> {
-        let mut source = Source {
+    pub fn new(text: Bytes) -> Result<ScriptSource, Bytes> {
+        let mut source = ScriptSource {
             sha1: Sha1::digest(&text).into(),
             text,
             shebang: 0,
@@ -146,7 +148,7 @@ impl Source {
     }
 
     /// Reads the first line of a library of functions. The error is the reply to the client.
-    pub fn of_library(text: Bytes) -> Result<Source, Bytes> {
+    pub fn of_library(text: Bytes) -> Result<ScriptSource, Bytes> {
         let refuse = |why: String| Err(reply::error(&format!("ERR {why}")));
         if !text.starts_with(b"#!") {
             return refuse("Missing library metadata".into());
@@ -182,7 +184,7 @@ impl Source {
         if !engine.eq_ignore_ascii_case("lua") {
             return refuse(format!("Engine '{engine}' not found"));
         }
-        Ok(Source {
+        Ok(ScriptSource {
             sha1: Sha1::digest(&text).into(),
             text,
             shebang,
@@ -203,7 +205,7 @@ impl Source {
     }
 
     /// Loads a library; returns its functions. The error is the reply to the client.
-    pub(super) fn load(&self, steps: u64) -> Result<Vec<Registered>, Bytes> {
+    pub(super) fn load(&self, steps: u64) -> Result<Vec<RegisteredFunction>, Bytes> {
         on_own_stack(|| interpreter::load(self, steps))
     }
 
@@ -236,7 +238,7 @@ pub fn called(function: &[u8], library: &[u8]) -> Bytes {
 
 /// The text, keys and other arguments of an `EVAL` or `FCALL`.
 struct Invocation<'a> {
-    source: Source,
+    source: ScriptSource,
     /// What an `FCALL` calls.
     function: Option<String>,
     keys: &'a [Bytes],
@@ -244,8 +246,8 @@ struct Invocation<'a> {
 }
 
 impl Invocation<'_> {
-    fn code(&self, is_read_only: bool) -> Code<'_> {
-        Code {
+    fn code(&self, is_read_only: bool) -> ScriptCode<'_> {
+        ScriptCode {
             source: &self.source,
             function: self.function.as_deref(),
             is_read_only,
@@ -259,10 +261,10 @@ pub fn calls_function(name: &[u8]) -> bool {
 }
 
 /// Whether the router answers this command of a script. It only counts the receivers of a `PUBLISH`.
-pub fn asks_nodes(spec: &Spec) -> bool {
+pub fn asks_nodes(spec: &CommandSpec) -> bool {
     matches!(
         spec.in_script,
-        InScript::AsksNodes | InScript::Publish { .. }
+        ScriptBehavior::AsksNodes | ScriptBehavior::Publish { .. }
     )
 }
 
@@ -296,8 +298,8 @@ fn asked(args: &[Bytes]) -> Result<Invocation<'_>, Bytes> {
         return refuse("ERR Number of keys can't be greater than number of args");
     };
     let (source, function) = match function {
-        Some((name, library)) => (Source::of_library(library)?, Some(name)),
-        None => (Source::new(args[1].clone())?, None),
+        Some((name, library)) => (ScriptSource::of_library(library)?, Some(name)),
+        None => (ScriptSource::new(args[1].clone())?, None),
     };
     Ok(Invocation {
         source,
@@ -317,9 +319,9 @@ const READ_BYTES_MAX: usize = 1 << 20;
 const DENIALS_MAX: usize = 16;
 
 /// The part of a script's host that needs no range.
-struct Own {
+struct ScriptContext {
     /// `None` = the script may do everything.
-    caller: Option<Caller>,
+    caller: Option<ScriptCaller>,
     denials: usize,
     /// The databases to which it may not add data.
     full: DatabaseSet,
@@ -330,7 +332,7 @@ struct Own {
     code: Bytes,
     /// Whether the script ignores what `PUBLISH` answers.
     drops_counts: OnceCell<bool>,
-    messages: Vec<Message>,
+    messages: Vec<ScriptMessage>,
     /// How many more bytes of called commands are shown. 0 if nobody monitors the cluster.
     shown_bytes: usize,
     /// The keys that were read, if the caller tracks keys, and their bytes.
@@ -342,17 +344,17 @@ struct Own {
 /// A script reports deletions from so many keys on. So the replies of locks and job queues need no message.
 const DELETED_KEYS_MIN: u64 = 10;
 
-impl Own {
+impl ScriptContext {
     fn new(
         args: &[Bytes],
-        source: &Source,
+        source: &ScriptSource,
         db: Database,
         is_read_only: bool,
         now_us: u64,
         is_monitored: bool,
     ) -> Self {
         let caller = script_rights::caller(args);
-        Own {
+        ScriptContext {
             full: caller
                 .as_ref()
                 .filter(|_| !source.allows_oom)
@@ -376,7 +378,7 @@ impl Own {
     }
 
     /// Notes the keys of a command that only reads.
-    fn note_read(&mut self, spec: &Spec, args: &[Bytes]) {
+    fn note_read(&mut self, spec: &CommandSpec, args: &[Bytes]) {
         let (keys, bytes) = &mut self.read;
         for key in spec::keys(spec, args).map(|at| &args[at]) {
             if *bytes <= READ_BYTES_MAX && keys.insert(key.clone()) {
@@ -386,15 +388,15 @@ impl Own {
     }
 
     /// What travels with the reply of a script that has ended.
-    fn into_messages(mut self) -> Vec<Message> {
+    fn into_messages(mut self) -> Vec<ScriptMessage> {
         if self.is_tracking() {
             let (keys, bytes) = self.read;
             let keys = (bytes <= READ_BYTES_MAX).then(|| keys.into_iter().collect());
-            self.messages.push(Message::Read(keys));
+            self.messages.push(ScriptMessage::Read(keys));
         }
         for ((kind, db), count) in self.deleted {
             if kind != deletion::Kind::Keys || count >= DELETED_KEYS_MIN {
-                self.messages.push(Message::Deleted(kind, db, count));
+                self.messages.push(ScriptMessage::Deleted(kind, db, count));
             }
         }
         self.messages
@@ -402,7 +404,11 @@ impl Own {
 
     /// Answers a command that needs no range, or that scripts may not call. `Err`: the command is for the range of its
     /// keys, or it [`asks_nodes`].
-    fn answer(&mut self, args: &[Bytes], protocol: Protocol) -> Result<Bytes, &'static Spec> {
+    fn answer(
+        &mut self,
+        args: &[Bytes],
+        protocol: Protocol,
+    ) -> Result<Bytes, &'static CommandSpec> {
         let answered = self.answer_alone(args, protocol);
         match answered {
             Err(spec) if self.is_tracking() && spec.is_readonly() => self.note_read(spec, args),
@@ -422,13 +428,17 @@ impl Own {
             self.shown_bytes = self.shown_bytes.saturating_sub(bytes);
             if self.shown_bytes > 0 {
                 let command = encode_command(protocol, self.db, args);
-                self.messages.push(Message::Called(command));
+                self.messages.push(ScriptMessage::Called(command));
             }
         }
         answered
     }
 
-    fn answer_alone(&mut self, args: &[Bytes], protocol: Protocol) -> Result<Bytes, &'static Spec> {
+    fn answer_alone(
+        &mut self,
+        args: &[Bytes],
+        protocol: Protocol,
+    ) -> Result<Bytes, &'static CommandSpec> {
         let refuse = |why| Ok(reply::error(why));
         let Some(spec) = spec::lookup(&args[0]) else {
             return refuse(UNKNOWN_COMMAND);
@@ -440,8 +450,8 @@ impl Own {
             return Ok(error);
         }
         let writes = || {
-            spec.flags.contains(Flags::WRITE) && !spec::only_reads(args)
-                || spec.flags.contains(Flags::MAY_REPLICATE)
+            spec.flags.contains(CommandFlags::WRITE) && !spec::only_reads(args)
+                || spec.flags.contains(CommandFlags::MAY_REPLICATE)
         };
         if self.is_read_only && writes() {
             return refuse("ERR Write commands are not allowed from read-only scripts.");
@@ -450,22 +460,22 @@ impl Own {
             return Ok(error);
         }
         // As in Redis, a script goes on after its first write command, even if that has changed nothing.
-        if !self.full.is_empty() && spec.flags.contains(Flags::WRITE) && writes() {
+        if !self.full.is_empty() && spec.flags.contains(CommandFlags::WRITE) && writes() {
             self.full = DatabaseSet::NONE;
         }
         match spec.in_script {
-            InScript::Time => Ok(self.time(protocol)),
-            InScript::AsksNodes => match subcommands::check(spec, args) {
+            ScriptBehavior::Time => Ok(self.time(protocol)),
+            ScriptBehavior::AsksNodes => match subcommands::check(spec, args) {
                 Ok(()) => Err(spec),
                 Err(CommandError::Arity(_)) => refuse(WRONG_ARITY),
                 Err(_) => refuse(UNKNOWN_COMMAND),
             },
-            InScript::Select => Ok(self.select(&args[1])),
-            InScript::Wait => Ok(wait(args, protocol)),
-            InScript::Echo if args.len() == 1 => Ok(reply::simple("PONG")),
-            InScript::Echo => Ok(reply::bulk(&args[1])),
-            InScript::Publish { is_shard } => {
-                self.messages.push(Message::Published {
+            ScriptBehavior::Select => Ok(self.select(&args[1])),
+            ScriptBehavior::Wait => Ok(wait(args, protocol)),
+            ScriptBehavior::Echo if args.len() == 1 => Ok(reply::simple("PONG")),
+            ScriptBehavior::Echo => Ok(reply::bulk(&args[1])),
+            ScriptBehavior::Publish { is_shard } => {
+                self.messages.push(ScriptMessage::Published {
                     is_shard,
                     channel: args[1].clone(),
                     payload: args[2].clone(),
@@ -477,11 +487,13 @@ impl Own {
                     Err(spec)
                 }
             }
-            _ if spec.flags.contains(Flags::NOSCRIPT) || spec.group == Group::Transactions => {
+            _ if spec.flags.contains(CommandFlags::NOSCRIPT)
+                || spec.group == CommandGroup::Transactions =>
+            {
                 refuse("ERR This Redis command is not allowed from script")
             }
             _ => match spec.scope {
-                Scope::Connection | Scope::Node => {
+                CommandScope::Connection | CommandScope::Node => {
                     refuse("ERR This Redis command is not allowed from script")
                 }
                 _ => Err(spec),
@@ -490,17 +502,17 @@ impl Own {
     }
 
     /// The error for a command that the script's user may not run.
-    fn refusal(&mut self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
+    fn refusal(&mut self, spec: &'static CommandSpec, args: &[Bytes]) -> Option<Bytes> {
         // What no script may call has an error of its own.
-        let is_callable = !spec.flags.contains(Flags::NOSCRIPT);
-        let Caller { name, rights, .. } = self.caller.as_ref().filter(|_| is_callable)?;
+        let is_callable = !spec.flags.contains(CommandFlags::NOSCRIPT);
+        let ScriptCaller { name, rights, .. } = self.caller.as_ref().filter(|_| is_callable)?;
         let Err(denial) = rights.check(spec, self.db.number, args) else {
             return rights.sort_refusal(spec, self.db.number, args);
         };
         let text = format!("ERR ACL failure in script: {}", denial.text(name));
         if self.denials < DENIALS_MAX {
             self.denials += 1;
-            self.messages.push(Message::Denied(denial));
+            self.messages.push(ScriptMessage::Denied(denial));
         }
         Some(reply::error(&text))
     }
@@ -513,7 +525,7 @@ impl Own {
 
     fn time(&self, protocol: Protocol) -> Bytes {
         let (seconds, rest_us) = (self.now_us / 1_000_000, self.now_us % 1_000_000);
-        let mut time = Reply::new(protocol);
+        let mut time = ReplyWriter::new(protocol);
         time.array(2).bulk(seconds.to_string().as_bytes());
         time.bulk(rest_us.to_string().as_bytes());
         time.finish()
@@ -536,9 +548,9 @@ impl Own {
 
 /// `WAIT` and `WAITAOF` answer at once, as in Redis. No disk has a script's writes before the script has ended.
 fn wait(args: &[Bytes], protocol: Protocol) -> Bytes {
-    let mut counts = Reply::new(protocol);
-    match Wanted::parse(args) {
-        Ok(Wanted { local: None, .. }) => counts.int(0),
+    let mut counts = ReplyWriter::new(protocol);
+    match WaitTarget::parse(args) {
+        Ok(WaitTarget { local: None, .. }) => counts.int(0),
         Ok(_) => counts.array(2).int(0).int(0),
         Err(error) => return error.to_reply(),
     };
@@ -554,8 +566,8 @@ fn protocol_of(resp3: bool) -> Protocol {
 }
 
 /// A script at the leader of its range.
-struct InRange<'e, 'v> {
-    own: Own,
+struct RangeHost<'e, 'v> {
+    own: ScriptContext,
     context: &'e Context<'e>,
     txn: &'e mut Txn<'v>,
     commands: u64,
@@ -565,7 +577,7 @@ struct InRange<'e, 'v> {
     is_refused: bool,
 }
 
-impl Host for InRange<'_, '_> {
+impl ScriptHost for RangeHost<'_, '_> {
     fn call(&mut self, args: Vec<Bytes>, resp3: bool) -> Bytes {
         let protocol = protocol_of(resp3);
         match self.own.answer(&args, protocol) {
@@ -598,14 +610,14 @@ impl Host for InRange<'_, '_> {
                 .wrapping_add(self.commands.wrapping_mul(SEED_STEP)),
             ..*self.context
         };
-        let command = Command {
+        let command = DecodedCommand {
             protocol,
             db: self.own.db,
             args: Args::from(args),
         };
         let mut part = self.txn.nested();
         let ran = super::run(&context, &command, &mut part);
-        let super::Ran::Done(reply) = ran else {
+        let super::RunOutcome::Done(reply) = ran else {
             self.is_outside = true;
             interpreter::abandon();
         };
@@ -628,7 +640,7 @@ impl Host for InRange<'_, '_> {
 }
 
 /// `EVAL`, `FCALL` and their `_RO` forms.
-pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn eval(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let asked = match asked(call.args) {
         Ok(asked) => asked,
         Err(refusal) => return Ok(refusal),
@@ -637,8 +649,8 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
     let context = call.context;
     let is_read_only = call.name.ends_with("_ro") || asked.source.is_read_only;
     let is_monitored = call.txn.subscriptions() & CALLS != 0;
-    let mut host = InRange {
-        own: Own::new(
+    let mut host = RangeHost {
+        own: ScriptContext::new(
             call.args,
             &asked.source,
             call.db,
@@ -652,11 +664,11 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
         is_outside: false,
         is_refused: false,
     };
-    let slow = (steps > u64::MAX / 2).then(Slow::new);
-    let start = Start {
+    let slow = (steps > u64::MAX / 2).then(SlowScriptGuard::new);
+    let start = ScriptInput {
         keys: asked.keys,
         args: asked.args,
-        reply: Reply::new(call.protocol),
+        reply: ReplyWriter::new(call.protocol),
         steps,
         slow: slow.as_ref().map(|slow| slow.0),
         seed: context.seed,
@@ -664,7 +676,7 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
     };
     let code = asked.code(call.name.ends_with("_ro"));
     let ended = on_own_stack(|| interpreter::run(code, start, &mut host));
-    let InRange {
+    let RangeHost {
         own,
         commands,
         is_outside,
@@ -673,23 +685,23 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
     } = host;
     call.txn.take_seeds(1 + commands as u32);
     match ended {
-        Ended::Replied(reply) => {
+        ScriptOutcome::Replied(reply) => {
             let messages = own.into_messages();
             call.txn
-                .publish(messages.iter().map(Message::encode).collect());
+                .publish(messages.iter().map(ScriptMessage::encode).collect());
             Ok(reply)
         }
-        Ended::Killed => {
+        ScriptOutcome::Killed => {
             call.txn.clear();
             Err(CommandError::Of(KILLED))
         }
-        Ended::Abandoned if is_refused => {
+        ScriptOutcome::Abandoned if is_refused => {
             call.txn.clear();
             Err(CommandError::Of(
                 "TRYAGAIN The disk is almost full, and the script was not carried out: it may only read and delete",
             ))
         }
-        Ended::Abandoned => {
+        ScriptOutcome::Abandoned => {
             debug_assert!(is_outside);
             call.txn.clear();
             call.outside = true;
@@ -699,13 +711,13 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `EVALSHA`, whose script the router did not know.
-pub(crate) fn unknown(_: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn unknown(_: &mut CommandCall<'_, '_>) -> CommandResult {
     Err(CommandError::NoScript)
 }
 
-/// A script that the router runs, because its keys lie in several ranges. See [`Rerun::go_on`].
+/// A script that the router runs, because its keys lie in several ranges. See [`CrossRangeScript::go_on`].
 #[derive(Clone, Debug)]
-pub struct Rerun {
+pub struct CrossRangeScript {
     protocol: Protocol,
     db: Database,
     args: Vec<Bytes>,
@@ -716,17 +728,17 @@ pub struct Rerun {
     is_speculative: bool,
 }
 
-/// One try of a [`Rerun`]: the replies to the commands that the script has called so far.
+/// One try of a [`CrossRangeScript`]: the replies to the commands that the script has called so far.
 #[derive(Debug, Default)]
-pub struct Replies {
+pub struct RecordedReplies {
     all: Vec<Bytes>,
     /// Of all of them.
     bytes: usize,
-    ticket: Ticket,
-    slow: OnceLock<Slow>,
+    ticket: SuspensionPermit,
+    slow: OnceLock<SlowScriptGuard>,
 }
 
-impl Replies {
+impl RecordedReplies {
     /// Adds the reply to the command that the script has called last.
     pub fn push(&mut self, reply: Bytes) {
         self.bytes += reply.len();
@@ -736,7 +748,7 @@ impl Replies {
 
 /// The next step of a script that the router runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Progress {
+pub enum ScriptProgress {
     /// It calls this command, whose keys may lie in several ranges, or which [`asks_nodes`].
     Calls {
         /// The script's protocol at this moment.
@@ -765,10 +777,10 @@ const REPLIES_BYTES_MAX: usize = 256 << 20;
 /// `SCRIPT KILL` ends a script over several ranges that has called more commands.
 const SLOW_COMMANDS: usize = 256;
 
-impl Rerun {
+impl CrossRangeScript {
     /// The script of an `EVAL`, whose arguments these are. `now_us` counts from the Unix epoch.
     pub fn new(protocol: Protocol, db: Database, args: Vec<Bytes>, now_us: u64, seed: u64) -> Self {
-        Rerun {
+        CrossRangeScript {
             protocol,
             db,
             is_read_only: args[0].to_ascii_lowercase().ends_with(b"_ro"),
@@ -781,9 +793,9 @@ impl Rerun {
     }
 
     /// Says whether the replies may be predictions. Then they come at once, and the script's steps are bounded for its whole run. It
-    /// [is slow](Progress::IsSlow) instead of writing to the node's log.
+    /// [is slow](ScriptProgress::IsSlow) instead of writing to the node's log.
     pub fn speculative(self, is_speculative: bool) -> Self {
-        Rerun {
+        CrossRangeScript {
             is_speculative,
             ..self
         }
@@ -791,21 +803,21 @@ impl Rerun {
 
     /// Says whether somebody sees all commands. Then those that the script calls come with its reply.
     pub fn monitored(self, is_monitored: bool) -> Self {
-        Rerun {
+        CrossRangeScript {
             is_monitored,
             ..self
         }
     }
 
     /// Runs the script up to the first command that has no reply yet. `is_offloaded`: nobody waits for this thread.
-    pub fn go_on(&self, replies: &Replies, is_offloaded: bool) -> Progress {
+    pub fn go_on(&self, replies: &RecordedReplies, is_offloaded: bool) -> ScriptProgress {
         let progress =
             quarantine::evaluating(&self.args[1], || self.advance(replies, is_offloaded));
-        progress.unwrap_or_else(|| Progress::Exceeded(super::quarantined()))
+        progress.unwrap_or_else(|| ScriptProgress::Exceeded(super::quarantined()))
     }
 
-    fn advance(&self, replies: &Replies, is_offloaded: bool) -> Progress {
-        let Replies {
+    fn advance(&self, replies: &RecordedReplies, is_offloaded: bool) -> ScriptProgress {
+        let RecordedReplies {
             all,
             bytes,
             ticket,
@@ -813,15 +825,15 @@ impl Rerun {
         } = replies;
         // A speculative run is short, and its script would begin again if it were killed.
         let is_slow = is_offloaded || all.len() > SLOW_COMMANDS && !self.is_speculative;
-        let slow = is_slow.then(|| slow.get_or_init(Slow::new).0);
-        if slow.is_some_and(Since::is_killed) {
-            return Progress::Killed(reply::error(KILLED));
+        let slow = is_slow.then(|| slow.get_or_init(SlowScriptGuard::new).0);
+        if slow.is_some_and(SlowScriptStart::is_killed) {
+            return ScriptProgress::Killed(reply::error(KILLED));
         }
         if all.len() > COMMANDS_MAX {
-            return Progress::Exceeded(reply::error(TOO_MANY));
+            return ScriptProgress::Exceeded(reply::error(TOO_MANY));
         }
         if *bytes > REPLIES_BYTES_MAX {
-            return Progress::Exceeded(reply::error(
+            return ScriptProgress::Exceeded(reply::error(
                 "ERR a script may read 256 MiB from keys of several ranges; use a {hash tag}",
             ));
         }
@@ -831,7 +843,7 @@ impl Rerun {
         }
         let script = || {
             let (script, replies) = (self.clone(), all.clone());
-            move |pause: &Pause| script.run(&replies, is_offloaded, slow, Some(pause))
+            move |pause: &ScriptYielder| script.run(&replies, is_offloaded, slow, Some(pause))
         };
         match ticket
             .resume(all)
@@ -841,7 +853,7 @@ impl Rerun {
             None if is_offloaded || all.len() < COMMANDS_FEW => {
                 self.run(all, is_offloaded, slow, None)
             }
-            None => Progress::IsSlow,
+            None => ScriptProgress::IsSlow,
         }
     }
 
@@ -850,12 +862,12 @@ impl Rerun {
         &self,
         replies: &[Bytes],
         is_offloaded: bool,
-        slow: Option<Since>,
-        pause: Option<&Pause>,
-    ) -> Progress {
+        slow: Option<SlowScriptStart>,
+        pause: Option<&ScriptYielder>,
+    ) -> ScriptProgress {
         let asked = match asked(&self.args) {
             Ok(asked) => asked,
-            Err(refusal) => return Progress::Replies(refusal),
+            Err(refusal) => return ScriptProgress::Replies(refusal),
         };
         let steps = if is_offloaded {
             STEPS_AT_LEISURE
@@ -863,8 +875,8 @@ impl Rerun {
             STEPS_BESIDE_OTHERS
         };
         let is_read_only = self.is_read_only || asked.source.is_read_only;
-        let mut host = Replayed {
-            own: Own::new(
+        let mut host = ReplayHost {
+            own: ScriptContext::new(
                 &self.args,
                 &asked.source,
                 self.db,
@@ -877,10 +889,10 @@ impl Rerun {
             steps: (!self.is_speculative).then_some(steps),
             next: None,
         };
-        let start = Start {
+        let start = ScriptInput {
             keys: asked.keys,
             args: asked.args,
-            reply: Reply::new(self.protocol),
+            reply: ReplyWriter::new(self.protocol),
             steps,
             slow,
             seed: self.seed,
@@ -893,30 +905,30 @@ impl Rerun {
             None => on_own_stack(run),
         };
         match (ran, host.next) {
-            (Some(Ended::Replied(reply)), _) => {
-                Progress::Replies(messages::wrap(&host.own.into_messages(), reply))
+            (Some(ScriptOutcome::Replied(reply)), _) => {
+                ScriptProgress::Replies(messages::wrap(&host.own.into_messages(), reply))
             }
-            (Some(Ended::Abandoned), Some(next)) => next,
-            (Some(Ended::Killed), _) => Progress::Killed(reply::error(KILLED)),
-            (Some(Ended::Abandoned), None) => unreachable!("it was abandoned at a command"),
-            (None, _) if !is_offloaded => Progress::IsSlow,
-            (None, _) => Progress::Exceeded(reply::error(
+            (Some(ScriptOutcome::Abandoned), Some(next)) => next,
+            (Some(ScriptOutcome::Killed), _) => ScriptProgress::Killed(reply::error(KILLED)),
+            (Some(ScriptOutcome::Abandoned), None) => unreachable!("it was abandoned at a command"),
+            (None, _) if !is_offloaded => ScriptProgress::IsSlow,
+            (None, _) => ScriptProgress::Exceeded(reply::error(
                 "ERR the script computes for too long over keys of several ranges; use a {hash tag}",
             )),
         }
     }
 }
 
-struct Replayed<'a> {
-    own: Own,
+struct ReplayHost<'a> {
+    own: ScriptContext,
     replies: std::slice::Iter<'a, Bytes>,
-    pause: Option<&'a Pause>,
+    pause: Option<&'a ScriptYielder>,
     /// What the script may take between two commands on keys; `None` = it gets no more than it began with.
     steps: Option<u64>,
-    next: Option<Progress>,
+    next: Option<ScriptProgress>,
 }
 
-impl Host for Replayed<'_> {
+impl ScriptHost for ReplayHost<'_> {
     fn call(&mut self, args: Vec<Bytes>, resp3: bool) -> Bytes {
         let protocol = protocol_of(resp3);
         if let Ok(reply) = self.own.answer(&args, protocol) {
@@ -927,8 +939,8 @@ impl Host for Replayed<'_> {
             return reply.clone();
         }
         let db = self.own.db;
-        let next = Progress::Calls { protocol, db, args };
-        let wait = |pause: &Pause| interpreter::wait(|| pause.suspend(next.clone()));
+        let next = ScriptProgress::Calls { protocol, db, args };
+        let wait = |pause: &ScriptYielder| interpreter::wait(|| pause.suspend(next.clone()));
         if let Some(reply) = self.pause.and_then(wait) {
             return reply;
         }

@@ -1,7 +1,7 @@
 //! The library `cmsgpack`, as lua-cmsgpack 0.4.0 in Redis: MessagePack, with each number in the fewest bytes.
 
 use super::allowlist::work_on;
-use super::fault::{native, push_result, reserve, Arguments, Fault};
+use super::fault::{native, push_result, reserve, Arguments, LuaFunctionError};
 use super::interpreter::spend;
 use mlua::{Lua, MultiValue, Table, Value};
 
@@ -30,7 +30,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
-fn pack(lua: &Lua, args: Arguments<'_>) -> Result<mlua::LuaString, Fault> {
+fn pack(lua: &Lua, args: Arguments<'_>) -> Result<mlua::LuaString, LuaFunctionError> {
     if args.len() == 0 {
         return Err("bad argument #0 to 'pack' (MessagePack pack needs input.)".into());
     }
@@ -41,7 +41,7 @@ fn pack(lua: &Lua, args: Arguments<'_>) -> Result<mlua::LuaString, Fault> {
     Ok(lua.create_string(out)?)
 }
 
-fn encode(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), Fault> {
+fn encode(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), LuaFunctionError> {
     spend(1);
     let text = value.as_string();
     reserve(out, text.map_or(0, |text| text.as_bytes().len()))?;
@@ -126,7 +126,7 @@ fn encode_number(number: f64, out: &mut Vec<u8>) {
     }
 }
 
-fn encode_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), Fault> {
+fn encode_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), LuaFunctionError> {
     let (mut count, mut most, mut is_array) = (0, 0, true);
     for pair in table.pairs::<Value, Value>() {
         match pair?.0 {
@@ -159,7 +159,12 @@ fn encode_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), Fa
 
 /// Decodes up to `limit` values (0 = all) from the byte `from` on. With a limit, the first result says where the next value
 /// begins; -1 = there is none.
-fn unpack(lua: &Lua, args: &Arguments<'_>, limit: i64, from: i64) -> Result<MultiValue, Fault> {
+fn unpack(
+    lua: &Lua,
+    args: &Arguments<'_>,
+    limit: i64,
+    from: i64,
+) -> Result<MultiValue, LuaFunctionError> {
     let text = args.string(lua, 0)?;
     let text = text.as_bytes();
     if from < 0 || limit < 0 {
@@ -172,7 +177,7 @@ fn unpack(lua: &Lua, args: &Arguments<'_>, limit: i64, from: i64) -> Result<Mult
     if from as usize > length {
         return Err(format!("Start offset {from} greater than input length {length}.").into());
     }
-    let mut input = Input {
+    let mut input = MsgpackInput {
         text: &text,
         at: from as usize,
     };
@@ -191,41 +196,41 @@ fn unpack(lua: &Lua, args: &Arguments<'_>, limit: i64, from: i64) -> Result<Mult
     Ok(values.into())
 }
 
-struct Input<'a> {
+struct MsgpackInput<'a> {
     text: &'a [u8],
     at: usize,
 }
 
-impl Input<'_> {
-    fn take(&mut self, length: usize) -> Result<&[u8], Fault> {
+impl MsgpackInput<'_> {
+    fn take(&mut self, length: usize) -> Result<&[u8], LuaFunctionError> {
         let end = self.at.checked_add(length);
         let bytes = end.and_then(|end| self.text.get(self.at..end));
-        let bytes = bytes.ok_or(Fault::from(MISSING))?;
+        let bytes = bytes.ok_or(LuaFunctionError::from(MISSING))?;
         self.at += length;
         Ok(bytes)
     }
 
     /// An unsigned number of up to 8 bytes.
-    fn number(&mut self, length: usize) -> Result<u64, Fault> {
+    fn number(&mut self, length: usize) -> Result<u64, LuaFunctionError> {
         let bytes = self.take(length)?;
         Ok(bytes
             .iter()
             .fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 
-    fn signed(&mut self, length: usize) -> Result<Value, Fault> {
+    fn signed(&mut self, length: usize) -> Result<Value, LuaFunctionError> {
         let unused = 64 - 8 * length as u32;
         let number = (self.number(length)? << unused) as i64 >> unused;
         Ok(Value::Number(number as f64))
     }
 
-    fn text(&mut self, lua: &Lua, length: usize) -> Result<Value, Fault> {
+    fn text(&mut self, lua: &Lua, length: usize) -> Result<Value, LuaFunctionError> {
         let text = self.take(length)?;
         work_on(length / 8);
         Ok(Value::String(lua.create_string(text)?))
     }
 
-    fn value(&mut self, lua: &Lua, depth: usize) -> Result<Value, Fault> {
+    fn value(&mut self, lua: &Lua, depth: usize) -> Result<Value, LuaFunctionError> {
         spend(1);
         // Enough for all that `pack` makes, and shallow enough for any stack.
         if depth > 1000 {
@@ -264,7 +269,7 @@ impl Input<'_> {
         })
     }
 
-    fn array(&mut self, lua: &Lua, length: usize, depth: usize) -> Result<Value, Fault> {
+    fn array(&mut self, lua: &Lua, length: usize, depth: usize) -> Result<Value, LuaFunctionError> {
         let table = lua.create_table()?;
         for at in 1..=length {
             table.raw_set(at, self.value(lua, depth + 1)?)?;
@@ -272,7 +277,7 @@ impl Input<'_> {
         Ok(Value::Table(table))
     }
 
-    fn map(&mut self, lua: &Lua, length: usize, depth: usize) -> Result<Value, Fault> {
+    fn map(&mut self, lua: &Lua, length: usize, depth: usize) -> Result<Value, LuaFunctionError> {
         let table = lua.create_table()?;
         for _ in 0..length {
             let key = self.value(lua, depth + 1)?;

@@ -1,7 +1,7 @@
 //! The library `struct`: values as C structures, as in Roberto Ierusalimschy's library of that name, version 0.2.
 
 use super::allowlist::work_on;
-use super::fault::{native, push_result, reserve, Arguments, Fault};
+use super::fault::{native, push_result, reserve, Arguments, LuaFunctionError};
 use mlua::{Lua, MultiValue, Table, Value};
 
 /// The largest size of an integer, in bytes.
@@ -19,7 +19,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
 }
 
 /// A format, read option by option.
-struct Format<'a> {
+struct StructFormat<'a> {
     text: &'a [u8],
     at: usize,
     is_little: bool,
@@ -28,18 +28,18 @@ struct Format<'a> {
 
 /// One element of a structure.
 #[derive(Clone, Copy)]
-struct Field {
+struct StructField {
     option: u8,
     size: usize,
     /// Bytes before it, so that it is aligned.
     padding: usize,
 }
 
-impl<'a> Format<'a> {
+impl<'a> StructFormat<'a> {
     fn new(text: &'a [u8]) -> Self {
         // One option takes as long as so many bytes of a string.
         work_on(text.len() * 32);
-        Format {
+        StructFormat {
             text,
             at: 0,
             is_little: cfg!(target_endian = "little"),
@@ -47,7 +47,7 @@ impl<'a> Format<'a> {
         }
     }
 
-    fn number(&mut self, default: usize) -> Result<usize, Fault> {
+    fn number(&mut self, default: usize) -> Result<usize, LuaFunctionError> {
         let digits = self.text[self.at..]
             .iter()
             .take_while(|b| b.is_ascii_digit())
@@ -61,10 +61,10 @@ impl<'a> Format<'a> {
             .ok()
             .and_then(|text| text.parse().ok());
         let number = number.filter(|number| *number <= i32::MAX as usize);
-        number.ok_or(Fault::from("integral size overflow"))
+        number.ok_or(LuaFunctionError::from("integral size overflow"))
     }
 
-    fn integer(&mut self, default: usize) -> Result<usize, Fault> {
+    fn integer(&mut self, default: usize) -> Result<usize, LuaFunctionError> {
         let size = self.number(default)?;
         if size > INTEGER_MAX {
             let why = format!("integral size {size} is larger than limit of {INTEGER_MAX}");
@@ -74,7 +74,11 @@ impl<'a> Format<'a> {
     }
 
     /// The next element, which would begin at `offset`.
-    fn next(&mut self, args: &Arguments<'_>, offset: usize) -> Result<Option<Field>, Fault> {
+    fn next(
+        &mut self,
+        args: &Arguments<'_>,
+        offset: usize,
+    ) -> Result<Option<StructField>, LuaFunctionError> {
         while let Some(option) = self.text.get(self.at).copied() {
             self.at += 1;
             let size = match option {
@@ -108,7 +112,7 @@ impl<'a> Format<'a> {
                 _ => size.min(self.align).max(1),
             };
             let padding = (align - offset % align) % align;
-            return Ok(Some(Field {
+            return Ok(Some(StructField {
                 option,
                 size,
                 padding,
@@ -118,10 +122,10 @@ impl<'a> Format<'a> {
     }
 }
 
-fn pack(lua: &Lua, args: Arguments<'_>) -> Result<mlua::LuaString, Fault> {
+fn pack(lua: &Lua, args: Arguments<'_>) -> Result<mlua::LuaString, LuaFunctionError> {
     let text = args.string(lua, 0)?;
     let text = text.as_bytes();
-    let mut format = Format::new(&text);
+    let mut format = StructFormat::new(&text);
     let (mut out, mut index) = (Vec::new(), 1);
     while let Some(field) = format.next(&args, out.len())? {
         out.resize(out.len() + field.padding, 0);
@@ -188,7 +192,7 @@ fn put(out: &mut Vec<u8>, bytes: &[u8], is_little: bool) {
     }
 }
 
-fn unpack(lua: &Lua, args: Arguments<'_>) -> Result<MultiValue, Fault> {
+fn unpack(lua: &Lua, args: Arguments<'_>) -> Result<MultiValue, LuaFunctionError> {
     let text = args.string(lua, 0)?;
     let data = args.string(lua, 1)?;
     let (text, data) = (text.as_bytes(), data.as_bytes());
@@ -198,7 +202,7 @@ fn unpack(lua: &Lua, args: Arguments<'_>) -> Result<MultiValue, Fault> {
         return Err(args.bad(2, "offset must be 1 or greater"));
     }
     let mut at = from as usize - 1;
-    let mut format = Format::new(&text);
+    let mut format = StructFormat::new(&text);
     let mut values = Vec::new();
     while let Some(field) = format.next(&args, at)? {
         at = at.checked_add(field.padding).ok_or_else(too_short)?;
@@ -226,7 +230,7 @@ fn unpack(lua: &Lua, args: Arguments<'_>) -> Result<MultiValue, Fault> {
             b's' => {
                 let end = memchr::memchr(0, &data[at..]);
                 work_on(end.unwrap_or(data.len() - at) / 8);
-                let end = end.ok_or(Fault::from("unfinished string in data"))?;
+                let end = end.ok_or(LuaFunctionError::from("unfinished string in data"))?;
                 let value = lua.create_string(&data[at..at + end])?;
                 at += end + 1;
                 Value::String(value)
@@ -264,10 +268,10 @@ fn integer(bytes: &[u8], is_signed: bool) -> Value {
     Value::Integer((bits << unused) as i64 >> unused)
 }
 
-fn size(lua: &Lua, args: Arguments<'_>) -> Result<i64, Fault> {
+fn size(lua: &Lua, args: Arguments<'_>) -> Result<i64, LuaFunctionError> {
     let text = args.string(lua, 0)?;
     let text = text.as_bytes();
-    let mut format = Format::new(&text);
+    let mut format = StructFormat::new(&text);
     let mut at = 0usize;
     while let Some(field) = format.next(&args, at)? {
         if field.option == b's' || field.option == b'c' && field.size == 0 {

@@ -8,7 +8,7 @@
 
 use super::allowlist::work_on;
 use super::interpreter::{work, WORK_PER_STEP};
-use super::metering::{Checked, Stack};
+use super::metering::{CostCheckResult, LuaStack};
 use std::cell::Cell;
 
 /// Frames that a search may need, one for each repetition or capture that is being tried.
@@ -22,7 +22,7 @@ const REPLACED_BYTES_MAX: usize = 1 << 30;
 
 /// Why a search ends early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stop {
+enum MatchError {
     /// It needs too many frames.
     TooComplex,
     /// The pattern is wrong.
@@ -31,7 +31,7 @@ enum Stop {
 
 /// The matches that a function looks for.
 #[derive(Clone, Copy)]
-struct Wanted {
+struct MatchRequest {
     /// The offset in the text at which the search begins.
     from: usize,
     matches: usize,
@@ -40,7 +40,7 @@ struct Wanted {
 }
 
 /// The check of `string.find`.
-pub fn find(stack: &Stack) -> Checked {
+pub fn find(stack: &LuaStack) -> CostCheckResult {
     let (Some(text), Some(pattern)) = (stack.text(1), stack.text(2)) else {
         return Ok(());
     };
@@ -65,11 +65,11 @@ pub fn find(stack: &Stack) -> Checked {
 }
 
 /// The check of `string.match`.
-pub fn first(stack: &Stack) -> Checked {
+pub fn first(stack: &LuaStack) -> CostCheckResult {
     let (Some(text), Some(pattern)) = (stack.text(1), stack.text(2)) else {
         return Ok(());
     };
-    let wanted = Wanted {
+    let wanted = MatchRequest {
         from: start(stack, text),
         matches: 1,
         may_anchor: true,
@@ -78,10 +78,10 @@ pub fn first(stack: &Stack) -> Checked {
 }
 
 /// The check of the iterator of `string.gmatch`. Its upvalues are the text, the pattern and the offset.
-pub fn next(stack: &Stack) -> Checked {
-    let text = |number| stack.text(Stack::upvalue(number)).unwrap_or_default();
-    let wanted = Wanted {
-        from: stack.integer(Stack::upvalue(3)).unwrap_or(0) as usize,
+pub fn next(stack: &LuaStack) -> CostCheckResult {
+    let text = |number| stack.text(LuaStack::upvalue(number)).unwrap_or_default();
+    let wanted = MatchRequest {
+        from: stack.integer(LuaStack::upvalue(3)).unwrap_or(0) as usize,
         matches: 1,
         may_anchor: false,
     };
@@ -89,11 +89,11 @@ pub fn next(stack: &Stack) -> Checked {
 }
 
 /// The check of `string.gsub`.
-pub fn gsub(stack: &Stack) -> Checked {
+pub fn gsub(stack: &LuaStack) -> CostCheckResult {
     let (Some(text), Some(pattern)) = (stack.text(1), stack.text(2)) else {
         return Ok(());
     };
-    let wanted = Wanted {
+    let wanted = MatchRequest {
         from: 0,
         matches: stack
             .int(4)
@@ -111,7 +111,7 @@ pub fn gsub(stack: &Stack) -> Checked {
 }
 
 /// The offset that the third argument gives. It counts from 1, or from the end.
-fn start(stack: &Stack, text: &[u8]) -> usize {
+fn start(stack: &LuaStack, text: &[u8]) -> usize {
     let (from, length) = (stack.integer(3).unwrap_or(1), text.len() as i64);
     let from = if from < 0 { length + from } else { from - 1 };
     from.clamp(0, length) as usize
@@ -123,7 +123,7 @@ fn until_zero(pattern: &[u8]) -> &[u8] {
     &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())]
 }
 
-type Found = Result<Option<usize>, Stop>;
+type MatchResult = Result<Option<usize>, MatchError>;
 
 #[derive(Clone, Copy)]
 struct Capture {
@@ -134,7 +134,7 @@ struct Capture {
     is_position: bool,
 }
 
-struct Search<'a> {
+struct PatternMatcher<'a> {
     text: &'a [u8],
     pattern: &'a [u8],
     captures: Vec<Capture>,
@@ -144,10 +144,14 @@ struct Search<'a> {
 }
 
 /// Makes the search, and counts its work. Returns the number of matches.
-fn search(text: &[u8], pattern: &[u8], wanted: Wanted) -> Result<usize, &'static std::ffi::CStr> {
+fn search(
+    text: &[u8],
+    pattern: &[u8],
+    wanted: MatchRequest,
+) -> Result<usize, &'static std::ffi::CStr> {
     let pattern = until_zero(pattern);
     let is_anchored = wanted.may_anchor && pattern.first() == Some(&b'^');
-    let mut search = Search {
+    let mut search = PatternMatcher {
         text,
         pattern,
         captures: Vec::new(),
@@ -159,8 +163,8 @@ fn search(text: &[u8], pattern: &[u8], wanted: Wanted) -> Result<usize, &'static
         search.captures.clear();
         let found = match search.matches(at, usize::from(is_anchored)) {
             Ok(found) => found,
-            Err(Stop::TooComplex) => return Err(c"pattern too complex"),
-            Err(Stop::Wrong) => break,
+            Err(MatchError::TooComplex) => return Err(c"pattern too complex"),
+            Err(MatchError::Wrong) => break,
         };
         matches += usize::from(found.is_some());
         at = found.filter(|end| *end > at).unwrap_or(at + 1);
@@ -172,7 +176,7 @@ fn search(text: &[u8], pattern: &[u8], wanted: Wanted) -> Result<usize, &'static
     Ok(matches)
 }
 
-impl Search<'_> {
+impl PatternMatcher<'_> {
     /// Counts one comparison with so many bytes of the pattern or of a capture.
     fn count(&self, bytes: usize) {
         let comparisons = self.comparisons.get() + 1 + (bytes / SET_BYTES_PER_WORK) as u64;
@@ -183,9 +187,9 @@ impl Search<'_> {
     }
 
     /// Where the rest of the pattern, from `p` on, stops to match the text from `at` on.
-    fn matches(&mut self, at: usize, p: usize) -> Found {
+    fn matches(&mut self, at: usize, p: usize) -> MatchResult {
         if self.depth == DEPTH_MAX {
-            return Err(Stop::TooComplex);
+            return Err(MatchError::TooComplex);
         }
         self.count(0);
         self.depth += 1;
@@ -194,7 +198,7 @@ impl Search<'_> {
         found
     }
 
-    fn matches_here(&mut self, mut at: usize, mut p: usize) -> Found {
+    fn matches_here(&mut self, mut at: usize, mut p: usize) -> MatchResult {
         loop {
             let next = self.pattern.get(p + 1);
             match self.pattern.get(p) {
@@ -214,7 +218,7 @@ impl Search<'_> {
                 Some(b'%') if next == Some(&b'f') => {
                     let set = p + 2;
                     if self.pattern.get(set) != Some(&b'[') {
-                        return Err(Stop::Wrong);
+                        return Err(MatchError::Wrong);
                     }
                     let end = self.end_of_item(set)?;
                     self.count(end - set);
@@ -257,7 +261,7 @@ impl Search<'_> {
     }
 
     /// As many repetitions as possible, then fewer.
-    fn most(&mut self, at: usize, p: usize, end: usize) -> Found {
+    fn most(&mut self, at: usize, p: usize, end: usize) -> MatchResult {
         let mut count = 0;
         while self.fits_at(at + count, p, end) {
             count += 1;
@@ -271,7 +275,7 @@ impl Search<'_> {
     }
 
     /// As few repetitions as possible, then more.
-    fn least(&mut self, mut at: usize, p: usize, end: usize) -> Found {
+    fn least(&mut self, mut at: usize, p: usize, end: usize) -> MatchResult {
         loop {
             if let Some(found) = self.matches(at, end + 1)? {
                 return Ok(Some(found));
@@ -283,7 +287,7 @@ impl Search<'_> {
         }
     }
 
-    fn open(&mut self, at: usize, p: usize, is_position: bool) -> Found {
+    fn open(&mut self, at: usize, p: usize, is_position: bool) -> MatchResult {
         self.captures.push(Capture {
             start: at,
             length: is_position.then_some(0),
@@ -296,9 +300,9 @@ impl Search<'_> {
         Ok(found)
     }
 
-    fn close(&mut self, at: usize, p: usize) -> Found {
+    fn close(&mut self, at: usize, p: usize) -> MatchResult {
         let open = self.captures.iter().rposition(|c| c.length.is_none());
-        let open = open.ok_or(Stop::Wrong)?;
+        let open = open.ok_or(MatchError::Wrong)?;
         self.captures[open].length = Some(at - self.captures[open].start);
         let found = self.matches(at, p)?;
         if found.is_none() {
@@ -308,9 +312,9 @@ impl Search<'_> {
     }
 
     /// `%b`: from an opening character to the one that closes it.
-    fn balance(&mut self, at: usize, p: usize) -> Found {
+    fn balance(&mut self, at: usize, p: usize) -> MatchResult {
         let [open, close, ..] = self.pattern[p..] else {
-            return Err(Stop::Wrong);
+            return Err(MatchError::Wrong);
         };
         if self.text.get(at) != Some(&open) {
             return Ok(None);
@@ -332,11 +336,11 @@ impl Search<'_> {
     }
 
     /// `%1` to `%9`: what a capture has matched.
-    fn again(&mut self, at: usize, digit: u8) -> Found {
+    fn again(&mut self, at: usize, digit: u8) -> MatchResult {
         let capture = usize::from(digit - b'0').checked_sub(1);
         let capture = capture.and_then(|index| self.captures.get(index));
-        let capture = capture.ok_or(Stop::Wrong)?;
-        let length = capture.length.ok_or(Stop::Wrong)?;
+        let capture = capture.ok_or(MatchError::Wrong)?;
+        let length = capture.length.ok_or(MatchError::Wrong)?;
         if capture.is_position {
             return Ok(None);
         }
@@ -346,8 +350,8 @@ impl Search<'_> {
     }
 
     /// The end of the single character, class or set at `p`.
-    fn end_of_item(&self, p: usize) -> Result<usize, Stop> {
-        let byte = |at: usize| self.pattern.get(at).copied().ok_or(Stop::Wrong);
+    fn end_of_item(&self, p: usize) -> Result<usize, MatchError> {
+        let byte = |at: usize| self.pattern.get(at).copied().ok_or(MatchError::Wrong);
         match byte(p)? {
             b'%' => byte(p + 1).map(|_| p + 2),
             b'[' => {
@@ -447,7 +451,7 @@ mod tests {
                 let find = lua.load("local _, last = string.find(...) return last");
                 find.call((text.as_str(), format!("^{pattern}")))
             });
-            let mut search = Search {
+            let mut search = PatternMatcher {
                 text: text.as_bytes(),
                 pattern: pattern.as_bytes(),
                 captures: Vec::new(),

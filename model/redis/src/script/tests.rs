@@ -138,8 +138,8 @@ fn those_who_monitor_see_what_a_script_calls() {
     let shown = |reply: Bytes| {
         let (heard, _) = messages::unwrap(reply).expect("a reply");
         let lines = heard.into_iter().filter_map(|message| match message {
-            Message::Called(command) => {
-                let Command { db, args, .. } = decode_command(&command).expect("a command");
+            ScriptMessage::Called(command) => {
+                let DecodedCommand { db, args, .. } = decode_command(&command).expect("a command");
                 let line = String::from_utf8_lossy(&args.join(&b' ')).into_owned();
                 Some(format!("{db} {line}"))
             }
@@ -288,15 +288,15 @@ fn the_router_can_run_a_script_step_by_step() {
         |script: &str| ["EVAL", script, "1", "a", "b"].map(|arg| Bytes::from(arg.to_owned()));
     let script = "local n = redis.call('incr', KEYS[1]) redis.call('select', 3) \
                   redis.call('publish', 'c', n) return {n, redis.call('get', ARGV[1])}";
-    let rerun = Rerun::new(
+    let rerun = CrossRangeScript::new(
         Protocol::Resp2,
         Database::new(0),
         args(script).to_vec(),
         5,
         1,
     );
-    let mut replies = Replies::default();
-    let calls = |db, line: &str| Progress::Calls {
+    let mut replies = RecordedReplies::default();
+    let calls = |db, line: &str| ScriptProgress::Calls {
         protocol: Protocol::Resp2,
         db: Database::new(db),
         args: line.split(' ').map(|word| word.to_owned().into()).collect(),
@@ -305,7 +305,7 @@ fn the_router_can_run_a_script_step_by_step() {
     replies.push(Bytes::from(":7\r\n"));
     assert_eq!(rerun.go_on(&replies, false), calls(3, "get b"));
     replies.push(Bytes::from("$1\r\nx\r\n"));
-    let Progress::Replies(reply) = rerun.go_on(&replies, false) else {
+    let ScriptProgress::Replies(reply) = rerun.go_on(&replies, false) else {
         panic!("it has all replies");
     };
     let (sent, reply) = messages::unwrap(reply).unwrap();
@@ -313,23 +313,26 @@ fn the_router_can_run_a_script_step_by_step() {
         (sent.len(), &reply[..]),
         (1, &b"*2\r\n:7\r\n$1\r\nx\r\n"[..])
     );
-    let endless = Rerun::new(
+    let endless = CrossRangeScript::new(
         Protocol::Resp2,
         Database::new(0),
         args("while true do end").to_vec(),
         5,
         1,
     );
-    assert_eq!(endless.go_on(&Replies::default(), false), Progress::IsSlow);
+    assert_eq!(
+        endless.go_on(&RecordedReplies::default(), false),
+        ScriptProgress::IsSlow
+    );
     assert!(matches!(
-        endless.go_on(&Replies::default(), true),
-        Progress::Exceeded(_)
+        endless.go_on(&RecordedReplies::default(), true),
+        ScriptProgress::Exceeded(_)
     ));
 }
 
-fn over_ranges(script: &str, seed: u64) -> Rerun {
+fn over_ranges(script: &str, seed: u64) -> CrossRangeScript {
     let args = ["EVAL", script, "0"].map(|arg| Bytes::from(arg.to_owned()));
-    Rerun::new(
+    CrossRangeScript::new(
         Protocol::Resp2,
         Database::new(0),
         args.to_vec(),
@@ -341,9 +344,9 @@ fn over_ranges(script: &str, seed: u64) -> Rerun {
 #[test]
 fn the_replies_that_the_router_keeps_are_bounded() {
     let script = over_ranges("while true do redis.call('get', 'k') end", 1);
-    let (mut replies, value) = (Replies::default(), reply::bulk(&vec![0; 1 << 20]));
+    let (mut replies, value) = (RecordedReplies::default(), reply::bulk(&vec![0; 1 << 20]));
     (0..256).for_each(|_| replies.push(value.clone()));
-    let Progress::Exceeded(error) = script.go_on(&replies, true) else {
+    let ScriptProgress::Exceeded(error) = script.go_on(&replies, true) else {
         panic!("it goes on");
     };
     assert!(error.starts_with(b"-ERR a script may read 256 MiB"));
@@ -355,7 +358,7 @@ fn suspended_scripts_do_what_they_do_from_the_start() {
     let script = "local all = {} for i = 1, 20 do redis.setresp(math.random(2, 3)) \
                   local ok, n = pcall(redis.call, 'incr', math.random(1000)) all[i] = n end \
                   table.sort(all, function(a, b) redis.call('get', a) return a > b end) return all";
-    let begin = |seed| (over_ranges(script, seed), Replies::default());
+    let begin = |seed| (over_ranges(script, seed), RecordedReplies::default());
     let mut scripts: Vec<_> = (1..20).map(begin).collect();
     let (mut turn, mut ended) = (0, 0);
     while !scripts.is_empty() {
@@ -369,8 +372,8 @@ fn suspended_scripts_do_what_they_do_from_the_start() {
             };
             assert_eq!(progress, script.run(&replies.all, false, None, None));
             replies.push(reply::int(turn));
-            ended += usize::from(matches!(progress, Progress::Replies(_)));
-            matches!(progress, Progress::Calls { .. }) && turn % 250 != 0
+            ended += usize::from(matches!(progress, ScriptProgress::Replies(_)));
+            matches!(progress, ScriptProgress::Calls { .. }) && turn % 250 != 0
         });
     }
     assert!(ended > 8, "{ended} scripts came to their end");
@@ -379,11 +382,11 @@ fn suspended_scripts_do_what_they_do_from_the_start() {
 #[test]
 fn a_script_over_ranges_reads_each_reply_once() {
     let script = "local n = 0 for i = 1, 100 do n = n + redis.call('incr', i) end return n";
-    let (script, mut replies) = (over_ranges(script, 1), Replies::default());
+    let (script, mut replies) = (over_ranges(script, 1), RecordedReplies::default());
     for _ in 0..100 {
         assert!(matches!(
             script.go_on(&replies, false),
-            Progress::Calls { .. }
+            ScriptProgress::Calls { .. }
         ));
         // A script that started again would see these.
         replies.all.fill(reply::int(0));
@@ -391,14 +394,14 @@ fn a_script_over_ranges_reads_each_reply_once() {
     }
     assert_eq!(
         script.go_on(&replies, false),
-        Progress::Replies(reply::int(100))
+        ScriptProgress::Replies(reply::int(100))
     );
 }
 
 #[test]
 fn a_script_over_ranges_saves_up_no_steps() {
     let script = "for i = 1, 100 do redis.call('incr', i) end for i = 1, 1e7 do end";
-    let (script, mut replies) = (over_ranges(script, 1), Replies::default());
+    let (script, mut replies) = (over_ranges(script, 1), RecordedReplies::default());
     (0..100).for_each(|_| replies.push(reply::int(1)));
-    assert_eq!(script.go_on(&replies, false), Progress::IsSlow);
+    assert_eq!(script.go_on(&replies, false), ScriptProgress::IsSlow);
 }

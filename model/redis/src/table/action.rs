@@ -1,27 +1,27 @@
-//! What the router does for a command. Each row of the table names one [`Action`].
+//! What the router does for a command. Each row of the table names one [`RouterAction`].
 //!
 //! The router's handlers lie in another crate, so a row can't name a function there. It names a variant instead, and the
 //! router has one `match` without a default arm for each family. So a command without a handler does not compile.
 
-use super::spec::Scope;
+use super::spec::CommandScope;
 
 /// The router's way of handling a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Action {
+pub enum RouterAction {
     /// The router sends the command to the ranges of its keys.
     Forward,
     /// As `Forward`, for `GET`. A short string takes the fast path, and a large one is fetched in chunks.
     Get,
     /// The session answers at once.
-    Local(Local),
+    Local(LocalCommand),
     /// The session answers at once, as a Redis would that keeps its files and replicas by itself.
     Server(ServerCommand),
     /// The command builds or ends the connection's transaction.
-    Multi(Multi),
+    Multi(TransactionCommand),
     /// The command begins or ends subscriptions.
-    Subscription(Subscription),
+    Subscription(SubscriptionCommand),
     /// The session asks all nodes.
-    Broadcast(Broadcast),
+    Broadcast(BroadcastCommand),
     /// The process carries the command out, with the help of other stores.
     Node(NodeCommand),
     /// The router scans the keyspace, range by range.
@@ -31,7 +31,7 @@ pub enum Action {
 /// Commands about the connection or its frontend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // A variant has the name of its command.
-pub enum Local {
+pub enum LocalCommand {
     Acl,
     Auth,
     Client,
@@ -75,7 +75,7 @@ pub enum ServerCommand {
 /// Commands of transactions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // A variant has the name of its command.
-pub enum Multi {
+pub enum TransactionCommand {
     /// `MULTI`.
     Begin,
     Discard,
@@ -86,16 +86,16 @@ pub enum Multi {
 
 /// `SUBSCRIBE` and its relatives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Subscription {
+pub enum SubscriptionCommand {
     /// Subscribes to the names in the arguments.
-    Start(Space),
+    Start(ChannelKind),
     /// Ends the subscriptions to the names in the arguments, or all of this kind.
-    End(Space),
+    End(ChannelKind),
 }
 
 /// Kinds of names that clients subscribe to, each with a name space of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Space {
+pub enum ChannelKind {
     /// Channels: `SUBSCRIBE`, `PUBLISH`.
     Channel,
     /// Glob patterns of channels: `PSUBSCRIBE`.
@@ -104,22 +104,26 @@ pub enum Space {
     Shard,
 }
 
-impl Space {
+impl ChannelKind {
     /// All of them.
-    pub const ALL: [Space; 3] = [Space::Channel, Space::Pattern, Space::Shard];
+    pub const ALL: [ChannelKind; 3] = [
+        ChannelKind::Channel,
+        ChannelKind::Pattern,
+        ChannelKind::Shard,
+    ];
 }
 
 /// Commands that concern all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Broadcast {
+pub enum BroadcastCommand {
     /// `CLIENT KILL`, `PAUSE`, `UNBLOCK` and `UNPAUSE`.
     Clients,
     /// `CLIENT TRACKING` and `MONITOR`. The session answers, and then tells all nodes what this one wants to hear.
-    Listen(Local),
+    Listen(LocalCommand),
     /// `FUNCTION KILL`.
     KillFunction,
     /// `PUBLISH` and `SPUBLISH`.
-    Publish(Space),
+    Publish(ChannelKind),
     /// `PUBSUB`.
     Subscribers,
     /// `SCRIPT`.
@@ -138,7 +142,7 @@ pub enum NodeCommand {
     Function,
     Migrate,
     Save,
-    Search(Search),
+    Search(SearchCommand),
     Shutdown,
     Sync,
     /// `WAIT` and `WAITAOF`.
@@ -148,7 +152,7 @@ pub enum NodeCommand {
 /// The commands `FT.*`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // A variant has the name of its command.
-pub enum Search {
+pub enum SearchCommand {
     Aggregate,
     AliasAdd,
     AliasDel,
@@ -176,23 +180,25 @@ pub enum KeyspaceCommand {
     Scan,
 }
 
-impl Action {
+impl RouterAction {
     /// Which part of the system answers.
-    pub const fn scope(self) -> Scope {
+    pub const fn scope(self) -> CommandScope {
         match self {
-            Action::Forward | Action::Get | Action::Multi(Multi::Watch) => Scope::Data,
-            Action::Local(_)
-            | Action::Server(_)
-            | Action::Multi(_)
-            | Action::Subscription(_)
-            | Action::Broadcast(_) => Scope::Connection,
-            Action::Node(_) => Scope::Node,
-            Action::Keyspace(_) => Scope::Keyspace,
+            RouterAction::Forward
+            | RouterAction::Get
+            | RouterAction::Multi(TransactionCommand::Watch) => CommandScope::Data,
+            RouterAction::Local(_)
+            | RouterAction::Server(_)
+            | RouterAction::Multi(_)
+            | RouterAction::Subscription(_)
+            | RouterAction::Broadcast(_) => CommandScope::Connection,
+            RouterAction::Node(_) => CommandScope::Node,
+            RouterAction::Keyspace(_) => CommandScope::Keyspace,
         }
     }
 
     /// Whether it is `PUBLISH` or `SPUBLISH`.
     pub fn publishes(self) -> bool {
-        matches!(self, Action::Broadcast(Broadcast::Publish(_)))
+        matches!(self, RouterAction::Broadcast(BroadcastCommand::Publish(_)))
     }
 }

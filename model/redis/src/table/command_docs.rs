@@ -3,15 +3,15 @@
 //! The shape of the replies is documented under `COMMAND`, `COMMAND INFO` and `COMMAND DOCS`.
 //! Left out on purpose: tips, and the grammar of arguments.
 
-use super::key_specs::{self, Begin, Find, KeySpec, Movable};
-use super::spec::{self, Flags, Group, Spec};
+use super::key_specs::{self, BeginSearch, FindKeys, KeySpec, MovableKeys};
+use super::spec::{self, CommandFlags, CommandGroup, CommandSpec};
 use super::subcommands::{self, Subcommand};
-use crate::call::Outcome;
+use crate::call::CommandResult;
 use crate::codec::Protocol;
 use crate::error::CommandError;
 use crate::glob;
 use crate::number::parse_int;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -45,7 +45,7 @@ pub fn command(args: &[Bytes], protocol: Protocol) -> Bytes {
     outcome.unwrap_or_else(|error| error.to_reply())
 }
 
-fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> Outcome {
+fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> CommandResult {
     let lower = subcommand.to_ascii_lowercase();
     match &lower[..] {
         b"count" => Ok(reply::int(spec::all().len() as i64)),
@@ -53,12 +53,12 @@ fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> Outcome {
         b"getkeys" | b"getkeysandflags" => getkeys(rest, protocol, lower.ends_with(b"flags")),
         b"info" if rest.is_empty() => Ok(describe_all(protocol)),
         b"info" => {
-            let mut reply = Reply::new(protocol);
+            let mut reply = ReplyWriter::new(protocol);
             reply.array(rest.len());
             for name in rest {
-                match Named::find(name) {
-                    Some(Named::Command(spec)) => describe(&mut reply, spec),
-                    Some(Named::Subcommand(spec, sub)) => describe_sub(&mut reply, spec, sub),
+                match DocsEntry::find(name) {
+                    Some(DocsEntry::Command(spec)) => describe(&mut reply, spec),
+                    Some(DocsEntry::Subcommand(spec, sub)) => describe_sub(&mut reply, spec, sub),
                     None => {
                         reply.nil();
                     }
@@ -73,40 +73,40 @@ fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> Outcome {
 }
 
 /// The command or subcommand that a name stands for.
-enum Named {
-    Command(&'static Spec),
-    Subcommand(&'static Spec, &'static Subcommand),
+enum DocsEntry {
+    Command(&'static CommandSpec),
+    Subcommand(&'static CommandSpec, &'static Subcommand),
 }
 
-impl Named {
-    fn find(name: &[u8]) -> Option<Named> {
+impl DocsEntry {
+    fn find(name: &[u8]) -> Option<DocsEntry> {
         let Some(bar) = name.iter().position(|b| *b == b'|') else {
-            return spec::lookup(name).map(Named::Command);
+            return spec::lookup(name).map(DocsEntry::Command);
         };
         let spec = spec::lookup(&name[..bar])?;
-        subcommands::lookup(name).map(|sub| Named::Subcommand(spec, sub))
+        subcommands::lookup(name).map(|sub| DocsEntry::Subcommand(spec, sub))
     }
 
     /// All commands, each followed by its subcommands.
-    fn all() -> impl Iterator<Item = Named> {
+    fn all() -> impl Iterator<Item = DocsEntry> {
         spec::all().iter().flat_map(|spec| {
             let subs = subcommands::all_of(spec).iter();
-            std::iter::once(Named::Command(spec))
-                .chain(subs.map(|sub| Named::Subcommand(spec, sub)))
+            std::iter::once(DocsEntry::Command(spec))
+                .chain(subs.map(|sub| DocsEntry::Subcommand(spec, sub)))
         })
     }
 
     fn name(&self) -> &'static str {
         match self {
-            Named::Command(spec) => spec.name,
-            Named::Subcommand(_, sub) => sub.name,
+            DocsEntry::Command(spec) => spec.name,
+            DocsEntry::Subcommand(_, sub) => sub.name,
         }
     }
 
     fn categories(&self) -> Vec<&'static str> {
         match self {
-            Named::Command(spec) => categories(spec, shown_flags(spec)),
-            Named::Subcommand(spec, sub) => categories(spec, sub.flags),
+            DocsEntry::Command(spec) => categories(spec, shown_flags(spec)),
+            DocsEntry::Subcommand(spec, sub) => categories(spec, sub.flags),
         }
     }
 }
@@ -140,12 +140,12 @@ pub const CATEGORIES: &[&str] = &[
 
 /// The names of the commands and subcommands in a category.
 pub fn in_category(category: &[u8]) -> Vec<&'static str> {
-    let is_in = |named: &Named| {
+    let is_in = |named: &DocsEntry| {
         let categories = named.categories();
         let mut categories = categories.iter();
         categories.any(|c| category.eq_ignore_ascii_case(c.as_bytes()))
     };
-    let found = Named::all().filter(is_in);
+    let found = DocsEntry::all().filter(is_in);
     found.map(|named| named.name()).collect()
 }
 
@@ -159,7 +159,7 @@ pub(crate) fn is_in_category(name: &str, index: usize) -> bool {
 }
 
 fn describe_all(protocol: Protocol) -> Bytes {
-    let mut reply = Reply::with_capacity(protocol, 64 * 1024);
+    let mut reply = ReplyWriter::with_capacity(protocol, 64 * 1024);
     reply.array(spec::all().len());
     for spec in spec::all() {
         describe(&mut reply, spec);
@@ -168,17 +168,18 @@ fn describe_all(protocol: Protocol) -> Bytes {
 }
 
 /// The flags of a command. Those of a container are its subcommands' affair.
-fn shown_flags(spec: &Spec) -> Flags {
-    if spec.flags.contains(Flags::CONTAINER) && !spec.flags.contains(Flags::OWN_FLAGS) {
-        return Flags::NONE;
+fn shown_flags(spec: &CommandSpec) -> CommandFlags {
+    if spec.flags.contains(CommandFlags::CONTAINER) && !spec.flags.contains(CommandFlags::OWN_FLAGS)
+    {
+        return CommandFlags::NONE;
     }
     spec.flags
 }
 
-fn describe(reply: &mut Reply, spec: &Spec) {
+fn describe(reply: &mut ReplyWriter, spec: &CommandSpec) {
     let flags = shown_flags(spec);
     begin_description(reply, spec.name, spec.arity, flags);
-    let is_container = spec.flags.contains(Flags::CONTAINER);
+    let is_container = spec.flags.contains(CommandFlags::CONTAINER);
     if is_container {
         reply.int(0).int(0).int(0);
     } else {
@@ -201,13 +202,13 @@ fn describe(reply: &mut Reply, spec: &Spec) {
     }
 }
 
-fn describe_sub(reply: &mut Reply, spec: &Spec, sub: &Subcommand) {
+fn describe_sub(reply: &mut ReplyWriter, spec: &CommandSpec, sub: &Subcommand) {
     begin_description(reply, sub.name, sub.arity, sub.flags);
     let keys = if let Some(uses) = sub.key {
         reply.int(2).int(2).int(1);
         vec![KeySpec {
             uses,
-            begin: Begin::Index(2),
+            begin: BeginSearch::Index(2),
             find: key_specs::ONE,
         }]
     } else {
@@ -219,9 +220,9 @@ fn describe_sub(reply: &mut Reply, spec: &Spec, sub: &Subcommand) {
     reply.set(0);
 }
 
-fn begin_description(reply: &mut Reply, name: &str, arity: i8, flags: Flags) {
+fn begin_description(reply: &mut ReplyWriter, name: &str, arity: i8, flags: CommandFlags) {
     reply.array(10).bulk(name.as_bytes()).int(i64::from(arity));
-    let flags: Vec<_> = Flags::NAMES
+    let flags: Vec<_> = CommandFlags::NAMES
         .iter()
         .filter(|(flag, _)| flags.contains(*flag))
         .collect();
@@ -232,7 +233,7 @@ fn begin_description(reply: &mut Reply, name: &str, arity: i8, flags: Flags) {
 }
 
 /// The categories, and no tips: a command on the whole keyspace needs no more than one node.
-fn describe_categories(reply: &mut Reply, spec: &Spec, flags: Flags) {
+fn describe_categories(reply: &mut ReplyWriter, spec: &CommandSpec, flags: CommandFlags) {
     let categories = categories(spec, flags);
     reply.set(categories.len());
     for category in categories {
@@ -242,48 +243,48 @@ fn describe_categories(reply: &mut Reply, spec: &Spec, flags: Flags) {
 }
 
 /// Where keys begin, and how to find the others.
-fn describe_keys(reply: &mut Reply, keys: &[KeySpec]) {
+fn describe_keys(reply: &mut ReplyWriter, keys: &[KeySpec]) {
     reply.set(keys.len());
     for KeySpec { uses, begin, find } in keys {
         reply.map(3).bulk(b"flags");
         words(reply, uses);
         reply.bulk(b"begin_search").map(2).bulk(b"type");
         match begin {
-            Begin::Index(index) => {
+            BeginSearch::Index(index) => {
                 reply.bulk(b"index").bulk(b"spec").map(1);
                 reply.bulk(b"index").int(i64::from(*index));
             }
-            Begin::Keyword(word, from) => {
+            BeginSearch::Keyword(word, from) => {
                 reply.bulk(b"keyword").bulk(b"spec").map(2);
                 reply.bulk(b"keyword").bulk(word.as_bytes());
                 reply.bulk(b"startfrom").int(*from);
             }
-            Begin::Unknown => {
+            BeginSearch::Unknown => {
                 reply.bulk(b"unknown").bulk(b"spec").map(0);
             }
         }
         reply.bulk(b"find_keys").map(2).bulk(b"type");
         match find {
-            Find::Range { last, step, limit } => {
+            FindKeys::Range { last, step, limit } => {
                 reply.bulk(b"range").bulk(b"spec").map(3);
                 reply.bulk(b"lastkey").int(*last);
                 reply.bulk(b"keystep").int(i64::from(*step));
                 reply.bulk(b"limit").int(*limit);
             }
-            Find::Counted { step } => {
+            FindKeys::Counted { step } => {
                 reply.bulk(b"keynum").bulk(b"spec").map(3);
                 reply.bulk(b"keynumidx").int(0);
                 reply.bulk(b"firstkey").int(1);
                 reply.bulk(b"keystep").int(i64::from(*step));
             }
-            Find::Unknown => {
+            FindKeys::Unknown => {
                 reply.bulk(b"unknown").bulk(b"spec").map(0);
             }
         }
     }
 }
 
-fn words(reply: &mut Reply, text: &str) {
+fn words(reply: &mut ReplyWriter, text: &str) {
     reply.set(text.split(' ').count());
     for word in text.split(' ') {
         reply.simple(word);
@@ -291,61 +292,65 @@ fn words(reply: &mut Reply, text: &str) {
 }
 
 /// The categories of a command or subcommand with these flags.
-fn categories(spec: &Spec, flags: Flags) -> Vec<&'static str> {
+fn categories(spec: &CommandSpec, flags: CommandFlags) -> Vec<&'static str> {
     let has = |flag| flags.contains(flag);
-    let is_parent = spec.flags.contains(Flags::CONTAINER) && flags == Flags::NONE;
+    let is_parent = spec.flags.contains(CommandFlags::CONTAINER) && flags == CommandFlags::NONE;
     let mut categories = Vec::new();
     // What `EVAL_RO` and its kin read depends on the script.
-    let runs_code = spec.group == Group::Scripting && spec.count_at > 0;
-    let on_all_keys = spec.flags.contains(Flags::OF_KEYSPACE);
-    let of_connection = spec.flags.contains(Flags::OF_CONNECTION);
+    let runs_code = spec.group == CommandGroup::Scripting && spec.count_at > 0;
+    let on_all_keys = spec.flags.contains(CommandFlags::OF_KEYSPACE);
+    let of_connection = spec.flags.contains(CommandFlags::OF_CONNECTION);
     match spec.group {
         _ if is_parent || spec.is_sort() => {}
-        Group::Generic if !of_connection => categories.push("keyspace"),
-        Group::Server if on_all_keys => categories.push("keyspace"),
+        CommandGroup::Generic if !of_connection => categories.push("keyspace"),
+        CommandGroup::Server if on_all_keys => categories.push("keyspace"),
         _ => {}
     }
     for (flag, category) in [
-        (Flags::WRITE, "write"),
-        (Flags::READONLY, if runs_code { "" } else { "read" }),
-        (Flags::ADMIN, "admin"),
-        (Flags::PUBSUB, "pubsub"),
+        (CommandFlags::WRITE, "write"),
+        (CommandFlags::READONLY, if runs_code { "" } else { "read" }),
+        (CommandFlags::ADMIN, "admin"),
+        (CommandFlags::PUBSUB, "pubsub"),
     ] {
         if has(flag) && !category.is_empty() {
             categories.push(category);
         }
     }
-    if spec.flags.contains(Flags::OF_ADMIN) {
+    if spec.flags.contains(CommandFlags::OF_ADMIN) {
         categories.push("admin");
     }
     match spec.group {
         _ if is_parent => {}
         _ if spec.is_sort() => categories.extend(["set", "sortedset", "list"]),
-        Group::String => categories.push("string"),
-        Group::Hash => categories.push("hash"),
-        Group::List => categories.push("list"),
-        Group::Set => categories.push("set"),
-        Group::SortedSet => categories.push("sortedset"),
-        Group::Geo => categories.push("geo"),
-        Group::Bitmap => categories.push("bitmap"),
-        Group::HyperLogLog => categories.push("hyperloglog"),
-        Group::Stream => categories.push("stream"),
-        Group::Json => categories.push("json"),
-        Group::Search | Group::Suggestion => categories.push("search"),
+        CommandGroup::String => categories.push("string"),
+        CommandGroup::Hash => categories.push("hash"),
+        CommandGroup::List => categories.push("list"),
+        CommandGroup::Set => categories.push("set"),
+        CommandGroup::SortedSet => categories.push("sortedset"),
+        CommandGroup::Geo => categories.push("geo"),
+        CommandGroup::Bitmap => categories.push("bitmap"),
+        CommandGroup::HyperLogLog => categories.push("hyperloglog"),
+        CommandGroup::Stream => categories.push("stream"),
+        CommandGroup::Json => categories.push("json"),
+        CommandGroup::Search | CommandGroup::Suggestion => categories.push("search"),
         _ => {}
     }
-    categories.push(if has(Flags::FAST) { "fast" } else { "slow" });
-    if has(Flags::BLOCKING) {
+    categories.push(if has(CommandFlags::FAST) {
+        "fast"
+    } else {
+        "slow"
+    });
+    if has(CommandFlags::BLOCKING) {
         categories.push("blocking");
     }
-    if has(Flags::DANGEROUS) || has(Flags::ADMIN) || spec.is_sort() {
+    if has(CommandFlags::DANGEROUS) || has(CommandFlags::ADMIN) || spec.is_sort() {
         categories.push("dangerous");
     }
     match spec.group {
         _ if is_parent => {}
-        Group::Connection => categories.push("connection"),
-        Group::Transactions => categories.push("transaction"),
-        Group::Scripting => categories.push("scripting"),
+        CommandGroup::Connection => categories.push("connection"),
+        CommandGroup::Transactions => categories.push("transaction"),
+        CommandGroup::Scripting => categories.push("scripting"),
         _ if of_connection => categories.push("connection"),
         _ => {}
     }
@@ -353,15 +358,18 @@ fn categories(spec: &Spec, flags: Flags) -> Vec<&'static str> {
 }
 
 fn docs(names: &[Bytes], protocol: Protocol) -> Bytes {
-    let found: Vec<Named> = match names {
-        [] => spec::all().iter().map(Named::Command).collect(),
-        names => names.iter().filter_map(|name| Named::find(name)).collect(),
+    let found: Vec<DocsEntry> = match names {
+        [] => spec::all().iter().map(DocsEntry::Command).collect(),
+        names => names
+            .iter()
+            .filter_map(|name| DocsEntry::find(name))
+            .collect(),
     };
-    let mut reply = Reply::with_capacity(protocol, found.len() * 160 + 16);
+    let mut reply = ReplyWriter::with_capacity(protocol, found.len() * 160 + 16);
     reply.map(found.len());
     for named in found {
         match named {
-            Named::Command(spec) => {
+            DocsEntry::Command(spec) => {
                 let subs = subcommands::all_of(spec);
                 let text = (spec.name, spec.summary, spec.since);
                 describe_text(&mut reply, text, spec.group, !subs.is_empty());
@@ -373,7 +381,7 @@ fn docs(names: &[Bytes], protocol: Protocol) -> Bytes {
                     describe_text(&mut reply, text, spec.group, false);
                 }
             }
-            Named::Subcommand(spec, sub) => {
+            DocsEntry::Subcommand(spec, sub) => {
                 let text = (sub.name, sub.summary, sub.since);
                 describe_text(&mut reply, text, spec.group, false);
             }
@@ -383,7 +391,12 @@ fn docs(names: &[Bytes], protocol: Protocol) -> Bytes {
 }
 
 /// A name and its documentation, which may go on with subcommands.
-fn describe_text(reply: &mut Reply, text: (&str, &str, &str), group: Group, goes_on: bool) {
+fn describe_text(
+    reply: &mut ReplyWriter,
+    text: (&str, &str, &str),
+    group: CommandGroup,
+    goes_on: bool,
+) {
     let (name, summary, since) = text;
     reply.bulk(name.as_bytes()).map(3 + usize::from(goes_on));
     reply.bulk(b"summary").bulk(summary.as_bytes());
@@ -395,14 +408,14 @@ const GET_KEYS_INVALID: CommandError =
     CommandError::Of("ERR Invalid arguments specified for command");
 
 /// `COMMAND GETKEYS command …`, `COMMAND GETKEYSANDFLAGS command …`.
-fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> Outcome {
+fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> CommandResult {
     let spec = spec::lookup(&args[0]).ok_or(CommandError::GetKeysUnknown)?;
     let sub = subcommands::named(spec, args);
     let has_subcommands = !subcommands::all_of(spec).is_empty();
     if has_subcommands && args.len() > 1 && sub.is_none() {
         return Err(CommandError::GetKeysUnknown);
     }
-    let reads_streams = matches!(spec.movable, Movable::AfterStreams(_));
+    let reads_streams = matches!(spec.movable, MovableKeys::AfterStreams(_));
     if !spec.has_keys() || sub.is_some_and(|sub| !sub.has_key()) {
         return Err(CommandError::GetKeysNone);
     }
@@ -415,7 +428,7 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> Outcome {
     {
         let room = (args.len() - usize::from(spec.count_at) - 1).div_ceil(spec.movable.step());
         let count = parse_int(count).and_then(|count| usize::try_from(count).ok());
-        let least = usize::from(spec.group != Group::Scripting);
+        let least = usize::from(spec.group != CommandGroup::Scripting);
         if count.is_none_or(|count| count < least || count > room) {
             return Err(GET_KEYS_INVALID);
         }
@@ -424,17 +437,17 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> Outcome {
     // MOVE has the same name twice, for two databases.
     indexes.dedup();
     let is_keys = |arg: &Bytes| arg.eq_ignore_ascii_case(b"keys");
-    if spec.movable == Movable::KeysOption && args[3].is_empty() {
+    if spec.movable == MovableKeys::KeysOption && args[3].is_empty() {
         let word = args.iter().position(is_keys).unwrap_or(args.len());
         indexes = (word + 1..args.len()).collect();
     }
     if indexes.is_empty() && reads_streams {
         return Err(GET_KEYS_INVALID);
     }
-    if indexes.is_empty() && spec.group != Group::Scripting {
+    if indexes.is_empty() && spec.group != CommandGroup::Scripting {
         return Err(CommandError::GetKeysNone);
     }
-    let mut reply = Reply::new(protocol);
+    let mut reply = ReplyWriter::new(protocol);
     reply.array(indexes.len());
     for (n, index) in indexes.into_iter().enumerate() {
         if with_flags {
@@ -449,15 +462,15 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> Outcome {
     Ok(reply.finish())
 }
 
-fn list(options: &[Bytes], protocol: Protocol) -> Outcome {
+fn list(options: &[Bytes], protocol: Protocol) -> CommandResult {
     let names: Vec<&str> = match options {
-        [] => Named::all().map(|named| named.name()).collect(),
+        [] => DocsEntry::all().map(|named| named.name()).collect(),
         [filterby, filter, argument] if filterby.eq_ignore_ascii_case(b"filterby") => {
             match &filter.to_ascii_lowercase()[..] {
                 b"module" => {
                     let module = super::modules::named(argument);
                     let is_its = |name: &&str| module.is_some_and(|it| name.starts_with(it.prefix));
-                    Named::all()
+                    DocsEntry::all()
                         .map(|named| named.name())
                         .filter(is_its)
                         .collect()
@@ -465,7 +478,7 @@ fn list(options: &[Bytes], protocol: Protocol) -> Outcome {
                 b"aclcat" => in_category(argument),
                 b"pattern" => {
                     let pattern = argument.to_ascii_lowercase();
-                    let names = Named::all().map(|named| named.name());
+                    let names = DocsEntry::all().map(|named| named.name());
                     names
                         .filter(|name| glob::matches(&pattern, name.as_bytes()))
                         .collect()
@@ -475,7 +488,7 @@ fn list(options: &[Bytes], protocol: Protocol) -> Outcome {
         }
         _ => return Err(CommandError::Syntax),
     };
-    let mut reply = Reply::new(protocol);
+    let mut reply = ReplyWriter::new(protocol);
     reply.array(names.len());
     for name in names {
         reply.bulk(name.as_bytes());

@@ -3,62 +3,62 @@
 //! `RO`, `RW`, `OW` and `RM` say that a command reads, changes, overwrites or removes a key. `access`, `update`, `insert`
 //! and `delete` say what it does to the value.
 
-use super::spec::{self, Flags, Spec};
+use super::spec::{self, CommandFlags, CommandSpec};
 use crate::layout::keys::Database;
 use crate::types::string::compare::Comparison;
 use bytes::Bytes;
 
 /// The flags that describe a command's use of a key, as words. The rights that a user needs follow from them.
-pub(crate) type Use = &'static str;
+pub(crate) type KeyUseFlags = &'static str;
 
 /// Answers the value, or a part of it.
-pub(crate) const READS: Use = "RO access";
+pub(crate) const READS: KeyUseFlags = "RO access";
 /// Answers only facts about the value, such as its length.
-pub(crate) const READS_METADATA: Use = "RO";
+pub(crate) const READS_METADATA: KeyUseFlags = "RO";
 /// Answers from the value, and may store what it has computed there.
-pub(crate) const CACHES: Use = "RW access";
+pub(crate) const CACHES: KeyUseFlags = "RW access";
 /// Changes the value, and answers from it.
-pub(crate) const CHANGES: Use = "RW access update";
+pub(crate) const CHANGES: KeyUseFlags = "RW access update";
 /// Changes the value, and answers nothing from it.
-pub(crate) const UPDATES: Use = "RW update";
+pub(crate) const UPDATES: KeyUseFlags = "RW update";
 /// Only adds to the value.
-pub(crate) const INSERTS: Use = "RW insert";
+pub(crate) const INSERTS: KeyUseFlags = "RW insert";
 /// Reads the value, and adds to it.
-pub(crate) const MERGES: Use = "RW access insert";
+pub(crate) const MERGES: KeyUseFlags = "RW access insert";
 /// Removes parts of the value.
-pub(crate) const DELETES: Use = "RW delete";
+pub(crate) const DELETES: KeyUseFlags = "RW delete";
 /// Changes some parts of the value, and removes others.
-pub(crate) const UPDATES_AND_DELETES: Use = "RW update delete";
+pub(crate) const UPDATES_AND_DELETES: KeyUseFlags = "RW update delete";
 /// Removes parts of the value, and answers them.
-pub(crate) const TAKES: Use = "RW access delete";
+pub(crate) const TAKES: KeyUseFlags = "RW access delete";
 /// Replaces the value.
-pub(crate) const STORES: Use = "OW update";
+pub(crate) const STORES: KeyUseFlags = "OW update";
 /// Sets a key that does not exist.
-pub(crate) const CREATES: Use = "OW insert";
+pub(crate) const CREATES: KeyUseFlags = "OW insert";
 /// Removes the key.
-pub(crate) const REMOVES: Use = "RM delete";
+pub(crate) const REMOVES: KeyUseFlags = "RM delete";
 /// The argument has a slot, but needs no right to a key. A shard channel is an example.
-pub(crate) const NOT_KEY: Use = "not_key";
+pub(crate) const NOT_KEY: KeyUseFlags = "not_key";
 
 /// What `COMMAND INFO` shows for a command whose options say whether it reads or changes its key.
-pub(crate) const MAY_CHANGE: Use = "RW access update variable_flags";
+pub(crate) const MAY_CHANGE: KeyUseFlags = "RW access update variable_flags";
 /// The same for a command whose options say whether it looks at the key that it removes.
-pub(crate) const MAY_DELETE: Use = "RW delete variable_flags";
+pub(crate) const MAY_DELETE: KeyUseFlags = "RW delete variable_flags";
 
 /// The use that a command makes of each of its keys.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Uses {
+pub(crate) enum KeyUses {
     /// All keys in the same way.
-    All(Use),
+    All(KeyUseFlags),
     /// The first key in one way, and the others in another.
-    FirstThen(Use, Use),
+    FirstThen(KeyUseFlags, KeyUseFlags),
     /// As this function of the arguments says. `COMMAND INFO` shows the first field.
-    ByOptions(Use, fn(&[Bytes]) -> Use),
+    ByOptions(KeyUseFlags, fn(&[Bytes]) -> KeyUseFlags),
 }
 
 /// The rule for finding a command's keys that have no fixed position, or that lie in another database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Movable {
+pub(crate) enum MovableKeys {
     /// It has none.
     No,
     /// The argument at this index gives the number of keys behind it.
@@ -81,32 +81,34 @@ pub(crate) enum Movable {
     Transaction,
 }
 
-impl Movable {
+impl MovableKeys {
     /// The distance between these keys.
     pub(super) const fn step(self) -> usize {
         match self {
-            Movable::CountedPairs(_) => 2,
+            MovableKeys::CountedPairs(_) => 2,
             _ => 1,
         }
     }
 
     /// The flags that follow from it. A key in another database has a fixed position.
-    pub(super) const fn flags(self) -> Flags {
+    pub(super) const fn flags(self) -> CommandFlags {
         match self {
-            Movable::No | Movable::SameInDatabase | Movable::DatabaseOption => Flags::NONE,
-            Movable::Counted(_)
-            | Movable::CountedPairs(_)
-            | Movable::AfterStreams(_)
-            | Movable::StoreOption
-            | Movable::SortOptions { .. }
-            | Movable::KeysOption
-            | Movable::Transaction => Flags::MOVABLE_KEYS,
+            MovableKeys::No | MovableKeys::SameInDatabase | MovableKeys::DatabaseOption => {
+                CommandFlags::NONE
+            }
+            MovableKeys::Counted(_)
+            | MovableKeys::CountedPairs(_)
+            | MovableKeys::AfterStreams(_)
+            | MovableKeys::StoreOption
+            | MovableKeys::SortOptions { .. }
+            | MovableKeys::KeysOption
+            | MovableKeys::Transaction => CommandFlags::MOVABLE_KEYS,
         }
     }
 }
 
 /// The rule for finding the first key, as Redis's `begin_search`.
-pub(crate) enum Begin {
+pub(crate) enum BeginSearch {
     /// At this argument.
     Index(u8),
     /// Behind a word, which is looked for from this argument on.
@@ -115,7 +117,7 @@ pub(crate) enum Begin {
 }
 
 /// The rule for finding the keys from there on, as Redis's `find_keys`.
-pub(crate) enum Find {
+pub(crate) enum FindKeys {
     /// Up to the last one (counted from the first, or from the end if it is negative), in steps; `limit` = 2 for the first
     /// half of what is left.
     Range {
@@ -132,28 +134,28 @@ pub(crate) enum Find {
 
 /// A group of keys.
 pub(crate) struct KeySpec {
-    pub uses: Use,
-    pub begin: Begin,
-    pub find: Find,
+    pub uses: KeyUseFlags,
+    pub begin: BeginSearch,
+    pub find: FindKeys,
 }
 
 /// The key at the beginning alone.
-pub(crate) const ONE: Find = Find::Range {
+pub(crate) const ONE: FindKeys = FindKeys::Range {
     last: 0,
     step: 1,
     limit: 0,
 };
 
 /// The groups of a command's keys.
-pub(crate) fn of(spec: &Spec) -> Vec<KeySpec> {
+pub(crate) fn of(spec: &CommandSpec) -> Vec<KeySpec> {
     let (first, others) = match spec.uses {
-        Uses::All(all) => (all, None),
-        Uses::FirstThen(first, others) => (first, Some(others)),
-        Uses::ByOptions(shown, _) => (shown, None),
+        KeyUses::All(all) => (all, None),
+        KeyUses::FirstThen(first, others) => (first, Some(others)),
+        KeyUses::ByOptions(shown, _) => (shown, None),
     };
     let mut specs = Vec::new();
     let mut add = |uses, begin, find| specs.push(KeySpec { uses, begin, find });
-    let range = |last: i64| Find::Range {
+    let range = |last: i64| FindKeys::Range {
         last,
         step: spec.key_step,
         limit: 0,
@@ -161,11 +163,11 @@ pub(crate) fn of(spec: &Spec) -> Vec<KeySpec> {
     if spec.first_key > 0 {
         let last = i64::from(spec.last_key);
         let has_more = last < 0 || last > i64::from(spec.first_key);
-        let begin = Begin::Index(spec.first_key);
+        let begin = BeginSearch::Index(spec.first_key);
         match others.filter(|_| has_more) {
             Some(others) => {
                 add(first, begin, ONE);
-                let second = Begin::Index(spec.first_key + 1);
+                let second = BeginSearch::Index(spec.first_key + 1);
                 add(others, second, range(last.min(0)));
             }
             // Counted from the first key, unless it counts from the end.
@@ -174,62 +176,67 @@ pub(crate) fn of(spec: &Spec) -> Vec<KeySpec> {
         }
     }
     match spec.movable {
-        Movable::Counted(at) => add(
+        MovableKeys::Counted(at) => add(
             others.unwrap_or(first),
-            Begin::Index(at),
-            Find::Counted { step: 1 },
+            BeginSearch::Index(at),
+            FindKeys::Counted { step: 1 },
         ),
-        Movable::CountedPairs(at) => add(first, Begin::Index(at), Find::Counted { step: 2 }),
-        Movable::StoreOption => {
-            let from = i64::from(spec.arity.unsigned_abs());
-            add(STORES, Begin::Keyword("STORE", from), ONE);
-            add(STORES, Begin::Keyword("STOREDIST", from), ONE);
+        MovableKeys::CountedPairs(at) => {
+            add(first, BeginSearch::Index(at), FindKeys::Counted { step: 2 })
         }
-        Movable::KeysOption => {
-            let all = Find::Range {
+        MovableKeys::StoreOption => {
+            let from = i64::from(spec.arity.unsigned_abs());
+            add(STORES, BeginSearch::Keyword("STORE", from), ONE);
+            add(STORES, BeginSearch::Keyword("STOREDIST", from), ONE);
+        }
+        MovableKeys::KeysOption => {
+            let all = FindKeys::Range {
                 last: -1,
                 step: 1,
                 limit: 0,
             };
             let uses = "RW access delete incomplete";
-            add(uses, Begin::Keyword("KEYS", -2), all);
+            add(uses, BeginSearch::Keyword("KEYS", -2), all);
         }
-        Movable::SortOptions { stores } => {
-            add(READS, Begin::Unknown, Find::Unknown);
+        MovableKeys::SortOptions { stores } => {
+            add(READS, BeginSearch::Unknown, FindKeys::Unknown);
             if stores {
-                add(STORES, Begin::Unknown, Find::Unknown);
+                add(STORES, BeginSearch::Unknown, FindKeys::Unknown);
             }
         }
-        Movable::AfterStreams(from) => {
-            let half = Find::Range {
+        MovableKeys::AfterStreams(from) => {
+            let half = FindKeys::Range {
                 last: -1,
                 step: 1,
                 limit: 2,
             };
-            add(first, Begin::Keyword("STREAMS", from.into()), half);
+            add(first, BeginSearch::Keyword("STREAMS", from.into()), half);
         }
-        Movable::No | Movable::SameInDatabase | Movable::DatabaseOption | Movable::Transaction => {}
+        MovableKeys::No
+        | MovableKeys::SameInDatabase
+        | MovableKeys::DatabaseOption
+        | MovableKeys::Transaction => {}
     }
     specs
 }
 
 /// How a command with these arguments uses its key number `n`, from 0.
-pub(crate) fn use_of(spec: &Spec, args: &[Bytes], n: usize) -> Use {
+pub(crate) fn use_of(spec: &CommandSpec, args: &[Bytes], n: usize) -> KeyUseFlags {
     match spec.uses {
-        Uses::FirstThen(_, others) if n > 0 => others,
-        Uses::All(first) | Uses::FirstThen(first, _) => first,
-        Uses::ByOptions(_, of) => of(args),
+        KeyUses::FirstThen(_, others) if n > 0 => others,
+        KeyUses::All(first) | KeyUses::FirstThen(first, _) => first,
+        KeyUses::ByOptions(_, of) => of(args),
     }
 }
 
 /// The record keys that a command names to read them, sorted. Each gets a `keymiss` event if it is missing. As in Redis,
 /// `WATCH` reports none, nor do subcommands that only look at a key's metadata.
-pub fn read_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
-    if spec.flags.contains(Flags::ONLY_READS) {
+pub fn read_keys(spec: &CommandSpec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
+    if spec.flags.contains(CommandFlags::ONLY_READS) {
         return Vec::new();
     }
     let is_read = |n: usize| match use_of(spec, args, n) {
-        READS_METADATA => !spec.flags.contains(Flags::CONTAINER),
+        READS_METADATA => !spec.flags.contains(CommandFlags::CONTAINER),
         other => matches!(other, READS | CACHES | MERGES),
     };
     let keys = spec::record_keys(spec, db, args).into_iter().enumerate();
@@ -241,7 +248,7 @@ pub fn read_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
 }
 
 /// How a `SET` uses its key.
-pub(super) fn of_set(args: &[Bytes]) -> Use {
+pub(super) fn of_set(args: &[Bytes]) -> KeyUseFlags {
     let mut options = args.iter().skip(3);
     if options.any(|option| option.eq_ignore_ascii_case(b"get")) {
         CHANGES
@@ -253,7 +260,7 @@ pub(super) fn of_set(args: &[Bytes]) -> Use {
 }
 
 /// How a `DELEX` uses its key.
-pub(super) fn of_delex(args: &[Bytes]) -> Use {
+pub(super) fn of_delex(args: &[Bytes]) -> KeyUseFlags {
     if compares(args, 2) {
         DELETES
     } else {
@@ -268,7 +275,7 @@ fn compares(args: &[Bytes], from: usize) -> bool {
 }
 
 /// How a `BITFIELD` uses its key.
-pub(super) fn of_bitfield(args: &[Bytes]) -> Use {
+pub(super) fn of_bitfield(args: &[Bytes]) -> KeyUseFlags {
     let writes = |option: &Bytes| {
         option.eq_ignore_ascii_case(b"set") || option.eq_ignore_ascii_case(b"incrby")
     };

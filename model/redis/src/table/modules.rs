@@ -1,6 +1,6 @@
 //! The modules of Redis whose commands are built in. Libraries look for them in `MODULE LIST`, `HELLO` and `INFO modules`.
 
-use crate::reply::Reply;
+use crate::reply::ReplyWriter;
 
 /// A module, as Redis 8 describes it.
 pub struct Module {
@@ -33,7 +33,7 @@ pub(crate) fn named(name: &[u8]) -> Option<&'static Module> {
 }
 
 /// Writes the array that `MODULE LIST` answers. As in Redis, a module that is built in has an empty path.
-pub fn list(reply: &mut Reply) {
+pub fn list(reply: &mut ReplyWriter) {
     reply.array(MODULES.len());
     for module in &MODULES {
         reply.map(4);

@@ -1,13 +1,13 @@
 //! How a command is carried out if its keys lie in several ranges.
 //!
-//! Each row of the table names a [`Plan`]. The router has one arm for each plan, in `router/redis/src/cross_range/`. If all
+//! Each row of the table names a [`CrossRangePlan`]. The router has one arm for each plan, in `router/redis/src/cross_range/`. If all
 //! keys lie in one range, the command's handler runs there, whatever its plan is.
 
-use crate::events::Classes;
+use crate::events::EventClasses;
 
 /// The strategy for a command whose keys lie in several ranges.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Plan {
+pub enum CrossRangePlan {
     /// The command has at most one key.
     OneKey,
     /// The session answers the command, and finds the ranges itself.
@@ -22,11 +22,11 @@ pub enum Plan {
     /// only reads.
     OverRecords,
     /// The handler runs where the sources are, or over their records. Its result then replaces one key.
-    Store(Store),
-    /// `SORT`: as [`Store`](Self::Store) or [`OverRecords`](Self::OverRecords), but its patterns name further keys.
+    Store(ResultStorage),
+    /// `SORT`: as [`ResultStorage`](Self::Store) or [`OverRecords`](Self::OverRecords), but its patterns name further keys.
     Sort,
     /// A whole value goes from the first key to the second one.
-    Transfer(Transfer),
+    Transfer(KeyTransfer),
     /// Each range sets its own pairs of keys and values.
     SetPairs,
     /// As [`SetPairs`](Self::SetPairs), if none of the keys exists.
@@ -57,16 +57,16 @@ pub enum Plan {
 
 /// The key at which a command stores its result, and the keyspace event of the range that stores it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Store {
+pub struct ResultStorage {
     /// The key that gets the result.
-    pub destination: Destination,
-    pub(crate) class: Classes,
+    pub destination: DestinationKey,
+    pub(crate) class: EventClasses,
     pub(crate) event: &'static str,
 }
 
 /// The key of a command that gets its result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Destination {
+pub enum DestinationKey {
     /// The first key. Its old value does not matter.
     First,
     /// The first key, which is also one of the sources.
@@ -77,7 +77,7 @@ pub enum Destination {
 
 /// The ways in which a whole value goes to another key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Transfer {
+pub enum KeyTransfer {
     /// `RENAME`.
     Rename,
     /// `RENAMENX`.
@@ -88,14 +88,14 @@ pub enum Transfer {
     Move,
 }
 
-impl Plan {
+impl CrossRangePlan {
     /// Where the command stores a result that it has computed, if it may do so.
-    pub fn store(self) -> Option<Store> {
+    pub fn store(self) -> Option<ResultStorage> {
         match self {
-            Plan::Store(store) => Some(store),
-            Plan::Sort => Some(Store {
-                destination: Destination::Last,
-                class: Classes::LIST,
+            CrossRangePlan::Store(store) => Some(store),
+            CrossRangePlan::Sort => Some(ResultStorage {
+                destination: DestinationKey::Last,
+                class: EventClasses::LIST,
                 event: "sortstore",
             }),
             _ => None,
@@ -104,8 +104,12 @@ impl Plan {
 }
 
 /// The plan of a command that stores its result. `event` is the keyspace event that its handler emits.
-pub(crate) const fn store(destination: Destination, class: Classes, event: &'static str) -> Plan {
-    Plan::Store(Store {
+pub(crate) const fn store(
+    destination: DestinationKey,
+    class: EventClasses,
+    event: &'static str,
+) -> CrossRangePlan {
+    CrossRangePlan::Store(ResultStorage {
         destination,
         class,
         event,

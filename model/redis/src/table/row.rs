@@ -1,78 +1,92 @@
 //! The functions that make the rows of the [table](super::commands).
 //!
 //! Invariant: a row that has keys says how the command uses them. A row that may have several keys also names its
-//! [`Plan`]. Neither has a default, so a row without them does not compile.
+//! [`CrossRangePlan`]. Neither has a default, so a row without them does not compile.
 
-use super::action::Action;
-use super::key_specs::{Movable, Use, Uses, NOT_KEY};
-use super::plan::Plan;
-use super::spec::{Channels, Flags, Group, InScript, Scope, Spec};
-use crate::call::{Call, Outcome};
+use super::action::RouterAction;
+use super::key_specs::{KeyUseFlags, KeyUses, MovableKeys, NOT_KEY};
+use super::plan::CrossRangePlan;
+use super::spec::{
+    ChannelArguments, CommandFlags, CommandGroup, CommandScope, CommandSpec, ScriptBehavior,
+};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use bytes::Bytes;
 
 /// Carries out a command whose number of arguments fits its arity.
-pub(crate) type Handler = fn(&mut Call<'_, '_>) -> Outcome;
+pub(crate) type Handler = fn(&mut CommandCall<'_, '_>) -> CommandResult;
 
 /// Chapter of the documentation, first Redis version, and one sentence.
-type Docs = (Group, &'static str, &'static str);
+type Docs = (CommandGroup, &'static str, &'static str);
 
-/// Index of the first key, of the last one, and the distance between keys, as in [`Spec`].
-pub(crate) type Positions = (u8, i8, u8);
+/// Index of the first key, of the last one, and the distance between keys, as in [`CommandSpec`].
+pub(crate) type KeyPositions = (u8, i8, u8);
 
-pub(crate) const NOWHERE: Positions = (0, 0, 0);
-pub(crate) const FIRST: Positions = (1, 1, 1);
-pub(crate) const TWO: Positions = (1, 2, 1);
-pub(crate) const MANY: Positions = (1, -1, 1);
-pub(crate) const PAIRS: Positions = (1, -1, 2);
-pub(crate) const TRIPLES: Positions = (1, -1, 3);
-pub(crate) const ALL_BUT_LAST: Positions = (1, -2, 1);
+pub(crate) const NOWHERE: KeyPositions = (0, 0, 0);
+pub(crate) const FIRST: KeyPositions = (1, 1, 1);
+pub(crate) const TWO: KeyPositions = (1, 2, 1);
+pub(crate) const MANY: KeyPositions = (1, -1, 1);
+pub(crate) const PAIRS: KeyPositions = (1, -1, 2);
+pub(crate) const TRIPLES: KeyPositions = (1, -1, 3);
+pub(crate) const ALL_BUT_LAST: KeyPositions = (1, -2, 1);
 
 /// All that a row says about its keys.
 #[derive(Clone, Copy)]
-pub(crate) struct Keys {
-    positions: Positions,
-    movable: Movable,
-    uses: Uses,
-    plan: Plan,
+pub(crate) struct KeyDeclaration {
+    positions: KeyPositions,
+    movable: MovableKeys,
+    uses: KeyUses,
+    plan: CrossRangePlan,
 }
 
 /// No keys.
-pub(crate) const NONE: Keys = several(NOWHERE, Uses::All(NOT_KEY), Plan::OneKey);
+pub(crate) const NONE: KeyDeclaration =
+    several(NOWHERE, KeyUses::All(NOT_KEY), CrossRangePlan::OneKey);
 
 /// One key, in the first argument.
-pub(crate) const fn one(uses: Use) -> Keys {
-    several(FIRST, Uses::All(uses), Plan::OneKey)
+pub(crate) const fn one(uses: KeyUseFlags) -> KeyDeclaration {
+    several(FIRST, KeyUses::All(uses), CrossRangePlan::OneKey)
 }
 
 /// As [`one`], if the options decide how the key is used.
-pub(crate) const fn one_by_options(shown: Use, uses: fn(&[Bytes]) -> Use) -> Keys {
-    several(FIRST, Uses::ByOptions(shown, uses), Plan::OneKey)
+pub(crate) const fn one_by_options(
+    shown: KeyUseFlags,
+    uses: fn(&[Bytes]) -> KeyUseFlags,
+) -> KeyDeclaration {
+    several(
+        FIRST,
+        KeyUses::ByOptions(shown, uses),
+        CrossRangePlan::OneKey,
+    )
 }
 
 /// One key, behind the name of a subcommand. The subcommand's own row may name another use.
-pub(crate) const fn after_subcommand(uses: Use) -> Keys {
-    several((2, 2, 1), Uses::All(uses), Plan::OneKey)
+pub(crate) const fn after_subcommand(uses: KeyUseFlags) -> KeyDeclaration {
+    several((2, 2, 1), KeyUses::All(uses), CrossRangePlan::OneKey)
 }
 
 /// Keys at fixed positions.
-pub(crate) const fn several(positions: Positions, uses: Uses, plan: Plan) -> Keys {
-    movable(positions, Movable::No, uses, plan)
+pub(crate) const fn several(
+    positions: KeyPositions,
+    uses: KeyUses,
+    plan: CrossRangePlan,
+) -> KeyDeclaration {
+    movable(positions, MovableKeys::No, uses, plan)
 }
 
 /// Keys at fixed positions, if any, and others that depend on the arguments.
 pub(crate) const fn movable(
-    positions: Positions,
-    movable: Movable,
-    uses: Uses,
-    plan: Plan,
-) -> Keys {
-    let is_one = positions.0 as i8 == positions.1 && matches!(movable, Movable::No);
+    positions: KeyPositions,
+    movable: MovableKeys,
+    uses: KeyUses,
+    plan: CrossRangePlan,
+) -> KeyDeclaration {
+    let is_one = positions.0 as i8 == positions.1 && matches!(movable, MovableKeys::No);
     assert!(
-        is_one || !matches!(plan, Plan::OneKey),
+        is_one || !matches!(plan, CrossRangePlan::OneKey),
         "a command with several keys needs a plan across ranges"
     );
-    Keys {
+    KeyDeclaration {
         positions,
         movable,
         uses,
@@ -84,12 +98,12 @@ pub(crate) const fn movable(
 pub(crate) const fn in_range(
     name: &'static str,
     arity: i8,
-    flags: Flags,
-    keys: Keys,
+    flags: CommandFlags,
+    keys: KeyDeclaration,
     evaluate: Handler,
     docs: Docs,
-) -> Spec {
-    Spec {
+) -> CommandSpec {
+    CommandSpec {
         name,
         arity,
         flags: flags.and(keys.movable.flags()),
@@ -97,7 +111,7 @@ pub(crate) const fn in_range(
         last_key: keys.positions.1,
         key_step: keys.positions.2,
         count_at: match keys.movable {
-            Movable::Counted(at) | Movable::CountedPairs(at) => at,
+            MovableKeys::Counted(at) | MovableKeys::CountedPairs(at) => at,
             _ => 0,
         },
         movable: keys.movable,
@@ -105,13 +119,13 @@ pub(crate) const fn in_range(
         plan: keys.plan,
         group: docs.0,
         since: docs.1,
-        scope: Scope::Data,
-        action: Action::Forward,
+        scope: CommandScope::Data,
+        action: RouterAction::Forward,
         summary: docs.2,
         evaluate,
         only_reads: |_| false,
-        channels: Channels::None,
-        in_script: InScript::ByScope,
+        channels: ChannelArguments::None,
+        in_script: ScriptBehavior::ByScope,
     }
 }
 
@@ -119,14 +133,14 @@ pub(crate) const fn in_range(
 pub(crate) const fn in_router(
     name: &'static str,
     arity: i8,
-    flags: Flags,
-    keys: Keys,
-    action: Action,
+    flags: CommandFlags,
+    keys: KeyDeclaration,
+    action: RouterAction,
     docs: Docs,
-) -> Spec {
+) -> CommandSpec {
     let evaluate: Handler = match action.scope() {
         // In a transaction or a script. The router then visits all ranges.
-        Scope::Keyspace => |call| {
+        CommandScope::Keyspace => |call| {
             call.outside = true;
             Err(CommandError::OutsideRange)
         },
@@ -137,9 +151,9 @@ pub(crate) const fn in_router(
     spec
 }
 
-impl Spec {
+impl CommandSpec {
     /// For a command on data that the router does more for than to forward it.
-    pub(crate) const fn with_action(mut self, action: Action) -> Self {
+    pub(crate) const fn with_action(mut self, action: RouterAction) -> Self {
         self.action = action;
         self
     }
@@ -151,13 +165,13 @@ impl Spec {
     }
 
     /// For a command that needs the right to channels.
-    pub(super) const fn on_channels(mut self, channels: Channels) -> Self {
+    pub(super) const fn on_channels(mut self, channels: ChannelArguments) -> Self {
         self.channels = channels;
         self
     }
 
     /// For a command of the router that a script may call.
-    pub(super) const fn in_scripts(mut self, in_script: InScript) -> Self {
+    pub(super) const fn in_scripts(mut self, in_script: ScriptBehavior) -> Self {
         self.in_script = in_script;
         self
     }

@@ -2,10 +2,10 @@
 //!
 //! The commands themselves are in [`commands`](super::commands), a row for each.
 
-use super::action::{Action, KeyspaceCommand};
+use super::action::{KeyspaceCommand, RouterAction};
 use super::commands::TABLE;
-use super::key_specs::{Movable, Uses, NOT_KEY};
-use super::plan::Plan;
+use super::key_specs::{KeyUses, MovableKeys, NOT_KEY};
+use super::plan::CrossRangePlan;
 use super::row::Handler;
 use crate::layout::keys::{self, Database};
 use crate::number;
@@ -16,12 +16,12 @@ use rangekv_proto::backup::deletion;
 
 /// The part of the cluster that a command concerns, which decides who answers it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Scope {
+pub enum CommandScope {
     /// The router itself, at once: the command concerns the connection or the frontend, not the data.
     Connection,
     /// The router itself, in its turn: the answer may need other stores, or a keyspace scan.
     Node,
-    /// The leader of the range in which the keys lie, in one evaluation. For keys in several ranges, see [`Spec::plan`].
+    /// The leader of the range in which the keys lie, in one evaluation. For keys in several ranges, see [`CommandSpec::plan`].
     Data,
     /// The router scans all ranges with the paged commands of [`paging`](crate::internal::paging).
     Keyspace,
@@ -29,7 +29,7 @@ pub enum Scope {
 
 /// The arguments of a command that are channels to which a user needs the right. Anybody may end a subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Channels {
+pub(crate) enum ChannelArguments {
     None,
     First,
     All,
@@ -39,7 +39,7 @@ pub(crate) enum Channels {
 
 /// The handling of a command that a script calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum InScript {
+pub(crate) enum ScriptBehavior {
     /// A command on data is evaluated. A command of the router is refused.
     ByScope,
     /// With the time of the evaluation.
@@ -58,7 +58,7 @@ pub(crate) enum InScript {
 
 /// The chapter of the documentation that a command belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Group {
+pub enum CommandGroup {
     /// Strings.
     String,
     /// Keys of any type.
@@ -99,133 +99,133 @@ pub enum Group {
     Cluster,
 }
 
-impl Group {
+impl CommandGroup {
     /// The name in `COMMAND DOCS`.
     pub fn name(self) -> &'static str {
         match self {
-            Group::String => "string",
-            Group::Generic => "generic",
-            Group::Hash => "hash",
-            Group::List => "list",
-            Group::Set => "set",
-            Group::SortedSet => "sorted-set",
-            Group::Geo => "geo",
-            Group::Bitmap => "bitmap",
-            Group::HyperLogLog => "hyperloglog",
-            Group::Stream => "stream",
-            Group::Json => "json",
-            Group::Search => "search",
-            Group::Suggestion => "suggestion",
-            Group::Connection => "connection",
-            Group::Server => "server",
-            Group::Transactions => "transactions",
-            Group::PubSub => "pubsub",
-            Group::Scripting => "scripting",
-            Group::Cluster => "cluster",
+            CommandGroup::String => "string",
+            CommandGroup::Generic => "generic",
+            CommandGroup::Hash => "hash",
+            CommandGroup::List => "list",
+            CommandGroup::Set => "set",
+            CommandGroup::SortedSet => "sorted-set",
+            CommandGroup::Geo => "geo",
+            CommandGroup::Bitmap => "bitmap",
+            CommandGroup::HyperLogLog => "hyperloglog",
+            CommandGroup::Stream => "stream",
+            CommandGroup::Json => "json",
+            CommandGroup::Search => "search",
+            CommandGroup::Suggestion => "suggestion",
+            CommandGroup::Connection => "connection",
+            CommandGroup::Server => "server",
+            CommandGroup::Transactions => "transactions",
+            CommandGroup::PubSub => "pubsub",
+            CommandGroup::Scripting => "scripting",
+            CommandGroup::Cluster => "cluster",
         }
     }
 }
 
 /// A set of command flags.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Flags(u32);
+pub struct CommandFlags(u32);
 
-impl Flags {
+impl CommandFlags {
     /// No flags.
-    pub const NONE: Flags = Flags(0);
+    pub const NONE: CommandFlags = CommandFlags(0);
     /// May change data.
-    pub const WRITE: Flags = Flags(1);
+    pub const WRITE: CommandFlags = CommandFlags(1);
     /// Never changes data, except that it removes expired keys.
-    pub const READONLY: Flags = Flags(1 << 1);
+    pub const READONLY: CommandFlags = CommandFlags(1 << 1);
     /// Takes constant or logarithmic time.
-    pub const FAST: Flags = Flags(1 << 2);
+    pub const FAST: CommandFlags = CommandFlags(1 << 2);
     /// May make the data larger.
-    pub const DENYOOM: Flags = Flags(1 << 3);
+    pub const DENYOOM: CommandFlags = CommandFlags(1 << 3);
     /// For administrators.
-    pub const ADMIN: Flags = Flags(1 << 4);
+    pub const ADMIN: CommandFlags = CommandFlags(1 << 4);
     /// Allowed while data is loading.
-    pub const LOADING: Flags = Flags(1 << 5);
+    pub const LOADING: CommandFlags = CommandFlags(1 << 5);
     /// Allowed on a replica that lost its master.
-    pub const STALE: Flags = Flags(1 << 6);
+    pub const STALE: CommandFlags = CommandFlags(1 << 6);
     /// Not allowed in scripts.
-    pub const NOSCRIPT: Flags = Flags(1 << 7);
+    pub const NOSCRIPT: CommandFlags = CommandFlags(1 << 7);
     /// Needs no authentication.
-    pub const NO_AUTH: Flags = Flags(1 << 8);
+    pub const NO_AUTH: CommandFlags = CommandFlags(1 << 8);
     /// Allowed while a script is busy.
-    pub const ALLOW_BUSY: Flags = Flags(1 << 9);
+    pub const ALLOW_BUSY: CommandFlags = CommandFlags(1 << 9);
     /// Of the ACL category `@dangerous`; not shown as a flag.
-    pub const DANGEROUS: Flags = Flags(1 << 10);
+    pub const DANGEROUS: CommandFlags = CommandFlags(1 << 10);
 
     /// Which arguments are keys depends on the arguments.
-    pub const MOVABLE_KEYS: Flags = Flags(1 << 11);
+    pub const MOVABLE_KEYS: CommandFlags = CommandFlags(1 << 11);
     /// About publish and subscribe.
-    pub const PUBSUB: Flags = Flags(1 << 13);
+    pub const PUBSUB: CommandFlags = CommandFlags(1 << 13);
 
     /// Not allowed between `MULTI` and `EXEC`.
-    pub const NO_MULTI: Flags = Flags(1 << 12);
+    pub const NO_MULTI: CommandFlags = CommandFlags(1 << 12);
     /// Waits if there is nothing to answer.
-    pub const BLOCKING: Flags = Flags(1 << 15);
+    pub const BLOCKING: CommandFlags = CommandFlags(1 << 15);
     /// Has subcommands, and is known by both names; not shown as a flag.
-    pub const CONTAINER: Flags = Flags(1 << 14);
+    pub const CONTAINER: CommandFlags = CommandFlags(1 << 14);
     /// A container whose own flags `COMMAND INFO` shows.
-    pub(crate) const OWN_FLAGS: Flags = Flags(1 << 16);
+    pub(crate) const OWN_FLAGS: CommandFlags = CommandFlags(1 << 16);
     /// Of the ACL category `@keyspace`, although its group is another.
-    pub(crate) const OF_KEYSPACE: Flags = Flags(1 << 17);
+    pub(crate) const OF_KEYSPACE: CommandFlags = CommandFlags(1 << 17);
     /// Of the ACL category `@connection`, although its group is another.
-    pub(crate) const OF_CONNECTION: Flags = Flags(1 << 18);
+    pub(crate) const OF_CONNECTION: CommandFlags = CommandFlags(1 << 18);
     /// Of the ACL category `@admin`, although it lacks the flag [`ADMIN`](Self::ADMIN).
-    pub(crate) const OF_ADMIN: Flags = Flags(1 << 19);
+    pub(crate) const OF_ADMIN: CommandFlags = CommandFlags(1 << 19);
     /// Redis may replicate it, so a read-only script must not call it.
-    pub(crate) const MAY_REPLICATE: Flags = Flags(1 << 20);
+    pub(crate) const MAY_REPLICATE: CommandFlags = CommandFlags(1 << 20);
     /// Only reads, although Redis does not flag it as [`READONLY`](Self::READONLY).
-    pub(crate) const ONLY_READS: Flags = Flags(1 << 21);
+    pub(crate) const ONLY_READS: CommandFlags = CommandFlags(1 << 21);
     /// Its purpose is to delete whole keys; not shown as a flag.
-    pub(crate) const DELETES: Flags = Flags(1 << 24);
+    pub(crate) const DELETES: CommandFlags = CommandFlags(1 << 24);
     /// Affects or shows other databases, so its user needs all of them. [`ADMIN`](Self::ADMIN) implies it.
-    pub(crate) const ALL_DATABASES: Flags = Flags(1 << 27);
+    pub(crate) const ALL_DATABASES: CommandFlags = CommandFlags(1 << 27);
     /// Needs no database, although it has the flag [`ADMIN`](Self::ADMIN). Its reply is filtered, or concerns no database.
-    pub(crate) const ANY_DATABASE: Flags = Flags(1 << 28);
+    pub(crate) const ANY_DATABASE: CommandFlags = CommandFlags(1 << 28);
     /// A subcommand that reads the selected database, although it names no key.
-    pub(crate) const READS_DATABASE: Flags = Flags(1 << 29);
+    pub(crate) const READS_DATABASE: CommandFlags = CommandFlags(1 << 29);
 
     /// Flags with their names, in the order in which `COMMAND INFO` lists them.
-    pub const NAMES: &'static [(Flags, &'static str)] = &[
-        (Flags::WRITE, "write"),
-        (Flags::READONLY, "readonly"),
-        (Flags::DENYOOM, "denyoom"),
-        (Flags::ADMIN, "admin"),
-        (Flags::PUBSUB, "pubsub"),
-        (Flags::NOSCRIPT, "noscript"),
-        (Flags::BLOCKING, "blocking"),
-        (Flags::LOADING, "loading"),
-        (Flags::STALE, "stale"),
-        (Flags::FAST, "fast"),
-        (Flags::NO_AUTH, "no_auth"),
-        (Flags::ALLOW_BUSY, "allow_busy"),
-        (Flags::NO_MULTI, "no_multi"),
-        (Flags::MOVABLE_KEYS, "movablekeys"),
+    pub const NAMES: &'static [(CommandFlags, &'static str)] = &[
+        (CommandFlags::WRITE, "write"),
+        (CommandFlags::READONLY, "readonly"),
+        (CommandFlags::DENYOOM, "denyoom"),
+        (CommandFlags::ADMIN, "admin"),
+        (CommandFlags::PUBSUB, "pubsub"),
+        (CommandFlags::NOSCRIPT, "noscript"),
+        (CommandFlags::BLOCKING, "blocking"),
+        (CommandFlags::LOADING, "loading"),
+        (CommandFlags::STALE, "stale"),
+        (CommandFlags::FAST, "fast"),
+        (CommandFlags::NO_AUTH, "no_auth"),
+        (CommandFlags::ALLOW_BUSY, "allow_busy"),
+        (CommandFlags::NO_MULTI, "no_multi"),
+        (CommandFlags::MOVABLE_KEYS, "movablekeys"),
     ];
 
     /// Both sets together.
-    pub const fn and(self, other: Flags) -> Flags {
-        Flags(self.0 | other.0)
+    pub const fn and(self, other: CommandFlags) -> CommandFlags {
+        CommandFlags(self.0 | other.0)
     }
 
     /// Whether all of `other` are in this set.
-    pub const fn contains(self, other: Flags) -> bool {
+    pub const fn contains(self, other: CommandFlags) -> bool {
         self.0 & other.0 == other.0
     }
 }
 
 /// A row of the table.
 #[derive(Debug)]
-pub struct Spec {
+pub struct CommandSpec {
     /// Lower case, as it stands in error messages.
     pub name: &'static str,
     /// Number of arguments, including the name. Negative: at least so many.
     pub arity: i8,
     /// What kind of command it is.
-    pub flags: Flags,
+    pub flags: CommandFlags,
     /// Index of the first key among the arguments (the name is 0); 0 = has no keys.
     pub first_key: u8,
     /// Index of the last key; negative counts from the end: -1 is the last argument.
@@ -235,38 +235,38 @@ pub struct Spec {
     /// Index of the argument that gives the number of keys after it, in addition to the keys above; 0 = none.
     pub count_at: u8,
     /// How it finds further keys.
-    pub(crate) movable: Movable,
+    pub(crate) movable: MovableKeys,
     /// How it uses its keys.
-    pub(crate) uses: Uses,
+    pub(crate) uses: KeyUses,
     /// How it is carried out if its keys lie in several ranges.
-    pub plan: Plan,
+    pub plan: CrossRangePlan,
     /// Chapter of the documentation.
-    pub group: Group,
+    pub group: CommandGroup,
     /// The first Redis version that had it.
     pub since: &'static str,
     /// Who answers it.
-    pub scope: Scope,
+    pub scope: CommandScope,
     /// What the router does for it.
-    pub action: Action,
+    pub action: RouterAction,
     /// One sentence about it.
     pub summary: &'static str,
     /// Carries it out in a range. A command that the router answers is refused.
     pub(crate) evaluate: Handler,
     /// Whether these arguments, which include a key, let a write command only read.
     pub(super) only_reads: fn(&[Bytes]) -> bool,
-    pub(crate) channels: Channels,
-    pub(crate) in_script: InScript,
+    pub(crate) channels: ChannelArguments,
+    pub(crate) in_script: ScriptBehavior,
 }
 
-impl Spec {
+impl CommandSpec {
     /// What the command deletes, for the timeline and for backups.
     #[inline]
     pub fn deletes(&self) -> Option<deletion::Kind> {
         self.flags
-            .contains(Flags::DELETES)
+            .contains(CommandFlags::DELETES)
             .then_some(match self.action {
-                Action::Keyspace(KeyspaceCommand::FlushAll) => deletion::Kind::Flushall,
-                Action::Keyspace(KeyspaceCommand::FlushDb) => deletion::Kind::Flushdb,
+                RouterAction::Keyspace(KeyspaceCommand::FlushAll) => deletion::Kind::Flushall,
+                RouterAction::Keyspace(KeyspaceCommand::FlushDb) => deletion::Kind::Flushdb,
                 _ => deletion::Kind::Keys,
             })
     }
@@ -285,22 +285,22 @@ impl Spec {
     pub fn may_have_several_keys(&self, argc: usize) -> bool {
         let (first, last) = (usize::from(self.first_key), i16::from(self.last_key));
         let one = last == first as i16 || (last < 0 && argc == first + 1);
-        !one || !matches!(self.movable, Movable::No)
+        !one || !matches!(self.movable, MovableKeys::No)
     }
 
     /// Whether it is `SORT` or `SORT_RO`. Not all of their keys are known beforehand.
     pub fn is_sort(&self) -> bool {
-        matches!(self.plan, Plan::Sort)
+        matches!(self.plan, CrossRangePlan::Sort)
     }
 
     /// Whether it names keys that a user needs the right to.
     pub(crate) fn has_keys(&self) -> bool {
-        !matches!(self.uses, Uses::All(NOT_KEY))
+        !matches!(self.uses, KeyUses::All(NOT_KEY))
     }
 
     /// Whether the request may be sent as read-only. This includes `WATCH`, which Redis does not flag.
     pub fn is_readonly(&self) -> bool {
-        self.flags.contains(Flags::READONLY) || self.flags.contains(Flags::ONLY_READS)
+        self.flags.contains(CommandFlags::READONLY) || self.flags.contains(CommandFlags::ONLY_READS)
     }
 }
 
@@ -338,7 +338,7 @@ const fn index() -> [u16; SLOTS] {
 const NAME_BYTES_MAX: usize = 20;
 
 /// The command called `name`, in any mixture of cases. Allocates nothing.
-pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
+pub fn lookup(name: &[u8]) -> Option<&'static CommandSpec> {
     let mut slot = (name.len() <= NAME_BYTES_MAX).then(|| slot_of(name))?;
     loop {
         let spec = &TABLE[usize::from(INDEX[slot]).checked_sub(1)?];
@@ -350,13 +350,13 @@ pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
 }
 
 /// All commands, sorted by name.
-pub fn all() -> &'static [Spec] {
+pub fn all() -> &'static [CommandSpec] {
     TABLE
 }
 
 /// The indexes of a command's keys among its arguments (the name is 0). If the command has too few
 /// arguments, only the keys that are there.
-pub fn keys(spec: &Spec, args: &[Bytes]) -> impl Iterator<Item = usize> {
+pub fn keys(spec: &CommandSpec, args: &[Bytes]) -> impl Iterator<Item = usize> {
     let argc = args.len() as i64;
     let last = match i64::from(spec.last_key) {
         last if last < 0 => argc + last,
@@ -371,22 +371,22 @@ pub fn keys(spec: &Spec, args: &[Bytes]) -> impl Iterator<Item = usize> {
     let one = |at: Option<usize>| at.map_or(0..0, |at| at..at + 1);
     let step = spec.movable.step();
     let movable = match spec.movable {
-        Movable::Counted(at) | Movable::CountedPairs(at) => {
+        MovableKeys::Counted(at) | MovableKeys::CountedPairs(at) => {
             let at = usize::from(at);
             let count = args.get(at).and_then(|text| number::parse_int(text));
             let count = count.map_or(0, |count| count.clamp(0, argc)) as usize;
             at + 1..(at + 1 + count * step).min(args.len())
         }
-        Movable::AfterStreams(_) => stream::keys_of(args),
-        Movable::StoreOption => one(geo::destination_at(args)),
-        Movable::SortOptions { stores: true } => one(sort::destination_at(args)),
-        Movable::SameInDatabase => 1..args.len().min(2),
+        MovableKeys::AfterStreams(_) => stream::keys_of(args),
+        MovableKeys::StoreOption => one(geo::destination_at(args)),
+        MovableKeys::SortOptions { stores: true } => one(sort::destination_at(args)),
+        MovableKeys::SameInDatabase => 1..args.len().min(2),
         // The session reads the keys of a `MIGRATE`, and sends commands of its own for them.
-        Movable::KeysOption
-        | Movable::No
-        | Movable::SortOptions { stores: false }
-        | Movable::DatabaseOption
-        | Movable::Transaction => 0..0,
+        MovableKeys::KeysOption
+        | MovableKeys::No
+        | MovableKeys::SortOptions { stores: false }
+        | MovableKeys::DatabaseOption
+        | MovableKeys::Transaction => 0..0,
     };
     let fixed = (first..end).step_by(usize::from(spec.key_step).max(1));
     fixed.chain(movable.step_by(step))
@@ -395,11 +395,11 @@ pub fn keys(spec: &Spec, args: &[Bytes]) -> impl Iterator<Item = usize> {
 /// The record keys that the leader will read or write for a command on database `db`. They decide
 /// where the command is sent. These are the keys of [`keys()`], each in its own database, because
 /// `COPY … DB` and `MOVE` name another one for their destination.
-pub fn record_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
+pub fn record_keys(spec: &CommandSpec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
     let destination = match spec.movable {
-        Movable::Transaction => return crate::exec::record_keys(db, args),
-        Movable::DatabaseOption => keyspace::copy_destination(db.layout, args),
-        Movable::SameInDatabase => keyspace::move_destination(db.layout, args),
+        MovableKeys::Transaction => return crate::exec::record_keys(db, args),
+        MovableKeys::DatabaseOption => keyspace::copy_destination(db.layout, args),
+        MovableKeys::SameInDatabase => keyspace::move_destination(db.layout, args),
         _ => None,
     };
     keys(spec, args)
@@ -414,7 +414,7 @@ pub fn record_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
         .collect()
 }
 
-/// Whether these arguments let a command only read, although its [flags](Flags) say that it may write. True of `SORT`
+/// Whether these arguments let a command only read, although its [flags](CommandFlags) say that it may write. True of `SORT`
 /// or `GEORADIUS` without `STORE`, and of `BITFIELD` with nothing but `GET`.
 pub(crate) fn only_reads(args: &[Bytes]) -> bool {
     let [name, _key, ..] = args else {
@@ -445,7 +445,9 @@ mod tests {
             assert_eq!(spec.name, spec.name.to_ascii_lowercase());
             assert_eq!(spec.first_key == 0, spec.key_step == 0, "{}", spec.name);
             assert!(
-                !spec.flags.contains(Flags::WRITE.and(Flags::READONLY)),
+                !spec
+                    .flags
+                    .contains(CommandFlags::WRITE.and(CommandFlags::READONLY)),
                 "{}",
                 spec.name
             );

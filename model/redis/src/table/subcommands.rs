@@ -5,10 +5,10 @@
 //!
 //! Invariant: the rows are sorted by name, lower case.
 
-use super::action::{Action, Broadcast, Local, NodeCommand};
-use super::key_specs::{Use, DELETES, INSERTS, READS_METADATA, READS, UPDATES};
+use super::action::{BroadcastCommand, LocalCommand, NodeCommand, RouterAction};
+use super::key_specs::{KeyUseFlags, DELETES, INSERTS, READS, READS_METADATA, UPDATES};
 use super::row::{in_router, NONE};
-use super::spec::{Flags, Group, Spec};
+use super::spec::{CommandFlags, CommandGroup, CommandSpec};
 use crate::error::CommandError;
 use crate::unsupported;
 use bytes::Bytes;
@@ -21,19 +21,19 @@ pub struct Subcommand {
     /// Number of arguments, including both names. Negative: at least so many.
     pub arity: i8,
     /// What kind of command it is.
-    pub flags: Flags,
+    pub flags: CommandFlags,
     /// The first Redis version that had it.
     pub since: &'static str,
     /// One sentence about it.
     pub summary: &'static str,
     /// How it uses the key in its first argument; `None` if it has no key.
-    pub(crate) key: Option<Use>,
+    pub(crate) key: Option<KeyUseFlags>,
 }
 
 const fn of(
     name: &'static str,
     arity: i8,
-    flags: Flags,
+    flags: CommandFlags,
     since: &'static str,
     summary: &'static str,
 ) -> Subcommand {
@@ -51,8 +51,8 @@ const fn of(
 const fn on_key(
     name: &'static str,
     arity: i8,
-    flags: Flags,
-    uses: Use,
+    flags: CommandFlags,
+    uses: KeyUseFlags,
     since: &'static str,
     summary: &'static str,
 ) -> Subcommand {
@@ -62,14 +62,14 @@ const fn on_key(
     }
 }
 
-const HELP: Flags = Flags::LOADING.and(Flags::STALE);
+const HELP: CommandFlags = CommandFlags::LOADING.and(CommandFlags::STALE);
 /// Flags of subcommands about the client's own connection.
-const OWN: Flags = HELP.and(Flags::NOSCRIPT);
-const ADMIN: Flags = OWN.and(Flags::ADMIN);
-const CLUSTER_ADMIN: Flags = Flags::ADMIN.and(Flags::STALE);
-const LIBRARY: Flags = Flags::WRITE.and(Flags::NOSCRIPT);
-const LOG: Flags = HELP.and(Flags::ADMIN);
-const MESSAGES: Flags = HELP.and(Flags::PUBSUB);
+const OWN: CommandFlags = HELP.and(CommandFlags::NOSCRIPT);
+const ADMIN: CommandFlags = OWN.and(CommandFlags::ADMIN);
+const CLUSTER_ADMIN: CommandFlags = CommandFlags::ADMIN.and(CommandFlags::STALE);
+const LIBRARY: CommandFlags = CommandFlags::WRITE.and(CommandFlags::NOSCRIPT);
+const LOG: CommandFlags = HELP.and(CommandFlags::ADMIN);
+const MESSAGES: CommandFlags = HELP.and(CommandFlags::PUBSUB);
 
 #[rustfmt::skip]
 static TABLE: &[Subcommand] = &[
@@ -101,7 +101,7 @@ static TABLE: &[Subcommand] = &[
         "Answers the connection's user."),
     of("client|caching", 3, OWN, "6.0.0",
         "Says whether the keys of the next command are tracked."),
-    of("client|capa", -3, OWN.and(Flags::ALLOW_BUSY), "8.0.0",
+    of("client|capa", -3, OWN.and(CommandFlags::ALLOW_BUSY), "8.0.0",
         "Sets what the client can handle."),
     of("client|getname", 2, OWN, "2.6.9",
         "Answers the connection's name."),
@@ -115,9 +115,9 @@ static TABLE: &[Subcommand] = &[
         "Describes the connection."),
     of("client|kill", -3, ADMIN, "2.4.0",
         "Closes connections to this node."),
-    of("client|list", -2, ADMIN.and(Flags::ANY_DATABASE), "2.4.0",
+    of("client|list", -2, ADMIN.and(CommandFlags::ANY_DATABASE), "2.4.0",
         "Describes the connections to this node."),
-    of("client|no-evict", 3, ADMIN.and(Flags::ANY_DATABASE), "7.0.0",
+    of("client|no-evict", 3, ADMIN.and(CommandFlags::ANY_DATABASE), "7.0.0",
         "Protects the connection from being closed for its large buffers."),
     of("client|no-touch", 3, OWN, "7.2.0",
         "Sets whether commands of the connection count as uses of keys."),
@@ -145,7 +145,7 @@ static TABLE: &[Subcommand] = &[
         "Refused: the placement driver manages slots."),
     of("cluster|count-failure-reports", 3, CLUSTER_ADMIN, "3.0.0",
         "Answers 0: nodes do not vote on failures."),
-    of("cluster|countkeysinslot", 3, Flags::STALE.and(Flags::READS_DATABASE), "3.0.0",
+    of("cluster|countkeysinslot", 3, CommandFlags::STALE.and(CommandFlags::READS_DATABASE), "3.0.0",
         "Counts the keys of a slot."),
     of("cluster|delslots", -3, CLUSTER_ADMIN, "3.0.0",
         "Refused: the placement driver manages slots."),
@@ -157,31 +157,31 @@ static TABLE: &[Subcommand] = &[
         "Refused: the placement driver manages slots."),
     of("cluster|forget", 3, CLUSTER_ADMIN, "3.0.0",
         "Takes a store out of the cluster."),
-    of("cluster|getkeysinslot", 4, Flags::STALE.and(Flags::READS_DATABASE), "3.0.0",
+    of("cluster|getkeysinslot", 4, CommandFlags::STALE.and(CommandFlags::READS_DATABASE), "3.0.0",
         "Answers keys of a slot."),
     of("cluster|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
-    of("cluster|info", 2, Flags::STALE, "3.0.0",
+    of("cluster|info", 2, CommandFlags::STALE, "3.0.0",
         "Answers how the cluster is, as this node sees it."),
-    of("cluster|keyslot", 3, Flags::STALE, "3.0.0",
+    of("cluster|keyslot", 3, CommandFlags::STALE, "3.0.0",
         "Answers the slot of a key."),
-    of("cluster|links", 2, Flags::STALE, "7.0.0",
+    of("cluster|links", 2, CommandFlags::STALE, "7.0.0",
         "Answers the links to other nodes that are up."),
     of("cluster|meet", -4, CLUSTER_ADMIN, "3.0.0",
         "Adds a store to the cluster."),
     of("cluster|metaraft", -3, CLUSTER_ADMIN, "3.0.0",
         "Describes or changes the placement driver's group."),
-    of("cluster|myid", 2, Flags::STALE, "3.0.0",
+    of("cluster|myid", 2, CommandFlags::STALE, "3.0.0",
         "Answers this node's id."),
-    of("cluster|myshardid", 2, Flags::STALE, "7.2.0",
+    of("cluster|myshardid", 2, CommandFlags::STALE, "7.2.0",
         "Answers the id of this node's shard."),
-    of("cluster|nodes", 2, Flags::STALE, "3.0.0",
+    of("cluster|nodes", 2, CommandFlags::STALE, "3.0.0",
         "Answers all nodes with their slots."),
-    of("cluster|replicas", 3, CLUSTER_ADMIN.and(Flags::ANY_DATABASE), "5.0.0",
+    of("cluster|replicas", 3, CLUSTER_ADMIN.and(CommandFlags::ANY_DATABASE), "5.0.0",
         "Answers the nodes that replicate slots of a node."),
     of("cluster|replicate", 3, CLUSTER_ADMIN, "3.0.0",
         "Refused: the placement driver manages replicas."),
-    of("cluster|reset", -2, Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE), "3.0.0",
+    of("cluster|reset", -2, CommandFlags::ADMIN.and(CommandFlags::NOSCRIPT).and(CommandFlags::STALE), "3.0.0",
         "Refused: the placement driver manages slots."),
     of("cluster|saveconfig", 2, CLUSTER_ADMIN, "3.0.0",
         "Refused: the placement driver keeps the configuration."),
@@ -191,15 +191,15 @@ static TABLE: &[Subcommand] = &[
         "Refused: the placement driver manages slots."),
     of("cluster|shards", 2, HELP, "7.0.0",
         "Answers the slots by owner and replicas."),
-    of("cluster|slaves", 3, CLUSTER_ADMIN.and(Flags::ANY_DATABASE), "3.0.0",
+    of("cluster|slaves", 3, CLUSTER_ADMIN.and(CommandFlags::ANY_DATABASE), "3.0.0",
         "Answers the nodes that replicate slots of a node; the older name of REPLICAS."),
     of("cluster|slots", 2, HELP, "3.0.0",
         "Answers ranges of slots with their owners and replicas."),
-    of("commandlog|get", 4, LOG.and(Flags::ANY_DATABASE), "8.1.0",
+    of("commandlog|get", 4, LOG.and(CommandFlags::ANY_DATABASE), "8.1.0",
         "Answers the latest slow commands."),
     of("commandlog|help", 2, HELP, "8.1.0",
         "Answers the subcommands."),
-    of("commandlog|len", 3, LOG.and(Flags::ANY_DATABASE), "8.1.0",
+    of("commandlog|len", 3, LOG.and(CommandFlags::ANY_DATABASE), "8.1.0",
         "Counts the entries of the slow log."),
     of("commandlog|reset", 3, LOG, "8.1.0",
         "Empties the slow log."),
@@ -217,7 +217,7 @@ static TABLE: &[Subcommand] = &[
         "Describes commands."),
     of("command|list", -2, HELP, "7.0.0",
         "Answers the names of commands."),
-    of("config|get", -3, ADMIN.and(Flags::ANY_DATABASE), "2.0.0",
+    of("config|get", -3, ADMIN.and(CommandFlags::ANY_DATABASE), "2.0.0",
         "Answers parameters of this node."),
     of("config|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
@@ -227,27 +227,27 @@ static TABLE: &[Subcommand] = &[
         "Refused: CONFIG SET stores each change."),
     of("config|set", -4, ADMIN, "2.0.0",
         "Sets parameters on all nodes, for good."),
-    of("function|delete", 3, LIBRARY.and(Flags::ALL_DATABASES), "7.0.0",
+    of("function|delete", 3, LIBRARY.and(CommandFlags::ALL_DATABASES), "7.0.0",
         "Deletes a library."),
-    of("function|dump", 2, Flags::NOSCRIPT, "7.0.0",
+    of("function|dump", 2, CommandFlags::NOSCRIPT, "7.0.0",
         "Answers all libraries in the format that RESTORE takes."),
-    of("function|flush", -2, LIBRARY.and(Flags::ALL_DATABASES), "7.0.0",
+    of("function|flush", -2, LIBRARY.and(CommandFlags::ALL_DATABASES), "7.0.0",
         "Deletes all libraries."),
     of("function|help", 2, HELP, "7.0.0",
         "Answers the subcommands."),
-    of("function|kill", 2, Flags::NOSCRIPT.and(Flags::ALLOW_BUSY).and(Flags::ALL_DATABASES), "7.0.0",
+    of("function|kill", 2, CommandFlags::NOSCRIPT.and(CommandFlags::ALLOW_BUSY).and(CommandFlags::ALL_DATABASES), "7.0.0",
         "Ends the functions that run for long."),
-    of("function|list", -2, Flags::NOSCRIPT, "7.0.0",
+    of("function|list", -2, CommandFlags::NOSCRIPT, "7.0.0",
         "Describes the libraries."),
-    of("function|load", -3, LIBRARY.and(Flags::DENYOOM).and(Flags::ALL_DATABASES), "7.0.0",
+    of("function|load", -3, LIBRARY.and(CommandFlags::DENYOOM).and(CommandFlags::ALL_DATABASES), "7.0.0",
         "Stores a library."),
-    of("function|restore", -3, LIBRARY.and(Flags::DENYOOM).and(Flags::ALL_DATABASES), "7.0.0",
+    of("function|restore", -3, LIBRARY.and(CommandFlags::DENYOOM).and(CommandFlags::ALL_DATABASES), "7.0.0",
         "Stores the libraries that DUMP answered."),
-    of("function|stats", 2, Flags::NOSCRIPT.and(Flags::ALLOW_BUSY), "7.0.0",
+    of("function|stats", 2, CommandFlags::NOSCRIPT.and(CommandFlags::ALLOW_BUSY), "7.0.0",
         "Answers what runs, and how many functions there are."),
     of("json.debug|help", 2, HELP, "1.0.0",
         "Answers the subcommands."),
-    on_key("json.debug|memory", -3, Flags::READONLY, READS, "1.0.0",
+    on_key("json.debug|memory", -3, CommandFlags::READONLY, READS, "1.0.0",
         "Answers how many bytes values of a document have."),
     of("latency|doctor", 2, ADMIN, "2.8.13",
         "Answers in words which commands were slow."),
@@ -255,47 +255,47 @@ static TABLE: &[Subcommand] = &[
         "Draws the latest times of an event."),
     of("latency|help", 2, HELP, "2.8.13",
         "Answers the subcommands."),
-    of("latency|histogram", -2, ADMIN.and(Flags::ANY_DATABASE), "7.0.0",
+    of("latency|histogram", -2, ADMIN.and(CommandFlags::ANY_DATABASE), "7.0.0",
         "Answers how long commands took, by name."),
-    of("latency|history", 3, ADMIN.and(Flags::ANY_DATABASE), "2.8.13",
+    of("latency|history", 3, ADMIN.and(CommandFlags::ANY_DATABASE), "2.8.13",
         "Answers the latest times of an event."),
-    of("latency|latest", 2, ADMIN.and(Flags::ANY_DATABASE), "2.8.13",
+    of("latency|latest", 2, ADMIN.and(CommandFlags::ANY_DATABASE), "2.8.13",
         "Answers the last time of each event."),
     of("latency|reset", -2, ADMIN, "2.8.13",
         "Forgets events."),
-    of("memory|doctor", 2, Flags::NONE, "4.0.0",
+    of("memory|doctor", 2, CommandFlags::NONE, "4.0.0",
         "Answers in words whether memory is short."),
     of("memory|help", 2, HELP, "4.0.0",
         "Answers the subcommands."),
-    of("memory|malloc-stats", 2, Flags::NONE, "4.0.0",
+    of("memory|malloc-stats", 2, CommandFlags::NONE, "4.0.0",
         "Answers what the allocator says of itself."),
-    of("memory|purge", 2, Flags::NONE, "4.0.0",
+    of("memory|purge", 2, CommandFlags::NONE, "4.0.0",
         "Gives unused memory back to the system."),
-    of("memory|stats", 2, Flags::NONE, "4.0.0",
+    of("memory|stats", 2, CommandFlags::NONE, "4.0.0",
         "Answers what this node's memory is used for."),
-    on_key("memory|usage", -3, Flags::READONLY, READS_METADATA, "4.0.0",
+    on_key("memory|usage", -3, CommandFlags::READONLY, READS_METADATA, "4.0.0",
         "Answers how many bytes the records of a key have."),
     of("module|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
-    of("module|list", 2, Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::ANY_DATABASE), "4.0.0",
+    of("module|list", 2, CommandFlags::ADMIN.and(CommandFlags::NOSCRIPT).and(CommandFlags::ANY_DATABASE), "4.0.0",
         "Answers the modules of Redis whose commands are built in."),
-    of("module|load", -3, Flags::ADMIN.and(Flags::NOSCRIPT), "4.0.0",
+    of("module|load", -3, CommandFlags::ADMIN.and(CommandFlags::NOSCRIPT), "4.0.0",
         "Refused: modules are built in."),
-    of("module|loadex", -3, Flags::ADMIN.and(Flags::NOSCRIPT), "7.0.0",
+    of("module|loadex", -3, CommandFlags::ADMIN.and(CommandFlags::NOSCRIPT), "7.0.0",
         "Refused: modules are built in."),
-    of("module|unload", 3, Flags::ADMIN.and(Flags::NOSCRIPT), "4.0.0",
+    of("module|unload", 3, CommandFlags::ADMIN.and(CommandFlags::NOSCRIPT), "4.0.0",
         "Refused: modules are built in."),
-    on_key("object|encoding", 3, Flags::READONLY, READS_METADATA, "2.2.3",
+    on_key("object|encoding", 3, CommandFlags::READONLY, READS_METADATA, "2.2.3",
         "Answers how a value is represented."),
-    on_key("object|freq", 3, Flags::READONLY, READS_METADATA, "4.0.0",
+    on_key("object|freq", 3, CommandFlags::READONLY, READS_METADATA, "4.0.0",
         "Answers how often a key is used, if that is recorded."),
     of("object|help", 2, HELP, "6.2.0",
         "Answers the subcommands."),
-    on_key("object|idletime", 3, Flags::READONLY, READS_METADATA, "2.2.3",
+    on_key("object|idletime", 3, CommandFlags::READONLY, READS_METADATA, "2.2.3",
         "Answers for how long a key was not used."),
-    on_key("object|refcount", 3, Flags::READONLY, READS_METADATA, "2.2.3",
+    on_key("object|refcount", 3, CommandFlags::READONLY, READS_METADATA, "2.2.3",
         "Answers how many references to a value there are."),
-    of("pubsub|channels", -2, MESSAGES.and(Flags::ALL_DATABASES), "2.8.0",
+    of("pubsub|channels", -2, MESSAGES.and(CommandFlags::ALL_DATABASES), "2.8.0",
         "Answers the channels that have subscribers."),
     of("pubsub|help", 2, HELP, "6.2.0",
         "Answers the subcommands."),
@@ -307,19 +307,19 @@ static TABLE: &[Subcommand] = &[
         "Answers the shard channels that have subscribers."),
     of("pubsub|shardnumsub", -2, MESSAGES, "7.0.0",
         "Counts the subscribers of shard channels."),
-    of("script|debug", 3, Flags::NOSCRIPT, "3.2.0",
+    of("script|debug", 3, CommandFlags::NOSCRIPT, "3.2.0",
         "Refused: there is no debugger."),
-    of("script|exists", -3, Flags::NOSCRIPT, "2.6.0",
+    of("script|exists", -3, CommandFlags::NOSCRIPT, "2.6.0",
         "Answers which scripts this node knows."),
-    of("script|flush", -2, Flags::NOSCRIPT.and(Flags::ALL_DATABASES), "2.6.0",
+    of("script|flush", -2, CommandFlags::NOSCRIPT.and(CommandFlags::ALL_DATABASES), "2.6.0",
         "Makes all nodes forget all scripts."),
     of("script|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
-    of("script|kill", 2, Flags::NOSCRIPT.and(Flags::ALLOW_BUSY).and(Flags::ALL_DATABASES), "2.6.0",
+    of("script|kill", 2, CommandFlags::NOSCRIPT.and(CommandFlags::ALLOW_BUSY).and(CommandFlags::ALL_DATABASES), "2.6.0",
         "Ends the scripts that run for long."),
-    of("script|load", 3, Flags::NOSCRIPT.and(Flags::STALE), "2.6.0",
+    of("script|load", 3, CommandFlags::NOSCRIPT.and(CommandFlags::STALE), "2.6.0",
         "Makes a script known on all nodes."),
-    of("script|show", 3, Flags::NOSCRIPT.and(Flags::STALE), "8.0.0",
+    of("script|show", 3, CommandFlags::NOSCRIPT.and(CommandFlags::STALE), "8.0.0",
         "Answers the text of a script that this node knows."),
     of("sentinel|ckquorum", 3, OWN, "2.8.4",
         "Answers whether a master can be named."),
@@ -347,33 +347,33 @@ static TABLE: &[Subcommand] = &[
         "Describes the other nodes."),
     of("sentinel|slaves", 3, OWN, "2.8.4",
         "The same as REPLICAS."),
-    of("slowlog|get", -2, LOG.and(Flags::ANY_DATABASE), "2.2.12",
+    of("slowlog|get", -2, LOG.and(CommandFlags::ANY_DATABASE), "2.2.12",
         "Answers the latest slow commands."),
     of("slowlog|help", 2, HELP, "6.2.0",
         "Answers the subcommands."),
-    of("slowlog|len", 2, LOG.and(Flags::ANY_DATABASE), "2.2.12",
+    of("slowlog|len", 2, LOG.and(CommandFlags::ANY_DATABASE), "2.2.12",
         "Counts the entries of the slow log."),
     of("slowlog|reset", 2, LOG, "2.2.12",
         "Empties the slow log."),
-    on_key("xgroup|create", -5, Flags::WRITE.and(Flags::DENYOOM), INSERTS, "5.0.0",
+    on_key("xgroup|create", -5, CommandFlags::WRITE.and(CommandFlags::DENYOOM), INSERTS, "5.0.0",
         "Creates a consumer group."),
-    on_key("xgroup|createconsumer", 5, Flags::WRITE.and(Flags::DENYOOM), INSERTS, "6.2.0",
+    on_key("xgroup|createconsumer", 5, CommandFlags::WRITE.and(CommandFlags::DENYOOM), INSERTS, "6.2.0",
         "Creates a consumer."),
-    on_key("xgroup|delconsumer", 5, Flags::WRITE, DELETES, "5.0.0",
+    on_key("xgroup|delconsumer", 5, CommandFlags::WRITE, DELETES, "5.0.0",
         "Deletes a consumer."),
-    on_key("xgroup|destroy", 4, Flags::WRITE, DELETES, "5.0.0",
+    on_key("xgroup|destroy", 4, CommandFlags::WRITE, DELETES, "5.0.0",
         "Deletes a consumer group."),
     of("xgroup|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
-    on_key("xgroup|setid", -5, Flags::WRITE, UPDATES, "5.0.0",
+    on_key("xgroup|setid", -5, CommandFlags::WRITE, UPDATES, "5.0.0",
         "Sets where a group goes on reading."),
-    on_key("xinfo|consumers", 4, Flags::READONLY, READS, "5.0.0",
+    on_key("xinfo|consumers", 4, CommandFlags::READONLY, READS, "5.0.0",
         "Describes the consumers of a group."),
-    on_key("xinfo|groups", 3, Flags::READONLY, READS, "5.0.0",
+    on_key("xinfo|groups", 3, CommandFlags::READONLY, READS, "5.0.0",
         "Describes the groups of a stream."),
     of("xinfo|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
-    on_key("xinfo|stream", -3, Flags::READONLY, READS, "5.0.0",
+    on_key("xinfo|stream", -3, CommandFlags::READONLY, READS, "5.0.0",
         "Describes a stream."),
 ];
 
@@ -394,7 +394,7 @@ impl Subcommand {
 }
 
 /// The subcommands of a command, sorted by name.
-pub fn all_of(spec: &Spec) -> &'static [Subcommand] {
+pub fn all_of(spec: &CommandSpec) -> &'static [Subcommand] {
     // The bar counts: `commandlog|` stands before `command|`.
     let is_before = |s: &Subcommand| s.name.bytes().lt(spec.name.bytes().chain([b'|']));
     let start = TABLE.partition_point(is_before);
@@ -414,14 +414,14 @@ pub fn lookup(name: &[u8]) -> Option<&'static Subcommand> {
 }
 
 /// The subcommand that a command with these arguments names; `None` if the command has no subcommands, or not this one.
-pub fn named(spec: &Spec, args: &[Bytes]) -> Option<&'static Subcommand> {
+pub fn named(spec: &CommandSpec, args: &[Bytes]) -> Option<&'static Subcommand> {
     let sub = args.get(1).filter(|sub| sub.len() < NAME_BYTES_MAX)?;
     lookup(&[spec.name.as_bytes(), b"|", sub].concat())
 }
 
 /// Refuses a command that names no subcommand, or has the wrong number of arguments for it. Other commands pass.
-pub fn check(spec: &Spec, args: &[Bytes]) -> Result<(), CommandError> {
-    if !spec.flags.contains(Flags::CONTAINER) || args.len() < 2 || all_of(spec).is_empty() {
+pub fn check(spec: &CommandSpec, args: &[Bytes]) -> Result<(), CommandError> {
+    if !spec.flags.contains(CommandFlags::CONTAINER) || args.len() < 2 || all_of(spec).is_empty() {
         return Ok(());
     }
     match named(spec, args) {
@@ -433,8 +433,15 @@ pub fn check(spec: &Spec, args: &[Bytes]) -> Result<(), CommandError> {
 }
 
 /// The row of subcommands that have another action than their command.
-const fn instead(name: &'static str, group: Group, action: Action) -> Spec {
-    in_router(name, -2, Flags::CONTAINER, NONE, action, (group, "", ""))
+const fn instead(name: &'static str, group: CommandGroup, action: RouterAction) -> CommandSpec {
+    in_router(
+        name,
+        -2,
+        CommandFlags::CONTAINER,
+        NONE,
+        action,
+        (group, "", ""),
+    )
 }
 
 /// The subcommands that a row of [`OTHER_ACTIONS`] is for.
@@ -446,19 +453,19 @@ enum SubcommandFilter {
 }
 
 #[rustfmt::skip]
-static OTHER_ACTIONS: [(Spec, SubcommandFilter); 7] = [
-    (instead("acl", Group::Server, Action::Node(NodeCommand::ChangeUsers)), SubcommandFilter::These(&["setuser", "deluser"])),
-    (instead("client", Group::Connection, Action::Broadcast(Broadcast::Clients)), SubcommandFilter::These(&["kill", "pause", "unblock", "unpause"])),
-    (instead("client", Group::Connection, Action::Broadcast(Broadcast::Listen(Local::Client))), SubcommandFilter::These(&["tracking"])),
-    (instead("config", Group::Server, Action::Node(NodeCommand::ConfigSet)), SubcommandFilter::These(&["set"])),
-    (instead("debug", Group::Server, Action::Node(NodeCommand::Debug)), SubcommandFilter::AllButOnKey("object")),
-    (instead("function", Group::Scripting, Action::Broadcast(Broadcast::KillFunction)), SubcommandFilter::These(&["kill"])),
-    (instead("memory", Group::Server, Action::Local(Local::Memory)), SubcommandFilter::AllBut(&["usage", "help"])),
+static OTHER_ACTIONS: [(CommandSpec, SubcommandFilter); 7] = [
+    (instead("acl", CommandGroup::Server, RouterAction::Node(NodeCommand::ChangeUsers)), SubcommandFilter::These(&["setuser", "deluser"])),
+    (instead("client", CommandGroup::Connection, RouterAction::Broadcast(BroadcastCommand::Clients)), SubcommandFilter::These(&["kill", "pause", "unblock", "unpause"])),
+    (instead("client", CommandGroup::Connection, RouterAction::Broadcast(BroadcastCommand::Listen(LocalCommand::Client))), SubcommandFilter::These(&["tracking"])),
+    (instead("config", CommandGroup::Server, RouterAction::Node(NodeCommand::ConfigSet)), SubcommandFilter::These(&["set"])),
+    (instead("debug", CommandGroup::Server, RouterAction::Node(NodeCommand::Debug)), SubcommandFilter::AllButOnKey("object")),
+    (instead("function", CommandGroup::Scripting, RouterAction::Broadcast(BroadcastCommand::KillFunction)), SubcommandFilter::These(&["kill"])),
+    (instead("memory", CommandGroup::Server, RouterAction::Local(LocalCommand::Memory)), SubcommandFilter::AllBut(&["usage", "help"])),
 ];
 
 /// The row by which a command with these arguments is carried out. It is the command's own, except for some subcommands.
-pub fn row(spec: &'static Spec, args: &[Bytes]) -> &'static Spec {
-    if !spec.flags.contains(Flags::CONTAINER) {
+pub fn row(spec: &'static CommandSpec, args: &[Bytes]) -> &'static CommandSpec {
+    if !spec.flags.contains(CommandFlags::CONTAINER) {
         return spec;
     }
     let is = |name: &&str| {
@@ -495,7 +502,7 @@ mod tests {
         let mut found = 0;
         for spec in spec::all() {
             let subs = all_of(spec);
-            let is_container = spec.flags.contains(Flags::CONTAINER);
+            let is_container = spec.flags.contains(CommandFlags::CONTAINER);
             assert_eq!(
                 is_container && spec.name != "debug",
                 !subs.is_empty(),

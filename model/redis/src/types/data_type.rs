@@ -5,11 +5,11 @@
 //!
 //! Invariant: a value that this version can't read is never copied in part, and none of its records is garbage.
 
-use crate::call::Call;
+use crate::call::CommandCall;
 use crate::error::CommandError;
 use crate::layout::keys;
-use crate::layout::value::Value;
-use crate::rdb::{Content, Writer};
+use crate::layout::value::ValueRecord;
+use crate::rdb::{ValueContent, Writer};
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 use std::ops::ControlFlow;
@@ -24,62 +24,72 @@ pub(crate) const DUMP_TOO_LARGE: CommandError =
 pub(crate) const BAD_CONTENT: CommandError = CommandError::Of("ERR Bad data format");
 
 /// The result of a method that fails with `WRONGTYPE` if it can't read the value.
-pub(crate) type Checked<T = ()> = Result<T, CommandError>;
+pub(crate) type TypeResult<T = ()> = Result<T, CommandError>;
 
 /// The operations that every Redis type provides for commands on keys of any type.
 /// In each method, `key` is a record key and `value` is its metadata record.
 pub(crate) trait DataType {
     /// What `OBJECT ENCODING` answers; `None` if the value can't be read.
-    fn encoding(&self, value: &Value<Bytes>) -> Option<&'static str>;
+    fn encoding(&self, value: &ValueRecord<Bytes>) -> Option<&'static str>;
 
     /// The bytes of the element records, for `MEMORY USAGE`. It reads at most `samples` of them, and estimates the others.
-    fn size(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, samples: u64) -> u64;
+    fn size(&self, view: &dyn View, key: &Bytes, value: &ValueRecord<Bytes>, samples: u64) -> u64;
 
     /// Writes the value as `DUMP` and snapshot files have it. It stops when `out` does not [go on](Writer::goes_on).
-    fn dump(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, out: &mut Writer)
-        -> Checked;
+    fn dump(
+        &self,
+        view: &dyn View,
+        key: &Bytes,
+        value: &ValueRecord<Bytes>,
+        out: &mut Writer,
+    ) -> TypeResult;
 
     /// Replaces whatever is at `key` by the content of a `RESTORE`. After an error, the caller clears all writes.
     fn restore(
         &self,
-        call: &mut Call<'_, '_>,
+        call: &mut CommandCall<'_, '_>,
         key: &Bytes,
         expires_at_ms: Option<u64>,
-        content: Content,
-    ) -> Checked;
+        content: ValueContent,
+    ) -> TypeResult;
 
     /// Adds a later chunk of a value whose first chunk was [restored](Self::restore).
-    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, chunk: Content) -> Checked;
+    fn extend(
+        &self,
+        call: &mut CommandCall<'_, '_>,
+        key: &Bytes,
+        chunk: ValueContent,
+    ) -> TypeResult;
 
     /// The version of the element records; `None` if the value is one record, or can't be read.
-    fn version(&self, key: &Bytes, value: &Value<Bytes>) -> Option<u64>;
+    fn version(&self, key: &Bytes, value: &ValueRecord<Bytes>) -> Option<u64>;
 
     /// Visits the element records without garbage. `visit` gets the part of each key behind the version.
     fn element_records(
         &self,
         view: &dyn View,
         key: &Bytes,
-        value: &Value<Bytes>,
+        value: &ValueRecord<Bytes>,
         visit: Visitor<'_>,
-    ) -> Checked;
+    ) -> TypeResult;
 
     /// Sets `key` to `value`, whose element records the caller has written there under another `version`.
     fn put_with_version(
         &self,
-        call: &mut Call<'_, '_>,
+        call: &mut CommandCall<'_, '_>,
         key: &Bytes,
-        value: &Value<Bytes>,
+        value: &ValueRecord<Bytes>,
         version: u64,
-    ) -> Checked;
+    ) -> TypeResult;
 
     /// Writes the whole value, with its expiry, under the key `to` of the same range. After an error, nothing is written.
     fn copy(
         &self,
-        call: &mut Call<'_, '_>,
+        call: &mut CommandCall<'_, '_>,
         key: &Bytes,
-        value: &Value<Bytes>,
+        value: &ValueRecord<Bytes>,
         to: &Bytes,
-    ) -> Checked {
+    ) -> TypeResult {
         let version = call.fresh_version();
         let prefix = keys::version_prefix(to, version);
         let mut records = Vec::new();
@@ -95,27 +105,30 @@ pub(crate) trait DataType {
     }
 
     /// Tells the [garbage collector](crate::internal::gc) which records under `key` are live.
-    fn live_records(&self, key: &[u8], value: &Value<&[u8]>) -> Owner;
+    fn live_records(&self, key: &[u8], value: &ValueRecord<&[u8]>) -> ElementOwnership;
 }
 
 /// What a key's metadata record says about the records under the key.
 #[derive(Default)]
-pub(crate) enum Owner {
+pub(crate) enum ElementOwnership {
     /// There is no such key, or it has no element records. All records under it are garbage.
     #[default]
     None,
     /// The value can't be read. No record under this key may be touched.
     Unknown(Bytes),
     /// The function judges the records whose keys begin with `prefix`. All others are garbage.
-    ElementRecords { prefix: Vec<u8>, judge: Judge },
+    ElementRecords {
+        prefix: Vec<u8>,
+        judge: GarbageFilter,
+    },
 }
 
 /// Judges an element record by its key.
-pub(crate) type Judge = Box<dyn Fn(&[u8]) -> Judged>;
+pub(crate) type GarbageFilter = Box<dyn Fn(&[u8]) -> GarbageVerdict>;
 
 /// What the garbage collector does about a record.
 #[derive(Debug)]
-pub(crate) enum Judged {
+pub(crate) enum GarbageVerdict {
     Garbage,
     /// No garbage lies between this record and that key. Garbage collection jumps there.
     LivesUntil(Bytes),

@@ -3,12 +3,12 @@
 //! Values that Redis has dumped can be restored here, and the other way round. When a key was last used, and how often,
 //! is not recorded: `IDLETIME` and `FREQ` are checked, and have no effect.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::layout::value::Value;
+use crate::events::EventClasses;
+use crate::layout::value::ValueRecord;
 use crate::number::integer;
-use crate::rdb::{self, expiries, Content, Dialect, Writer};
+use crate::rdb::{self, expiries, Dialect, ValueContent, Writer};
 use crate::types::data_type::{BAD_CONTENT, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
 use crate::{reply, types};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use bytes::Bytes;
 const BYTES_PER_STEP: usize = 256;
 
 /// `DUMP key`: a null if there is no such key.
-pub(crate) fn dump(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let Some(value) = call.read(&key) else {
         return Ok(reply::nil(call.protocol));
@@ -29,15 +29,19 @@ pub(crate) fn dump(call: &mut Call<'_, '_>) -> Outcome {
 
 /// Bytes of a value in a snapshot, as `DEBUG OBJECT` answers them: without its type.
 pub(crate) fn serialized_length(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     key: &Bytes,
-    value: Value<Bytes>,
+    value: ValueRecord<Bytes>,
 ) -> Result<usize, CommandError> {
     Ok(payload(call, key, value)?.len() - 1)
 }
 
 /// A value with its type, in the format of snapshots.
-fn payload(call: &Call<'_, '_>, key: &Bytes, value: Value<Bytes>) -> Result<Writer, CommandError> {
+fn payload(
+    call: &CommandCall<'_, '_>,
+    key: &Bytes,
+    value: ValueRecord<Bytes>,
+) -> Result<Writer, CommandError> {
     let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
     let mut payload = Writer::default();
     payload.now_ms = call.context.now_ms;
@@ -49,7 +53,7 @@ fn payload(call: &Call<'_, '_>, key: &Bytes, value: Value<Bytes>) -> Result<Writ
 }
 
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`.
-pub(crate) fn restore(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let RestoreOptions { replace, absolute } = RestoreOptions::parse(&call.args[4..])?;
     let key = call.key(1);
     let exists = call.read(&key).is_some();
@@ -69,7 +73,7 @@ pub(crate) fn restore(call: &mut Call<'_, '_>) -> Outcome {
     let mut content = rdb::value(payload, &spend)?;
     let now_ms = call.expired_until_ms();
     let mut has_expired = expires_at_ms.is_some_and(|at| at <= now_ms);
-    if let Content::Hash(fields) = &mut content {
+    if let ValueContent::Hash(fields) = &mut content {
         fields.retain(|field| field.is_live(now_ms));
         has_expired |= fields.is_empty();
     }
@@ -89,7 +93,7 @@ pub(crate) fn restore(call: &mut Call<'_, '_>) -> Outcome {
         call.txn.clear();
     }
     put?;
-    call.notify(Classes::GENERIC, "restore", 1);
+    call.notify(EventClasses::GENERIC, "restore", 1);
     call.notify_overwritten(&key, before);
     Ok(reply::ok())
 }
@@ -150,7 +154,7 @@ pub fn for_valkey(payload: Bytes) -> Bytes {
     if payload.first() != Some(&expiries::KIND) {
         return payload;
     }
-    let Ok(Content::Hash(fields)) = rdb::value(&payload, &|_| {}) else {
+    let Ok(ValueContent::Hash(fields)) = rdb::value(&payload, &|_| {}) else {
         return payload;
     };
     let mut out = Writer::default();

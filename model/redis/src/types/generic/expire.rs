@@ -4,10 +4,10 @@
 //! An expiry is stored as an absolute time in milliseconds, so it means the same on every replica and
 //! after every change of leader. Setting an expiry that has already passed deletes the key at once.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::{printable, CommandError};
-use crate::events::Classes;
-use crate::layout::value::Value;
+use crate::events::EventClasses;
+use crate::layout::value::ValueRecord;
 use crate::number::parse_int;
 use crate::reply;
 use crate::types::string::set_options::Expiry;
@@ -15,14 +15,14 @@ use bytes::Bytes;
 
 /// The unit in which a command counts time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Unit {
+pub(crate) enum ExpiryUnit {
     Seconds,
     Milliseconds,
 }
 
 /// The moment from which a command counts time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Origin {
+pub(crate) enum TimeOrigin {
     Now,
     /// The Unix epoch.
     Epoch,
@@ -30,7 +30,10 @@ pub(crate) enum Origin {
 
 /// The moment that an expiry option names, in milliseconds since the Unix epoch: a positive
 /// number no greater than `i64::MAX`.
-pub(crate) fn expiry_ms(call: &Call<'_, '_>, expiry: &Expiry<'_>) -> Result<u64, CommandError> {
+pub(crate) fn expiry_ms(
+    call: &CommandCall<'_, '_>,
+    expiry: &Expiry<'_>,
+) -> Result<u64, CommandError> {
     let number = parse_int(expiry.number).ok_or(CommandError::NotInteger)?;
     let moment = (number > 0)
         .then_some(number)
@@ -42,34 +45,39 @@ pub(crate) fn expiry_ms(call: &Call<'_, '_>, expiry: &Expiry<'_>) -> Result<u64,
 /// Milliseconds since the Unix epoch; `None` if they do not fit. The moment may lie before the epoch if `number` is
 /// negative.
 pub(crate) fn moment_ms(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     number: i64,
-    unit: Unit,
-    origin: Origin,
+    unit: ExpiryUnit,
+    origin: TimeOrigin,
 ) -> Option<i64> {
     let number = match unit {
-        Unit::Seconds => number.checked_mul(1000)?,
-        Unit::Milliseconds => number,
+        ExpiryUnit::Seconds => number.checked_mul(1000)?,
+        ExpiryUnit::Milliseconds => number,
     };
     match origin {
-        Origin::Now => number.checked_add(i64::try_from(call.context.now_ms).ok()?),
-        Origin::Epoch => Some(number),
+        TimeOrigin::Now => number.checked_add(i64::try_from(call.context.now_ms).ok()?),
+        TimeOrigin::Epoch => Some(number),
     }
 }
 
 /// Gives an existing key another expiry, or deletes the key if that expiry has passed.
-pub(crate) fn set_expiry(call: &mut Call<'_, '_>, key: Bytes, value: &Value<Bytes>, at_ms: u64) {
+pub(crate) fn set_expiry(
+    call: &mut CommandCall<'_, '_>,
+    key: Bytes,
+    value: &ValueRecord<Bytes>,
+    at_ms: u64,
+) {
     if at_ms <= call.expired_until_ms() {
         call.delete_and_notify(key);
     } else {
         call.put(key.clone(), value.with_expiry(Some(at_ms)));
-        call.notify_key(Classes::GENERIC, "expire", &key);
+        call.notify_key(EventClasses::GENERIC, "expire", &key);
     }
 }
 
 /// Conditions on the old expiry, under which `EXPIRE` sets the new one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Conditions {
+pub(crate) struct ExpireConditions {
     /// `NX`: there is none.
     absent: bool,
     /// `XX`: there is one.
@@ -80,9 +88,9 @@ pub(crate) struct Conditions {
     earlier: bool,
 }
 
-impl Conditions {
-    pub fn parse(options: &[Bytes]) -> Result<Conditions, CommandError> {
-        let mut conditions = Conditions::default();
+impl ExpireConditions {
+    pub fn parse(options: &[Bytes]) -> Result<ExpireConditions, CommandError> {
+        let mut conditions = ExpireConditions::default();
         for option in options {
             match &option.to_ascii_lowercase()[..] {
                 b"nx" => conditions.absent = true,
@@ -92,7 +100,7 @@ impl Conditions {
                 _ => return Err(CommandError::UnsupportedOption(printable(option))),
             }
         }
-        let Conditions {
+        let ExpireConditions {
             absent,
             present,
             later,
@@ -116,8 +124,12 @@ impl Conditions {
 }
 
 /// `EXPIRE`, `PEXPIRE`, `EXPIREAT`, `PEXPIREAT`: 1 if the expiry was set.
-pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcome {
-    let conditions = Conditions::parse(&call.args[3..])?;
+pub(crate) fn expire(
+    call: &mut CommandCall<'_, '_>,
+    unit: ExpiryUnit,
+    origin: TimeOrigin,
+) -> CommandResult {
+    let conditions = ExpireConditions::parse(&call.args[3..])?;
     let number = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
     let at = moment_ms(call, number, unit, origin).ok_or(CommandError::InvalidExpire(call.name))?;
     let key = call.key(1);
@@ -135,7 +147,11 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
 
 /// `TTL`, `PTTL`: the time left; `EXPIRETIME`, `PEXPIRETIME`: the moment, counted from the epoch. -1 if
 /// the key does not expire, -2 if there is no such key. Seconds are rounded to the nearest.
-pub(crate) fn ttl(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcome {
+pub(crate) fn ttl(
+    call: &mut CommandCall<'_, '_>,
+    unit: ExpiryUnit,
+    origin: TimeOrigin,
+) -> CommandResult {
     let key = call.key(1);
     let Some(value) = call.inspect(&key) else {
         return Ok(reply::int(-2));
@@ -144,22 +160,22 @@ pub(crate) fn ttl(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcom
         return Ok(reply::int(-1));
     };
     let time = match origin {
-        Origin::Now => at - call.context.now_ms,
-        Origin::Epoch => at,
+        TimeOrigin::Now => at - call.context.now_ms,
+        TimeOrigin::Epoch => at,
     };
     Ok(reply::int(match unit {
-        Unit::Seconds => (time + 500) / 1000,
-        Unit::Milliseconds => time,
+        ExpiryUnit::Seconds => (time + 500) / 1000,
+        ExpiryUnit::Milliseconds => time,
     } as i64))
 }
 
 /// `PERSIST`: 1 if there was an expiry to remove.
-pub(crate) fn persist(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn persist(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     match call.read(&key) {
         Some(value) if value.expires_at_ms.is_some() => {
             call.put(key, value.with_expiry(None));
-            call.notify(Classes::GENERIC, "persist", 1);
+            call.notify(EventClasses::GENERIC, "persist", 1);
             Ok(reply::int(1))
         }
         _ => Ok(reply::int(0)),
@@ -170,7 +186,7 @@ pub(crate) fn persist(call: &mut Call<'_, '_>) -> Outcome {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
-    use crate::internal::Internal;
+    use crate::internal::InternalCommand;
     use crate::layout::keys::{self, Database};
 
     #[test]
@@ -253,7 +269,7 @@ mod tests {
         keyspace.run("MSET a 1 b 2");
         keyspace.run("PEXPIRE a 5");
         keyspace.now_ms += 5;
-        let count = [Internal::Count.name(), b"", b"10"].map(Bytes::from_static);
+        let count = [InternalCommand::Count.name(), b"", b"10"].map(Bytes::from_static);
         assert_eq!(&keyspace.run_args(&count)[..], b"*2\r\n$0\r\n\r\n:1\r\n");
         assert_eq!(keyspace.writes, 0);
         assert!(keyspace
@@ -261,12 +277,12 @@ mod tests {
             .contains_key(&keys::record_key(Database::new(0), b"a")));
     }
 
-    fn parse(line: &str) -> Result<Conditions, CommandError> {
+    fn parse(line: &str) -> Result<ExpireConditions, CommandError> {
         let args: Vec<Bytes> = line
             .split_whitespace()
             .map(|arg| arg.to_owned().into())
             .collect();
-        Conditions::parse(&args)
+        ExpireConditions::parse(&args)
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Commands on keys of any type: `DEL`, `UNLINK`, `EXISTS`, `TOUCH`, `TYPE`, `RENAME`, `RENAMENX`, `COPY`, `MOVE`.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::layout::keys::{self, Database, Layout};
-use crate::layout::value::Value;
+use crate::events::EventClasses;
+use crate::layout::keys::{self, Database, DatabaseLayout};
+use crate::layout::value::ValueRecord;
 use crate::number;
 use crate::reply;
 use crate::types;
@@ -12,13 +12,13 @@ use bytes::Bytes;
 
 /// `DEL key …`, `UNLINK key …`: returns how many keys existed. Both leave the elements of
 /// collections to be removed in the background.
-pub(crate) fn del(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut deleted = 0;
     for index in 1..call.args.len() {
         let key = call.key(index);
         if call.read(&key).is_some() {
             call.delete(key);
-            call.notify(Classes::GENERIC, "del", index);
+            call.notify(EventClasses::GENERIC, "del", index);
             deleted += 1;
         }
     }
@@ -26,16 +26,19 @@ pub(crate) fn del(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `EXISTS key …`: returns how many keys exist. A key named twice counts twice.
-pub(crate) fn exists(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn exists(call: &mut CommandCall<'_, '_>) -> CommandResult {
     count(call, |call, key| call.inspect(key).is_some())
 }
 
 /// `TOUCH key …`: as `EXISTS`, and it counts as an access to the keys.
-pub(crate) fn touch(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn touch(call: &mut CommandCall<'_, '_>) -> CommandResult {
     count(call, |call, key| call.read(key).is_some())
 }
 
-fn count(call: &mut Call<'_, '_>, exists: fn(&mut Call<'_, '_>, &Bytes) -> bool) -> Outcome {
+fn count(
+    call: &mut CommandCall<'_, '_>,
+    exists: fn(&mut CommandCall<'_, '_>, &Bytes) -> bool,
+) -> CommandResult {
     let mut found = 0;
     for index in 1..call.args.len() {
         let key = call.key(index);
@@ -45,7 +48,7 @@ fn count(call: &mut Call<'_, '_>, exists: fn(&mut Call<'_, '_>, &Bytes) -> bool)
 }
 
 /// `TYPE key`: `none` if there is no such key.
-pub(crate) fn type_of(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn type_of(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     Ok(reply::simple(
         call.inspect(&key).map_or("none", |value| value.kind.name()),
@@ -53,7 +56,7 @@ pub(crate) fn type_of(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `RENAME key newkey`: moves the value with its expiry, and replaces any value of `newkey`.
-pub(crate) fn rename(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn rename(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let value = call.read(&key).ok_or(CommandError::NoSuchKey)?;
     relocate(call, key, &value)?;
@@ -61,7 +64,7 @@ pub(crate) fn rename(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `RENAMENX key newkey`: returns 0 if `newkey` exists, even if it is `key` itself.
-pub(crate) fn renamenx(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn renamenx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let value = call.read(&key).ok_or(CommandError::NoSuchKey)?;
     if call.read(&call.key(2)).is_some() {
@@ -71,14 +74,18 @@ pub(crate) fn renamenx(call: &mut Call<'_, '_>) -> Outcome {
     Ok(reply::int(1))
 }
 
-fn relocate(call: &mut Call<'_, '_>, key: Bytes, value: &Value<Bytes>) -> Result<(), CommandError> {
+fn relocate(
+    call: &mut CommandCall<'_, '_>,
+    key: Bytes,
+    value: &ValueRecord<Bytes>,
+) -> Result<(), CommandError> {
     let destination = call.key(2);
     if destination != key {
         let before = call.kind_before_overwrite(&destination);
         write_copy(call, &key, &destination, value)?;
         call.delete(key);
-        call.notify(Classes::GENERIC, "rename_from", 1);
-        call.notify(Classes::GENERIC, "rename_to", 2);
+        call.notify(EventClasses::GENERIC, "rename_from", 1);
+        call.notify(EventClasses::GENERIC, "rename_to", 2);
         call.notify_overwritten(&destination, before);
     }
     Ok(())
@@ -87,17 +94,17 @@ fn relocate(call: &mut Call<'_, '_>, key: Bytes, value: &Value<Bytes>) -> Result
 /// Writes a whole value under another key, including all elements of a collection. A value of a
 /// type that only a later version knows is refused, because its elements could not be copied.
 fn write_copy(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     from: &Bytes,
     to: &Bytes,
-    value: &Value<Bytes>,
+    value: &ValueRecord<Bytes>,
 ) -> Result<(), CommandError> {
     let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
     call.replace(to, |call| data_type.copy(call, from, value, to))
 }
 
 /// `COPY source destination [DB database] [REPLACE]`: 1 if it was copied.
-pub(crate) fn copy(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn copy(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut replace = false;
     let mut db = call.db;
     let mut rest = call.args[3..].iter();
@@ -122,13 +129,13 @@ pub(crate) fn copy(call: &mut Call<'_, '_>) -> Outcome {
     }
     let before = call.kind_before_overwrite(&destination);
     write_copy(call, &key, &destination, &value)?;
-    call.notify_key(Classes::GENERIC, "copy_to", &destination);
+    call.notify_key(EventClasses::GENERIC, "copy_to", &destination);
     call.notify_overwritten(&destination, before);
     Ok(reply::int(1))
 }
 
 /// `MOVE key database`: 1 if it was moved, 0 if there is no such key, or one with its name in the other database.
-pub(crate) fn move_key(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn move_key(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let db = parse_database(call.db.layout, &call.args[2])?;
     let (key, destination) = (call.key(1), keys::record_key(db, &call.args[1]));
     if key == destination {
@@ -142,18 +149,21 @@ pub(crate) fn move_key(call: &mut Call<'_, '_>) -> Outcome {
     }
     write_copy(call, &key, &destination, &value)?;
     call.delete(key);
-    call.notify(Classes::GENERIC, "move_from", 1);
-    call.notify_key(Classes::GENERIC, "move_to", &destination);
+    call.notify(EventClasses::GENERIC, "move_from", 1);
+    call.notify_key(EventClasses::GENERIC, "move_to", &destination);
     Ok(reply::int(1))
 }
 
 /// The database that a `MOVE` names, if it exists.
-pub(crate) fn move_destination(layout: Layout, args: &[Bytes]) -> Option<Database> {
+pub(crate) fn move_destination(layout: DatabaseLayout, args: &[Bytes]) -> Option<Database> {
     parse_database(layout, args.get(2)?).ok()
 }
 
 /// The database of `layout` with this number.
-pub(crate) fn parse_database(layout: Layout, text: &[u8]) -> Result<Database, CommandError> {
+pub(crate) fn parse_database(
+    layout: DatabaseLayout,
+    text: &[u8],
+) -> Result<Database, CommandError> {
     let (min, max) = (i64::from(i32::MIN), i64::from(i32::MAX));
     let number = number::parse_int(text).ok_or(CommandError::NotInteger)?;
     if number < min || number > max {
@@ -165,7 +175,7 @@ pub(crate) fn parse_database(layout: Layout, text: &[u8]) -> Result<Database, Co
 }
 
 /// The database that the last `DB` option of a `COPY` names, if it names one that exists.
-pub(crate) fn copy_destination(layout: Layout, args: &[Bytes]) -> Option<Database> {
+pub(crate) fn copy_destination(layout: DatabaseLayout, args: &[Bytes]) -> Option<Database> {
     let options = args.get(3..)?;
     let is_db = |option: &Bytes| option.eq_ignore_ascii_case(b"db");
     let at = options.iter().rposition(is_db)?;

@@ -4,7 +4,7 @@
 //! As in Redis, only some records of a large collection are read: as many as `SAMPLES` says, and
 //! never more than [`RECORDS_MAX`]. The others are assumed to have the same size.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::number::parse_int;
 use crate::{reply, types};
@@ -31,7 +31,7 @@ const HELP: &[&str] = &[
 ];
 
 /// `MEMORY USAGE key [SAMPLES count]`, `MEMORY HELP`.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let subcommand = call.args[1].to_ascii_lowercase();
     match (&subcommand[..], call.args.len()) {
         (b"usage", 3..) => usage(call),
@@ -44,7 +44,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     }
 }
 
-fn usage(call: &mut Call<'_, '_>) -> Outcome {
+fn usage(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut samples = SAMPLES_DEFAULT;
     for option in call.args[3..].chunks(2) {
         let [name, count] = option else {

@@ -4,11 +4,11 @@
 //! stored it. The node has the [access statistics](rangekv_model::cache) of keys.
 
 use super::dump;
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::layout::value::{Value, ValueKind};
+use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::parse_int;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use crate::types::{self, hash, set, zset};
 use bytes::Bytes;
 
@@ -47,7 +47,7 @@ const HELP: &[&str] = &[
 ];
 
 /// `OBJECT ENCODING|FREQ|IDLETIME|REFCOUNT key`, `OBJECT HELP`.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let subcommand = call.args[1].to_ascii_lowercase();
     let argc = match &subcommand[..] {
         b"encoding" | b"freq" | b"idletime" | b"refcount" => 3,
@@ -78,7 +78,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `DEBUG OBJECT key`. A value has no address, and its last use is not recorded: both are 0.
-pub(crate) fn debug(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn debug(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let is_object = call.args[1].eq_ignore_ascii_case(b"object");
     if call.args.len() != 3 || !is_object {
         return Err(CommandError::subcommand_syntax("DEBUG", &call.args[1]));
@@ -87,19 +87,19 @@ pub(crate) fn debug(call: &mut Call<'_, '_>) -> Outcome {
     let value = call.inspect(&key).ok_or(CommandError::NoSuchKey)?;
     let length = dump::serialized_length(call, &key, value.clone())?;
     let (references, encoding) = (references(&value), encoding(&value));
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.simple(&format!(
         "Value at:0x0 refcount:{references} encoding:{encoding} serializedlength:{length} lru:0 lru_seconds_idle:0"
     ));
     Ok(reply.finish())
 }
 
-fn encoding(value: &Value<Bytes>) -> &'static str {
+fn encoding(value: &ValueRecord<Bytes>) -> &'static str {
     let encoding = types::of(value.kind).and_then(|data_type| data_type.encoding(value));
     encoding.unwrap_or("unknown")
 }
 
-fn references(value: &Value<Bytes>) -> i64 {
+fn references(value: &ValueRecord<Bytes>) -> i64 {
     match parse_int(value.payload()) {
         _ if value.kind != ValueKind::String => 1,
         Some(0..SHARED_INTEGERS) if encoding(value) == "int" => SHARED_REFERENCES,
@@ -127,7 +127,7 @@ mod tests {
             (RAW, "12", "raw", false),
             (TEXT, "12", "embstr", false),
         ] {
-            let value = Value::parse(value::string(flags, None, &[text.as_bytes()]));
+            let value = ValueRecord::parse(value::string(flags, None, &[text.as_bytes()]));
             assert_eq!(encoding(&value), expected, "{text:?}");
             assert_eq!(references(&value) > 1, shared, "{text:?}");
         }

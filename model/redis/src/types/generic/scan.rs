@@ -6,14 +6,14 @@
 //! say. So nothing is missed when a collection becomes small or large between two calls. Elements of
 //! equal hash are returned together.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::float;
 use crate::glob::Pattern;
 use crate::layout::meta::Encoding;
 use crate::layout::value::ValueKind;
 use crate::number::integer;
-use crate::reply::Reply;
+use crate::reply::ReplyWriter;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
@@ -36,7 +36,7 @@ pub struct Options<'a> {
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`, and the same of sets and sorted sets.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>, kind: ValueKind) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> CommandResult {
     let from = parse_cursor(&call.args[2])?;
     let key = call.key(1);
     let Some(collection) = call.open(&key, kind)? else {
@@ -80,12 +80,12 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>, kind: ValueKind) -> Outcome {
 
 /// `values_of` is the kind of the collection, if each element is followed by its value.
 fn page(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     next: u64,
     values_of: Option<ValueKind>,
     found: &[(Bytes, Bytes)],
 ) -> Bytes {
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(2).bulk(next.to_string().as_bytes());
     reply.array(found.len() * if values_of.is_some() { 2 } else { 1 });
     for (member, value) in found {

@@ -7,15 +7,15 @@
 //! keys that the patterns name for its elements ([`named`]), and evaluates the command itself.
 //! `ALPHA` compares bytes, as Redis does with `LC_COLLATE=C`.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, Database};
-use crate::layout::position::{self, End};
-use crate::layout::value::{Value, ValueKind};
+use crate::layout::position::{self, ListEnd};
+use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::integer;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use crate::types::list;
 use crate::types::zset::{self, EVERYTHING};
 use bytes::Bytes;
@@ -113,23 +113,23 @@ pub(crate) fn of_open_order(args: &[Bytes]) -> Option<Vec<Bytes>> {
 
 /// The value that an element is sorted by.
 #[derive(Clone, PartialEq, Debug)]
-enum Weight {
+enum SortWeight {
     Number(f64),
     /// `None` if the key that a pattern names does not exist. Such an element comes first.
     Text(Option<Bytes>),
 }
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE key]`.
-pub(crate) fn sort(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn sort(call: &mut CommandCall<'_, '_>) -> CommandResult {
     evaluate(call, false)
 }
 
 /// `SORT_RO`: as `SORT`, without `STORE`.
-pub(crate) fn sort_ro(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn sort_ro(call: &mut CommandCall<'_, '_>) -> CommandResult {
     evaluate(call, true)
 }
 
-fn evaluate(call: &mut Call<'_, '_>, readonly: bool) -> Outcome {
+fn evaluate(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandResult {
     let mut options = parse(&call.args[2..], readonly)?;
     let key = call.key(1);
     let source = match call.read(&key) {
@@ -177,7 +177,7 @@ fn evaluate(call: &mut Call<'_, '_>, readonly: bool) -> Outcome {
     match options.store {
         Some(destination) => Ok(store(call, destination, output)),
         None => {
-            let mut reply = Reply::new(call.protocol);
+            let mut reply = ReplyWriter::new(call.protocol);
             reply.array(output.len());
             for value in output {
                 match value {
@@ -190,14 +190,14 @@ fn evaluate(call: &mut Call<'_, '_>, readonly: bool) -> Outcome {
     }
 }
 
-fn store(call: &mut Call<'_, '_>, destination: &Bytes, output: Vec<Option<Bytes>>) -> Bytes {
+fn store(call: &mut CommandCall<'_, '_>, destination: &Bytes, output: Vec<Option<Bytes>>) -> Bytes {
     let key = keys::record_key(call.db, destination);
     let mut result = call.create(&key, ValueKind::List);
     for value in &output {
         list::add(
             call,
             &mut result,
-            End::Right,
+            ListEnd::Right,
             value.as_deref().unwrap_or_default(),
         );
     }
@@ -226,7 +226,7 @@ fn load(view: &dyn View, source: &Collection) -> Vec<Bytes> {
 }
 
 fn in_order(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     elements: Vec<Bytes>,
     options: &SortOptions<'_>,
 ) -> Result<Vec<Bytes>, CommandError> {
@@ -237,23 +237,23 @@ fn in_order(
             Some(pattern) => lookup(call, pattern, &element),
         };
         let weight = match text {
-            text if options.alpha => Weight::Text(text),
-            None => Weight::Number(0.0),
-            Some(text) => Weight::Number(float::parse_padded(&text).ok_or(CommandError::Of(
-                "ERR One or more scores can't be converted into double",
-            ))?),
+            text if options.alpha => SortWeight::Text(text),
+            None => SortWeight::Number(0.0),
+            Some(text) => SortWeight::Number(float::parse_padded(&text).ok_or(
+                CommandError::Of("ERR One or more scores can't be converted into double"),
+            )?),
         };
         weighted.push((weight, element));
     }
     weighted.sort_by(|(a, first), (b, second)| {
         let order = match (a, b) {
-            (Weight::Number(a), Weight::Number(b)) => {
+            (SortWeight::Number(a), SortWeight::Number(b)) => {
                 let order = a.partial_cmp(b).unwrap_or(Ordering::Equal);
                 order.then_with(|| first.cmp(second))
             }
-            (Weight::Text(a), Weight::Text(b)) if options.store.is_some() => a.cmp(b),
+            (SortWeight::Text(a), SortWeight::Text(b)) if options.store.is_some() => a.cmp(b),
             // For a reply, Redis compares with C's `strcoll`.
-            (Weight::Text(a), Weight::Text(b)) => {
+            (SortWeight::Text(a), SortWeight::Text(b)) => {
                 let seen =
                     |text: &Option<Bytes>| text.as_deref().map(|t| float::c_string(t).to_vec());
                 seen(a).cmp(&seen(b))
@@ -270,7 +270,7 @@ fn in_order(
 }
 
 /// The value that a pattern names for an element: a string, or with `->` a field of a hash. `#` is the element itself.
-fn lookup(call: &mut Call<'_, '_>, pattern: &[u8], element: &Bytes) -> Option<Bytes> {
+fn lookup(call: &mut CommandCall<'_, '_>, pattern: &[u8], element: &Bytes) -> Option<Bytes> {
     if pattern == b"#" {
         return Some(element.clone());
     }
@@ -303,7 +303,7 @@ fn key_of<'p>(pattern: &'p [u8], element: &[u8]) -> Option<(Vec<u8>, Option<&'p 
 }
 
 /// User keys, each with a field if it is a hash.
-pub(crate) type Named = BTreeSet<(Bytes, Option<Bytes>)>;
+pub(crate) type SortLookupKeys = BTreeSet<(Bytes, Option<Bytes>)>;
 
 /// The keys and fields that the patterns of a `SORT` or `SORT_RO` name for the elements of its
 /// source. `records` are the source's records.
@@ -311,18 +311,18 @@ pub(crate) fn named(
     records: &BTreeMap<Bytes, Bytes>,
     db: Database,
     args: &[Bytes],
-) -> Result<Named, CommandError> {
+) -> Result<SortLookupKeys, CommandError> {
     let options = parse(&args[2..], args[0].eq_ignore_ascii_case(b"sort_ro"))?;
     let key = keys::record_key(db, &args[1]);
     let source = records
         .get(&key)
-        .and_then(|record| Collection::parse(&key, &Value::parse(record.clone())));
+        .and_then(|record| Collection::parse(&key, &ValueRecord::parse(record.clone())));
     let Some(source) = source else {
-        return Ok(Named::new());
+        return Ok(SortLookupKeys::new());
     };
     let elements = load(records, &source);
     let by = options.by.filter(|_| !options.unsorted);
-    let mut named = Named::new();
+    let mut named = SortLookupKeys::new();
     for pattern in by.into_iter().chain(options.get) {
         for element in &elements {
             if let Some((user_key, field)) = key_of(pattern, element) {

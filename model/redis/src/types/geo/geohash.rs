@@ -22,7 +22,7 @@ const MAP_HALF_METERS: f64 = 20037726.37;
 
 /// A place, in degrees.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) struct Place {
+pub(crate) struct GeoPoint {
     pub longitude: f64,
     pub latitude: f64,
 }
@@ -42,11 +42,11 @@ struct Cell {
     row: u32,
 }
 
-impl Place {
+impl GeoPoint {
     /// `None` outside the bounds of the map.
     pub fn new(longitude: f64, latitude: f64) -> Option<Self> {
         let inside = longitude.abs() <= LONGITUDE_MAX && latitude.abs() <= LATITUDE_MAX;
-        inside.then_some(Place {
+        inside.then_some(GeoPoint {
             longitude,
             latitude,
         })
@@ -71,7 +71,7 @@ impl Place {
         };
         let middle =
             |range: Range<f64>, max: f64| ((range.start + range.end) / 2.0).clamp(-max, max);
-        Place {
+        GeoPoint {
             longitude: middle(cell.longitudes(), LONGITUDE_MAX),
             latitude: middle(cell.latitudes(), LATITUDE_MAX),
         }
@@ -86,7 +86,7 @@ impl Place {
     }
 
     /// Meters between two places, on a sphere (the haversine formula).
-    pub fn distance(self, other: Place) -> f64 {
+    pub fn distance(self, other: GeoPoint) -> f64 {
         let half = |from: f64, to: f64| ((to.to_radians() - from.to_radians()) / 2.0).sin();
         let across = half(self.longitude, other.longitude);
         if across == 0.0 {
@@ -105,21 +105,21 @@ fn degrees(radians: f64) -> f64 {
 }
 
 /// Meters between the latitudes of two places.
-fn north_south(one: Place, other: Place) -> f64 {
+fn north_south(one: GeoPoint, other: GeoPoint) -> f64 {
     let angle = other.latitude.to_radians() - one.latitude.to_radians();
     EARTH_RADIUS_METERS * angle.abs()
 }
 
 impl Shape {
     /// The distance of a place from the middle of the shape, if the shape covers it.
-    pub fn distance_within(self, middle: Place, place: Place) -> Option<f64> {
+    pub fn distance_within(self, middle: GeoPoint, place: GeoPoint) -> Option<f64> {
         match self {
             Shape::Circle { radius } => {
                 Some(middle.distance(place)).filter(|distance| *distance <= radius)
             }
             Shape::Box { width, height } => {
                 // Width is measured at the latitude of the place.
-                let beside = Place {
+                let beside = GeoPoint {
                     longitude: middle.longitude,
                     ..place
                 };
@@ -132,14 +132,14 @@ impl Shape {
 
     /// The ranges of scores to search, at most nine: the cell around the middle, and those of its neighbours that the
     /// shape may reach. Cells are about as large as the shape, so the search visits little else.
-    pub fn scores(self, middle: Place) -> Vec<Range<f64>> {
+    pub fn scores(self, middle: GeoPoint) -> Vec<Range<f64>> {
         self.scores_within(middle, self.bounds(middle))
     }
 
     /// As [`scores`](Self::scores), for the part of the shape within these degrees of longitude and latitude.
     pub fn scores_within(
         self,
-        middle: Place,
+        middle: GeoPoint,
         (longitudes, latitudes): (Range<f64>, Range<f64>),
     ) -> Vec<Range<f64>> {
         let mut cell = Cell::at(middle, self.steps(middle.latitude), LATITUDE_MAX);
@@ -181,7 +181,7 @@ impl Shape {
     }
 
     /// Degrees of longitude and latitude that the shape reaches.
-    fn bounds(self, middle: Place) -> (Range<f64>, Range<f64>) {
+    fn bounds(self, middle: GeoPoint) -> (Range<f64>, Range<f64>) {
         let (east, north) = match self {
             Shape::Circle { radius } => (radius, radius),
             Shape::Box { width, height } => (width / 2.0, height / 2.0),
@@ -222,7 +222,7 @@ impl Shape {
 
 impl Cell {
     /// The cell around a place, if latitudes go from `-latitude_max` to `latitude_max`.
-    fn at(place: Place, steps: u32, latitude_max: f64) -> Self {
+    fn at(place: GeoPoint, steps: u32, latitude_max: f64) -> Self {
         let index = |degrees: f64, max: f64| {
             let offset = (degrees + max) / (max + max);
             (offset * f64::from(1u32 << steps)) as u32
@@ -297,8 +297,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn place(longitude: f64, latitude: f64) -> Place {
-        Place::new(longitude, latitude).expect("on the map")
+    fn place(longitude: f64, latitude: f64) -> GeoPoint {
+        GeoPoint::new(longitude, latitude).expect("on the map")
     }
 
     /// The expected values are replies of Redis 7.2.
@@ -312,7 +312,7 @@ mod tests {
         ] {
             let place = place(longitude, latitude);
             assert_eq!(place.score(), score);
-            assert_eq!(Place::of_score(score).geohash(), geohash);
+            assert_eq!(GeoPoint::of_score(score).geohash(), geohash);
         }
     }
 
@@ -349,7 +349,7 @@ mod tests {
             } else {
                 Shape::Box { width: size, height: 2.0 * size }
             };
-            let found = Place::of_score(other.score());
+            let found = GeoPoint::of_score(other.score());
             if shape.distance_within(middle, found).is_some() {
                 let scores = shape.scores(middle);
                 prop_assert!(scores.iter().any(|range| range.contains(&other.score())));

@@ -5,19 +5,19 @@
 //! removed from or inserted into the middle.
 
 use super::collection_type::CollectionType;
-use super::data_type::{Checked, BAD_CONTENT};
+use super::data_type::{TypeResult, BAD_CONTENT};
 use super::zset::zset_pop::parse_mpop;
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::events::Classes;
+use crate::events::EventClasses;
 use crate::layout::collection::Collection;
-use crate::layout::meta::{Encoding, Meta};
-use crate::layout::position::{self, End};
+use crate::layout::meta::{CollectionMeta, Encoding};
+use crate::layout::position::{self, ListEnd};
 use crate::layout::value::ValueKind;
 use crate::number::{integer, integer_within, parse_int, positive, range_within};
-use crate::rdb::{kind, Content, Writer};
-use crate::reply::{self, Reply};
+use crate::rdb::{kind, ValueContent, Writer};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
@@ -27,36 +27,41 @@ use std::ops::ControlFlow;
 const SMALL_ENTRIES_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 60;
 
-fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
+fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
     call.open(&key, ValueKind::List)
 }
 
 /// Adds an element to an end.
-pub(crate) fn add(call: &mut Call<'_, '_>, list: &mut Collection, end: End, value: &[u8]) {
+pub(crate) fn add(
+    call: &mut CommandCall<'_, '_>,
+    list: &mut Collection,
+    end: ListEnd,
+    value: &[u8],
+) {
     position::push(call, list, end, Bytes::copy_from_slice(value));
     let large = list.len() > SMALL_ENTRIES_MAX || value.len() > SMALL_BYTES_MAX;
     list.grow_if(large);
 }
 
 /// The event of a push to an end.
-fn push_event(end: End) -> &'static str {
+fn push_event(end: ListEnd) -> &'static str {
     match end {
-        End::Left => "lpush",
-        End::Right => "rpush",
+        ListEnd::Left => "lpush",
+        ListEnd::Right => "rpush",
     }
 }
 
 /// The event of a pop from an end.
-pub(crate) fn pop_event(end: End) -> &'static str {
+pub(crate) fn pop_event(end: ListEnd) -> &'static str {
     match end {
-        End::Left => "lpop",
-        End::Right => "rpop",
+        ListEnd::Left => "lpop",
+        ListEnd::Right => "rpop",
     }
 }
 
-fn reply_values(call: &Call<'_, '_>, values: &[Bytes]) -> Bytes {
-    let mut reply = Reply::new(call.protocol);
+fn reply_values(call: &CommandCall<'_, '_>, values: &[Bytes]) -> Bytes {
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(values.len());
     for value in values {
         reply.bulk(value);
@@ -65,21 +70,21 @@ fn reply_values(call: &Call<'_, '_>, values: &[Bytes]) -> Bytes {
 }
 
 /// `LPUSH key element …`, `RPUSH key element …`: returns the new length.
-pub(crate) fn push(call: &mut Call<'_, '_>, end: End) -> Outcome {
+pub(crate) fn push(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     let key = call.key(1);
     let list = call.open_or_create(&key, ValueKind::List)?;
     push_all(call, list, end)
 }
 
 /// `LPUSHX key element …`, `RPUSHX key element …`: as [`push`], but only if the list exists.
-pub(crate) fn pushx(call: &mut Call<'_, '_>, end: End) -> Outcome {
+pub(crate) fn pushx(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     match open(call)? {
         Some(list) => push_all(call, list, end),
         None => Ok(reply::int(0)),
     }
 }
 
-fn push_all(call: &mut Call<'_, '_>, mut list: Collection, end: End) -> Outcome {
+fn push_all(call: &mut CommandCall<'_, '_>, mut list: Collection, end: ListEnd) -> CommandResult {
     for value in &call.args[2..] {
         add(call, &mut list, end, value);
     }
@@ -88,7 +93,7 @@ fn push_all(call: &mut Call<'_, '_>, mut list: Collection, end: End) -> Outcome 
 }
 
 /// `LPOP key [count]`, `RPOP key [count]`.
-pub(crate) fn pop(call: &mut Call<'_, '_>, end: End) -> Outcome {
+pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     let count = match &call.args[2..] {
         [] => None,
         [count] => Some(positive(count)?),
@@ -112,14 +117,14 @@ pub(crate) fn pop(call: &mut Call<'_, '_>, end: End) -> Outcome {
 }
 
 /// `LMPOP numkeys key … LEFT | RIGHT [COUNT count]`: from the first list that exists.
-pub(crate) fn lmpop(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn lmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     pop_first(call, 0)
 }
 
 /// `LMPOP` with so many arguments before its own.
-pub(crate) fn pop_first(call: &mut Call<'_, '_>, before: usize) -> Outcome {
+pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> CommandResult {
     let (keys, right, count) = parse_mpop(&call.args[before..], [b"left", b"right"])?;
-    let end = if right { End::Right } else { End::Left };
+    let end = if right { ListEnd::Right } else { ListEnd::Left };
     for index in keys.start + before..keys.end + before {
         let key = call.key(index);
         let Some(mut list) = call.open(&key, ValueKind::List)? else {
@@ -127,7 +132,7 @@ pub(crate) fn pop_first(call: &mut Call<'_, '_>, before: usize) -> Outcome {
         };
         let popped = position::pop(call, &mut list, end, count);
         call.save_and_notify(&list, pop_event(end));
-        let mut reply = Reply::new(call.protocol);
+        let mut reply = ReplyWriter::new(call.protocol);
         reply.array(2).bulk(&call.args[index]);
         reply.raw(&reply_values(call, &popped));
         return Ok(reply.finish());
@@ -136,12 +141,12 @@ pub(crate) fn pop_first(call: &mut Call<'_, '_>, before: usize) -> Outcome {
 }
 
 /// `LLEN key`.
-pub(crate) fn llen(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn llen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(open(call)?.map_or(0, |list| list.len() as i64)))
 }
 
 /// `LRANGE key start stop`.
-pub(crate) fn lrange(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn lrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (start, stop) = (integer(&call.args[2])?, integer(&call.args[3])?);
     let list = open(call)?;
     let found = list.and_then(|list| {
@@ -149,7 +154,7 @@ pub(crate) fn lrange(call: &mut Call<'_, '_>) -> Outcome {
         list.foresee(call, (stop - start) as usize);
         Some(position::range(&list, &*call.txn, start, stop))
     });
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     let found = found.unwrap_or_default();
     reply.array(found.len());
     for (_, value) in &found {
@@ -159,7 +164,11 @@ pub(crate) fn lrange(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// The element at an index as typed. Negative indexes count from the end.
-fn at_index(call: &Call<'_, '_>, list: &Collection, index: i64) -> Option<position::Placed> {
+fn at_index(
+    call: &CommandCall<'_, '_>,
+    list: &Collection,
+    index: i64,
+) -> Option<position::PositionedElement> {
     let size = list.meta.size as i64;
     let index = if index < 0 {
         index.saturating_add(size)
@@ -173,7 +182,7 @@ fn at_index(call: &Call<'_, '_>, list: &Collection, index: i64) -> Option<positi
 }
 
 /// `LINDEX key index`.
-pub(crate) fn lindex(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn lindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(list) = open(call)? else {
         return Ok(reply::nil(call.protocol));
     };
@@ -185,7 +194,7 @@ pub(crate) fn lindex(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `LSET key index element`.
-pub(crate) fn lset(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn lset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut list = open(call)?.ok_or(CommandError::NoSuchKey)?;
     let index = integer(&call.args[2])?;
     let (position, _) =
@@ -196,12 +205,12 @@ pub(crate) fn lset(call: &mut Call<'_, '_>) -> Outcome {
         call.save(&list);
     }
     position::set(call, &list, &position, value);
-    call.notify(Classes::LIST, "lset", 1);
+    call.notify(EventClasses::LIST, "lset", 1);
     Ok(reply::ok())
 }
 
 /// `LINSERT key BEFORE | AFTER pivot element`: the new length, or -1 if there is no such pivot.
-pub(crate) fn linsert(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn linsert(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let after = match &call.args[2] {
         place if place.eq_ignore_ascii_case(b"after") => true,
         place if place.eq_ignore_ascii_case(b"before") => false,
@@ -230,11 +239,11 @@ pub(crate) fn linsert(call: &mut Call<'_, '_>) -> Outcome {
     let value = &call.args[4];
     let neighbours = if after {
         next.as_ref()
-            .map(|next| ((&pivot[..], &next[..]), End::Left))
+            .map(|next| ((&pivot[..], &next[..]), ListEnd::Left))
     } else {
         before
             .as_ref()
-            .map(|before| ((&before[..], &pivot[..]), End::Right))
+            .map(|before| ((&before[..], &pivot[..]), ListEnd::Right))
     };
     match neighbours {
         Some((neighbours, side)) => {
@@ -244,7 +253,7 @@ pub(crate) fn linsert(call: &mut Call<'_, '_>) -> Outcome {
         None => add(
             call,
             &mut list,
-            if after { End::Right } else { End::Left },
+            if after { ListEnd::Right } else { ListEnd::Left },
             value,
         ),
     }
@@ -256,7 +265,7 @@ pub(crate) fn linsert(call: &mut Call<'_, '_>) -> Outcome {
 
 /// `LREM key count element`: removes so many equal elements from the beginning, or from the end if
 /// `count` is negative. It removes all if `count` is 0.
-pub(crate) fn lrem(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn lrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let count = integer_within(&call.args[2], -i64::MAX, i64::MAX)?;
     let Some(mut list) = open(call)? else {
         return Ok(reply::int(0));
@@ -280,14 +289,14 @@ pub(crate) fn lrem(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `LTRIM key start stop`.
-pub(crate) fn ltrim(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn ltrim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (start, stop) = (integer(&call.args[2])?, integer(&call.args[3])?);
     let Some(mut list) = open(call)? else {
         return Ok(reply::ok());
     };
     match range_within(start, stop, list.meta.size) {
         Some((start, stop)) if stop - start + 1 == list.meta.size => {
-            call.notify(Classes::LIST, "ltrim", 1)
+            call.notify(EventClasses::LIST, "ltrim", 1)
         }
         Some((start, stop)) => {
             position::trim(call, &mut list, start, stop);
@@ -299,7 +308,7 @@ pub(crate) fn ltrim(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `LPOS key element [RANK rank] [COUNT count] [MAXLEN length]`.
-pub(crate) fn lpos(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (mut rank, mut count, mut length_max) = (1, None, 0);
     for option in call.args[3..].chunks(2) {
         let [name, value] = option else {
@@ -356,7 +365,7 @@ pub(crate) fn lpos(call: &mut Call<'_, '_>) -> Outcome {
             None => reply::nil(call.protocol),
         });
     }
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(found.len());
     for index in found {
         reply.int(index);
@@ -365,27 +374,30 @@ pub(crate) fn lpos(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`.
-pub(crate) fn lmove(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn lmove(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let ends = ends(call.args)?;
     move_element(call, ends)
 }
 
 /// The ends of the source and the destination among the arguments of `LMOVE`.
-pub(crate) fn ends(args: &[Bytes]) -> Result<(End, End), CommandError> {
+pub(crate) fn ends(args: &[Bytes]) -> Result<(ListEnd, ListEnd), CommandError> {
     let end = |arg: &Bytes| match arg {
-        arg if arg.eq_ignore_ascii_case(b"left") => Ok(End::Left),
-        arg if arg.eq_ignore_ascii_case(b"right") => Ok(End::Right),
+        arg if arg.eq_ignore_ascii_case(b"left") => Ok(ListEnd::Left),
+        arg if arg.eq_ignore_ascii_case(b"right") => Ok(ListEnd::Right),
         _ => Err(CommandError::Syntax),
     };
     Ok((end(&args[3])?, end(&args[4])?))
 }
 
 /// `RPOPLPUSH source destination`.
-pub(crate) fn rpoplpush(call: &mut Call<'_, '_>) -> Outcome {
-    move_element(call, (End::Right, End::Left))
+pub(crate) fn rpoplpush(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    move_element(call, (ListEnd::Right, ListEnd::Left))
 }
 
-pub(crate) fn move_element(call: &mut Call<'_, '_>, (from_end, to_end): (End, End)) -> Outcome {
+pub(crate) fn move_element(
+    call: &mut CommandCall<'_, '_>,
+    (from_end, to_end): (ListEnd, ListEnd),
+) -> CommandResult {
     let (from, to) = (call.key(1), call.key(2));
     let Some(mut source) = call.open(&from, ValueKind::List)? else {
         return Ok(reply::nil(call.protocol));
@@ -406,12 +418,12 @@ pub(crate) fn move_element(call: &mut Call<'_, '_>, (from_end, to_end): (End, En
     Ok(reply::bulk(&popped[0]))
 }
 
-pub(super) struct Lists;
+pub(super) struct ListType;
 
-impl CollectionType for Lists {
+impl CollectionType for ListType {
     const RECORDS_PER_ELEMENT: u64 = 1;
 
-    fn encoding(meta: &Meta) -> &'static str {
+    fn encoding(meta: &CollectionMeta) -> &'static str {
         match meta.encoding {
             Encoding::Small => "listpack",
             _ => "quicklist",
@@ -426,12 +438,16 @@ impl CollectionType for Lists {
         });
     }
 
-    fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {
-        let Content::List(elements) = content else {
+    fn fill(
+        call: &mut CommandCall<'_, '_>,
+        to: &mut Collection,
+        content: ValueContent,
+    ) -> TypeResult {
+        let ValueContent::List(elements) = content else {
             return Err(BAD_CONTENT);
         };
         for element in &elements {
-            add(call, to, End::Right, element);
+            add(call, to, ListEnd::Right, element);
         }
         Ok(())
     }

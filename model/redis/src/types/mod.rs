@@ -20,14 +20,14 @@ use data_type::DataType;
 /// The type of the values of a kind; `None` if only a later version knows it.
 pub(crate) fn of(kind: ValueKind) -> Option<&'static dyn DataType> {
     Some(match kind {
-        ValueKind::String | ValueKind::LargeString => &string::Strings,
-        ValueKind::Hash => &hash::Hashes,
-        ValueKind::List => &list::Lists,
-        ValueKind::Set => &set::Sets,
-        ValueKind::SortedSet => &zset::SortedSets,
-        ValueKind::Stream => &stream::Streams,
-        ValueKind::Json => &json::Documents,
-        ValueKind::Suggestions => &suggestions::Dictionaries,
+        ValueKind::String | ValueKind::LargeString => &string::StringType,
+        ValueKind::Hash => &hash::HashType,
+        ValueKind::List => &list::ListType,
+        ValueKind::Set => &set::SetType,
+        ValueKind::SortedSet => &zset::SortedSetType,
+        ValueKind::Stream => &stream::StreamType,
+        ValueKind::Json => &json::JsonType,
+        ValueKind::Suggestions => &suggestions::SuggestionDictionaryType,
         ValueKind::Unknown => return None,
     })
 }

@@ -9,7 +9,7 @@ mod polygon;
 
 use super::zset::zset_range;
 use super::zset::{self, AddOptions};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::float;
@@ -17,9 +17,9 @@ use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::value::ValueKind;
 use crate::number::{integer, parse_int};
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
-use geohash::{Place, Shape};
+use geohash::{GeoPoint, Shape};
 use polygon::Polygon;
 use rangekv_model::eval::{Txn, View};
 use std::ops::Range;
@@ -41,15 +41,15 @@ fn unit(text: &[u8]) -> Result<f64, CommandError> {
 }
 
 /// The place that two arguments name.
-fn place(longitude: &[u8], latitude: &[u8]) -> Result<Place, CommandError> {
+fn place(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, CommandError> {
     let number = |text| float::parse(text).ok_or(CommandError::NotFloat);
     let (longitude, latitude) = (number(longitude)?, number(latitude)?);
-    Place::new(longitude, latitude)
+    GeoPoint::new(longitude, latitude)
         .ok_or_else(|| CommandError::NoSuchPlace(format!("{longitude:.6},{latitude:.6}")))
 }
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member …`.
-pub(crate) fn geoadd(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn geoadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut options = AddOptions::default();
     let mut at = 2;
     while let Some(option) = call.args.get(at) {
@@ -75,12 +75,12 @@ pub(crate) fn geoadd(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// Where a member lies.
-fn place_of(set: &Collection, view: &dyn View, member: &[u8]) -> Option<Place> {
-    zset::score(set, view, member).map(Place::of_score)
+fn place_of(set: &Collection, view: &dyn View, member: &[u8]) -> Option<GeoPoint> {
+    zset::score(set, view, member).map(GeoPoint::of_score)
 }
 
 /// `GEODIST key member member [M | KM | FT | MI]`.
-pub(crate) fn geodist(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn geodist(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let meters = match &call.args[4..] {
         [] => 1.0,
         [text] => unit(text)?,
@@ -105,7 +105,7 @@ fn distance_text(distance: f64) -> String {
 }
 
 /// `GEOHASH key member …`.
-pub(crate) fn geohash(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn geohash(call: &mut CommandCall<'_, '_>) -> CommandResult {
     of_members(call, |reply, place| {
         match place {
             Some(place) => reply.bulk(place.geohash().as_bytes()),
@@ -115,7 +115,7 @@ pub(crate) fn geohash(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `GEOPOS key member …`.
-pub(crate) fn geopos(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn geopos(call: &mut CommandCall<'_, '_>) -> CommandResult {
     of_members(call, |reply, place| {
         match place {
             Some(place) => push_place(reply, place),
@@ -124,9 +124,12 @@ pub(crate) fn geopos(call: &mut Call<'_, '_>) -> Outcome {
     })
 }
 
-fn of_members(call: &mut Call<'_, '_>, push: fn(&mut Reply, Option<Place>)) -> Outcome {
+fn of_members(
+    call: &mut CommandCall<'_, '_>,
+    push: fn(&mut ReplyWriter, Option<GeoPoint>),
+) -> CommandResult {
     let set = zset::open(call)?;
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(call.args.len() - 2);
     for member in &call.args[2..] {
         let set = set.as_ref();
@@ -136,7 +139,7 @@ fn of_members(call: &mut Call<'_, '_>, push: fn(&mut Reply, Option<Place>)) -> O
     Ok(reply.finish())
 }
 
-fn push_place(reply: &mut Reply, place: Place) -> &mut Reply {
+fn push_place(reply: &mut ReplyWriter, place: GeoPoint) -> &mut ReplyWriter {
     reply
         .array(2)
         .double(place.longitude)
@@ -145,7 +148,7 @@ fn push_place(reply: &mut Reply, place: Place) -> &mut Reply {
 
 /// The commands that search. They read the same options, but not all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Search {
+pub(crate) enum GeoSearchKind {
     /// `GEOSEARCH key …`.
     Answered,
     /// `GEOSEARCHSTORE destination key …`.
@@ -156,31 +159,34 @@ pub(crate) enum Search {
     AroundMember(bool),
 }
 
-impl Search {
+impl GeoSearchKind {
     /// Index of the first option.
     fn options_at(self) -> usize {
         match self {
-            Search::Answered => 2,
-            Search::Stored => 3,
-            Search::AroundPlace(_) => 6,
-            Search::AroundMember(_) => 5,
+            GeoSearchKind::Answered => 2,
+            GeoSearchKind::Stored => 3,
+            GeoSearchKind::AroundPlace(_) => 6,
+            GeoSearchKind::AroundMember(_) => 5,
         }
     }
 
     /// Whether the options say where to search.
     fn is_new(self) -> bool {
-        matches!(self, Search::Answered | Search::Stored)
+        matches!(self, GeoSearchKind::Answered | GeoSearchKind::Stored)
     }
 
     fn may_name_destination(self) -> bool {
-        matches!(self, Search::AroundPlace(true) | Search::AroundMember(true))
+        matches!(
+            self,
+            GeoSearchKind::AroundPlace(true) | GeoSearchKind::AroundMember(true)
+        )
     }
 }
 
 /// Where the destination of a `GEORADIUS` or `GEORADIUSBYMEMBER` stands among its arguments, if it has one.
 pub(crate) fn destination_at(args: &[Bytes]) -> Option<usize> {
     let by_member = args[0].len() > "georadius".len();
-    let mut at = Search::AroundPlace(true).options_at() - usize::from(by_member);
+    let mut at = GeoSearchKind::AroundPlace(true).options_at() - usize::from(by_member);
     let mut found = None;
     while let Some(option) = args.get(at) {
         at += match &option.to_ascii_lowercase()[..] {
@@ -197,16 +203,16 @@ pub(crate) fn destination_at(args: &[Bytes]) -> Option<usize> {
 
 /// The center of a search.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Middle {
-    Place(Place),
+enum SearchCenter {
+    Place(GeoPoint),
     /// A member. Its place is not known if there is no index.
-    Member(Option<Place>),
+    Member(Option<GeoPoint>),
 }
 
 /// The area of a search, and the options of its reply.
 #[derive(Default)]
 struct Query {
-    middle: Option<Middle>,
+    middle: Option<SearchCenter>,
     shape: Option<Shape>,
     /// In the place of the middle and the shape.
     polygon: Option<Polygon>,
@@ -225,10 +231,10 @@ struct Query {
     stores_distance: bool,
 }
 
-struct Found {
+struct GeoMatch {
     member: Bytes,
     score: f64,
-    place: Place,
+    place: GeoPoint,
     /// In meters.
     distance: f64,
 }
@@ -236,23 +242,23 @@ struct Found {
 impl Query {
     /// Parses the arguments of a command on `set`.
     fn parse(
-        call: &Call<'_, '_>,
-        form: Search,
+        call: &CommandCall<'_, '_>,
+        form: GeoSearchKind,
         set: Option<&Collection>,
     ) -> Result<Self, CommandError> {
         let args = call.args;
         let mut query = Query::default();
         match form {
-            Search::AroundPlace(_) => {
-                query.middle = Some(Middle::Place(place(&args[2], &args[3])?));
+            GeoSearchKind::AroundPlace(_) => {
+                query.middle = Some(SearchCenter::Place(place(&args[2], &args[3])?));
                 query.set_radius(&args[4], &args[5])?;
             }
             // Without an index, Redis does not look at the radius.
-            Search::AroundMember(_) if set.is_some() => {
+            GeoSearchKind::AroundMember(_) if set.is_some() => {
                 query.middle = Some(member(call, set, &args[2])?);
                 query.set_radius(&args[3], &args[4])?;
             }
-            Search::Stored => query.destination_at = Some(1),
+            GeoSearchKind::Stored => query.destination_at = Some(1),
             _ => {}
         }
         let mut rest = &args[form.options_at().min(args.len())..];
@@ -296,20 +302,20 @@ impl Query {
                     query.stores_distance = store.len() > "store".len();
                     1
                 }
-                (b"storedist", _) if form == Search::Stored => {
+                (b"storedist", _) if form == GeoSearchKind::Stored => {
                     query.stores_distance = true;
                     0
                 }
                 (b"frommember", [name, ..])
-                    if takes_shape && !matches!(query.middle, Some(Middle::Place(_))) =>
+                    if takes_shape && !matches!(query.middle, Some(SearchCenter::Place(_))) =>
                 {
                     query.middle = Some(member(call, set, name)?);
                     1
                 }
                 (b"fromlonlat", [longitude, latitude, ..])
-                    if takes_shape && !matches!(query.middle, Some(Middle::Member(_))) =>
+                    if takes_shape && !matches!(query.middle, Some(SearchCenter::Member(_))) =>
                 {
-                    query.middle = Some(Middle::Place(place(longitude, latitude)?));
+                    query.middle = Some(SearchCenter::Place(place(longitude, latitude)?));
                     2
                 }
                 (b"byradius", [radius, unit, ..])
@@ -376,12 +382,12 @@ impl Query {
     }
 
     /// Refuses options that are missing, or contradict each other.
-    fn check(&self, call: &Call<'_, '_>, form: Search) -> Result<(), CommandError> {
+    fn check(&self, call: &CommandCall<'_, '_>, form: GeoSearchKind) -> Result<(), CommandError> {
         if self.destination_at.is_some()
             && (self.with_distance || self.with_hash || self.with_place)
         {
             return Err(CommandError::Of(match form {
-                Search::Stored => {
+                GeoSearchKind::Stored => {
                     "ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
                 }
                 _ => {
@@ -407,7 +413,7 @@ impl Query {
     }
 
     /// The members that the shape covers, in the order of the reply.
-    fn find(&self, set: &Collection, txn: &Txn<'_>) -> Vec<Found> {
+    fn find(&self, set: &Collection, txn: &Txn<'_>) -> Vec<GeoMatch> {
         match (&self.polygon, self.shape, self.middle) {
             (Some(polygon), ..) => {
                 let middle = polygon.middle();
@@ -416,7 +422,11 @@ impl Query {
                     polygon.covers(place).then(|| middle.distance(place))
                 })
             }
-            (_, Some(shape), Some(Middle::Place(middle) | Middle::Member(Some(middle)))) => {
+            (
+                _,
+                Some(shape),
+                Some(SearchCenter::Place(middle) | SearchCenter::Member(Some(middle))),
+            ) => {
                 let within = |place| shape.distance_within(middle, place);
                 self.find_in(set, txn, shape.scores(middle), &within)
             }
@@ -430,10 +440,10 @@ impl Query {
         set: &Collection,
         view: &dyn View,
         ranges: Vec<Range<f64>>,
-        within: &dyn Fn(Place) -> Option<f64>,
-    ) -> Vec<Found> {
+        within: &dyn Fn(GeoPoint) -> Option<f64>,
+    ) -> Vec<GeoMatch> {
         let most = if self.any { self.count } else { usize::MAX };
-        let mut found: Vec<Found> = Vec::new();
+        let mut found: Vec<GeoMatch> = Vec::new();
         for scores in ranges {
             if found.len() >= most {
                 break;
@@ -443,10 +453,10 @@ impl Query {
                 keys::score_bytes(scores.end),
             );
             zset::visit(set, view, (&from, &to), false, &mut |member, score| {
-                let place = Place::of_score(score);
+                let place = GeoPoint::of_score(score);
                 if let Some(distance) = within(place) {
                     let member = Bytes::copy_from_slice(member);
-                    found.push(Found {
+                    found.push(GeoMatch {
                         member,
                         score,
                         place,
@@ -471,10 +481,10 @@ impl Query {
         found
     }
 
-    fn reply(&self, call: &Call<'_, '_>, found: &[Found]) -> Bytes {
+    fn reply(&self, call: &CommandCall<'_, '_>, found: &[GeoMatch]) -> Bytes {
         let more = [self.with_distance, self.with_hash, self.with_place];
         let more = more.into_iter().filter(|with| *with).count();
-        let mut reply = Reply::new(call.protocol);
+        let mut reply = ReplyWriter::new(call.protocol);
         reply.array(found.len());
         for one in found {
             if more > 0 {
@@ -497,29 +507,29 @@ impl Query {
 
 /// The place of a member that a search begins from.
 fn member(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     set: Option<&Collection>,
     name: &[u8],
-) -> Result<Middle, CommandError> {
+) -> Result<SearchCenter, CommandError> {
     let Some(set) = set else {
-        return Ok(Middle::Member(None));
+        return Ok(SearchCenter::Member(None));
     };
     let place = place_of(set, &*call.txn, name).ok_or(CommandError::Of(
         "ERR could not decode requested zset member",
     ))?;
-    Ok(Middle::Member(Some(place)))
+    Ok(SearchCenter::Member(Some(place)))
 }
 
 /// Evaluates a command that searches.
-pub(crate) fn search(call: &mut Call<'_, '_>, form: Search) -> Outcome {
-    let source = call.key(if form == Search::Stored { 2 } else { 1 });
+pub(crate) fn search(call: &mut CommandCall<'_, '_>, form: GeoSearchKind) -> CommandResult {
+    let source = call.key(if form == GeoSearchKind::Stored { 2 } else { 1 });
     let set = call.open(&source, ValueKind::SortedSet)?;
     let query = Query::parse(call, form, set.as_ref())?;
     let found = set.map_or(Vec::new(), |set| query.find(&set, call.txn));
     let Some(at) = query.destination_at else {
         return Ok(query.reply(call, &found));
     };
-    let score = |one: &Found| {
+    let score = |one: &GeoMatch| {
         if query.stores_distance {
             one.distance / query.unit
         } else {
@@ -531,7 +541,7 @@ pub(crate) fn search(call: &mut Call<'_, '_>, form: Search) -> Outcome {
         .map(|one| (one.member.clone(), score(one)))
         .collect();
     let destination = call.key(at);
-    let event = if form == Search::Stored {
+    let event = if form == GeoSearchKind::Stored {
         "geosearchstore"
     } else {
         "georadiusstore"

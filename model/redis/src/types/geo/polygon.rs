@@ -2,16 +2,16 @@
 //!
 //! Edges are straight lines on a map of longitudes and latitudes. So no polygon crosses the 180th meridian.
 
-use super::geohash::{Place, Shape};
+use super::geohash::{GeoPoint, Shape};
 use std::ops::Range;
 
 /// At least three vertices. An edge leads from the last one to the first.
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct Polygon(pub Vec<Place>);
+pub(super) struct Polygon(pub Vec<GeoPoint>);
 
 impl Polygon {
     /// The mean of the vertices on the sphere. Distances are measured from here.
-    pub fn middle(&self) -> Place {
+    pub fn middle(&self) -> GeoPoint {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
         for vertex in &self.0 {
             let (east, north) = (vertex.longitude.to_radians(), vertex.latitude.to_radians());
@@ -19,15 +19,15 @@ impl Polygon {
             y += north.cos() * east.sin();
             z += north.sin();
         }
-        Place {
+        GeoPoint {
             longitude: f64::atan2(y, x).to_degrees(),
             latitude: f64::atan2(z, f64::hypot(x, y)).to_degrees(),
         }
     }
 
     /// The even-odd rule: a place is inside if a ray from it to the east crosses an odd number of edges.
-    pub fn covers(&self, place: Place) -> bool {
-        let crosses = |(a, b): &(&Place, &Place)| {
+    pub fn covers(&self, place: GeoPoint) -> bool {
+        let crosses = |(a, b): &(&GeoPoint, &GeoPoint)| {
             let share = (place.latitude - a.latitude) / (b.latitude - a.latitude);
             (a.latitude > place.latitude) != (b.latitude > place.latitude)
                 && place.longitude < a.longitude + share * (b.longitude - a.longitude)
@@ -38,7 +38,7 @@ impl Polygon {
 
     /// The ranges of scores to search: those of a circle around the polygon's bounding box.
     pub fn scores(&self) -> Vec<Range<f64>> {
-        let extent = |degrees: fn(&Place) -> f64| {
+        let extent = |degrees: fn(&GeoPoint) -> f64| {
             let all = self.0.iter().map(degrees);
             all.clone().fold(f64::MAX, f64::min)..all.fold(f64::MIN, f64::max)
         };
@@ -46,7 +46,7 @@ impl Polygon {
         let (middle, mut radius) = (self.middle(), 0.0);
         for longitude in [longitudes.start, longitudes.end] {
             for latitude in [latitudes.start, latitudes.end] {
-                let corner = Place {
+                let corner = GeoPoint {
                     longitude,
                     latitude,
                 };

@@ -9,25 +9,25 @@
 //! ```
 //!
 //! The second one is for finding the fields that are due. No field expires before the time in the metadata. Whoever
-//! [reads](Call::read) a hash after that time removes the fields that are due first. So no command finds an expired
+//! [reads](CommandCall::read) a hash after that time removes the fields that are due first. So no command finds an expired
 //! field, and `HLEN` needs no counting. A hash without such fields pays nothing.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::events::Classes;
+use crate::events::EventClasses;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::keys::{DUE, EXPIRIES};
-use crate::layout::meta::Meta;
-use crate::layout::value::{Value, ValueKind};
+use crate::layout::meta::CollectionMeta;
+use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::parse_int;
-use crate::reply::{self, Reply};
-use crate::types::generic::expire::{moment_ms, Conditions, Origin, Unit};
+use crate::reply::{self, ReplyWriter};
+use crate::types::generic::expire::{moment_ms, ExpireConditions, ExpiryUnit, TimeOrigin};
 use crate::types::hash;
 use crate::types::string::set_options::expiry_option;
 use bytes::Bytes;
-use rangekv_model::eval::{Lookups, View};
+use rangekv_model::eval::{KeyLookupCounts, View};
 
 /// Redis refuses later moments, in milliseconds since the Unix epoch.
 const EXPIRY_MAX: u64 = (1 << 46) - 1;
@@ -46,7 +46,7 @@ pub(crate) fn expiry_of(hash: &Collection, view: &dyn View, field: &[u8]) -> Opt
 
 /// Lets a field expire at another time, or never. The field exists.
 pub(crate) fn set_expiry(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     hash: &mut Collection,
     field: &[u8],
     at_ms: Option<u64>,
@@ -78,7 +78,7 @@ pub(crate) fn set_expiry(
 }
 
 /// A field is overwritten or removed: it no longer expires.
-pub(crate) fn forget(call: &mut Call<'_, '_>, hash: &mut Collection, field: &[u8]) {
+pub(crate) fn forget(call: &mut CommandCall<'_, '_>, hash: &mut Collection, field: &[u8]) {
     if hash.meta.next_expiry_ms.is_some() {
         set_expiry(call, hash, field, None);
     }
@@ -92,16 +92,16 @@ pub(crate) fn next_expiry(hash: &Collection, view: &dyn View) -> Option<u64> {
 }
 
 /// Whether fields of a hash are due.
-pub(crate) fn is_due<B: AsRef<[u8]>>(value: &Value<B>, now_ms: u64) -> bool {
-    let next = Meta::next_expiry_of(value);
+pub(crate) fn is_due<B: AsRef<[u8]>>(value: &ValueRecord<B>, now_ms: u64) -> bool {
+    let next = CollectionMeta::next_expiry_of(value);
     next.is_some_and(|next| next <= now_ms)
 }
 
 /// Removes up to `most` fields that are due. Returns how many there were.
 pub(crate) fn remove_due(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     key: &Bytes,
-    value: &Value<Bytes>,
+    value: &ValueRecord<Bytes>,
     most: usize,
 ) -> usize {
     let Some(mut hash) = Collection::parse(key, value) else {
@@ -126,13 +126,13 @@ pub(crate) fn remove_due(
     // No client has written the key, and the fields may have expired before it was marked.
     let marks = Vec::from_iter(value.skip_marks());
     if !marks.is_empty() && hash.meta.size > 0 {
-        let record = Value::parse(hash.meta.record()).with_skip_marks(&marks);
+        let record = ValueRecord::parse(hash.meta.record()).with_skip_marks(&marks);
         call.put(key.clone(), record);
     }
     if !due.is_empty() {
-        call.txn.count(Lookups {
+        call.txn.count(KeyLookupCounts {
             expired_fields: due.len() as u32,
-            ..Lookups::default()
+            ..KeyLookupCounts::default()
         });
         call.notify_changed(&hash, "hexpired");
     }
@@ -141,10 +141,10 @@ pub(crate) fn remove_due(
 
 /// The moment that an argument names, in milliseconds since the Unix epoch.
 fn moment(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     text: &[u8],
-    unit: Unit,
-    origin: Origin,
+    unit: ExpiryUnit,
+    origin: TimeOrigin,
 ) -> Result<u64, CommandError> {
     let number = parse_int(text).ok_or(CommandError::NotInteger)?;
     if number < 0 {
@@ -199,14 +199,14 @@ fn is_condition(name: &[u8]) -> bool {
 
 const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
-fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
+fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
     call.open(&key, ValueKind::Hash)
 }
 
 /// An array with an integer for each field.
-fn integers(call: &Call<'_, '_>, numbers: &[i64]) -> Bytes {
-    let mut reply = Reply::new(call.protocol);
+fn integers(call: &CommandCall<'_, '_>, numbers: &[i64]) -> Bytes {
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(numbers.len());
     for number in numbers {
         reply.int(*number);
@@ -218,13 +218,17 @@ const NO_FIELD: i64 = -2;
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field …` and its kin. For each field: -2 if there is none, 0 if
 /// the condition does not hold, 1 if the expiry was set, 2 if the field was deleted because the time has passed.
-pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcome {
+pub(crate) fn expire(
+    call: &mut CommandCall<'_, '_>,
+    unit: ExpiryUnit,
+    origin: TimeOrigin,
+) -> CommandResult {
     let hash = open(call)?;
     let at = moment(call, &call.args[2], unit, origin)?;
     let (front, behind) = split_options(&call.args[3..], is_condition);
     let (before, rest) = front.split_at(front.iter().take_while(|a| is_condition(a)).count());
     // As in Valkey, conditions may be combined like those of `EXPIRE`.
-    let conditions = Conditions::parse(&[before, behind].concat()).map_err(|_| MISPLACED)?;
+    let conditions = ExpireConditions::parse(&[before, behind].concat()).map_err(|_| MISPLACED)?;
     let fields = fields(rest, "ERR Parameter `numFields` should be greater than 0")?;
     let Some(mut hash) = hash else {
         return Ok(integers(call, &vec![NO_FIELD; fields.len()]));
@@ -261,12 +265,16 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
 
 /// `HTTL key FIELDS count field …` and its kin. For each field: -2 if there is none, -1 if it does not expire, else when.
 /// Seconds are rounded up.
-pub(crate) fn ttl(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcome {
+pub(crate) fn ttl(
+    call: &mut CommandCall<'_, '_>,
+    unit: ExpiryUnit,
+    origin: TimeOrigin,
+) -> CommandResult {
     let hash = open(call)?;
     let fields = fields(&call.args[2..], NOT_POSITIVE)?;
     let since_ms = match origin {
-        Origin::Now => call.context.now_ms,
-        Origin::Epoch => 0,
+        TimeOrigin::Now => call.context.now_ms,
+        TimeOrigin::Epoch => 0,
     };
     let left = |field: &Bytes| {
         let hash = hash.as_ref()?;
@@ -276,8 +284,8 @@ pub(crate) fn ttl(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcom
         };
         let left_ms = at.saturating_sub(since_ms);
         Some(match unit {
-            Unit::Seconds => left_ms.div_ceil(1000) as i64,
-            Unit::Milliseconds => left_ms as i64,
+            ExpiryUnit::Seconds => left_ms.div_ceil(1000) as i64,
+            ExpiryUnit::Milliseconds => left_ms as i64,
         })
     };
     let left: Vec<i64> = fields
@@ -288,7 +296,7 @@ pub(crate) fn ttl(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcom
 }
 
 /// `HPERSIST key FIELDS count field …`. For each field: -2 if there is none, -1 if it does not expire anyway, else 1.
-pub(crate) fn persist(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn persist(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let hash = open(call)?;
     let fields = fields(&call.args[2..], NOT_POSITIVE)?;
     let Some(mut hash) = hash else {
@@ -312,8 +320,8 @@ pub(crate) fn persist(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// An array with the value of each field, or a null.
-fn values(call: &Call<'_, '_>, values: &[Option<Bytes>]) -> Bytes {
-    let mut reply = Reply::new(call.protocol);
+fn values(call: &CommandCall<'_, '_>, values: &[Option<Bytes>]) -> Bytes {
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(values.len());
     for value in values {
         match value {
@@ -325,7 +333,7 @@ fn values(call: &Call<'_, '_>, values: &[Option<Bytes>]) -> Bytes {
 }
 
 /// `HGETDEL key FIELDS count field …`: answers fields and removes them.
-pub(crate) fn hgetdel(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hgetdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let hash = open(call)?;
     let fields = fields(&call.args[2..], NOT_POSITIVE)?;
     let Some(mut hash) = hash else {
@@ -347,7 +355,7 @@ pub(crate) fn hgetdel(call: &mut Call<'_, '_>) -> Outcome {
 
 /// `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field …`: answers fields and changes when they
 /// expire.
-pub(crate) fn hgetex(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hgetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let hash = open(call)?;
     let is_option = |name: &[u8]| name == b"persist" || expiry_option(name).is_some();
     let (front, behind) = split_options(&call.args[2..], is_option);
@@ -403,7 +411,7 @@ struct SetOptions {
 }
 
 impl SetOptions {
-    fn parse(call: &Call<'_, '_>) -> Result<Self, CommandError> {
+    fn parse(call: &CommandCall<'_, '_>) -> Result<Self, CommandError> {
         let mut options = SetOptions::default();
         let mut rest = &call.args[2..];
         while let [option, after @ ..] = rest {
@@ -471,7 +479,7 @@ impl SetOptions {
 }
 
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …`: 1 if they were set.
-pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hsetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let options = SetOptions::parse(call)?;
     let key = call.key(1);
     let mut hash = call.open_or_create(&key, ValueKind::Hash)?;
@@ -489,7 +497,7 @@ pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
         .is_some_and(|at| at <= call.expired_until_ms());
     if is_over && hash.len() == 0 {
         // Redis creates the hash, sets the fields, and removes them again.
-        call.notify(Classes::NEW, "new", 1);
+        call.notify(EventClasses::NEW, "new", 1);
     }
     for pair in options.pairs.chunks_exact(2) {
         let (field, value) = (&pair[0], &pair[1]);
@@ -506,7 +514,7 @@ pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
         }
     }
     call.save(&hash);
-    call.notify(Classes::HASH, "hset", 1);
+    call.notify(EventClasses::HASH, "hset", 1);
     if options.expiry.is_some() {
         call.notify_changed(&hash, if is_over { "hdel" } else { "hexpire" });
     }
@@ -516,7 +524,7 @@ pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
 #[cfg(test)]
 mod tests {
     use crate::harness::Keyspace;
-    use crate::internal::Internal;
+    use crate::internal::InternalCommand;
 
     /// The expected replies are those of Redis 8.2.
     #[test]
@@ -578,9 +586,9 @@ mod tests {
         keyspace.run("HPEXPIRE h 10 FIELDS 2 a b");
         assert_eq!(keyspace.run("OBJECT ENCODING h"), "$10 listpackex ");
         let collect_garbage = |keyspace: &mut Keyspace| {
-            let request = [Internal::Gc.name(), b"", b"1000"];
+            let request = [InternalCommand::Gc.name(), b"", b"1000"];
             let reply = keyspace.run_args(&request.map(bytes::Bytes::copy_from_slice));
-            crate::internal::gc::Page::parse(&reply).unwrap()
+            crate::internal::gc::GcPage::parse(&reply).unwrap()
         };
         assert_eq!(collect_garbage(&mut keyspace).removed, 0);
         keyspace.now_ms += 10;

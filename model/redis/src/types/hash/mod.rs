@@ -6,18 +6,18 @@
 pub(crate) mod hash_expiry;
 
 use super::collection_type::CollectionType;
-use super::data_type::{Checked, BAD_CONTENT};
-use crate::call::{Call, Outcome};
+use super::data_type::{TypeResult, BAD_CONTENT};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::long_double::Extended;
 use crate::layout::collection::Collection;
-use crate::layout::meta::{Encoding, Meta};
+use crate::layout::meta::{CollectionMeta, Encoding};
 use crate::layout::value::ValueKind;
+use crate::long_double::LongDouble;
 use crate::number::{integer, integer_within, parse_int};
 use crate::random::{self, Random};
-use crate::rdb::{expiries, kind, Content, Field, Writer};
-use crate::reply::{self, push_int, Reply};
+use crate::rdb::{expiries, kind, Field, ValueContent, Writer};
+use crate::reply::{self, push_int, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
@@ -26,25 +26,25 @@ use std::ops::ControlFlow;
 pub(crate) const SMALL_ENTRIES_MAX: usize = 512;
 pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
-fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
+fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
     call.open(&key, ValueKind::Hash)
 }
 
-fn open_or_create(call: &mut Call<'_, '_>) -> Result<Collection, CommandError> {
+fn open_or_create(call: &mut CommandCall<'_, '_>) -> Result<Collection, CommandError> {
     let key = call.key(1);
     call.open_or_create(&key, ValueKind::Hash)
 }
 
 /// The value of the field that the second argument names.
-fn field(call: &mut Call<'_, '_>) -> Result<Option<Bytes>, CommandError> {
+fn field(call: &mut CommandCall<'_, '_>) -> Result<Option<Bytes>, CommandError> {
     let hash = open(call)?;
     Ok(hash.and_then(|hash| hash.member(&*call.txn, &call.args[2])))
 }
 
 /// Sets one field; returns whether it is new.
 pub(crate) fn put(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     hash: &mut Collection,
     field: &[u8],
     value: &[u8],
@@ -56,16 +56,16 @@ pub(crate) fn put(
 }
 
 /// `HSET key field value …`: returns how many fields are new.
-pub(crate) fn hset(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     set_fields(call).map(reply::int)
 }
 
 /// `HMSET key field value …`.
-pub(crate) fn hmset(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hmset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     set_fields(call).map(|_| reply::ok())
 }
 
-fn set_fields(call: &mut Call<'_, '_>) -> Result<i64, CommandError> {
+fn set_fields(call: &mut CommandCall<'_, '_>) -> Result<i64, CommandError> {
     if !call.args.len().is_multiple_of(2) {
         return Err(CommandError::Arity(call.name.to_owned()));
     }
@@ -82,7 +82,7 @@ fn set_fields(call: &mut Call<'_, '_>) -> Result<i64, CommandError> {
 }
 
 /// `HSETNX key field value`: 1 if it was set.
-pub(crate) fn hsetnx(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hsetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut hash = open_or_create(call)?;
     if hash.member(&*call.txn, &call.args[2]).is_some() {
         return Ok(reply::int(0));
@@ -93,7 +93,7 @@ pub(crate) fn hsetnx(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `HGET key field`.
-pub(crate) fn hget(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let value = open(call)?.and_then(|hash| hash.member(&*call.txn, &call.args[2]));
     Ok(match value {
         Some(value) => reply::bulk(&value),
@@ -102,9 +102,9 @@ pub(crate) fn hget(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `HMGET key field …`.
-pub(crate) fn hmget(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hmget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let hash = open(call)?;
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(call.args.len() - 2);
     for field in &call.args[2..] {
         match hash
@@ -119,24 +119,24 @@ pub(crate) fn hmget(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `HGETALL key`.
-pub(crate) fn hgetall(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hgetall(call: &mut CommandCall<'_, '_>) -> CommandResult {
     all(call, true, true)
 }
 
 /// `HKEYS key`.
-pub(crate) fn hkeys(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hkeys(call: &mut CommandCall<'_, '_>) -> CommandResult {
     all(call, true, false)
 }
 
 /// `HVALS key`.
-pub(crate) fn hvals(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hvals(call: &mut CommandCall<'_, '_>) -> CommandResult {
     all(call, false, true)
 }
 
-fn all(call: &mut Call<'_, '_>, fields: bool, values: bool) -> Outcome {
+fn all(call: &mut CommandCall<'_, '_>, fields: bool, values: bool) -> CommandResult {
     let hash = open(call)?;
     let size = hash.as_ref().map_or(0, Collection::len);
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     if fields && values {
         reply.map(size)
     } else {
@@ -161,24 +161,24 @@ fn all(call: &mut Call<'_, '_>, fields: bool, values: bool) -> Outcome {
 }
 
 /// `HLEN key`.
-pub(crate) fn hlen(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(open(call)?.map_or(0, |hash| hash.len() as i64)))
 }
 
 /// `HEXISTS key field`.
-pub(crate) fn hexists(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hexists(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(i64::from(field(call)?.is_some())))
 }
 
 /// `HSTRLEN key field`: 0 if there is no such field.
-pub(crate) fn hstrlen(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hstrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(
         field(call)?.map_or(0, |value| value.len() as i64),
     ))
 }
 
 /// `HDEL key field …`: returns how many fields existed.
-pub(crate) fn hdel(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(mut hash) = open(call)? else {
         return Ok(reply::int(0));
     };
@@ -193,7 +193,7 @@ pub(crate) fn hdel(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `HINCRBY key field increment`: a missing field counts as 0.
-pub(crate) fn hincrby(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hincrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let by = integer(&call.args[3])?;
     let mut hash = open_or_create(call)?;
     let before = match hash.member(&*call.txn, &call.args[2]) {
@@ -211,17 +211,17 @@ pub(crate) fn hincrby(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `HINCRBYFLOAT key field increment`.
-pub(crate) fn hincrbyfloat(call: &mut Call<'_, '_>) -> Outcome {
-    let by = Extended::parse(&call.args[3]).ok_or(CommandError::NotFloat)?;
+pub(crate) fn hincrbyfloat(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let by = LongDouble::parse(&call.args[3]).ok_or(CommandError::NotFloat)?;
     if by.is_infinite() {
         return Err(CommandError::Of("ERR value is NaN or Infinity"));
     }
     let mut hash = open_or_create(call)?;
     let before = match hash.member(&*call.txn, &call.args[2]) {
         Some(value) => {
-            Extended::parse(&value).ok_or(CommandError::Of("ERR hash value is not a float"))?
+            LongDouble::parse(&value).ok_or(CommandError::Of("ERR hash value is not a float"))?
         }
-        None => Extended::ZERO,
+        None => LongDouble::ZERO,
     };
     let after = before.add(by).to_decimal().ok_or(CommandError::NotFinite)?;
     put(call, &mut hash, &call.args[2], after.as_bytes());
@@ -230,7 +230,7 @@ pub(crate) fn hincrbyfloat(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`: a negative count may answer a field repeatedly.
-pub(crate) fn hrandfield(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn hrandfield(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut random = Random::new(call.context.seed);
     let Some(count) = call.args.get(2) else {
         let Some(hash) = open(call)? else {
@@ -251,7 +251,7 @@ pub(crate) fn hrandfield(call: &mut Call<'_, '_>) -> Outcome {
         return Ok(reply::empty_array());
     };
     let chosen = random::choose(call, &hash, count, &mut random)?;
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.pairs(chosen.len(), values);
     for (field, value) in &chosen {
         reply.pair(values);
@@ -263,12 +263,12 @@ pub(crate) fn hrandfield(call: &mut Call<'_, '_>) -> Outcome {
     Ok(reply.finish())
 }
 
-pub(super) struct Hashes;
+pub(super) struct HashType;
 
-impl CollectionType for Hashes {
+impl CollectionType for HashType {
     const RECORDS_PER_ELEMENT: u64 = 1;
 
-    fn encoding(meta: &Meta) -> &'static str {
+    fn encoding(meta: &CollectionMeta) -> &'static str {
         match meta.encoding {
             Encoding::Small if meta.next_expiry_ms.is_some() => "listpackex",
             Encoding::Small => "listpack",
@@ -289,8 +289,12 @@ impl CollectionType for Hashes {
         });
     }
 
-    fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {
-        let Content::Hash(fields) = content else {
+    fn fill(
+        call: &mut CommandCall<'_, '_>,
+        to: &mut Collection,
+        content: ValueContent,
+    ) -> TypeResult {
+        let ValueContent::Hash(fields) = content else {
             return Err(BAD_CONTENT);
         };
         for field in &fields {

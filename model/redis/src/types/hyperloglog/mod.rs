@@ -6,9 +6,9 @@
 
 pub(crate) mod registers;
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
+use crate::events::EventClasses;
 use crate::layout::value::{self, RAW};
 use crate::reply;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use registers::Sketch;
 
 /// The sketch at a key, with its expiry.
 fn open(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     key: &Bytes,
 ) -> Result<Option<(Sketch, Option<u64>)>, CommandError> {
     let Some(text) = call.read_string(key)? else {
@@ -28,14 +28,14 @@ fn open(
     Ok(Some((sketch, text.expires_at_ms())))
 }
 
-fn save(call: &mut Call<'_, '_>, key: Bytes, sketch: &Sketch, expires_at_ms: Option<u64>) {
+fn save(call: &mut CommandCall<'_, '_>, key: Bytes, sketch: &Sketch, expires_at_ms: Option<u64>) {
     call.put(key, value::string(RAW, expires_at_ms, &[sketch.bytes()]));
 }
 
 const CORRUPTED: CommandError = CommandError::Of("INVALIDOBJ Corrupted HLL object detected");
 
 /// `PFADD key element …`: 1 if the estimate may have changed.
-pub(crate) fn pfadd(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn pfadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let found = open(call, &key)?;
     let mut changed = found.is_none();
@@ -47,13 +47,13 @@ pub(crate) fn pfadd(call: &mut Call<'_, '_>) -> Outcome {
     if changed {
         sketch.forget_count();
         save(call, key, &sketch, expires_at_ms);
-        call.notify(Classes::STRING, "pfadd", 1);
+        call.notify(EventClasses::STRING, "pfadd", 1);
     }
     Ok(reply::int(i64::from(changed)))
 }
 
 /// `PFCOUNT key …`: the estimated size of the union.
-pub(crate) fn pfcount(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn pfcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if call.args.len() == 2 {
         let key = call.key(1);
         let Some((mut sketch, expires_at_ms)) = open(call, &key)? else {
@@ -73,7 +73,7 @@ pub(crate) fn pfcount(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// The greatest value of each register over the keys from an argument on, and whether any sketch is dense.
-fn union(call: &mut Call<'_, '_>, from: usize) -> Result<(Vec<u8>, bool), CommandError> {
+fn union(call: &mut CommandCall<'_, '_>, from: usize) -> Result<(Vec<u8>, bool), CommandError> {
     let mut max = vec![0; registers::COUNT];
     let mut dense = false;
     for index in from..call.args.len() {
@@ -91,7 +91,7 @@ fn union(call: &mut Call<'_, '_>, from: usize) -> Result<(Vec<u8>, bool), Comman
 }
 
 /// `PFMERGE destination source …`: stores the union, which includes the destination's own elements.
-pub(crate) fn pfmerge(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn pfmerge(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (max, dense) = union(call, 1)?;
     let key = call.key(1);
     let found = open(call, &key)?;
@@ -108,6 +108,6 @@ pub(crate) fn pfmerge(call: &mut Call<'_, '_>) -> Outcome {
     }
     sketch.forget_count();
     save(call, key, &sketch, expires_at_ms);
-    call.notify(Classes::STRING, "pfadd", 1);
+    call.notify(EventClasses::STRING, "pfadd", 1);
     Ok(reply::ok())
 }

@@ -116,29 +116,29 @@ pub(crate) struct Sketch(Vec<u8>);
 
 /// A run of the sparse encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Run {
+struct SparseRun {
     value: u8,
     length: usize,
     /// Bytes that its encoding takes.
     size: usize,
 }
 
-impl Run {
-    fn read(bytes: &[u8]) -> Option<Run> {
+impl SparseRun {
+    fn read(bytes: &[u8]) -> Option<SparseRun> {
         let (first, rest) = bytes.split_first()?;
         let low = usize::from(first & 0x3F);
         Some(match first >> 6 {
-            0 => Run {
+            0 => SparseRun {
                 value: 0,
                 length: low + 1,
                 size: 1,
             },
-            1 => Run {
+            1 => SparseRun {
                 value: 0,
                 length: (low << 8 | usize::from(*rest.first()?)) + 1,
                 size: 2,
             },
-            _ => Run {
+            _ => SparseRun {
                 value: (first >> 2 & 0x1F) + 1,
                 length: usize::from(first & 3) + 1,
                 size: 1,
@@ -210,7 +210,7 @@ impl Sketch {
         let mut registers = Vec::with_capacity(COUNT);
         let mut rest = &self.0[HEADER..];
         while !rest.is_empty() {
-            let run = Run::read(rest)?;
+            let run = SparseRun::read(rest)?;
             if registers.len() + run.length > COUNT {
                 return None;
             }
@@ -275,7 +275,7 @@ impl Sketch {
         }
         let (mut at, mut before, mut first) = (HEADER, None, 0);
         let run = loop {
-            let run = Run::read(self.0.get(at..)?)?;
+            let run = SparseRun::read(self.0.get(at..)?)?;
             if index < first + run.length {
                 break run;
             }
@@ -303,10 +303,10 @@ impl Sketch {
     /// Joins equal neighbours among a few runs from `at` on.
     fn join(&mut self, mut at: usize) {
         for _ in 0..5 {
-            let Some(run) = self.0.get(at..).and_then(Run::read) else {
+            let Some(run) = self.0.get(at..).and_then(SparseRun::read) else {
                 return;
             };
-            let next = self.0.get(at + run.size..).and_then(Run::read);
+            let next = self.0.get(at + run.size..).and_then(SparseRun::read);
             match next {
                 Some(next)
                     if run.value > 0

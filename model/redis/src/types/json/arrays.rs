@@ -1,29 +1,29 @@
 //! Changing arrays: `JSON.ARRAPPEND`, `ARRINSERT`, `ARRPOP`, `ARRTRIM`. Negative indexes count from the end.
 
-use super::input::Input;
-use super::output::Output;
+use super::input::JsonInput;
+use super::output::JsonWriter;
 use super::update::update;
-use super::work_limit::Work;
+use super::work_limit::WorkBudget;
 use super::{integer, path_at, Json};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::types::data_type::Checked;
+use crate::types::data_type::TypeResult;
 
 const NO_ARRAY: &str = " or not an array";
 
 /// `JSON.ARRAPPEND key path value …`.
-pub(crate) fn append(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn append(call: &mut CommandCall<'_, '_>) -> CommandResult {
     add(call, 3, None)
 }
 
 /// `JSON.ARRINSERT key path index value …`.
-pub(crate) fn insert(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn insert(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let index = integer(&call.args[3])?;
     add(call, 4, Some(index))
 }
 
 /// `JSON.ARRPOP key [path [index]]`.
-pub(crate) fn pop(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let args = call.args;
     if args.len() > 3 && args[2].eq_ignore_ascii_case(b"format") {
         return Err(CommandError::UnsupportedOption("FORMAT".into()));
@@ -37,7 +37,7 @@ pub(crate) fn pop(call: &mut Call<'_, '_>) -> Outcome {
             Some(elements) => {
                 work.charge(elements.len())?;
                 let popped = elements.remove(nearest(index, elements.len()));
-                Some(Some(Output::compact(work, &popped)?))
+                Some(Some(JsonWriter::compact(work, &popped)?))
             }
         })
     })?;
@@ -48,7 +48,7 @@ pub(crate) fn pop(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `JSON.ARRTRIM key path start stop`. Both are included.
-pub(crate) fn trim(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn trim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (start, stop) = (integer(&call.args[3])?, integer(&call.args[4])?);
     resize(call, |_, elements| {
         let length = elements.len();
@@ -66,14 +66,14 @@ pub(super) fn nearest(index: i64, length: usize) -> usize {
 }
 
 /// Adds the arguments from `values_at` on, before `index` or else at the end.
-fn add(call: &mut Call<'_, '_>, values_at: usize, index: Option<i64>) -> Outcome {
+fn add(call: &mut CommandCall<'_, '_>, values_at: usize, index: Option<i64>) -> CommandResult {
     // As one array, the values count together towards the limits.
-    let work = Work::of(call.txn);
+    let work = WorkBudget::of(call.txn);
     for typed in &call.args[values_at..] {
-        Input::read(&work, typed)?;
+        JsonInput::read(&work, typed)?;
     }
     let joined = [b"[", &call.args[values_at..].join(&b',')[..], b"]"].concat();
-    let values = Input::read(&work, &joined)?;
+    let values = JsonInput::read(&work, &joined)?;
     resize(call, |work, elements| {
         let length = elements.len() as i64;
         let at = index.map_or(length, |it| if it < 0 { length + it } else { it });
@@ -89,9 +89,9 @@ fn add(call: &mut Call<'_, '_>, values_at: usize, index: Option<i64>) -> Outcome
 
 /// Changes each array at the path, and answers the new lengths.
 fn resize(
-    call: &mut Call<'_, '_>,
-    change: impl Fn(&Work<'_>, &mut Vec<Json>) -> Checked,
-) -> Outcome {
+    call: &mut CommandCall<'_, '_>,
+    change: impl Fn(&WorkBudget<'_>, &mut Vec<Json>) -> TypeResult,
+) -> CommandResult {
     let path = path_at(call.args, 2);
     let updated = update(
         call,

@@ -1,24 +1,24 @@
 //! Compares values, for filters and for `JSON.ARRINDEX`.
 
-use super::work_limit::Work;
+use super::work_limit::WorkBudget;
 use super::Json;
-use crate::types::data_type::Checked;
+use crate::types::data_type::TypeResult;
 use std::cmp::Ordering;
 
 /// Whether 1 equals 1.0.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Numbers {
+pub(super) enum NumberEquality {
     ByValue,
     ByValueAndType,
 }
 
 /// Numbers and strings have an order. Other values are equal, or else the answer is `None`.
 pub(super) fn order(
-    work: &Work<'_>,
+    work: &WorkBudget<'_>,
     left: &Json,
     right: &Json,
-    numbers: Numbers,
-) -> Checked<Option<Ordering>> {
+    numbers: NumberEquality,
+) -> TypeResult<Option<Ordering>> {
     work.charge(1)?;
     let differ =
         |left, right| order(work, left, right, numbers).map(|it| it != Some(Ordering::Equal));
@@ -26,7 +26,9 @@ pub(super) fn order(
         (Json::Number(left), Json::Number(right)) => {
             return Ok(match (left.as_i128(), right.as_i128()) {
                 (Some(left), Some(right)) => Some(left.cmp(&right)),
-                (Some(_), None) | (None, Some(_)) if numbers == Numbers::ByValueAndType => None,
+                (Some(_), None) | (None, Some(_)) if numbers == NumberEquality::ByValueAndType => {
+                    None
+                }
                 _ => left.as_f64().partial_cmp(&right.as_f64()),
             })
         }

@@ -1,35 +1,35 @@
 //! Reading values as text: `JSON.GET`, `JSON.MGET`.
 
-use super::input::Input;
-use super::output::{Format, Output, REPLY_TOO_LARGE};
-use super::work_limit::Work;
+use super::input::JsonInput;
+use super::output::{Format, JsonWriter, REPLY_TOO_LARGE};
+use super::work_limit::WorkBudget;
 use super::{Json, Path};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::reply::{self, Reply};
-use crate::types::data_type::Checked;
+use crate::reply::{self, ReplyWriter};
+use crate::types::data_type::TypeResult;
 use rangekv_model::memory::make;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path …]`. Several paths give an object with a member for each.
-pub(crate) fn get(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (format, typed) = options(call.args)?;
     let Some(stored) = call.document(1)? else {
         return Ok(reply::nil(call.protocol));
     };
-    let work = Work::of(call.txn);
+    let work = WorkBudget::of(call.txn);
     let paths = typed.iter().map(|it| Path::read(&work, it));
-    let paths = paths.collect::<Checked<Vec<_>>>()?;
+    let paths = paths.collect::<TypeResult<Vec<_>>>()?;
     if let [path] = &paths[..] {
         let text = text_at(&work, stored.payload(), path, format)?;
         return Ok(reply::bulk(&text.ok_or_else(|| path.missing(""))?));
     }
-    let document = Input::read(&work, stored.payload())?.json;
+    let document = JsonInput::read(&work, stored.payload())?.json;
     let is_legacy = paths.iter().all(Path::is_legacy);
     let mut seen = BTreeSet::new();
     let distinct = paths.iter().filter(|path| seen.insert(path.text()));
-    let mut output = Output::reply(&work, format);
+    let mut output = JsonWriter::reply(&work, format);
     output.object(distinct.map(|it| (it.text(), it)), |output, path| {
         let is_found = write(output, &path.select(&work, &document)?, is_legacy)?;
         is_found.then_some(()).ok_or_else(|| path.missing(""))
@@ -38,12 +38,12 @@ pub(crate) fn get(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `JSON.MGET key … path`. A key of another type counts as missing.
-pub(crate) fn mget(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let path_at = call.args.len() - 1;
     let all = Vec::from_iter((1..path_at).map(|at| call.document(at).ok().flatten()));
-    let work = Work::of(call.txn);
+    let work = WorkBudget::of(call.txn);
     let path = Path::read(&work, &call.args[path_at])?;
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(all.len());
     for stored in &all {
         let text = match stored {
@@ -62,7 +62,7 @@ pub(crate) fn mget(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// The format, and at least one path.
-fn options(args: &[bytes::Bytes]) -> Checked<(Format<'_>, Vec<&[u8]>)> {
+fn options(args: &[bytes::Bytes]) -> TypeResult<(Format<'_>, Vec<&[u8]>)> {
     let (mut format, mut paths) = (Format::default(), Vec::new());
     let mut rest = args[2..].iter();
     while let Some(arg) = rest.next() {
@@ -90,11 +90,11 @@ fn options(args: &[bytes::Bytes]) -> Checked<(Format<'_>, Vec<&[u8]>)> {
 
 /// The text of a path's matches in a stored document; `None` if a legacy path has none.
 fn text_at<'s>(
-    work: &Work<'_>,
+    work: &WorkBudget<'_>,
     stored: &'s [u8],
     path: &Path,
     format: Format<'_>,
-) -> Checked<Option<Cow<'s, [u8]>>> {
+) -> TypeResult<Option<Cow<'s, [u8]>>> {
     if path.is_root() && format == Format::default() {
         make(stored.len());
         return Ok(Some(if path.is_legacy() {
@@ -103,8 +103,8 @@ fn text_at<'s>(
             [b"[", stored, b"]"].concat().into()
         }));
     }
-    let document = Input::read(work, stored)?.json;
-    let mut output = Output::reply(work, format);
+    let document = JsonInput::read(work, stored)?.json;
+    let mut output = JsonWriter::reply(work, format);
     let is_found = write(
         &mut output,
         &path.select(work, &document)?,
@@ -114,7 +114,7 @@ fn text_at<'s>(
 }
 
 /// Writes the first match for a legacy path, and else an array of all. Returns whether it has written.
-fn write(output: &mut Output<'_>, matches: &[&Json], is_legacy: bool) -> Checked<bool> {
+fn write(output: &mut JsonWriter<'_>, matches: &[&Json], is_legacy: bool) -> TypeResult<bool> {
     match matches.first() {
         None if is_legacy => return Ok(false),
         Some(first) if is_legacy => output.value(first)?,

@@ -4,10 +4,10 @@
 //! `$serde_json::private::RawValue` for nested text, to which its limit of depth does not apply.
 
 use super::precision::Precision;
-use super::work_limit::Work;
+use super::work_limit::WorkBudget;
 use super::{Json, DOCUMENT_BYTES_MAX, TOO_LARGE, VALUES_MAX};
 use crate::error::{printable, CommandError};
-use crate::types::data_type::Checked;
+use crate::types::data_type::TypeResult;
 use rangekv_model::memory::make;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::Map;
@@ -15,11 +15,11 @@ use std::cell::Cell;
 
 /// The memory of a value in a tree, with its share of the spare capacity of its array or object.
 const VALUE_BYTES: usize = 200;
-/// The [work](Work) of building a value.
+/// The [work](WorkBudget) of building a value.
 const VALUE_UNITS: usize = 4;
 
 /// A value that was read.
-pub(super) struct Input {
+pub(super) struct JsonInput {
     pub json: Json,
     /// Of its text.
     bytes: usize,
@@ -28,14 +28,18 @@ pub(super) struct Input {
     copies: Cell<usize>,
 }
 
-impl Input {
+impl JsonInput {
     /// The error quotes the text.
-    pub fn read(work: &Work<'_>, text: &[u8]) -> Checked<Input> {
-        Input::rounded(work, text, None)
+    pub fn read(work: &WorkBudget<'_>, text: &[u8]) -> TypeResult<JsonInput> {
+        JsonInput::rounded(work, text, None)
     }
 
     /// As [`read`](Self::read). Arrays of numbers get the precision, if there is one.
-    pub fn rounded(work: &Work<'_>, text: &[u8], precision: Option<Precision>) -> Checked<Input> {
+    pub fn rounded(
+        work: &WorkBudget<'_>,
+        text: &[u8],
+        precision: Option<Precision>,
+    ) -> TypeResult<JsonInput> {
         work.charge_text(text.len())?;
         make(text.len());
         let values = Cell::new(0);
@@ -47,7 +51,7 @@ impl Input {
         let mut parser = serde_json::Deserializer::from_slice(text);
         let parsed = builder.deserialize(&mut parser);
         match parsed.and_then(|json| parser.end().map(|()| json)) {
-            Ok(json) => Ok(Input {
+            Ok(json) => Ok(JsonInput {
                 json,
                 bytes: text.len(),
                 values: values.get(),
@@ -62,7 +66,7 @@ impl Input {
     }
 
     /// A copy for a document. Fails when the copies together can't fit into one.
-    pub fn copy(&self, work: &Work<'_>) -> Checked<Json> {
+    pub fn copy(&self, work: &WorkBudget<'_>) -> TypeResult<Json> {
         let earlier = self.copies.replace(self.copies.get() + 1);
         if earlier * self.bytes > DOCUMENT_BYTES_MAX || earlier * self.values > VALUES_MAX {
             return Err(TOO_LARGE);
@@ -76,7 +80,7 @@ impl Input {
 
 #[derive(Clone, Copy)]
 struct Builder<'a> {
-    work: &'a Work<'a>,
+    work: &'a WorkBudget<'a>,
     values: &'a Cell<usize>,
     precision: Option<Precision>,
 }

@@ -3,20 +3,20 @@
 //! JSONPath gives an array with an answer for each match, which is a null if the match has another type. A legacy path gives
 //! the answer for its first match. What is missing gives a null in some commands and an error in others, as in Redis.
 
-use super::compare::{self, Numbers};
-use super::input::Input;
-use super::output::{Output, REPLY_TOO_LARGE};
-use super::work_limit::Work;
+use super::compare::{self, NumberEquality};
+use super::input::JsonInput;
+use super::output::{JsonWriter, REPLY_TOO_LARGE};
+use super::work_limit::WorkBudget;
 use super::{integer, path_at, type_name, wrong_type, Json, Path, NO_KEY};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
 use crate::error::{printable, CommandError};
-use crate::reply::{self, Reply};
-use crate::types::data_type::Checked;
+use crate::reply::{self, ReplyWriter};
+use crate::types::data_type::TypeResult;
 use std::cmp::Ordering;
 
 /// Why a command has no answer. All but the first arise only with a legacy path.
-enum Lack<'a> {
+enum NoAnswerReason<'a> {
     Key,
     Match,
     /// The first match has another type.
@@ -26,19 +26,19 @@ enum Lack<'a> {
 /// Answers for the key at `key_at`, and the path behind it. `answer` returns whether the match has the right type, and only then
 /// writes. `instead` writes the reply if there is no answer.
 fn inspect(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     key_at: usize,
-    mut answer: impl FnMut(&Work<'_>, &Json, &mut Reply) -> Checked<bool>,
-    instead: impl FnOnce(Lack<'_>, &Path, &mut Reply) -> Checked,
-) -> Outcome {
+    mut answer: impl FnMut(&WorkBudget<'_>, &Json, &mut ReplyWriter) -> TypeResult<bool>,
+    instead: impl FnOnce(NoAnswerReason<'_>, &Path, &mut ReplyWriter) -> TypeResult,
+) -> CommandResult {
     let stored = call.document(key_at)?;
-    let (work, mut reply) = (Work::of(call.txn), Reply::new(call.protocol));
+    let (work, mut reply) = (WorkBudget::of(call.txn), ReplyWriter::new(call.protocol));
     let path = Path::read(&work, path_at(call.args, key_at + 1))?;
     let Some(stored) = stored else {
-        instead(Lack::Key, &path, &mut reply)?;
+        instead(NoAnswerReason::Key, &path, &mut reply)?;
         return Ok(reply.finish());
     };
-    let document = Input::read(&work, stored.payload())?.json;
+    let document = JsonInput::read(&work, stored.payload())?.json;
     let matches = path.select(&work, &document)?;
     if !path.is_legacy() {
         reply.array(matches.len());
@@ -52,26 +52,26 @@ fn inspect(
         }
     } else if let Some(first) = matches.first() {
         if !answer(&work, first, &mut reply)? {
-            instead(Lack::Type(first), &path, &mut reply)?;
+            instead(NoAnswerReason::Type(first), &path, &mut reply)?;
         }
     } else {
-        instead(Lack::Match, &path, &mut reply)?;
+        instead(NoAnswerReason::Match, &path, &mut reply)?;
     }
     Ok(reply.finish())
 }
 
-fn nil(reply: &mut Reply) -> Checked {
+fn nil(reply: &mut ReplyWriter) -> TypeResult {
     reply.nil();
     Ok(())
 }
 
-fn length(length: Option<usize>, reply: &mut Reply) -> Checked<bool> {
+fn length(length: Option<usize>, reply: &mut ReplyWriter) -> TypeResult<bool> {
     Ok(length.map(|it| reply.int(it as i64)).is_some())
 }
 
 /// `JSON.TYPE key [path]`. In RESP3, an array of one element encloses the reply.
-pub(crate) fn type_of(call: &mut Call<'_, '_>) -> Outcome {
-    let answer = |_: &Work<'_>, value: &Json, reply: &mut Reply| {
+pub(crate) fn type_of(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let answer = |_: &WorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
         reply.bulk(type_name(value).as_bytes());
         Ok(true)
     };
@@ -83,42 +83,42 @@ pub(crate) fn type_of(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `JSON.STRLEN key [path]`, in bytes.
-pub(crate) fn strlen(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     inspect(
         call,
         1,
         |_, value, reply| length(value.as_str().map(str::len), reply),
         |lack, path, reply| match lack {
-            Lack::Key if path.is_legacy() => nil(reply),
-            Lack::Key => Err(NO_KEY),
-            Lack::Match => Err(path.missing("")),
-            Lack::Type(found) => Err(wrong_type("string", found)),
+            NoAnswerReason::Key if path.is_legacy() => nil(reply),
+            NoAnswerReason::Key => Err(NO_KEY),
+            NoAnswerReason::Match => Err(path.missing("")),
+            NoAnswerReason::Type(found) => Err(wrong_type("string", found)),
         },
     )
 }
 
 /// `JSON.ARRLEN key [path]`.
-pub(crate) fn arrlen(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn arrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     inspect(
         call,
         1,
         |_, value, reply| length(value.as_array().map(Vec::len), reply),
         |lack, path, reply| match lack {
-            Lack::Key if path.is_legacy() => nil(reply),
-            Lack::Key => Err(NO_KEY),
-            Lack::Match => Err(path.missing("")),
-            Lack::Type(_) => Err(path.missing(" or not an array")),
+            NoAnswerReason::Key if path.is_legacy() => nil(reply),
+            NoAnswerReason::Key => Err(NO_KEY),
+            NoAnswerReason::Match => Err(path.missing("")),
+            NoAnswerReason::Type(_) => Err(path.missing(" or not an array")),
         },
     )
 }
 
 /// `JSON.ARRINDEX key path value [start [stop]]`. The stop is excluded, and 0 is the end.
-pub(crate) fn arrindex(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn arrindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.at_most(6)?;
     let [start, stop] = [4, 5].map(|at| call.args.get(at).map_or(Ok(0), |it| integer(it)));
     let (start, stop) = (start?, stop?);
-    let wanted = Input::read(&Work::of(call.txn), &call.args[3])?.json;
-    let answer = |work: &Work<'_>, value: &Json, reply: &mut Reply| {
+    let wanted = JsonInput::read(&WorkBudget::of(call.txn), &call.args[3])?.json;
+    let answer = |work: &WorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
         let Some(elements) = value.as_array() else {
             return Ok(false);
         };
@@ -130,7 +130,7 @@ pub(crate) fn arrindex(call: &mut Call<'_, '_>) -> Outcome {
                 work,
                 &elements[at as usize],
                 &wanted,
-                Numbers::ByValueAndType,
+                NumberEquality::ByValueAndType,
             );
             if order? == Some(Ordering::Equal) {
                 found = at;
@@ -141,28 +141,28 @@ pub(crate) fn arrindex(call: &mut Call<'_, '_>) -> Outcome {
         Ok(true)
     };
     inspect(call, 1, answer, |lack, path, _| match lack {
-        Lack::Key | Lack::Match => Err(path.missing("")),
-        Lack::Type(found) => Err(wrong_type("array", found)),
+        NoAnswerReason::Key | NoAnswerReason::Match => Err(path.missing("")),
+        NoAnswerReason::Type(found) => Err(wrong_type("array", found)),
     })
 }
 
 /// `JSON.OBJLEN key [path]`.
-pub(crate) fn objlen(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn objlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     inspect(
         call,
         1,
         |_, value, reply| length(value.as_object().map(|it| it.len()), reply),
         |lack, path, reply| match lack {
-            Lack::Key if !path.is_legacy() => Err(path.missing(" or not an object")),
-            Lack::Key | Lack::Match => nil(reply),
-            Lack::Type(found) => Err(wrong_type("object", found)),
+            NoAnswerReason::Key if !path.is_legacy() => Err(path.missing(" or not an object")),
+            NoAnswerReason::Key | NoAnswerReason::Match => nil(reply),
+            NoAnswerReason::Type(found) => Err(wrong_type("object", found)),
         },
     )
 }
 
 /// `JSON.OBJKEYS key [path]`.
-pub(crate) fn objkeys(call: &mut Call<'_, '_>) -> Outcome {
-    let answer = |work: &Work<'_>, value: &Json, reply: &mut Reply| {
+pub(crate) fn objkeys(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let answer = |work: &WorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
         let Some(members) = value.as_object() else {
             return Ok(false);
         };
@@ -174,27 +174,31 @@ pub(crate) fn objkeys(call: &mut Call<'_, '_>) -> Outcome {
         Ok(true)
     };
     inspect(call, 1, answer, |lack, path, reply| match lack {
-        Lack::Key if !path.is_legacy() => Err(NO_KEY),
-        Lack::Key | Lack::Match => nil(reply),
-        Lack::Type(_) => Err(path.missing(" or not an object")),
+        NoAnswerReason::Key if !path.is_legacy() => Err(NO_KEY),
+        NoAnswerReason::Key | NoAnswerReason::Match => nil(reply),
+        NoAnswerReason::Type(_) => Err(path.missing(" or not an object")),
     })
 }
 
 /// `JSON.RESP key [path]`. An array begins with `[`, and an object with `{`.
-pub(crate) fn resp(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn resp(call: &mut CommandCall<'_, '_>) -> CommandResult {
     inspect(
         call,
         1,
         |work, value, reply| write_resp(work, value, reply).map(|()| true),
         |lack, path, reply| match lack {
-            Lack::Key => nil(reply),
-            Lack::Match | Lack::Type(_) => Err(path.missing("")),
+            NoAnswerReason::Key => nil(reply),
+            NoAnswerReason::Match | NoAnswerReason::Type(_) => Err(path.missing("")),
         },
     )
 }
 
 /// Writes a value in the types of RESP.
-pub(super) fn write_resp(work: &Work<'_>, value: &Json, reply: &mut Reply) -> Checked {
+pub(super) fn write_resp(
+    work: &WorkBudget<'_>,
+    value: &Json,
+    reply: &mut ReplyWriter,
+) -> TypeResult {
     work.charge(4)?;
     work.charge_text(value.as_str().map_or(0, str::len))?;
     match value {
@@ -223,7 +227,7 @@ pub(super) fn write_resp(work: &Work<'_>, value: &Json, reply: &mut Reply) -> Ch
 }
 
 /// `JSON.DEBUG MEMORY key [path]`, which answers the bytes of compact text, and `JSON.DEBUG HELP`.
-pub(crate) fn debug(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn debug(call: &mut CommandCall<'_, '_>) -> CommandResult {
     match (&call.args[1].to_ascii_lowercase()[..], call.args.len()) {
         (b"memory", 3..) => {}
         (b"help", 2) => {
@@ -249,12 +253,12 @@ pub(crate) fn debug(call: &mut Call<'_, '_>) -> Outcome {
     inspect(
         call,
         2,
-        |work, value, reply| length(Some(Output::compact(work, value)?.len()), reply),
+        |work, value, reply| length(Some(JsonWriter::compact(work, value)?.len()), reply),
         |lack, path, reply| {
             match lack {
-                Lack::Key if path.is_legacy() => reply.int(0),
-                Lack::Key => reply.array(0),
-                Lack::Match | Lack::Type(_) => return Err(path.missing("")),
+                NoAnswerReason::Key if path.is_legacy() => reply.int(0),
+                NoAnswerReason::Key => reply.array(0),
+                NoAnswerReason::Match | NoAnswerReason::Type(_) => return Err(path.missing("")),
             };
             Ok(())
         },

@@ -26,19 +26,19 @@ mod tests;
 mod update;
 mod work_limit;
 
-pub(crate) use json_type::Documents;
+pub(crate) use json_type::JsonType;
 pub use path::Path;
 pub use serde_json::Value as Json;
 
-use crate::call::Call;
+use crate::call::CommandCall;
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::layout::value::{self, Value, ValueKind};
+use crate::events::EventClasses;
+use crate::layout::value::{self, ValueKind, ValueRecord};
 use crate::number::parse_int;
-use crate::types::data_type::Checked;
+use crate::types::data_type::TypeResult;
 use bytes::Bytes;
-use input::Input;
-use work_limit::Work;
+use input::JsonInput;
+use work_limit::WorkBudget;
 
 /// The most bytes of a document's compact text.
 pub const DOCUMENT_BYTES_MAX: usize = 32 << 20;
@@ -57,12 +57,12 @@ const NO_KEY: CommandError =
 
 /// Parses a document, and [announces](rangekv_model::memory::make) its memory. `None` if it is malformed or beyond the limits.
 pub fn parse(text: &[u8]) -> Option<Json> {
-    Some(Input::read(&Work::default(), text).ok()?.json)
+    Some(JsonInput::read(&WorkBudget::default(), text).ok()?.json)
 }
 
-impl Call<'_, '_> {
+impl CommandCall<'_, '_> {
     /// The record of the document whose key is at `index` of the arguments.
-    fn document(&mut self, index: usize) -> Checked<Option<Value<Bytes>>> {
+    fn document(&mut self, index: usize) -> TypeResult<Option<ValueRecord<Bytes>>> {
         let key = self.key(index);
         match self.read(&key) {
             Some(value) if value.kind != ValueKind::Json => {
@@ -80,11 +80,11 @@ impl Call<'_, '_> {
     /// Writes the document of the first key, and emits the event that is named after the command.
     fn save_document(&mut self, expires_at_ms: Option<u64>, text: &[u8]) {
         self.put_document(self.key(1), expires_at_ms, text);
-        self.notify(Classes::MODULE, self.name, 1);
+        self.notify(EventClasses::MODULE, self.name, 1);
     }
 
     /// Refuses more than so many arguments, including the name.
-    fn at_most(&self, count: usize) -> Checked {
+    fn at_most(&self, count: usize) -> TypeResult {
         if self.args.len() > count {
             return Err(CommandError::Arity(self.name.to_owned()));
         }
@@ -97,7 +97,7 @@ fn path_at(args: &[Bytes], index: usize) -> &[u8] {
     args.get(index).map_or(b".", |path| path)
 }
 
-fn integer(typed: &[u8]) -> Checked<i64> {
+fn integer(typed: &[u8]) -> TypeResult<i64> {
     parse_int(typed).ok_or(CommandError::NotInteger)
 }
 

@@ -1,10 +1,10 @@
 //! Writes JSON text, compact or with the white space that `JSON.GET` asks for. serde_json writes the scalars.
 
-use super::work_limit::Work;
+use super::work_limit::WorkBudget;
 use super::{Json, DEPTH_MAX, DOCUMENT_BYTES_MAX, TOO_DEEP, TOO_LARGE, VALUES_MAX};
 use crate::error::CommandError;
 use crate::reply;
-use crate::types::data_type::Checked;
+use crate::types::data_type::TypeResult;
 use rangekv_model::memory::make;
 
 pub(super) const REPLY_TOO_LARGE: CommandError =
@@ -21,8 +21,8 @@ pub(super) struct Format<'a> {
 }
 
 /// A text that is being written.
-pub(super) struct Output<'a> {
-    work: &'a Work<'a>,
+pub(super) struct JsonWriter<'a> {
+    work: &'a WorkBudget<'a>,
     format: Format<'a>,
     /// A document has tighter limits than a reply.
     is_document: bool,
@@ -31,24 +31,24 @@ pub(super) struct Output<'a> {
     values: usize,
 }
 
-impl<'a> Output<'a> {
+impl<'a> JsonWriter<'a> {
     /// The text that is stored. Fails if the document exceeds a limit.
-    pub fn document(work: &'a Work<'a>, document: &Json) -> Checked<Vec<u8>> {
-        let mut output = Output::reply(work, Format::default());
+    pub fn document(work: &'a WorkBudget<'a>, document: &Json) -> TypeResult<Vec<u8>> {
+        let mut output = JsonWriter::reply(work, Format::default());
         output.is_document = true;
         output.value(document)?;
         Ok(output.text)
     }
 
     /// The compact text of a value.
-    pub fn compact(work: &'a Work<'a>, value: &Json) -> Checked<Vec<u8>> {
-        let mut output = Output::reply(work, Format::default());
+    pub fn compact(work: &'a WorkBudget<'a>, value: &Json) -> TypeResult<Vec<u8>> {
+        let mut output = JsonWriter::reply(work, Format::default());
         output.value(value)?;
         Ok(output.text)
     }
 
-    pub fn reply(work: &'a Work<'a>, format: Format<'a>) -> Self {
-        Output {
+    pub fn reply(work: &'a WorkBudget<'a>, format: Format<'a>) -> Self {
+        JsonWriter {
             work,
             format,
             is_document: false,
@@ -62,28 +62,28 @@ impl<'a> Output<'a> {
         self.text
     }
 
-    pub fn value(&mut self, value: &Json) -> Checked {
+    pub fn value(&mut self, value: &Json) -> TypeResult {
         self.values += 1;
         match value {
             Json::Array(elements) => self.array(elements),
             Json::Object(members) => {
                 let members = members.iter().map(|(name, value)| (&name[..], value));
-                self.object(members, Output::value)
+                self.object(members, JsonWriter::value)
             }
             Json::String(text) => self.scalar(text, text.len()),
             other => self.scalar(other, 32),
         }
     }
 
-    pub fn array<'j>(&mut self, elements: impl IntoIterator<Item = &'j Json>) -> Checked {
-        self.enclose(*b"[]", elements, Output::value)
+    pub fn array<'j>(&mut self, elements: impl IntoIterator<Item = &'j Json>) -> TypeResult {
+        self.enclose(*b"[]", elements, JsonWriter::value)
     }
 
     pub fn object<'n, T>(
         &mut self,
         members: impl IntoIterator<Item = (&'n str, T)>,
-        mut write: impl FnMut(&mut Self, T) -> Checked,
-    ) -> Checked {
+        mut write: impl FnMut(&mut Self, T) -> TypeResult,
+    ) -> TypeResult {
         self.enclose(*b"{}", members, |this, (name, value)| {
             this.scalar(name, name.len())?;
             this.push(b":")?;
@@ -96,8 +96,8 @@ impl<'a> Output<'a> {
         &mut self,
         [open, close]: [u8; 2],
         items: impl IntoIterator<Item = T>,
-        mut write: impl FnMut(&mut Self, T) -> Checked,
-    ) -> Checked {
+        mut write: impl FnMut(&mut Self, T) -> TypeResult,
+    ) -> TypeResult {
         self.depth += 1;
         if self.is_document && self.depth > DEPTH_MAX {
             return Err(TOO_DEEP);
@@ -118,7 +118,7 @@ impl<'a> Output<'a> {
         self.push(&[close])
     }
 
-    fn begin_line(&mut self) -> Checked {
+    fn begin_line(&mut self) -> TypeResult {
         self.push(self.format.newline)?;
         if self.format.indent.is_empty() {
             return Ok(());
@@ -127,13 +127,13 @@ impl<'a> Output<'a> {
     }
 
     /// `bytes` is about the length of its text.
-    fn scalar(&mut self, scalar: &(impl serde::Serialize + ?Sized), bytes: usize) -> Checked {
+    fn scalar(&mut self, scalar: &(impl serde::Serialize + ?Sized), bytes: usize) -> TypeResult {
         self.prepare(bytes)?;
         serde_json::to_writer(&mut self.text, scalar).expect("a vector takes all bytes");
         self.check_size()
     }
 
-    fn push(&mut self, bytes: &[u8]) -> Checked {
+    fn push(&mut self, bytes: &[u8]) -> TypeResult {
         if bytes.is_empty() {
             return Ok(());
         }
@@ -142,13 +142,13 @@ impl<'a> Output<'a> {
         self.check_size()
     }
 
-    fn prepare(&self, bytes: usize) -> Checked {
+    fn prepare(&self, bytes: usize) -> TypeResult {
         // A vector doubles its capacity.
         make(2 * bytes);
         self.work.charge_text(bytes)
     }
 
-    fn check_size(&self) -> Checked {
+    fn check_size(&self) -> TypeResult {
         if self.is_document && (self.text.len() > DOCUMENT_BYTES_MAX || self.values > VALUES_MAX) {
             Err(TOO_LARGE)
         } else if self.text.len() > reply::BYTES_MAX {

@@ -2,12 +2,12 @@
 //!
 //! Redis stores such arrays in that type. Here they stay text, with the fewest digits that name each rounded number.
 
-use super::work_limit::Work;
+use super::work_limit::WorkBudget;
 use super::Json;
 use crate::error::CommandError;
-use crate::types::data_type::Checked;
+use crate::types::data_type::TypeResult;
 
-/// The [work](Work) of finding the digits of one number.
+/// The [work](WorkBudget) of finding the digits of one number.
 const NUMBER_UNITS: usize = 48;
 
 /// A binary type of float, as in IEEE 754.
@@ -20,7 +20,7 @@ pub(super) struct Precision {
 }
 
 impl Precision {
-    pub fn parse(typed: &[u8]) -> Checked<Precision> {
+    pub fn parse(typed: &[u8]) -> TypeResult<Precision> {
         let (name, fraction_bits, exponent_max) = match &typed.to_ascii_lowercase()[..] {
             b"fp16" => ("F16", 10, 15),
             b"bf16" => ("BF16", 7, 127),
@@ -36,7 +36,7 @@ impl Precision {
     }
 
     /// Rounds the elements of an array, if all are numbers. The error has no code.
-    pub fn round_all(self, work: &Work<'_>, elements: &mut [Json]) -> Result<(), String> {
+    pub fn round_all(self, work: &WorkBudget<'_>, elements: &mut [Json]) -> Result<(), String> {
         if !elements.iter().all(Json::is_number) {
             return Ok(());
         }

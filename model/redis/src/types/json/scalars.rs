@@ -1,15 +1,15 @@
 //! Changing numbers, booleans and strings: `JSON.NUMINCRBY`, `NUMMULTBY`, `NUMPOWBY`, `TOGGLE`, `STRAPPEND`.
 
-use super::input::Input;
+use super::input::JsonInput;
 use super::inspect::write_resp;
 use super::update::update;
-use super::work_limit::Work;
+use super::work_limit::WorkBudget;
 use super::{path_at, wrong_type, Json};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
 use crate::error::CommandError;
-use crate::reply::{self, Reply};
-use crate::types::data_type::Checked;
+use crate::reply::{self, ReplyWriter};
+use crate::types::data_type::TypeResult;
 
 /// The operation that a command applies to a number and its argument.
 #[derive(Clone, Copy)]
@@ -21,7 +21,7 @@ pub(crate) enum Arithmetic {
 
 impl Arithmetic {
     /// Two integers of 64 bits give such an integer. Other numbers give a float.
-    fn apply(self, left: &Json, right: &Json) -> Checked<Json> {
+    fn apply(self, left: &Json, right: &Json) -> TypeResult<Json> {
         if let (Some(left), Some(right)) = (left.as_i64(), right.as_i64()) {
             let result = match self {
                 Arithmetic::Add => left.checked_add(right),
@@ -44,8 +44,8 @@ impl Arithmetic {
 }
 
 /// `JSON.NUMINCRBY key path number` and its kin. RESP2 gets JSON text. RESP3 gets an array of numbers, whatever the path is.
-pub(crate) fn calculate(call: &mut Call<'_, '_>, arithmetic: Arithmetic) -> Outcome {
-    let operand = Input::read(&Work::of(call.txn), &call.args[3])?.json;
+pub(crate) fn calculate(call: &mut CommandCall<'_, '_>, arithmetic: Arithmetic) -> CommandResult {
+    let operand = JsonInput::read(&WorkBudget::of(call.txn), &call.args[3])?.json;
     let path = path_at(call.args, 2);
     let updated = update(
         call,
@@ -72,16 +72,16 @@ pub(crate) fn calculate(call: &mut Call<'_, '_>, arithmetic: Arithmetic) -> Outc
     if call.protocol == Protocol::Resp2 {
         return Ok(reply::bulk(Json::from_iter(numbers).to_string().as_bytes()));
     }
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(numbers.len());
     for number in numbers {
-        write_resp(&Work::default(), &number, &mut reply)?;
+        write_resp(&WorkBudget::default(), &number, &mut reply)?;
     }
     Ok(reply.finish())
 }
 
 /// `JSON.TOGGLE key path`. JSONPath gives integers, and a legacy path gives JSON text.
-pub(crate) fn toggle(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn toggle(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let path = path_at(call.args, 2);
     let updated = update(
         call,
@@ -105,10 +105,10 @@ pub(crate) fn toggle(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `JSON.STRAPPEND key [path] string`: the new lengths, in bytes.
-pub(crate) fn strappend(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn strappend(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.at_most(4)?;
     let (typed, before) = call.args.split_last().ok_or(CommandError::Syntax)?;
-    let addition = Input::read(&Work::of(call.txn), typed)?;
+    let addition = JsonInput::read(&WorkBudget::of(call.txn), typed)?;
     let updated = update(
         call,
         path_at(before, 2),

@@ -3,25 +3,25 @@
 //! A key keeps its expiry time, even if its whole document is replaced. Of matches within each other, the outermost counts, since
 //! the others vanish with it. A merge keeps inner values, so it patches all matches, the innermost first.
 
-use super::input::Input;
-use super::output::Output;
+use super::input::JsonInput;
+use super::output::JsonWriter;
 use super::precision::Precision;
-use super::targets::Targets;
-use super::work_limit::Work;
+use super::targets::MatchAddresses;
+use super::work_limit::WorkBudget;
 use super::{path_at, Json, Path, NO_KEY};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::layout::value::Value;
+use crate::events::EventClasses;
+use crate::layout::value::ValueRecord;
 use crate::reply;
-use crate::types::data_type::Checked;
+use crate::types::data_type::TypeResult;
 use bytes::Bytes;
 use serde_json::Map;
 use std::collections::BTreeMap;
 
 /// The mode in which a value is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
+enum JsonSetMode {
     Always,
     IfAbsent,
     IfPresent,
@@ -29,13 +29,13 @@ enum Mode {
 }
 
 /// `JSON.SET key path value [NX | XX] [FPHA type]`.
-pub(crate) fn set(call: &mut Call<'_, '_>) -> Outcome {
-    let (mut mode, mut precision) = (Mode::Always, None);
+pub(crate) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let (mut mode, mut precision) = (JsonSetMode::Always, None);
     let mut options = call.args[4..].iter();
     while let Some(option) = options.next() {
         match &option.to_ascii_lowercase()[..] {
-            b"nx" if mode == Mode::Always => mode = Mode::IfAbsent,
-            b"xx" if mode == Mode::Always => mode = Mode::IfPresent,
+            b"nx" if mode == JsonSetMode::Always => mode = JsonSetMode::IfAbsent,
+            b"xx" if mode == JsonSetMode::Always => mode = JsonSetMode::IfPresent,
             b"fpha" => {
                 let name = options
                     .next()
@@ -50,15 +50,15 @@ pub(crate) fn set(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `JSON.MERGE key path patch`.
-pub(crate) fn merge(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn merge(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if call.args.len() > 4 {
         return Err(CommandError::Syntax);
     }
-    write_one(call, Mode::Merge, None)
+    write_one(call, JsonSetMode::Merge, None)
 }
 
 /// `JSON.MSET (key path value) …`. Each triple sees those before it.
-pub(crate) fn mset(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let args = call.args;
     if args.len() % 3 != 1 {
         return Err(CommandError::Arity(call.name.to_owned()));
@@ -70,14 +70,14 @@ pub(crate) fn mset(call: &mut Call<'_, '_>) -> Outcome {
             stored.insert(&args[at], call.document(at)?);
         }
     }
-    let work = Work::of(call.txn);
+    let work = WorkBudget::of(call.txn);
     let (mut texts, mut changes) = (BTreeMap::<&Bytes, Vec<u8>>::new(), Vec::new());
     for at in positions {
         let (key, path) = (&args[at], Path::read(&work, &args[at + 1])?);
-        let value = Input::read(&work, &args[at + 2])?;
+        let value = JsonInput::read(&work, &args[at + 2])?;
         let old = texts.get(key).map(Vec::as_slice);
-        let old = old.or(stored[key].as_ref().map(Value::payload));
-        if let Some(text) = written(&work, old, &path, value, Mode::Always)? {
+        let old = old.or(stored[key].as_ref().map(ValueRecord::payload));
+        if let Some(text) = written(&work, old, &path, value, JsonSetMode::Always)? {
             texts.insert(key, text);
             changes.push(at);
         }
@@ -87,45 +87,45 @@ pub(crate) fn mset(call: &mut Call<'_, '_>) -> Outcome {
             let expires_at_ms = stored[&args[at]].as_ref().and_then(|it| it.expires_at_ms);
             call.put_document(call.key(at), expires_at_ms, &text);
         }
-        call.notify(Classes::MODULE, "json.mset", at);
+        call.notify(EventClasses::MODULE, "json.mset", at);
     }
     Ok(reply::ok())
 }
 
 /// `JSON.DEL key [path]`, `JSON.FORGET key [path]`. As in Redis 8, a document that loses its last value is removed.
-pub(crate) fn del(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.at_most(3)?;
     let Some(stored) = call.document(1)? else {
         return Ok(reply::int(0));
     };
-    let work = Work::of(call.txn);
+    let work = WorkBudget::of(call.txn);
     let path = Path::read(&work, path_at(call.args, 2))?;
     let (removed, rest) = if path.is_root() {
         (1, None)
     } else {
-        let mut document = Input::read(&work, stored.payload())?.json;
-        let targets = Targets::new(&work, &path.select(&work, &document)?)?;
+        let mut document = JsonInput::read(&work, stored.payload())?.json;
+        let targets = MatchAddresses::new(&work, &path.select(&work, &document)?)?;
         if targets.len() == 0 {
             return Ok(reply::int(0));
         }
         let removed = targets.remove(&mut document);
-        (removed, Some(Output::document(&work, &document)?))
+        (removed, Some(JsonWriter::document(&work, &document)?))
     };
     match rest.filter(|text| text != b"{}" && text != b"[]") {
         Some(text) => call.put_document(call.key(1), stored.expires_at_ms, &text),
         None => call.delete(call.key(1)),
     }
-    call.notify(Classes::MODULE, "json.del", 1);
+    call.notify(EventClasses::MODULE, "json.del", 1);
     Ok(reply::int(removed as i64))
 }
 
 /// `JSON.CLEAR key [path]`: empties arrays and objects, and sets numbers to 0. Answers how many have changed.
-pub(crate) fn clear(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn clear(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let stored = call.document(1)?.ok_or(NO_KEY)?;
-    let work = Work::of(call.txn);
+    let work = WorkBudget::of(call.txn);
     let path = Path::read(&work, path_at(call.args, 2))?;
-    let mut document = Input::read(&work, stored.payload())?.json;
-    let targets = Targets::new(&work, &path.select(&work, &document)?)?;
+    let mut document = JsonInput::read(&work, stored.payload())?.json;
+    let targets = MatchAddresses::new(&work, &path.select(&work, &document)?)?;
     let mut cleared = 0;
     targets.outermost(&mut document, &mut |value| {
         match value {
@@ -138,18 +138,22 @@ pub(crate) fn clear(call: &mut Call<'_, '_>) -> Outcome {
         Ok(())
     })?;
     if cleared > 0 {
-        let text = Output::document(&work, &document)?;
+        let text = JsonWriter::document(&work, &document)?;
         call.save_document(stored.expires_at_ms, &text);
     }
     Ok(reply::int(cleared))
 }
 
-fn write_one(call: &mut Call<'_, '_>, mode: Mode, precision: Option<Precision>) -> Outcome {
+fn write_one(
+    call: &mut CommandCall<'_, '_>,
+    mode: JsonSetMode,
+    precision: Option<Precision>,
+) -> CommandResult {
     let stored = call.document(1)?;
-    let work = Work::of(call.txn);
+    let work = WorkBudget::of(call.txn);
     let path = Path::read(&work, &call.args[2])?;
-    let value = Input::rounded(&work, &call.args[3], precision)?;
-    let old = stored.as_ref().map(Value::payload);
+    let value = JsonInput::rounded(&work, &call.args[3], precision)?;
+    let old = stored.as_ref().map(ValueRecord::payload);
     let Some(text) = written(&work, old, &path, value, mode)? else {
         return Ok(reply::nil(call.protocol));
     };
@@ -159,37 +163,39 @@ fn write_one(call: &mut Call<'_, '_>, mode: Mode, precision: Option<Precision>) 
 
 /// The text of the document `old` with a value written at a path; `None` if nothing is written.
 fn written(
-    work: &Work<'_>,
+    work: &WorkBudget<'_>,
     old: Option<&[u8]>,
     path: &Path,
-    value: Input,
-    mode: Mode,
-) -> Checked<Option<Vec<u8>>> {
+    value: JsonInput,
+    mode: JsonSetMode,
+) -> TypeResult<Option<Vec<u8>>> {
     let mut document = match (old, path.is_root(), mode) {
-        (None, _, Mode::IfPresent) | (Some(_), true, Mode::IfAbsent) => return Ok(None),
+        (None, _, JsonSetMode::IfPresent) | (Some(_), true, JsonSetMode::IfAbsent) => {
+            return Ok(None)
+        }
         (None, false, _) => {
             return Err(CommandError::Of(
                 "ERR new objects must be created at the root",
             ))
         }
-        (None, true, _) | (Some(_), true, Mode::Always | Mode::IfPresent) => {
-            return Output::document(work, &value.json).map(Some)
+        (None, true, _) | (Some(_), true, JsonSetMode::Always | JsonSetMode::IfPresent) => {
+            return JsonWriter::document(work, &value.json).map(Some)
         }
-        (Some(old), ..) => Input::read(work, old)?.json,
+        (Some(old), ..) => JsonInput::read(work, old)?.json,
     };
-    let targets = Targets::new(work, &path.select(work, &document)?)?;
+    let targets = MatchAddresses::new(work, &path.select(work, &document)?)?;
     match (targets.len(), mode) {
-        (0, Mode::IfPresent) | (1.., Mode::IfAbsent) => return Ok(None),
+        (0, JsonSetMode::IfPresent) | (1.., JsonSetMode::IfAbsent) => return Ok(None),
         (0, _) => {
             let (Some(parent), name) = path.vacancy(work, &document)? else {
                 return Ok(None);
             };
-            Targets::new(work, &[parent])?.outermost(&mut document, &mut |parent| {
+            MatchAddresses::new(work, &[parent])?.outermost(&mut document, &mut |parent| {
                 parent[name] = value.copy(work)?;
                 Ok(())
             })?;
         }
-        (_, Mode::Merge) => targets.each(&mut document, &mut |_, target| {
+        (_, JsonSetMode::Merge) => targets.each(&mut document, &mut |_, target| {
             apply_patch(work, target, value.copy(work)?)
         })?,
         _ => targets.outermost(&mut document, &mut |target| {
@@ -197,11 +203,11 @@ fn written(
             Ok(())
         })?,
     }
-    Output::document(work, &document).map(Some)
+    JsonWriter::document(work, &document).map(Some)
 }
 
 /// JSON Merge Patch (RFC 7396): a member of the patch that is null removes the target's member.
-fn apply_patch(work: &Work<'_>, target: &mut Json, patch: Json) -> Checked {
+fn apply_patch(work: &WorkBudget<'_>, target: &mut Json, patch: Json) -> TypeResult {
     let Json::Object(patch) = patch else {
         *target = patch;
         return Ok(());

@@ -1,24 +1,24 @@
 //! Changes the values that a path has selected.
 //!
-//! A selection borrows the document, so it can't change it. [`Targets`] remembers the addresses of the values instead, and
+//! A selection borrows the document, so it can't change it. [`MatchAddresses`] remembers the addresses of the values instead, and
 //! a walk through the document recognizes them. Addresses are only compared.
 //!
 //! Invariant: a walk looks at the children of an array or object before it changes that container. So no value has moved when
 //! its address is looked up. The caller must not move the document between the selection and the walk.
 
-use super::work_limit::Work;
+use super::work_limit::WorkBudget;
 use super::Json;
-use crate::types::data_type::Checked;
+use crate::types::data_type::TypeResult;
 use rangekv_model::memory::make;
 
 /// The address of each match, and its position among the matches. Sorted.
-pub(super) struct Targets(Vec<(usize, usize)>);
+pub(super) struct MatchAddresses(Vec<(usize, usize)>);
 
 fn address(value: &Json) -> usize {
     std::ptr::from_ref(value).addr()
 }
 
-fn for_children(value: &mut Json, visit: impl FnMut(&mut Json) -> Checked) -> Checked {
+fn for_children(value: &mut Json, visit: impl FnMut(&mut Json) -> TypeResult) -> TypeResult {
     match value {
         Json::Array(elements) => elements.iter_mut().try_for_each(visit),
         Json::Object(members) => members.values_mut().try_for_each(visit),
@@ -26,13 +26,13 @@ fn for_children(value: &mut Json, visit: impl FnMut(&mut Json) -> Checked) -> Ch
     }
 }
 
-impl Targets {
-    pub fn new(work: &Work<'_>, matches: &[&Json]) -> Checked<Targets> {
+impl MatchAddresses {
+    pub fn new(work: &WorkBudget<'_>, matches: &[&Json]) -> TypeResult<MatchAddresses> {
         work.charge(4 * matches.len())?;
         make(2 * size_of_val(matches));
         let mut all: Vec<_> = matches.iter().map(|it| address(it)).zip(0..).collect();
         all.sort_unstable();
-        Ok(Targets(all))
+        Ok(MatchAddresses(all))
     }
 
     pub fn len(&self) -> usize {
@@ -43,8 +43,8 @@ impl Targets {
     pub fn each(
         &self,
         value: &mut Json,
-        change: &mut dyn FnMut(usize, &mut Json) -> Checked,
-    ) -> Checked {
+        change: &mut dyn FnMut(usize, &mut Json) -> TypeResult,
+    ) -> TypeResult {
         for_children(value, |child| self.each(child, change))?;
         self.positions(address(value))
             .try_for_each(|position| change(position, value))
@@ -54,8 +54,8 @@ impl Targets {
     pub fn outermost(
         &self,
         value: &mut Json,
-        change: &mut dyn FnMut(&mut Json) -> Checked,
-    ) -> Checked {
+        change: &mut dyn FnMut(&mut Json) -> TypeResult,
+    ) -> TypeResult {
         if self.has(value) {
             return change(value);
         }

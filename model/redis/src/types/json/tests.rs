@@ -3,10 +3,10 @@
 use super::*;
 use crate::codec::{encode_command, Protocol};
 use crate::harness::Keyspace;
-use crate::internal::Internal;
+use crate::internal::InternalCommand;
 use crate::layout::keys::Database;
 use crate::rdb::digest::Digest;
-use crate::rdb::file::{self, Entry, Fault, Selection};
+use crate::rdb::file::{self, Entry, ExportSelection, RdbFileError};
 use crate::rdb::{Dialect, Writer};
 use crate::RedisModel;
 use rangekv_model::eval::{attempt, Context, Evaluator, Txn};
@@ -82,8 +82,11 @@ fn resp3_differs_in_types_and_numbers() {
 #[test]
 fn changes_have_events_and_dry_runs_have_no_effect() {
     let mut keyspace = with(r#"{"a":[],"n":1}"#);
-    keyspace.subscriptions = Classes::parse(b"KA").unwrap().subscriptions();
-    let dry_run = format!("{} JSON.MSET k $ 1", Internal::DryRun.name().escape_ascii());
+    keyspace.subscriptions = EventClasses::parse(b"KA").unwrap().subscriptions();
+    let dry_run = format!(
+        "{} JSON.MSET k $ 1",
+        InternalCommand::DryRun.name().escape_ascii()
+    );
     for (line, event) in [
         ("JSON.SET k $.n 2", "json.set"),
         ("JSON.SET k $.n 2 NX", ""),
@@ -218,7 +221,7 @@ fn files_have_documents_and_data_of_modules() {
                 Entry::Unsupported { what, .. } => what,
                 _ => unreachable!(),
             });
-            Ok::<_, Fault>(())
+            Ok::<_, RdbFileError>(())
         };
         file::read(&mut &bytes[..], &mut take).unwrap();
         found.join(", ")
@@ -238,7 +241,7 @@ fn files_have_documents_and_data_of_modules() {
     );
     let keyspace = with("1");
     let write = |dialect| {
-        let selection = Selection {
+        let selection = ExportSelection {
             view: &keyspace.records,
             dialect,
             now_ms: 0,

@@ -3,19 +3,19 @@
 //! JSONPath gives an array with an answer for each match, which is a null if the match has another type. A legacy path
 //! changes all matches, too, and gives the answer for the last one.
 
-use super::input::Input;
-use super::output::Output;
-use super::targets::Targets;
-use super::work_limit::Work;
+use super::input::JsonInput;
+use super::output::JsonWriter;
+use super::targets::MatchAddresses;
+use super::work_limit::WorkBudget;
 use super::{Json, Path, NO_KEY};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
-use crate::reply::Reply;
-use crate::types::data_type::Checked;
+use crate::reply::ReplyWriter;
+use crate::types::data_type::TypeResult;
 use rangekv_model::memory::make;
 
 /// The result of [`update`].
-pub(super) struct Updated<T> {
+pub(super) struct JsonUpdateResult<T> {
     pub path: Path,
     /// For each match; `None` = it has another type.
     pub answers: Vec<Option<T>>,
@@ -23,16 +23,16 @@ pub(super) struct Updated<T> {
 
 /// Applies `change` to each match in the document of the first key. Saves the document if one of the answers `is_change`.
 pub(super) fn update<T>(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     path: &[u8],
     is_change: fn(&T) -> bool,
-    mut change: impl FnMut(&Work<'_>, &mut Json) -> Checked<Option<T>>,
-) -> Checked<Updated<T>> {
+    mut change: impl FnMut(&WorkBudget<'_>, &mut Json) -> TypeResult<Option<T>>,
+) -> TypeResult<JsonUpdateResult<T>> {
     let stored = call.document(1)?.ok_or(NO_KEY)?;
-    let work = Work::of(call.txn);
+    let work = WorkBudget::of(call.txn);
     let path = Path::read(&work, path)?;
-    let mut document = Input::read(&work, stored.payload())?.json;
-    let targets = Targets::new(&work, &path.select(&work, &document)?)?;
+    let mut document = JsonInput::read(&work, stored.payload())?.json;
+    let targets = MatchAddresses::new(&work, &path.select(&work, &document)?)?;
     make(targets.len() * size_of::<Option<T>>());
     let mut answers = Vec::from_iter((0..targets.len()).map(|_| None));
     targets.each(&mut document, &mut |position, value| {
@@ -40,15 +40,15 @@ pub(super) fn update<T>(
         Ok(())
     })?;
     if answers.iter().flatten().any(is_change) {
-        let text = Output::document(&work, &document)?;
+        let text = JsonWriter::document(&work, &document)?;
         call.save_document(stored.expires_at_ms, &text);
     }
-    Ok(Updated { path, answers })
+    Ok(JsonUpdateResult { path, answers })
 }
 
-impl<T> Updated<T> {
+impl<T> JsonUpdateResult<T> {
     /// The answer for a legacy path. `or` ends the error if there is none.
-    pub fn last(&self, or: &str) -> Checked<&T> {
+    pub fn last(&self, or: &str) -> TypeResult<&T> {
         let last = self.answers.iter().flatten().next_back();
         last.ok_or_else(|| self.path.missing(or))
     }
@@ -57,9 +57,9 @@ impl<T> Updated<T> {
         &self,
         protocol: Protocol,
         or: &str,
-        write: impl for<'r> Fn(&'r mut Reply, &T) -> &'r mut Reply,
-    ) -> Outcome {
-        let mut reply = Reply::new(protocol);
+        write: impl for<'r> Fn(&'r mut ReplyWriter, &T) -> &'r mut ReplyWriter,
+    ) -> CommandResult {
+        let mut reply = ReplyWriter::new(protocol);
         if self.path.is_legacy() {
             write(&mut reply, self.last(or)?);
         } else {

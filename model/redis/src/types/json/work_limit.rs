@@ -1,10 +1,10 @@
 //! The bound on what one command may compute.
 //!
-//! A short path can ask for any amount of work. So each loop here is [charged](Work::charge) before it runs. The charges are
+//! A short path can ask for any amount of work. So each loop here is [charged](WorkBudget::charge) before it runs. The charges are
 //! steps of the evaluation, so a slow command leaves the worker. Their sum has a limit, so it ends elsewhere, too.
 
 use crate::error::CommandError;
-use crate::types::data_type::Checked;
+use crate::types::data_type::TypeResult;
 use rangekv_model::eval::Txn;
 use rangekv_model::meter;
 use std::cell::Cell;
@@ -18,11 +18,11 @@ pub(super) const TOO_MUCH: CommandError =
     CommandError::Of("ERR the command would visit too many JSON values");
 
 /// Hides the lifetime of a [`Txn`].
-trait Steps {
+trait StepAccount {
     fn take(&self, steps: u64);
 }
 
-impl Steps for Txn<'_> {
+impl StepAccount for Txn<'_> {
     fn take(&self, steps: u64) {
         self.spend(steps);
     }
@@ -30,21 +30,21 @@ impl Steps for Txn<'_> {
 
 /// The budget for the computation of one JSON command. The default has no evaluation at hand, and charges the thread's [`meter`] instead.
 #[derive(Default)]
-pub(super) struct Work<'a> {
-    steps: Option<&'a dyn Steps>,
+pub(super) struct WorkBudget<'a> {
+    steps: Option<&'a dyn StepAccount>,
     units: Cell<usize>,
 }
 
-impl<'a> Work<'a> {
+impl<'a> WorkBudget<'a> {
     pub fn of(txn: &'a Txn<'_>) -> Self {
-        Work {
+        WorkBudget {
             steps: Some(txn),
             units: Cell::new(0),
         }
     }
 
     #[inline]
-    pub fn charge(&self, units: usize) -> Checked {
+    pub fn charge(&self, units: usize) -> TypeResult {
         let after = self.units.get().saturating_add(units);
         let before = self.units.replace(after);
         if after > UNITS_MAX {
@@ -60,7 +60,7 @@ impl<'a> Work<'a> {
 
     /// Charges one value that has so many bytes of text.
     #[inline]
-    pub fn charge_text(&self, bytes: usize) -> Checked {
+    pub fn charge_text(&self, bytes: usize) -> TypeResult {
         self.charge(1 + bytes / BYTES_PER_UNIT)
     }
 }

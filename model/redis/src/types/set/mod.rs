@@ -6,17 +6,17 @@
 pub(crate) mod set_algebra;
 
 use super::collection_type::CollectionType;
-use super::data_type::{Checked, BAD_CONTENT};
-use crate::call::{Call, Outcome};
+use super::data_type::{TypeResult, BAD_CONTENT};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
-use crate::layout::meta::{Encoding, Meta};
+use crate::layout::meta::{CollectionMeta, Encoding};
 use crate::layout::value::ValueKind;
 use crate::number::{integer_within, parse_int, positive};
 use crate::random::{self, Random};
-use crate::rdb::{kind, Content, Writer};
-use crate::reply::{self, Reply};
+use crate::rdb::{kind, ValueContent, Writer};
+use crate::reply::{self, ReplyWriter};
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
@@ -25,13 +25,13 @@ pub(crate) const INTEGERS_MAX: usize = 512;
 pub(crate) const SMALL_ENTRIES_MAX: usize = 128;
 pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
-fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
+fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
     call.open(&key, ValueKind::Set)
 }
 
 /// Adds a member; returns whether it is new.
-pub(crate) fn add(call: &mut Call<'_, '_>, set: &mut Collection, member: &[u8]) -> bool {
+pub(crate) fn add(call: &mut CommandCall<'_, '_>, set: &mut Collection, member: &[u8]) -> bool {
     let new = set.put_member(call, member, &[]);
     if new {
         let size = set.len();
@@ -51,7 +51,7 @@ pub(crate) fn add(call: &mut Call<'_, '_>, set: &mut Collection, member: &[u8]) 
 }
 
 /// `SADD key member …`: returns how many members are new.
-pub(crate) fn sadd(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn sadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let mut set = call.open_or_create(&key, ValueKind::Set)?;
     let mut new = 0;
@@ -65,7 +65,7 @@ pub(crate) fn sadd(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `SREM key member …`: returns how many members existed.
-pub(crate) fn srem(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn srem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(mut set) = open(call)? else {
         return Ok(reply::int(0));
     };
@@ -80,16 +80,16 @@ pub(crate) fn srem(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `SISMEMBER key member`.
-pub(crate) fn sismember(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn sismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let set = open(call)?;
     let found = set.is_some_and(|set| set.member(&*call.txn, &call.args[2]).is_some());
     Ok(reply::int(i64::from(found)))
 }
 
 /// `SMISMEMBER key member …`.
-pub(crate) fn smismember(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn smismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let set = open(call)?;
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(call.args.len() - 2);
     for member in &call.args[2..] {
         let set = set.as_ref();
@@ -100,14 +100,14 @@ pub(crate) fn smismember(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `SCARD key`.
-pub(crate) fn scard(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn scard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(open(call)?.map_or(0, |set| set.len() as i64)))
 }
 
 /// `SMEMBERS key`.
-pub(crate) fn smembers(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn smembers(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let set = open(call)?;
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.set(set.as_ref().map_or(0, Collection::len));
     if let Some(set) = set {
         let mut visited = 0;
@@ -123,7 +123,7 @@ pub(crate) fn smembers(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `SMOVE source destination member`: 1 if it was in the source.
-pub(crate) fn smove(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn smove(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (from, to) = (call.key(1), call.key(2));
     let member = &call.args[3];
     // If the source does not exist, the command does not look at the destination.
@@ -150,7 +150,7 @@ pub(crate) fn smove(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `SPOP key [count]`: removes and answers random members.
-pub(crate) fn spop(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn spop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut random = Random::new(call.context.seed);
     let count = match &call.args[2..] {
         [] => None,
@@ -167,7 +167,7 @@ pub(crate) fn spop(call: &mut Call<'_, '_>) -> Outcome {
         call.save_and_notify(&set, "spop");
         return Ok(reply::bulk(&member));
     };
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     let Some(mut set) = set.filter(|_| count > 0) else {
         reply.set(0);
         return Ok(reply.finish());
@@ -191,7 +191,7 @@ pub(crate) fn spop(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `SRANDMEMBER key [count]`: a negative count may answer a member repeatedly.
-pub(crate) fn srandmember(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn srandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut random = Random::new(call.context.seed);
     let count = match &call.args[2..] {
         [] => None,
@@ -205,7 +205,7 @@ pub(crate) fn srandmember(call: &mut Call<'_, '_>) -> Outcome {
         (Some(set), None) => Ok(reply::bulk(&random::one(call, &set, &mut random).0)),
         (Some(set), Some(count)) => {
             let chosen = random::choose(call, &set, count, &mut random)?;
-            let mut reply = Reply::new(call.protocol);
+            let mut reply = ReplyWriter::new(call.protocol);
             reply.array(chosen.len());
             chosen.iter().for_each(|(member, _)| {
                 reply.bulk(member);
@@ -215,12 +215,12 @@ pub(crate) fn srandmember(call: &mut Call<'_, '_>) -> Outcome {
     }
 }
 
-pub(super) struct Sets;
+pub(super) struct SetType;
 
-impl CollectionType for Sets {
+impl CollectionType for SetType {
     const RECORDS_PER_ELEMENT: u64 = 1;
 
-    fn encoding(meta: &Meta) -> &'static str {
+    fn encoding(meta: &CollectionMeta) -> &'static str {
         match meta.encoding {
             Encoding::Integers => "intset",
             Encoding::Small => "listpack",
@@ -236,8 +236,12 @@ impl CollectionType for Sets {
         });
     }
 
-    fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {
-        let Content::Set(members) = content else {
+    fn fill(
+        call: &mut CommandCall<'_, '_>,
+        to: &mut Collection,
+        content: ValueContent,
+    ) -> TypeResult {
+        let ValueContent::Set(members) = content else {
             return Err(BAD_CONTENT);
         };
         for member in &members {

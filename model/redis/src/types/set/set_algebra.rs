@@ -4,14 +4,14 @@
 //! the router evaluates the command over [`records`](crate::internal::records) if the keys lie in several
 //! ranges. Intersections read the smallest set and look its members up in the others.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::meta::Encoding;
 use crate::layout::value::ValueKind;
 use crate::number::parse_int;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use crate::types::set;
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -26,10 +26,10 @@ pub(crate) enum SetOperation {
 }
 
 /// `SINTER key …`, `SUNION key …`, `SDIFF key …`.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>, operation: SetOperation) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>, operation: SetOperation) -> CommandResult {
     let sets = open_all(call, 1..call.args.len())?;
     let found = combine(call, operation, &sets, usize::MAX);
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.set(found.len());
     for member in &found {
         reply.bulk(member);
@@ -38,7 +38,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>, operation: SetOperation) -> Outc
 }
 
 /// The same with `STORE`: returns how many members the destination then has.
-pub(crate) fn store(call: &mut Call<'_, '_>, operation: SetOperation) -> Outcome {
+pub(crate) fn store(call: &mut CommandCall<'_, '_>, operation: SetOperation) -> CommandResult {
     let sets = open_all(call, 2..call.args.len())?;
     let found = combine(call, operation, &sets, usize::MAX);
     let destination = call.key(1);
@@ -52,7 +52,7 @@ pub(crate) fn store(call: &mut Call<'_, '_>, operation: SetOperation) -> Outcome
 }
 
 /// `SINTERCARD numkeys key … [LIMIT limit]`.
-pub(crate) fn intercard(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn intercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (keys, limit) = parse_card(call.args)?;
     let sets = open_all(call, keys)?;
     let found = combine(call, SetOperation::Intersection, &sets, limit);
@@ -89,7 +89,7 @@ pub(crate) fn parse_card(args: &[Bytes]) -> Result<(std::ops::Range<usize>, usiz
 }
 
 fn open_all(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     indexes: std::ops::Range<usize>,
 ) -> Result<Vec<Option<Collection>>, CommandError> {
     indexes
@@ -104,17 +104,17 @@ fn open_all(
 const VISITS_PER_LOOKUP: usize = 8;
 
 /// A set in which members are looked up.
-enum Members<'a> {
+enum MemberLookup<'a> {
     /// Looks members up one by one.
     Each(&'a Collection, &'a dyn View),
     /// All members, sorted. They are read at once if many are looked up.
     All(Vec<Bytes>),
 }
 
-impl<'a> Members<'a> {
+impl<'a> MemberLookup<'a> {
     fn of(set: &'a Collection, view: &'a dyn View, lookups: usize) -> Self {
         if set.packed().is_some() || set.len() / VISITS_PER_LOOKUP > lookups {
-            return Members::Each(set, view);
+            return MemberLookup::Each(set, view);
         }
         let mut all: Vec<Bytes> = set
             .all_members(view)
@@ -122,13 +122,13 @@ impl<'a> Members<'a> {
             .map(|(member, _)| member)
             .collect();
         all.sort_unstable();
-        Members::All(all)
+        MemberLookup::All(all)
     }
 
     fn contains(&self, member: &[u8]) -> bool {
         match self {
-            Members::Each(set, view) => set.member(*view, member).is_some(),
-            Members::All(all) => all.binary_search_by(|other| other[..].cmp(member)).is_ok(),
+            MemberLookup::Each(set, view) => set.member(*view, member).is_some(),
+            MemberLookup::All(all) => all.binary_search_by(|other| other[..].cmp(member)).is_ok(),
         }
     }
 }
@@ -136,7 +136,7 @@ impl<'a> Members<'a> {
 /// The members of the result. If the sets are small, they are in Redis's order: the order in which
 /// they are met, or ascending if all are integers.
 fn combine(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     operation: SetOperation,
     sets: &[Option<Collection>],
     limit: usize,
@@ -169,9 +169,9 @@ fn combine(
             present.sort_by_key(|set| set.meta.size);
             let (smallest, others) = present.split_first().expect("a command has a key");
             let lookups = smallest.len().min(limit);
-            let others: Vec<Members> = others
+            let others: Vec<MemberLookup> = others
                 .iter()
-                .map(|set| Members::of(set, view, lookups))
+                .map(|set| MemberLookup::of(set, view, lookups))
                 .collect();
             collect(smallest, &|member| {
                 others.iter().all(|set| set.contains(member))
@@ -182,8 +182,8 @@ fn combine(
                 return found;
             };
             let others = sets[1..].iter().flatten();
-            let others: Vec<Members> = others
-                .map(|set| Members::of(set, view, first.len()))
+            let others: Vec<MemberLookup> = others
+                .map(|set| MemberLookup::of(set, view, first.len()))
                 .collect();
             collect(first, &|member| {
                 !others.iter().any(|set| set.contains(member))

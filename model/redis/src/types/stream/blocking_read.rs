@@ -13,18 +13,18 @@
 //! The group is empty for an `XREAD`, else it is `+` and the name, and the ids don't matter. Of the consumers that wait in
 //! one group, each write wakes one. Readers without a group are all woken.
 
-use super::deliver::{no_group_to_read, From};
-use super::read::Reading;
-use super::{Id, Stream};
-use crate::answer::Verdict;
+use super::deliver::{no_group_to_read, DeliveryStart};
+use super::read::XreadArgs;
+use super::{RedisStream, StreamId};
+use crate::answer::ReplyCategory;
 use crate::blocking;
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::{encode_command, Protocol};
-use crate::internal::Internal;
+use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database};
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
-use rangekv_model::eval::Line;
+use rangekv_model::eval::WakeGroup;
 
 /// The command that waits for entries of streams: their record keys, and the ids after which entries are wanted. `name`
 /// and `waited_ms` are those of a [wait](rangekv_model::eval::Parking::Wait).
@@ -34,7 +34,7 @@ pub fn follow_command(
     group: &Bytes,
     streams: impl Iterator<Item = (Bytes, Bytes)>,
 ) -> Bytes {
-    let command = Internal::Follow.arg();
+    let command = InternalCommand::Follow.arg();
     let mut args = vec![
         command,
         name.clone(),
@@ -47,8 +47,8 @@ pub fn follow_command(
 
 /// The arguments of an `XREAD` or `XREADGROUP` with `BLOCK`, as far as waiting needs them.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Follow {
-    /// What [`Internal::Follow`] gets as its group.
+pub struct BlockingReadArgs {
+    /// What [`InternalCommand::Follow`] gets as its group.
     pub group: Bytes,
     /// Indexes of the keys among the arguments.
     pub keys: std::ops::Range<usize>,
@@ -56,18 +56,18 @@ pub struct Follow {
     pub claims: bool,
 }
 
-impl Follow {
+impl BlockingReadArgs {
     /// `None` if the command does not wait, or is wrong.
-    pub fn parse(args: &[Bytes]) -> Option<Follow> {
+    pub fn parse(args: &[Bytes]) -> Option<BlockingReadArgs> {
         let name = match &args.first()?.to_ascii_lowercase()[..] {
             b"xread" => "xread",
             b"xreadgroup" => "xreadgroup",
             _ => return None,
         };
-        let reading = Reading::parse(args, name).ok()?;
+        let reading = XreadArgs::parse(args, name).ok()?;
         reading.block_ms?;
         let group = reading.group.map(|(group, _)| [b"+", &group[..]].concat());
-        Some(Follow {
+        Some(BlockingReadArgs {
             group: group.unwrap_or_default().into(),
             keys: reading.keys,
             claims: reading.claim_idle_ms.is_some(),
@@ -95,8 +95,8 @@ impl Follow {
 
 /// An `XREADGROUP` with `BLOCK`, without that option. A range answers both alike. `None` for any other command.
 pub fn without_block(args: &[Bytes]) -> Option<Vec<Bytes>> {
-    Follow::parse(args)?;
-    let at = Reading::parse(args, "xreadgroup")
+    BlockingReadArgs::parse(args)?;
+    let at = XreadArgs::parse(args, "xreadgroup")
         .ok()
         .filter(|it| it.group.is_some())?
         .block_at;
@@ -107,7 +107,7 @@ pub fn without_block(args: &[Bytes]) -> Option<Vec<Bytes>> {
 
 /// The group of an `XREADGROUP` whose arguments are right.
 pub fn group_of(args: &[Bytes]) -> Bytes {
-    let group = Reading::parse(args, "xreadgroup")
+    let group = XreadArgs::parse(args, "xreadgroup")
         .ok()
         .and_then(|r| r.group);
     group.map_or(Bytes::new(), |(group, _)| group.clone())
@@ -122,39 +122,47 @@ pub fn nothing_of(group: &Bytes) -> [Bytes; 4] {
 /// The error of an `XREADGROUP` about the key at one of its arguments, of `count` keys. `found` is what `XPENDING` has
 /// answered.
 pub fn delivery_error(args: &[Bytes], key: usize, count: usize, found: &[u8]) -> Option<Bytes> {
-    let error = match Verdict::of(found) {
-        Verdict::NoGroup => no_group_to_read(&args[key], &group_of(args)),
-        Verdict::WrongType | Verdict::Failed => return Some(Bytes::copy_from_slice(found)),
-        Verdict::Nothing | Verdict::Value => From::parse(&args[key + count]).err()?,
+    let error = match ReplyCategory::of(found) {
+        ReplyCategory::NoGroup => no_group_to_read(&args[key], &group_of(args)),
+        ReplyCategory::WrongType | ReplyCategory::Failed => {
+            return Some(Bytes::copy_from_slice(found))
+        }
+        ReplyCategory::Nothing | ReplyCategory::Value => {
+            DeliveryStart::parse(&args[key + count]).err()?
+        }
     };
     Some(error.to_reply())
 }
 
 /// `\0ENDS record-key …`.
-pub(crate) fn ends(call: &mut Call<'_, '_>) -> Outcome {
-    let mut reply = Reply::new(call.protocol);
+pub(crate) fn ends(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(call.args.len() - 1);
     for key in &call.args[1..] {
         let value = call.read(key);
-        let stream = value.and_then(|value| Stream::parse(key, &value));
-        let last = stream.map_or(Id::ZERO, |stream| stream.last);
+        let stream = value.and_then(|value| RedisStream::parse(key, &value));
+        let last = stream.map_or(StreamId::ZERO, |stream| stream.last);
         reply.bulk(last.to_string().as_bytes());
     }
     Ok(reply.finish())
 }
 
 /// `\0FOLLOW group (record-key id) …`.
-pub(crate) fn follow(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn follow(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let [_, _, _, group, streams @ ..] = call.args else {
         return Ok(reply::int(1));
     };
     let name = group.strip_prefix(b"+").map(|name| group.slice_ref(name));
     for pair in streams.chunks_exact(2) {
         let value = call.read(&pair[0]);
-        let stream = value.as_ref().map(|value| Stream::parse(&pair[0], value));
+        let stream = value
+            .as_ref()
+            .map(|value| RedisStream::parse(&pair[0], value));
         let after = match (stream, &name) {
             (None | Some(None), None) => continue,
-            (Some(Some(stream)), None) => Id::parse(&pair[1], 0).ok().map(|after| (stream, after)),
+            (Some(Some(stream)), None) => StreamId::parse(&pair[1], 0)
+                .ok()
+                .map(|after| (stream, after)),
             (Some(Some(stream)), Some(name)) => {
                 let group = stream.group(&*call.txn, name);
                 group.map(|group| (stream, group.last))
@@ -170,6 +178,8 @@ pub(crate) fn follow(call: &mut Call<'_, '_>) -> Outcome {
             return Ok(reply::int(1));
         }
     }
-    let line = name.map_or(Line::All, |name| Line::One(keys::member_hash(&name)));
+    let line = name.map_or(WakeGroup::All, |name| {
+        WakeGroup::One(keys::member_hash(&name))
+    });
     blocking::park(call, line, Vec::new())
 }

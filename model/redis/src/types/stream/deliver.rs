@@ -3,13 +3,13 @@
 //! `>` delivers the entries after the group's last one, and notes them as pending. Any other id asks for the consumer's
 //! own pending entries after it.
 
-use super::group::{Group, Owner, Pending};
-use super::read::{reply_streams, FoundEntries, Reading};
-use super::{release, Id, Stream};
-use crate::call::{Call, Outcome};
+use super::group::{ConsumerGroup, PendingEntry, PendingOwner};
+use super::read::{reply_streams, FoundEntries, XreadArgs};
+use super::{release, RedisStream, StreamId};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::{printable, CommandError};
-use crate::events::Classes;
+use crate::events::EventClasses;
 use crate::reply;
 use bytes::Bytes;
 
@@ -18,16 +18,16 @@ const SEEN_AGAIN_MS: u64 = 1000;
 
 /// The point from which a stream's entries are delivered.
 #[derive(Clone, Copy)]
-pub(super) enum From {
+pub(super) enum DeliveryStart {
     New,
     /// The consumer's pending entries after this one.
-    Own(Id),
+    Own(StreamId),
 }
 
-impl From {
-    pub fn parse(text: &[u8]) -> Result<From, CommandError> {
+impl DeliveryStart {
+    pub fn parse(text: &[u8]) -> Result<DeliveryStart, CommandError> {
         match text {
-            b">" => Ok(From::New),
+            b">" => Ok(DeliveryStart::New),
             b"$" => Err(CommandError::Of(
                 "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer \
                  by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty \
@@ -38,10 +38,10 @@ impl From {
                  by specifying a proper ID, or use the > ID to get new messages. The + ID would just return an empty \
                  result set.",
             )),
-            text => Id::parse(text, 0).map(|id| match id {
+            text => StreamId::parse(text, 0).map(|id| match id {
                 // Redis knows `>` by this id.
-                Id::MAX => From::New,
-                id => From::Own(id),
+                StreamId::MAX => DeliveryStart::New,
+                id => DeliveryStart::Own(id),
             }),
         }
     }
@@ -56,8 +56,8 @@ pub(super) fn no_group_to_read(key: &[u8], group: &[u8]) -> CommandError {
 }
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [CLAIM min-idle] [NOACK] STREAMS key … id …`.
-pub(crate) fn xreadgroup(call: &mut Call<'_, '_>) -> Outcome {
-    let reading = Reading::parse(call.args, call.name)?;
+pub(crate) fn xreadgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let reading = XreadArgs::parse(call.args, call.name)?;
     let (name, consumer) = reading.group.ok_or(CommandError::Syntax)?;
     let count = reading.keys.len();
     let mut asked = Vec::with_capacity(count);
@@ -70,7 +70,7 @@ pub(crate) fn xreadgroup(call: &mut Call<'_, '_>) -> Outcome {
         {
             return Err(no_group_to_read(&call.args[index], name));
         }
-        let from = From::parse(&call.args[index + count])?;
+        let from = DeliveryStart::parse(&call.args[index + count])?;
         asked.push((index, from));
     }
     let mut replies = Vec::new();
@@ -85,11 +85,11 @@ pub(crate) fn xreadgroup(call: &mut Call<'_, '_>) -> Outcome {
         };
         let mut found = FoundEntries::new(call);
         let is_answered = match from {
-            From::New => {
+            DeliveryStart::New => {
                 deliver(call, &stream, &mut group, consumer, &reading, &mut found);
                 found.count() > 0
             }
-            From::Own(after) => {
+            DeliveryStart::Own(after) => {
                 repeat(
                     call,
                     &stream,
@@ -111,15 +111,15 @@ pub(crate) fn xreadgroup(call: &mut Call<'_, '_>) -> Outcome {
 
 /// Notes that a consumer has asked; returns whether that has to be written.
 pub(super) fn see(
-    call: &mut Call<'_, '_>,
-    stream: &Stream,
-    group: &mut Group,
+    call: &mut CommandCall<'_, '_>,
+    stream: &RedisStream,
+    group: &mut ConsumerGroup,
     name: &Bytes,
 ) -> bool {
     let now_ms = call.context.now_ms;
     if group.add_consumer(&*call.txn, stream, name, now_ms) {
         let event = "xgroup-createconsumer";
-        call.notify_key(Classes::STREAM, event, &stream.key);
+        call.notify_key(EventClasses::STREAM, event, &stream.key);
         return true;
     }
     let Some(consumer) = group.consumer(&*call.txn, stream, name) else {
@@ -132,11 +132,11 @@ pub(super) fn see(
 
 /// Delivers new entries, and before them those that `CLAIM` asks for.
 fn deliver(
-    call: &mut Call<'_, '_>,
-    stream: &Stream,
-    group: &mut Group,
+    call: &mut CommandCall<'_, '_>,
+    stream: &RedisStream,
+    group: &mut ConsumerGroup,
     name: &Bytes,
-    reading: &Reading<'_>,
+    reading: &XreadArgs<'_>,
     found: &mut FoundEntries,
 ) {
     let is_old = see(call, stream, group, name);
@@ -146,7 +146,7 @@ fn deliver(
     let claimed = found.count() as u64;
     let mut ids = Vec::new();
     if let Some(from) = group.last.next().filter(|_| claimed < reading.limit) {
-        stream.entries(&*call.txn, from, Id::MAX, false, &mut |id, record| {
+        stream.entries(&*call.txn, from, StreamId::MAX, false, &mut |id, record| {
             match reading.claim_idle_ms {
                 Some(_) => found.push_with_history(id, record, 0, 0),
                 None => found.push(id, record),
@@ -166,10 +166,10 @@ fn deliver(
         group.last = id;
         if !reading.without_ack {
             let before = group.pending_at(&*call.txn, stream, id);
-            let now = Pending {
+            let now = PendingEntry {
                 delivered_ms: call.context.now_ms,
                 deliveries: 1,
-                owner: Owner::Consumer(name.clone()),
+                owner: PendingOwner::Consumer(name.clone()),
             };
             group.give(call, stream, id, before.as_ref(), &now);
         }
@@ -189,17 +189,17 @@ fn deliver(
 
 /// Delivers the consumer's pending entries once more.
 fn repeat(
-    call: &mut Call<'_, '_>,
-    stream: &Stream,
-    group: &mut Group,
+    call: &mut CommandCall<'_, '_>,
+    stream: &RedisStream,
+    group: &mut ConsumerGroup,
     name: &Bytes,
-    after: Id,
+    after: StreamId,
     limit: u64,
     found: &mut FoundEntries,
 ) {
     let is_old = see(call, stream, group, name);
     let ids = match after.next() {
-        Some(from) => group.owned_from(&*call.txn, stream, name, from, Id::MAX, limit),
+        Some(from) => group.owned_from(&*call.txn, stream, name, from, StreamId::MAX, limit),
         None => Vec::new(),
     };
     for id in &ids {
@@ -218,21 +218,21 @@ fn repeat(
     }
 }
 
-impl Stream {
+impl RedisStream {
     /// Whether an entry from `from` on may have been deleted by `XDEL`.
-    fn has_gaps(&self, from: Id) -> bool {
+    fn has_gaps(&self, from: StreamId) -> bool {
         self.length > 0 && self.max_deleted >= self.first && self.max_deleted >= from
     }
 
     /// How many entries the stream has had up to `id`, if that can be said. It can't if some were deleted between others.
-    pub(super) fn count_up_to(&self, id: Id) -> Option<u64> {
+    pub(super) fn count_up_to(&self, id: StreamId) -> Option<u64> {
         if self.added == 0 {
             return Some(0);
         }
         if self.length == 0 && id <= self.last || id == self.last {
             return Some(self.added);
         }
-        if id > self.last || self.has_gaps(Id::ZERO) || id > self.first {
+        if id > self.last || self.has_gaps(StreamId::ZERO) || id > self.first {
             return None;
         }
         let before_first = self.added.saturating_sub(self.length);
@@ -240,7 +240,7 @@ impl Stream {
     }
 
     /// How many entries a group has read when it is given the one at `id`, which follows its last one.
-    fn read_after(&self, group: &Group, id: Id) -> Option<u64> {
+    fn read_after(&self, group: &ConsumerGroup, id: StreamId) -> Option<u64> {
         match group.read {
             Some(read) if group.last >= self.first && !self.has_gaps(group.last) => {
                 Some(read.saturating_add(1))
@@ -250,7 +250,7 @@ impl Stream {
     }
 
     /// How many entries a group has still to read, if that can be said.
-    pub(super) fn lag(&self, group: &Group) -> Option<i64> {
+    pub(super) fn lag(&self, group: &ConsumerGroup) -> Option<i64> {
         if self.length == 0 {
             return Some(0);
         }
@@ -265,7 +265,7 @@ impl Stream {
 }
 
 /// `XACK key group id …`: how many of the entries were pending.
-pub(crate) fn xack(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xack(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let Some(stream) = call.stream(&key)? else {
         return Ok(reply::int(0));
@@ -273,9 +273,9 @@ pub(crate) fn xack(call: &mut Call<'_, '_>) -> Outcome {
     let Some(mut group) = stream.group(&*call.txn, &call.args[2]) else {
         return Ok(reply::int(0));
     };
-    let ids = call.args[3..].iter().map(|text| Id::parse(text, 0));
+    let ids = call.args[3..].iter().map(|text| StreamId::parse(text, 0));
     let mut count = 0;
-    for id in ids.collect::<Result<Vec<Id>, CommandError>>()? {
+    for id in ids.collect::<Result<Vec<StreamId>, CommandError>>()? {
         if let Some(pending) = group.pending_at(&*call.txn, &stream, id) {
             group.take(call, &stream, id, &pending);
             count += 1;

@@ -26,18 +26,18 @@
 //!
 //! If an entry has the same fields as the first one, only its values are there.
 
-use super::group::{Group, Owner, Pending};
+use super::group::{ConsumerGroup, PendingEntry, PendingOwner};
 use super::id::ID_BYTES;
 use super::producers::SavedProducers;
 use super::release::released;
 use super::write::NODE_ENTRIES;
-use super::{entry_record, fields, Id, Stream};
-use crate::call::Call;
+use super::{entry_record, fields, RedisStream, StreamId};
+use crate::call::CommandCall;
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::number::parse_int;
 use crate::rdb::digest::Digest;
-use crate::rdb::{Content, Dialect, Emit, Listpack, Reader, Writer, BAD};
+use crate::rdb::{ContentSink, Dialect, Listpack, Reader, ValueContent, Writer, BAD};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,12 +54,12 @@ const SAME_FIELDS: i64 = 2;
 /// What Redis writes for a number that is not known.
 const UNKNOWN: u64 = u64::MAX;
 
-type Read<T> = Result<T, CommandError>;
+type StreamReadResult<T> = Result<T, CommandError>;
 
 // ---- Writing
 
 /// Writes a stream.
-pub(crate) fn dump(stream: &Stream, view: &dyn View, payload: &mut Writer) {
+pub(crate) fn dump(stream: &RedisStream, view: &dyn View, payload: &mut Writer) {
     let groups = stream.all_groups(view);
     let kind = match (oldest_kind(stream, view, &groups), payload.dialect) {
         // Only statistics are lost.
@@ -69,14 +69,20 @@ pub(crate) fn dump(stream: &Stream, view: &dyn View, payload: &mut Writer) {
     };
     payload.begin(kind);
     payload.length(stream.length.div_ceil(NODE_ENTRIES) as usize);
-    let mut node = Node::default();
-    stream.entries(view, Id::ZERO, Id::MAX, false, &mut |id, record| {
-        node.add(id, &fields(record));
-        if node.entries == NODE_ENTRIES {
-            std::mem::take(&mut node).finish(payload);
-        }
-        continue_if(payload.goes_on())
-    });
+    let mut node = ListpackNode::default();
+    stream.entries(
+        view,
+        StreamId::ZERO,
+        StreamId::MAX,
+        false,
+        &mut |id, record| {
+            node.add(id, &fields(record));
+            if node.entries == NODE_ENTRIES {
+                std::mem::take(&mut node).finish(payload);
+            }
+            continue_if(payload.goes_on())
+        },
+    );
     if node.entries > 0 {
         node.finish(payload);
     }
@@ -100,11 +106,11 @@ pub(crate) fn dump(stream: &Stream, view: &dyn View, payload: &mut Writer) {
 }
 
 /// The oldest type that loses nothing of a stream.
-fn oldest_kind(stream: &Stream, view: &dyn View, groups: &[Group]) -> u8 {
+fn oldest_kind(stream: &RedisStream, view: &dyn View, groups: &[ConsumerGroup]) -> u8 {
     let mut consumers = groups
         .iter()
         .flat_map(|group| group.all_consumers(view, stream));
-    let is_whole = stream.added == stream.length && stream.max_deleted == Id::ZERO;
+    let is_whole = stream.added == stream.length && stream.max_deleted == StreamId::ZERO;
     if groups.iter().any(|group| group.released > 0) {
         KIND_8_8
     } else if stream.idempotence.is_used() {
@@ -118,30 +124,36 @@ fn oldest_kind(stream: &Stream, view: &dyn View, groups: &[Group]) -> u8 {
     }
 }
 
-fn write_id(payload: &mut Writer, id: Id) {
+fn write_id(payload: &mut Writer, id: StreamId) {
     payload.number(id.ms).number(id.seq);
 }
 
-fn dump_group(payload: &mut Writer, kind: u8, stream: &Stream, view: &dyn View, group: &Group) {
+fn dump_group(
+    payload: &mut Writer,
+    kind: u8,
+    stream: &RedisStream,
+    view: &dyn View,
+    group: &ConsumerGroup,
+) {
     payload.text(&group.name);
     write_id(payload, group.last);
     if kind >= KIND_7_0 {
         payload.number(group.read.unwrap_or(UNKNOWN));
     }
     payload.number(group.pending);
-    let mut owned: BTreeMap<Bytes, Vec<Id>> = BTreeMap::new();
+    let mut owned: BTreeMap<Bytes, Vec<StreamId>> = BTreeMap::new();
     group.pending_from(
         view,
         stream,
-        Id::ZERO,
-        Id::MAX,
+        StreamId::ZERO,
+        StreamId::MAX,
         false,
         &mut |id, pending| {
             payload
                 .raw(&id.to_bytes())
                 .raw(&pending.delivered_ms.to_le_bytes());
             payload.number(pending.deliveries);
-            if let Owner::Consumer(name) = pending.owner {
+            if let PendingOwner::Consumer(name) = pending.owner {
                 owned.entry(name).or_default().push(id);
             }
             continue_if(payload.goes_on())
@@ -171,16 +183,16 @@ fn dump_group(payload: &mut Writer, kind: u8, stream: &Stream, view: &dyn View, 
 
 /// A node that is being written.
 #[derive(Default)]
-struct Node {
-    first: Id,
+struct ListpackNode {
+    first: StreamId,
     /// The fields of the first entry.
     fields: Vec<Vec<u8>>,
     entries: u64,
     elements: Listpack,
 }
 
-impl Node {
-    fn add(&mut self, id: Id, fields: &[&[u8]]) {
+impl ListpackNode {
+    fn add(&mut self, id: StreamId, fields: &[&[u8]]) {
         let names = fields.iter().step_by(2);
         if self.entries == 0 {
             self.first = id;
@@ -225,11 +237,11 @@ impl Node {
 /// A stream that was read, or a chunk of one. The ids of its entries ascend. Groups follow the entries, and
 /// one with many pending entries is in several chunks.
 #[derive(Clone, Default, PartialEq, Debug)]
-pub(crate) struct Saved {
+pub(crate) struct SavedStream {
     /// Each with its fields and values.
-    entries: Vec<(Id, Vec<Bytes>)>,
-    last: Id,
-    max_deleted: Id,
+    entries: Vec<(StreamId, Vec<Bytes>)>,
+    last: StreamId,
+    max_deleted: StreamId,
     added: u64,
     groups: Vec<SavedGroup>,
     producers: SavedProducers,
@@ -240,11 +252,11 @@ pub(crate) struct Saved {
 #[derive(Clone, PartialEq, Debug)]
 struct SavedGroup {
     name: Bytes,
-    last: Id,
+    last: StreamId,
     read: Option<u64>,
     consumers: Vec<SavedConsumer>,
     /// In the order of their release, each with its number of deliveries.
-    released: Vec<(Id, u64)>,
+    released: Vec<(StreamId, u64)>,
     /// An earlier chunk has begun the group.
     is_continued: bool,
 }
@@ -255,12 +267,16 @@ struct SavedConsumer {
     seen_ms: u64,
     active_ms: Option<u64>,
     /// When an entry was delivered, and how often.
-    pending: Vec<(Id, u64, u64)>,
+    pending: Vec<(StreamId, u64, u64)>,
 }
 
 /// Reads the stream after the type byte `kind`.
-pub(crate) fn read(kind: u8, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> {
-    let (mut saved, mut length) = (Saved::default(), 0);
+pub(crate) fn read(
+    kind: u8,
+    reader: &mut Reader<'_>,
+    emit: ContentSink<'_>,
+) -> StreamReadResult<()> {
+    let (mut saved, mut length) = (SavedStream::default(), 0);
     for _ in 0..reader.length()? {
         let first = id_of(&reader.text()?)?;
         let elements = reader.listpack()?;
@@ -302,43 +318,43 @@ pub(crate) fn read(kind: u8, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()
     if kind >= KIND_8_6 {
         saved.producers = SavedProducers::read(reader)?;
     }
-    emit(Content::Stream(saved))
+    emit(ValueContent::Stream(saved))
 }
 
-fn id_of(bytes: &[u8]) -> Read<Id> {
-    bytes.try_into().map(Id::of_bytes).map_err(|_| BAD)
+fn id_of(bytes: &[u8]) -> StreamReadResult<StreamId> {
+    bytes.try_into().map(StreamId::of_bytes).map_err(|_| BAD)
 }
 
-fn read_id(reader: &mut Reader<'_>) -> Read<Id> {
-    Ok(Id {
+fn read_id(reader: &mut Reader<'_>) -> StreamReadResult<StreamId> {
+    Ok(StreamId {
         ms: reader.number()?,
         seq: reader.number()?,
     })
 }
 
 /// Elements of a node that are still to be read.
-struct Items<'a>(std::slice::Iter<'a, Bytes>);
+struct NodeElements<'a>(std::slice::Iter<'a, Bytes>);
 
-impl Items<'_> {
-    fn text(&mut self) -> Read<Bytes> {
+impl NodeElements<'_> {
+    fn text(&mut self) -> StreamReadResult<Bytes> {
         self.0.next().cloned().ok_or(BAD)
     }
 
-    fn number(&mut self) -> Read<i64> {
+    fn number(&mut self) -> StreamReadResult<i64> {
         parse_int(&self.text()?).ok_or(BAD)
     }
 
-    fn texts(&mut self, count: i64) -> Read<Vec<Bytes>> {
+    fn texts(&mut self, count: i64) -> StreamReadResult<Vec<Bytes>> {
         let count = usize::try_from(count).ok();
         let count = count.filter(|count| *count <= self.0.len()).ok_or(BAD)?;
         Ok(self.0.by_ref().take(count).cloned().collect())
     }
 }
 
-impl Saved {
+impl SavedStream {
     /// Takes the entries and groups so far, as a chunk that others follow.
-    fn take_chunk(&mut self) -> Content {
-        Content::Stream(Saved {
+    fn take_chunk(&mut self) -> ValueContent {
+        ValueContent::Stream(SavedStream {
             entries: std::mem::take(&mut self.entries),
             groups: std::mem::take(&mut self.groups),
             producers: SavedProducers::default(),
@@ -348,15 +364,15 @@ impl Saved {
     }
 
     /// Adds the entries of a node.
-    fn add_node(&mut self, first: Id, elements: &[Bytes]) -> Read<()> {
-        let mut items = Items(elements.iter());
+    fn add_node(&mut self, first: StreamId, elements: &[Bytes]) -> StreamReadResult<()> {
+        let mut items = NodeElements(elements.iter());
         let (live, deleted, width) = (items.number()?, items.number()?, items.number()?);
         let names = items.texts(width)?;
         // The end of the fields.
         items.text()?;
         for _ in 0..live.checked_add(deleted).ok_or(BAD)? {
             let (flags, ms, seq) = (items.number()?, items.number()?, items.number()?);
-            let id = Id {
+            let id = StreamId {
                 ms: first.ms.wrapping_add(ms as u64),
                 seq: first.seq.wrapping_add(seq as u64),
             };
@@ -410,10 +426,14 @@ impl Saved {
     }
 
     /// Adds it to a stream that has only the entries of earlier chunks, and saves that stream.
-    pub fn store(self, call: &mut Call<'_, '_>, mut stream: Stream) -> Read<()> {
+    pub fn store(
+        self,
+        call: &mut CommandCall<'_, '_>,
+        mut stream: RedisStream,
+    ) -> StreamReadResult<()> {
         self.producers.store(call, &mut stream);
         if stream.length == 0 {
-            stream.first = self.entries.first().map_or(Id::ZERO, |(id, _)| *id);
+            stream.first = self.entries.first().map_or(StreamId::ZERO, |(id, _)| *id);
         }
         stream.length += self.entries.len() as u64;
         (stream.last, stream.max_deleted, stream.added) = (self.last, self.max_deleted, self.added);
@@ -434,8 +454,8 @@ impl Saved {
 fn read_group(
     kind: u8,
     reader: &mut Reader<'_>,
-    emit: &mut dyn FnMut(SavedGroup) -> Read<()>,
-) -> Read<SavedGroup> {
+    emit: &mut dyn FnMut(SavedGroup) -> StreamReadResult<()>,
+) -> StreamReadResult<SavedGroup> {
     let (name, last) = (reader.text()?, read_id(reader)?);
     let read = match kind {
         KIND_5_0 => None,
@@ -510,11 +530,11 @@ fn read_group(
 
 impl SavedGroup {
     /// A new group gets the number of the stream's groups.
-    fn store(self, call: &mut Call<'_, '_>, stream: &Stream) -> Read<()> {
+    fn store(self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) -> StreamReadResult<()> {
         let mut group = if self.is_continued {
             stream.group(&*call.txn, &self.name).ok_or(BAD)?
         } else {
-            Group::begin(call, stream, self.name, stream.groups, self.last, self.read)
+            ConsumerGroup::begin(call, stream, self.name, stream.groups, self.last, self.read)
         };
         for consumer in self.consumers {
             let name = consumer.name;
@@ -523,10 +543,10 @@ impl SavedGroup {
                 new.active_ms = consumer.active_ms;
             }
             for (id, delivered_ms, deliveries) in consumer.pending {
-                let now = Pending {
+                let now = PendingEntry {
                     delivered_ms,
                     deliveries,
-                    owner: Owner::Consumer(name.clone()),
+                    owner: PendingOwner::Consumer(name.clone()),
                 };
                 group.give(call, stream, id, None, &now);
             }

@@ -2,9 +2,9 @@
 //!
 //! As in Redis, and unlike the RFC, two missing values are not equal.
 
-use super::select::{element, Selection};
-use crate::types::data_type::Checked;
-use crate::types::json::compare::{self, Numbers};
+use super::select::{element, PathEvaluation};
+use crate::types::data_type::TypeResult;
+use crate::types::json::compare::{self, NumberEquality};
 use crate::types::json::Json;
 use jsonpath_rust::parser::model::{
     Comparable, Comparison, Filter, FilterAtom, FnArg, Literal, SingularQuery,
@@ -16,9 +16,9 @@ use std::cmp::Ordering;
 /// A side of a comparison, or an argument; `None` = it is missing.
 type Operand<'j> = Option<Cow<'j, Json>>;
 
-impl<'j> Selection<'_, 'j> {
+impl<'j> PathEvaluation<'_, 'j> {
     /// `current` is what `@` stands for.
-    pub(super) fn holds(&mut self, current: &'j Json, filter: &Filter) -> Checked<bool> {
+    pub(super) fn holds(&mut self, current: &'j Json, filter: &Filter) -> TypeResult<bool> {
         self.work.charge(1)?;
         let (parts, deciding) = match filter {
             Filter::Or(parts) => (parts, true),
@@ -39,7 +39,7 @@ impl<'j> Selection<'_, 'j> {
         Ok(!deciding)
     }
 
-    fn test(&mut self, current: &'j Json, test: &Test) -> Checked<bool> {
+    fn test(&mut self, current: &'j Json, test: &Test) -> TypeResult<bool> {
         let found = self.results(current, test)?;
         Ok(match test {
             Test::Function(_) => found.iter().any(|it| **it == Json::Bool(true)),
@@ -47,7 +47,7 @@ impl<'j> Selection<'_, 'j> {
         })
     }
 
-    fn compare(&mut self, current: &'j Json, comparison: &Comparison) -> Checked<bool> {
+    fn compare(&mut self, current: &'j Json, comparison: &Comparison) -> TypeResult<bool> {
         let (left, right, accepts): (_, _, fn(Ordering) -> bool) = match comparison {
             Comparison::Eq(left, right) | Comparison::Ne(left, right) => {
                 (left, right, Ordering::is_eq)
@@ -59,14 +59,14 @@ impl<'j> Selection<'_, 'j> {
         };
         let order = match (self.side(current, left)?, self.side(current, right)?) {
             (Some(left), Some(right)) => {
-                compare::order(self.work, &left, &right, Numbers::ByValue)?
+                compare::order(self.work, &left, &right, NumberEquality::ByValue)?
             }
             _ => None,
         };
         Ok(order.is_some_and(accepts) != matches!(comparison, Comparison::Ne(..)))
     }
 
-    fn side(&mut self, current: &'j Json, side: &Comparable) -> Checked<Operand<'j>> {
+    fn side(&mut self, current: &'j Json, side: &Comparable) -> TypeResult<Operand<'j>> {
         let (mut value, segments) = match side {
             Comparable::Literal(literal) => return self.literal(literal),
             Comparable::Function(function) => return self.call(current, function),
@@ -86,7 +86,7 @@ impl<'j> Selection<'_, 'j> {
         Ok(value.map(Cow::Borrowed))
     }
 
-    fn literal(&self, literal: &Literal) -> Checked<Operand<'j>> {
+    fn literal(&self, literal: &Literal) -> TypeResult<Operand<'j>> {
         Ok(Some(Cow::Owned(match literal {
             Literal::Int(number) => (*number).into(),
             Literal::Float(number) => number.clamp(f64::MIN, f64::MAX).into(),
@@ -99,7 +99,7 @@ impl<'j> Selection<'_, 'j> {
         })))
     }
 
-    fn call(&mut self, current: &'j Json, function: &TestFunction) -> Checked<Operand<'j>> {
+    fn call(&mut self, current: &'j Json, function: &TestFunction) -> TypeResult<Operand<'j>> {
         let result: Option<Json> = match function {
             TestFunction::Value(argument) => return self.single(current, argument),
             TestFunction::Count(argument) => Some(self.argument(current, argument)?.len().into()),
@@ -130,12 +130,12 @@ impl<'j> Selection<'_, 'j> {
     }
 
     /// The value of an argument, if it has exactly one.
-    fn single(&mut self, current: &'j Json, argument: &FnArg) -> Checked<Operand<'j>> {
+    fn single(&mut self, current: &'j Json, argument: &FnArg) -> TypeResult<Operand<'j>> {
         let mut values = self.argument(current, argument)?;
         Ok(values.pop().filter(|_| values.is_empty()))
     }
 
-    fn argument(&mut self, current: &'j Json, argument: &FnArg) -> Checked<Vec<Cow<'j, Json>>> {
+    fn argument(&mut self, current: &'j Json, argument: &FnArg) -> TypeResult<Vec<Cow<'j, Json>>> {
         match argument {
             FnArg::Literal(literal) => Ok(Vec::from_iter(self.literal(literal)?)),
             FnArg::Test(test) => self.results(current, test),
@@ -143,7 +143,7 @@ impl<'j> Selection<'_, 'j> {
         }
     }
 
-    fn results(&mut self, current: &'j Json, test: &Test) -> Checked<Vec<Cow<'j, Json>>> {
+    fn results(&mut self, current: &'j Json, test: &Test) -> TypeResult<Vec<Cow<'j, Json>>> {
         let found = match test {
             Test::RelQuery(segments) => self.find(current, segments)?,
             Test::AbsQuery(query) => self.find(self.root, &query.segments)?,

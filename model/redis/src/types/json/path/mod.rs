@@ -8,18 +8,18 @@ mod patterns;
 mod select;
 mod translate;
 
-use super::work_limit::{Work, TOO_MUCH};
+use super::work_limit::{WorkBudget, TOO_MUCH};
 use super::Json;
 use crate::error::{printable, CommandError};
-use crate::types::data_type::Checked;
+use crate::types::data_type::TypeResult;
 use jsonpath_rust::parser::model::{Segment, Selector};
 use jsonpath_rust::parser::parse_json_path;
 use rangekv_model::memory::make;
-use select::Selection;
+use select::PathEvaluation;
 use std::sync::Arc;
 
 const BYTES_MAX: usize = 16 << 10;
-/// The [work](Work) and the memory of parsing one byte.
+/// The [work](WorkBudget) and the memory of parsing one byte.
 const PARSE_UNITS: usize = 64;
 const PARSE_BYTES: usize = 512;
 /// The parser backtracks, so each level of functions is charged so many times the work.
@@ -36,7 +36,7 @@ pub struct Path {
 impl Path {
     /// Parses JSONPath or a legacy path. The error quotes it. The thread's [meter](rangekv_model::meter) is charged first.
     pub fn parse(text: &str) -> Result<Path, String> {
-        Path::read(&Work::default(), text.as_bytes()).map_err(reason)
+        Path::read(&WorkBudget::default(), text.as_bytes()).map_err(reason)
     }
 
     fn of(text: &str) -> Result<Path, String> {
@@ -58,11 +58,12 @@ impl Path {
 
     /// The values that it selects, in the order of RFC 9535. Fails if that is too much work.
     pub fn find<'a>(&self, document: &'a Json) -> Result<Vec<&'a Json>, String> {
-        self.select(&Work::default(), document).map_err(reason)
+        self.select(&WorkBudget::default(), document)
+            .map_err(reason)
     }
 
     /// Parses an argument of a command.
-    pub(super) fn read(work: &Work<'_>, typed: &[u8]) -> Checked<Path> {
+    pub(super) fn read(work: &WorkBudget<'_>, typed: &[u8]) -> TypeResult<Path> {
         let bytes = typed.len().min(BYTES_MAX);
         let pairs = typed[..bytes].windows(2);
         let calls = pairs.filter(|it| matches!(it, [b'a'..=b'z' | 0..=b' ', b'('] | [b'=', b'~']));
@@ -94,16 +95,20 @@ impl Path {
     }
 
     /// As [`find`](Self::find), as a part of a command.
-    pub(super) fn select<'a>(&self, work: &Work<'_>, root: &'a Json) -> Checked<Vec<&'a Json>> {
+    pub(super) fn select<'a>(
+        &self,
+        work: &WorkBudget<'_>,
+        root: &'a Json,
+    ) -> TypeResult<Vec<&'a Json>> {
         self.select_by(&self.segments, work, root)
     }
 
     /// For a path that selects nothing: the object that would hold it, if there is one, and the name of the member.
     pub(super) fn vacancy<'a>(
         &self,
-        work: &Work<'_>,
+        work: &WorkBudget<'_>,
         root: &'a Json,
-    ) -> Checked<(Option<&'a Json>, &str)> {
+    ) -> TypeResult<(Option<&'a Json>, &str)> {
         let names_one = |it: &Segment| {
             matches!(
                 it,
@@ -130,10 +135,10 @@ impl Path {
     fn select_by<'a>(
         &self,
         segments: &[Segment],
-        work: &Work<'_>,
+        work: &WorkBudget<'_>,
         root: &'a Json,
-    ) -> Checked<Vec<&'a Json>> {
-        let mut selection = Selection {
+    ) -> TypeResult<Vec<&'a Json>> {
+        let mut selection = PathEvaluation {
             work,
             root,
             patterns: Default::default(),

@@ -3,44 +3,44 @@
 //! Matching takes at most the length of the text times the size of the compiled pattern. That product is charged.
 
 use crate::error::{printable, CommandError};
-use crate::types::data_type::Checked;
-use crate::types::json::work_limit::Work;
+use crate::types::data_type::TypeResult;
+use crate::types::json::work_limit::WorkBudget;
 use rangekv_model::memory::make;
 use regex::{Regex, RegexBuilder};
 
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 /// The classes of compiled sizes, in bytes. A pattern gets the first one that it fits into.
 const SIZES: [usize; 3] = [4 << 10, 64 << 10, 1 << 20];
-/// The [work](Work) of parsing one byte of a pattern. A class of Unicode letters makes that slow.
+/// The [work](WorkBudget) of parsing one byte of a pattern. A class of Unicode letters makes that slow.
 const PARSE_UNITS: usize = 1 << 10;
 const KEPT_MAX: usize = 16;
 
 /// The patterns that one evaluation of a path has compiled.
 #[derive(Default)]
-pub(super) struct Patterns(Vec<Compiled>);
+pub(super) struct PatternCache(Vec<CompiledPattern>);
 
-struct Compiled {
+struct CompiledPattern {
     pattern: String,
     is_whole: bool,
     /// With its class of size; `None` = the pattern is malformed.
     regex: Option<(Regex, usize)>,
 }
 
-impl Patterns {
+impl PatternCache {
     /// Whether the pattern matches a part of the text, or the whole. As in Redis, a malformed one matches nothing.
     pub fn is_match(
         &mut self,
-        work: &Work<'_>,
+        work: &WorkBudget<'_>,
         (pattern, is_whole): (&str, bool),
         text: &str,
-    ) -> Checked<bool> {
+    ) -> TypeResult<bool> {
         work.charge_text(pattern.len())?;
-        let is_it = |it: &Compiled| it.pattern == pattern && it.is_whole == is_whole;
+        let is_it = |it: &CompiledPattern| it.pattern == pattern && it.is_whole == is_whole;
         let at = match self.0.iter().position(is_it) {
             Some(at) => at,
             None => {
                 self.0.truncate(KEPT_MAX - 1);
-                self.0.push(Compiled {
+                self.0.push(CompiledPattern {
                     regex: compile(work, pattern, is_whole)?,
                     pattern: pattern.to_owned(),
                     is_whole,
@@ -56,7 +56,11 @@ impl Patterns {
     }
 }
 
-fn compile(work: &Work<'_>, pattern: &str, is_whole: bool) -> Checked<Option<(Regex, usize)>> {
+fn compile(
+    work: &WorkBudget<'_>,
+    pattern: &str,
+    is_whole: bool,
+) -> TypeResult<Option<(Regex, usize)>> {
     if pattern.len() <= PATTERN_BYTES_MAX {
         let (before, behind) = if is_whole { ("^(?:", ")$") } else { ("", "") };
         let mut builder = RegexBuilder::new(&[before, pattern, behind].concat());

@@ -1,17 +1,17 @@
 //! Finds the values that the segments of a path select (RFC 9535, sections 2.3 and 2.5).
 
-use super::patterns::Patterns;
-use crate::types::data_type::Checked;
-use crate::types::json::work_limit::{Work, TOO_MUCH};
+use super::patterns::PatternCache;
+use crate::types::data_type::TypeResult;
+use crate::types::json::work_limit::{WorkBudget, TOO_MUCH};
 use crate::types::json::{Json, VALUES_MAX};
 use jsonpath_rust::parser::model::{Segment, Selector};
 use rangekv_model::memory::make;
 
 /// One evaluation of a path.
-pub(super) struct Selection<'w, 'j> {
-    pub work: &'w Work<'w>,
+pub(super) struct PathEvaluation<'w, 'j> {
+    pub work: &'w WorkBudget<'w>,
     pub root: &'j Json,
-    pub patterns: Patterns,
+    pub patterns: PatternCache,
 }
 
 /// The elements of an array, or the values of an object's members.
@@ -27,8 +27,8 @@ pub(super) fn element(value: &Json, index: i64) -> Option<&Json> {
     elements.get(usize::try_from(from + index).ok()?)
 }
 
-impl<'j> Selection<'_, 'j> {
-    pub fn find(&mut self, from: &'j Json, segments: &[Segment]) -> Checked<Vec<&'j Json>> {
+impl<'j> PathEvaluation<'_, 'j> {
+    pub fn find(&mut self, from: &'j Json, segments: &[Segment]) -> TypeResult<Vec<&'j Json>> {
         self.work.charge(2 + 2 * segments.len())?;
         let mut found = vec![from];
         for segment in segments {
@@ -39,7 +39,12 @@ impl<'j> Selection<'_, 'j> {
         Ok(found)
     }
 
-    fn segment(&mut self, value: &'j Json, segment: &Segment, out: &mut Vec<&'j Json>) -> Checked {
+    fn segment(
+        &mut self,
+        value: &'j Json,
+        segment: &Segment,
+        out: &mut Vec<&'j Json>,
+    ) -> TypeResult {
         match segment {
             Segment::Selector(one) => self.select(value, one, out),
             Segment::Selectors(all) => all.iter().try_for_each(|it| self.select(value, it, out)),
@@ -60,7 +65,12 @@ impl<'j> Selection<'_, 'j> {
         }
     }
 
-    fn select(&mut self, value: &'j Json, selector: &Selector, out: &mut Vec<&'j Json>) -> Checked {
+    fn select(
+        &mut self,
+        value: &'j Json,
+        selector: &Selector,
+        out: &mut Vec<&'j Json>,
+    ) -> TypeResult {
         self.work.charge(1)?;
         match selector {
             Selector::Name(name) => {
@@ -95,7 +105,11 @@ impl<'j> Selection<'_, 'j> {
         }
     }
 
-    fn add(&self, values: impl IntoIterator<Item = &'j Json>, out: &mut Vec<&'j Json>) -> Checked {
+    fn add(
+        &self,
+        values: impl IntoIterator<Item = &'j Json>,
+        out: &mut Vec<&'j Json>,
+    ) -> TypeResult {
         for value in values {
             self.work.charge(1)?;
             if out.len() == VALUES_MAX {

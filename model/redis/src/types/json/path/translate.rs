@@ -18,11 +18,11 @@ const NESTING_MAX: usize = 16;
 pub(super) const CALLS_MAX: usize = 3;
 const FUNCTIONS: [&str; 5] = ["count", "length", "match", "search", "value"];
 
-type Translated<T> = Result<T, &'static str>;
+type TranslateResult<T> = Result<T, &'static str>;
 
 /// The state of the translation within one pair of brackets or parentheses.
 #[derive(Default)]
-struct Level {
+struct NestingLevel {
     /// Where the current comparison begins in the output.
     comparison_at: usize,
     /// The current comparison has `=~`.
@@ -39,17 +39,17 @@ struct Translator<'a> {
     rest: Peekable<Chars<'a>>,
     out: String,
     /// The levels around `level`.
-    outer: Vec<Level>,
-    level: Level,
+    outer: Vec<NestingLevel>,
+    level: NestingLevel,
 }
 
 /// `path` begins with `$`. The error says what is wrong.
-pub(super) fn to_standard(path: &str) -> Translated<String> {
+pub(super) fn to_standard(path: &str) -> TranslateResult<String> {
     let mut translator = Translator {
         rest: path.chars().peekable(),
         out: String::new(),
         outer: Vec::new(),
-        level: Level::default(),
+        level: NestingLevel::default(),
     };
     while let Some(next) = translator.rest.next() {
         translator.take(next)?;
@@ -65,7 +65,7 @@ fn is_of_name(letter: &char) -> bool {
 }
 
 impl Translator<'_> {
-    fn take(&mut self, next: char) -> Translated<()> {
+    fn take(&mut self, next: char) -> TranslateResult<()> {
         match next {
             '.' => self.dot(),
             '"' | '\'' => return self.string(next),
@@ -113,7 +113,7 @@ impl Translator<'_> {
         }
     }
 
-    fn string(&mut self, quote: char) -> Translated<()> {
+    fn string(&mut self, quote: char) -> TranslateResult<()> {
         self.out.push('"');
         loop {
             match self.rest.next().ok_or("a string is not closed")? {
@@ -131,7 +131,7 @@ impl Translator<'_> {
         Ok(())
     }
 
-    fn open(&mut self, bracket: char) -> Translated<()> {
+    fn open(&mut self, bracket: char) -> TranslateResult<()> {
         if self.outer.len() == NESTING_MAX {
             return Err("it has more than 16 brackets within each other");
         }
@@ -142,16 +142,16 @@ impl Translator<'_> {
             return Err("the functions are count, length, match, search and value");
         }
         self.out.push(bracket);
-        let inner = Level {
+        let inner = NestingLevel {
             comparison_at: self.out.len(),
             is_call,
-            ..Level::default()
+            ..NestingLevel::default()
         };
         self.outer.push(std::mem::replace(&mut self.level, inner));
         Ok(())
     }
 
-    fn close(&mut self, bracket: char) -> Translated<()> {
+    fn close(&mut self, bracket: char) -> TranslateResult<()> {
         self.end_comparison();
         self.out.push(bracket);
         let outer = self.outer.pop().ok_or("a bracket is not opened")?;

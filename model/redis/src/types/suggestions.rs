@@ -9,16 +9,16 @@
 //! Invariant: the lower case is valid UTF-8, which has no `FF`. So the completions of a prefix are one span of records.
 
 use super::collection_type::CollectionType;
-use super::data_type::{Checked, BAD_CONTENT};
-use crate::call::{Call, Outcome};
+use super::data_type::{TypeResult, BAD_CONTENT};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::{printable, CommandError};
 use crate::layout::collection::Collection;
 use crate::layout::keys::SUGGESTIONS;
-use crate::layout::meta::Meta;
+use crate::layout::meta::CollectionMeta;
 use crate::layout::value::ValueKind;
 use crate::number::integer_within;
-use crate::rdb::{module, Content, Writer};
-use crate::reply::{self, Reply};
+use crate::rdb::{module, ValueContent, Writer};
+use crate::reply::{self, ReplyWriter};
 use crate::{continue_if, float};
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
@@ -39,7 +39,7 @@ type Completion = (f32, Vec<u8>, Vec<u8>);
 
 /// `FT.SUGADD key text score [INCR] [PAYLOAD payload]`: the size of the dictionary. As in Redis, a text that is empty or too
 /// long is not added.
-pub(crate) fn add(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn add(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (args, key) = (call.args, call.key(1));
     let (mut options, mut increments, mut payload) = (args[4..].iter(), false, None);
     while let Some(option) = options.next() {
@@ -65,7 +65,7 @@ pub(crate) fn add(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `FT.SUGDEL key text`: 1 if it was there.
-pub(crate) fn del(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(mut dictionary) = open(call)? else {
         return Ok(reply::int(0));
     };
@@ -80,12 +80,12 @@ pub(crate) fn del(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `FT.SUGLEN key`.
-pub(crate) fn len(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn len(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(open(call)?.map_or(0, |it| it.len() as i64)))
 }
 
 /// `FT.SUGGET key prefix [FUZZY] [MAX count] [WITHSCORES] [WITHPAYLOADS]`: a flat array, the best first.
-pub(crate) fn get(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (mut is_fuzzy, mut has_scores, mut has_payloads, mut count) = (false, false, false, 5);
     let mut options = call.args[3..].iter();
     while let Some(option) = options.next() {
@@ -132,7 +132,7 @@ pub(crate) fn get(call: &mut Call<'_, '_>) -> Outcome {
         });
     }
     keep_best(&mut found);
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(found.len() * (1 + usize::from(has_scores) + usize::from(has_payloads)));
     for (rank, text, payload) in found {
         reply.bulk(&text);
@@ -196,7 +196,7 @@ fn after(start: &[u8]) -> Vec<u8> {
     end
 }
 
-fn open(call: &mut Call<'_, '_>) -> Checked<Option<Collection>> {
+fn open(call: &mut CommandCall<'_, '_>) -> TypeResult<Option<Collection>> {
     let key = call.key(1);
     call.open(&key, ValueKind::Suggestions)
 }
@@ -228,7 +228,7 @@ fn parse_record(record: &[u8]) -> (f32, &[u8]) {
 }
 
 /// Writes a suggestion.
-fn put(call: &mut Call<'_, '_>, entry: Vec<u8>, score: f32, payload: &[u8]) -> Checked {
+fn put(call: &mut CommandCall<'_, '_>, entry: Vec<u8>, score: f32, payload: &[u8]) -> TypeResult {
     if score.is_nan() {
         return Err(CommandError::NotFinite);
     }
@@ -237,12 +237,12 @@ fn put(call: &mut Call<'_, '_>, entry: Vec<u8>, score: f32, payload: &[u8]) -> C
     Ok(())
 }
 
-pub(super) struct Dictionaries;
+pub(super) struct SuggestionDictionaryType;
 
-impl CollectionType for Dictionaries {
+impl CollectionType for SuggestionDictionaryType {
     const RECORDS_PER_ELEMENT: u64 = 1;
 
-    fn encoding(_: &Meta) -> &'static str {
+    fn encoding(_: &CollectionMeta) -> &'static str {
         "raw"
     }
 
@@ -257,8 +257,12 @@ impl CollectionType for Dictionaries {
         });
     }
 
-    fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {
-        let Content::Suggestions(all) = content else {
+    fn fill(
+        call: &mut CommandCall<'_, '_>,
+        to: &mut Collection,
+        content: ValueContent,
+    ) -> TypeResult {
+        let ValueContent::Suggestions(all) = content else {
             return Err(BAD_CONTENT);
         };
         for new in all {

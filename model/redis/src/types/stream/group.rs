@@ -22,11 +22,11 @@
 //! - No command on a group but `XGROUP`, and an `XREADGROUP` that leaves entries behind, writes the stream's metadata record. Requests that
 //!   wait for entries are woken by writes of that record.
 
-use super::id::{Id, ID_BYTES};
-use super::Stream;
-use crate::call::{Call, Outcome};
+use super::id::{StreamId, ID_BYTES};
+use super::RedisStream;
+use crate::call::{CommandCall, CommandResult};
 use crate::error::{printable, CommandError};
-use crate::events::Classes;
+use crate::events::EventClasses;
 use crate::layout::keys;
 use crate::number::integer;
 use crate::reply;
@@ -60,7 +60,7 @@ pub(super) fn after(mark: &[u8]) -> Option<Bytes> {
 
 /// An opened group. Changes take effect with [`save`](Self::save).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Group {
+pub(super) struct ConsumerGroup {
     pub name: Bytes,
     pub number: u64,
     pub consumers: u64,
@@ -69,11 +69,11 @@ pub(super) struct Group {
     /// How many entries of the stream come before the next one to deliver, if that is known.
     pub read: Option<u64>,
     /// `>` means the entries after this one.
-    pub last: Id,
+    pub last: StreamId,
     /// The id of the first pending entry; 0-0 if there is none.
-    pub first: Id,
+    pub first: StreamId,
     /// No pending entry has a greater id.
-    pub top: Id,
+    pub top: StreamId,
     /// Number of the pending entries that are released.
     pub released: u64,
     /// The place of the entry that is released next.
@@ -94,23 +94,23 @@ pub(super) struct Consumer {
     /// Number of its pending entries.
     pub pending: u64,
     /// The id of the first of them; 0-0 if there is none.
-    pub first: Id,
-    /// As in [`Group`].
+    pub first: StreamId,
+    /// As in [`ConsumerGroup`].
     is_first_gone: bool,
 }
 
 /// An entry that was delivered and not acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingEntry {
     /// 0 if it is released.
     pub delivered_ms: u64,
     pub deliveries: u64,
-    pub owner: Owner,
+    pub owner: PendingOwner,
 }
 
 /// The owner of a pending entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Owner {
+pub(super) enum PendingOwner {
     Consumer(Bytes),
     /// Nobody: it was released. Entries that were released later have greater places.
     Released {
@@ -119,28 +119,28 @@ pub(super) enum Owner {
 }
 
 /// Called with the id and state of a pending entry, until it breaks.
-type PendingVisitor<'a> = &'a mut dyn FnMut(Id, Pending) -> ControlFlow<()>;
+type PendingVisitor<'a> = &'a mut dyn FnMut(StreamId, PendingEntry) -> ControlFlow<()>;
 
 /// Reads numbers and ids one after another.
-struct Fields<'r>(&'r [u8]);
+struct FieldReader<'r>(&'r [u8]);
 
-impl Fields<'_> {
+impl FieldReader<'_> {
     fn number(&mut self) -> Option<u64> {
         let (number, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(u64::from_be_bytes(*number))
     }
 
-    fn id(&mut self) -> Option<Id> {
+    fn id(&mut self) -> Option<StreamId> {
         let (id, rest) = self.0.split_first_chunk::<ID_BYTES>()?;
         self.0 = rest;
-        Some(Id::of_bytes(*id))
+        Some(StreamId::of_bytes(*id))
     }
 }
 
 impl Consumer {
     fn parse(record: &[u8]) -> Option<Consumer> {
-        let mut fields = Fields(record);
+        let mut fields = FieldReader(record);
         Some(Consumer {
             seen_ms: fields.number()?,
             active_ms: fields.number().filter(|ms| *ms > 0),
@@ -157,47 +157,47 @@ impl Consumer {
     }
 }
 
-impl Pending {
+impl PendingEntry {
     /// The name of its consumer; empty if it is released.
     pub fn consumer(&self) -> &[u8] {
         match &self.owner {
-            Owner::Consumer(name) => name,
-            Owner::Released { .. } => &[],
+            PendingOwner::Consumer(name) => name,
+            PendingOwner::Released { .. } => &[],
         }
     }
 
     /// Its place among the released entries, if it is one.
     pub fn place(&self) -> Option<u64> {
         match self.owner {
-            Owner::Consumer(_) => None,
-            Owner::Released { place } => Some(place),
+            PendingOwner::Consumer(_) => None,
+            PendingOwner::Released { place } => Some(place),
         }
     }
 
     /// The same entry when it is delivered once more.
-    pub fn delivered_again(&self, consumer: &Bytes, now_ms: u64) -> Pending {
-        Pending {
+    pub fn delivered_again(&self, consumer: &Bytes, now_ms: u64) -> PendingEntry {
+        PendingEntry {
             delivered_ms: now_ms,
             deliveries: self.deliveries.saturating_add(1).min(DELIVERIES_MAX),
-            owner: Owner::Consumer(consumer.clone()),
+            owner: PendingOwner::Consumer(consumer.clone()),
         }
     }
 
-    fn parse(record: &[u8]) -> Option<Pending> {
-        let mut fields = Fields(record);
+    fn parse(record: &[u8]) -> Option<PendingEntry> {
+        let mut fields = FieldReader(record);
         if record.len() == RELEASED_BYTES {
             let deliveries = fields.number()?;
             let place = fields.0.iter().fold(0, |sum, b| sum << 8 | u64::from(*b));
-            return Some(Pending {
+            return Some(PendingEntry {
                 delivered_ms: 0,
                 deliveries,
-                owner: Owner::Released { place },
+                owner: PendingOwner::Released { place },
             });
         }
-        Some(Pending {
+        Some(PendingEntry {
             delivered_ms: fields.number()?,
             deliveries: fields.number()?,
-            owner: Owner::Consumer(Bytes::copy_from_slice(fields.0)),
+            owner: PendingOwner::Consumer(Bytes::copy_from_slice(fields.0)),
         })
     }
 
@@ -214,10 +214,10 @@ impl Pending {
     }
 }
 
-impl Group {
-    fn parse(name: Bytes, record: &[u8]) -> Option<Group> {
-        let mut fields = Fields(record);
-        Some(Group {
+impl ConsumerGroup {
+    fn parse(name: Bytes, record: &[u8]) -> Option<ConsumerGroup> {
+        let mut fields = FieldReader(record);
+        Some(ConsumerGroup {
             name,
             number: fields.number()?,
             consumers: fields.number()?,
@@ -236,7 +236,7 @@ impl Group {
     fn record(&self) -> Vec<u8> {
         let read = self.read.map_or(0, |read| read.saturating_add(1));
         let numbers = [self.number, self.consumers, self.pending, read];
-        let ids = [self.last, self.first, self.top].map(Id::to_bytes);
+        let ids = [self.last, self.first, self.top].map(StreamId::to_bytes);
         let mut record = [numbers.map(u64::to_be_bytes).concat(), ids.concat()].concat();
         if self.released > 0 {
             record.extend(
@@ -250,36 +250,36 @@ impl Group {
 
     /// A group without consumers, whose number is new in the stream. It is not saved yet.
     pub fn begin(
-        call: &mut Call<'_, '_>,
-        stream: &Stream,
+        call: &mut CommandCall<'_, '_>,
+        stream: &RedisStream,
         name: Bytes,
         number: u64,
-        last: Id,
+        last: StreamId,
         read: Option<u64>,
-    ) -> Group {
+    ) -> ConsumerGroup {
         let mark = stream.sub_key(keys::GROUP, &[&number.to_be_bytes()]);
         call.txn.put(mark, Bytes::new());
-        Group {
+        ConsumerGroup {
             name,
             number,
             read,
             last,
-            ..Group::default()
+            ..ConsumerGroup::default()
         }
     }
 
     /// A key behind the group's number.
-    fn key(&self, stream: &Stream, space: u8, parts: &[&[u8]]) -> Vec<u8> {
+    fn key(&self, stream: &RedisStream, space: u8, parts: &[&[u8]]) -> Vec<u8> {
         let mut key = stream.sub_key(keys::GROUP, &[&self.number.to_be_bytes(), &[space]]);
         parts.iter().for_each(|part| key.extend_from_slice(part));
         key
     }
 
-    fn pending_key(&self, stream: &Stream, id: Id) -> Vec<u8> {
+    fn pending_key(&self, stream: &RedisStream, id: StreamId) -> Vec<u8> {
         self.key(stream, PENDING, &[&id.to_bytes()])
     }
 
-    fn owned_key(&self, stream: &Stream, consumer: &[u8], id: Id) -> Vec<u8> {
+    fn owned_key(&self, stream: &RedisStream, consumer: &[u8], id: StreamId) -> Vec<u8> {
         let length = (consumer.len() as u32).to_be_bytes();
         self.key(stream, OWNED, &[&length, consumer, &id.to_bytes()])
     }
@@ -290,7 +290,7 @@ impl Group {
     pub fn consumer(
         &mut self,
         view: &dyn View,
-        stream: &Stream,
+        stream: &RedisStream,
         name: &Bytes,
     ) -> Option<&mut Consumer> {
         if !self.opened.contains_key(name) {
@@ -304,7 +304,7 @@ impl Group {
     pub fn add_consumer(
         &mut self,
         view: &dyn View,
-        stream: &Stream,
+        stream: &RedisStream,
         name: &Bytes,
         now_ms: u64,
     ) -> bool {
@@ -321,7 +321,7 @@ impl Group {
     }
 
     /// All consumers in the order of their names, as they are stored.
-    pub fn all_consumers(&self, view: &dyn View, stream: &Stream) -> Vec<(Bytes, Consumer)> {
+    pub fn all_consumers(&self, view: &dyn View, stream: &RedisStream) -> Vec<(Bytes, Consumer)> {
         let (start, end) = (
             self.key(stream, CONSUMERS, &[]),
             self.key(stream, PENDING, &[]),
@@ -337,19 +337,24 @@ impl Group {
 
     // ---- Pending entries
 
-    pub fn pending_at(&self, view: &dyn View, stream: &Stream, id: Id) -> Option<Pending> {
+    pub fn pending_at(
+        &self,
+        view: &dyn View,
+        stream: &RedisStream,
+        id: StreamId,
+    ) -> Option<PendingEntry> {
         let may_be = self.pending > 0 && (self.first..=self.top).contains(&id);
         let record = may_be.then(|| view.get(&self.pending_key(stream, id)));
-        Pending::parse(&record.flatten()?)
+        PendingEntry::parse(&record.flatten()?)
     }
 
     /// Visits the pending entries from one id to another, both included.
     pub fn pending_from(
         &self,
         view: &dyn View,
-        stream: &Stream,
-        from: Id,
-        to: Id,
+        stream: &RedisStream,
+        from: StreamId,
+        to: StreamId,
         reverse: bool,
         visit: PendingVisitor<'_>,
     ) {
@@ -361,7 +366,7 @@ impl Group {
         end.push(0);
         let mut left = self.pending;
         let visit = &mut |key: &[u8], record: &[u8]| {
-            if let Some((id, pending)) = Id::at_end(key).zip(Pending::parse(record)) {
+            if let Some((id, pending)) = StreamId::at_end(key).zip(PendingEntry::parse(record)) {
                 visit(id, pending)?;
             }
             // Behind the last one there may be many that are gone.
@@ -375,12 +380,12 @@ impl Group {
     pub fn owned_from(
         &mut self,
         view: &dyn View,
-        stream: &Stream,
+        stream: &RedisStream,
         name: &Bytes,
-        from: Id,
-        to: Id,
+        from: StreamId,
+        to: StreamId,
         most: u64,
-    ) -> Vec<Id> {
+    ) -> Vec<StreamId> {
         let Some(consumer) = self.consumer(view, stream, name).cloned() else {
             return Vec::new();
         };
@@ -396,7 +401,7 @@ impl Group {
         );
         end.push(0);
         view.scan(&start, &end, &mut |key, _| {
-            ids.extend(Id::at_end(key));
+            ids.extend(StreamId::at_end(key));
             super::continue_if((ids.len() as u64) < most)
         });
         ids
@@ -405,11 +410,11 @@ impl Group {
     /// Gives an entry to its new owner. A consumer must exist. `before` is what was known about the entry: `None` if it was not pending.
     pub fn give(
         &mut self,
-        call: &mut Call<'_, '_>,
-        stream: &Stream,
-        id: Id,
-        before: Option<&Pending>,
-        now: &Pending,
+        call: &mut CommandCall<'_, '_>,
+        stream: &RedisStream,
+        id: StreamId,
+        before: Option<&PendingEntry>,
+        now: &PendingEntry,
     ) {
         let moves = before.is_none_or(|before| before.owner != now.owner);
         if let Some(before) = before.filter(|_| moves) {
@@ -427,8 +432,8 @@ impl Group {
         }
         match &now.owner {
             _ if !moves => {}
-            Owner::Released { .. } => self.released += 1,
-            Owner::Consumer(name) => {
+            PendingOwner::Released { .. } => self.released += 1,
+            PendingOwner::Consumer(name) => {
                 call.txn.put(self.owned_key(stream, name, id), Bytes::new());
                 if let Some(consumer) = self.consumer(&*call.txn, stream, name) {
                     if consumer.pending == 0 || id < consumer.first {
@@ -444,32 +449,44 @@ impl Group {
     /// Makes an entry the last of the released ones. `before` is as for [`give`](Self::give).
     pub fn release(
         &mut self,
-        call: &mut Call<'_, '_>,
-        stream: &Stream,
-        id: Id,
-        before: Option<&Pending>,
+        call: &mut CommandCall<'_, '_>,
+        stream: &RedisStream,
+        id: StreamId,
+        before: Option<&PendingEntry>,
         deliveries: u64,
     ) {
         let place = self.next_place;
         self.next_place += 1;
-        let now = Pending {
+        let now = PendingEntry {
             delivered_ms: 0,
             deliveries,
-            owner: Owner::Released { place },
+            owner: PendingOwner::Released { place },
         };
         self.give(call, stream, id, before, &now);
     }
 
     /// Removes a pending entry.
-    pub fn take(&mut self, call: &mut Call<'_, '_>, stream: &Stream, id: Id, before: &Pending) {
+    pub fn take(
+        &mut self,
+        call: &mut CommandCall<'_, '_>,
+        stream: &RedisStream,
+        id: StreamId,
+        before: &PendingEntry,
+    ) {
         self.disown(call, stream, id, &before.owner);
         call.txn.delete(self.pending_key(stream, id));
         self.pending -= 1;
         self.is_first_gone |= id == self.first;
     }
 
-    fn disown(&mut self, call: &mut Call<'_, '_>, stream: &Stream, id: Id, owner: &Owner) {
-        let Owner::Consumer(consumer) = owner else {
+    fn disown(
+        &mut self,
+        call: &mut CommandCall<'_, '_>,
+        stream: &RedisStream,
+        id: StreamId,
+        owner: &PendingOwner,
+    ) {
+        let PendingOwner::Consumer(consumer) = owner else {
             self.released -= 1;
             return;
         };
@@ -481,8 +498,20 @@ impl Group {
     }
 
     /// Removes a consumer with its pending entries; returns their number.
-    fn remove_consumer(&mut self, call: &mut Call<'_, '_>, stream: &Stream, name: &Bytes) -> u64 {
-        let ids = self.owned_from(&*call.txn, stream, name, Id::ZERO, Id::MAX, u64::MAX);
+    fn remove_consumer(
+        &mut self,
+        call: &mut CommandCall<'_, '_>,
+        stream: &RedisStream,
+        name: &Bytes,
+    ) -> u64 {
+        let ids = self.owned_from(
+            &*call.txn,
+            stream,
+            name,
+            StreamId::ZERO,
+            StreamId::MAX,
+            u64::MAX,
+        );
         for id in &ids {
             call.txn.delete(self.owned_key(stream, name, *id));
             call.txn.delete(self.pending_key(stream, *id));
@@ -494,22 +523,29 @@ impl Group {
             self.opened.remove(name);
             self.consumers -= 1;
             let event = "xgroup-delconsumer";
-            call.notify_key(Classes::STREAM, event, &stream.key);
+            call.notify_key(EventClasses::STREAM, event, &stream.key);
         }
         ids.len() as u64
     }
 
     /// Writes the group, and the consumers that the command has used.
-    pub fn save(&mut self, call: &mut Call<'_, '_>, stream: &Stream) {
+    pub fn save(&mut self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) {
         if self.pending == 0 {
-            (self.first, self.top) = (Id::ZERO, Id::ZERO);
+            (self.first, self.top) = (StreamId::ZERO, StreamId::ZERO);
         } else if self.is_first_gone {
             let mut first = self.first;
             let view = &*call.txn;
-            self.pending_from(view, stream, self.first, Id::MAX, false, &mut |id, _| {
-                first = id;
-                ControlFlow::Break(())
-            });
+            self.pending_from(
+                view,
+                stream,
+                self.first,
+                StreamId::MAX,
+                false,
+                &mut |id, _| {
+                    first = id;
+                    ControlFlow::Break(())
+                },
+            );
             self.first = first;
         }
         let names: Vec<Bytes> = self.opened.keys().cloned().collect();
@@ -517,8 +553,9 @@ impl Group {
             let consumer = &self.opened[&name];
             let (mut first, is_gone) = (consumer.first, consumer.is_first_gone);
             if is_gone || consumer.pending == 0 {
-                let next = self.owned_from(&*call.txn, stream, &name, Id::ZERO, Id::MAX, 1);
-                first = next.first().copied().unwrap_or(Id::ZERO);
+                let next =
+                    self.owned_from(&*call.txn, stream, &name, StreamId::ZERO, StreamId::MAX, 1);
+                first = next.first().copied().unwrap_or(StreamId::ZERO);
             }
             let key = self.key(stream, CONSUMERS, &[&name]);
             if let Some(consumer) = self.opened.get_mut(&name) {
@@ -531,15 +568,15 @@ impl Group {
     }
 }
 
-impl Stream {
+impl RedisStream {
     /// The consumer group of this name.
-    pub(super) fn group(&self, view: &dyn View, name: &Bytes) -> Option<Group> {
+    pub(super) fn group(&self, view: &dyn View, name: &Bytes) -> Option<ConsumerGroup> {
         let record = view.get(&self.sub_key(keys::GROUPS, &[name]))?;
-        Group::parse(name.clone(), &record)
+        ConsumerGroup::parse(name.clone(), &record)
     }
 
     /// All groups in the order of their names.
-    pub(super) fn all_groups(&self, view: &dyn View) -> Vec<Group> {
+    pub(super) fn all_groups(&self, view: &dyn View) -> Vec<ConsumerGroup> {
         let (start, end) = (
             self.sub_key(keys::GROUPS, &[]),
             self.sub_key(keys::GROUP, &[]),
@@ -547,7 +584,7 @@ impl Stream {
         let mut all = Vec::new();
         view.scan(&start, &end, &mut |key, record| {
             let name = Bytes::copy_from_slice(&key[start.len()..]);
-            all.extend(Group::parse(name, record));
+            all.extend(ConsumerGroup::parse(name, record));
             ControlFlow::Continue(())
         });
         all
@@ -555,13 +592,13 @@ impl Stream {
 }
 
 /// The error for a group that does not exist. The key and the group are the first arguments.
-pub(super) fn no_group(call: &Call<'_, '_>) -> CommandError {
+pub(super) fn no_group(call: &CommandCall<'_, '_>) -> CommandError {
     let (key, group) = (printable(&call.args[1]), printable(&call.args[2]));
     CommandError::NoGroup(format!("No such key '{key}' or consumer group '{group}'"))
 }
 
 /// As [`no_group`], for subcommands: the key and the group are their first arguments.
-pub(super) fn no_such_group(call: &Call<'_, '_>) -> CommandError {
+pub(super) fn no_such_group(call: &CommandCall<'_, '_>) -> CommandError {
     let (key, group) = (printable(&call.args[2]), printable(&call.args[3]));
     CommandError::NoGroup(format!(
         "No such consumer group '{group}' for key name '{key}'"
@@ -570,7 +607,7 @@ pub(super) fn no_such_group(call: &Call<'_, '_>) -> CommandError {
 
 /// A subcommand of `XGROUP`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Action {
+enum XgroupSubcommand {
     Create,
     SetId,
     Destroy,
@@ -595,15 +632,15 @@ const HELP: &[&str] = &[
 ];
 
 /// `XGROUP CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group …`, `XGROUP HELP`.
-pub(crate) fn xgroup(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.args[1].to_ascii_lowercase();
     let argc = call.args.len();
     let (action, is_right) = match &name[..] {
-        b"create" => (Action::Create, argc >= 5),
-        b"setid" => (Action::SetId, argc >= 5),
-        b"destroy" => (Action::Destroy, argc == 4),
-        b"createconsumer" => (Action::CreateConsumer, argc == 5),
-        b"delconsumer" => (Action::DeleteConsumer, argc == 5),
+        b"create" => (XgroupSubcommand::Create, argc >= 5),
+        b"setid" => (XgroupSubcommand::SetId, argc >= 5),
+        b"destroy" => (XgroupSubcommand::Destroy, argc == 4),
+        b"createconsumer" => (XgroupSubcommand::CreateConsumer, argc == 5),
+        b"delconsumer" => (XgroupSubcommand::DeleteConsumer, argc == 5),
         b"help" if argc == 2 => return Ok(reply::lines(call.protocol, HELP)),
         b"help" => return Err(CommandError::Arity("xgroup|help".to_owned())),
         _ => return Err(CommandError::unknown_subcommand("XGROUP", &call.args[1])),
@@ -628,20 +665,20 @@ pub(crate) fn xgroup(call: &mut Call<'_, '_>) -> Outcome {
     let read = read.map(|read| read.min(stream.added));
     let group = stream.group(&*call.txn, &call.args[3]);
     match (action, group) {
-        (Action::Create, group) => create(call, stream, group.is_some(), read),
-        (Action::Destroy, None) => Ok(reply::int(0)),
+        (XgroupSubcommand::Create, group) => create(call, stream, group.is_some(), read),
+        (XgroupSubcommand::Destroy, None) => Ok(reply::int(0)),
         (_, None) => Err(no_such_group(call)),
         (action, Some(group)) => change(call, stream, group, action, read),
     }
 }
 
 /// Whether to create the stream, and what `ENTRIESREAD` says.
-fn options(args: &[Bytes], action: Action) -> Result<(bool, Option<u64>), CommandError> {
+fn options(args: &[Bytes], action: XgroupSubcommand) -> Result<(bool, Option<u64>), CommandError> {
     let (mut creates_stream, mut read) = (false, None);
-    let has_options = matches!(action, Action::Create | Action::SetId);
+    let has_options = matches!(action, XgroupSubcommand::Create | XgroupSubcommand::SetId);
     let mut rest = args.get(5..).unwrap_or_default().iter();
     while let Some(option) = rest.next() {
-        if action == Action::Create && option.eq_ignore_ascii_case(b"mkstream") {
+        if action == XgroupSubcommand::Create && option.eq_ignore_ascii_case(b"mkstream") {
             creates_stream = true;
             continue;
         }
@@ -656,7 +693,11 @@ fn options(args: &[Bytes], action: Action) -> Result<(bool, Option<u64>), Comman
         }
         read = u64::try_from(number).ok();
     }
-    let options_max = if action == Action::Create { 5 } else { 2 };
+    let options_max = if action == XgroupSubcommand::Create {
+        5
+    } else {
+        2
+    };
     if args.len() > 5 + options_max {
         return Err(CommandError::subcommand_syntax("XGROUP", &args[1]));
     }
@@ -664,70 +705,75 @@ fn options(args: &[Bytes], action: Action) -> Result<(bool, Option<u64>), Comman
 }
 
 /// The entry after which a group begins.
-fn start(call: &Call<'_, '_>, stream: &Stream) -> Result<Id, CommandError> {
+fn start(call: &CommandCall<'_, '_>, stream: &RedisStream) -> Result<StreamId, CommandError> {
     match &call.args[4][..] {
         b"$" => Ok(stream.last),
-        text if call.args[1].eq_ignore_ascii_case(b"setid") => Id::parse_bound(text, 0),
-        text => Id::parse(text, 0),
+        text if call.args[1].eq_ignore_ascii_case(b"setid") => StreamId::parse_bound(text, 0),
+        text => StreamId::parse(text, 0),
     }
 }
 
-fn create(call: &mut Call<'_, '_>, mut stream: Stream, exists: bool, read: Option<u64>) -> Outcome {
+fn create(
+    call: &mut CommandCall<'_, '_>,
+    mut stream: RedisStream,
+    exists: bool,
+    read: Option<u64>,
+) -> CommandResult {
     let last = start(call, &stream)?;
     if exists {
         let error = "BUSYGROUP Consumer Group name already exists";
         return Err(CommandError::Of(error));
     }
     let (name, number) = (call.args[3].clone(), call.fresh_version());
-    let mut group = Group::begin(call, &stream, name, number, last, read);
+    let mut group = ConsumerGroup::begin(call, &stream, name, number, last, read);
     group.save(call, &stream);
     stream.groups += 1;
     call.save_stream(&stream);
-    call.notify(Classes::STREAM, "xgroup-create", 2);
+    call.notify(EventClasses::STREAM, "xgroup-create", 2);
     Ok(reply::ok())
 }
 
 fn change(
-    call: &mut Call<'_, '_>,
-    mut stream: Stream,
-    mut group: Group,
-    action: Action,
+    call: &mut CommandCall<'_, '_>,
+    mut stream: RedisStream,
+    mut group: ConsumerGroup,
+    action: XgroupSubcommand,
     read: Option<u64>,
-) -> Outcome {
+) -> CommandResult {
     let answer = match action {
-        Action::Create | Action::SetId => {
+        XgroupSubcommand::Create | XgroupSubcommand::SetId => {
             (group.last, group.read) = (start(call, &stream)?, read);
             reply::ok()
         }
-        Action::Destroy => {
+        XgroupSubcommand::Destroy => {
             call.txn
                 .delete(stream.sub_key(keys::GROUPS, &[&group.name]));
             call.txn
                 .delete(stream.sub_key(keys::GROUP, &[&group.number.to_be_bytes()]));
             stream.groups -= 1;
             call.save_stream(&stream);
-            call.notify(Classes::STREAM, "xgroup-destroy", 2);
+            call.notify(EventClasses::STREAM, "xgroup-destroy", 2);
             return Ok(reply::int(1));
         }
-        Action::CreateConsumer => {
+        XgroupSubcommand::CreateConsumer => {
             let now_ms = call.context.now_ms;
             let new = group.add_consumer(&*call.txn, &stream, &call.args[4], now_ms);
             if !new {
                 return Ok(reply::int(0));
             }
-            call.notify(Classes::STREAM, "xgroup-createconsumer", 2);
+            call.notify(EventClasses::STREAM, "xgroup-createconsumer", 2);
             reply::int(1)
         }
-        Action::DeleteConsumer => {
+        XgroupSubcommand::DeleteConsumer => {
             let removed = group.remove_consumer(call, &stream, &call.args[4]);
             reply::int(removed as i64)
         }
     };
     group.save(call, &stream);
-    if action == Action::SetId {
+    if action == XgroupSubcommand::SetId {
         // Whoever waits for entries may get some now.
         call.save_stream(&stream);
-        call.notify(Classes::STREAM, "xgroup-setid", 2);
+        call.notify(EventClasses::STREAM, "xgroup-setid", 2);
     }
     Ok(answer)
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 /// The id of an entry. Ids order by time, then by sequence number.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Id {
+pub(crate) struct StreamId {
     /// Milliseconds since the Unix epoch, if the server chose it.
     pub ms: u64,
     /// Tells entries of the same millisecond apart.
@@ -18,21 +18,21 @@ pub(super) const ID_BYTES: usize = 16;
 const INVALID: CommandError =
     CommandError::Of("ERR Invalid stream ID specified as stream command argument");
 
-impl Id {
+impl StreamId {
     /// Before the ids of all entries.
-    pub const ZERO: Id = Id { ms: 0, seq: 0 };
+    pub const ZERO: StreamId = StreamId { ms: 0, seq: 0 };
     /// The last id that an entry can have.
-    pub const MAX: Id = Id {
+    pub const MAX: StreamId = StreamId {
         ms: u64::MAX,
         seq: u64::MAX,
     };
 
     /// The id after this one; `None` after the last.
-    pub fn next(self) -> Option<Id> {
-        let Id { ms, seq } = self;
+    pub fn next(self) -> Option<StreamId> {
+        let StreamId { ms, seq } = self;
         match seq.checked_add(1) {
-            Some(seq) => Some(Id { ms, seq }),
-            None => Some(Id {
+            Some(seq) => Some(StreamId { ms, seq }),
+            None => Some(StreamId {
                 ms: ms.checked_add(1)?,
                 seq: 0,
             }),
@@ -40,11 +40,11 @@ impl Id {
     }
 
     /// The id before this one; `None` before the first.
-    pub fn previous(self) -> Option<Id> {
-        let Id { ms, seq } = self;
+    pub fn previous(self) -> Option<StreamId> {
+        let StreamId { ms, seq } = self;
         match seq.checked_sub(1) {
-            Some(seq) => Some(Id { ms, seq }),
-            None => Some(Id {
+            Some(seq) => Some(StreamId { ms, seq }),
+            None => Some(StreamId {
                 ms: ms.checked_sub(1)?,
                 seq: u64::MAX,
             }),
@@ -57,55 +57,55 @@ impl Id {
     }
 
     /// The id of these [bytes](Self::to_bytes).
-    pub fn of_bytes(bytes: [u8; ID_BYTES]) -> Id {
+    pub fn of_bytes(bytes: [u8; ID_BYTES]) -> StreamId {
         let number = u128::from_be_bytes(bytes);
-        Id {
+        StreamId {
             ms: (number >> 64) as u64,
             seq: number as u64,
         }
     }
 
     /// The id at the end of a record's key; `None` if the key is shorter.
-    pub fn at_end(key: &[u8]) -> Option<Id> {
-        key.last_chunk().map(|bytes| Id::of_bytes(*bytes))
+    pub fn at_end(key: &[u8]) -> Option<StreamId> {
+        key.last_chunk().map(|bytes| StreamId::of_bytes(*bytes))
     }
 
     /// Reads `ms-seq`, or `ms` alone, which means the sequence number `missing`.
-    pub fn parse(text: &[u8], missing: u64) -> Result<Id, CommandError> {
+    pub fn parse(text: &[u8], missing: u64) -> Result<StreamId, CommandError> {
         parse_parts(text, missing).ok_or(INVALID)
     }
 
     /// As [`parse`](Self::parse), and `-` for the first id and `+` for the last one.
-    pub fn parse_bound(text: &[u8], missing: u64) -> Result<Id, CommandError> {
+    pub fn parse_bound(text: &[u8], missing: u64) -> Result<StreamId, CommandError> {
         match text {
-            b"-" => Ok(Id::ZERO),
-            b"+" => Ok(Id::MAX),
-            _ => Id::parse(text, missing),
+            b"-" => Ok(StreamId::ZERO),
+            b"+" => Ok(StreamId::MAX),
+            _ => StreamId::parse(text, missing),
         }
     }
 
     /// The first id of an interval. A `(` before the typed id excludes it.
-    pub fn parse_start(text: &[u8]) -> Result<Id, CommandError> {
+    pub fn parse_start(text: &[u8]) -> Result<StreamId, CommandError> {
         match text.strip_prefix(b"(") {
-            None => Id::parse_bound(text, 0),
-            Some(text) => Id::parse(text, 0)?
+            None => StreamId::parse_bound(text, 0),
+            Some(text) => StreamId::parse(text, 0)?
                 .next()
                 .ok_or(CommandError::Of("ERR invalid start ID for the interval")),
         }
     }
 
     /// The last id of an interval. A `(` before the typed id excludes it.
-    pub fn parse_end(text: &[u8]) -> Result<Id, CommandError> {
+    pub fn parse_end(text: &[u8]) -> Result<StreamId, CommandError> {
         match text.strip_prefix(b"(") {
-            None => Id::parse_bound(text, u64::MAX),
-            Some(text) => Id::parse(text, u64::MAX)?
+            None => StreamId::parse_bound(text, u64::MAX),
+            Some(text) => StreamId::parse(text, u64::MAX)?
                 .previous()
                 .ok_or(CommandError::Of("ERR invalid end ID for the interval")),
         }
     }
 }
 
-impl fmt::Display for Id {
+impl fmt::Display for StreamId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.ms, self.seq)
     }
@@ -113,32 +113,32 @@ impl fmt::Display for Id {
 
 /// The id that an `XADD` asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Wanted {
+pub(super) enum RequestedId {
     /// `*`: the server chooses.
     Any,
     /// `ms-*`: the server chooses the sequence number.
     At(u64),
-    Exactly(Id),
+    Exactly(StreamId),
 }
 
-impl Wanted {
-    pub fn parse(text: &[u8]) -> Result<Wanted, CommandError> {
+impl RequestedId {
+    pub fn parse(text: &[u8]) -> Result<RequestedId, CommandError> {
         if text == b"*" {
-            return Ok(Wanted::Any);
+            return Ok(RequestedId::Any);
         }
         if let Some(ms) = text.strip_suffix(b"-*") {
-            return number(ms).map(Wanted::At).ok_or(INVALID);
+            return number(ms).map(RequestedId::At).ok_or(INVALID);
         }
-        Id::parse(text, 0).map(Wanted::Exactly)
+        StreamId::parse(text, 0).map(RequestedId::Exactly)
     }
 }
 
-fn parse_parts(text: &[u8], missing: u64) -> Option<Id> {
+fn parse_parts(text: &[u8], missing: u64) -> Option<StreamId> {
     let Some(dash) = text.iter().position(|byte| *byte == b'-') else {
         let ms = number(text)?;
-        return Some(Id { ms, seq: missing });
+        return Some(StreamId { ms, seq: missing });
     };
-    Some(Id {
+    Some(StreamId {
         ms: number(&text[..dash])?,
         seq: number(&text[dash + 1..])?,
     })
@@ -155,13 +155,16 @@ mod tests {
 
     #[test]
     fn ids_are_read_as_redis_does() {
-        let id = |ms, seq| Some(Id { ms, seq });
+        let id = |ms, seq| Some(StreamId { ms, seq });
         for (text, expected) in [
             ("5", id(5, 9)),
             ("5-3", id(5, 3)),
             ("007-01", id(7, 1)),
             ("+7", id(7, 9)),
-            ("18446744073709551615-18446744073709551615", Some(Id::MAX)),
+            (
+                "18446744073709551615-18446744073709551615",
+                Some(StreamId::MAX),
+            ),
             ("18446744073709551616", None),
             ("5-", None),
             ("-5", None),
@@ -172,23 +175,32 @@ mod tests {
             ("", None),
             ("x", None),
         ] {
-            assert_eq!(Id::parse(text.as_bytes(), 9).ok(), expected, "{text:?}");
+            assert_eq!(
+                StreamId::parse(text.as_bytes(), 9).ok(),
+                expected,
+                "{text:?}"
+            );
         }
-        assert_eq!(Wanted::parse(b"5-*").ok(), Some(Wanted::At(5)));
-        assert!(Wanted::parse(b"5-1-*").is_err() && Wanted::parse(b"*-5").is_err());
+        assert_eq!(RequestedId::parse(b"5-*").ok(), Some(RequestedId::At(5)));
+        assert!(RequestedId::parse(b"5-1-*").is_err() && RequestedId::parse(b"*-5").is_err());
     }
 
     #[test]
     fn bounds_may_exclude_their_id() {
-        let parse = |text: &[u8]| (Id::parse_start(text).ok(), Id::parse_end(text).ok());
-        let id = |ms, seq| Some(Id { ms, seq });
+        let parse = |text: &[u8]| {
+            (
+                StreamId::parse_start(text).ok(),
+                StreamId::parse_end(text).ok(),
+            )
+        };
+        let id = |ms, seq| Some(StreamId { ms, seq });
         assert_eq!(parse(b"5"), (id(5, 0), id(5, u64::MAX)));
         assert_eq!(parse(b"(5-1"), (id(5, 2), id(5, 0)));
         assert_eq!(parse(b"(5-0"), (id(5, 1), id(4, u64::MAX)));
         assert_eq!(parse(b"(0-0"), (id(0, 1), None));
         assert_eq!(parse(b"(-"), (None, None));
         assert_eq!(
-            Id::parse_start(b"(18446744073709551615-18446744073709551615").ok(),
+            StreamId::parse_start(b"(18446744073709551615-18446744073709551615").ok(),
             None
         );
     }
@@ -203,10 +215,10 @@ mod tests {
             (256, 3),
             (u64::MAX, 7),
         ];
-        let ids = ids.map(|(ms, seq)| Id { ms, seq });
+        let ids = ids.map(|(ms, seq)| StreamId { ms, seq });
         for pair in ids.windows(2) {
             assert!(pair[0] < pair[1] && pair[0].to_bytes() < pair[1].to_bytes());
-            assert_eq!(Id::of_bytes(pair[1].to_bytes()), pair[1]);
+            assert_eq!(StreamId::of_bytes(pair[1].to_bytes()), pair[1]);
             assert_eq!(pair[0].next().unwrap().previous(), Some(pair[0]));
         }
     }

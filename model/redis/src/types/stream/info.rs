@@ -2,14 +2,14 @@
 //!
 //! The numbers of keys and nodes of a radix tree are those that Redis would have for small entries.
 
-use super::group::{no_such_group, Consumer, Group};
+use super::group::{no_such_group, Consumer, ConsumerGroup};
 use super::read::FoundEntries;
 use super::write::NODE_ENTRIES;
-use super::{limit_of, reply_entry, Id, Stream};
-use crate::call::{Call, Outcome};
+use super::{limit_of, reply_entry, RedisStream, StreamId};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::number::integer;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
@@ -30,7 +30,7 @@ const HELP: &[&str] = &[
 const COUNT_DEFAULT: u64 = 10;
 
 /// `XINFO STREAM key [FULL [COUNT count]]`, `XINFO GROUPS key`, `XINFO CONSUMERS key group`, `XINFO HELP`.
-pub(crate) fn xinfo(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xinfo(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.args[1].to_ascii_lowercase();
     let argc = call.args.len();
     let is_right = match &name[..] {
@@ -62,7 +62,7 @@ pub(crate) fn xinfo(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// How many entries `FULL` lists; `None` if it is not given.
-fn full(call: &Call<'_, '_>) -> Result<Option<u64>, CommandError> {
+fn full(call: &CommandCall<'_, '_>) -> Result<Option<u64>, CommandError> {
     let is = |at: usize, name: &[u8]| call.args[at].eq_ignore_ascii_case(name);
     match call.args.len() {
         3 => Ok(None),
@@ -73,7 +73,7 @@ fn full(call: &Call<'_, '_>) -> Result<Option<u64>, CommandError> {
 }
 
 /// The fields that both forms of `XINFO STREAM` begin with.
-fn begin(reply: &mut Reply, call: &Call<'_, '_>, stream: &Stream, fields: usize) {
+fn begin(reply: &mut ReplyWriter, call: &CommandCall<'_, '_>, stream: &RedisStream, fields: usize) {
     // Clients that were written for Redis 7 may refuse a field that they don't know.
     let has_producers = stream.idempotence.is_used();
     reply.map(fields + 6 * usize::from(has_producers));
@@ -90,11 +90,11 @@ fn begin(reply: &mut Reply, call: &Call<'_, '_>, stream: &Stream, fields: usize)
     }
 }
 
-fn push_id(reply: &mut Reply, name: &[u8], id: Id) {
+fn push_id(reply: &mut ReplyWriter, name: &[u8], id: StreamId) {
     reply.bulk(name).bulk(id.to_string().as_bytes());
 }
 
-fn push_known(reply: &mut Reply, name: &[u8], number: Option<i64>) {
+fn push_known(reply: &mut ReplyWriter, name: &[u8], number: Option<i64>) {
     reply.bulk(name);
     match number {
         Some(number) => reply.int(number),
@@ -102,8 +102,8 @@ fn push_known(reply: &mut Reply, name: &[u8], number: Option<i64>) {
     };
 }
 
-fn summary(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
-    let mut reply = Reply::new(call.protocol);
+fn summary(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
+    let mut reply = ReplyWriter::new(call.protocol);
     begin(&mut reply, call, stream, 10);
     reply.bulk(b"groups").int(stream.groups as i64);
     for (name, reverse) in [(&b"first-entry"[..], false), (b"last-entry", true)] {
@@ -111,17 +111,23 @@ fn summary(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
         if stream.length == 0 {
             reply.nil();
         }
-        stream.entries(&*call.txn, Id::ZERO, Id::MAX, reverse, &mut |id, record| {
-            reply_entry(&mut reply, id, record);
-            ControlFlow::Break(())
-        });
+        stream.entries(
+            &*call.txn,
+            StreamId::ZERO,
+            StreamId::MAX,
+            reverse,
+            &mut |id, record| {
+                reply_entry(&mut reply, id, record);
+                ControlFlow::Break(())
+            },
+        );
     }
     Ok(reply.finish())
 }
 
-fn groups(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
+fn groups(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
     let groups = stream.all_groups(&*call.txn);
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(groups.len());
     for group in groups {
         reply.map(6).bulk(b"name").bulk(&group.name);
@@ -132,12 +138,12 @@ fn groups(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
     Ok(reply.finish())
 }
 
-fn consumers(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
+fn consumers(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
     let group = stream.group(&*call.txn, &call.args[3]);
     let group = group.ok_or_else(|| no_such_group(call))?;
     let consumers = group.all_consumers(&*call.txn, stream);
     let now_ms = call.context.now_ms;
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(consumers.len());
     for (name, consumer) in consumers {
         let since = |ms: u64| now_ms.saturating_sub(ms) as i64;
@@ -151,12 +157,12 @@ fn consumers(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
     Ok(reply.finish())
 }
 
-fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
+fn everything(call: &CommandCall<'_, '_>, stream: &RedisStream, limit: u64) -> CommandResult {
     let view = &*call.txn;
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     begin(&mut reply, call, stream, 9);
     let mut entries = FoundEntries::new(call);
-    entries.take(stream, view, Id::ZERO, Id::MAX, false, limit);
+    entries.take(stream, view, StreamId::ZERO, StreamId::MAX, false, limit);
     reply.bulk(b"entries").raw(&entries.finish());
     let groups = stream.all_groups(view);
     reply.bulk(b"groups").array(groups.len());
@@ -171,10 +177,17 @@ fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
             reply.bulk(b"nacked-count").int(group.released as i64);
         }
         let mut pending = Vec::new();
-        group.pending_from(view, stream, Id::ZERO, Id::MAX, false, &mut |id, entry| {
-            pending.push((id, entry));
-            super::continue_if((pending.len() as u64) < limit)
-        });
+        group.pending_from(
+            view,
+            stream,
+            StreamId::ZERO,
+            StreamId::MAX,
+            false,
+            &mut |id, entry| {
+                pending.push((id, entry));
+                super::continue_if((pending.len() as u64) < limit)
+            },
+        );
         reply.bulk(b"pending").array(pending.len());
         for (id, entry) in pending {
             reply
@@ -202,17 +215,17 @@ fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
 }
 
 /// How far `group` has read.
-fn push_progress(reply: &mut Reply, stream: &Stream, group: &Group) {
+fn push_progress(reply: &mut ReplyWriter, stream: &RedisStream, group: &ConsumerGroup) {
     push_id(reply, b"last-delivered-id", group.last);
     push_known(reply, b"entries-read", group.read.map(|read| read as i64));
     push_known(reply, b"lag", stream.lag(group));
 }
 
 fn push_consumer(
-    reply: &mut Reply,
+    reply: &mut ReplyWriter,
     view: &dyn View,
-    stream: &Stream,
-    group: &mut Group,
+    stream: &RedisStream,
+    group: &mut ConsumerGroup,
     (name, consumer): (&Bytes, &Consumer),
     limit: u64,
 ) {
@@ -221,7 +234,7 @@ fn push_consumer(
     let active = consumer.active_ms.map_or(-1, |ms| ms as i64);
     reply.bulk(b"active-time").int(active);
     reply.bulk(b"pel-count").int(consumer.pending as i64);
-    let ids = group.owned_from(view, stream, name, Id::ZERO, Id::MAX, limit);
+    let ids = group.owned_from(view, stream, name, StreamId::ZERO, StreamId::MAX, limit);
     reply.bulk(b"pending").array(ids.len());
     for id in ids {
         let pending = group.pending_at(view, stream, id);

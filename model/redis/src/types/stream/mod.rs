@@ -34,9 +34,9 @@
 //!   queue whose entries are deleted in their order never steps over those that are gone.
 //! - A stream may be empty. Then its first id is 0-0, and all records of entries are garbage.
 
+pub mod blocking_read;
 pub(crate) mod deliver;
 pub(crate) mod dump;
-pub mod blocking_read;
 pub(crate) mod group;
 mod id;
 pub(crate) mod info;
@@ -51,28 +51,28 @@ mod stream_type;
 mod tests;
 pub(crate) mod write;
 
-use super::data_type::Judged;
-use crate::call::Call;
+use super::data_type::GarbageVerdict;
+use crate::call::CommandCall;
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::keys;
-use crate::layout::value::{self, Value, ValueKind};
-use crate::reply::Reply;
+use crate::layout::value::{self, ValueKind, ValueRecord};
+use crate::reply::ReplyWriter;
 use bytes::Bytes;
-pub(crate) use id::Id;
-use producers::Idempotence;
+pub(crate) use id::StreamId;
+use producers::IdempotenceState;
 use rangekv_model::eval::{View, Visitor};
 use rangekv_proto::varint;
 pub use read::reply_streams;
 use std::ops::{ControlFlow, Range};
-pub(super) use stream_type::Streams;
+pub(super) use stream_type::StreamType;
 
 /// Called with the id of an entry and its record, until it breaks.
-type EntryVisitor<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
+type EntryVisitor<'a> = &'a mut dyn FnMut(StreamId, &[u8]) -> ControlFlow<()>;
 
-/// An opened stream. Changes take effect with [`Call::save_stream`].
+/// An opened stream. Changes take effect with [`CommandCall::save_stream`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Stream {
+pub(crate) struct RedisStream {
     /// The record key.
     pub key: Bytes,
     pub expires_at_ms: Option<u64>,
@@ -85,44 +85,44 @@ pub(crate) struct Stream {
     /// Number of consumer groups.
     pub groups: u64,
     /// The greatest id so far.
-    pub last: Id,
+    pub last: StreamId,
     /// The greatest id that `XDEL` has removed.
-    pub max_deleted: Id,
+    pub max_deleted: StreamId,
     /// The id of the first entry; 0-0 if there is none.
-    pub first: Id,
-    pub idempotence: Idempotence,
+    pub first: StreamId,
+    pub idempotence: IdempotenceState,
 }
 
-impl Call<'_, '_> {
+impl CommandCall<'_, '_> {
     /// The stream at a record key, if there is one; an error if something else is there.
-    pub fn stream(&mut self, key: &Bytes) -> Result<Option<Stream>, CommandError> {
+    pub fn stream(&mut self, key: &Bytes) -> Result<Option<RedisStream>, CommandError> {
         let Some(value) = self.read(key) else {
             return Ok(None);
         };
-        let found = Stream::parse(key, &value);
+        let found = RedisStream::parse(key, &value);
         found.map(Some).ok_or(CommandError::WrongType)
     }
 
     /// An empty stream, which is not saved yet.
-    pub fn new_stream(&self, key: &Bytes) -> Stream {
-        let stream = Stream {
+    pub fn new_stream(&self, key: &Bytes) -> RedisStream {
+        let stream = RedisStream {
             key: key.clone(),
             version: self.fresh_version(),
-            ..Stream::default()
+            ..RedisStream::default()
         };
         self.txn.begin_prefix(stream.prefix());
         stream
     }
 
     /// Writes the key's metadata record.
-    pub fn save_stream(&mut self, stream: &Stream) {
+    pub fn save_stream(&mut self, stream: &RedisStream) {
         self.put(stream.key.clone(), stream.record());
     }
 }
 
-impl Stream {
+impl RedisStream {
     /// `None` if the value is not a stream, or not one that this version can read.
-    pub fn parse<B: AsRef<[u8]>>(key: &Bytes, value: &Value<B>) -> Option<Stream> {
+    pub fn parse<B: AsRef<[u8]>>(key: &Bytes, value: &ValueRecord<B>) -> Option<RedisStream> {
         if value.kind != ValueKind::Stream {
             return None;
         }
@@ -133,8 +133,8 @@ impl Stream {
                 .first_chunk()
                 .map(|n| u64::from_be_bytes(*n))
         };
-        let id = |at: usize| Id::at_end(&ids[..(at + 1) * id::ID_BYTES]);
-        Some(Stream {
+        let id = |at: usize| StreamId::at_end(&ids[..(at + 1) * id::ID_BYTES]);
+        Some(RedisStream {
             key: key.clone(),
             expires_at_ms: value.expires_at_ms,
             version: number(0)?,
@@ -144,7 +144,7 @@ impl Stream {
             last: id(0)?,
             max_deleted: id(1)?,
             first: id(2)?,
-            idempotence: Idempotence::parse(rest)?,
+            idempotence: IdempotenceState::parse(rest)?,
         })
     }
 
@@ -175,25 +175,32 @@ impl Stream {
         key
     }
 
-    fn entry_key(&self, id: Id) -> Vec<u8> {
+    fn entry_key(&self, id: StreamId) -> Vec<u8> {
         self.sub_key(keys::ENTRIES, &[&id.to_bytes()])
     }
 
     /// The record of an entry.
-    fn entry(&self, view: &dyn View, id: Id) -> Option<Bytes> {
+    fn entry(&self, view: &dyn View, id: StreamId) -> Option<Bytes> {
         let exists = self.length > 0 && (self.first..=self.last).contains(&id);
         exists.then(|| view.get(&self.entry_key(id))).flatten()
     }
 
     /// Visits the entries from one id to another, both included.
-    fn entries(&self, view: &dyn View, from: Id, to: Id, reverse: bool, visit: EntryVisitor<'_>) {
+    fn entries(
+        &self,
+        view: &dyn View,
+        from: StreamId,
+        to: StreamId,
+        reverse: bool,
+        visit: EntryVisitor<'_>,
+    ) {
         let (from, to) = (from.max(self.first), to.min(self.last));
         if self.length == 0 || from > to {
             return;
         }
         let (start, mut end) = (self.entry_key(from), self.entry_key(to));
         end.push(0);
-        let visit = &mut |key: &[u8], record: &[u8]| match Id::at_end(key) {
+        let visit = &mut |key: &[u8], record: &[u8]| match StreamId::at_end(key) {
             Some(id) => visit(id, record),
             None => ControlFlow::Continue(()),
         };
@@ -201,12 +208,12 @@ impl Stream {
     }
 
     /// The id of the first entry from `from` on; in reverse, of the last entry up to there.
-    fn nearest(&self, view: &dyn View, from: Id, reverse: bool) -> Option<Id> {
+    fn nearest(&self, view: &dyn View, from: StreamId, reverse: bool) -> Option<StreamId> {
         let mut found = None;
         let (start, end) = if reverse {
-            (Id::ZERO, from)
+            (StreamId::ZERO, from)
         } else {
-            (from, Id::MAX)
+            (from, StreamId::MAX)
         };
         self.entries(view, start, end, reverse, &mut |id, _| {
             found = Some(id);
@@ -217,19 +224,27 @@ impl Stream {
 
     /// Finds the first id anew after entries were deleted. It looks only at what lies behind the old one.
     fn settle_first(&mut self, view: &dyn View) {
-        self.first = self.nearest(view, self.first, false).unwrap_or(Id::ZERO);
+        self.first = self
+            .nearest(view, self.first, false)
+            .unwrap_or(StreamId::ZERO);
     }
 
     /// Visits all its records under sub-keys, without garbage. `visit` gets what follows the version.
     pub fn records(&self, view: &dyn View, visit: Visitor<'_>) {
         let prefix = self.prefix();
         let mut goes_on = true;
-        self.entries(view, Id::ZERO, Id::MAX, false, &mut |id, record| {
-            let sub_key = [&[keys::ENTRIES], &id.to_bytes()[..]].concat();
-            let flow = visit(&sub_key, record);
-            goes_on = flow.is_continue();
-            flow
-        });
+        self.entries(
+            view,
+            StreamId::ZERO,
+            StreamId::MAX,
+            false,
+            &mut |id, record| {
+                let sub_key = [&[keys::ENTRIES], &id.to_bytes()[..]].concat();
+                let flow = visit(&sub_key, record);
+                goes_on = flow.is_continue();
+                flow
+            },
+        );
         let (start, end) = (self.sub_key(keys::GROUPS, &[]), self.after());
         let mut live = Vec::new();
         if !goes_on {
@@ -267,25 +282,27 @@ impl Stream {
     }
 
     /// For garbage collection: whether one of its records is garbage, or else where the next record may be that could be garbage.
-    pub fn judge(&self, key: &[u8]) -> Judged {
+    pub fn judge(&self, key: &[u8]) -> GarbageVerdict {
         let sub_key = &key[self.key.len() + keys::VERSION_BYTES..];
         match sub_key.first() {
             Some(&keys::ENTRIES) => {
-                let id = Id::at_end(key).unwrap_or_default();
+                let id = StreamId::at_end(key).unwrap_or_default();
                 if self.length > 0 && id >= self.first {
-                    Judged::LivesUntil(self.sub_key(keys::GROUP, &[]).into())
+                    GarbageVerdict::LivesUntil(self.sub_key(keys::GROUP, &[]).into())
                 } else {
-                    Judged::Garbage
+                    GarbageVerdict::Garbage
                 }
             }
             Some(&keys::GROUP) if group::is_mark(sub_key) => {
                 let after = group::after(key);
-                Judged::LivesUntil(after.unwrap_or_else(|| self.after()))
+                GarbageVerdict::LivesUntil(after.unwrap_or_else(|| self.after()))
             }
             // Its mark would have been met before it.
-            Some(&keys::GROUP) => Judged::Garbage,
-            Some(&keys::GROUPS) => Judged::LivesUntil(self.sub_key(keys::GROUP, &[]).into()),
-            _ => Judged::LivesUntil(self.after()),
+            Some(&keys::GROUP) => GarbageVerdict::Garbage,
+            Some(&keys::GROUPS) => {
+                GarbageVerdict::LivesUntil(self.sub_key(keys::GROUP, &[]).into())
+            }
+            _ => GarbageVerdict::LivesUntil(self.after()),
         }
     }
 }
@@ -325,12 +342,12 @@ fn fields(record: &[u8]) -> Vec<&[u8]> {
 }
 
 /// Writes an entry: its id, and its fields with their values.
-fn reply_entry(reply: &mut Reply, id: Id, record: &[u8]) {
+fn reply_entry(reply: &mut ReplyWriter, id: StreamId, record: &[u8]) {
     reply.array(2).bulk(id.to_string().as_bytes());
     reply_fields(reply, record);
 }
 
-fn reply_fields(reply: &mut Reply, record: &[u8]) {
+fn reply_fields(reply: &mut ReplyWriter, record: &[u8]) {
     let fields = fields(record);
     reply.array(fields.len());
     for field in fields {
@@ -351,7 +368,7 @@ pub(crate) fn waits_ms(args: &[Bytes]) -> Option<u64> {
     } else {
         "xreadgroup"
     };
-    read::Reading::parse(args, name).ok()?.block_ms
+    read::XreadArgs::parse(args, name).ok()?.block_ms
 }
 
 /// A `COUNT`, where 0 and negative numbers mean no limit.

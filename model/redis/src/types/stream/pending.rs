@@ -1,14 +1,14 @@
 //! `XPENDING XCLAIM XAUTOCLAIM`: entries that were delivered and not acknowledged.
 
 use super::deliver::see;
-use super::group::{no_group, Group, Owner, Pending, DELIVERIES_MAX};
+use super::group::{no_group, ConsumerGroup, PendingEntry, PendingOwner, DELIVERIES_MAX};
 use super::read::FoundEntries;
-use super::{Id, Stream};
-use crate::call::{Call, Outcome};
+use super::{RedisStream, StreamId};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::{printable, CommandError};
 use crate::number::{integer, parse_int};
-use crate::reply::Reply;
+use crate::reply::ReplyWriter;
 use bytes::Bytes;
 
 /// Up to so many pending entries, the last one is found from the front. Behind it there may be many that are gone.
@@ -22,7 +22,9 @@ const PAGE: u64 = 1000;
 const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
 
 /// The stream and the group that the first arguments name.
-pub(super) fn open(call: &mut Call<'_, '_>) -> Result<(Stream, Group), CommandError> {
+pub(super) fn open(
+    call: &mut CommandCall<'_, '_>,
+) -> Result<(RedisStream, ConsumerGroup), CommandError> {
     let key = call.key(1);
     let stream = call.stream(&key)?;
     let found = stream.and_then(|stream| {
@@ -33,7 +35,7 @@ pub(super) fn open(call: &mut Call<'_, '_>) -> Result<(Stream, Group), CommandEr
 }
 
 /// `XPENDING key group [[IDLE min-idle] start end count [consumer]]`.
-pub(crate) fn xpending(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xpending(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let argc = call.args.len();
     if argc == 3 {
         return summary(call);
@@ -51,15 +53,15 @@ pub(crate) fn xpending(call: &mut Call<'_, '_>) -> Outcome {
     }
     let limit = u64::try_from(integer(&call.args[at + 2])?).unwrap_or(0);
     let (from, to) = (
-        Id::parse_start(&call.args[at])?,
-        Id::parse_end(&call.args[at + 1])?,
+        StreamId::parse_start(&call.args[at])?,
+        StreamId::parse_end(&call.args[at + 1])?,
     );
     let (stream, mut group) = open(call)?;
     let (view, now_ms) = (&*call.txn, call.context.now_ms);
     // A released entry has no idle time, and passes any `IDLE`.
-    let idle_of = |pending: &Pending| match pending.owner {
-        Owner::Consumer(_) => now_ms.saturating_sub(pending.delivered_ms) as i64,
-        Owner::Released { .. } => -1,
+    let idle_of = |pending: &PendingEntry| match pending.owner {
+        PendingOwner::Consumer(_) => now_ms.saturating_sub(pending.delivered_ms) as i64,
+        PendingOwner::Released { .. } => -1,
     };
     let mut found = Vec::new();
     match call.args.get(at + 3) {
@@ -82,7 +84,7 @@ pub(crate) fn xpending(call: &mut Call<'_, '_>) -> Outcome {
             }
         }
     }
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(found.len());
     for (id, pending) in &found {
         reply.array(4).bulk(id.to_string().as_bytes());
@@ -93,9 +95,9 @@ pub(crate) fn xpending(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `XPENDING key group`: how many entries are pending, the first and last of them, and how many each consumer has.
-fn summary(call: &mut Call<'_, '_>) -> Outcome {
+fn summary(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (stream, group) = open(call)?;
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(4).int(group.pending as i64);
     if group.pending == 0 {
         reply.nil().nil().nil_array();
@@ -106,8 +108,8 @@ fn summary(call: &mut Call<'_, '_>) -> Outcome {
     group.pending_from(
         &*call.txn,
         &stream,
-        Id::ZERO,
-        Id::MAX,
+        StreamId::ZERO,
+        StreamId::MAX,
         from_end,
         &mut |id, _| {
             last = id;
@@ -132,7 +134,7 @@ fn summary(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// The options with which entries are claimed.
-struct Claim<'a> {
+struct ClaimOptions<'a> {
     consumer: &'a Bytes,
     idle_ms: u64,
     delivered_ms: u64,
@@ -149,7 +151,7 @@ struct Claim<'a> {
 pub(super) const KEEP_DELETED: &[u8] = b"keepdeleted";
 
 /// The outcome of claiming one entry.
-enum Claimed {
+enum ClaimOutcome {
     Yes,
     /// It is not pending, or was delivered too recently.
     No,
@@ -157,43 +159,43 @@ enum Claimed {
     Deleted,
 }
 
-impl Claim<'_> {
+impl ClaimOptions<'_> {
     /// Claims one entry and adds it to the reply.
     fn take(
         &self,
-        call: &mut Call<'_, '_>,
-        stream: &Stream,
-        group: &mut Group,
-        id: Id,
+        call: &mut CommandCall<'_, '_>,
+        stream: &RedisStream,
+        group: &mut ConsumerGroup,
+        id: StreamId,
         found: &mut FoundEntries,
-    ) -> Claimed {
+    ) -> ClaimOutcome {
         let before = group.pending_at(&*call.txn, stream, id);
         if before.is_none() && !self.force {
-            return Claimed::No;
+            return ClaimOutcome::No;
         }
         let kept = || (self.keeps_deleted && self.just_ids && before.is_some()).then(Bytes::new);
         let Some(record) = stream.entry(&*call.txn, id).or_else(kept) else {
             let Some(before) = before else {
-                return Claimed::No;
+                return ClaimOutcome::No;
             };
             group.take(call, stream, id, &before);
-            return Claimed::Deleted;
+            return ClaimOutcome::Deleted;
         };
         let now_ms = call.context.now_ms;
-        let is_recent = |b: &Pending| {
+        let is_recent = |b: &PendingEntry| {
             b.place().is_none() && now_ms.saturating_sub(b.delivered_ms) < self.idle_ms
         };
         if before.as_ref().is_some_and(is_recent) {
-            return Claimed::No;
+            return ClaimOutcome::No;
         }
         let so_far = before.as_ref().map_or(1, |before| before.deliveries);
         let more = u64::from(!self.just_ids);
-        let now = Pending {
+        let now = PendingEntry {
             delivered_ms: self.delivered_ms,
             deliveries: self
                 .deliveries
                 .unwrap_or(so_far.saturating_add(more).min(DELIVERIES_MAX)),
-            owner: Owner::Consumer(self.consumer.clone()),
+            owner: PendingOwner::Consumer(self.consumer.clone()),
         };
         group.give(call, stream, id, before.as_ref(), &now);
         if let Some(consumer) = group.consumer(&*call.txn, stream, self.consumer) {
@@ -204,21 +206,21 @@ impl Claim<'_> {
         } else {
             found.push(id, &record);
         }
-        Claimed::Yes
+        ClaimOutcome::Yes
     }
 }
 
 /// The time after which an entry may be claimed.
-fn min_idle_ms(call: &Call<'_, '_>, error: &'static str) -> Result<u64, CommandError> {
+fn min_idle_ms(call: &CommandCall<'_, '_>, error: &'static str) -> Result<u64, CommandError> {
     let typed = parse_int(&call.args[4]).ok_or(CommandError::Of(error))?;
     Ok(u64::try_from(typed).unwrap_or(0))
 }
 
 /// `XCLAIM key group consumer min-idle id … [IDLE ms] [TIME ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`.
-pub(crate) fn xclaim(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (stream, mut group) = open(call)?;
     let now_ms = call.context.now_ms;
-    let mut claim = Claim {
+    let mut claim = ClaimOptions {
         consumer: &call.args[3],
         idle_ms: min_idle_ms(call, "ERR Invalid min-idle-time argument for XCLAIM")?,
         delivered_ms: now_ms,
@@ -229,9 +231,9 @@ pub(crate) fn xclaim(call: &mut Call<'_, '_>) -> Outcome {
     };
     let ids = call.args[5..]
         .iter()
-        .map_while(|text| Id::parse(text, 0).ok());
-    let ids: Vec<Id> = ids.collect();
-    let mut last = Id::ZERO;
+        .map_while(|text| StreamId::parse(text, 0).ok());
+    let ids: Vec<StreamId> = ids.collect();
+    let mut last = StreamId::ZERO;
     let mut options = call.args[5 + ids.len()..].iter();
     while let Some(option) = options.next() {
         let name = option.to_ascii_lowercase();
@@ -265,7 +267,7 @@ pub(crate) fn xclaim(call: &mut Call<'_, '_>) -> Outcome {
                 let count = number("ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
                 claim.deliveries = u64::try_from(count).ok();
             }
-            (b"lastid", Some(id)) => last = Id::parse(id, 0)?,
+            (b"lastid", Some(id)) => last = StreamId::parse(id, 0)?,
             _ => {
                 let option = printable(option);
                 return Err(CommandError::UnknownOption("XCLAIM", option));
@@ -279,7 +281,7 @@ pub(crate) fn xclaim(call: &mut Call<'_, '_>) -> Outcome {
     let mut found = FoundEntries::new(call);
     for id in ids {
         let claimed = claim.take(call, &stream, &mut group, id, &mut found);
-        is_changed |= !matches!(claimed, Claimed::No);
+        is_changed |= !matches!(claimed, ClaimOutcome::No);
     }
     if is_changed {
         group.save(call, &stream);
@@ -295,9 +297,9 @@ fn time_within(ms: i64, now_ms: u64) -> u64 {
 
 /// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`: where to continue, what was claimed, and the ids
 /// of pending entries that were deleted.
-pub(crate) fn xautoclaim(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let idle_ms = min_idle_ms(call, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let from = Id::parse_start(&call.args[5])?;
+    let from = StreamId::parse_start(&call.args[5])?;
     let (mut count, mut just_ids) = (AUTOCLAIM_COUNT_DEFAULT, false);
     let mut options = call.args[6..].iter();
     while let Some(option) = options.next() {
@@ -313,7 +315,7 @@ pub(crate) fn xautoclaim(call: &mut Call<'_, '_>) -> Outcome {
         count = number.ok_or(CommandError::Of("ERR COUNT must be > 0"))? as u64;
     }
     let (stream, mut group) = open(call)?;
-    let claim = Claim {
+    let claim = ClaimOptions {
         consumer: &call.args[3],
         idle_ms,
         delivered_ms: call.context.now_ms,
@@ -332,9 +334,9 @@ pub(crate) fn xautoclaim(call: &mut Call<'_, '_>) -> Outcome {
         next = page.last().and_then(|last| last.next());
         for id in page {
             match claim.take(call, &stream, &mut group, id, &mut found) {
-                Claimed::No => continue,
-                Claimed::Yes => {}
-                Claimed::Deleted => deleted.push(id),
+                ClaimOutcome::No => continue,
+                ClaimOutcome::Yes => {}
+                ClaimOutcome::Deleted => deleted.push(id),
             }
             count -= 1;
             is_changed = true;
@@ -344,8 +346,8 @@ pub(crate) fn xautoclaim(call: &mut Call<'_, '_>) -> Outcome {
     if is_changed {
         group.save(call, &stream);
     }
-    let mut reply = Reply::new(call.protocol);
-    let next = next.unwrap_or(Id::ZERO);
+    let mut reply = ReplyWriter::new(call.protocol);
+    let next = next.unwrap_or(StreamId::ZERO);
     reply.array(3).bulk(next.to_string().as_bytes());
     reply.raw(&found.finish()).array(deleted.len());
     for id in deleted {
@@ -355,16 +357,23 @@ pub(crate) fn xautoclaim(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 fn first_pending(
-    call: &Call<'_, '_>,
-    stream: &Stream,
-    group: &Group,
-    from: Id,
+    call: &CommandCall<'_, '_>,
+    stream: &RedisStream,
+    group: &ConsumerGroup,
+    from: StreamId,
     most: u64,
-) -> Vec<Id> {
+) -> Vec<StreamId> {
     let mut ids = Vec::new();
-    group.pending_from(&*call.txn, stream, from, Id::MAX, false, &mut |id, _| {
-        ids.push(id);
-        continue_if((ids.len() as u64) < most)
-    });
+    group.pending_from(
+        &*call.txn,
+        stream,
+        from,
+        StreamId::MAX,
+        false,
+        &mut |id, _| {
+            ids.push(id);
+            continue_if((ids.len() as u64) < most)
+        },
+    );
     ids
 }

@@ -1,18 +1,18 @@
 //! `XLEN XRANGE XREVRANGE XREAD`, and the arguments that `XREAD` and `XREADGROUP` share.
 
-use super::{limit_of, reply_entry, reply_fields, Id, Stream};
-use crate::call::{Call, Outcome};
+use super::{limit_of, reply_entry, reply_fields, RedisStream, StreamId};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::number::{integer, parse_int};
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::Range;
 
 /// `XLEN key`.
-pub(crate) fn xlen(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     Ok(reply::int(
         call.stream(&key)?.map_or(0, |stream| stream.length as i64),
@@ -20,11 +20,11 @@ pub(crate) fn xlen(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `XRANGE key start end [COUNT count]`, and `XREVRANGE key end start [COUNT count]`.
-pub(crate) fn xrange(call: &mut Call<'_, '_>, reverse: bool) -> Outcome {
+pub(crate) fn xrange(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandResult {
     let (from, to) = if reverse { (3, 2) } else { (2, 3) };
     let (from, to) = (
-        Id::parse_start(&call.args[from])?,
-        Id::parse_end(&call.args[to])?,
+        StreamId::parse_start(&call.args[from])?,
+        StreamId::parse_end(&call.args[to])?,
     );
     let mut limit = u64::MAX;
     for option in call.args[4..].chunks(2) {
@@ -49,28 +49,34 @@ pub(crate) fn xrange(call: &mut Call<'_, '_>, reverse: bool) -> Outcome {
 
 /// Entries for a reply.
 pub(super) struct FoundEntries {
-    entries: Reply,
+    entries: ReplyWriter,
     count: usize,
-    whole: Reply,
+    whole: ReplyWriter,
 }
 
 impl FoundEntries {
-    pub fn new(call: &Call<'_, '_>) -> FoundEntries {
+    pub fn new(call: &CommandCall<'_, '_>) -> FoundEntries {
         FoundEntries {
-            entries: Reply::new(call.protocol),
+            entries: ReplyWriter::new(call.protocol),
             count: 0,
-            whole: Reply::new(call.protocol),
+            whole: ReplyWriter::new(call.protocol),
         }
     }
 
     /// Adds an entry.
-    pub fn push(&mut self, id: Id, record: &[u8]) {
+    pub fn push(&mut self, id: StreamId, record: &[u8]) {
         reply_entry(&mut self.entries, id, record);
         self.count += 1;
     }
 
     /// Adds an entry with its idle time and its number of earlier deliveries, as `CLAIM` answers it.
-    pub fn push_with_history(&mut self, id: Id, record: &[u8], idle_ms: u64, deliveries: u64) {
+    pub fn push_with_history(
+        &mut self,
+        id: StreamId,
+        record: &[u8],
+        idle_ms: u64,
+        deliveries: u64,
+    ) {
         self.entries.array(4).bulk(id.to_string().as_bytes());
         reply_fields(&mut self.entries, record);
         self.entries.int(idle_ms as i64).int(deliveries as i64);
@@ -78,13 +84,13 @@ impl FoundEntries {
     }
 
     /// Adds nothing but the id of an entry.
-    pub fn push_id(&mut self, id: Id) {
+    pub fn push_id(&mut self, id: StreamId) {
         self.entries.bulk(id.to_string().as_bytes());
         self.count += 1;
     }
 
     /// Adds the id of an entry that was deleted.
-    pub fn push_deleted(&mut self, id: Id) {
+    pub fn push_deleted(&mut self, id: StreamId) {
         self.entries
             .array(2)
             .bulk(id.to_string().as_bytes())
@@ -95,10 +101,10 @@ impl FoundEntries {
     /// Adds the entries from one id to another, at most `limit`, which is not 0.
     pub fn take(
         &mut self,
-        stream: &Stream,
+        stream: &RedisStream,
         view: &dyn View,
-        from: Id,
-        to: Id,
+        from: StreamId,
+        to: StreamId,
         reverse: bool,
         limit: u64,
     ) {
@@ -124,7 +130,7 @@ impl FoundEntries {
 
 /// The arguments of `XREAD` and `XREADGROUP`.
 #[derive(Debug)]
-pub(super) struct Reading<'a> {
+pub(super) struct XreadArgs<'a> {
     /// The most entries of each stream.
     pub limit: u64,
     /// Index of the first key. As many ids follow the keys.
@@ -141,8 +147,8 @@ pub(super) struct Reading<'a> {
     pub claim_idle_ms: Option<u64>,
 }
 
-impl<'a> Reading<'a> {
-    pub fn parse(args: &'a [Bytes], name: &'static str) -> Result<Reading<'a>, CommandError> {
+impl<'a> XreadArgs<'a> {
+    pub fn parse(args: &'a [Bytes], name: &'static str) -> Result<XreadArgs<'a>, CommandError> {
         let mut block_at = 0;
         let in_group = name == "xreadgroup";
         let (mut limit, mut group, mut without_ack) = (u64::MAX, None, false);
@@ -168,7 +174,7 @@ impl<'a> Reading<'a> {
                         let error = "ERR Missing GROUP option for XREADGROUP";
                         return Err(CommandError::Of(error));
                     }
-                    return Ok(Reading {
+                    return Ok(XreadArgs {
                         limit,
                         keys: at + 1..at + 1 + more / 2,
                         group,
@@ -240,25 +246,25 @@ pub(super) fn keys_at(args: &[Bytes]) -> Option<usize> {
 
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key … id …`: the entries after each id; a null if there are none.
 /// The id `+` asks for the last entry.
-pub(crate) fn xread(call: &mut Call<'_, '_>) -> Outcome {
-    let reading = Reading::parse(call.args, call.name)?;
+pub(crate) fn xread(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let reading = XreadArgs::parse(call.args, call.name)?;
     let count = reading.keys.len();
     let mut streams = Vec::with_capacity(count);
     for index in reading.keys {
         let key = call.key(index);
         let stream = call.stream(&key)?;
         let after = match &call.args[index + count][..] {
-            b"$" => stream.as_ref().map_or(Id::ZERO, |stream| stream.last),
+            b"$" => stream.as_ref().map_or(StreamId::ZERO, |stream| stream.last),
             b"+" => {
-                let last = stream.as_ref().and_then(|s| s.nearest(&*call.txn, Id::MAX, true));
-                last.and_then(Id::previous).unwrap_or(Id::ZERO)
+                let last = stream.as_ref().and_then(|s| s.nearest(&*call.txn, StreamId::MAX, true));
+                last.and_then(StreamId::previous).unwrap_or(StreamId::ZERO)
             }
             b">" => {
                 return Err(CommandError::Of(
                     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
                 ))
             }
-            text => Id::parse(text, 0)?,
+            text => StreamId::parse(text, 0)?,
         };
         streams.extend(stream.map(|stream| (index, stream, after)));
     }
@@ -266,7 +272,14 @@ pub(crate) fn xread(call: &mut Call<'_, '_>) -> Outcome {
     for (index, stream, after) in streams {
         let mut found = FoundEntries::new(call);
         if let Some(from) = after.next() {
-            found.take(&stream, &*call.txn, from, Id::MAX, false, reading.limit);
+            found.take(
+                &stream,
+                &*call.txn,
+                from,
+                StreamId::MAX,
+                false,
+                reading.limit,
+            );
         }
         if found.count() > 0 {
             replies.push((call.args[index].clone(), found.finish()));
@@ -283,7 +296,7 @@ pub fn reply_streams(protocol: Protocol, streams: &[(Bytes, Bytes)]) -> Bytes {
     let bytes = streams
         .iter()
         .map(|(key, entries)| key.len() + entries.len() + 32);
-    let mut reply = Reply::with_capacity(protocol, bytes.sum());
+    let mut reply = ReplyWriter::with_capacity(protocol, bytes.sum());
     let is_map = protocol == Protocol::Resp3;
     if is_map {
         reply.map(streams.len());

@@ -3,21 +3,21 @@
 //! Consumer groups refer to the entries that are pending in them. An entry can be removed and stay pending (`KEEPREF`), it
 //! can be removed from all groups as well (`DELREF`), or it is removed only when no group needs it any more (`ACKED`).
 
-use super::group::Group;
-use super::id::Id;
+use super::group::ConsumerGroup;
+use super::id::StreamId;
 use super::write::delete;
-use super::Stream;
-use crate::call::{Call, Outcome};
+use super::RedisStream;
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
+use crate::events::EventClasses;
 use crate::number::parse_int;
-use crate::reply::Reply;
+use crate::reply::ReplyWriter;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 
 /// The policy for the groups' references to an entry that is removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Refs {
+pub(super) enum ReferencePolicy {
     #[default]
     Keep,
     Delete,
@@ -31,40 +31,40 @@ const REMOVED: i64 = 1;
 /// The entry stays, because a group needs it.
 const NEEDED: i64 = 2;
 
-impl Refs {
+impl ReferencePolicy {
     /// The option with this name.
-    pub fn parse(name: &[u8]) -> Option<Refs> {
+    pub fn parse(name: &[u8]) -> Option<ReferencePolicy> {
         match &name.to_ascii_lowercase()[..] {
-            b"keepref" => Some(Refs::Keep),
-            b"delref" => Some(Refs::Delete),
-            b"acked" => Some(Refs::Acked),
+            b"keepref" => Some(ReferencePolicy::Keep),
+            b"delref" => Some(ReferencePolicy::Delete),
+            b"acked" => Some(ReferencePolicy::Acked),
             _ => None,
         }
     }
 }
 
 /// The groups of a stream, while entries are removed.
-pub(super) struct Groups {
-    all: Vec<Group>,
+pub(super) struct ReferencingGroups {
+    all: Vec<ConsumerGroup>,
     /// Indexes of those to save.
     changed: Vec<bool>,
 }
 
-impl Groups {
-    pub fn open(view: &dyn View, stream: &Stream) -> Groups {
+impl ReferencingGroups {
+    pub fn open(view: &dyn View, stream: &RedisStream) -> ReferencingGroups {
         let all = stream.all_groups(view);
         let changed = vec![false; all.len()];
-        Groups { all, changed }
+        ReferencingGroups { all, changed }
     }
 
     /// Whether a group has the entry pending, or has still to get it.
-    pub fn need(&self, view: &dyn View, stream: &Stream, id: Id) -> bool {
+    pub fn need(&self, view: &dyn View, stream: &RedisStream, id: StreamId) -> bool {
         let mut groups = self.all.iter();
         groups.any(|group| id > group.last || group.pending_at(view, stream, id).is_some())
     }
 
     /// Removes the entry from all groups.
-    pub fn forget(&mut self, call: &mut Call<'_, '_>, stream: &Stream, id: Id) {
+    pub fn forget(&mut self, call: &mut CommandCall<'_, '_>, stream: &RedisStream, id: StreamId) {
         for index in 0..self.all.len() {
             self.acknowledge(call, stream, index, id);
         }
@@ -73,10 +73,10 @@ impl Groups {
     /// Removes the entry from one group; returns whether it was pending there.
     fn acknowledge(
         &mut self,
-        call: &mut Call<'_, '_>,
-        stream: &Stream,
+        call: &mut CommandCall<'_, '_>,
+        stream: &RedisStream,
         index: usize,
-        id: Id,
+        id: StreamId,
     ) -> bool {
         let group = &mut self.all[index];
         let Some(pending) = group.pending_at(&*call.txn, stream, id) else {
@@ -87,7 +87,7 @@ impl Groups {
         true
     }
 
-    pub fn save(&mut self, call: &mut Call<'_, '_>, stream: &Stream) {
+    pub fn save(&mut self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) {
         for (group, changed) in self.all.iter_mut().zip(&self.changed) {
             if *changed {
                 group.save(call, stream);
@@ -97,12 +97,12 @@ impl Groups {
 }
 
 /// Finds `[KEEPREF | DELREF | ACKED] IDS count id …`, in any order.
-fn options(args: &[Bytes]) -> Result<(Refs, &[Bytes]), CommandError> {
+fn options(args: &[Bytes]) -> Result<(ReferencePolicy, &[Bytes]), CommandError> {
     let (mut refs, mut ids) = (None, None);
     let mut rest = args;
     while let [option, behind @ ..] = rest {
         rest = behind;
-        if let Some(named) = Refs::parse(option) {
+        if let Some(named) = ReferencePolicy::parse(option) {
             if refs.replace(named).is_some() {
                 return Err(CommandError::Syntax);
             }
@@ -128,7 +128,7 @@ fn options(args: &[Bytes]) -> Result<(Refs, &[Bytes]), CommandError> {
 }
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS count id …`: for each id whether the entry was removed.
-pub(crate) fn xdelex(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xdelex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let stream = call.stream(&key)?;
     let (refs, ids) = options(&call.args[2..])?;
@@ -140,11 +140,11 @@ pub(crate) fn xdelex(call: &mut Call<'_, '_>) -> Outcome {
 
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id …`: for each id whether the entry was acknowledged, and
 /// removed.
-pub(crate) fn xackdel(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xackdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let stream = call.stream(&key)?;
     let (refs, ids) = options(&call.args[3..])?;
-    let exists = |stream: &Stream| stream.group(&*call.txn, &call.args[2]).is_some();
+    let exists = |stream: &RedisStream| stream.group(&*call.txn, &call.args[2]).is_some();
     let Some(stream) = stream.filter(exists) else {
         return Ok(all_missing(call, ids.len()));
     };
@@ -152,8 +152,8 @@ pub(crate) fn xackdel(call: &mut Call<'_, '_>) -> Outcome {
     remove(call, stream, refs, ids, Some(group))
 }
 
-fn all_missing(call: &Call<'_, '_>, count: usize) -> Bytes {
-    let mut reply = Reply::new(call.protocol);
+fn all_missing(call: &CommandCall<'_, '_>, count: usize) -> Bytes {
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(count);
     (0..count).for_each(|_| {
         reply.int(MISSING);
@@ -163,27 +163,27 @@ fn all_missing(call: &Call<'_, '_>, count: usize) -> Bytes {
 
 /// Removes entries. If a group is named, only those that are pending there, and it has them no longer.
 fn remove(
-    call: &mut Call<'_, '_>,
-    mut stream: Stream,
-    refs: Refs,
+    call: &mut CommandCall<'_, '_>,
+    mut stream: RedisStream,
+    refs: ReferencePolicy,
     ids: &[Bytes],
     group: Option<Bytes>,
-) -> Outcome {
-    let ids = ids.iter().map(|text| Id::parse(text, 0));
-    let ids = ids.collect::<Result<Vec<Id>, CommandError>>()?;
-    let mut groups = Groups::open(&*call.txn, &stream);
+) -> CommandResult {
+    let ids = ids.iter().map(|text| StreamId::parse(text, 0));
+    let ids = ids.collect::<Result<Vec<StreamId>, CommandError>>()?;
+    let mut groups = ReferencingGroups::open(&*call.txn, &stream);
     let index = group.and_then(|name| groups.all.iter().position(|group| group.name == name));
     let (first, length) = (stream.first, stream.length);
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(ids.len());
     for id in &ids {
         let was_pending = index.map(|index| groups.acknowledge(call, &stream, index, *id));
         reply.int(if was_pending == Some(false) {
             MISSING
-        } else if refs == Refs::Acked && groups.need(&*call.txn, &stream, *id) {
+        } else if refs == ReferencePolicy::Acked && groups.need(&*call.txn, &stream, *id) {
             NEEDED
         } else {
-            if refs == Refs::Delete {
+            if refs == ReferencePolicy::Delete {
                 groups.forget(call, &stream, *id);
             }
             let existed = delete(call, &mut stream, *id);
@@ -200,7 +200,7 @@ fn remove(
             stream.settle_first(&*call.txn);
         }
         call.save_stream(&stream);
-        call.notify(Classes::STREAM, "xdel", 1);
+        call.notify(EventClasses::STREAM, "xdel", 1);
     }
     Ok(reply.finish())
 }

@@ -5,11 +5,11 @@
 //! `CLAIM` takes released entries in the order of their release, and then the others, the longest idle first. Pending entries
 //! are not stored in that order, so it reads all of them.
 
-use super::group::{Group, Pending, DELIVERIES_MAX};
+use super::group::{ConsumerGroup, PendingEntry, DELIVERIES_MAX};
 use super::pending::open;
 use super::read::FoundEntries;
-use super::{Id, Stream};
-use crate::call::{Call, Outcome};
+use super::{RedisStream, StreamId};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::{printable, CommandError};
 use crate::number::{integer, parse_int};
 use crate::reply;
@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 /// `XNACK key group SILENT | FAIL | FATAL IDS count id … [RETRYCOUNT count] [FORCE]`: how many entries were released.
 ///
 /// `SILENT` takes back the last delivery, `FAIL` keeps the count of deliveries, and `FATAL` sets it to the greatest number.
-pub(crate) fn xnack(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xnack(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (stream, mut group) = open(call)?;
     let counted: fn(u64) -> u64 = match &call.args[3].to_ascii_lowercase()[..] {
         b"silent" => |deliveries| deliveries.saturating_sub(1),
@@ -46,7 +46,7 @@ pub(crate) fn xnack(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 struct Options {
-    ids: Vec<Id>,
+    ids: Vec<StreamId>,
     /// The number of deliveries from now on, if it was given.
     deliveries: Option<u64>,
     /// Also entries that are not pending.
@@ -81,7 +81,7 @@ impl Options {
             };
         }
         let ids = ids.ok_or(CommandError::Of("ERR syntax error, expected IDS keyword"))?;
-        let ids = ids.iter().map(|text| Id::parse(text, 0));
+        let ids = ids.iter().map(|text| StreamId::parse(text, 0));
         Ok(Options {
             ids: ids.collect::<Result<_, _>>()?,
             deliveries,
@@ -93,21 +93,21 @@ impl Options {
 /// Delivers at most `limit` pending entries that have been idle for `idle_ms`, to the consumer `name`. Deleted entries stay as
 /// they are. The caller saves the group.
 pub(super) fn claim_idle(
-    call: &mut Call<'_, '_>,
-    stream: &Stream,
-    group: &mut Group,
+    call: &mut CommandCall<'_, '_>,
+    stream: &RedisStream,
+    group: &mut ConsumerGroup,
     name: &Bytes,
     (idle_ms, limit): (u64, u64),
     found: &mut FoundEntries,
 ) {
     let now_ms = call.context.now_ms;
-    let idle_of = |pending: &Pending| now_ms.saturating_sub(pending.delivered_ms);
+    let idle_of = |pending: &PendingEntry| now_ms.saturating_sub(pending.delivered_ms);
     let mut idle = Vec::new();
     group.pending_from(
         &*call.txn,
         stream,
-        Id::ZERO,
-        Id::MAX,
+        StreamId::ZERO,
+        StreamId::MAX,
         false,
         &mut |id, pending| {
             if idle_of(&pending) >= idle_ms {
@@ -130,14 +130,18 @@ pub(super) fn claim_idle(
 }
 
 /// The ids of a group's released entries, in the order of their release.
-pub(super) fn released(view: &dyn View, stream: &Stream, group: &Group) -> Vec<Id> {
+pub(super) fn released(
+    view: &dyn View,
+    stream: &RedisStream,
+    group: &ConsumerGroup,
+) -> Vec<StreamId> {
     let mut all = Vec::new();
     if group.released > 0 {
         group.pending_from(
             view,
             stream,
-            Id::ZERO,
-            Id::MAX,
+            StreamId::ZERO,
+            StreamId::MAX,
             false,
             &mut |id, pending| {
                 all.extend(pending.place().map(|place| (place, id)));

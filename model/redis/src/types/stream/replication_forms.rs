@@ -6,8 +6,8 @@
 //! | `IDMP` or `IDMPAUTO` with an id | it has replaced `*` | `XADD`, `XIDMPRECORD`, and then the trim |
 //! | `IDMP` or `IDMPAUTO` with `*` | the entry was a duplicate | nothing. Otherwise the entry would be added if its id has expired here |
 
-use super::producers::Idempotent;
-use super::refs::Refs;
+use super::producers::IdempotentId;
+use super::refs::ReferencePolicy;
 use bytes::Bytes;
 
 /// Lets a command of Redis 6.2 have the effect that it had there. Its `XCLAIM` of a deleted entry keeps that entry pending. From 7.0 on, the
@@ -41,18 +41,18 @@ pub fn for_clients(args: &[Bytes]) -> Option<Vec<Vec<Bytes>>> {
             }
             (b"idmp", [producer, id, ..]) => {
                 let id = Some(id);
-                idempotent = Some(Idempotent { producer, id });
+                idempotent = Some(IdempotentId { producer, id });
                 3
             }
             (b"idmpauto", [producer, ..]) => {
-                idempotent = Some(Idempotent { producer, id: None });
+                idempotent = Some(IdempotentId { producer, id: None });
                 2
             }
             (b"nomkstream", _) => {
                 if_exists = Some(option.clone());
                 1
             }
-            (word, _) if Refs::parse(word).is_some() => {
+            (word, _) if ReferencePolicy::parse(word).is_some() => {
                 refs = Some(option.clone());
                 1
             }

@@ -1,23 +1,23 @@
 //! Streams as a [`DataType`]. The element records of a stream are its entries and the records of its groups and producers.
 
-use super::{dump, Stream};
-use crate::call::Call;
+use super::{dump, RedisStream};
+use crate::call::CommandCall;
 use crate::error::CommandError::WrongType;
-use crate::layout::value::Value;
-use crate::rdb::{Content, Writer};
-use crate::types::data_type::{sampled_size, Checked, DataType, Owner, BAD_CONTENT};
+use crate::layout::value::ValueRecord;
+use crate::rdb::{ValueContent, Writer};
+use crate::types::data_type::{sampled_size, DataType, ElementOwnership, TypeResult, BAD_CONTENT};
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 
-pub(crate) struct Streams;
+pub(crate) struct StreamType;
 
-impl DataType for Streams {
-    fn encoding(&self, _: &Value<Bytes>) -> Option<&'static str> {
+impl DataType for StreamType {
+    fn encoding(&self, _: &ValueRecord<Bytes>) -> Option<&'static str> {
         Some("stream")
     }
 
-    fn size(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, samples: u64) -> u64 {
-        Stream::parse(key, value).map_or(0, |stream| {
+    fn size(&self, view: &dyn View, key: &Bytes, value: &ValueRecord<Bytes>, samples: u64) -> u64 {
+        RedisStream::parse(key, value).map_or(0, |stream| {
             sampled_size(
                 view,
                 key,
@@ -32,49 +32,54 @@ impl DataType for Streams {
         &self,
         view: &dyn View,
         key: &Bytes,
-        value: &Value<Bytes>,
+        value: &ValueRecord<Bytes>,
         out: &mut Writer,
-    ) -> Checked {
-        dump::dump(&Stream::parse(key, value).ok_or(WrongType)?, view, out);
+    ) -> TypeResult {
+        dump::dump(&RedisStream::parse(key, value).ok_or(WrongType)?, view, out);
         Ok(())
     }
 
     fn restore(
         &self,
-        call: &mut Call<'_, '_>,
+        call: &mut CommandCall<'_, '_>,
         key: &Bytes,
         expires_at_ms: Option<u64>,
-        content: Content,
-    ) -> Checked {
-        let Content::Stream(saved) = content else {
+        content: ValueContent,
+    ) -> TypeResult {
+        let ValueContent::Stream(saved) = content else {
             return Err(BAD_CONTENT);
         };
-        let stream = Stream {
+        let stream = RedisStream {
             expires_at_ms,
             ..call.new_stream(key)
         };
         saved.store(call, stream)
     }
 
-    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, chunk: Content) -> Checked {
-        let (Some(stream), Content::Stream(saved)) = (call.stream(key)?, chunk) else {
+    fn extend(
+        &self,
+        call: &mut CommandCall<'_, '_>,
+        key: &Bytes,
+        chunk: ValueContent,
+    ) -> TypeResult {
+        let (Some(stream), ValueContent::Stream(saved)) = (call.stream(key)?, chunk) else {
             return Err(BAD_CONTENT);
         };
         saved.store(call, stream)
     }
 
-    fn version(&self, key: &Bytes, value: &Value<Bytes>) -> Option<u64> {
-        Stream::parse(key, value).map(|stream| stream.version)
+    fn version(&self, key: &Bytes, value: &ValueRecord<Bytes>) -> Option<u64> {
+        RedisStream::parse(key, value).map(|stream| stream.version)
     }
 
     fn element_records(
         &self,
         view: &dyn View,
         key: &Bytes,
-        value: &Value<Bytes>,
+        value: &ValueRecord<Bytes>,
         visit: Visitor<'_>,
-    ) -> Checked {
-        Stream::parse(key, value)
+    ) -> TypeResult {
+        RedisStream::parse(key, value)
             .ok_or(WrongType)?
             .records(view, visit);
         Ok(())
@@ -82,22 +87,22 @@ impl DataType for Streams {
 
     fn put_with_version(
         &self,
-        call: &mut Call<'_, '_>,
+        call: &mut CommandCall<'_, '_>,
         key: &Bytes,
-        value: &Value<Bytes>,
+        value: &ValueRecord<Bytes>,
         version: u64,
-    ) -> Checked {
-        let stream = Stream::parse(key, value).ok_or(WrongType)?;
-        call.save_stream(&Stream { version, ..stream });
+    ) -> TypeResult {
+        let stream = RedisStream::parse(key, value).ok_or(WrongType)?;
+        call.save_stream(&RedisStream { version, ..stream });
         Ok(())
     }
 
-    fn live_records(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
+    fn live_records(&self, key: &[u8], value: &ValueRecord<&[u8]>) -> ElementOwnership {
         let key = Bytes::copy_from_slice(key);
-        let Some(stream) = Stream::parse(&key, value) else {
-            return Owner::Unknown(key);
+        let Some(stream) = RedisStream::parse(&key, value) else {
+            return ElementOwnership::Unknown(key);
         };
-        Owner::ElementRecords {
+        ElementOwnership::ElementRecords {
             prefix: stream.prefix(),
             judge: Box::new(move |record| stream.judge(record)),
         }

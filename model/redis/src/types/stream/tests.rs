@@ -1,6 +1,6 @@
 use crate::harness::Keyspace;
 use crate::internal::gc;
-use crate::internal::Internal;
+use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database};
 use bytes::Bytes;
 
@@ -15,8 +15,8 @@ fn compare(keyspace: &mut Keyspace, lines: &[(&str, &str)]) {
 fn collect_garbage(keyspace: &mut Keyspace) -> u64 {
     let (mut start, mut removed) = (Bytes::new(), 0);
     loop {
-        let args = [Internal::Gc.arg(), start, Bytes::from_static(b"7")];
-        let page = gc::Page::parse(&keyspace.run_args(&args)).expect("a page");
+        let args = [InternalCommand::Gc.arg(), start, Bytes::from_static(b"7")];
+        let page = gc::GcPage::parse(&keyspace.run_args(&args)).expect("a page");
         removed += page.removed;
         if page.next.is_empty() {
             return removed;

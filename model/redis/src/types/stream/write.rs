@@ -6,14 +6,14 @@
 //! With `~`, Redis removes only whole nodes of its tree, which have up to 100 entries. Applications see that, so `~`
 //! removes entries by the hundred here, too.
 
-use super::id::{Id, Wanted};
-use super::producers::{Idempotent, Producer};
-use super::refs::{Groups, Refs};
-use super::{entry_record, Stream};
-use crate::call::{Call, Outcome};
+use super::id::{RequestedId, StreamId};
+use super::producers::{IdempotentId, Producer};
+use super::refs::{ReferencePolicy, ReferencingGroups};
+use super::{entry_record, RedisStream};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::events::Classes;
+use crate::events::EventClasses;
 use crate::layout::keys;
 use crate::number::integer;
 use crate::reply;
@@ -30,30 +30,30 @@ const LIMIT_DEFAULT: u64 = 100 * NODE_ENTRIES;
 
 /// The rule that selects the entries that a trim keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Keep {
+enum TrimStrategy {
     /// The last so many.
     Last(u64),
     /// Those from this id on.
-    From(Id),
+    From(StreamId),
 }
 
 /// The options of `MAXLEN` and `MINID`.
 #[derive(Clone, Copy, Debug)]
-struct Trim {
-    keep: Keep,
+struct TrimOptions {
+    keep: TrimStrategy,
     by_nodes: bool,
     /// The most entries to remove.
     limit: u64,
-    refs: Refs,
+    refs: ReferencePolicy,
 }
 
 /// The options of `XADD` and `XTRIM`.
 struct StreamOptions<'a> {
-    trim: Option<Trim>,
+    trim: Option<TrimOptions>,
     if_exists: bool,
-    idempotent: Option<Idempotent<'a>>,
+    idempotent: Option<IdempotentId<'a>>,
     /// `XADD`: the id, and where it stands among the arguments.
-    id: Option<(Wanted, usize)>,
+    id: Option<(RequestedId, usize)>,
 }
 
 const NOT_BOTH: CommandError = CommandError::Of(
@@ -78,10 +78,10 @@ impl<'a> StreamOptions<'a> {
                     by_nodes = is_sign && args[at + 1] == "~";
                     at += usize::from(is_sign) + 1;
                     keep = Some(match &name[..] {
-                        b"minid" => Keep::From(Id::parse(&args[at], 0)?),
-                        _ => Keep::Last(u64::try_from(integer(&args[at])?).map_err(|_| {
-                            CommandError::Of("ERR The MAXLEN argument must be >= 0.")
-                        })?),
+                        b"minid" => TrimStrategy::From(StreamId::parse(&args[at], 0)?),
+                        _ => TrimStrategy::Last(u64::try_from(integer(&args[at])?).map_err(
+                            |_| CommandError::Of("ERR The MAXLEN argument must be >= 0."),
+                        )?),
                     });
                 }
                 b"limit" if more > 0 => {
@@ -97,10 +97,12 @@ impl<'a> StreamOptions<'a> {
                     idempotent = Some(parse_idempotent(idempotent, &args[at + 1], id)?);
                     at += 1 + usize::from(has_id);
                 }
-                name if refs.is_none() && Refs::parse(name).is_some() => refs = Refs::parse(name),
+                name if refs.is_none() && ReferencePolicy::parse(name).is_some() => {
+                    refs = ReferencePolicy::parse(name)
+                }
                 _ if adds => {
-                    let wanted = Wanted::parse(option)?;
-                    if idempotent.is_some() && wanted != Wanted::Any {
+                    let wanted = RequestedId::parse(option)?;
+                    if idempotent.is_some() && wanted != RequestedId::Any {
                         return Err(CommandError::Of(
                             "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
                         ));
@@ -130,7 +132,7 @@ impl<'a> StreamOptions<'a> {
             None => u64::MAX,
         };
         Ok(StreamOptions {
-            trim: keep.map(|keep| Trim {
+            trim: keep.map(|keep| TrimOptions {
                 keep,
                 by_nodes,
                 limit,
@@ -145,10 +147,10 @@ impl<'a> StreamOptions<'a> {
 
 /// Checks the arguments of `IDMP` or `IDMPAUTO`. `before` is what an earlier option has said.
 fn parse_idempotent<'a>(
-    before: Option<Idempotent<'a>>,
+    before: Option<IdempotentId<'a>>,
     producer: &'a Bytes,
     id: Option<&'a Bytes>,
-) -> Result<Idempotent<'a>, CommandError> {
+) -> Result<IdempotentId<'a>, CommandError> {
     Err(CommandError::Of(match id {
         _ if before.is_some() => "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
         None if producer.is_empty() => {
@@ -156,13 +158,13 @@ fn parse_idempotent<'a>(
         }
         Some(_) if producer.is_empty() => "ERR syntax error, IDMP requires a non-empty producer ID",
         Some(id) if id.is_empty() => "ERR syntax error, IDMP requires a non-empty idempotent ID",
-        _ => return Ok(Idempotent { producer, id }),
+        _ => return Ok(IdempotentId { producer, id }),
     }))
 }
 
 /// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMP producer id | IDMPAUTO producer]
 /// [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value …`: the entry's id.
-pub(crate) fn xadd(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let options = StreamOptions::parse(call.args, true)?;
     let fields = options
         .id
@@ -171,7 +173,7 @@ pub(crate) fn xadd(call: &mut Call<'_, '_>) -> Outcome {
     let Some((wanted, fields)) = pairs else {
         return Err(CommandError::Arity(call.name.to_owned()));
     };
-    if wanted == Wanted::Exactly(Id::ZERO) {
+    if wanted == RequestedId::Exactly(StreamId::ZERO) {
         let error = "ERR The ID specified in XADD must be greater than 0-0";
         return Err(CommandError::Of(error));
     }
@@ -206,28 +208,32 @@ pub(crate) fn xadd(call: &mut Call<'_, '_>) -> Outcome {
         .trim
         .map_or(0, |trim| remove_old(call, &mut stream, trim));
     call.save_stream(&stream);
-    call.notify(Classes::STREAM, "xadd", 1);
+    call.notify(EventClasses::STREAM, "xadd", 1);
     if trimmed > 0 {
-        call.notify(Classes::STREAM, "xtrim", 1);
+        call.notify(EventClasses::STREAM, "xtrim", 1);
     }
     Ok(reply::bulk(id.to_string().as_bytes()))
 }
 
 /// The id of a new entry, which is greater than all before. `now_ms` never runs backwards within a range, so the ids
 /// of a stream that is deleted and made again don't repeat either.
-fn new_id(stream: &Stream, wanted: Wanted, now_ms: u64) -> Result<Id, CommandError> {
+fn new_id(
+    stream: &RedisStream,
+    wanted: RequestedId,
+    now_ms: u64,
+) -> Result<StreamId, CommandError> {
     let last = stream.last;
     let id = match wanted {
-        _ if last == Id::MAX => {
+        _ if last == StreamId::MAX => {
             let error =
                 "ERR The stream has exhausted the last possible ID, unable to add more items";
             return Err(CommandError::Of(error));
         }
-        Wanted::Exactly(id) => Some(id),
-        Wanted::At(ms) if ms == last.ms => last.next().filter(|next| next.ms == ms),
-        Wanted::At(ms) => Some(Id { ms, seq: 0 }),
-        Wanted::Any if now_ms > last.ms => Some(Id { ms: now_ms, seq: 0 }),
-        Wanted::Any => last.next(),
+        RequestedId::Exactly(id) => Some(id),
+        RequestedId::At(ms) if ms == last.ms => last.next().filter(|next| next.ms == ms),
+        RequestedId::At(ms) => Some(StreamId { ms, seq: 0 }),
+        RequestedId::Any if now_ms > last.ms => Some(StreamId { ms: now_ms, seq: 0 }),
+        RequestedId::Any => last.next(),
     };
     id.filter(|id| *id > last).ok_or(CommandError::Of(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
@@ -235,7 +241,7 @@ fn new_id(stream: &Stream, wanted: Wanted, now_ms: u64) -> Result<Id, CommandErr
 }
 
 /// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`: how many entries were removed.
-pub(crate) fn xtrim(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xtrim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let options = StreamOptions::parse(call.args, false)?;
     let trim = options.trim.ok_or(CommandError::Of(
         "ERR syntax error, XTRIM must be called with a trimming strategy",
@@ -247,17 +253,17 @@ pub(crate) fn xtrim(call: &mut Call<'_, '_>) -> Outcome {
     let removed = remove_old(call, &mut stream, trim);
     if removed > 0 {
         call.save_stream(&stream);
-        call.notify(Classes::STREAM, "xtrim", 1);
+        call.notify(EventClasses::STREAM, "xtrim", 1);
     }
     Ok(reply::int(removed as i64))
 }
 
 /// Removes the first entries; returns how many. The caller saves the stream.
-fn remove_old(call: &mut Call<'_, '_>, stream: &mut Stream, trim: Trim) -> u64 {
+fn remove_old(call: &mut CommandCall<'_, '_>, stream: &mut RedisStream, trim: TrimOptions) -> u64 {
     let (below, old) = match trim.keep {
-        Keep::Last(keep) => (None, stream.length.saturating_sub(keep)),
-        Keep::From(id) if id <= stream.first => return 0,
-        Keep::From(id) => (Some(id), stream.length),
+        TrimStrategy::Last(keep) => (None, stream.length.saturating_sub(keep)),
+        TrimStrategy::From(id) if id <= stream.first => return 0,
+        TrimStrategy::From(id) => (Some(id), stream.length),
     };
     let mut most = old.min(trim.limit);
     if trim.by_nodes && most < stream.length {
@@ -266,14 +272,14 @@ fn remove_old(call: &mut Call<'_, '_>, stream: &mut Stream, trim: Trim) -> u64 {
     if most == 0 {
         return 0;
     }
-    if trim.refs != Refs::Keep {
+    if trim.refs != ReferencePolicy::Keep {
         return remove_each(call, stream, trim, below, most);
     }
     let kept = stream.length - most;
     let (removed, first) = if below.is_none() && most > DELETED_MAX && kept < most {
         (most, from_end(&*call.txn, stream, kept))
     } else {
-        let mut start = Start::find(&*call.txn, stream, below, most, trim.by_nodes);
+        let mut start = TrimmedPrefix::find(&*call.txn, stream, below, most, trim.by_nodes);
         if start.removed <= DELETED_MAX {
             start.ids.truncate(start.removed as usize);
             for id in start.ids {
@@ -289,31 +295,31 @@ fn remove_old(call: &mut Call<'_, '_>, stream: &mut Stream, trim: Trim) -> u64 {
 
 /// As [`remove_old`], if the groups' references matter: looks at each entry before `below`, and removes at most so many.
 fn remove_each(
-    call: &mut Call<'_, '_>,
-    stream: &mut Stream,
-    trim: Trim,
-    below: Option<Id>,
+    call: &mut CommandCall<'_, '_>,
+    stream: &mut RedisStream,
+    trim: TrimOptions,
+    below: Option<StreamId>,
     most: u64,
 ) -> u64 {
-    let mut groups = Groups::open(&*call.txn, stream);
+    let mut groups = ReferencingGroups::open(&*call.txn, stream);
     let mut doomed = Vec::new();
     let view = &*call.txn;
-    stream.entries(view, Id::ZERO, Id::MAX, false, &mut |id, _| {
+    stream.entries(view, StreamId::ZERO, StreamId::MAX, false, &mut |id, _| {
         if below.is_some_and(|below| id >= below) {
             return ControlFlow::Break(());
         }
-        if trim.refs == Refs::Delete || !groups.need(view, stream, id) {
+        if trim.refs == ReferencePolicy::Delete || !groups.need(view, stream, id) {
             doomed.push(id);
         }
         continue_if((doomed.len() as u64) < most)
     });
     let removed = doomed.len() as u64;
-    if trim.by_nodes && removed < stream.length && trim.refs == Refs::Delete {
+    if trim.by_nodes && removed < stream.length && trim.refs == ReferencePolicy::Delete {
         doomed.truncate((removed - removed % NODE_ENTRIES) as usize);
     }
     for id in &doomed {
         call.txn.delete(stream.entry_key(*id));
-        if trim.refs == Refs::Delete {
+        if trim.refs == ReferencePolicy::Delete {
             groups.forget(call, stream, *id);
         }
     }
@@ -326,10 +332,10 @@ fn remove_each(
 }
 
 /// The id of the entry that has `kept` entries from it on; 0-0 if that is none.
-fn from_end(view: &dyn View, stream: &Stream, kept: u64) -> Id {
-    let (mut first, mut seen) = (Id::ZERO, 0);
+fn from_end(view: &dyn View, stream: &RedisStream, kept: u64) -> StreamId {
+    let (mut first, mut seen) = (StreamId::ZERO, 0);
     if kept > 0 {
-        stream.entries(view, Id::ZERO, Id::MAX, true, &mut |id, _| {
+        stream.entries(view, StreamId::ZERO, StreamId::MAX, true, &mut |id, _| {
             (first, seen) = (id, seen + 1);
             continue_if(seen < kept)
         });
@@ -338,28 +344,28 @@ fn from_end(view: &dyn View, stream: &Stream, kept: u64) -> Id {
 }
 
 /// The entries that a trim removes.
-struct Start {
+struct TrimmedPrefix {
     removed: u64,
     /// The first id that stays; 0-0 if none does.
-    first: Id,
+    first: StreamId,
     /// The first ids, at least those removed, but not more than [`DELETED_MAX`].
-    ids: Vec<Id>,
+    ids: Vec<StreamId>,
 }
 
-impl Start {
+impl TrimmedPrefix {
     /// Finds entries before `below`, at most so many. If `by_nodes`, a part of a node is left, unless it is the last one.
     fn find(
         view: &dyn View,
-        stream: &Stream,
-        below: Option<Id>,
+        stream: &RedisStream,
+        below: Option<StreamId>,
         most: u64,
         by_nodes: bool,
-    ) -> Start {
+    ) -> TrimmedPrefix {
         let (mut seen, mut ids) = (0, Vec::new());
         // Without an entry that stays, all are removed.
         let mut stays = None;
         let mut node = (0, stream.first);
-        stream.entries(view, Id::ZERO, Id::MAX, false, &mut |id, _| {
+        stream.entries(view, StreamId::ZERO, StreamId::MAX, false, &mut |id, _| {
             if seen % NODE_ENTRIES == 0 {
                 node = (seen, id);
             }
@@ -373,8 +379,8 @@ impl Start {
             }
             ControlFlow::Continue(())
         });
-        let (removed, first) = stays.unwrap_or((seen, Id::ZERO));
-        Start {
+        let (removed, first) = stays.unwrap_or((seen, StreamId::ZERO));
+        TrimmedPrefix {
             removed,
             first,
             ids,
@@ -383,13 +389,13 @@ impl Start {
 }
 
 /// `XDEL key id …`: how many entries there were.
-pub(crate) fn xdel(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let Some(mut stream) = call.stream(&key)? else {
         return Ok(reply::int(0));
     };
-    let ids = call.args[2..].iter().map(|text| Id::parse(text, 0));
-    let ids = ids.collect::<Result<Vec<Id>, CommandError>>()?;
+    let ids = call.args[2..].iter().map(|text| StreamId::parse(text, 0));
+    let ids = ids.collect::<Result<Vec<StreamId>, CommandError>>()?;
     let first = stream.first;
     let deleted = ids.iter().filter(|id| delete(call, &mut stream, **id));
     let deleted = deleted.count();
@@ -398,13 +404,17 @@ pub(crate) fn xdel(call: &mut Call<'_, '_>) -> Outcome {
             stream.settle_first(&*call.txn);
         }
         call.save_stream(&stream);
-        call.notify(Classes::STREAM, "xdel", 1);
+        call.notify(EventClasses::STREAM, "xdel", 1);
     }
     Ok(reply::int(deleted as i64))
 }
 
-/// Deletes an entry; returns whether there was one. The caller [settles](Stream::settle_first) the stream.
-pub(super) fn delete(call: &mut Call<'_, '_>, stream: &mut Stream, id: Id) -> bool {
+/// Deletes an entry; returns whether there was one. The caller [settles](RedisStream::settle_first) the stream.
+pub(super) fn delete(
+    call: &mut CommandCall<'_, '_>,
+    stream: &mut RedisStream,
+    id: StreamId,
+) -> bool {
     let exists = stream.entry(&*call.txn, id).is_some();
     if exists {
         call.txn.delete(stream.entry_key(id));
@@ -415,8 +425,8 @@ pub(super) fn delete(call: &mut Call<'_, '_>, stream: &mut Stream, id: Id) -> bo
 }
 
 /// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`.
-pub(crate) fn xsetid(call: &mut Call<'_, '_>) -> Outcome {
-    let last = Id::parse(&call.args[2], 0)?;
+pub(crate) fn xsetid(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let last = StreamId::parse(&call.args[2], 0)?;
     let (mut added, mut max_deleted) = (None, None);
     for option in call.args[3..].chunks(2) {
         let [name, value] = option else {
@@ -427,7 +437,7 @@ pub(crate) fn xsetid(call: &mut Call<'_, '_>) -> Outcome {
             let negative = CommandError::Of("ERR entries_added must be positive");
             added = Some(number.map_err(|_| negative)?);
         } else if name.eq_ignore_ascii_case(b"maxdeletedid") {
-            let id = Id::parse(value, 0)?;
+            let id = StreamId::parse(value, 0)?;
             if last < id {
                 return Err(CommandError::Of(
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
@@ -445,7 +455,7 @@ pub(crate) fn xsetid(call: &mut Call<'_, '_>) -> Outcome {
             "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
         ));
     }
-    let top = stream.nearest(&*call.txn, Id::MAX, true);
+    let top = stream.nearest(&*call.txn, StreamId::MAX, true);
     if top.is_some_and(|top| last < top) {
         return Err(CommandError::Of(
             "ERR The ID specified in XSETID is smaller than the target stream top item",
@@ -462,15 +472,15 @@ pub(crate) fn xsetid(call: &mut Call<'_, '_>) -> Outcome {
     stream.last = last;
     stream.added = added.unwrap_or(stream.added);
     stream.max_deleted = max_deleted
-        .filter(|id| *id > Id::ZERO)
+        .filter(|id| *id > StreamId::ZERO)
         .unwrap_or(stream.max_deleted);
     call.save_stream(&stream);
-    call.notify(Classes::STREAM, "xsetid", 1);
+    call.notify(EventClasses::STREAM, "xsetid", 1);
     Ok(reply::ok())
 }
 
 /// Removes what trims have left of entries after `last`. New entries may come to lie before it.
-fn remove_garbage(call: &mut Call<'_, '_>, stream: &Stream, last: Id) {
+fn remove_garbage(call: &mut CommandCall<'_, '_>, stream: &RedisStream, last: StreamId) {
     let (start, end) = (stream.entry_key(last), stream.sub_key(keys::GROUPS, &[]));
     let mut doomed = Vec::new();
     call.txn.scan(&start, &end, &mut |key, _| {

@@ -3,12 +3,12 @@
 //! Sums are computed in 128 bits, where nothing overflows, and then fitted into the field.
 
 use super::bitmap::parse_offset;
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::layout::text::Edit;
+use crate::events::EventClasses;
+use crate::layout::text::StringEdit;
 use crate::number::{integer, parse_int};
-use crate::reply::Reply;
+use crate::reply::ReplyWriter;
 use bytes::Bytes;
 
 /// The treatment of a number that does not fit.
@@ -21,13 +21,13 @@ enum Overflow {
 
 /// The type of a field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Width {
+struct BitfieldType {
     signed: bool,
     bits: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Action {
+enum BitfieldAction {
     Get,
     Set(i64),
     Increase(i64),
@@ -35,27 +35,27 @@ enum Action {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Subcommand {
-    width: Width,
+    width: BitfieldType,
     offset: u64,
-    action: Action,
+    action: BitfieldAction,
     overflow: Overflow,
 }
 
 impl Subcommand {
     fn writes(&self) -> bool {
-        self.action != Action::Get
+        self.action != BitfieldAction::Get
     }
 }
 
-impl Width {
-    fn parse(text: &[u8]) -> Result<Width, CommandError> {
+impl BitfieldType {
+    fn parse(text: &[u8]) -> Result<BitfieldType, CommandError> {
         let width = match text {
             [b'i', bits @ ..] => parse_int(bits).map(|bits| (true, bits, 64)),
             [b'u', bits @ ..] => parse_int(bits).map(|bits| (false, bits, 63)),
             _ => None,
         };
         match width {
-            Some((signed, bits, max)) if (1..=max).contains(&bits) => Ok(Width {
+            Some((signed, bits, max)) if (1..=max).contains(&bits) => Ok(BitfieldType {
                 signed,
                 bits: bits as u32,
             }),
@@ -101,7 +101,7 @@ impl Width {
     }
 }
 
-fn parse(call: &Call<'_, '_>) -> Result<Vec<Subcommand>, CommandError> {
+fn parse(call: &CommandCall<'_, '_>) -> Result<Vec<Subcommand>, CommandError> {
     let mut subcommands = Vec::new();
     let mut overflow = Overflow::Wrap;
     let mut rest = &call.args[2..];
@@ -121,15 +121,15 @@ fn parse(call: &Call<'_, '_>) -> Result<Vec<Subcommand>, CommandError> {
             b"set" | b"incrby" if arguments.len() >= 3 => 3,
             _ => return Err(CommandError::Syntax),
         };
-        let width = Width::parse(&arguments[0])?;
+        let width = BitfieldType::parse(&arguments[0])?;
         let offset = match &arguments[1][..] {
             [b'#', index @ ..] => parse_offset(index, i64::from(width.bits))?,
             offset => parse_offset(offset, 1)?,
         };
         let action = match name[0].to_ascii_lowercase() {
-            b'g' => Action::Get,
-            b's' => Action::Set(integer(&arguments[2])?),
-            _ => Action::Increase(integer(&arguments[2])?),
+            b'g' => BitfieldAction::Get,
+            b's' => BitfieldAction::Set(integer(&arguments[2])?),
+            _ => BitfieldAction::Increase(integer(&arguments[2])?),
         };
         subcommands.push(Subcommand {
             width,
@@ -163,7 +163,7 @@ fn set_bits(bytes: &mut [u8], offset: u64, bits: u32, raw: u64) {
 }
 
 /// `BITFIELD key [GET type offset | [OVERFLOW …] SET type offset value | INCRBY …] …`.
-pub(crate) fn bitfield(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn bitfield(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let subcommands = parse(call)?;
     carry_out(call, subcommands)
 }
@@ -175,7 +175,7 @@ pub(crate) fn only_gets(args: &[Bytes]) -> bool {
 }
 
 /// `BITFIELD_RO key [GET type offset] …`.
-pub(crate) fn bitfield_ro(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn bitfield_ro(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let subcommands = parse(call)?;
     if subcommands.iter().any(Subcommand::writes) {
         return Err(CommandError::Of(
@@ -185,7 +185,7 @@ pub(crate) fn bitfield_ro(call: &mut Call<'_, '_>) -> Outcome {
     carry_out(call, subcommands)
 }
 
-fn carry_out(call: &mut Call<'_, '_>, subcommands: Vec<Subcommand>) -> Outcome {
+fn carry_out(call: &mut CommandCall<'_, '_>, subcommands: Vec<Subcommand>) -> CommandResult {
     let last_bit =
         |subcommand: &Subcommand| subcommand.offset + u64::from(subcommand.width.bits) - 1;
     let written = subcommands.iter().filter(|subcommand| subcommand.writes());
@@ -194,8 +194,8 @@ fn carry_out(call: &mut Call<'_, '_>, subcommands: Vec<Subcommand>) -> Outcome {
     let text = call.read_string(&key)?;
     let grows = last.is_some_and(|last| text.as_ref().is_none_or(|text| text.len() <= last >> 3));
     let mut is_changed = false;
-    let mut edit = Edit::new(&key, text, last.map_or(0, |last| (last >> 3) + 1));
-    let mut reply = Reply::new(call.protocol);
+    let mut edit = StringEdit::new(&key, text, last.map_or(0, |last| (last >> 3) + 1));
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(subcommands.len());
     for Subcommand {
         width,
@@ -210,14 +210,14 @@ fn carry_out(call: &mut Call<'_, '_>, subcommands: Vec<Subcommand>) -> Outcome {
         edit.read(&*call.txn, at, bytes);
         let old = width.read(get_bits(bytes, offset, width.bits));
         let wanted = match action {
-            Action::Get => {
+            BitfieldAction::Get => {
                 reply.int(old as i64);
                 continue;
             }
             // In an unsigned field, a negative number stands for the large number with the same bits.
-            Action::Set(number) if !width.signed => i128::from(number as u64),
-            Action::Set(number) => i128::from(number),
-            Action::Increase(by) => old + i128::from(by),
+            BitfieldAction::Set(number) if !width.signed => i128::from(number as u64),
+            BitfieldAction::Set(number) => i128::from(number),
+            BitfieldAction::Increase(by) => old + i128::from(by),
         };
         let Some(new) = width.fit(wanted, overflow) else {
             reply.nil();
@@ -227,7 +227,7 @@ fn carry_out(call: &mut Call<'_, '_>, subcommands: Vec<Subcommand>) -> Outcome {
         set_bits(bytes, offset, width.bits, new as u64);
         edit.write(&*call.txn, at, bytes);
         reply.int(match action {
-            Action::Set(_) => old as i64,
+            BitfieldAction::Set(_) => old as i64,
             _ => new as i64,
         });
     }
@@ -235,7 +235,7 @@ fn carry_out(call: &mut Call<'_, '_>, subcommands: Vec<Subcommand>) -> Outcome {
         edit.save(call)?;
     }
     if is_changed {
-        call.notify(Classes::STRING, "setbit", 1);
+        call.notify(EventClasses::STRING, "setbit", 1);
     }
     Ok(reply.finish())
 }
@@ -260,7 +260,7 @@ mod tests {
 
         #[test]
         fn what_is_fitted_fits(signed: bool, bits in 1u32..=63, number: i64) {
-            let width = Width { signed, bits };
+            let width = BitfieldType { signed, bits };
             let (min, max) = width.bounds();
             for overflow in [Overflow::Wrap, Overflow::Saturate] {
                 let fitted = width.fit(i128::from(number), overflow).unwrap();

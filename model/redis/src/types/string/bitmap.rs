@@ -5,10 +5,10 @@
 //! necessary, and keeps the key's expiry. Parts of a large string that were never written are skipped.
 
 use super::STRING_BYTES_MAX;
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::layout::text::{Edit, Text, CHUNK_BYTES};
+use crate::events::EventClasses;
+use crate::layout::text::{StoredString, StringEdit, CHUNK_BYTES};
 use crate::number::{integer, parse_int};
 use crate::reply;
 use crate::WRITTEN_BYTES_MAX;
@@ -29,7 +29,7 @@ pub(crate) fn parse_offset(text: &[u8], times: i64) -> Result<u64, CommandError>
 }
 
 /// `SETBIT key offset value`: the old bit.
-pub(crate) fn setbit(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn setbit(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let offset = parse_offset(&call.args[2], 1)?;
     let on = parse_int(&call.args[3])
         .filter(|bit| (0..=1).contains(bit))
@@ -40,7 +40,7 @@ pub(crate) fn setbit(call: &mut Call<'_, '_>) -> Outcome {
     let text = call.read_string(&key)?;
     let at = offset >> 3;
     let grows = text.as_ref().is_none_or(|text| text.len() <= at);
-    let mut edit = Edit::new(&key, text, at + 1);
+    let mut edit = StringEdit::new(&key, text, at + 1);
     let mut byte = [0];
     edit.read(&*call.txn, at, &mut byte);
     let shift = 7 - (offset & 7);
@@ -49,13 +49,13 @@ pub(crate) fn setbit(call: &mut Call<'_, '_>) -> Outcome {
     edit.write(&*call.txn, at, &byte);
     edit.save(call)?;
     if grows || i64::from(old) != on {
-        call.notify(Classes::STRING, "setbit", 1);
+        call.notify(EventClasses::STRING, "setbit", 1);
     }
     Ok(reply::int(i64::from(old)))
 }
 
 /// `GETBIT key offset`: 0 beyond the end.
-pub(crate) fn getbit(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn getbit(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let offset = parse_offset(&call.args[2], 1)?;
     let key = call.key(1);
     let (at, mut bit) = (offset >> 3, 0);
@@ -106,7 +106,7 @@ fn mask(at: u64, from: u64, to: u64) -> u8 {
 }
 
 /// `BITCOUNT key [start [end [BYTE | BIT]]]`. Only Valkey takes a start without an end.
-pub(crate) fn bitcount(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn bitcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let range = match &call.args[2..] {
         [] => None,
         [start] => Some((integer(start)?, -1, false)),
@@ -142,7 +142,7 @@ pub(crate) fn bitcount(call: &mut Call<'_, '_>) -> Outcome {
 
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`: the first such bit, or -1. The string counts as
 /// followed by zeros, unless an end is given.
-pub(crate) fn bitpos(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn bitpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let wanted = match integer(&call.args[2])? {
         0 => false,
         1 => true,
@@ -259,14 +259,19 @@ impl Operation {
 }
 
 /// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key …`: the length of the result.
-pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn bitop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let operation = Operation::parse(&call.args[1], call.args.len() - 3)?;
     let keys: Vec<Bytes> = (3..call.args.len()).map(|at| call.key(at)).collect();
     let mut sources = Vec::with_capacity(keys.len());
     for key in &keys {
         sources.push(call.read_string(key)?);
     }
-    let length = sources.iter().flatten().map(Text::len).max().unwrap_or(0);
+    let length = sources
+        .iter()
+        .flatten()
+        .map(StoredString::len)
+        .max()
+        .unwrap_or(0);
     let destination = call.key(2);
     if length == 0 {
         // The old value is removed, if there was one.
@@ -274,7 +279,7 @@ pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
         call.delete_and_notify(destination);
         return Ok(reply::int(0));
     }
-    let (mut edit, mut written) = (Edit::new(&destination, None, length), 0);
+    let (mut edit, mut written) = (StringEdit::new(&destination, None, length), 0);
     for from in (0..length).step_by(BITOP_STEP_BYTES) {
         let to = length.min(from + BITOP_STEP_BYTES as u64);
         let parts = sources.iter().map(|source| chunks(call, source, from, to));
@@ -300,7 +305,7 @@ pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
     let before = call.kind_before_overwrite(&destination);
     edit.save(call)?;
     call.notify_overwritten(&destination, before);
-    call.notify(Classes::STRING, "set", 2);
+    call.notify(EventClasses::STRING, "set", 2);
     Ok(reply::int(length as i64))
 }
 
@@ -310,7 +315,12 @@ const BITOP_STEP_BYTES: usize = 512 * CHUNK_BYTES;
 /// Chunks of a string by their offsets. Bytes that no chunk covers are zeros.
 type Chunks = BTreeMap<u64, Vec<u8>>;
 
-fn chunks(call: &Call<'_, '_>, source: &Option<Text<'_>>, from: u64, to: u64) -> Chunks {
+fn chunks(
+    call: &CommandCall<'_, '_>,
+    source: &Option<StoredString<'_>>,
+    from: u64,
+    to: u64,
+) -> Chunks {
     let mut chunks = Chunks::new();
     if let Some(text) = source {
         text.visit(&*call.txn, from, to, &mut |at, bytes| {

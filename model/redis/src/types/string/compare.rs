@@ -2,10 +2,10 @@
 //!
 //! `DIGEST` answers the 64-bit XXH3 hash of a string. With it, a client compares a large value without sending it.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::layout::text::Text;
+use crate::events::EventClasses;
+use crate::layout::text::StoredString;
 use crate::reply;
 use crate::types::generic::keyspace;
 use bytes::Bytes;
@@ -51,7 +51,7 @@ impl Comparison {
     pub fn holds(
         self,
         txn: &Txn<'_>,
-        text: Option<&Text<'_>>,
+        text: Option<&StoredString<'_>>,
         other: &[u8],
     ) -> Result<bool, CommandError> {
         let is_equal = match text {
@@ -75,7 +75,7 @@ impl Comparison {
 }
 
 /// `DIGEST key`.
-pub(crate) fn digest(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn digest(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     Ok(match call.read_string(&key)? {
         Some(text) => reply::bulk(digest_of(call.txn, &text).as_bytes()),
@@ -84,7 +84,7 @@ pub(crate) fn digest(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`: 1 if the key was deleted.
-pub(crate) fn delex(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn delex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (name, other) = match call.args {
         [_, _] => return keyspace::del(call),
         [_, _, name, other] => (name, other),
@@ -92,10 +92,10 @@ pub(crate) fn delex(call: &mut Call<'_, '_>) -> Outcome {
     };
     let key = call.key(1);
     let Some(value) = call.read(&key) else {
-        call.notify(Classes::MISS, "keymiss", 1);
+        call.notify(EventClasses::MISS, "keymiss", 1);
         return Ok(reply::int(0));
     };
-    let text = Text::new(&key, value).ok_or(CommandError::Of(
+    let text = StoredString::new(&key, value).ok_or(CommandError::Of(
         "ERR Key should be of string type if conditions are specified",
     ))?;
     let comparison = Comparison::parse(name).ok_or(CommandError::Of(
@@ -106,27 +106,27 @@ pub(crate) fn delex(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `DELIFEQ key value`, of Valkey: 1 if the key was deleted.
-pub(crate) fn delifeq(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn delifeq(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let text = call.read_string(&key)?;
     let holds = Comparison::EQUAL.holds(call.txn, text.as_ref(), &call.args[2])?;
     Ok(delete_if(call, key, holds))
 }
 
-fn delete_if(call: &mut Call<'_, '_>, key: Bytes, holds: bool) -> Bytes {
+fn delete_if(call: &mut CommandCall<'_, '_>, key: Bytes, holds: bool) -> Bytes {
     if holds {
         call.delete_and_notify(key);
     }
     reply::int(holds.into())
 }
 
-fn digest_of(txn: &Txn<'_>, text: &Text<'_>) -> String {
+fn digest_of(txn: &Txn<'_>, text: &StoredString<'_>) -> String {
     let mut hash = Xxh3Default::new();
     chunks(txn, text).for_each(|chunk| hash.update(&chunk));
     format!("{:0DIGEST_DIGITS$x}", hash.digest())
 }
 
-fn chunks<'a>(txn: &'a Txn<'_>, text: &'a Text<'_>) -> impl Iterator<Item = Vec<u8>> + 'a {
+fn chunks<'a>(txn: &'a Txn<'_>, text: &'a StoredString<'_>) -> impl Iterator<Item = Vec<u8>> + 'a {
     (0..text.len()).step_by(CHUNK_BYTES).map(move |from| {
         let mut chunk = Vec::new();
         let to = text.len().min(from + CHUNK_BYTES as u64);

@@ -2,16 +2,16 @@
 //!
 //! A missing key counts as 0, and the key's expiry is kept.
 
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::long_double::Extended;
+use crate::events::EventClasses;
 use crate::layout::value::{self, TEXT};
+use crate::long_double::LongDouble;
 use crate::number::parse_int;
 use crate::reply::{self, push_int};
 
 /// `INCR key` (`by` = 1), `DECR key` (`by` = -1).
-pub(crate) fn incr(call: &mut Call<'_, '_>, by: i64) -> Outcome {
+pub(crate) fn incr(call: &mut CommandCall<'_, '_>, by: i64) -> CommandResult {
     let key = call.key(1);
     let text = call.read_string(&key)?;
     let (before, expires_at_ms) = match &text {
@@ -23,18 +23,18 @@ pub(crate) fn incr(call: &mut Call<'_, '_>, by: i64) -> Outcome {
     let mut digits = Vec::with_capacity(20);
     push_int(&mut digits, after);
     call.put(key, value::string(0, expires_at_ms, &[&digits]));
-    call.notify(Classes::STRING, "incrby", 1);
+    call.notify(EventClasses::STRING, "incrby", 1);
     Ok(reply::int(after))
 }
 
 /// `INCRBY key increment`.
-pub(crate) fn incrby(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn incrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let by = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
     incr(call, by)
 }
 
 /// `DECRBY key decrement`.
-pub(crate) fn decrby(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn decrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let by = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
     let by = by.checked_neg().ok_or(CommandError::DecrementOverflow)?;
     incr(call, by)
@@ -42,18 +42,21 @@ pub(crate) fn decrby(call: &mut Call<'_, '_>) -> Outcome {
 
 /// `INCRBYFLOAT key increment`: the sum in plain decimal notation, at most 17 digits after
 /// the point.
-pub(crate) fn incrbyfloat(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn incrbyfloat(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let text = call.read_string(&key)?;
     let (before, expires_at_ms) = match &text {
-        Some(text) => (text.whole().and_then(Extended::parse), text.expires_at_ms()),
-        None => (Some(Extended::ZERO), None),
+        Some(text) => (
+            text.whole().and_then(LongDouble::parse),
+            text.expires_at_ms(),
+        ),
+        None => (Some(LongDouble::ZERO), None),
     };
     let before = before.ok_or(CommandError::NotFloat)?;
-    let by = Extended::parse(&call.args[2]).ok_or(CommandError::NotFloat)?;
+    let by = LongDouble::parse(&call.args[2]).ok_or(CommandError::NotFloat)?;
     let after = before.add(by).to_decimal().ok_or(CommandError::NotFinite)?;
     let after = after.as_bytes();
     call.put(key, value::string(TEXT, expires_at_ms, &[after]));
-    call.notify(Classes::STRING, "incrbyfloat", 1);
+    call.notify(EventClasses::STRING, "incrbyfloat", 1);
     Ok(reply::bulk(after))
 }

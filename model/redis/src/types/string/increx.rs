@@ -3,37 +3,37 @@
 //! If the sum lies outside the bounds, nothing changes, not even the expiry. With `SATURATE`, the nearer bound is stored instead.
 
 use super::set_options::{expiry_option, Expiry};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::long_double::Extended;
-use crate::layout::text::Text;
+use crate::events::EventClasses;
+use crate::layout::text::StoredString;
 use crate::layout::value::{self, TEXT};
+use crate::long_double::LongDouble;
 use crate::number::parse_int;
-use crate::reply::Reply;
+use crate::reply::ReplyWriter;
 use crate::types::generic::expire;
 use bytes::Bytes;
 
 /// `INCREX key [BYINT n | BYFLOAT x] [LBOUND min] [UBOUND max] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]`:
 /// the new value, and what was added.
-pub(crate) fn increx(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn increx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let options = Options::parse(&call.args[2..])?;
     match options.by {
         None => add(call, &options, 1),
-        Some(By::Integer(by)) => add(call, &options, by),
-        Some(By::Float(by)) => add(call, &options, by),
+        Some(IncrementAmount::Integer(by)) => add(call, &options, by),
+        Some(IncrementAmount::Float(by)) => add(call, &options, by),
     }
 }
 
 #[derive(Clone, Copy)]
-enum By {
+enum IncrementAmount {
     Integer(i64),
-    Float(Extended),
+    Float(LongDouble),
 }
 
 #[derive(Default)]
 struct Options<'a> {
-    by: Option<By>,
+    by: Option<IncrementAmount>,
     /// The bounds as typed. The kind of the increment says how to read them.
     lower: Option<&'a Bytes>,
     upper: Option<&'a Bytes>,
@@ -56,15 +56,15 @@ impl<'a> Options<'a> {
                 b"byint" if options.by.is_none() => {
                     let error = "ERR Increment is not an integer or out of range";
                     let by = parse_int(value()?).ok_or(CommandError::Of(error))?;
-                    options.by = Some(By::Integer(by));
+                    options.by = Some(IncrementAmount::Integer(by));
                 }
                 b"byfloat" if options.by.is_none() => {
                     let error = "ERR Increment is not a valid float";
-                    let by = Extended::parse(value()?).ok_or(CommandError::Of(error))?;
+                    let by = LongDouble::parse(value()?).ok_or(CommandError::Of(error))?;
                     if by.is_infinite() {
                         return Err(CommandError::Of("ERR BYFLOAT increment cannot be Infinity"));
                     }
-                    options.by = Some(By::Float(by));
+                    options.by = Some(IncrementAmount::Float(by));
                 }
                 b"lbound" if options.lower.is_none() => options.lower = Some(value()?),
                 b"ubound" if options.upper.is_none() => options.upper = Some(value()?),
@@ -112,16 +112,16 @@ trait Number: Copy + PartialOrd {
     fn limits() -> (Self, Self);
     fn parse(text: &[u8]) -> Option<Self>;
     /// The number that a key holds.
-    fn stored(text: &Text<'_>) -> Result<Self, CommandError>;
+    fn stored(text: &StoredString<'_>) -> Result<Self, CommandError>;
     /// `None` if the sum is out of range.
     fn plus(self, by: Self) -> Option<Self>;
     fn minus(self, other: Self) -> Result<Self, CommandError>;
     /// The digits of a finite number.
     fn text(self) -> String;
-    fn add_to(self, reply: &mut Reply);
+    fn add_to(self, reply: &mut ReplyWriter);
 }
 
-fn add<N: Number>(call: &mut Call<'_, '_>, options: &Options<'_>, by: N) -> Outcome {
+fn add<N: Number>(call: &mut CommandCall<'_, '_>, options: &Options<'_>, by: N) -> CommandResult {
     let (lower, upper) = options.bounds::<N>()?;
     if options.keeps_expiry && options.expiry.is_none() {
         return Err(CommandError::Of("ERR ENX flag requires an expiration"));
@@ -149,17 +149,17 @@ fn add<N: Number>(call: &mut Call<'_, '_>, options: &Options<'_>, by: N) -> Outc
     let expires_at_ms = new_expiry.or(old_expiry).filter(|_| !options.persists);
     let record = value::string(N::FLAGS, expires_at_ms, &[after.text().as_bytes()]);
     call.put(key, record);
-    call.notify(Classes::STRING, N::EVENT, 1);
+    call.notify(EventClasses::STRING, N::EVENT, 1);
     if new_expiry.is_some() {
-        call.notify(Classes::GENERIC, "expire", 1);
+        call.notify(EventClasses::GENERIC, "expire", 1);
     } else if options.persists && old_expiry.is_some() {
-        call.notify(Classes::GENERIC, "persist", 1);
+        call.notify(EventClasses::GENERIC, "persist", 1);
     }
     Ok(answer)
 }
 
-fn answer<N: Number>(call: &Call<'_, '_>, value: N, added: N) -> Bytes {
-    let mut reply = Reply::new(call.protocol);
+fn answer<N: Number>(call: &CommandCall<'_, '_>, value: N, added: N) -> Bytes {
+    let mut reply = ReplyWriter::new(call.protocol);
     value.add_to(reply.array(2));
     added.add_to(&mut reply);
     reply.finish()
@@ -182,7 +182,7 @@ impl Number for i64 {
         parse_int(text)
     }
 
-    fn stored(text: &Text<'_>) -> Result<Self, CommandError> {
+    fn stored(text: &StoredString<'_>) -> Result<Self, CommandError> {
         let number = text.whole().and_then(parse_int);
         number.ok_or(CommandError::NotInteger)
     }
@@ -200,13 +200,13 @@ impl Number for i64 {
         self.to_string()
     }
 
-    fn add_to(self, reply: &mut Reply) {
+    fn add_to(self, reply: &mut ReplyWriter) {
         reply.int(self);
     }
 }
 
-impl Number for Extended {
-    const ZERO: Self = Extended::ZERO;
+impl Number for LongDouble {
+    const ZERO: Self = LongDouble::ZERO;
     const EVENT: &'static str = "incrbyfloat";
     const FLAGS: u8 = TEXT;
     const WRONG_BOUNDS: [&'static str; 2] = [
@@ -215,15 +215,15 @@ impl Number for Extended {
     ];
 
     fn limits() -> (Self, Self) {
-        (Extended::largest().negated(), Extended::largest())
+        (LongDouble::largest().negated(), LongDouble::largest())
     }
 
     fn parse(text: &[u8]) -> Option<Self> {
-        Extended::parse(text)
+        LongDouble::parse(text)
     }
 
-    fn stored(text: &Text<'_>) -> Result<Self, CommandError> {
-        match text.whole().and_then(Extended::parse) {
+    fn stored(text: &StoredString<'_>) -> Result<Self, CommandError> {
+        match text.whole().and_then(LongDouble::parse) {
             Some(number) if number.is_infinite() => {
                 Err(CommandError::Of("ERR value cannot be Infinity"))
             }
@@ -244,7 +244,7 @@ impl Number for Extended {
         self.to_decimal().expect("the number is finite")
     }
 
-    fn add_to(self, reply: &mut Reply) {
+    fn add_to(self, reply: &mut ReplyWriter) {
         reply.number(&self.text());
     }
 }

@@ -4,12 +4,12 @@
 //! [`STRING_BYTES_MAX`] bytes.
 
 use super::STRING_BYTES_MAX;
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
 use crate::error::CommandError;
-use crate::layout::text::Text;
+use crate::layout::text::StoredString;
 use crate::number::parse_int;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::memory::make;
 
@@ -33,16 +33,16 @@ struct LcsOptions {
 }
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]` within one range.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (first, second) = (call.key(1), call.key(2));
     let not_strings = |_| CommandError::LcsNotStrings;
     let a = call.read_string(&first).map_err(not_strings)?;
     let b = call.read_string(&second).map_err(not_strings)?;
-    let length = |text: &Option<Text<'_>>| text.as_ref().map_or(0, Text::len);
+    let length = |text: &Option<StoredString<'_>>| text.as_ref().map_or(0, StoredString::len);
     parse_options(&call.args[3..])?;
     let cells = LengthTable::cells(length(&a), length(&b))?;
     call.txn.spend((cells / CELLS_PER_STEP) as u64);
-    let all = |text: Option<Text<'_>>| text.map_or(Vec::new(), |text| text.all(&*call.txn));
+    let all = |text: Option<StoredString<'_>>| text.map_or(Vec::new(), |text| text.all(&*call.txn));
     compare(call.protocol, call.args, &all(a), &all(b))
 }
 
@@ -59,7 +59,7 @@ pub fn lcs(protocol: Protocol, args: &[Bytes], a: &[u8], b: &[u8]) -> Bytes {
     reply.unwrap_or_else(|error| error.to_reply())
 }
 
-fn compare(protocol: Protocol, args: &[Bytes], a: &[u8], b: &[u8]) -> Outcome {
+fn compare(protocol: Protocol, args: &[Bytes], a: &[u8], b: &[u8]) -> CommandResult {
     let options = parse_options(args.get(3..).unwrap_or_default())?;
     let table = LengthTable::fill(a, b)?;
     if options.indexes {
@@ -126,7 +126,7 @@ fn reply_matches(
         }),
     });
     matches.retain(|m| m.length as i64 >= options.match_length_min);
-    let mut reply = Reply::new(protocol);
+    let mut reply = ReplyWriter::new(protocol);
     reply.map(2).bulk(b"matches").array(matches.len());
     for Match { a, b, length } in matches {
         reply.array(if options.with_match_length { 3 } else { 2 });

@@ -13,16 +13,16 @@ pub(crate) mod set_options;
 pub(crate) mod string_edit;
 mod string_type;
 
-use super::generic::expire::{self, Origin, Unit};
-use crate::call::{Call, Outcome};
+use super::generic::expire::{self, ExpiryUnit, TimeOrigin};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::layout::text::Text;
+use crate::events::EventClasses;
+use crate::layout::text::StoredString;
 use crate::layout::value::ValueKind;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
-use set_options::{Condition, Of, SetOptions};
-pub(super) use string_type::Strings;
+use set_options::{Condition, SetCommandKind, SetOptions};
+pub(super) use string_type::StringType;
 
 /// The longest string, in bytes, as Redis's default for `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;
@@ -45,12 +45,12 @@ pub(crate) fn check_answer(bytes: u64) -> Result<(), CommandError> {
 }
 
 /// `GET key`.
-pub(crate) fn get(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     get_record(call, &key)
 }
 
-fn get_record(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
+fn get_record(call: &mut CommandCall<'_, '_>, key: &Bytes) -> CommandResult {
     let Some(value) = call.read(key) else {
         return Ok(reply::nil(call.protocol));
     };
@@ -58,18 +58,18 @@ fn get_record(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
     if value.kind == ValueKind::String {
         return Ok(reply::bulk(value.payload()));
     }
-    let text = Text::new(key, value).ok_or(CommandError::WrongType)?;
+    let text = StoredString::new(key, value).ok_or(CommandError::WrongType)?;
     Ok(text.reply(call))
 }
 
 /// The reply of a write command that answers its key's string, and has found none.
-fn missed(call: &mut Call<'_, '_>) -> Bytes {
-    call.notify(Classes::MISS, "keymiss", 1);
+fn missed(call: &mut CommandCall<'_, '_>) -> Bytes {
+    call.notify(EventClasses::MISS, "keymiss", 1);
     reply::nil(call.protocol)
 }
 
 /// The string at a key that is about to be replaced.
-fn get_replaced(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
+fn get_replaced(call: &mut CommandCall<'_, '_>, key: &Bytes) -> CommandResult {
     let Some(text) = call.read_string(key)? else {
         return Ok(missed(call));
     };
@@ -78,12 +78,12 @@ fn get_replaced(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
 }
 
 /// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ digest | IFDNE digest] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
-pub(crate) fn set(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if call.args.len() == 3 {
         put_string(call, call.key(1), (1, 2), None)?;
         return Ok(reply::ok());
     }
-    let options = set_options::parse(Of::Set, &call.args[3..])?;
+    let options = set_options::parse(SetCommandKind::Set, &call.args[3..])?;
     let expires_at_ms = match options.expiry {
         Some(expiry) => Some(expire::expiry_ms(call, &expiry)?),
         None => None,
@@ -92,10 +92,10 @@ pub(crate) fn set(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 fn set_with_options(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     options: &SetOptions<'_>,
     expires_at_ms: Option<u64>,
-) -> Outcome {
+) -> CommandResult {
     let key = call.key(1);
     let mut answer = None;
     if options.get {
@@ -119,7 +119,7 @@ fn set_with_options(
 
 /// Sets `key`, which the argument at `key_at` names, to the argument behind that one. The options' condition holds.
 fn put_with_options(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     key: Bytes,
     key_at: usize,
     options: &SetOptions<'_>,
@@ -130,14 +130,14 @@ fn put_with_options(
     }
     put_string(call, key, (key_at, key_at + 1), expires_at_ms)?;
     if options.expiry.is_some() && expires_at_ms > Some(call.context.now_ms) {
-        call.notify(Classes::GENERIC, "expire", key_at);
+        call.notify(EventClasses::GENERIC, "expire", key_at);
     }
     Ok(())
 }
 
 /// Sets `key`, which the argument at `key_at` names, to the argument at `index`. If the expiry has already passed, this deletes the key.
 fn put_string(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     key: Bytes,
     (key_at, index): (usize, usize),
     expires_at_ms: Option<u64>,
@@ -155,12 +155,12 @@ fn put_string(
     if before.is_some() {
         call.notify_overwritten(&call.key(key_at), before);
     }
-    call.notify(Classes::STRING, "set", key_at);
+    call.notify(EventClasses::STRING, "set", key_at);
     Ok(())
 }
 
 /// `SETNX key value`.
-pub(crate) fn setnx(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn setnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     if call.read(&key).is_some() {
         return Ok(reply::int(0));
@@ -170,20 +170,20 @@ pub(crate) fn setnx(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `SETEX key seconds value`, `PSETEX key milliseconds value`.
-pub(crate) fn setex(call: &mut Call<'_, '_>, unit: Unit) -> Outcome {
+pub(crate) fn setex(call: &mut CommandCall<'_, '_>, unit: ExpiryUnit) -> CommandResult {
     let expiry = set_options::Expiry {
         unit,
-        origin: Origin::Now,
+        origin: TimeOrigin::Now,
         number: &call.args[2],
     };
     let expires_at_ms = expire::expiry_ms(call, &expiry)?;
     put_string(call, call.key(1), (1, 3), Some(expires_at_ms))?;
-    call.notify(Classes::GENERIC, "expire", 1);
+    call.notify(EventClasses::GENERIC, "expire", 1);
     Ok(reply::ok())
 }
 
 /// `GETSET key value`.
-pub(crate) fn getset(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn getset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let before = get_replaced(call, &key)?;
     put_string(call, key, (1, 2), None)?;
@@ -191,7 +191,7 @@ pub(crate) fn getset(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `GETDEL key`.
-pub(crate) fn getdel(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn getdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let Some(text) = call.read_string(&key)? else {
         return Ok(missed(call));
@@ -204,8 +204,8 @@ pub(crate) fn getdel(call: &mut Call<'_, '_>) -> Outcome {
 
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`. The options are checked before the key,
 /// the number of an expiry after it.
-pub(crate) fn getex(call: &mut Call<'_, '_>) -> Outcome {
-    let options = set_options::parse(Of::GetEx, &call.args[2..])?;
+pub(crate) fn getex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let options = set_options::parse(SetCommandKind::GetEx, &call.args[2..])?;
     let key = call.key(1);
     let Some(text) = call.read_string(&key)? else {
         return Ok(missed(call));
@@ -218,14 +218,14 @@ pub(crate) fn getex(call: &mut Call<'_, '_>) -> Outcome {
         expire::set_expiry(call, key, &value, at);
     } else if options.persist && value.expires_at_ms.is_some() {
         call.put(key, value.with_expiry(None));
-        call.notify(Classes::GENERIC, "persist", 1);
+        call.notify(EventClasses::GENERIC, "persist", 1);
     }
     Ok(answer)
 }
 
 /// `MGET key …`: nil for a key that does not exist or holds something else.
-pub(crate) fn mget(call: &mut Call<'_, '_>) -> Outcome {
-    let mut reply = Reply::new(call.protocol);
+pub(crate) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(call.args.len() - 1);
     let mut bytes = 0;
     for index in 1..call.args.len() {
@@ -243,7 +243,7 @@ pub(crate) fn mget(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `MSET key value …`: a key that is named twice gets its last value.
-pub(crate) fn mset(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     check_pairs(call)?;
     for index in (1..call.args.len()).step_by(2) {
         put_string(call, call.key(index), (index, index + 1), None)?;
@@ -252,7 +252,7 @@ pub(crate) fn mset(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `MSETNX key value …`: all or none.
-pub(crate) fn msetnx(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn msetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     check_pairs(call)?;
     for index in (1..call.args.len()).step_by(2) {
         let key = call.key(index);
@@ -264,7 +264,7 @@ pub(crate) fn msetnx(call: &mut Call<'_, '_>) -> Outcome {
     Ok(reply::int(1))
 }
 
-fn check_pairs(call: &Call<'_, '_>) -> Result<(), CommandError> {
+fn check_pairs(call: &CommandCall<'_, '_>) -> Result<(), CommandError> {
     if call.args.len().is_multiple_of(2) {
         return Err(CommandError::Arity(call.name.to_owned()));
     }

@@ -2,19 +2,19 @@
 //!
 //! Each key gets the events of a `SET` with the same options, in one range and across ranges.
 
-use super::set_options::{self, Condition, Of, SetOptions};
-use crate::call::{Call, Outcome};
+use super::set_options::{self, Condition, SetCommandKind, SetOptions};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::number::{integer, parse_int};
 use crate::reply;
-use crate::types::generic::expire::{self, Origin, Unit};
+use crate::types::generic::expire::{self, ExpiryUnit, TimeOrigin};
 use bytes::Bytes;
 
 /// Index of the first key.
 const PAIRS_AT: usize = 2;
 
 /// `MSETEX numkeys key value … [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: 1 if the keys were set.
-pub(crate) fn msetex(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn msetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (end, options) = parse(call.args)?;
     let new_expiry = options.expiry.map(|e| expire::expiry_ms(call, &e));
     let new_expiry = new_expiry.transpose()?;
@@ -34,19 +34,19 @@ pub(crate) fn msetex(call: &mut Call<'_, '_>) -> Outcome {
 
 /// An `MSETEX` as commands on one key each.
 #[derive(Debug)]
-pub struct ByKey {
+pub struct PerKeyMsetex {
     /// `NX` (false): none of the keys may exist. `XX` (true): all must exist.
     pub must_exist: Option<bool>,
     /// The options of the `SET` of each key.
     pub options: Vec<Bytes>,
 }
 
-impl ByKey {
+impl PerKeyMsetex {
     /// Fails if the options are wrong, or if an expiry that counts from `now_ms` lies too far ahead.
-    pub fn of(args: &[Bytes], now_ms: u64) -> Result<ByKey, CommandError> {
+    pub fn of(args: &[Bytes], now_ms: u64) -> Result<PerKeyMsetex, CommandError> {
         let (end, options) = parse(args)?;
-        if let Some(expiry) = options.expiry.filter(|e| e.origin == Origin::Now) {
-            let unit_ms = if expiry.unit == Unit::Seconds {
+        if let Some(expiry) = options.expiry.filter(|e| e.origin == TimeOrigin::Now) {
+            let unit_ms = if expiry.unit == ExpiryUnit::Seconds {
                 1000
             } else {
                 1
@@ -65,7 +65,7 @@ impl ByKey {
                 others.extend(words.next().cloned());
             }
         }
-        Ok(ByKey {
+        Ok(PerKeyMsetex {
             must_exist: must_exist(&options),
             options: others,
         })
@@ -79,7 +79,7 @@ fn parse(args: &[Bytes]) -> Result<(usize, SetOptions<'_>), CommandError> {
     let end = PAIRS_AT + 2 * count as usize;
     let options = args.get(end..);
     let options = options.ok_or(CommandError::Of("ERR wrong number of key-value pairs"))?;
-    Ok((end, set_options::parse(Of::SetMany, options)?))
+    Ok((end, set_options::parse(SetCommandKind::SetMany, options)?))
 }
 
 fn must_exist(options: &SetOptions<'_>) -> Option<bool> {

@@ -5,12 +5,12 @@
 
 use super::compare::Comparison;
 use crate::error::CommandError;
-use crate::types::generic::expire::{Origin, Unit};
+use crate::types::generic::expire::{ExpiryUnit, TimeOrigin};
 use bytes::Bytes;
 
 /// The command whose options are parsed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Of {
+pub(crate) enum SetCommandKind {
     Set,
     SetMany,
     GetEx,
@@ -30,8 +30,8 @@ pub(crate) enum Condition {
 /// `EX`, `PX`, `EXAT` or `PXAT`, with its number as typed. The number is checked after all options are known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Expiry<'a> {
-    pub unit: Unit,
-    pub origin: Origin,
+    pub unit: ExpiryUnit,
+    pub origin: TimeOrigin,
     pub number: &'a Bytes,
 }
 
@@ -50,18 +50,18 @@ pub(crate) struct SetOptions<'a> {
 }
 
 /// The unit and origin of `EX`, `PX`, `EXAT` or `PXAT`, whose name is in lower case.
-pub(crate) fn expiry_option(name: &[u8]) -> Option<(Unit, Origin)> {
+pub(crate) fn expiry_option(name: &[u8]) -> Option<(ExpiryUnit, TimeOrigin)> {
     match name {
-        b"ex" => Some((Unit::Seconds, Origin::Now)),
-        b"px" => Some((Unit::Milliseconds, Origin::Now)),
-        b"exat" => Some((Unit::Seconds, Origin::Epoch)),
-        b"pxat" => Some((Unit::Milliseconds, Origin::Epoch)),
+        b"ex" => Some((ExpiryUnit::Seconds, TimeOrigin::Now)),
+        b"px" => Some((ExpiryUnit::Milliseconds, TimeOrigin::Now)),
+        b"exat" => Some((ExpiryUnit::Seconds, TimeOrigin::Epoch)),
+        b"pxat" => Some((ExpiryUnit::Milliseconds, TimeOrigin::Epoch)),
         _ => None,
     }
 }
 
 /// Parses what follows the key and value of `SET`, the last value of `MSETEX`, or the key of `GETEX`.
-pub(crate) fn parse(of: Of, args: &[Bytes]) -> Result<SetOptions<'_>, CommandError> {
+pub(crate) fn parse(of: SetCommandKind, args: &[Bytes]) -> Result<SetOptions<'_>, CommandError> {
     let mut options = SetOptions::default();
     let mut rest = args.iter();
     while let Some(option) = rest.next() {
@@ -70,14 +70,22 @@ pub(crate) fn parse(of: Of, args: &[Bytes]) -> Result<SetOptions<'_>, CommandErr
         name.copy_from_slice(option);
         name.make_ascii_lowercase();
         match (of, &*name) {
-            (Of::Set | Of::SetMany, b"nx") => options.set_condition(Condition::Absent)?,
-            (Of::Set | Of::SetMany, b"xx") => options.set_condition(Condition::Present)?,
-            (Of::Set, b"get") => options.get = true,
-            (Of::Set | Of::SetMany, b"keepttl") if options.expiry.is_none() => {
+            (SetCommandKind::Set | SetCommandKind::SetMany, b"nx") => {
+                options.set_condition(Condition::Absent)?
+            }
+            (SetCommandKind::Set | SetCommandKind::SetMany, b"xx") => {
+                options.set_condition(Condition::Present)?
+            }
+            (SetCommandKind::Set, b"get") => options.get = true,
+            (SetCommandKind::Set | SetCommandKind::SetMany, b"keepttl")
+                if options.expiry.is_none() =>
+            {
                 options.keep_expiry = true
             }
-            (Of::GetEx, b"persist") if options.expiry.is_none() => options.persist = true,
-            (Of::Set, [b'i', b'f', ..]) => {
+            (SetCommandKind::GetEx, b"persist") if options.expiry.is_none() => {
+                options.persist = true
+            }
+            (SetCommandKind::Set, [b'i', b'f', ..]) => {
                 let comparison = Comparison::parse(option).ok_or(CommandError::Syntax)?;
                 options.set_condition(Condition::Compared(comparison))?;
                 options.compared_with = rest.next().ok_or(CommandError::Syntax)?;
@@ -102,8 +110,8 @@ impl<'a> SetOptions<'a> {
 
     fn set_expiry(
         &mut self,
-        unit: Unit,
-        origin: Origin,
+        unit: ExpiryUnit,
+        origin: TimeOrigin,
         number: Option<&'a Bytes>,
     ) -> Result<(), CommandError> {
         let number = number.ok_or(CommandError::Syntax)?;
@@ -124,7 +132,7 @@ impl<'a> SetOptions<'a> {
 mod tests {
     use super::*;
 
-    fn fits(of: Of, line: &str) -> bool {
+    fn fits(of: SetCommandKind, line: &str) -> bool {
         let args: Vec<Bytes> = line
             .split_whitespace()
             .map(|arg| arg.to_owned().into())
@@ -158,7 +166,7 @@ mod tests {
             ("ex nx", true),
             ("nosuchoption", false),
         ] {
-            assert_eq!(fits(Of::Set, line), expected, "SET k v {line}");
+            assert_eq!(fits(SetCommandKind::Set, line), expected, "SET k v {line}");
         }
         for (line, expected) in [
             ("", true),
@@ -170,7 +178,11 @@ mod tests {
             ("get", false),
             ("keepttl", false),
         ] {
-            assert_eq!(fits(Of::GetEx, line), expected, "GETEX k {line}");
+            assert_eq!(
+                fits(SetCommandKind::GetEx, line),
+                expected,
+                "GETEX k {line}"
+            );
         }
     }
 }

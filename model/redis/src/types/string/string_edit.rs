@@ -3,44 +3,44 @@
 //! Edits keep the key's expiry.
 
 use super::{check_answer, STRING_BYTES_MAX};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::events::Classes;
-use crate::layout::text::{Edit, Text};
+use crate::events::EventClasses;
+use crate::layout::text::{StoredString, StringEdit};
 use crate::number::parse_int;
 use crate::reply;
 use bytes::Bytes;
 
 /// `APPEND key value`: the new length.
-pub(crate) fn append(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn append(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let addition = &call.args[2];
     let Some(text) = call.read_string(&key)? else {
         call.put_string(key, None, addition)?;
-        call.notify(Classes::STRING, "append", 1);
+        call.notify(EventClasses::STRING, "append", 1);
         return Ok(reply::int(addition.len() as i64));
     };
     let length = add(call, &key, text, addition)?;
-    call.notify(Classes::STRING, "append", 1);
+    call.notify(EventClasses::STRING, "append", 1);
     Ok(reply::int(length as i64))
 }
 
 /// Adds to the end of the string `text` at `key`. Returns the new length.
 pub(super) fn add(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     key: &Bytes,
-    text: Text<'_>,
+    text: StoredString<'_>,
     addition: &[u8],
 ) -> Result<u64, CommandError> {
     let before = text.len();
     let length = checked_length(before, addition.len() as u64)?;
-    let mut edit = Edit::new(key, Some(text), length);
+    let mut edit = StringEdit::new(key, Some(text), length);
     edit.write(&*call.txn, before, addition);
     edit.save(call).map(|()| length)
 }
 
 /// `STRLEN key`: 0 if there is no such key.
-pub(crate) fn strlen(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let text = call.read_string(&key)?;
     Ok(reply::int(text.map_or(0, |text| text.len() as i64)))
@@ -48,7 +48,7 @@ pub(crate) fn strlen(call: &mut Call<'_, '_>) -> Outcome {
 
 /// `GETRANGE key start end`, `SUBSTR key start end`: both ends inclusive, negative ones
 /// counted from the end of the string.
-pub(crate) fn getrange(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn getrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let start = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
     let end = parse_int(&call.args[3]).ok_or(CommandError::NotInteger)?;
     let key = call.key(1);
@@ -80,7 +80,7 @@ fn part(length: u64, start: i64, end: i64) -> (u64, u64) {
 
 /// `SETRANGE key offset value`: the new length. Bytes between the old end and the offset become
 /// zeros; an empty value changes nothing.
-pub(crate) fn setrange(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn setrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let offset = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
     let offset = u64::try_from(offset).map_err(|_| CommandError::OffsetOutOfRange)?;
     let patch = &call.args[3];
@@ -90,11 +90,11 @@ pub(crate) fn setrange(call: &mut Call<'_, '_>) -> Outcome {
         return Ok(reply::int(text.map_or(0, |text| text.len() as i64)));
     }
     let end = checked_length(offset, patch.len() as u64)?;
-    let mut edit = Edit::new(&key, text, end);
+    let mut edit = StringEdit::new(&key, text, end);
     let length = edit.len();
     edit.write(&*call.txn, offset, patch);
     edit.save(call)?;
-    call.notify(Classes::STRING, "setrange", 1);
+    call.notify(EventClasses::STRING, "setrange", 1);
     Ok(reply::int(length as i64))
 }
 

@@ -1,16 +1,18 @@
 //! Strings as a [`DataType`]. The element records of a large string are its [chunks](crate::layout::text).
 
 use super::string_edit;
-use crate::call::Call;
+use crate::call::CommandCall;
 use crate::continue_if;
 use crate::error::CommandError::WrongType;
 use crate::layout::keys;
-use crate::layout::text::{self, Large, Text, CHUNK_BYTES, SUB_KEY_BYTES};
-use crate::layout::value::{Value, ValueKind, RAW, TEXT};
+use crate::layout::text::{self, LargeStringMeta, StoredString, CHUNK_BYTES, SUB_KEY_BYTES};
+use crate::layout::value::{ValueKind, ValueRecord, RAW, TEXT};
 use crate::number::parse_int;
 use crate::rdb::kind;
-use crate::rdb::{Content, Writer};
-use crate::types::data_type::{Checked, DataType, Judged, Owner, BAD_CONTENT};
+use crate::rdb::{ValueContent, Writer};
+use crate::types::data_type::{
+    DataType, ElementOwnership, GarbageVerdict, TypeResult, BAD_CONTENT,
+};
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 use std::ops::ControlFlow;
@@ -18,10 +20,10 @@ use std::ops::ControlFlow;
 /// Redis stores longer strings apart from their header (`OBJ_ENCODING_EMBSTR_SIZE_LIMIT`).
 const EMBEDDED_BYTES_MAX: usize = 44;
 
-pub(crate) struct Strings;
+pub(crate) struct StringType;
 
-impl DataType for Strings {
-    fn encoding(&self, value: &Value<Bytes>) -> Option<&'static str> {
+impl DataType for StringType {
+    fn encoding(&self, value: &ValueRecord<Bytes>) -> Option<&'static str> {
         let payload = value.payload();
         Some(
             if value.kind == ValueKind::LargeString || value.flags & RAW != 0 {
@@ -36,18 +38,18 @@ impl DataType for Strings {
         )
     }
 
-    fn size(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, samples: u64) -> u64 {
-        Text::new(key, value.clone()).map_or(0, |text| chunks(view, key, &text, samples))
+    fn size(&self, view: &dyn View, key: &Bytes, value: &ValueRecord<Bytes>, samples: u64) -> u64 {
+        StoredString::new(key, value.clone()).map_or(0, |text| chunks(view, key, &text, samples))
     }
 
     fn dump(
         &self,
         view: &dyn View,
         key: &Bytes,
-        value: &Value<Bytes>,
+        value: &ValueRecord<Bytes>,
         out: &mut Writer,
-    ) -> Checked {
-        let text = Text::new(key, value.clone()).ok_or(WrongType)?;
+    ) -> TypeResult {
+        let text = StoredString::new(key, value.clone()).ok_or(WrongType)?;
         out.begin(kind::STRING);
         if let Some(whole) = text.whole() {
             out.text(whole);
@@ -71,39 +73,44 @@ impl DataType for Strings {
 
     fn restore(
         &self,
-        call: &mut Call<'_, '_>,
+        call: &mut CommandCall<'_, '_>,
         key: &Bytes,
         expires_at_ms: Option<u64>,
-        content: Content,
-    ) -> Checked {
-        let Content::String(text) = content else {
+        content: ValueContent,
+    ) -> TypeResult {
+        let ValueContent::String(text) = content else {
             return Err(BAD_CONTENT);
         };
         call.put_string(key.clone(), expires_at_ms, &text)
     }
 
-    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, chunk: Content) -> Checked {
-        let (Some(text), Content::String(addition)) = (call.read_string(key)?, chunk) else {
+    fn extend(
+        &self,
+        call: &mut CommandCall<'_, '_>,
+        key: &Bytes,
+        chunk: ValueContent,
+    ) -> TypeResult {
+        let (Some(text), ValueContent::String(addition)) = (call.read_string(key)?, chunk) else {
             return Err(BAD_CONTENT);
         };
         string_edit::add(call, key, text, &addition).map(drop)
     }
 
-    fn version(&self, _: &Bytes, value: &Value<Bytes>) -> Option<u64> {
-        Large::parse(value).map(|large| large.version)
+    fn version(&self, _: &Bytes, value: &ValueRecord<Bytes>) -> Option<u64> {
+        LargeStringMeta::parse(value).map(|large| large.version)
     }
 
     fn element_records(
         &self,
         view: &dyn View,
         key: &Bytes,
-        value: &Value<Bytes>,
+        value: &ValueRecord<Bytes>,
         visit: Visitor<'_>,
-    ) -> Checked {
+    ) -> TypeResult {
         if value.kind == ValueKind::String {
             return Ok(());
         }
-        let Large { version, .. } = Large::parse(value).ok_or(WrongType)?;
+        let LargeStringMeta { version, .. } = LargeStringMeta::parse(value).ok_or(WrongType)?;
         let (start, end) = (
             keys::version_prefix(key, version),
             keys::version_prefix(key, version + 1),
@@ -116,49 +123,49 @@ impl DataType for Strings {
 
     fn put_with_version(
         &self,
-        call: &mut Call<'_, '_>,
+        call: &mut CommandCall<'_, '_>,
         key: &Bytes,
-        value: &Value<Bytes>,
+        value: &ValueRecord<Bytes>,
         version: u64,
-    ) -> Checked {
-        let large = Large::parse(value).ok_or(WrongType)?;
+    ) -> TypeResult {
+        let large = LargeStringMeta::parse(value).ok_or(WrongType)?;
         text::put_chunks(
             call,
             key.clone(),
             value.expires_at_ms,
-            Large { version, ..large },
+            LargeStringMeta { version, ..large },
         )
     }
 
     fn copy(
         &self,
-        call: &mut Call<'_, '_>,
+        call: &mut CommandCall<'_, '_>,
         key: &Bytes,
-        value: &Value<Bytes>,
+        value: &ValueRecord<Bytes>,
         to: &Bytes,
-    ) -> Checked {
-        let text = Text::new(key, value.clone()).ok_or(WrongType)?;
+    ) -> TypeResult {
+        let text = StoredString::new(key, value.clone()).ok_or(WrongType)?;
         text.copy_to(call, to.clone())
     }
 
-    fn live_records(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
+    fn live_records(&self, key: &[u8], value: &ValueRecord<&[u8]>) -> ElementOwnership {
         if value.kind == ValueKind::String {
-            return Owner::None;
+            return ElementOwnership::None;
         }
-        let Some(Large { version, .. }) = Large::parse(value) else {
-            return Owner::Unknown(Bytes::copy_from_slice(key));
+        let Some(LargeStringMeta { version, .. }) = LargeStringMeta::parse(value) else {
+            return ElementOwnership::Unknown(Bytes::copy_from_slice(key));
         };
         // All chunks of this version are live, and need not be read.
         let end = Bytes::from(keys::version_prefix(key, version + 1));
-        Owner::ElementRecords {
+        ElementOwnership::ElementRecords {
             prefix: keys::version_prefix(key, version),
-            judge: Box::new(move |_| Judged::LivesUntil(end.clone())),
+            judge: Box::new(move |_| GarbageVerdict::LivesUntil(end.clone())),
         }
     }
 }
 
 /// Bytes of the records of a string's chunks.
-fn chunks(view: &dyn View, key: &[u8], text: &Text<'_>, samples: u64) -> u64 {
+fn chunks(view: &dyn View, key: &[u8], text: &StoredString<'_>, samples: u64) -> u64 {
     if text.whole().is_some() {
         return 0;
     }

@@ -15,18 +15,18 @@ pub(crate) mod zset_pop;
 pub(crate) mod zset_range;
 
 use super::collection_type::CollectionType;
-use super::data_type::{Checked, BAD_CONTENT};
-use crate::call::{Call, Outcome};
+use super::data_type::{TypeResult, BAD_CONTENT};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, SCORES};
-use crate::layout::meta::{Encoding, Meta};
+use crate::layout::meta::{CollectionMeta, Encoding};
 use crate::layout::rank;
 use crate::layout::value::ValueKind;
-use crate::rdb::{kind, Content, Writer};
-use crate::reply::{self, Reply};
+use crate::rdb::{kind, ValueContent, Writer};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
@@ -54,7 +54,7 @@ fn score_key(set: &Collection, place: &[u8]) -> Vec<u8> {
 
 /// Gives a member a score. `old` is its old score, `None` if the member is new.
 pub(crate) fn put(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     set: &mut Collection,
     member: &[u8],
     old: Option<f64>,
@@ -77,7 +77,12 @@ pub(crate) fn put(
 }
 
 /// Writes the records of a member that is new in a spread sorted set.
-pub(crate) fn insert(call: &mut Call<'_, '_>, set: &mut Collection, member: &[u8], score: f64) {
+pub(crate) fn insert(
+    call: &mut CommandCall<'_, '_>,
+    set: &mut Collection,
+    member: &[u8],
+    score: f64,
+) {
     let place = rank::place(score, member);
     rank::insert(set, call.txn, &place, member);
     set.meta.size += 1;
@@ -96,7 +101,12 @@ pub(crate) fn is_large<'m>(count: usize, members: impl IntoIterator<Item = &'m [
 }
 
 /// Removes a member that has this score.
-pub(crate) fn remove(call: &mut Call<'_, '_>, set: &mut Collection, member: &[u8], score: f64) {
+pub(crate) fn remove(
+    call: &mut CommandCall<'_, '_>,
+    set: &mut Collection,
+    member: &[u8],
+    score: f64,
+) {
     if set.packed().is_some() {
         set.remove_member(call, member);
         return;
@@ -105,7 +115,7 @@ pub(crate) fn remove(call: &mut Call<'_, '_>, set: &mut Collection, member: &[u8
     remove_place(call, set, member, score);
 }
 
-fn remove_place(call: &mut Call<'_, '_>, set: &mut Collection, member: &[u8], score: f64) {
+fn remove_place(call: &mut CommandCall<'_, '_>, set: &mut Collection, member: &[u8], score: f64) {
     let place = rank::place(score, member);
     call.txn.delete(score_key(set, &place));
     rank::remove(set, call.txn, &place, member);
@@ -152,7 +162,7 @@ pub(crate) fn visit(
 /// A place after all others.
 pub(crate) const EVERYTHING: &[u8] = &[0xFF; 8];
 
-pub(crate) fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
+pub(crate) fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
     call.open(&key, ValueKind::SortedSet)
 }
@@ -209,7 +219,7 @@ impl AddOptions {
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …`.
-pub(crate) fn zadd(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (options, count) = AddOptions::parse(&call.args[2..]);
     let elements = &call.args[2 + count..];
     if elements.is_empty() || !elements.len().is_multiple_of(2) {
@@ -219,7 +229,7 @@ pub(crate) fn zadd(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `ZINCRBY key increment member`.
-pub(crate) fn zincrby(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zincrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let options = AddOptions {
         increment: true,
         ..AddOptions::default()
@@ -228,7 +238,11 @@ pub(crate) fn zincrby(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// Adds members, each after its score, as they were typed.
-fn add_texts(call: &mut Call<'_, '_>, options: AddOptions, elements: &[Bytes]) -> Outcome {
+fn add_texts(
+    call: &mut CommandCall<'_, '_>,
+    options: AddOptions,
+    elements: &[Bytes],
+) -> CommandResult {
     options.check(elements.len() / 2)?;
     let scored = elements.chunks_exact(2).map(|element| {
         let score = float::parse(&element[0]).ok_or(CommandError::NotFloat)?;
@@ -240,10 +254,10 @@ fn add_texts(call: &mut Call<'_, '_>, options: AddOptions, elements: &[Bytes]) -
 
 /// Adds members with their scores.
 pub(crate) fn add(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     options: AddOptions,
     scored: &[(f64, &Bytes)],
-) -> Outcome {
+) -> CommandResult {
     let key = call.key(1);
     let mut set = call.open_or_create(&key, ValueKind::SortedSet)?;
     let (mut added, mut updated) = (0, 0);
@@ -285,7 +299,7 @@ pub(crate) fn add(
 }
 
 /// `ZREM key member …`: returns how many members existed.
-pub(crate) fn zrem(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(mut set) = open(call)? else {
         return Ok(reply::int(0));
     };
@@ -303,12 +317,12 @@ pub(crate) fn zrem(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `ZCARD key`.
-pub(crate) fn zcard(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zcard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(open(call)?.map_or(0, |set| set.len() as i64)))
 }
 
 /// `ZSCORE key member`.
-pub(crate) fn zscore(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let set = open(call)?;
     Ok(
         match set.and_then(|set| score(&set, &*call.txn, &call.args[2])) {
@@ -319,9 +333,9 @@ pub(crate) fn zscore(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `ZMSCORE key member …`.
-pub(crate) fn zmscore(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zmscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let set = open(call)?;
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(call.args.len() - 2);
     for member in &call.args[2..] {
         let set = set.as_ref();
@@ -334,16 +348,16 @@ pub(crate) fn zmscore(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `ZRANK key member [WITHSCORE]`.
-pub(crate) fn zrank(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zrank(call: &mut CommandCall<'_, '_>) -> CommandResult {
     rank(call, false)
 }
 
 /// `ZREVRANK key member [WITHSCORE]`: counted from the highest score.
-pub(crate) fn zrevrank(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zrevrank(call: &mut CommandCall<'_, '_>) -> CommandResult {
     rank(call, true)
 }
 
-fn rank(call: &mut Call<'_, '_>, reverse: bool) -> Outcome {
+fn rank(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandResult {
     let with_score = match &call.args[3..] {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"withscore") => true,
@@ -364,20 +378,20 @@ fn rank(call: &mut Call<'_, '_>, reverse: bool) -> Outcome {
         (None, true) => reply::nil_array(call.protocol),
         (Some((rank, _)), false) => reply::int(rank),
         (Some((rank, score)), true) => {
-            let mut reply = Reply::new(call.protocol);
+            let mut reply = ReplyWriter::new(call.protocol);
             reply.array(2).int(rank).double(score);
             reply.finish()
         }
     })
 }
 
-pub(super) struct SortedSets;
+pub(super) struct SortedSetType;
 
-impl CollectionType for SortedSets {
+impl CollectionType for SortedSetType {
     /// A member has a record by name and one by score.
     const RECORDS_PER_ELEMENT: u64 = 2;
 
-    fn encoding(meta: &Meta) -> &'static str {
+    fn encoding(meta: &CollectionMeta) -> &'static str {
         match meta.encoding {
             Encoding::Small => "listpack",
             _ => "skiplist",
@@ -398,8 +412,12 @@ impl CollectionType for SortedSets {
         );
     }
 
-    fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {
-        let Content::SortedSet(members) = content else {
+    fn fill(
+        call: &mut CommandCall<'_, '_>,
+        to: &mut Collection,
+        content: ValueContent,
+    ) -> TypeResult {
+        let ValueContent::SortedSet(members) = content else {
             return Err(BAD_CONTENT);
         };
         for (member, given) in &members {
@@ -435,7 +453,7 @@ mod tests {
             cluster: ClusterVersion::CURRENT,
             cache: None,
         };
-        let mut call = Call {
+        let mut call = CommandCall {
             context: &context,
             protocol: Protocol::Resp2,
             db: Database::new(0),

@@ -23,13 +23,13 @@ mod rdb_format;
 mod tests;
 
 use super::id::ID_BYTES;
-use super::{Id, Stream};
-use crate::call::{Call, Outcome};
+use super::{RedisStream, StreamId};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::keys;
 use crate::number::integer;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 pub(super) use rdb_format::SavedProducers;
@@ -50,7 +50,7 @@ const SIZES: RangeInclusive<u64> = 1..=10_000;
 
 /// A stream's settings and counters for idempotent ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Idempotence {
+pub(crate) struct IdempotenceState {
     /// For how long an id is remembered.
     duration_s: u64,
     /// The most ids of one producer.
@@ -61,10 +61,10 @@ pub(crate) struct Idempotence {
     duplicates: u64,
 }
 
-impl Default for Idempotence {
+impl Default for IdempotenceState {
     /// The defaults of Redis.
     fn default() -> Self {
-        Idempotence {
+        IdempotenceState {
             duration_s: 100,
             size_max: 100,
             added: 0,
@@ -73,12 +73,12 @@ impl Default for Idempotence {
     }
 }
 
-impl Idempotence {
+impl IdempotenceState {
     /// Reads the end of a stream's metadata record.
-    pub(super) fn parse(bytes: &[u8]) -> Option<Idempotence> {
+    pub(super) fn parse(bytes: &[u8]) -> Option<IdempotenceState> {
         match bytes.as_chunks::<8>() {
-            ([], []) => Some(Idempotence::default()),
-            ([duration_s, size_max, added, duplicates], []) => Some(Idempotence {
+            ([], []) => Some(IdempotenceState::default()),
+            ([duration_s, size_max, added, duplicates], []) => Some(IdempotenceState {
                 duration_s: u64::from_be_bytes(*duration_s),
                 size_max: u64::from_be_bytes(*size_max),
                 added: u64::from_be_bytes(*added),
@@ -97,24 +97,24 @@ impl Idempotence {
 
     /// Whether the stream has ever had idempotent ids, or has other settings than the defaults.
     pub(super) fn is_used(self) -> bool {
-        self != Idempotence::default()
+        self != IdempotenceState::default()
     }
 
     /// Whether the idempotent id of this entry has expired.
-    fn has_expired(self, entry: Id, now_ms: u64) -> bool {
+    fn has_expired(self, entry: StreamId, now_ms: u64) -> bool {
         entry.ms.saturating_add(self.duration_s * 1000) <= now_ms
     }
 }
 
 /// The arguments of `IDMP` or `IDMPAUTO`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Idempotent<'a> {
+pub(super) struct IdempotentId<'a> {
     pub producer: &'a Bytes,
     /// `None` if it is computed from the entry.
     pub id: Option<&'a Bytes>,
 }
 
-impl Idempotent<'_> {
+impl IdempotentId<'_> {
     /// The idempotent id of an entry with these fields and values.
     pub fn id_for(self, fields: &[Bytes]) -> Bytes {
         self.id.cloned().unwrap_or_else(|| content_id(fields))
@@ -149,7 +149,7 @@ pub(super) struct Producer {
 
 impl Producer {
     /// A producer without its expired ids. It need not exist.
-    pub fn open(call: &mut Call<'_, '_>, stream: &Stream, name: &Bytes) -> Producer {
+    pub fn open(call: &mut CommandCall<'_, '_>, stream: &RedisStream, name: &Bytes) -> Producer {
         let record = call.txn.get(&name_key(stream, name));
         if record.is_none() {
             expire_others(call, stream);
@@ -168,12 +168,18 @@ impl Producer {
     }
 
     /// The entry that an idempotent id has made.
-    pub fn entry_of(&self, view: &dyn View, stream: &Stream, id: &[u8]) -> Option<Id> {
-        Id::at_end(&view.get(&self.key(stream, KNOWN, id))?)
+    pub fn entry_of(&self, view: &dyn View, stream: &RedisStream, id: &[u8]) -> Option<StreamId> {
+        StreamId::at_end(&view.get(&self.key(stream, KNOWN, id))?)
     }
 
     /// Remembers a new idempotent id. The caller saves the stream.
-    pub fn add(&mut self, call: &mut Call<'_, '_>, stream: &mut Stream, id: &[u8], entry: Id) {
+    pub fn add(
+        &mut self,
+        call: &mut CommandCall<'_, '_>,
+        stream: &mut RedisStream,
+        id: &[u8],
+        entry: StreamId,
+    ) {
         let entry = entry.to_bytes();
         let place = self.key(stream, QUEUES, &self.numbers.end.to_be_bytes());
         call.txn.put(place, [&entry[..], id].concat());
@@ -186,11 +192,11 @@ impl Producer {
     }
 
     /// Counts an `XADD` that has repeated an id. The caller saves the stream.
-    pub fn count_duplicate(stream: &mut Stream) {
+    pub fn count_duplicate(stream: &mut RedisStream) {
         stream.idempotence.duplicates = stream.idempotence.duplicates.saturating_add(1);
     }
 
-    pub fn save(&self, call: &mut Call<'_, '_>, stream: &Stream) {
+    pub fn save(&self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) {
         let key = name_key(stream, &self.name);
         if self.numbers.is_empty() {
             call.txn.delete(key);
@@ -204,20 +210,20 @@ impl Producer {
         self.numbers.end - self.numbers.start
     }
 
-    fn key(&self, stream: &Stream, space: u8, tail: &[u8]) -> Vec<u8> {
+    fn key(&self, stream: &RedisStream, space: u8, tail: &[u8]) -> Vec<u8> {
         let length = (self.name.len() as u32).to_be_bytes();
         stream.sub_key(keys::PRODUCERS, &[&[space], &length, &self.name, tail])
     }
 
     /// The idempotent id at a place of the queue, and its entry.
-    fn at(&self, view: &dyn View, stream: &Stream, number: u64) -> Option<(Bytes, Id)> {
+    fn at(&self, view: &dyn View, stream: &RedisStream, number: u64) -> Option<(Bytes, StreamId)> {
         let record = view.get(&self.key(stream, QUEUES, &number.to_be_bytes()))?;
-        let entry = Id::of_bytes(*record.first_chunk()?);
+        let entry = StreamId::of_bytes(*record.first_chunk()?);
         Some((record.slice(ID_BYTES..), entry))
     }
 
     /// The places from the first id on that has not expired.
-    fn live(&self, view: &dyn View, stream: &Stream, now_ms: u64) -> Range<u64> {
+    fn live(&self, view: &dyn View, stream: &RedisStream, now_ms: u64) -> Range<u64> {
         let is_live = |number: &u64| {
             let found = self.at(view, stream, *number);
             found.is_some_and(|(_, entry)| !stream.idempotence.has_expired(entry, now_ms))
@@ -227,14 +233,19 @@ impl Producer {
     }
 
     /// Removes the ids that have expired; returns whether there were any.
-    fn expire(&mut self, call: &mut Call<'_, '_>, stream: &Stream, now_ms: u64) -> bool {
+    fn expire(
+        &mut self,
+        call: &mut CommandCall<'_, '_>,
+        stream: &RedisStream,
+        now_ms: u64,
+    ) -> bool {
         let first = self.live(&*call.txn, stream, now_ms).start;
         let has_expired = first > self.numbers.start;
         self.remove_before(call, stream, first);
         has_expired
     }
 
-    fn remove_before(&mut self, call: &mut Call<'_, '_>, stream: &Stream, first: u64) {
+    fn remove_before(&mut self, call: &mut CommandCall<'_, '_>, stream: &RedisStream, first: u64) {
         for number in self.numbers.start..first {
             if let Some((id, _)) = self.at(&*call.txn, stream, number) {
                 call.txn.delete(self.key(stream, KNOWN, &id));
@@ -246,13 +257,13 @@ impl Producer {
     }
 }
 
-fn name_key(stream: &Stream, name: &[u8]) -> Vec<u8> {
+fn name_key(stream: &RedisStream, name: &[u8]) -> Vec<u8> {
     let hash = keys::member_hash(name).to_be_bytes();
     stream.sub_key(keys::PRODUCERS, &[&[NAMES], &hash[8 - HASH_BYTES..], name])
 }
 
 /// Removes the expired ids of a few producers, from a random place on.
-fn expire_others(call: &mut Call<'_, '_>, stream: &Stream) {
+fn expire_others(call: &mut CommandCall<'_, '_>, stream: &RedisStream) {
     let place = keys::mix(call.context.seed).to_be_bytes();
     let mut others = stream.producers(&*call.txn, &place[..HASH_BYTES], OTHERS_CHECKED);
     if others.is_empty() {
@@ -265,7 +276,7 @@ fn expire_others(call: &mut Call<'_, '_>, stream: &Stream) {
     }
 }
 
-impl Stream {
+impl RedisStream {
     /// At most so many producers, from a hash on.
     fn producers(&self, view: &dyn View, from: &[u8], most: usize) -> Vec<Producer> {
         let mut found = Vec::new();
@@ -292,7 +303,7 @@ impl Stream {
     }
 
     /// Writes the six fields of `XINFO STREAM` about idempotent ids.
-    pub(super) fn describe_producers(&self, reply: &mut Reply, view: &dyn View, now_ms: u64) {
+    pub(super) fn describe_producers(&self, reply: &mut ReplyWriter, view: &dyn View, now_ms: u64) {
         let (mut producers, mut ids) = (0, 0);
         for producer in self.all_producers(view) {
             let live = producer.live(view, self, now_ms);
@@ -313,7 +324,7 @@ impl Stream {
 }
 
 /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`. If a setting changes, the stream forgets all idempotent ids.
-pub(crate) fn xcfgset(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xcfgset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let mut stream = call.stream(&key)?.ok_or(CommandError::NoSuchKey)?;
     let (mut duration_s, mut size_max) = (None, None);
@@ -345,7 +356,7 @@ pub(crate) fn xcfgset(call: &mut Call<'_, '_>) -> Outcome {
         return Err(CommandError::Of(error));
     }
     let before = stream.idempotence;
-    let after = Idempotence {
+    let after = IdempotenceState {
         duration_s: duration_s.unwrap_or(before.duration_s),
         size_max: size_max.unwrap_or(before.size_max),
         ..before
@@ -362,9 +373,9 @@ pub(crate) fn xcfgset(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `XIDMPRECORD key producer idempotent-id id`: remembers an idempotent id for an entry that exists.
-pub(crate) fn xidmprecord(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn xidmprecord(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (name, id) = (&call.args[2], &call.args[3]);
-    let entry = Id::parse(&call.args[4], 0)?;
+    let entry = StreamId::parse(&call.args[4], 0)?;
     if name.is_empty() {
         return Err(CommandError::Of("ERR producer ID must be non-empty"));
     }

@@ -1,10 +1,10 @@
 //! A stream's producers in Redis's format, for `DUMP` and `RESTORE`. The format is in [`dump`](crate::types::stream::dump).
 
-use super::{Idempotence, Producer, DURATIONS_S, SIZES};
-use crate::call::Call;
+use super::{IdempotenceState, Producer, DURATIONS_S, SIZES};
+use crate::call::CommandCall;
 use crate::error::CommandError;
 use crate::rdb::{Reader, Writer, BAD};
-use crate::types::stream::{Id, Stream};
+use crate::types::stream::{RedisStream, StreamId};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,14 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// All that a stream knows about idempotent ids.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(crate) struct SavedProducers {
-    idempotence: Idempotence,
+    idempotence: IdempotenceState,
     /// The queue of each producer, which is not empty: idempotent ids, and their entries.
-    queues: BTreeMap<Bytes, Vec<(Bytes, Id)>>,
+    queues: BTreeMap<Bytes, Vec<(Bytes, StreamId)>>,
 }
 
 impl SavedProducers {
     /// Those of a stored stream, without the ids that have expired.
-    pub fn of(stream: &Stream, view: &dyn View, now_ms: u64) -> SavedProducers {
+    pub fn of(stream: &RedisStream, view: &dyn View, now_ms: u64) -> SavedProducers {
         let queue = |producer: Producer| {
             let live = producer.live(view, stream, now_ms);
             let ids: Vec<_> = live.filter_map(|n| producer.at(view, stream, n)).collect();
@@ -61,7 +61,7 @@ impl SavedProducers {
                 return Err(BAD);
             }
         }
-        let idempotence = Idempotence {
+        let idempotence = IdempotenceState {
             duration_s,
             size_max,
             added: reader.number()?.max(count),
@@ -74,10 +74,11 @@ impl SavedProducers {
     }
 
     /// Gives them to a new stream, without the ids that have expired. The caller saves the stream.
-    pub fn store(self, call: &mut Call<'_, '_>, stream: &mut Stream) {
+    pub fn store(self, call: &mut CommandCall<'_, '_>, stream: &mut RedisStream) {
         stream.idempotence = self.idempotence;
         let now_ms = call.context.now_ms;
-        let has_expired = |(_, entry): &(Bytes, Id)| self.idempotence.has_expired(*entry, now_ms);
+        let has_expired =
+            |(_, entry): &(Bytes, StreamId)| self.idempotence.has_expired(*entry, now_ms);
         for (name, queue) in self.queues {
             let numbers = 0..0;
             let mut producer = Producer { name, numbers };
@@ -91,7 +92,7 @@ impl SavedProducers {
     }
 }
 
-fn read_queue(reader: &mut Reader<'_>) -> Result<Vec<(Bytes, Id)>, CommandError> {
+fn read_queue(reader: &mut Reader<'_>) -> Result<Vec<(Bytes, StreamId)>, CommandError> {
     let (mut queue, mut seen) = (Vec::new(), BTreeSet::new());
     for _ in 0..reader.length()? {
         reader.note_element()?;
@@ -99,7 +100,7 @@ fn read_queue(reader: &mut Reader<'_>) -> Result<Vec<(Bytes, Id)>, CommandError>
         if !seen.insert(id.clone()) {
             return Err(BAD);
         }
-        queue.push((id, Id { ms, seq }));
+        queue.push((id, StreamId { ms, seq }));
     }
     Ok(queue)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// The acknowledgements that a `WAIT` or `WAITAOF` waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct WaitTarget {
     /// For `WAITAOF`: whether the leader's own disk must have the write (1) or not (0).
     pub local: Option<u64>,
     /// Replicas besides the leader.
@@ -15,9 +15,9 @@ pub struct Wanted {
     pub timeout_ms: u64,
 }
 
-impl Wanted {
+impl WaitTarget {
     /// Reads a command whose number of arguments is right. The errors are those of Redis.
-    pub fn parse(args: &[Bytes]) -> Result<Wanted, CommandError> {
+    pub fn parse(args: &[Bytes]) -> Result<WaitTarget, CommandError> {
         let integer = |arg: &Bytes| parse_int(arg).ok_or(CommandError::NotInteger);
         let refuse = |why| Err(CommandError::Of(why));
         let (local, counts) = match args {
@@ -34,7 +34,7 @@ impl Wanted {
             (_, Some(_)) => return refuse("ERR value is out of range, must be positive"),
         };
         match parse_int(&counts[1]) {
-            Some(timeout @ 0..) => Ok(Wanted {
+            Some(timeout @ 0..) => Ok(WaitTarget {
                 local,
                 replicas,
                 timeout_ms: timeout as u64,

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn};
-use rangekv_model_redis::import::{self, Meaning};
+use rangekv_model_redis::import::{self, ReplicatedCommandKind};
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::rdb::file::{self, Entry, Fault, Selection};
+use rangekv_model_redis::rdb::file::{self, Entry, ExportSelection, RdbFileError};
 use rangekv_model_redis::rdb::Dialect;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
@@ -56,13 +56,13 @@ impl Records {
             };
             *chunks.entry(chunk.name.key.clone()).or_default() += 1;
             self.evaluate(|context, txn| import::put(context, Database::ZERO, chunk, txn));
-            Ok::<_, Fault>(())
+            Ok::<_, RdbFileError>(())
         };
         file::read(&mut bytes, &mut take).unwrap();
         chunks
     }
 
-    fn write(&self, dialect: Dialect) -> Result<Vec<u8>, Fault> {
+    fn write(&self, dialect: Dialect) -> Result<Vec<u8>, RdbFileError> {
         let (mut reader, writer) = std::io::pipe()?;
         #[allow(clippy::disallowed_methods)]
         let read = std::thread::spawn(move || {
@@ -70,7 +70,7 @@ impl Records {
             reader.read_to_end(&mut bytes).map(|_| Cursor::new(bytes))
         });
         let written = file::write(
-            &Selection {
+            &ExportSelection {
                 view: &self.0,
                 dialect,
                 now_ms: 0,
@@ -205,17 +205,20 @@ fn expiries_that_have_passed_remove_nothing() {
 #[test]
 fn commands_of_the_stream_have_their_meanings() {
     for (line, expected) in [
-        ("REPLCONF GETACK *", Meaning::Nothing),
-        ("spublish channel text", Meaning::Nothing),
-        ("SWAPDB 1 1", Meaning::Nothing),
-        ("SWAPDB 1 2", Meaning::Swap([1, 2])),
-        ("EVAL return 0", Meaning::Script),
-        ("SELECT 99", Meaning::Select(99)),
-        ("FLUSHALL ASYNC", Meaning::FlushAll),
-        ("BITOP DIFF a b", Meaning::Keys(words("a b"))),
-        ("JSON.MSET a $ 1 b $ 2", Meaning::Keys(words("a b"))),
-        ("BF.ADD a 1", Meaning::Unsupported),
-        ("CLUSTER SYNCSLOTS x", Meaning::Unsupported),
+        ("REPLCONF GETACK *", ReplicatedCommandKind::Nothing),
+        ("spublish channel text", ReplicatedCommandKind::Nothing),
+        ("SWAPDB 1 1", ReplicatedCommandKind::Nothing),
+        ("SWAPDB 1 2", ReplicatedCommandKind::Swap([1, 2])),
+        ("EVAL return 0", ReplicatedCommandKind::Script),
+        ("SELECT 99", ReplicatedCommandKind::Select(99)),
+        ("FLUSHALL ASYNC", ReplicatedCommandKind::FlushAll),
+        ("BITOP DIFF a b", ReplicatedCommandKind::Keys(words("a b"))),
+        (
+            "JSON.MSET a $ 1 b $ 2",
+            ReplicatedCommandKind::Keys(words("a b")),
+        ),
+        ("BF.ADD a 1", ReplicatedCommandKind::Unsupported),
+        ("CLUSTER SYNCSLOTS x", ReplicatedCommandKind::Unsupported),
     ] {
         assert_eq!(import::meaning(&words(line)), expected, "{line}");
     }

@@ -4,14 +4,14 @@
 
 use crate::args::{quoted, unknown, Args, Result};
 use crate::guard;
-use crate::schema::{authorize, Access, Options, Schema};
+use crate::schema::{authorize, DocumentAccess, Options, Schema};
 use crate::skip_initial_scan;
 use crate::wire::{Catalog, Entry, Request, Response};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Txn, View};
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_model_redis::table::action::{Action, NodeCommand, Search};
+use rangekv_model_redis::table::action::{NodeCommand, RouterAction, SearchCommand};
 use rangekv_model_redis::table::spec;
 
 /// Each search reads the record.
@@ -26,14 +26,14 @@ pub(crate) fn no_index(name: &[u8]) -> String {
 }
 
 /// Which command `FT.*` it is.
-pub(crate) fn name_of(args: &[Bytes]) -> Result<Search> {
+pub(crate) fn name_of(args: &[Bytes]) -> Result<SearchCommand> {
     match args
         .first()
         .and_then(|name| spec::lookup(name))
         .filter(|spec| spec.accepts(args.len()))
         .map(|spec| spec.action)
     {
-        Some(Action::Node(NodeCommand::Search(name))) => Ok(name),
+        Some(RouterAction::Node(NodeCommand::Search(name))) => Ok(name),
         _ => Err("ERR a range was sent a search that it does not know".into()),
     }
 }
@@ -75,7 +75,8 @@ impl Catalog {
             args.get(1).ok_or("ERR a name is missing")?,
             Args(&args[2..]),
         );
-        let check = |definition: &[Bytes]| authorize(rights.as_ref(), definition, Access::Read);
+        let check =
+            |definition: &[Bytes]| authorize(rights.as_ref(), definition, DocumentAccess::Read);
         // The index that the command changes, or the alias's old target.
         if let Ok(at) = self.find(name) {
             check(&self.entries[at].definition)?;
@@ -84,13 +85,13 @@ impl Catalog {
             }
         }
         let skips_initial_scan = match command {
-            Search::Create => Options::parse(rest.0)?.skips_initial_scan,
-            _ => command == Search::Alter && rest.take("SKIPINITIALSCAN"),
+            SearchCommand::Create => Options::parse(rest.0)?.skips_initial_scan,
+            _ => command == SearchCommand::Alter && rest.take("SKIPINITIALSCAN"),
         };
         let mut response = Response::default();
         let changed: Result<Option<Entry>> = match command {
-            Search::Create if self.find(name).is_ok() => Err("Index already exists".into()),
-            Search::Create => {
+            SearchCommand::Create if self.find(name).is_ok() => Err("Index already exists".into()),
+            SearchCommand::Create => {
                 check(rest.0)?;
                 if Schema::parse(rest.0)?.skip_mark.is_some() {
                     return Err(unknown(skip_initial_scan::OPTION.as_bytes()));
@@ -98,7 +99,7 @@ impl Catalog {
                 let definition = match &request.marking {
                     Some(marking) => self.claim_mark(marking.mark, rest.0)?,
                     None if skips_initial_scan => {
-                        authorize(rights.as_ref(), rest.0, Access::Mark)?;
+                        authorize(rights.as_ref(), rest.0, DocumentAccess::Mark)?;
                         response.marking = Some(self.reserve_mark(context)?);
                         return Ok(response);
                     }
@@ -112,33 +113,33 @@ impl Catalog {
                 });
                 Ok(self.entries.last().cloned())
             }
-            Search::Alter if rest.take("SCHEMA") && rest.take("ADD") => {
+            SearchCommand::Alter if rest.take("SCHEMA") && rest.take("ADD") => {
                 let at = self.find(name)?;
                 self.entries[at].add_fields(rest.0, skips_initial_scan)?;
                 Ok(Some(self.entries[at].clone()))
             }
-            Search::Alter => Err(format!(
+            SearchCommand::Alter => Err(format!(
                 "ERR ALTER must be followed by SCHEMA ADD, not by {}",
                 quoted(&args[2])
             )),
-            Search::DropIndex => {
+            SearchCommand::DropIndex => {
                 // Redis OM for Node.js expects exactly these words.
                 self.entries
                     .remove(self.find(name).map_err(|_| "Unknown Index name")?);
                 Ok(None)
             }
-            Search::AliasDel => self
+            SearchCommand::AliasDel => self
                 .remove_alias(name)
                 .then_some(None)
                 .ok_or_else(|| format!("Alias does not exist: {}", quoted(name))),
-            Search::AliasAdd | Search::AliasUpdate => {
+            SearchCommand::AliasAdd | SearchCommand::AliasUpdate => {
                 let index = self
                     .entries
                     .iter()
                     .position(|it| it.name == args[2])
                     .ok_or_else(|| no_index(&args[2]))?;
                 check(&self.entries[index].definition)?;
-                if command == Search::AliasUpdate {
+                if command == SearchCommand::AliasUpdate {
                     self.remove_alias(name);
                 }
                 if self.find(name).is_ok() {
@@ -150,13 +151,13 @@ impl Catalog {
                 self.entries[index].aliases.push(name.clone());
                 Ok(None)
             }
-            Search::Aggregate
-            | Search::Cursor
-            | Search::Explain
-            | Search::Info
-            | Search::List
-            | Search::Search
-            | Search::TagVals => Err("ERR this command changes no index".into()),
+            SearchCommand::Aggregate
+            | SearchCommand::Cursor
+            | SearchCommand::Explain
+            | SearchCommand::Info
+            | SearchCommand::List
+            | SearchCommand::Search
+            | SearchCommand::TagVals => Err("ERR this command changes no index".into()),
         };
         response.entries.extend(changed?);
         Ok(response)

@@ -4,9 +4,9 @@ use crate::aggregate::expression::KEY;
 use crate::args::{float, quoted, Result};
 use crate::guard;
 use crate::schema::{Field, FieldKind, Schema};
-use crate::source::{Form, Source, SourceValue};
-use crate::text::{self, Words, GAP};
-use crate::value::{Row, Value};
+use crate::source::{SourceDocument, SourceValue, ValueForm};
+use crate::text::{self, PackedWords, GAP};
+use crate::value::{ResultValue, Row};
 use bytes::Bytes;
 use rangekv_model::memory;
 use rangekv_model_redis::layout::keys;
@@ -20,7 +20,7 @@ const KEPT_BYTES_MAX: usize = 128;
 /// What the allocator adds to a block, on average.
 const BLOCK_BYTES: usize = 16;
 
-/// See [`Values::column`].
+/// See [`FieldValues::column`].
 const KEPT: u8 = 1;
 const NOT_KEPT: u8 = 0;
 
@@ -28,13 +28,13 @@ const NOT_KEPT: u8 = 0;
 pub(crate) struct Document {
     /// The record key.
     pub key: Bytes,
-    pub header: Header,
+    pub header: DocumentHeader,
     /// In the schema's order. The error, which is never empty, says why it can't be indexed. As in Redis, no query finds the key then.
-    pub fields: Result<Vec<Values>>,
+    pub fields: Result<Vec<FieldValues>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Header {
+pub(crate) struct DocumentHeader {
     /// `u64::MAX` = never.
     pub expires_at_ms: u64,
     /// From this time on it may lack fields, or have expired. `u64::MAX` = never.
@@ -46,9 +46,9 @@ pub(crate) struct Header {
 
 /// The values of one field. The default is a missing field.
 #[derive(Debug, Default)]
-pub(crate) struct Values {
+pub(crate) struct FieldValues {
     /// For the dictionary: the words of a text in their order, tags, or numbers as bytes that sort like them.
-    pub words: Words,
+    pub words: PackedWords,
     /// Empty only if the field is missing. Numbers are little-endian.
     ///
     /// - A text or tag: [`KEPT`] and its first value as it is stored, or [`NOT_KEPT`].
@@ -63,9 +63,9 @@ pub(crate) fn user_key(record_key: &[u8]) -> Bytes {
 
 impl Document {
     /// `None` if the index's `FILTER` does not take it.
-    pub fn new(schema: &Schema, source: &Source<'_>) -> Option<Document> {
+    pub fn new(schema: &Schema, source: &SourceDocument<'_>) -> Option<Document> {
         let expires_at_ms = source.expires_at_ms.unwrap_or(u64::MAX);
-        let mut header = Header {
+        let mut header = DocumentHeader {
             expires_at_ms,
             next_expiry_ms: source.next_expiry_ms.unwrap_or(u64::MAX).min(expires_at_ms),
             score: schema.score as f32,
@@ -83,29 +83,31 @@ impl Document {
     /// The fields. If they are valid, it sets the score and the length.
     fn derive(
         schema: &Schema,
-        source: &Source<'_>,
-        header: &mut Header,
-    ) -> Option<Result<Vec<Values>>> {
+        source: &SourceDocument<'_>,
+        header: &mut DocumentHeader,
+    ) -> Option<Result<Vec<FieldValues>>> {
         guard::allocate(
-            size_of::<Document>() + source.key.len() + schema.fields.len() * size_of::<Values>(),
+            size_of::<Document>()
+                + source.key.len()
+                + schema.fields.len() * size_of::<FieldValues>(),
         );
         if let Some((_, filter)) = &schema.filter {
             let value = |name: &Bytes| match &name[..] {
-                KEY => Some(Value::Text(user_key(&source.key))),
-                _ => source.value(&schema.locate(name).ok()?, Form::Typed),
+                KEY => Some(ResultValue::Text(user_key(&source.key))),
+                _ => source.value(&schema.locate(name).ok()?, ValueForm::Typed),
             };
             let row = Row(BTreeSet::from_iter(filter.names())
                 .into_iter()
                 .filter_map(|name| Some((name.clone(), value(name)?)))
                 .collect());
-            filter.evaluate(&row).ok().filter(Value::is_true)?;
+            filter.evaluate(&row).ok().filter(ResultValue::is_true)?;
         }
         let values = |field: &Field| {
-            Values::new(schema, field, source.find(&field.location))
+            FieldValues::new(schema, field, source.find(&field.location))
                 .map_err(|why| format!("field {}: {why}", quoted(&field.name)))
         };
-        let fields: Result<Vec<Values>> = schema.fields.iter().map(values).collect();
-        let length = |(field, values): (&Field, &Values)| match field.kind {
+        let fields: Result<Vec<FieldValues>> = schema.fields.iter().map(values).collect();
+        let length = |(field, values): (&Field, &FieldValues)| match field.kind {
             FieldKind::Text { weight } => weight * values.words.iter().count() as f64,
             _ => 0.0,
         };
@@ -113,7 +115,7 @@ impl Document {
             let score = schema
                 .score_field
                 .as_ref()
-                .and_then(|it| source.value(it, Form::Typed)?.number());
+                .and_then(|it| source.value(it, ValueForm::Typed)?.number());
             header.score = score.unwrap_or(schema.score) as f32;
             header.length =
                 f32::MAX.min(schema.fields.iter().zip(all).map(length).sum::<f64>() as f32);
@@ -122,14 +124,14 @@ impl Document {
     }
 
     /// `None` if the document has failed.
-    pub fn field(&self, number: usize) -> Option<&Values> {
+    pub fn field(&self, number: usize) -> Option<&FieldValues> {
         self.fields.as_ref().ok()?.get(number)
     }
 
     /// About its memory.
     pub fn bytes(&self) -> usize {
-        let of = |it: &Values| {
-            size_of::<Values>() + 2 * BLOCK_BYTES + it.words.bytes() + it.column.len()
+        let of = |it: &FieldValues| {
+            size_of::<FieldValues>() + 2 * BLOCK_BYTES + it.words.bytes() + it.column.len()
         };
         let fields = self
             .fields
@@ -160,27 +162,27 @@ fn wrong_type(value: &Json) -> String {
     format!("it can't take {}", quoted(value.to_string()))
 }
 
-impl Values {
-    fn new(schema: &Schema, field: &Field, found: SourceValue<'_>) -> Result<Values> {
+impl FieldValues {
+    fn new(schema: &Schema, field: &Field, found: SourceValue<'_>) -> Result<FieldValues> {
         let matches = match (found, &field.kind) {
-            (SourceValue::Field(None), _) => return Ok(Values::default()),
+            (SourceValue::Field(None), _) => return Ok(FieldValues::default()),
             (SourceValue::Field(Some(blob)), FieldKind::Vector(vector)) => {
-                return Ok(Values::of_vectors(&vector.read(&blob)?))
+                return Ok(FieldValues::of_vectors(&vector.read(&blob)?))
             }
             (SourceValue::Field(Some(text)), _) => {
-                return Values::of_texts(schema, field, &[&text])
+                return FieldValues::of_texts(schema, field, &[&text])
             }
             (SourceValue::Matches(matches), _) => matches,
         };
         let values = flatten(&matches);
         let number = |value: &Json| value.as_f64().ok_or_else(|| wrong_type(value));
         match &field.kind {
-            _ if values.is_empty() => Ok(Values::default()),
+            _ if values.is_empty() => Ok(FieldValues::default()),
             FieldKind::Numeric => values
                 .into_iter()
                 .map(number)
                 .collect::<Result<Vec<_>>>()
-                .map(|all| Values::of_numbers(field, &all)),
+                .map(|all| FieldValues::of_numbers(field, &all)),
             FieldKind::Vector(vector) => {
                 let one = |value: &&Json| {
                     let elements = value.as_array().ok_or_else(|| wrong_type(value))?;
@@ -192,7 +194,7 @@ impl Values {
                     )
                 };
                 let vectors = matches.iter().filter(|it| !it.is_null()).map(one);
-                Ok(Values::of_vectors(
+                Ok(FieldValues::of_vectors(
                     &vectors.collect::<Result<Vec<_>>>()?.concat(),
                 ))
             }
@@ -203,13 +205,13 @@ impl Values {
                     (Json::Bool(false), FieldKind::Tag { .. }) => Ok(&b"false"[..]),
                     _ => Err(wrong_type(value)),
                 });
-                Values::of_texts(schema, field, &texts.collect::<Result<Vec<_>>>()?)
+                FieldValues::of_texts(schema, field, &texts.collect::<Result<Vec<_>>>()?)
             }
         }
     }
 
     /// `texts` is not empty.
-    fn of_texts(schema: &Schema, field: &Field, texts: &[&[u8]]) -> Result<Values> {
+    fn of_texts(schema: &Schema, field: &Field, texts: &[&[u8]]) -> Result<FieldValues> {
         let bytes: usize = texts.iter().map(|it| 2 + it.len()).sum();
         guard::read(bytes);
         // The words in a buffer that doubles, and the first value.
@@ -236,7 +238,7 @@ impl Values {
                 } else {
                     tags.map(text::lower).collect()
                 };
-                Values {
+                FieldValues {
                     words,
                     column: column(),
                 }
@@ -250,7 +252,7 @@ impl Values {
                         .chain(empty)
                         .chain(words)
                 });
-                Values {
+                FieldValues {
                     words: words.skip_while(|word| &word[..] == GAP).collect(),
                     column: column(),
                 }
@@ -259,35 +261,35 @@ impl Values {
                 let places = texts
                     .iter()
                     .map(|text| place(text).ok_or_else(|| invalid(text)));
-                Values::of_numbers(field, places.collect::<Result<Vec<_>>>()?.as_flattened())
+                FieldValues::of_numbers(field, places.collect::<Result<Vec<_>>>()?.as_flattened())
             }
             FieldKind::Numeric | FieldKind::Vector(_) => {
-                Values::of_numbers(field, &[float(texts[0]).ok_or_else(|| invalid(texts[0]))?])
+                FieldValues::of_numbers(field, &[float(texts[0]).ok_or_else(|| invalid(texts[0]))?])
             }
         })
     }
 
-    fn of_numbers(field: &Field, numbers: &[f64]) -> Values {
+    fn of_numbers(field: &Field, numbers: &[f64]) -> FieldValues {
         guard::allocate(3 * size_of_val(numbers));
         let sorted = numbers
             .iter()
             .filter(|_| matches!(field.kind, FieldKind::Numeric));
-        Values {
+        FieldValues {
             words: sorted.copied().map(keys::score_bytes).collect(),
             column: numbers.iter().flat_map(|it| it.to_le_bytes()).collect(),
         }
     }
 
-    fn of_vectors(elements: &[f32]) -> Values {
+    fn of_vectors(elements: &[f32]) -> FieldValues {
         guard::allocate(size_of_val(elements));
-        Values {
-            words: Words::default(),
+        FieldValues {
+            words: PackedWords::default(),
             column: elements.iter().flat_map(|it| it.to_le_bytes()).collect(),
         }
     }
 }
 
-/// The numbers of a [column](Values::column).
+/// The numbers of a [column](FieldValues::column).
 pub(crate) fn numbers(column: &[u8]) -> impl Iterator<Item = f64> + '_ {
     column
         .as_chunks::<8>()
@@ -297,14 +299,14 @@ pub(crate) fn numbers(column: &[u8]) -> impl Iterator<Item = f64> + '_ {
         .map(f64::from_le_bytes)
 }
 
-/// The first value of a [column](Values::column); `None` if only the record has it.
-pub(crate) fn first_value(field: &Field, column: &[u8]) -> Option<Value> {
+/// The first value of a [column](FieldValues::column); `None` if only the record has it.
+pub(crate) fn first_value(field: &Field, column: &[u8]) -> Option<ResultValue> {
     match (column, &field.kind) {
-        ([], _) => Some(Value::Null),
-        (_, FieldKind::Numeric) => numbers(column).next().map(Value::Number),
+        ([], _) => Some(ResultValue::Null),
+        (_, FieldKind::Numeric) => numbers(column).next().map(ResultValue::Number),
         ([KEPT, text @ ..], FieldKind::Tag { .. } | FieldKind::Text { .. }) => {
             guard::allocate(text.len());
-            Some(Value::Text(Bytes::copy_from_slice(text)))
+            Some(ResultValue::Text(Bytes::copy_from_slice(text)))
         }
         _ => None,
     }

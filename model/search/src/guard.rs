@@ -4,7 +4,7 @@
 //! unwinding, see [`meter`]. So no size of a query or of a document needs a bound of its own.
 
 use crate::args::Result;
-use crate::source::{Source, BYTES_PER_STEP};
+use crate::source::{SourceDocument, BYTES_PER_STEP};
 use rangekv_model::eval::Txn;
 use rangekv_model::{memory, meter, time_budget};
 
@@ -62,7 +62,7 @@ pub(crate) fn evaluation<'a, T>(
 }
 
 /// Derives one document. Fails if that panics or exceeds the document's quota, which is the same on every replica.
-pub(crate) fn document<T>(source: &Source<'_>, work: impl FnOnce() -> T) -> Result<T> {
+pub(crate) fn document<T>(source: &SourceDocument<'_>, work: impl FnOnce() -> T) -> Result<T> {
     meter::contained(DOCUMENT_STEPS, || {
         credit(source.stored_bytes());
         work()

@@ -6,10 +6,10 @@
 
 use crate::args::{unsupported, Args, Result};
 use crate::guard::{allocate, look_up, read, spend};
-use crate::plan::{not_loaded, Column, Plan};
-use crate::query::{Node, Query, Term};
+use crate::plan::{not_loaded, Column, QueryPlan};
+use crate::query::{Query, QueryNode, Term};
 use crate::schema::{FieldKind, Schema};
-use crate::source::Form;
+use crate::source::ValueForm;
 use crate::text::{is_in_word, normalized, word_bytes, Language, StopWords};
 use crate::wire::Hit;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ const STEM_STEPS: u64 = 4;
 
 /// The options by the name of their field. Those under `None` are for all other fields.
 #[derive(Default)]
-pub(crate) struct Clauses {
+pub(crate) struct HighlightOptions {
     tags: BTreeMap<Option<Bytes>, [Bytes; 2]>,
     summaries: BTreeMap<Option<Bytes>, Summary>,
 }
@@ -62,9 +62,9 @@ struct Match {
 }
 
 /// The term that a word of a field matches. It saves stemming a word twice.
-type Cache = BTreeMap<(usize, Vec<u8>), Option<usize>>;
+type TermMatchCache = BTreeMap<(usize, Vec<u8>), Option<usize>>;
 
-impl Clauses {
+impl HighlightOptions {
     /// `HIGHLIGHT [FIELDS count field …] [TAGS open close]`.
     pub fn highlight(&mut self, args: &mut Args<'_>) -> Result<()> {
         let names = field_names(args)?;
@@ -102,11 +102,15 @@ impl Clauses {
     }
 
     /// `None` if there is no clause. `plan` has its columns already.
-    pub fn into_highlighter(self, plan: &Plan, schema: &Schema) -> Result<Option<Highlighter>> {
+    pub fn into_highlighter(
+        self,
+        plan: &QueryPlan,
+        schema: &Schema,
+    ) -> Result<Option<Highlighter>> {
         if self.tags.is_empty() && self.summaries.is_empty() {
             return Ok(None);
         }
-        if schema.is_json && (plan.loads_all || matches!(plan.form, Form::AllMatches)) {
+        if schema.is_json && (plan.loads_all || matches!(plan.form, ValueForm::AllMatches)) {
             return Err(unsupported(
                 "HIGHLIGHT or SUMMARIZE of JSON without RETURN, or in dialects 3 and 4,",
             ));
@@ -161,13 +165,13 @@ fn field_names(args: &mut Args<'_>) -> Result<Vec<Option<Bytes>>> {
     })
 }
 
-impl Plan {
+impl QueryPlan {
     /// Rewrites the texts of `hits` as `HIGHLIGHT` and `SUMMARIZE` say.
     pub fn highlight(&self, hits: &mut [Hit]) {
         let Some(highlighter) = &self.highlighter else {
             return;
         };
-        let (terms, mut cache) = (positive_terms(&self.query), Cache::new());
+        let (terms, mut cache) = (positive_terms(&self.query), TermMatchCache::new());
         for cell in hits.iter_mut().flat_map(|hit| &mut hit.cells) {
             if let Some((style, text)) = highlighter.styles.get(&cell.name).zip(cell.text.as_mut())
             {
@@ -183,10 +187,10 @@ fn positive_terms(query: &Query) -> Vec<&Term> {
     let (mut left, mut found) = (vec![&query.root], Vec::new());
     while let Some(node) = left.pop() {
         match node {
-            Node::And(children) | Node::Or(children) => left.extend(children),
-            Node::Optional(child) | Node::Weighted(_, child) => left.push(child.as_ref()),
-            Node::Term(term) => found.push(&query.terms[*term]),
-            Node::Near { terms, .. } => found.extend(terms.iter().map(|it| &query.terms[*it])),
+            QueryNode::And(children) | QueryNode::Or(children) => left.extend(children),
+            QueryNode::Optional(child) | QueryNode::Weighted(_, child) => left.push(child.as_ref()),
+            QueryNode::Term(term) => found.push(&query.terms[*term]),
+            QueryNode::Near { terms, .. } => found.extend(terms.iter().map(|it| &query.terms[*it])),
             _ => {}
         }
     }
@@ -199,7 +203,7 @@ impl Highlighter {
         text: &[u8],
         style: &Style,
         terms: &[&Term],
-        cache: &mut Cache,
+        cache: &mut TermMatchCache,
     ) -> Vec<Match> {
         read(text.len());
         // For the copies of its words.

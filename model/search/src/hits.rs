@@ -6,13 +6,13 @@ use crate::guard;
 use crate::index::bitset::Bitset;
 use crate::index::contents::LiveSegment;
 use crate::index::corpus::Corpus;
-use crate::plan::{Column, Plan};
-use crate::query::evaluate::{Evaluator, Prepared};
+use crate::plan::{Column, QueryPlan};
+use crate::query::evaluate::{Evaluator, PreparedQuery};
 use crate::schema::Schema;
-use crate::source::{Form, Source};
+use crate::source::{SourceDocument, ValueForm};
 use crate::text::lower;
-use crate::top_k::{Direction, Ranked, Top};
-use crate::value::{Row, Value};
+use crate::top_k::{RankedItem, SortDirection, TopK};
+use crate::value::{ResultValue, Row};
 use crate::wire::{Cell, Hit, Response, Statistics};
 use bytes::Bytes;
 use prost::Message;
@@ -24,11 +24,11 @@ use std::cell::LazyCell;
 const PAGE_BYTES: usize = 4 << 20;
 
 pub(crate) struct RangeSearch<'a> {
-    plan: &'a Plan,
+    plan: &'a QueryPlan,
     schema: &'a Schema,
-    prepared: Prepared<'a>,
+    prepared: PreparedQuery<'a>,
     /// That of the plan.
-    selection: (Option<Column>, Direction, usize),
+    selection: (Option<Column>, SortDirection, usize),
     is_scored: bool,
 }
 
@@ -38,15 +38,15 @@ struct Match {
     corpus: usize,
     score: f64,
     /// The [`indexed`](RangeSearch::indexed) values of [`columns`](RangeSearch::columns).
-    values: Vec<Option<Value>>,
+    values: Vec<Option<ResultValue>>,
 }
 
 impl<'a> RangeSearch<'a> {
-    pub fn new(plan: &'a Plan, schema: &'a Schema, statistics: &Statistics) -> Self {
+    pub fn new(plan: &'a QueryPlan, schema: &'a Schema, statistics: &Statistics) -> Self {
         RangeSearch {
             plan,
             schema,
-            prepared: Prepared::new(&plan.query, schema, plan.scorer, statistics),
+            prepared: PreparedQuery::new(&plan.query, schema, plan.scorer, statistics),
             selection: plan.selection(),
             is_scored: plan.needs_scores(),
         }
@@ -84,7 +84,7 @@ impl<'a> RangeSearch<'a> {
         others: impl Iterator<Item = (u32, Corpus<'c>)>,
     ) -> Result<Response> {
         let (_, direction, count) = self.selection;
-        let (mut top, is_paged) = (Top::new(count, direction), self.plan.is_paged());
+        let (mut top, is_paged) = (TopK::new(count, direction), self.plan.is_paged());
         let (mut total, mut covered, mut corpora) = (0, Vec::new(), Vec::new());
         let mut statistics = self.plan.needs_statistics().then(|| Statistics {
             with_term: vec![0; self.plan.query.terms.len()],
@@ -144,7 +144,7 @@ impl<'a> RangeSearch<'a> {
         &self,
         (number, corpus): (usize, &Corpus<'_>),
         documents: &LiveSegment,
-        top: &mut Top<Match>,
+        top: &mut TopK<Match>,
         statistics: Option<&mut Statistics>,
     ) -> usize {
         let (query, (ranked, _, count)) = (&self.plan.query, &self.selection);
@@ -182,7 +182,7 @@ impl<'a> RangeSearch<'a> {
             let rank = match ranked {
                 // Nearly all documents are left out here, so they take no step more than needed.
                 Some(Column::Score) if score < numbers.0 || score > numbers.1 => continue,
-                Some(Column::Score) => Value::Number(score),
+                Some(Column::Score) => ResultValue::Number(score),
                 Some(column) => self
                     .indexed(column, (evaluator, id), score)
                     .or_else(|| {
@@ -190,17 +190,19 @@ impl<'a> RangeSearch<'a> {
                         self.stored(column, &corpus.source(&key)?)
                     })
                     .unwrap_or_default(),
-                None => Value::Null,
+                None => ResultValue::Null,
             };
             let key = segment.key(id);
-            if query.nearest.is_some() && rank == Value::Null || !top.admits(&rank, key) {
+            if query.nearest.is_some() && rank == ResultValue::Null || !top.admits(&rank, key) {
                 continue;
             }
             let values = Vec::from_iter(
                 self.columns()
                     .map(|it| self.indexed(it, (evaluator, id), score)),
             );
-            guard::allocate(2 * size_of::<Ranked<Match>>() + key.len() + size_of_val(&values[..]));
+            guard::allocate(
+                2 * size_of::<RankedItem<Match>>() + key.len() + size_of_val(&values[..]),
+            );
             top.offer(rank, &Bytes::copy_from_slice(key), || Match {
                 corpus: number,
                 score,
@@ -217,13 +219,13 @@ impl<'a> RangeSearch<'a> {
         self.plan.sort.iter().map(|it| &it.0).chain(shown)
     }
 
-    fn hit(&self, corpus: &Corpus<'_>, Ranked { rank, key, item }: Ranked<Match>) -> Hit {
+    fn hit(&self, corpus: &Corpus<'_>, RankedItem { rank, key, item }: RankedItem<Match>) -> Hit {
         let (plan, source) = (self.plan, LazyCell::new(|| corpus.source(&key)));
         let mut values = self
             .columns()
             .zip(item.values)
             .map(|(column, indexed)| match indexed {
-                Some(Value::Null) => None,
+                Some(ResultValue::Null) => None,
                 Some(value) => Some(value),
                 None => self.stored(column, source.as_ref()?),
             });
@@ -260,7 +262,7 @@ impl<'a> RangeSearch<'a> {
         column: &Column,
         (evaluator, id): (Evaluator<'_>, u32),
         score: f64,
-    ) -> Option<Value> {
+    ) -> Option<ResultValue> {
         let first = |field: usize| {
             first_value(
                 &self.schema.fields[field],
@@ -271,13 +273,13 @@ impl<'a> RangeSearch<'a> {
             Column::Key => {
                 let key = evaluator.segment.key(id);
                 guard::allocate(key.len());
-                Some(Value::Text(user_key(key)))
+                Some(ResultValue::Text(user_key(key)))
             }
-            Column::Score => Some(Value::Number(score)),
+            Column::Score => Some(ResultValue::Number(score)),
             Column::Distance(probe) => Some(
                 evaluator
                     .distance(*probe, id)
-                    .map_or(Value::Null, Value::Number),
+                    .map_or(ResultValue::Null, ResultValue::Number),
             ),
             Column::Field(field) => first(*field),
             Column::Folded(field) => first(*field).map(folded),
@@ -286,11 +288,11 @@ impl<'a> RangeSearch<'a> {
     }
 
     /// A value from the record; `None` if that lacks it.
-    fn stored(&self, column: &Column, source: &Source<'_>) -> Option<Value> {
+    fn stored(&self, column: &Column, source: &SourceDocument<'_>) -> Option<ResultValue> {
         let first = |field: usize| {
             source
-                .value(&self.schema.fields[field].location, Form::Text)
-                .filter(|it| *it != Value::Null)
+                .value(&self.schema.fields[field].location, ValueForm::Text)
+                .filter(|it| *it != ResultValue::Null)
         };
         match column {
             Column::Stored(location) => source.value(location, self.plan.form),
@@ -301,9 +303,9 @@ impl<'a> RangeSearch<'a> {
     }
 }
 
-fn folded(value: Value) -> Value {
+fn folded(value: ResultValue) -> ResultValue {
     match value {
-        Value::Text(text) => Value::Text(lower(&text).into()),
+        ResultValue::Text(text) => ResultValue::Text(lower(&text).into()),
         other => other,
     }
 }

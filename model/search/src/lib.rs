@@ -13,8 +13,8 @@
 mod aggregate;
 mod args;
 mod catalog;
-mod document;
 pub mod coordinator;
+mod document;
 mod guard;
 mod highlight;
 mod hits;

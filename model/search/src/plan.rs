@@ -1,16 +1,16 @@
 //! Reads `FT.SEARCH` and `FT.AGGREGATE`. The coordinator and each range make the same plan from the same arguments.
 
 use crate::aggregate::expression::KEY;
-use crate::aggregate::Step;
+use crate::aggregate::AggregateStep;
 use crate::args::{quoted, unknown, unsupported, upper, Args, Result};
 use crate::guard::{self, TIME_MAX_MS};
-use crate::highlight::{Clauses, Highlighter};
+use crate::highlight::{HighlightOptions, Highlighter};
 use crate::query::score::Scorer;
-use crate::query::{self, Node, Options, Query};
-use crate::schema::{Location, Schema};
-use crate::source::Form;
+use crate::query::{self, Options, Query, QueryNode};
+use crate::schema::{FieldLocation, Schema};
+use crate::source::ValueForm;
 use crate::text::Language;
-use crate::top_k::Direction;
+use crate::top_k::SortDirection;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ const IDLE_MAX_MS: u64 = 300_000;
 
 const SCORE: &[u8] = b"__score";
 
-pub(crate) struct Plan {
+pub(crate) struct QueryPlan {
     pub query: Query,
     pub scorer: Scorer,
     /// `INKEYS`.
@@ -37,10 +37,10 @@ pub(crate) struct Plan {
     /// A hit also has all fields of its hash, or its whole JSON document.
     pub loads_all: bool,
     /// Of the [stored](Column::Stored) columns.
-    pub form: Form,
+    pub form: ValueForm,
     /// `SORTBY` of a search, and whether it descends.
     pub sort: Option<(Column, bool)>,
-    pub output: Output,
+    pub output: QueryOutput,
     pub highlighter: Option<Highlighter>,
     /// See [`push_limit_down`](Self::push_limit_down).
     limit: Option<(Option<(Column, bool)>, usize)>,
@@ -57,19 +57,19 @@ pub(crate) enum Column {
     /// The same in lower case.
     Folded(usize),
     /// As the record has it.
-    Stored(Location),
+    Stored(FieldLocation),
 }
 
-pub(crate) enum Output {
-    Hits(Listing),
+pub(crate) enum QueryOutput {
+    Hits(HitListOptions),
     Rows {
-        steps: Vec<Step>,
-        cursor: Option<Paging>,
+        steps: Vec<AggregateStep>,
+        cursor: Option<CursorOptions>,
     },
 }
 
 #[derive(Default)]
-pub(crate) struct Listing {
+pub(crate) struct HitListOptions {
     pub offset: usize,
     pub count: usize,
     pub has_content: bool,
@@ -78,21 +78,21 @@ pub(crate) struct Listing {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Paging {
+pub(crate) struct CursorOptions {
     pub count: usize,
     pub idle_ms: u64,
 }
 
 /// The options of both commands.
-struct Shared<'a> {
+struct CommonQueryOptions<'a> {
     query: Options<'a>,
     scorer: Scorer,
     time_max_ms: u64,
 }
 
-impl<'a> Shared<'a> {
+impl<'a> CommonQueryOptions<'a> {
     fn new() -> Self {
-        Shared {
+        CommonQueryOptions {
             query: Options {
                 dialect: 1,
                 ..Options::default()
@@ -143,9 +143,15 @@ impl<'a> Shared<'a> {
         Ok(())
     }
 
-    fn into_plan(self, text: &[u8], schema: &Schema, output: Output, form: Form) -> Result<Plan> {
+    fn into_plan(
+        self,
+        text: &[u8],
+        schema: &Schema,
+        output: QueryOutput,
+        form: ValueForm,
+    ) -> Result<QueryPlan> {
         rangekv_model::meter::end_by(guard::deadline_ns(self.time_max_ms));
-        Ok(Plan {
+        Ok(QueryPlan {
             query: query::parse(text, schema, &self.query)?,
             scorer: self.scorer,
             keys: None,
@@ -153,7 +159,7 @@ impl<'a> Shared<'a> {
             columns: Vec::new(),
             loads_all: false,
             form: if schema.is_json && self.query.dialect >= 3 {
-                Form::AllMatches
+                ValueForm::AllMatches
             } else {
                 form
             },
@@ -202,17 +208,17 @@ pub(crate) fn not_loaded(name: &[u8]) -> String {
     format!("ERR Property {} not loaded nor in schema", quoted(name))
 }
 
-impl Plan {
+impl QueryPlan {
     /// `args` begin with the query.
-    pub fn search(args: &[Bytes], schema: &Schema) -> Result<Plan> {
-        let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), Shared::new());
-        let mut listing = Listing {
+    pub fn search(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
+        let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), CommonQueryOptions::new());
+        let mut listing = HitListOptions {
             count: 10,
             has_content: true,
-            ..Listing::default()
+            ..HitListOptions::default()
         };
         let (mut returned, mut sort, mut keys, mut filters) = (None, None, None, Vec::new());
-        let mut clauses = Clauses::default();
+        let mut clauses = HighlightOptions::default();
         let field = |name: &Bytes, kind: &str| {
             let found = schema
                 .find(name)
@@ -255,13 +261,13 @@ impl Plan {
         }
         listing.has_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
         let has_content = listing.has_content;
-        let mut plan = Plan {
+        let mut plan = QueryPlan {
             keys,
-            ..shared.into_plan(text, schema, Output::Hits(listing), Form::Text)?
+            ..shared.into_plan(text, schema, QueryOutput::Hits(listing), ValueForm::Text)?
         };
         if !filters.is_empty() {
             filters.push(plan.query.root);
-            plan.query.root = Node::And(filters);
+            plan.query.root = QueryNode::And(filters);
         }
         if let Some((name, is_descending)) = &sort {
             plan.sort = Some((
@@ -291,13 +297,13 @@ impl Plan {
     }
 
     /// `args` begin with the query.
-    pub fn aggregate(args: &[Bytes], schema: &Schema) -> Result<Plan> {
-        let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), Shared::new());
+    pub fn aggregate(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
+        let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), CommonQueryOptions::new());
         let (mut steps, mut cursor, mut loaded, mut loads_all, mut has_scores) =
             (Vec::new(), None, Vec::new(), false, false);
         let mut is_grouped = false;
         while let Some(typed) = args.next() {
-            is_grouped |= steps.last().is_some_and(Step::groups);
+            is_grouped |= steps.last().is_some_and(AggregateStep::groups);
             match &upper(typed)[..] {
                 "ADDSCORES" => has_scores = true,
                 "LOAD" if is_grouped => {
@@ -305,14 +311,19 @@ impl Plan {
                 }
                 "LOAD" if args.take("*") => loads_all = true,
                 "LOAD" => loaded.extend(renamed(args.list("LOAD")?, "LOAD")?),
-                "WITHCURSOR" => cursor = Some(Paging::parse(&mut args)?),
-                option if Step::parse(option, &mut args, &mut steps)? => {}
+                "WITHCURSOR" => cursor = Some(CursorOptions::parse(&mut args)?),
+                option if AggregateStep::parse(option, &mut args, &mut steps)? => {}
                 _ => shared.take(typed, &mut args)?,
             }
         }
-        let mut plan = Plan {
+        let mut plan = QueryPlan {
             loads_all,
-            ..shared.into_plan(text, schema, Output::Hits(Listing::default()), Form::Typed)?
+            ..shared.into_plan(
+                text,
+                schema,
+                QueryOutput::Hits(HitListOptions::default()),
+                ValueForm::Typed,
+            )?
         };
         let implied = Vec::from_iter(
             has_scores
@@ -320,7 +331,7 @@ impl Plan {
                 .into_iter()
                 .chain(plan.distances()),
         );
-        let used = BTreeSet::from_iter(Step::inputs(&steps, BTreeSet::new())?);
+        let used = BTreeSet::from_iter(AggregateStep::inputs(&steps, BTreeSet::new())?);
         for (name, shown) in implied
             .into_iter()
             .map(|name| (name.clone(), name))
@@ -328,7 +339,7 @@ impl Plan {
         {
             let is_indexed = |field: &usize| match plan.form {
                 // Steps compute with a value, not with the array of all matches.
-                Form::AllMatches => used.contains(&shown),
+                ValueForm::AllMatches => used.contains(&shown),
                 // As in Redis, an array is loaded whole, and `true` as 1.
                 _ => !schema.is_json || schema.fields[*field].has("SORTABLE"),
             };
@@ -339,15 +350,17 @@ impl Plan {
                 .map_or_else(|| schema.locate(&name).map(Column::Stored), Ok)?;
             plan.add(shown, column);
         }
-        for name in Step::inputs(&steps, plan.columns.iter().map(|it| it.0.clone()).collect())? {
+        for name in
+            AggregateStep::inputs(&steps, plan.columns.iter().map(|it| it.0.clone()).collect())?
+        {
             match plan.computed(&name).or(sortable(schema, &name)) {
                 Some(column) => plan.add(name, column),
                 None if loads_all => {}
                 None => return Err(not_loaded(&name)),
             }
         }
-        Ok(Plan {
-            output: Output::Rows { steps, cursor },
+        Ok(QueryPlan {
+            output: QueryOutput::Rows { steps, cursor },
             ..plan
         })
     }
@@ -381,12 +394,12 @@ impl Plan {
         }
     }
 
-    /// Selects only the rows up to an aggregation's [first limit](Step::first_limit), if it has one.
+    /// Selects only the rows up to an aggregation's [first limit](AggregateStep::first_limit), if it has one.
     pub fn push_limit_down(&mut self) {
-        let (None, Output::Rows { steps, .. }) = (&self.query.nearest, &self.output) else {
+        let (None, QueryOutput::Rows { steps, .. }) = (&self.query.nearest, &self.output) else {
             return;
         };
-        let limit = Step::first_limit(steps).filter(|it| it.end() <= RESULTS_MAX);
+        let limit = AggregateStep::first_limit(steps).filter(|it| it.end() <= RESULTS_MAX);
         self.limit = limit.and_then(|limit| match limit.keys.first() {
             Some((name, is_descending)) => {
                 let (_, column) = self.columns.iter().find(|it| it.0 == *name)?;
@@ -399,25 +412,25 @@ impl Plan {
     /// Whether all hits are wanted, page by page.
     pub fn is_paged(&self) -> bool {
         let is_limited = self.query.nearest.is_some() || self.limit.is_some();
-        !is_limited && matches!(self.output, Output::Rows { .. })
+        !is_limited && matches!(self.output, QueryOutput::Rows { .. })
     }
 
     /// Which hits are wanted: so many, with the first values of a column in a direction. Without a column, in the order of their records.
-    pub fn selection(&self) -> (Option<Column>, Direction, usize) {
+    pub fn selection(&self) -> (Option<Column>, SortDirection, usize) {
         let direction = |is_descending| {
             if is_descending {
-                Direction::Descending
+                SortDirection::Descending
             } else {
-                Direction::Ascending
+                SortDirection::Ascending
             }
         };
         match (&self.query.nearest, &self.output) {
             (Some(nearest), _) => (
                 Some(Column::Distance(nearest.probe)),
-                Direction::Ascending,
+                SortDirection::Ascending,
                 nearest.count,
             ),
-            (None, Output::Hits(listing)) => {
+            (None, QueryOutput::Hits(listing)) => {
                 let (column, is_descending) = self.sort.clone().unwrap_or((Column::Score, true));
                 (
                     Some(column),
@@ -429,12 +442,12 @@ impl Plan {
                     },
                 )
             }
-            (None, Output::Rows { .. }) => match self.limit.clone() {
+            (None, QueryOutput::Rows { .. }) => match self.limit.clone() {
                 Some((Some((column, is_descending)), count)) => {
                     (Some(column), direction(is_descending), count)
                 }
-                Some((None, count)) => (None, Direction::Stored, count),
-                None => (None, Direction::Stored, PAGE_ROWS),
+                Some((None, count)) => (None, SortDirection::Stored, count),
+                None => (None, SortDirection::Stored, PAGE_ROWS),
             },
         }
     }
@@ -442,7 +455,7 @@ impl Plan {
     pub fn shows_scores(&self) -> bool {
         matches!(
             self.output,
-            Output::Hits(Listing {
+            QueryOutput::Hits(HitListOptions {
                 has_scores: true,
                 ..
             })
@@ -471,9 +484,9 @@ impl Plan {
     }
 }
 
-impl Paging {
-    fn parse(args: &mut Args<'_>) -> Result<Paging> {
-        let mut paging = Paging {
+impl CursorOptions {
+    fn parse(args: &mut Args<'_>) -> Result<CursorOptions> {
+        let mut paging = CursorOptions {
             count: 1_000,
             idle_ms: IDLE_MAX_MS,
         };

@@ -6,7 +6,7 @@ use super::{
     sequence_of_streams, server, show, Command, Model, Server, Setting,
 };
 use bytes::Bytes;
-use rangekv_model_redis::events::{self, Classes};
+use rangekv_model_redis::events::{self, EventClasses};
 
 /// All but `keymiss`, which Redis sends once or twice for a key, and also for some that are about to be written.
 fn all_classes() -> &'static [u8] {
@@ -64,7 +64,7 @@ fn compare(server: &mut Server, seed: u64, mut commands: Vec<Command>) -> Option
 fn differs(server: &mut Server, seed: u64, commands: &[Command]) -> Option<String> {
     let setting = Setting::of(seed);
     let mut model = Model::new(&setting);
-    model.subscriptions = Classes::parse(all_classes())?.subscriptions();
+    model.subscriptions = EventClasses::parse(all_classes())?.subscriptions();
     server.reset(setting.protocol.version(), setting.db);
     let set = words(&[b"CONFIG", b"SET", b"notify-keyspace-events", all_classes()]);
     server.run(&[set]);

@@ -70,7 +70,7 @@ use compare::{
 use grammar::Rng;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::layout::{keys, value};
 use rangekv_model_redis::table::spec;
@@ -157,14 +157,14 @@ impl Model {
         let may_write = reply[0] != b'-'
             && spec::lookup(&args[0]).is_some_and(|s| {
                 // `PFCOUNT` stores its result.
-                s.flags.contains(spec::Flags::WRITE) || s.name == "pfcount"
+                s.flags.contains(spec::CommandFlags::WRITE) || s.name == "pfcount"
             });
         for (key, written) in writes {
             match written {
                 Some(record) => {
                     assert!(may_write, "{} wrote", show(args));
                     if keys::is_metadata(&key) {
-                        assert!(!value::Value::parse(&record).is_expired(context.now_ms));
+                        assert!(!value::ValueRecord::parse(&record).is_expired(context.now_ms));
                     }
                     self.records.insert(key, record);
                 }
@@ -193,7 +193,7 @@ impl Model {
             let record = self
                 .records
                 .get(&keys::record_key(Database::new(self.db), key));
-            let is_packed = |record| value::Value::parse(record).is_packed();
+            let is_packed = |record| value::ValueRecord::parse(record).is_packed();
             let ask = [&b"OBJECT"[..], b"ENCODING", key].map(Bytes::copy_from_slice);
             record.is_none_or(is_packed)
                 && match reply::parse(&self.run(&ask)).bulks().first() {
@@ -206,7 +206,7 @@ impl Model {
 
     /// All user keys of the database, in order.
     fn user_keys(&mut self) -> Vec<Bytes> {
-        let page = [Internal::Keys.name(), b"", b"1000", b"", b""].map(Bytes::from_static);
+        let page = [InternalCommand::Keys.name(), b"", b"1000", b"", b""].map(Bytes::from_static);
         let reply = self.run(&page);
         let mut keys = reply::parse(&reply).bulks();
         assert!(keys.remove(0).is_empty(), "one page is enough");

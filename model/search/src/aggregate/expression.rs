@@ -4,7 +4,7 @@ use super::functions::{self, Function};
 use crate::args::{float, quoted, Result};
 use crate::guard;
 use crate::text::{unescape, word_bytes};
-use crate::value::{Row, Value};
+use crate::value::{ResultValue, Row};
 use bytes::Bytes;
 use std::cmp::Ordering;
 
@@ -26,7 +26,7 @@ const OPERATORS: [&[&str]; 6] = [
 
 #[derive(Debug)]
 pub(crate) enum Expression {
-    Constant(Value),
+    Constant(ResultValue),
     Name(Bytes),
     Not(Box<Expression>),
     Binary(&'static str, Box<[Expression; 2]>),
@@ -69,7 +69,7 @@ impl Expression {
         }
     }
 
-    pub fn evaluate(&self, row: &Row) -> Result<Value> {
+    pub fn evaluate(&self, row: &Row) -> Result<ResultValue> {
         guard::spend(1);
         match self {
             Expression::Constant(value) => Ok(value.clone()),
@@ -93,18 +93,18 @@ impl Expression {
     }
 }
 
-fn operate(operator: &str, left: &Value, right: &Value) -> Result<Value> {
+fn operate(operator: &str, left: &ResultValue, right: &ResultValue) -> Result<ResultValue> {
     let order = || match (left, right) {
-        (Value::Null, Value::Null) => Some(Ordering::Equal),
-        (Value::Null, _) | (_, Value::Null) => None,
-        (Value::Number(_), _) | (_, Value::Number(_)) => {
+        (ResultValue::Null, ResultValue::Null) => Some(Ordering::Equal),
+        (ResultValue::Null, _) | (_, ResultValue::Null) => None,
+        (ResultValue::Number(_), _) | (_, ResultValue::Number(_)) => {
             left.number()?.partial_cmp(&right.number()?)
         }
         _ => Some(left.cmp(right)),
     };
     let compute = |operation: fn(f64, f64) -> f64| match (left, right) {
-        (Value::Null, _) | (_, Value::Null) => Ok(Value::Null),
-        _ => Ok(Value::Number(operation(
+        (ResultValue::Null, _) | (_, ResultValue::Null) => Ok(ResultValue::Null),
+        _ => Ok(ResultValue::Number(operation(
             functions::number(left)?,
             functions::number(right)?,
         ))),
@@ -180,7 +180,11 @@ impl<'a> Parser<'a> {
         if let Some(sign) = ["-", "+"].into_iter().find(|it| self.take(it)) {
             return Ok(Expression::Binary(
                 sign,
-                [Expression::Constant(Value::Number(0.0)), self.unary()?].into(),
+                [
+                    Expression::Constant(ResultValue::Number(0.0)),
+                    self.unary()?,
+                ]
+                .into(),
             ));
         }
         if self.take("(") {
@@ -204,13 +208,13 @@ impl<'a> Parser<'a> {
                 };
                 let digits = self.bytes(self.rest.iter().enumerate().take_while(is_part).count());
                 float(digits)
-                    .map(|it| Expression::Constant(Value::Number(it)))
+                    .map(|it| Expression::Constant(ResultValue::Number(it)))
                     .ok_or_else(|| self.error("that is no number"))
             }
             (_, 0) => Err(self.error("a value is missing")),
             (_, bytes) => match &self.bytes(bytes).to_ascii_lowercase()[..] {
-                b"null" => Ok(Expression::Constant(Value::Null)),
-                b"inf" => Ok(Expression::Constant(Value::Number(f64::INFINITY))),
+                b"null" => Ok(Expression::Constant(ResultValue::Null)),
+                b"inf" => Ok(Expression::Constant(ResultValue::Number(f64::INFINITY))),
                 name => self.call(name),
             },
         }
@@ -226,7 +230,7 @@ impl<'a> Parser<'a> {
         {
             at += 1 + usize::from(self.rest[at] == b'\\');
         }
-        Ok(Expression::Constant(Value::Text(
+        Ok(Expression::Constant(ResultValue::Text(
             unescape(&self.bytes(at + 1)[1..at]).into(),
         )))
     }

@@ -4,7 +4,7 @@ use crate::args::{quoted, Result};
 use crate::document::{is_place, metres, place};
 use crate::guard;
 use crate::text::lower;
-use crate::value::Value;
+use crate::value::ResultValue;
 use bytes::Bytes;
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, Utc};
 use std::fmt::Write;
@@ -21,13 +21,13 @@ pub(crate) struct Function {
     pub arity: RangeInclusive<usize>,
     /// It is called with nulls, too. Any other function gives a null then.
     takes_nulls: bool,
-    run: fn(&[Value]) -> Result<Value>,
+    run: fn(&[ResultValue]) -> Result<ResultValue>,
 }
 
 const fn of(
     name: &'static str,
     arity: RangeInclusive<usize>,
-    run: fn(&[Value]) -> Result<Value>,
+    run: fn(&[ResultValue]) -> Result<ResultValue>,
 ) -> Function {
     Function {
         name,
@@ -39,7 +39,7 @@ const fn of(
 
 #[rustfmt::skip]
 static TABLE: &[Function] = &[
-    Function { takes_nulls: true, ..of("exists", 1..=1, |a| Ok((a[0] != Value::Null).into())) },
+    Function { takes_nulls: true, ..of("exists", 1..=1, |a| Ok((a[0] != ResultValue::Null).into())) },
     Function { takes_nulls: true, ..of("case", 3..=3, |a| Ok(a[if a[0].is_true() { 1 } else { 2 }].clone())) },
     Function { takes_nulls: true, ..of("format", 1..=usize::MAX, format) },
     of("abs", 1..=1, |a| numeric(a, f64::abs)),
@@ -50,12 +50,12 @@ static TABLE: &[Function] = &[
     of("log2", 1..=1, |a| numeric(a, f64::log2)),
     of("sqrt", 1..=1, |a| numeric(a, f64::sqrt)),
     of("to_number", 1..=1, |a| numeric(a, |it| it)),
-    of("to_str", 1..=1, |a| text(&a[0]).map(Value::Text)),
-    of("lower", 1..=1, |a| Ok(Value::Text(lower(&text(&a[0])?).into()))),
-    of("upper", 1..=1, |a| Ok(Value::Text(string(&a[0])?.to_uppercase().into()))),
-    of("strlen", 1..=1, |a| Ok(Value::Number(text(&a[0])?.len() as f64))),
+    of("to_str", 1..=1, |a| text(&a[0]).map(ResultValue::Text)),
+    of("lower", 1..=1, |a| Ok(ResultValue::Text(lower(&text(&a[0])?).into()))),
+    of("upper", 1..=1, |a| Ok(ResultValue::Text(string(&a[0])?.to_uppercase().into()))),
+    of("strlen", 1..=1, |a| Ok(ResultValue::Number(text(&a[0])?.len() as f64))),
     of("startswith", 2..=2, |a| Ok(text(&a[0])?.starts_with(&text(&a[1])?).into())),
-    of("contains", 2..=2, |a| Ok(Value::Number(memchr::memmem::find_iter(&text(&a[0])?, &text(&a[1])?).count() as f64))),
+    of("contains", 2..=2, |a| Ok(ResultValue::Number(memchr::memmem::find_iter(&text(&a[0])?, &text(&a[1])?).count() as f64))),
     of("substr", 3..=3, substr),
     of("split", 1..=3, split),
     of("geodistance", 2..=4, geodistance),
@@ -78,19 +78,19 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Function> {
 }
 
 impl Function {
-    pub fn call(&self, arguments: &[Value]) -> Result<Value> {
-        if !self.takes_nulls && arguments.contains(&Value::Null) {
-            return Ok(Value::Null);
+    pub fn call(&self, arguments: &[ResultValue]) -> Result<ResultValue> {
+        if !self.takes_nulls && arguments.contains(&ResultValue::Null) {
+            return Ok(ResultValue::Null);
         }
         // A function may read and convert each argument. One that makes more charges that itself.
-        let bytes: usize = arguments.iter().map(Value::bytes).sum();
+        let bytes: usize = arguments.iter().map(ResultValue::bytes).sum();
         guard::read(bytes);
         rangekv_model::memory::make(TEXT_GROWTH * bytes);
         (self.run)(arguments).map_err(|why| format!("{why}, in {}()", self.name))
     }
 }
 
-pub(super) fn number(value: &Value) -> Result<f64> {
+pub(super) fn number(value: &ResultValue) -> Result<f64> {
     value.number().ok_or_else(|| {
         format!(
             "ERR Could not convert {} to a number",
@@ -99,29 +99,29 @@ pub(super) fn number(value: &Value) -> Result<f64> {
     })
 }
 
-fn text(value: &Value) -> Result<Bytes> {
+fn text(value: &ResultValue) -> Result<Bytes> {
     value.text().ok_or_else(|| "ERR a text is needed".into())
 }
 
-fn string(value: &Value) -> Result<String> {
+fn string(value: &ResultValue) -> Result<String> {
     Ok(String::from_utf8_lossy(&text(value)?).into_owned())
 }
 
-fn numeric(arguments: &[Value], compute: fn(f64) -> f64) -> Result<Value> {
-    Ok(Value::Number(compute(number(&arguments[0])?)))
+fn numeric(arguments: &[ResultValue], compute: fn(f64) -> f64) -> Result<ResultValue> {
+    Ok(ResultValue::Number(compute(number(&arguments[0])?)))
 }
 
-fn time(value: &Value) -> Result<DateTime<Utc>> {
+fn time(value: &ResultValue) -> Result<DateTime<Utc>> {
     let seconds = number(value)?;
     DateTime::from_timestamp(seconds.floor() as i64, 0)
         .ok_or_else(|| format!("ERR '{seconds}' is no time"))
 }
 
-fn dated(arguments: &[Value], compute: fn(DateTime<Utc>) -> i64) -> Result<Value> {
-    Ok(Value::Number(compute(time(&arguments[0])?) as f64))
+fn dated(arguments: &[ResultValue], compute: fn(DateTime<Utc>) -> i64) -> Result<ResultValue> {
+    Ok(ResultValue::Number(compute(time(&arguments[0])?) as f64))
 }
 
-fn timefmt(arguments: &[Value]) -> Result<Value> {
+fn timefmt(arguments: &[ResultValue]) -> Result<ResultValue> {
     let (pattern, mut made) = (
         arguments.get(1).map_or(Ok("%FT%TZ".into()), string)?,
         String::new(),
@@ -130,19 +130,19 @@ fn timefmt(arguments: &[Value]) -> Result<Value> {
     guard::allocate(TIME_GROWTH * pattern.len());
     write!(made, "{}", time(&arguments[0])?.format(&pattern))
         .map_err(|_| format!("ERR {} is no format of times", quoted(&pattern)))?;
-    Ok(Value::Text(made.into()))
+    Ok(ResultValue::Text(made.into()))
 }
 
-fn parsetime(arguments: &[Value]) -> Result<Value> {
+fn parsetime(arguments: &[ResultValue]) -> Result<ResultValue> {
     let (text, pattern) = (string(&arguments[0])?, string(&arguments[1])?);
     let parsed = NaiveDateTime::parse_from_str(&text, &pattern)
         .or_else(|_| NaiveDate::parse_from_str(&text, &pattern).map(Into::into));
-    Ok(parsed.map_or(Value::Null, |it| {
-        Value::Number(it.and_utc().timestamp() as f64)
+    Ok(parsed.map_or(ResultValue::Null, |it| {
+        ResultValue::Number(it.and_utc().timestamp() as f64)
     }))
 }
 
-fn format(arguments: &[Value]) -> Result<Value> {
+fn format(arguments: &[ResultValue]) -> Result<ResultValue> {
     let (pattern, mut values, mut made) = (text(&arguments[0])?, arguments[1..].iter(), Vec::new());
     let mut bytes = pattern.iter().copied();
     while let Some(byte) = bytes.next() {
@@ -162,11 +162,11 @@ fn format(arguments: &[Value]) -> Result<Value> {
             }
         }
     }
-    Ok(Value::Text(made.into()))
+    Ok(ResultValue::Text(made.into()))
 }
 
 /// A negative offset counts from the end. A count of -1 reaches to the end.
-fn substr(arguments: &[Value]) -> Result<Value> {
+fn substr(arguments: &[ResultValue]) -> Result<ResultValue> {
     let (text, offset, count) = (
         text(&arguments[0])?,
         number(&arguments[1])?,
@@ -188,11 +188,11 @@ fn substr(arguments: &[Value]) -> Result<Value> {
 }
 
 /// A copy, since a slice would keep the whole text in memory while only the part is counted.
-fn part_of(text: &[u8]) -> Value {
-    Value::Text(Bytes::copy_from_slice(text))
+fn part_of(text: &[u8]) -> ResultValue {
+    ResultValue::Text(Bytes::copy_from_slice(text))
 }
 
-fn split(arguments: &[Value]) -> Result<Value> {
+fn split(arguments: &[ResultValue]) -> Result<ResultValue> {
     let given =
         |at: usize, default: &'static str| arguments.get(at).map_or(Ok(default.into()), text);
     let (whole, separators, stripped) = (text(&arguments[0])?, given(1, ",")?, given(2, " ")?);
@@ -209,12 +209,12 @@ fn split(arguments: &[Value]) -> Result<Value> {
                 &part[part.iter().position(is_kept)?..=part.iter().rposition(is_kept)?],
             ))
         });
-    let parts = parts.inspect(|_| guard::allocate(2 * size_of::<Value>()));
-    Ok(Value::List(parts.collect()))
+    let parts = parts.inspect(|_| guard::allocate(2 * size_of::<ResultValue>()));
+    Ok(ResultValue::List(parts.collect()))
 }
 
 /// Each of the two places is a text, or two numbers. The result is in metres.
-fn geodistance(mut arguments: &[Value]) -> Result<Value> {
+fn geodistance(mut arguments: &[ResultValue]) -> Result<ResultValue> {
     let mut next = || {
         let first = arguments.split_off_first()?;
         match first.number() {
@@ -225,5 +225,7 @@ fn geodistance(mut arguments: &[Value]) -> Result<Value> {
         }
     };
     let (from, to) = next().zip(next()).ok_or("ERR two places are needed")?;
-    Ok(Value::Number((metres(from, to) * 100.0).round() / 100.0))
+    Ok(ResultValue::Number(
+        (metres(from, to) * 100.0).round() / 100.0,
+    ))
 }

@@ -17,16 +17,16 @@ use std::collections::BTreeSet;
 const GROUPINGS_MAX: usize = 1_000;
 
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum AggregateStep {
     Apply(Expression, Bytes),
     Filter(Expression),
     Group(Vec<Bytes>, Vec<Reducer>),
     /// As in Redis, a `SORTBY` and a `LIMIT` beside each other are one step, whichever comes first.
-    Arrange(Arrangement),
+    Arrange(SortAndLimit),
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Arrangement {
+pub(crate) struct SortAndLimit {
     /// Names, each with whether it descends.
     pub keys: Vec<(Bytes, bool)>,
     offset: usize,
@@ -34,13 +34,17 @@ pub(crate) struct Arrangement {
     count: Option<usize>,
 }
 
-impl Step {
+impl AggregateStep {
     /// Adds the step that begins with `option`. Returns false if none does.
-    pub fn parse(option: &str, args: &mut Args<'_>, steps: &mut Vec<Step>) -> Result<bool> {
+    pub fn parse(
+        option: &str,
+        args: &mut Args<'_>,
+        steps: &mut Vec<AggregateStep>,
+    ) -> Result<bool> {
         let step = match option {
             "APPLY" => {
                 let text = args.value(option)?;
-                Step::Apply(
+                AggregateStep::Apply(
                     Expression::parse(text)?,
                     if args.take("AS") {
                         args.value("AS")?
@@ -50,7 +54,7 @@ impl Step {
                     .clone(),
                 )
             }
-            "FILTER" => Step::Filter(Expression::parse(args.value(option)?)?),
+            "FILTER" => AggregateStep::Filter(Expression::parse(args.value(option)?)?),
             "GROUPBY" => {
                 guard::read(steps.len());
                 if steps.iter().filter(|it| it.groups()).count() == GROUPINGS_MAX {
@@ -65,13 +69,13 @@ impl Step {
                 while args.take("REDUCE") {
                     reducers.push(Reducer::parse(args)?);
                 }
-                Step::Group(names, reducers)
+                AggregateStep::Group(names, reducers)
             }
             "SORTBY" | "LIMIT" => {
-                let is_part = |last: &mut Step| matches!(last, Step::Arrange(it) if option == "LIMIT" || it.keys.is_empty());
+                let is_part = |last: &mut AggregateStep| matches!(last, AggregateStep::Arrange(it) if option == "LIMIT" || it.keys.is_empty());
                 let mut arrangement = match steps.pop_if(is_part) {
-                    Some(Step::Arrange(arrangement)) => arrangement,
-                    _ => Arrangement::default(),
+                    Some(AggregateStep::Arrange(arrangement)) => arrangement,
+                    _ => SortAndLimit::default(),
                 };
                 if option == "LIMIT" {
                     (arrangement.offset, arrangement.count) =
@@ -79,7 +83,7 @@ impl Step {
                 } else {
                     arrangement.sort_by(args)?;
                 }
-                Step::Arrange(arrangement)
+                AggregateStep::Arrange(arrangement)
             }
             _ => return Ok(false),
         };
@@ -89,30 +93,36 @@ impl Step {
 
     /// The first `LIMIT` or `SORTBY`, if the ranges can choose its rows: only `APPLY` comes before it, and it sorts by at most
     /// one name, which no `APPLY` sets.
-    pub fn first_limit(steps: &[Step]) -> Option<&Arrangement> {
-        let at = steps.iter().position(|it| !matches!(it, Step::Apply(..)))?;
-        let Step::Arrange(limit) = &steps[at] else {
+    pub fn first_limit(steps: &[AggregateStep]) -> Option<&SortAndLimit> {
+        let at = steps
+            .iter()
+            .position(|it| !matches!(it, AggregateStep::Apply(..)))?;
+        let AggregateStep::Arrange(limit) = &steps[at] else {
             return None;
         };
-        let sets_key = |step: &Step| matches!(step, Step::Apply(_, name) if limit.keys.iter().any(|it| it.0 == *name));
+        let sets_key = |step: &AggregateStep| matches!(step, AggregateStep::Apply(_, name) if limit.keys.iter().any(|it| it.0 == *name));
         (limit.keys.len() <= 1 && !steps[..at].iter().any(sets_key)).then_some(limit)
     }
 
     pub fn groups(&self) -> bool {
-        matches!(self, Step::Group(..))
+        matches!(self, AggregateStep::Group(..))
     }
 
     /// The names that the steps need from the documents, beside the `known` ones. Fails if a step needs what a `GROUPBY` has dropped.
-    pub fn inputs(steps: &[Step], mut known: BTreeSet<Bytes>) -> Result<Vec<Bytes>> {
+    pub fn inputs(steps: &[AggregateStep], mut known: BTreeSet<Bytes>) -> Result<Vec<Bytes>> {
         let (mut inputs, mut is_grouped) = (Vec::new(), false);
         for step in steps {
             let used = match step {
-                Step::Apply(expression, _) | Step::Filter(expression) => expression.names(),
-                Step::Group(names, reducers) => names
+                AggregateStep::Apply(expression, _) | AggregateStep::Filter(expression) => {
+                    expression.names()
+                }
+                AggregateStep::Group(names, reducers) => names
                     .iter()
                     .chain(reducers.iter().flat_map(Reducer::inputs))
                     .collect(),
-                Step::Arrange(arrangement) => arrangement.keys.iter().map(|it| &it.0).collect(),
+                AggregateStep::Arrange(arrangement) => {
+                    arrangement.keys.iter().map(|it| &it.0).collect()
+                }
             };
             for name in used.into_iter().filter(|name| !known.contains(*name)) {
                 if is_grouped {
@@ -122,8 +132,8 @@ impl Step {
                 inputs.push(name.clone());
             }
             match step {
-                Step::Apply(_, name) => _ = known.insert(name.clone()),
-                Step::Group(names, reducers) => {
+                AggregateStep::Apply(_, name) => _ = known.insert(name.clone()),
+                AggregateStep::Group(names, reducers) => {
                     (known, is_grouped) = (
                         names
                             .iter()
@@ -133,14 +143,14 @@ impl Step {
                         true,
                     )
                 }
-                Step::Filter(_) | Step::Arrange(_) => {}
+                AggregateStep::Filter(_) | AggregateStep::Arrange(_) => {}
             }
         }
         Ok(inputs)
     }
 }
 
-impl Arrangement {
+impl SortAndLimit {
     fn sort_by(&mut self, args: &mut Args<'_>) -> Result<()> {
         for word in args.list("SORTBY")? {
             match (&upper(word)[..], self.keys.last_mut()) {

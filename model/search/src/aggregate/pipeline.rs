@@ -1,33 +1,33 @@
 //! Runs the steps of an aggregation. Rows pass through one by one. Only groups, sorted rows and results are kept.
 
 use super::reducers::ReducerState;
-use super::{Arrangement, Step};
+use super::{AggregateStep, SortAndLimit};
 use crate::args::Result;
 use crate::guard;
-use crate::value::{Row, Value};
+use crate::value::{ResultValue, Row};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 pub(crate) struct Pipeline<'a> {
-    stages: Vec<Stage<'a>>,
+    stages: Vec<PipelineStage<'a>>,
     results: Vec<Row>,
     /// About the memory of all that is kept.
     pub bytes: usize,
 }
 
 /// A step, and what it keeps.
-struct Stage<'a> {
-    step: &'a Step,
+struct PipelineStage<'a> {
+    step: &'a AggregateStep,
     seen: usize,
     rows: Vec<Row>,
-    groups: BTreeMap<Vec<Value>, Vec<ReducerState>>,
+    groups: BTreeMap<Vec<ResultValue>, Vec<ReducerState>>,
 }
 
 impl<'a> Pipeline<'a> {
-    pub fn new(steps: &'a [Step]) -> Self {
-        guard::allocate(steps.len() * size_of::<Stage<'_>>());
-        let stages = steps.iter().map(|step| Stage {
+    pub fn new(steps: &'a [AggregateStep]) -> Self {
+        guard::allocate(steps.len() * size_of::<PipelineStage<'_>>());
+        let stages = steps.iter().map(|step| PipelineStage {
             step,
             seen: 0,
             rows: Vec::new(),
@@ -44,10 +44,10 @@ impl<'a> Pipeline<'a> {
         self.push_at(0, row)
     }
 
-    /// Counts rows that the ranges have left out, because they lie behind the [first limit](Step::first_limit).
+    /// Counts rows that the ranges have left out, because they lie behind the [first limit](AggregateStep::first_limit).
     pub fn skip(&mut self, rows: usize) {
         let mut stages = self.stages.iter_mut();
-        if let Some(limit) = stages.find(|it| matches!(it.step, Step::Arrange(_))) {
+        if let Some(limit) = stages.find(|it| matches!(it.step, AggregateStep::Arrange(_))) {
             limit.seen += rows;
         }
     }
@@ -75,8 +75,8 @@ impl<'a> Pipeline<'a> {
         let last = self
             .stages
             .iter()
-            .rfind(|stage| !matches!(stage.step, Step::Apply(..)));
-        let limited = last.filter(|stage| matches!(stage.step, Step::Arrange(_)));
+            .rfind(|stage| !matches!(stage.step, AggregateStep::Apply(..)));
+        let limited = last.filter(|stage| matches!(stage.step, AggregateStep::Arrange(_)));
         Ok((
             limited.map_or(self.results.len(), |stage| stage.seen),
             self.results,
@@ -85,7 +85,7 @@ impl<'a> Pipeline<'a> {
     }
 }
 
-impl Arrangement {
+impl SortAndLimit {
     /// How many rows it skips or passes on.
     pub fn end(&self) -> usize {
         self.offset.saturating_add(self.count.unwrap_or(10))
@@ -108,25 +108,25 @@ impl Arrangement {
     }
 }
 
-impl Stage<'_> {
+impl PipelineStage<'_> {
     /// Returns the row if it goes on at once.
     fn take(&mut self, mut row: Row, bytes: &mut usize) -> Result<Option<Row>> {
-        guard::allocate(2 * size_of::<(Bytes, Value)>());
+        guard::allocate(2 * size_of::<(Bytes, ResultValue)>());
         self.seen += 1;
         match self.step {
-            Step::Apply(expression, name) => {
+            AggregateStep::Apply(expression, name) => {
                 row.set(name, expression.evaluate(&row)?);
                 return Ok(Some(row));
             }
-            Step::Filter(expression) => {
+            AggregateStep::Filter(expression) => {
                 return Ok(expression.evaluate(&row)?.is_true().then_some(row))
             }
-            Step::Arrange(it) if it.keys.is_empty() => {
+            AggregateStep::Arrange(it) if it.keys.is_empty() => {
                 return Ok((it.offset..it.end())
                     .contains(&(self.seen - 1))
                     .then_some(row))
             }
-            Step::Arrange(it) => {
+            AggregateStep::Arrange(it) => {
                 *bytes += row.bytes();
                 self.rows.push(row);
                 if self.rows.len() / 2 > it.end() {
@@ -137,11 +137,11 @@ impl Stage<'_> {
                         .sum::<usize>();
                 }
             }
-            Step::Group(names, reducers) => {
+            AggregateStep::Group(names, reducers) => {
                 for key in combinations(names.iter().map(|name| row.value(name))) {
                     let states = self.groups.entry(key).or_insert_with_key(|key| {
                         guard::allocate((1 + reducers.len()) * size_of::<ReducerState>());
-                        *bytes += key.iter().map(Value::bytes).sum::<usize>()
+                        *bytes += key.iter().map(ResultValue::bytes).sum::<usize>()
                             + (1 + reducers.len()) * size_of::<ReducerState>();
                         reducers.iter().map(|_| ReducerState::default()).collect()
                     });
@@ -159,16 +159,16 @@ impl Stage<'_> {
     /// The rows that it has kept back.
     fn flush(&mut self) -> Vec<Row> {
         match self.step {
-            Step::Apply(..) | Step::Filter(_) => Vec::new(),
-            Step::Arrange(it) => {
+            AggregateStep::Apply(..) | AggregateStep::Filter(_) => Vec::new(),
+            AggregateStep::Arrange(it) => {
                 it.trim(&mut self.rows);
                 std::mem::take(&mut self.rows)
                     .into_iter()
                     .skip(it.offset)
                     .collect()
             }
-            Step::Group(names, reducers) => {
-                let row = |(key, states): (Vec<Value>, Vec<ReducerState>)| {
+            AggregateStep::Group(names, reducers) => {
+                let row = |(key, states): (Vec<ResultValue>, Vec<ReducerState>)| {
                     guard::allocate(size_of::<Row>() + 2 * size_of_val(&key[..]));
                     let reduced = reducers
                         .iter()
@@ -186,9 +186,9 @@ impl Stage<'_> {
 }
 
 /// A row with lists among its keys is in a group for each combination of their elements.
-fn combinations<'a>(values: impl Iterator<Item = &'a Value>) -> Combinations<'a> {
+fn combinations<'a>(values: impl Iterator<Item = &'a ResultValue>) -> Combinations<'a> {
     let lists = Vec::from_iter(values.map(|value| match value {
-        Value::List(elements) => (&elements[..], 0),
+        ResultValue::List(elements) => (&elements[..], 0),
         one => (std::slice::from_ref(one), 0),
     }));
     guard::read(size_of_val(&lists[..]));
@@ -198,18 +198,18 @@ fn combinations<'a>(values: impl Iterator<Item = &'a Value>) -> Combinations<'a>
 
 struct Combinations<'a> {
     /// Each with the position of its next element.
-    lists: Vec<(&'a [Value], usize)>,
+    lists: Vec<(&'a [ResultValue], usize)>,
     is_done: bool,
 }
 
 impl Iterator for Combinations<'_> {
-    type Item = Vec<Value>;
+    type Item = Vec<ResultValue>;
 
-    fn next(&mut self) -> Option<Vec<Value>> {
+    fn next(&mut self) -> Option<Vec<ResultValue>> {
         if self.is_done {
             return None;
         }
-        guard::allocate(self.lists.len() * size_of::<Value>());
+        guard::allocate(self.lists.len() * size_of::<ResultValue>());
         let key = Vec::from_iter(self.lists.iter().map(|(list, at)| list[*at].clone()));
         // The positions count up like the digits of a number.
         self.is_done = self.lists.iter_mut().all(|(list, at)| {

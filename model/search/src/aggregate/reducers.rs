@@ -3,12 +3,12 @@
 use crate::args::{number, quoted, upper, Args, Result};
 use crate::guard;
 use crate::plan::property;
-use crate::value::{Row, Value};
+use crate::value::{ResultValue, Row};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The memory of a B-tree with one entry.
-const NODE_BYTES: usize = 24 * size_of::<Value>();
+const NODE_BYTES: usize = 24 * size_of::<ResultValue>();
 
 #[derive(Debug)]
 pub(crate) struct Reducer {
@@ -43,9 +43,9 @@ pub(crate) struct ReducerState {
     /// The sum of squared deviations.
     squares: f64,
     numbers: Vec<f64>,
-    distinct: BTreeSet<Value>,
+    distinct: BTreeSet<ResultValue>,
     /// By their ranks.
-    best: BTreeMap<Value, Value>,
+    best: BTreeMap<ResultValue, ResultValue>,
 }
 
 impl Reducer {
@@ -121,18 +121,21 @@ impl Reducer {
         let value = self
             .input
             .as_ref()
-            .map_or(&Value::Null, |name| row.value(name));
+            .map_or(&ResultValue::Null, |name| row.value(name));
         match (&self.function, value) {
             (Function::Count, _) => state.count += 1,
-            (Function::CountDistinct | Function::ToList | Function::Sample(_), Value::Null) => {}
-            (Function::ToList, Value::List(values)) => {
+            (
+                Function::CountDistinct | Function::ToList | Function::Sample(_),
+                ResultValue::Null,
+            ) => {}
+            (Function::ToList, ResultValue::List(values)) => {
                 return values.iter().map(|it| state.add_distinct(it)).sum()
             }
             (Function::CountDistinct | Function::ToList, _) => return state.add_distinct(value),
             (Function::First(order), _) => {
                 let (rank, is_descending) = order
                     .as_ref()
-                    .map_or((&Value::Null, false), |(name, is_descending)| {
+                    .map_or((&ResultValue::Null, false), |(name, is_descending)| {
                         (row.value(name), *is_descending)
                     });
                 if state
@@ -158,7 +161,9 @@ impl Reducer {
                     &value.text().unwrap_or_default(),
                     state.count,
                 );
-                state.best.insert(Value::Number(rank as f64), value.clone());
+                state
+                    .best
+                    .insert(ResultValue::Number(rank as f64), value.clone());
                 if state.best.len() <= *size {
                     return usize::from(state.count == 1) * NODE_BYTES + value.bytes();
                 }
@@ -174,13 +179,13 @@ impl Reducer {
         0
     }
 
-    pub fn finish(&self, mut state: ReducerState) -> Value {
-        guard::allocate((2 + state.distinct.len() + state.best.len()) * size_of::<Value>());
+    pub fn finish(&self, mut state: ReducerState) -> ResultValue {
+        guard::allocate((2 + state.distinct.len() + state.best.len()) * size_of::<ResultValue>());
         guard::read(state.numbers.len());
         let count = state.count as f64;
-        Value::Number(match self.function {
-            Function::ToList => return Value::List(state.distinct.into_iter().collect()),
-            Function::Sample(_) => return Value::List(state.best.into_values().collect()),
+        ResultValue::Number(match self.function {
+            Function::ToList => return ResultValue::List(state.distinct.into_iter().collect()),
+            Function::Sample(_) => return ResultValue::List(state.best.into_values().collect()),
             Function::First(_) => return state.best.into_values().next().unwrap_or_default(),
             Function::Count => count,
             Function::CountDistinct => state.distinct.len() as f64,
@@ -202,8 +207,8 @@ impl Reducer {
 }
 
 impl ReducerState {
-    fn add_distinct(&mut self, value: &Value) -> usize {
-        guard::allocate(2 * size_of::<Value>());
+    fn add_distinct(&mut self, value: &ResultValue) -> usize {
+        guard::allocate(2 * size_of::<ResultValue>());
         if self.distinct.insert(value.clone()) {
             usize::from(self.distinct.len() == 1) * NODE_BYTES + value.bytes()
         } else {

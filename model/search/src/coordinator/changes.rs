@@ -1,14 +1,14 @@
 //! The commands that change indexes, and the deletion of documents by `FT.DROPINDEX DD`.
 
 use super::ranges::{ask, ask_all};
-use super::{reserve, Failure, Result, Running, SearchNode};
+use super::{reserve, Result, RunningSearch, SearchError, SearchNode};
 use crate::args::Args;
 use crate::document::user_key;
-use crate::schema::{Access, Options};
-use crate::wire::{Entry, Request, Response, Task};
+use crate::schema::{DocumentAccess, Options};
+use crate::wire::{Entry, RangeTask, Request, Response};
 use bytes::Bytes;
 use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply;
@@ -22,7 +22,7 @@ const DELETED_AT_ONCE: usize = 500;
 const MAY_BE_OLDER: &str = "ERR DD is refused: FT.ALTER with SKIPINITIALSCAN has changed what the FILTER reads, and DD would also delete older keys. \
     Delete the keys yourself, or drop the index without DD";
 
-impl<C: SearchNode> Running<'_, C> {
+impl<C: SearchNode> RunningSearch<'_, C> {
     /// Has the catalog's range check and carry out the command in `args`.
     pub(super) async fn change(&self, args: &[Bytes], expected: Option<Entry>) -> Result<Bytes> {
         let mut request = Request {
@@ -32,11 +32,11 @@ impl<C: SearchNode> Running<'_, C> {
                 .as_ref()
                 .map_or(Vec::new(), Rights::rules),
             expected,
-            ..Request::to_catalog(Task::Change, self.command.db, args)
+            ..Request::to_catalog(RangeTask::Change, self.command.db, args)
         };
         let mut changed = ask(self.cluster, &request).await?;
         if let Some(marking) = changed.marking.take() {
-            let mut pages = self.request(Task::Mark, &args[2..], &[]);
+            let mut pages = self.request(RangeTask::Mark, &args[2..], &[]);
             pages.marking = Some(marking.clone());
             // A page with an unknown outcome must fail the command: it might take effect after the index has appeared.
             ask_all(self.cluster, pages, |_| Ok(())).await?;
@@ -46,7 +46,7 @@ impl<C: SearchNode> Running<'_, C> {
         self.coordinator.definitions.clear();
         for entry in changed.entries {
             // The index exists whether this works or not. A range that has not heard of it builds its shard at the first search.
-            let request = self.request(Task::Prepare, &entry.definition, &[]);
+            let request = self.request(RangeTask::Prepare, &entry.definition, &[]);
             drop(ask_all(self.cluster, request, |_| Ok(())).await);
         }
         Ok(reply::ok())
@@ -64,7 +64,7 @@ impl<C: SearchNode> Running<'_, C> {
             return self.change(args, None).await;
         }
         let entry = self.entry().await?;
-        self.authorize(&entry.definition, Access::Delete)?;
+        self.authorize(&entry.definition, DocumentAccess::Delete)?;
         self.delete_documents(&entry).await?;
         // An alias may have moved meanwhile.
         let by_name = [args[0].clone(), entry.name.clone()];
@@ -76,7 +76,7 @@ impl<C: SearchNode> Running<'_, C> {
         let skips_initial_scan =
             self.attempt(|| Options::parse(&entry.definition).map(|it| it.skips_initial_scan))?;
         let all = ["FT.AGGREGATE".into(), entry.name.clone(), "*".into()];
-        let request = self.request(Task::Search, &entry.definition, &all);
+        let request = self.request(RangeTask::Search, &entry.definition, &all);
         let (mut pages, memory, mut bytes) = (Vec::new(), self.cluster.reservation(), 0);
         let take = |response: Response| {
             if skips_initial_scan && !response.hits.is_empty() {
@@ -99,13 +99,13 @@ impl<C: SearchNode> Running<'_, C> {
             let first = keys::record_key(db, &names[0]);
             let command = RangeCommand::at(first, EvaluatorId::REDIS, false, command);
             let deleted = self.cluster.client().command(command).await;
-            match Answer::decode(deleted.map_err(Failure::Cluster)?) {
+            match RangeAnswer::decode(deleted.map_err(SearchError::Cluster)?) {
                 // The range was split meanwhile.
-                Answer::NeedsOtherRanges if names.len() > 1 => {
+                RangeAnswer::NeedsOtherRanges if names.len() > 1 => {
                     pages.extend([names.split_off(names.len() / 2), names])
                 }
-                Answer::Done(reply) if reply.starts_with(b":") => {}
-                other => return Err(Failure::Reply(other.into_reply().1)),
+                RangeAnswer::Done(reply) if reply.starts_with(b":") => {}
+                other => return Err(SearchError::Reply(other.into_reply().1)),
             }
         }
         Ok(())

@@ -2,22 +2,22 @@
 
 use super::replies;
 use crate::args::Result;
-use crate::plan::Paging;
+use crate::plan::CursorOptions;
 use crate::value::Row;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::search::Command;
+use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::search::SearchInvocation;
 use rangekv_proto::reservation::Reservation;
 use std::collections::{BTreeMap, VecDeque};
 
 pub(super) const CURSORS_MAX: usize = 10_000;
 
 /// The cursors of a node.
-pub(super) struct Cursors(Mutex<Open>);
+pub(super) struct Cursors(Mutex<OpenCursors>);
 
-struct Open {
+struct OpenCursors {
     last_id: u64,
     all: BTreeMap<u64, Cursor>,
 }
@@ -27,7 +27,7 @@ struct Cursor {
     index: (u8, Bytes),
     /// Only a user with the same rights may read it.
     rights: Option<Rights>,
-    paging: Paging,
+    paging: CursorOptions,
     total: usize,
     rows: VecDeque<Row>,
     used_ms: u64,
@@ -38,7 +38,7 @@ impl Cursors {
     /// The ids follow from `seed`.
     pub fn new(seed: u32) -> Cursors {
         // JavaScript's numbers have 53 bits.
-        Cursors(Mutex::new(Open {
+        Cursors(Mutex::new(OpenCursors {
             last_id: u64::from(seed) << 20,
             all: BTreeMap::new(),
         }))
@@ -59,8 +59,8 @@ impl Cursors {
     /// The first page of `rows`.
     pub(super) fn open(
         &self,
-        command: &Command,
-        (index, paging): (&[u8], Paging),
+        command: &SearchInvocation,
+        (index, paging): (&[u8], CursorOptions),
         (total, rows, memory): (usize, Vec<Row>, Reservation),
         now_ms: u64,
     ) -> Result<Bytes> {
@@ -94,7 +94,7 @@ impl Cursors {
 
     pub(super) fn read(
         &self,
-        command: &Command,
+        command: &SearchInvocation,
         id: u64,
         count: Option<usize>,
         now_ms: u64,
@@ -107,11 +107,11 @@ impl Cursors {
         Ok(self.page(command, id, cursor))
     }
 
-    pub(super) fn delete(&self, command: &Command, id: u64, now_ms: u64) -> Result<Bytes> {
+    pub(super) fn delete(&self, command: &SearchInvocation, id: u64, now_ms: u64) -> Result<Bytes> {
         self.take(command, id, now_ms).map(|_| reply::ok())
     }
 
-    fn take(&self, command: &Command, id: u64, now_ms: u64) -> Result<Cursor> {
+    fn take(&self, command: &SearchInvocation, id: u64, now_ms: u64) -> Result<Cursor> {
         let all = &mut self.0.lock().all;
         let is_there = all
             .get(&id)
@@ -125,13 +125,13 @@ impl Cursors {
     }
 
     /// Keeps the cursor if rows are left.
-    fn page(&self, command: &Command, id: u64, mut cursor: Cursor) -> Bytes {
+    fn page(&self, command: &SearchInvocation, id: u64, mut cursor: Cursor) -> Bytes {
         let rows = Vec::from_iter(
             cursor
                 .rows
                 .drain(..cursor.paging.count.min(cursor.rows.len())),
         );
-        let mut reply = Reply::new(command.protocol);
+        let mut reply = ReplyWriter::new(command.protocol);
         reply
             .array(2)
             .raw(&replies::rows(command.protocol, cursor.total, &rows));

@@ -9,19 +9,19 @@ use dashmap::DashMap;
 const KEPT_MS: u64 = 5_000;
 
 /// A database, and the name or alias of an index there.
-pub(super) type Name = (u8, Bytes);
+pub(super) type QualifiedIndexName = (u8, Bytes);
 
 /// Each definition has the monotonic time at which it was read, in ms.
 #[derive(Default)]
-pub(super) struct Definitions(DashMap<Name, (Vec<Bytes>, u64)>);
+pub(super) struct DefinitionCache(DashMap<QualifiedIndexName, (Vec<Bytes>, u64)>);
 
-impl Definitions {
-    pub fn get(&self, name: &Name) -> Option<Vec<Bytes>> {
+impl DefinitionCache {
+    pub fn get(&self, name: &QualifiedIndexName) -> Option<Vec<Bytes>> {
         self.0.get(name).map(|it| it.value().0.clone())
     }
 
     /// `None` = it could not be read.
-    pub fn set(&self, name: Name, definition: Option<&[Bytes]>, now_ms: u64) {
+    pub fn set(&self, name: QualifiedIndexName, definition: Option<&[Bytes]>, now_ms: u64) {
         if let Some(definition) = definition {
             self.0.insert(name, (definition.to_vec(), now_ms));
         } else {

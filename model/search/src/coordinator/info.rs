@@ -6,40 +6,40 @@ use crate::vector::METRICS;
 use crate::wire::{Entry, Statistics};
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 
 /// Redis's metrics about structures that RangeKV does not have. Each is a null.
 const FOREIGN: &str = "max_doc_id num_terms num_records inverted_sz_mb vector_index_sz_mb total_inverted_index_blocks offset_vectors_sz_mb \
     doc_table_size_mb sortable_values_size_mb key_table_size_mb records_per_doc_avg bytes_per_record_avg offsets_per_term_avg \
     offset_bits_per_record_avg";
 
-enum Info {
+enum InfoValue {
     Null,
     Text(Vec<u8>),
     Whole(u64),
     Number(f64),
-    List(Vec<Info>),
-    Map(Vec<(&'static str, Info)>),
+    List(Vec<InfoValue>),
+    Map(Vec<(&'static str, InfoValue)>),
     /// A map with flags. In RESP2 they follow its pairs.
-    Flagged(Vec<(&'static str, Info)>, Vec<&'static str>),
+    Flagged(Vec<(&'static str, InfoValue)>, Vec<&'static str>),
 }
 
-use Info::{List, Map, Number, Whole};
+use InfoValue::{List, Map, Number, Whole};
 
-fn text(text: impl AsRef<[u8]>) -> Info {
-    Info::Text(text.as_ref().to_vec())
+fn text(text: impl AsRef<[u8]>) -> InfoValue {
+    InfoValue::Text(text.as_ref().to_vec())
 }
 
-impl Info {
-    fn write(&self, protocol: Protocol, reply: &mut Reply) {
-        let write_pairs = |pairs: &[(&str, Info)], reply: &mut Reply| {
+impl InfoValue {
+    fn write(&self, protocol: Protocol, reply: &mut ReplyWriter) {
+        let write_pairs = |pairs: &[(&str, InfoValue)], reply: &mut ReplyWriter| {
             pairs
                 .iter()
                 .for_each(|(name, it)| it.write(protocol, reply.simple(name)))
         };
         match self {
-            Info::Null => _ = reply.nil(),
-            Info::Text(text) => _ = reply.bulk(text),
+            InfoValue::Null => _ = reply.nil(),
+            InfoValue::Text(text) => _ = reply.bulk(text),
             Whole(number) => _ = reply.int(*number as i64),
             Number(number) => _ = reply.double(*number),
             List(elements) => {
@@ -47,7 +47,7 @@ impl Info {
                 elements.iter().for_each(|it| it.write(protocol, reply));
             }
             Map(pairs) => write_pairs(pairs, reply.map(pairs.len())),
-            Info::Flagged(pairs, flags) => {
+            InfoValue::Flagged(pairs, flags) => {
                 if protocol == Protocol::Resp2 {
                     write_pairs(pairs, reply.array(2 * pairs.len() + flags.len()));
                 } else {
@@ -60,7 +60,7 @@ impl Info {
     }
 }
 
-fn attribute(field: &Field) -> Info {
+fn attribute(field: &Field) -> InfoValue {
     let mut pairs = vec![
         ("identifier", text(&field.location.text)),
         ("attribute", text(&field.name)),
@@ -90,7 +90,7 @@ fn attribute(field: &Field) -> Info {
             }));
         }
     }
-    Info::Flagged(pairs, field.flags.clone())
+    InfoValue::Flagged(pairs, field.flags.clone())
 }
 
 pub(super) fn reply(
@@ -156,7 +156,11 @@ pub(super) fn reply(
         ),
         ("num_docs", Whole(statistics.documents)),
     ];
-    all.extend(FOREIGN.split_whitespace().map(|name| (name, Info::Null)));
+    all.extend(
+        FOREIGN
+            .split_whitespace()
+            .map(|name| (name, InfoValue::Null)),
+    );
     all.extend([
         ("hash_indexing_failures", Whole(statistics.failures)),
         // Each range has answered with all its documents.
@@ -182,22 +186,22 @@ pub(super) fn reply(
         ("ranges_without_memory", Whole(statistics.scanned_ranges)),
         ("Index Errors", Map(errors)),
     ]);
-    let mut reply = Reply::new(protocol);
+    let mut reply = ReplyWriter::new(protocol);
     Map(all).write(protocol, &mut reply);
     reply.finish()
 }
 
 /// Of this node. A cursor is idle except during the command that reads it. go-redis reads these metrics by their places.
-fn cursor_stats((all, own): (usize, usize)) -> Info {
+fn cursor_stats((all, own): (usize, usize)) -> InfoValue {
     let metrics = [
         ("global_idle", all),
         ("global_total", all),
         ("index_capacity", super::cursors::CURSORS_MAX),
         ("index_total", own),
     ];
-    Info::Map(
+    InfoValue::Map(
         metrics
-            .map(|(name, count)| (name, Info::Whole(count as u64)))
+            .map(|(name, count)| (name, InfoValue::Whole(count as u64)))
             .into(),
     )
 }

@@ -1,23 +1,23 @@
 //! `FT.EXPLAIN` and `FT.TAGVALS`.
 
 use super::ranges::ask_all;
-use super::{reserve, Result, Running, SearchNode};
+use super::{reserve, Result, RunningSearch, SearchNode};
 use crate::schema::Schema;
-use crate::wire::{Response, Task};
+use crate::wire::{RangeTask, Response};
 use crate::{guard, query, range};
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 use std::collections::BTreeSet;
 
-impl<C: SearchNode> Running<'_, C> {
+impl<C: SearchNode> RunningSearch<'_, C> {
     /// `FT.EXPLAIN index query [options of FT.SEARCH]`.
     pub(super) async fn explain(&self) -> Result<Bytes> {
         let entry = self.entry().await?;
         self.attempt(|| {
             let schema = Schema::parse(&entry.definition)?;
             let plan = range::plan(&self.command.args, &schema)?;
-            let mut reply = Reply::new(self.command.protocol);
+            let mut reply = ReplyWriter::new(self.command.protocol);
             reply.bulk(query::explain(&plan.query, &schema).as_bytes());
             Ok(reply.finish())
         })
@@ -26,7 +26,7 @@ impl<C: SearchNode> Running<'_, C> {
     /// `FT.TAGVALS index field`: its distinct tags, sorted.
     pub(super) async fn tag_values(&self) -> Result<Bytes> {
         let entry = self.entry().await?;
-        let request = self.request(Task::Tags, &entry.definition, &self.command.args[2..]);
+        let request = self.request(RangeTask::Tags, &entry.definition, &self.command.args[2..]);
         let (mut tags, memory, mut bytes) = (Vec::<Bytes>::new(), self.cluster.reservation(), 0);
         let take = |response: Response| {
             bytes += response.encoded_len() + size_of_val(&response.tags[..]);
@@ -41,7 +41,7 @@ impl<C: SearchNode> Running<'_, C> {
                 guard::read(tag.len());
                 distinct.insert(tag);
             }
-            let mut reply = Reply::new(self.command.protocol);
+            let mut reply = ReplyWriter::new(self.command.protocol);
             reply.set(distinct.len());
             distinct.into_iter().for_each(|tag| _ = reply.bulk(tag));
             Ok(reply.finish())

@@ -16,26 +16,26 @@ mod statistics;
 mod work;
 
 use crate::aggregate::pipeline::Pipeline;
-use crate::aggregate::Step;
+use crate::aggregate::AggregateStep;
 use crate::args::{quoted, upper, Args};
 use crate::guard::TIME_MAX_MS;
-use crate::plan::{Listing, Output, Paging, Plan};
-use crate::schema::{Access, Schema};
-use crate::top_k::{Direction, Top};
+use crate::plan::{CursorOptions, HitListOptions, QueryOutput, QueryPlan};
+use crate::schema::{DocumentAccess, Schema};
+use crate::top_k::{SortDirection, TopK};
 use crate::value::Row;
-use crate::wire::{Entry, Hit, Request, Response, Statistics, Task};
+use crate::wire::{Entry, Hit, RangeTask, Request, Response, Statistics};
 use bytes::Bytes;
 use cursors::Cursors;
-use definitions::Definitions;
+use definitions::DefinitionCache;
 use futures::future::{try_join, OptionFuture};
 use futures::FutureExt;
 use prost::Message;
-use rangekv_model::memory::{new_guard, Guard};
+use rangekv_model::memory::{new_guard, MemoryCheck};
 use rangekv_model::time_budget;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply;
-use rangekv_model_redis::search::Command;
-use rangekv_model_redis::table::action::Search;
+use rangekv_model_redis::search::SearchInvocation;
+use rangekv_model_redis::table::action::SearchCommand;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{RangeId, StoreId};
 use rangekv_router::client::ClusterClient;
@@ -65,7 +65,7 @@ pub trait SearchNode {
     fn compute<T>(&self, work: impl FnOnce() -> T) -> T;
 
     /// Decides whether work within [`compute`](Self::compute) may take more memory.
-    fn guard(&self) -> Guard {
+    fn guard(&self) -> MemoryCheck {
         new_guard()
     }
 
@@ -78,24 +78,24 @@ pub trait SearchNode {
     fn now_ms(&self) -> u64;
 }
 
-enum Failure {
+enum SearchError {
     /// The client's reply.
     Reply(Bytes),
     Cluster(RouterError),
 }
 
-impl From<String> for Failure {
-    fn from(error: String) -> Failure {
-        Failure::Reply(reply::error(&error))
+impl From<String> for SearchError {
+    fn from(error: String) -> SearchError {
+        SearchError::Reply(reply::error(&error))
     }
 }
 
-type Result<T, E = Failure> = std::result::Result<T, E>;
+type Result<T, E = SearchError> = std::result::Result<T, E>;
 
 /// What a node keeps from one command to the next.
 pub struct SearchCoordinator {
     cursors: Cursors,
-    definitions: Definitions,
+    definitions: DefinitionCache,
     statistics: StatisticsCache,
 }
 
@@ -104,7 +104,7 @@ impl SearchCoordinator {
     pub fn new(seed: u32) -> SearchCoordinator {
         SearchCoordinator {
             cursors: Cursors::new(seed),
-            definitions: Definitions::default(),
+            definitions: DefinitionCache::default(),
             statistics: StatisticsCache::default(),
         }
     }
@@ -113,9 +113,9 @@ impl SearchCoordinator {
     pub async fn run(
         &self,
         cluster: &impl SearchNode,
-        command: &Command,
+        command: &SearchInvocation,
     ) -> Result<Bytes, RouterError> {
-        let running = Running {
+        let running = RunningSearch {
             cluster,
             coordinator: self,
             command,
@@ -123,8 +123,8 @@ impl SearchCoordinator {
             time_max_ms: AtomicU64::new(TIME_MAX_MS),
         };
         match running.run().await {
-            Ok(reply) | Err(Failure::Reply(reply)) => Ok(reply),
-            Err(Failure::Cluster(error)) => Err(error),
+            Ok(reply) | Err(SearchError::Reply(reply)) => Ok(reply),
+            Err(SearchError::Cluster(error)) => Err(error),
         }
     }
 
@@ -137,7 +137,7 @@ impl SearchCoordinator {
 
 /// The entry with the name or alias in `args`; without one, all entries. No rights are checked.
 async fn catalog(cluster: &impl SearchNode, db: Database, args: &[Bytes]) -> Result<Vec<Entry>> {
-    let request = Request::to_catalog(Task::Read, db, args);
+    let request = Request::to_catalog(RangeTask::Read, db, args);
     Ok(ask(cluster, &request).await?.entries)
 }
 
@@ -150,36 +150,36 @@ fn reserve(reservation: &Reservation, bytes: usize) -> crate::args::Result<()> {
 }
 
 /// The result of a query. It has changed nothing yet, so it may be dropped.
-enum Found {
+enum QueryResult {
     Reply(Bytes),
     /// For a cursor: the total, the rows, and their memory.
-    Rows(Paging, (usize, Vec<Row>, Reservation)),
+    Rows(CursorOptions, (usize, Vec<Row>, Reservation)),
 }
 
-struct Running<'a, C> {
+struct RunningSearch<'a, C> {
     cluster: &'a C,
     coordinator: &'a SearchCoordinator,
-    command: &'a Command,
+    command: &'a SearchInvocation,
     began_ns: u64,
     /// `TIMEOUT`, once it is parsed.
     time_max_ms: AtomicU64,
 }
 
-impl<C: SearchNode> Running<'_, C> {
+impl<C: SearchNode> RunningSearch<'_, C> {
     async fn run(&self) -> Result<Bytes> {
-        let Command {
+        let SearchInvocation {
             name,
             args,
             protocol,
             ..
         } = self.command;
         match name {
-            Search::Search | Search::Aggregate => self.query().await,
-            Search::Cursor => self.cursor(),
-            Search::Info => {
+            SearchCommand::Search | SearchCommand::Aggregate => self.query().await,
+            SearchCommand::Cursor => self.cursor(),
+            SearchCommand::Info => {
                 let entry = self.entry().await?;
                 let statistics = self
-                    .statistics(self.request(Task::Describe, &entry.definition, &[]))
+                    .statistics(self.request(RangeTask::Describe, &entry.definition, &[]))
                     .await?;
                 self.attempt(|| {
                     Ok(info::reply(
@@ -191,19 +191,19 @@ impl<C: SearchNode> Running<'_, C> {
                     ))
                 })
             }
-            Search::Explain => self.explain().await,
-            Search::TagVals => self.tag_values().await,
-            Search::List => self.index_names().await,
-            Search::DropIndex => self.drop_index().await,
-            Search::Create
-            | Search::Alter
-            | Search::AliasAdd
-            | Search::AliasDel
-            | Search::AliasUpdate => self.change(args, None).await,
+            SearchCommand::Explain => self.explain().await,
+            SearchCommand::TagVals => self.tag_values().await,
+            SearchCommand::List => self.index_names().await,
+            SearchCommand::DropIndex => self.drop_index().await,
+            SearchCommand::Create
+            | SearchCommand::Alter
+            | SearchCommand::AliasAdd
+            | SearchCommand::AliasDel
+            | SearchCommand::AliasUpdate => self.change(args, None).await,
         }
     }
 
-    fn request(&self, task: Task, definition: &[Bytes], args: &[Bytes]) -> Request {
+    fn request(&self, task: RangeTask, definition: &[Bytes], args: &[Bytes]) -> Request {
         Request {
             definition: definition.to_vec(),
             ..Request::new(task, self.command.db, args)
@@ -221,11 +221,11 @@ impl<C: SearchNode> Running<'_, C> {
     }
 
     async fn query(&self) -> Result<Bytes> {
-        let Command { args, db, .. } = self.command;
+        let SearchInvocation { args, db, .. } = self.command;
         // A copy, since the argument shares the memory of its connection.
         let name = (db.number, Bytes::copy_from_slice(&args[1]));
         let guess = self.coordinator.definitions.get(&name);
-        let guess = guess.filter(|it| self.authorize(it, Access::Read).is_ok());
+        let guess = guess.filter(|it| self.authorize(it, DocumentAccess::Read).is_ok());
         let early = OptionFuture::from(guess.as_deref().map(|it| self.find(it)));
         let confirmed = self.entry().map(|entry| {
             let current = entry.as_ref().ok().map(|it| &it.definition[..]);
@@ -247,8 +247,8 @@ impl<C: SearchNode> Running<'_, C> {
             None => self.find(&entry.definition).await?,
         };
         match found {
-            Found::Reply(reply) => Ok(reply),
-            Found::Rows(paging, rows) => self.compute(|| {
+            QueryResult::Reply(reply) => Ok(reply),
+            QueryResult::Rows(paging, rows) => self.compute(|| {
                 self.coordinator.cursors.open(
                     self.command,
                     (&entry.name, paging),
@@ -259,8 +259,8 @@ impl<C: SearchNode> Running<'_, C> {
         }
     }
 
-    async fn find(&self, definition: &[Bytes]) -> Result<Found> {
-        let Command { args, db, .. } = self.command;
+    async fn find(&self, definition: &[Bytes]) -> Result<QueryResult> {
+        let SearchInvocation { args, db, .. } = self.command;
         let (plan, keys) = self.attempt(|| {
             let mut plan = crate::range::plan(args, &Schema::parse(definition)?)?;
             plan.push_limit_down();
@@ -276,18 +276,18 @@ impl<C: SearchNode> Running<'_, C> {
     /// There are `keys` if the plan needs statistics.
     async fn execute(
         &self,
-        plan: &Plan,
+        plan: &QueryPlan,
         definition: &[Bytes],
         keys: Option<CacheKeys>,
-    ) -> Result<Found> {
+    ) -> Result<QueryResult> {
         let (args, cache, memory) = (
             &self.command.args,
             &self.coordinator.statistics,
             self.cluster.reservation(),
         );
-        let mut request = self.request(Task::Search, definition, args);
+        let mut request = self.request(RangeTask::Search, definition, args);
         if let Some(keys) = &keys {
-            if let (Output::Hits(listing), Some(guess)) = (&plan.output, cache.get(keys)) {
+            if let (QueryOutput::Hits(listing), Some(guess)) = (&plan.output, cache.get(keys)) {
                 request.statistics = Some(guess.clone());
                 let mut found = self.first_hits(plan, request.clone(), &memory).await?;
                 request.statistics = found.statistics.take().inspect(|it| cache.set(keys, it));
@@ -296,22 +296,22 @@ impl<C: SearchNode> Running<'_, C> {
                     .as_ref()
                     .is_some_and(|it| is_close(&guess, it))
                 {
-                    return self.list(plan, listing, found).map(Found::Reply);
+                    return self.list(plan, listing, found).map(QueryResult::Reply);
                 }
             }
             if request.statistics.is_none() {
                 let counted = self
-                    .statistics(self.request(Task::Count, definition, args))
+                    .statistics(self.request(RangeTask::Count, definition, args))
                     .await?;
                 cache.set(keys, request.statistics.insert(counted));
             }
         }
         match &plan.output {
-            Output::Hits(listing) => {
+            QueryOutput::Hits(listing) => {
                 let found = self.first_hits(plan, request, &memory).await?;
-                self.list(plan, listing, found).map(Found::Reply)
+                self.list(plan, listing, found).map(QueryResult::Reply)
             }
-            Output::Rows { steps, cursor } => {
+            QueryOutput::Rows { steps, cursor } => {
                 self.aggregate(plan, (steps, *cursor), request, memory)
                     .await
             }
@@ -321,13 +321,13 @@ impl<C: SearchNode> Running<'_, C> {
     /// The responses of all ranges as one: the number of matches, the first hits, and statistics if each range has sent some.
     async fn first_hits(
         &self,
-        plan: &Plan,
+        plan: &QueryPlan,
         request: Request,
         memory: &Reservation,
     ) -> Result<Response> {
         let (_, direction, count) = plan.selection();
         let (mut total, mut top, mut statistics) =
-            (0, Top::new(count, direction), Some(Statistics::default()));
+            (0, TopK::new(count, direction), Some(Statistics::default()));
         let take = |response: Response| {
             total += response.total;
             match (&mut statistics, response.statistics) {
@@ -356,8 +356,8 @@ impl<C: SearchNode> Running<'_, C> {
 
     fn list(
         &self,
-        plan: &Plan,
-        listing: &Listing,
+        plan: &QueryPlan,
+        listing: &HitListOptions,
         Response {
             mut total,
             mut hits,
@@ -373,9 +373,9 @@ impl<C: SearchNode> Running<'_, C> {
                 total = hits.len() as u64;
                 if let Some((_, is_descending)) = plan.sort {
                     let direction = if is_descending {
-                        Direction::Descending
+                        SortDirection::Descending
                     } else {
-                        Direction::Ascending
+                        SortDirection::Ascending
                     };
                     hits.sort_by(|a, b| {
                         direction.compare((&a.sort.value(), &a.key), (&b.sort.value(), &b.key))
@@ -391,11 +391,11 @@ impl<C: SearchNode> Running<'_, C> {
 
     async fn aggregate(
         &self,
-        plan: &Plan,
-        (steps, paging): (&[Step], Option<Paging>),
+        plan: &QueryPlan,
+        (steps, paging): (&[AggregateStep], Option<CursorOptions>),
         request: Request,
         memory: Reservation,
-    ) -> Result<Found> {
+    ) -> Result<QueryResult> {
         let finish = |mut pipeline: Pipeline<'_>, hits: &[Hit], skipped: usize| {
             hits.iter()
                 .try_for_each(|hit| pipeline.push(hit.copied_row()))?;
@@ -405,8 +405,8 @@ impl<C: SearchNode> Running<'_, C> {
             memory.release();
             reserve(&kept, bytes)?;
             Ok::<_, String>(match paging {
-                None => Found::Reply(replies::rows(self.command.protocol, total, &rows)),
-                Some(paging) => Found::Rows(paging, (total, rows, kept)),
+                None => QueryResult::Reply(replies::rows(self.command.protocol, total, &rows)),
+                Some(paging) => QueryResult::Rows(paging, (total, rows, kept)),
             })
         };
         let at_once = |hits: &[Hit], skipped: usize| {
@@ -417,13 +417,13 @@ impl<C: SearchNode> Running<'_, C> {
         }
         if !plan.is_paged() {
             let mut first = request.clone();
-            first.set_task(Task::First);
+            first.set_task(RangeTask::First);
             match self.first_hits(plan, first, &memory).await {
                 Ok(Response { total, hits, .. }) => {
                     return at_once(&hits, total as usize - hits.len())
                 }
                 // Pages need less memory. Any other error recurs with them.
-                Err(Failure::Reply(_)) => memory.release(),
+                Err(SearchError::Reply(_)) => memory.release(),
                 Err(other) => return Err(other),
             }
         }
@@ -462,7 +462,10 @@ impl<C: SearchNode> Running<'_, C> {
                 .transpose()?;
             rest.end()?;
             match &upper(&args[1])[..] {
-                "READ" => self.coordinator.cursors.read(self.command, id, count, now_ms),
+                "READ" => self
+                    .coordinator
+                    .cursors
+                    .read(self.command, id, count, now_ms),
                 "DEL" => self.coordinator.cursors.delete(self.command, id, now_ms),
                 _ => Err(format!(
                     "ERR Unknown subcommand {} of FT.CURSOR: it is READ or DEL",

@@ -1,7 +1,7 @@
 //! Asks all ranges that hold the keys of a request.
 
-use super::{reserve, Failure, Result, SearchNode};
-use crate::wire::{Request, Response, Span, Task};
+use super::{reserve, Result, SearchError, SearchNode};
+use crate::wire::{RangeSpan, RangeTask, Request, Response};
 use futures::stream::{FuturesOrdered, StreamExt};
 use prost::Message;
 use rangekv_proto::EvaluatorId;
@@ -25,18 +25,18 @@ pub(super) async fn ask(cluster: &impl SearchNode, request: &Request) -> Result<
         reserve(&memory, bytes)?;
     }
     let (read_only, command) = (
-        !matches!(request.task(), Task::Change | Task::Mark),
+        !matches!(request.task(), RangeTask::Change | RangeTask::Mark),
         request.encode_to_vec().into(),
     );
     let start = request.start.clone();
     let command = RangeCommand::at(start, EvaluatorId::SEARCH, read_only, command);
     let response = cluster.client().command(command).await;
-    let response = Response::decode(response.map_err(Failure::Cluster)?)
+    let response = Response::decode(response.map_err(SearchError::Cluster)?)
         .map_err(|why| format!("ERR the answer of a range can't be read: {why}"))?;
     if response.error.is_empty() {
         Ok(response)
     } else {
-        Err(Failure::Reply(response.error))
+        Err(SearchError::Reply(response.error))
     }
 }
 
@@ -60,12 +60,12 @@ pub(super) async fn ask_stores(
     request: Request,
     take: impl FnMut(Response) -> Result<()>,
 ) -> Result<()> {
-    let (mut due, mut stores) = (VecDeque::new(), BTreeMap::<_, Vec<Span>>::new());
+    let (mut due, mut stores) = (VecDeque::new(), BTreeMap::<_, Vec<RangeSpan>>::new());
     for known in known_ranges(cluster, &request) {
         if let Some((store, range)) = cluster.leader_of(&known.rest.start) {
             let (range, start, end) = (range.0, known.rest.start, known.rest.end);
             let spans = stores.entry(store).or_default();
-            spans.push(Span { range, start, end });
+            spans.push(RangeSpan { range, start, end });
         } else {
             due.push_back((known, Vec::new()));
         }
@@ -85,11 +85,11 @@ fn known_ranges(cluster: &impl SearchNode, request: &Request) -> Vec<RangeIterat
 async fn ask_each(
     cluster: &impl SearchNode,
     request: Request,
-    mut due: VecDeque<(RangeIterator, Vec<Span>)>,
+    mut due: VecDeque<(RangeIterator, Vec<RangeSpan>)>,
     mut take: impl FnMut(Response) -> Result<()>,
 ) -> Result<()> {
     let mut in_flight = FuturesOrdered::new();
-    let ask_next = |(mut ranges, others): (RangeIterator, Vec<Span>)| {
+    let ask_next = |(mut ranges, others): (RangeIterator, Vec<RangeSpan>)| {
         let request = &request;
         async move {
             // Each copy is reserved before the next one is made.
@@ -100,7 +100,7 @@ async fn ask_each(
             ranges
                 .advance(response.end.clone())
                 .map_err(|why| format!("ERR {why}"))?;
-            Ok::<_, Failure>((response, ranges, request.others))
+            Ok::<_, SearchError>((response, ranges, request.others))
         }
     };
     loop {

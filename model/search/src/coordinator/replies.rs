@@ -1,21 +1,21 @@
 //! The replies to searches and aggregations, which differ between RESP2 and RESP3 in their shape.
 
 use crate::document::user_key;
-use crate::plan::Listing;
-use crate::value::{Row, Value};
+use crate::plan::HitListOptions;
+use crate::value::{ResultValue, Row};
 use crate::wire::Hit;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 
 /// `write` adds the `count` results. Each takes so many elements in RESP2.
 fn results(
     protocol: Protocol,
     total: u64,
     (count, elements_each): (usize, usize),
-    write: impl FnOnce(&mut Reply),
+    write: impl FnOnce(&mut ReplyWriter),
 ) -> Bytes {
-    let mut reply = Reply::new(protocol);
+    let mut reply = ReplyWriter::new(protocol);
     if protocol == Protocol::Resp2 {
         write(reply.array(1 + count * elements_each).int(total as i64));
     } else {
@@ -38,7 +38,12 @@ fn results(
     reply.finish()
 }
 
-pub(super) fn hits(protocol: Protocol, listing: &Listing, total: u64, hits: &[Hit]) -> Bytes {
+pub(super) fn hits(
+    protocol: Protocol,
+    listing: &HitListOptions,
+    total: u64,
+    hits: &[Hit],
+) -> Bytes {
     let is_map = protocol == Protocol::Resp3;
     let parts = [
         ("id", true),
@@ -49,7 +54,7 @@ pub(super) fn hits(protocol: Protocol, listing: &Listing, total: u64, hits: &[Hi
     let count = parts.iter().filter(|it| it.1).count();
     results(protocol, total, (hits.len(), count), |reply| {
         for hit in hits {
-            let writers: [&dyn Fn(&mut Reply); 4] = [
+            let writers: [&dyn Fn(&mut ReplyWriter); 4] = [
                 &|reply| _ = reply.bulk(&user_key(&hit.key)),
                 &|reply| _ = reply.double(hit.score),
                 &|reply| sort_key(hit.sort.value()).write(reply),
@@ -73,14 +78,14 @@ pub(super) fn hits(protocol: Protocol, listing: &Listing, total: u64, hits: &[Hi
 }
 
 /// A number behind `#`, or a text behind `$`.
-fn sort_key(value: Value) -> Value {
-    let mark: &[u8] = if matches!(value, Value::Number(_)) {
+fn sort_key(value: ResultValue) -> ResultValue {
+    let mark: &[u8] = if matches!(value, ResultValue::Number(_)) {
         b"#"
     } else {
         b"$"
     };
-    value.text().map_or(Value::Null, |text| {
-        Value::Text([mark, &text].concat().into())
+    value.text().map_or(ResultValue::Null, |text| {
+        ResultValue::Text([mark, &text].concat().into())
     })
 }
 

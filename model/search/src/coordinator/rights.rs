@@ -1,17 +1,17 @@
 //! Checks a user's rights to an index. Those for a change are checked by the [catalog](crate::catalog).
 //!
-//! Invariant: ranges don't filter by key, so a definition is sent to them only after [`Running::authorize`], also if it is a guess.
+//! Invariant: ranges don't filter by key, so a definition is sent to them only after [`RunningSearch::authorize`], also if it is a guess.
 
-use super::{catalog, Result, Running, SearchNode};
+use super::{catalog, Result, RunningSearch, SearchNode};
 use crate::catalog::no_index;
-use crate::schema::{authorize, Access, Options};
+use crate::schema::{authorize, DocumentAccess, Options};
 use crate::wire::Entry;
 use bytes::Bytes;
 use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 
-impl<C: SearchNode> Running<'_, C> {
-    pub(super) fn authorize(&self, definition: &[Bytes], access: Access) -> Result<()> {
+impl<C: SearchNode> RunningSearch<'_, C> {
+    pub(super) fn authorize(&self, definition: &[Bytes], access: DocumentAccess) -> Result<()> {
         self.attempt(|| authorize(self.command.rights.as_ref(), definition, access))
     }
 
@@ -28,7 +28,7 @@ impl<C: SearchNode> Running<'_, C> {
     pub(super) async fn entry_named(&self, name: &Bytes) -> Result<Entry> {
         let mut found = catalog(self.cluster, self.command.db, std::slice::from_ref(name)).await?;
         let entry = found.pop().ok_or_else(|| no_index(name))?;
-        self.authorize(&entry.definition, Access::Read)?;
+        self.authorize(&entry.definition, DocumentAccess::Read)?;
         Ok(entry)
     }
 
@@ -41,12 +41,12 @@ impl<C: SearchNode> Running<'_, C> {
                 let options = Options::parse(&entry.definition)?;
                 if self
                     .restriction()
-                    .is_none_or(|it| options.allow(it, Access::Read))
+                    .is_none_or(|it| options.allow(it, DocumentAccess::Read))
                 {
                     names.push(&entry.name);
                 }
             }
-            let mut reply = Reply::new(self.command.protocol);
+            let mut reply = ReplyWriter::new(self.command.protocol);
             reply.set(names.len());
             names.into_iter().for_each(|name| _ = reply.bulk(name));
             Ok(reply.finish())
@@ -55,7 +55,10 @@ impl<C: SearchNode> Running<'_, C> {
 
     /// The cursors of this node and of an index. Whether another index has a cursor left depends on its keys, so not every user is told.
     pub(super) fn cursor_counts(&self, index: &Bytes) -> (usize, usize) {
-        let (all, own) = self.coordinator.cursors.counts(self.command.db.number, index);
+        let (all, own) = self
+            .coordinator
+            .cursors
+            .counts(self.command.db.number, index);
         let rights = self.command.rights.as_ref();
         let sees_all = rights.is_none_or(|it| it.read_all() && !it.are_confined());
         (if sees_all { all } else { own }, own)

@@ -3,7 +3,7 @@
 //! Each piece of work has its own memory guard. What a command keeps between two pieces is in its reservation. So an
 //! aggregation over many pages pays for what it keeps, not for what has passed through it.
 
-use super::{Result, Running, SearchNode, NO_MEMORY};
+use super::{Result, RunningSearch, SearchNode, NO_MEMORY};
 use crate::{args, guard};
 use futures::future::{select, Either};
 use rangekv_model::{memory, meter};
@@ -11,7 +11,7 @@ use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 
-impl<C: SearchNode> Running<'_, C> {
+impl<C: SearchNode> RunningSearch<'_, C> {
     /// Runs `work` at once. If it proves slow or large, it begins again as in [`compute`](Self::compute).
     pub(super) fn attempt<T>(&self, work: impl Fn() -> args::Result<T>) -> Result<T> {
         match guard::briefly(self.deadline_ns(), &work) {

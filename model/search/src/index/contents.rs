@@ -3,9 +3,9 @@
 //! A key is live in at most one segment, and each segment has a live document.
 
 use super::bitset::Bitset;
-use super::graph::Graph;
-use super::segment::Segment;
-use super::storage::Storage;
+use super::graph::HnswGraph;
+use super::segment::IndexSegment;
+use super::storage::SegmentStorage;
 use crate::args::Result;
 use crate::document::Document;
 use crate::guard;
@@ -36,14 +36,14 @@ const TINY_BYTES_MAX: usize = 16 << 10;
 const SIZE_RATIO: usize = 4;
 
 #[derive(Clone, Default)]
-pub(crate) struct Contents {
+pub(crate) struct ShardContents {
     pub(super) segments: Vec<LiveSegment>,
 }
 
 /// A segment without its deleted documents.
 #[derive(Clone)]
 pub(crate) struct LiveSegment {
-    pub segment: Arc<Segment>,
+    pub segment: Arc<IndexSegment>,
     /// Failed documents are live, too.
     pub live: Arc<Bitset>,
     /// The size of `live`, and the sum of its documents' lengths.
@@ -60,20 +60,20 @@ pub(crate) enum MergeKind {
 }
 
 /// Segments that are due to become one.
-pub(crate) struct Merge {
-    sources: Arc<Sources>,
+pub(crate) struct SegmentMerge {
+    sources: Arc<MergeSources>,
     kind: MergeKind,
 }
 
-pub(crate) struct Merged {
-    sources: Arc<Sources>,
+pub(crate) struct MergedSegment {
+    sources: Arc<MergeSources>,
     result: LiveSegment,
 }
 
 /// No other merge takes these until they are dropped.
-struct Sources(Vec<LiveSegment>);
+struct MergeSources(Vec<LiveSegment>);
 
-impl Drop for Sources {
+impl Drop for MergeSources {
     fn drop(&mut self) {
         for source in &self.0 {
             source.segment.is_merging.store(false, Relaxed);
@@ -82,12 +82,12 @@ impl Drop for Sources {
 }
 
 impl LiveSegment {
-    pub fn whole(segment: Segment) -> LiveSegment {
+    pub fn whole(segment: IndexSegment) -> LiveSegment {
         let live = Bitset::of_range(segment.count(), 0..segment.count());
         LiveSegment::new(Arc::new(segment), live)
     }
 
-    fn new(segment: Arc<Segment>, live: Bitset) -> LiveSegment {
+    fn new(segment: Arc<IndexSegment>, live: Bitset) -> LiveSegment {
         let (count, lengths) = (live.count(), segment.lengths());
         guard::spend(count as u64 / 256);
         let length = live.iter().map(|id| lengths.of(id)).sum();
@@ -152,10 +152,10 @@ impl LiveSegment {
     }
 }
 
-impl Contents {
-    fn of(mut segments: Vec<LiveSegment>) -> Contents {
+impl ShardContents {
+    fn of(mut segments: Vec<LiveSegment>) -> ShardContents {
         segments.retain(|it| it.count > 0);
-        Contents { segments }
+        ShardContents { segments }
     }
 
     /// About its memory.
@@ -170,16 +170,16 @@ impl Contents {
     pub fn updated(
         &self,
         schema: &Schema,
-        storage: &Arc<Storage>,
+        storage: &Arc<SegmentStorage>,
         replaced: &[Bytes],
         documents: Vec<Document>,
-    ) -> Result<Contents> {
+    ) -> Result<ShardContents> {
         let mut segments = self.segments.clone();
         for segment in &mut segments {
             replaced.iter().for_each(|key| segment.delete_key(key));
         }
         if !documents.is_empty() {
-            segments.push(LiveSegment::whole(Segment::new(
+            segments.push(LiveSegment::whole(IndexSegment::new(
                 schema, storage, documents,
             )?));
         }
@@ -188,7 +188,7 @@ impl Contents {
             .filter(|it| it.count > 0)
             .partition(|it| it.segment.bytes() <= TINY_BYTES_MAX && it.is_free());
         if tiny.len() >= TINY_SEGMENTS {
-            tiny = vec![LiveSegment::whole(Segment::merge(
+            tiny = vec![LiveSegment::whole(IndexSegment::merge(
                 schema,
                 storage,
                 &tiny,
@@ -196,16 +196,16 @@ impl Contents {
             )?)];
         }
         segments.extend(tiny);
-        Ok(Contents::of(segments))
+        Ok(ShardContents::of(segments))
     }
 
     /// Only the keys within `bounds`.
-    pub fn clipped(&self, bounds: &Bounds) -> Contents {
-        Contents::of(self.segments.iter().map(|it| it.clipped(bounds)).collect())
+    pub fn clipped(&self, bounds: &Bounds) -> ShardContents {
+        ShardContents::of(self.segments.iter().map(|it| it.clipped(bounds)).collect())
     }
 
     /// The documents of both, which have no key in common.
-    pub fn joined(&self, other: &Contents) -> Contents {
+    pub fn joined(&self, other: &ShardContents) -> ShardContents {
         let mut segments = self.segments.clone();
         for more in &other.segments {
             match segments.iter_mut().find(|it| it.is_same(more)) {
@@ -218,11 +218,11 @@ impl Contents {
                 None => segments.push(more.clone()),
             }
         }
-        Contents { segments }
+        ShardContents { segments }
     }
 
     /// `None` if no merge of this kind is due.
-    pub fn next_merge(&self, schema: &Schema, kind: MergeKind) -> Option<Merge> {
+    pub fn next_merge(&self, schema: &Schema, kind: MergeKind) -> Option<SegmentMerge> {
         let mut free = Vec::from_iter(self.segments.iter().filter(|it| it.is_free()));
         free.sort_by_key(|it| it.bytes());
         let (plain, with_graphs): (Vec<&LiveSegment>, Vec<_>) = free
@@ -252,7 +252,7 @@ impl Contents {
         if chosen.is_empty() {
             chosen.push(candidates.into_iter().find(|it| it.is_wasteful())?);
         }
-        let mut sources = Sources(Vec::new());
+        let mut sources = MergeSources(Vec::new());
         for source in chosen {
             // After a split, another shard has the same segment.
             if source.segment.is_merging.swap(true, Relaxed) {
@@ -260,7 +260,7 @@ impl Contents {
             }
             sources.0.push(source.clone());
         }
-        Some(Merge {
+        Some(SegmentMerge {
             sources: Arc::new(sources),
             kind,
         })
@@ -269,11 +269,11 @@ impl Contents {
     /// With the result of a merge in the place of its sources. `None` if they are all gone, or one has gained documents by a join.
     pub fn with_merged(
         &self,
-        Merged {
+        MergedSegment {
             sources,
             mut result,
-        }: Merged,
-    ) -> Option<Contents> {
+        }: MergedSegment,
+    ) -> Option<ShardContents> {
         let mut segments = self.segments.clone();
         for source in &sources.0 {
             let live = match segments.iter().position(|it| it.is_same(source)) {
@@ -289,7 +289,7 @@ impl Contents {
         }
         (result.count > 0).then(|| {
             segments.push(result);
-            Contents { segments }
+            ShardContents { segments }
         })
     }
 }
@@ -314,14 +314,14 @@ fn choose<'a>(
     segments[..count].to_vec()
 }
 
-impl Merge {
+impl SegmentMerge {
     /// Blocks. Fails if there is no memory or disk, or once `goes_on` says no.
     pub fn run(
         &self,
         schema: &Schema,
-        storage: &Arc<Storage>,
+        storage: &Arc<SegmentStorage>,
         goes_on: &dyn Fn() -> bool,
-    ) -> Result<Merged> {
+    ) -> Result<MergedSegment> {
         let goes_on = || {
             goes_on()
                 .then_some(())
@@ -341,10 +341,10 @@ impl Merge {
             };
             graphs.push((
                 number,
-                Graph::new(field, sources.iter().map(bytes).sum(), storage)?,
+                HnswGraph::new(field, sources.iter().map(bytes).sum(), storage)?,
             ));
         }
-        let mut segment = Segment::merge(schema, storage, sources, &goes_on)?;
+        let mut segment = IndexSegment::merge(schema, storage, sources, &goes_on)?;
         for (number, graph) in &graphs {
             for id in 0..segment.count() {
                 goes_on()?;
@@ -352,7 +352,7 @@ impl Merge {
             }
         }
         segment.graphs = graphs;
-        Ok(Merged {
+        Ok(MergedSegment {
             sources: self.sources.clone(),
             result: LiveSegment::whole(segment),
         })

@@ -6,17 +6,17 @@
 
 use super::bitset::Bitset;
 use super::contents::{LiveSegment, BATCH_BYTES};
-use super::segment::Segment;
-use super::shard::{be_slow, Version};
-use super::storage::Storage;
+use super::segment::IndexSegment;
+use super::shard::{be_slow, ShardSnapshot};
+use super::storage::SegmentStorage;
 use super::{Index, Indexes};
 use crate::args::Result;
 use crate::document::Document;
 use crate::guard;
 use crate::query::Query;
 use crate::schema::Schema;
-use crate::source::{Reader, Source};
-use crate::wire::{Span, Statistics};
+use crate::source::{Reader, SourceDocument};
+use crate::wire::{RangeSpan, Statistics};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View};
 use rangekv_model::journal::Bounds;
@@ -45,7 +45,7 @@ pub(crate) struct Corpus<'a> {
     /// They include its first key.
     is_first: bool,
     /// `None` = the range is scanned.
-    version: Option<Arc<Version>>,
+    version: Option<Arc<ShardSnapshot>>,
     /// The keys that are read from the evaluation's view.
     ahead: BTreeSet<Bytes>,
 }
@@ -83,7 +83,7 @@ impl<'a> Corpus<'a> {
 
     /// The documents of another range of this store. `None` unless `span` is that whole range, and its shard is right about all keys:
     /// the evaluation's view shows only its own range.
-    pub fn of_other(&self, indexes: &Indexes, span: Span) -> Option<Corpus<'a>> {
+    pub fn of_other(&self, indexes: &Indexes, span: RangeSpan) -> Option<Corpus<'a>> {
         let (range, bounds, mut version) = (RangeId(span.range), (span.start, span.end), None);
         let is_current = indexes.journals.read_under_lease(range, &mut |led| {
             if self.index.clip(led) == bounds {
@@ -120,7 +120,7 @@ impl<'a> Corpus<'a> {
     }
 
     /// The value at a record key.
-    pub fn source(&self, key: &Bytes) -> Option<Source<'_>> {
+    pub fn source(&self, key: &Bytes) -> Option<SourceDocument<'_>> {
         self.reader(key).read(key)
     }
 
@@ -137,7 +137,7 @@ impl<'a> Corpus<'a> {
         if !self.is_first {
             return Statistics::default();
         }
-        let Some(Version { contents, .. }) = self.version.as_deref() else {
+        let Some(ShardSnapshot { contents, .. }) = self.version.as_deref() else {
             return Statistics {
                 scanned_ranges: 1,
                 ..Statistics::default()
@@ -156,7 +156,7 @@ impl<'a> Corpus<'a> {
 
     /// Visits segments in which each document is live once.
     pub fn visit(&self, visit: &mut dyn FnMut(&LiveSegment)) -> Result<()> {
-        let mut batch = Batch {
+        let mut batch = DocumentBatch {
             schema: &self.index.schema,
             documents: Vec::new(),
             bytes: 0,
@@ -213,7 +213,12 @@ impl<'a> Corpus<'a> {
     }
 
     /// The documents among `matches` that the segment's graph proposes for `KNN`. `None` if all must be compared.
-    pub fn neighbours(&self, segment: &Segment, query: &Query, matches: &Bitset) -> Option<Bitset> {
+    pub fn neighbours(
+        &self,
+        segment: &IndexSegment,
+        query: &Query,
+        matches: &Bitset,
+    ) -> Option<Bitset> {
         let nearest = query.nearest.as_ref()?;
         let probe = &query.probes[nearest.probe];
         let (_, graph) = segment.graphs.iter().find(|it| it.0 == probe.field)?;
@@ -249,14 +254,14 @@ impl<'a> Corpus<'a> {
 }
 
 /// Documents that were read for one visit.
-struct Batch<'a> {
+struct DocumentBatch<'a> {
     schema: &'a Schema,
     documents: Vec<Document>,
     bytes: usize,
     visit: &'a mut dyn FnMut(&LiveSegment),
 }
 
-impl Batch<'_> {
+impl DocumentBatch<'_> {
     fn add(&mut self, document: Option<Document>) -> Result<()> {
         self.bytes += document.as_ref().map_or(0, Document::bytes);
         self.documents.extend(document);
@@ -270,10 +275,10 @@ impl Batch<'_> {
         if std::mem::take(&mut self.bytes) > 0 {
             // The memory counts as the evaluation's own.
             let (storage, documents) = (
-                Storage::new(None, usize::MAX),
+                SegmentStorage::new(None, usize::MAX),
                 std::mem::take(&mut self.documents),
             );
-            (self.visit)(&LiveSegment::whole(Segment::new(
+            (self.visit)(&LiveSegment::whole(IndexSegment::new(
                 self.schema,
                 &storage,
                 documents,

@@ -1,10 +1,10 @@
 //! The HNSW graph of one field in one segment. It only proposes neighbours: the caller computes their distances again.
 
 use super::bitset::Bitset;
-use super::storage::{Reservation, Storage};
+use super::storage::{Reservation, SegmentStorage};
 use crate::args::Result;
 use crate::guard;
-use crate::vector::{Metric, VectorField};
+use crate::vector::{DistanceMetric, VectorField};
 use std::sync::Arc;
 use usearch::{IndexOptions, MetricKind, ScalarKind};
 
@@ -14,7 +14,7 @@ const SEARCHES_MAX: usize = 16;
 /// About the steps to add a vector.
 const ADD_STEPS: u64 = 2_000;
 
-pub(super) struct Graph {
+pub(super) struct HnswGraph {
     /// Its keys are the ids of the documents.
     index: usearch::Index,
     reservation: Reservation,
@@ -24,9 +24,13 @@ fn failure(why: impl std::fmt::Display) -> String {
     format!("ERR a graph can't be built: {why}")
 }
 
-impl Graph {
+impl HnswGraph {
     /// An empty graph, with the memory for so many bytes of vectors.
-    pub fn new(field: &VectorField, vector_bytes: usize, storage: &Arc<Storage>) -> Result<Graph> {
+    pub fn new(
+        field: &VectorField,
+        vector_bytes: usize,
+        storage: &Arc<SegmentStorage>,
+    ) -> Result<HnswGraph> {
         let hnsw = field.hnsw.ok_or_else(|| failure("the field is FLAT"))?;
         let (count, mut reservation) = (
             vector_bytes / 4 / field.dimensions,
@@ -37,7 +41,7 @@ impl Graph {
         let options = IndexOptions {
             dimensions: field.dimensions,
             // The vectors of `COSINE` have length 1.
-            metric: if field.metric == Metric::L2 {
+            metric: if field.metric == DistanceMetric::L2 {
                 MetricKind::L2sq
             } else {
                 MetricKind::IP
@@ -53,7 +57,7 @@ impl Graph {
         index
             .reserve_capacity_and_threads(count.max(1), SEARCHES_MAX)
             .map_err(failure)?;
-        Ok(Graph { index, reservation })
+        Ok(HnswGraph { index, reservation })
     }
 
     /// About its memory.

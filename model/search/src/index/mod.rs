@@ -20,15 +20,15 @@ use contents::MergeKind;
 use parking_lot::Mutex;
 use rangekv_model::eval::Txn;
 use rangekv_model::journal::{Bounds, Journals};
-use rangekv_model_redis::documents::Prefixes;
+use rangekv_model_redis::documents::KeyPrefixes;
 use rangekv_model_redis::layout::keys::{self, Database};
-use shard::{be_slow, Shard, Version};
+use shard::{be_slow, IndexShard, ShardSnapshot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
-use storage::Storage;
+use storage::SegmentStorage;
 
 /// So many builds go on at a time in the background. Each keeps listed keys in its journal, and journals that overflow are lost.
 const BUILDS_MAX: usize = 32;
@@ -41,9 +41,9 @@ type Definition = Vec<Bytes>;
 /// without these calls.
 pub struct Indexes {
     journals: Box<dyn Journals>,
-    storage: Arc<Storage>,
+    storage: Arc<SegmentStorage>,
     /// Each query takes this lock, so no shard is made, locked or freed under it.
-    known: Mutex<BTreeMap<(Database, Definition), Known>>,
+    known: Mutex<BTreeMap<(Database, Definition), IndexShards>>,
     /// Catalogs that were read since the last round.
     catalogs: Mutex<BTreeMap<Database, BTreeSet<Definition>>>,
     /// Why a definition of a database's catalog could not be read.
@@ -52,9 +52,9 @@ pub struct Indexes {
     replicas: Mutex<BTreeSet<Bounds>>,
 }
 
-struct Known {
+struct IndexShards {
     index: Arc<Index>,
-    shards: BTreeMap<Bounds, Arc<Shard>>,
+    shards: BTreeMap<Bounds, Arc<IndexShard>>,
 }
 
 /// A definition in its database.
@@ -63,7 +63,7 @@ pub(crate) struct Index {
     db: Database,
     /// That of `db`.
     span: Range<Bytes>,
-    prefixes: Prefixes,
+    prefixes: KeyPrefixes,
 }
 
 impl Index {
@@ -109,7 +109,7 @@ impl Indexes {
     ) -> Indexes {
         Indexes {
             journals,
-            storage: Storage::new(directory, memory_bytes),
+            storage: SegmentStorage::new(directory, memory_bytes),
             known: Mutex::default(),
             catalogs: Mutex::default(),
             unreadable: Mutex::default(),
@@ -139,14 +139,15 @@ impl Indexes {
 
     /// How many shards are being built. A query would wait for them.
     pub fn building(&self) -> usize {
-        let is_building = |it: &&Arc<Shard>| !it.is_built.load(Relaxed) && it.failure().is_none();
+        let is_building =
+            |it: &&Arc<IndexShard>| !it.is_built.load(Relaxed) && it.failure().is_none();
         self.shards().iter().filter(is_building).count()
     }
 
     /// The reason for each shard that can't be kept, and for definitions that can't be read. It does not block.
     pub fn failures(&self) -> Vec<String> {
         let mut all = Vec::from_iter(self.unreadable.lock().clone());
-        let failure = |it: &Arc<Shard>| Some((it.index.db, it.failure()?));
+        let failure = |it: &Arc<IndexShard>| Some((it.index.db, it.failure()?));
         all.extend(self.shards().iter().filter_map(failure));
         let show = |(db, why): (Database, String)| format!("database {}: {why}", db.number);
         all.into_iter().map(show).collect()
@@ -175,7 +176,7 @@ impl Indexes {
         // A shard outlives its range by a round, since the two halves of a split don't appear at the same moment.
         let earlier = std::mem::replace(&mut *self.replicas.lock(), replicas.clone());
         self.drop_shards(|it| !replicas.contains(&it.bounds) && !earlier.contains(&it.bounds));
-        let (built, new): (Vec<&Arc<Shard>>, Vec<_>) =
+        let (built, new): (Vec<&Arc<IndexShard>>, Vec<_>) =
             shards.iter().partition(|it| it.is_built.load(Relaxed));
         let builds = new.iter().filter(|it| it.refresh(self)).take(BUILDS_MAX);
         let behind = built.iter().filter(|it| it.refresh(self)).count() + builds.count();
@@ -200,7 +201,7 @@ impl Indexes {
     }
 
     /// Calls `work` with one shard after the other, until it returns false for all.
-    fn in_turns(&self, work: impl Fn(&Shard) -> bool) {
+    fn in_turns(&self, work: impl Fn(&IndexShard) -> bool) {
         loop {
             // A shard that is dropped meanwhile is freed at once.
             let shards = Vec::from_iter(self.shards().iter().map(Arc::downgrade));
@@ -211,7 +212,7 @@ impl Indexes {
         }
     }
 
-    fn shards(&self) -> Vec<Arc<Shard>> {
+    fn shards(&self) -> Vec<Arc<IndexShard>> {
         self.known
             .lock()
             .values()
@@ -220,14 +221,14 @@ impl Indexes {
     }
 
     /// The shards of a database in one range.
-    fn of_range(&self, db: Database, bounds: &Bounds) -> Vec<Arc<Shard>> {
+    fn of_range(&self, db: Database, bounds: &Bounds) -> Vec<Arc<IndexShard>> {
         let known = self.known.lock();
         let shards = known.values().filter_map(|it| it.shards.get(bounds));
         shards.filter(|it| it.index.db == db).cloned().collect()
     }
 
     /// Stops their background work, and frees them outside of the lock.
-    fn drop_shards(&self, is_gone: impl Fn(&Shard) -> bool) {
+    fn drop_shards(&self, is_gone: impl Fn(&IndexShard) -> bool) {
         for shard in self.shards().into_iter().filter(|it| is_gone(it)) {
             shard.is_dropped.store(true, Relaxed);
             self.with(&shard.index, |known| known.shards.remove(&shard.bounds));
@@ -279,7 +280,7 @@ impl Indexes {
         let definition = Vec::from_iter(definition.iter().map(|it| Bytes::copy_from_slice(it)));
         let schema = Schema::parse(&definition)?;
         let index = Arc::new(Index {
-            prefixes: Prefixes::new(db, &schema.prefixes),
+            prefixes: KeyPrefixes::new(db, &schema.prefixes),
             schema,
             db,
             span: db.span(),
@@ -290,11 +291,16 @@ impl Indexes {
         }
         let (mut known, shards) = (self.known.lock(), BTreeMap::new());
         let entry = known.entry((db, definition));
-        Ok(entry.or_insert(Known { index, shards }).index.clone())
+        Ok(entry.or_insert(IndexShards { index, shards }).index.clone())
     }
 
-    /// See [`Shard::version`].
-    fn version(&self, index: &Arc<Index>, bounds: &Bounds, txn: &Txn<'_>) -> Option<Arc<Version>> {
+    /// See [`IndexShard::version`].
+    fn version(
+        &self,
+        index: &Arc<Index>,
+        bounds: &Bounds,
+        txn: &Txn<'_>,
+    ) -> Option<Arc<ShardSnapshot>> {
         let shard = self.shard(index, bounds, &|| {
             be_slow(txn);
             for other in self.new_beside(index, bounds) {
@@ -321,7 +327,7 @@ impl Indexes {
         index: &Arc<Index>,
         bounds: &Bounds,
         before_new: &dyn Fn(),
-    ) -> Option<Arc<Shard>> {
+    ) -> Option<Arc<IndexShard>> {
         let found = self.with(index, |known| known.shards.get(bounds).cloned())?;
         found.or_else(|| {
             before_new();
@@ -334,9 +340,14 @@ impl Indexes {
         &self,
         index: &Arc<Index>,
         bounds: &Bounds,
-        earlier: &[Arc<Shard>],
-    ) -> Option<Arc<Shard>> {
-        let new = Arc::new(Shard::new(self, index.clone(), bounds.clone(), earlier));
+        earlier: &[Arc<IndexShard>],
+    ) -> Option<Arc<IndexShard>> {
+        let new = Arc::new(IndexShard::new(
+            self,
+            index.clone(),
+            bounds.clone(),
+            earlier,
+        ));
         self.with(index, |known| {
             let entry = known.shards.entry(bounds.clone());
             entry.or_insert_with(|| new.clone()).clone()
@@ -344,7 +355,7 @@ impl Indexes {
     }
 
     /// `None` if the index was dropped.
-    fn with<T>(&self, index: &Arc<Index>, work: impl FnOnce(&mut Known) -> T) -> Option<T> {
+    fn with<T>(&self, index: &Arc<Index>, work: impl FnOnce(&mut IndexShards) -> T) -> Option<T> {
         let mut known = self.known.lock();
         let found = known.values_mut().find(|it| Arc::ptr_eq(&it.index, index));
         found.map(work)

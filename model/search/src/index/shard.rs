@@ -5,11 +5,11 @@
 //!
 //! Invariants:
 //! - A key that was listed, and that the journal does not name, is in the contents as it is in the engine (journal-complete).
-//! - A [`Version`] has exactly the documents of its state, apart from the unsettled keys.
+//! - A [`ShardSnapshot`] has exactly the documents of its state, apart from the unsettled keys.
 //! - The lock is held for one batch. Work that is given up loses only that batch.
 //! - Nobody waits for a shard's lock while holding another's.
 
-use super::contents::{Contents, MergeKind, BATCH_BYTES};
+use super::contents::{MergeKind, ShardContents, BATCH_BYTES};
 use super::{Index, Indexes};
 use crate::args::Result;
 use crate::document::Document;
@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rangekv_model::eval::{Txn, View};
 use rangekv_model::journal::{lock_key_bytes, Bounds, Journal};
 use rangekv_model::{memory, time_budget};
-use rangekv_model_redis::documents::Prefixes;
+use rangekv_model_redis::documents::KeyPrefixes;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -55,7 +55,7 @@ const WAIT: (Duration, u64) = (Duration::from_millis(5), 10_000);
 const SHORT_PAUSE_TICKS: u32 = 30;
 const LONG_PAUSE_TICKS: u32 = 600;
 
-pub(crate) struct Shard {
+pub(crate) struct IndexShard {
     pub(super) index: Arc<Index>,
     /// Those of its range.
     pub(super) bounds: Bounds,
@@ -65,21 +65,21 @@ pub(crate) struct Shard {
     pub(super) is_built: AtomicBool,
     state: Mutex<Option<State>>,
     /// Each stays until its job has succeeded.
-    failures: Mutex<BTreeMap<Job, Failure>>,
+    failures: Mutex<BTreeMap<ShardJob, ShardJobFailure>>,
 }
 
 struct State {
     journal: Box<dyn Journal>,
-    contents: Contents,
+    contents: ShardContents,
     /// The end of the range, whose keys are still to be listed. It is empty after a build.
     unlisted: Bounds,
     /// The result of the last refresh. It is right while the journal is empty. Each round drops it, to release its snapshot.
-    latest: Option<Arc<Version>>,
+    latest: Option<Arc<ShardSnapshot>>,
 }
 
 /// A shard at one moment.
-pub(crate) struct Version {
-    pub contents: Contents,
+pub(crate) struct ShardSnapshot {
+    pub contents: ShardContents,
     /// The records of that moment.
     pub state: Arc<dyn View + Send + Sync>,
     /// Keys that both may be wrong about.
@@ -87,8 +87,8 @@ pub(crate) struct Version {
 }
 
 /// The status of a shard after a batch.
-enum Progress {
-    Current(Arc<Version>),
+enum RefreshStatus {
+    Current(Arc<ShardSnapshot>),
     Behind,
     /// There is no space for it, or its range has changed.
     Unavailable,
@@ -96,7 +96,7 @@ enum Progress {
 
 /// Work that can fail.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Job {
+enum ShardJob {
     /// To find memory or disk for a new segment. After a failure queries scan the range.
     Store,
     /// After a failure the contents stay, and queries refresh them.
@@ -105,9 +105,9 @@ enum Job {
     Graphs,
 }
 
-struct Failure {
+struct ShardJobFailure {
     why: String,
-    /// The job pauses for so many more [ticks](Shard::tick).
+    /// The job pauses for so many more [ticks](IndexShard::tick).
     pause_ticks: u32,
 }
 
@@ -116,15 +116,15 @@ pub(crate) fn be_slow(txn: &Txn<'_>) {
     txn.foresee(u32::MAX as usize);
 }
 
-impl Shard {
+impl IndexShard {
     /// After a split or a merge, it takes over what the `earlier` shards of its index have of its keys. They are in key order.
     pub(super) fn new(
         indexes: &Indexes,
         index: Arc<Index>,
         bounds: Bounds,
-        earlier: &[Arc<Shard>],
-    ) -> Shard {
-        let shard = Shard {
+        earlier: &[Arc<IndexShard>],
+    ) -> IndexShard {
+        let shard = IndexShard {
             index,
             bounds,
             is_dropped: AtomicBool::new(false),
@@ -141,9 +141,9 @@ impl Shard {
     }
 
     /// Builds or refreshes it for a query. `None` = there is no space for it, the range has changed, or writes keep it from being built.
-    pub(super) fn version(&self, indexes: &Indexes, txn: &Txn<'_>) -> Option<Arc<Version>> {
+    pub(super) fn version(&self, indexes: &Indexes, txn: &Txn<'_>) -> Option<Arc<ShardSnapshot>> {
         let (mut reached, mut stalls) = (None, 0);
-        while !self.is_paused(Job::Store) {
+        while !self.is_paused(ShardJob::Store) {
             let mut state = self.state.try_lock().unwrap_or_else(|| {
                 be_slow(txn);
                 self.wait()
@@ -154,9 +154,9 @@ impl Shard {
                 _ => be_slow(txn),
             }
             match self.advance(indexes, &mut state) {
-                Progress::Current(version) => return Some(version),
-                Progress::Behind => be_slow(txn),
-                Progress::Unavailable => break,
+                RefreshStatus::Current(version) => return Some(version),
+                RefreshStatus::Behind => be_slow(txn),
+                RefreshStatus::Unavailable => break,
             }
             let state = state.as_ref()?;
             let now = Some((state.unlisted.0.clone(), Reverse(state.journal.backlog())));
@@ -179,15 +179,16 @@ impl Shard {
             state.backlog()
         });
         let is_due = backlog != Some(0) || !self.is_built.load(Relaxed);
-        let work = || Ok(is_due && matches!(self.advance(indexes, &mut state), Progress::Behind));
-        self.run(Job::Refresh, work)
+        let work =
+            || Ok(is_due && matches!(self.advance(indexes, &mut state), RefreshStatus::Behind));
+        self.run(ShardJob::Refresh, work)
     }
 
     /// Carries out one merge, without holding the lock meanwhile. Returns whether one was due.
     pub(super) fn merge(&self, indexes: &Indexes, kind: MergeKind) -> bool {
         let job = match kind {
-            MergeKind::Postings => Job::Merge,
-            MergeKind::Graphs => Job::Graphs,
+            MergeKind::Postings => ShardJob::Merge,
+            MergeKind::Graphs => ShardJob::Graphs,
         };
         let schema = &self.index.schema;
         self.run(job, || {
@@ -223,7 +224,7 @@ impl Shard {
     }
 
     /// Runs background work under the guards. False if it pauses or fails.
-    fn run(&self, job: Job, work: impl FnOnce() -> Result<bool>) -> bool {
+    fn run(&self, job: ShardJob, work: impl FnOnce() -> Result<bool>) -> bool {
         if self.is_dropped.load(Relaxed) || self.is_paused(job) {
             return false;
         }
@@ -236,7 +237,7 @@ impl Shard {
                 // A document that is too large for this store would take all free memory at each try.
                 let is_first = !self.failures.lock().contains_key(&job);
                 let pause_ticks = match job {
-                    Job::Refresh | Job::Merge if is_first => SHORT_PAUSE_TICKS,
+                    ShardJob::Refresh | ShardJob::Merge if is_first => SHORT_PAUSE_TICKS,
                     _ => LONG_PAUSE_TICKS,
                 };
                 self.fail(job, why, pause_ticks);
@@ -245,12 +246,12 @@ impl Shard {
         }
     }
 
-    fn fail(&self, job: Job, why: String, pause_ticks: u32) {
-        let failure = Failure { why, pause_ticks };
+    fn fail(&self, job: ShardJob, why: String, pause_ticks: u32) {
+        let failure = ShardJobFailure { why, pause_ticks };
         self.failures.lock().insert(job, failure);
     }
 
-    fn is_paused(&self, job: Job) -> bool {
+    fn is_paused(&self, job: ShardJob) -> bool {
         let failures = self.failures.lock();
         failures.get(&job).is_some_and(|it| it.pause_ticks > 0)
     }
@@ -272,7 +273,7 @@ impl Shard {
             journal: indexes
                 .journals
                 .open(&self.bounds, Box::new(move |record| index.lock_key(record)))?,
-            contents: Contents::default(),
+            contents: ShardContents::default(),
             unlisted: self.index.clip(&self.bounds),
             latest: None,
         })
@@ -280,7 +281,7 @@ impl Shard {
 
     /// The state, which begins anew if its journal is lost.
     fn usable<'s>(&self, indexes: &Indexes, state: &'s mut Option<State>) -> Option<&'s mut State> {
-        if self.is_paused(Job::Store) {
+        if self.is_paused(ShardJob::Store) {
             return None;
         }
         if state.as_ref().and_then(|it| it.journal.backlog()).is_none() {
@@ -291,9 +292,9 @@ impl Shard {
     }
 
     /// Lists and reads one batch.
-    fn advance(&self, indexes: &Indexes, locked: &mut Option<State>) -> Progress {
+    fn advance(&self, indexes: &Indexes, locked: &mut Option<State>) -> RefreshStatus {
         let Some(state) = self.usable(indexes, locked) else {
-            return Progress::Unavailable;
+            return RefreshStatus::Unavailable;
         };
         state.latest = None;
         if !state.is_listed() {
@@ -302,12 +303,12 @@ impl Shard {
         self.read(indexes, state).unwrap_or_else(|why| {
             if memory::is_safe(BATCH_BYTES) {
                 *locked = None;
-                self.fail(Job::Store, why, LONG_PAUSE_TICKS);
+                self.fail(ShardJob::Store, why, LONG_PAUSE_TICKS);
             } else {
                 // The whole process is short of memory. That passes sooner than a shard is built.
-                self.fail(Job::Store, why, SHORT_PAUSE_TICKS);
+                self.fail(ShardJob::Store, why, SHORT_PAUSE_TICKS);
             }
-            Progress::Unavailable
+            RefreshStatus::Unavailable
         })
     }
 
@@ -341,8 +342,9 @@ impl Shard {
             && time_budget::now_ns() < until_ns
         {
             let all = sharing.iter().map(|it| it.0).chain([&*self.index]);
-            let prefixes = shared_prefixes
-                .get_or_insert_with(|| Prefixes::union(self.index.db, all.map(|it| &it.prefixes)));
+            let prefixes = shared_prefixes.get_or_insert_with(|| {
+                KeyPrefixes::union(self.index.db, all.map(|it| &it.prefixes))
+            });
             let span = (state.unlisted.0.clone(), end.clone());
             let (keys, next) = prefixes.page(&*snapshot, &span, &guard::spend);
             guard::spend((keys.len() * sharing.len() / 16) as u64);
@@ -364,9 +366,9 @@ impl Shard {
     }
 
     /// Moves a batch of keys from the journal to the contents. An error means that there is no space for them.
-    fn read(&self, indexes: &Indexes, state: &mut State) -> Result<Progress> {
+    fn read(&self, indexes: &Indexes, state: &mut State) -> Result<RefreshStatus> {
         let Some(mut changes) = state.journal.changes(BATCH_KEYS) else {
-            return Ok(Progress::Unavailable);
+            return Ok(RefreshStatus::Unavailable);
         };
         if !self.is_built.load(Relaxed) {
             changes.state.stop_caching();
@@ -398,17 +400,17 @@ impl Shard {
             state.journal.forget(&changes);
         }
         if !is_last {
-            return Ok(Progress::Behind);
+            return Ok(RefreshStatus::Behind);
         }
         self.is_built.store(true, Relaxed);
-        self.failures.lock().remove(&Job::Store);
-        let version = Arc::new(Version {
+        self.failures.lock().remove(&ShardJob::Store);
+        let version = Arc::new(ShardSnapshot {
             contents: state.contents.clone(),
             state: changes.state,
             unsettled: changes.unsettled,
         });
         state.latest = Some(version.clone());
-        Ok(Progress::Current(version))
+        Ok(RefreshStatus::Current(version))
     }
 }
 
@@ -423,10 +425,10 @@ impl State {
     }
 
     /// The contents as they are, with all keys of the journal as unsettled. `None` during a build.
-    fn unfinished_version(&self) -> Option<Version> {
+    fn unfinished_version(&self) -> Option<ShardSnapshot> {
         memory::make(2 * self.backlog()?);
         let state = self.journal.changes(0)?.state;
-        Some(Version {
+        Some(ShardSnapshot {
             contents: self.contents.clone(),
             state,
             // After the snapshot, so that they cover each write in it.
@@ -448,7 +450,7 @@ impl State {
     }
 
     /// Takes over the first unlisted keys, as far as `earlier` has listed them.
-    fn inherit(&mut self, earlier: &Shard) {
+    fn inherit(&mut self, earlier: &IndexShard) {
         let (start, end) = earlier.index.clip(&earlier.bounds);
         if self.is_listed() || !(start..end).contains(&self.unlisted.0) {
             return;

@@ -23,12 +23,12 @@ const FILE_STEPS: u64 = 20_000;
 const FILES_MAX: usize = 30_000;
 
 /// Says whether the disk can take so many more bytes and keep its reserve.
-pub(crate) type HasSpace = Box<dyn Fn(u64) -> bool + Send + Sync>;
+pub(crate) type DiskSpaceCheck = Box<dyn Fn(u64) -> bool + Send + Sync>;
 
 /// The memory and the disk of a store's segments.
-pub(crate) struct Storage {
+pub(crate) struct SegmentStorage {
     directory: Option<PathBuf>,
-    has_space: OnceLock<HasSpace>,
+    has_space: OnceLock<DiskSpaceCheck>,
     memory_bytes_max: usize,
     memory_bytes: AtomicUsize,
     disk_bytes: AtomicUsize,
@@ -37,22 +37,22 @@ pub(crate) struct Storage {
 
 /// A part of the storage, until it is dropped.
 pub(super) struct Reservation {
-    storage: Arc<Storage>,
+    storage: Arc<SegmentStorage>,
     pub memory_bytes: usize,
     disk_bytes: usize,
 }
 
 /// The bytes of a segment that is being written.
-pub(super) struct Output {
+pub(super) struct SegmentOutput {
     buffer: Vec<u8>,
     file: Option<File>,
     reservation: Reservation,
 }
 
-impl Storage {
+impl SegmentStorage {
     /// Without a `directory`, all segments lie in memory.
-    pub fn new(directory: Option<PathBuf>, memory_bytes: usize) -> Arc<Storage> {
-        Arc::new(Storage {
+    pub fn new(directory: Option<PathBuf>, memory_bytes: usize) -> Arc<SegmentStorage> {
+        Arc::new(SegmentStorage {
             directory,
             has_space: OnceLock::new(),
             memory_bytes_max: memory_bytes,
@@ -63,7 +63,7 @@ impl Storage {
     }
 
     /// Only the first call counts.
-    pub fn limit_disk(&self, has_space: HasSpace) {
+    pub fn limit_disk(&self, has_space: DiskSpaceCheck) {
         self.has_space.get_or_init(|| has_space);
     }
 
@@ -77,7 +77,7 @@ impl Storage {
 }
 
 impl Reservation {
-    pub fn new(storage: &Arc<Storage>) -> Reservation {
+    pub fn new(storage: &Arc<SegmentStorage>) -> Reservation {
         Reservation {
             storage: storage.clone(),
             memory_bytes: 0,
@@ -119,9 +119,9 @@ fn failure(why: impl std::fmt::Display) -> String {
     format!("ERR a segment of the index can't be written: {why}")
 }
 
-impl Output {
-    pub fn new(storage: &Arc<Storage>) -> Output {
-        Output {
+impl SegmentOutput {
+    pub fn new(storage: &Arc<SegmentStorage>) -> SegmentOutput {
+        SegmentOutput {
             buffer: Vec::new(),
             file: None,
             reservation: Reservation::new(storage),

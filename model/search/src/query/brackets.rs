@@ -1,7 +1,7 @@
 //! Reads the parts of a query in braces and brackets: tags, ranges, circles, vectors and attributes.
 
 use super::parse::{charge, Parser};
-use super::{Nearest, Node, Probe};
+use super::{KnnClause, QueryNode, QueryVector};
 use crate::args::{float, number, quoted, upper, Result};
 use crate::document::is_place;
 use crate::schema::FieldKind;
@@ -13,7 +13,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 const NEAREST_MAX: usize = 1_000_000;
 
 /// A range of numbers. A `(` before a bound excludes it.
-pub(crate) fn range(field: usize, [least, most]: [&[u8]; 2]) -> Result<Node> {
+pub(crate) fn range(field: usize, [least, most]: [&[u8]; 2]) -> Result<QueryNode> {
     let bound = |text: &[u8]| {
         let bound = text.strip_prefix(b"(").map_or_else(
             || float(text).map(Included),
@@ -21,14 +21,14 @@ pub(crate) fn range(field: usize, [least, most]: [&[u8]; 2]) -> Result<Node> {
         );
         bound.ok_or_else(|| format!("Syntax error: the bound {} is not a number", quoted(text)))
     };
-    Ok(Node::Range {
+    Ok(QueryNode::Range {
         field,
         bounds: (bound(least)?, bound(most)?),
     })
 }
 
 /// `words` are a longitude, a latitude, a radius and its unit.
-pub(crate) fn circle(field: usize, words: [&[u8]; 4]) -> Result<Node> {
+pub(crate) fn circle(field: usize, words: [&[u8]; 4]) -> Result<QueryNode> {
     let parsed = || {
         let unit = [
             ("M", 1.0),
@@ -39,7 +39,7 @@ pub(crate) fn circle(field: usize, words: [&[u8]; 4]) -> Result<Node> {
         .into_iter()
         .find(|it| it.0 == upper(words[3]))?;
         let centre = Some([float(words[0])?, float(words[1])?]).filter(|it| is_place(*it))?;
-        Some(Node::Circle {
+        Some(QueryNode::Circle {
             field,
             centre,
             metres: float(words[2]).filter(|it| *it > 0.0)? * unit.1,
@@ -55,7 +55,7 @@ pub(crate) fn circle(field: usize, words: [&[u8]; 4]) -> Result<Node> {
 
 impl<'a> Parser<'a> {
     /// What follows `@name`, unless that is a text. Then it has taken only the colon.
-    pub fn condition(&mut self, name: &[u8]) -> Result<Option<Node>> {
+    pub fn condition(&mut self, name: &[u8]) -> Result<Option<QueryNode>> {
         if let Some(operator) = ["==", "!=", "<=", ">=", "<", ">"]
             .into_iter()
             .find(|it| self.take(it))
@@ -75,7 +75,7 @@ impl<'a> Parser<'a> {
                 let radius = float(&self.resolved(radius)?)
                     .filter(|it| *it >= 0.0)
                     .ok_or_else(|| self.error("the radius is no number from 0 on"))?;
-                return Ok(Some(Node::Within {
+                return Ok(Some(QueryNode::Within {
                     probe: self.probe(name, vector)?,
                     radius,
                 }));
@@ -94,7 +94,7 @@ impl<'a> Parser<'a> {
             },
         )?
         else {
-            return Ok(Some(Node::NOTHING));
+            return Ok(Some(QueryNode::NOTHING));
         };
         match &values[..] {
             [only] => range(field, [only, only]),
@@ -105,7 +105,7 @@ impl<'a> Parser<'a> {
         .map(Some)
     }
 
-    fn comparison(&mut self, name: &[u8], operator: &str) -> Result<Node> {
+    fn comparison(&mut self, name: &[u8], operator: &str) -> Result<QueryNode> {
         self.rest = self.rest.trim_ascii_start();
         let bytes = self
             .rest
@@ -116,15 +116,15 @@ impl<'a> Parser<'a> {
         let value = float(&self.resolved(word)?)
             .ok_or_else(|| self.error(&format!("{} is not a number", quoted(word))))?;
         let Some(field) = self.field(name, &["NUMERIC"])? else {
-            return Ok(Node::NOTHING);
+            return Ok(QueryNode::NOTHING);
         };
-        let between = |least: Bound<f64>, most| Node::Range {
+        let between = |least: Bound<f64>, most| QueryNode::Range {
             field,
             bounds: (least, most),
         };
         Ok(match operator {
             "==" => between(Included(value), Included(value)),
-            "!=" => Node::Not(between(Included(value), Included(value)).into()),
+            "!=" => QueryNode::Not(between(Included(value), Included(value)).into()),
             "<=" => between(Unbounded, Included(value)),
             ">=" => between(Included(value), Unbounded),
             "<" => between(Unbounded, Excluded(value)),
@@ -158,7 +158,7 @@ impl<'a> Parser<'a> {
         )
     }
 
-    fn tags(&mut self, name: &[u8]) -> Result<Node> {
+    fn tags(&mut self, name: &[u8]) -> Result<QueryNode> {
         let number = self.field(name, &["TAG"])?;
         let has = |flag| number.is_some_and(|it| self.schema.fields[it].has(flag));
         let (is_case_sensitive, takes_empty) = (has("CASESENSITIVE"), has("INDEXEMPTY"));
@@ -186,7 +186,7 @@ impl<'a> Parser<'a> {
             }
             if !self.take("|") {
                 self.expect("}")?;
-                return Ok(number.map_or(Node::NOTHING, |field| Node::Tags {
+                return Ok(number.map_or(QueryNode::NOTHING, |field| QueryNode::Tags {
                     field,
                     exact,
                     patterns,
@@ -254,7 +254,7 @@ impl<'a> Parser<'a> {
                 quoted(vector)
             )
         })?;
-        self.query.probes.push(Probe {
+        self.query.probes.push(QueryVector {
             field,
             vector,
             parameter,
@@ -302,7 +302,7 @@ impl<'a> Parser<'a> {
         if count > NEAREST_MAX {
             return Err(self.error(&format!("KNN finds at most {NEAREST_MAX} documents")));
         }
-        let mut nearest = Nearest {
+        let mut nearest = KnnClause {
             probe: self.probe(&field, vector)?,
             count,
             ef_runtime: None,

@@ -3,14 +3,14 @@
 //! The order in which a document's score is summed depends only on the query and on that document. So segments and splits don't change it.
 
 use super::score::{Scorer, TermScorer};
-use super::{Node, Query, Term};
+use super::{Query, QueryNode, Term};
 use crate::document::{metres, numbers};
 use crate::guard;
 use crate::index::bitset::Bitset;
 use crate::index::contents::LiveSegment;
 use crate::index::segment::dictionary::has_stems;
 use crate::index::segment::postings::{Posting, Postings};
-use crate::index::segment::Segment;
+use crate::index::segment::IndexSegment;
 use crate::schema::{FieldKind, Schema};
 use crate::text::Pattern;
 use crate::wire::Statistics;
@@ -19,7 +19,7 @@ use rangekv_model_redis::layout::keys::score_bytes;
 use std::ops::{Bound, RangeBounds};
 
 /// A query, with all that is the same for each segment.
-pub(crate) struct Prepared<'a> {
+pub(crate) struct PreparedQuery<'a> {
     query: &'a Query,
     schema: &'a Schema,
     scorer: Scorer,
@@ -31,8 +31,8 @@ pub(crate) struct Prepared<'a> {
 /// A query in one segment.
 #[derive(Clone, Copy)]
 pub(crate) struct Evaluator<'a> {
-    prepared: &'a Prepared<'a>,
-    pub segment: &'a Segment,
+    prepared: &'a PreparedQuery<'a>,
+    pub segment: &'a IndexSegment,
     /// `None` if no document is deleted.
     live: Option<&'a Bitset>,
 }
@@ -48,7 +48,7 @@ struct Scores {
     with_term: Vec<Option<usize>>,
 }
 
-impl<'a> Prepared<'a> {
+impl<'a> PreparedQuery<'a> {
     /// `statistics` are those of all ranges, so that scores of different ranges can be compared.
     pub fn new(
         query: &'a Query,
@@ -64,7 +64,7 @@ impl<'a> Prepared<'a> {
             };
             (TermScorer::new(scorer, statistics, number), is_in_stem)
         };
-        Prepared {
+        PreparedQuery {
             query,
             schema,
             scorer,
@@ -75,34 +75,34 @@ impl<'a> Prepared<'a> {
 }
 
 /// Whether a tag is optional or has a weight. Otherwise tags only filter.
-fn ranks_tags(node: &Node, is_marked: bool) -> bool {
+fn ranks_tags(node: &QueryNode, is_marked: bool) -> bool {
     match node {
-        Node::And(children) | Node::Or(children) => {
+        QueryNode::And(children) | QueryNode::Or(children) => {
             children.iter().any(|it| ranks_tags(it, is_marked))
         }
-        Node::Optional(child) | Node::Weighted(_, child) => ranks_tags(child, true),
-        Node::Tags { .. } => is_marked,
+        QueryNode::Optional(child) | QueryNode::Weighted(_, child) => ranks_tags(child, true),
+        QueryNode::Tags { .. } => is_marked,
         _ => false,
     }
 }
 
 /// An intersection begins with the nodes that gain least from having few candidates.
-fn turn(node: &Node) -> u8 {
+fn turn(node: &QueryNode) -> u8 {
     match node {
-        Node::Tags { .. } => 0,
-        Node::Term(_) => 1,
-        Node::And(_) | Node::Or(_) | Node::Weighted(..) => 2,
-        Node::Range { .. } | Node::Missing(_) => 3,
-        Node::Not(_)
-        | Node::Near { .. }
-        | Node::Circle { .. }
-        | Node::Within { .. }
-        | Node::Optional(_) => 4,
+        QueryNode::Tags { .. } => 0,
+        QueryNode::Term(_) => 1,
+        QueryNode::And(_) | QueryNode::Or(_) | QueryNode::Weighted(..) => 2,
+        QueryNode::Range { .. } | QueryNode::Missing(_) => 3,
+        QueryNode::Not(_)
+        | QueryNode::Near { .. }
+        | QueryNode::Circle { .. }
+        | QueryNode::Within { .. }
+        | QueryNode::Optional(_) => 4,
     }
 }
 
 impl<'a> Evaluator<'a> {
-    pub fn new(prepared: &'a Prepared<'a>, documents: &'a LiveSegment) -> Self {
+    pub fn new(prepared: &'a PreparedQuery<'a>, documents: &'a LiveSegment) -> Self {
         let segment = &*documents.segment;
         let live = (documents.count < segment.count() as usize).then_some(&*documents.live);
         Evaluator {
@@ -120,7 +120,7 @@ impl<'a> Evaluator<'a> {
         is_scored: bool,
         with_term: &mut [u64],
     ) -> (Bitset, impl Fn(u32) -> f64 + 'a) {
-        let Prepared {
+        let PreparedQuery {
             query,
             scorer,
             ranks_tags,
@@ -177,13 +177,13 @@ impl<'a> Evaluator<'a> {
     }
 
     /// The matches among `within`. It adds to the scores of these documents, and of no others.
-    fn matches(self, node: &Node, within: &Bitset, mut scores: Option<&mut Scores>) -> Bitset {
+    fn matches(self, node: &QueryNode, within: &Bitset, mut scores: Option<&mut Scores>) -> Bitset {
         if within.is_empty() {
             return self.none();
         }
         match node {
-            Node::And(children) => self.all(children, within, scores),
-            Node::Or(children) => match scores {
+            QueryNode::And(children) => self.all(children, within, scores),
+            QueryNode::Or(children) => match scores {
                 Some(scores) if self.prepared.scorer == Scorer::DisMax => {
                     self.best(children, within, scores)
                 }
@@ -191,12 +191,12 @@ impl<'a> Evaluator<'a> {
                     found.or(&self.matches(child, within, scores.as_deref_mut()))
                 }),
             },
-            Node::Not(child) => self.matches(child, within, None).complement_in(within),
-            Node::Optional(child) if scores.is_some() => {
+            QueryNode::Not(child) => self.matches(child, within, None).complement_in(within),
+            QueryNode::Optional(child) if scores.is_some() => {
                 self.matches(child, within, scores).or(within)
             }
-            Node::Optional(_) => self.none().or(within),
-            Node::Weighted(weight, child) => {
+            QueryNode::Optional(_) => self.none().or(within),
+            QueryNode::Weighted(weight, child) => {
                 let Some(scores) = scores else {
                     return self.matches(child, within, None);
                 };
@@ -206,8 +206,8 @@ impl<'a> Evaluator<'a> {
                 scores.weight = outer;
                 found
             }
-            Node::Term(term) => self.term(*term, within, scores),
-            Node::Near {
+            QueryNode::Term(term) => self.term(*term, within, scores),
+            QueryNode::Near {
                 terms,
                 slop,
                 in_order,
@@ -223,7 +223,7 @@ impl<'a> Evaluator<'a> {
                 }
                 found
             }
-            Node::Tags {
+            QueryNode::Tags {
                 field,
                 exact,
                 patterns,
@@ -249,8 +249,8 @@ impl<'a> Evaluator<'a> {
                 }
                 found
             }
-            Node::Range { field, bounds } => self.range(*field, bounds, within),
-            Node::Circle {
+            QueryNode::Range { field, bounds } => self.range(*field, bounds, within),
+            QueryNode::Circle {
                 field,
                 centre,
                 metres: radius,
@@ -260,16 +260,21 @@ impl<'a> Evaluator<'a> {
                 let mut places = column.as_chunks::<8>().0.as_chunks::<2>().0.iter();
                 places.any(|place| metres(*centre, place.map(f64::from_le_bytes)) <= *radius)
             }),
-            Node::Missing(field) => {
+            QueryNode::Missing(field) => {
                 self.filter(within, |id| self.segment.column(*field, id).is_empty())
             }
-            Node::Within { probe, radius } => self.filter(within, |id| {
+            QueryNode::Within { probe, radius } => self.filter(within, |id| {
                 self.distance(*probe, id).is_some_and(|it| it <= *radius)
             }),
         }
     }
 
-    fn all(self, children: &[Node], within: &Bitset, mut scores: Option<&mut Scores>) -> Bitset {
+    fn all(
+        self,
+        children: &[QueryNode],
+        within: &Bitset,
+        mut scores: Option<&mut Scores>,
+    ) -> Bitset {
         let (mut children, mut found) = (Vec::from_iter(children), self.none().or(within));
         children.sort_by_key(|it| turn(it));
         let Some(last) = children.pop() else {
@@ -281,7 +286,7 @@ impl<'a> Evaluator<'a> {
         // Only the last child knows which documents match them all.
         found = self.matches(last, &found, scores.as_deref_mut());
         if let Some(scores) = scores {
-            children.retain(|it| self.prepared.ranks_tags || !matches!(it, Node::Tags { .. }));
+            children.retain(|it| self.prepared.ranks_tags || !matches!(it, QueryNode::Tags { .. }));
             for child in children {
                 self.matches(child, &found, Some(&mut *scores));
             }
@@ -290,7 +295,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// A union of which only the best child counts.
-    fn best(self, children: &[Node], within: &Bitset, scores: &mut Scores) -> Bitset {
+    fn best(self, children: &[QueryNode], within: &Bitset, scores: &mut Scores) -> Bitset {
         let outer = std::mem::replace(&mut scores.sums, self.zeros());
         let (mut best, mut found) = (self.zeros(), self.none());
         for child in children {

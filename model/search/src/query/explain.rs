@@ -1,7 +1,7 @@
 //! `FT.EXPLAIN`: shows the tree of a query in Redis's format, with one node on each line.
 
 use super::parse::charge;
-use super::{Node, Query, Term};
+use super::{Query, QueryNode, Term};
 use crate::schema::Schema;
 use crate::text::Pattern;
 use std::borrow::Cow;
@@ -64,28 +64,28 @@ fn comparison(bound: Bound<f64>, infinity: f64) -> (f64, &'static str) {
 }
 
 impl<'a> Printer<'a> {
-    fn node(&mut self, node: &Node) {
+    fn node(&mut self, node: &QueryNode) {
         let (query, scope) = (self.query, self.scope(node));
         match node {
-            Node::And(all) if all.is_empty() => self.line("<WILDCARD>"),
-            Node::Or(all) if all.is_empty() => self.line("<empty>"),
-            Node::And(all) if all.len() == 1 => self.node(&all[0]),
-            Node::And(all) => self.nodes(&format!("{scope}INTERSECT "), all),
-            Node::Or(all) => self.nodes(&format!("{scope}UNION "), all),
-            Node::Not(child) => self.block("NOT", |it| it.node(child)),
-            Node::Optional(child) => self.block("OPTIONAL", |it| it.node(child)),
-            Node::Weighted(weight, child) => {
+            QueryNode::And(all) if all.is_empty() => self.line("<WILDCARD>"),
+            QueryNode::Or(all) if all.is_empty() => self.line("<empty>"),
+            QueryNode::And(all) if all.len() == 1 => self.node(&all[0]),
+            QueryNode::And(all) => self.nodes(&format!("{scope}INTERSECT "), all),
+            QueryNode::Or(all) => self.nodes(&format!("{scope}UNION "), all),
+            QueryNode::Not(child) => self.block("NOT", |it| it.node(child)),
+            QueryNode::Optional(child) => self.block("OPTIONAL", |it| it.node(child)),
+            QueryNode::Weighted(weight, child) => {
                 self.node(child);
                 let blank = if self.text.ends_with("}\n") { " " } else { "" };
                 self.attach(&format!("{blank}$weight: {weight};{blank}"));
             }
-            Node::Term(term) => self.term(&scope, &query.terms[*term]),
-            Node::Near {
+            QueryNode::Term(term) => self.term(&scope, &query.terms[*term]),
+            QueryNode::Near {
                 terms,
                 slop,
                 in_order,
             } => {
-                let words = Vec::from_iter(terms.iter().copied().map(Node::Term));
+                let words = Vec::from_iter(terms.iter().copied().map(QueryNode::Term));
                 if *slop == 0 && *in_order {
                     return self.nodes(&format!("{scope}EXACT "), &words);
                 }
@@ -95,7 +95,7 @@ impl<'a> Printer<'a> {
                     _ => format!(" $slop: {slop}; $inorder: {in_order}; "),
                 });
             }
-            Node::Tags {
+            QueryNode::Tags {
                 field,
                 exact,
                 patterns,
@@ -103,14 +103,14 @@ impl<'a> Printer<'a> {
                 exact.iter().for_each(|tag| it.line(&shown(tag)));
                 patterns.iter().for_each(|tag| it.line(&shown_pattern(tag)));
             }),
-            Node::Range { field, bounds } => {
+            QueryNode::Range { field, bounds } => {
                 let (least, from) = comparison(bounds.0, f64::NEG_INFINITY);
                 let ((most, to), name) = (comparison(bounds.1, f64::INFINITY), self.name(*field));
                 self.line(&format!(
                     "NUMERIC {{{least:.6} {from} @{name} {to} {most:.6}}}"
                 ));
             }
-            Node::Circle {
+            QueryNode::Circle {
                 field,
                 centre: [x, y],
                 metres,
@@ -118,8 +118,8 @@ impl<'a> Printer<'a> {
                 let name = self.name(*field);
                 self.line(&format!("GEO {name}:{{{x:.6},{y:.6} --> {metres:.6} m}}"));
             }
-            Node::Missing(field) => self.line(&format!("ISMISSING{{{}}}", self.name(*field))),
-            Node::Within { probe, radius } => self.line(&format!(
+            QueryNode::Missing(field) => self.line(&format!("ISMISSING{{{}}}", self.name(*field))),
+            QueryNode::Within { probe, radius } => self.line(&format!(
                 "VECTOR {{Vectors that are within {radius} distance radius from {}}}",
                 self.probe(*probe, None)
             )),
@@ -159,7 +159,7 @@ impl<'a> Printer<'a> {
     }
 
     /// The `@field:` that applies to all of a node, or an empty string.
-    fn scope(&self, node: &Node) -> String {
+    fn scope(&self, node: &QueryNode) -> String {
         match self
             .fields(node)
             .filter(|it| !Arc::ptr_eq(it, &self.query.fields))
@@ -174,14 +174,16 @@ impl<'a> Printer<'a> {
     }
 
     /// The fields of a node whose first and last terms stand behind the same `@field:`.
-    fn fields(&self, node: &Node) -> Option<&'a Arc<[usize]>> {
+    fn fields(&self, node: &QueryNode) -> Option<&'a Arc<[usize]>> {
         let query = self.query;
         let of = |term: &usize| &query.terms[*term].fields;
         let (first, last) = match node {
-            Node::Term(term) => return Some(of(term)),
-            Node::Not(it) | Node::Optional(it) | Node::Weighted(_, it) => return self.fields(it),
-            Node::Near { terms, .. } => (of(terms.first()?), of(terms.last()?)),
-            Node::And(all) | Node::Or(all) => match &all[..] {
+            QueryNode::Term(term) => return Some(of(term)),
+            QueryNode::Not(it) | QueryNode::Optional(it) | QueryNode::Weighted(_, it) => {
+                return self.fields(it)
+            }
+            QueryNode::Near { terms, .. } => (of(terms.first()?), of(terms.last()?)),
+            QueryNode::And(all) | QueryNode::Or(all) => match &all[..] {
                 [first, .., last] => (self.fields(first)?, self.fields(last)?),
                 _ => return self.fields(all.first()?),
             },
@@ -194,7 +196,7 @@ impl<'a> Printer<'a> {
         shown(&self.schema.fields[field].name)
     }
 
-    fn nodes(&mut self, title: &str, nodes: &[Node]) {
+    fn nodes(&mut self, title: &str, nodes: &[QueryNode]) {
         self.block(title, |it| nodes.iter().for_each(|node| it.node(node)));
     }
 

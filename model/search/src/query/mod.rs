@@ -35,26 +35,26 @@ pub(crate) struct Options<'a> {
 
 #[derive(Debug)]
 pub(crate) struct Query {
-    pub root: Node,
+    pub root: QueryNode,
     /// The text fields that are searched. Terms without an `@field:` share this allocation.
     pub fields: Arc<[usize]>,
     pub terms: Vec<Term>,
     /// The vectors that documents are compared with.
-    pub probes: Vec<Probe>,
-    pub nearest: Option<Nearest>,
+    pub probes: Vec<QueryVector>,
+    pub nearest: Option<KnnClause>,
 }
 
 /// Fields are named by their numbers in the schema, terms and probes by theirs in the [`Query`].
 #[derive(Debug)]
-pub(crate) enum Node {
+pub(crate) enum QueryNode {
     /// Without children it matches everything.
-    And(Vec<Node>),
+    And(Vec<QueryNode>),
     /// Without children it matches nothing.
-    Or(Vec<Node>),
-    Not(Box<Node>),
+    Or(Vec<QueryNode>),
+    Not(Box<QueryNode>),
     /// It matches everything, and adds to the score.
-    Optional(Box<Node>),
-    Weighted(f64, Box<Node>),
+    Optional(Box<QueryNode>),
+    Weighted(f64, Box<QueryNode>),
     Term(usize),
     /// All terms are in one field, with at most `slop` other words between them.
     Near {
@@ -93,7 +93,7 @@ pub(crate) struct Term {
 }
 
 #[derive(Debug)]
-pub(crate) struct Probe {
+pub(crate) struct QueryVector {
     pub field: usize,
     pub vector: Vec<f32>,
     /// The `$name` of the vector.
@@ -104,17 +104,17 @@ pub(crate) struct Probe {
 
 /// `KNN`.
 #[derive(Debug)]
-pub(crate) struct Nearest {
+pub(crate) struct KnnClause {
     pub probe: usize,
     pub count: usize,
     pub ef_runtime: Option<usize>,
 }
 
-impl Node {
-    pub const ALL: Node = Node::And(Vec::new());
-    pub const NOTHING: Node = Node::Or(Vec::new());
+impl QueryNode {
+    pub const ALL: QueryNode = QueryNode::And(Vec::new());
+    pub const NOTHING: QueryNode = QueryNode::Or(Vec::new());
 
     pub fn is_all(&self) -> bool {
-        matches!(self, Node::And(children) if children.is_empty())
+        matches!(self, QueryNode::And(children) if children.is_empty())
     }
 }

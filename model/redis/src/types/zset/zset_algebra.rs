@@ -4,7 +4,7 @@
 //! order of the sets' sizes, because the sum of doubles depends on the order.
 
 use super::zset_range::{reply_members, store};
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::float;
@@ -41,14 +41,14 @@ impl Aggregate {
     }
 }
 
-struct Weighted {
+struct WeightedSet {
     set: Option<Collection>,
     weight: f64,
     /// Whether all its scores count as 1.
     is_plain: bool,
 }
 
-impl Weighted {
+impl WeightedSet {
     fn size(&self) -> u64 {
         self.set.as_ref().map_or(0, |set| set.meta.size)
     }
@@ -86,7 +86,7 @@ impl Weighted {
 }
 
 struct Combination {
-    sources: Vec<Weighted>,
+    sources: Vec<WeightedSet>,
     aggregate: Aggregate,
     with_scores: bool,
     limit: usize,
@@ -94,18 +94,22 @@ struct Combination {
 
 /// The form of the result of a command of this family.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Output {
+pub(crate) enum CombinationOutput {
     Members,
     Stored,
     Count,
 }
 
 fn parse(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     operation: SetOperation,
-    output: Output,
+    output: CombinationOutput,
 ) -> Result<Combination, CommandError> {
-    let at = if output == Output::Stored { 2 } else { 1 };
+    let at = if output == CombinationOutput::Stored {
+        2
+    } else {
+        1
+    };
     let count = integer(&call.args[at])?;
     if count < 1 {
         return Err(CommandError::NoInputKey(call.name));
@@ -129,13 +133,13 @@ fn parse(
         let is_plain = set
             .as_ref()
             .is_some_and(|set| set.meta.kind == ValueKind::Set);
-        combination.sources.push(Weighted {
+        combination.sources.push(WeightedSet {
             set,
             weight: 1.0,
             is_plain,
         });
     }
-    let combines = operation != SetOperation::Difference && output != Output::Count;
+    let combines = operation != SetOperation::Difference && output != CombinationOutput::Count;
     let mut rest = call.args[end..].iter();
     while let Some(option) = rest.next() {
         match &option.to_ascii_lowercase()[..] {
@@ -156,8 +160,8 @@ fn parse(
                     _ => return Err(CommandError::Syntax),
                 };
             }
-            b"withscores" if output == Output::Members => combination.with_scores = true,
-            b"limit" if output == Output::Count && rest.len() >= 1 => {
+            b"withscores" if output == CombinationOutput::Members => combination.with_scores = true,
+            b"limit" if output == CombinationOutput::Count && rest.len() >= 1 => {
                 let limit = rest.next().and_then(|text| parse_int(text));
                 let limit = limit.and_then(|limit| usize::try_from(limit).ok());
                 combination.limit = limit.ok_or(CommandError::Of("ERR LIMIT can't be negative"))?;
@@ -176,19 +180,19 @@ fn parse(
 
 /// `ZUNION numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]` and its kin.
 pub(crate) fn evaluate(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     operation: SetOperation,
-    output: Output,
-) -> Outcome {
+    output: CombinationOutput,
+) -> CommandResult {
     let combination = parse(call, operation, output)?;
     let found = combination.combine(&*call.txn, operation);
-    if output == Output::Count {
+    if output == CombinationOutput::Count {
         return Ok(reply::int(found.len() as i64));
     }
     let mut members: Vec<(Bytes, f64)> = found.into_iter().collect();
     // The sort is stable: members of equal score stay in the order of their names.
     members.sort_by(|a, b| a.1.partial_cmp(&b.1).expect("no score is NaN"));
-    if output == Output::Stored {
+    if output == CombinationOutput::Stored {
         let destination = call.key(1);
         // The event has the name of the command.
         return Ok(store(call, &destination, &members, call.name));
@@ -199,7 +203,7 @@ pub(crate) fn evaluate(
 impl Combination {
     fn combine(&self, view: &dyn View, operation: SetOperation) -> BTreeMap<Bytes, f64> {
         let mut found: BTreeMap<Bytes, f64> = BTreeMap::new();
-        let mut ordered: Vec<&Weighted> = self.sources.iter().collect();
+        let mut ordered: Vec<&WeightedSet> = self.sources.iter().collect();
         ordered.sort_by_key(|source| source.size());
         match operation {
             SetOperation::Union => {

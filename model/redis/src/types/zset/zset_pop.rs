@@ -3,20 +3,20 @@
 
 use super::zset_range::reply_members;
 use super::EVERYTHING;
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::value::ValueKind;
 use crate::number::{integer_within, parse_int, positive};
 use crate::random::{self, Random};
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use crate::types::zset;
 use bytes::Bytes;
 
 /// Removes up to `count` members from one end.
 pub(crate) fn pop(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     mut set: Collection,
     highest: bool,
     count: usize,
@@ -46,16 +46,16 @@ pub(crate) fn pop(
 }
 
 /// `ZPOPMIN key [count]`.
-pub(crate) fn zpopmin(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zpopmin(call: &mut CommandCall<'_, '_>) -> CommandResult {
     pop_from(call, false)
 }
 
 /// `ZPOPMAX key [count]`.
-pub(crate) fn zpopmax(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zpopmax(call: &mut CommandCall<'_, '_>) -> CommandResult {
     pop_from(call, true)
 }
 
-fn pop_from(call: &mut Call<'_, '_>, highest: bool) -> Outcome {
+fn pop_from(call: &mut CommandCall<'_, '_>, highest: bool) -> CommandResult {
     let count = match &call.args[2..] {
         [] => None,
         [count] => Some(positive(count)?),
@@ -70,7 +70,7 @@ fn pop_from(call: &mut Call<'_, '_>, highest: bool) -> Outcome {
         return Ok(reply_members(call, &popped, true));
     }
     // A single member is not a pair of its own in any protocol version.
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.array(2);
     for (member, score) in &popped {
         reply.bulk(member).double(*score);
@@ -113,12 +113,12 @@ pub(crate) fn parse_mpop(
 }
 
 /// `ZMPOP numkeys key … MIN | MAX [COUNT count]`: from the first sorted set that exists.
-pub(crate) fn zmpop(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     pop_first(call, 0)
 }
 
 /// `ZMPOP` with so many arguments before its own.
-pub(crate) fn pop_first(call: &mut Call<'_, '_>, before: usize) -> Outcome {
+pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> CommandResult {
     let (keys, highest, count) = parse_mpop(&call.args[before..], [b"min", b"max"])?;
     for index in keys.start + before..keys.end + before {
         let key = call.key(index);
@@ -126,7 +126,7 @@ pub(crate) fn pop_first(call: &mut Call<'_, '_>, before: usize) -> Outcome {
             continue;
         };
         let popped = pop(call, set, highest, count);
-        let mut reply = Reply::new(call.protocol);
+        let mut reply = ReplyWriter::new(call.protocol);
         reply.array(2).bulk(&call.args[index]).array(popped.len());
         for (member, score) in &popped {
             reply.array(2).bulk(member).double(*score);
@@ -137,7 +137,7 @@ pub(crate) fn pop_first(call: &mut Call<'_, '_>, before: usize) -> Outcome {
 }
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`: a negative count may answer a member repeatedly.
-pub(crate) fn zrandmember(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zrandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut random = Random::new(call.context.seed);
     let Some(count) = call.args.get(2) else {
         let Some(set) = zset::open(call)? else {

@@ -8,10 +8,10 @@
 //! the members that Redis finds as it walks: see [`among_scores`].
 
 use super::EVERYTHING;
-use crate::call::{Call, Outcome};
+use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::events::Classes;
+use crate::events::EventClasses;
 use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
@@ -19,7 +19,7 @@ use crate::layout::meta::Encoding;
 use crate::layout::rank;
 use crate::layout::value::ValueKind;
 use crate::number::{integer, range_within};
-use crate::reply::{self, Reply};
+use crate::reply::{self, ReplyWriter};
 use crate::types::zset;
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -27,7 +27,7 @@ use std::ops::ControlFlow;
 
 /// The kind of a range's bounds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum By {
+pub(crate) enum RangeKind {
     Rank,
     Score,
     Member,
@@ -35,7 +35,7 @@ pub(crate) enum By {
 
 /// A bound of a range of members.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Lex {
+enum LexBound {
     /// `-`
     Lowest,
     /// `+`
@@ -50,7 +50,7 @@ enum MemberRange {
     Rank(i64, i64),
     /// Each bound, and whether it is excluded.
     Score((f64, bool), (f64, bool)),
-    Member(Lex, Lex),
+    Member(LexBound, LexBound),
 }
 
 /// From this number on, the members to remove are counted by their ranks.
@@ -69,12 +69,12 @@ fn parse_score(text: &[u8]) -> Result<(f64, bool), CommandError> {
     Ok((bound, excluded))
 }
 
-fn parse_lex(text: &Bytes) -> Result<Lex, CommandError> {
+fn parse_lex(text: &Bytes) -> Result<LexBound, CommandError> {
     match &text[..] {
-        b"-" => Ok(Lex::Lowest),
-        b"+" => Ok(Lex::Highest),
-        [b'[', ..] => Ok(Lex::Including(text.slice(1..))),
-        [b'(', ..] => Ok(Lex::Excluding(text.slice(1..))),
+        b"-" => Ok(LexBound::Lowest),
+        b"+" => Ok(LexBound::Highest),
+        [b'[', ..] => Ok(LexBound::Including(text.slice(1..))),
+        [b'(', ..] => Ok(LexBound::Excluding(text.slice(1..))),
         _ => Err(CommandError::Of(
             "ERR min or max not valid string range item",
         )),
@@ -82,11 +82,11 @@ fn parse_lex(text: &Bytes) -> Result<Lex, CommandError> {
 }
 
 impl MemberRange {
-    fn parse(by: By, min: &Bytes, max: &Bytes) -> Result<MemberRange, CommandError> {
+    fn parse(by: RangeKind, min: &Bytes, max: &Bytes) -> Result<MemberRange, CommandError> {
         Ok(match by {
-            By::Rank => MemberRange::Rank(integer(min)?, integer(max)?),
-            By::Score => MemberRange::Score(parse_score(min)?, parse_score(max)?),
-            By::Member => MemberRange::Member(parse_lex(min)?, parse_lex(max)?),
+            RangeKind::Rank => MemberRange::Rank(integer(min)?, integer(max)?),
+            RangeKind::Score => MemberRange::Score(parse_score(min)?, parse_score(max)?),
+            RangeKind::Member => MemberRange::Member(parse_lex(min)?, parse_lex(max)?),
         })
     }
 
@@ -141,7 +141,7 @@ fn end_of(set: &Collection, view: &dyn View, reverse: bool) -> Option<(Bytes, f6
 fn among_scores(
     set: &Collection,
     view: &dyn View,
-    (min, max): (&Lex, &Lex),
+    (min, max): (&LexBound, &LexBound),
     (first, last): (&[u8], &[u8]),
     reverse: bool,
 ) -> Option<Interval> {
@@ -170,7 +170,7 @@ fn among_scores(
                 .unwrap_or_else(|| EVERYTHING.to_vec()),
         };
         let below = match min {
-            Lex::Lowest => None,
+            LexBound::Lowest => None,
             min => next(&[], &to, &|member| min.is_above(member)),
         };
         (below.map(after).unwrap_or_default(), to)
@@ -182,7 +182,7 @@ fn among_scores(
             Encoding::Large => rank::boundary(set, view, &|member| min.is_above(member))?,
         };
         let above = match max {
-            Lex::Highest => None,
+            LexBound::Highest => None,
             max => next(&from, EVERYTHING, &|member| max.is_below(member)),
         };
         (from, above.unwrap_or_else(|| EVERYTHING.to_vec()))
@@ -190,24 +190,24 @@ fn among_scores(
     (from < to).then_some((from, to))
 }
 
-impl Lex {
+impl LexBound {
     /// Whether a range that begins with this bound excludes `member`.
     fn is_above(&self, member: &[u8]) -> bool {
         match self {
-            Lex::Lowest => false,
-            Lex::Highest => true,
-            Lex::Including(bound) => member < &bound[..],
-            Lex::Excluding(bound) => member <= &bound[..],
+            LexBound::Lowest => false,
+            LexBound::Highest => true,
+            LexBound::Including(bound) => member < &bound[..],
+            LexBound::Excluding(bound) => member <= &bound[..],
         }
     }
 
     /// Whether a range that ends with this bound excludes `member`.
     fn is_below(&self, member: &[u8]) -> bool {
         match self {
-            Lex::Lowest => true,
-            Lex::Highest => false,
-            Lex::Including(bound) => member > &bound[..],
-            Lex::Excluding(bound) => member >= &bound[..],
+            LexBound::Lowest => true,
+            LexBound::Highest => false,
+            LexBound::Including(bound) => member > &bound[..],
+            LexBound::Excluding(bound) => member >= &bound[..],
         }
     }
 }
@@ -219,14 +219,14 @@ fn score_edge(score: f64, after: bool) -> Vec<u8> {
 }
 
 /// For a lower bound, the first place within the range; for an upper bound, the first place beyond it.
-fn member_edge(score: f64, bound: &Lex, upper: bool) -> Vec<u8> {
+fn member_edge(score: f64, bound: &LexBound, upper: bool) -> Vec<u8> {
     match (bound, upper) {
-        (Lex::Lowest, _) => score_edge(score, false),
-        (Lex::Highest, _) => score_edge(score, true),
-        (Lex::Including(member), false) | (Lex::Excluding(member), true) => {
+        (LexBound::Lowest, _) => score_edge(score, false),
+        (LexBound::Highest, _) => score_edge(score, true),
+        (LexBound::Including(member), false) | (LexBound::Excluding(member), true) => {
             rank::place(score, member)
         }
-        (Lex::Including(member), true) | (Lex::Excluding(member), false) => {
+        (LexBound::Including(member), true) | (LexBound::Excluding(member), false) => {
             [&rank::place(score, member)[..], &[0]].concat()
         }
     }
@@ -246,7 +246,7 @@ struct RangeQuery {
 fn parse(
     args: &[Bytes],
     at: usize,
-    mut by: Option<By>,
+    mut by: Option<RangeKind>,
     mut reverse: Option<bool>,
     storing: bool,
 ) -> Result<RangeQuery, CommandError> {
@@ -261,28 +261,28 @@ fn parse(
                 limit = number()?;
             }
             b"rev" if reverse.is_none() => reverse = Some(true),
-            b"bylex" if by.is_none() => by = Some(By::Member),
-            b"byscore" if by.is_none() => by = Some(By::Score),
+            b"bylex" if by.is_none() => by = Some(RangeKind::Member),
+            b"byscore" if by.is_none() => by = Some(RangeKind::Score),
             _ => return Err(CommandError::Syntax),
         }
     }
-    let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
-    if limit != -1 && by == By::Rank {
+    let (by, reverse) = (by.unwrap_or(RangeKind::Rank), reverse.unwrap_or(false));
+    if limit != -1 && by == RangeKind::Rank {
         return Err(CommandError::Of(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     }
-    if by == By::Rank {
+    if by == RangeKind::Rank {
         // The count is -1: then `LIMIT` has no effect.
         offset = 0;
     }
-    if with_scores && by == By::Member {
+    if with_scores && by == RangeKind::Member {
         return Err(CommandError::Of(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
     }
     let (mut min, mut max) = (&args[at + 1], &args[at + 2]);
-    if reverse && by != By::Rank {
+    if reverse && by != RangeKind::Rank {
         (min, max) = (max, min);
     }
     Ok(RangeQuery {
@@ -341,11 +341,11 @@ impl RangeQuery {
 
 /// An array of members, with their scores if wanted.
 pub(crate) fn reply_members(
-    call: &Call<'_, '_>,
+    call: &CommandCall<'_, '_>,
     members: &[(Bytes, f64)],
     with_scores: bool,
 ) -> Bytes {
-    let mut reply = Reply::new(call.protocol);
+    let mut reply = ReplyWriter::new(call.protocol);
     reply.pairs(members.len(), with_scores);
     for (member, score) in members {
         reply.pair(with_scores).bulk(member);
@@ -358,7 +358,7 @@ pub(crate) fn reply_members(
 
 /// Replaces whatever is at a key by these members, or by nothing if there are none.
 pub(crate) fn store(
-    call: &mut Call<'_, '_>,
+    call: &mut CommandCall<'_, '_>,
     key: &Bytes,
     members: &[(Bytes, f64)],
     event: &str,
@@ -376,37 +376,41 @@ pub(crate) fn store(
 }
 
 /// `ZRANGE key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
-pub(crate) fn zrange(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     members(call, None, None)
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`.
-pub(crate) fn zrevrange(call: &mut Call<'_, '_>) -> Outcome {
-    members(call, Some(By::Rank), Some(true))
+pub(crate) fn zrevrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    members(call, Some(RangeKind::Rank), Some(true))
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`.
-pub(crate) fn zrangebyscore(call: &mut Call<'_, '_>) -> Outcome {
-    members(call, Some(By::Score), Some(false))
+pub(crate) fn zrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    members(call, Some(RangeKind::Score), Some(false))
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`.
-pub(crate) fn zrevrangebyscore(call: &mut Call<'_, '_>) -> Outcome {
-    members(call, Some(By::Score), Some(true))
+pub(crate) fn zrevrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    members(call, Some(RangeKind::Score), Some(true))
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`.
-pub(crate) fn zrangebylex(call: &mut Call<'_, '_>) -> Outcome {
-    members(call, Some(By::Member), Some(false))
+pub(crate) fn zrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    members(call, Some(RangeKind::Member), Some(false))
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`.
-pub(crate) fn zrevrangebylex(call: &mut Call<'_, '_>) -> Outcome {
-    members(call, Some(By::Member), Some(true))
+pub(crate) fn zrevrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    members(call, Some(RangeKind::Member), Some(true))
 }
 
 /// Answers the members of a range. `by` and `reverse` are given if the command's name implies them.
-fn members(call: &mut Call<'_, '_>, by: Option<By>, reverse: Option<bool>) -> Outcome {
+fn members(
+    call: &mut CommandCall<'_, '_>,
+    by: Option<RangeKind>,
+    reverse: Option<bool>,
+) -> CommandResult {
     let query = parse(call.args, 1, by, reverse, false)?;
     let Some(set) = zset::open(call)? else {
         return Ok(reply::empty_array());
@@ -416,7 +420,7 @@ fn members(call: &mut Call<'_, '_>, by: Option<By>, reverse: Option<bool>) -> Ou
 }
 
 /// `ZRANGESTORE destination source min max …`: how many members the destination has then.
-pub(crate) fn zrangestore(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn zrangestore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let query = parse(call.args, 2, None, None, true)?;
     let source = call.key(2);
     let found = match call.open(&source, ValueKind::SortedSet)? {
@@ -428,7 +432,7 @@ pub(crate) fn zrangestore(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `ZCOUNT key min max`, `ZLEXCOUNT key min max`.
-pub(crate) fn zcount(call: &mut Call<'_, '_>, by: By) -> Outcome {
+pub(crate) fn zcount(call: &mut CommandCall<'_, '_>, by: RangeKind) -> CommandResult {
     let range = MemberRange::parse(by, &call.args[2], &call.args[3])?;
     let Some(set) = zset::open(call)? else {
         return Ok(reply::int(0));
@@ -441,7 +445,7 @@ pub(crate) fn zcount(call: &mut Call<'_, '_>, by: By) -> Outcome {
 }
 
 /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE`, `ZREMRANGEBYLEX` `key min max`: returns how many members existed.
-pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
+pub(crate) fn zremrange(call: &mut CommandCall<'_, '_>, by: RangeKind) -> CommandResult {
     let range = MemberRange::parse(by, &call.args[2], &call.args[3])?;
     let Some(mut set) = zset::open(call)? else {
         return Ok(reply::int(0));
@@ -451,9 +455,9 @@ pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
         return Ok(reply::int(0));
     };
     let event = match by {
-        By::Rank => "zremrangebyrank",
-        By::Score => "zremrangebyscore",
-        By::Member => "zremrangebylex",
+        RangeKind::Rank => "zremrangebyrank",
+        RangeKind::Score => "zremrangebyscore",
+        RangeKind::Member => "zremrangebylex",
     };
     let mut doomed = Vec::new();
     let mut find = |most: usize| {
@@ -471,7 +475,7 @@ pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
         let kept = set.len() - count;
         if kept > 0 && kept < count / 4 {
             keep_others(call, &set, &from, &to);
-            call.notify(Classes::SORTED_SET, event, 1);
+            call.notify(EventClasses::SORTED_SET, event, 1);
             return Ok(reply::int(count as i64));
         }
         if kept > 0 {
@@ -493,7 +497,7 @@ pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
 }
 
 /// Replaces the whole set by a new one that has the members outside an interval. The old records become garbage.
-fn keep_others(call: &mut Call<'_, '_>, set: &Collection, from: &[u8], to: &[u8]) {
+fn keep_others(call: &mut CommandCall<'_, '_>, set: &Collection, from: &[u8], to: &[u8]) {
     let mut kept = Vec::new();
     for interval in [(&[][..], from), (to, EVERYTHING)] {
         zset::visit(set, &*call.txn, interval, false, &mut |member, score| {

@@ -5,10 +5,10 @@
 
 use super::postings::{self, take_word, Posting, Postings};
 use super::write::TableWriter;
-use super::{Segment, Table};
+use super::{IndexSegment, RowTable};
 use crate::args::Result;
 use crate::guard;
-use crate::index::storage::Output;
+use crate::index::storage::SegmentOutput;
 use crate::schema::{Field, FieldKind};
 use crate::text::{split_character, Pattern};
 use rangekv_model::memory;
@@ -23,11 +23,11 @@ const BUCKET_WORDS: usize = 4;
 /// A word's *ordinal* is its position in `words`.
 pub(super) struct Dictionary {
     /// Sorted [`Postings`].
-    words: Table,
+    words: RowTable,
     /// A hash table. A row has the hashes of some stems, and then the ordinals of their words.
-    stems: Table,
+    stems: RowTable,
     /// A row for each length: the letters of all such words, then their pairs, then their ordinals.
-    signatures: Table,
+    signatures: RowTable,
 }
 
 /// The characters of a word and its pairs of adjacent characters, each hashed to one of 32 bits: a q-gram filter (Ukkonen, 1992). One edit
@@ -86,7 +86,7 @@ fn scan<const N: usize>(sets: &[[u8; 4]], wanted: u32, mut visit: impl FnMut(usi
     }
 }
 
-impl Segment {
+impl IndexSegment {
     pub fn ordinals(&self, field: usize) -> Range<u32> {
         0..self.fields[field].1.words.rows
     }
@@ -186,7 +186,7 @@ impl Segment {
     }
 
     /// A row of [`write_groups`].
-    fn group<const N: usize>(&self, table: Table, number: u32) -> [&[[u8; 4]]; N] {
+    fn group<const N: usize>(&self, table: RowTable, number: u32) -> [&[[u8; 4]]; N] {
         let all = self.row(table, number).as_chunks::<4>().0;
         let count = all.len() / N;
         std::array::from_fn(|at| &all[at * count..][..count])
@@ -202,7 +202,7 @@ pub(super) struct DictionaryWriter<'a> {
 }
 
 impl<'a> DictionaryWriter<'a> {
-    pub fn new(output: &'a mut Output, field: &Field) -> Self {
+    pub fn new(output: &'a mut SegmentOutput, field: &Field) -> Self {
         DictionaryWriter {
             words: TableWriter::new(output),
             row: Vec::new(),
@@ -250,7 +250,7 @@ fn write_groups<const N: usize>(
     table: &mut TableWriter<'_>,
     rows: u32,
     mut entries: Vec<(u32, [u32; N])>,
-) -> Result<Table> {
+) -> Result<RowTable> {
     guard::spend(entries.len() as u64 / 8);
     entries.sort_unstable_by_key(|it| it.0);
     let (mut rest, mut row) = (&entries[..], Vec::new());

@@ -8,31 +8,31 @@ pub(crate) mod postings;
 mod write;
 
 use super::bitset::Bitset;
-use super::graph::Graph;
+use super::graph::HnswGraph;
 use super::storage::Reservation;
-use crate::document::Header;
+use crate::document::DocumentHeader;
 use bytes::Bytes;
 use dictionary::Dictionary;
 use std::sync::atomic::AtomicBool;
 
-pub(crate) struct Segment {
+pub(crate) struct IndexSegment {
     bytes: Bytes,
-    keys: Table,
+    keys: RowTable,
     /// Why each document has failed; empty if it has not.
-    failures: Table,
+    failures: RowTable,
     /// The rows [`LENGTHS`] to [`BY_EXPIRY`]. Each is an array.
-    arrays: Table,
+    arrays: RowTable,
     /// By field: the column and the dictionary.
-    fields: Vec<(Table, Dictionary)>,
+    fields: Vec<(RowTable, Dictionary)>,
     pub failed: Bitset,
     /// With the numbers of their fields. Small segments have none.
-    pub(super) graphs: Vec<(usize, Graph)>,
+    pub(super) graphs: Vec<(usize, HnswGraph)>,
     /// A merge is reading it.
     pub(super) is_merging: AtomicBool,
     reservation: Reservation,
 }
 
-/// The fields of [`Header`], by id.
+/// The fields of [`DocumentHeader`], by id.
 const LENGTHS: u32 = 0;
 const SCORES: u32 = 1;
 const EXPIRIES: u32 = 2;
@@ -42,7 +42,7 @@ const BY_EXPIRY: u32 = 4;
 
 /// Rows of bytes. They are followed by the offset of each, and by that of their end.
 #[derive(Clone, Copy)]
-struct Table {
+struct RowTable {
     offsets: u32,
     rows: u32,
 }
@@ -58,7 +58,7 @@ impl FloatColumn<'_> {
     }
 }
 
-impl Segment {
+impl IndexSegment {
     /// Of documents, deleted ones included.
     pub fn count(&self) -> u32 {
         self.keys.rows
@@ -104,9 +104,9 @@ impl Segment {
         FloatColumn(self.array(SCORES))
     }
 
-    pub fn header(&self, id: u32) -> Header {
+    pub fn header(&self, id: u32) -> DocumentHeader {
         let at = id as usize;
-        Header {
+        DocumentHeader {
             length: f32::from_le_bytes(self.array(LENGTHS)[at]),
             score: f32::from_le_bytes(self.array(SCORES)[at]),
             expires_at_ms: u64::from_le_bytes(self.array(EXPIRIES)[at]),
@@ -129,13 +129,13 @@ impl Segment {
     }
 
     #[inline]
-    fn row(&self, table: Table, number: u32) -> &[u8] {
+    fn row(&self, table: RowTable, number: u32) -> &[u8] {
         let offsets = self.bytes[table.offsets as usize..].as_chunks::<4>().0;
         let offset = |at: usize| u32::from_le_bytes(offsets[at]) as usize;
         &self.bytes[offset(number as usize)..offset(number as usize + 1)]
     }
 
-    fn partition_point(&self, table: Table, is_before: impl Fn(&[u8]) -> bool) -> u32 {
+    fn partition_point(&self, table: RowTable, is_before: impl Fn(&[u8]) -> bool) -> u32 {
         let (mut low, mut high) = (0, table.rows);
         while low < high {
             let middle = low + (high - low) / 2;

@@ -4,13 +4,13 @@
 
 use super::dictionary::{has_stems, DictionaryWriter};
 use super::postings::Posting;
-use super::{Segment, Table};
+use super::{IndexSegment, RowTable};
 use crate::args::Result;
-use crate::document::{Document, Header};
+use crate::document::{Document, DocumentHeader};
 use crate::guard;
 use crate::index::bitset::Bitset;
 use crate::index::contents::LiveSegment;
-use crate::index::storage::{Output, Storage};
+use crate::index::storage::{SegmentOutput, SegmentStorage};
 use crate::schema::{FieldKind, Schema};
 use crate::text::GAP;
 use foldhash::fast::RandomState;
@@ -27,12 +27,12 @@ const GAP_WORDS: usize = 100;
 
 /// Writes one table after the other.
 pub(super) struct TableWriter<'a> {
-    output: &'a mut Output,
+    output: &'a mut SegmentOutput,
     offsets: Vec<[u8; 4]>,
 }
 
 impl<'a> TableWriter<'a> {
-    pub fn new(output: &'a mut Output) -> Self {
+    pub fn new(output: &'a mut SegmentOutput) -> Self {
         TableWriter {
             output,
             offsets: Vec::new(),
@@ -47,8 +47,8 @@ impl<'a> TableWriter<'a> {
         self.output.write(row).map(|()| number)
     }
 
-    pub fn finish(&mut self) -> Result<Table> {
-        let table = Table {
+    pub fn finish(&mut self) -> Result<RowTable> {
+        let table = RowTable {
             offsets: self.output.position()?,
             rows: self.add(&[])?,
         };
@@ -59,9 +59,9 @@ impl<'a> TableWriter<'a> {
 }
 
 fn write_table(
-    output: &mut Output,
+    output: &mut SegmentOutput,
     rows: impl IntoIterator<Item = impl AsRef<[u8]>>,
-) -> Result<Table> {
+) -> Result<RowTable> {
     let mut table = TableWriter::new(output);
     for row in rows {
         table.add(row.as_ref())?;
@@ -73,7 +73,7 @@ fn write_table(
 struct Entry<'a, T> {
     key: &'a [u8],
     failure: &'a [u8],
-    header: Header,
+    header: DocumentHeader,
     origin: T,
 }
 
@@ -83,13 +83,13 @@ fn spend_on_entries(count: usize) {
     memory::make(256 * count);
 }
 
-impl Segment {
+impl IndexSegment {
     /// The documents have distinct keys.
     pub fn new(
         schema: &Schema,
-        storage: &Arc<Storage>,
+        storage: &Arc<SegmentStorage>,
         mut documents: Vec<Document>,
-    ) -> Result<Segment> {
+    ) -> Result<IndexSegment> {
         spend_on_entries(documents.len());
         documents.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         let entries = Vec::from_iter(documents.iter().map(|it| {
@@ -104,7 +104,7 @@ impl Segment {
                 origin: it,
             }
         }));
-        Segment::write(
+        IndexSegment::write(
             (schema, storage),
             &entries,
             |document, field| document.field(field).map_or(&[][..], |it| &it.column[..]),
@@ -115,10 +115,10 @@ impl Segment {
     /// One segment with the live documents of `sources`. An error of `goes_on` ends the merge.
     pub fn merge(
         schema: &Schema,
-        storage: &Arc<Storage>,
+        storage: &Arc<SegmentStorage>,
         sources: &[LiveSegment],
         goes_on: &dyn Fn() -> Result<()>,
-    ) -> Result<Segment> {
+    ) -> Result<IndexSegment> {
         let (mut entries, mut new_ids) = (Vec::<Entry<'_, (usize, u32)>>::new(), Vec::new());
         for (source, LiveSegment { segment, live, .. }) in sources.iter().enumerate() {
             spend_on_entries(segment.count() as usize);
@@ -134,7 +134,7 @@ impl Segment {
         for (new_id, entry) in (0u32..).zip(&entries) {
             new_ids[entry.origin.0][entry.origin.1 as usize] = Some(new_id);
         }
-        Segment::write(
+        IndexSegment::write(
             (schema, storage),
             &entries,
             |(source, id), field| sources[source].segment.column(field, id),
@@ -145,11 +145,11 @@ impl Segment {
     }
 
     fn write<'a, T: Copy>(
-        (schema, storage): (&Schema, &Arc<Storage>),
+        (schema, storage): (&Schema, &Arc<SegmentStorage>),
         entries: &[Entry<'_, T>],
         column: impl Fn(T, usize) -> &'a [u8],
         add_words: impl Fn(usize, &mut DictionaryWriter<'_>) -> Result<()>,
-    ) -> Result<Segment> {
+    ) -> Result<IndexSegment> {
         debug_assert!(
             entries.is_sorted_by(|a, b| a.key < b.key),
             "a key has two documents"
@@ -177,7 +177,7 @@ impl Segment {
             by_expiry.iter().flat_map(|it| it.1.to_le_bytes()).collect(),
         ];
         let (mut output, mut fields) = (
-            Output::new(storage),
+            SegmentOutput::new(storage),
             Vec::with_capacity(schema.fields.len()),
         );
         let arrays = write_table(&mut output, arrays)?;
@@ -196,8 +196,8 @@ impl Segment {
         let (bytes, mut reservation) = output.finish()?;
         // A document has one bit among the failed ones, and one among the live ones.
         reservation
-            .add_memory(size_of::<Segment>() + size_of_val(&fields[..]) + entries.len() / 4)?;
-        Ok(Segment {
+            .add_memory(size_of::<IndexSegment>() + size_of_val(&fields[..]) + entries.len() / 4)?;
+        Ok(IndexSegment {
             bytes,
             keys,
             failures,

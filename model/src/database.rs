@@ -35,19 +35,19 @@ pub fn is_interleaved(key: &[u8]) -> bool {
 
 /// The databases that a cluster has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Layout {
+pub struct DatabaseLayout {
     last: u8,
 }
 
-impl Layout {
+impl DatabaseLayout {
     /// That of a new cluster.
-    pub const DEFAULT: Layout = Layout::up_to(DATABASES_DEFAULT - 1);
+    pub const DEFAULT: DatabaseLayout = DatabaseLayout::up_to(DATABASES_DEFAULT - 1);
     /// Every number is a database.
-    pub const WIDEST: Layout = Layout::up_to(u8::MAX);
+    pub const WIDEST: DatabaseLayout = DatabaseLayout::up_to(u8::MAX);
 
     /// The databases from 0 to `last`.
-    pub const fn up_to(last: u8) -> Layout {
-        Layout { last }
+    pub const fn up_to(last: u8) -> DatabaseLayout {
+        DatabaseLayout { last }
     }
 
     /// The highest number that clients may select: the setting `databases`, less one.
@@ -84,19 +84,19 @@ pub struct Database {
     /// The number that `SELECT` takes.
     pub number: u8,
     /// The databases which `MOVE`, `COPY` and a script's `SELECT` reach from here.
-    pub layout: Layout,
+    pub layout: DatabaseLayout,
 }
 
 impl Database {
     /// Database 0, for the cluster's own commands that reach no other database.
-    pub const ZERO: Database = Layout::DEFAULT.first();
+    pub const ZERO: Database = DatabaseLayout::DEFAULT.first();
 
     /// A database of a new cluster. A running node must ask for its layout instead.
     pub const fn new(number: u8) -> Database {
         let layout = if number < DATABASES_DEFAULT {
-            Layout::DEFAULT
+            DatabaseLayout::DEFAULT
         } else {
-            Layout::WIDEST
+            DatabaseLayout::WIDEST
         };
         Database { number, layout }
     }

@@ -190,7 +190,7 @@ pub const LOCK_KEYS: u32 = 1 << 31;
 /// Invariant: a lock key counts as written unless it is known to be unchanged. So it counts as written
 /// if another leader gave the stamp, if the bounds have changed, or if there were too many lock keys to
 /// remember.
-pub trait Watches {
+pub trait WatchTracker {
     /// The stamp of this evaluation.
     fn stamp(&self) -> Bytes;
 
@@ -244,7 +244,7 @@ fn spend_of(left: &Cell<u64>, steps: u64) {
 
 /// Counts of the keys that an evaluation looked up. They are used only for statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lookups {
+pub struct KeyLookupCounts {
     /// Keys that reads looked up.
     pub all: u32,
     /// Of these, the keys that did not exist.
@@ -255,12 +255,12 @@ pub struct Lookups {
     pub expired_fields: u32,
 }
 
-/// The reply to a request that has [waited](Parking::Wait), if a lock key was written. It does not say what is there now.
+/// The reply to a request that has [waited](WaitRequest::Wait), if a lock key was written. It does not say what is there now.
 pub const WOKEN: Bytes = Bytes::from_static(b":2\r\n");
 
 /// A request to begin or to end a wait. No two waits have the same name.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Parking {
+pub enum WaitRequest {
     /// The reply is to be sent when a lock key that the command [names](Evaluator::named) has been written: its metadata record, not
     /// only others that belong to it. The leader may also send it earlier.
     Wait {
@@ -269,7 +269,7 @@ pub enum Parking {
         /// For so long its client has waited before, in milliseconds. Whoever has waited longest is answered first.
         waited_ms: u64,
         /// Whom a write answers together with it.
-        line: Line,
+        line: WakeGroup,
         /// The lock keys that have something to take already, each with how much. The request waits only if all that is meant for
         /// clients which were there before.
         found: Vec<(Bytes, u64)>,
@@ -280,14 +280,14 @@ pub enum Parking {
 
 /// Which of the requests that wait for a lock key a write answers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Line {
+pub enum WakeGroup {
     /// All of them: they take nothing from each other.
     All,
     /// One of those with the same number.
     One(u64),
 }
 
-/// What a command's writes to a lock key mean for the clients that an earlier write to it has [woken](Parking::Wait).
+/// What a command's writes to a lock key mean for the clients that an earlier write to it has [woken](WaitRequest::Wait).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockKeyChange {
     /// Their elements are still there.
@@ -302,7 +302,7 @@ pub enum LockKeyChange {
 
 /// Says which spans an evaluation may [clear](Txn::clear_span).
 #[derive(Clone, Copy)]
-pub struct Clearing<'a> {
+pub struct ClearPolicy<'a> {
     /// Fewer records are removed one by one. So others hear what was removed.
     pub records_min: usize,
     /// The first lock key at or after a key that others hold or wait for. No span may reach it.
@@ -315,8 +315,8 @@ thread_local! {
 }
 
 /// The effects of a [nested](Txn::nested) evaluation.
-pub struct Done {
-    lookups: Lookups,
+pub struct NestedEffects {
+    lookups: KeyLookupCounts,
     footprint: Footprint,
     writes: BTreeMap<Bytes, Option<Bytes>>,
     new_prefixes: BTreeSet<Vec<u8>>,
@@ -338,16 +338,16 @@ pub struct Txn<'a> {
     bytes: usize,
     /// The [size](Txn::size) that is [too much](Txn::bounded) if both of its numbers are exceeded.
     size_max: (usize, usize),
-    watches: Option<&'a dyn Watches>,
+    watches: Option<&'a dyn WatchTracker>,
     watched: Vec<Bytes>,
     needs_leader: bool,
     handed_back: bool,
     refused: bool,
     seeds: u32,
-    lookups: Cell<Lookups>,
+    lookups: Cell<KeyLookupCounts>,
     footprint: Footprint,
     messages: Vec<Bytes>,
-    parking: Option<Parking>,
+    parking: Option<WaitRequest>,
     has_disk_space: bool,
     subscriptions: u32,
     /// See [`close`](Self::close).
@@ -356,7 +356,7 @@ pub struct Txn<'a> {
     micros: u16,
     notes: Vec<u8>,
     author: u64,
-    clearing: Option<Clearing<'a>>,
+    clearing: Option<ClearPolicy<'a>>,
     cleared: Vec<(Bytes, Bytes)>,
 }
 
@@ -496,7 +496,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Lets the evaluation [clear](Self::clear_span) whole spans. Nested ones may not.
-    pub fn with_clearing(self, clearing: Option<Clearing<'a>>) -> Self {
+    pub fn with_clearing(self, clearing: Option<ClearPolicy<'a>>) -> Self {
         Txn { clearing, ..self }
     }
 
@@ -570,13 +570,13 @@ impl<'a> Txn<'a> {
     }
 
     /// Lets the request wait, or ends such a wait.
-    pub fn park(&mut self, parking: Parking) {
+    pub fn park(&mut self, parking: WaitRequest) {
         self.needs_leader = true;
         self.parking = Some(parking);
     }
 
     /// What the evaluation wants to wait for, if it does.
-    pub fn take_parking(&mut self) -> Option<Parking> {
+    pub fn take_parking(&mut self) -> Option<WaitRequest> {
         self.parking.take()
     }
 
@@ -604,7 +604,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Adds the leader's memory of writes, which exists only on the leader's worker.
-    pub fn with_watches(self, watches: &'a dyn Watches) -> Self {
+    pub fn with_watches(self, watches: &'a dyn WatchTracker) -> Self {
         Txn {
             watches: Some(watches),
             ..self
@@ -622,7 +622,7 @@ impl<'a> Txn<'a> {
         Some(watches.stamp())
     }
 
-    /// As [`Watches::unchanged`]. Outside the leader's worker the reply must not be used.
+    /// As [`WatchTracker::unchanged`]. Outside the leader's worker the reply must not be used.
     pub fn is_unchanged(&mut self, lock_key: &[u8], stamp: &[u8]) -> bool {
         self.needs_leader |= self.watches.is_none();
         self.watches
@@ -671,9 +671,9 @@ impl<'a> Txn<'a> {
     }
 
     /// Adds to the counted lookups.
-    pub fn count(&self, more: Lookups) {
+    pub fn count(&self, more: KeyLookupCounts) {
         let so_far = self.lookups.get();
-        self.lookups.set(Lookups {
+        self.lookups.set(KeyLookupCounts {
             all: so_far.all.wrapping_add(more.all),
             missed: so_far.missed.wrapping_add(more.missed),
             expired: so_far.expired.wrapping_add(more.expired),
@@ -682,7 +682,7 @@ impl<'a> Txn<'a> {
     }
 
     /// The lookups counted so far.
-    pub fn lookups(&self) -> Lookups {
+    pub fn lookups(&self) -> KeyLookupCounts {
         self.lookups.get()
     }
 
@@ -715,7 +715,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Adds the effects of an evaluation that was [nested](Self::nested) in this one.
-    pub fn take_over(&mut self, nested: Done) {
+    pub fn take_over(&mut self, nested: NestedEffects) {
         self.count(nested.lookups);
         self.footprint.join(nested.footprint);
         self.refused |= nested.refused;
@@ -728,8 +728,8 @@ impl<'a> Txn<'a> {
     }
 
     /// The effects of this nested evaluation, for [`take_over`](Self::take_over).
-    pub fn into_done(self) -> Done {
-        Done {
+    pub fn into_done(self) -> NestedEffects {
+        NestedEffects {
             lookups: self.lookups.get(),
             footprint: self.footprint,
             writes: self.writes,
@@ -898,7 +898,7 @@ pub trait Evaluator: Send + Sync {
         None
     }
 
-    /// The lock key of a record: a prefix of its key. Records that share it are [watched](Watches) together.
+    /// The lock key of a record: a prefix of its key. Records that share it are [watched](WatchTracker) together.
     fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
         record
     }
@@ -912,7 +912,12 @@ pub trait Evaluator: Send + Sync {
 
     /// Classifies the writes of `command` to `lock_key`. `records` has the lock key's metadata record before and after them. The leader asks only
     /// while a client that waited for the lock key has been woken.
-    fn change(&self, command: &Bytes, lock_key: &Bytes, records: [Option<Bytes>; 2]) -> LockKeyChange {
+    fn change(
+        &self,
+        command: &Bytes,
+        lock_key: &Bytes,
+        records: [Option<Bytes>; 2],
+    ) -> LockKeyChange {
         let _ = (command, lock_key, records);
         LockKeyChange::Other
     }

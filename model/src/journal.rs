@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub type Bounds = (Bytes, Bytes);
 
 /// The lock key of a record that the journal is to note; `None` for any other record.
-pub type Filter = Box<dyn Fn(&[u8]) -> Option<&[u8]> + Send + Sync>;
+pub type JournalFilter = Box<dyn Fn(&[u8]) -> Option<&[u8]> + Send + Sync>;
 
 /// About the memory that a lock key takes in a journal.
 pub fn lock_key_bytes(lock_key: &[u8]) -> usize {
@@ -33,7 +33,7 @@ pub trait Journals: Send + Sync {
     fn read_under_lease(&self, range: RangeId, read: &mut dyn FnMut(&Bounds)) -> bool;
 
     /// Begins a journal. `None` if the store has no replica with exactly these bounds.
-    fn open(&self, bounds: &Bounds, filter: Filter) -> Option<Box<dyn Journal>>;
+    fn open(&self, bounds: &Bounds, filter: JournalFilter) -> Option<Box<dyn Journal>>;
 }
 
 /// The keys of a range that were written since an index last read them. It ends when it is dropped.
@@ -46,17 +46,17 @@ pub trait Journal: Send + Sync {
 
     /// The applied state of this moment, and the first lock keys that the journal names. `None` = it is lost, or the store no longer has a
     /// range with its bounds.
-    fn changes(&self, settled_max: usize) -> Option<Changes>;
+    fn changes(&self, settled_max: usize) -> Option<JournalChanges>;
 
     /// Removes the settled lock keys, unless they were written again.
-    fn forget(&self, changes: &Changes);
+    fn forget(&self, changes: &JournalChanges);
 
     /// Names these lock keys as if they had just been written.
     fn add(&self, lock_keys: Vec<Bytes>);
 }
 
 /// See [`Journal::changes`].
-pub struct Changes {
+pub struct JournalChanges {
     /// It has every write that was applied before the call.
     pub state: Arc<dyn View + Send + Sync>,
     /// Lock keys that `state` shows whole.

@@ -3,7 +3,7 @@
 //! One command can take more memory than the process may use: by what it reads, as `HGETALL` does, or by what it makes,
 //! as `LCS` does. The kernel would end the process, and the next leader would end at the same command.
 //!
-//! A [`Counted`] view counts what is read. Code whose allocations may be much larger than its input calls [`make`] first.
+//! A [`MeteredView`] view counts what is read. Code whose allocations may be much larger than its input calls [`make`] first.
 //! Replies and writes do so by themselves. The count belongs to the thread, so no caller has to pass it along.
 
 use crate::eval::{attempt, give_up, View, Visitor, WriteVisitor};
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, OnceLock};
 
-/// Bytes that an evaluation reads or makes between two questions to its [`Guard`].
+/// Bytes that an evaluation reads or makes between two questions to its [`MemoryCheck`].
 const ASK_EVERY_BYTES: usize = 1 << 20;
 /// Bytes that an evaluation may make without a guard.
 const BRIEF_BYTES: usize = 16 << 20;
@@ -22,7 +22,7 @@ pub const RECORD_BYTES: usize = 64;
 
 /// The bytes that an evaluation has taken so far. It may have freed any of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct EvaluationMemory {
     /// Of records that scans have visited.
     pub scanned_bytes: u64,
     /// Of records that were fetched by key.
@@ -34,17 +34,17 @@ pub struct Usage {
 }
 
 /// Says whether an evaluation may go on.
-pub type Guard = Arc<dyn Fn(Usage) -> bool + Send + Sync>;
+pub type MemoryCheck = Arc<dyn Fn(EvaluationMemory) -> bool + Send + Sync>;
 
-static NEW_GUARD: OnceLock<Box<dyn Fn() -> Guard + Send + Sync>> = OnceLock::new();
+static NEW_GUARD: OnceLock<Box<dyn Fn() -> MemoryCheck + Send + Sync>> = OnceLock::new();
 
 /// Sets how this process answers [`new_guard`]. Only the first call counts.
-pub fn set_guards(new_guard: impl Fn() -> Guard + Send + Sync + 'static) {
+pub fn set_guards(new_guard: impl Fn() -> MemoryCheck + Send + Sync + 'static) {
     NEW_GUARD.get_or_init(|| Box::new(new_guard));
 }
 
 /// A guard for work that begins now, from the process's memory budget. Without a budget it always agrees.
-pub fn new_guard() -> Guard {
+pub fn new_guard() -> MemoryCheck {
     match NEW_GUARD.get() {
         Some(new_guard) => new_guard(),
         None => Arc::new(|_| true),
@@ -70,26 +70,26 @@ thread_local! {
     /// The bytes that were scanned and fetched since the last question. The rest of what was taken was made.
     static UNASKED: Cell<(usize, usize)> = const { Cell::new((0, 0)) };
     /// `None` once the guard has refused.
-    static GUARDED: RefCell<Option<(Guard, Usage)>> = const { RefCell::new(None) };
+    static GUARDED: RefCell<Option<(MemoryCheck, EvaluationMemory)>> = const { RefCell::new(None) };
 }
 
 /// Puts the thread's counts back when it is dropped, even by a panic.
-struct Outer {
+struct OuterCounts {
     left: usize,
     stopwatch: Option<Stopwatch>,
 }
 
-impl Outer {
+impl OuterCounts {
     #[inline]
     fn replace(left: usize, stopwatch: Option<Stopwatch>) -> Self {
-        Outer {
+        OuterCounts {
             left: LEFT.replace(left),
             stopwatch: time_budget::replace(stopwatch),
         }
     }
 }
 
-impl Drop for Outer {
+impl Drop for OuterCounts {
     #[inline]
     fn drop(&mut self) {
         LEFT.set(self.left);
@@ -101,21 +101,21 @@ impl Drop for Outer {
 /// [given up](give_up) otherwise.
 #[inline]
 pub fn briefly<T>(evaluation: impl FnOnce() -> T) -> Option<T> {
-    let _outer = Outer::replace(BRIEF_BYTES, Some(Stopwatch::default()));
+    let _outer = OuterCounts::replace(BRIEF_BYTES, Some(Stopwatch::default()));
     attempt(evaluation)
 }
 
 /// Runs an evaluation while `guard` agrees. `None` if it is [given up](give_up).
-pub fn guarded<T>(guard: &Guard, evaluation: impl FnOnce() -> T) -> Option<T> {
-    struct OuterGuard(Option<(Guard, Usage)>, (usize, usize));
+pub fn guarded<T>(guard: &MemoryCheck, evaluation: impl FnOnce() -> T) -> Option<T> {
+    struct OuterGuard(Option<(MemoryCheck, EvaluationMemory)>, (usize, usize));
     impl Drop for OuterGuard {
         fn drop(&mut self) {
             GUARDED.set(self.0.take());
             UNASKED.set(self.1);
         }
     }
-    let _outer = Outer::replace(ASK_EVERY_BYTES, None);
-    let own = Some((guard.clone(), Usage::default()));
+    let _outer = OuterCounts::replace(ASK_EVERY_BYTES, None);
+    let own = Some((guard.clone(), EvaluationMemory::default()));
     let _outer_guard = OuterGuard(GUARDED.replace(own), UNASKED.take());
     // A part of the evaluation may have caught the refusal, and taken it for another.
     attempt(evaluation).filter(|_| GUARDED.with_borrow(Option::is_some))
@@ -174,7 +174,7 @@ pub fn checkpoint() {
 }
 
 /// A view whose records count towards the memory usage of a [`guarded`] evaluation.
-pub struct Counted<'a>(pub &'a dyn View);
+pub struct MeteredView<'a>(pub &'a dyn View);
 
 fn count(key: &[u8], value: &[u8], is_scanned: bool) {
     let bytes = key.len() + value.len() + RECORD_BYTES;
@@ -187,7 +187,7 @@ fn count(key: &[u8], value: &[u8], is_scanned: bool) {
     make(bytes);
 }
 
-impl View for Counted<'_> {
+impl View for MeteredView<'_> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         self.0.statistics()
     }

@@ -21,10 +21,10 @@ const STEPS_PER_CHECK: u64 = 32;
 pub const TIMED_OUT: &str = "Timeout limit was reached";
 
 /// The payload that [`contained`] catches.
-struct Failed(String);
+struct FailurePanic(String);
 
 /// The payload that [`limited`] catches.
-struct TimedOut;
+struct TimeoutPanic;
 
 thread_local! {
     static SPENT: Cell<u64> = const { Cell::new(0) };
@@ -52,7 +52,7 @@ fn check() {
         .get()
         .is_some_and(|it| time_budget::now_ns() >= it)
     {
-        resume_unwind(Box::new(TimedOut));
+        resume_unwind(Box::new(TimeoutPanic));
     }
     if SPENT.get() > STEPS_MAX.get() {
         give_up();
@@ -77,7 +77,7 @@ pub fn limited<T>(
     let steps = SPENT.replace(outer_steps);
     match ended {
         Ok(result) => (result.map_err(|why| format!("ERR {why}")), steps),
-        Err(payload) if payload.is::<TimedOut>() => (Err(TIMED_OUT.into()), steps),
+        Err(payload) if payload.is::<TimeoutPanic>() => (Err(TIMED_OUT.into()), steps),
         Err(other) => resume_unwind(other),
     }
 }
@@ -94,7 +94,7 @@ pub fn contained<T>(quota: u64, work: impl FnOnce() -> T) -> Result<T, String> {
     let outer = QUOTA.replace(Some(quota));
     let ended = catch_unwind(AssertUnwindSafe(work));
     QUOTA.set(outer);
-    ended.map_err(|payload| match payload.downcast::<Failed>() {
+    ended.map_err(|payload| match payload.downcast::<FailurePanic>() {
         Ok(failed) => failed.0,
         // Only the log gets the message, since it may quote any data.
         Err(panic) if panic.is::<String>() || panic.is::<&str>() => {
@@ -124,7 +124,7 @@ pub fn is_tolerated() -> bool {
 #[cold]
 pub fn fail(why: String) -> ! {
     assert!(is_contained(), "work has failed outside a meter: {why}");
-    resume_unwind(Box::new(Failed(why)))
+    resume_unwind(Box::new(FailurePanic(why)))
 }
 
 /// Lets the [`contained`] work take more steps.

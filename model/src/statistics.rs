@@ -6,7 +6,7 @@ use std::ops::{AddAssign, SubAssign};
 
 /// Sums over some records. The arithmetic wraps around, so they can be added and removed in any order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct RecordCounts {
     /// All records, garbage included.
     pub records: i64,
     /// Of their keys and values.
@@ -21,7 +21,7 @@ pub struct Counts {
     pub with_expiring_fields: i64,
 }
 
-impl Counts {
+impl RecordCounts {
     /// All fields, in the order in which they are stored.
     pub fn fields(&mut self) -> [&mut i64; 6] {
         [
@@ -40,18 +40,18 @@ impl Counts {
     }
 }
 
-impl AddAssign for Counts {
+impl AddAssign for RecordCounts {
     #[inline]
-    fn add_assign(&mut self, mut other: Counts) {
+    fn add_assign(&mut self, mut other: RecordCounts) {
         for (own, other) in self.fields().into_iter().zip(other.fields()) {
             *own = own.wrapping_add(*other);
         }
     }
 }
 
-impl SubAssign for Counts {
+impl SubAssign for RecordCounts {
     #[inline]
-    fn sub_assign(&mut self, mut other: Counts) {
+    fn sub_assign(&mut self, mut other: RecordCounts) {
         for (own, other) in self.fields().into_iter().zip(other.fields()) {
             *own = own.wrapping_sub(*other);
         }
@@ -60,7 +60,7 @@ impl SubAssign for Counts {
 
 /// The element records that a metadata record keeps alive, or the place of one element record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Extent {
+pub enum ElementExtent {
     /// No element records.
     #[default]
     Empty,
@@ -70,33 +70,34 @@ pub enum Extent {
     Unknown,
 }
 
-impl Extent {
+impl ElementExtent {
     /// Whether all of `other` certainly lies within this one.
-    pub fn covers(self, other: Extent) -> bool {
+    pub fn covers(self, other: ElementExtent) -> bool {
         match (self, other) {
-            (Extent::Positions(version, first, last), Extent::Positions(of, from, to)) => {
-                version == of && first <= from && to <= last
-            }
-            _ => other == Extent::Empty,
+            (
+                ElementExtent::Positions(version, first, last),
+                ElementExtent::Positions(of, from, to),
+            ) => version == of && first <= from && to <= last,
+            _ => other == ElementExtent::Empty,
         }
     }
 }
 
 /// The properties of one record that the statistics need. The default stands for no record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct RecordSummary {
     /// Its part in the sums.
-    pub counts: Counts,
+    pub counts: RecordCounts,
     /// When it expires, or a part of its value does, ms since the Unix epoch.
     pub due_ms: Option<u64>,
     /// See there.
-    pub extent: Extent,
+    pub extent: ElementExtent,
 }
 
 /// Interprets records. Stores keep the results on disk, so a change of them is a change of format.
 pub trait RecordModel: Send + Sync {
     /// Any bytes are valid.
-    fn summarize(&self, key: &[u8], record: &[u8]) -> Summary;
+    fn summarize(&self, key: &[u8], record: &[u8]) -> RecordSummary;
 
     /// The key of the metadata record, if `key` is that of an element record.
     fn owner<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]>;
@@ -106,7 +107,7 @@ pub trait RecordModel: Send + Sync {
 }
 
 /// A question to [`StatisticsView::sum`]. A *bucket* has all records with one prefix: a database's part of a slot, or a 256th of a table.
-pub struct Sum<'a> {
+pub struct SumQuery<'a> {
     /// Keys that have expired by this time are left out, which takes a read for each. 0 = none.
     pub now_ms: u64,
     /// Selects buckets by their prefix.
@@ -114,12 +115,12 @@ pub struct Sum<'a> {
     /// Called before each read. Once it says no, the sum ends with the present bucket.
     pub may_read: &'a mut dyn FnMut() -> bool,
     /// Gets the prefix and the exact counts of each bucket.
-    pub add: &'a mut dyn FnMut(&[u8], Counts),
+    pub add: &'a mut dyn FnMut(&[u8], RecordCounts),
 }
 
 /// A store's applied state at one moment, with its statistics.
 pub trait StatisticsView: View {
     /// Sums up a first part of `[start, end)`. Returns the span behind that part which only a scan can count. It may be empty, and the
     /// next sum begins at its end.
-    fn sum(&self, start: &Bytes, end: &Bytes, sum: Sum<'_>) -> (Bytes, Bytes);
+    fn sum(&self, start: &Bytes, end: &Bytes, sum: SumQuery<'_>) -> (Bytes, Bytes);
 }

@@ -1,17 +1,17 @@
 //! Accepts the connections of a port, and shakes hands with those that begin with TLS.
 //!
 //! A connection comes out unauthenticated, with the limits of `pre_auth`, unless its certificate has rights. Its frontend
-//! must call [`Visitor::check`] before it serves anything. The gate does not hang up on a client without TLS itself,
+//! must call [`PeerInfo::check`] before it serves anything. The gate does not hang up on a client without TLS itself,
 //! so that the frontend can say why in the client's own protocol.
 
 pub(crate) mod http2;
 pub(crate) mod pre_auth;
 
-use crate::audit::{self, Entry, Outcome};
-use crate::stream::Stream;
+use crate::audit::{self, AuditOutcome, Entry};
+use crate::stream::MaybeTlsStream;
 use crate::tls::{Principal, Protocol, Role, Tls};
 use parking_lot::Mutex;
-use pre_auth::{PreAuthLimit, Ticket, Watched};
+use pre_auth::{LimitedTcpStream, PreAuthLimit, PreAuthTicket};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// The requirements of a port for its connections.
 #[derive(Clone)]
-pub struct Rules {
+pub struct ConnectionRules {
     /// The frontend's name in logs.
     pub frontend: &'static str,
     /// `None` = the port has no TLS.
@@ -44,9 +44,9 @@ pub struct Rules {
     pub unauthenticated_time_max: Duration,
 }
 
-impl Default for Rules {
+impl Default for ConnectionRules {
     fn default() -> Self {
-        Rules {
+        ConnectionRules {
             frontend: "",
             tls: None,
             protocols: &[],
@@ -58,38 +58,38 @@ impl Default for Rules {
 }
 
 /// A listener that accepts a port's connections and performs their TLS handshakes. Dropping it ends the handshakes that are under way.
-pub struct Gate {
+pub struct Acceptor {
     listener: TcpListener,
-    rules: Arc<Rules>,
+    rules: Arc<ConnectionRules>,
     pre_auth: Arc<PreAuthLimit>,
-    handshakes: JoinSet<Option<(Stream, Arc<Visitor>)>>,
+    handshakes: JoinSet<Option<(MaybeTlsStream, Arc<PeerInfo>)>>,
 }
 
 /// The address and identity of the peer of an accepted connection.
-pub struct Visitor {
+pub struct PeerInfo {
     /// Where the connection comes from.
     pub address: SocketAddr,
     /// Whom its verified certificate names; `None` = it has shown none.
     pub principal: Option<Principal>,
     is_tls: bool,
-    rules: Arc<Rules>,
-    pub(crate) ticket: Ticket,
+    rules: Arc<ConnectionRules>,
+    pub(crate) ticket: PreAuthTicket,
     trusted: AtomicBool,
     /// For actions that repeat on this connection: the hour in which the audit log has last had each.
     pub audited: Mutex<BTreeMap<String, u64>>,
 }
 
-impl From<TcpListener> for Gate {
+impl From<TcpListener> for Acceptor {
     /// A gate without TLS.
     fn from(listener: TcpListener) -> Self {
-        Gate::new(listener, Rules::default())
+        Acceptor::new(listener, ConnectionRules::default())
     }
 }
 
-impl Gate {
+impl Acceptor {
     /// Accepts nothing until [`next`](Self::next) is called.
-    pub fn new(listener: TcpListener, rules: Rules) -> Self {
-        Gate {
+    pub fn new(listener: TcpListener, rules: ConnectionRules) -> Self {
+        Acceptor {
             listener,
             rules: Arc::new(rules),
             pre_auth: Arc::default(),
@@ -108,7 +108,7 @@ impl Gate {
     }
 
     /// The next connection. No connection is lost if the future is dropped.
-    pub async fn next(&mut self) -> (Stream, Arc<Visitor>) {
+    pub async fn next(&mut self) -> (MaybeTlsStream, Arc<PeerInfo>) {
         loop {
             let (tcp, address) = tokio::select! {
                 // Finished handshakes go first, so that they don't pile up.
@@ -124,7 +124,7 @@ impl Gate {
             let (tcp, ticket) =
                 self.pre_auth
                     .enter(tcp, address.ip(), rules.unauthenticated_time_max);
-            let visitor = Visitor {
+            let visitor = PeerInfo {
                 address,
                 principal: None,
                 is_tls: false,
@@ -135,7 +135,7 @@ impl Gate {
             };
             match self.rules.tls.clone() {
                 Some(tls) => drop(self.handshakes.spawn(visitor.welcome(tcp, tls))),
-                None => return visitor.arrive(Stream::plain(tcp)),
+                None => return visitor.arrive(MaybeTlsStream::plain(tcp)),
             }
         }
     }
@@ -144,7 +144,7 @@ impl Gate {
 async fn accept(
     listener: &TcpListener,
     pre_auth: &PreAuthLimit,
-    rules: &Rules,
+    rules: &ConnectionRules,
 ) -> (TcpStream, SocketAddr) {
     use ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     loop {
@@ -159,7 +159,9 @@ async fn accept(
                 Err(error) => match error.kind() {
                     ConnectionAborted | ConnectionRefused | ConnectionReset => continue,
                     // Most likely the process is out of file descriptors. A connection that closes gives one back.
-                    _ => tracing::warn!(%error, frontend = rules.frontend, "can't accept connections"),
+                    _ => {
+                        tracing::warn!(%error, frontend = rules.frontend, "can't accept connections")
+                    }
                 },
             }
         }
@@ -167,7 +169,7 @@ async fn accept(
     }
 }
 
-impl Visitor {
+impl PeerInfo {
     /// Fails, with the reason for the client, if the connection breaks the port's rules. A certificate may be revoked
     /// between two calls.
     pub fn check(&self) -> Result<(), String> {
@@ -205,7 +207,13 @@ impl Visitor {
     }
 
     /// Writes to the audit log what `who` did on this connection; `None` = whom the certificate names, if anybody.
-    pub fn audit(&self, who: Option<&Principal>, action: &str, object: &str, outcome: Outcome<'_>) {
+    pub fn audit(
+        &self,
+        who: Option<&Principal>,
+        action: &str,
+        object: &str,
+        outcome: AuditOutcome<'_>,
+    ) {
         let who = who.or(self.principal.as_ref()).map(Principal::to_string);
         audit::record(&Entry {
             frontend: self.rules.frontend,
@@ -217,13 +225,17 @@ impl Visitor {
         });
     }
 
-    fn arrive(self, mut stream: Stream) -> (Stream, Arc<Visitor>) {
+    fn arrive(self, mut stream: MaybeTlsStream) -> (MaybeTlsStream, Arc<PeerInfo>) {
         let visitor = Arc::new(self);
         stream.visitor = Some(visitor.clone());
         (stream, visitor)
     }
 
-    async fn welcome(mut self, tcp: Watched, tls: Arc<Tls>) -> Option<(Stream, Arc<Visitor>)> {
+    async fn welcome(
+        mut self,
+        tcp: LimitedTcpStream,
+        tls: Arc<Tls>,
+    ) -> Option<(MaybeTlsStream, Arc<PeerInfo>)> {
         match shake_hands(tcp, &tls, self.rules.protocols).await {
             Ok(stream) => {
                 (self.is_tls, self.principal) = (stream.is_tls(), stream.principal());
@@ -238,7 +250,7 @@ impl Visitor {
                     None,
                     "TLS handshake",
                     "",
-                    Outcome::Refused(&error.to_string()),
+                    AuditOutcome::Refused(&error.to_string()),
                 );
             }
             Err(error) => tracing::debug!(%error, from = %self.address, "no TLS handshake"),
@@ -247,15 +259,19 @@ impl Visitor {
     }
 }
 
-async fn shake_hands(mut tcp: Watched, tls: &Tls, protocols: &[Protocol]) -> io::Result<Stream> {
+async fn shake_hands(
+    mut tcp: LimitedTcpStream,
+    tls: &Tls,
+    protocols: &[Protocol],
+) -> io::Result<MaybeTlsStream> {
     match tcp.first_byte().await {
-        Ok(HANDSHAKE) => Ok(Stream::tls(
+        Ok(HANDSHAKE) => Ok(MaybeTlsStream::tls(
             Box::pin(tls.acceptor(protocols)?.accept(tcp)).await?,
         )),
-        Ok(_) => Ok(Stream::plain(tcp)),
+        Ok(_) => Ok(MaybeTlsStream::plain(tcp)),
         // A client with TLS speaks at once. This one may be an idle connection of a pool.
         Err(error) if error.kind() == ErrorKind::TimedOut && tls.allows_plain() => {
-            Ok(Stream::plain(tcp.pardoned()))
+            Ok(MaybeTlsStream::plain(tcp.pardoned()))
         }
         Err(error) => Err(error),
     }

@@ -18,12 +18,12 @@ pub struct Entry<'a> {
     /// What the action is about; may be empty.
     pub object: &'a str,
     /// What became of the action.
-    pub outcome: Outcome<'a>,
+    pub outcome: AuditOutcome<'a>,
 }
 
 /// The outcome of an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome<'a> {
+pub enum AuditOutcome<'a> {
     /// It was carried out.
     Done,
     /// It was allowed, and ended with this error.
@@ -32,9 +32,9 @@ pub enum Outcome<'a> {
     Refused(&'a str),
 }
 
-type Keeper = Box<dyn Fn(&Entry<'_>) + Send + Sync>;
+type AuditSink = Box<dyn Fn(&Entry<'_>) + Send + Sync>;
 
-static KEEPER: OnceLock<Keeper> = OnceLock::new();
+static KEEPER: OnceLock<AuditSink> = OnceLock::new();
 
 /// Gives all later entries of this process to `keeper`. Only the first call has an effect.
 pub fn keep_with(keeper: impl Fn(&Entry<'_>) + Send + Sync + 'static) {

@@ -1,9 +1,9 @@
 //! Opens connections to stores, with TLS if this process has it.
 
 use super::frame::{FRAME_BYTES, MESSAGE_BYTES_MAX};
-use crate::acceptor::pre_auth::Watched;
-use crate::relay::{FindRelays, Relays};
-use crate::stream::Stream;
+use crate::acceptor::pre_auth::LimitedTcpStream;
+use crate::relay::{RelayFinder, Relays};
+use crate::stream::MaybeTlsStream;
 use crate::tls::{Principal, Protocol, Tls, HTTP2};
 use hyper_util::rt::TokioIo;
 use rangekv_proto::internal::internal_client::InternalClient;
@@ -48,7 +48,7 @@ impl Dialer {
 
     /// From now on, this dialer and all that were made of it go through [relays](crate::relay) where the direct way fails. Only the
     /// first call counts.
-    pub fn use_relays(&self, find: FindRelays) {
+    pub fn use_relays(&self, find: RelayFinder) {
         self.relays.find.get_or_init(|| find);
     }
 
@@ -82,7 +82,11 @@ impl Dialer {
 
     /// A connection to any port of a store, without a time limit. If this process allows plain connections and the
     /// store has no TLS, the connection is plain. A wrong certificate is always an error.
-    pub async fn open(&self, address: &str, protocol: Option<Protocol>) -> io::Result<Stream> {
+    pub async fn open(
+        &self,
+        address: &str,
+        protocol: Option<Protocol>,
+    ) -> io::Result<MaybeTlsStream> {
         self.secure(protocol, || self.relays.connect(self, address))
             .await
     }
@@ -92,8 +96,8 @@ impl Dialer {
         &self,
         protocol: Option<Protocol>,
         connect: impl Fn() -> F,
-    ) -> io::Result<Stream> {
-        let through = |relay, mut stream: Stream| {
+    ) -> io::Result<MaybeTlsStream> {
+        let through = |relay, mut stream: MaybeTlsStream| {
             stream.relay = relay;
             stream
         };
@@ -102,10 +106,12 @@ impl Dialer {
             let host = tcp.peer_addr()?.ip().into();
             match tls
                 .connector(protocol)
-                .connect(host, Watched::trusted(tcp))
+                .connect(host, LimitedTcpStream::trusted(tcp))
                 .await
             {
-                Ok(stream) => return self.checked(through(relay, Stream::tls(stream)), tls),
+                Ok(stream) => {
+                    return self.checked(through(relay, MaybeTlsStream::tls(stream)), tls)
+                }
                 Err(error) if !has_no_tls(&error) => return Err(error),
                 Err(_) if tls.allows_plain() => {}
                 Err(error) => {
@@ -117,7 +123,10 @@ impl Dialer {
             }
         }
         let (tcp, relay) = connect().await?;
-        Ok(through(relay, Stream::plain(Watched::trusted(tcp))))
+        Ok(through(
+            relay,
+            MaybeTlsStream::plain(LimitedTcpStream::trusted(tcp)),
+        ))
     }
 
     /// Waits until `other`, the far end of a connection, is revoked, and says so. Without TLS, waits for ever.
@@ -133,7 +142,7 @@ impl Dialer {
         }
     }
 
-    fn checked(&self, stream: Stream, tls: &Tls) -> io::Result<Stream> {
+    fn checked(&self, stream: MaybeTlsStream, tls: &Tls) -> io::Result<MaybeTlsStream> {
         let other = stream
             .principal()
             .ok_or_else(|| io::Error::other("it shows no certificate"))?;

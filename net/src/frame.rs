@@ -14,7 +14,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use rangekv_proto::frame::put_reply_head;
-use rangekv_proto::{Body, PeerCall, Request};
+use rangekv_proto::{PeerCall, Request, RequestBody};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 
@@ -36,9 +36,9 @@ const CALL_OVERHEAD_BYTES: usize = 64;
 /// The bytes that a request counts for in the limits of queues.
 pub fn request_bytes(request: &Request) -> usize {
     let body = match &request.body {
-        Body::Command { command, .. } | Body::Write { command, .. } => command.len(),
-        Body::Outcome { .. } => 0,
-        Body::Admin(bytes) | Body::Txn(bytes) => bytes.len(),
+        RequestBody::Command { command, .. } | RequestBody::Write { command, .. } => command.len(),
+        RequestBody::Outcome { .. } => 0,
+        RequestBody::Admin(bytes) | RequestBody::Txn(bytes) => bytes.len(),
     };
     body + CALL_OVERHEAD_BYTES
 }
@@ -59,7 +59,7 @@ pub fn call_bytes(call: &PeerCall) -> usize {
 }
 
 /// Encoded messages that wait to be sent, in buffers of a frame's size and what exceeds it.
-pub struct Messages {
+pub struct MessageQueue {
     frame_bytes: usize,
     /// Full buffers, and how many messages are in each.
     full: VecDeque<(BytesMut, usize)>,
@@ -69,16 +69,16 @@ pub struct Messages {
     bytes: usize,
 }
 
-impl Default for Messages {
+impl Default for MessageQueue {
     fn default() -> Self {
-        Messages::in_frames_of(FRAME_BYTES)
+        MessageQueue::in_frames_of(FRAME_BYTES)
     }
 }
 
-impl Messages {
+impl MessageQueue {
     /// None yet; a buffer is full once it holds `frame_bytes`.
     pub fn in_frames_of(frame_bytes: usize) -> Self {
-        Messages {
+        MessageQueue {
             frame_bytes,
             full: VecDeque::new(),
             last: BytesMut::new(),
@@ -124,14 +124,14 @@ impl Messages {
 }
 
 /// A frame on its way into the socket.
-pub struct Buffers(VecDeque<Bytes>);
+pub struct FrameBuffers(VecDeque<Bytes>);
 
-impl Buffers {
+impl FrameBuffers {
     /// A frame of these messages; the buffers of each kind follow one another.
     pub fn new(raft: Vec<Bytes>, requests: Bytes, responses: Bytes) -> Self {
         let raft_bytes = raft.iter().map(Bytes::len).sum();
         let lengths = [raft_bytes, requests.len(), responses.len()];
-        Buffers::of(lengths, raft.into_iter().chain([requests, responses]))
+        FrameBuffers::of(lengths, raft.into_iter().chain([requests, responses]))
     }
 
     /// A frame of one response. It shares the memory of `reply`, and the receiver may [skip](crate::reader) it.
@@ -139,7 +139,7 @@ impl Buffers {
         let mut head = BytesMut::new();
         put_reply_head(&mut head, token, reply.len());
         let lengths = [0, 0, head.len() + reply.len()];
-        Buffers::of(lengths, [head.freeze(), reply].into_iter())
+        FrameBuffers::of(lengths, [head.freeze(), reply].into_iter())
     }
 
     fn of(lengths: [usize; 3], buffers: impl Iterator<Item = Bytes>) -> Self {
@@ -147,12 +147,12 @@ impl Buffers {
         let header = lengths.map(|bytes| (bytes as u32).to_le_bytes());
         let header = Bytes::copy_from_slice(header.as_flattened());
         let parts = std::iter::once(header).chain(buffers);
-        Buffers(parts.filter(|part| !part.is_empty()).collect())
+        FrameBuffers(parts.filter(|part| !part.is_empty()).collect())
     }
 
     /// A frame of nothing.
     pub fn heartbeat() -> Self {
-        Buffers::new(Vec::new(), Bytes::new(), Bytes::new())
+        FrameBuffers::new(Vec::new(), Bytes::new(), Bytes::new())
     }
 
     /// Bytes not yet written.
@@ -208,13 +208,13 @@ pub struct Frame {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reader::Reader;
+    use crate::reader::FrameReader;
     use std::io::Read;
     use std::net::{TcpListener, TcpStream};
 
     #[test]
     fn messages_are_cut_into_buffers() {
-        let mut messages = Messages::default();
+        let mut messages = MessageQueue::default();
         assert!(messages.is_empty());
         for byte in 0..3 {
             let message = vec![byte; FRAME_BYTES / 2 + 1];
@@ -238,11 +238,11 @@ mod tests {
         let (sent, sent_large) = (raft.clone(), large.clone());
         let writing = std::thread::spawn(move || {
             let requests = Bytes::from_static(b"rq");
-            let mut parts = Buffers::new(sent, requests, sent_large);
+            let mut parts = FrameBuffers::new(sent, requests, sent_large);
             assert!(parts.write(&sender).unwrap());
-            assert!(Buffers::heartbeat().write(&sender).unwrap());
+            assert!(FrameBuffers::heartbeat().write(&sender).unwrap());
         });
-        let (mut reader, mut frames) = (Reader::default(), Vec::new());
+        let (mut reader, mut frames) = (FrameReader::default(), Vec::new());
         let mut chunk = vec![0; 100_003];
         loop {
             match receiver.read(&mut chunk).unwrap() {

@@ -15,7 +15,7 @@ const SUPPORTS: &str = "rangekv-supports";
 
 /// Names the calling store and the store that it wants to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Greeting {
+pub struct StoreHandshake {
     /// Both stores' cluster.
     pub cluster: u64,
     /// The store that calls.
@@ -30,7 +30,7 @@ pub struct Greeting {
     pub supports: ClusterVersion,
 }
 
-impl Greeting {
+impl StoreHandshake {
     /// Bytes of a greeting on a link.
     pub const BYTES: usize = 6 * 8;
 
@@ -57,7 +57,7 @@ impl Greeting {
             .chunks_exact(8)
             .map(|field| u64::from_le_bytes(field.try_into().expect("eight bytes")));
         let mut next = || fields.next().expect("six fields");
-        Greeting {
+        StoreHandshake {
             cluster: next(),
             from: StoreId(next()),
             incarnation: next(),
@@ -92,7 +92,7 @@ impl Greeting {
                 Status::invalid_argument(format!("a stream between stores begins with {name}"))
             })
         };
-        Ok(Greeting {
+        Ok(StoreHandshake {
             cluster: number(CLUSTER)?,
             from: StoreId(number(FROM)?),
             incarnation: number(INCARNATION)?,

@@ -23,8 +23,8 @@ pub mod frame;
 pub mod greeting;
 pub mod reader;
 
-pub mod send_queue;
 pub mod replies;
+pub mod send_queue;
 mod tokens;
 
 mod link_writer;
@@ -46,7 +46,7 @@ use rangekv_proto::{PeerCall, ReplySink};
 use std::sync::Arc;
 
 /// A request, the sink for its response, and the sink's token for it.
-pub type Sent<T> = (T, Arc<dyn ReplySink>, u64);
+pub type OutgoingRequest<T> = (T, Arc<dyn ReplySink>, u64);
 
 /// A call on its way to another node.
-pub type SentCall = Sent<PeerCall>;
+pub type OutgoingCall = OutgoingRequest<PeerCall>;

@@ -11,12 +11,12 @@
 
 use super::dial::{Dialer, CONNECT_TIME_MAX};
 use super::frame::{Frame, FRAME_BYTES, MAGIC, MAGIC_RELAY};
-use super::greeting::Greeting;
-use super::reader::Reader;
-use crate::poll::ports::{Entrance, Next, Port};
+use super::greeting::StoreHandshake;
+use super::reader::FrameReader;
+use crate::poll::ports::{PollAction, PollRegistrar, PolledSocket};
 use crate::poll::Readiness;
 use crate::socket::Socket;
-use crate::stream::Stream;
+use crate::stream::MaybeTlsStream;
 use crate::tls::LINK;
 use rangekv_proto::StoreId;
 use std::future::Future;
@@ -56,8 +56,8 @@ pub struct PeerCapabilities {
 pub async fn open(
     dialer: &Dialer,
     address: &str,
-    greeting: &Greeting,
-) -> Result<(Stream, PeerCapabilities), String> {
+    greeting: &StoreHandshake,
+) -> Result<(MaybeTlsStream, PeerCapabilities), String> {
     let hello = [&MAGIC[..], &greeting.to_bytes()].concat();
     let opened = greet(dialer.open(address, Some(LINK)), &hello).await;
     opened.map_err(|e| format!("{address}: {e}"))?
@@ -65,9 +65,9 @@ pub async fn open(
 
 /// Says `hello`; the link, or why the other end refuses it.
 pub(crate) async fn greet(
-    connecting: impl Future<Output = io::Result<Stream>>,
+    connecting: impl Future<Output = io::Result<MaybeTlsStream>>,
     hello: &[u8],
-) -> io::Result<Result<(Stream, PeerCapabilities), String>> {
+) -> io::Result<Result<(MaybeTlsStream, PeerCapabilities), String>> {
     let opening = async {
         let mut stream = connecting.await?;
         stream.write_all(hello).await?;
@@ -87,23 +87,23 @@ pub(crate) async fn greet(
     Ok(answer.map(|capabilities| (stream, capabilities)))
 }
 
-/// Reads what [`open`] sends, on a connection that [is a link](Stream::is_link). A request to a [relay](crate::relay) also has its target.
+/// Reads what [`open`] sends, on a connection that [is a link](MaybeTlsStream::is_link). A request to a [relay](crate::relay) also has its target.
 pub async fn read_greeting(
     stream: &mut (impl AsyncRead + Unpin),
-) -> io::Result<(Greeting, Option<StoreId>)> {
+) -> io::Result<(StoreHandshake, Option<StoreId>)> {
     let mut magic = [0; MAGIC.len()];
     stream.read_exact(&mut magic).await?;
     if !matches!(&magic, MAGIC | MAGIC_RELAY) {
         let why = format!("a link of another version: {magic:02x?}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
-    let mut greeting = [0; Greeting::BYTES];
+    let mut greeting = [0; StoreHandshake::BYTES];
     stream.read_exact(&mut greeting).await?;
     let target = match &magic {
         MAGIC_RELAY => Some(StoreId(stream.read_u64_le().await?)),
         _ => None,
     };
-    Ok((Greeting::from_bytes(&greeting), target))
+    Ok((StoreHandshake::from_bytes(&greeting), target))
 }
 
 /// Accepts a link, and says what is understood here besides what every store understands, or says
@@ -121,7 +121,7 @@ pub async fn answer(
 }
 
 /// What the other end understands, or why it refuses the link.
-async fn read_answer(stream: &mut Stream) -> io::Result<Result<PeerCapabilities, String>> {
+async fn read_answer(stream: &mut MaybeTlsStream) -> io::Result<Result<PeerCapabilities, String>> {
     let refused = stream.read_u8().await? != 0;
     let length = stream.read_u32_le().await?;
     if length > WHY_BYTES_MAX {
@@ -141,7 +141,7 @@ async fn read_answer(stream: &mut Stream) -> io::Result<Result<PeerCapabilities,
 }
 
 /// The sending end of a link: requests and Raft's messages, or responses.
-pub trait Sending: Send + Sync {
+pub trait LinkSender: Send + Sync {
     /// The socket of this session has become writable.
     fn resume(&self, session: u64);
     /// The other side is to hear something.
@@ -149,27 +149,27 @@ pub trait Sending: Send + Sync {
 }
 
 /// A link that is open on both ends.
-pub struct Open {
+pub struct OpenLink {
     /// Does not block.
     pub stream: Arc<Socket>,
     /// Writes to the stream.
-    pub sending: Arc<dyn Sending>,
-    /// The number by which [`Sending::resume`] is told of this stream.
+    pub sending: Arc<dyn LinkSender>,
+    /// The number by which [`LinkSender::resume`] is told of this stream.
     pub session: u64,
 }
 
 /// Runs a link until it ends, and says why: the thread behind `entrance` reads it with `reader`, and hands
 /// frames to `take`. `is_suspected` says whether there are other signs that the other end is gone.
 pub async fn run(
-    link: Open,
-    entrance: &Entrance,
-    reader: Reader,
+    link: OpenLink,
+    entrance: &PollRegistrar,
+    reader: FrameReader,
     take: impl FnMut(Frame) + Send + 'static,
     is_suspected: impl Fn() -> bool,
 ) -> io::Error {
     let (ended, end) = oneshot::channel();
     // However this ends: the port hears it.
-    let _hang_up = HangUp(link.stream.clone());
+    let _hang_up = HangUpGuard(link.stream.clone());
     let reads = Arc::new(AtomicU64::new(0));
     let sending = link.sending.clone();
     entrance.add(Box::new(LinkPort {
@@ -216,9 +216,9 @@ pub async fn run(
     }
 }
 
-struct HangUp(Arc<Socket>);
+struct HangUpGuard(Arc<Socket>);
 
-impl Drop for HangUp {
+impl Drop for HangUpGuard {
     fn drop(&mut self) {
         // An error says that it has ended.
         let _ = self.0.shutdown(Shutdown::Both);
@@ -227,8 +227,8 @@ impl Drop for HangUp {
 
 /// The receiving end of a link, for the thread that polls it.
 struct LinkPort {
-    link: Open,
-    reader: Reader,
+    link: OpenLink,
+    reader: FrameReader,
     take: Box<dyn FnMut(Frame) + Send>,
     /// Grows with everything that is received.
     reads: Arc<AtomicU64>,
@@ -256,12 +256,12 @@ impl LinkPort {
     }
 }
 
-impl Port for LinkPort {
+impl PolledSocket for LinkPort {
     fn socket(&self) -> BorrowedFd<'_> {
         self.link.stream.as_fd()
     }
 
-    fn turn(&mut self, ready: Readiness, scratch: &mut [u8]) -> Next {
+    fn turn(&mut self, ready: Readiness, scratch: &mut [u8]) -> PollAction {
         if ready.write {
             self.link.sending.resume(self.link.session);
         }
@@ -274,13 +274,13 @@ impl Port for LinkPort {
                     // Nobody listens if the other end was silent.
                     let _ = ended.send(error);
                 }
-                return Next::Close;
+                return PollAction::Close;
             }
         }
         if self.ready.read {
-            Next::Turn
+            PollAction::Turn
         } else {
-            Next::Wait
+            PollAction::Wait
         }
     }
 }
@@ -295,15 +295,15 @@ pub mod testing {
     use std::thread::JoinHandle;
 
     /// See [`opened`]. Dropping it ends the link.
-    pub struct Far {
+    pub struct FarEnd {
         near: Arc<Socket>,
         stream: TcpStream,
-        reader: Reader,
+        reader: FrameReader,
         over: Arc<AtomicBool>,
         resuming: Option<JoinHandle<()>>,
     }
 
-    impl Far {
+    impl FarEnd {
         /// The next frame, or the end.
         pub fn next_frame(&mut self) -> Option<Frame> {
             let mut chunk = [0; 4096];
@@ -324,7 +324,7 @@ pub mod testing {
         }
     }
 
-    impl Drop for Far {
+    impl Drop for FarEnd {
         fn drop(&mut self) {
             self.over.store(true, Ordering::Relaxed);
             if let Some(resuming) = self.resuming.take() {
@@ -334,7 +334,7 @@ pub mod testing {
     }
 
     /// Gives a connection to `open`, and resumes `sending` whatever its socket says.
-    pub fn opened(sending: Arc<dyn Sending>, open: impl FnOnce(Arc<Socket>) -> u64) -> Far {
+    pub fn opened(sending: Arc<dyn LinkSender>, open: impl FnOnce(Arc<Socket>) -> u64) -> FarEnd {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         near.set_nonblocking(true).unwrap();
@@ -348,10 +348,10 @@ pub mod testing {
                 std::thread::sleep(Duration::from_millis(1));
             }
         });
-        Far {
+        FarEnd {
             near,
             stream: listener.accept().unwrap().0,
-            reader: Reader::default(),
+            reader: FrameReader::default(),
             over,
             resuming: Some(resuming),
         }
@@ -368,7 +368,7 @@ mod tests {
     async fn greetings_and_refusals_arrive() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let greeting = Greeting {
+        let greeting = StoreHandshake {
             cluster: u64::MAX,
             from: StoreId(1),
             incarnation: 2,
@@ -396,7 +396,7 @@ mod tests {
 
     #[tokio::test]
     async fn says_what_is_wrong_with_an_address() {
-        let greeting = Greeting::from_bytes(&[0; Greeting::BYTES]);
+        let greeting = StoreHandshake::from_bytes(&[0; StoreHandshake::BYTES]);
         let refused = open(&Dialer::default(), "127.0.0.1:1", &greeting)
             .await
             .err()

@@ -7,7 +7,7 @@
 //! Invariants: at most one thread writes at a time. Frames leave in the order in which they were taken.
 //! Nothing of one connection is written to its successor.
 
-use super::frame::Buffers;
+use super::frame::FrameBuffers;
 use crate::socket::Socket;
 use parking_lot::{Mutex, MutexGuard};
 use std::net::Shutdown;
@@ -15,19 +15,19 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 /// A queue of the messages that frames are made of.
-pub trait Source {
+pub trait FrameSource {
     /// The next frame, if there is anything to send.
-    fn take(&mut self) -> Option<Buffers>;
+    fn take(&mut self) -> Option<FrameBuffers>;
 }
 
 /// The sending end of a link, which any thread may write frames to.
-pub struct Outlet<S> {
+pub struct FrameSender<S> {
     // Held for a push or for taking out a frame, never while writing.
-    state: Mutex<OutletState<S>>,
+    state: Mutex<FrameSenderState<S>>,
 }
 
 /// An outlet, locked.
-pub struct OutletState<S> {
+pub struct FrameSenderState<S> {
     source: S,
     link: Option<Arc<Socket>>,
     /// Grows with each connection.
@@ -35,43 +35,43 @@ pub struct OutletState<S> {
     /// Somebody writes, and will look for more when it has.
     writing: bool,
     /// What the full socket has not taken yet.
-    rest: Option<Buffers>,
+    rest: Option<FrameBuffers>,
     /// How often the socket has become writable.
     writable: u64,
     /// The other side is to hear something.
     heartbeat: bool,
 }
 
-impl<S> Deref for OutletState<S> {
+impl<S> Deref for FrameSenderState<S> {
     type Target = S;
     fn deref(&self) -> &S {
         &self.source
     }
 }
 
-impl<S> DerefMut for OutletState<S> {
+impl<S> DerefMut for FrameSenderState<S> {
     fn deref_mut(&mut self) -> &mut S {
         &mut self.source
     }
 }
 
-impl<S: Source> OutletState<S> {
+impl<S: FrameSource> FrameSenderState<S> {
     /// Whether there is a connection.
     pub fn is_open(&self) -> bool {
         self.link.is_some()
     }
 
-    fn next(&mut self) -> Option<Buffers> {
+    fn next(&mut self) -> Option<FrameBuffers> {
         let heartbeat = std::mem::take(&mut self.heartbeat);
         let next = self.source.take();
-        next.or_else(|| heartbeat.then(Buffers::heartbeat))
+        next.or_else(|| heartbeat.then(FrameBuffers::heartbeat))
     }
 }
 
-impl<S: Source + Default> Default for Outlet<S> {
+impl<S: FrameSource + Default> Default for FrameSender<S> {
     fn default() -> Self {
-        Outlet {
-            state: Mutex::new(OutletState {
+        FrameSender {
+            state: Mutex::new(FrameSenderState {
                 source: S::default(),
                 link: None,
                 session: 0,
@@ -84,14 +84,14 @@ impl<S: Source + Default> Default for Outlet<S> {
     }
 }
 
-impl<S: Source> Outlet<S> {
+impl<S: FrameSource> FrameSender<S> {
     /// To look at the source, or to add to it; follow with [`send`](Self::send).
-    pub fn lock(&self) -> MutexGuard<'_, OutletState<S>> {
+    pub fn lock(&self) -> MutexGuard<'_, FrameSenderState<S>> {
         self.state.lock()
     }
 
     /// Sends what the source has, unless somebody is about to.
-    pub fn send<'a>(&'a self, mut state: MutexGuard<'a, OutletState<S>>) {
+    pub fn send<'a>(&'a self, mut state: MutexGuard<'a, FrameSenderState<S>>) {
         let Some(link) = state.link.clone() else {
             return;
         };
@@ -107,9 +107,9 @@ impl<S: Source> Outlet<S> {
     /// Writes `parts` and all that follows. The caller has become the one who writes.
     fn write<'a>(
         &'a self,
-        mut state: MutexGuard<'a, OutletState<S>>,
+        mut state: MutexGuard<'a, FrameSenderState<S>>,
         link: &Socket,
-        mut parts: Buffers,
+        mut parts: FrameBuffers,
     ) {
         let session = state.session;
         loop {
@@ -172,7 +172,7 @@ impl<S: Source> Outlet<S> {
     }
 
     /// Ends the connection, if there is one, and gives access to what was not sent.
-    pub fn close(&self) -> (bool, MutexGuard<'_, OutletState<S>>) {
+    pub fn close(&self) -> (bool, MutexGuard<'_, FrameSenderState<S>>) {
         let mut state = self.state.lock();
         state.session += 1;
         state.writing = false;
@@ -192,10 +192,10 @@ mod tests {
     #[derive(Default)]
     struct Numbers(std::collections::VecDeque<Bytes>);
 
-    impl Source for Numbers {
-        fn take(&mut self) -> Option<Buffers> {
+    impl FrameSource for Numbers {
+        fn take(&mut self) -> Option<FrameBuffers> {
             let next = self.0.pop_front()?;
-            Some(Buffers::new(Vec::new(), next, Bytes::new()))
+            Some(FrameBuffers::new(Vec::new(), next, Bytes::new()))
         }
     }
 
@@ -205,7 +205,10 @@ mod tests {
         let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         near.set_nonblocking(true).unwrap();
         let mut far = listener.accept().unwrap().0;
-        let (near, outlet) = (Arc::new(Socket::from(near)), Outlet::<Numbers>::default());
+        let (near, outlet) = (
+            Arc::new(Socket::from(near)),
+            FrameSender::<Numbers>::default(),
+        );
         let session = outlet.open(near.clone());
         let frame = Bytes::from(vec![3; 1 << 20]);
         for _ in 0..64 {

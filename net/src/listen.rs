@@ -1,6 +1,6 @@
 //! Addresses to listen on, and what others are told of them.
 
-use super::port_owner::{holder, Holder};
+use super::port_owner::{holder, PortHolder};
 use anyhow::Context;
 use std::fmt;
 use std::io::ErrorKind;
@@ -16,7 +16,7 @@ const BACKLOG: i32 = 1024;
 
 /// Binds; waits for a connection from this port to end. The error says who has the port, and names the flag to
 /// change.
-pub async fn bind(what: &str, flag: &str, listen: &Listen) -> anyhow::Result<TcpListener> {
+pub async fn bind(what: &str, flag: &str, listen: &ListenAddress) -> anyhow::Result<TcpListener> {
     let (address, began) = (&listen.bind, Instant::now());
     let mut told = false;
     loop {
@@ -33,7 +33,9 @@ pub async fn bind(what: &str, flag: &str, listen: &Listen) -> anyhow::Result<Tcp
         let holder = port
             .filter(|_| error.kind() == ErrorKind::AddrInUse)
             .map(holder);
-        if matches!(holder, Some(Holder::Connection(_))) && began.elapsed() < CONNECTION_WAIT_MAX {
+        if matches!(holder, Some(PortHolder::Connection(_)))
+            && began.elapsed() < CONNECTION_WAIT_MAX
+        {
             if !std::mem::replace(&mut told, true) {
                 let holder = holder.map(|holder| holder.to_string());
                 tracing::warn!(
@@ -55,7 +57,7 @@ pub async fn bind(what: &str, flag: &str, listen: &Listen) -> anyhow::Result<Tcp
 
 /// An address to listen on, and the one to tell others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listen {
+pub struct ListenAddress {
     /// `host:port`; port 0 = the system chooses.
     pub bind: String,
     /// `host:port`, or `host` with the port of `bind`; `None` = `bind`.
@@ -64,9 +66,9 @@ pub struct Listen {
 
 /// An address that others could not use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unreachable(String);
+pub struct UnreachableAddress(String);
 
-impl fmt::Display for Unreachable {
+impl fmt::Display for UnreachableAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -77,12 +79,12 @@ impl fmt::Display for Unreachable {
     }
 }
 
-impl std::error::Error for Unreachable {}
+impl std::error::Error for UnreachableAddress {}
 
-impl Listen {
+impl ListenAddress {
     /// The address to tell others, once `port` is bound. With `remote` members it must mean
     /// the same on every machine.
-    pub fn advertised(&self, port: u16, remote: bool) -> Result<String, Unreachable> {
+    pub fn advertised(&self, port: u16, remote: bool) -> Result<String, UnreachableAddress> {
         let address = self.advertise.as_ref().unwrap_or(&self.bind);
         let (host, port) = match split(address) {
             Some((host, 0)) => (host, port),
@@ -95,7 +97,7 @@ impl Listen {
             || host.starts_with("127.")
             || matches!(host, "[::1]" | "::1");
         match (own, any) {
-            (true, _) if remote => Err(Unreachable(format!("{host}:{port}"))),
+            (true, _) if remote => Err(UnreachableAddress(format!("{host}:{port}"))),
             (_, true) => Ok(format!("127.0.0.1:{port}")),
             _ => Ok(format!("{host}:{port}")),
         }
@@ -120,7 +122,7 @@ mod tests {
         let client = tokio::net::TcpSocket::new_v4().unwrap();
         client.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let client = client.connect(server.local_addr().unwrap()).await.unwrap();
-        let listen = |address: std::net::SocketAddr| Listen {
+        let listen = |address: std::net::SocketAddr| ListenAddress {
             bind: address.to_string(),
             advertise: None,
         };
@@ -149,7 +151,7 @@ mod tests {
     async fn a_port_of_a_connection_that_has_ended_is_waited_for() {
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let client = std::net::TcpStream::connect(server.local_addr().unwrap()).unwrap();
-        let taken = Listen {
+        let taken = ListenAddress {
             bind: client.local_addr().unwrap().to_string(),
             advertise: None,
         };
@@ -164,7 +166,7 @@ mod tests {
 
     #[test]
     fn advertises_what_others_can_use() {
-        let listen = |bind: &str, advertise: Option<&str>| Listen {
+        let listen = |bind: &str, advertise: Option<&str>| ListenAddress {
             bind: bind.into(),
             advertise: advertise.map(Into::into),
         };

@@ -8,29 +8,29 @@ const LISTEN: &str = "0A";
 
 /// The kind of socket that occupies a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Holder {
+pub enum PortHolder {
     /// Another program listens on it, or nobody can say. It has to be told to stop.
-    Listener(Option<Process>),
+    Listener(Option<LocalProcess>),
     /// A connection to elsewhere was given the port. It ends by itself.
-    Connection(Option<Process>),
+    Connection(Option<LocalProcess>),
 }
 
 /// A process that may be seen from here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Process {
+pub struct LocalProcess {
     pid: u32,
     name: String,
 }
 
-impl fmt::Display for Holder {
+impl fmt::Display for PortHolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (process, what) = match self {
-            Holder::Listener(process) => (process, "listens on it"),
-            Holder::Connection(process) => (process, "has a connection from it"),
+            PortHolder::Listener(process) => (process, "listens on it"),
+            PortHolder::Connection(process) => (process, "has a connection from it"),
         };
         match process {
-            Some(Process { pid, name }) => write!(f, "process {pid} ({name}) {what}"),
-            None if matches!(self, Holder::Connection(_)) => {
+            Some(LocalProcess { pid, name }) => write!(f, "process {pid} ({name}) {what}"),
+            None if matches!(self, PortHolder::Connection(_)) => {
                 write!(f, "a connection has it, or had it within the last minute")
             }
             None => write!(f, "another process {what}"),
@@ -39,7 +39,7 @@ impl fmt::Display for Holder {
 }
 
 /// Finds the holder of `port`.
-pub fn holder(port: u16) -> Holder {
+pub fn holder(port: u16) -> PortHolder {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|file| fs::read_to_string(file).ok());
     let sockets: Vec<Socket> = tables
         .iter()
@@ -47,9 +47,9 @@ pub fn holder(port: u16) -> Holder {
         .flat_map(|table| sockets(table, port))
         .collect();
     match sockets.iter().find(|s| s.listens).or(sockets.first()) {
-        Some(socket) if !socket.listens => Holder::Connection(process(socket.inode)),
-        Some(socket) => Holder::Listener(process(socket.inode)),
-        None => Holder::Listener(None),
+        Some(socket) if !socket.listens => PortHolder::Connection(process(socket.inode)),
+        Some(socket) => PortHolder::Listener(process(socket.inode)),
+        None => PortHolder::Listener(None),
     }
 }
 
@@ -72,7 +72,7 @@ fn sockets(table: &str, port: u16) -> impl Iterator<Item = Socket> + '_ {
 }
 
 /// Which process has a socket open. Only root sees those of other users.
-fn process(inode: u64) -> Option<Process> {
+fn process(inode: u64) -> Option<LocalProcess> {
     if inode == 0 {
         return None;
     }
@@ -88,7 +88,7 @@ fn process(inode: u64) -> Option<Process> {
         links.any(|target| target.as_os_str() == link.as_str())
     })?;
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
-    Some(Process {
+    Some(LocalProcess {
         pid,
         name: name.trim_end().into(),
     })
@@ -103,14 +103,14 @@ mod tests {
     async fn a_listener_and_a_connection_are_told_apart() {
         let listener = TcpListener::bind("0.0.0.0:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let own = |holder: &Holder| {
+        let own = |holder: &PortHolder| {
             holder
                 .to_string()
                 .starts_with(&format!("process {} ", std::process::id()))
         };
         let holds = holder(port);
         assert!(
-            matches!(holds, Holder::Listener(Some(_))) && own(&holds),
+            matches!(holds, PortHolder::Listener(Some(_))) && own(&holds),
             "{holds}"
         );
         // Without `bind`, it could share its port with connections of other programs.
@@ -119,7 +119,7 @@ mod tests {
         let client = client.connect(([127, 0, 0, 1], port).into()).await.unwrap();
         let holds = holder(client.local_addr().unwrap().port());
         assert!(
-            matches!(holds, Holder::Connection(Some(_))) && own(&holds),
+            matches!(holds, PortHolder::Connection(Some(_))) && own(&holds),
             "{holds}"
         );
     }

@@ -16,25 +16,25 @@ const BLOCK_BYTES: usize = 64 << 10;
 const GROW_BYTES: usize = 1 << 20;
 
 /// Reserves memory for a reply, given its token and its bytes; `None` = the process has too little memory.
-pub type Reserve = Box<dyn Fn(u64, usize) -> Option<Reservation> + Send>;
+pub type ReplyReserver = Box<dyn Fn(u64, usize) -> Option<Reservation> + Send>;
 
 /// A decoder of the frames that arrive on a link. The default reader takes replies of any length.
 #[derive(Default)]
-pub struct Reader {
+pub struct FrameReader {
     buffer: BytesMut,
-    reserve: Option<Reserve>,
+    reserve: Option<ReplyReserver>,
     /// For the large reply that is arriving.
     reservation: Option<Reservation>,
     /// Bytes of a skipped reply that have yet to arrive.
     to_skip: usize,
 }
 
-impl Reader {
+impl FrameReader {
     /// A reader that asks `reserve` before it takes a large reply.
-    pub fn new(reserve: Reserve) -> Self {
-        Reader {
+    pub fn new(reserve: ReplyReserver) -> Self {
+        FrameReader {
             reserve: Some(reserve),
-            ..Reader::default()
+            ..FrameReader::default()
         }
     }
 
@@ -126,16 +126,16 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::Buffers;
+    use crate::frame::FrameBuffers;
     use rangekv_proto::frame::{get_response, put_response};
     use rangekv_proto::reservation::FixedPool;
 
     #[test]
     fn what_is_no_frame_is_refused_and_what_is_cut_short_waits() {
-        let mut reader = Reader::default();
+        let mut reader = FrameReader::default();
         reader.push(&[0xff; HEADER_BYTES]);
         assert!(reader.next_frame().is_err());
-        let mut reader = Reader::default();
+        let mut reader = FrameReader::default();
         reader.push(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         assert!(reader.next_frame().unwrap().is_none());
         reader.push(b"r");
@@ -156,10 +156,10 @@ mod tests {
         put_response(&mut two, 5, &Ok(reply(too_long)));
         let mut sent = Vec::new();
         for mut parts in [
-            Buffers::of_reply(1, reply(fits)),
-            Buffers::of_reply(u64::MAX, reply(too_long)),
-            Buffers::of_reply(3, reply(2)),
-            Buffers::new(Vec::new(), Bytes::new(), two.freeze()),
+            FrameBuffers::of_reply(1, reply(fits)),
+            FrameBuffers::of_reply(u64::MAX, reply(too_long)),
+            FrameBuffers::of_reply(3, reply(2)),
+            FrameBuffers::new(Vec::new(), Bytes::new(), two.freeze()),
         ] {
             assert!(parts.write(&mut sent).unwrap());
         }
@@ -169,7 +169,7 @@ mod tests {
             let reserve = move |token, bytes| {
                 Reservation::of(of.clone(), bytes).filter(|_| (token, bytes) == (1, fits))
             };
-            let (mut reader, mut heard) = (Reader::new(Box::new(reserve)), Vec::new());
+            let (mut reader, mut heard) = (FrameReader::new(Box::new(reserve)), Vec::new());
             for chunk in sent.chunks(chunk_bytes) {
                 reader.push(chunk);
                 while let Some(mut frame) = reader.next_frame().unwrap() {

@@ -12,9 +12,9 @@
 
 use crate::dial::{tcp, Dialer, CONNECT_TIME_MAX};
 use crate::frame::MAGIC_RELAY;
-use crate::greeting::Greeting;
+use crate::greeting::StoreHandshake;
 use crate::link;
-use crate::stream::Stream;
+use crate::stream::MaybeTlsStream;
 use crate::tls::LINK;
 use parking_lot::Mutex;
 use rangekv_proto::StoreId;
@@ -45,18 +45,18 @@ pub struct Relay {
     /// Its own `host:port`.
     pub address: String,
     /// From this store to the relay.
-    pub greeting: Greeting,
+    pub greeting: StoreHandshake,
     /// The store that the caller wants to reach.
     pub target: StoreId,
 }
 
 /// Lists the relays for an address: none, unless it is that of another store.
-pub type FindRelays = Box<dyn Fn(&str) -> Vec<Relay> + Send + Sync>;
+pub type RelayFinder = Box<dyn Fn(&str) -> Vec<Relay> + Send + Sync>;
 
 /// The relays that the dialers of one process know. At first there are none.
 #[derive(Default)]
 pub(crate) struct Relays {
-    pub find: OnceLock<FindRelays>,
+    pub find: OnceLock<RelayFinder>,
     /// When all relays have last failed, by the address of the target.
     failed: Mutex<BTreeMap<String, Instant>>,
 }
@@ -121,7 +121,7 @@ async fn open(dialer: Dialer, relay: Relay) -> io::Result<(TcpStream, String)> {
 }
 
 /// The relay's part, once it has accepted the greeting on `stream`: connects to `address`, and copies until either side ends.
-pub async fn serve(mut stream: Stream, address: &str) -> io::Result<()> {
+pub async fn serve(mut stream: MaybeTlsStream, address: &str) -> io::Result<()> {
     let connected = timeout(CONNECT_TIME_MAX / 2, tcp(address)).await;
     let mut target = match connected.unwrap_or_else(|late| Err(late.into())) {
         Ok(target) => target,

@@ -1,8 +1,8 @@
 //! Responses on their way back to the store that sent the requests.
 
-use super::frame::{Buffers, Messages, MESSAGE_BYTES_MAX};
-use super::link::Sending;
-use super::link_writer::{Outlet, Source};
+use super::frame::{FrameBuffers, MessageQueue, MESSAGE_BYTES_MAX};
+use super::link::LinkSender;
+use super::link_writer::{FrameSender, FrameSource};
 use crate::socket::Socket;
 use bytes::Bytes;
 use rangekv_proto::frame::put_response;
@@ -17,15 +17,15 @@ pub(crate) const COPIED_BYTES_MAX: usize = 128 << 10;
 ///
 /// Bounded by the requests in flight, which the sender bounds.
 #[derive(Default)]
-pub struct Replies(Outlet<ReplyQueue>);
+pub struct ResponseSender(FrameSender<ReplyQueue>);
 
 /// The responses that wait to be sent.
 #[derive(Default)]
 pub struct ReplyQueue {
     /// Frames up to the last large reply.
-    closed: VecDeque<Buffers>,
+    closed: VecDeque<FrameBuffers>,
     /// The responses behind it.
-    open: Messages,
+    open: MessageQueue,
 }
 
 impl ReplyQueue {
@@ -35,24 +35,25 @@ impl ReplyQueue {
                 while let Some(frame) = self.close_frame() {
                     self.closed.push_back(frame);
                 }
-                self.closed.push_back(Buffers::of_reply(token, reply));
+                self.closed.push_back(FrameBuffers::of_reply(token, reply));
             }
             _ => self.open.push(|out| put_response(out, token, &response)),
         }
     }
 
-    fn close_frame(&mut self) -> Option<Buffers> {
-        (!self.open.is_empty()).then(|| Buffers::new(Vec::new(), Bytes::new(), self.open.take().0))
+    fn close_frame(&mut self) -> Option<FrameBuffers> {
+        (!self.open.is_empty())
+            .then(|| FrameBuffers::new(Vec::new(), Bytes::new(), self.open.take().0))
     }
 }
 
-impl Source for ReplyQueue {
-    fn take(&mut self) -> Option<Buffers> {
+impl FrameSource for ReplyQueue {
+    fn take(&mut self) -> Option<FrameBuffers> {
         self.closed.pop_front().or_else(|| self.close_frame())
     }
 }
 
-impl Replies {
+impl ResponseSender {
     /// The connection is up; returns the number of its session.
     pub fn open(&self, link: Arc<Socket>) -> u64 {
         self.0.open(link)
@@ -65,7 +66,7 @@ impl Replies {
     }
 }
 
-impl Sending for Replies {
+impl LinkSender for ResponseSender {
     fn resume(&self, session: u64) {
         self.0.resume(session);
     }
@@ -74,7 +75,7 @@ impl Sending for Replies {
     }
 }
 
-impl ReplySink for Replies {
+impl ReplySink for ResponseSender {
     fn complete(&self, token: u64, response: Response) {
         self.deposit(token, response);
         self.nudge();
@@ -108,16 +109,16 @@ impl ReplySink for Replies {
 mod tests {
     use super::*;
     use crate::frame::FRAME_BYTES;
-    use crate::link::testing::{opened, Far};
+    use crate::link::testing::{opened, FarEnd};
     use rangekv_proto::frame::get_response;
 
-    fn open(replies: &Arc<Replies>) -> Far {
+    fn open(replies: &Arc<ResponseSender>) -> FarEnd {
         opened(replies.clone(), |link| replies.open(link))
     }
 
     #[test]
     fn what_is_deposited_leaves_in_one_frame_when_nudged() {
-        let replies = Arc::new(Replies::default());
+        let replies = Arc::new(ResponseSender::default());
         let mut far = open(&replies);
         for token in 0..3 {
             replies.deposit(token, Ok(Bytes::from_static(b"r")));
@@ -136,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_large_reply_has_a_frame_of_its_own_and_keeps_its_place() {
-        let replies = Arc::new(Replies::default());
+        let replies = Arc::new(ResponseSender::default());
         let mut far = open(&replies);
         let lengths = [1, COPIED_BYTES_MAX + 1, 2];
         for (token, length) in (0..).zip(lengths) {
@@ -153,7 +154,7 @@ mod tests {
 
     #[test]
     fn many_responses_are_spread_over_frames() {
-        let replies = Arc::new(Replies::default());
+        let replies = Arc::new(ResponseSender::default());
         let mut far = open(&replies);
         let in_a_frame = (FRAME_BYTES / COPIED_BYTES_MAX) as u64;
         for token in 0..2 * in_a_frame {

@@ -9,15 +9,17 @@
 //! - Envelopes of one sender leave in order, and so do requests. Everything that is queued when the link is
 //!   ready leaves in one frame, up to [`FRAME_BYTES`].
 
-use super::frame::{call_bytes, Buffers, Messages, FRAME_BYTES, MESSAGE_BYTES_MAX};
-use super::link::{PeerCapabilities, Sending};
-use super::link_writer::{Outlet, Source};
-use super::tokens::{Tokens, Waiting};
+use super::frame::{call_bytes, FrameBuffers, MessageQueue, FRAME_BYTES, MESSAGE_BYTES_MAX};
+use super::link::{LinkSender, PeerCapabilities};
+use super::link_writer::{FrameSender, FrameSource};
+use super::tokens::{ResponseWaiter, WaiterSlab};
 use crate::socket::Socket;
-use crate::SentCall;
+use crate::OutgoingCall;
 use bytes::Bytes;
 use rangekv_proto::frame::{get_response, put_call};
-use rangekv_proto::{RejectedStreams, RequestStreamTag, Mark, PeerCall, ReplySink, RequestError, Response};
+use rangekv_proto::{
+    PeerCall, RejectedStreams, ReplySink, RequestError, RequestStreamTag, Response, TraceMark,
+};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -40,16 +42,16 @@ const PUBSUB_FRAME_BYTES: usize = 256 << 10;
 
 /// The queue towards one store.
 #[derive(Default)]
-pub struct SendQueue(Outlet<SendQueueState>);
+pub struct SendQueue(FrameSender<SendQueueState>);
 
 /// The envelopes and requests that wait to be sent.
 pub struct SendQueueState {
     raft: VecDeque<Bytes>,
     raft_bytes: usize,
-    requests: Messages,
+    requests: MessageQueue,
     /// The tokens of `requests`, in order.
     unsent: VecDeque<u64>,
-    pubsub: Messages,
+    pubsub: MessageQueue,
     /// The tokens of `pubsub`, in order.
     pubsub_unsent: VecDeque<u64>,
     /// Pub/Sub messages without an answer.
@@ -57,7 +59,7 @@ pub struct SendQueueState {
     pubsub_bytes: usize,
     /// The next frame is one of Pub/Sub, if there is any.
     pubsub_turn: bool,
-    tokens: Tokens,
+    tokens: WaiterSlab,
     rejected: RejectedStreams,
     capabilities: PeerCapabilities,
 }
@@ -67,14 +69,14 @@ impl Default for SendQueueState {
         SendQueueState {
             raft: VecDeque::new(),
             raft_bytes: 0,
-            requests: Messages::default(),
+            requests: MessageQueue::default(),
             unsent: VecDeque::new(),
-            pubsub: Messages::in_frames_of(PUBSUB_FRAME_BYTES),
+            pubsub: MessageQueue::in_frames_of(PUBSUB_FRAME_BYTES),
             pubsub_unsent: VecDeque::new(),
             pubsub_count: 0,
             pubsub_bytes: 0,
             pubsub_turn: false,
-            tokens: Tokens::default(),
+            tokens: WaiterSlab::default(),
             rejected: RejectedStreams::default(),
             capabilities: PeerCapabilities::default(),
         }
@@ -108,7 +110,7 @@ impl SendQueueState {
     }
 
     /// Forgets a call that has its response.
-    fn remove(&mut self, token: u64) -> Option<Waiting> {
+    fn remove(&mut self, token: u64) -> Option<ResponseWaiter> {
         let waiting = self.tokens.remove(token)?;
         if let Some(bytes) = waiting.pubsub {
             self.pubsub_count -= 1;
@@ -117,12 +119,12 @@ impl SendQueueState {
         Some(waiting)
     }
 
-    fn push(&mut self, (mut call, sink, token): SentCall) {
+    fn push(&mut self, (mut call, sink, token): OutgoingCall) {
         if let (PeerCall::Range(request), false) = (&mut call, self.capabilities.traces) {
-            request.mark = Mark::NONE;
+            request.mark = TraceMark::NONE;
         }
         let pubsub = call.message().map(Bytes::len);
-        let waiting = Waiting {
+        let waiting = ResponseWaiter {
             sink,
             token,
             harmless: call.is_harmless(),
@@ -158,7 +160,7 @@ impl SendQueue {
     }
 
     /// Queues requests in order under one lock, and answers at once those that don't fit.
-    pub fn push_calls(&self, calls: impl Iterator<Item = SentCall>) {
+    pub fn push_calls(&self, calls: impl Iterator<Item = OutgoingCall>) {
         let mut refused: Vec<(Arc<dyn ReplySink>, u64, RequestError)> = Vec::new();
         // Others need not be refused for the sake of these.
         let mut unheard: Vec<(Arc<dyn ReplySink>, u64, RequestError)> = Vec::new();
@@ -215,7 +217,7 @@ impl SendQueue {
 
     /// Completes requests by the store's responses.
     pub fn complete(&self, mut responses: Bytes) {
-        let mut ready: Vec<(Waiting, Response)> = Vec::new();
+        let mut ready: Vec<(ResponseWaiter, Response)> = Vec::new();
         let mut at_work = Vec::new();
         {
             let mut queue = self.0.lock();
@@ -241,7 +243,7 @@ impl SendQueue {
             .iter()
             .for_each(|(sink, token)| sink.at_work(*token));
         let mut sinks = Vec::with_capacity(ready.len());
-        for (Waiting { sink, token, .. }, response) in ready {
+        for (ResponseWaiter { sink, token, .. }, response) in ready {
             sink.deposit(token, response);
             sinks.push(sink);
         }
@@ -289,7 +291,7 @@ impl SendQueue {
         queue.tokens = tokens;
         let waiting = queue.tokens.drain();
         drop(queue);
-        for Waiting {
+        for ResponseWaiter {
             sink,
             token,
             harmless,
@@ -311,7 +313,7 @@ impl SendQueue {
     }
 }
 
-impl Sending for SendQueue {
+impl LinkSender for SendQueue {
     fn resume(&self, session: u64) {
         self.0.resume(session);
     }
@@ -320,8 +322,8 @@ impl Sending for SendQueue {
     }
 }
 
-impl Source for SendQueueState {
-    fn take(&mut self) -> Option<Buffers> {
+impl FrameSource for SendQueueState {
+    fn take(&mut self) -> Option<FrameBuffers> {
         let nothing_else = self.raft.is_empty() && self.requests.is_empty();
         if (nothing_else || self.pubsub_turn) && !self.pubsub.is_empty() {
             self.pubsub_turn = false;
@@ -329,7 +331,7 @@ impl Source for SendQueueState {
             for token in self.pubsub_unsent.drain(..count) {
                 self.tokens.mark_sent(token);
             }
-            return Some(Buffers::new(Vec::new(), messages, Bytes::new()));
+            return Some(FrameBuffers::new(Vec::new(), messages, Bytes::new()));
         }
         if nothing_else {
             return None;
@@ -353,7 +355,7 @@ impl Source for SendQueueState {
             }
             requests = taken;
         }
-        Some(Buffers::new(raft, requests, Bytes::new()))
+        Some(FrameBuffers::new(raft, requests, Bytes::new()))
     }
 }
 
@@ -361,11 +363,11 @@ impl Source for SendQueueState {
 mod tests {
     use super::*;
     use crate::frame::Frame;
-    use crate::link::testing::{opened, Far};
+    use crate::link::testing::{opened, FarEnd};
     use bytes::BytesMut;
     use parking_lot::Mutex;
     use rangekv_proto::frame::{get_call, put_response};
-    use rangekv_proto::{Body, EvaluatorId, RangeId, Request};
+    use rangekv_proto::{EvaluatorId, RangeId, Request, RequestBody};
 
     #[derive(Default)]
     struct Answers(Mutex<Vec<(u64, Response)>>);
@@ -379,7 +381,7 @@ mod tests {
 
     fn request(read_only: bool) -> Request {
         let command = Bytes::from_static(b"x");
-        let body = Body::Command {
+        let body = RequestBody::Command {
             evaluator: EvaluatorId::REDIS,
             read_only,
             command,
@@ -388,22 +390,29 @@ mod tests {
             range: RangeId(2),
             version: 1,
             term: 0,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: rangekv_proto::RequestStreamTag::NONE,
             body,
         }
     }
 
-    fn push(send_queue: &SendQueue, call: impl Into<PeerCall>, sink: &Arc<dyn ReplySink>, token: u64) {
+    fn push(
+        send_queue: &SendQueue,
+        call: impl Into<PeerCall>,
+        sink: &Arc<dyn ReplySink>,
+        token: u64,
+    ) {
         send_queue.push_calls(std::iter::once((call.into(), sink.clone(), token)));
     }
 
-    fn open(send_queue: &Arc<SendQueue>) -> Far {
+    fn open(send_queue: &Arc<SendQueue>) -> FarEnd {
         open_to(send_queue, PeerCapabilities::default())
     }
 
-    fn open_to(send_queue: &Arc<SendQueue>, capabilities: PeerCapabilities) -> Far {
-        opened(send_queue.clone(), |link| send_queue.open(link, capabilities))
+    fn open_to(send_queue: &Arc<SendQueue>, capabilities: PeerCapabilities) -> FarEnd {
+        opened(send_queue.clone(), |link| {
+            send_queue.open(link, capabilities)
+        })
     }
 
     #[test]
@@ -412,7 +421,7 @@ mod tests {
             let (send_queue, _, sink) = send_queue();
             let mut far = open_to(&send_queue, PeerCapabilities { traces });
             let traced = Request {
-                mark: Mark(9),
+                mark: TraceMark(9),
                 ..request(false)
             };
             push(&send_queue, traced, &sink, 1);
@@ -420,7 +429,7 @@ mod tests {
             let Ok((_, PeerCall::Range(request))) = get_call(&mut requests) else {
                 panic!("no request");
             };
-            assert_eq!(request.mark, Mark(if traces { 9 } else { 0 }));
+            assert_eq!(request.mark, TraceMark(if traces { 9 } else { 0 }));
         }
     }
 

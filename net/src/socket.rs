@@ -21,10 +21,10 @@ const KEPT_BYTES: usize = 4 << 10;
 pub struct Socket {
     tcp: TcpStream,
     /// Held for one read or one write of about 64 KiB, which never blocks.
-    tls: Option<Box<Mutex<Session>>>,
+    tls: Option<Box<Mutex<TlsSession>>>,
 }
 
-struct Session {
+struct TlsSession {
     connection: rustls::Connection,
     /// Decrypted, and not yet read.
     received: BytesMut,
@@ -42,7 +42,7 @@ impl From<TcpStream> for Socket {
 
 impl Socket {
     pub(crate) fn with_tls(tcp: TcpStream, connection: rustls::Connection) -> Self {
-        let session = Session {
+        let session = TlsSession {
             connection,
             received: BytesMut::new(),
             ended: false,
@@ -122,7 +122,7 @@ impl Write for &Socket {
     }
 }
 
-impl Session {
+impl TlsSession {
     fn read(&mut self, mut tcp: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
         self.collect()?;
         // The encrypted bytes pass through `into`: rustls itself would ask the kernel for 4 KiB at a time.

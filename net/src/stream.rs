@@ -1,10 +1,10 @@
 //! A connection that tasks of the runtime use, with or without TLS. It comes from a [`Gate`](crate::acceptor::Gate) or a
 //! [`Dialer`](crate::dial::Dialer). What is written must be flushed.
 
+use crate::acceptor::http2::FrameTracker;
+use crate::acceptor::pre_auth::LimitedTcpStream;
+use crate::acceptor::PeerInfo;
 use crate::frame::MAGIC;
-use crate::acceptor::http2::Frames;
-use crate::acceptor::pre_auth::Watched;
-use crate::acceptor::Visitor;
 use crate::socket::Socket;
 use crate::tls::{Principal, LINK};
 use std::io::{self, IoSlice};
@@ -20,39 +20,39 @@ use tonic::transport::server::Connected;
 const UNAUTHENTICATED_READ_BYTES: usize = 8 << 10;
 
 /// A connection for async tasks, with or without TLS.
-pub struct Stream {
+pub struct MaybeTlsStream {
     kind: Kind,
     /// Of a connection that was accepted.
-    pub(crate) visitor: Option<Arc<Visitor>>,
+    pub(crate) visitor: Option<Arc<PeerInfo>>,
     /// Follows what is read while the visitor is unauthenticated.
-    frames: Frames,
+    frames: FrameTracker,
     /// The name of the [relay](crate::relay) through which it was opened; `None` = it is direct, or was accepted.
     pub relay: Option<String>,
 }
 
 enum Kind {
-    Plain(Watched),
-    Tls(Box<TlsStream<Watched>>),
+    Plain(LimitedTcpStream),
+    Tls(Box<TlsStream<LimitedTcpStream>>),
 }
 
 trait Io: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
 
-impl Stream {
-    pub(crate) fn plain(tcp: Watched) -> Self {
-        Stream {
+impl MaybeTlsStream {
+    pub(crate) fn plain(tcp: LimitedTcpStream) -> Self {
+        MaybeTlsStream {
             kind: Kind::Plain(tcp),
             visitor: None,
-            frames: Frames::default(),
+            frames: FrameTracker::default(),
             relay: None,
         }
     }
 
-    pub(crate) fn tls(tls: impl Into<TlsStream<Watched>>) -> Self {
-        Stream {
+    pub(crate) fn tls(tls: impl Into<TlsStream<LimitedTcpStream>>) -> Self {
+        MaybeTlsStream {
             kind: Kind::Tls(Box::new(tls.into())),
             visitor: None,
-            frames: Frames::default(),
+            frames: FrameTracker::default(),
             relay: None,
         }
     }
@@ -140,15 +140,15 @@ impl Stream {
 }
 
 /// gRPC's services find the visitor among the extensions of a request.
-impl Connected for Stream {
-    type ConnectInfo = Option<Arc<Visitor>>;
+impl Connected for MaybeTlsStream {
+    type ConnectInfo = Option<Arc<PeerInfo>>;
 
     fn connect_info(&self) -> Self::ConnectInfo {
         self.visitor.clone()
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -161,7 +161,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -7,7 +7,7 @@ use rangekv_proto::ReplySink;
 use std::sync::Arc;
 
 /// Someone who waits for a response.
-pub struct Waiting {
+pub struct ResponseWaiter {
     /// Gets it.
     pub sink: Arc<dyn ReplySink>,
     /// The sink's own name for the request.
@@ -20,26 +20,26 @@ pub struct Waiting {
     pub pubsub: Option<usize>,
 }
 
-/// A slab of [`Waiting`].
+/// A slab of [`ResponseWaiter`].
 #[derive(Default)]
-pub struct Tokens {
+pub struct WaiterSlab {
     slots: Vec<Slot>,
     free: Vec<u32>,
 }
 
 struct Slot {
     generation: u32,
-    waiting: Option<Waiting>,
+    waiting: Option<ResponseWaiter>,
 }
 
-impl Tokens {
+impl WaiterSlab {
     /// Number of requests in flight.
     pub fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
     /// Adds a request; returns its token on the link.
-    pub fn insert(&mut self, waiting: Waiting) -> u64 {
+    pub fn insert(&mut self, waiting: ResponseWaiter) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
             self.slots.push(Slot {
                 generation: 0,
@@ -61,12 +61,12 @@ impl Tokens {
     }
 
     /// The request that was given `token`, unless it was taken out.
-    pub fn get(&mut self, token: u64) -> Option<&Waiting> {
+    pub fn get(&mut self, token: u64) -> Option<&ResponseWaiter> {
         self.slot(token)?.waiting.as_ref()
     }
 
     /// Takes out the request that was given `token`, unless it was taken before.
-    pub fn remove(&mut self, token: u64) -> Option<Waiting> {
+    pub fn remove(&mut self, token: u64) -> Option<ResponseWaiter> {
         let slot = self.slot(token)?;
         let waiting = slot.waiting.take()?;
         slot.generation = slot.generation.wrapping_add(1);
@@ -75,7 +75,7 @@ impl Tokens {
     }
 
     /// Takes out everything.
-    pub fn drain(&mut self) -> Vec<Waiting> {
+    pub fn drain(&mut self) -> Vec<ResponseWaiter> {
         let mut drained = Vec::with_capacity(self.len());
         for (index, slot) in self.slots.iter_mut().enumerate() {
             if let Some(waiting) = slot.waiting.take() {
@@ -100,16 +100,16 @@ mod tests {
     use super::*;
     use rangekv_proto::Response;
 
-    struct Nobody;
-    impl ReplySink for Nobody {
+    struct NullSink;
+    impl ReplySink for NullSink {
         fn complete(&self, _: u64, _: Response) {}
 
         fn at_work(&self, _: u64) {}
     }
 
-    fn waiting(token: u64) -> Waiting {
-        Waiting {
-            sink: Arc::new(Nobody),
+    fn waiting(token: u64) -> ResponseWaiter {
+        ResponseWaiter {
+            sink: Arc::new(NullSink),
             token,
             harmless: false,
             sent: false,
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn each_token_is_answered_once() {
-        let mut tokens = Tokens::default();
+        let mut tokens = WaiterSlab::default();
         let (a, b) = (tokens.insert(waiting(10)), tokens.insert(waiting(11)));
         assert_eq!(tokens.len(), 2);
         assert_eq!(tokens.remove(a).unwrap().token, 10);
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn draining_tells_what_was_sent_and_ends_all_tokens() {
-        let mut tokens = Tokens::default();
+        let mut tokens = WaiterSlab::default();
         let all: Vec<u64> = (0..3).map(|n| tokens.insert(waiting(n))).collect();
         tokens.mark_sent(all[1]);
         let drained = tokens.drain();

@@ -6,16 +6,16 @@ use crate::guard;
 use crate::hits::RangeSearch;
 use crate::index::corpus::Corpus;
 use crate::index::Indexes;
-use crate::plan::Plan;
+use crate::plan::QueryPlan;
 use crate::schema::Schema;
 use crate::source::BYTES_PER_STEP;
-use crate::wire::{Catalog, Request, Response, Task};
+use crate::wire::{Catalog, RangeTask, Request, Response};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn, REPLY_BYTES_MAX};
 use rangekv_model::{quarantine, time_budget};
 use rangekv_model_redis::layout::keys::{ClosedDatabases, Database};
-use rangekv_model_redis::table::action::Search;
+use rangekv_model_redis::table::action::SearchCommand;
 use rangekv_model_redis::{closed_databases, reply, RedisModel};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,18 +59,18 @@ impl Evaluator for SearchModel {
     /// A definition is small, and a full disk must not keep anybody from dropping one.
     fn may_grow(&self, command: &Bytes) -> bool {
         // The task is the first field of a request: tag 1, a varint.
-        command.starts_with(&[1 << 3, Task::Mark as u8])
+        command.starts_with(&[1 << 3, RangeTask::Mark as u8])
     }
 }
 
 /// The plan of an `FT.SEARCH`, `FT.EXPLAIN` or `FT.AGGREGATE`.
-pub(crate) fn plan(args: &[Bytes], schema: &Schema) -> Result<Plan> {
+pub(crate) fn plan(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
     // As text, a byte that is no UTF-8 takes three.
     args.iter()
         .for_each(|it| guard::allocate(ARGUMENT_BYTES + 3 * it.len()));
     match name_of(args)? {
-        Search::Search | Search::Explain => Plan::search(&args[2..], schema),
-        Search::Aggregate => Plan::aggregate(&args[2..], schema),
+        SearchCommand::Search | SearchCommand::Explain => QueryPlan::search(&args[2..], schema),
+        SearchCommand::Aggregate => QueryPlan::aggregate(&args[2..], schema),
         other => Err(format!("ERR {other:?} has no query")),
     }
 }
@@ -92,26 +92,26 @@ impl SearchModel {
                 ..Response::default()
             });
         }
-        let task = Task::try_from(request.task).map_err(|_| malformed)?;
-        if let Task::Read | Task::Change = task {
+        let task = RangeTask::try_from(request.task).map_err(|_| malformed)?;
+        if let RangeTask::Read | RangeTask::Change = task {
             return catalog(context, (task, db), &request, txn);
         }
-        if task == Task::Mark {
+        if task == RangeTask::Mark {
             return crate::skip_initial_scan::mark_page(context, db, &request, txn);
         }
         let index = self.indexes.index(db, &request.definition)?;
         let schema = &index.schema;
         let mut plan = match task {
-            Task::Prepare => {
+            RangeTask::Prepare => {
                 return Ok(Response {
                     end: Bytes::copy_from_slice(context.end),
                     ..Response::default()
                 })
             }
-            Task::Describe | Task::Tags => Plan::search(&["*".into()], schema)?,
+            RangeTask::Describe | RangeTask::Tags => QueryPlan::search(&["*".into()], schema)?,
             _ => plan(&request.args, schema)?,
         };
-        if task == Task::First {
+        if task == RangeTask::First {
             plan.push_limit_down();
         }
         let (txn, statistics) = (&*txn, request.statistics.unwrap_or_default());
@@ -122,7 +122,7 @@ impl SearchModel {
             (context, txn),
             (request.start, request.end),
         );
-        if task == Task::Tags {
+        if task == RangeTask::Tags {
             return tags(
                 &corpus,
                 schema.tag_field(request.args.first().ok_or(malformed)?)?,
@@ -133,7 +133,7 @@ impl SearchModel {
             .zip(request.others)
             .take_while(|_| time_budget::now_ns() < until_ns)
             .filter_map(|(at, span)| Some((at, corpus.of_other(&self.indexes, span)?)));
-        if let Task::Search | Task::First = task {
+        if let RangeTask::Search | RangeTask::First = task {
             return search.hits(&corpus, others);
         }
         let mut response = Response::default();
@@ -149,7 +149,7 @@ impl SearchModel {
 
 fn catalog(
     context: &Context<'_>,
-    (task, db): (Task, Database),
+    (task, db): (RangeTask, Database),
     request: &Request,
     txn: &mut Txn<'_>,
 ) -> Result<Response> {
@@ -159,8 +159,8 @@ fn catalog(
     };
     let mut catalog = Catalog::read(txn, db)?;
     match (task, &request.args[..]) {
-        (Task::Read, []) => Ok(found(catalog.entries)),
-        (Task::Read, [name, ..]) => Ok(found(vec![catalog
+        (RangeTask::Read, []) => Ok(found(catalog.entries)),
+        (RangeTask::Read, [name, ..]) => Ok(found(vec![catalog
             .entries
             .swap_remove(catalog.find(name)?)])),
         _ => {

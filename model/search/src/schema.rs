@@ -33,7 +33,7 @@ pub(crate) struct Schema {
     pub language: Language,
     /// Of documents without a `score_field`; 0 to 1.
     pub score: f64,
-    pub score_field: Option<Location>,
+    pub score_field: Option<FieldLocation>,
     pub stop_words: StopWords,
     pub hints: Vec<&'static str>,
     /// Keys with this [mark](crate::skip_initial_scan) are left out.
@@ -65,7 +65,7 @@ pub(crate) struct Options<'a> {
 
 /// The kind of access that a command has to the documents of an index.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum DocumentAccess {
     Read,
     Delete,
     /// Skip marks take space, and abort the transactions that watch the keys.
@@ -74,7 +74,7 @@ pub(crate) enum Access {
 
 /// A field of a hash, or a path in a JSON document.
 #[derive(Clone, Debug)]
-pub(crate) struct Location {
+pub(crate) struct FieldLocation {
     pub text: Bytes,
     /// `None` in a hash. In a JSON document, such a location finds nothing.
     pub path: Option<Path>,
@@ -84,7 +84,7 @@ pub(crate) struct Location {
 pub(crate) struct Field {
     /// As queries call it.
     pub name: Bytes,
-    pub location: Location,
+    pub location: FieldLocation,
     pub kind: FieldKind,
     /// Its options without a value, such as `SORTABLE`.
     pub flags: Vec<&'static str>,
@@ -136,12 +136,12 @@ impl FieldKind {
     }
 }
 
-impl Location {
-    pub fn parse(text: &Bytes, is_json: bool) -> Result<Location> {
+impl FieldLocation {
+    pub fn parse(text: &Bytes, is_json: bool) -> Result<FieldLocation> {
         let path = is_json
             .then(|| Path::parse(&String::from_utf8_lossy(text)))
             .transpose();
-        Ok(Location {
+        Ok(FieldLocation {
             text: text.clone(),
             path: path.map_err(|why| format!("ERR Invalid JSONPath {}: {why}", quoted(text)))?,
         })
@@ -215,7 +215,7 @@ impl Field {
             .collect();
         Ok(Field {
             name: name.clone(),
-            location: Location::parse(text, is_json)?,
+            location: FieldLocation::parse(text, is_json)?,
             kind,
             flags,
         })
@@ -273,8 +273,8 @@ impl<'a> Options<'a> {
     }
 
     /// Whether a user has this access to every key that the index could ever have.
-    pub fn allow(&self, rights: &Rights, access: Access) -> bool {
-        rights.cover_prefixes(&self.prefixes, access != Access::Read, guard::spend)
+    pub fn allow(&self, rights: &Rights, access: DocumentAccess) -> bool {
+        rights.cover_prefixes(&self.prefixes, access != DocumentAccess::Read, guard::spend)
     }
 }
 
@@ -282,16 +282,18 @@ impl<'a> Options<'a> {
 pub(crate) fn authorize(
     rights: Option<&Rights>,
     definition: &[Bytes],
-    access: Access,
+    access: DocumentAccess,
 ) -> Result<()> {
     match rights {
         Some(rights) if !Options::parse(definition)?.allow(rights, access) => Err(match access {
             // Programs compare these words with Redis's.
-            Access::Read => "NOPERM User does not have the required permissions to query the index",
-            Access::Mark => {
+            DocumentAccess::Read => {
+                "NOPERM User does not have the required permissions to query the index"
+            }
+            DocumentAccess::Mark => {
                 "NOPERM SKIPINITIALSCAN needs the right to write all keys with the index's prefixes"
             }
-            Access::Delete => {
+            DocumentAccess::Delete => {
                 "NOPERM DD needs the right to write all keys with the index's prefixes"
             }
         }
@@ -315,7 +317,7 @@ impl Schema {
             .map(|text| Expression::parse(text).map(|parsed| (text.clone(), parsed)));
         let score_field = options
             .score_field
-            .map(|it| Location::parse(it, options.is_json));
+            .map(|it| FieldLocation::parse(it, options.is_json));
         let mut schema = Schema {
             is_json: options.is_json,
             prefixes: options.prefixes,
@@ -375,10 +377,10 @@ impl Schema {
     }
 
     /// Where a client's `name` points: to a field of the schema, or to another part of the document.
-    pub fn locate(&self, name: &Bytes) -> Result<Location> {
+    pub fn locate(&self, name: &Bytes) -> Result<FieldLocation> {
         match self.find(name) {
             Some(field) => Ok(self.fields[field].location.clone()),
-            None => Location::parse(name, self.is_json && name.starts_with(b"$")),
+            None => FieldLocation::parse(name, self.is_json && name.starts_with(b"$")),
         }
     }
 

@@ -6,12 +6,12 @@
 use crate::args::Result;
 use crate::guard;
 use crate::schema::Options;
-use crate::wire::{Catalog, Marking, Request, Response};
+use crate::wire::{Catalog, Request, Response, SkipMarkReservation};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View, DISTINCT_SEED_BITS};
-use rangekv_model_redis::documents::Prefixes;
+use rangekv_model_redis::documents::KeyPrefixes;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::layout::value::{Value, ValueKind};
+use rangekv_model_redis::layout::value::{ValueKind, ValueRecord};
 
 /// Precedes the mark in a stored definition. Clients can't use it.
 pub(crate) const OPTION: &str = "SKIPMARK";
@@ -21,7 +21,7 @@ const RESERVED_MAX: usize = 64;
 
 impl Catalog {
     /// Reserves a mark above all that are in use.
-    pub fn reserve_mark(&mut self, context: &Context<'_>) -> Result<Marking> {
+    pub fn reserve_mark(&mut self, context: &Context<'_>) -> Result<SkipMarkReservation> {
         let mut in_use = self.reserved.clone();
         for entry in &self.entries {
             in_use.extend(Options::parse(&entry.definition)?.skip_mark);
@@ -35,7 +35,7 @@ impl Catalog {
             self.reserved.remove(0);
         }
         self.reserved.push(mark);
-        Ok(Marking { mark, in_use })
+        Ok(SkipMarkReservation { mark, in_use })
     }
 
     /// Ends a reservation. Returns the definition to store.
@@ -63,7 +63,8 @@ pub(crate) fn mark_page(
     request: &Request,
     txn: &mut Txn<'_>,
 ) -> Result<Response> {
-    let Marking { mark, in_use } = request.marking.as_ref().ok_or("ERR a mark is missing")?;
+    let SkipMarkReservation { mark, in_use } =
+        request.marking.as_ref().ok_or("ERR a mark is missing")?;
     let options = Options::parse(&request.definition)?;
     let kind = if options.is_json {
         ValueKind::Json
@@ -74,10 +75,14 @@ pub(crate) fn mark_page(
     if !context.end.is_empty() {
         span.1 = span.1.min(Bytes::copy_from_slice(context.end));
     }
-    let (keys, end) = Prefixes::new(db, &options.prefixes).page(&*txn, &span, &guard::spend);
+    let (keys, end) = KeyPrefixes::new(db, &options.prefixes).page(&*txn, &span, &guard::spend);
     let is_kept = |it: &u64| it > mark || in_use.binary_search(it).is_ok();
     for key in keys {
-        if let Some(value) = txn.get(&key).map(Value::parse).filter(|it| it.kind == kind) {
+        if let Some(value) = txn
+            .get(&key)
+            .map(ValueRecord::parse)
+            .filter(|it| it.kind == kind)
+        {
             guard::allocate(value.record_len());
             let marks = Vec::from_iter(value.skip_marks().filter(is_kept).chain([*mark]));
             txn.put(key, value.with_skip_marks(&marks));

@@ -1,13 +1,13 @@
 //! A key's value, as an index reads it and as a search returns it.
 
 use crate::guard;
-use crate::schema::{Location, Schema};
-use crate::value::{Row, Value};
+use crate::schema::{FieldLocation, Schema};
+use crate::value::{ResultValue, Row};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_model::{memory, meter};
-use rangekv_model_redis::documents::{self, Hash};
-use rangekv_model_redis::layout::value::{Value as Record, ValueKind};
+use rangekv_model_redis::documents::{self, HashView};
+use rangekv_model_redis::layout::value::{ValueKind, ValueRecord as Record};
 use rangekv_model_redis::types::json::{self, Json};
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ const SHORT_BYTES: usize = 256;
 
 /// The form in which the matches of a path become a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum ValueForm {
     /// The first match. A number stays a number, for expressions and sorting.
     Typed,
     /// The first match. A number keeps its digits.
@@ -39,19 +39,19 @@ pub(crate) struct Reader<'a> {
     pub now_ms: u64,
 }
 
-pub(crate) struct Source<'a> {
+pub(crate) struct SourceDocument<'a> {
     pub key: Bytes,
     pub expires_at_ms: Option<u64>,
     /// No field expires before this time.
     pub next_expiry_ms: Option<u64>,
-    body: Body<'a>,
+    body: DocumentBody<'a>,
 }
 
 // A source lives on the stack, for one document.
 #[allow(clippy::large_enum_variant)]
-enum Body<'a> {
+enum DocumentBody<'a> {
     /// With the long fields that were read.
-    Hash(Hash<'a>, RefCell<BTreeMap<Bytes, Bytes>>),
+    Hash(HashView<'a>, RefCell<BTreeMap<Bytes, Bytes>>),
     /// The text is parsed only for a path.
     Json(Bytes, OnceCell<Json>),
 }
@@ -64,12 +64,12 @@ pub(crate) enum SourceValue<'a> {
 
 impl<'a> Reader<'a> {
     /// The value at a record key; `None` unless it exists, has the index's type, and lacks its skip mark.
-    pub fn read(&self, key: &Bytes) -> Option<Source<'a>> {
+    pub fn read(&self, key: &Bytes) -> Option<SourceDocument<'a>> {
         self.parse(key, self.view.get(key)?)
     }
 
     /// As [`read`](Self::read), given the key's metadata record.
-    pub fn parse(&self, key: &Bytes, record: Bytes) -> Option<Source<'a>> {
+    pub fn parse(&self, key: &Bytes, record: Bytes) -> Option<SourceDocument<'a>> {
         guard::spend(8);
         let record = Some(Record::parse(record)).filter(|it| !it.is_expired(self.now_ms))?;
         let own_mark = self.schema.skip_mark;
@@ -80,15 +80,15 @@ impl<'a> Reader<'a> {
             (record.expires_at_ms, documents::next_expiry_ms(&record));
         let body = match record.kind {
             ValueKind::Json if self.schema.is_json => {
-                Body::Json(record.into_payload(), OnceCell::new())
+                DocumentBody::Json(record.into_payload(), OnceCell::new())
             }
             _ if self.schema.is_json => return None,
-            _ => Body::Hash(
-                Hash::new(self.view, key, &record, self.now_ms).filter(|it| !it.is_gone())?,
+            _ => DocumentBody::Hash(
+                HashView::new(self.view, key, &record, self.now_ms).filter(|it| !it.is_gone())?,
                 RefCell::default(),
             ),
         };
-        Some(Source {
+        Some(SourceDocument {
             key: key.clone(),
             expires_at_ms,
             next_expiry_ms,
@@ -119,9 +119,9 @@ fn charge(bytes: usize) {
 
 /// JSON text that draws its memory as it grows.
 #[derive(Default)]
-struct Text(String);
+struct JsonText(String);
 
-impl Write for Text {
+impl Write for JsonText {
     fn write_str(&mut self, more: &str) -> std::fmt::Result {
         if self.0.capacity() - self.0.len() < more.len() {
             memory::make(self.0.len() + more.len());
@@ -132,7 +132,7 @@ impl Write for Text {
 
 /// The values with commas between them, within two brackets.
 fn text_of(values: &[&Json], [open, close]: [&str; 2]) -> Bytes {
-    let mut text = Text::default();
+    let mut text = JsonText::default();
     for (at, value) in values.iter().enumerate() {
         let before = if at == 0 { open } else { "," };
         write!(text, "{before}{value}").expect("a string takes any text");
@@ -140,22 +140,24 @@ fn text_of(values: &[&Json], [open, close]: [&str; 2]) -> Bytes {
     (text.0 + close).into()
 }
 
-impl Source<'_> {
+impl SourceDocument<'_> {
     /// As far as they are known. A hash's other fields are [credited](guard::credit) when they are read.
     pub fn stored_bytes(&self) -> usize {
         self.key.len()
             + match &self.body {
-                Body::Hash(_, long) => long.borrow().values().map(Bytes::len).sum::<usize>(),
-                Body::Json(text, _) => text.len(),
+                DocumentBody::Hash(_, long) => {
+                    long.borrow().values().map(Bytes::len).sum::<usize>()
+                }
+                DocumentBody::Json(text, _) => text.len(),
             }
     }
 
     /// A path that can't be evaluated [fails](meter::fail) the document or the query.
-    pub fn find(&self, location: &Location) -> SourceValue<'_> {
+    pub fn find(&self, location: &FieldLocation) -> SourceValue<'_> {
         let name = &location.text;
         guard::read(name.len());
         match (&self.body, &location.path) {
-            (Body::Hash(hash, long), _) => {
+            (DocumentBody::Hash(hash, long), _) => {
                 let known = long.borrow().get(name).cloned();
                 let value = known.or_else(|| {
                     let value = hash.field(name)?;
@@ -168,8 +170,8 @@ impl Source<'_> {
                 });
                 SourceValue::Field(value.inspect(|it| charge(it.len())))
             }
-            (Body::Json(..), None) => SourceValue::Matches(Vec::new()),
-            (Body::Json(text, parsed), Some(path)) => {
+            (DocumentBody::Json(..), None) => SourceValue::Matches(Vec::new()),
+            (DocumentBody::Json(text, parsed), Some(path)) => {
                 let root = parsed.get_or_init(|| {
                     json::parse(text).unwrap_or_else(|| meter::fail("malformed JSON".into()))
                 });
@@ -181,22 +183,22 @@ impl Source<'_> {
     }
 
     /// What a search returns for a location.
-    pub fn value(&self, location: &Location, form: Form) -> Option<Value> {
-        let all_matches = form == Form::AllMatches;
+    pub fn value(&self, location: &FieldLocation, form: ValueForm) -> Option<ResultValue> {
+        let all_matches = form == ValueForm::AllMatches;
         let text = match (&self.body, &location.text[..]) {
-            (Body::Json(text, _), b"$") if all_matches => {
+            (DocumentBody::Json(text, _), b"$") if all_matches => {
                 guard::allocate(text.len());
                 [b"[", &text[..], b"]"].concat().into()
             }
-            (Body::Json(text, _), b"$") => text.clone(),
+            (DocumentBody::Json(text, _), b"$") => text.clone(),
             _ => match self.find(location) {
                 SourceValue::Field(value) => value?,
                 SourceValue::Matches(all) => match *all.first()? {
                     _ if all_matches => text_of(&all, ["[", "]"]),
-                    Json::Null => return Some(Value::Null),
-                    Json::Bool(is_true) => return Some(Value::from(*is_true)),
-                    Json::Number(number) if form == Form::Typed => {
-                        return number.as_f64().map(Value::Number)
+                    Json::Null => return Some(ResultValue::Null),
+                    Json::Bool(is_true) => return Some(ResultValue::from(*is_true)),
+                    Json::Number(number) if form == ValueForm::Typed => {
+                        return number.as_f64().map(ResultValue::Number)
                     }
                     Json::String(text) => {
                         memory::make(text.len());
@@ -207,13 +209,13 @@ impl Source<'_> {
             },
         };
         guard::read(text.len() / 64);
-        Some(Value::Text(text))
+        Some(ResultValue::Text(text))
     }
 
     /// Adds all fields of a hash that the row lacks, or the whole document as `$`.
-    pub fn add_all(&self, row: &mut Row, form: Form) {
+    pub fn add_all(&self, row: &mut Row, form: ValueForm) {
         match &self.body {
-            Body::Hash(hash, _) => {
+            DocumentBody::Hash(hash, _) => {
                 let mut fields = hash.fields();
                 guard::spend((fields.len() + row.0.len()) as u64);
                 let known = BTreeSet::from_iter(row.0.iter().map(|it| it.0.clone()));
@@ -223,11 +225,11 @@ impl Source<'_> {
                 row.0.extend(
                     fields
                         .into_iter()
-                        .map(|(name, value)| (name, Value::Text(value))),
+                        .map(|(name, value)| (name, ResultValue::Text(value))),
                 );
             }
-            Body::Json(..) => {
-                let root = Location {
+            DocumentBody::Json(..) => {
+                let root = FieldLocation {
                     text: "$".into(),
                     path: None,
                 };

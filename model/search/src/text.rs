@@ -145,9 +145,9 @@ pub(crate) fn normalized(word: &[u8]) -> Cow<'_, [u8]> {
 
 /// Byte strings in one allocation. Each follows its length: one byte, or `FF` and four more.
 #[derive(Debug, Default)]
-pub(crate) struct Words(Box<[u8]>);
+pub(crate) struct PackedWords(Box<[u8]>);
 
-impl Words {
+impl PackedWords {
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.0[..];
         std::iter::from_fn(move || {
@@ -164,8 +164,8 @@ impl Words {
     }
 }
 
-impl<T: AsRef<[u8]>> FromIterator<T> for Words {
-    fn from_iter<I: IntoIterator<Item = T>>(words: I) -> Words {
+impl<T: AsRef<[u8]>> FromIterator<T> for PackedWords {
+    fn from_iter<I: IntoIterator<Item = T>>(words: I) -> PackedWords {
         let mut all = Vec::new();
         for word in words {
             let word = word.as_ref();
@@ -175,7 +175,7 @@ impl<T: AsRef<[u8]>> FromIterator<T> for Words {
             }
             all.extend_from_slice(word);
         }
-        Words(all.into())
+        PackedWords(all.into())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Keeps the first few of many items, in linear time.
 
-use crate::value::Value;
+use crate::value::ResultValue;
 use bytes::Bytes;
 use std::cmp::Ordering;
 
@@ -9,7 +9,7 @@ const KEY_HEADER_BYTES: usize = 4;
 
 /// The order of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Direction {
+pub(crate) enum SortDirection {
     /// By rank, then by name. So the order does not depend on the ranges.
     Ascending,
     Descending,
@@ -17,31 +17,31 @@ pub(crate) enum Direction {
     Stored,
 }
 
-pub(crate) struct Ranked<T> {
-    pub rank: Value,
+pub(crate) struct RankedItem<T> {
+    pub rank: ResultValue,
     /// The record key.
     pub key: Bytes,
     pub item: T,
 }
 
-pub(crate) struct Top<T> {
+pub(crate) struct TopK<T> {
     count: usize,
-    direction: Direction,
-    items: Vec<Ranked<T>>,
+    direction: SortDirection,
+    items: Vec<RankedItem<T>>,
     /// The first `count` items were the best at some time, and the last of them was their worst.
     is_trimmed: bool,
 }
 
-impl Direction {
+impl SortDirection {
     pub fn compare(
         self,
-        (rank, key): (&Value, &[u8]),
-        (other_rank, other_key): (&Value, &[u8]),
+        (rank, key): (&ResultValue, &[u8]),
+        (other_rank, other_key): (&ResultValue, &[u8]),
     ) -> Ordering {
-        if self == Direction::Stored {
+        if self == SortDirection::Stored {
             return key.cmp(other_key);
         }
-        rank.compare(other_rank, self == Direction::Descending)
+        rank.compare(other_rank, self == SortDirection::Descending)
             .then_with(|| {
                 key.get(KEY_HEADER_BYTES..)
                     .cmp(&other_key.get(KEY_HEADER_BYTES..))
@@ -49,9 +49,9 @@ impl Direction {
     }
 }
 
-impl<T> Top<T> {
-    pub fn new(count: usize, direction: Direction) -> Self {
-        Top {
+impl<T> TopK<T> {
+    pub fn new(count: usize, direction: SortDirection) -> Self {
+        TopK {
             count,
             direction,
             items: Vec::new(),
@@ -60,8 +60,8 @@ impl<T> Top<T> {
     }
 
     /// Whether an item may be among the first.
-    pub fn admits(&self, rank: &Value, key: &[u8]) -> bool {
-        let is_before = |worst: &Ranked<T>| {
+    pub fn admits(&self, rank: &ResultValue, key: &[u8]) -> bool {
+        let is_before = |worst: &RankedItem<T>| {
             self.direction
                 .compare((rank, key), (&worst.rank, &worst.key))
                 .is_le()
@@ -69,16 +69,16 @@ impl<T> Top<T> {
         self.count > 0 && self.worst().is_none_or(is_before)
     }
 
-    fn worst(&self) -> Option<&Ranked<T>> {
+    fn worst(&self) -> Option<&RankedItem<T>> {
         self.is_trimmed.then(|| &self.items[self.count - 1])
     }
 
     /// `item` is called only if it may be among the first.
-    pub fn offer(&mut self, rank: Value, key: &Bytes, item: impl FnOnce() -> T) {
+    pub fn offer(&mut self, rank: ResultValue, key: &Bytes, item: impl FnOnce() -> T) {
         if !self.admits(&rank, key) {
             return;
         }
-        self.items.push(Ranked {
+        self.items.push(RankedItem {
             rank,
             key: key.clone(),
             item: item(),
@@ -96,8 +96,12 @@ impl<T> Top<T> {
     /// It admits no rank below the first of these numbers, or above the second.
     pub fn numbers(&self) -> (f64, f64) {
         match (self.worst().map(|it| &it.rank), self.direction) {
-            (Some(Value::Number(worst)), Direction::Ascending) => (f64::NEG_INFINITY, *worst),
-            (Some(Value::Number(worst)), Direction::Descending) => (*worst, f64::INFINITY),
+            (Some(ResultValue::Number(worst)), SortDirection::Ascending) => {
+                (f64::NEG_INFINITY, *worst)
+            }
+            (Some(ResultValue::Number(worst)), SortDirection::Descending) => {
+                (*worst, f64::INFINITY)
+            }
             _ => (f64::NEG_INFINITY, f64::INFINITY),
         }
     }
@@ -107,7 +111,7 @@ impl<T> Top<T> {
         self.items.iter().map(|it| &it.item)
     }
 
-    pub fn into_sorted(mut self) -> Vec<Ranked<T>> {
+    pub fn into_sorted(mut self) -> Vec<RankedItem<T>> {
         self.items
             .sort_unstable_by(|a, b| self.direction.compare((&a.rank, &a.key), (&b.rank, &b.key)));
         self.items.truncate(self.count);

@@ -3,58 +3,58 @@
 use crate::args::float;
 use crate::guard;
 use bytes::Bytes;
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 use std::cmp::Ordering;
 
 /// Its `Ord` is for sets and groups. Results are sorted by [`compare`](Self::compare).
 ///
 /// Each operation whose cost grows with a value or a row charges the [`guard`] itself.
 #[derive(Debug, Default)]
-pub(crate) enum Value {
+pub(crate) enum ResultValue {
     #[default]
     Null,
     Number(f64),
     Text(Bytes),
-    List(Vec<Value>),
+    List(Vec<ResultValue>),
 }
 
 /// Names with their values, in the order of the reply.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Row(pub Vec<(Bytes, Value)>);
+pub(crate) struct Row(pub Vec<(Bytes, ResultValue)>);
 
-impl Value {
+impl ResultValue {
     pub fn number(&self) -> Option<f64> {
         match self {
-            Value::Number(number) => Some(*number),
-            Value::Text(text) => {
+            ResultValue::Number(number) => Some(*number),
+            ResultValue::Text(text) => {
                 guard::read(text.len());
                 float(text)
             }
-            Value::Null | Value::List(_) => None,
+            ResultValue::Null | ResultValue::List(_) => None,
         }
     }
 
     pub fn text(&self) -> Option<Bytes> {
         match self {
-            Value::Number(number) => Some(digits(*number).into()),
-            Value::Text(text) => Some(text.clone()),
-            Value::Null | Value::List(_) => None,
+            ResultValue::Number(number) => Some(digits(*number).into()),
+            ResultValue::Text(text) => Some(text.clone()),
+            ResultValue::Null | ResultValue::List(_) => None,
         }
     }
 
     pub fn is_true(&self) -> bool {
         match self {
-            Value::Null => false,
-            Value::Number(number) => *number != 0.0 && !number.is_nan(),
-            Value::Text(text) => !text.is_empty(),
-            Value::List(values) => !values.is_empty(),
+            ResultValue::Null => false,
+            ResultValue::Number(number) => *number != 0.0 && !number.is_nan(),
+            ResultValue::Text(text) => !text.is_empty(),
+            ResultValue::List(values) => !values.is_empty(),
         }
     }
 
     /// The order of results. Nulls come last in both directions.
-    pub fn compare(&self, other: &Value, is_descending: bool) -> Ordering {
+    pub fn compare(&self, other: &ResultValue, is_descending: bool) -> Ordering {
         match (self, other) {
-            (Value::Null, _) | (_, Value::Null) => self.cmp(other),
+            (ResultValue::Null, _) | (_, ResultValue::Null) => self.cmp(other),
             _ if is_descending => other.cmp(self),
             _ => self.cmp(other),
         }
@@ -62,22 +62,22 @@ impl Value {
 
     /// About its memory.
     pub fn bytes(&self) -> usize {
-        size_of::<Value>()
+        size_of::<ResultValue>()
             + match self {
-                Value::Null | Value::Number(_) => 0,
-                Value::Text(text) => text.len(),
-                Value::List(values) => {
+                ResultValue::Null | ResultValue::Number(_) => 0,
+                ResultValue::Text(text) => text.len(),
+                ResultValue::List(values) => {
                     guard::read(values.len());
-                    values.iter().map(Value::bytes).sum()
+                    values.iter().map(ResultValue::bytes).sum()
                 }
             }
     }
 
-    pub fn write(&self, reply: &mut Reply) {
+    pub fn write(&self, reply: &mut ReplyWriter) {
         let text = self.text();
         guard::read(text.as_ref().map_or(0, Bytes::len) / 64);
         match (self, text) {
-            (Value::List(values), _) => {
+            (ResultValue::List(values), _) => {
                 reply.array(values.len());
                 values.iter().for_each(|value| value.write(reply));
             }
@@ -87,43 +87,43 @@ impl Value {
     }
 }
 
-impl Clone for Value {
-    fn clone(&self) -> Value {
+impl Clone for ResultValue {
+    fn clone(&self) -> ResultValue {
         match self {
-            Value::Null => Value::Null,
-            Value::Number(number) => Value::Number(*number),
-            Value::Text(text) => Value::Text(text.clone()),
-            Value::List(values) => {
+            ResultValue::Null => ResultValue::Null,
+            ResultValue::Number(number) => ResultValue::Number(*number),
+            ResultValue::Text(text) => ResultValue::Text(text.clone()),
+            ResultValue::List(values) => {
                 guard::allocate(size_of_val(&values[..]));
-                Value::List(values.clone())
+                ResultValue::List(values.clone())
             }
         }
     }
 }
 
-impl From<bool> for Value {
-    fn from(is_true: bool) -> Value {
-        Value::Number(u8::from(is_true).into())
+impl From<bool> for ResultValue {
+    fn from(is_true: bool) -> ResultValue {
+        ResultValue::Number(u8::from(is_true).into())
     }
 }
 
-impl Ord for Value {
-    fn cmp(&self, other: &Value) -> Ordering {
-        let rank = |value: &Value| match value {
-            Value::Number(_) => 0,
-            Value::Text(_) => 1,
-            Value::List(_) => 2,
-            Value::Null => 3,
+impl Ord for ResultValue {
+    fn cmp(&self, other: &ResultValue) -> Ordering {
+        let rank = |value: &ResultValue| match value {
+            ResultValue::Number(_) => 0,
+            ResultValue::Text(_) => 1,
+            ResultValue::List(_) => 2,
+            ResultValue::Null => 3,
         };
         match (self, other) {
-            (Value::Number(a), Value::Number(b)) => a
+            (ResultValue::Number(a), ResultValue::Number(b)) => a
                 .partial_cmp(b)
                 .unwrap_or_else(|| a.is_nan().cmp(&b.is_nan())),
-            (Value::Text(a), Value::Text(b)) => {
+            (ResultValue::Text(a), ResultValue::Text(b)) => {
                 guard::spend((a.len().min(b.len()) / 1_024) as u64);
                 a.cmp(b)
             }
-            (Value::List(a), Value::List(b)) => {
+            (ResultValue::List(a), ResultValue::List(b)) => {
                 guard::read(a.len().min(b.len()));
                 a.cmp(b)
             }
@@ -132,22 +132,22 @@ impl Ord for Value {
     }
 }
 
-impl PartialOrd for Value {
-    fn partial_cmp(&self, other: &Value) -> Option<Ordering> {
+impl PartialOrd for ResultValue {
+    fn partial_cmp(&self, other: &ResultValue) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Value {
-    fn eq(&self, other: &Value) -> bool {
+impl PartialEq for ResultValue {
+    fn eq(&self, other: &ResultValue) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Value {}
+impl Eq for ResultValue {}
 
 impl Row {
-    pub fn get(&self, name: &[u8]) -> Option<&Value> {
+    pub fn get(&self, name: &[u8]) -> Option<&ResultValue> {
         guard::look_up(name, self.0.len());
         self.0
             .iter()
@@ -155,11 +155,11 @@ impl Row {
             .map(|(_, value)| value)
     }
 
-    pub fn value(&self, name: &[u8]) -> &Value {
-        self.get(name).unwrap_or(&Value::Null)
+    pub fn value(&self, name: &[u8]) -> &ResultValue {
+        self.get(name).unwrap_or(&ResultValue::Null)
     }
 
-    pub fn set(&mut self, name: &Bytes, value: Value) {
+    pub fn set(&mut self, name: &Bytes, value: ResultValue) {
         guard::look_up(name, self.0.len());
         match self.0.iter_mut().find(|(known, _)| known == name) {
             Some((_, known)) => *known = value,
@@ -178,7 +178,7 @@ impl Row {
                 .sum::<usize>()
     }
 
-    pub fn write(&self, reply: &mut Reply) {
+    pub fn write(&self, reply: &mut ReplyWriter) {
         reply.map(self.0.len());
         for (name, value) in &self.0 {
             value.write(reply.bulk(name));

@@ -7,7 +7,7 @@ use wide::f32x8;
 const DIMENSIONS_MAX: usize = 32_768;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Metric {
+pub(crate) enum DistanceMetric {
     /// The square of the Euclidean distance.
     L2,
     /// 1 minus the inner product.
@@ -16,16 +16,16 @@ pub(crate) enum Metric {
     Cosine,
 }
 
-pub(crate) const METRICS: [(&str, Metric); 3] = [
-    ("L2", Metric::L2),
-    ("IP", Metric::InnerProduct),
-    ("COSINE", Metric::Cosine),
+pub(crate) const METRICS: [(&str, DistanceMetric); 3] = [
+    ("L2", DistanceMetric::L2),
+    ("IP", DistanceMetric::InnerProduct),
+    ("COSINE", DistanceMetric::Cosine),
 ];
 
 /// A type of the numbers in a blob: its name, its bytes, and how it is read. Blobs are little-endian.
-type Element = (&'static str, usize, fn(&[u8]) -> f32);
+type VectorElementType = (&'static str, usize, fn(&[u8]) -> f32);
 
-const ELEMENTS: [Element; 6] = [
+const ELEMENTS: [VectorElementType; 6] = [
     ("FLOAT32", 4, |b| {
         f32::from_le_bytes([b[0], b[1], b[2], b[3]])
     }),
@@ -52,9 +52,9 @@ pub(crate) struct Hnsw {
 
 #[derive(Clone, Debug)]
 pub(crate) struct VectorField {
-    pub element: Element,
+    pub element: VectorElementType,
     pub dimensions: usize,
-    pub metric: Metric,
+    pub metric: DistanceMetric,
     /// `None` = `FLAT`.
     pub hnsw: Option<Hnsw>,
 }
@@ -149,7 +149,7 @@ impl VectorField {
         if let Some(wrong) = vector.iter().find(|it| !it.is_finite()) {
             return Err(format!("vector has the element '{wrong}'"));
         }
-        if self.metric == Metric::Cosine {
+        if self.metric == DistanceMetric::Cosine {
             let length = vector
                 .iter()
                 .map(|it| f64::from(*it).powi(2))
@@ -168,10 +168,10 @@ impl VectorField {
         let distances = vectors
             .chunks_exact(self.dimensions)
             .map(|vector| match self.metric {
-                Metric::L2 => sum(query, vector, |a, b| (a - b) * (a - b)),
-                Metric::InnerProduct => 1.0 - sum(query, vector, |a, b| a * b),
+                DistanceMetric::L2 => sum(query, vector, |a, b| (a - b) * (a - b)),
+                DistanceMetric::InnerProduct => 1.0 - sum(query, vector, |a, b| a * b),
                 // Rounding may make it negative.
-                Metric::Cosine => (1.0 - sum(query, vector, |a, b| a * b)).max(0.0),
+                DistanceMetric::Cosine => (1.0 - sum(query, vector, |a, b| a * b)).max(0.0),
             });
         distances.fold(f32::INFINITY, f32::min).into()
     }

@@ -1,15 +1,15 @@
 //! What a coordinator and a range send each other, and the record of definitions. All of it is Protocol Buffers.
 
-use crate::value::{Row, Value};
+use crate::value::{ResultValue, Row};
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::layout::keys::{self, Database, Layout};
+use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 
 /// The task that a request gives to a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
-pub(crate) enum Task {
+pub(crate) enum RangeTask {
     /// Answer the entry with the name or alias in `args`; without one, all entries.
     Read = 0,
     /// Carry out the command in `args`, which changes the catalog.
@@ -32,7 +32,7 @@ pub(crate) enum Task {
 
 #[derive(Clone, Message)]
 pub(crate) struct Request {
-    #[prost(enumeration = "Task", tag = "1")]
+    #[prost(enumeration = "RangeTask", tag = "1")]
     pub task: i32,
     #[prost(uint32, tag = "2")]
     pub db: u32,
@@ -47,7 +47,7 @@ pub(crate) struct Request {
     pub start: Bytes,
     #[prost(bytes = "bytes", tag = "6")]
     pub end: Bytes,
-    /// The rules of a user whose rights are limited, which are never none. Only [`Task::Change`] needs them.
+    /// The rules of a user whose rights are limited, which are never none. Only [`RangeTask::Change`] needs them.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub rules: Vec<Bytes>,
     /// Of all ranges, if scores are needed.
@@ -55,21 +55,21 @@ pub(crate) struct Request {
     pub statistics: Option<Statistics>,
     /// Keys of other ranges that the same store seems to lead. The response may cover them too.
     #[prost(message, repeated, tag = "9")]
-    pub others: Vec<Span>,
+    pub others: Vec<RangeSpan>,
     /// Always set. Without it, release 0.2.0 means the interleaved layout.
     #[prost(bool, tag = "10")]
     pub is_separate: bool,
     /// A change is made only if its index is still this one.
     #[prost(message, optional, tag = "14")]
     pub expected: Option<Entry>,
-    /// For [`Task::Mark`], and for the change that then creates the index.
+    /// For [`RangeTask::Mark`], and for the change that then creates the index.
     #[prost(message, optional, tag = "24")]
-    pub marking: Option<Marking>,
+    pub marking: Option<SkipMarkReservation>,
 }
 
 impl Request {
     /// A request for all records of `db`.
-    pub fn new(task: Task, db: Database, args: &[Bytes]) -> Request {
+    pub fn new(task: RangeTask, db: Database, args: &[Bytes]) -> Request {
         let span = db.span();
         Request {
             task: task.into(),
@@ -83,7 +83,7 @@ impl Request {
     }
 
     /// A request for the range that holds the [`Catalog`] of `db`.
-    pub fn to_catalog(task: Task, db: Database, args: &[Bytes]) -> Request {
+    pub fn to_catalog(task: RangeTask, db: Database, args: &[Bytes]) -> Request {
         Request {
             start: keys::indexes(db),
             end: Bytes::new(),
@@ -100,14 +100,14 @@ impl Request {
 
     /// `None` if there is no such database.
     pub fn database(&self) -> Option<Database> {
-        let db = Layout::WIDEST.database(self.db);
+        let db = DatabaseLayout::WIDEST.database(self.db);
         db.filter(|db| self.is_separate || db.number == 0)
     }
 }
 
 /// The record keys `[start, end)` of a range.
 #[derive(Clone, Message)]
-pub(crate) struct Span {
+pub(crate) struct RangeSpan {
     #[prost(uint64, tag = "1")]
     pub range: u64,
     #[prost(bytes = "bytes", tag = "2")]
@@ -137,17 +137,17 @@ pub(crate) struct Response {
     /// The positions in [`Request::others`] of the spans that it covers, ascending.
     #[prost(uint32, repeated, tag = "7")]
     pub covered: Vec<u32>,
-    /// The answer to [`Task::Tags`], without repetitions.
+    /// The answer to [`RangeTask::Tags`], without repetitions.
     #[prost(bytes = "bytes", repeated, tag = "14")]
     pub tags: Vec<Bytes>,
     /// The change is not made yet. The coordinator must mark the keys, and ask again.
     #[prost(message, optional, tag = "24")]
-    pub marking: Option<Marking>,
+    pub marking: Option<SkipMarkReservation>,
 }
 
 /// A [skip mark](crate::skip_initial_scan) that the catalog has reserved.
 #[derive(Clone, Message)]
-pub(crate) struct Marking {
+pub(crate) struct SkipMarkReservation {
     #[prost(fixed64, tag = "1")]
     pub mark: u64,
     /// The lower marks that are still in use, ascending.
@@ -222,7 +222,7 @@ pub(crate) struct Hit {
     pub cells: Vec<Cell>,
 }
 
-/// A [`Value`] that is no list, and perhaps its name.
+/// A [`ResultValue`] that is no list, and perhaps its name.
 #[derive(Clone, Message)]
 pub(crate) struct Cell {
     #[prost(bytes = "bytes", tag = "1")]
@@ -234,9 +234,9 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    pub fn new(name: Bytes, value: Value) -> Cell {
+    pub fn new(name: Bytes, value: ResultValue) -> Cell {
         match value {
-            Value::Number(number) => Cell {
+            ResultValue::Number(number) => Cell {
                 name,
                 number: Some(number),
                 text: None,
@@ -249,10 +249,10 @@ impl Cell {
         }
     }
 
-    pub fn value(&self) -> Value {
+    pub fn value(&self) -> ResultValue {
         self.number
-            .map(Value::Number)
-            .or_else(|| self.text.clone().map(Value::Text))
+            .map(ResultValue::Number)
+            .or_else(|| self.text.clone().map(ResultValue::Text))
             .unwrap_or_default()
     }
 }
@@ -267,7 +267,7 @@ impl Hit {
         let mut row = self.row();
         for (name, value) in &mut row.0 {
             copy(name);
-            if let Value::Text(text) = value {
+            if let ResultValue::Text(text) = value {
                 copy(text);
             }
         }

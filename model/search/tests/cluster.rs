@@ -3,30 +3,32 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor, SEED_STEP};
-use rangekv_model::journal::{lock_key_bytes, Bounds, Changes, Filter, Journal, Journals};
+use rangekv_model::journal::{
+    lock_key_bytes, Bounds, Journal, JournalChanges, JournalFilter, Journals,
+};
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::{self, ClosedDatabases, Database};
-use rangekv_model_redis::search::Command;
-use rangekv_model_redis::table::action::{Action, NodeCommand};
+use rangekv_model_redis::search::SearchInvocation;
+use rangekv_model_redis::table::action::{NodeCommand, RouterAction};
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::RedisModel;
 use rangekv_model_search::coordinator::{self, SearchCoordinator};
 use rangekv_model_search::{Indexes, SearchModel};
-use rangekv_proto::reservation::{Pool, Reservation};
+use rangekv_proto::reservation::{MemoryPool, Reservation};
 use rangekv_proto::{ClusterVersion, EvaluatorId};
 use rangekv_proto::{RangeId, StoreId};
 use rangekv_router::client::ClusterClient;
-use rangekv_router::dispatch::{Destination, RangeCommand};
+use rangekv_router::dispatch::{RangeCommand, RangeSelector};
 use rangekv_router::retry::RouterError;
-use rangekv_router::txn::{run::Ended, work::Work};
+use rangekv_router::txn::{run::TxnResult, work::TxnWork};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 
 /// A journal: its lock keys, and whether a write has named them.
-pub struct Written(Filter, Mutex<BTreeMap<Bytes, bool>>);
+pub struct Written(JournalFilter, Mutex<BTreeMap<Bytes, bool>>);
 
 #[derive(Default)]
 pub struct StoreState {
@@ -72,7 +74,7 @@ impl Journals for Store {
         self.0.lock().without_lease != Some(range)
     }
 
-    fn open(&self, (start, end): &Bounds, filter: Filter) -> Option<Box<dyn Journal>> {
+    fn open(&self, (start, end): &Bounds, filter: JournalFilter) -> Option<Box<dyn Journal>> {
         let span = start.clone()..end.clone();
         let written = Arc::new(Written(
             Box::new(move |key| filter(key).filter(|_| span.start <= key && key < span.end)),
@@ -95,14 +97,15 @@ impl Journal for Open {
     }
 
     /// A few keys never settle after a write.
-    fn changes(&self, settled_max: usize) -> Option<Changes> {
+    fn changes(&self, settled_max: usize) -> Option<JournalChanges> {
         let (mut store, lock_keys) = (self.0 .0.lock(), self.1 .1.lock());
         store.snapshots += 1;
         let is_held = |key: &Bytes| lock_keys[key] && key.ends_with(b"17\0\x01");
-        let (unsettled, mut settled): (Vec<_>, Vec<_>) = lock_keys.keys().cloned().partition(is_held);
+        let (unsettled, mut settled): (Vec<_>, Vec<_>) =
+            lock_keys.keys().cloned().partition(is_held);
         let is_all = settled.len() <= settled_max;
         settled.truncate(settled_max);
-        Some(Changes {
+        Some(JournalChanges {
             state: Arc::new(Snapshot(store.records.clone(), store.reads.clone())),
             settled,
             unsettled,
@@ -111,7 +114,7 @@ impl Journal for Open {
         })
     }
 
-    fn forget(&self, changes: &Changes) {
+    fn forget(&self, changes: &JournalChanges) {
         let mut lock_keys = self.1 .1.lock();
         lock_keys.retain(|lock_key, _| changes.settled.binary_search(lock_key).is_err());
     }
@@ -146,7 +149,7 @@ impl View for Snapshot {
 /// Each reservation may grow by so many bytes at a time.
 struct Steps(usize);
 
-impl Pool for Steps {
+impl MemoryPool for Steps {
     fn take(&self, bytes: usize) -> bool {
         bytes <= self.0
     }
@@ -246,8 +249,8 @@ impl Cluster {
 
     pub fn run_args(&self, args: Vec<Bytes>) -> String {
         let reply = match spec::lookup(&args[0]).map(|spec| spec.action) {
-            Some(Action::Node(NodeCommand::Search(name))) => {
-                let command = Command {
+            Some(RouterAction::Node(NodeCommand::Search(name))) => {
+                let command = SearchInvocation {
                     name,
                     args,
                     db: self.db,
@@ -325,7 +328,7 @@ async fn take_turns() {
 
 impl ClusterClient for Cluster {
     async fn command(&self, sent: RangeCommand) -> Result<Bytes, RouterError> {
-        let (Destination::At(at), evaluator, command) = (sent.to, sent.evaluator, sent.command)
+        let (RangeSelector::At(at), evaluator, command) = (sent.to, sent.evaluator, sent.command)
         else {
             panic!("search scans from right to left")
         };
@@ -355,7 +358,7 @@ impl ClusterClient for Cluster {
         Ok(response)
     }
 
-    async fn transact(&self, _: Box<dyn Work>) -> Ended {
+    async fn transact(&self, _: Box<dyn TxnWork>) -> TxnResult {
         panic!("search runs a transaction")
     }
 
@@ -394,7 +397,7 @@ impl coordinator::SearchNode for Cluster {
         Reservation::new(Arc::new(Steps(self.reply_bytes_max)))
     }
 
-    fn guard(&self) -> rangekv_model::memory::Guard {
+    fn guard(&self) -> rangekv_model::memory::MemoryCheck {
         let bytes_max = self.work_bytes_max;
         Arc::new(move |usage| usage.made_bytes <= bytes_max)
     }

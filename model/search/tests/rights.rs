@@ -4,8 +4,8 @@ use crate::cluster::{words, Cluster};
 use crate::commands::check;
 use futures::FutureExt;
 use rangekv_model_redis::acl::Rights;
-use rangekv_model_redis::search::Command;
-use rangekv_model_redis::table::action::Search;
+use rangekv_model_redis::search::SearchInvocation;
+use rangekv_model_redis::table::action::SearchCommand;
 
 fn user(rules: &str) -> Option<Rights> {
     let mut rights = Rights::default();
@@ -137,8 +137,8 @@ fn dd_drops_only_the_index_that_it_has_read() {
         // The second poll reads the definition.
         for polls in 2..100 {
             let cluster = two_indexes();
-            let command = Command {
-                name: Search::DropIndex,
+            let command = SearchInvocation {
+                name: SearchCommand::DropIndex,
                 args: words("FT.DROPINDEX mine DD"),
                 db: cluster.db,
                 protocol: cluster.protocol,

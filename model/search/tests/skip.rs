@@ -3,10 +3,10 @@
 use crate::cluster::{words, Cluster};
 use crate::commands::check;
 use futures::FutureExt;
-use rangekv_model_redis::internal::Internal;
-use rangekv_model_redis::layout::value::Value;
-use rangekv_model_redis::search::Command;
-use rangekv_model_redis::table::action::Search;
+use rangekv_model_redis::internal::InternalCommand;
+use rangekv_model_redis::layout::value::ValueRecord;
+use rangekv_model_redis::search::SearchInvocation;
+use rangekv_model_redis::table::action::SearchCommand;
 
 #[test]
 fn an_older_key_is_found_after_any_write() {
@@ -90,17 +90,17 @@ fn marks_do_not_travel_between_ranges_or_change_a_digest() {
     let cluster = Cluster::new(1 << 30);
     check(&cluster, "JSON.SET k $ 1 → OK");
     let size = cluster.run("MEMORY USAGE k");
-    let record = Value::parse(b"\x07\x001").with_skip_marks(&[7]);
+    let record = ValueRecord::parse(b"\x07\x001").with_skip_marks(&[7]);
     let value = [&(record.len() as u32).to_be_bytes()[..], &record[..]].concat();
     let put = vec![
-        Internal::Put.arg(),
+        InternalCommand::Put.arg(),
         "l".into(),
         value.into(),
         "rename".into(),
     ];
     assert_eq!(cluster.run_args(put), "OK");
     assert_eq!(cluster.run("MEMORY USAGE l"), size);
-    let digest = || cluster.run_args(vec![Internal::Digest.arg(), "k".into()]);
+    let digest = || cluster.run_args(vec![InternalCommand::Digest.arg(), "k".into()]);
     let before = digest();
     check(
         &cluster,
@@ -128,8 +128,8 @@ fn a_slow_creation_changes_no_other_index() {
     for polls in 1..usize::MAX {
         let cluster = Cluster::new(1 << 30);
         check(&cluster, "HSET old t a → 1");
-        let command = Command {
-            name: Search::Create,
+        let command = SearchInvocation {
+            name: SearchCommand::Create,
             args: words("FT.CREATE slow SKIPINITIALSCAN SCHEMA t TAG"),
             db: cluster.db,
             protocol: cluster.protocol,

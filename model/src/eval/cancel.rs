@@ -5,7 +5,7 @@
 use std::cell::Cell;
 
 /// The panic payload of an evaluation that is [given up](give_up).
-struct GivenUp;
+struct CancelPanic;
 
 thread_local! {
     static IS_GIVEN_UP: Cell<bool> = const { Cell::new(false) };
@@ -17,7 +17,7 @@ thread_local! {
 /// but no panic hook is called and nothing is printed.
 pub fn give_up() -> ! {
     IS_GIVEN_UP.set(true);
-    std::panic::resume_unwind(Box::new(GivenUp))
+    std::panic::resume_unwind(Box::new(CancelPanic))
 }
 
 /// Whether the current evaluation was [given up](give_up), and something has stopped the unwinding.
@@ -33,7 +33,7 @@ pub fn attempt<T>(evaluation: impl FnOnce() -> T) -> Option<T> {
     let is_given_up = IS_GIVEN_UP.replace(outer);
     match ended {
         Ok(result) => (!is_given_up).then_some(result),
-        Err(payload) if payload.is::<GivenUp>() => None,
+        Err(payload) if payload.is::<CancelPanic>() => None,
         Err(payload) => std::panic::resume_unwind(payload),
     }
 }

@@ -36,14 +36,14 @@ pub(crate) struct PreAuthLimit(Mutex<UnauthenticatedSet>);
 #[derive(Default)]
 struct UnauthenticatedSet {
     /// By address, then in the order of their arrival. No inner map is empty.
-    by_host: BTreeMap<IpAddr, BTreeMap<u64, Unauthenticated>>,
+    by_host: BTreeMap<IpAddr, BTreeMap<u64, PreAuthConnection>>,
     count: usize,
     arrivals: u64,
     /// How many of [`REQUESTS_SHARED`] are taken.
     requests: usize,
 }
 
-struct Unauthenticated {
+struct PreAuthConnection {
     since: Instant,
     /// Requests of HTTP/2 so far.
     requests: usize,
@@ -54,7 +54,7 @@ struct Unauthenticated {
 }
 
 impl UnauthenticatedSet {
-    fn remove(&mut self, host: IpAddr, number: u64) -> Option<Unauthenticated> {
+    fn remove(&mut self, host: IpAddr, number: u64) -> Option<PreAuthConnection> {
         let of_host = self.by_host.get_mut(&host)?;
         let unauthenticated = of_host.remove(&number)?;
         if of_host.is_empty() {
@@ -94,7 +94,7 @@ impl PreAuthLimit {
         tcp: TcpStream,
         host: IpAddr,
         time_max: Duration,
-    ) -> (Watched, Ticket) {
+    ) -> (LimitedTcpStream, PreAuthTicket) {
         let (trust, trusted) = oneshot::channel();
         let (read_on, reads_on) = oneshot::channel();
         let since = Instant::now();
@@ -105,38 +105,38 @@ impl PreAuthLimit {
         let of_host = unauthenticated_set.by_host.entry(host).or_default();
         of_host.insert(
             number,
-            Unauthenticated {
+            PreAuthConnection {
                 since,
                 requests: 0,
                 trust,
                 read_on: Some(read_on),
             },
         );
-        let ticket = Ticket {
+        let ticket = PreAuthTicket {
             pre_auth: self.clone(),
             host,
             number,
         };
-        let auth_state = AuthState::Unauthenticated(Limits {
+        let auth_state = AuthState::Unauthenticated(PreAuthState {
             ticket: ticket.clone(),
             trusted,
             reads_on: Some(reads_on),
             deadline: Box::pin(tokio::time::sleep(time_max)),
             bytes_left: BYTES_MAX,
         });
-        (Watched { tcp, auth_state }, ticket)
+        (LimitedTcpStream { tcp, auth_state }, ticket)
     }
 }
 
 /// Names a connection in its `PreAuthLimit`.
 #[derive(Clone)]
-pub(crate) struct Ticket {
+pub(crate) struct PreAuthTicket {
     pre_auth: Arc<PreAuthLimit>,
     host: IpAddr,
     number: u64,
 }
 
-impl Ticket {
+impl PreAuthTicket {
     /// Lifts the connection's limits.
     pub fn trust(&self) {
         if let Some(unauthenticated) = self.leave() {
@@ -173,47 +173,47 @@ impl Ticket {
         fits
     }
 
-    fn leave(&self) -> Option<Unauthenticated> {
+    fn leave(&self) -> Option<PreAuthConnection> {
         self.pre_auth.0.lock().remove(self.host, self.number)
     }
 }
 
 /// A TCP connection that keeps to the pre-authentication limits while it is unauthenticated. One task reads and writes it.
-pub(crate) struct Watched {
+pub(crate) struct LimitedTcpStream {
     tcp: TcpStream,
     auth_state: AuthState,
 }
 
 enum AuthState {
-    Unauthenticated(Limits),
+    Unauthenticated(PreAuthState),
     Trusted,
     SentAway,
 }
 
-struct Limits {
-    ticket: Ticket,
+struct PreAuthState {
+    ticket: PreAuthTicket,
     trusted: oneshot::Receiver<()>,
     reads_on: Option<oneshot::Receiver<()>>,
     deadline: Pin<Box<Sleep>>,
     bytes_left: u64,
 }
 
-impl Drop for Limits {
+impl Drop for PreAuthState {
     fn drop(&mut self) {
         self.ticket.leave();
     }
 }
 
-impl Watched {
+impl LimitedTcpStream {
     /// A connection without limits.
     pub fn trusted(tcp: TcpStream) -> Self {
         let auth_state = AuthState::Trusted;
-        Watched { tcp, auth_state }
+        LimitedTcpStream { tcp, auth_state }
     }
 
     /// The same connection without limits, even if its time is over.
     pub fn pardoned(self) -> Self {
-        Watched::trusted(self.tcp)
+        LimitedTcpStream::trusted(self.tcp)
     }
 
     pub fn into_tcp(self) -> TcpStream {
@@ -234,7 +234,7 @@ impl Watched {
         .await
     }
 
-    /// Fails with `TimedOut` once an unauthenticated connection has to go. The task is woken when the state of its authentication changes.
+    /// Fails with `TimeoutPanic` once an unauthenticated connection has to go. The task is woken when the state of its authentication changes.
     fn watch(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if let AuthState::Unauthenticated(limits) = &mut self.auth_state {
             if let Some(Poll::Ready(sent)) =
@@ -263,18 +263,18 @@ impl Watched {
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for LimitedTcpStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.watch(context)?;
-        let Watched { tcp, auth_state } = &mut *self;
+        let LimitedTcpStream { tcp, auth_state } = &mut *self;
         match auth_state {
             // The rest waits in the kernel: the bytes so far may yet prove who the client is.
-            AuthState::Unauthenticated(Limits { bytes_left: 0, .. }) => Poll::Pending,
-            AuthState::Unauthenticated(Limits { bytes_left, .. }) => {
+            AuthState::Unauthenticated(PreAuthState { bytes_left: 0, .. }) => Poll::Pending,
+            AuthState::Unauthenticated(PreAuthState { bytes_left, .. }) => {
                 let mut allowed = tcp.take(*bytes_left);
                 let read = Pin::new(&mut allowed).poll_read(context, buffer);
                 *bytes_left = allowed.limit();
@@ -285,7 +285,7 @@ impl AsyncRead for Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for LimitedTcpStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -4,8 +4,8 @@
 //! The worker reads the links that bring it requests and Raft messages. A thread of the Redis frontend
 //! reads the links that bring its responses.
 //!
-//! Any thread can add a port through an [`Entrance`], even before the polling thread has started. A
-//! port is dropped when its turn returns [`Next::Close`].
+//! Any thread can add a port through an [`PollRegistrar`], even before the polling thread has started. A
+//! port is dropped when its turn returns [`PollAction::Close`].
 
 use super::{Events, Poll, Readiness, Waker};
 use parking_lot::Mutex;
@@ -22,18 +22,18 @@ const READ_BYTES_MAX: usize = 64 << 10;
 const FIRST_PORT: u64 = 1 << 63;
 
 /// A socket and what is to be done when it is ready.
-pub trait Port: Send {
+pub trait PolledSocket: Send {
     /// The socket, which is watched, edge-triggered, until the port is dropped.
     fn socket(&self) -> BorrowedFd<'_>;
 
     /// Called when the socket has become ready, or when the port has asked for another turn (then
     /// `ready` is empty). May read into `scratch`. Must not block, and leaves time for others.
-    fn turn(&mut self, ready: Readiness, scratch: &mut [u8]) -> Next;
+    fn turn(&mut self, ready: Readiness, scratch: &mut [u8]) -> PollAction;
 }
 
 /// The next action for a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum PollAction {
     /// It waits for its socket.
     Wait,
     /// Another turn, after the turns of others.
@@ -43,21 +43,21 @@ pub enum Next {
 }
 
 /// The handle through which other threads add ports to a thread.
-pub struct Entrance {
-    new: Mutex<Vec<Box<dyn Port>>>,
+pub struct PollRegistrar {
+    new: Mutex<Vec<Box<dyn PolledSocket>>>,
     waker: Arc<Waker>,
     polls: AtomicU64,
     owner: Weak<Poll>,
 }
 
-impl Entrance {
+impl PollRegistrar {
     /// Hands a port to the thread, and wakes it.
-    pub fn add(&self, port: Box<dyn Port>) {
+    pub fn add(&self, port: Box<dyn PolledSocket>) {
         self.new.lock().push(port);
         self.waker.wake();
     }
 
-    /// Whether the thread still has its [`Ports`].
+    /// Whether the thread still has its [`PolledSockets`].
     pub fn is_polled(&self) -> bool {
         self.owner.strong_count() > 0
     }
@@ -70,10 +70,10 @@ impl Entrance {
 }
 
 /// The ports of one thread, and its poll.
-pub struct Ports {
+pub struct PolledSockets {
     poll: Arc<Poll>,
-    entrance: Arc<Entrance>,
-    ports: BTreeMap<u64, Box<dyn Port>>,
+    entrance: Arc<PollRegistrar>,
+    ports: BTreeMap<u64, Box<dyn PolledSocket>>,
     last: u64,
     /// Ports that have asked for another turn.
     again: Vec<u64>,
@@ -81,18 +81,18 @@ pub struct Ports {
     scratch: Vec<u8>,
 }
 
-impl Ports {
+impl PolledSockets {
     /// A poll without ports.
     pub fn new() -> io::Result<Self> {
         let (poll, waker) = Poll::new()?;
         let poll = Arc::new(poll);
-        let entrance = Arc::new(Entrance {
+        let entrance = Arc::new(PollRegistrar {
             owner: Arc::downgrade(&poll),
             new: Mutex::default(),
             waker,
             polls: AtomicU64::new(0),
         });
-        Ok(Ports {
+        Ok(PolledSockets {
             poll,
             entrance,
             ports: BTreeMap::new(),
@@ -104,7 +104,7 @@ impl Ports {
     }
 
     /// Where other threads add ports.
-    pub fn entrance(&self) -> &Arc<Entrance> {
+    pub fn entrance(&self) -> &Arc<PollRegistrar> {
         &self.entrance
     }
 
@@ -167,13 +167,13 @@ impl Ports {
             return;
         };
         match port.turn(ready, &mut self.scratch) {
-            Next::Wait => {}
-            Next::Turn => {
+            PollAction::Wait => {}
+            PollAction::Turn => {
                 if !self.again.contains(&id) {
                     self.again.push(id);
                 }
             }
-            Next::Close => drop(self.ports.remove(&id)),
+            PollAction::Close => drop(self.ports.remove(&id)),
         }
     }
 }
@@ -187,25 +187,25 @@ mod tests {
 
     struct Lines(UnixStream, Sender<usize>);
 
-    impl Port for Lines {
+    impl PolledSocket for Lines {
         fn socket(&self) -> BorrowedFd<'_> {
             self.0.as_fd()
         }
-        fn turn(&mut self, _: Readiness, scratch: &mut [u8]) -> Next {
+        fn turn(&mut self, _: Readiness, scratch: &mut [u8]) -> PollAction {
             match self.0.read(&mut scratch[..2]) {
-                Ok(0) => Next::Close,
+                Ok(0) => PollAction::Close,
                 Ok(count) => {
                     self.1.send(count).unwrap();
-                    Next::Turn
+                    PollAction::Turn
                 }
-                Err(_) => Next::Wait,
+                Err(_) => PollAction::Wait,
             }
         }
     }
 
     #[test]
     fn ports_enter_get_turns_until_they_are_done_and_leave() {
-        let mut ports = Ports::new().unwrap();
+        let mut ports = PolledSockets::new().unwrap();
         let entrance = ports.entrance().clone();
         let (sent, received) = channel();
         let (mut near, far) = UnixStream::pair().unwrap();
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn a_wake_up_and_sockets_of_the_thread_itself_end_a_wait() {
-        let mut ports = Ports::new().unwrap();
+        let mut ports = PolledSockets::new().unwrap();
         ports.waker().wake();
         let (near, mut far) = UnixStream::pair().unwrap();
         ports.watch(&near, 7).unwrap();

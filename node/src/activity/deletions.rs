@@ -24,15 +24,15 @@ const SECOND: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(PAUSE_MS);
 
 /// The kind, the object and the user of a [`Deletion`].
-pub type Series = (Kind, String, String);
+pub type DeletionSeries = (Kind, String, String);
 
 /// Lists the deletions by this node's clients, and finds the bursts among them. All times are uptimes.
 #[derive(Default)]
-pub(super) struct Recorder {
+pub(super) struct DeletionRecorder {
     /// Each with the time of its announcement, newest first.
     points: VecDeque<(Duration, PointId)>,
     /// The series with deletions in the last seconds.
-    runs: BTreeMap<Series, Run>,
+    runs: BTreeMap<DeletionSeries, DeletionRun>,
     list: Vec<Deletion>,
     /// Counts deletions, for their ids.
     number: u64,
@@ -40,7 +40,7 @@ pub(super) struct Recorder {
 
 /// Deletions of one series at a similar rate.
 #[derive(Default)]
-struct Run {
+struct DeletionRun {
     deletion: Deletion,
     began: Duration,
     /// It ends then, unless it keeps its rate.
@@ -49,7 +49,7 @@ struct Run {
     seconds: Vec<(Duration, Duration, u64)>,
 }
 
-impl Run {
+impl DeletionRun {
     /// Counts deletions. If they begin a new run, returns the old one's entry. The new run includes the last two seconds, in which the rate rose.
     fn count(&mut self, count: u64, began: Duration, now: Duration) -> Option<Deletion> {
         self.seconds.retain(|it| now < it.0 + 2 * SECOND);
@@ -80,7 +80,7 @@ impl Run {
 
 impl Node {
     /// Notes that a request has deleted a database, a table, or `count` keys or items. It was read at the uptime `began`.
-    pub fn note_deletion(&self, series: Series, count: u64, began: Duration) {
+    pub fn note_deletion(&self, series: DeletionSeries, count: u64, began: Duration) {
         let (now, now_ms) = (self.world.uptime(), self.time_ms());
         let this = &mut *self.activity.deletions.lock();
         this.number += 1;
@@ -141,7 +141,7 @@ mod tests {
 
     /// The seconds at which bursts begin, if keys are deleted for so many seconds at each of these rates.
     fn bursts(phases: &[(usize, u32)]) -> Vec<u64> {
-        let (mut run, mut found) = (Run::default(), Vec::new());
+        let (mut run, mut found) = (DeletionRun::default(), Vec::new());
         let rates = phases
             .iter()
             .flat_map(|(seconds, rate)| vec![*rate; *seconds]);

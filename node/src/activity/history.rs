@@ -24,9 +24,9 @@ const BANDS_MAX: usize = 128;
 const RANGES_MAX: usize = 32;
 
 /// Reads, writes, bytes of requests and replies, and µs of waits for locks.
-pub type Heat = [u64; 4];
+pub type LoadTotals = [u64; 4];
 
-fn add_heat(sums: &mut Heat, more: Heat) {
+fn add_heat(sums: &mut LoadTotals, more: LoadTotals) {
     zip(sums, more).for_each(|(sum, more)| *sum += more);
 }
 
@@ -43,15 +43,15 @@ pub fn band_of(key: &[u8]) -> Option<String> {
 
 /// Counts and latencies of the answers to clients.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answered {
+pub struct AnswerStats {
     pub requests: u64,
     pub errors: u64,
     /// The answers to commands that do not block, in each bucket of [`LATENCY_BOUNDS_US`](rangekv_router_redis::metrics::LATENCY_BOUNDS_US).
     pub latencies: Vec<u64>,
 }
 
-impl Answered {
-    pub fn add(&mut self, other: &Answered) {
+impl AnswerStats {
+    pub fn add(&mut self, other: &AnswerStats) {
         self.requests += other.requests;
         self.errors += other.errors;
         self.latencies
@@ -60,10 +60,10 @@ impl Answered {
     }
 
     /// What was added since `earlier`.
-    pub fn since(&self, earlier: &Answered) -> Answered {
+    pub fn since(&self, earlier: &AnswerStats) -> AnswerStats {
         let before = earlier.latencies.iter().chain(std::iter::repeat(&0));
         let added = zip(&self.latencies, before).map(|(now, before)| now.saturating_sub(*before));
-        Answered {
+        AnswerStats {
             requests: self.requests - earlier.requests,
             errors: self.errors - earlier.errors,
             latencies: added.collect(),
@@ -88,13 +88,13 @@ pub enum RangeEvent {
 
 /// The sums of a period of time.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Column {
+pub struct LoadInterval {
     /// Since the Unix epoch.
     pub start_ms: u64,
     pub length_ms: u64,
-    pub answered: Answered,
+    pub answered: AnswerStats,
     /// By [`band_of`]. All but the waits follow from samples.
-    pub heat: BTreeMap<String, Heat>,
+    pub heat: BTreeMap<String, LoadTotals>,
     /// The ids of ranges.
     pub events: BTreeMap<RangeEvent, BTreeSet<u64>>,
     /// On their way from a store into [`History::deletions`].
@@ -102,8 +102,8 @@ pub struct Column {
     pub deletions: Vec<Deletion>,
 }
 
-impl Column {
-    pub fn add_heat(&mut self, band: String, heat: Heat) {
+impl LoadInterval {
+    pub fn add_heat(&mut self, band: String, heat: LoadTotals) {
         add_heat(self.heat.entry(band).or_default(), heat);
     }
 
@@ -114,7 +114,7 @@ impl Column {
         }
     }
 
-    fn add(&mut self, other: Column) {
+    fn add(&mut self, other: LoadInterval) {
         self.answered.add(&other.answered);
         for (band, heat) in other.heat {
             self.add_heat(band, heat);
@@ -136,7 +136,7 @@ impl Column {
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     /// By their starts.
-    pub columns: BTreeMap<u64, Column>,
+    pub columns: BTreeMap<u64, LoadInterval>,
     /// The start of each store's last column that was added.
     pub added_ms: BTreeMap<u64, u64>,
     /// Of all stores, oldest first.
@@ -146,7 +146,7 @@ pub struct History {
 
 impl History {
     /// Adds a column that `store` has made, unless it has that already.
-    pub fn add(&mut self, store: u64, column: Column) {
+    pub fn add(&mut self, store: u64, column: LoadInterval) {
         let (added_ms, now_ms) = (self.added_ms.entry(store).or_default(), column.start_ms);
         if now_ms <= *added_ms {
             return;
@@ -165,13 +165,16 @@ impl History {
             .for_each(|it| self.join(it, COARSE_MS));
     }
 
-    fn join(&mut self, column: Column, length_ms: u64) {
+    fn join(&mut self, column: LoadInterval, length_ms: u64) {
         let start_ms = column.start_ms / length_ms * length_ms;
-        let sums = self.columns.entry(start_ms).or_insert_with(|| Column {
-            start_ms,
-            length_ms,
-            ..Column::default()
-        });
+        let sums = self
+            .columns
+            .entry(start_ms)
+            .or_insert_with(|| LoadInterval {
+                start_ms,
+                length_ms,
+                ..LoadInterval::default()
+            });
         sums.add(column);
     }
 }
@@ -188,11 +191,11 @@ mod tests {
                 let heat = [("2000".into(), [1, 0, 0, 0])].into();
                 history.add(
                     store,
-                    Column {
+                    LoadInterval {
                         start_ms,
                         length_ms: COLUMN_MS,
                         heat,
-                        ..Column::default()
+                        ..LoadInterval::default()
                     },
                 );
             }

@@ -1,7 +1,7 @@
 //! What a key has cost its leaders, as estimated from [samples](rangekv_store::measure::activity), and when that estimate means something.
 
-use rangekv_router::last_minute::Sum;
-use rangekv_store::measure::activity::Cost;
+use rangekv_router::last_minute::Summable;
+use rangekv_store::measure::activity::RequestCost;
 use serde::{Deserialize, Serialize};
 
 /// With fewer samples, a key may have had only these requests, and not the hundreds for which each stands.
@@ -27,7 +27,7 @@ pub struct KeyLoad {
 }
 
 impl KeyLoad {
-    pub(super) fn of_sample(writes: bool, weight: u64, cost: Cost) -> KeyLoad {
+    pub(super) fn of_sample(writes: bool, weight: u64, cost: RequestCost) -> KeyLoad {
         KeyLoad {
             reads: u64::from(!writes) * weight,
             writes: u64::from(writes) * weight,
@@ -57,7 +57,7 @@ impl KeyLoad {
     }
 }
 
-impl Sum for KeyLoad {
+impl Summable for KeyLoad {
     fn add(&mut self, more: &KeyLoad) {
         self.reads += more.reads;
         self.writes += more.writes;
@@ -70,6 +70,6 @@ impl Sum for KeyLoad {
 
     fn weight(&self) -> u64 {
         let (bytes, ns) = (self.bytes, (self.time_us + self.waited_us) * 1_000);
-        self.reads + self.writes + Cost { bytes, ns }.chances()
+        self.reads + self.writes + RequestCost { bytes, ns }.chances()
     }
 }

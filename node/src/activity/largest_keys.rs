@@ -4,7 +4,7 @@ use crate::Node;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::layout::value::{Value, ValueKind};
+use rangekv_model_redis::layout::value::{ValueKind, ValueRecord};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const FRESH: Duration = Duration::from_secs(3);
 
 /// The state of the search.
 #[derive(Default)]
-pub struct Largest {
+pub struct LargestKeys {
     state: Mutex<State>,
     scan_ended: Notify,
 }
@@ -74,7 +74,7 @@ struct LockKeySize {
     is_one_record: bool,
 }
 
-impl Largest {
+impl LargestKeys {
     fn offer(&self, current: &LockKeySize) {
         let found = &mut self.state.lock().found;
         let at = found.partition_point(|it| it.1 >= current.bytes);
@@ -98,9 +98,11 @@ fn read(node: &Node, current: &mut LockKeySize, start: &[u8], end: &[u8]) -> Opt
         if prefix != Some(&current.key[..]) {
             node.activity.largest.offer(current);
             current.exists = prefix.map_or(super::history::band_of(key).is_some(), |it| {
-                it == key && !Value::parse(record).is_expired(now_ms)
+                it == key && !ValueRecord::parse(record).is_expired(now_ms)
             });
-            let own = prefix.filter(|it| *it == key).map(|_| Value::parse(record));
+            let own = prefix
+                .filter(|it| *it == key)
+                .map(|_| ValueRecord::parse(record));
             current.is_one_record =
                 own.is_some_and(|it| it.kind == ValueKind::String || it.is_packed());
             current.bytes = if current.is_one_record { bytes } else { 0 };

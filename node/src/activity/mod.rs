@@ -9,14 +9,14 @@ pub mod largest_keys;
 
 use crate::Node;
 use bytes::Bytes;
-use history::{band_of, Answered, Column, History, RangeEvent, COLUMN_MS};
+use history::{band_of, AnswerStats, History, LoadInterval, RangeEvent, COLUMN_MS};
 use key_load::KeyLoad;
 use parking_lot::Mutex;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
-use rangekv_router::last_minute::LastMinute;
+use rangekv_router::last_minute::LastMinuteSums;
 use rangekv_router_redis::session::RedisFrontend;
 use rangekv_router_redis::tenant_load::TenantLoads;
-use rangekv_store::measure::activity::{Change, Note};
+use rangekv_store::measure::activity::{ActivityEvent, LeaderChangeKind};
 use rangekv_store::metrics::Counter;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{OnceLock, Weak};
@@ -26,36 +26,38 @@ const OWN_COLUMNS: usize = 60;
 
 /// This store's recent load, and its most used and largest keys.
 #[derive(Default)]
-pub struct Activity {
-    recent: Mutex<Recent>,
+pub struct StoreActivity {
+    recent: Mutex<RecentActivity>,
     /// Of the whole cluster.
     pub history: Mutex<History>,
     /// It knows its clients and their slow commands. Set when it opens; a placement node has none.
     pub redis_frontend: OnceLock<Weak<RedisFrontend>>,
     /// The requests of this node's DynamoDB frontend, by table.
     pub tables: TenantLoads,
-    largest: largest_keys::Largest,
-    deletions: Mutex<deletions::Recorder>,
+    largest: largest_keys::LargestKeys,
+    deletions: Mutex<deletions::DeletionRecorder>,
     /// The elections that this store has won since its start. Transfers don't count.
     pub(crate) elections: Counter,
 }
 
 #[derive(Default)]
-struct Recent {
-    present: Column,
+struct RecentActivity {
+    present: LoadInterval,
     /// The frontends' counters when it began.
-    answered: Answered,
+    answered: AnswerStats,
     /// Oldest first.
-    columns: VecDeque<Column>,
+    columns: VecDeque<LoadInterval>,
     /// By lock key. Its periods are the columns.
-    keys: LastMinute<Bytes, KeyLoad>,
+    keys: LastMinuteSums<Bytes, KeyLoad>,
     /// This store's replicas at the last check.
     ranges: BTreeMap<RangeId, RangeDescriptor>,
 }
 
-impl Recent {
+impl RecentActivity {
     fn add(&mut self, lock_key: Bytes, load: KeyLoad) {
-        let Some(band) = band_of(&lock_key) else { return };
+        let Some(band) = band_of(&lock_key) else {
+            return;
+        };
         let heat = [load.reads, load.writes, load.bytes, load.waited_us];
         self.present.add_heat(band, heat);
         self.keys.add(lock_key, &load);
@@ -83,10 +85,10 @@ fn events_between(
         .chain((voters(before) != voters(now)).then_some(RangeEvent::Move))
 }
 
-impl Activity {
+impl StoreActivity {
     /// Takes in what has happened since the last call, which should be a second ago. `now_ms` is the cluster's time. Returns whether a
     /// column has ended.
-    pub fn record(&self, node: &Node, now_ms: u64, answered: impl FnOnce() -> Answered) -> bool {
+    pub fn record(&self, node: &Node, now_ms: u64, answered: impl FnOnce() -> AnswerStats) -> bool {
         let (notes, routes) = (node.shared.metrics.activity.take(), node.shared.routes());
         let mut recent = self.recent.lock();
         let start_ms = now_ms / COLUMN_MS * COLUMN_MS;
@@ -97,22 +99,24 @@ impl Activity {
         let before = std::mem::replace(&mut recent.ranges, ranges.collect());
         for note in notes {
             match note {
-                Note::Access {
+                ActivityEvent::Access {
                     lock_key,
                     writes,
                     weight,
                     cost,
                 } => recent.add(lock_key, KeyLoad::of_sample(writes, weight, cost)),
-                Note::Wait(lock_key, ns) => recent.add(lock_key, KeyLoad::of_wait(ns)),
-                Note::Led(range, Change::Election) => {
+                ActivityEvent::Wait(lock_key, ns) => recent.add(lock_key, KeyLoad::of_wait(ns)),
+                ActivityEvent::Led(range, LeaderChangeKind::Election) => {
                     self.elections.increment();
                     recent.present.add_event(RangeEvent::Election, range.0)
                 }
                 // A new range gets its first leader in the same way.
-                Note::Led(range, Change::Transfer) if before.contains_key(&range) => {
+                ActivityEvent::Led(range, LeaderChangeKind::Transfer)
+                    if before.contains_key(&range) =>
+                {
                     recent.present.add_event(RangeEvent::Transfer, range.0)
                 }
-                Note::Led(..) => {}
+                ActivityEvent::Led(..) => {}
             }
         }
         for (range, _) in node.led_data() {
@@ -155,7 +159,7 @@ impl Activity {
     }
 
     /// This store's columns that began after `after_ms`, oldest first.
-    pub fn columns(&self, after_ms: u64) -> Vec<Column> {
+    pub fn columns(&self, after_ms: u64) -> Vec<LoadInterval> {
         let recent = self.recent.lock();
         let later = recent.columns.iter().filter(|it| it.start_ms > after_ms);
         later.cloned().collect()

@@ -4,9 +4,9 @@
 //!
 //! Invariants: no command carries a secret, and only the answer to a key's creation does. Names are unique.
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::wire::{AccessKey, SecretKey};
-use super::{Cluster, CALL_TIME_MAX};
+use super::{ClusterAdmin, CALL_TIME_MAX};
 use bytes::Bytes;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::{rngs::StdRng, SeedableRng};
@@ -21,12 +21,12 @@ const NAME_BYTES_MAX: usize = 64;
 /// So long after its creation, in milliseconds, the command that has made a key may be repeated for a lost answer.
 const REPEAT_MS: u64 = 60_000;
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// The cluster's keys, by name. Keys in the files of nodes are not among them.
-    pub async fn keys(self) -> Result<Vec<AccessKey>, Failure> {
+    pub async fn keys(self) -> Result<Vec<AccessKey>, AdminError> {
         let metadata = self.node.metadata.read(self.node, CALL_TIME_MAX).await?;
         let keys = stored(&metadata.records).map(|(_, stored)| Ok(stored?.key));
-        let mut keys = keys.collect::<Result<Vec<_>, Failure>>()?;
+        let mut keys = keys.collect::<Result<Vec<_>, AdminError>>()?;
         keys.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(keys)
     }
@@ -37,7 +37,7 @@ impl Cluster<'_> {
         id: String,
         name: String,
         allow: Vec<String>,
-    ) -> Result<SecretKey, Failure> {
+    ) -> Result<SecretKey, AdminError> {
         let created_ms = self.node.time_ms();
         // This generator is a cryptographic one.
         let mut rng = StdRng::from_seed(std::array::from_fn(|_| self.node.world.random() as u8));
@@ -54,7 +54,7 @@ impl Cluster<'_> {
     }
 
     /// Replaces the grants of the key with this name or id.
-    pub async fn set_key(self, key: &str, allow: &[String]) -> Result<AccessKey, Failure> {
+    pub async fn set_key(self, key: &str, allow: &[String]) -> Result<AccessKey, AdminError> {
         self.change_metadata(|records| {
             let mut found = find(records, key)?;
             found.key.allow = allow.to_vec();
@@ -65,12 +65,12 @@ impl Cluster<'_> {
     }
 
     /// Deletes the key with this name or id. That opens the frontend if it is the last one, which `may_open` must allow.
-    pub async fn delete_key(self, key: &str, may_open: bool) -> Result<AccessKey, Failure> {
+    pub async fn delete_key(self, key: &str, may_open: bool) -> Result<AccessKey, AdminError> {
         let may_be_last = may_open || self.node.has_own_keys;
         self.change_metadata(|records| {
             let found = find(records, key)?.key;
             if !may_be_last && stored(records).count() == 1 {
-                return Err(Failure::Refused(format!(
+                return Err(AdminError::Refused(format!(
                     "{} is the last access key. Without keys, everybody who reaches a DynamoDB address may do everything. \
                      Create another key first, or add --open", found.name
                 )));
@@ -82,29 +82,29 @@ impl Cluster<'_> {
 }
 
 /// The keys among `records`, with their ids.
-pub fn stored(records: &Records) -> impl Iterator<Item = (&str, Result<SecretKey, Failure>)> {
+pub fn stored(records: &Records) -> impl Iterator<Item = (&str, Result<SecretKey, AdminError>)> {
     records.iter().filter_map(|(name, record)| {
         let id = name.strip_prefix(PREFIX)?;
         // The parser's own error might quote the secret.
         let unreadable =
-            |_| Failure::Refused(format!("the record of access key {id} is unreadable"));
+            |_| AdminError::Refused(format!("the record of access key {id} is unreadable"));
         Some((id, serde_json::from_slice(record).map_err(unreadable)))
     })
 }
 
 /// Parses the grants of a key.
-pub fn grants(allow: &[String]) -> Result<Vec<Grant>, Failure> {
+pub fn grants(allow: &[String]) -> Result<Vec<Grant>, AdminError> {
     allow
         .iter()
-        .map(|text| text.parse().map_err(Failure::Invalid))
+        .map(|text| text.parse().map_err(AdminError::Invalid))
         .collect()
 }
 
-fn create(records: &mut Records, new: &SecretKey) -> Result<SecretKey, Failure> {
+fn create(records: &mut Records, new: &SecretKey) -> Result<SecretKey, AdminError> {
     for text in [&new.key.name, &new.key.id] {
         let legal = |b: u8| b.is_ascii_alphanumeric() || b"_-.@".contains(&b);
         if !(1..=NAME_BYTES_MAX).contains(&text.len()) || !text.bytes().all(legal) {
-            return Err(Failure::Invalid(format!(
+            return Err(AdminError::Invalid(format!(
                 "{text:?}: expected 1 to {NAME_BYTES_MAX} letters, digits, or any of _-.@"
             )));
         }
@@ -115,7 +115,7 @@ fn create(records: &mut Records, new: &SecretKey) -> Result<SecretKey, Failure> 
         if is_same && new.key.created_ms < old.key.created_ms + REPEAT_MS {
             return Ok(old);
         }
-        return Err(Failure::Refused(format!(
+        return Err(AdminError::Refused(format!(
             "access key {text} exists, and its secret is not shown again. Delete it, or choose another name"
         )));
     }
@@ -123,19 +123,20 @@ fn create(records: &mut Records, new: &SecretKey) -> Result<SecretKey, Failure> 
     Ok(new.clone())
 }
 
-fn find(records: &Records, key: &str) -> Result<SecretKey, Failure> {
+fn find(records: &Records, key: &str) -> Result<SecretKey, AdminError> {
     let mut readable = stored(records).filter_map(|(_, stored)| stored.ok());
     let found = readable.find(|stored| stored.key.name == key || stored.key.id == key);
     found.ok_or_else(|| {
-        Failure::NotFound(format!(
+        AdminError::NotFound(format!(
             "there is no access key {key}; see `rangekv ctl key list`"
         ))
     })
 }
 
-fn put(records: &mut Records, stored: &SecretKey) -> Result<(), Failure> {
+fn put(records: &mut Records, stored: &SecretKey) -> Result<(), AdminError> {
     grants(&stored.key.allow)?;
-    let record = serde_json::to_vec(stored).map_err(|error| Failure::Invalid(error.to_string()))?;
+    let record =
+        serde_json::to_vec(stored).map_err(|error| AdminError::Invalid(error.to_string()))?;
     records.insert(format!("{PREFIX}{}", stored.key.id), record.into());
     Ok(())
 }

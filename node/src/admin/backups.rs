@@ -1,12 +1,12 @@
 //! Backups and restores, as administrators see them, and the orders of a restore.
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::stores::store_name;
-use super::wire::{BackupInfo, ImportInfo, Promotion, RestoreInfo};
-use super::{placement_state, Cluster, CALL_TIME_MAX, POLL_INTERVAL};
+use super::wire::{BackupInfo, ImportInfo, PromotionProgress, RestoreInfo};
+use super::{placement_state, ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
 use crate::backups;
 use crate::bugs::is_planted;
-use crate::client::{request, Target};
+use crate::client::{request, RouteTarget};
 use crate::Node;
 use bytes::Bytes;
 use prost::Message;
@@ -15,12 +15,12 @@ use rangekv_backup::restore::silent_ms;
 use rangekv_backup::time_text;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::record_key;
-use rangekv_model_redis::{answer::Answer, internal::Internal, reply};
+use rangekv_model_redis::{answer::RangeAnswer, internal::InternalCommand, reply};
 use rangekv_proto::backup::restore_keys::Key;
 use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
-use rangekv_proto::{settings, Body, EvaluatorId, RequestError};
-use rangekv_router::cache::SentTo;
+use rangekv_proto::{settings, EvaluatorId, RequestBody, RequestError};
+use rangekv_router::cache::RequestTarget;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use std::time::Duration;
@@ -31,20 +31,24 @@ const LOAD_TIME_MAX: Duration = Duration::from_secs(15);
 /// The status shows an incident of the backup for a day.
 const INCIDENT_SHOWN_MS: u64 = 86_400_000;
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// Has a standby load the newest restore point, and open.
-    pub async fn promote(self) -> Result<Promotion, Failure> {
+    pub async fn promote(self) -> Result<PromotionProgress, AdminError> {
         let promote = |records: &mut _| {
             let follows = closed_scopes::promote(records);
             let loss = closed_scopes::promotion_loss(records);
-            Ok((follows, closed_scopes::restores(records).remove(CLUSTER), loss))
+            Ok((
+                follows,
+                closed_scopes::restores(records).remove(CLUSTER),
+                loss,
+            ))
         };
         let (follows, restore, loss) = self.change_metadata(promote).await?;
         let waits_for = match (follows, restore) {
             (_, None) => String::new(),
             (false, Some(_)) => {
                 let why = "the cluster is no standby yet, or is being restored without --follow";
-                return Err(Failure::Refused(why.into()));
+                return Err(AdminError::Refused(why.into()));
             }
             (true, Some(it)) => {
                 let doing = if it.is_whole || it.is_staged {
@@ -60,7 +64,7 @@ impl Cluster<'_> {
                 format!("the standby {doing}{colon}{failure}")
             }
         };
-        Ok(Promotion {
+        Ok(PromotionProgress {
             done: waits_for.is_empty(),
             loss: loss.filter(|_| waits_for.is_empty()),
             waits_for,
@@ -68,9 +72,9 @@ impl Cluster<'_> {
     }
 
     /// As [`restore`](Self::restore), for the process that restores: a refusal is part of the outcome, and an error may pass.
-    pub async fn answer_restore(self, order: order::Kind) -> Result<Outcome, Failure> {
+    pub async fn answer_restore(self, order: order::Kind) -> Result<Outcome, AdminError> {
         match self.restore(order).await {
-            Err(Failure::Refused(refusal) | Failure::Invalid(refusal)) => Ok(Outcome {
+            Err(AdminError::Refused(refusal) | AdminError::Invalid(refusal)) => Ok(Outcome {
                 refusal,
                 ..Outcome::default()
             }),
@@ -79,7 +83,7 @@ impl Cluster<'_> {
     }
 
     /// Carries out an order of a restore.
-    pub async fn restore(self, order: order::Kind) -> Result<Outcome, Failure> {
+    pub async fn restore(self, order: order::Kind) -> Result<Outcome, AdminError> {
         let (node, mut outcome) = (self.node, Outcome::default());
         match order {
             order::Kind::Load(load) => outcome.loaded = Some(self.load(load).await?),
@@ -93,8 +97,11 @@ impl Cluster<'_> {
             }
             order::Kind::SetRestore(set) => {
                 let change = |records: &mut _| {
-                    closed_scopes::set_restore(records, &set).map_err(Failure::Refused)?;
-                    Ok((closed_scopes::restores(records), closed_scopes::ended(records)))
+                    closed_scopes::set_restore(records, &set).map_err(AdminError::Refused)?;
+                    Ok((
+                        closed_scopes::restores(records),
+                        closed_scopes::ended(records),
+                    ))
                 };
                 (outcome.restores, outcome.ended) = self.change_metadata(change).await?;
             }
@@ -108,7 +115,7 @@ impl Cluster<'_> {
             order::Kind::ResetBackup(_) => drop(backups::change_continuous(node, |_| None).await?),
             order::Kind::AddUsers(mut added) => {
                 added.users.retain(|name, _| closed_scopes::is_user(name));
-                let add = |records: &mut closed_scopes::Records| {
+                let add = |records: &mut closed_scopes::MetadataEntries| {
                     records.extend(added.users.clone());
                     if (u32::from(settings::last_database(records)) + 2..=256)
                         .contains(&added.databases)
@@ -131,7 +138,7 @@ impl Cluster<'_> {
                     | Kind::RestoreTable(_)),
                 ) = command.kind
                 else {
-                    return Err(Failure::Invalid("a restore changes only tables".into()));
+                    return Err(AdminError::Invalid("a restore changes only tables".into()));
                 };
                 let reply = node.client.placement_once(kind, CALL_TIME_MAX).await?;
                 (outcome.refusal, outcome.tables) = (reply.error, reply.tables);
@@ -141,29 +148,35 @@ impl Cluster<'_> {
     }
 
     /// Reads the digest of a key, or replaces the key, at most once. The failure of a write is its reply: other keys go on.
-    async fn key(self, database: u32, key: Key) -> Result<Bytes, Failure> {
+    async fn key(self, database: u32, key: Key) -> Result<Bytes, AdminError> {
         let db = self.node.layout().database(database);
-        let db = db.ok_or_else(|| Failure::Invalid(format!("there is no database {database}")))?;
+        let db =
+            db.ok_or_else(|| AdminError::Invalid(format!("there is no database {database}")))?;
         let (at, reads) = (record_key(db, &key.name), key.value.is_empty());
         let args = if reads {
-            vec![Internal::Digest.arg(), key.name]
+            vec![InternalCommand::Digest.arg(), key.name]
         } else {
-            vec![Internal::PutIf.arg(), key.name, key.value, key.expected]
+            vec![
+                InternalCommand::PutIf.arg(),
+                key.name,
+                key.value,
+                key.expected,
+            ]
         };
         let command = encode_command(Protocol::Resp2, db, &args);
         let command = RangeCommand::at(at, EvaluatorId::REDIS, reads, command);
         let client = self.node.client.within(LOAD_TIME_MAX);
         match client.command(command).await {
             Err(error) if !reads => Ok(reply::error(&error.to_string())),
-            answer => Ok(Answer::decode(answer?).into_reply().1),
+            answer => Ok(RangeAnswer::decode(answer?).into_reply().1),
         }
     }
 
     /// fenced-gets-no-data: succeeds if each store has one revision of the metadata on its disk, or is fenced in that revision.
-    async fn confirm(self, fences: bool) -> Result<(), Failure> {
+    async fn confirm(self, fences: bool) -> Result<(), AdminError> {
         let (node, metadata) = (self.node, &self.node.metadata);
         let fenced = closed_scopes::fenced(&metadata.read(node, CALL_TIME_MAX).await?.records);
-        let silent = |who| Failure::Unavailable(format!("{who} has not confirmed the closing"));
+        let silent = |who| AdminError::Unavailable(format!("{who} has not confirmed the closing"));
         let state = placement_state(node, Kind::ReadState(ReadState {})).await?;
         let lacking = metadata.spread(node, &state.stores).await;
         let mut lacking = lacking.ok_or_else(|| silent("a majority of the stores".into()))?;
@@ -182,7 +195,7 @@ impl Cluster<'_> {
     }
 
     /// Ends the fence of this store, if it has one, and has all closings on its disk.
-    pub(crate) async fn end_own_fence(self) -> Result<(), Failure> {
+    pub(crate) async fn end_own_fence(self) -> Result<(), AdminError> {
         let (me, metadata) = (self.node.identity.store_id(), &self.node.metadata);
         if !closed_scopes::fenced(&metadata.latest().records).contains(&me) {
             return Ok(());
@@ -196,7 +209,7 @@ impl Cluster<'_> {
         self.change_metadata(end).await
     }
 
-    async fn load(self, mut load: Load) -> Result<Loaded, Failure> {
+    async fn load(self, mut load: Load) -> Result<Loaded, AdminError> {
         if is_planted("stale_load_taken") {
             let first = self.node.backups.closed.restores().pop_first();
             load.owner = first.map_or(0, |it| it.1.owner);
@@ -206,13 +219,13 @@ impl Cluster<'_> {
             _ => {
                 let written = self.node.world.timeout(LOAD_TIME_MAX, self.write(&load));
                 let late = || format!("a load has no answer after {LOAD_TIME_MAX:?}");
-                written.await.ok_or_else(|| Failure::Unknown(late()))??
+                written.await.ok_or_else(|| AdminError::Unknown(late()))??
             }
         };
-        Loaded::decode(reply).map_err(|error| Failure::Unknown(error.to_string()))
+        Loaded::decode(reply).map_err(|error| AdminError::Unknown(error.to_string()))
     }
 
-    async fn read(self, load: &Load) -> Result<Bytes, Failure> {
+    async fn read(self, load: &Load) -> Result<Bytes, AdminError> {
         let start = load.span.clone().unwrap_or_default().start;
         let read = RangeCommand::at(start, EvaluatorId::LOAD, true, load.encode_to_vec().into());
         Ok(self.node.client.within(LOAD_TIME_MAX).command(read).await?)
@@ -220,24 +233,27 @@ impl Cluster<'_> {
 
     /// load-has-a-term: a new leader may have missed a change of the owner. So a load is valid only in a term that had begun before range 1
     /// confirmed its owner. If a later owner's load comes first, it does so in that same term, and so the leader knows that owner.
-    async fn write(self, load: &Load) -> Result<Bytes, Failure> {
+    async fn write(self, load: &Load) -> Result<Bytes, AdminError> {
         let (node, start) = (self.node, load.span.clone().unwrap_or_default().start);
         let began = node.world.uptime();
-        let body = Body::Command {
+        let body = RequestBody::Command {
             evaluator: EvaluatorId::LOAD,
             read_only: false,
             command: load.encode_to_vec().into(),
         };
         loop {
-            let leader = node.client.route(Target::Key(&start)).and_then(|route| {
-                let hint = route.leader.filter(|hint| hint.term > 0)?;
-                Some(SentTo {
-                    range: route.range.id,
-                    version: route.range.epoch.version,
-                    store: hint.store,
-                    term: hint.term,
-                })
-            });
+            let leader = node
+                .client
+                .route(RouteTarget::Key(&start))
+                .and_then(|route| {
+                    let hint = route.leader.filter(|hint| hint.term > 0)?;
+                    Some(RequestTarget {
+                        range: route.range.id,
+                        version: route.range.epoch.version,
+                        store: hint.store,
+                        term: hint.term,
+                    })
+                });
             let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
             // A fenced leader must not even count: it may take a client's write after it has found the scope empty.
             let fenced = closed_scopes::fenced(&metadata.records);
@@ -245,7 +261,7 @@ impl Cluster<'_> {
                 let restores = closed_scopes::restores(&metadata.records);
                 let counts = matches!(load.kind, Some(load::Kind::Count(_)));
                 if !counts && !restores.values().any(|it| it.owner == load.owner) {
-                    return Err(Failure::Unavailable(
+                    return Err(AdminError::Unavailable(
                         "the owner of this load has been replaced".into(),
                     ));
                 }

@@ -6,11 +6,11 @@
 //! leaders told. So two answers with the same version come from one leader, and tell the same bounds and
 //! members.
 
-use super::failure::Failure;
-use super::forward::NotHere;
+use super::failure::AdminError;
+use super::forward::NotPdLeader;
 use super::CALL_TIME_MAX;
 use crate::Node;
-use rangekv_pd::leader::Leader;
+use rangekv_pd::leader::DriverLeaderState;
 use rangekv_proto::internal::placement_command::{BumpCatalog, Kind};
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId};
@@ -21,13 +21,13 @@ const TRIES_MAX: usize = 16;
 
 /// The list of ranges that the placement driver's leader publishes; on other stores it does nothing.
 #[derive(Default)]
-pub struct Catalog {
+pub struct RangeCatalog {
     /// Held across the placement command that raises the version.
-    published: Mutex<Option<Published>>,
+    published: Mutex<Option<PublishedCatalog>>,
 }
 
 /// The catalog as it was last published.
-struct Published {
+struct PublishedCatalog {
     term: u64,
     version: u64,
     ranges: Vec<RangeDescriptor>,
@@ -35,16 +35,16 @@ struct Published {
 
 /// All ranges, in key order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Table {
+pub struct CatalogSnapshot {
     /// Of their bounds and members.
     pub version: u64,
     /// They cover the keyspace.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<CatalogRange>,
 }
 
-/// One range of a [`Table`].
+/// One range of a [`CatalogSnapshot`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct CatalogRange {
     /// Bounds and members.
     pub range: RangeDescriptor,
     /// Who leads, if somebody says so.
@@ -53,15 +53,15 @@ pub struct Entry {
     pub size_bytes: u64,
 }
 
-impl Table {
+impl CatalogSnapshot {
     /// The range with this id.
-    pub fn range(&self, id: RangeId) -> Result<&Entry, Failure> {
+    pub fn range(&self, id: RangeId) -> Result<&CatalogRange, AdminError> {
         let entry = self.entries.iter().find(|e| e.range.id == id);
-        entry.ok_or_else(|| Failure::NotFound(format!("there is no route {id}")))
+        entry.ok_or_else(|| AdminError::NotFound(format!("there is no route {id}")))
     }
 
     /// The range that holds `key`.
-    pub fn holder(&self, key: &[u8]) -> &Entry {
+    pub fn holder(&self, key: &[u8]) -> &CatalogRange {
         let mut entries = self.entries.iter();
         entries
             .find(|e| e.range.contains(key))
@@ -69,16 +69,17 @@ impl Table {
     }
 }
 
-impl Catalog {
+impl RangeCatalog {
     /// The table as it is now. A leader that has just taken over is given time to hear of all
     /// ranges.
-    pub async fn table(&self, node: &Node) -> Result<Table, NotHere> {
+    pub async fn table(&self, node: &Node) -> Result<CatalogSnapshot, NotPdLeader> {
         let until = node.world.uptime() + CALL_TIME_MAX;
         loop {
             let changed = node.placement.changed(until);
             let told = publish(node, &mut *self.published.lock().await).await;
             match told {
-                Err(NotHere::Failed(Failure::Unavailable(_))) if node.world.uptime() < until => {}
+                Err(NotPdLeader::Failed(AdminError::Unavailable(_)))
+                    if node.world.uptime() < until => {}
                 told => return told,
             }
             changed.await;
@@ -89,8 +90,8 @@ impl Catalog {
     pub async fn table_that(
         &self,
         node: &Node,
-        shows: impl Fn(&Table) -> bool,
-    ) -> Result<Table, NotHere> {
+        shows: impl Fn(&CatalogSnapshot) -> bool,
+    ) -> Result<CatalogSnapshot, NotPdLeader> {
         let until = node.world.uptime() + CALL_TIME_MAX;
         loop {
             let changed = node.placement.changed(until);
@@ -100,7 +101,7 @@ impl Catalog {
             }
             if node.world.uptime() >= until {
                 let why = "it is done, but its leader has not reported it yet";
-                return Err(Failure::Unknown(why.into()).into());
+                return Err(AdminError::Unknown(why.into()).into());
             }
             changed.await;
         }
@@ -112,13 +113,13 @@ impl Catalog {
         &self,
         node: &Node,
         expected: u64,
-        check: impl FnOnce(&Table) -> Result<T, Failure>,
-    ) -> Result<T, NotHere> {
+        check: impl FnOnce(&CatalogSnapshot) -> Result<T, AdminError>,
+    ) -> Result<T, NotPdLeader> {
         self.table(node).await?;
         let mut published = self.published.lock().await;
         let table = publish(node, &mut published).await?;
         let passed = |now| {
-            Failure::Stale(format!(
+            AdminError::Stale(format!(
                 "the catalog version is {now}, not {expected} as expected; list the routes and decide again"
             ))
         };
@@ -136,10 +137,13 @@ impl Catalog {
     }
 }
 
-async fn publish(node: &Node, published: &mut Option<Published>) -> Result<Table, NotHere> {
+async fn publish(
+    node: &Node,
+    published: &mut Option<PublishedCatalog>,
+) -> Result<CatalogSnapshot, NotPdLeader> {
     for _ in 0..TRIES_MAX {
         let seen = node.placement.inspect(read_table).await;
-        let (term, table) = seen.map_err(NotHere::Leads)??;
+        let (term, table) = seen.map_err(NotPdLeader::Leads)??;
         let ranges: Vec<RangeDescriptor> = table.entries.iter().map(|e| e.range.clone()).collect();
         let known = published
             .as_ref()
@@ -148,36 +152,40 @@ async fn publish(node: &Node, published: &mut Option<Published>) -> Result<Table
             return Ok(table);
         }
         if let Some(version) = raise(node, table.version).await? {
-            *published = Some(Published {
+            *published = Some(PublishedCatalog {
                 term,
                 version,
                 ranges,
             });
-            return Ok(Table { version, ..table });
+            return Ok(CatalogSnapshot { version, ..table });
         }
     }
     let why = "the catalog version changed again and again while the routes were listed";
-    Err(Failure::Unavailable(why.into()).into())
+    Err(AdminError::Unavailable(why.into()).into())
 }
 
 /// The table as the leader knows it, with the version of the replicated state.
-fn read_table(leader: &mut Leader, term: u64, state: &PlacementState) -> Result<(u64, Table), Failure> {
+fn read_table(
+    leader: &mut DriverLeaderState,
+    term: u64,
+    state: &PlacementState,
+) -> Result<(u64, CatalogSnapshot), AdminError> {
     let entry = |route: &rangekv_proto::Route| {
         let status = leader.range(route.range.id);
-        Entry {
+        CatalogRange {
             range: route.range.clone(),
             leader: route.leader.filter(|_| status.is_some_and(|s| s.led)),
             size_bytes: status.map_or(0, |s| s.size_bytes),
         }
     };
-    let entries: Vec<Entry> = leader.routes().iter().map(entry).collect();
+    let entries: Vec<CatalogRange> = leader.routes().iter().map(entry).collect();
     if !cover(entries.iter().map(|e| &e.range)) {
-        return Err(Failure::Unavailable(
+        return Err(AdminError::Unavailable(
             "the placement driver's leader has not heard of all ranges yet".into(),
         ));
     }
     let version = state.catalog_version;
-    Ok((term, Table { version, entries }))
+    Ok((term, CatalogSnapshot { version, entries }))
 }
 
 /// Whether ranges in key order cover the keyspace.
@@ -193,7 +201,7 @@ fn cover<'a>(ranges: impl Iterator<Item = &'a RangeDescriptor>) -> bool {
 }
 
 /// The version above `expected`; `None` = somebody else was first.
-async fn raise(node: &Node, expected: u64) -> Result<Option<u64>, Failure> {
+async fn raise(node: &Node, expected: u64) -> Result<Option<u64>, AdminError> {
     let bump = Kind::BumpCatalog(BumpCatalog { expected });
     let reply = node.client.placement(bump, CALL_TIME_MAX).await?;
     let state = reply.state.filter(|_| reply.error.is_empty());

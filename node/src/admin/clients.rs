@@ -5,11 +5,11 @@
 use super::hot_keys::{top, SHOWN};
 use super::names::shown;
 use super::wire::CtlCommand;
-use super::Cluster;
+use super::ClusterAdmin;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::table::spec;
-use rangekv_router_redis::session::{Origin, SlowEntry, Usage};
+use rangekv_router_redis::session::{ClientOrigin, ClientUsage, SlowEntry};
 use serde::{Deserialize, Serialize};
 use std::sync::Weak;
 
@@ -124,7 +124,7 @@ pub fn of_node(node: &Node) -> ClientLoad {
             name: entry.name,
         }
     };
-    let client = |(origin, usage): (Origin, Usage)| ClientInfo {
+    let client = |(origin, usage): (ClientOrigin, ClientUsage)| ClientInfo {
         node: node.identity.name.clone(),
         address: usage.busiest.1,
         name: origin.name,
@@ -141,7 +141,7 @@ pub fn of_node(node: &Node) -> ClientLoad {
 
 /// Asks all stores. What clients have chosen is shown only `with_names`.
 pub async fn of_cluster(node: &Node, with_names: bool) -> ClientLoad {
-    let others = Cluster::of(node).ask_others::<ClientLoad>(CtlCommand::NodeClients);
+    let others = ClusterAdmin::of(node).ask_others::<ClientLoad>(CtlCommand::NodeClients);
     let (answers, missing) = others.await;
     let mut all = ClientLoad {
         missing,

@@ -1,10 +1,10 @@
 //! Maps each command of `rangekv ctl` to the method that carries it out.
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::members::MembershipChange;
 use super::tenants::Tenants;
 use super::wire::{CtlCommand, NodeReport};
-use super::{clients, hot_keys, jobs, Cluster};
+use super::{clients, hot_keys, jobs, ClusterAdmin};
 use crate::consistency::{self, compare};
 use crate::jobs::external;
 use crate::Node;
@@ -22,8 +22,8 @@ pub async fn carry_out(
     may_read_keys: bool,
     report: impl Future<Output = NodeReport>,
     command: CtlCommand,
-) -> Result<String, Failure> {
-    let cluster = Cluster::asked_by(node, passed_on);
+) -> Result<String, AdminError> {
+    let cluster = ClusterAdmin::asked_by(node, passed_on);
     match command {
         CtlCommand::Status => encode(cluster.status().await),
         CtlCommand::Overview => encode(cluster.overview().await),
@@ -38,7 +38,11 @@ pub async fn carry_out(
         }
         CtlCommand::NodeReport { store } => {
             let report = cluster.ask_store::<NodeReport>(StoreId(store), command);
-            encode(report.await.map_err(|it| Failure::Refused(it.to_string())))
+            encode(
+                report
+                    .await
+                    .map_err(|it| AdminError::Refused(it.to_string())),
+            )
         }
         CtlCommand::NodeKeys { largest } => encode(Ok(hot_keys::of_node(node, largest).await)),
         CtlCommand::Clients => encode(Ok(clients::of_cluster(node, may_read_keys).await)),
@@ -66,7 +70,7 @@ pub async fn carry_out(
         CtlCommand::RangeShow { range } => encode(cluster.range(RangeId(range)).await),
         CtlCommand::RangeWhy { range } => encode(cluster.why(RangeId(range)).await),
         CtlCommand::RangeSplit { range, key } => {
-            let not_hex = || Failure::Invalid(format!("{key:?} is not hex"));
+            let not_hex = || AdminError::Invalid(format!("{key:?} is not hex"));
             let key = cluster.in_layout(unhex(&key).ok_or_else(not_hex)?.into())?;
             encode(cluster.split(range.map(RangeId), &key).await)
         }
@@ -80,7 +84,9 @@ pub async fn carry_out(
             range,
             index,
             check_id,
-        } => encode(Ok(compare::answer(node, RangeId(range), index, check_id).await)),
+        } => encode(Ok(
+            compare::answer(node, RangeId(range), index, check_id).await
+        )),
         CtlCommand::RangeMerge { range } => encode(cluster.merge(RangeId(range)).await),
         CtlCommand::RangeTransferLeader { range, store } => {
             let store = cluster.find(&store, "").await?;
@@ -140,16 +146,16 @@ fn joining(store: StoreId, is_learner: bool) -> MembershipChange {
     }
 }
 
-fn encode(answer: Result<impl Serialize, Failure>) -> Result<String, Failure> {
-    serde_json::to_string(&answer?).map_err(|e| Failure::Unavailable(e.to_string()))
+fn encode(answer: Result<impl Serialize, AdminError>) -> Result<String, AdminError> {
+    serde_json::to_string(&answer?).map_err(|e| AdminError::Unavailable(e.to_string()))
 }
 
 /// An answer as it travels to the caller. The error says why another store, or a later moment, may do better.
-pub fn reply(answer: Result<String, Failure>) -> Result<CtlReply, String> {
+pub fn reply(answer: Result<String, AdminError>) -> Result<CtlReply, String> {
     let (json, error, outcome_unknown) = match answer {
         Ok(json) => (json, String::new(), false),
-        Err(Failure::Unavailable(why)) => return Err(why),
-        Err(Failure::Unknown(why)) => (String::new(), why, true),
+        Err(AdminError::Unavailable(why)) => return Err(why),
+        Err(AdminError::Unknown(why)) => (String::new(), why, true),
         Err(refused) => (String::new(), refused.to_string(), false),
     };
     Ok(CtlReply {

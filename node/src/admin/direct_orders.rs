@@ -3,12 +3,12 @@
 //!
 //! Splits need ids from range 1, so they can't be done in this way.
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::groups::{leader_status, replica_status};
 use super::ranges::{check_same_stores, no_range, right_neighbour};
 use super::stores::store_name;
 use super::{CALL_TIME_MAX, POLL_INTERVAL};
-use crate::client::Target;
+use crate::client::RouteTarget;
 use crate::Node;
 use rangekv_proto::internal::admin_command::{self, Merge, TransferLeader};
 use rangekv_proto::internal::ReplicaStatus;
@@ -21,7 +21,7 @@ pub(super) async fn merge(
     node: &Node,
     left: &RangeDescriptor,
     right: &RangeDescriptor,
-) -> Result<RangeDescriptor, Failure> {
+) -> Result<RangeDescriptor, AdminError> {
     let (leader, left) = leader_status(node, left.id, CALL_TIME_MAX).await?;
     if left.end == right.end {
         // The placement driver had begun it.
@@ -44,7 +44,7 @@ pub(super) async fn merge(
     };
     let (_, now) = leader_status(node, left.id, CALL_TIME_MAX).await?;
     match unknown {
-        Some(why) if now.end != right.end => Err(Failure::Unknown(format!(
+        Some(why) if now.end != right.end => Err(AdminError::Unknown(format!(
             "whether the ranges were merged is not known: {why}"
         ))),
         _ => Ok(now),
@@ -52,9 +52,9 @@ pub(super) async fn merge(
 }
 
 /// Where the replica is that a status is of.
-fn store_of(status: &ReplicaStatus, range: &RangeDescriptor) -> Result<StoreId, Failure> {
+fn store_of(status: &ReplicaStatus, range: &RangeDescriptor) -> Result<StoreId, AdminError> {
     let store = range.store_of(ReplicaId(status.replica));
-    store.ok_or_else(|| Failure::Unavailable(format!("range {} is changing", range.id)))
+    store.ok_or_else(|| AdminError::Unavailable(format!("range {} is changing", range.id)))
 }
 
 /// Makes `store` the leader of `range`; returns its term.
@@ -62,12 +62,12 @@ pub(super) async fn transfer_leader(
     node: &Node,
     range: RangeId,
     store: StoreId,
-) -> Result<u64, Failure> {
-    let route = node.client.route(Target::Range(range));
+) -> Result<u64, AdminError> {
+    let route = node.client.route(RouteTarget::Range(range));
     let route = route.ok_or_else(|| no_range(range))?;
     let name = store_name(node, store);
     if route.range.replica_on(store).is_none() {
-        return Err(Failure::Refused(format!(
+        return Err(AdminError::Refused(format!(
             "store {name} has no replica of range {range}"
         )));
     }
@@ -93,7 +93,7 @@ pub(super) async fn transfer_leader(
         }
         node.world.sleep(POLL_INTERVAL).await;
     }
-    Err(Failure::Unavailable(format!(
+    Err(AdminError::Unavailable(format!(
         "store {name} does not lead range {range} after {CALL_TIME_MAX:?}: {last}"
     )))
 }
@@ -102,7 +102,7 @@ pub(super) async fn transfer_leader(
 pub(super) fn neighbours(
     node: &Node,
     left: RangeId,
-) -> Result<(RangeDescriptor, RangeDescriptor), Failure> {
+) -> Result<(RangeDescriptor, RangeDescriptor), AdminError> {
     let routes = node.client.routes();
     let at = routes.iter().position(|r| r.range.id == left);
     let at = at.ok_or_else(|| no_range(left))?;

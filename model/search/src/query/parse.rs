@@ -19,7 +19,7 @@
 //! 5. `-`, which reaches up to the next `-`, `~` or phrase behind a blank.
 //! 6. `~`, which reaches up to the next `~` behind a blank.
 
-use super::{Node, Options, Query, Term};
+use super::{Options, Query, QueryNode, Term};
 use crate::args::{number, quoted, unsupported, Result};
 use crate::guard::{self, look_up, spend};
 use crate::schema::{FieldKind, Schema};
@@ -32,7 +32,7 @@ use std::sync::Arc;
 const DEPTH_MAX: usize = 150;
 
 /// `None` = only stop words.
-type Parsed = Result<Option<Node>>;
+type QueryParseResult = Result<Option<QueryNode>>;
 
 pub(super) struct Parser<'a> {
     pub schema: &'a Schema,
@@ -55,7 +55,7 @@ pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Resu
             && (options.fields.is_empty() || options.fields.contains(&field.name))
     };
     let query = Query {
-        root: Node::NOTHING,
+        root: QueryNode::NOTHING,
         fields: (0..schema.fields.len()).filter(is_searched).collect(),
         terms: Vec::new(),
         probes: Vec::new(),
@@ -74,9 +74,9 @@ pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Resu
         let root = parser.expression()?;
         // Stop words alone find nothing, and filter no neighbours.
         let root = root.unwrap_or(if parser.peek() == Some(b'=') {
-            Node::ALL
+            QueryNode::ALL
         } else {
-            Node::NOTHING
+            QueryNode::NOTHING
         });
         parser.query.root = near(root, options.slop, options.in_order, true);
     }
@@ -93,41 +93,41 @@ pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Resu
 pub(super) fn charge(text_bytes: usize) {
     guard::read(text_bytes);
     // Vectors grow by doubling. A text is copied to unescape, fold and stem it.
-    make(2 * size_of::<Node>() + 4 * text_bytes);
+    make(2 * size_of::<QueryNode>() + 4 * text_bytes);
 }
 
 /// Makes the words of an intersection stand near each other. A command's option `is_global`, and an attribute is not.
-fn near(node: Node, slop: Option<usize>, in_order: bool, is_global: bool) -> Node {
+fn near(node: QueryNode, slop: Option<usize>, in_order: bool, is_global: bool) -> QueryNode {
     if slop.is_none() && !in_order {
         return node;
     }
     spend(1);
     let inner = |child| near(child, slop, in_order, is_global);
     match node {
-        Node::And(children) => {
+        QueryNode::And(children) => {
             let (mut terms, mut others) = (Vec::new(), Vec::new());
             for child in children {
                 match child {
-                    Node::Term(term) => terms.push(term),
+                    QueryNode::Term(term) => terms.push(term),
                     other => others.push(inner(other)),
                 }
             }
-            others.extend((!terms.is_empty()).then(|| Node::Near {
+            others.extend((!terms.is_empty()).then(|| QueryNode::Near {
                 terms,
                 slop: slop.unwrap_or(usize::MAX),
                 in_order,
             }));
-            Node::And(others)
+            QueryNode::And(others)
         }
-        Node::Or(children) => Node::Or(children.into_iter().map(inner).collect()),
-        Node::Weighted(weight, child) => Node::Weighted(weight, inner(*child).into()),
-        Node::Not(child) if is_global => Node::Not(inner(*child).into()),
-        Node::Optional(child) if is_global => Node::Optional(inner(*child).into()),
+        QueryNode::Or(children) => QueryNode::Or(children.into_iter().map(inner).collect()),
+        QueryNode::Weighted(weight, child) => QueryNode::Weighted(weight, inner(*child).into()),
+        QueryNode::Not(child) if is_global => QueryNode::Not(inner(*child).into()),
+        QueryNode::Optional(child) if is_global => QueryNode::Optional(inner(*child).into()),
         other => other,
     }
 }
 
-fn join(mut children: Vec<Node>, many: fn(Vec<Node>) -> Node) -> Option<Node> {
+fn join(mut children: Vec<QueryNode>, many: fn(Vec<QueryNode>) -> QueryNode) -> Option<QueryNode> {
     if children.len() > 1 {
         Some(many(children))
     } else {
@@ -238,48 +238,52 @@ impl<'a> Parser<'a> {
         Ok(value)
     }
 
-    fn expression(&mut self) -> Parsed {
+    fn expression(&mut self) -> QueryParseResult {
         match self.options.dialect {
             1 => self.operand(b""),
             _ => self.union(|it| it.intersection(b"", Self::unary)),
         }
     }
 
-    fn union(&mut self, part: fn(&mut Self) -> Parsed) -> Parsed {
+    fn union(&mut self, part: fn(&mut Self) -> QueryParseResult) -> QueryParseResult {
         let mut children = Vec::from_iter(part(self)?);
         while self.peek().is_some() && self.take("|") {
             children.extend(part(self)?);
         }
-        Ok(join(children, Node::Or))
+        Ok(join(children, QueryNode::Or))
     }
 
     /// It ends before a further part that begins with one of `ends`.
-    fn intersection(&mut self, ends: &[u8], part: fn(&mut Self) -> Parsed) -> Parsed {
+    fn intersection(
+        &mut self,
+        ends: &[u8],
+        part: fn(&mut Self) -> QueryParseResult,
+    ) -> QueryParseResult {
         let mut children = Vec::new();
         loop {
             match part(self)? {
                 // `SLOP` applies to the words of one intersection.
-                Some(Node::And(words)) if self.are_words(&words) => children.extend(words),
+                Some(QueryNode::And(words)) if self.are_words(&words) => children.extend(words),
                 child => children.extend(child),
             }
             let is_end = |byte: u8| b")|=".contains(&byte) || ends.contains(&byte);
             if self.peek().is_none_or(is_end) {
-                return Ok(join(children, Node::And));
+                return Ok(join(children, QueryNode::And));
             }
         }
     }
 
     /// Whether the nodes are one or more terms without fields of their own.
-    fn are_words(&self, nodes: &[Node]) -> bool {
+    fn are_words(&self, nodes: &[QueryNode]) -> bool {
         spend(nodes.len() as u64 / 16);
-        let is_word = |node: &Node| match node {
-            Node::Term(term) => Arc::ptr_eq(&self.query.terms[*term].fields, &self.fields),
+        let is_word = |node: &QueryNode| match node {
+            QueryNode::Term(term) => Arc::ptr_eq(&self.query.terms[*term].fields, &self.fields),
             _ => false,
         };
         !nodes.is_empty() && nodes.iter().all(is_word)
     }
 
-    fn unary(&mut self) -> Parsed {
+    fn unary(&mut self) -> QueryParseResult {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(self.error("it is nested too deeply"));
@@ -287,9 +291,9 @@ impl<'a> Parser<'a> {
         charge(0);
         self.peek();
         let mut node = if self.take("-") {
-            self.operand(b"-~\"")?.map(|it| Node::Not(it.into()))
+            self.operand(b"-~\"")?.map(|it| QueryNode::Not(it.into()))
         } else if self.take("~") {
-            self.operand(b"~")?.map(|it| Node::Optional(it.into()))
+            self.operand(b"~")?.map(|it| QueryNode::Optional(it.into()))
         } else if self.options.dialect == 1 && self.is_at_plain_word(true) {
             self.plain_words()?
         } else {
@@ -305,7 +309,7 @@ impl<'a> Parser<'a> {
     }
 
     /// What `-` or `~` applies to. In dialect 1 it reaches up to one of `ends`.
-    fn operand(&mut self, ends: &[u8]) -> Parsed {
+    fn operand(&mut self, ends: &[u8]) -> QueryParseResult {
         match self.options.dialect {
             1 => self.intersection(ends, |it| it.union(Self::unary)),
             _ => self.unary(),
@@ -313,12 +317,12 @@ impl<'a> Parser<'a> {
     }
 
     /// A row of words in dialect 1. As in Redis, it ends at a stop word, and at a number behind its second word.
-    fn plain_words(&mut self) -> Parsed {
+    fn plain_words(&mut self) -> QueryParseResult {
         let mut words = Vec::from_iter(self.primary()?);
         while self.is_at_plain_word(words.len() < 2) {
             words.extend(self.primary()?);
         }
-        Ok(join(words, Node::And))
+        Ok(join(words, QueryNode::And))
     }
 
     fn is_at_plain_word(&mut self, may_be_number: bool) -> bool {
@@ -330,7 +334,11 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn with_attributes(&mut self, node: Node, attributes: &[(String, Bytes)]) -> Result<Node> {
+    fn with_attributes(
+        &mut self,
+        node: QueryNode,
+        attributes: &[(String, Bytes)],
+    ) -> Result<QueryNode> {
         let (mut weight, mut slop, mut in_order) = (None, None, false);
         for (name, value) in attributes {
             match (&name[..], &node) {
@@ -339,11 +347,11 @@ impl<'a> Parser<'a> {
                 ("INORDER", _) if value.eq_ignore_ascii_case(b"true") => in_order = true,
                 ("INORDER" | "PHONETIC", _) if value.eq_ignore_ascii_case(b"false") => {}
                 ("PHONETIC", _) => return Err(unsupported("$phonetic")),
-                ("YIELD_DISTANCE_AS", Node::Within { probe, .. }) => {
+                ("YIELD_DISTANCE_AS", QueryNode::Within { probe, .. }) => {
                     self.query.probes[*probe].name = Some(value.clone())
                 }
                 // A range is exact.
-                ("EPSILON", Node::Within { .. }) => _ = number::<f64>(value, "$epsilon")?,
+                ("EPSILON", QueryNode::Within { .. }) => _ = number::<f64>(value, "$epsilon")?,
                 _ => {
                     return Err(self.error(&format!(
                         "Invalid attribute {} with the value {}",
@@ -355,12 +363,12 @@ impl<'a> Parser<'a> {
         }
         let node = near(node, slop, in_order, false);
         Ok(match weight {
-            Some(weight) => Node::Weighted(weight, node.into()),
+            Some(weight) => QueryNode::Weighted(weight, node.into()),
             None => node,
         })
     }
 
-    fn primary(&mut self) -> Parsed {
+    fn primary(&mut self) -> QueryParseResult {
         if self.take("(") {
             let node = self.expression()?;
             return self.expect(")").map(|()| node);
@@ -380,10 +388,10 @@ impl<'a> Parser<'a> {
                     quoted(&name)
                 )
             })?;
-            return self.expect(")").map(|()| Some(Node::Missing(field)));
+            return self.expect(")").map(|()| Some(QueryNode::Missing(field)));
         }
         if let Some(pattern) = self.wildcard()? {
-            return Ok(Some(Node::Term(
+            return Ok(Some(QueryNode::Term(
                 self.term(Pattern::Glob(lower(pattern)), false),
             )));
         }
@@ -397,7 +405,7 @@ impl<'a> Parser<'a> {
             && word_bytes(self.rest) == 0
             && !self.rest.starts_with(b"$")
         {
-            return Ok(Some(Node::ALL));
+            return Ok(Some(QueryNode::ALL));
         }
         let is_parameter = self.take_adjacent("$");
         let word = lower(&match self.word()? {
@@ -408,7 +416,7 @@ impl<'a> Parser<'a> {
             if has_star_before || !self.take_adjacent(&"%".repeat(distance)) {
                 return Err(self.error("% encloses one word"));
             }
-            return Ok(Some(Node::Term(self.term(
+            return Ok(Some(QueryNode::Term(self.term(
                 Pattern::Fuzzy(String::from_utf8_lossy(&word).into(), distance),
                 false,
             ))));
@@ -417,7 +425,9 @@ impl<'a> Parser<'a> {
             match Pattern::with_stars(word, (has_star_before, self.take_adjacent("*"))) {
                 // As in Redis, no value of a parameter removes its condition from the query.
                 Pattern::Exact(word) if !is_parameter && self.is_stop_word(&word) => None,
-                pattern => Some(Node::Term(self.term(pattern, !self.options.is_verbatim))),
+                pattern => Some(QueryNode::Term(
+                    self.term(pattern, !self.options.is_verbatim),
+                )),
             },
         )
     }
@@ -438,7 +448,7 @@ impl<'a> Parser<'a> {
         !self.options.keeps_stop_words && self.schema.stop_words.contains(word)
     }
 
-    fn phrase(&mut self, phrase: &[u8]) -> Parsed {
+    fn phrase(&mut self, phrase: &[u8]) -> QueryParseResult {
         if phrase.is_empty() {
             if !self
                 .fields
@@ -447,7 +457,7 @@ impl<'a> Parser<'a> {
             {
                 return Err(self.error("Use `INDEXEMPTY` in field creation in order to index and query for empty strings"));
             }
-            return Ok(Some(Node::Term(
+            return Ok(Some(QueryNode::Term(
                 self.term(Pattern::Exact(Vec::new()), false),
             )));
         }
@@ -458,7 +468,7 @@ impl<'a> Parser<'a> {
                 .filter(|word| !schema.stop_words.contains(&word[..]))
                 .map(|word| self.term(Pattern::Exact(word.into_owned()), false)),
         );
-        Ok((!terms.is_empty()).then_some(Node::Near {
+        Ok((!terms.is_empty()).then_some(QueryNode::Near {
             terms,
             slop: 0,
             in_order: true,
@@ -514,7 +524,7 @@ impl<'a> Parser<'a> {
     }
 
     /// What follows an `@`.
-    fn in_fields(&mut self) -> Parsed {
+    fn in_fields(&mut self) -> QueryParseResult {
         let mut names = vec![self.word()?];
         while self.take_adjacent("|") {
             self.take_adjacent("@");

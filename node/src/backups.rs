@@ -19,12 +19,12 @@ pub mod requests;
 pub mod storage;
 
 use super::client::Client;
-use super::metadata::Metadata;
+use super::metadata::MetadataCache;
 use crate::bugs::is_planted;
 use crate::Node;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_backup::closed_scopes::Closed;
+use rangekv_backup::closed_scopes::ClosedScopes;
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;
@@ -60,13 +60,13 @@ const POINT_TIME_MAX: Duration = Duration::from_secs(20);
 const POINT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A node's state for backups: the scopes that restores have closed, the backups' status, and the barriers.
-pub struct Backups {
-    pub closed: Arc<Closed>,
+pub struct BackupState {
+    pub closed: Arc<ClosedScopes>,
     /// The targets of `--dynamo-bucket`, by name.
     pub buckets: BTreeMap<String, String>,
     /// As last read.
     status: watch::Sender<BackupStatus>,
-    pub barriers: barriers::Barriers,
+    pub barriers: barriers::BackupBarriers,
     /// This node has the lease of the continuous backup.
     pub(crate) has_lease: AtomicBool,
 }
@@ -98,20 +98,20 @@ impl BackupStatus {
     }
 }
 
-impl Backups {
+impl BackupState {
     /// Has `closed` follow the metadata.
     pub fn new(
         buckets: BTreeMap<String, String>,
-        closed: Arc<Closed>,
-        metadata: &Metadata,
-    ) -> Backups {
+        closed: Arc<ClosedScopes>,
+        metadata: &MetadataCache,
+    ) -> BackupState {
         let follower = closed.clone();
         metadata.watch(Box::new(move |set, is_confirmed| {
             if is_confirmed || !is_planted("restore_opens_early") {
                 follower.follow(&set.records);
             }
         }));
-        Backups {
+        BackupState {
             closed,
             buckets,
             status: Default::default(),
@@ -149,7 +149,10 @@ fn records(reply: PlacementReply) -> Result<BTreeMap<String, Bytes>, RouterError
     Ok(reply.backup_records)
 }
 
-pub(crate) async fn read(node: &Node, prefix: &str) -> Result<BTreeMap<String, Bytes>, RouterError> {
+pub(crate) async fn read(
+    node: &Node,
+    prefix: &str,
+) -> Result<BTreeMap<String, Bytes>, RouterError> {
     let prefix = prefix.to_owned();
     let read = Kind::ReadBackupRecords(ReadBackupRecords { prefix });
     records(node.client.read_placement(read, CALL_TIME_MAX).await?)

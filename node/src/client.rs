@@ -4,27 +4,27 @@
 //! which takes effect at most once, and [`ControlCall`] for heartbeats, placement commands and admin commands.
 
 use super::identity::address_book::AddressBook;
-use crate::responses::{once, Responses};
-use crate::trace::{self, Current};
-use crate::world::{Machine, World};
+use crate::responses::{once, ResponseQueue};
+use crate::trace::{self, CurrentTrace};
+use crate::world::{LocalMachine, World};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_pd::state::encode;
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::{admin_command, AdminCommand, PlacementReply};
 use rangekv_proto::{
-    Body, EvaluatorId, RequestStreamTag, Mark, PeerCall, RangeId, ReplySink, Request, RequestError,
-    Response, Route, StoreId, UserTag, PLACEMENT_RANGE,
+    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestBody, RequestError,
+    RequestStreamTag, Response, Route, StoreId, TraceMark, UserTag, PLACEMENT_RANGE,
 };
-use rangekv_router::cache::{SentTo, SharedCache};
+use rangekv_router::cache::{RequestTarget, SharedRouteCache};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::control::ControlCall;
 use rangekv_router::dispatch::{RangeCommand, SingleCall};
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::run::{Ended, Io};
-use rangekv_router::txn::work::Work;
-use rangekv_router::txn::{Transactions, TxnRun};
+use rangekv_router::txn::run::{TxnIo, TxnResult};
+use rangekv_router::txn::work::TxnWork;
+use rangekv_router::txn::{SharedTxnState, TxnRun};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,11 +37,11 @@ const TRY_TIME_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct Client {
     pub(crate) world: Arc<dyn World>,
-    pub(crate) machine: Arc<dyn Machine>,
+    pub(crate) machine: Arc<dyn LocalMachine>,
     pub(crate) stores: Arc<dyn Stores>,
-    pub(crate) cache: Arc<SharedCache>,
+    pub(crate) cache: Arc<SharedRouteCache>,
     pub(crate) book: Arc<AddressBook>,
-    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) transactions: Arc<SharedTxnState>,
     pub(crate) time_budget: Duration,
     pub(crate) user: Option<UserTag>,
 }
@@ -57,7 +57,7 @@ impl Drop for AbandonOnDrop<'_> {
 
 /// A range whose route is looked up.
 #[derive(Clone, Copy, Debug)]
-pub enum Target<'a> {
+pub enum RouteTarget<'a> {
     /// Range 1.
     Placement,
     Range(RangeId),
@@ -68,7 +68,7 @@ pub enum Target<'a> {
 impl ClusterClient for Client {
     /// A read is answered here if this store leads the range under a lease.
     async fn command(&self, command: RangeCommand) -> Result<Bytes, RouterError> {
-        let responses = Arc::new(Responses::default());
+        let responses = Arc::new(ResponseQueue::default());
         let names = self.transactions.names.clone();
         let call = SingleCall::new(self.cache.clone(), names, responses.clone());
         // Callers copy this future several times, also for local reads. So its large parts are boxed.
@@ -77,7 +77,7 @@ impl ClusterClient for Client {
             call.name(user.request_stream_name(self.transactions.next_id()));
         }
         let mark = trace::mark();
-        if mark != Mark::NONE {
+        if mark != TraceMark::NONE {
             call.trace(mark);
         }
         let began_ms = self.world.now_ms();
@@ -92,10 +92,10 @@ impl ClusterClient for Client {
         ended
     }
 
-    async fn transact(&self, work: Box<dyn Work>) -> Ended {
-        let responses = Arc::new(Responses::default());
+    async fn transact(&self, work: Box<dyn TxnWork>) -> TxnResult {
+        let responses = Arc::new(ResponseQueue::default());
         let sink: Arc<dyn ReplySink> = responses.clone();
-        let io = || Io {
+        let io = || TxnIo {
             now_ms: self.world.uptime().as_millis() as u64,
             stores: &*self.stores,
             sink: &sink,
@@ -118,7 +118,7 @@ impl ClusterClient for Client {
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {
-        Some(self.route(Target::Key(key))?.range.id)
+        Some(self.route(RouteTarget::Key(key))?.range.id)
     }
 
     fn range_starts(&self) -> Vec<Bytes> {
@@ -172,7 +172,7 @@ impl Client {
     ) -> Result<PlacementReply, RouterError> {
         let command = encode(kind);
         let (range, evaluator) = (PLACEMENT_RANGE, EvaluatorId::PLACEMENT);
-        let local = self.route(Target::Placement).and_then(|route| {
+        let local = self.route(RouteTarget::Placement).and_then(|route| {
             let version = route.range.epoch.version;
             self.stores.read_local(range, version, evaluator, &command)
         });
@@ -188,7 +188,7 @@ impl Client {
     async fn finish(
         &self,
         call: &mut SingleCall,
-        responses: &Responses,
+        responses: &ResponseQueue,
     ) -> Result<Bytes, RouterError> {
         let under_way = AbandonOnDrop(call, &*self.stores);
         let call = &mut *under_way.0;
@@ -207,7 +207,11 @@ impl Client {
     }
 
     /// A heartbeat to the placement driver's leader.
-    pub async fn heartbeat(&self, heartbeat: Bytes, within: Duration) -> Result<Bytes, RouterError> {
+    pub async fn heartbeat(
+        &self,
+        heartbeat: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, RouterError> {
         let call = |_, _| PeerCall::Heartbeat(heartbeat.clone());
         self.repeat(PLACEMENT_RANGE, call, true, within).await
     }
@@ -228,11 +232,11 @@ impl Client {
             _ => "admin command",
         };
         let command = AdminCommand { kind: Some(kind) };
-        let body = Body::Admin(command.encode_to_vec().into());
+        let body = RequestBody::Admin(command.encode_to_vec().into());
         let Some(work) = self.machine.begin_span(name, range, &[]) else {
             return self.call(range, body, false, within).await;
         };
-        let current = Current::new(work.mark);
+        let current = CurrentTrace::new(work.mark);
         let done = current.run(self.call(range, body, false, within)).await;
         let error = done.as_ref().err().map(RouterError::to_string);
         (work.end)(error);
@@ -240,12 +244,12 @@ impl Client {
     }
 
     /// The route to `target`, if it is known.
-    pub fn route(&self, target: Target<'_>) -> Option<Arc<Route>> {
+    pub fn route(&self, target: RouteTarget<'_>) -> Option<Arc<Route>> {
         let cache = self.cache.snapshot().cache;
         let route = match target {
-            Target::Placement => cache.by_id(PLACEMENT_RANGE),
-            Target::Range(range) => cache.by_id(range),
-            Target::Key(key) => cache.lookup(key),
+            RouteTarget::Placement => cache.by_id(PLACEMENT_RANGE),
+            RouteTarget::Range(range) => cache.by_id(range),
+            RouteTarget::Key(key) => cache.lookup(key),
         };
         route.cloned()
     }
@@ -274,11 +278,11 @@ impl Client {
     async fn call(
         &self,
         range: RangeId,
-        body: Body,
+        body: RequestBody,
         repeatable: bool,
         within: Duration,
     ) -> Result<Bytes, RouterError> {
-        let call = |asked: SentTo, mark| {
+        let call = |asked: RequestTarget, mark| {
             // In any term: nothing here depends on the order of calls.
             let request = request(asked.range, asked.version, 0, body.clone());
             Request { mark, ..request }.into()
@@ -290,7 +294,7 @@ impl Client {
     async fn repeat(
         &self,
         range: RangeId,
-        call: impl Fn(SentTo, Mark) -> PeerCall,
+        call: impl Fn(RequestTarget, TraceMark) -> PeerCall,
         repeatable: bool,
         within: Duration,
     ) -> Result<Bytes, RouterError> {
@@ -317,20 +321,20 @@ impl Client {
 }
 
 /// A request that is not traced, and follows no other. A `term` of 0 means any.
-pub(crate) fn request(range: RangeId, version: u64, term: u64, body: Body) -> Request {
+pub(crate) fn request(range: RangeId, version: u64, term: u64, body: RequestBody) -> Request {
     Request {
         range,
         version,
         term,
-        mark: Mark::NONE,
+        mark: TraceMark::NONE,
         request_stream: RequestStreamTag::NONE,
         body,
     }
 }
 
 /// The body of a request to range 1.
-pub(crate) fn placement_body(read_only: bool, command: Bytes) -> Body {
-    Body::Command {
+pub(crate) fn placement_body(read_only: bool, command: Bytes) -> RequestBody {
+    RequestBody::Command {
         evaluator: EvaluatorId::PLACEMENT,
         read_only,
         command,

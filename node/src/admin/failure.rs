@@ -6,7 +6,7 @@ use std::fmt;
 
 /// The reason why an admin request was not carried out. Each says in words what would help.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum AdminError {
     /// It makes no sense.
     Invalid(String),
     /// What it is about does not exist, or not here.
@@ -21,7 +21,7 @@ pub enum Failure {
     Unknown(String),
 }
 
-impl Failure {
+impl AdminError {
     /// What to tell people.
     pub fn message(&self) -> &str {
         match self {
@@ -35,28 +35,30 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for AdminError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.message())
     }
 }
 
-impl From<RouterError> for Failure {
+impl From<RouterError> for AdminError {
     fn from(error: RouterError) -> Self {
         match error {
-            RouterError::Invalid(why) => Failure::Refused(why),
-            RouterError::OutcomeUnknown(why) | RouterError::ReplyLost(why) => Failure::Unknown(why),
-            error => Failure::Unavailable(error.to_string()),
+            RouterError::Invalid(why) => AdminError::Refused(why),
+            RouterError::OutcomeUnknown(why) | RouterError::ReplyLost(why) => {
+                AdminError::Unknown(why)
+            }
+            error => AdminError::Unavailable(error.to_string()),
         }
     }
 }
 
-impl From<RequestError> for Failure {
+impl From<RequestError> for AdminError {
     fn from(error: RequestError) -> Self {
         match error {
-            RequestError::Invalid(why) => Failure::Refused(why),
-            RequestError::OutcomeUnknown(why) => Failure::Unknown(why),
-            error => Failure::Unavailable(error.to_string()),
+            RequestError::Invalid(why) => AdminError::Refused(why),
+            RequestError::OutcomeUnknown(why) => AdminError::Unknown(why),
+            error => AdminError::Unavailable(error.to_string()),
         }
     }
 }

@@ -6,15 +6,15 @@
 //!
 //! Requests to the leaders of other ranges go through [`crate::client`].
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::stores::store_name;
 use super::wire::{CtlCommand, UNKNOWN_COMMAND};
-use super::Cluster;
-use crate::client::Target;
+use super::ClusterAdmin;
+use crate::client::RouteTarget;
 use crate::rpc::Peer;
 use crate::world::World;
 use crate::Node;
-use rangekv_pd::leader::Leader;
+use rangekv_pd::leader::DriverLeaderState;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{RequestError, StoreId};
 use serde::de::DeserializeOwned;
@@ -31,61 +31,61 @@ const ORDER_TIME_MAX: Duration = Duration::from_secs(9);
 
 /// The reason why this store can't answer in the place of the placement driver's leader.
 #[derive(Debug)]
-pub enum NotHere {
+pub enum NotPdLeader {
     /// This store does not lead range 1.
     Leads(RequestError),
     /// It does, and the answer is no.
-    Failed(Failure),
+    Failed(AdminError),
 }
 
-impl From<Failure> for NotHere {
-    fn from(failure: Failure) -> Self {
-        NotHere::Failed(failure)
+impl From<AdminError> for NotPdLeader {
+    fn from(failure: AdminError) -> Self {
+        NotPdLeader::Failed(failure)
     }
 }
 
 /// Looks at what the placement driver's leader knows, if this store is the leader.
 pub async fn inspect<T>(
     node: &Node,
-    inspector: impl FnOnce(&mut Leader, &PlacementState) -> Result<T, Failure>,
-) -> Result<T, NotHere> {
+    inspector: impl FnOnce(&mut DriverLeaderState, &PlacementState) -> Result<T, AdminError>,
+) -> Result<T, NotPdLeader> {
     let placement = &node.placement;
     let seen = placement.inspect(|leader, _, state| inspector(leader, state));
-    Ok(seen.await.map_err(NotHere::Leads)??)
+    Ok(seen.await.map_err(NotPdLeader::Leads)??)
 }
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// The leader's answer: that of `here` if this store is the leader, else that of `there`, which
     /// calls it. Looks for the leader for as long as `time_budget` lasts, at least once.
-    /// [`Failure::Unavailable`] from `there` says that nothing was done: the leader is asked again.
+    /// [`AdminError::Unavailable`] from `there` says that nothing was done: the leader is asked again.
     pub async fn forward<T, H, R>(
         self,
         time_budget: Duration,
         here: impl Fn() -> H,
         there: impl Fn(Peer) -> R,
-    ) -> Result<T, Failure>
+    ) -> Result<T, AdminError>
     where
-        H: Future<Output = Result<T, NotHere>>,
-        R: Future<Output = Result<T, Failure>>,
+        H: Future<Output = Result<T, NotPdLeader>>,
+        R: Future<Output = Result<T, AdminError>>,
     {
         let until = self.node.world.uptime() + time_budget;
         loop {
             let why = match here().await {
                 Ok(answer) => return Ok(answer),
-                Err(NotHere::Failed(failure)) => return Err(failure),
-                Err(NotHere::Leads(why)) => why,
+                Err(NotPdLeader::Failed(failure)) => return Err(failure),
+                Err(NotPdLeader::Leads(why)) => why,
             };
             let problem = match self.other_leader(&why) {
                 Some(leader) if !self.passed_on => {
                     match async { there(self.peer(leader)?).await }.await {
-                        Err(Failure::Unavailable(why)) => why,
+                        Err(AdminError::Unavailable(why)) => why,
                         answer => return answer,
                     }
                 }
                 _ => format!("the placement driver's leader is not known: {why}"),
             };
             if self.passed_on || self.node.world.uptime() + AGAIN >= until {
-                return Err(Failure::Unavailable(problem));
+                return Err(AdminError::Unavailable(problem));
             }
             self.node.world.sleep(AGAIN).await;
         }
@@ -96,10 +96,10 @@ impl Cluster<'_> {
         self,
         command: CtlCommand,
         here: impl Fn() -> H,
-    ) -> Result<T, Failure>
+    ) -> Result<T, AdminError>
     where
         T: DeserializeOwned,
-        H: Future<Output = Result<T, NotHere>>,
+        H: Future<Output = Result<T, NotPdLeader>>,
     {
         let command = &command;
         let there = |leader| async move { ask(&*self.node.world, leader, command).await };
@@ -110,9 +110,10 @@ impl Cluster<'_> {
     pub(super) async fn inspect<T: DeserializeOwned>(
         self,
         command: CtlCommand,
-        inspector: impl Fn(&mut Leader, &PlacementState) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        self.of_leader(command, || inspect(self.node, &inspector)).await
+        inspector: impl Fn(&mut DriverLeaderState, &PlacementState) -> Result<T, AdminError>,
+    ) -> Result<T, AdminError> {
+        self.of_leader(command, || inspect(self.node, &inspector))
+            .await
     }
 
     /// The answer of another store to a question about itself.
@@ -120,15 +121,15 @@ impl Cluster<'_> {
         self,
         store: StoreId,
         command: CtlCommand,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, AdminError> {
         if self.passed_on {
-            return Err(Failure::Unavailable(format!(
+            return Err(AdminError::Unavailable(format!(
                 "another store answers at the address of store {store}"
             )));
         }
         let ask = ask(&*self.node.world, self.peer(store)?, &command);
         let answer = self.node.world.timeout(QUESTION_TIME_MAX, ask).await;
-        let late = || Failure::Unavailable(format!("no answer within {QUESTION_TIME_MAX:?}"));
+        let late = || AdminError::Unavailable(format!("no answer within {QUESTION_TIME_MAX:?}"));
         answer.ok_or_else(late)?
     }
 
@@ -156,7 +157,7 @@ impl Cluster<'_> {
             RequestError::NotLeader { leader, .. } => *leader,
             _ => None,
         };
-        let leader = told.or_else(|| self.node.client.route(Target::Placement)?.leader);
+        let leader = told.or_else(|| self.node.client.route(RouteTarget::Placement)?.leader);
         let other = leader
             .map(|it| it.store)
             .filter(|it| *it != self.node.identity.store_id());
@@ -167,10 +168,10 @@ impl Cluster<'_> {
         other
     }
 
-    fn peer(self, store: StoreId) -> Result<Peer, Failure> {
+    fn peer(self, store: StoreId) -> Result<Peer, AdminError> {
         let unknown = || format!("the address of {} is unknown", store_name(self.node, store));
         let peer = self.node.book.peer(store);
-        peer.ok_or_else(|| Failure::Unavailable(unknown()))
+        peer.ok_or_else(|| AdminError::Unavailable(unknown()))
     }
 }
 
@@ -179,8 +180,8 @@ async fn ask<T: DeserializeOwned>(
     world: &dyn World,
     peer: Peer,
     command: &CtlCommand,
-) -> Result<T, Failure> {
-    let json = serde_json::to_string(command).map_err(|e| Failure::Invalid(e.to_string()))?;
+) -> Result<T, AdminError> {
+    let json = serde_json::to_string(command).map_err(|e| AdminError::Invalid(e.to_string()))?;
     let within = if command.changes() {
         ORDER_TIME_MAX
     } else {
@@ -190,27 +191,27 @@ async fn ask<T: DeserializeOwned>(
     let reply = peer.ctl(world, json, within).await;
     let reply = reply.map_err(|status| lost(&name, &status, command))?;
     if reply.error.starts_with(UNKNOWN_COMMAND) {
-        return Err(Failure::Refused(format!(
+        return Err(AdminError::Refused(format!(
             "{name} must answer this command, but runs an older release that lacks it: upgrade {name} first"
         )));
     }
     if !reply.error.is_empty() {
         return Err(if reply.outcome_unknown {
-            Failure::Unknown(reply.error)
+            AdminError::Unknown(reply.error)
         } else {
-            Failure::Refused(reply.error)
+            AdminError::Refused(reply.error)
         });
     }
     serde_json::from_str(&reply.json)
-        .map_err(|e| Failure::Unknown(format!("the leader's answer is not understood: {e}")))
+        .map_err(|e| AdminError::Unknown(format!("the leader's answer is not understood: {e}")))
 }
 
 /// What it means that no answer came to `command`: an order may have been carried out all the same.
-fn lost(name: &str, status: &Status, command: &CtlCommand) -> Failure {
+fn lost(name: &str, status: &Status, command: &CtlCommand) -> AdminError {
     let why = format!("{name}: {}", status.message());
     if command.changes() && status.code() != Code::Unavailable {
-        Failure::Unknown(why)
+        AdminError::Unknown(why)
     } else {
-        Failure::Unavailable(why)
+        AdminError::Unavailable(why)
     }
 }

@@ -1,14 +1,15 @@
 //! One range as its replicas see it: their Raft state, and the leader that they name.
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::stores::store_name;
 use super::{CALL_TIME_MAX, POLL_INTERVAL};
-use crate::client::{request, Target};
+use crate::client::{request, RouteTarget};
 use crate::Node;
 use prost::Message;
 use rangekv_proto::internal::{admin_command, AdminCommand, AdminReply, ReplicaStatus};
 use rangekv_proto::{
-    Body, LeaderHint, RangeDescriptor, RangeId, ReplicaRole, RequestError, StoreId, PLACEMENT_RANGE,
+    LeaderHint, RangeDescriptor, RangeId, ReplicaRole, RequestBody, RequestError, StoreId,
+    PLACEMENT_RANGE,
 };
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ pub async fn ask(
     kind: admin_command::Kind,
 ) -> Result<bytes::Bytes, RequestError> {
     let command = AdminCommand { kind: Some(kind) };
-    let body = Body::Admin(command.encode_to_vec().into());
+    let body = RequestBody::Admin(command.encode_to_vec().into());
     let request = request(range, version, 0, body);
     node.client.ask(store, request.into()).await
 }
@@ -41,7 +42,7 @@ pub async fn ask(
 pub async fn own_status(
     node: &Node,
     range: RangeId,
-) -> Result<(ReplicaStatus, RangeDescriptor), Failure> {
+) -> Result<(ReplicaStatus, RangeDescriptor), AdminError> {
     let me = node.identity.store_id();
     match replica_status(node, range, me).await {
         Ok(mut status) => match status.range.take() {
@@ -61,8 +62,8 @@ pub fn is_here(node: &Node, range: RangeId) -> bool {
 }
 
 /// Says where a range is that has no replica on this store.
-pub fn not_here(node: &Node, range: RangeId) -> Failure {
-    Failure::NotFound(match node.client.route(Target::Range(range)) {
+pub fn not_here(node: &Node, range: RangeId) -> AdminError {
+    AdminError::NotFound(match node.client.route(RouteTarget::Range(range)) {
         Some(route) => {
             let holders = route.range.replicas.iter();
             let holders: Vec<String> = holders.map(|r| store_name(node, r.store)).collect();
@@ -82,13 +83,13 @@ pub async fn leader_status(
     node: &Node,
     range: RangeId,
     within: Duration,
-) -> Result<(ReplicaStatus, RangeDescriptor), Failure> {
+) -> Result<(ReplicaStatus, RangeDescriptor), AdminError> {
     let until = node.world.uptime() + within;
     let mut told: Option<StoreId> = None;
     let mut problem = "nobody was asked".to_string();
     for turn in 0.. {
         let Some(store) = told.take().or_else(|| whom_to_ask(node, range, turn)) else {
-            return Err(Failure::NotFound(format!("there is no range {range}")));
+            return Err(AdminError::NotFound(format!("there is no range {range}")));
         };
         match replica_status(node, range, store).await {
             Ok(mut status) if status.role == "Leader" => {
@@ -110,7 +111,7 @@ pub async fn leader_status(
             node.world.sleep(POLL_INTERVAL).await;
         }
     }
-    Err(Failure::Unavailable(format!(
+    Err(AdminError::Unavailable(format!(
         "no leader of range {range} answers: {problem}"
     )))
 }
@@ -118,7 +119,7 @@ pub async fn leader_status(
 /// The leader as last heard of, then all members in turn; for the placement driver's range, of
 /// which also a store must find the members that knows of no range yet, then everybody.
 fn whom_to_ask(node: &Node, range: RangeId, turn: usize) -> Option<StoreId> {
-    let route = node.client.route(Target::Range(range));
+    let route = node.client.route(RouteTarget::Range(range));
     let mut all: Vec<StoreId> = Vec::new();
     if let Some(route) = &route {
         all.extend(known_leader(node, range).map(|hint| hint.store));
@@ -135,13 +136,13 @@ pub fn known_leader(node: &Node, range: RangeId) -> Option<LeaderHint> {
     let cell = node.shared.cell(range).filter(|_| !node.machine.is_stuck());
     match cell.and_then(|cell| cell.route()) {
         Some(route) => route.leader,
-        None => node.client.route(Target::Range(range))?.leader,
+        None => node.client.route(RouteTarget::Range(range))?.leader,
     }
 }
 
 /// Where the leader of `range` is reached. A store without a replica of it asks the one that it
 /// takes for the leader.
-pub async fn leader_address(node: &Node, range: RangeId) -> Result<Option<String>, Failure> {
+pub async fn leader_address(node: &Node, range: RangeId) -> Result<Option<String>, AdminError> {
     if is_here(node, range) {
         let leader = known_leader(node, range);
         return Ok(leader.and_then(|hint| node.book.grpc(hint.store)));
@@ -153,23 +154,23 @@ pub async fn leader_address(node: &Node, range: RangeId) -> Result<Option<String
         Ok((status, _)) => Ok(status
             .leader
             .and_then(|hint| node.book.grpc(StoreId(hint.store)))),
-        Err(Failure::Unavailable(_) | Failure::NotFound(_)) => Ok(None),
+        Err(AdminError::Unavailable(_) | AdminError::NotFound(_)) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// What to tell somebody who asked a replica for what only the leader can do.
-pub fn not_leader(node: &Node, range: RangeId, leader: Option<LeaderHint>) -> Failure {
+pub fn not_leader(node: &Node, range: RangeId, leader: Option<LeaderHint>) -> AdminError {
     let me = &node.identity.name;
     match leader.filter(|hint| hint.store != node.identity.store_id()) {
         Some(hint) => {
             let address = node.book.grpc(hint.store).unwrap_or_default();
-            Failure::Refused(format!(
+            AdminError::Refused(format!(
                 "{me} does not lead group {range}; the leader is {} at {address}",
                 store_name(node, hint.store)
             ))
         }
-        None => Failure::Unavailable(format!(
+        None => AdminError::Unavailable(format!(
             "{me} does not lead group {range}, and no leader is known"
         )),
     }
@@ -180,25 +181,25 @@ pub async fn ask_leader_here(
     node: &Node,
     range: RangeId,
     kind: admin_command::Kind,
-) -> Result<u64, Failure> {
+) -> Result<u64, AdminError> {
     let (_, descriptor) = own_status(node, range).await?;
     let me = node.identity.store_id();
     let version = descriptor.epoch.version;
     match ask(node, range, version, me, kind).await {
         Ok(reply) => AdminReply::decode(reply)
             .map(|reply| reply.index)
-            .map_err(|e| Failure::Unavailable(e.to_string())),
+            .map_err(|e| AdminError::Unavailable(e.to_string())),
         Err(RequestError::NotLeader { leader, .. }) => Err(not_leader(node, range, leader)),
-        Err(RequestError::OutcomeUnknown(why)) => Err(Failure::Unavailable(why)),
+        Err(RequestError::OutcomeUnknown(why)) => Err(AdminError::Unavailable(why)),
         Err(error) => Err(error.into()),
     }
 }
 
 /// Makes the state of this store's replica durable, and has its log truncated; the last index that is gone.
-pub async fn truncate_log(node: &Node, range: RangeId) -> Result<u64, Failure> {
+pub async fn truncate_log(node: &Node, range: RangeId) -> Result<u64, AdminError> {
     let engine = node.engine.clone();
     let flushed = node.world.blocking(move || engine.flush()).await;
-    flushed.map_err(|e| Failure::Unknown(format!("the flush failed: {e}")))?;
+    flushed.map_err(|e| AdminError::Unknown(format!("the flush failed: {e}")))?;
     let me = node.identity.store_id();
     ask(node, range, 0, me, admin_command::Kind::Compact(true)).await?;
     let (before, _) = own_status(node, range).await?;
@@ -214,7 +215,10 @@ pub async fn truncate_log(node: &Node, range: RangeId) -> Result<u64, Failure> {
 }
 
 /// The voter that has most of the leader's log, among those that it hears from.
-pub fn best_successor(leader: &ReplicaStatus, range: &RangeDescriptor) -> Result<StoreId, Failure> {
+pub fn best_successor(
+    leader: &ReplicaStatus,
+    range: &RangeDescriptor,
+) -> Result<StoreId, AdminError> {
     let votes = |store| {
         let member = range.replica_on(store);
         member.is_some_and(|r| r.role == ReplicaRole::Voter)
@@ -223,7 +227,7 @@ pub fn best_successor(leader: &ReplicaStatus, range: &RangeDescriptor) -> Result
     let able = others.filter(|p| p.active && p.caught_up && votes(StoreId(p.store)));
     let best = able.max_by_key(|p| (p.matched, std::cmp::Reverse(p.store)));
     best.map(|p| StoreId(p.store)).ok_or_else(|| {
-        Failure::Refused(format!(
+        AdminError::Refused(format!(
             "group {} has no other voter that could lead now",
             range.id
         ))

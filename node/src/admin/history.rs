@@ -1,9 +1,9 @@
 //! The load of the last hours: keeps this node's copy of the [history](crate::activity::history), and shows it.
 
-use super::names::Names;
+use super::names::TableNameLookup;
 use super::wire::CtlCommand;
-use super::Cluster;
-use crate::activity::history::{Answered, Column, Heat, History, RangeEvent};
+use super::ClusterAdmin;
+use crate::activity::history::{AnswerStats, History, LoadInterval, LoadTotals, RangeEvent};
 use crate::Node;
 use futures::future::join_all;
 use rangekv_backup::{deletions, time_text};
@@ -24,16 +24,16 @@ const ENDED_AFTER: Duration = Duration::from_millis(1_200);
 
 /// The history, for people.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Timeline {
+pub struct LoadTimeline {
     /// What each row of the heat map is, by its first key in hex.
     pub bands: BTreeMap<String, String>,
     /// Oldest first. The last one may still grow.
-    pub periods: Vec<Period>,
+    pub periods: Vec<LoadPeriod>,
 }
 
 /// The load of the whole cluster in one interval.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Period {
+pub struct LoadPeriod {
     /// Since the Unix epoch.
     pub start_ms: u64,
     pub length_ms: u64,
@@ -46,7 +46,7 @@ pub struct Period {
     /// The same for 99 in a hundred.
     pub p99_us: Option<u64>,
     /// Reads, writes, bytes, and µs of waits for locks, by band.
-    pub heat: BTreeMap<String, Heat>,
+    pub heat: BTreeMap<String, LoadTotals>,
     /// The ids of ranges, 32 at most of each kind.
     pub events: BTreeMap<RangeEvent, BTreeSet<u64>>,
     /// The flushes, dropped tables and bursts of deletions that began in it, for people.
@@ -67,10 +67,10 @@ pub(super) fn percentile_us(latencies: &[u64], percent: u64) -> Option<u64> {
     Some(LATENCY_BOUNDS_US[bucket.min(LATENCY_BOUNDS_US.len() - 1)])
 }
 
-impl From<Column> for Period {
-    fn from(column: Column) -> Period {
+impl From<LoadInterval> for LoadPeriod {
+    fn from(column: LoadInterval) -> LoadPeriod {
         let answered = column.answered;
-        Period {
+        LoadPeriod {
             start_ms: column.start_ms,
             length_ms: column.length_ms,
             requests: answered.requests,
@@ -84,17 +84,17 @@ impl From<Column> for Period {
     }
 }
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// The periods that begin at `since_ms` or later. It needs no other node, except for the names of tables.
-    pub async fn timeline(self, since_ms: u64) -> Timeline {
+    pub async fn timeline(self, since_ms: u64) -> LoadTimeline {
         let history = &self.node.activity.history;
-        let copy = |(_, column): (_, &Column)| column.clone();
+        let copy = |(_, column): (_, &LoadInterval)| column.clone();
         let columns = Vec::from_iter(history.lock().columns.range(since_ms..).map(copy));
-        let names = Names::read(self.node).await;
+        let names = TableNameLookup::read(self.node).await;
         let bands = BTreeSet::from_iter(columns.iter().flat_map(|it| it.heat.keys()));
         let named = |band: &String| (band.clone(), names.band(band));
         let bands = bands.into_iter().map(named).collect();
-        let mut periods = Vec::from_iter(columns.into_iter().map(Period::from));
+        let mut periods = Vec::from_iter(columns.into_iter().map(LoadPeriod::from));
         for it in &history.lock().deletions {
             if let Some(period) = periods.iter_mut().rfind(|p| p.start_ms <= it.began_ms) {
                 let (what, time) = (deletions::text(it), time_text(it.began_ms));
@@ -102,12 +102,12 @@ impl Cluster<'_> {
                 period.deletions.push(line);
             }
         }
-        Timeline { bands, periods }
+        LoadTimeline { bands, periods }
     }
 }
 
 /// Records this store's work, and fetches that of the others, until the process ends. `answered` reads the frontends' counters.
-pub async fn keep(node: Arc<Node>, answered: impl Fn() -> Answered) {
+pub async fn keep(node: Arc<Node>, answered: impl Fn() -> AnswerStats) {
     let mut tries_left = TAKEOVER_TRIES;
     loop {
         if node.activity.record(&node, node.time_ms(), &answered) {
@@ -129,7 +129,7 @@ fn connected(node: &Node) -> Vec<StoreId> {
 
 /// Takes the longest history of the other stores, if this one's is shorter. Returns whether it has.
 async fn take_over(node: &Node) -> bool {
-    let ask = |store| Cluster::of(node).ask_store::<History>(store, CtlCommand::NodeHistory);
+    let ask = |store| ClusterAdmin::of(node).ask_store::<History>(store, CtlCommand::NodeHistory);
     let all = join_all(connected(node).into_iter().map(ask)).await;
     let mut own = node.activity.history.lock();
     let longest = all.into_iter().flatten().max_by_key(|it| it.columns.len());
@@ -140,7 +140,7 @@ async fn take_over(node: &Node) -> bool {
 /// Adds the new columns of all stores to the history.
 async fn fetch(node: Arc<Node>) {
     node.world.sleep(ENDED_AFTER).await;
-    let cluster = Cluster::of(&node);
+    let cluster = ClusterAdmin::of(&node);
     let history = &node.activity.history;
     let me = node.identity.store_id();
     let others = connected(&node);
@@ -148,7 +148,7 @@ async fn fetch(node: Arc<Node>) {
     let after_ms = |store: u64| added_ms.get(&store).copied().unwrap_or(0);
     let ask = |store: &StoreId| {
         let after_ms = after_ms(store.0);
-        cluster.ask_store::<Vec<Column>>(*store, CtlCommand::NodeColumns { after_ms })
+        cluster.ask_store::<Vec<LoadInterval>>(*store, CtlCommand::NodeColumns { after_ms })
     };
     // A store that does not answer keeps its columns for the next time.
     let answers = join_all(others.iter().map(ask)).await;

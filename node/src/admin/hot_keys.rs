@@ -1,15 +1,15 @@
 //! The keys of the whole cluster that cost most requests, time and bytes, that are waited for, and that are largest. Each store knows
 //! those that it leads.
 
-use super::names::Names;
+use super::names::TableNameLookup;
 use super::wire::CtlCommand;
-use super::Cluster;
+use super::ClusterAdmin;
 use crate::activity::key_load::KeyLoad;
 use crate::activity::largest_keys;
-use crate::client::Target;
+use crate::client::RouteTarget;
 use crate::Node;
 use rangekv_proto::hex::{hex, unhex};
-use rangekv_router::last_minute::Sum;
+use rangekv_router::last_minute::Summable;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ pub struct KeyInfo {
 
 /// What one store knows, by lock key in hex.
 #[derive(Serialize, Deserialize, Default)]
-pub struct NodeKeys {
+pub struct NodeKeyStats {
     loads: BTreeMap<String, KeyLoad>,
     sizes: BTreeMap<String, u64>,
     is_scanning: bool,
@@ -103,17 +103,19 @@ fn hottest<K>(all: &BTreeMap<K, KeyLoad>, count: usize, (weight, is_known): Rank
 }
 
 /// The keys of this store.
-pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeys {
-    let (all, mut keys) = (node.activity.keys(), NodeKeys::default());
+pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeyStats {
+    let (all, mut keys) = (node.activity.keys(), NodeKeyStats::default());
     for ranking in [REQUESTS, TIME, BYTES, WAITS] {
         // A key may have had two leaders.
         let best = hottest(&all, 2 * SHOWN, ranking).into_iter();
-        keys.loads.extend(best.map(|lock_key| (hex(lock_key), all[lock_key])));
+        keys.loads
+            .extend(best.map(|lock_key| (hex(lock_key), all[lock_key])));
     }
     if wants_largest {
         let (found, is_done) = largest_keys::find(node, SCAN_WAIT).await;
         for (lock_key, bytes) in found {
-            keys.sizes.insert(hex(&lock_key[..lock_key.len().min(512)]), bytes);
+            keys.sizes
+                .insert(hex(&lock_key[..lock_key.len().min(512)]), bytes);
         }
         keys.is_scanning = !is_done;
     }
@@ -124,8 +126,8 @@ pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeys {
 pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> HotKeys {
     let (mut all, (answers, missing), names) = futures::join!(
         of_node(node, largest),
-        Cluster::of(node).ask_others::<NodeKeys>(CtlCommand::NodeKeys { largest }),
-        Names::read(node)
+        ClusterAdmin::of(node).ask_others::<NodeKeyStats>(CtlCommand::NodeKeys { largest }),
+        TableNameLookup::read(node)
     );
     for more in answers {
         for (lock_key, load) in more.loads {
@@ -139,7 +141,7 @@ pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> Ho
         let size_bytes = all.sizes.get(lock_key).copied();
         let lock_key = unhex(lock_key).unwrap_or_default();
         let (place, key) = names.lock_key(&lock_key);
-        let route = node.client.route(Target::Key(&lock_key));
+        let route = node.client.route(RouteTarget::Key(&lock_key));
         KeyInfo {
             place,
             key: key.filter(|_| with_names),

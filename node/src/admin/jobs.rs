@@ -1,14 +1,14 @@
 //! Lists and cancels [background jobs](crate::jobs).
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::forward::inspect;
 use super::wire::{CtlCommand, JobInfo, JobOrder};
-use super::{Cluster, CALL_TIME_MAX};
+use super::{ClusterAdmin, CALL_TIME_MAX};
 use crate::backups::{replace_table_backup, replace_transfer};
 use crate::jobs::external::{self, ExternalJob};
-use crate::jobs::find::{self, Job, Work};
+use crate::jobs::find::{self, JobKind, JobSpec};
 use crate::jobs::maintenance::MaintenanceJob;
-use crate::tables::Ranges;
+use crate::tables::DynamoBackend;
 use crate::Node;
 use futures::StreamExt;
 use rangekv_proto::backup::table_backup::State;
@@ -22,27 +22,29 @@ use std::sync::Arc;
 const ATTEMPTS_MAX: usize = 10;
 
 /// All jobs, as their owner sees them.
-pub async fn list(node: &Arc<Node>, cluster: Cluster<'_>) -> Result<Vec<JobInfo>, Failure> {
+pub async fn list(node: &Arc<Node>, cluster: ClusterAdmin<'_>) -> Result<Vec<JobInfo>, AdminError> {
     let here = || async {
         inspect(node, |_, _| Ok(())).await?;
-        let jobs = find::all(&Ranges::new(node.clone())).await;
-        let jobs = jobs.map_err(Failure::from)?.into_iter();
+        let jobs = find::all(&DynamoBackend::new(node.clone())).await;
+        let jobs = jobs.map_err(AdminError::from)?.into_iter();
         Ok(jobs.map(|job| node.jobs.describe(job)).collect())
     };
     cluster.of_leader(CtlCommand::JobList, here).await
 }
 
 /// Cancels a job. Other jobs then remove what it has written to the cluster.
-pub async fn cancel(node: &Arc<Node>, id: &str) -> Result<JobInfo, Failure> {
+pub async fn cancel(node: &Arc<Node>, id: &str) -> Result<JobInfo, AdminError> {
     for _ in 0..ATTEMPTS_MAX {
-        let mut jobs = find::all(&Ranges::new(node.clone())).await?.into_iter();
+        let mut jobs = find::all(&DynamoBackend::new(node.clone()))
+            .await?
+            .into_iter();
         let job = jobs.find(|job| job.id == id).ok_or_else(|| {
-            Failure::NotFound(format!(
+            AdminError::NotFound(format!(
                 "there is no job {id:?}; it may have ended. `rangekv ctl jobs` lists them"
             ))
         })?;
         if withdraw(node, &job).await? {
-            if let Work::External(_) = job.work {
+            if let JobKind::External(_) = job.work {
                 // A store that misses this order stops when the owner no longer asks about the job.
                 external::ask_all(node, id, JobOrder::Stop).count().await;
             }
@@ -52,17 +54,17 @@ pub async fn cancel(node: &Arc<Node>, id: &str) -> Result<JobInfo, Failure> {
         }
     }
     let why = format!("the record of the job {id} keeps changing");
-    Err(Failure::Unavailable(why))
+    Err(AdminError::Unavailable(why))
 }
 
 /// Replaces the record that asks for `job`. Returns false if the record has changed since it was read (cancel-or-finish).
-async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
+async fn withdraw(node: &Node, job: &JobSpec) -> Result<bool, AdminError> {
     let refuse = |why: &str| {
         let why = format!("the job {} can't be cancelled: {why}", job.id);
-        Err(Failure::Refused(why))
+        Err(AdminError::Refused(why))
     };
     match &job.work {
-        Work::Maintenance(MaintenanceJob::Fill(table, id)) => {
+        JobKind::Maintenance(MaintenanceJob::Fill(table, id)) => {
             let mut table = table.clone();
             for index in table.indexes.iter_mut().filter(|index| index.id == *id) {
                 if index.local {
@@ -73,12 +75,12 @@ async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
             table.plan_version += 1;
             replace_table(node, table).await
         }
-        Work::External(ExternalJob::Restore(table)) => {
+        JobKind::External(ExternalJob::Restore(table)) => {
             let mut table = table.clone();
             table.deleting = true;
             replace_table(node, table).await
         }
-        Work::External(ExternalJob::Backup(old)) => {
+        JobKind::External(ExternalJob::Backup(old)) => {
             let read = Kind::ReadTables(ReadTables {});
             let tables = node.client.placement(read, CALL_TIME_MAX).await?.tables;
             if let Some(table) = tables.iter().find(|it| needs_backup(it, old)) {
@@ -89,7 +91,7 @@ async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
             new.set_state(State::Deleted);
             Ok(replace_table_backup(&node.client, Some(old), Some(&new)).await?)
         }
-        Work::External(ExternalJob::Import(old) | ExternalJob::Export(old)) => {
+        JobKind::External(ExternalJob::Import(old) | ExternalJob::Export(old)) => {
             // An import notes its result before it opens its table.
             if old.items > 0 || !old.failure_code.is_empty() {
                 let delete = format!("aws dynamodb delete-table --table-name {}", old.table_name);
@@ -103,17 +105,19 @@ async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
             }
             Ok(replace_transfer(&node.client, Some(old), Some(&new)).await?)
         }
-        Work::External(ExternalJob::Standby) => refuse("`rangekv restore --abort` gives it up"),
-        Work::Command { abort, .. } => refuse(&format!("no node runs it. Run `{abort}`")),
-        Work::Maintenance(MaintenanceJob::Expire(_)) => refuse("`aws dynamodb update-time-to-live` ends it"),
-        Work::Maintenance(_) | Work::External(ExternalJob::Remove(_)) => {
+        JobKind::External(ExternalJob::Standby) => refuse("`rangekv restore --abort` gives it up"),
+        JobKind::Command { abort, .. } => refuse(&format!("no node runs it. Run `{abort}`")),
+        JobKind::Maintenance(MaintenanceJob::Expire(_)) => {
+            refuse("`aws dynamodb update-time-to-live` ends it")
+        }
+        JobKind::Maintenance(_) | JobKind::External(ExternalJob::Remove(_)) => {
             refuse("it is maintenance that the cluster needs")
         }
     }
 }
 
 /// The catalog refuses a record whose revision is out of date.
-async fn replace_table(node: &Node, table: TableRecord) -> Result<bool, Failure> {
+async fn replace_table(node: &Node, table: TableRecord) -> Result<bool, AdminError> {
     let record = Some(table);
     let update = Kind::UpdateTable(UpdateTable { record });
     let reply = node.client.placement_once(update, CALL_TIME_MAX).await?;

@@ -4,11 +4,11 @@
 //! group may move it. So the membership change is what lasts: it is ordered again until the range's leader says that the
 //! range has the wanted members.
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::groups::{known_leader, leader_status};
 use super::overview::range_info;
-use super::wire::{Change, ManualChange, OperatorInfo};
-use super::{Cluster, CALL_TIME_MAX, POLL_INTERVAL};
+use super::wire::{ManualChange, MemberChangeReply, OperatorInfo};
+use super::{ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use std::time::Duration;
 
@@ -103,10 +103,10 @@ impl MembershipChange {
 }
 
 /// `previous` is the version by which a change was decided; 0 = it does not matter.
-pub fn check_version(range: &RangeDescriptor, previous: u64) -> Result<(), Failure> {
+pub fn check_version(range: &RangeDescriptor, previous: u64) -> Result<(), AdminError> {
     let now = range.epoch.conf_version;
     if previous != 0 && previous != now {
-        return Err(Failure::Stale(format!(
+        return Err(AdminError::Stale(format!(
             "the configuration of group {} is at index {now}, not at {previous}",
             range.id
         )));
@@ -123,13 +123,13 @@ pub enum ChangeProgress {
     UnderWay(String),
 }
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// Begins a change of a range's members, or looks how far it is; to be called again until it is done.
     pub async fn change(
         self,
         range: RangeId,
         wanted_change: MembershipChange,
-    ) -> Result<Change, Failure> {
+    ) -> Result<MemberChangeReply, AdminError> {
         let progress = self.pursue(range, wanted_change, CHANGE_TIME_BUDGET);
         let (range, waits_for) = match progress.await? {
             ChangeProgress::Met(range) => (range, String::new()),
@@ -139,7 +139,7 @@ impl Cluster<'_> {
             }
         };
         let leader = known_leader(self.node, range.id);
-        Ok(Change {
+        Ok(MemberChangeReply {
             range: range_info(&range, leader, |_| false),
             done: waits_for.is_empty(),
             waits_for,
@@ -152,7 +152,7 @@ impl Cluster<'_> {
         range: RangeId,
         wanted_change: MembershipChange,
         time_budget: Duration,
-    ) -> Result<ChangeProgress, Failure> {
+    ) -> Result<ChangeProgress, AdminError> {
         let until = self.node.world.uptime() + time_budget;
         let mut following: Option<OperatorInfo> = None;
         let mut given = 0;
@@ -162,11 +162,12 @@ impl Cluster<'_> {
                 Ok((_, descriptor)) => match (wanted_change.change_status(&descriptor), &following)
                 {
                     (ChangeStatus::Met, _) => return Ok(ChangeProgress::Met(descriptor)),
-                    (ChangeStatus::Vain(why), _) => return Err(Failure::Refused(why)),
+                    (ChangeStatus::Vain(why), _) => return Err(AdminError::Refused(why)),
                     (ChangeStatus::Between, _) => "a membership change is half done".into(),
                     (ChangeStatus::Order(_), None) if given == TRIES_MAX => {
-                        let why = format!("range {range} is not as requested after {given} operators");
-                        return Err(Failure::Refused(why));
+                        let why =
+                            format!("range {range} is not as requested after {given} operators");
+                        return Err(AdminError::Refused(why));
                     }
                     (ChangeStatus::Order(change), None) => match self.order(range, change).await {
                         Ok(operator) => {
@@ -174,14 +175,14 @@ impl Cluster<'_> {
                             following = Some(operator);
                             String::new()
                         }
-                        Err(Failure::Unavailable(why) | Failure::Unknown(why)) => why,
+                        Err(AdminError::Unavailable(why) | AdminError::Unknown(why)) => why,
                         Err(refused) => return Err(refused),
                     },
                     (ChangeStatus::Order(_), Some(operator)) => {
                         match self.operator(operator.id).await {
                             Ok(Some(now)) if now.state == "running" => now.detail,
                             Ok(Some(now)) if now.state == "failed" => {
-                                return Err(Failure::Refused(format!(
+                                return Err(AdminError::Refused(format!(
                                     "operator {} ({}) failed: {}",
                                     now.id, now.goal, now.detail
                                 )));
@@ -195,7 +196,7 @@ impl Cluster<'_> {
                         }
                     }
                 },
-                Err(Failure::Unavailable(why)) => why,
+                Err(AdminError::Unavailable(why)) => why,
                 Err(failure) => return Err(failure),
             };
             if self.node.world.uptime() >= until {
@@ -311,6 +312,6 @@ mod tests {
         assert_eq!(check_version(&range, 0), Ok(()));
         assert_eq!(check_version(&range, 3), Ok(()));
         let stale = check_version(&range, 2);
-        assert!(matches!(stale, Err(Failure::Stale(why)) if why.contains("at index 3")));
+        assert!(matches!(stale, Err(AdminError::Stale(why)) if why.contains("at index 3")));
     }
 }

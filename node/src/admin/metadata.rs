@@ -1,16 +1,16 @@
 //! Changes of the cluster's [metadata](crate::metadata).
 
-use super::failure::Failure;
-use super::{placement_state, Cluster, CALL_TIME_MAX, POLL_INTERVAL};
+use super::failure::AdminError;
+use super::{placement_state, ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
 use bytes::Bytes;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::MetadataSet;
 use rangekv_router_redis::users;
 use std::collections::BTreeMap;
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// Undoes all changes of Redis's user `default`, for administrators who have locked themselves out.
-    pub async fn reset_default_user(&self) -> Result<(), Failure> {
+    pub async fn reset_default_user(&self) -> Result<(), AdminError> {
         let name = users::record_name(users::DEFAULT);
         self.change_metadata(|records| Ok(records.remove(&name)))
             .await
@@ -21,8 +21,8 @@ impl Cluster<'_> {
     /// that answer within a second use the result. If `edit` fails, nothing is changed.
     pub async fn change_metadata<T>(
         &self,
-        mut edit: impl FnMut(&mut BTreeMap<String, Bytes>) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        mut edit: impl FnMut(&mut BTreeMap<String, Bytes>) -> Result<T, AdminError>,
+    ) -> Result<T, AdminError> {
         let (node, metadata) = (self.node, &self.node.metadata);
         let began = node.world.uptime();
         let edited = loop {
@@ -39,10 +39,10 @@ impl Cluster<'_> {
             }
             if node.world.since(began) > CALL_TIME_MAX {
                 let why = "too many clients change users, keys and settings at the same time";
-                return Err(Failure::Unavailable(why.into()));
+                return Err(AdminError::Unavailable(why.into()));
             }
         };
-        let unknown = |why: &str| Failure::Unknown(format!("the change is stored, but {why}"));
+        let unknown = |why: &str| AdminError::Unknown(format!("the change is stored, but {why}"));
         // A store that registers after this reads the change from range 1.
         let state = placement_state(node, Kind::ReadState(ReadState {})).await;
         let state = state.map_err(|failure| unknown(failure.message()))?;

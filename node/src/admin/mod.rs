@@ -1,6 +1,6 @@
 //! Everything that people and programs can ask of a cluster, or order it to do, through any frontend.
 //!
-//! A frontend makes a [`Cluster`] from its own store, and calls its methods. The answers are the types of [`wire`].
+//! A frontend makes a [`ClusterAdmin`] from its own store, and calls its methods. The answers are the types of [`wire`].
 //! Any store can be asked: [`forward`] passes a request on if only the placement driver's leader can answer it.
 //!
 //! - To ask: [`overview`] shows the whole cluster, [`placement`] what the placement driver does and why,
@@ -11,7 +11,7 @@
 //!   changes that were decided by a version of the catalog. [`backups`] carries out the orders of a restore.
 //!   [`jobs`] lists and cancels background jobs. [`tenants`] shows and configures databases and users. [`upgrade`] finalizes an upgrade.
 //!
-//! [`commands`] maps the commands of `rangekv ctl` to all of these. A [`Failure`] says why something was not done, and what would help.
+//! [`commands`] maps the commands of `rangekv ctl` to all of these. A [`AdminError`] says why something was not done, and what would help.
 
 pub mod failure;
 pub mod wire;
@@ -26,8 +26,8 @@ pub mod clients;
 pub mod groups;
 pub mod history;
 pub mod hot_keys;
-pub mod overview;
 mod names;
+pub mod overview;
 pub mod placement;
 
 mod direct_orders;
@@ -42,7 +42,7 @@ pub mod upgrade;
 pub mod versioned_changes;
 
 use crate::Node;
-use failure::Failure;
+use failure::AdminError;
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::PlacementState;
 use std::time::Duration;
@@ -55,29 +55,29 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The cluster, as administrators reach it through one of its stores.
 #[derive(Clone, Copy)]
-pub struct Cluster<'a> {
+pub struct ClusterAdmin<'a> {
     node: &'a Node,
     /// Another store has passed the request on to this one, which does not pass it on again.
     passed_on: bool,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> ClusterAdmin<'a> {
     /// For a request that has come to `node` from outside the cluster.
     pub fn of(node: &'a Node) -> Self {
-        Cluster::asked_by(node, false)
+        ClusterAdmin::asked_by(node, false)
     }
 
     /// For a request that another store may have passed on to `node`.
     pub fn asked_by(node: &'a Node, passed_on: bool) -> Self {
-        Cluster { node, passed_on }
+        ClusterAdmin { node, passed_on }
     }
 }
 
 /// The placement state after `kind`.
-pub async fn placement_state(node: &Node, kind: Kind) -> Result<PlacementState, Failure> {
+pub async fn placement_state(node: &Node, kind: Kind) -> Result<PlacementState, AdminError> {
     let reply = node.client.placement(kind, CALL_TIME_MAX).await?;
     match reply.state {
         Some(state) if reply.error.is_empty() => Ok(state),
-        _ => Err(Failure::Refused(reply.error)),
+        _ => Err(AdminError::Refused(reply.error)),
     }
 }

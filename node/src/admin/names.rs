@@ -23,14 +23,14 @@ pub(super) fn shown(bytes: &[u8]) -> String {
 }
 
 /// The catalog of tables.
-pub(super) struct Names(pub Vec<TableRecord>);
+pub(super) struct TableNameLookup(pub Vec<TableRecord>);
 
-impl Names {
-    pub async fn read(node: &Node) -> Names {
+impl TableNameLookup {
+    pub async fn read(node: &Node) -> TableNameLookup {
         let read = node
             .client
             .placement(Kind::ReadTables(ReadTables {}), CATALOG_TIME_MAX);
-        Names(read.await.map_or(Vec::new(), |reply| reply.tables))
+        TableNameLookup(read.await.map_or(Vec::new(), |reply| reply.tables))
     }
 
     fn table(&self, id: u32) -> String {

@@ -4,25 +4,25 @@
 //! heard of the placement driver, and its own connections.
 
 use super::backups::{backup_info, restore_infos};
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::forward::{AGAIN, QUESTION_TIME_MAX};
 use super::groups::{leader_status, replica_status};
 use super::placement::{info, schedulers};
 use super::ranges::no_range;
 use super::settings::settings;
 use super::stores::{role_name, role_named};
-use super::upgrade::Upgrade;
+use super::upgrade::UpgradeProgress;
 use super::wire::{
-    CatchUpInfo, CtlCommand, HeldBack, MovesInfo, Overview, RaftState, RangeDetail, RangeInfo,
-    ReplicaDetail, ReplicaInfo, ReplicaState, Status, StoreInfo,
+    BlockingStore, CatchUpInfo, ClusterOverview, ClusterStatus, CtlCommand, MovesInfo, RaftState,
+    RangeDetail, RangeInfo, ReplicaDetail, ReplicaInfo, ReplicaState, StoreInfo,
 };
-use super::Cluster;
-use crate::client::Target;
+use super::ClusterAdmin;
+use crate::client::RouteTarget;
 use crate::health::facts;
 use crate::identity::address_book::StoreEntry;
 use crate::Node;
 use rangekv_pd::config::Config;
-use rangekv_pd::leader::{Leader, RangeStatus, StoreStatus};
+use rangekv_pd::leader::{DriverLeaderState, RangeStatus, StoreStatus};
 use rangekv_pd::schedule::split_ranges::SplitVeto;
 use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_pd::version;
@@ -33,7 +33,7 @@ use rangekv_proto::{
     Epoch, LeaderHint, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, Route, StoreId,
     PLACEMENT_RANGE,
 };
-use rangekv_store::event::Now;
+use rangekv_store::event::ClockReading;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ struct KnownRange {
 }
 
 /// The record and status of one store, as far as they are known.
-struct Seen {
+struct KnownStore {
     record: StoreRecord,
     live: bool,
     status: Option<StoreStatus>,
@@ -63,32 +63,34 @@ struct Seen {
     catching_up: Option<CatchUpInfo>,
 }
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// All that there is to see.
-    pub async fn overview(self) -> Result<Overview, Failure> {
-        let mut overview = self.overview_part(CtlCommand::Overview, without_old_stores).await?;
+    pub async fn overview(self) -> Result<ClusterOverview, AdminError> {
+        let mut overview = self
+            .overview_part(CtlCommand::Overview, without_old_stores)
+            .await?;
         facts::complete(self.node, &mut overview.status);
-        overview.status.upgrade = Some(Upgrade::at(self.node, &overview.status));
+        overview.status.upgrade = Some(UpgradeProgress::at(self.node, &overview.status));
         Ok(overview)
     }
 
     /// The cluster at a glance.
-    pub async fn status(self) -> Result<Status, Failure> {
+    pub async fn status(self) -> Result<ClusterStatus, AdminError> {
         let status = |overview| without_old_stores(overview).status;
         let mut status = self.overview_part(CtlCommand::Status, status).await?;
         facts::complete(self.node, &mut status);
-        status.upgrade = Some(Upgrade::at(self.node, &status));
+        status.upgrade = Some(UpgradeProgress::at(self.node, &status));
         Ok(status)
     }
 
     /// All stores, by id, also those that were removed long ago.
-    pub async fn stores(self) -> Result<Vec<StoreInfo>, Failure> {
+    pub async fn stores(self) -> Result<Vec<StoreInfo>, AdminError> {
         self.overview_part(CtlCommand::StoreList, |overview| overview.status.stores)
             .await
     }
 
     /// All ranges, in key order.
-    pub async fn ranges(self) -> Result<Vec<RangeInfo>, Failure> {
+    pub async fn ranges(self) -> Result<Vec<RangeInfo>, AdminError> {
         self.overview_part(CtlCommand::RangeList, |overview| overview.ranges)
             .await
     }
@@ -97,8 +99,8 @@ impl Cluster<'_> {
     async fn overview_part<T: DeserializeOwned>(
         self,
         command: CtlCommand,
-        part: fn(Overview) -> T,
-    ) -> Result<T, Failure> {
+        part: fn(ClusterOverview) -> T,
+    ) -> Result<T, AdminError> {
         let node = self.node;
         let began = node.world.uptime();
         loop {
@@ -107,10 +109,11 @@ impl Cluster<'_> {
             });
             // The leader's worker may be stuck, also if this store is the leader.
             let seen = node.world.timeout_at(began + QUESTION_TIME_MAX, seen).await;
-            let late = || Failure::Unavailable(format!("no answer within {QUESTION_TIME_MAX:?}"));
+            let late =
+                || AdminError::Unavailable(format!("no answer within {QUESTION_TIME_MAX:?}"));
             match seen.unwrap_or_else(|| Err(late())) {
                 // The store that was asked first shows its own view.
-                Err(Failure::Unavailable(why)) if !self.passed_on => {
+                Err(AdminError::Unavailable(why)) if !self.passed_on => {
                     if node.world.since(began) >= SUCCESSION_TIME_MAX {
                         tracing::debug!(why, "the placement driver's leader does not answer");
                         return Ok(part(of_node(node)));
@@ -123,9 +126,9 @@ impl Cluster<'_> {
     }
 
     /// A range, with what each of its replicas says of itself.
-    pub async fn range(self, range: RangeId) -> Result<RangeDetail, Failure> {
+    pub async fn range(self, range: RangeId) -> Result<RangeDetail, AdminError> {
         let node = self.node;
-        let route = node.client.route(Target::Range(range));
+        let route = node.client.route(RouteTarget::Range(range));
         let route = route.ok_or_else(|| no_range(range))?;
         // What the leader says is newer than what was last heard.
         let descriptor = match leader_status(node, range, LEADER_TIME_BUDGET).await {
@@ -163,7 +166,7 @@ impl Cluster<'_> {
 }
 
 /// Leaves out the stores that were removed a while ago, unless a range still names them.
-fn without_old_stores(mut overview: Overview) -> Overview {
+fn without_old_stores(mut overview: ClusterOverview) -> ClusterOverview {
     let is_old = |store: &StoreInfo| store.removed_ms_ago > Some(REMOVED_SHOWN_MS);
     let stores = &mut overview.status.stores;
     stores.retain(|store| store.replicas > 0 || !is_old(store));
@@ -171,13 +174,17 @@ fn without_old_stores(mut overview: Overview) -> Overview {
 }
 
 /// As the placement driver's leader sees it.
-pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) -> Overview {
+pub(super) fn of_leader(
+    node: &Node,
+    leader: &DriverLeaderState,
+    state: &PlacementState,
+) -> ClusterOverview {
     let (now, config) = (node.world.now_ms(), Config::of(state));
     let behind = leader.voters_behind();
     let stores = state.stores.iter().map(|record| {
         let store = StoreId(record.store);
         let live = leader.is_live(now, store, &config);
-        Seen {
+        KnownStore {
             behind: behind.get(&store).copied().filter(|_| live).unwrap_or(0),
             catching_up: leader.catching_up(store).map(|progress| CatchUpInfo {
                 left_entries: progress.left_entries,
@@ -204,7 +211,7 @@ pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) ->
     let held_back = leader
         .held_back(now, state)
         .into_iter()
-        .map(|held| HeldBack {
+        .map(|held| BlockingStore {
             store: held.store.0,
             why: held.why,
         });
@@ -232,7 +239,7 @@ pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) ->
 }
 
 /// Adds the requests on several keys, and what follows from them. Both have the ranges in key order.
-fn add_transactions(overview: &mut Overview, view: &ClusterView) {
+fn add_transactions(overview: &mut ClusterOverview, view: &ClusterView) {
     let share = view.cross_range_share();
     overview.status.cross_range_per_10_000 = (share * 10_000.0).ceil() as u64;
     for (info, range) in overview.ranges.iter_mut().zip(&view.ranges) {
@@ -242,7 +249,7 @@ fn add_transactions(overview: &mut Overview, view: &ClusterView) {
 }
 
 /// As this store sees it: what it last heard of the placement driver, and its own connections.
-fn of_node(node: &Node) -> Overview {
+fn of_node(node: &Node) -> ClusterOverview {
     let heard = node.heartbeats.state.lock();
     let mut records = heard.stores().to_vec();
     // No heartbeat has been answered since the start.
@@ -257,7 +264,7 @@ fn of_node(node: &Node) -> Overview {
         };
         records.extend(node.book.all().into_iter().map(record));
     }
-    let stores = records.into_iter().map(|record| Seen {
+    let stores = records.into_iter().map(|record| KnownStore {
         live: node.reaches(StoreId(record.store)),
         record,
         status: None,
@@ -278,7 +285,12 @@ fn of_node(node: &Node) -> Overview {
     overview
 }
 
-fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config, now: Now) -> Overview {
+fn assemble(
+    stores: Vec<KnownStore>,
+    ranges: Vec<KnownRange>,
+    config: &Config,
+    now: ClockReading,
+) -> ClusterOverview {
     let is_live = |store: StoreId| stores.iter().any(|s| s.live && s.record.store == store.0);
     let present = stores
         .iter()
@@ -291,21 +303,21 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config, now: No
         known.descriptor.id != PLACEMENT_RANGE && live.count() < wanted
     };
     let leaderless = |known: &&KnownRange| !known.leader.is_some_and(|hint| is_live(hint.store));
-    let info = |seen: &Seen| store_info(seen, &ranges, now);
-    Overview {
-        status: Status {
+    let info = |seen: &KnownStore| store_info(seen, &ranges, now);
+    ClusterOverview {
+        status: ClusterStatus {
             ranges: ranges.len() as u64,
             ranges_without_leader: ranges.iter().filter(leaderless).count() as u64,
             ranges_under_replicated: ranges.iter().filter(under_replicated).count() as u64,
             stores: stores.iter().map(info).collect(),
-            ..Status::default()
+            ..ClusterStatus::default()
         },
         ranges: ranges.iter().map(KnownRange::info).collect(),
-        ..Overview::default()
+        ..ClusterOverview::default()
     }
 }
 
-fn store_info(seen: &Seen, ranges: &[KnownRange], now: Now) -> StoreInfo {
+fn store_info(seen: &KnownStore, ranges: &[KnownRange], now: ClockReading) -> StoreInfo {
     let (record, status) = (&seen.record, &seen.status);
     let id = StoreId(record.store);
     let state = match (StoreState::of(record), seen.live) {
@@ -441,7 +453,7 @@ mod tests {
 
     #[test]
     fn a_removed_store_leaves_the_status_after_a_while() {
-        let store = |store, state: StoreState, removed_ms| Seen {
+        let store = |store, state: StoreState, removed_ms| KnownStore {
             record: StoreRecord {
                 store,
                 state: state as u32,
@@ -453,7 +465,7 @@ mod tests {
             behind: 0,
             catching_up: None,
         };
-        let now = Now {
+        let now = ClockReading {
             mono_ns: 0,
             wall_ms: 1 << 40,
         };

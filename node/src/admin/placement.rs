@@ -1,23 +1,27 @@
 //! Shows what the placement driver does to ranges, and why it does no more. Orders changes of a range's members.
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::ranges::reported;
-use super::wire::{CtlCommand, ManualChange, OperatorInfo, OperatorStep, SchedulerInfo, WhyInfo};
-use super::Cluster;
-use rangekv_pd::leader::{Leader, SchedulerStatus};
-use rangekv_pd::operator::{Goal, ManualOperator, Operator, OperatorId, Progress, Scheduler};
-use rangekv_pd::schedule::Reason;
+use super::wire::{
+    CtlCommand, ManualChange, OperatorInfo, OperatorStep, PlacementReason, SchedulerInfo,
+};
+use super::ClusterAdmin;
+use rangekv_pd::leader::{DriverLeaderState, SchedulerStatus};
+use rangekv_pd::operator::{
+    ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState, Scheduler,
+};
+use rangekv_pd::schedule::SkipReason;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{RangeId, StoreId};
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// Has the placement driver change the members of a range. If a person has ordered a change of the
     /// range already, and it is under way, the answer is that one.
     pub async fn order(
         self,
         range: RangeId,
         change: ManualChange,
-    ) -> Result<OperatorInfo, Failure> {
+    ) -> Result<OperatorInfo, AdminError> {
         let command = CtlCommand::RangeChange {
             range: range.0,
             change,
@@ -30,7 +34,7 @@ impl Cluster<'_> {
     }
 
     /// An operator of the leader's present term, under way or ended.
-    pub async fn operator(self, id: u64) -> Result<Option<OperatorInfo>, Failure> {
+    pub async fn operator(self, id: u64) -> Result<Option<OperatorInfo>, AdminError> {
         self.inspect(CtlCommand::OperatorShow { id }, |leader, _| {
             Ok(found(leader, OperatorId(id), self.node.world.now_ms()))
         })
@@ -38,7 +42,7 @@ impl Cluster<'_> {
     }
 
     /// Operators that are under way.
-    pub async fn operators(self) -> Result<Vec<OperatorInfo>, Failure> {
+    pub async fn operators(self) -> Result<Vec<OperatorInfo>, AdminError> {
         self.inspect(CtlCommand::OperatorList, |leader, _| {
             let info = |it| info(it, self.node.world.now_ms());
             Ok(leader.operators().map(info).collect())
@@ -47,7 +51,7 @@ impl Cluster<'_> {
     }
 
     /// Operators that have ended in the leader's present term, the newest last.
-    pub async fn history(self) -> Result<Vec<OperatorInfo>, Failure> {
+    pub async fn history(self) -> Result<Vec<OperatorInfo>, AdminError> {
         self.inspect(CtlCommand::OperatorHistory, |leader, _| {
             let info = |it| info(it, self.node.world.now_ms());
             Ok(leader.history().map(info).collect())
@@ -56,7 +60,7 @@ impl Cluster<'_> {
     }
 
     /// Stops an operator.
-    pub async fn cancel(self, id: u64) -> Result<Option<OperatorInfo>, Failure> {
+    pub async fn cancel(self, id: u64) -> Result<Option<OperatorInfo>, AdminError> {
         self.inspect(CtlCommand::OperatorCancel { id }, |leader, _| {
             cancel(leader, OperatorId(id), self.node.world.now_ms())
         })
@@ -64,7 +68,7 @@ impl Cluster<'_> {
     }
 
     /// What the schedulers said in their last round, in order of urgency.
-    pub async fn schedulers(self) -> Result<Vec<SchedulerInfo>, Failure> {
+    pub async fn schedulers(self) -> Result<Vec<SchedulerInfo>, AdminError> {
         self.inspect(CtlCommand::SchedulerList, |leader, _| {
             Ok(schedulers(leader))
         })
@@ -72,10 +76,10 @@ impl Cluster<'_> {
     }
 
     /// What keeps a range where it is.
-    pub async fn why(self, range: RangeId) -> Result<Vec<WhyInfo>, Failure> {
+    pub async fn why(self, range: RangeId) -> Result<Vec<PlacementReason>, AdminError> {
         self.inspect(CtlCommand::RangeWhy { range: range.0 }, |leader, state| {
             reported(leader, range)?;
-            let reason = |reason: Reason| WhyInfo {
+            let reason = |reason: SkipReason| PlacementReason {
                 scheduler: reason.scheduler.name().into(),
                 about_range: reason.range == Some(range),
                 text: reason.text,
@@ -89,32 +93,32 @@ impl Cluster<'_> {
 
 /// Begins a change of members, or finds the one that is under way.
 fn begin(
-    leader: &mut Leader,
+    leader: &mut DriverLeaderState,
     state: &PlacementState,
     now_ms: u64,
     wanted: ManualOperator,
-) -> Result<OperatorInfo, Failure> {
+) -> Result<OperatorInfo, AdminError> {
     if let Some(busy) = by_hand(leader, wanted.range()) {
         // A split or a transfer says nothing of this change, and is soon over.
         return match busy.goal {
-            Goal::Place { .. } => Ok(info(busy, now_ms)),
-            _ => Err(Failure::Unavailable(under_way(busy))),
+            OperatorGoal::Place { .. } => Ok(info(busy, now_ms)),
+            _ => Err(AdminError::Unavailable(under_way(busy))),
         };
     }
     reported(leader, wanted.range())?;
     // A leader that has just taken over will know more soon.
     let failure = if leader.is_ready(state) {
-        Failure::Refused
+        AdminError::Refused
     } else {
-        Failure::Unavailable
+        AdminError::Unavailable
     };
     let id = leader.submit(now_ms, state, wanted).map_err(failure)?;
     let begun = found(leader, id, now_ms);
-    begun.ok_or_else(|| Failure::Unknown(format!("operator {id} is not known")))
+    begun.ok_or_else(|| AdminError::Unknown(format!("operator {id} is not known")))
 }
 
 /// The operator that a person has ordered for `range` and that is under way.
-pub(super) fn by_hand(leader: &Leader, range: RangeId) -> Option<&Operator> {
+pub(super) fn by_hand(leader: &DriverLeaderState, range: RangeId) -> Option<&Operator> {
     let mut operators = leader.operators();
     operators.find(|o| o.range == range && o.scheduler == Scheduler::Manual)
 }
@@ -131,22 +135,22 @@ pub(super) fn under_way(busy: &Operator) -> String {
 }
 
 fn cancel(
-    leader: &mut Leader,
+    leader: &mut DriverLeaderState,
     id: OperatorId,
     now_ms: u64,
-) -> Result<Option<OperatorInfo>, Failure> {
+) -> Result<Option<OperatorInfo>, AdminError> {
     match leader.cancel(now_ms, id) {
         Ok(()) => Ok(found(leader, id, now_ms)),
         Err(why) => match found(leader, id, now_ms) {
             // It is as if it had been stopped.
             Some(ended) if ended.state == "cancelled" => Ok(Some(ended)),
-            _ => Err(Failure::Refused(why)),
+            _ => Err(AdminError::Refused(why)),
         },
     }
 }
 
 /// What the schedulers said in their last round, in order of urgency.
-pub(super) fn schedulers(leader: &Leader) -> Vec<SchedulerInfo> {
+pub(super) fn schedulers(leader: &DriverLeaderState) -> Vec<SchedulerInfo> {
     let info = |status: SchedulerStatus| SchedulerInfo {
         name: status.scheduler.name().into(),
         enabled: status.enabled,
@@ -155,7 +159,7 @@ pub(super) fn schedulers(leader: &Leader) -> Vec<SchedulerInfo> {
     leader.scheduler_status().into_iter().map(info).collect()
 }
 
-fn found(leader: &Leader, id: OperatorId, now_ms: u64) -> Option<OperatorInfo> {
+fn found(leader: &DriverLeaderState, id: OperatorId, now_ms: u64) -> Option<OperatorInfo> {
     let mut all = leader.operators().chain(leader.history());
     all.find(|o| o.id == id).map(|it| info(it, now_ms))
 }
@@ -191,14 +195,14 @@ fn operator(range: RangeId, change: ManualChange) -> ManualOperator {
 pub fn info(operator: &Operator, now_ms: u64) -> OperatorInfo {
     let since = |ms: u64| now_ms.saturating_sub(ms);
     let (state, detail) = match &operator.progress {
-        Progress::Running(_) => ("running", operator.waits_for()),
-        Progress::Done => ("done", String::new()),
-        Progress::Failed(why) => ("failed", why.clone()),
-        Progress::TimedOut(what) => ("timed-out", what.clone()),
-        Progress::Cancelled(why) => ("cancelled", why.clone()),
-        Progress::StoppedByHand => ("cancelled", rangekv_pd::leader::STOPPED_BY_HAND.into()),
+        OperatorState::Running(_) => ("running", operator.waits_for()),
+        OperatorState::Done => ("done", String::new()),
+        OperatorState::Failed(why) => ("failed", why.clone()),
+        OperatorState::TimedOut(what) => ("timed-out", what.clone()),
+        OperatorState::Cancelled(why) => ("cancelled", why.clone()),
+        OperatorState::StoppedByHand => ("cancelled", rangekv_pd::leader::STOPPED_BY_HAND.into()),
     };
-    let step = |step: &rangekv_pd::operator::StepTaken| OperatorStep {
+    let step = |step: &rangekv_pd::operator::StepRecord| OperatorStep {
         step: step.step.to_string(),
         sent: step.sent,
         age_ms: since(step.ordered_ms),
@@ -233,13 +237,13 @@ mod tests {
         let split = leader.submit(0, &state, split).unwrap();
         let change = ManualChange::Demote { store: 3 };
         let early = begin(&mut leader, &state, 0, operator(range, change));
-        assert!(matches!(early, Err(Failure::Unavailable(_))));
+        assert!(matches!(early, Err(AdminError::Unavailable(_))));
         leader.cancel(0, split).unwrap();
         let begun = begin(&mut leader, &state, 0, operator(range, change)).unwrap();
         let again = begin(&mut leader, &state, 0, operator(range, change)).unwrap();
         assert_eq!(again.id, begun.id);
         let (mut leader, state) = heard_of(2..=4);
         let early = begin(&mut leader, &state, 0, operator(range, change));
-        assert!(matches!(early, Err(Failure::Unavailable(_))));
+        assert!(matches!(early, Err(AdminError::Unavailable(_))));
     }
 }

@@ -7,20 +7,22 @@
 //!
 //! While the placement driver has no leader, merges and transfers are still carried out ([`super::direct_orders`]).
 
-use super::failure::Failure;
-use super::forward::{inspect, NotHere};
+use super::failure::AdminError;
+use super::forward::{inspect, NotPdLeader};
 use super::groups::known_leader;
 use super::overview::{range_info, route_of};
 use super::placement::{self, by_hand};
 use super::stores::store_name;
-use super::wire::{CtlCommand, RangeInfo, SplitDone, TransferDone};
-use super::{direct_orders, Cluster, CALL_TIME_MAX};
-use crate::client::Target;
+use super::wire::{CtlCommand, LeaderTransferSummary, RangeInfo, SplitSummary};
+use super::{direct_orders, ClusterAdmin, CALL_TIME_MAX};
+use crate::client::RouteTarget;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
-use rangekv_pd::leader::{Leader, STOPPED_BY_HAND};
-use rangekv_pd::operator::{Goal, ManualOperator, Operator, OperatorId, Progress, Scheduler};
+use rangekv_pd::leader::{DriverLeaderState, STOPPED_BY_HAND};
+use rangekv_pd::operator::{
+    ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState, Scheduler,
+};
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, Route, StoreId, PLACEMENT_RANGE};
@@ -35,16 +37,16 @@ pub fn cut_at(key: &[u8]) -> Vec<u8> {
     keys::user_key_prefix(key).unwrap_or(key).to_vec()
 }
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// The key that `ctl` means, if the cluster has its database. The `ctl` of release 0.2.0 names databases 1 to 15 by interleaved keys.
-    pub(super) fn in_layout(self, mut key: Bytes) -> Result<Bytes, Failure> {
+    pub(super) fn in_layout(self, mut key: Bytes) -> Result<Bytes, AdminError> {
         if keys::is_interleaved(&key) {
             let header = keys::Database::new(key[3]).header(keys::slot_at(&key));
             key = [&header[..], &key[header.len()..]].concat().into();
         }
         let last = self.node.layout().last();
         match keys::slot_and_database(&key).filter(|_| !self.passed_on) {
-            Some((_, db)) if db.number > last => Err(Failure::Invalid(format!(
+            Some((_, db)) if db.number > last => Err(AdminError::Invalid(format!(
                 "there is no database {db}: expected 0 to {last}"
             ))),
             _ => Ok(key),
@@ -52,27 +54,31 @@ impl Cluster<'_> {
     }
 
     /// Cuts the range that holds `key` in two before it; `range`, if given, must be that range.
-    pub async fn split(self, range: Option<RangeId>, key: &[u8]) -> Result<SplitDone, Failure> {
+    pub async fn split(
+        self,
+        range: Option<RangeId>,
+        key: &[u8],
+    ) -> Result<SplitSummary, AdminError> {
         let key = &Bytes::from(cut_at(key));
         let command = CtlCommand::RangeSplit {
             range: range.map(|range| range.0),
             key: hex(key),
         };
         let change_status =
-            |leader: &Leader, state: &PlacementState| split(leader, state, range, key);
+            |leader: &DriverLeaderState, state: &PlacementState| split(leader, state, range, key);
         let here = || see_to(self.node, CALL_TIME_MAX, &change_status);
-        let done: SplitDone = self.of_leader(command, here).await?;
+        let done: SplitSummary = self.of_leader(command, here).await?;
         self.learn([&done.left, &done.right]);
         Ok(done)
     }
 
     /// Merges a range with its right neighbour, which must lie on the same stores; the range as it is then.
-    pub async fn merge(self, left: RangeId) -> Result<RangeInfo, Failure> {
+    pub async fn merge(self, left: RangeId) -> Result<RangeInfo, AdminError> {
         let command = CtlCommand::RangeMerge { range: left.0 };
         // Which ranges are meant is decided once: after a merge, the range has another neighbour.
         let meant = direct_orders::neighbours(self.node, left);
         let merged = match self.of_leader(command, || merge(self.node, left)).await {
-            Err(Failure::Unavailable(why)) if !self.passed_on => {
+            Err(AdminError::Unavailable(why)) if !self.passed_on => {
                 tracing::info!(%left, why, "merging without the placement driver");
                 let (left, right) = meant?;
                 let merged = direct_orders::merge(self.node, &left, &right).await?;
@@ -90,20 +96,20 @@ impl Cluster<'_> {
         self,
         range: RangeId,
         store: StoreId,
-    ) -> Result<TransferDone, Failure> {
+    ) -> Result<LeaderTransferSummary, AdminError> {
         let command = CtlCommand::RangeTransferLeader {
             range: range.0,
             store: store_name(self.node, store),
         };
-        let change_status = |leader: &Leader, state: &PlacementState| {
+        let change_status = |leader: &DriverLeaderState, state: &PlacementState| {
             let name = store_name(self.node, store);
             transfer(leader, state, range, (store, &name[..]))
         };
         let here = || see_to(self.node, CALL_TIME_MAX, &change_status);
         let done = match self.of_leader(command, here).await {
-            Err(Failure::Unavailable(why)) if !self.passed_on => {
+            Err(AdminError::Unavailable(why)) if !self.passed_on => {
                 tracing::info!(%range, why, "transferring a leader without the placement driver");
-                TransferDone {
+                LeaderTransferSummary {
                     range: range.0,
                     leader: store.0,
                     term: direct_orders::transfer_leader(self.node, range, store).await?,
@@ -112,7 +118,7 @@ impl Cluster<'_> {
             answer => answer?,
         };
         // So that what comes here next goes to the new leader at once.
-        if let Some(route) = self.node.client.route(Target::Range(range)) {
+        if let Some(route) = self.node.client.route(RouteTarget::Range(range)) {
             let term = done.term;
             let leader = Some(LeaderHint { store, term });
             let range = route.range.clone();
@@ -130,53 +136,53 @@ impl Cluster<'_> {
 }
 
 /// The status of an order, as the placement driver's leader sees it.
-enum ChangeStatus<T> {
+enum OrderStatus<T> {
     /// The range is as ordered.
     Met(T),
     /// The placement driver is to do this.
     Order(ManualOperator),
     /// Something must pass first; the failure if it does not pass in time.
-    Later(Failure),
+    Later(AdminError),
 }
 
 /// Has the placement driver, whose leader this store is, do what `change_status` says, and waits until that is met.
 async fn see_to<T>(
     node: &Node,
     time_budget: Duration,
-    change_status: impl Fn(&Leader, &PlacementState) -> Result<ChangeStatus<T>, Failure>,
-) -> Result<T, NotHere> {
+    change_status: impl Fn(&DriverLeaderState, &PlacementState) -> Result<OrderStatus<T>, AdminError>,
+) -> Result<T, NotPdLeader> {
     let until = node.world.uptime() + time_budget;
     let mut begun: Option<OperatorId> = None;
     loop {
         let changed = node.placement.changed(until);
         let seen = inspect(node, |leader, state| {
             let wanted = match change_status(leader, state)? {
-                ChangeStatus::Order(wanted) => wanted,
+                OrderStatus::Order(wanted) => wanted,
                 other => return Ok(other),
             };
             begun = begun.or_else(|| under_way(leader, &wanted));
             let later = match begun {
                 Some(id) => match follow(leader, id, &wanted)? {
-                    Some(what) => Failure::Unknown(what),
+                    Some(what) => AdminError::Unknown(what),
                     None => {
                         begun = None;
-                        Failure::Refused("something more urgent comes first".into())
+                        AdminError::Refused("something more urgent comes first".into())
                     }
                 },
                 None => match in_the_way(leader, &wanted) {
-                    Some(busy) => Failure::Refused(placement::under_way(busy)),
+                    Some(busy) => AdminError::Refused(placement::under_way(busy)),
                     None => {
                         let id = leader.submit(node.world.now_ms(), state, wanted);
-                        begun = Some(id.map_err(Failure::Refused)?);
-                        Failure::Unknown("it is ordered".into())
+                        begun = Some(id.map_err(AdminError::Refused)?);
+                        AdminError::Unknown("it is ordered".into())
                     }
                 },
             };
-            Ok(ChangeStatus::Later(later))
+            Ok(OrderStatus::Later(later))
         });
         match seen.await? {
-            ChangeStatus::Met(done) => return Ok(done),
-            ChangeStatus::Later(failure) if node.world.uptime() >= until => {
+            OrderStatus::Met(done) => return Ok(done),
+            OrderStatus::Later(failure) if node.world.uptime() >= until => {
                 return Err(failure.into())
             }
             _ => _ = changed.await,
@@ -185,13 +191,15 @@ async fn see_to<T>(
 }
 
 /// The operator that does what is `wanted` already, because somebody has ordered the same before.
-fn under_way(leader: &Leader, wanted: &ManualOperator) -> Option<OperatorId> {
+fn under_way(leader: &DriverLeaderState, wanted: &ManualOperator) -> Option<OperatorId> {
     let mut operators = leader
         .operators()
         .filter(|o| o.scheduler == Scheduler::Manual);
     let same = operators.find(|o| match (wanted, &o.goal) {
-        (ManualOperator::Split { range, key }, Goal::Split(at)) => o.range == *range && at == key,
-        (ManualOperator::TransferLeader { range, to }, Goal::Lead(store)) => {
+        (ManualOperator::Split { range, key }, OperatorGoal::Split(at)) => {
+            o.range == *range && at == key
+        }
+        (ManualOperator::TransferLeader { range, to }, OperatorGoal::Lead(store)) => {
             o.range == *range && store == to
         }
         (ManualOperator::Merge { left, right }, _) => {
@@ -204,7 +212,7 @@ fn under_way(leader: &Leader, wanted: &ManualOperator) -> Option<OperatorId> {
 
 /// The operator because of which the placement driver can't take on `wanted` now: another one of a person, or,
 /// for a merge, any of the two ranges.
-fn in_the_way<'a>(leader: &'a Leader, wanted: &ManualOperator) -> Option<&'a Operator> {
+fn in_the_way<'a>(leader: &'a DriverLeaderState, wanted: &ManualOperator) -> Option<&'a Operator> {
     match wanted {
         ManualOperator::Merge { left, right } => {
             let mut operators = leader.operators();
@@ -219,10 +227,10 @@ fn in_the_way<'a>(leader: &'a Leader, wanted: &ManualOperator) -> Option<&'a Ope
 ///
 /// A merge takes several operators. The placement driver begins the next one by itself, also if one has failed.
 fn follow(
-    leader: &Leader,
+    leader: &DriverLeaderState,
     id: OperatorId,
     wanted: &ManualOperator,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, AdminError> {
     let mut all = leader.operators().chain(leader.history());
     let Some(operator) = all.find(|o| o.id == id) else {
         return Ok(None);
@@ -233,45 +241,53 @@ fn follow(
     };
     let ended = |why: &str| format!("operator {id} ({}) ended: {why}", operator.goal);
     match &operator.progress {
-        Progress::Running(_) => Ok(Some(format!("it goes on: {}", operator.waits_for()))),
-        Progress::Done if continues => Ok(Some("it goes on: its next step has not begun".into())),
-        Progress::Done => Ok(Some("it is done, but not reported yet".into())),
-        Progress::Failed(why) | Progress::TimedOut(why) | Progress::Cancelled(why) if continues => {
+        OperatorState::Running(_) => Ok(Some(format!("it goes on: {}", operator.waits_for()))),
+        OperatorState::Done if continues => {
+            Ok(Some("it goes on: its next step has not begun".into()))
+        }
+        OperatorState::Done => Ok(Some("it is done, but not reported yet".into())),
+        OperatorState::Failed(why)
+        | OperatorState::TimedOut(why)
+        | OperatorState::Cancelled(why)
+            if continues =>
+        {
             Ok(Some(format!("it is tried again: {why}")))
         }
-        Progress::Cancelled(_) => Ok(None),
-        Progress::StoppedByHand => Err(Failure::Refused(ended(STOPPED_BY_HAND))),
-        Progress::Failed(why) | Progress::TimedOut(why) => Err(Failure::Refused(ended(why))),
+        OperatorState::Cancelled(_) => Ok(None),
+        OperatorState::StoppedByHand => Err(AdminError::Refused(ended(STOPPED_BY_HAND))),
+        OperatorState::Failed(why) | OperatorState::TimedOut(why) => {
+            Err(AdminError::Refused(ended(why)))
+        }
     }
 }
 
 /// The two ranges that meet at `key`, or what makes them.
 fn split(
-    leader: &Leader,
+    leader: &DriverLeaderState,
     state: &PlacementState,
     range: Option<RangeId>,
     key: &Bytes,
-) -> Result<ChangeStatus<SplitDone>, Failure> {
-    let unknown = || Failure::Unavailable("the range that holds the key is not known".into());
+) -> Result<OrderStatus<SplitSummary>, AdminError> {
+    let unknown = || AdminError::Unavailable("the range that holds the key is not known".into());
     let routes: Vec<&Route> = leader.routes().iter().collect();
     let Some(at) = routes.iter().position(|r| r.range.contains(key)) else {
-        return Ok(ChangeStatus::Later(unknown()));
+        return Ok(OrderStatus::Later(unknown()));
     };
     let holder = &routes[at].range;
     if holder.start == *key && at > 0 {
         let left = routes[at - 1];
         if left.range.end == *key && range.is_none_or(|asked| asked == left.range.id) {
-            return Ok(ChangeStatus::Met(SplitDone {
+            return Ok(OrderStatus::Met(SplitSummary {
                 left: info(left),
                 right: info(routes[at]),
             }));
         }
     }
     if !leader.is_ready(state) {
-        return Ok(ChangeStatus::Later(unknown()));
+        return Ok(OrderStatus::Later(unknown()));
     }
     if let Some(asked) = range.filter(|asked| *asked != holder.id) {
-        return Err(Failure::Invalid(format!(
+        return Err(AdminError::Invalid(format!(
             "the key lies in range {}, not in range {asked}",
             holder.id
         )));
@@ -282,25 +298,27 @@ fn split(
 
 /// `store` as the leader of `range`, or what makes it so.
 fn transfer(
-    leader: &Leader,
+    leader: &DriverLeaderState,
     state: &PlacementState,
     range: RangeId,
     (store, name): (StoreId, &str),
-) -> Result<ChangeStatus<TransferDone>, Failure> {
+) -> Result<OrderStatus<LeaderTransferSummary>, AdminError> {
     check_ready(leader, state)?;
     let route = reported(leader, range)?;
     if route.range.replica_on(store).is_none() {
-        return Err(Failure::Refused(format!(
+        return Err(AdminError::Refused(format!(
             "store {name} has no replica of range {range}"
         )));
     }
     let is_led = leader.range(range).is_some_and(|status| status.led);
     match route.leader {
-        Some(hint) if is_led && hint.store == store => Ok(ChangeStatus::Met(TransferDone {
-            range: range.0,
-            leader: store.0,
-            term: hint.term,
-        })),
+        Some(hint) if is_led && hint.store == store => {
+            Ok(OrderStatus::Met(LeaderTransferSummary {
+                range: range.0,
+                leader: store.0,
+                term: hint.term,
+            }))
+        }
         _ => Ok(unless_joint(
             &route.range,
             ManualOperator::TransferLeader { range, to: store },
@@ -308,24 +326,24 @@ fn transfer(
     }
 }
 
-async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotHere> {
-    let find = |leader: &mut Leader, state: &PlacementState| {
+async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotPdLeader> {
+    let find = |leader: &mut DriverLeaderState, state: &PlacementState| {
         check_ready(leader, state)?;
         let left = &reported(leader, left)?.range;
         let right = leader.routes().lookup(&left.end);
         let right = right_neighbour(left, right.map(|route| &route.range))?;
         if left.id == PLACEMENT_RANGE {
-            return Err(Failure::Refused("range 1 is never merged".into()));
+            return Err(AdminError::Refused("range 1 is never merged".into()));
         }
         check_same_stores(left, right)?;
         Ok(right.clone())
     };
     let right = inspect(node, find).await?;
-    let change_status = |leader: &Leader, _: &PlacementState| {
+    let change_status = |leader: &DriverLeaderState, _: &PlacementState| {
         let route = reported(leader, left)?;
         let absorbed = leader.routes().get(right.id).is_none();
         if absorbed && route.range.end == right.end {
-            return Ok(ChangeStatus::Met(info(route)));
+            return Ok(OrderStatus::Met(info(route)));
         }
         let right = right.id;
         let wanted = ManualOperator::Merge { left, right };
@@ -333,7 +351,7 @@ async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotHere> {
     };
     match see_to(node, MERGE_TIME_MAX, change_status).await {
         // Ordered once more, it would merge the range with its next neighbour.
-        Err(NotHere::Leads(why)) => Err(Failure::Unknown(format!(
+        Err(NotPdLeader::Leads(why)) => Err(AdminError::Unknown(format!(
             "the placement driver's leader has moved, and the ranges may have been merged: {why}"
         ))
         .into()),
@@ -343,13 +361,13 @@ async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotHere> {
 
 /// The route of `range`. A leader is ready when a majority of the stores has reported, and another store may lead the
 /// range. So there is no such range only if the known ones leave no gap.
-pub(super) fn reported(leader: &Leader, range: RangeId) -> Result<&Route, Failure> {
+pub(super) fn reported(leader: &DriverLeaderState, range: RangeId) -> Result<&Route, AdminError> {
     let routes = leader.routes();
     routes.get(range).ok_or_else(|| {
         if routes.cover_all_keys() {
             return no_range(range);
         }
-        Failure::Unavailable(format!(
+        AdminError::Unavailable(format!(
             "the placement driver's leader has not heard of range {range} yet"
         ))
     })
@@ -359,47 +377,47 @@ pub(super) fn reported(leader: &Leader, range: RangeId) -> Result<&Route, Failur
 pub(super) fn right_neighbour<'a>(
     left: &RangeDescriptor,
     next: Option<&'a RangeDescriptor>,
-) -> Result<&'a RangeDescriptor, Failure> {
+) -> Result<&'a RangeDescriptor, AdminError> {
     let id = left.id;
     if left.end.is_empty() {
         let why = format!("range {id} ends where the keyspace ends");
-        return Err(Failure::Invalid(why));
+        return Err(AdminError::Invalid(why));
     }
     let unknown = || format!("the right neighbour of range {id} is not known yet");
     next.filter(|next| next.start == left.end)
-        .ok_or_else(|| Failure::Unavailable(unknown()))
+        .ok_or_else(|| AdminError::Unavailable(unknown()))
 }
 
 /// A leader that has just taken over does not know all ranges yet.
-fn check_ready(leader: &Leader, state: &PlacementState) -> Result<(), Failure> {
+fn check_ready(leader: &DriverLeaderState, state: &PlacementState) -> Result<(), AdminError> {
     if leader.is_ready(state) {
         return Ok(());
     }
-    Err(Failure::Unavailable(
+    Err(AdminError::Unavailable(
         "the placement driver's leader has not heard of all ranges yet".into(),
     ))
 }
 
-fn unless_joint<T>(range: &RangeDescriptor, wanted: ManualOperator) -> ChangeStatus<T> {
+fn unless_joint<T>(range: &RangeDescriptor, wanted: ManualOperator) -> OrderStatus<T> {
     if range.is_joint() {
         let why = format!("a membership change of range {} is half done", range.id);
-        return ChangeStatus::Later(Failure::Refused(why));
+        return OrderStatus::Later(AdminError::Refused(why));
     }
-    ChangeStatus::Order(wanted)
+    OrderStatus::Order(wanted)
 }
 
 /// Ranges merge where they are.
 pub(super) fn check_same_stores(
     left: &RangeDescriptor,
     right: &RangeDescriptor,
-) -> Result<(), Failure> {
+) -> Result<(), AdminError> {
     let stores = |range: &RangeDescriptor| -> BTreeSet<StoreId> {
         range.replicas.iter().map(|replica| replica.store).collect()
     };
     if stores(left) == stores(right) {
         return Ok(());
     }
-    Err(Failure::Refused(format!(
+    Err(AdminError::Refused(format!(
         "ranges {} and {} lie on different stores; move replicas until they lie on the same",
         left.id, right.id
     )))
@@ -410,8 +428,8 @@ fn info(route: &Route) -> RangeInfo {
 }
 
 /// A range that this store has not heard of may be one that was split off a moment ago.
-pub fn no_range(range: RangeId) -> Failure {
-    Failure::NotFound(format!(
+pub fn no_range(range: RangeId) -> AdminError {
+    AdminError::NotFound(format!(
         "there is no range {range}; `rangekv ctl range list` lists them"
     ))
 }
@@ -423,12 +441,14 @@ pub(super) mod tests {
     use rangekv_proto::{Epoch, Replica, ReplicaId, ReplicaRole};
 
     /// Stores 1 to 4. Ranges 2 and 3 meet at `m`, and lie on the first three; store 1 leads them in term 6.
-    pub fn cluster() -> (Leader, PlacementState) {
+    pub fn cluster() -> (DriverLeaderState, PlacementState) {
         heard_of(1..=4)
     }
 
     /// The same cluster, of which only these stores have reported.
-    pub fn heard_of(reporting: std::ops::RangeInclusive<u64>) -> (Leader, PlacementState) {
+    pub fn heard_of(
+        reporting: std::ops::RangeInclusive<u64>,
+    ) -> (DriverLeaderState, PlacementState) {
         let stores = (1..=4).map(|store| StoreRecord {
             store,
             incarnation: store,
@@ -460,7 +480,7 @@ pub(super) mod tests {
             term: 6,
             ..RangeReport::default()
         };
-        let mut leader = Leader::default();
+        let mut leader = DriverLeaderState::default();
         for store in reporting {
             let led = [range(2, "", "m"), range(3, "m", "")].map(report);
             let heartbeat = Heartbeat {
@@ -484,23 +504,23 @@ pub(super) mod tests {
             split(&leader, &state, range.map(RangeId), &key)
         };
         for range in [None, Some(3)] {
-            let Ok(ChangeStatus::Order(wanted)) = cut(range, "q") else {
+            let Ok(OrderStatus::Order(wanted)) = cut(range, "q") else {
                 panic!("not ordered: {range:?}");
             };
             let key = Bytes::from_static(b"q");
             let range = RangeId(3);
             assert_eq!(wanted, ManualOperator::Split { range, key });
         }
-        let Ok(ChangeStatus::Met(done)) = cut(Some(2), "m") else {
+        let Ok(OrderStatus::Met(done)) = cut(Some(2), "m") else {
             panic!("not found");
         };
         assert_eq!((done.left.id, done.right.id), (2, 3));
-        assert!(matches!(cut(Some(2), "q"), Err(Failure::Invalid(_))));
-        let nothing = (Leader::default(), &state);
+        assert!(matches!(cut(Some(2), "q"), Err(AdminError::Invalid(_))));
+        let nothing = (DriverLeaderState::default(), &state);
         let early = split(&nothing.0, nothing.1, None, &Bytes::from_static(b"q"));
         assert!(matches!(
             early,
-            Ok(ChangeStatus::Later(Failure::Unavailable(_)))
+            Ok(OrderStatus::Later(AdminError::Unavailable(_)))
         ));
     }
 
@@ -508,13 +528,18 @@ pub(super) mod tests {
     fn a_leader_is_moved_to_a_store_that_has_a_replica() {
         let (leader, state) = cluster();
         let to = |range, store| transfer(&leader, &state, RangeId(range), (StoreId(store), "n"));
-        assert!(matches!(to(2, 1), Ok(ChangeStatus::Met(done)) if done.term == 6));
-        assert!(matches!(to(2, 3), Ok(ChangeStatus::Order(_))));
-        assert!(matches!(to(2, 4), Err(Failure::Refused(_))));
-        assert!(matches!(to(9, 1), Err(Failure::NotFound(_))));
+        assert!(matches!(to(2, 1), Ok(OrderStatus::Met(done)) if done.term == 6));
+        assert!(matches!(to(2, 3), Ok(OrderStatus::Order(_))));
+        assert!(matches!(to(2, 4), Err(AdminError::Refused(_))));
+        assert!(matches!(to(9, 1), Err(AdminError::NotFound(_))));
         // The ranges' leaders are asked themselves then.
-        let early = transfer(&Leader::default(), &state, RangeId(2), (StoreId(3), "n"));
-        assert!(matches!(early, Err(Failure::Unavailable(_))));
+        let early = transfer(
+            &DriverLeaderState::default(),
+            &state,
+            RangeId(2),
+            (StoreId(3), "n"),
+        );
+        assert!(matches!(early, Err(AdminError::Unavailable(_))));
     }
 
     #[test]
@@ -522,12 +547,12 @@ pub(super) mod tests {
         let (leader, state) = heard_of(2..=4);
         assert!(leader.is_ready(&state));
         let early = transfer(&leader, &state, RangeId(2), (StoreId(3), "n"));
-        assert!(matches!(early, Err(Failure::Unavailable(_))));
+        assert!(matches!(early, Err(AdminError::Unavailable(_))));
         let (leader, _) = cluster();
         let range = |id| &reported(&leader, RangeId(id)).unwrap().range;
         let neighbour = |id| right_neighbour(range(id), None);
-        assert!(matches!(neighbour(2), Err(Failure::Unavailable(_))));
-        assert!(matches!(neighbour(3), Err(Failure::Invalid(_))));
+        assert!(matches!(neighbour(2), Err(AdminError::Unavailable(_))));
+        assert!(matches!(neighbour(3), Err(AdminError::Invalid(_))));
     }
 
     #[test]
@@ -544,7 +569,7 @@ pub(super) mod tests {
         assert!(follow(&leader, id, &cut("q")).unwrap().is_some());
         leader.cancel(0, id).unwrap();
         let stopped = follow(&leader, id, &cut("q"));
-        assert!(matches!(stopped, Err(Failure::Refused(why)) if why.contains(STOPPED_BY_HAND)));
+        assert!(matches!(stopped, Err(AdminError::Refused(why)) if why.contains(STOPPED_BY_HAND)));
     }
 
     #[test]
@@ -575,7 +600,7 @@ pub(super) mod tests {
         leader.cancel(0, id).unwrap();
         assert!(matches!(
             follow(&leader, id, &merge),
-            Err(Failure::Refused(_))
+            Err(AdminError::Refused(_))
         ));
     }
 }

@@ -1,28 +1,28 @@
 //! The cluster's settings, which range 1 replicates: those of the placement driver, and those of Redis's `CONFIG SET`.
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::wire::Setting;
-use super::{placement_state, Cluster, CALL_TIME_MAX};
+use super::{placement_state, ClusterAdmin, CALL_TIME_MAX};
 use rangekv_proto::internal::placement_command::{Kind, ReadState, SetConfig};
 use rangekv_proto::internal::{MetadataSet, PlacementState};
-use rangekv_proto::settings::{Scope, Setting as Row, Values, DATABASES, SETTINGS};
+use rangekv_proto::settings::{Setting as Row, SettingScope, SettingValues, DATABASES, SETTINGS};
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// All settings, by name.
-    pub async fn settings(self) -> Result<Vec<Setting>, Failure> {
+    pub async fn settings(self) -> Result<Vec<Setting>, AdminError> {
         let state = placement_state(self.node, Kind::ReadState(ReadState {})).await?;
         let metadata = self.node.metadata.read(self.node, CALL_TIME_MAX).await?;
         Ok(settings(&state, &metadata))
     }
 
     /// The setting called `name`.
-    pub async fn setting(self, name: &str) -> Result<Setting, Failure> {
+    pub async fn setting(self, name: &str) -> Result<Setting, AdminError> {
         find(self.settings().await?, name)
     }
 
     /// Changes a setting, at once and for all stores; the setting as it is then.
-    pub async fn set(self, name: &str, value: &str) -> Result<Setting, Failure> {
-        if let Some(row) = Scope::Redis.find(name) {
+    pub async fn set(self, name: &str, value: &str) -> Result<Setting, AdminError> {
+        if let Some(row) = SettingScope::Redis.find(name) {
             return self.set_for_redis(row, value).await;
         }
         let set = SetConfig {
@@ -33,9 +33,10 @@ impl Cluster<'_> {
         find(settings(&state, &self.node.metadata.latest()), name)
     }
 
-    async fn set_for_redis(self, row: &Row, value: &str) -> Result<Setting, Failure> {
-        let mut values = Values::default();
-        let invalid = |why| Failure::Invalid(format!("{} can't be \"{value}\": {why}", row.name));
+    async fn set_for_redis(self, row: &Row, value: &str) -> Result<Setting, AdminError> {
+        let mut values = SettingValues::default();
+        let invalid =
+            |why| AdminError::Invalid(format!("{} can't be \"{value}\": {why}", row.name));
         if value != "default" {
             values.set(row, value.as_bytes()).map_err(invalid)?;
         }
@@ -54,13 +55,13 @@ impl Cluster<'_> {
 
 /// All settings, sorted by name.
 pub fn settings(state: &PlacementState, metadata: &MetadataSet) -> Vec<Setting> {
-    let values = Values::new(&metadata.records).with(&state.config);
+    let values = SettingValues::new(&metadata.records).with(&state.config);
     let mut all = Vec::from_iter(SETTINGS.iter().map(|row| shown(row, &values)));
     all.sort_by(|a, b| a.name.cmp(&b.name));
     all
 }
 
-fn shown(row: &Row, values: &Values) -> Setting {
+fn shown(row: &Row, values: &SettingValues) -> Setting {
     Setting {
         name: row.name.into(),
         value: values.text(row).into(),
@@ -69,7 +70,7 @@ fn shown(row: &Row, values: &Values) -> Setting {
     }
 }
 
-fn find(settings: Vec<Setting>, name: &str) -> Result<Setting, Failure> {
+fn find(settings: Vec<Setting>, name: &str) -> Result<Setting, AdminError> {
     let setting = settings.into_iter().find(|s| s.name == name);
-    setting.ok_or_else(|| Failure::NotFound(format!("there is no setting {name}")))
+    setting.ok_or_else(|| AdminError::NotFound(format!("there is no setting {name}")))
 }

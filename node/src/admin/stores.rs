@@ -1,12 +1,14 @@
 //! Stores by the names that administrators gave them, or by their numbers; emptying them and taking them out.
 
-use super::failure::Failure;
-use super::forward::{inspect, NotHere};
+use super::failure::AdminError;
+use super::forward::{inspect, NotPdLeader};
 use super::overview::of_leader;
-use super::wire::{CtlCommand, Drain, Overview, ReplicaInfo, Stopping, StoreDetail, StoreInfo};
-use super::{placement_state, Cluster};
+use super::wire::{
+    CanStopReply, ClusterOverview, CtlCommand, DrainReply, ReplicaInfo, StoreDetail, StoreInfo,
+};
+use super::{placement_state, ClusterAdmin};
 use crate::Node;
-use rangekv_pd::leader::Leader;
+use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::schedule::drain_status;
 use rangekv_pd::state::{store_named, StoreState};
 use rangekv_proto::internal::placement_command::{Kind, ReadState, SetStoreState};
@@ -16,22 +18,24 @@ use rangekv_proto::{ReplicaRole, StoreId};
 /// A request for a stop lease is decided so often, if other requests keep coming first. Then its caller repeats it.
 const GRANT_ATTEMPTS_MAX: usize = 8;
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// The registered store called `name`, or else the one with that number. It must be reached at `address`,
     /// unless that is empty.
-    pub async fn find(self, name: &str, address: &str) -> Result<StoreId, Failure> {
+    pub async fn find(self, name: &str, address: &str) -> Result<StoreId, AdminError> {
         if name.is_empty() {
-            return Err(Failure::Invalid("which store? Its name is missing".into()));
+            return Err(AdminError::Invalid(
+                "which store? Its name is missing".into(),
+            ));
         }
         let state = placement_state(self.node, Kind::ReadState(ReadState {})).await?;
         let store = find_store(&state, name)?;
         if StoreState::of(store) == StoreState::Removed {
-            return Err(Failure::NotFound(format!(
+            return Err(AdminError::NotFound(format!(
                 "store {name} was removed from the cluster"
             )));
         }
         if !address.is_empty() && address != store.grpc_address {
-            return Err(Failure::Invalid(format!(
+            return Err(AdminError::Invalid(format!(
                 "store {} is registered at {}, not at {address}",
                 store.name, store.grpc_address
             )));
@@ -40,13 +44,13 @@ impl Cluster<'_> {
     }
 
     /// A store by its name or number, and what it holds.
-    pub async fn store(self, store: &str) -> Result<StoreDetail, Failure> {
+    pub async fn store(self, store: &str) -> Result<StoreDetail, AdminError> {
         let command = CtlCommand::StoreShow {
             store: store.into(),
         };
         self.inspect(command, |leader, state| {
             let record = find_store(state, store)?;
-            let Overview { status, ranges, .. } = of_leader(self.node, leader, state);
+            let ClusterOverview { status, ranges, .. } = of_leader(self.node, leader, state);
             let holds = |replica: &ReplicaInfo| replica.store == record.store;
             let ranges = ranges.into_iter().filter(|r| r.replicas.iter().any(holds));
             let draining = StoreState::of(record) == StoreState::Draining;
@@ -61,7 +65,7 @@ impl Cluster<'_> {
     }
 
     /// Has a store emptied, or used again; says how far that is.
-    pub async fn drain(self, store: &str, undo: bool) -> Result<Drain, Failure> {
+    pub async fn drain(self, store: &str, undo: bool) -> Result<DrainReply, AdminError> {
         let command = CtlCommand::StoreDrain {
             store: store.into(),
             undo,
@@ -71,9 +75,9 @@ impl Cluster<'_> {
     }
 
     /// Has a store emptied into `successor`, which need not have joined yet; says how far that is.
-    pub async fn replace(self, store: &str, successor: &str) -> Result<Drain, Failure> {
+    pub async fn replace(self, store: &str, successor: &str) -> Result<DrainReply, AdminError> {
         if successor.is_empty() {
-            return Err(Failure::Invalid(
+            return Err(AdminError::Invalid(
                 "the name of the new store is missing".into(),
             ));
         }
@@ -86,7 +90,7 @@ impl Cluster<'_> {
     }
 
     /// Gives a store the lease to stop, if all ranges go on without it and the stores that have one; `None` = this store.
-    pub async fn can_stop(self, store: Option<&str>) -> Result<Stopping, Failure> {
+    pub async fn can_stop(self, store: Option<&str>) -> Result<CanStopReply, AdminError> {
         let me = self.node.identity.store.to_string();
         let store = store.unwrap_or(&me);
         let command = CtlCommand::StoreCanStop {
@@ -97,7 +101,7 @@ impl Cluster<'_> {
     }
 
     /// As [`can_stop`](Self::can_stop), but without a lease: another store may get a yes, too.
-    pub async fn check_stop(self, store: Option<&str>) -> Result<Stopping, Failure> {
+    pub async fn check_stop(self, store: Option<&str>) -> Result<CanStopReply, AdminError> {
         let me = self.node.identity.store.to_string();
         let store = store.unwrap_or(&me);
         let command = CtlCommand::StoreCheckStop {
@@ -113,7 +117,7 @@ impl Cluster<'_> {
     }
 
     /// Takes a store out of the cluster for ever. A store that is up and holds replicas is refused.
-    pub async fn remove(self, store: &str) -> Result<StoreInfo, Failure> {
+    pub async fn remove(self, store: &str) -> Result<StoreInfo, AdminError> {
         let command = CtlCommand::StoreRemove {
             store: store.into(),
         };
@@ -147,10 +151,13 @@ pub fn role_named(name: &str) -> Option<ReplicaRole> {
 }
 
 /// The store called `store`, or else the one with this number, be it removed.
-pub fn find_store<'a>(state: &'a PlacementState, store: &str) -> Result<&'a StoreRecord, Failure> {
+pub fn find_store<'a>(
+    state: &'a PlacementState,
+    store: &str,
+) -> Result<&'a StoreRecord, AdminError> {
     let by_id = || state.stores.iter().find(|s| s.store.to_string() == store);
     store_named(state, store).or_else(by_id).ok_or_else(|| {
-        Failure::NotFound(format!(
+        AdminError::NotFound(format!(
             "there is no store {store:?}; `rangekv ctl store list` lists them"
         ))
     })
@@ -162,7 +169,7 @@ async fn drain(
     store: &str,
     undo: bool,
     successor: Option<&str>,
-) -> Result<Drain, NotHere> {
+) -> Result<DrainReply, NotPdLeader> {
     let (record, successor) = inspect(node, |_, state| {
         let record = find_store(state, store)?;
         let name_of = |typed| find_store(state, typed).map_or(typed, |it| it.name.as_str());
@@ -181,7 +188,7 @@ async fn drain(
     .await
 }
 
-async fn take_stop_lease(node: &Node, store: &str) -> Result<Stopping, NotHere> {
+async fn take_stop_lease(node: &Node, store: &str) -> Result<CanStopReply, NotPdLeader> {
     let mut refusal = String::new();
     for _ in 0..GRANT_ATTEMPTS_MAX {
         let (record, grant) = inspect(node, |leader, state| {
@@ -197,15 +204,15 @@ async fn take_stop_lease(node: &Node, store: &str) -> Result<Stopping, NotHere> 
         match placement_state(node, grant).await {
             Ok(_) => return Ok(stopping(&record, &[])),
             // Another grant came first, or an older program leads range 1 now. Decide anew.
-            Err(Failure::Refused(why)) => refusal = why,
+            Err(AdminError::Refused(why)) => refusal = why,
             Err(failure) => return Err(failure.into()),
         }
     }
-    Err(Failure::Unavailable(refusal).into())
+    Err(AdminError::Unavailable(refusal).into())
 }
 
-fn stopping(record: &StoreRecord, obstacles: &[String]) -> Stopping {
-    Stopping {
+fn stopping(record: &StoreRecord, obstacles: &[String]) -> CanStopReply {
+    CanStopReply {
         store: record.store,
         name: record.name.clone(),
         done: obstacles.is_empty(),
@@ -213,12 +220,12 @@ fn stopping(record: &StoreRecord, obstacles: &[String]) -> Stopping {
     }
 }
 
-async fn remove(node: &Node, store: &str) -> Result<StoreInfo, NotHere> {
+async fn remove(node: &Node, store: &str) -> Result<StoreInfo, NotPdLeader> {
     let record = inspect(node, |leader, state| {
         let record = find_store(state, store)?;
         if StoreState::of(record) != StoreState::Removed {
             let check = leader.check_removal(node.world.now_ms(), StoreId(record.store), state);
-            check.map_err(Failure::Refused)?;
+            check.map_err(AdminError::Refused)?;
         }
         Ok(record.clone())
     })
@@ -235,7 +242,7 @@ async fn set_state(
     store: &StoreRecord,
     state: StoreState,
     successor: &str,
-) -> Result<(), Failure> {
+) -> Result<(), AdminError> {
     if StoreState::of(store) != state || store.successor != successor {
         let set = SetStoreState {
             store: store.store,
@@ -247,18 +254,23 @@ async fn set_state(
     Ok(())
 }
 
-fn of_status(stores: Vec<StoreInfo>, record: &StoreRecord) -> Result<StoreInfo, Failure> {
+fn of_status(stores: Vec<StoreInfo>, record: &StoreRecord) -> Result<StoreInfo, AdminError> {
     let info = stores.into_iter().find(|info| info.id == record.store);
-    info.ok_or_else(|| Failure::NotFound(format!("there is no store {}", record.store)))
+    info.ok_or_else(|| AdminError::NotFound(format!("there is no store {}", record.store)))
 }
 
-fn progress(node: &Node, leader: &Leader, record: &StoreRecord, state: &PlacementState) -> Drain {
+fn progress(
+    node: &Node,
+    leader: &DriverLeaderState,
+    record: &StoreRecord,
+    state: &PlacementState,
+) -> DrainReply {
     let drains = leader.drain_progress(state);
     let drain = drains.iter().find(|d| d.store.0 == record.store);
     let (leaders, replicas, at_first, done) = drain.map_or((0, 0, 0, true), |d| {
         (d.leaders, d.replicas, d.replicas_at_first, d.done)
     });
-    Drain {
+    DrainReply {
         store: record.store,
         name: record.name.clone(),
         draining: drain.is_some(),

@@ -4,18 +4,18 @@
 //!
 //! Invariant: a caller that may not read keys gets no name of a user.
 
-use super::failure::Failure;
+use super::failure::AdminError;
 use super::history::percentile_us;
-use super::names::{shown, Names};
+use super::names::{shown, TableNameLookup};
 use super::wire::CtlCommand;
-use super::Cluster;
-use crate::activity::history::Answered;
+use super::ClusterAdmin;
+use crate::activity::history::AnswerStats;
 use crate::Node;
 use rangekv_model_dynamo::keys::table_of;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::database_settings::DatabaseSettings;
-use rangekv_proto::settings::{Values, POLICY};
-use rangekv_router_redis::tenant_load::{Load, TenantLoads};
+use rangekv_proto::settings::{SettingValues, POLICY};
+use rangekv_router_redis::tenant_load::{TenantLoads, TenantRequestStats};
 use rangekv_router_redis::users::RateLimit;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ pub struct TenantInfo {
     /// Keys that the stores have evicted since they started.
     pub evictions: u64,
     /// Its requests.
-    pub answered: Answered,
+    pub answered: AnswerStats,
     /// The sum of their latencies.
     pub time_us: u64,
     /// The upper bound of the median's bucket.
@@ -75,8 +75,8 @@ pub struct UserInfo {
 }
 
 impl TenantInfo {
-    fn of((id, load): (u32, Load)) -> (u32, TenantInfo) {
-        let answered = Answered {
+    fn of((id, load): (u32, TenantRequestStats)) -> (u32, TenantInfo) {
+        let answered = AnswerStats {
             requests: load.requests,
             errors: load.errors,
             latencies: load.latencies.to_vec(),
@@ -162,7 +162,7 @@ impl Tenants {
 
     /// Asks all stores for their last minute. Users are told apart only `with_names`.
     pub async fn of_cluster(node: &Node, with_names: bool) -> Tenants {
-        let others = Cluster::of(node).ask_others::<Tenants>(CtlCommand::NodeTenants);
+        let others = ClusterAdmin::of(node).ask_others::<Tenants>(CtlCommand::NodeTenants);
         let (answers, missing) = others.await;
         let mut all = Tenants::of_node(node, false).await;
         all.missing = missing;
@@ -196,7 +196,7 @@ impl Tenants {
     /// Keeps the tables of the catalog, and adds their indexes to them.
     async fn name_tables(&mut self, node: &Node) {
         let mut by_id = std::mem::take(&mut self.tables);
-        for table in Names::read(node).await.0 {
+        for table in TableNameLookup::read(node).await.0 {
             let mut info = by_id.remove(&table.id).unwrap_or_default();
             let indexes = table.indexes.iter().filter_map(|it| by_id.get(&it.id));
             info.bytes += indexes.map(|it| it.bytes).sum::<u64>();
@@ -208,7 +208,7 @@ impl Tenants {
     /// Adds settings and percentiles.
     fn described(mut self, node: &Node, with_names: bool) -> Tenants {
         let metadata = node.metadata.latest();
-        let shared = Values::new(&metadata.records);
+        let shared = SettingValues::new(&metadata.records);
         for db in 0..=node.layout().last() {
             let own = DatabaseSettings::read(&metadata.records, db);
             let is_set = !own.name.is_empty()
@@ -232,13 +232,13 @@ impl Tenants {
     }
 }
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// Changes all of these settings, or none. `database` is a number or a name.
     pub async fn set_database(
         self,
         database: &str,
         settings: &[(String, String)],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AdminError> {
         let last = self.node.layout().last();
         self.change_metadata(|records| {
             let is_meant = |db: &u8| {
@@ -248,10 +248,10 @@ impl Cluster<'_> {
             let Some(db) = (0..=last).find(is_meant) else {
                 let why =
                     format!("there is no database {database:?}: expected a name, or 0 to {last}");
-                return Err(Failure::NotFound(why));
+                return Err(AdminError::NotFound(why));
             };
             for (setting, typed) in settings {
-                DatabaseSettings::set(records, db, setting, typed).map_err(Failure::Invalid)?;
+                DatabaseSettings::set(records, db, setting, typed).map_err(AdminError::Invalid)?;
             }
             Ok(())
         })
@@ -259,10 +259,14 @@ impl Cluster<'_> {
     }
 
     /// Changes all of these limits of a Redis user, or none.
-    pub async fn set_user(self, user: &str, settings: &[(String, String)]) -> Result<(), Failure> {
+    pub async fn set_user(
+        self,
+        user: &str,
+        settings: &[(String, String)],
+    ) -> Result<(), AdminError> {
         self.change_metadata(|records| {
             for (setting, typed) in settings {
-                RateLimit::set(records, user, setting, typed).map_err(Failure::Invalid)?;
+                RateLimit::set(records, user, setting, typed).map_err(AdminError::Invalid)?;
             }
             Ok(())
         })

@@ -1,16 +1,16 @@
 //! The state of an upgrade, and the order to finalize it. [`rangekv_pd::version`] has the protocol and its invariants.
 
-use super::failure::Failure;
-use super::wire::{HeldBack, Status};
-use super::Cluster;
-use crate::identity::Versions;
+use super::failure::AdminError;
+use super::wire::{BlockingStore, ClusterStatus};
+use super::ClusterAdmin;
+use crate::identity::DataDirVersions;
 use crate::Node;
 use rangekv_proto::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 /// The cluster's progress towards the newest version of the asked node's program.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Upgrade {
+pub struct UpgradeProgress {
     pub state: UpgradeState,
     pub cluster_version: u32,
     /// The newest version that the asked node supports.
@@ -38,43 +38,43 @@ pub enum UpgradeState {
     Finalized,
 }
 
-impl Cluster<'_> {
+impl ClusterAdmin<'_> {
     /// The state of the upgrade.
-    pub async fn upgrade(self) -> Result<Upgrade, Failure> {
-        Ok(Upgrade::at(self.node, &self.status().await?))
+    pub async fn upgrade(self) -> Result<UpgradeProgress, AdminError> {
+        Ok(UpgradeProgress::at(self.node, &self.status().await?))
     }
 
     /// Begins the finalization, unless it has begun. This store seals its directory, and the others follow (seal-is-the-decision).
-    pub async fn finalize_upgrade(self) -> Result<Upgrade, Failure> {
+    pub async fn finalize_upgrade(self) -> Result<UpgradeProgress, AdminError> {
         let (node, status) = (self.node, self.status().await?);
-        let upgrade = Upgrade::at(node, &status);
+        let upgrade = UpgradeProgress::at(node, &status);
         match upgrade.state {
             UpgradeState::Blocked if status.placement_leader.is_none() => {
-                Err(Failure::Unavailable(upgrade.waits_for))
+                Err(AdminError::Unavailable(upgrade.waits_for))
             }
-            UpgradeState::Blocked => Err(Failure::Refused(upgrade.waits_for)),
+            UpgradeState::Blocked => Err(AdminError::Refused(upgrade.waits_for)),
             UpgradeState::Ready => {
                 let mut versions = node.membership.versions();
                 versions.sealed = node.membership.supports;
                 // A write that fails in its last sync has replaced the file.
                 let sealed = node.membership.learn_versions(versions);
-                sealed.map_err(|error| Failure::Unknown(error.to_string()))?;
+                sealed.map_err(|error| AdminError::Unknown(error.to_string()))?;
                 tracing::info!(version = %versions.sealed, "finalizing the upgrade");
                 node.heartbeats.report_soon();
-                Ok(Upgrade::at(node, &status))
+                Ok(UpgradeProgress::at(node, &status))
             }
             UpgradeState::Finalizing | UpgradeState::Finalized => Ok(upgrade),
         }
     }
 }
 
-impl Upgrade {
+impl UpgradeProgress {
     /// The asked node judges `status` itself, because the placement driver's leader may run the older release.
-    pub(super) fn at(node: &Node, status: &Status) -> Upgrade {
-        Upgrade::of(status, node.membership.versions(), node.membership.supports)
+    pub(super) fn at(node: &Node, status: &ClusterStatus) -> UpgradeProgress {
+        UpgradeProgress::of(status, node.membership.versions(), node.membership.supports)
     }
 
-    fn of(status: &Status, own: Versions, newest: ClusterVersion) -> Upgrade {
+    fn of(status: &ClusterStatus, own: DataDirVersions, newest: ClusterVersion) -> UpgradeProgress {
         use UpgradeState::*;
         let version = own.cluster.max(ClusterVersion(status.cluster_version));
         let sealed = own.sealed.0.max(status.sealed_version.unwrap_or(0));
@@ -91,7 +91,7 @@ impl Upgrade {
             Finalizing => "the upgrade is being finalized, so nodes can't be rolled back",
             Finalized => "the upgrade is finalized",
         };
-        Upgrade {
+        UpgradeProgress {
             state,
             cluster_version: version.0,
             newest_version: newest.0,
@@ -106,12 +106,12 @@ impl Upgrade {
 }
 
 /// The stores that hold the version back, with the reasons. Only a leader can tell that there are none.
-fn obstacles(status: &Status) -> Option<String> {
+fn obstacles(status: &ClusterStatus) -> Option<String> {
     let name = |id: u64| {
         let store = status.stores.iter().find(|it| it.id == id);
         store.map_or_else(|| format!("store {id}"), |it| it.name.clone())
     };
-    let named = |held: &HeldBack| format!("{} ({})", name(held.store), held.why);
+    let named = |held: &BlockingStore| format!("{} ({})", name(held.store), held.why);
     let held = Vec::from_iter(status.version_held_back.iter().map(named));
     match status.placement_leader {
         _ if !held.is_empty() => Some(held.join(", ")),
@@ -139,11 +139,11 @@ mod tests {
             (14, 14, None, None, None, Finalized, "is finalized"),
         ];
         for (version, own_seal, placement_leader, sealed_version, down, state, end) in cases {
-            let held = down.map(|store| HeldBack {
+            let held = down.map(|store| BlockingStore {
                 store,
                 why: "down".into(),
             });
-            let status = Status {
+            let status = ClusterStatus {
                 cluster_version: version,
                 placement_leader,
                 sealed_version,
@@ -153,13 +153,13 @@ mod tests {
                     name: "n1".into(),
                     ..StoreInfo::default()
                 }],
-                ..Status::default()
+                ..ClusterStatus::default()
             };
-            let own = Versions {
+            let own = DataDirVersions {
                 cluster: ClusterVersion(13),
                 sealed: ClusterVersion(own_seal),
             };
-            let upgrade = Upgrade::of(&status, own, ClusterVersion(14));
+            let upgrade = UpgradeProgress::of(&status, own, ClusterVersion(14));
             assert_eq!(upgrade.state, state, "{upgrade:?}");
             assert!(upgrade.waits_for.ends_with(end), "{upgrade:?}");
         }

@@ -4,12 +4,12 @@
 //!
 //! These functions run on the placement driver's leader. They return a table of ranges that shows the change.
 
-use super::catalog::{Catalog, Entry, Table};
-use super::failure::Failure;
-use super::forward::NotHere;
+use super::catalog::{CatalogRange, CatalogSnapshot, RangeCatalog};
+use super::failure::AdminError;
+use super::forward::NotPdLeader;
 use super::members::{ChangeProgress, MembershipChange};
 use super::ranges::cut_at;
-use super::Cluster;
+use super::ClusterAdmin;
 use crate::Node;
 use rangekv_proto::hex::hex;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
@@ -21,26 +21,26 @@ const MOVE_TIME_BUDGET: Duration = Duration::from_secs(60);
 /// Cuts range `id` in two before `key`; the table, and the ids of the left and the right range.
 pub async fn split(
     node: &Node,
-    catalog: &Catalog,
+    catalog: &RangeCatalog,
     version: u64,
     id: RangeId,
     key: &[u8],
-) -> Result<(Table, RangeId, RangeId), NotHere> {
+) -> Result<(CatalogSnapshot, RangeId, RangeId), NotPdLeader> {
     let key = cut_at(key);
-    let check = |table: &Table| {
+    let check = |table: &CatalogSnapshot| {
         let range = &table.range(id)?.range;
         if range.contains(&key) && key != range.start {
             return Ok(());
         }
-        Err(Failure::Invalid(format!(
+        Err(AdminError::Invalid(format!(
             "the key 0x{} does not lie strictly inside route {id}",
             hex(&key)
         )))
     };
     catalog.claim(node, version, check).await?;
-    let done = Cluster::of(node).split(Some(id), &key).await?;
+    let done = ClusterAdmin::of(node).split(Some(id), &key).await?;
     let (left, right) = (RangeId(done.left.id), RangeId(done.right.id));
-    let done = |table: &Table| {
+    let done = |table: &CatalogSnapshot| {
         let end = table.range(left).map(|left| left.range.end.clone());
         let start = table.range(right).map(|right| right.range.start.clone());
         end.is_ok_and(|end| start == Ok(end))
@@ -52,22 +52,22 @@ pub async fn split(
 /// Merges range `id` with its right neighbour.
 pub async fn merge(
     node: &Node,
-    catalog: &Catalog,
+    catalog: &RangeCatalog,
     version: u64,
     id: RangeId,
-) -> Result<Table, NotHere> {
-    let check = |table: &Table| {
+) -> Result<CatalogSnapshot, NotPdLeader> {
+    let check = |table: &CatalogSnapshot| {
         let left = &table.range(id)?.range;
         match table.entries.iter().find(|e| e.range.start == left.end) {
             Some(right) if !left.end.is_empty() => Ok(right.range.clone()),
-            _ => Err(Failure::Invalid(format!(
+            _ => Err(AdminError::Invalid(format!(
                 "route {id} ends where the keyspace ends"
             ))),
         }
     };
     let right = catalog.claim(node, version, check).await?;
-    Cluster::of(node).merge(id).await?;
-    let done = |table: &Table| {
+    ClusterAdmin::of(node).merge(id).await?;
+    let done = |table: &CatalogSnapshot| {
         let merged = table.range(id).map(|merged| merged.range.end.clone());
         table.range(right.id).is_err() && merged.is_ok_and(|end| end == right.end)
     };
@@ -77,26 +77,26 @@ pub async fn merge(
 /// Replaces the replica of range `id` on the store `from` by one on `to`; both are names or numbers.
 pub async fn move_replica(
     node: &Node,
-    catalog: &Catalog,
+    catalog: &RangeCatalog,
     version: u64,
     id: RangeId,
     (from, to): (&str, &str),
-) -> Result<Table, NotHere> {
-    let cluster = Cluster::of(node);
+) -> Result<CatalogSnapshot, NotPdLeader> {
+    let cluster = ClusterAdmin::of(node);
     catalog.table(node).await?.range(id)?;
     let from = cluster.find(from, "").await?;
     let to = cluster.find(to, "").await?;
-    let check = |table: &Table| table.range(id).map(drop);
+    let check = |table: &CatalogSnapshot| table.range(id).map(drop);
     catalog.claim(node, version, check).await?;
     let wanted_change = MembershipChange::Moved(from, to);
     let moved = match cluster.pursue(id, wanted_change, MOVE_TIME_BUDGET).await? {
         ChangeProgress::Met(moved) => moved,
         ChangeProgress::UnderWay(what) => {
             let why = format!("the move goes on: {what}; ListRoutes shows when it is done");
-            return Err(Failure::Unknown(why).into());
+            return Err(AdminError::Unknown(why).into());
         }
     };
-    let done = |table: &Table| {
+    let done = |table: &CatalogSnapshot| {
         let known = table.range(id).map(|entry| entry.range.epoch.conf_version);
         known.is_ok_and(|known| known >= moved.epoch.conf_version)
     };
@@ -108,18 +108,18 @@ pub async fn move_replica(
 /// the ranges from now on.
 pub async fn transfer_leader(
     node: &Node,
-    catalog: &Catalog,
+    catalog: &RangeCatalog,
     id: RangeId,
     to: &str,
-) -> Result<Option<Entry>, NotHere> {
+) -> Result<Option<CatalogRange>, NotPdLeader> {
     catalog.table(node).await?.range(id)?;
-    let store = Cluster::of(node).find(to, "").await?;
-    Cluster::of(node).transfer_leader(id, store).await?;
+    let store = ClusterAdmin::of(node).find(to, "").await?;
+    ClusterAdmin::of(node).transfer_leader(id, store).await?;
     if id == PLACEMENT_RANGE {
         let table = catalog.table(node).await;
         return Ok(table.ok().and_then(|t| t.range(id).ok().cloned()));
     }
-    let leads = |table: &Table| {
+    let leads = |table: &CatalogSnapshot| {
         let leader = table.range(id).map(|entry| entry.leader);
         leader.is_ok_and(|leader| leader.is_some_and(|hint| hint.store == store))
     };

@@ -8,8 +8,8 @@
 //! `--json` prints the answers as they are, so their names and units are an interface. Keys are bytes,
 //! written in hex.
 
-use super::upgrade::Upgrade;
-use crate::health::{Check, Severity};
+use super::upgrade::UpgradeProgress;
+use crate::health::{FailingCheck, Severity};
 use serde::{Deserialize, Serialize};
 
 /// Metadata of an UNAVAILABLE: where the placement driver's leader is.
@@ -22,9 +22,9 @@ pub const UNKNOWN_COMMAND: &str = "not a command of this version";
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(tag = "command", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum CtlCommand {
-    /// → [`Status`]
+    /// → [`ClusterStatus`]
     Status,
-    /// All of the below at once, for the status page. → [`Overview`]
+    /// All of the below at once, for the status page. → [`ClusterOverview`]
     Overview,
     /// The load of the last hours. → [`Timeline`](super::history::Timeline)
     Timeline,
@@ -54,26 +54,26 @@ pub enum CtlCommand {
         /// Its id or name.
         store: String,
     },
-    /// Has a store emptied, or used again. → [`Drain`]
+    /// Has a store emptied, or used again. → [`DrainReply`]
     StoreDrain {
         /// Its id or name.
         store: String,
         /// Use it again.
         undo: bool,
     },
-    /// Has a store emptied into another one. → [`Drain`]
+    /// Has a store emptied into another one. → [`DrainReply`]
     StoreReplace {
         /// Its id or name.
         store: String,
         /// The id or name of the other one, or the name under which it will join.
         successor: String,
     },
-    /// Asks for the permission to stop a store. A yes is a lease, which holds other stores back. → [`Stopping`]
+    /// Asks for the permission to stop a store. A yes is a lease, which holds other stores back. → [`CanStopReply`]
     StoreCanStop {
         /// Its id or name; `None` = the store that is asked.
         store: Option<String>,
     },
-    /// What `StoreCanStop` would answer now. It takes no lease. → [`Stopping`]
+    /// What `StoreCanStop` would answer now. It takes no lease. → [`CanStopReply`]
     StoreCheckStop {
         /// Its id or name; `None` = the store that is asked.
         store: Option<String>,
@@ -112,14 +112,14 @@ pub enum CtlCommand {
         /// The range's id.
         range: u64,
     },
-    /// → [`SplitDone`]
+    /// → [`SplitSummary`]
     RangeSplit {
         /// The range's id; `None` = the one that holds `key`.
         range: Option<u64>,
         /// First key of the new range, in the layout of the keyspace; hex.
         key: String,
     },
-    /// → [`TransferDone`], once the target leads.
+    /// → [`LeaderTransferSummary`], once the target leads.
     RangeTransferLeader {
         /// The range's id.
         range: u64,
@@ -131,7 +131,7 @@ pub enum CtlCommand {
         /// The one on the left, which keeps its id.
         range: u64,
     },
-    /// Replaces a replica. → [`Change`]
+    /// Replaces a replica. → [`MemberChangeReply`]
     RangeMove {
         /// The range's id.
         range: u64,
@@ -159,19 +159,19 @@ pub enum CtlCommand {
         #[serde(rename = "sweep")]
         check_id: u64,
     },
-    /// → `Vec<`[`WhyInfo`]`>`
+    /// → `Vec<`[`PlacementReason`]`>`
     RangeWhy {
         /// The range's id.
         range: u64,
     },
-    /// A member more of the placement driver's group. → [`Change`]
+    /// A member more of the placement driver's group. → [`MemberChangeReply`]
     PlacementAdd {
         /// Id or name of the store.
         store: String,
         /// Without a vote.
         learner: bool,
     },
-    /// A member less. → [`Change`]
+    /// A member less. → [`MemberChangeReply`]
     PlacementRemove {
         /// Id or name of the store.
         store: String,
@@ -228,11 +228,11 @@ pub enum CtlCommand {
         database: String,
         settings: Vec<(String, String)>,
     },
-    /// → [`Upgrade`]
+    /// → [`UpgradeProgress`]
     UpgradeStatus,
-    /// Lets the cluster's version rise, for good. → [`Upgrade`]
+    /// Lets the cluster's version rise, for good. → [`UpgradeProgress`]
     UpgradeFinalize,
-    /// Has a standby open. → [`Promotion`]
+    /// Has a standby open. → [`PromotionProgress`]
     Promote,
     /// → [`Setting`]
     ConfigSet {
@@ -396,13 +396,13 @@ pub enum ManualChange {
 
 /// The cluster at a glance.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
-pub struct Status {
+pub struct ClusterStatus {
     /// The severity of the worst check; `None` until a node has judged the status.
     #[serde(default)]
     pub health: Option<Severity>,
     /// The checks that fail, the worst first.
     #[serde(default)]
-    pub checks: Vec<Check>,
+    pub checks: Vec<FailingCheck>,
     /// The cluster's id, in hex.
     pub cluster: String,
     /// What all nodes understand; new formats are used from their version on.
@@ -410,13 +410,13 @@ pub struct Status {
     /// Stores that keep an upgrade from being finalized; empty = there are none, or no
     /// `placement_leader` knows.
     #[serde(default)]
-    pub version_held_back: Vec<HeldBack>,
+    pub version_held_back: Vec<BlockingStore>,
     /// The highest version for which a data directory is sealed; `None` = there is no `placement_leader`.
     #[serde(default)]
     pub sealed_version: Option<u32>,
     /// The asked node adds it last.
     #[serde(default)]
-    pub upgrade: Option<Upgrade>,
+    pub upgrade: Option<UpgradeProgress>,
     /// Grows with each change of the ranges.
     pub catalog_version: u64,
     /// Store that leads the placement driver's group; `None` = it has no leader.
@@ -441,7 +441,7 @@ pub struct Status {
     pub restores: Vec<RestoreInfo>,
     /// Replicas that differ or are damaged, and those that were in the last week; oldest first, about 50 at most.
     #[serde(default)]
-    pub findings: Vec<crate::consistency::record::Finding>,
+    pub findings: Vec<crate::consistency::record::ReplicaFinding>,
     /// How the ranges fall short of what the zones demand, a sentence each.
     #[serde(default)]
     pub zone_warnings: Vec<String>,
@@ -521,7 +521,7 @@ pub struct ImportInfo {
 
 /// The progress of a standby's promotion.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Promotion {
+pub struct PromotionProgress {
     /// The cluster is open.
     pub done: bool,
     /// If it has opened during a failure: at which point, and what it lacks.
@@ -552,7 +552,7 @@ pub struct CatchUpInfo {
 
 /// A store that holds the cluster's version back.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct HeldBack {
+pub struct BlockingStore {
     pub store: u64,
     /// For people.
     pub why: String,
@@ -560,10 +560,10 @@ pub struct HeldBack {
 
 /// The whole cluster, as the placement driver's leader or, without one, a single store sees it.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
-pub struct Overview {
+pub struct ClusterOverview {
     /// The cluster and its stores. Without a `placement_leader` no metric below is known: sizes,
     /// loads and ages are 0 or absent.
-    pub status: Status,
+    pub status: ClusterStatus,
     /// In key order.
     pub ranges: Vec<RangeInfo>,
     /// Under way and ended in this term of the placement driver, the newest last.
@@ -681,8 +681,8 @@ pub struct StoreInfo {
 pub struct StoreDetail {
     pub store: StoreInfo,
     /// If it is being emptied.
-    pub drain: Option<Drain>,
-    /// Of the whole cluster, as in [`Status`].
+    pub drain: Option<DrainReply>,
+    /// Of the whole cluster, as in [`ClusterStatus`].
     #[serde(default)]
     pub moves: Option<MovesInfo>,
     /// Ranges of which it holds a replica, in key order.
@@ -691,7 +691,7 @@ pub struct StoreDetail {
 
 /// The fields that all replies about slow changes have in common.
 #[derive(Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Underway {
+pub struct ProgressReply {
     /// Nothing goes on any more.
     pub done: bool,
     /// For people.
@@ -700,7 +700,7 @@ pub struct Underway {
 
 /// The answer to whether a store may be stopped.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Stopping {
+pub struct CanStopReply {
     pub store: u64,
     pub name: String,
     /// It may be stopped now: all ranges go on.
@@ -711,7 +711,7 @@ pub struct Stopping {
 
 /// The progress of a store that is being emptied.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Drain {
+pub struct DrainReply {
     pub store: u64,
     pub name: String,
     /// It is being emptied, and not used as any other.
@@ -730,7 +730,7 @@ pub struct Drain {
 
 /// A change of a range's members.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct MemberChangeReply {
     /// As it is now.
     pub range: RangeInfo,
     /// The range has the wanted members.
@@ -741,7 +741,7 @@ pub struct Change {
 
 /// A reason why a range is where it is.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct WhyInfo {
+pub struct PlacementReason {
     /// Who says so.
     pub scheduler: String,
     /// About this range, not about all.
@@ -864,7 +864,7 @@ pub struct RaftState {
 
 /// Two ranges that were one.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct SplitDone {
+pub struct SplitSummary {
     /// Keeps the id.
     pub left: RangeInfo,
     /// The new one.
@@ -873,7 +873,7 @@ pub struct SplitDone {
 
 /// A leadership that moved.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct TransferDone {
+pub struct LeaderTransferSummary {
     pub range: u64,
     /// The store that leads now.
     pub leader: u64,

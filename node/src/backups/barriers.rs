@@ -29,12 +29,12 @@ const PIN_IDLE_MAX: Duration = Duration::from_secs(30);
 const PINS_MAX: usize = 4;
 
 /// When it was last used, as an uptime, and the states by their ranges.
-type Pinned = (Duration, BTreeMap<u64, AppliedState>);
+type PinnedRangeStates = (Duration, BTreeMap<u64, AppliedState>);
 
 /// The barriers at which this store's worker pauses, so that a backup gets a consistent point.
-pub struct Barriers {
+pub struct BackupBarriers {
     /// By the ids of barriers. The worker holds the lock while it pins, so only threads that may block wait for it.
-    pins: Mutex<BTreeMap<u64, Pinned>>,
+    pins: Mutex<BTreeMap<u64, PinnedRangeStates>>,
     /// Held while ranges get their timeline hashes.
     seeding: futures::lock::Mutex<()>,
     state: Mutex<State>,
@@ -51,9 +51,9 @@ struct State {
     rest_until: Duration,
 }
 
-impl Default for Barriers {
+impl Default for BackupBarriers {
     fn default() -> Self {
-        Barriers {
+        BackupBarriers {
             pins: Mutex::default(),
             seeding: Default::default(),
             state: Mutex::default(),
@@ -63,7 +63,7 @@ impl Default for Barriers {
     }
 }
 
-impl Barriers {
+impl BackupBarriers {
     /// Ends a barrier. Returns whether the worker has stood still from its report until now.
     pub(super) fn release(&self, id: u64) -> bool {
         let ended = self.state.lock().current.take_if(|it| it.0 == id);
@@ -118,7 +118,7 @@ pub(super) async fn enter(node: &Arc<Node>, barrier: Barrier) -> Result<Held, &'
         state.current = Some((barrier.id, false));
     }
     let (report, held) = channel();
-    node.machine.stand_still(Standstill {
+    node.machine.stand_still(ActiveBarrier {
         node: node.clone(),
         id: barrier.id,
         pins: barrier.pins,
@@ -144,7 +144,7 @@ pub(super) async fn enter(node: &Arc<Node>, barrier: Barrier) -> Result<Held, &'
 }
 
 /// The worker's end of a barrier. A release counts only until this is dropped.
-pub struct Standstill {
+pub struct ActiveBarrier {
     node: Arc<Node>,
     id: u64,
     pins: bool,
@@ -154,7 +154,7 @@ pub struct Standstill {
     began: Option<Duration>,
 }
 
-impl Standstill {
+impl ActiveBarrier {
     /// Reports the state of the worker. Returns whether the worker must wait for the release.
     pub fn begin(&mut self, worker: &Worker) -> bool {
         let mut state = self.node.backups.barriers.state.lock();
@@ -190,7 +190,7 @@ impl Standstill {
     }
 }
 
-impl Drop for Standstill {
+impl Drop for ActiveBarrier {
     fn drop(&mut self) {
         let Some(began) = self.began else { return };
         let (barriers, took) = (&self.node.backups.barriers, self.node.world.since(began));

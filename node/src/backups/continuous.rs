@@ -12,8 +12,8 @@ use crate::bugs::is_planted;
 use crate::Node;
 use futures::channel::oneshot::channel;
 use futures::{select_biased, FutureExt};
-use rangekv_backup::environment::Source;
-use rangekv_backup::log_shipper::{Settings, LogShipper};
+use rangekv_backup::environment::SourceCluster;
+use rangekv_backup::log_shipper::{LogShipper, Settings};
 use rangekv_backup::Error;
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints};
 use std::cell::{Cell, RefCell};
@@ -43,14 +43,14 @@ const TARGET_PAUSE: Duration = Duration::from_secs(1);
 const ENDED_PAUSE: Duration = Duration::from_secs(5);
 
 /// The continuous backup, as one node would run it.
-pub struct Continuous {
+pub struct ContinuousBackupTask {
     pub storage: Arc<dyn ExternalStorage>,
     /// Where the archive is, for people.
     pub target: String,
     pub settings: Settings,
 }
 
-impl Continuous {
+impl ContinuousBackupTask {
     /// Ends only if the backup gets no thread.
     pub(crate) async fn run_on_thread(self, node: Arc<Node>) -> anyhow::Error {
         let (world, (alive, ended)) = (node.world.clone(), channel::<()>());
@@ -177,7 +177,7 @@ impl Continuous {
     async fn ship_logs(
         &self,
         node: &Node,
-        source: Rc<dyn Source>,
+        source: Rc<dyn SourceCluster>,
         next: &RefCell<ContinuousBackup>,
         (requested, read_backs): (&Cell<u64>, &Cell<u64>),
     ) -> Result<Infallible, Error> {
@@ -185,7 +185,8 @@ impl Continuous {
         let id = id * u64::from(!is_planted("lost_archive_begun_anew"));
         let archive = Rc::new(self.storage.archive("")?.expecting(id, last_object));
         let world = Rc::new(BackupWorld(node.world.clone()));
-        let mut log_shipper = LogShipper::open(source, archive, world, self.settings.clone()).await?;
+        let mut log_shipper =
+            LogShipper::open(source, archive, world, self.settings.clone()).await?;
         let mut worked = node.world.uptime();
         loop {
             // Before the consistent point, so that its restore point has all that was written before these requests.

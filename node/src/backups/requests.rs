@@ -1,8 +1,8 @@
 //! A store's answers to a backup or a restore.
 
 use super::barriers;
+use crate::admin::failure::AdminError;
 use crate::identity::address_book::store_address;
-use crate::admin::failure::Failure;
 use crate::Node;
 use futures::channel::oneshot::{channel, Canceled};
 use rangekv_backup::{checksums, closed_scopes, page};
@@ -20,8 +20,8 @@ const ENTRIES_BYTES_MAX: u64 = 8 << 20;
 const SUMS_BYTES: u64 = 2 << 20;
 
 /// No question changes data.
-pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer::Kind, Failure> {
-    let stops = |Canceled| Failure::Unavailable("this store is shutting down".into());
+pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer::Kind, AdminError> {
+    let stops = |Canceled| AdminError::Unavailable("this store is shutting down".into());
     let world = node.world.clone();
     Ok(match question {
         question::Kind::Describe(_) => {
@@ -30,7 +30,7 @@ pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer:
         }
         question::Kind::Barrier(barrier) => {
             let held = barriers::enter(&node, barrier).await;
-            answer::Kind::Held(held.map_err(|why| Failure::Unavailable(why.into()))?)
+            answer::Kind::Held(held.map_err(|why| AdminError::Unavailable(why.into()))?)
         }
         question::Kind::Release(id) => answer::Kind::Released(node.backups.barriers.release(id)),
         question::Kind::Entries(mut wanted) => {
@@ -45,14 +45,14 @@ pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer:
         }
         question::Kind::Page(wanted) => {
             let page = world.blocking(move || page(&node, &wanted)).await;
-            answer::Kind::Page(page.map_err(stops)?.map_err(Failure::Unavailable)?)
+            answer::Kind::Page(page.map_err(stops)?.map_err(AdminError::Unavailable)?)
         }
         question::Kind::Deletions(point) => answer::Kind::Deletions(Deletions {
             all: node.deletions(Some(point)),
         }),
         question::Kind::Sums(wanted) => {
             let sums = world.blocking(move || sums(&node, wanted)).await;
-            answer::Kind::Sums(sums.map_err(stops)?.map_err(Failure::Unavailable)?)
+            answer::Kind::Sums(sums.map_err(stops)?.map_err(AdminError::Unavailable)?)
         }
         question::Kind::FullBackup(is_wanted) => {
             let record = super::change_continuous(&node, |mut record| {

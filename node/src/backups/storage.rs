@@ -4,23 +4,23 @@ use crate::jobs::external::ProgressCell;
 use crate::world::World;
 use futures::future::LocalBoxFuture;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::environment::{self, Destination};
-use rangekv_backup::restore::{Loader, Site};
+use rangekv_backup::environment::{self, DestinationCluster};
+use rangekv_backup::restore::{BulkLoader, RestoreSite};
 use rangekv_backup::Error;
 use rangekv_proto::backup::{Standby, TableTransfer};
 use rangekv_proto::internal::TableRecord;
-use rangekv_router_dynamo::transfers::Input;
+use rangekv_router_dynamo::transfers::ImportInput;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The record of an import or export with its counts, or what is wrong with its files.
-pub type Transferred = Result<TableTransfer, String>;
+pub type TableTransferResult = Result<TableTransfer, String>;
 
 /// Archives, buckets and their file formats. Callers have a [thread of their own](World::spawn_thread).
 pub trait ExternalStorage: Send + Sync {
     /// New connections to all stores, apart from those that serve clients.
-    fn connect(&self) -> Rc<dyn Destination>;
+    fn connect(&self) -> Rc<dyn DestinationCluster>;
 
     /// The archive of the table's backup with this id; empty = that of the cluster. Fails without `--backup-to`.
     fn archive(&self, id: &str) -> Result<Archive, Error>;
@@ -35,11 +35,11 @@ pub trait ExternalStorage: Send + Sync {
     /// second. It is [refused](Error::Refused) when the table is deleted, or another process has taken over.
     fn import<'a>(
         &'a self,
-        site: Site<'a>,
-        into: (&'a TableRecord, &'a mut Loader<'_>),
-        input: &'a Input,
+        site: RestoreSite<'a>,
+        into: (&'a TableRecord, &'a mut BulkLoader<'_>),
+        input: &'a ImportInput,
         job: TableTransfer,
-    ) -> LocalBoxFuture<'a, Result<Transferred, Error>>;
+    ) -> LocalBoxFuture<'a, Result<TableTransferResult, Error>>;
 
     /// Writes the files of an export from the archive to `target`, until that is done or no longer wanted.
     fn export<'a>(
@@ -48,13 +48,13 @@ pub trait ExternalStorage: Send + Sync {
         target: &'a str,
         progress: &'a ProgressCell,
         is_wanted: &'a dyn Fn() -> bool,
-    ) -> LocalBoxFuture<'a, Transferred>;
+    ) -> LocalBoxFuture<'a, TableTransferResult>;
 }
 
 /// A node's world, as the crate `backup` takes it.
 pub(crate) struct BackupWorld(pub Arc<dyn World>);
 
-impl environment::World for BackupWorld {
+impl environment::BackupEnvironment for BackupWorld {
     fn now_us(&self) -> u64 {
         self.0.now().mono_ns / 1_000
     }

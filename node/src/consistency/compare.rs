@@ -1,10 +1,10 @@
 //! Compares the replicas of one range, span by span. Both ends are here: the question, and a store's [`answer`].
 
-use super::record::{self, Finding, FindingKind, ConsistencyCheck, BACKGROUND};
-use crate::admin::failure::Failure;
+use super::record::{self, ConsistencyCheck, FindingKind, ReplicaFinding, BACKGROUND};
+use crate::admin::failure::AdminError;
 use crate::admin::groups::leader_status;
 use crate::admin::wire::CtlCommand;
-use crate::admin::{Cluster, CALL_TIME_MAX};
+use crate::admin::{ClusterAdmin, CALL_TIME_MAX};
 use crate::Node;
 use futures::future::join_all;
 use prost::Message;
@@ -35,18 +35,18 @@ const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(10), Duration::fr
 
 /// A replica's checksum of a span.
 #[derive(Serialize, Deserialize, Clone, Debug, Default)]
-pub struct Answer {
+pub struct ChecksumAnswer {
     /// `conf_version` and `version` of the range at the checksum entry.
     epoch: (u64, u64),
     /// `None` = the span can't be read.
-    sum: Option<Sum>,
+    sum: Option<SpanChecksum>,
     /// The error of a damaged file that has keys of the range.
     damage: Option<(FindingKind, String)>,
 }
 
 /// Equal replicas have equal sums.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-struct Sum {
+struct SpanChecksum {
     hash: String,
     bytes: u64,
     /// Where the next span begins, in hex; `None` = the range ends.
@@ -54,7 +54,12 @@ struct Sum {
 }
 
 /// This store's answer for the checksum entry at `index`; `None` = not yet. `check_id` is a number that only this check has.
-pub async fn answer(node: &Arc<Node>, range: RangeId, index: u64, check_id: u64) -> Option<Answer> {
+pub async fn answer(
+    node: &Arc<Node>,
+    range: RangeId,
+    index: u64,
+    check_id: u64,
+) -> Option<ChecksumAnswer> {
     let (pinned, own) = (node.shared.checksums.find(range, index)?, node.clone());
     let range = pinned.range.clone();
     let read = node.world.blocking(move || {
@@ -76,18 +81,18 @@ pub async fn answer(node: &Arc<Node>, range: RangeId, index: u64, check_id: u64)
         }
         _ => None,
     };
-    let sum = summed.ok().map(|(checksum, rest)| Sum {
+    let sum = summed.ok().map(|(checksum, rest)| SpanChecksum {
         hash: format!("{:032x}", checksum.hash),
         bytes: checksum.bytes,
         rest: rest.map(|key| hex(&key)),
     });
     let epoch = (range.epoch.conf_version, range.epoch.version);
-    Some(Answer { epoch, sum, damage })
+    Some(ChecksumAnswer { epoch, sum, damage })
 }
 
 /// The result of comparing a range's spans so far.
 #[derive(Default)]
-pub(super) struct Comparison {
+pub(super) struct ReplicaComparison {
     /// How often the present span was repeated for a silent store.
     misses: u32,
     pub range: RangeDescriptor,
@@ -100,14 +105,14 @@ pub(super) struct Comparison {
     /// Where the next span begins, in hex; `None` = the comparison is over.
     pub next: Option<String>,
     /// The differences that were open in this range before.
-    suspicions: Vec<Finding>,
+    suspicions: Vec<ReplicaFinding>,
     /// The store whose replica a person has declared right.
     pub trusted: Option<StoreId>,
     /// Each span was decided, up to the range's end.
     is_whole: bool,
 }
 
-impl Comparison {
+impl ReplicaComparison {
     fn votes(&self, store: StoreId) -> bool {
         self.range
             .replica_on(store)
@@ -125,7 +130,7 @@ impl Comparison {
     }
 
     /// Whether an open `finding` in this range is no longer true.
-    pub fn refutes(&self, finding: &Finding) -> bool {
+    pub fn refutes(&self, finding: &ReplicaFinding) -> bool {
         let store = StoreId(finding.store);
         let is_gone = self.range.replica_on(store).is_none() || self.is_sound(store);
         // suspects-last
@@ -135,7 +140,7 @@ impl Comparison {
     }
 
     /// Takes in the answers for the span at `next`, and moves that on.
-    fn add(&mut self, answers: &BTreeMap<StoreId, Answer>) {
+    fn add(&mut self, answers: &BTreeMap<StoreId, ChecksumAnswer>) {
         let damaged = answers
             .iter()
             .filter_map(|(store, it)| Some((*store, it.damage.clone()?)));
@@ -148,7 +153,7 @@ impl Comparison {
         let stores = self.range.replicas.iter().map(|it| it.store);
         let abstains = |store: &StoreId| answers.get(store).is_some_and(|it| it.sum.is_none());
         let voters = stores.filter(|it| self.votes(*it) && !abstains(it)).count();
-        let votes = |sum: &Sum| {
+        let votes = |sum: &SpanChecksum| {
             sums.iter()
                 .filter(|it| self.votes(it.0) && it.1 == sum)
                 .count()
@@ -156,7 +161,7 @@ impl Comparison {
         let all_agree = sums.windows(2).all(|two| two[0].1 == two[1].1);
         let sum_of = |store| answers.get(&store)?.sum.as_ref();
         // suspects-last: a majority may be made of copies of a wrong replica, also of one that has left or is silent.
-        let is_suspected = |sum: &Sum| {
+        let is_suspected = |sum: &SpanChecksum| {
             self.suspicions.iter().any(|it| {
                 let own = answers.get(&StoreId(it.store)).map(|it| it.sum.as_ref());
                 it.kind == FindingKind::NoMajority || own.is_none_or(|it| it == Some(sum))
@@ -164,13 +169,15 @@ impl Comparison {
         };
         let is_one_missed = self.silent.keys().any(|it| self.wrong.contains_key(it));
         let overrules_none = all_agree && sums.len() == answers.len() && !is_one_missed;
-        let decides = |sum: &&Sum| 2 * votes(sum) > voters && (overrules_none || !is_suspected(sum));
+        let decides =
+            |sum: &&SpanChecksum| 2 * votes(sum) > voters && (overrules_none || !is_suspected(sum));
         let (right, who) = match self.trusted {
             Some(store) => (sum_of(store), "the trusted replica"),
             None => (sums.iter().map(|it| it.1).find(decides), "the majority"),
         };
         for (store, sum) in sums.iter().filter(|it| Some(it.1) != right && !all_agree) {
-            let of = |sum: &Sum| format!("{} bytes with the checksum {}", sum.bytes, sum.hash);
+            let of =
+                |sum: &SpanChecksum| format!("{} bytes with the checksum {}", sum.bytes, sum.hash);
             let facts = format!(
                 "from byte {} of the range on, it has {}",
                 self.bytes,
@@ -196,9 +203,9 @@ pub(super) async fn range(
     node: &Node,
     (id, key): (RangeId, &[u8]),
     check: &ConsistencyCheck,
-    comparison: &mut Comparison,
-) -> Result<bool, Failure> {
-    let changes = || Failure::Unavailable("its bounds or its members are changing".into());
+    comparison: &mut ReplicaComparison,
+) -> Result<bool, AdminError> {
+    let changes = || AdminError::Unavailable("its bounds or its members are changing".into());
     let (_, range) = leader_status(node, id, CALL_TIME_MAX).await?;
     if !range.contains(key) || range.is_joint() {
         node.cache.apply_routes([Route {
@@ -218,14 +225,14 @@ pub(super) async fn range(
             || comparison.suspicions.iter().any(|it| it.store == store)
     };
     if comparison.range != range || !suspicions.iter().all(|it| is_known(it.store)) {
-        *comparison = Comparison {
+        *comparison = ReplicaComparison {
             next: Some(hex(&range.start)),
             trusted: check
                 .trust
                 .filter(|it| it.0 == id.0)
                 .map(|it| StoreId(it.1)),
             range,
-            ..Comparison::default()
+            ..ReplicaComparison::default()
         };
     }
     comparison.suspicions = suspicions;
@@ -243,7 +250,7 @@ pub(super) async fn range(
         });
         let reply = AdminReply::decode(node.client.admin(id, entry, CALL_TIME_MAX).await?);
         let index = reply
-            .map_err(|error| Failure::Unavailable(error.to_string()))?
+            .map_err(|error| AdminError::Unavailable(error.to_string()))?
             .index;
 
         let stores = comparison.range.replicas.iter().map(|it| it.store);
@@ -286,10 +293,17 @@ pub(super) async fn range(
 }
 
 /// Asks a store until it has its answer. A store that can't be reached three times is not waited for.
-async fn ask(node: &Node, store: StoreId, question: &CtlCommand) -> Result<Answer, Failure> {
+async fn ask(
+    node: &Node,
+    store: StoreId,
+    question: &CtlCommand,
+) -> Result<ChecksumAnswer, AdminError> {
     let (began, mut pause, mut failures) = (node.world.uptime(), ASK_AGAIN.0, 0);
     while node.world.since(began) < ANSWER_TIME_MAX {
-        match Cluster::of(node).ask_store(store, question.clone()).await {
+        match ClusterAdmin::of(node)
+            .ask_store(store, question.clone())
+            .await
+        {
             Ok(Some(answer)) => return Ok(answer),
             Err(error) if failures == 2 => return Err(error),
             answer => failures += u32::from(answer.is_err()),
@@ -297,7 +311,7 @@ async fn ask(node: &Node, store: StoreId, question: &CtlCommand) -> Result<Answe
         node.world.sleep(pause).await;
         pause = ASK_AGAIN.1.min(pause * 2);
     }
-    Err(Failure::Unavailable(format!(
+    Err(AdminError::Unavailable(format!(
         "it has no checksum after {ANSWER_TIME_MAX:?}"
     )))
 }
@@ -308,21 +322,25 @@ mod tests {
     use rangekv_proto::{Replica, ReplicaId};
 
     /// A span has a letter for each voter's checksum, `!` for a damaged file, and `-` for silence.
-    fn compare(spans: &[&str], suspicions: Vec<Finding>, trusted: Option<StoreId>) -> Comparison {
+    fn compare(
+        spans: &[&str],
+        suspicions: Vec<ReplicaFinding>,
+        trusted: Option<StoreId>,
+    ) -> ReplicaComparison {
         let stores = || (0..spans[0].len() as u64).map(StoreId);
         let voter = |store: StoreId| Replica {
             id: ReplicaId(store.0),
             store,
             role: ReplicaRole::Voter,
         };
-        let mut comparison = Comparison {
+        let mut comparison = ReplicaComparison {
             suspicions,
             trusted,
-            ..Comparison::default()
+            ..ReplicaComparison::default()
         };
         comparison.range.replicas.extend(stores().map(voter));
         for (n, span) in spans.iter().enumerate() {
-            let mut answers = BTreeMap::<_, Answer>::new();
+            let mut answers = BTreeMap::<_, ChecksumAnswer>::new();
             for (store, sign) in stores().zip(span.chars()) {
                 let rest = (n + 1 < spans.len()).then(String::new);
                 let (hash, bytes) = (sign.into(), 1);
@@ -332,7 +350,10 @@ mod tests {
                         answers.entry(store).or_default().damage =
                             Some((FindingKind::Damaged, hash))
                     }
-                    _ => answers.entry(store).or_default().sum = Some(Sum { hash, bytes, rest }),
+                    _ => {
+                        answers.entry(store).or_default().sum =
+                            Some(SpanChecksum { hash, bytes, rest })
+                    }
                 }
             }
             comparison.add(&answers);
@@ -344,7 +365,7 @@ mod tests {
     }
 
     /// A sign for each voter: a `s`ource, `d`iffers, `n`o majority, `!` for a damaged file, and `-` for none of these.
-    fn verdict(comparison: &Comparison) -> String {
+    fn verdict(comparison: &ReplicaComparison) -> String {
         let sign = |store| match comparison.wrong.get(&store).map(|it| it.0) {
             Some(FindingKind::Differs) => 'd',
             Some(FindingKind::NoMajority) => 'n',
@@ -395,9 +416,9 @@ mod tests {
         let damage = (FindingKind::Damaged, String::new());
         comparison.wrong.insert(StoreId(1), damage);
         let (hash, bytes, rest) = ("a".into(), 1, None);
-        let answer = Answer {
-            sum: Some(Sum { hash, bytes, rest }),
-            ..Answer::default()
+        let answer = ChecksumAnswer {
+            sum: Some(SpanChecksum { hash, bytes, rest }),
+            ..ChecksumAnswer::default()
         };
         comparison.add(&[0, 2].map(|it| (StoreId(it), answer.clone())).into());
         assert_eq!(verdict(&comparison), "-!-");

@@ -10,20 +10,22 @@ mod rebuild;
 pub mod record;
 
 use crate::activity::history::RangeEvent;
-use crate::client::Target;
-use crate::admin::failure::Failure;
+use crate::admin::failure::AdminError;
 use crate::admin::ranges::no_range;
 use crate::admin::stores::store_name;
-use crate::admin::Cluster;
+use crate::admin::ClusterAdmin;
+use crate::client::RouteTarget;
 use crate::Node;
-use compare::Comparison;
+use compare::ReplicaComparison;
 use parking_lot::Mutex;
 use rangekv_pd::config::Config;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::settings::REPLICA_REPAIR;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use rangekv_store::meta::spans;
-use record::{Finding, FindingKind, FindingState, Record, ConsistencyCheck, BACKGROUND};
+use record::{
+    ConsistencyCheck, ConsistencyRecord, FindingKind, FindingState, ReplicaFinding, BACKGROUND,
+};
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,26 +41,26 @@ const ASK_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from
 
 /// The state of the consistency checker, which compares the replicas of each range.
 #[derive(Default)]
-pub struct Consistency {
+pub struct ConsistencyChecker {
     /// As this node has last read them. The leader of range 1 reads them every second, except while it waits for a replacement.
-    findings: Mutex<Vec<Finding>>,
+    findings: Mutex<Vec<ReplicaFinding>>,
     /// The check for which this store has last read a span.
     last_check: AtomicU64,
 }
 
-impl Consistency {
+impl ConsistencyChecker {
     /// The open findings and the recent ones, oldest first.
-    pub fn findings(&self) -> Vec<Finding> {
+    pub fn findings(&self) -> Vec<ReplicaFinding> {
         self.findings.lock().clone()
     }
 }
 
 /// The work on the range at which a check stands. It outlasts failed calls and the turns of other checks, but not this process.
 #[derive(Default)]
-struct Work {
+struct RangeCheckProgress {
     /// Identifies the check, and its place.
     of: (u64, String),
-    comparison: Comparison,
+    comparison: ReplicaComparison,
     /// The most bytes that an attempt has reached, and the attempts that have failed since.
     bytes_max: u64,
     failures: u32,
@@ -66,18 +68,21 @@ struct Work {
     is_repeated: bool,
 }
 
-impl Work {
+impl RangeCheckProgress {
     /// That of `check`, out of the work in the background and the work that somebody waits for.
-    fn of<'a>(both: &'a mut [Work; 2], check: &ConsistencyCheck) -> &'a mut Work {
+    fn of<'a>(
+        both: &'a mut [RangeCheckProgress; 2],
+        check: &ConsistencyCheck,
+    ) -> &'a mut RangeCheckProgress {
         let (work, id) = match check.id {
             BACKGROUND => (&mut both[0], check.asked_ms),
             id => (&mut both[1], id),
         };
         let of = (id, check.next.clone());
         if work.of != of {
-            *work = Work {
+            *work = RangeCheckProgress {
                 of,
-                ..Work::default()
+                ..RangeCheckProgress::default()
             };
         }
         work
@@ -105,15 +110,15 @@ pub async fn check(
     range: Option<RangeId>,
     trust: Option<&str>,
     id: u64,
-) -> Result<ConsistencyCheck, Failure> {
+) -> Result<ConsistencyCheck, AdminError> {
     let trust = match trust {
-        Some(name) => Some(Cluster::of(node).find(name, "").await?),
+        Some(name) => Some(ClusterAdmin::of(node).find(name, "").await?),
         None => None,
     };
     let new = || {
         let route = range.map(|id| {
             node.client
-                .route(Target::Range(id))
+                .route(RouteTarget::Range(id))
                 .ok_or_else(|| no_range(id))
         });
         let range = route
@@ -126,7 +131,7 @@ pub async fn check(
         };
         if let Some(store) = trust.filter(|it| !votes(*it)) {
             let name = store_name(node, store);
-            return Err(Failure::Invalid(format!(
+            return Err(AdminError::Invalid(format!(
                 "store {name} has no voter of range {}",
                 range.id
             )));
@@ -140,9 +145,9 @@ pub async fn check(
 }
 
 /// Keeps the [`check`] `id` going, and returns how far it is. Begins none: fails if it has ended because nobody asked.
-pub async fn follow(node: &Node, id: u64) -> Result<ConsistencyCheck, Failure> {
+pub async fn follow(node: &Node, id: u64) -> Result<ConsistencyCheck, AdminError> {
     let ended = || {
-        Failure::Refused(
+        AdminError::Refused(
             "the check has ended, because it was not asked about for half a minute; begin it again"
                 .into(),
         )
@@ -175,7 +180,7 @@ pub async fn watch_engine(node: Arc<Node>) {
         };
         let own = *id.get_or_insert_with(|| node.world.random().max(1));
         let new = ConsistencyCheck::between(hex(&first.start), hex(&last.end));
-        let ask = |record: &mut Record| record.ask(own, Ok(new.clone()), node.time_ms());
+        let ask = |record: &mut ConsistencyRecord| record.ask(own, Ok(new.clone()), node.time_ms());
         match record::update(&node, ask).await.and_then(|check| check) {
             Ok(check) if check.done => {
                 (id, due) = (None, node.world.uptime() + pause);
@@ -191,7 +196,7 @@ pub async fn watch_engine(node: Arc<Node>) {
 
 /// Carries out the checks whenever this store leads range 1, until the process ends.
 pub async fn run(node: Arc<Node>) {
-    let mut work = <[Work; 2]>::default();
+    let mut work = <[RangeCheckProgress; 2]>::default();
     loop {
         match step(&node, &mut work).await {
             Ok(true) => continue,
@@ -203,7 +208,7 @@ pub async fn run(node: Arc<Node>) {
 }
 
 /// The cluster's settings. Fails unless this store leads range 1.
-async fn settings(node: &Node) -> Result<Config, Failure> {
+async fn settings(node: &Node) -> Result<Config, AdminError> {
     Ok(node
         .placement
         .inspect(|_, _, state| Config::of(state))
@@ -211,30 +216,31 @@ async fn settings(node: &Node) -> Result<Config, Failure> {
 }
 
 /// The settings, and the check that has its turn. It begins the one in the background if that is due.
-async fn turn(node: &Node) -> Result<(Config, Option<ConsistencyCheck>), Failure> {
+async fn turn(node: &Node) -> Result<(Config, Option<ConsistencyCheck>), AdminError> {
     let config = settings(node).await?;
-    let next = |record: &mut Record| record.next(&config, node.time_ms(), node.world.uptime());
+    let next =
+        |record: &mut ConsistencyRecord| record.next(&config, node.time_ms(), node.world.uptime());
     let check = record::update(node, next).await?;
     Ok((config, check))
 }
 
 /// Checks one range. Returns whether the next one may follow at once.
-async fn step(node: &Node, both: &mut [Work; 2]) -> Result<bool, Failure> {
+async fn step(node: &Node, both: &mut [RangeCheckProgress; 2]) -> Result<bool, AdminError> {
     let (config, Some(check)) = turn(node).await? else {
         return Ok(false);
     };
     let (work, key) = (
-        Work::of(both, &check),
+        RangeCheckProgress::of(both, &check),
         unhex(&check.next).unwrap_or_default(),
     );
-    let route = node.client.route(Target::Key(&key));
+    let route = node.client.route(RouteTarget::Key(&key));
     let compared = match &route {
         Some(route) => {
             compare::range(node, (route.range.id, &key), &check, &mut work.comparison).await
         }
         None => {
             node.stores.want_route(&key);
-            Err(Failure::Unavailable(format!(
+            Err(AdminError::Unavailable(format!(
                 "no range is known at the key {:?}",
                 check.next
             )))
@@ -277,8 +283,9 @@ async fn step(node: &Node, both: &mut [Work; 2]) -> Result<bool, Failure> {
     if !skipped.is_empty() {
         tracing::info!(why = skipped, "not all replicas were compared");
     }
-    let passed =
-        |record: &mut Record| record.pass(&check, (&range, bytes), &skipped, node.time_ms());
+    let passed = |record: &mut ConsistencyRecord| {
+        record.pass(&check, (&range, bytes), &skipped, node.time_ms())
+    };
     record::update(node, passed).await?;
     Ok(true)
 }
@@ -294,9 +301,13 @@ fn gap<'a>(known: impl Iterator<Item = &'a RangeDescriptor>, key: &[u8]) -> Rang
 }
 
 /// Records what a comparison has found, and closes the findings that it refutes.
-async fn report(node: &Node, check_id: u64, comparison: &Comparison) -> Result<(), Failure> {
+async fn report(
+    node: &Node,
+    check_id: u64,
+    comparison: &ReplicaComparison,
+) -> Result<(), AdminError> {
     let (range, now_ms) = (&comparison.range, node.time_ms());
-    let finding = |(store, (kind, facts)): (&StoreId, &(FindingKind, String))| Finding {
+    let finding = |(store, (kind, facts)): (&StoreId, &(FindingKind, String))| ReplicaFinding {
         range: range.id.0,
         store: store.0,
         kind: *kind,
@@ -312,7 +323,7 @@ async fn report(node: &Node, check_id: u64, comparison: &Comparison) -> Result<(
         end: hex(&range.end),
     };
     let found = Vec::from_iter(comparison.wrong.iter().map(finding));
-    let note = |record: &mut Record| {
+    let note = |record: &mut ConsistencyRecord| {
         record.amend(range, |it| match comparison.refutes(it) {
             true if it.waits_for == REPLACED => it.close(FindingState::Replaced, now_ms),
             true => it.close(FindingState::Gone, now_ms),
@@ -330,7 +341,11 @@ async fn report(node: &Node, check_id: u64, comparison: &Comparison) -> Result<(
 }
 
 /// Replaces the wrong replicas, one at a time, or records why not. Returns whether a replacement waits for a second comparison.
-async fn mend(node: &Node, comparison: &Comparison, config: &Config) -> Result<bool, Failure> {
+async fn mend(
+    node: &Node,
+    comparison: &ReplicaComparison,
+    config: &Config,
+) -> Result<bool, AdminError> {
     let (range, mut is_unproven) = (&comparison.range, false);
     let has_source = range
         .replicas
@@ -338,7 +353,7 @@ async fn mend(node: &Node, comparison: &Comparison, config: &Config) -> Result<b
         .any(|it| comparison.is_source(it.store));
     for (store, (kind, _)) in &comparison.wrong {
         let name = store_name(node, *store);
-        let refuse = |why: String| Err(Failure::Refused(why));
+        let refuse = |why: String| Err(AdminError::Refused(why));
         let outcome = if *kind == FindingKind::DamagedStore {
             refuse(format!("a person: `rangekv ctl store replace {name} NEW`"))
         } else if !has_source {
@@ -361,7 +376,7 @@ async fn mend(node: &Node, comparison: &Comparison, config: &Config) -> Result<b
         }
         // The next leader of range 1 begins this range again.
         settings(node).await?;
-        let amend = |it: &mut Finding| match &outcome {
+        let amend = |it: &mut ReplicaFinding| match &outcome {
             _ if it.store != store.0 => {}
             // suspects-last: the source may itself have got a snapshot from this replica since it was compared.
             Ok(()) if it.is_difference() => it.waits_for = REPLACED.into(),
@@ -380,7 +395,7 @@ mod tests {
 
     #[test]
     fn the_work_on_a_range_outlasts_failures_and_other_checks() {
-        let mut both = <[Work; 2]>::default();
+        let mut both = <[RangeCheckProgress; 2]>::default();
         let (background, asked) = (
             ConsistencyCheck::default(),
             ConsistencyCheck {
@@ -388,14 +403,20 @@ mod tests {
                 ..ConsistencyCheck::default()
             },
         );
-        let retries = |work: &mut Work| (0..99).take_while(|_| work.retries()).count();
+        let retries =
+            |work: &mut RangeCheckProgress| (0..99).take_while(|_| work.retries()).count();
         for bytes in [1, 2] {
-            Work::of(&mut both, &background).comparison.bytes = bytes;
-            assert_eq!(Work::of(&mut both, &asked).comparison.bytes, 0);
-            assert_eq!(retries(Work::of(&mut both, &background)), 29);
+            RangeCheckProgress::of(&mut both, &background)
+                .comparison
+                .bytes = bytes;
+            assert_eq!(
+                RangeCheckProgress::of(&mut both, &asked).comparison.bytes,
+                0
+            );
+            assert_eq!(retries(RangeCheckProgress::of(&mut both, &background)), 29);
         }
         let moved_on = ConsistencyCheck::between("6d".into(), String::new());
-        assert_eq!(retries(Work::of(&mut both, &moved_on)), 2);
+        assert_eq!(retries(RangeCheckProgress::of(&mut both, &moved_on)), 2);
     }
 
     #[test]

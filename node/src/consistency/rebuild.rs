@@ -1,8 +1,8 @@
 //! Has one replica replace its records by a snapshot from a leader that is known to be right. `store/src/replica/check.rs` has the
 //! replica's end.
 
-use super::compare::Comparison;
-use crate::admin::failure::Failure;
+use super::compare::ReplicaComparison;
+use crate::admin::failure::AdminError;
 use crate::admin::groups::{ask, leader_status};
 use crate::admin::CALL_TIME_MAX;
 use crate::Node;
@@ -21,9 +21,9 @@ const BYTES_PER_MS: u64 = 1 << 10;
 /// Ends when the replica on `store` is replaced. The error says what the replacement has waited for in vain.
 pub(super) async fn rebuild(
     node: &Node,
-    comparison: &Comparison,
+    comparison: &ReplicaComparison,
     store: StoreId,
-) -> Result<(), Failure> {
+) -> Result<(), AdminError> {
     let (range, id, began_ms) = (
         comparison.range.id,
         node.world.random(),
@@ -42,21 +42,24 @@ pub(super) async fn rebuild(
         {
             return Ok(());
         }
-        match allowed.and(reply.map_err(Failure::from)) {
+        match allowed.and(reply.map_err(AdminError::from)) {
             Ok(_) => allowed_ms = node.world.now_ms(),
-            Err(why @ Failure::Stale(_)) => return Err(why),
+            Err(why @ AdminError::Stale(_)) => return Err(why),
             Err(why) if node.world.now_ms() > allowed_ms + BRIEF_MS => return Err(why),
             Err(_) => {}
         }
         node.world.sleep(REPEAT).await;
     }
-    Err(Failure::Unavailable(
+    Err(AdminError::Unavailable(
         "a snapshot; the log of the range's leader says why none arrives".into(),
     ))
 }
 
 /// Moves the leadership to a replica that is known to be right. Gives up after some seconds.
-pub(super) async fn move_leader(node: &Node, comparison: &Comparison) -> Result<(), Failure> {
+pub(super) async fn move_leader(
+    node: &Node,
+    comparison: &ReplicaComparison,
+) -> Result<(), AdminError> {
     for _ in 0..10 {
         if right_leader(node, comparison).await.is_ok() {
             return Ok(());
@@ -67,7 +70,10 @@ pub(super) async fn move_leader(node: &Node, comparison: &Comparison) -> Result<
 }
 
 /// The status of the range's leader, if that is known to be right. Any other one is told to hand over.
-async fn right_leader(node: &Node, comparison: &Comparison) -> Result<ReplicaStatus, Failure> {
+async fn right_leader(
+    node: &Node,
+    comparison: &ReplicaComparison,
+) -> Result<ReplicaStatus, AdminError> {
     let id = comparison.range.id;
     // A quiesced leader does not know who answers.
     node.client
@@ -75,7 +81,7 @@ async fn right_leader(node: &Node, comparison: &Comparison) -> Result<ReplicaSta
         .await?;
     let (status, range) = leader_status(node, id, CALL_TIME_MAX).await?;
     if range.epoch != comparison.range.epoch {
-        return Err(Failure::Stale(
+        return Err(AdminError::Stale(
             "another check, because the range has changed".into(),
         ));
     }
@@ -89,7 +95,7 @@ async fn right_leader(node: &Node, comparison: &Comparison) -> Result<ReplicaSta
         let transfer = Kind::TransferLeader(TransferLeader { store });
         node.client.admin(id, transfer, CALL_TIME_MAX).await?;
     }
-    Err(Failure::Unavailable(
+    Err(AdminError::Unavailable(
         "a leader that is known to be right".into(),
     ))
 }
@@ -97,9 +103,9 @@ async fn right_leader(node: &Node, comparison: &Comparison) -> Result<ReplicaSta
 /// The term of the range's leader, if that may send the snapshot now.
 async fn allowing_term(
     node: &Node,
-    comparison: &Comparison,
+    comparison: &ReplicaComparison,
     store: StoreId,
-) -> Result<u64, Failure> {
+) -> Result<u64, AdminError> {
     let status = right_leader(node, comparison).await?;
     let others = || status.peers.iter().filter(|it| it.store != store.0);
     let votes = |it: &&PeerProgress| {
@@ -112,7 +118,7 @@ async fn allowing_term(
     // one-rebuild-at-a-time
     let voters = status.peers.iter().filter(votes).count();
     if 2 * healthy.count() <= voters || others().any(|it| it.state == "snapshot") {
-        return Err(Failure::Unavailable(
+        return Err(AdminError::Unavailable(
             "a healthy majority among the other replicas".into(),
         ));
     }

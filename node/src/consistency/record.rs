@@ -5,7 +5,7 @@
 //!
 //! Invariant: each change may be made twice, because the reply to a write may be lost.
 
-use crate::admin::failure::Failure;
+use crate::admin::failure::AdminError;
 use crate::{backups, Node};
 use prost::Message;
 use rangekv_pd::config::Config;
@@ -33,7 +33,7 @@ const ATTEMPTS_MAX: usize = 10;
 
 /// A replica that is not as it should be.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct ReplicaFinding {
     pub range: u64,
     pub store: u64,
     pub kind: FindingKind,
@@ -85,7 +85,7 @@ impl fmt::Display for FindingKind {
     }
 }
 
-impl Finding {
+impl ReplicaFinding {
     pub(super) fn close(&mut self, state: FindingState, now_ms: u64) {
         (self.state, self.closed_ms) = (state, Some(now_ms));
         self.waits_for.clear();
@@ -122,7 +122,7 @@ pub struct ConsistencyCheck {
     /// The ranges so far, and the bytes that were compared in them.
     pub ranges: u64,
     pub bytes: u64,
-    pub findings: Vec<Finding>,
+    pub findings: Vec<ReplicaFinding>,
     /// The first ranges of which not all replicas were compared, a sentence each.
     #[serde(rename = "left_out")]
     pub skipped: Vec<String>,
@@ -142,27 +142,28 @@ impl ConsistencyCheck {
 /// The record in range 1 with the running consistency checks and their findings.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(default)]
-pub(super) struct Record {
+pub(super) struct ConsistencyRecord {
     /// Oldest first.
     #[serde(rename = "sweeps")]
     checks: Vec<ConsistencyCheck>,
-    findings: Vec<Finding>,
+    findings: Vec<ReplicaFinding>,
     /// The last difference for which `findings` had no room. It makes each range suspect that has no difference of its own, until a whole check has dropped none.
-    dropped: Option<Finding>,
+    dropped: Option<ReplicaFinding>,
     /// When the last background check over all ranges began, and when the last one of any kind ended.
     began_ms: u64,
     ended_ms: u64,
 }
 
 /// Adds `new`, or updates the open finding of its replica, or of its damaged store. Returns whether there was none; `None` = there is no room.
-fn add(findings: &mut Vec<Finding>, new: &Finding) -> Option<bool> {
-    let place = |it: &Finding| (it.kind != FindingKind::DamagedStore).then(|| it.start.clone());
+fn add(findings: &mut Vec<ReplicaFinding>, new: &ReplicaFinding) -> Option<bool> {
+    let place =
+        |it: &ReplicaFinding| (it.kind != FindingKind::DamagedStore).then(|| it.start.clone());
     let is_same =
-        |it: &&mut Finding| it.is_open() && it.store == new.store && place(it) == place(new);
+        |it: &&mut ReplicaFinding| it.is_open() && it.store == new.store && place(it) == place(new);
     if let Some(known) = findings.iter_mut().find(is_same) {
         // suspects-last: damage must not hide a difference.
         if new.is_difference() || known.kind == FindingKind::Damaged {
-            *known = Finding {
+            *known = ReplicaFinding {
                 found_ms: known.found_ms,
                 ..new.clone()
             };
@@ -179,7 +180,7 @@ fn add(findings: &mut Vec<Finding>, new: &Finding) -> Option<bool> {
     Some(true)
 }
 
-impl Record {
+impl ConsistencyRecord {
     fn check(&mut self, id: u64) -> Option<&mut ConsistencyCheck> {
         self.checks.iter_mut().find(|it| it.id == id)
     }
@@ -196,11 +197,11 @@ impl Record {
     pub fn ask(
         &mut self,
         id: u64,
-        new: Result<ConsistencyCheck, Failure>,
+        new: Result<ConsistencyCheck, AdminError>,
         now_ms: u64,
-    ) -> Result<ConsistencyCheck, Failure> {
+    ) -> Result<ConsistencyCheck, AdminError> {
         if id == BACKGROUND {
-            return Err(Failure::Invalid(format!(
+            return Err(AdminError::Invalid(format!(
                 "the id {id} is that of the background check"
             )));
         }
@@ -209,7 +210,7 @@ impl Record {
             if self.checks.len() >= CHECKS_MAX {
                 let oldest = self.checks.iter().position(|it| it.done);
                 let busy = || {
-                    Failure::Refused(format!("{CHECKS_MAX} checks are under way; wait for them"))
+                    AdminError::Refused(format!("{CHECKS_MAX} checks are under way; wait for them"))
                 };
                 self.checks.remove(oldest.ok_or_else(busy)?);
             }
@@ -223,7 +224,12 @@ impl Record {
     }
 
     /// The check that has its turn: the oldest one that somebody waits for, or else the one in the background. Drops what is too old.
-    pub fn next(&mut self, config: &Config, now_ms: u64, uptime: Duration) -> Option<ConsistencyCheck> {
+    pub fn next(
+        &mut self,
+        config: &Config,
+        now_ms: u64,
+        uptime: Duration,
+    ) -> Option<ConsistencyCheck> {
         // A clock that was set far back must not make anything last.
         let is_over = |since_ms: u64, ms| now_ms.abs_diff(since_ms) >= ms;
         let is_wanted = |it: &ConsistencyCheck| {
@@ -290,7 +296,7 @@ impl Record {
     }
 
     /// Adds a finding of a check. Returns whether it is new.
-    pub fn add(&mut self, check_id: u64, finding: &Finding) -> bool {
+    pub fn add(&mut self, check_id: u64, finding: &ReplicaFinding) -> bool {
         if let Some(check) = self.check(check_id) {
             check.waits_for = format!("a replica of range {} {}", finding.range, finding.kind);
             add(&mut check.findings, finding);
@@ -303,15 +309,15 @@ impl Record {
     }
 
     /// The open differences in `range`. One that reaches beyond it, since a split, is cut first, so that each part closes by itself.
-    pub fn suspicions(&mut self, range: &RangeDescriptor) -> Vec<Finding> {
-        let is_suspicion = |it: &Finding| it.is_open() && it.is_difference();
+    pub fn suspicions(&mut self, range: &RangeDescriptor) -> Vec<ReplicaFinding> {
+        let is_suspicion = |it: &ReplicaFinding| it.is_open() && it.is_difference();
         for key in [hex(&range.start), hex(&range.end)] {
-            let holds = |it: &Finding| it.start < key && (it.end.is_empty() || key < it.end);
+            let holds = |it: &ReplicaFinding| it.start < key && (it.end.is_empty() || key < it.end);
             let cut = self
                 .findings
                 .iter_mut()
                 .filter(|it| is_suspicion(it) && holds(it));
-            let rests = Vec::from_iter(cut.map(|it| Finding {
+            let rests = Vec::from_iter(cut.map(|it| ReplicaFinding {
                 start: key.clone(),
                 end: std::mem::replace(&mut it.end, key.clone()),
                 ..it.clone()
@@ -325,7 +331,7 @@ impl Record {
     }
 
     /// Changes the open findings that begin in `range`.
-    pub fn amend(&mut self, range: &RangeDescriptor, change: impl Fn(&mut Finding)) {
+    pub fn amend(&mut self, range: &RangeDescriptor, change: impl Fn(&mut ReplicaFinding)) {
         let of_checks = self.checks.iter_mut().flat_map(|it| &mut it.findings);
         let all = self.findings.iter_mut().chain(of_checks);
         all.filter(|it| it.is_open() && it.begins_in(range))
@@ -336,10 +342,10 @@ impl Record {
 /// Reads the record, and writes it if `change` has changed it. Returns what the last call of `change` has.
 pub(super) async fn update<T>(
     node: &Node,
-    change: impl Fn(&mut Record) -> T,
-) -> Result<T, Failure> {
+    change: impl Fn(&mut ConsistencyRecord) -> T,
+) -> Result<T, AdminError> {
     let unreadable = |why: String| {
-        Failure::Refused(format!("the record of replica checks is unreadable: {why}"))
+        AdminError::Refused(format!("the record of replica checks is unreadable: {why}"))
     };
     for _ in 0..ATTEMPTS_MAX {
         let stored = backups::read(node, NAME)
@@ -350,7 +356,7 @@ pub(super) async fn update<T>(
             .transpose()
             .map_err(|it| unreadable(it.to_string()))?;
         let old = serde_json::from_str(stored.as_deref().unwrap_or("{}"));
-        let old: Record = old.map_err(|it| unreadable(it.to_string()))?;
+        let old: ConsistencyRecord = old.map_err(|it| unreadable(it.to_string()))?;
         let mut new = old.clone();
         let result = change(&mut new);
         let json = || serde_json::to_string(&new).expect("its maps have no keys");
@@ -361,7 +367,7 @@ pub(super) async fn update<T>(
             return Ok(result);
         }
     }
-    Err(Failure::Unavailable(
+    Err(AdminError::Unavailable(
         "the record of replica checks keeps changing".into(),
     ))
 }
@@ -381,8 +387,8 @@ pub(super) mod tests {
         }
     }
 
-    pub fn finding(kind: FindingKind, store: u64, start: &str, end: &str) -> Finding {
-        Finding {
+    pub fn finding(kind: FindingKind, store: u64, start: &str, end: &str) -> ReplicaFinding {
+        ReplicaFinding {
             range: 2,
             store,
             kind,
@@ -398,7 +404,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_difference_outlasts_damage_a_full_list_and_the_check_of_half_its_range() {
-        let mut record = Record::default();
+        let mut record = ConsistencyRecord::default();
         let differs = finding(FindingKind::Differs, 1, "61", "");
         record.add(BACKGROUND, &differs);
         record.add(BACKGROUND, &finding(FindingKind::Damaged, 1, "61", ""));
@@ -425,7 +431,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_dropped_difference_is_a_suspicion_until_a_whole_check_has_dropped_none() {
-        let (mut record, config) = (Record::default(), Config::default());
+        let (mut record, config) = (ConsistencyRecord::default(), Config::default());
         for n in 0..=FINDINGS_MAX as u8 {
             let differs = finding(FindingKind::Differs, 1, &hex(&[n]), &hex(&[n + 1]));
             record.add(BACKGROUND, &differs);
@@ -439,7 +445,7 @@ pub(super) mod tests {
 
     #[test]
     fn the_background_check_runs_once_a_day_and_yields_to_one_that_is_waited_for() {
-        let (mut record, config) = (Record::default(), Config::default());
+        let (mut record, config) = (ConsistencyRecord::default(), Config::default());
         assert_eq!(record.next(&config, DAY_MS, Duration::ZERO), None);
         let first = record.next(&config, DAY_MS, LONG).expect("it is due");
         for _ in 0..2 {
@@ -466,7 +472,7 @@ pub(super) mod tests {
 
     #[test]
     fn an_open_finding_is_checked_again_and_a_closed_one_is_forgotten() {
-        let (mut record, config) = (Record::default(), Config::default());
+        let (mut record, config) = (ConsistencyRecord::default(), Config::default());
         let finding = finding(FindingKind::Differs, 1, "6d", "70");
         assert!(record.add(BACKGROUND, &finding) && !record.add(BACKGROUND, &finding));
         assert_eq!(record.next(&config, AGAIN_MS - 1, LONG), None);

@@ -7,7 +7,7 @@
 //! other store. So a wrong wall clock changes nothing.
 
 use parking_lot::Mutex;
-use rangekv_model_redis::cache::Order;
+use rangekv_model_redis::cache::EvictionOrder;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::internal::Accesses;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -41,13 +41,13 @@ pub(super) struct AccessStatistics {
 
 /// An entry at one moment.
 #[derive(Clone, Copy)]
-pub(super) struct Access {
+pub(super) struct KeyAccessStats {
     /// Of the last access. It does not wrap, and is above 0.
     tick: u64,
     pub count: u32,
 }
 
-impl Access {
+impl KeyAccessStats {
     fn encode(self) -> u32 {
         (self.tick as u32) << 8 | self.count
     }
@@ -101,17 +101,17 @@ impl AccessStatistics {
         &self.table()[(hash >> self.shift) as usize]
     }
 
-    fn decode(&self, entry: u32) -> Option<Access> {
+    fn decode(&self, entry: u32) -> Option<KeyAccessStats> {
         let now = self.tick();
         let idle = (now as u32).wrapping_sub(entry >> 8) & TICKS_MAX;
         let count = (entry & 0xFF).saturating_sub(idle / DECAY_TICKS);
-        (entry != 0).then_some(Access {
+        (entry != 0).then_some(KeyAccessStats {
             tick: now - u64::from(idle),
             count,
         })
     }
 
-    pub fn of(&self, key: &[u8]) -> Option<Access> {
+    pub fn of(&self, key: &[u8]) -> Option<KeyAccessStats> {
         self.decode(self.entry(hash(key)).load(Relaxed))
     }
 
@@ -121,16 +121,22 @@ impl AccessStatistics {
     }
 
     /// Low ranks are evicted first. All stores give a key the same rank, but for its last 16 bits, which break ties by `seed`.
-    pub fn rank(&self, order: Order, key: &[u8], expires_at_ms: Option<u64>, seed: u64) -> u64 {
+    pub fn rank(
+        &self,
+        order: EvictionOrder,
+        key: &[u8],
+        expires_at_ms: Option<u64>,
+        seed: u64,
+    ) -> u64 {
         let rank = match order {
-            Order::LeastRecentlyUsed | Order::LeastRecentlyModified => {
+            EvictionOrder::LeastRecentlyUsed | EvictionOrder::LeastRecentlyModified => {
                 self.of(key).map(|it| it.tick)
             }
-            Order::LeastFrequentlyUsed => {
+            EvictionOrder::LeastFrequentlyUsed => {
                 self.of(key).map(|it| u64::from(it.count) << 40 | it.tick)
             }
-            Order::Random => None,
-            Order::Expiry => return expires_at_ms.unwrap_or(u64::MAX),
+            EvictionOrder::Random => None,
+            EvictionOrder::Expiry => return expires_at_ms.unwrap_or(u64::MAX),
         };
         rank.unwrap_or(0) << 16 | keys::mix(u64::from(hash(key)) ^ seed) >> 48
     }
@@ -142,11 +148,11 @@ impl AccessStatistics {
         let before = self.entry(hash).load(Relaxed);
         let count = self
             .decode(before)
-            .map_or(COUNT_FIRST, |Access { count, .. }| {
+            .map_or(COUNT_FIRST, |KeyAccessStats { count, .. }| {
                 let odds = count.saturating_sub(COUNT_FIRST) * COUNT_FACTOR + 1;
                 (count + u32::from(keys::mix(seed).is_multiple_of(odds.into()))).min(0xFF)
             });
-        let after = Access {
+        let after = KeyAccessStats {
             tick: self.tick(),
             count,
         }
@@ -163,7 +169,7 @@ impl AccessStatistics {
 
     /// Notes a write that a replica applies. Its leader may crash before it has reported the write.
     pub fn note_applied(&self, key: &[u8]) {
-        let access = Access {
+        let access = KeyAccessStats {
             tick: self.tick(),
             count: COUNT_FIRST,
         };

@@ -3,13 +3,13 @@
 //! A count is the size of a snapshot by the store's statistics, plus all changes since. For a change, the worker reads the record that it
 //! replaces. It reads nothing for a database without a bound.
 
-use super::victims::Hand;
+use super::victims::ClockHand;
 use crate::Node;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::eval::continue_if;
-use rangekv_model::statistics::Sum;
-use rangekv_model_redis::layout::keys::{self, DatabaseSet, Layout};
+use rangekv_model::statistics::SumQuery;
+use rangekv_model_redis::layout::keys::{self, DatabaseLayout, DatabaseSet};
 use rangekv_proto::internal::RangeUsage;
 use rangekv_proto::RangeDescriptor;
 use rangekv_store::engine::{StateEngine, WriteBatch};
@@ -23,15 +23,15 @@ const LOCK_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The counts, in key order. Workers share the lock while they write, so a new count's snapshot lies between two writes.
 #[derive(Default)]
-pub(super) struct Counts(RwLock<Vec<Arc<Count>>>);
+pub(super) struct RangeByteCounts(RwLock<Vec<Arc<RangeByteCount>>>);
 
 /// One range, within the same bounds, term and layout.
-pub(super) struct Count {
+pub(super) struct RangeByteCount {
     pub range: RangeDescriptor,
     pub term: u64,
     /// The range's part of Redis's keys.
     pub span: (Bytes, Bytes),
-    pub layout: Layout,
+    pub layout: DatabaseLayout,
     /// The counted databases.
     databases: DatabaseSet,
     /// For each database of the layout.
@@ -40,23 +40,23 @@ pub(super) struct Count {
     /// A part of the span was cleared, or the count is no longer kept.
     is_lost: AtomicBool,
     /// By database.
-    pub hands: Mutex<BTreeMap<u8, Hand>>,
+    pub hands: Mutex<BTreeMap<u8, ClockHand>>,
 }
 
-impl Count {
+impl RangeByteCount {
     /// `None` if the range has no Redis keys.
     fn new(
         range: RangeDescriptor,
         term: u64,
-        layout: Layout,
+        layout: DatabaseLayout,
         databases: DatabaseSet,
-    ) -> Option<Arc<Count>> {
+    ) -> Option<Arc<RangeByteCount>> {
         let (start, end) = rangekv_store::meta::spans(&range).data;
         let all = keys::all_databases();
         let span = (start.max(all.start), end.min(all.end));
         let (is_measured, is_lost, hands) = Default::default();
         (span.0 < span.1).then(|| {
-            Arc::new(Count {
+            Arc::new(RangeByteCount {
                 range,
                 term,
                 span,
@@ -100,7 +100,7 @@ impl Count {
         let (mut start, end) = self.span.clone();
         let statistics = snapshot.statistics().expect("a node's engine has them");
         while start < end && !self.is_lost.load(SeqCst) {
-            let sum = Sum {
+            let sum = SumQuery {
                 now_ms: 0,
                 wants: &|bucket| self.counter(bucket).is_some(),
                 may_read: &mut || true,
@@ -133,10 +133,11 @@ impl Count {
     }
 }
 
-impl Counts {
+impl RangeByteCounts {
     /// The counts that are true now.
-    pub fn measured(&self) -> Vec<Arc<Count>> {
-        let is_true = |it: &&Arc<Count>| it.is_measured.load(SeqCst) && !it.is_lost.load(SeqCst);
+    pub fn measured(&self) -> Vec<Arc<RangeByteCount>> {
+        let is_true =
+            |it: &&Arc<RangeByteCount>| it.is_measured.load(SeqCst) && !it.is_lost.load(SeqCst);
         self.0
             .read_recursive()
             .iter()
@@ -148,7 +149,8 @@ impl Counts {
     /// Counts these `databases` in the ranges that `node` leads now, and nothing else. Returns false if it must be called again for that.
     pub async fn follow(&self, node: &Arc<Node>, databases: DatabaseSet) -> bool {
         let layout = node.layout();
-        let identity = |it: &Count| (it.range.id, it.range.epoch.version, it.term, it.databases.0);
+        let identity =
+            |it: &RangeByteCount| (it.range.id, it.range.epoch.version, it.term, it.databases.0);
         let mut old = BTreeMap::from_iter(
             self.0
                 .read_recursive()
@@ -162,7 +164,9 @@ impl Counts {
             .into_iter()
             .filter(|_| !databases.is_empty());
         let (mut all, mut new) = (Vec::new(), Vec::new());
-        for count in led.filter_map(|(range, term)| Count::new(range, term, layout, databases)) {
+        for count in
+            led.filter_map(|(range, term)| RangeByteCount::new(range, term, layout, databases))
+        {
             let kept = old.remove(&identity(&count));
             let kept = kept.filter(|it| !it.is_lost.load(SeqCst));
             new.extend(kept.is_none().then(|| count.clone()));

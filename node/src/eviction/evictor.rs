@@ -1,15 +1,15 @@
 //! Evicts this store's share of each pool's excess.
 
-use super::counts::Count;
-use super::histogram::{share, Histogram};
-use super::usage::Pool;
-use super::victims::{Search, Victim};
-use super::{POLL_INTERVAL, URGENT_DIVISOR, REPORT_EVERY_MS};
+use super::counts::RangeByteCount;
+use super::histogram::{share, RankHistogram};
+use super::usage::MaxmemoryPool;
+use super::victims::{Victim, VictimSearch};
+use super::{POLL_INTERVAL, REPORT_EVERY_MS, URGENT_DIVISOR};
 use crate::{gc, Node};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use rangekv_model::eval::View;
-use rangekv_model_redis::cache::{self, Policy};
+use rangekv_model_redis::cache::{self, EvictionPolicy};
 use rangekv_model_redis::layout::keys::Database;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const REMOVAL_TIME_MAX: Duration = Duration::from_secs(5);
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 
 /// Evicts until it is dropped.
-pub(super) async fn run(node: &Arc<Node>, pool: Pool) {
+pub(super) async fn run(node: &Arc<Node>, pool: MaxmemoryPool) {
     let (eviction, world) = (&node.eviction, &node.world);
     let mut evicted_at = world.uptime();
     loop {
@@ -54,7 +54,7 @@ pub(super) async fn run(node: &Arc<Node>, pool: Pool) {
     }
 }
 
-async fn evict(node: &Arc<Node>, pool: Pool) {
+async fn evict(node: &Arc<Node>, pool: MaxmemoryPool) {
     let eviction = &node.eviction;
     let counts = eviction.counts.measured();
     let ranges = eviction.own_usage(&counts);
@@ -77,10 +77,10 @@ async fn evict(node: &Arc<Node>, pool: Pool) {
             let Some(db) = count.layout.database(usage.db).filter(may_evict) else {
                 continue;
             };
-            let ranks = Histogram(usage.evictable);
+            let ranks = RankHistogram(usage.evictable);
             let is_unknown =
                 ranks.bytes_up_to(0) > 0 || ranks.bytes() + usage.kept_bytes < usage.bytes;
-            let planned = |policy| Move {
+            let planned = |policy| EvictionStep {
                 count: count.clone(),
                 db,
                 policy,
@@ -110,7 +110,7 @@ async fn evict(node: &Arc<Node>, pool: Pool) {
         let wanted = rest.min(bytes).min(most);
         rest -= wanted;
         if wanted > 0 || is_unknown || at == any {
-            moves.push(Move { wanted, ..planned });
+            moves.push(EvictionStep { wanted, ..planned });
         }
     }
     stream::iter(moves)
@@ -121,19 +121,19 @@ async fn evict(node: &Arc<Node>, pool: Pool) {
 
 /// One move of the hand of a database in a range.
 #[derive(Clone)]
-struct Move {
-    count: Arc<Count>,
+struct EvictionStep {
+    count: Arc<RangeByteCount>,
     db: Database,
-    policy: Policy,
+    policy: EvictionPolicy,
     cutoff: u64,
     /// The bytes to evict. If there are none, the hand only looks for new candidates.
     wanted: u64,
 }
 
-impl Move {
+impl EvictionStep {
     async fn run(self, node: &Arc<Node>) {
         let (
-            Move {
+            EvictionStep {
                 count,
                 db,
                 policy,
@@ -153,7 +153,7 @@ impl Move {
             let (view, statistics) = (&*this.engine as &dyn View, &this.eviction.statistics);
             let ((start, end), own) = (count.span.clone(), db.span());
             let span = (start.max(own.start), end.min(own.end));
-            let search = Search {
+            let search = VictimSearch {
                 view,
                 statistics,
                 span: &span,
@@ -180,7 +180,7 @@ impl Move {
 
     /// Evicts keys, and has their elements garbage-collected. If the range refuses, the next lap finds them again.
     async fn remove(&self, node: &Arc<Node>, victims: &[Victim]) {
-        let Count { range, term, .. } = &*self.count;
+        let RangeByteCount { range, term, .. } = &*self.count;
         let existing = victims
             .iter()
             .filter(|it| it.exists)
@@ -192,7 +192,7 @@ impl Move {
                 cache::command(self.db.layout, self.policy, existing),
             )
             .await;
-        let Some(evicted) = reply.and_then(|it| cache::Evicted::parse(&it)) else {
+        let Some(evicted) = reply.and_then(|it| cache::EvictionReply::parse(&it)) else {
             return;
         };
         *node

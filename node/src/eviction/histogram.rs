@@ -10,15 +10,15 @@ const WINDOW_DIVISOR: u64 = 16;
 
 /// Bytes by their highest rank.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Histogram(pub BTreeMap<u64, u64>);
+pub(super) struct RankHistogram(pub BTreeMap<u64, u64>);
 
-impl FromIterator<(u64, u64)> for Histogram {
+impl FromIterator<(u64, u64)> for RankHistogram {
     fn from_iter<T: IntoIterator<Item = (u64, u64)>>(pairs: T) -> Self {
         let mut all = BTreeMap::new();
         pairs
             .into_iter()
             .for_each(|(rank, bytes)| *all.entry(rank).or_default() += bytes);
-        Histogram(all)
+        RankHistogram(all)
     }
 }
 
@@ -27,7 +27,7 @@ pub(super) fn share(bytes: u64, part: u64, whole: u64) -> u64 {
     (u128::from(bytes) * u128::from(part)).div_ceil(whole.max(1).into()) as u64
 }
 
-impl Histogram {
+impl RankHistogram {
     pub fn sum<'a>(all: impl Iterator<Item = &'a BTreeMap<u64, u64>>) -> Self {
         all.flatten().map(|(rank, bytes)| (*rank, *bytes)).collect()
     }
@@ -55,8 +55,8 @@ impl Histogram {
     /// The same shape, with `bytes` in all. Bytes of which nothing is known may be the oldest, and get rank 0.
     pub fn scaled(&self, bytes: u64) -> Self {
         match (bytes, self.bytes()) {
-            (0, _) => Histogram::default(),
-            (_, 0) => Histogram([(0, bytes)].into()),
+            (0, _) => RankHistogram::default(),
+            (_, 0) => RankHistogram([(0, bytes)].into()),
             (_, whole) => self
                 .0
                 .iter()
@@ -82,13 +82,13 @@ mod tests {
 
     #[test]
     fn the_cutoff_spares_a_large_new_key_until_it_is_needed() {
-        let even = Histogram::from_iter((1..=6_400).map(|rank| (rank, 10))).quantiles();
+        let even = RankHistogram::from_iter((1..=6_400).map(|rank| (rank, 10))).quantiles();
         assert_eq!((even.0.len(), even.bytes()), (64, 64_000));
         assert_eq!(
             [1, 32_000, u64::MAX].map(|it| even.cutoff(it)),
             [400, 3_200, 6_400]
         );
-        let uneven = Histogram::from_iter([(1, 10), (2, 10), (3, 1 << 20)]).quantiles();
+        let uneven = RankHistogram::from_iter([(1, 10), (2, 10), (3, 1 << 20)]).quantiles();
         assert_eq!([1, 20, 21].map(|it| uneven.cutoff(it)), [2, 2, 3]);
     }
 }

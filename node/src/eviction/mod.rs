@@ -17,13 +17,13 @@ mod victims;
 use crate::Node;
 use access_statistics::{behind, count_after, AccessStatistics};
 use bytes::Bytes;
-use counts::{Count, Counts};
+use counts::{RangeByteCount, RangeByteCounts};
 use futures::future::{join, join_all, pending, select};
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_model::cache::CacheState;
-pub use rangekv_model_redis::cache::Memory;
-use rangekv_model_redis::cache::Order;
+use rangekv_model_redis::cache::EvictionOrder;
+pub use rangekv_model_redis::cache::MemoryQuota;
 use rangekv_model_redis::layout::keys::{self, DatabaseSet};
 use rangekv_proto::internal::{Accesses, EvictionReport, RangeUsage};
 use rangekv_proto::{PeerCall, RequestError, Response, StoreId};
@@ -35,7 +35,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
-use usage::{Limits, Pool, Usage};
+use usage::{EvictionLimits, MaxmemoryPool, UsageReports};
 
 /// The time between two checks of the counts.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -52,9 +52,9 @@ const COPY_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// What the store's workers, its frontends and [`run`] share.
 #[derive(Default)]
-pub struct Eviction {
+pub struct EvictionState {
     statistics: AccessStatistics,
-    counts: Counts,
+    counts: RangeByteCounts,
     /// The databases whose reads, and whose writes, count as accesses.
     tracked: [AtomicDatabaseSet; 2],
     /// See [`CacheState::full_databases`].
@@ -68,8 +68,8 @@ pub struct Eviction {
 /// Times are those of the store's monotonic clock.
 #[derive(Default)]
 struct State {
-    limits: Limits,
-    usage: Usage,
+    limits: EvictionLimits,
+    usage: UsageReports,
     /// The newest cluster metadata that another store has.
     revision: u64,
     /// The access statistics of the time before this process are here, or are not needed.
@@ -99,12 +99,12 @@ impl AtomicDatabaseSet {
     }
 }
 
-impl Eviction {
+impl EvictionState {
     /// The access statistics take up to `table_bytes`, once a policy needs them.
-    pub fn new(table_bytes: u64) -> Arc<Eviction> {
-        Arc::new(Eviction {
+    pub fn new(table_bytes: u64) -> Arc<EvictionState> {
+        Arc::new(EvictionState {
             statistics: AccessStatistics::new(table_bytes),
-            ..Eviction::default()
+            ..EvictionState::default()
         })
     }
 
@@ -114,18 +114,18 @@ impl Eviction {
         this.node.get_or_init(|| Arc::downgrade(node));
         node.shared.observer.0.get_or_init(|| this.clone());
         node.metadata.watch(Box::new(move |set, _| {
-            let (limits, mut state) = (Limits::new(&set.records), this.state.lock());
+            let (limits, mut state) = (EvictionLimits::new(&set.records), this.state.lock());
             if limits == state.limits {
                 return;
             }
             let reads = limits.with_policy(|it| {
                 matches!(
                     it.order,
-                    Order::LeastRecentlyUsed | Order::LeastFrequentlyUsed
+                    EvictionOrder::LeastRecentlyUsed | EvictionOrder::LeastFrequentlyUsed
                 )
             });
-            let writes =
-                reads.union(limits.with_policy(|it| it.order == Order::LeastRecentlyModified));
+            let writes = reads
+                .union(limits.with_policy(|it| it.order == EvictionOrder::LeastRecentlyModified));
             if !writes.is_empty() {
                 // No worker has to wait for it then.
                 this.statistics.table();
@@ -133,7 +133,7 @@ impl Eviction {
             this.tracked[0].store(reads);
             this.tracked[1].store(writes);
             if state.limits.pools.is_empty() {
-                state.usage = Usage::default();
+                state.usage = UsageReports::default();
             }
             state.limits = limits;
             state.behind_since_ms.clear();
@@ -143,10 +143,10 @@ impl Eviction {
     }
 
     /// The bound of a database, as `INFO` shows it.
-    pub fn memory(&self, db: u8) -> Memory {
+    pub fn memory(&self, db: u8) -> MemoryQuota {
         let state = self.state.lock();
         let pool = state.limits.pools.iter().find(|it| it.has(db));
-        Memory {
+        MemoryQuota {
             limit_bytes: pool.map_or(0, |it| it.limit_bytes),
             used_bytes: pool.map(|it| state.usage.bytes(*it)),
             policy: state.limits.policies[usize::from(db)].clone(),
@@ -176,7 +176,7 @@ impl Eviction {
     /// A sentence about each bound that is not kept.
     pub(crate) fn problems(&self) -> Vec<String> {
         let state = self.state.lock();
-        let problem = |pool: &Pool| {
+        let problem = |pool: &MaxmemoryPool| {
             let what = match Vec::from_iter(pool.databases.iter())[..] {
                 [db] => format!("database {db} takes more than its `maxmemory`"),
                 _ => "Redis's keys take more than `maxmemory`".into(),
@@ -219,7 +219,7 @@ impl Eviction {
             && (state.has_statistics || node.world.uptime() > COPY_TIME_MAX)
     }
 
-    fn is_full(&self, pool: Pool) -> bool {
+    fn is_full(&self, pool: MaxmemoryPool) -> bool {
         self.full_databases().overlaps(pool.databases)
     }
 
@@ -251,7 +251,7 @@ impl Eviction {
     }
 
     /// Brings the usage of these ranges of this store up to date, and returns it.
-    fn own_usage(&self, counts: &[Arc<Count>]) -> Vec<RangeUsage> {
+    fn own_usage(&self, counts: &[Arc<RangeByteCount>]) -> Vec<RangeUsage> {
         let ranges = Vec::from_iter(counts.iter().map(|it| it.usage()));
         self.add_usage(&mut self.state.lock(), ranges.clone());
         ranges
@@ -304,7 +304,7 @@ impl Eviction {
             let then = changes.entry(db).or_default();
             *then = now.abs_diff(*then);
         }
-        let has_urgent_change = |pool: &Pool| {
+        let has_urgent_change = |pool: &MaxmemoryPool| {
             let changes = changes.iter().filter(|it| pool.has(*it.0)).map(|it| it.1);
             changes.sum::<u64>() > pool.limit_bytes / URGENT_DIVISOR
         };
@@ -314,7 +314,7 @@ impl Eviction {
     }
 }
 
-impl CacheState for Eviction {
+impl CacheState for EvictionState {
     fn touch(&self, key: &[u8], writes: bool, seed: u64) {
         if self.is_tracked(key, writes) {
             self.statistics.note(key, seed);
@@ -345,7 +345,7 @@ impl CacheState for Eviction {
     }
 }
 
-impl WriteObserver for Eviction {
+impl WriteObserver for EvictionState {
     fn write(&self, engine: &dyn StateEngine, batch: &WriteBatch) {
         for (key, value) in &batch.puts {
             if self.is_tracked(key, true) && value.is_some() && keys::is_metadata(key) {
@@ -369,7 +369,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let eviction = &node.eviction;
     node.world.spawn(copy_statistics(node.clone()));
     node.world.spawn(keep_reporting(node.clone()));
-    let mut earlier = Limits::default();
+    let mut earlier = EvictionLimits::default();
     loop {
         let changed = pin!(eviction.changed.notified());
         let limits = eviction.state.lock().limits.clone();

@@ -1,12 +1,12 @@
 //! The bounds of the databases, and what all leaders have reported of them.
 
-use super::histogram::Histogram;
+use super::histogram::RankHistogram;
 use bytes::Bytes;
-use rangekv_model_redis::cache::Policy;
+use rangekv_model_redis::cache::EvictionPolicy;
 use rangekv_model_redis::layout::keys::DatabaseSet;
 use rangekv_proto::database_settings::DatabaseSettings;
 use rangekv_proto::internal::{DatabaseUsage, RangeUsage};
-use rangekv_proto::settings::{Values, MEMORY_MAX};
+use rangekv_proto::settings::{SettingValues, MEMORY_MAX};
 use std::collections::BTreeMap;
 
 /// After this time a report yields to any other, since `ctl recover` may have taken its range back.
@@ -17,32 +17,32 @@ const LOST_AFTER_MS: u64 = 15_000;
 
 /// The settings that eviction heeds.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Limits {
+pub(super) struct EvictionLimits {
     /// No database is in two of them.
-    pub pools: Vec<Pool>,
+    pub pools: Vec<MaxmemoryPool>,
     /// The name of each database's policy.
     pub policies: Vec<String>,
 }
 
 /// Databases with a common bound: one with its own `maxmemory`, or all that share the cluster's.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Pool {
+pub(super) struct MaxmemoryPool {
     pub databases: DatabaseSet,
     /// Above 0.
     pub limit_bytes: u64,
 }
 
-impl Pool {
+impl MaxmemoryPool {
     pub fn has(self, db: impl Into<u32>) -> bool {
         u8::try_from(db.into()).is_ok_and(|db| self.databases.contains(db))
     }
 }
 
-impl Limits {
-    pub fn new(records: &BTreeMap<String, Bytes>) -> Limits {
-        let limit_bytes = Values::new(records).number(&MEMORY_MAX) as u64;
+impl EvictionLimits {
+    pub fn new(records: &BTreeMap<String, Bytes>) -> EvictionLimits {
+        let limit_bytes = SettingValues::new(records).number(&MEMORY_MAX) as u64;
         let (mut pools, mut policies) = (
-            vec![Pool {
+            vec![MaxmemoryPool {
                 databases: DatabaseSet::NONE,
                 limit_bytes,
             }],
@@ -51,7 +51,7 @@ impl Limits {
         for db in 0..=u8::MAX {
             let settings = DatabaseSettings::read(records, db);
             match settings.memory_max {
-                Some(limit_bytes) => pools.push(Pool {
+                Some(limit_bytes) => pools.push(MaxmemoryPool {
                     databases: DatabaseSet::from_iter([db]),
                     limit_bytes,
                 }),
@@ -60,16 +60,16 @@ impl Limits {
             policies.push(settings.policy);
         }
         pools.retain(|it| it.limit_bytes > 0);
-        Limits { pools, policies }
+        EvictionLimits { pools, policies }
     }
 
     /// `None` = `noeviction`.
-    pub fn policy(&self, db: u8) -> Option<Policy> {
-        Policy::named(self.policies.get(usize::from(db))?)
+    pub fn policy(&self, db: u8) -> Option<EvictionPolicy> {
+        EvictionPolicy::named(self.policies.get(usize::from(db))?)
     }
 
     /// The databases whose policy is of a kind.
-    pub fn with_policy(&self, kind: impl Fn(Policy) -> bool) -> DatabaseSet {
+    pub fn with_policy(&self, kind: impl Fn(EvictionPolicy) -> bool) -> DatabaseSet {
         (0..=u8::MAX)
             .filter(|db| self.policy(*db).is_some_and(&kind))
             .collect()
@@ -85,9 +85,9 @@ impl Limits {
 
 /// The newest report of each range, with the time when it came, by the range's start. No two overlap.
 #[derive(Default)]
-pub(super) struct Usage(BTreeMap<Bytes, (RangeUsage, u64)>);
+pub(super) struct UsageReports(BTreeMap<Bytes, (RangeUsage, u64)>);
 
-impl Usage {
+impl UsageReports {
     /// Takes in a report, unless it is from an earlier leader, or about earlier bounds.
     pub fn add(&mut self, new: RangeUsage, now_ms: u64) {
         if !new.has_separate_databases {
@@ -111,19 +111,19 @@ impl Usage {
             .retain(|_, (_, at_ms)| now_ms < *at_ms + LOST_AFTER_MS);
     }
 
-    fn of(&self, pool: Pool) -> impl Iterator<Item = &DatabaseUsage> {
+    fn of(&self, pool: MaxmemoryPool) -> impl Iterator<Item = &DatabaseUsage> {
         self.0
             .values()
             .flat_map(|it| &it.0.databases)
             .filter(move |it| pool.has(it.db))
     }
 
-    pub fn bytes(&self, pool: Pool) -> u64 {
+    pub fn bytes(&self, pool: MaxmemoryPool) -> u64 {
         self.of(pool).map(|it| it.bytes).sum()
     }
 
     /// Whether the pool would exceed its bound even without all keys that may be evicted.
-    pub fn is_full(&self, pool: Pool, limits: &Limits) -> bool {
+    pub fn is_full(&self, pool: MaxmemoryPool, limits: &EvictionLimits) -> bool {
         let kept = |it: &DatabaseUsage| match limits.policy(it.db as u8) {
             None => it.bytes,
             Some(policy) if policy.is_volatile => it.kept_bytes,
@@ -132,11 +132,11 @@ impl Usage {
         self.of(pool).map(kept).sum::<u64>() > pool.limit_bytes
     }
 
-    pub fn evictable(&self, pool: Pool, limits: &Limits) -> Histogram {
+    pub fn evictable(&self, pool: MaxmemoryPool, limits: &EvictionLimits) -> RankHistogram {
         let evicting = self
             .of(pool)
             .filter(|it| limits.policy(it.db as u8).is_some());
-        Histogram::sum(evicting.map(|it| &it.evictable))
+        RankHistogram::sum(evicting.map(|it| &it.evictable))
     }
 }
 
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn no_key_counts_twice_through_elections_splits_and_merges() {
-        let mut usage = Usage::default();
+        let mut usage = UsageReports::default();
         for (start, end, version, term, bytes, now_ms, expected) in [
             ("a", "z", 1, 5, 100, 0, 100),
             ("a", "z", 1, 4, 900, 0, 100),
@@ -173,7 +173,7 @@ mod tests {
                 now_ms,
             );
             assert_eq!(
-                usage.bytes(Pool {
+                usage.bytes(MaxmemoryPool {
                     databases: DatabaseSet::from_iter([1]),
                     limit_bytes: 1
                 }),

@@ -5,12 +5,12 @@
 //! often that of their ages.
 
 use super::access_statistics::AccessStatistics;
-use super::histogram::{share, Histogram};
+use super::histogram::{share, RankHistogram};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
-use rangekv_model_redis::cache::Policy;
+use rangekv_model_redis::cache::EvictionPolicy;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::layout::value::{Value, ValueKind};
+use rangekv_model_redis::layout::value::{ValueKind, ValueRecord};
 use rangekv_proto::internal::DatabaseUsage;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -56,14 +56,14 @@ impl Victim {
 }
 
 /// The parameters of a search for keys to evict.
-pub(super) struct Search<'a> {
+pub(super) struct VictimSearch<'a> {
     pub view: &'a dyn View,
     pub statistics: &'a AccessStatistics,
     /// The range's part of the database's span.
     pub span: &'a (Bytes, Bytes),
     /// The database's bytes in the span.
     pub bytes: u64,
-    pub policy: Policy,
+    pub policy: EvictionPolicy,
     /// The highest rank of a victim.
     pub cutoff: u64,
     /// The time by which keys expire.
@@ -73,7 +73,7 @@ pub(super) struct Search<'a> {
 }
 
 #[derive(Default)]
-struct Page {
+struct CandidatePage {
     candidates: Vec<Victim>,
     /// What was read.
     records: usize,
@@ -83,13 +83,13 @@ struct Page {
     has_skipped: bool,
 }
 
-impl Page {
+impl CandidatePage {
     fn is_full(&self) -> bool {
         self.candidates.len() >= KEYS_MAX || self.records >= RECORDS_MAX || self.bytes >= BYTES_MAX
     }
 
     /// Takes in a record. Returns where to go on, if not with the next one.
-    fn visit(&mut self, search: &Search<'_>, key: &[u8], record: &[u8]) -> Option<Bytes> {
+    fn visit(&mut self, search: &VictimSearch<'_>, key: &[u8], record: &[u8]) -> Option<Bytes> {
         let prefix = keys::user_key_prefix(key)?;
         let (was_full, bytes) = (self.is_full(), (key.len() + record.len()) as u64);
         (self.records, self.bytes) = (self.records + 1, self.bytes + bytes);
@@ -100,9 +100,9 @@ impl Page {
         if was_full {
             return Some(Bytes::copy_from_slice(prefix));
         }
-        let value = (prefix.len() == key.len()).then(|| Value::parse(record));
+        let value = (prefix.len() == key.len()).then(|| ValueRecord::parse(record));
         let live = value.filter(|it| !it.is_expired(search.now_ms));
-        let Policy { is_volatile, order } = search.policy;
+        let EvictionPolicy { is_volatile, order } = search.policy;
         let rank = match live {
             Some(it)
                 if it.kind == ValueKind::Unknown || is_volatile && it.expires_at_ms.is_none() =>
@@ -136,8 +136,8 @@ impl Page {
     }
 
     /// Reads from `next` on, and moves `next` behind the page.
-    fn read(search: &Search<'_>, next: &mut Bytes) -> Page {
-        let (mut page, end) = (Page::default(), &search.span.1);
+    fn read(search: &VictimSearch<'_>, next: &mut Bytes) -> CandidatePage {
+        let (mut page, end) = (CandidatePage::default(), &search.span.1);
         while *next < end && !page.is_full() {
             let mut resume = None;
             search.view.scan(next, end, &mut |key, record| {
@@ -152,24 +152,24 @@ impl Page {
 
 /// The hand of the clock algorithm, which goes round one database's keys in one range and picks those to evict.
 #[derive(Clone, Default)]
-pub(super) struct Hand {
-    lap: Lap,
+pub(super) struct ClockHand {
+    lap: ClockLap,
     /// The segments of the last lap that lie ahead.
-    ahead: VecDeque<Segment>,
+    ahead: VecDeque<RankSegment>,
     /// The sum of all segments.
-    ranks: Histogram,
+    ranks: RankHistogram,
     /// At least so many bytes can't be evicted; `None` until a lap has ended.
     kept_bytes: Option<u64>,
 }
 
 /// The keys that a hand has passed since it was at the start of its range.
 #[derive(Clone, Default)]
-struct Lap {
+struct ClockLap {
     /// Empty at the start.
     next: Bytes,
-    segments: VecDeque<Segment>,
+    segments: VecDeque<RankSegment>,
     /// The ranks behind the last segment.
-    rest: Histogram,
+    rest: RankHistogram,
     /// The database's bytes in the range when the lap began.
     bytes: u64,
     candidate_bytes: u64,
@@ -179,13 +179,13 @@ struct Lap {
 }
 
 /// The end of some neighbouring keys, and their ranks.
-type Segment = (Bytes, Arc<Histogram>);
+type RankSegment = (Bytes, Arc<RankHistogram>);
 
-impl Hand {
+impl ClockHand {
     /// What the other stores are told, if the database has so many `bytes` in the range now.
     pub fn usage(&mut self, db: u8, bytes: u64) -> DatabaseUsage {
         self.kept_bytes = self.kept_bytes.min(Some(bytes));
-        let Lap {
+        let ClockLap {
             candidate_bytes,
             kept_bytes,
             ..
@@ -204,14 +204,14 @@ impl Hand {
     }
 
     /// Reads at least one page, and goes on until it has victims of `wanted` bytes or the lap ends. Returns them in key order.
-    pub fn choose(&mut self, search: &Search<'_>, mut wanted: u64) -> Vec<Victim> {
+    pub fn choose(&mut self, search: &VictimSearch<'_>, mut wanted: u64) -> Vec<Victim> {
         let mut victims = Vec::new();
         for _ in 0..PAGES_MAX {
             let lap = &mut self.lap;
             if lap.next.is_empty() {
                 (lap.next, lap.bytes) = (search.span.0.clone(), search.bytes);
             }
-            let mut page = Page::read(search, &mut lap.next);
+            let mut page = CandidatePage::read(search, &mut lap.next);
             page.candidates.sort_unstable_by_key(|it| it.rank);
             lap.kept_bytes += page.kept_bytes;
             lap.has_skipped |= page.has_skipped;
@@ -240,15 +240,15 @@ impl Hand {
             .iter()
             .chain(&self.lap.segments)
             .map(|it| &it.1 .0);
-        self.ranks = Histogram::sum(segments.chain([&self.lap.rest.0])).quantiles();
+        self.ranks = RankHistogram::sum(segments.chain([&self.lap.rest.0])).quantiles();
         victims.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         victims
     }
 
     /// Takes in the ranks of the page that was just read, in the place of those of the last lap.
-    fn remember(&mut self, search: &Search<'_>, page: Histogram) {
+    fn remember(&mut self, search: &VictimSearch<'_>, page: RankHistogram) {
         let lap = &mut self.lap;
-        lap.rest = Histogram::sum([&lap.rest.0, &page.quantiles().0].into_iter());
+        lap.rest = RankHistogram::sum([&lap.rest.0, &page.quantiles().0].into_iter());
         if lap.rest.0.len() > KEYS_MAX * PAGES_MAX {
             lap.rest = std::mem::take(&mut lap.rest).quantiles();
         }
@@ -289,17 +289,17 @@ mod tests {
                 .map(|n| (key(n).len() + record(n).len()) as u64)
                 .sum()
         };
-        let search = Search {
+        let search = VictimSearch {
             view: &BTreeMap::from_iter((0..200).map(|n| (key(n), record(n)))),
             statistics: &AccessStatistics::new(0),
             span: &(db(1).span().start, db(1).span().end),
             bytes: size(1),
-            policy: Policy::named("volatile-ttl").unwrap(),
+            policy: EvictionPolicy::named("volatile-ttl").unwrap(),
             cutoff: 1_010,
             now_ms: 1_002,
             seed: 0,
         };
-        let mut hand = Hand::default();
+        let mut hand = ClockHand::default();
         assert_eq!(hand.usage(1, 9).evictable, [(0, 9)].into());
         for (wanted, expected) in [(1, &[1][..]), (u64::MAX, &[1, 4, 7, 10])] {
             let chosen = hand

@@ -2,7 +2,7 @@
 //!
 //! Each check has a page in docs/runbooks/ that begins with its row: `UPDATE_GOLDEN=1 ./x test -p node health::` rewrites that part.
 
-use super::{Finding, Severity};
+use super::{HealthFinding, Severity};
 
 /// A row of the table.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,8 +20,8 @@ pub struct CheckKind {
 
 impl CheckKind {
     /// A finding about the whole cluster.
-    pub fn of_cluster(&'static self, text: impl Into<String>) -> Finding {
-        Finding {
+    pub fn of_cluster(&'static self, text: impl Into<String>) -> HealthFinding {
+        HealthFinding {
             kind: self,
             store: None,
             ranges: Vec::new(),
@@ -30,17 +30,17 @@ impl CheckKind {
     }
 
     /// A finding about the store with this id.
-    pub fn of_store(&'static self, store: u64, text: impl Into<String>) -> Finding {
+    pub fn of_store(&'static self, store: u64, text: impl Into<String>) -> HealthFinding {
         let store = Some(store);
-        Finding {
+        HealthFinding {
             store,
             ..self.of_cluster(text)
         }
     }
 
     /// A finding about the ranges with these ids.
-    pub fn of_ranges(&'static self, ranges: Vec<u64>, text: impl Into<String>) -> Finding {
-        Finding {
+    pub fn of_ranges(&'static self, ranges: Vec<u64>, text: impl Into<String>) -> HealthFinding {
+        HealthFinding {
             ranges,
             ..self.of_cluster(text)
         }

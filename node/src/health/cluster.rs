@@ -1,4 +1,4 @@
-//! Judges the cluster as a whole: a pure function from [`Facts`] to findings.
+//! Judges the cluster as a whole: a pure function from [`ClusterFacts`] to findings.
 
 use super::checks::{
     BACKUP_FAILING, BACKUP_INCIDENT, BACKUP_OLD, BACKUP_UNVERIFIED, CLOCK, CLOSED, IMPORT_FAILING,
@@ -6,9 +6,9 @@ use super::checks::{
     REPLICA_WRONG, RESTORE_ABANDONED, STANDBY_BEHIND, STORE_DOWN, UNDER_REPLICATED, WORKER_STUCK,
     ZONE_AT_RISK,
 };
-use super::Finding;
+use super::HealthFinding;
+use crate::admin::wire::{ClusterStatus, StoreInfo};
 use crate::consistency::record::FindingState;
-use crate::admin::wire::{Status, StoreInfo};
 use crate::units::duration;
 use rangekv_proto::{RangeDescriptor, Replica, ReplicaId, ReplicaRole, StoreId, PLACEMENT_RANGE};
 use rangekv_store::clocks::OFF_MS;
@@ -26,9 +26,9 @@ const ABANDONED_AFTER_MS: u64 = 60_000;
 /// A replaced replica is shown for so long.
 const REPLACED_SHOWN_MS: u64 = 86_400_000;
 
-/// The facts by which a store judges the cluster, beside the [`Status`].
+/// The facts by which a store judges the cluster, beside the [`ClusterStatus`].
 #[derive(Debug, Default)]
-pub(super) struct Facts {
+pub(super) struct ClusterFacts {
     /// The name of the store whose own view this is; `None` = it is the placement driver's.
     pub viewer: Option<String>,
     /// The stores that are up, or that the viewer reaches.
@@ -70,7 +70,7 @@ impl RangeFacts {
 }
 
 /// All that is wrong. The `failed_checks` of the stores are what they have reported.
-pub(super) fn judge(status: &Status, facts: &Facts) -> Vec<Finding> {
+pub(super) fn judge(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthFinding> {
     let mut found = of_ranges(status, facts);
     for store in status.stores.iter().filter(|it| it.state != "removed") {
         found.extend(of_store(store, facts));
@@ -87,7 +87,7 @@ pub(super) fn judge(status: &Status, facts: &Facts) -> Vec<Finding> {
     found
 }
 
-fn of_ranges(status: &Status, facts: &Facts) -> Vec<Finding> {
+fn of_ranges(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthFinding> {
     let is_up = |replica: &Replica| facts.up.contains(&replica.store);
     let is_single = status
         .stores
@@ -153,7 +153,7 @@ fn of_ranges(status: &Status, facts: &Facts) -> Vec<Finding> {
     found
 }
 
-fn names(status: &Status, stores: &BTreeSet<StoreId>) -> String {
+fn names(status: &ClusterStatus, stores: &BTreeSet<StoreId>) -> String {
     let name = |id: &StoreId| {
         let store = status.stores.iter().find(|it| it.id == id.0);
         store.map_or_else(|| format!("store {id}"), |it| it.name.clone())
@@ -161,9 +161,9 @@ fn names(status: &Status, stores: &BTreeSet<StoreId>) -> String {
     Vec::from_iter(stores.iter().map(name)).join(", ")
 }
 
-fn of_store(store: &StoreInfo, facts: &Facts) -> Vec<Finding> {
+fn of_store(store: &StoreInfo, facts: &ClusterFacts) -> Vec<HealthFinding> {
     let reports = store.failed_checks.iter();
-    let mut found = Vec::from_iter(reports.map(|it| Finding::reported(store.id, it)));
+    let mut found = Vec::from_iter(reports.map(|it| HealthFinding::reported(store.id, it)));
     if !facts.up.contains(&StoreId(store.id)) {
         let mut text = match (&facts.viewer, store.heartbeat_age_ms) {
             (Some(viewer), _) => format!("it is down, or {viewer} is cut off from it"),
@@ -190,7 +190,10 @@ fn of_store(store: &StoreInfo, facts: &Facts) -> Vec<Finding> {
 }
 
 /// What the comparison of replicas has found.
-fn of_replicas<'a>(status: &'a Status, facts: &'a Facts) -> impl Iterator<Item = Finding> + 'a {
+fn of_replicas<'a>(
+    status: &'a ClusterStatus,
+    facts: &'a ClusterFacts,
+) -> impl Iterator<Item = HealthFinding> + 'a {
     status.findings.iter().filter_map(|it| {
         let text = format!("its replica of range {} {}", it.range, it.kind);
         let is_recent = it
@@ -210,11 +213,11 @@ fn of_replicas<'a>(status: &'a Status, facts: &'a Facts) -> impl Iterator<Item =
             FindingState::Replaced | FindingState::Gone => return None,
         };
         let ranges = vec![it.range];
-        Some(Finding { ranges, ..finding })
+        Some(HealthFinding { ranges, ..finding })
     })
 }
 
-fn of_backups(status: &Status) -> Vec<Finding> {
+fn of_backups(status: &ClusterStatus) -> Vec<HealthFinding> {
     let mut found = Vec::new();
     if let Some(backup) = &status.backup {
         let age_max_ms = match backup.store {

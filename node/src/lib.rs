@@ -34,9 +34,9 @@ pub mod sequencer;
 pub mod tables;
 pub mod transactions;
 
-pub mod sentinel_master;
 pub mod placement;
 pub mod sentinel;
+pub mod sentinel_master;
 
 pub mod backups;
 pub mod metadata;
@@ -45,11 +45,11 @@ pub mod search;
 pub mod activity;
 pub mod consistency;
 pub mod eviction;
-pub mod jobs;
 pub mod gc;
+pub mod jobs;
 
-pub mod health;
 pub mod admin;
+pub mod health;
 pub mod recover;
 
 pub mod bugs;

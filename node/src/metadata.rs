@@ -1,7 +1,7 @@
 //! This node's copy of the cluster metadata: Redis's users and settings, access keys, and what restores have closed.
 //!
 //! The metadata is one record of range 1. Frontends check requests against the copy, so no request waits for range 1.
-//! The node that changes the record [spreads](Metadata::spread) it before it answers. Each node also reads the record
+//! The node that changes the record [spreads](MetadataCache::spread) it before it answers. Each node also reads the record
 //! once a second. While range 1 has no leader, nodes compare their copies instead.
 //!
 //! Invariants:
@@ -14,11 +14,11 @@
 //!   acknowledged changes without counting it, so it would else help a stale copy to a majority. A change counts all stores that
 //!   had registered when it was written.
 
-use super::identity::atomic_file::{self, DurableError};
+use super::identity::atomic_file::{self, DurableFileError};
+use crate::admin::ClusterAdmin;
 use crate::bugs::is_planted;
 use crate::identity::address_book::{with_registered, StoreEntry};
-use crate::admin::Cluster;
-use crate::world::{Files, World};
+use crate::world::{DataDirFiles, World};
 use crate::Node;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -42,27 +42,27 @@ const FORMAT: u32 = 1;
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// A callback that gets each new copy, and whether the copy is confirmed.
-type Watcher = Box<dyn Fn(&MetadataSet, bool) + Send>;
+type MetadataWatcher = Box<dyn Fn(&MetadataSet, bool) + Send>;
 
 /// This node's copy of the cluster metadata: Redis's users and settings, access keys, and closed scopes.
-pub struct Metadata {
-    files: Arc<dyn Files>,
+pub struct MetadataCache {
+    files: Arc<dyn DataDirFiles>,
     /// Whether copies are written to `files`.
     is_kept: AtomicBool,
-    known: watch::Sender<KnownMetadata>,
+    known: watch::Sender<CachedMetadata>,
     /// Locked while the copy is replaced, so that file and watchers get the revisions in order.
-    watchers: Mutex<Vec<Watcher>>,
+    watchers: Mutex<Vec<MetadataWatcher>>,
 }
 
 #[derive(Clone, Default)]
-struct KnownMetadata {
+struct CachedMetadata {
     set: Arc<MetadataSet>,
     is_confirmed: bool,
     /// The copy in the file.
     written: Option<Arc<MetadataSet>>,
 }
 
-impl KnownMetadata {
+impl CachedMetadata {
     fn is_on_disk(&self) -> bool {
         self.written
             .as_ref()
@@ -70,22 +70,22 @@ impl KnownMetadata {
     }
 }
 
-impl Metadata {
+impl MetadataCache {
     /// Reads the copy that was kept in `files`. It is not confirmed.
-    pub fn open(files: Arc<dyn Files>) -> Result<Arc<Self>, DurableError> {
+    pub fn open(files: Arc<dyn DataDirFiles>) -> Result<Arc<Self>, DurableFileError> {
         let path = atomic_file::path(&*files, KIND);
-        let mut known = KnownMetadata::default();
+        let mut known = CachedMetadata::default();
         if let Some(text) = atomic_file::read::<String>(&*files, KIND, FORMAT)? {
             let set = unhex(&text).and_then(|bytes| MetadataSet::decode(&bytes[..]).ok());
             let Some(set) = set else {
                 let why = "it holds no metadata".into();
-                return Err(DurableError::Damaged { path, why });
+                return Err(DurableFileError::Damaged { path, why });
             };
             known.set = Arc::new(set);
             known.written = Some(known.set.clone());
             known.is_confirmed = is_planted("revoked_user_returns");
         }
-        Ok(Arc::new(Metadata {
+        Ok(Arc::new(MetadataCache {
             files,
             is_kept: AtomicBool::new(known.written.is_some()),
             known: watch::Sender::new(known),
@@ -121,7 +121,7 @@ impl Metadata {
     }
 
     /// Tells `watcher` of the copy now, and of each later one before its change is acknowledged.
-    pub fn watch(&self, watcher: Watcher) {
+    pub fn watch(&self, watcher: MetadataWatcher) {
         let mut watchers = self.watchers.lock();
         let known = self.known();
         watcher(&known.set, known.is_confirmed);
@@ -139,7 +139,7 @@ impl Metadata {
                     this.adopt_in_background(&node, MetadataSet::default(), true)
                         .await;
                 }
-            } else if let Err(error) = Cluster::of(&node).end_own_fence().await {
+            } else if let Err(error) = ClusterAdmin::of(&node).end_own_fence().await {
                 tracing::warn!(%error, "this store stays fenced for a restore");
             }
             node.world
@@ -250,7 +250,7 @@ impl Metadata {
         Ok(self.copy_above(revision).into())
     }
 
-    fn known(&self) -> KnownMetadata {
+    fn known(&self) -> CachedMetadata {
         self.known.borrow().clone()
     }
 
@@ -365,7 +365,7 @@ mod tests {
     fn a_store_counts_towards_a_majority_only_once_it_keeps_its_copy() {
         let dir = tempfile::tempdir().unwrap();
         let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
-        let holds = |metadata: &Metadata, revision| {
+        let holds = |metadata: &MetadataCache, revision| {
             let offered = MetadataCopy {
                 set: Some(set(revision)),
                 ..MetadataCopy::default()
@@ -373,7 +373,7 @@ mod tests {
             let answer = metadata.answer(&offered.encode_to_vec().into()).unwrap();
             MetadataCopy::decode(&answer[..]).unwrap().on_disk
         };
-        let new = Metadata::open(files.clone()).unwrap();
+        let new = MetadataCache::open(files.clone()).unwrap();
         assert!(!holds(&new, 0) && !holds(&new, 1));
         // A node that is cut off confirms with a copy that may be stale.
         new.adopt(set(1), true);
@@ -381,7 +381,7 @@ mod tests {
         new.is_kept.store(true, SeqCst);
         assert!(holds(&new, 1));
 
-        let restarted = Metadata::open(files).unwrap();
+        let restarted = MetadataCache::open(files).unwrap();
         assert!(holds(&restarted, 2));
         assert_eq!(*restarted.durable(), set(2));
     }
@@ -390,7 +390,7 @@ mod tests {
     fn a_copy_never_goes_back_and_counts_only_when_it_is_confirmed() {
         let dir = tempfile::tempdir().unwrap();
         let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
-        let metadata = Metadata::open(files.clone()).unwrap();
+        let metadata = MetadataCache::open(files.clone()).unwrap();
         metadata.is_kept.store(true, SeqCst);
         let seen = Arc::new(Mutex::new(Vec::new()));
         let told = seen.clone();
@@ -403,7 +403,7 @@ mod tests {
         });
         assert!(seen.lock().is_sorted() && seen.lock().last() == Some(&8));
 
-        let restarted = Metadata::open(files.clone()).unwrap();
+        let restarted = MetadataCache::open(files.clone()).unwrap();
         assert_eq!(restarted.current(), None);
         restarted.adopt(set(3), true);
         assert_eq!(restarted.current().as_deref(), Some(&set(8)));

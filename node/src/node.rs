@@ -1,37 +1,37 @@
 //! A store that is a member of a cluster: the state that its tasks and frontends share.
 
-use crate::activity::Activity;
-use crate::backups::continuous::{self, Continuous};
+use crate::activity::StoreActivity;
+use crate::backups::continuous::{self, ContinuousBackupTask};
 use crate::backups::storage::ExternalStorage;
-use crate::backups::{self, Backups};
+use crate::backups::{self, BackupState};
 use crate::client::{request, Client, REQUEST_TIME_MAX};
-use crate::consistency::{self, Consistency};
-use crate::eviction::{self, Eviction};
-use crate::health::monitor::OwnHealth;
+use crate::consistency::{self, ConsistencyChecker};
+use crate::eviction::{self, EvictionState};
+use crate::gc;
+use crate::health::monitor::LocalFindings;
 use crate::identity::address_book::AddressBook;
 use crate::identity::membership::Membership;
-use crate::identity::{bootstrap, join, rejoin, Contacts, DataDirError, Identity};
-use crate::jobs::{self, Jobs};
-use crate::metadata::Metadata;
-use crate::placement::heartbeat::{self, HeartbeatTrigger, Heartbeats};
-use crate::placement::Placement;
-use crate::gc;
+use crate::identity::{bootstrap, join, rejoin, DataDirError, Identity, SeedAddresses};
+use crate::jobs::{self, JobRegistry};
+use crate::metadata::MetadataCache;
+use crate::placement::heartbeat::{self, HeartbeatSender, HeartbeatTrigger};
+use crate::placement::PlacementServer;
 use crate::transactions::{self, RecoveryQueue};
-use crate::world::{Machine, World};
+use crate::world::{LocalMachine, World};
 use anyhow::Context;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rangekv_backup::closed_scopes::{self, Closed};
-use rangekv_model::database::Layout;
+use rangekv_backup::closed_scopes::{self, ClosedScopes};
+use rangekv_model::database::DatabaseLayout;
 use rangekv_pd::bootstrap::preferred_leader;
-use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, RangeId, Route, PLACEMENT_RANGE};
-use rangekv_router::cache::SharedCache;
-use rangekv_router::retry::Policy;
+use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId, RequestBody, Route, PLACEMENT_RANGE};
+use rangekv_router::cache::SharedRouteCache;
+use rangekv_router::retry::RetryPolicy;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::Transactions;
-use rangekv_store::engine::statistics::Statistics;
+use rangekv_router::txn::SharedTxnState;
+use rangekv_store::engine::statistics::StatisticsEngine;
 use rangekv_store::engine::StateEngine;
-use rangekv_store::event::{Event, Now};
+use rangekv_store::event::{ClockReading, Event};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::Worker;
 use std::collections::BTreeMap;
@@ -46,20 +46,20 @@ pub type Task = BoxFuture<'static, anyhow::Error>;
 /// The parts that a [`Node`] is made of. Fields without a comment are as in that.
 pub struct NodeParts {
     pub world: Arc<dyn World>,
-    pub machine: Arc<dyn Machine>,
+    pub machine: Arc<dyn LocalMachine>,
     pub membership: Arc<Membership>,
     pub shared: Arc<StoreShared>,
     pub engine: Arc<dyn StateEngine>,
-    pub statistics: Arc<Statistics>,
+    pub statistics: Arc<StatisticsEngine>,
     pub stores: Arc<dyn Stores>,
     /// The same stores, over links whose replies are read while the worker is busy.
     pub heartbeat_stores: Arc<dyn Stores>,
     pub heartbeat_trigger: Arc<HeartbeatTrigger>,
-    pub placement: Arc<Placement>,
+    pub placement: Arc<PlacementServer>,
     /// What the store's data models heed of restores.
-    pub closed: Arc<Closed>,
-    pub eviction: Arc<Eviction>,
-    /// The signal of the store's [`WatchedPlacement`](crate::placement::writes::WatchedPlacement).
+    pub closed: Arc<ClosedScopes>,
+    pub eviction: Arc<EvictionState>,
+    /// The signal of the store's [`NotifyingPlacementModel`](crate::placement::writes::NotifyingPlacementModel).
     pub placement_writes: Arc<Notify>,
     /// Identifies this process to other stores.
     pub boot_id: u64,
@@ -71,7 +71,7 @@ pub struct NodeParts {
 /// A store that is a member of a cluster: the state that its tasks and frontends share.
 pub struct Node {
     pub world: Arc<dyn World>,
-    pub machine: Arc<dyn Machine>,
+    pub machine: Arc<dyn LocalMachine>,
     /// The store's name and ids.
     pub identity: Identity,
     /// Its data directory and its addresses.
@@ -83,31 +83,31 @@ pub struct Node {
     /// What this store's replicas have applied.
     pub engine: Arc<dyn StateEngine>,
     /// The layer of `engine` that counts its records.
-    pub statistics: Arc<Statistics>,
+    pub statistics: Arc<StatisticsEngine>,
     /// Sends single requests to any store, without retries.
     pub stores: Arc<dyn Stores>,
     /// The router's routes.
-    pub cache: Arc<SharedCache>,
+    pub cache: Arc<SharedRouteCache>,
     /// Transactions across ranges. Their times are milliseconds of [`World::uptime`].
-    pub transactions: Arc<Transactions>,
+    pub transactions: Arc<SharedTxnState>,
     /// Takes in the transactions that their own gateways may never end.
     pub recovery: RecoveryQueue,
     /// Sends commands and transactions to ranges.
     pub client: Client,
     /// The placement driver, while this store leads range 1.
-    pub placement: Arc<Placement>,
-    pub heartbeats: Heartbeats,
-    pub metadata: Arc<Metadata>,
-    pub backups: Backups,
-    pub jobs: Jobs,
-    pub consistency: Consistency,
-    pub eviction: Arc<Eviction>,
+    pub placement: Arc<PlacementServer>,
+    pub heartbeats: HeartbeatSender,
+    pub metadata: Arc<MetadataCache>,
+    pub backups: BackupState,
+    pub jobs: JobRegistry,
+    pub consistency: ConsistencyChecker,
+    pub eviction: Arc<EvictionState>,
     /// Which keys are used, and the history of the cluster.
-    pub activity: Activity,
+    pub activity: StoreActivity,
     /// How long ago the keys that [garbage collection](gc) is removing have expired.
     pub expiry_lag_ms: AtomicU64,
     /// What is wrong with this store.
-    pub health: OwnHealth,
+    pub health: LocalFindings,
     /// Whether this node has access keys of its own, from `--dynamo-credentials-file`.
     pub has_own_keys: bool,
 }
@@ -119,12 +119,12 @@ impl Node {
         let identity = membership
             .identity()
             .context("a store without a membership")?;
-        let (cache, recovery) = (Arc::new(SharedCache::new()), RecoveryQueue::default());
-        let transactions = Arc::new(Transactions::new(
+        let (cache, recovery) = (Arc::new(SharedRouteCache::new()), RecoveryQueue::default());
+        let transactions = Arc::new(SharedTxnState::new(
             identity.store_id(),
             parts.boot_id,
             cache.clone(),
-            Policy::default(),
+            RetryPolicy::default(),
             recovery.responses.clone(),
         ));
         let client = Client {
@@ -141,7 +141,7 @@ impl Node {
             stores: parts.heartbeat_stores,
             ..client.clone()
         };
-        let metadata = Metadata::open(membership.files.clone())?;
+        let metadata = MetadataCache::open(membership.files.clone())?;
         let fenced = parts.shared.fenced.clone();
         if !crate::bugs::is_planted("fenced_store_gets_data") {
             metadata.watch(Box::new(move |set, _| {
@@ -149,14 +149,14 @@ impl Node {
             }));
         }
         let node = Arc::new(Node {
-            heartbeats: Heartbeats::new(&identity, reports, parts.heartbeat_trigger),
-            backups: Backups::new(parts.buckets, parts.closed, &metadata),
+            heartbeats: HeartbeatSender::new(&identity, reports, parts.heartbeat_trigger),
+            backups: BackupState::new(parts.buckets, parts.closed, &metadata),
             eviction: parts.eviction,
-            jobs: Jobs::new(parts.placement_writes),
-            consistency: Consistency::default(),
-            activity: Activity::default(),
+            jobs: JobRegistry::new(parts.placement_writes),
+            consistency: ConsistencyChecker::default(),
+            activity: StoreActivity::default(),
             expiry_lag_ms: AtomicU64::default(),
-            health: OwnHealth::default(),
+            health: LocalFindings::default(),
             book: membership.book.clone(),
             shared: parts.shared,
             engine: parts.engine,
@@ -174,13 +174,13 @@ impl Node {
             client,
             metadata,
         });
-        Eviction::attach(&node);
+        EvictionState::attach(&node);
         Ok(node)
     }
 
     /// The tasks by which the cluster learns of this store: its registration, its heartbeats, and the search for stores that have
     /// moved. A founder also offers the other members their memberships.
-    pub fn membership_tasks(self: &Arc<Self>, contacts: Contacts) -> Vec<Task> {
+    pub fn membership_tasks(self: &Arc<Self>, contacts: SeedAddresses) -> Vec<Task> {
         vec![
             Box::pin(join::keep_registered(self.clone())),
             Box::pin(heartbeat::run(self.clone())),
@@ -194,7 +194,7 @@ impl Node {
     pub fn data_tasks(self: &Arc<Self>) -> Vec<Task> {
         vec![
             forever(transactions::resolve(self.clone())),
-            forever(Metadata::run(self.clone())),
+            forever(MetadataCache::run(self.clone())),
             forever(gc::run(self.clone())),
             forever(eviction::run(self.clone())),
             forever(backups::run(self.clone())),
@@ -208,7 +208,7 @@ impl Node {
     pub fn backup_task(
         self: &Arc<Self>,
         storage: Arc<dyn ExternalStorage>,
-        backup: Option<Continuous>,
+        backup: Option<ContinuousBackupTask>,
     ) -> Task {
         self.jobs.executions.storage.get_or_init(|| storage);
         match backup {
@@ -223,7 +223,7 @@ impl Node {
     }
 
     /// Which Redis databases the cluster has, and where they lie.
-    pub fn layout(&self) -> Layout {
+    pub fn layout(&self) -> DatabaseLayout {
         self.backups.closed.layout()
     }
 
@@ -243,7 +243,7 @@ impl Node {
         term: u64,
         command: Bytes,
     ) -> Option<Bytes> {
-        let body = Body::Command {
+        let body = RequestBody::Command {
             evaluator: EvaluatorId::REDIS,
             read_only: false,
             command,
@@ -280,7 +280,7 @@ pub fn create_initial_ranges(
     worker: &mut Worker,
     membership: &Membership,
     shared: &StoreShared,
-    now: impl Fn() -> Now,
+    now: impl Fn() -> ClockReading,
 ) -> Result<bool, DataDirError> {
     let me = membership.identity().map(|it| it.store_id());
     membership.with_data(|data| data.note_opened())?;
@@ -302,7 +302,7 @@ pub fn create_initial_ranges(
     Ok(!initial.is_empty())
 }
 
-fn campaign(worker: &mut Worker, range: RangeId, now: Now) {
+fn campaign(worker: &mut Worker, range: RangeId, now: ClockReading) {
     worker.with_replica(now, range, |replica, _| match replica.raw.campaign() {
         Ok(()) => {
             replica.note_campaign(now);

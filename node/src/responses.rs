@@ -11,12 +11,12 @@ use tokio::sync::{oneshot, Notify};
 
 /// The responses to the requests of one task, with their tokens. A channel would allocate several times for each call.
 #[derive(Default)]
-pub struct Responses {
+pub struct ResponseQueue {
     arrived: Mutex<VecDeque<(u64, Response)>>,
     wake: Notify,
 }
 
-impl Responses {
+impl ResponseQueue {
     /// The next response; `None` = the caller should look at its timers, because `within` has passed or it was nudged.
     pub async fn next(&self, world: &dyn World, within: Duration) -> Option<(u64, Response)> {
         if self.arrived.lock().is_empty() {
@@ -26,7 +26,7 @@ impl Responses {
     }
 }
 
-impl ReplySink for Responses {
+impl ReplySink for ResponseQueue {
     fn complete(&self, token: u64, response: Response) {
         self.deposit(token, response);
         self.nudge();
@@ -45,9 +45,9 @@ impl ReplySink for Responses {
     }
 }
 
-struct Once(Mutex<Option<oneshot::Sender<Response>>>);
+struct OneshotSink(Mutex<Option<oneshot::Sender<Response>>>);
 
-impl ReplySink for Once {
+impl ReplySink for OneshotSink {
     fn complete(&self, _token: u64, response: Response) {
         if let Some(sender) = self.0.lock().take() {
             // Nobody waits any more: a timeout, or a shutdown.
@@ -66,7 +66,7 @@ pub fn once() -> (Arc<dyn ReplySink>, impl Future<Output = Response>) {
         let lost = || RequestError::OutcomeUnknown("the request was dropped".into());
         receiver.await.unwrap_or_else(|_| Err(lost()))
     };
-    (Arc::new(Once(Mutex::new(Some(sender)))), response)
+    (Arc::new(OneshotSink(Mutex::new(Some(sender)))), response)
 }
 
 #[cfg(test)]
@@ -76,7 +76,7 @@ mod tests {
     /// Otherwise a DynamoDB transaction takes a working store for lost.
     #[test]
     fn a_task_hears_that_a_store_is_at_work() {
-        let responses = Responses::default();
+        let responses = ResponseQueue::default();
         responses.at_work(7);
         assert_eq!(*responses.arrived.lock(), [(7, Err(RequestError::AtWork))]);
     }

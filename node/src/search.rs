@@ -3,7 +3,7 @@
 //! The cluster [metadata](crate::metadata) has an empty record for each such database. The store that leads the range with a database's
 //! definitions compares the two. So the records also follow flushes and restores. They are hints: no answer depends on them.
 
-use crate::admin::Cluster;
+use crate::admin::ClusterAdmin;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::{self, Database};
@@ -27,7 +27,7 @@ pub fn indexed_databases(node: &Node) -> Vec<Database> {
 pub async fn announce(node: &Arc<Node>) -> anyhow::Result<()> {
     let this = node.clone();
     for (db, is_indexed) in node.world.blocking(move || corrections(&this)).await? {
-        Cluster::of(node)
+        ClusterAdmin::of(node)
             .change_metadata(|records| {
                 Ok(if is_indexed {
                     records.insert(record_name(db), Bytes::new())

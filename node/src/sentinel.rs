@@ -39,7 +39,11 @@ fn view(node: &Node, names: &[String]) -> SentinelView {
     }
     let masters = node.sentinel_masters(names);
     // Subscribers also learn of a master by asking, and so before it is announced.
-    node.heartbeats.membership_state.masters.lock().clone_from(&masters);
+    node.heartbeats
+        .membership_state
+        .masters
+        .lock()
+        .clone_from(&masters);
     SentinelView { cluster, masters }
 }
 
@@ -78,7 +82,11 @@ pub async fn watch(node: Arc<Node>, frontend: Arc<RedisFrontend>) {
                 clients = frontend.clients.count(),
                 "closing the connections of Redis clients, so that they ask the sentinels"
             );
-            frontend.clients.all().iter().for_each(|client| client.finish());
+            frontend
+                .clients
+                .all()
+                .iter()
+                .for_each(|client| client.finish());
         }
         if has_masters {
             waits_kept_since = node.world.uptime();

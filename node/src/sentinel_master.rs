@@ -10,7 +10,7 @@ use crate::identity::address_book::StoreEntry;
 use crate::Node;
 use rangekv_pd::state::StoreState;
 use rangekv_proto::StoreId;
-use rangekv_store::shared::Presence;
+use rangekv_store::shared::PeerLiveness;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn includes_majority(
 
 impl Node {
     /// A stuck worker hears nothing, so what it has heard last does not count.
-    fn presence(&self, store: StoreId) -> Option<Presence> {
+    fn presence(&self, store: StoreId) -> Option<PeerLiveness> {
         self.shared
             .presence(store)
             .filter(|_| !self.machine.is_stuck())
@@ -39,7 +39,8 @@ impl Node {
     /// Whether `store` is this one, or is connected and has not fallen silent.
     pub(crate) fn reaches(&self, store: StoreId) -> bool {
         store == self.identity.store_id()
-            || self.machine.is_connected(store) && self.presence(store) != Some(Presence::Silent)
+            || self.machine.is_connected(store)
+                && self.presence(store) != Some(PeerLiveness::Silent)
     }
 
     /// The stores that have a Redis frontend, by id.
@@ -63,7 +64,11 @@ impl Node {
 
     /// For each master name, the store that this node's subscribers take for the master; 0 = it has none.
     pub(crate) fn announced_masters(&self) -> Vec<u64> {
-        let is_heard = self.heartbeats.membership_state.has_subscribers.load(Relaxed);
+        let is_heard = self
+            .heartbeats
+            .membership_state
+            .has_subscribers
+            .load(Relaxed);
         let masters = self.heartbeats.membership_state.masters.lock();
         Vec::from_iter(
             masters
@@ -102,7 +107,7 @@ impl Node {
         let is_leaving = if store == self.identity.store_id() {
             self.heartbeats.membership_state.stopping.load(Relaxed) || self.machine.is_stuck()
         } else {
-            self.presence(store) == Some(Presence::Leaving)
+            self.presence(store) == Some(PeerLiveness::Leaving)
         };
         self.reaches(store) && !is_leaving
     }

@@ -3,11 +3,11 @@
 use crate::Node;
 use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response};
-use rangekv_router::outgoing::Outgoing;
-use rangekv_router::txn::group_commit::{GroupCommit, Member};
-use rangekv_router::txn::run::Io;
-use rangekv_router::txn::sequencer::{Decoder, Sequencer};
-use rangekv_router_dynamo::Items;
+use rangekv_router::outgoing::BufferedStores;
+use rangekv_router::txn::group_commit::{GroupCommit, GroupMember};
+use rangekv_router::txn::run::TxnIo;
+use rangekv_router::txn::sequencer::{MemberDecoder, Sequencer};
+use rangekv_router_dynamo::ItemTransaction;
 use rangekv_router_redis::cross_range::member;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub enum SequencerMail {
     /// A gateway's transaction, and who gets the response under which token.
     Request(Bytes, Arc<dyn ReplySink>, u64),
     /// An independent transaction of this node's frontends.
-    Member(Member),
+    Member(GroupMember),
     /// The response to a request of a batch or a group, by its token.
     Response(u64, Response),
 }
@@ -60,7 +60,7 @@ pub struct SequencerDriver {
     sequencer: Sequencer,
     groups: GroupCommit,
     /// So a group's `Commit` shares its frames and log entries with the `Prepare` of the next one.
-    outgoing: Outgoing,
+    outgoing: BufferedStores,
     clock: Arc<dyn Fn() -> u64 + Send + Sync>,
     sink: Arc<dyn ReplySink>,
 }
@@ -76,13 +76,13 @@ impl SequencerDriver {
         node.transactions
             .join_group
             .get_or_init(|| Box::new(move |member| _ = send(SequencerMail::Member(member))));
-        let decoders: Vec<(EvaluatorId, Decoder)> = vec![
+        let decoders: Vec<(EvaluatorId, MemberDecoder)> = vec![
             (EvaluatorId::REDIS, member::decode),
-            (EvaluatorId::DYNAMO, Items::decode),
+            (EvaluatorId::DYNAMO, ItemTransaction::decode),
         ];
         SequencerDriver {
             groups: GroupCommit::new(node.transactions.clone()),
-            outgoing: Outgoing::new(node.stores.clone()),
+            outgoing: BufferedStores::new(node.stores.clone()),
             clock: clock.clone(),
             sequencer: Sequencer::new(
                 node.transactions.clone(),
@@ -97,7 +97,7 @@ impl SequencerDriver {
     /// Handles some of the `mail` that waits, and the timers. Returns the time until the next timer.
     pub fn turn(&mut self, mail: impl Iterator<Item = SequencerMail>) -> Duration {
         let (node, sequencer) = (&self.node, &mut self.sequencer);
-        let io = || Io {
+        let io = || TxnIo {
             now_ms: node.world.uptime().as_millis() as u64,
             stores: &self.outgoing,
             sink: &self.sink,

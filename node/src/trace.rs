@@ -3,35 +3,35 @@
 //! needs no parameter for traces.
 
 use parking_lot::Mutex;
-use rangekv_proto::{Mark, RangeId, StoreId};
-use rangekv_router::trace::Asked;
+use rangekv_proto::{RangeId, StoreId, TraceMark};
+use rangekv_router::trace::TracedCalls;
 use std::future::Future;
 use std::sync::Arc;
 
 tokio::task_local! {
-    static CURRENT: Current;
+    static CURRENT: CurrentTrace;
 }
 
 /// Background work that is being traced.
-pub struct Span {
+pub struct BackgroundSpan {
     /// For the requests that are part of the work.
-    pub mark: Mark,
+    pub mark: TraceMark,
     /// Ends the span, with the error if the work has failed.
     pub end: Box<dyn FnOnce(Option<String>) + Send>,
 }
 
 /// A traced request that is being served.
 #[derive(Clone)]
-pub struct Current {
+pub struct CurrentTrace {
     /// Identifies the request's trace.
-    pub mark: Mark,
-    asked: Arc<Mutex<Asked>>,
+    pub mark: TraceMark,
+    asked: Arc<Mutex<TracedCalls>>,
 }
 
-impl Current {
+impl CurrentTrace {
     /// Begins a request.
-    pub fn new(mark: Mark) -> Self {
-        Current {
+    pub fn new(mark: TraceMark) -> Self {
+        CurrentTrace {
             mark,
             asked: Arc::default(),
         }
@@ -43,30 +43,30 @@ impl Current {
     }
 
     /// The ranges and the store that were asked for this request so far.
-    pub fn asked(&self) -> Asked {
+    pub fn asked(&self) -> TracedCalls {
         self.asked.lock().clone()
     }
 }
 
 /// Notes that `store` is asked for `range`, and returns the mark for that call.
-pub fn note(range: RangeId, store: StoreId) -> Mark {
+pub fn note(range: RangeId, store: StoreId) -> TraceMark {
     let noted = CURRENT.try_with(|current| {
         current.asked.lock().note(range, store);
         current.mark
     });
     // Outside of a traced request.
-    noted.unwrap_or(Mark::NONE)
+    noted.unwrap_or(TraceMark::NONE)
 }
 
 /// The mark of the traced request that the caller works for.
-pub fn mark() -> Mark {
+pub fn mark() -> TraceMark {
     CURRENT
         .try_with(|current| current.mark)
-        .unwrap_or(Mark::NONE)
+        .unwrap_or(TraceMark::NONE)
 }
 
 /// Notes calls that carried the request's [`mark`].
-pub fn note_all(asked: &Asked) {
+pub fn note_all(asked: &TracedCalls) {
     // Outside of a traced request, nobody wants to know.
     let _ = CURRENT.try_with(|current| current.asked.lock().add(asked));
 }
@@ -77,15 +77,15 @@ mod tests {
 
     #[tokio::test]
     async fn only_what_runs_for_a_request_is_noted() {
-        assert_eq!(note(RangeId(1), StoreId(1)), Mark::NONE);
-        let current = Current::new(Mark(5));
+        assert_eq!(note(RangeId(1), StoreId(1)), TraceMark::NONE);
+        let current = CurrentTrace::new(TraceMark(5));
         let mark = current.run(async { note(RangeId(2), StoreId(3)) }).await;
-        assert_eq!(mark, Mark(5));
+        assert_eq!(mark, TraceMark(5));
         let asked = current.asked();
         assert_eq!(
             (asked.ranges, asked.store),
             (vec![RangeId(2)], Some(StoreId(3)))
         );
-        assert_eq!(note(RangeId(1), StoreId(1)), Mark::NONE);
+        assert_eq!(note(RangeId(1), StoreId(1)), TraceMark::NONE);
     }
 }

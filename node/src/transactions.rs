@@ -1,21 +1,21 @@
 //! The task that ends the transactions that have an outcome, and those whose gateways are gone.
 
-use crate::responses::Responses;
+use crate::responses::ResponseQueue;
 use crate::Node;
 use parking_lot::Mutex;
-use rangekv_proto::{Orphan, ReplySink};
+use rangekv_proto::{OrphanedAttempt, ReplySink};
 use std::sync::Arc;
 
 /// The orphaned transactions and the responses that wait for the recovery task.
 #[derive(Default)]
 pub struct RecoveryQueue {
-    orphans: Mutex<Vec<Orphan>>,
-    pub(crate) responses: Arc<Responses>,
+    orphans: Mutex<Vec<OrphanedAttempt>>,
+    pub(crate) responses: Arc<ResponseQueue>,
 }
 
 impl RecoveryQueue {
     /// A leader on this store wants a transaction to be ended. Never blocks.
-    pub fn push(&self, orphan: Orphan) {
+    pub fn push(&self, orphan: OrphanedAttempt) {
         self.orphans.lock().push(orphan);
         self.responses.nudge();
     }

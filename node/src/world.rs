@@ -1,19 +1,19 @@
 //! The traits through which a node meets the outside. `runtime/src/world.rs` implements them for a real process, and
 //! `tests/sim/src/world/` for the simulation.
 //!
-//! A process has its [`World`] and its [`Files`] from the start. A member of a cluster also has a [`Machine`], and reaches all stores
+//! A process has its [`World`] and its [`DataDirFiles`] from the start. A member of a cluster also has a [`LocalMachine`], and reaches all stores
 //! through the router's [`Stores`](rangekv_router::stores::Stores). Archives and buckets are its
 //! [`ExternalStorage`](crate::backups::storage::ExternalStorage).
 
-use crate::backups::barriers::Standstill;
+use crate::backups::barriers::ActiveBarrier;
 use crate::rpc::{Peer, Rpc};
-use crate::trace::Span;
+use crate::trace::BackgroundSpan;
 use bytes::Bytes;
 use futures::channel::oneshot::{channel, Canceled};
 use futures::future::{select, BoxFuture, Either, LocalBoxFuture};
 use rangekv_pd::client::StoreReport;
 use rangekv_proto::{RangeId, ReplySink, Request, Response, StoreId};
-use rangekv_store::event::{Event, Now};
+use rangekv_store::event::{ClockReading, Event};
 use std::future::Future;
 use std::io;
 use std::path::Path;
@@ -28,7 +28,7 @@ pub type LocalTask = Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>;
 /// Time, tasks, chance, and calls to addresses.
 pub trait World: Send + Sync {
     /// The clocks of the store: those of leases and of expiry.
-    fn now(&self) -> Now;
+    fn now(&self) -> ClockReading;
 
     /// Monotonic time since the process started. Deadlines and transactions use it.
     fn uptime(&self) -> Duration;
@@ -58,7 +58,7 @@ pub trait World: Send + Sync {
 }
 
 /// The small files of a data directory, by name. All methods block on the disk.
-pub trait Files: Send + Sync {
+pub trait DataDirFiles: Send + Sync {
     /// The directory, for messages.
     fn path(&self) -> &Path;
 
@@ -73,15 +73,15 @@ pub trait Files: Send + Sync {
 }
 
 /// The threads, links and gauges of the node's own store.
-pub trait Machine: Send + Sync {
+pub trait LocalMachine: Send + Sync {
     /// Adds an event to the worker's mailbox.
     fn push(&self, event: Event);
 
     /// Adds a request to the worker's mailbox, even if memory is short. Its token is 0.
     fn request(&self, request: Request, sink: Arc<dyn ReplySink>);
 
-    /// Has the worker [begin](Standstill::begin) this before anything else, and do nothing until it has dropped it.
-    fn stand_still(&self, standstill: Standstill);
+    /// Has the worker [begin](ActiveBarrier::begin) this before anything else, and do nothing until it has dropped it.
+    fn stand_still(&self, standstill: ActiveBarrier);
 
     /// Blocks for as long as a page of a backup with so many bytes should yield to clients.
     fn throttle_backup(&self, bytes: u64, is_urgent: bool);
@@ -108,7 +108,7 @@ pub trait Machine: Send + Sync {
         name: &'static str,
         range: RangeId,
         attributes: &[(&'static str, String)],
-    ) -> Option<Span>;
+    ) -> Option<BackgroundSpan>;
 }
 
 impl dyn World + '_ {
@@ -163,7 +163,7 @@ impl dyn World + '_ {
     }
 }
 
-impl dyn Machine + '_ {
+impl dyn LocalMachine + '_ {
     /// The worker's response to a request.
     pub async fn ask(&self, request: Request) -> Response {
         let (sink, response) = crate::responses::once();

@@ -42,7 +42,7 @@ pub const DATA_RANGES_DEFAULT: usize = 1;
 
 /// A member of a new cluster, written as `name=address`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Member {
+pub struct BootstrapMember {
     /// Unique name, e.g. `n1`.
     pub name: String,
     /// gRPC address, `host:port`, at which other stores reach the member.
@@ -53,7 +53,7 @@ pub struct Member {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bootstrap {
     /// Members in the given order. Their store ids are 1, 2, …
-    pub stores: Vec<(StoreId, Member)>,
+    pub stores: Vec<(StoreId, BootstrapMember)>,
     /// All ranges, in key order and in the order of their ids.
     pub ranges: Vec<RangeDescriptor>,
 }
@@ -64,7 +64,7 @@ pub enum BootstrapError {
     /// No members, or more than [`MEMBERS_MAX`].
     MemberCount(usize),
     /// An empty name or address.
-    EmptyMember(Member),
+    EmptyMember(BootstrapMember),
     /// A name or address that occurs twice.
     Duplicate(String),
     /// No data ranges, or more than [`DATA_RANGES_MAX`].
@@ -98,7 +98,7 @@ impl std::error::Error for BootstrapError {}
 impl Bootstrap {
     /// Distributes range 1 and `data_ranges` data ranges over `members`.
     pub fn plan(
-        members: &[Member],
+        members: &[BootstrapMember],
         data_ranges: usize,
         factor: ReplicationFactor,
     ) -> Result<Bootstrap, BootstrapError> {
@@ -110,12 +110,12 @@ impl Bootstrap {
 
     /// Distributes range 1 over placement nodes. The data ranges are created when the first store
     /// joins (data_bootstrap.rs).
-    pub fn plan_placement(members: &[Member]) -> Result<Bootstrap, BootstrapError> {
+    pub fn plan_placement(members: &[BootstrapMember]) -> Result<Bootstrap, BootstrapError> {
         Self::lay_out(members, 0, ReplicationFactor::Auto)
     }
 
     fn lay_out(
-        members: &[Member],
+        members: &[BootstrapMember],
         data_ranges: usize,
         factor: ReplicationFactor,
     ) -> Result<Bootstrap, BootstrapError> {
@@ -264,7 +264,7 @@ pub fn preferred_leader(range: &RangeDescriptor) -> Option<StoreId> {
     range.replicas.first().map(|r| r.store)
 }
 
-fn check_members(members: &[Member]) -> Result<(), BootstrapError> {
+fn check_members(members: &[BootstrapMember]) -> Result<(), BootstrapError> {
     if !(1..=MEMBERS_MAX).contains(&members.len()) {
         return Err(BootstrapError::MemberCount(members.len()));
     }
@@ -290,8 +290,8 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    fn members(n: usize) -> Vec<Member> {
-        let member = |i| Member {
+    fn members(n: usize) -> Vec<BootstrapMember> {
+        let member = |i| BootstrapMember {
             name: format!("n{i}"),
             grpc_address: format!("10.0.0.{i}:50051"),
         };
@@ -442,7 +442,7 @@ mod tests {
 
     #[test]
     fn refusals_quote_the_entry() {
-        let refused = |m: &[Member], ranges| {
+        let refused = |m: &[BootstrapMember], ranges| {
             Bootstrap::plan(m, ranges, ReplicationFactor::Auto)
                 .unwrap_err()
                 .to_string()

@@ -23,7 +23,7 @@ pub struct CatchUpProgress {
 
 /// Follows the stores that lag from one round of the schedulers to the next.
 #[derive(Debug, Default)]
-pub struct CatchingUp(BTreeMap<StoreId, Lag>);
+pub struct CatchUpTracker(BTreeMap<StoreId, Lag>);
 
 #[derive(Debug)]
 struct Lag {
@@ -34,7 +34,7 @@ struct Lag {
     progress: CatchUpProgress,
 }
 
-impl CatchingUp {
+impl CatchUpTracker {
     /// `None` if `store` misses nothing that is known.
     pub fn progress(&self, store: StoreId) -> Option<CatchUpProgress> {
         self.0.get(&store).map(|lag| lag.progress)
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn the_time_follows_from_the_ground_that_was_gained() {
-        let mut lags = CatchingUp::default();
+        let mut lags = CatchUpTracker::default();
         let mut seen = |now_s: u64, missed, other| {
             lags.observe(
                 now_s * 1_000,

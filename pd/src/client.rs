@@ -15,7 +15,7 @@
 //!   [`changed`](HeartbeatState::changed). Changes of load and size do wait.
 
 use crate::config::Config;
-use crate::operator::{OperatorId, Order};
+use crate::operator::{OperatorId, StepOrder};
 use crate::version::StoreVersions;
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, OrderOutcome, Pace, RangeReport, ReplicaReport, Slowness,
@@ -80,7 +80,7 @@ pub struct HeartbeatUpdate {
     pub routes: Vec<Route>,
     /// Orders for this store to carry out. The outcome of each is passed to
     /// [`outcome`](HeartbeatState::outcome).
-    pub orders: Vec<Order>,
+    pub orders: Vec<StepOrder>,
     /// Replicas on this store that are no longer members of their range. They must be removed.
     pub gone: Vec<ReplicaReport>,
     /// The cluster's version, as far as the sender of the reply knows.
@@ -88,12 +88,12 @@ pub struct HeartbeatUpdate {
     /// The version for which the store should seal its data directory.
     pub seal: ClusterVersion,
     /// How many voters on this store lag behind their leaders.
-    pub behind: Behind,
+    pub behind: LaggingVoters,
 }
 
 /// Voters on a store that lag behind their leaders.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
-pub enum Behind {
+pub enum LaggingVoters {
     /// The placement driver has yet to hear of all ranges.
     #[default]
     Unknown,
@@ -117,7 +117,7 @@ pub struct HeartbeatState {
     routes_wanted: bool,
     /// All routes are not asked for again before this time.
     all_routes_at_ms: u64,
-    sent: Option<Sent>,
+    sent: Option<PendingHeartbeat>,
     sent_ms: Option<u64>,
     full_ms: Option<u64>,
     urgent: bool,
@@ -133,7 +133,7 @@ pub struct HeartbeatState {
 
 /// A heartbeat that waits for its reply.
 #[derive(Debug)]
-struct Sent {
+struct PendingHeartbeat {
     ticket: u64,
     at_ms: u64,
     full: bool,
@@ -235,7 +235,11 @@ impl HeartbeatState {
             relays: store_report.relays,
             is_indexing: store_report.is_indexing,
             full,
-            replicas: if full { store_report.followed } else { Vec::new() },
+            replicas: if full {
+                store_report.followed
+            } else {
+                Vec::new()
+            },
             // If these outcomes are lost, the placement driver repeats its orders after a while.
             outcomes: std::mem::take(&mut self.outcomes),
             supports: store_report.versions.supports.0,
@@ -254,7 +258,7 @@ impl HeartbeatState {
         self.urgent = false;
         self.failed = false;
         self.sent_ms = Some(now_ms);
-        self.sent = Some(Sent {
+        self.sent = Some(PendingHeartbeat {
             ticket: self.ticket,
             at_ms: now_ms,
             full,
@@ -290,7 +294,10 @@ impl HeartbeatState {
         let routes = reply.routes.iter();
         let routes = routes.filter_map(|route| Route::try_from(route).ok());
         // Skip orders that this version doesn't know. The placement driver sends them again.
-        let orders = reply.orders.iter().filter_map(|o| Order::try_from(o).ok());
+        let orders = reply
+            .orders
+            .iter()
+            .filter_map(|o| StepOrder::try_from(o).ok());
         Ok(HeartbeatUpdate {
             routes: routes.collect(),
             orders: orders.filter(|o| self.is_current(o)).collect(),
@@ -298,8 +305,8 @@ impl HeartbeatState {
             cluster_version: ClusterVersion(reply.cluster_version),
             seal: ClusterVersion(reply.seal),
             behind: match (reply.catching_up, reply.voters_behind) {
-                (true, 0) => Behind::Unknown,
-                (_, count) => Behind::Voters(count),
+                (true, 0) => LaggingVoters::Unknown,
+                (_, count) => LaggingVoters::Voters(count),
             },
         })
     }
@@ -331,7 +338,7 @@ impl HeartbeatState {
         &self.config
     }
 
-    fn acknowledge(&mut self, now_ms: u64, sent: Option<Sent>, reply: &HeartbeatReply) {
+    fn acknowledge(&mut self, now_ms: u64, sent: Option<PendingHeartbeat>, reply: &HeartbeatReply) {
         if reply.routes_term > self.placement_term {
             self.placement_term = reply.routes_term;
             self.routes_seen = 0;
@@ -357,7 +364,7 @@ impl HeartbeatState {
     }
 
     /// Whether `order` is based on what this store last reported.
-    fn is_current(&self, order: &Order) -> bool {
+    fn is_current(&self, order: &StepOrder) -> bool {
         let range = self
             .acknowledged
             .get(&order.range.0)

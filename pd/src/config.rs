@@ -98,7 +98,7 @@ impl Config {
         // A cluster that release 0.1.0 has founded may have stored this second way to switch merges off.
         let never_merges =
             stored("range-merge-size") == Some("0") && stored(RANGE_MERGE.name).is_none();
-        let values = Values::default().with(pairs);
+        let values = SettingValues::default().with(pairs);
         let number = |setting: &Setting| values.number(setting) as u64;
         Config {
             election_timeout_ms: number(&ELECTION_TIMEOUT),
@@ -108,7 +108,7 @@ impl Config {
             leader_transfer_cooldown_ms: number(&LEADER_TRANSFER_COOLDOWN),
             leader_transfers_max: number(&LEADER_TRANSFERS_MAX),
             max_store_down_ms: number(&MAX_STORE_DOWN_TIME),
-            off: Scope::Placement
+            off: SettingScope::Placement
                 .settings()
                 .filter(|s| s.is_switch() && values.text(s) == "off")
                 .map(|s| s.name)
@@ -157,10 +157,10 @@ impl Default for Config {
 /// Converts `typed`, a value of setting `name`, to canonical form. The error says why it is
 /// invalid.
 pub fn check(name: &str, typed: &str) -> Result<String, String> {
-    match Scope::Placement.find(name) {
+    match SettingScope::Placement.find(name) {
         Some(setting) => setting.check(typed.as_bytes()),
         None => {
-            let known: Vec<&str> = Scope::Placement.settings().map(|s| s.name).collect();
+            let known: Vec<&str> = SettingScope::Placement.settings().map(|s| s.name).collect();
             Err(format!(
                 "unknown configuration name \"{name}\"; known names: {}",
                 known.join(", ")

@@ -49,19 +49,19 @@ fn age_ms(hints: &LayoutHints, ms: u64) -> u64 {
 }
 
 /// The hints as they are stored, to be read or changed at one time.
-pub(crate) struct Stored {
+pub(crate) struct StoredHints {
     hints: LayoutHints,
     exists: bool,
 }
 
-impl Stored {
+impl StoredHints {
     /// The error says that the record is unreadable.
-    pub fn read(view: &dyn View, now_ms: u64) -> Result<Stored, String> {
+    pub fn read(view: &dyn View, now_ms: u64) -> Result<StoredHints, String> {
         let record = view.get(keys::LAYOUT_HINTS);
         let exists = record.is_some();
         let hints = LayoutHints::decode(record.unwrap_or_default());
         let hints = hints.map_err(|e| format!("the record of layout hints is unreadable: {e}"))?;
-        Ok(Stored {
+        Ok(StoredHints {
             hints: LayoutHints { now_ms, ..hints },
             exists,
         })
@@ -121,16 +121,19 @@ mod tests {
     struct Range1(BTreeMap<Bytes, Bytes>);
 
     impl Range1 {
-        fn change(&mut self, now_ms: u64, change: impl FnOnce(Stored, &mut Txn<'_>)) {
+        fn change(&mut self, now_ms: u64, change: impl FnOnce(StoredHints, &mut Txn<'_>)) {
             let mut txn = Txn::new(&self.0);
-            change(Stored::read(&self.0, now_ms).unwrap(), &mut txn);
+            change(StoredHints::read(&self.0, now_ms).unwrap(), &mut txn);
             let writes = txn.into_writes().into_iter();
             self.0
                 .extend(writes.map(|(key, value)| (key, value.unwrap())));
         }
 
         fn at(&self, now_ms: u64) -> LayoutHints {
-            Stored::read(&self.0, now_ms).unwrap().into_hints().unwrap()
+            StoredHints::read(&self.0, now_ms)
+                .unwrap()
+                .into_hints()
+                .unwrap()
         }
 
         fn manual(&self, now_ms: u64, ids: impl IntoIterator<Item = u64>) -> Vec<u64> {

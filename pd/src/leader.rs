@@ -10,43 +10,43 @@
 //! - A scheduler's proposal becomes an operator. Its steps are sent one at a time to the store that
 //!   leads the range, in the replies to that store's heartbeats. A lost step is sent again.
 //!
-//! **To drive it** (`node/src/placement/leader.rs` does): keep one [`Leader`] per
+//! **To drive it** (`node/src/placement/leader.rs` does): keep one [`DriverLeaderState`] per
 //! store. For each `PeerCall::Heartbeat` that reaches the store:
 //! 1. Read the placement state through range 1 *in the term in which the store believes that it
 //!    leads range 1*. The reply proves that it does.
-//! 2. Call [`Leader::heartbeat`] with the monotonic time in ms, and send back the result.
-//! 3. Send [`Leader::version_to_raise`] to range 1.
+//! 2. Call [`DriverLeaderState::heartbeat`] with the monotonic time in ms, and send back the result.
+//! 3. Send [`DriverLeaderState::version_to_raise`] to range 1.
 //!
 //! At the other end, [`HeartbeatState::reply`](crate::client::HeartbeatState::reply) returns the
 //! orders. For each order:
-//! 1. Send [`Order::ids_needed`] to range 1.
-//! 2. Send [`Order::request`] to this store's own replica.
+//! 1. Send [`StepOrder::ids_needed`] to range 1.
+//! 2. Send [`StepOrder::request`] to this store's own replica.
 //! 3. Pass the outcome to [`HeartbeatState::outcome`](crate::client::HeartbeatState::outcome).
 //!
 //! The leader has no thread and no timer.
 
+mod can_stop;
 mod disks;
 mod manual;
 mod status;
-mod can_stop;
 
 pub use disks::{BALANCE_SPARE_BYTES, DISK_FREE_BYTES_MIN, LOW_BYTES as DISK_LOW_BYTES};
 pub use manual::STOPPED_BY_HAND;
-pub use status::{DrainProgress, SchedulerStatus, UnderReplicated};
+pub use status::{DrainProgress, SchedulerStatus, UnderReplicatedRange};
 
-use crate::catch_up::{CatchUpProgress, CatchingUp};
+use crate::catch_up::{CatchUpProgress, CatchUpTracker};
 use crate::config::Config;
-use crate::sentinel_master::SentinelMasters;
 use crate::hints;
-use crate::moves::{MoveProgress, Moves};
-use crate::operator::{Goal, Operator, OperatorId, Order, Proposal, Scheduler};
+use crate::moves::{MoveProgress, MoveTracker};
+use crate::operator::{Operator, OperatorGoal, OperatorId, Proposal, Scheduler, StepOrder};
 use crate::operators::{BackOff, Operators};
 use crate::routes::ReportedRoutes;
 use crate::schedule::split_ranges::{is_loaded, BURDEN_QPS_MIN, BUSY_PERCENT, DIVIDED_PERCENT_MAX};
-use crate::schedule::{self, Reason};
+use crate::schedule::{self, SkipReason};
+use crate::sentinel_master::SentinelMasters;
 use crate::slow_store::SlowStores;
+use crate::split_undo::HarmfulSplitDetector;
 use crate::state::{check_incarnation, StoreRole, StoreState};
-use crate::split_undo::Undo;
 use crate::version::{self, StoreVersions};
 use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use bytes::Bytes;
@@ -152,7 +152,7 @@ pub struct RangeStatus {
 
 /// The soft state of one term.
 #[derive(Debug, Default)]
-pub struct Leader {
+pub struct DriverLeaderState {
     term: u64,
     /// Start of the time for which an unheard store counts as silent.
     began_ms: u64,
@@ -167,7 +167,7 @@ pub struct Leader {
     complete: BTreeSet<StoreId>,
     ranges: BTreeMap<RangeId, RangeStatus>,
     slow: SlowStores,
-    undo: Undo,
+    undo: HarmfulSplitDetector,
     sentinel_masters: SentinelMasters,
     /// Some store has said that clients use the nodes as sentinels.
     has_sentinel_clients: bool,
@@ -180,14 +180,14 @@ pub struct Leader {
     merge_wanted: Option<(RangeId, RangeId, u64)>,
     /// Largest number of replicas seen on each draining store since it began to drain.
     drains: BTreeMap<StoreId, u64>,
-    moves: Moves,
-    catching_up: CatchingUp,
-    rounds: BTreeMap<Scheduler, status::Round>,
-    reasons: Vec<Reason>,
+    moves: MoveTracker,
+    catching_up: CatchUpTracker,
+    rounds: BTreeMap<Scheduler, status::SchedulerRounds>,
+    reasons: Vec<SkipReason>,
     round_ms: Option<u64>,
 }
 
-impl Leader {
+impl DriverLeaderState {
     /// Processes a heartbeat and returns the reply. `term` is the term in which this store leads
     /// range 1. `state` is the replicated state that this leader has applied.
     pub fn heartbeat(
@@ -239,12 +239,12 @@ impl Leader {
     /// Starts `term`, in which this store leads range 1. The state of an earlier term is dropped.
     pub fn enter(&mut self, now_ms: u64, term: u64) {
         if term > self.term {
-            *self = Leader {
+            *self = DriverLeaderState {
                 term,
                 began_ms: now_ms,
                 // Operator ids of different terms must differ.
                 operators: Operators::above(term << 32),
-                ..Leader::default()
+                ..DriverLeaderState::default()
             };
         }
     }
@@ -301,7 +301,7 @@ impl Leader {
     }
 
     /// The schedulers' reasons in the last round.
-    pub fn reasons(&self) -> &[Reason] {
+    pub fn reasons(&self) -> &[SkipReason] {
         &self.reasons
     }
 
@@ -376,7 +376,7 @@ impl Leader {
         hints::inform(state.hints.as_ref(), &mut view);
         // A range that is about to be absorbed is as busy as the range that absorbs it.
         for operator in self.operators.running() {
-            if let Goal::Merge(right, _) = operator.goal {
+            if let OperatorGoal::Merge(right, _) = operator.goal {
                 let mut ranges = view.ranges.iter_mut();
                 if let Some(range) = ranges.find(|r| r.range.id == right && r.goal.is_none()) {
                     range.goal = Some(operator.goal.clone());
@@ -543,7 +543,8 @@ impl Leader {
         };
         self.stores.insert(store, status);
         self.has_sentinel_clients |= heartbeat.has_sentinel_clients;
-        self.sentinel_masters.hear(now_ms, &heartbeat.announced_masters);
+        self.sentinel_masters
+            .hear(now_ms, &heartbeat.announced_masters);
         if let Some(said) = &heartbeat.slow {
             self.slow.adopt(store, said);
         }
@@ -662,7 +663,7 @@ impl Leader {
         self.note_drains(state);
         if !self.is_ready(state) {
             self.idle = None;
-            self.reasons = vec![Reason {
+            self.reasons = vec![SkipReason {
                 scheduler: Scheduler::Manual,
                 range: None,
                 text: self.not_ready(state),
@@ -756,7 +757,9 @@ impl Leader {
     /// Leaders that are on their way to the slow store stay where they are, unless a person has sent them.
     fn keep_leaders_from_slow(&mut self, now_ms: u64) {
         let goes_there = |o: &&Operator| match o.goal {
-            Goal::Lead(to) => o.scheduler != Scheduler::Manual && self.slow.of(to).is_some(),
+            OperatorGoal::Lead(to) => {
+                o.scheduler != Scheduler::Manual && self.slow.of(to).is_some()
+            }
             _ => false,
         };
         let ranges = self.operators.running().filter(goes_there);
@@ -813,7 +816,7 @@ impl Leader {
         store: StoreId,
         state: &PlacementState,
         config: &Config,
-    ) -> Vec<Order> {
+    ) -> Vec<StepOrder> {
         let routes = self
             .operators
             .running()

@@ -1,12 +1,12 @@
 //! Gathers the facts about ranges and stores, at the placement driver's leader or at any other node, and has them judged.
 
 use super::checks::{DRAIN_STUCK, OVER_MAXMEMORY, SLOW_STORE};
-use super::cluster::{judge, Facts, RangeFacts};
-use super::{show, Finding};
+use super::cluster::{judge, ClusterFacts, RangeFacts};
+use super::{show, HealthFinding};
 use crate::admin::groups::known_leader;
-use crate::admin::wire::Status;
+use crate::admin::wire::ClusterStatus;
 use crate::Node;
-use rangekv_pd::leader::Leader;
+use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::schedule::drain_status;
 use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_pd::view::{ClusterView, RangeView};
@@ -21,9 +21,9 @@ const SETTLED_AFTER_MS: u64 = 3_000;
 /// Gives `status` its checks, as the placement driver's leader sees them.
 pub(crate) fn judge_as_leader(
     node: &Node,
-    (leader, state): (&Leader, &PlacementState),
+    (leader, state): (&DriverLeaderState, &PlacementState),
     view: &ClusterView,
-    status: &mut Status,
+    status: &mut ClusterStatus,
 ) {
     let now_ms = node.world.now_ms();
     let is_recent = |ms: u64| now_ms < ms + SETTLED_AFTER_MS;
@@ -58,7 +58,7 @@ pub(crate) fn judge_as_leader(
     let has_gap = !gaps.is_empty() && missing.is_empty();
     ranges.extend(missing.iter().map(|route| unreported(route, false)));
     ranges.sort_by(|a, b| a.descriptor.start.cmp(&b.descriptor.start));
-    let facts = Facts {
+    let facts = ClusterFacts {
         viewer: None,
         up,
         ranges,
@@ -82,7 +82,7 @@ pub(crate) fn judge_as_leader(
 
 /// Adds the findings of the node that is asked. If no leader has judged `status`, the
 /// node does so by its own links and replicas.
-pub(crate) fn complete(node: &Node, status: &mut Status) {
+pub(crate) fn complete(node: &Node, status: &mut ClusterStatus) {
     if status.health.is_none() {
         let found = judge(status, &own_view(node, status));
         replace_reports(status, found);
@@ -97,7 +97,7 @@ pub(crate) fn complete(node: &Node, status: &mut Status) {
     show(status, found);
 }
 
-fn own_view(node: &Node, status: &Status) -> Facts {
+fn own_view(node: &Node, status: &ClusterStatus) -> ClusterFacts {
     let stores = status.stores.iter().filter(|it| it.state != "removed");
     let stores = stores.map(|it| StoreId(it.id));
     let up = BTreeSet::from_iter(stores.filter(|it| node.reaches(*it)));
@@ -107,7 +107,7 @@ fn own_view(node: &Node, status: &Status) -> Facts {
         unreported(&cached, leader.is_some_and(|it| up.contains(&it.store)))
     };
     let ranges = Vec::from_iter(node.client.routes().into_iter().map(of_route));
-    Facts {
+    ClusterFacts {
         viewer: Some(node.identity.name.clone()),
         has_gap: !gaps(&ranges, status).is_empty(),
         up,
@@ -126,7 +126,7 @@ fn unreported(route: &Route, is_led: bool) -> RangeFacts {
 }
 
 /// The stores' reports are among the `findings`.
-fn replace_reports(status: &mut Status, findings: Vec<Finding>) {
+fn replace_reports(status: &mut ClusterStatus, findings: Vec<HealthFinding>) {
     for store in &mut status.stores {
         store.failed_checks.clear();
     }
@@ -134,12 +134,12 @@ fn replace_reports(status: &mut Status, findings: Vec<Finding>) {
 }
 
 /// Keys that lie in no known range, between two ranges. `None` = the keyspace begins or ends there.
-struct Gap<'a> {
+struct KeyspaceGap<'a> {
     left: Option<&'a RangeDescriptor>,
     right: Option<&'a RangeDescriptor>,
 }
 
-impl Gap<'_> {
+impl KeyspaceGap<'_> {
     fn holds(&self, key: &[u8]) -> bool {
         self.left.is_none_or(|it| it.end[..] <= *key)
             && self.right.is_none_or(|it| *key < it.start[..])
@@ -147,19 +147,19 @@ impl Gap<'_> {
 }
 
 /// The gaps between `ranges`, which are in key order. Placement nodes have no data ranges until the first store joins.
-fn gaps<'a>(ranges: &'a [RangeFacts], status: &Status) -> Vec<Gap<'a>> {
+fn gaps<'a>(ranges: &'a [RangeFacts], status: &ClusterStatus) -> Vec<KeyspaceGap<'a>> {
     let mut roles = status.stores.iter().map(|it| &it.role);
     if roles.all(|role| role == StoreRole::Placement.name()) {
         return Vec::new();
     }
     let all = || ranges.iter().map(|it| Some(&it.descriptor));
     let pairs = [None].into_iter().chain(all()).zip(all().chain([None]));
-    let is_open = |gap: &Gap<'_>| match (gap.left, gap.right) {
+    let is_open = |gap: &KeyspaceGap<'_>| match (gap.left, gap.right) {
         (Some(left), Some(right)) => !left.end.is_empty() && left.end < right.start,
         (Some(last), None) => !last.end.is_empty(),
         (None, Some(first)) => !first.start.is_empty(),
         (None, None) => true,
     };
-    let all = pairs.map(|(left, right)| Gap { left, right });
+    let all = pairs.map(|(left, right)| KeyspaceGap { left, right });
     all.filter(is_open).collect()
 }

@@ -14,21 +14,21 @@ const HOURS_MAX: usize = 3 * 24 + 1;
 
 /// Predicts when the disk will be full, from the trend of its free space.
 #[derive(Default)]
-pub(super) struct Forecast {
+pub(super) struct DiskForecast {
     /// Oldest first. The last one has not ended.
-    hours: VecDeque<Hour>,
+    hours: VecDeque<HourlyFreeSpace>,
     /// By how much the free space shrinks; 0 = it does not, or that is not known.
     bytes_per_hour: u64,
 }
 
-struct Hour {
+struct HourlyFreeSpace {
     /// By the monotonic clock.
     number: u64,
     least_bytes: u64,
     most_bytes: u64,
 }
 
-impl Forecast {
+impl DiskForecast {
     /// Takes in the free space at this monotonic time.
     pub fn note(&mut self, now_ms: u64, free_bytes: u64) {
         let number = now_ms / HOUR_MS;
@@ -43,7 +43,7 @@ impl Forecast {
         if self.hours.len() >= HOURS_MIN {
             self.bytes_per_hour = self.trend().max(self.least_daily_loss() / 24);
         }
-        self.hours.push_back(Hour {
+        self.hours.push_back(HourlyFreeSpace {
             number,
             least_bytes: free_bytes,
             most_bytes: free_bytes,

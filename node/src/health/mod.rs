@@ -8,7 +8,7 @@
 //! The placement driver's leader judges. The node that is asked adds its own findings, since its heartbeats may not arrive. If the
 //! leader does not answer, that node judges by its own links and replicas, and says so.
 //!
-//! To add a check, give it a row in [`checks`], and make its [`Finding`] in [`monitor`] or in `cluster`.
+//! To add a check, give it a row in [`checks`], and make its [`HealthFinding`] in [`monitor`] or in `cluster`.
 
 pub mod checks;
 mod cluster;
@@ -19,7 +19,7 @@ pub mod monitor;
 #[cfg(test)]
 mod tests;
 
-use crate::admin::wire::{Status, StoreInfo};
+use crate::admin::wire::{ClusterStatus, StoreInfo};
 use checks::{CheckKind, NO_LINK, STORE_TROUBLE};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -61,7 +61,7 @@ impl Severity {
 
 /// A check that fails, as people and scripts are shown it.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct Check {
+pub struct FailingCheck {
     /// From the table of [`checks`]. A newer release may have others.
     pub name: String,
     pub severity: Severity,
@@ -79,24 +79,24 @@ pub struct Check {
 
 /// A reason for a check to fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct HealthFinding {
     pub kind: &'static CheckKind,
-    /// As in [`Check`].
+    /// As in [`FailingCheck`].
     pub store: Option<u64>,
-    /// As in [`Check`].
+    /// As in [`FailingCheck`].
     pub ranges: Vec<u64>,
     /// A sentence without a full stop. It calls its store "it".
     pub text: String,
 }
 
-impl Finding {
+impl HealthFinding {
     /// How a heartbeat carries it: `NAME: TEXT`.
     pub(crate) fn report(&self) -> String {
         format!("{}: {}", self.kind.name, self.text)
     }
 
     /// The reverse of [`report`](Self::report). A store of another release may report something else.
-    fn reported(store: u64, report: &str) -> Finding {
+    fn reported(store: u64, report: &str) -> HealthFinding {
         let known = report.split_once(": ").and_then(|(name, text)| {
             let kind = checks::ALL.iter().find(|kind| kind.name == name)?;
             Some(kind.of_store(store, text))
@@ -105,7 +105,7 @@ impl Finding {
     }
 
     /// Whether this is a missing link to a store that is down, or has just come back. All stores miss such links.
-    fn is_explained(&self, status: &Status) -> bool {
+    fn is_explained(&self, status: &ClusterStatus) -> bool {
         let is_up = |store: &&StoreInfo| {
             !matches!(&store.state[..], "down" | "removed")
                 && store
@@ -122,11 +122,12 @@ impl Finding {
 }
 
 /// Adds `findings` to the checks of `status`, the worst first, and to the failed checks of their stores. Sets its health.
-pub(crate) fn show(status: &mut Status, findings: Vec<Finding>) {
+pub(crate) fn show(status: &mut ClusterStatus, findings: Vec<HealthFinding>) {
     let shown_before = status.checks.len();
     for finding in findings {
         let kind = finding.kind;
-        let is_same = |check: &Check| check.name == kind.name && check.store == finding.store;
+        let is_same =
+            |check: &FailingCheck| check.name == kind.name && check.store == finding.store;
         let is_shown = status.checks[..shown_before].iter().any(is_same);
         if is_shown || finding.is_explained(status) {
             continue;
@@ -140,7 +141,7 @@ pub(crate) fn show(status: &mut Status, findings: Vec<Finding>) {
             }
             None => (finding.text, kind.remedy.into()),
         };
-        status.checks.push(Check {
+        status.checks.push(FailingCheck {
             name: kind.name.into(),
             severity: kind.severity,
             store: finding.store,
@@ -150,8 +151,8 @@ pub(crate) fn show(status: &mut Status, findings: Vec<Finding>) {
             remedy,
         });
     }
-    let row = |check: &Check| checks::ALL.iter().position(|kind| kind.name == check.name);
-    let order = |check: &Check| (Reverse(check.severity), row(check), check.store);
+    let row = |check: &FailingCheck| checks::ALL.iter().position(|kind| kind.name == check.name);
+    let order = |check: &FailingCheck| (Reverse(check.severity), row(check), check.store);
     status.checks.sort_by_key(order);
     status.health = Some(status.checks.first().map_or(Severity::Ok, |it| it.severity));
 }

@@ -4,12 +4,12 @@
 
 use super::checks::{
     CheckKind, CERTIFICATE_ENDED, CERTIFICATE_ENDING, CLIENTS_WAIT, CLIENT_ERRORS, CLIENT_LATENCY,
-    DEAD_LINK, DISK_FILLING, DISK_FULL, DISK_FULL_SOON, ELECTIONS, HOT_KEYS, MEMORY_SHORT, NO_LINK,
-    OLD_LOCKS, SEARCH_DEGRADED, SLOW_DISK, GC_BEHIND, TOO_MANY_CLIENTS, WORKER_STUCK,
+    DEAD_LINK, DISK_FILLING, DISK_FULL, DISK_FULL_SOON, ELECTIONS, GC_BEHIND, HOT_KEYS,
+    MEMORY_SHORT, NO_LINK, OLD_LOCKS, SEARCH_DEGRADED, SLOW_DISK, TOO_MANY_CLIENTS, WORKER_STUCK,
     WRITES_STOPPED,
 };
-use super::forecast::Forecast;
-use super::{Finding, UNHEARD};
+use super::forecast::DiskForecast;
+use super::{HealthFinding, UNHEARD};
 use crate::units::{bytes, duration};
 use crate::Node;
 use parking_lot::Mutex;
@@ -41,7 +41,7 @@ const REFUSED: [&str; 4] = ["TRYAGAIN", "BUSY", "OOM", "ThrottlingException"];
 
 /// Measurements that only the process can take. Counters run from its start.
 #[derive(Clone, Debug, Default)]
-pub struct Readings {
+pub struct ProcessReadings {
     /// The store carries out deletions only.
     pub is_disk_full: bool,
     pub disk_free_bytes: u64,
@@ -71,20 +71,20 @@ pub struct Readings {
 
 /// The present findings about this store.
 #[derive(Default)]
-pub struct OwnHealth(Mutex<Vec<Finding>>);
+pub struct LocalFindings(Mutex<Vec<HealthFinding>>);
 
-impl OwnHealth {
+impl LocalFindings {
     /// They are at most a second old.
-    pub fn findings(&self) -> Vec<Finding> {
+    pub fn findings(&self) -> Vec<HealthFinding> {
         self.0.lock().clone()
     }
 }
 
-/// Keeps the node's [`OwnHealth`] up to date, until the process ends. `read` must not block.
-pub async fn watch(node: Arc<Node>, read: impl Fn() -> Readings) {
-    let mut monitor = Monitor::default();
+/// Keeps the node's [`LocalFindings`] up to date, until the process ends. `read` must not block.
+pub async fn watch(node: Arc<Node>, read: impl Fn() -> ProcessReadings) {
+    let mut monitor = HealthMonitor::default();
     loop {
-        let sample = Sample {
+        let sample = HealthSample {
             now_ms: node.world.now_ms(),
             wall_ms: node.world.now().wall_ms,
             is_stuck: node.machine.is_stuck(),
@@ -94,8 +94,8 @@ pub async fn watch(node: Arc<Node>, read: impl Fn() -> Readings) {
         };
         let findings = monitor.judge(node.identity.store, sample);
         let before = std::mem::replace(&mut *node.health.0.lock(), findings.clone());
-        let is_new = |it: &&Finding| before.iter().all(|known| known.kind != it.kind);
-        for Finding { kind, text, .. } in findings.iter().filter(is_new) {
+        let is_new = |it: &&HealthFinding| before.iter().all(|known| known.kind != it.kind);
+        for HealthFinding { kind, text, .. } in findings.iter().filter(is_new) {
             tracing::warn!(
                 check = kind.name,
                 facts = text,
@@ -118,7 +118,7 @@ fn unheard(node: &Node) -> Vec<String> {
 
 /// All that is known of the store at one moment.
 #[derive(Clone, Default)]
-pub(super) struct Sample {
+pub(super) struct HealthSample {
     /// By the monotonic clock.
     pub now_ms: u64,
     pub wall_ms: u64,
@@ -127,7 +127,7 @@ pub(super) struct Sample {
     /// The names of the stores that it does not reach.
     pub unheard: Vec<String>,
     pub counters: Counters,
-    pub readings: Readings,
+    pub readings: ProcessReadings,
 }
 
 /// From the metrics of the worker and garbage collection.
@@ -139,8 +139,8 @@ pub(super) struct Counters {
     pub elections: u64,
     pub expiry_lag_ms: u64,
     pub recount_backlog: u64,
-    pub syncs: Timings,
-    pub lock_waits: Timings,
+    pub syncs: TimingSummary,
+    pub lock_waits: TimingSummary,
 }
 
 impl Counters {
@@ -153,35 +153,35 @@ impl Counters {
             elections: node.activity.elections.get(),
             expiry_lag_ms: node.expiry_lag_ms.load(Relaxed),
             recount_backlog: node.statistics.recount_backlog(),
-            syncs: Timings::of(&metrics.fsync, 100),
-            lock_waits: Timings::of(&metrics.transaction_waits, 20),
+            syncs: TimingSummary::of(&metrics.fsync, 100),
+            lock_waits: TimingSummary::of(&metrics.transaction_waits, 20),
         }
     }
 }
 
 /// A histogram of times, reduced to one bound.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Timings {
+pub(super) struct TimingSummary {
     pub all: u64,
     pub slow: u64,
     pub sum_ms: u64,
 }
 
-impl Timings {
-    fn of(histogram: &Histogram, slow_above_ms: u64) -> Timings {
+impl TimingSummary {
+    fn of(histogram: &Histogram, slow_above_ms: u64) -> TimingSummary {
         let read = histogram.read();
         let mut buckets = read.at_most.iter();
         let quick = buckets.rfind(|(bound_ns, _)| *bound_ns <= slow_above_ms * 1_000_000);
-        Timings {
+        TimingSummary {
             all: read.count,
             slow: read.count - quick.map_or(0, |it| it.1),
             sum_ms: read.sum / 1_000_000,
         }
     }
 
-    fn of_requests(latencies: &[u64]) -> Timings {
+    fn of_requests(latencies: &[u64]) -> TimingSummary {
         let quick = LATENCY_BOUNDS_US.partition_point(|bound_us| *bound_us <= 500_000);
-        Timings {
+        TimingSummary {
             all: latencies.iter().sum(),
             slow: latencies.iter().skip(quick).sum(),
             sum_ms: 0,
@@ -189,8 +189,8 @@ impl Timings {
     }
 
     /// What was added since `before`, if at least `percent` of it was slow.
-    fn slow_since(self, before: Timings, percent: u64) -> Option<Timings> {
-        let added = Timings {
+    fn slow_since(self, before: TimingSummary, percent: u64) -> Option<TimingSummary> {
+        let added = TimingSummary {
             all: self.all.saturating_sub(before.all),
             slow: self.slow.saturating_sub(before.slow),
             sum_ms: self.sum_ms.saturating_sub(before.sum_ms),
@@ -220,7 +220,7 @@ const fn lasting(for_seconds: u64, gap_seconds: u64) -> Hysteresis {
 }
 
 /// A sign that recurs.
-struct Streak {
+struct SymptomStreak {
     kind: &'static CheckKind,
     /// When it makes its check fail, if it is seen then or later.
     fails_ms: u64,
@@ -231,18 +231,18 @@ struct Streak {
 
 /// Turns the measurements of this store into health findings, once a second.
 #[derive(Default)]
-pub(super) struct Monitor {
+pub(super) struct HealthMonitor {
     now_ms: u64,
-    last: Sample,
-    forecast: Forecast,
+    last: HealthSample,
+    forecast: DiskForecast,
     /// Since when each of the stores with these names has not been reached.
     unheard_ms: BTreeMap<String, u64>,
-    streaks: BTreeMap<&'static str, Streak>,
+    streaks: BTreeMap<&'static str, SymptomStreak>,
 }
 
-impl Monitor {
+impl HealthMonitor {
     /// Takes in the next sample of `store`, and returns the findings.
-    pub fn judge(&mut self, store: u64, sample: Sample) -> Vec<Finding> {
+    pub fn judge(&mut self, store: u64, sample: HealthSample) -> Vec<HealthFinding> {
         self.now_ms = sample.now_ms;
         let before = std::mem::take(&mut self.last);
         self.judge_disk(&sample.readings);
@@ -274,7 +274,7 @@ impl Monitor {
         let streak = self.streaks.remove(kind.name);
         let streak = match texts[..] {
             [] => streak.filter(|it| now_ms < it.seen_ms + rule.gap_ms),
-            _ => Some(Streak {
+            _ => Some(SymptomStreak {
                 kind,
                 fails_ms: streak.map_or(now_ms + rule.for_ms, |it| it.fails_ms),
                 seen_ms: now_ms,
@@ -284,7 +284,7 @@ impl Monitor {
         self.streaks.extend(streak.map(|it| (kind.name, it)));
     }
 
-    fn judge_disk(&mut self, now: &Readings) {
+    fn judge_disk(&mut self, now: &ProcessReadings) {
         let (free, percent) = (bytes(now.disk_free_bytes), now.disk_used_percent);
         let full = || format!("its disk is almost full: {free} are free");
         self.note(&DISK_FULL, AT_ONCE, now.is_disk_full.then(full));
@@ -302,7 +302,7 @@ impl Monitor {
         self.note(&DISK_FULL_SOON, AT_ONCE, soon);
     }
 
-    fn judge_process(&mut self, sample: &Sample) {
+    fn judge_process(&mut self, sample: &HealthSample) {
         let now = &sample.readings;
         self.note(&DEAD_LINK, AT_ONCE, now.dead_links.clone());
         let since = |name| self.unheard_ms.get(name).map_or(self.now_ms, |ms| *ms);
@@ -326,7 +326,7 @@ impl Monitor {
         self.note(&CERTIFICATE_ENDING, AT_ONCE, ending);
     }
 
-    fn judge_worker(&mut self, sample: &Sample, before: &Counters) {
+    fn judge_worker(&mut self, sample: &HealthSample, before: &Counters) {
         let (readings, now) = (&sample.readings, &sample.counters);
         let stuck = || "its worker is stuck, most likely in its disk".into();
         self.note(&WORKER_STUCK, lasting(2, 2), sample.is_stuck.then(stuck));
@@ -390,9 +390,9 @@ impl Monitor {
         );
     }
 
-    fn judge_clients(&mut self, now: &Readings, before: &Readings) {
+    fn judge_clients(&mut self, now: &ProcessReadings, before: &ProcessReadings) {
         let added = |kind: &str| {
-            let count = |of: &Readings| of.errors.get(kind).copied().unwrap_or(0);
+            let count = |of: &ProcessReadings| of.errors.get(kind).copied().unwrap_or(0);
             count(now).saturating_sub(count(before))
         };
         let requests = now.requests.saturating_sub(before.requests);
@@ -409,7 +409,7 @@ impl Monitor {
         let has_refused = now.refused_connections > before.refused_connections;
         let refused = has_refused.then(|| "it refuses new Redis connections".into());
         self.note(&TOO_MANY_CLIENTS, lasting(3, 8), refused);
-        let [now, before] = [now, before].map(|it| Timings::of_requests(&it.latencies));
+        let [now, before] = [now, before].map(|it| TimingSummary::of_requests(&it.latencies));
         let slow = now.slow_since(before, 1).map(|it| {
             format!(
                 "its clients have waited more than half a second for {} of the last {} requests",

@@ -1,7 +1,7 @@
 //! Tests of the judgements of the cluster and of one store.
 
-use super::cluster::{judge, Facts, RangeFacts};
-use super::monitor::{Monitor, Readings, Sample};
+use super::cluster::{judge, ClusterFacts, RangeFacts};
+use super::monitor::{HealthMonitor, HealthSample, ProcessReadings};
 use super::*;
 use crate::admin::wire::{BackupInfo, RestoreInfo, StoreInfo};
 use rangekv_proto::{RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
@@ -10,18 +10,18 @@ const GIB: u64 = 1 << 30;
 const HOUR_MS: u64 = 3_600_000;
 
 /// A healthy cluster with a backup, whose ranges 1 and 2 lie on all stores.
-fn cluster(stores: u64) -> (Status, Facts) {
+fn cluster(stores: u64) -> (ClusterStatus, ClusterFacts) {
     let store = |id| StoreInfo {
         id,
         name: format!("n{id}"),
         state: "up".into(),
         ..StoreInfo::default()
     };
-    let status = Status {
+    let status = ClusterStatus {
         placement_leader: Some(1),
         backup: Some(BackupInfo::default()),
         stores: (1..=stores).map(store).collect(),
-        ..Status::default()
+        ..ClusterStatus::default()
     };
     let voter = |id| Replica {
         id: ReplicaId(id),
@@ -40,21 +40,21 @@ fn cluster(stores: u64) -> (Status, Facts) {
         lagging: Default::default(),
         target: stores as usize,
     };
-    let facts = Facts {
+    let facts = ClusterFacts {
         up: (1..=stores).map(StoreId).collect(),
         ranges: vec![range(1), range(2)],
-        ..Facts::default()
+        ..ClusterFacts::default()
     };
     (status, facts)
 }
 
 /// The checks of a cluster of so many stores after `change`, as `NAME: FACTS`.
-fn shown(stores: u64, change: impl FnOnce(&mut Status, &mut Facts)) -> Vec<String> {
+fn shown(stores: u64, change: impl FnOnce(&mut ClusterStatus, &mut ClusterFacts)) -> Vec<String> {
     let (mut status, mut facts) = cluster(stores);
     change(&mut status, &mut facts);
     let findings = judge(&status, &facts);
     show(&mut status, findings);
-    let line = |check: &Check| format!("{}: {}", check.name, check.facts);
+    let line = |check: &FailingCheck| format!("{}: {}", check.name, check.facts);
     status.checks.iter().map(line).collect()
 }
 
@@ -65,7 +65,8 @@ fn the_margin_of_ranges() {
     }
     let at_risk = "one-failure-left: one more failure stops 2 of 2 ranges";
     let short = "under-replicated: 2 of 2 ranges run with too few healthy replicas";
-    let lose_n3 = |_: &mut Status, facts: &mut Facts| _ = facts.up.remove(&StoreId(3));
+    let lose_n3 =
+        |_: &mut ClusterStatus, facts: &mut ClusterFacts| _ = facts.up.remove(&StoreId(3));
     assert_eq!(
         shown(3, lose_n3),
         ["store-down: n3 is down", at_risk, short]
@@ -126,7 +127,7 @@ fn only_ranges_of_data_stop_clients() {
 
 #[test]
 fn reports_of_stores_become_checks() {
-    let report = |status: &mut Status| {
+    let report = |status: &mut ClusterStatus| {
         status.stores[0].failed_checks = vec!["something new: it hums".into()];
         status.stores[1].failed_checks = vec![NO_LINK.of_store(2, "it does not hear n3").report()];
         status.stores[2].failed_checks = vec!["disk-full: its disk is almost full".into()];
@@ -240,18 +241,20 @@ fn backups_that_are_missing_old_or_failing() {
         verification_age_ms: 73 * HOUR_MS,
         ..BackupInfo::default()
     };
-    assert!(shown(3, |status, _| status.backup = Some(unverified))[0].starts_with("backup-unproven"));
+    assert!(
+        shown(3, |status, _| status.backup = Some(unverified))[0].starts_with("backup-unproven")
+    );
 }
 
 /// The findings after each of `count` samples, as `NAME: TEXT; …`. `change` makes a sample from its number and the one before.
-fn monitored(count: u64, step_ms: u64, change: impl Fn(u64, &mut Sample)) -> Vec<String> {
-    let (mut monitor, mut sample) = (Monitor::default(), Sample::default());
+fn monitored(count: u64, step_ms: u64, change: impl Fn(u64, &mut HealthSample)) -> Vec<String> {
+    let (mut monitor, mut sample) = (HealthMonitor::default(), HealthSample::default());
     sample.readings.disk_free_bytes = 100 * GIB;
     let judge = |number| {
         (sample.now_ms, sample.wall_ms) = (number * step_ms, number * step_ms);
         change(number, &mut sample);
         let findings = monitor.judge(1, sample.clone());
-        Vec::from_iter(findings.iter().map(Finding::report)).join("; ")
+        Vec::from_iter(findings.iter().map(HealthFinding::report)).join("; ")
     };
     (0..count).map(judge).collect()
 }
@@ -281,7 +284,7 @@ fn errors_count_if_they_last_and_are_the_fault_of_the_cluster() {
 
 #[test]
 fn each_lasting_sign_fails_its_check() {
-    type Sign = fn(&mut Sample);
+    type Sign = fn(&mut HealthSample);
     let signs: [(&str, Sign); 17] = [
         ("search-degraded", |it| {
             it.readings.search_failures = vec!["why".into()]
@@ -363,7 +366,7 @@ fn a_certificate_is_announced_for_thirty_days() {
 /// The findings at each ten minutes of three days. A compaction takes up to 30 GiB of the free space, and gives them back every 50 minutes.
 fn with_compactions(free_bytes: impl Fn(u64) -> u64) -> Vec<String> {
     monitored(3 * 144, HOUR_MS / 6, |number, sample| {
-        let readings: &mut Readings = &mut sample.readings;
+        let readings: &mut ProcessReadings = &mut sample.readings;
         readings.disk_free_bytes = free_bytes(number) - number % 5 * 30 * GIB / 4;
     })
 }

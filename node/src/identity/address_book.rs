@@ -4,9 +4,9 @@
 //! Invariant: an entry never goes back to an earlier start of its store. A store that has moved names its new
 //! address itself, and the placement driver may go on naming the old one until the store has registered.
 
-use super::atomic_file::{self, DurableError};
+use super::atomic_file::{self, DurableFileError};
 use crate::rpc::Peer;
-use crate::world::Files;
+use crate::world::DataDirFiles;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use rangekv_pd::state::StoreState;
 use rangekv_proto::internal::{StoreAddress, StoreRecord};
@@ -88,7 +88,7 @@ pub(crate) fn store_address((store, entry): (StoreId, StoreEntry)) -> StoreAddre
 
 /// All known stores by id, this one included.
 pub struct AddressBook {
-    files: Arc<dyn Files>,
+    files: Arc<dyn DataDirFiles>,
     entries: RwLock<BTreeMap<u64, StoreEntry>>,
     /// Locked before `entries` are changed, until the file is written. So readers never wait for the disk.
     writing: Mutex<()>,
@@ -102,7 +102,7 @@ pub struct AddressBook {
 
 impl AddressBook {
     /// Reads what was kept in `files`.
-    pub fn open(files: Arc<dyn Files>) -> Result<Self, DurableError> {
+    pub fn open(files: Arc<dyn DataDirFiles>) -> Result<Self, DurableFileError> {
         let entries = atomic_file::read(&*files, "stores", FORMAT)?.unwrap_or_default();
         Ok(AddressBook {
             files,
@@ -124,7 +124,7 @@ impl AddressBook {
     }
 
     /// Counts a start of this store's process. `me`: its id, once it has one.
-    pub fn count_start(mut self, me: Option<StoreId>) -> Result<Self, DurableError> {
+    pub fn count_start(mut self, me: Option<StoreId>) -> Result<Self, DurableFileError> {
         let entries = self.entries.get_mut();
         if let Some(me) = me.and_then(|me| entries.get_mut(&me.0)) {
             me.starts = me.starts.saturating_add(1);
@@ -187,7 +187,7 @@ impl AddressBook {
     pub fn update(
         &self,
         updates: impl IntoIterator<Item = (StoreId, StoreEntry)>,
-    ) -> Result<bool, DurableError> {
+    ) -> Result<bool, DurableFileError> {
         let (_writing, mut entries) = (self.writing.lock(), self.entries.write());
         let mut changed = false;
         for (id, new) in updates {
@@ -226,7 +226,7 @@ impl AddressBook {
 
     /// Has majorities of stores leave out those that are absent and were never met, until the next [`update`](Self::update) of each.
     /// Does nothing if they are half of all nodes or more, since the rest would then be a majority by itself.
-    pub fn give_up(&self, is_absent: impl Fn(StoreId) -> bool) -> Result<(), DurableError> {
+    pub fn give_up(&self, is_absent: impl Fn(StoreId) -> bool) -> Result<(), DurableFileError> {
         let (_writing, mut entries) = (self.writing.lock(), self.entries.write());
         let nodes = entries.len();
         let never_met = entries.iter_mut().filter(|it| it.1.incarnation == 0);
@@ -245,7 +245,7 @@ impl AddressBook {
     }
 
     /// Forgets a store that was removed from the cluster.
-    pub fn remove(&self, store: StoreId) -> Result<(), DurableError> {
+    pub fn remove(&self, store: StoreId) -> Result<(), DurableFileError> {
         let (_writing, mut entries) = (self.writing.lock(), self.entries.write());
         match entries.remove(&store.0) {
             Some(_) => self.write(entries),
@@ -256,7 +256,7 @@ impl AddressBook {
     fn write(
         &self,
         entries: RwLockWriteGuard<'_, BTreeMap<u64, StoreEntry>>,
-    ) -> Result<(), DurableError> {
+    ) -> Result<(), DurableFileError> {
         let entries = RwLockWriteGuard::downgrade(entries);
         let written = atomic_file::write(&*self.files, "stores", FORMAT, &*entries);
         self.is_behind.store(written.is_err(), Relaxed);

@@ -4,14 +4,14 @@
 //! what stands before: readable with `cat`, and a damaged one is never believed.
 //! Its name is its `kind` in capitals.
 
-use crate::world::Files;
+use crate::world::DataDirFiles;
 use serde::{de::DeserializeOwned, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// Why a small file can't be read or written.
 #[derive(Debug, thiserror::Error)]
-pub enum DurableError {
+pub enum DurableFileError {
     /// Written by a newer version.
     #[error("{path} has format {found}, but this version of rangekv reads formats up to {known}: start it with the version that wrote it, or a newer one")]
     Newer {
@@ -47,7 +47,7 @@ pub enum DurableError {
     },
 }
 
-impl DurableError {
+impl DurableFileError {
     /// Sorts a system error by what the administrator has to do.
     pub fn from_io(path: &Path, source: io::Error) -> Self {
         let path = path.to_path_buf();
@@ -63,41 +63,41 @@ impl DurableError {
 
 /// Writes `value`, durably and as a whole.
 pub fn write(
-    files: &dyn Files,
+    files: &dyn DataDirFiles,
     kind: &str,
     format: u32,
     value: &impl Serialize,
-) -> Result<(), DurableError> {
+) -> Result<(), DurableFileError> {
     let json = serde_json::to_string(value).expect("our own types serialise");
     let body = format!("rangekv {kind} {format}\n{json}\n");
     let text = format!("{body}crc32 {:08x}\n", crc32fast::hash(body.as_bytes()));
     files
         .write(&kind.to_uppercase(), text.as_bytes())
-        .map_err(|e| DurableError::from_io(&path(files, kind), e))
+        .map_err(|e| DurableFileError::from_io(&path(files, kind), e))
 }
 
 /// Reads what [`write()`] wrote; `None` if there is no file.
 pub fn read<T: DeserializeOwned>(
-    files: &dyn Files,
+    files: &dyn DataDirFiles,
     kind: &str,
     known: u32,
-) -> Result<Option<T>, DurableError> {
+) -> Result<Option<T>, DurableFileError> {
     let read = read_with_format(files, kind, known)?;
     Ok(read.map(|(_, value)| value))
 }
 
 /// The same, with the format in which it was written.
 pub fn read_with_format<T: DeserializeOwned>(
-    files: &dyn Files,
+    files: &dyn DataDirFiles,
     kind: &str,
     known: u32,
-) -> Result<Option<(u32, T)>, DurableError> {
+) -> Result<Option<(u32, T)>, DurableFileError> {
     let path = &path(files, kind);
     let read = files.read(&kind.to_uppercase());
-    let Some(text) = read.map_err(|e| DurableError::from_io(path, e))? else {
+    let Some(text) = read.map_err(|e| DurableFileError::from_io(path, e))? else {
         return Ok(None);
     };
-    let damaged = |why: &str| DurableError::Damaged {
+    let damaged = |why: &str| DurableFileError::Damaged {
         path: path.to_path_buf(),
         why: why.into(),
     };
@@ -120,7 +120,7 @@ pub fn read_with_format<T: DeserializeOwned>(
     };
     if found > known {
         let path = path.clone();
-        return Err(DurableError::Newer { path, found, known });
+        return Err(DurableFileError::Newer { path, found, known });
     }
     serde_json::from_str(json)
         .map(|value| Some((found, value)))
@@ -128,14 +128,14 @@ pub fn read_with_format<T: DeserializeOwned>(
 }
 
 /// Removes a file durably. It is no error if there is none.
-pub fn remove(files: &dyn Files, kind: &str) -> Result<(), DurableError> {
+pub fn remove(files: &dyn DataDirFiles, kind: &str) -> Result<(), DurableFileError> {
     files
         .remove(&kind.to_uppercase())
-        .map_err(|e| DurableError::from_io(&path(files, kind), e))
+        .map_err(|e| DurableFileError::from_io(&path(files, kind), e))
 }
 
 /// The path of a file, for messages.
-pub fn path(files: &dyn Files, kind: &str) -> PathBuf {
+pub fn path(files: &dyn DataDirFiles, kind: &str) -> PathBuf {
     files.path().join(kind.to_uppercase())
 }
 
@@ -179,7 +179,7 @@ mod tests {
             if at + 1 < whole.len() {
                 let error = read::<Vec<String>>(files, "thing", 1).unwrap_err();
                 assert!(
-                    matches!(error, DurableError::Damaged { .. }),
+                    matches!(error, DurableFileError::Damaged { .. }),
                     "byte {at}: {error}"
                 );
             }
@@ -202,7 +202,7 @@ mod tests {
         assert!(
             matches!(
                 error,
-                DurableError::Newer {
+                DurableFileError::Newer {
                     found: 3,
                     known: 2,
                     ..

@@ -13,17 +13,19 @@
 //! Invariant silence-founds-nothing: a store never takes unanswered questions for proof that there is no cluster. So a founder that has
 //! lost its directory makes no second one, unless the members that it needs have lost theirs, too.
 
-use super::atomic_file::{self, DurableError};
-use super::membership::{Founding, Membership};
+use super::atomic_file::{self, DurableFileError};
+use super::membership::{BootstrapPhase, Membership};
 use crate::bugs::is_planted;
-use crate::identity::{wiped, Member};
+use crate::identity::{wiped, InitialMember};
 use crate::rpc::Peer;
 use crate::world::World;
 use crate::Node;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rangekv_net::dial::Backoff;
-use rangekv_pd::bootstrap::{Bootstrap, BootstrapError, Member as Planned, DATA_RANGES_DEFAULT};
+use rangekv_pd::bootstrap::{
+    Bootstrap, BootstrapError, BootstrapMember as Planned, DATA_RANGES_DEFAULT,
+};
 use rangekv_pd::config::ReplicationFactor;
 use rangekv_pd::version::unsupported;
 use rangekv_proto::hex::{hex, unhex};
@@ -41,7 +43,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason why no cluster is founded.
 #[derive(Debug, thiserror::Error)]
-pub enum FoundError {
+pub enum FoundingError {
     /// One of the members belongs to a cluster already.
     #[error(
         "{member} belongs to cluster {cluster:016x} already, but the data directory of this member is \
@@ -69,7 +71,7 @@ pub enum FoundError {
     Plan(#[from] BootstrapError),
     /// The record can't be kept.
     #[error(transparent)]
-    Record(#[from] DurableError),
+    Record(#[from] DurableFileError),
     /// Our own membership can't be taken.
     #[error("{0}")]
     Membership(String),
@@ -77,15 +79,15 @@ pub enum FoundError {
 
 /// The founder's record, in the file BOOTSTRAP.
 #[derive(Clone, Serialize, Deserialize)]
-struct Record {
+struct BootstrapRecord {
     cluster: u64,
-    members: Vec<Invited>,
+    members: Vec<InvitedStore>,
     /// All ranges, in protobuf and hex.
     ranges: Vec<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-struct Invited {
+struct InvitedStore {
     store: u64,
     name: String,
     address: String,
@@ -109,9 +111,9 @@ enum ProbeResult {
 pub async fn found(
     world: &dyn World,
     membership: &Arc<Membership>,
-    members: &[Member],
+    members: &[InitialMember],
     data_ranges: Option<usize>,
-) -> Result<(), FoundError> {
+) -> Result<(), FoundingError> {
     let ranges = data_ranges.unwrap_or(DATA_RANGES_DEFAULT);
     let plan = |planned: &[Planned]| Bootstrap::plan(planned, ranges, ReplicationFactor::Auto);
     found_by(world, membership, members, plan).await
@@ -121,34 +123,34 @@ pub async fn found(
 pub async fn found_placement(
     world: &dyn World,
     membership: &Arc<Membership>,
-    members: &[Member],
-) -> Result<(), FoundError> {
+    members: &[InitialMember],
+) -> Result<(), FoundingError> {
     found_by(world, membership, members, Bootstrap::plan_placement).await
 }
 
 async fn found_by(
     world: &dyn World,
     membership: &Arc<Membership>,
-    members: &[Member],
+    members: &[InitialMember],
     plan: impl FnOnce(&[Planned]) -> Result<Bootstrap, BootstrapError>,
-) -> Result<(), FoundError> {
+) -> Result<(), FoundingError> {
     let me = membership.name();
     let Some(mine) = members.iter().position(|m| m.name == me) else {
-        return Err(FoundError::NotAMember(me));
+        return Err(FoundingError::NotAMember(me));
     };
-    membership.set_founding(Founding::Asking);
+    membership.set_founding(BootstrapPhase::Asking);
     match ask_around(world, membership, members, mine).await? {
-        ProbeResult::Nobody => membership.set_founding(Founding::Decided),
+        ProbeResult::Nobody => membership.set_founding(BootstrapPhase::Decided),
         ProbeResult::Another(name) => {
-            membership.set_founding(Founding::No);
+            membership.set_founding(BootstrapPhase::No);
             tracing::info!("{name} makes the cluster; waiting to become a member");
             membership.taken().await;
             return Ok(());
         }
         ProbeResult::Exists(other) => {
-            membership.set_founding(Founding::No);
+            membership.set_founding(BootstrapPhase::No);
             let waited = world.timeout(MEMBERSHIP_WAIT, membership.taken()).await;
-            return waited.map(drop).ok_or(FoundError::Exists {
+            return waited.map(drop).ok_or(FoundingError::Exists {
                 member: other.name,
                 address: other.grpc_address,
                 cluster: other.cluster,
@@ -162,14 +164,14 @@ async fn found_by(
     });
     let plan = plan(&Vec::from_iter(planned))?;
     let cluster = world.random().max(1);
-    let invited = |(store, member): &(StoreId, Planned)| Invited {
+    let invited = |(store, member): &(StoreId, Planned)| InvitedStore {
         store: store.0,
         name: member.name.clone(),
         address: member.grpc_address.clone(),
         incarnation: 0,
         has_joined: false,
     };
-    let record = Record {
+    let record = BootstrapRecord {
         cluster,
         members: plan.stores.iter().map(invited).collect(),
         ranges: plan.ranges.iter().map(|r| hex(&r.encode())).collect(),
@@ -179,15 +181,15 @@ async fn found_by(
     let version = membership.supports;
     let offer = plan.initialise(cluster, version, store, membership.incarnation());
     let offer = offer.expect("the plan has a place for each member");
-    membership.take(&offer).map_err(FoundError::Membership)
+    membership.take(&offer).map_err(FoundingError::Membership)
 }
 
 async fn ask_around(
     world: &dyn World,
     membership: &Membership,
-    members: &[Member],
+    members: &[InitialMember],
     mine: usize,
-) -> Result<ProbeResult, FoundError> {
+) -> Result<ProbeResult, FoundingError> {
     let mut last_silent = Vec::new();
     loop {
         let others = members.iter().enumerate().filter(|(i, _)| *i != mine);
@@ -205,20 +207,20 @@ async fn ask_around(
                 _ if other.cluster != 0 && !is_planted("wiped_founder_founds_again") => {
                     return Ok(ProbeResult::Exists(other))
                 }
-                founding if founding == Founding::Decided as u32 => {
+                founding if founding == BootstrapPhase::Decided as u32 => {
                     return Ok(ProbeResult::Another(other.name))
                 }
-                founding if founding == Founding::Asking as u32 && i < mine => {
+                founding if founding == BootstrapPhase::Asking as u32 && i < mine => {
                     return Ok(ProbeResult::Another(other.name))
                 }
-                founding => wait |= founding == Founding::Asking as u32,
+                founding => wait |= founding == BootstrapPhase::Asking as u32,
             }
         }
         if membership.identity().is_some() {
             return Ok(ProbeResult::Another("another member".into()));
         }
         if let Some(why) = membership.notice() {
-            return Err(FoundError::Wiped(why));
+            return Err(FoundingError::Wiped(why));
         }
         // silence-founds-nothing
         if 2 * silent.len() >= members.len() && !is_planted("cut_off_founder_founds") {
@@ -271,23 +273,23 @@ pub(crate) async fn offer_memberships(node: Arc<Node>) -> anyhow::Error {
     }
 }
 
-async fn register_members(node: Arc<Node>) -> Result<(), DurableError> {
+async fn register_members(node: Arc<Node>) -> Result<(), DurableFileError> {
     let files = &*node.membership.files;
     let path = atomic_file::path(files, "bootstrap");
     // A founder that ended before it took its own membership may have entered another member's cluster.
-    let record = atomic_file::read::<Record>(files, "bootstrap", FORMAT)?;
+    let record = atomic_file::read::<BootstrapRecord>(files, "bootstrap", FORMAT)?;
     let Some(record) = record.filter(|it| it.cluster == node.identity.cluster) else {
         return Ok(());
     };
     let Some(ranges) = record.ranges.iter().map(|r| decode_range(r)).collect() else {
         let why = "its ranges can't be read".into();
-        return Err(DurableError::Damaged { path, why });
+        return Err(DurableFileError::Damaged { path, why });
     };
     let plan = Bootstrap {
         stores: record.members.iter().map(planned).collect(),
         ranges,
     };
-    let founder = Arc::new(Founder {
+    let founder = Arc::new(ClusterFounder {
         node,
         plan,
         record: Mutex::new(record),
@@ -298,14 +300,14 @@ async fn register_members(node: Arc<Node>) -> Result<(), DurableError> {
     Ok(())
 }
 
-struct Founder {
+struct ClusterFounder {
     node: Arc<Node>,
     plan: Bootstrap,
     /// Held while it is written to disk.
-    record: Mutex<Record>,
+    record: Mutex<BootstrapRecord>,
 }
 
-impl Founder {
+impl ClusterFounder {
     /// Offers member `i` its membership until it is taken.
     async fn register_member(self: Arc<Self>, i: usize) {
         let (world, me) = (&*self.node.world, &self.node.membership);
@@ -338,7 +340,7 @@ impl Founder {
         }
     }
 
-    async fn offer(&self, i: usize, member: &Invited, me: &Membership) -> Result<(), String> {
+    async fn offer(&self, i: usize, member: &InvitedStore, me: &Membership) -> Result<(), String> {
         let (world, version) = (&*self.node.world, me.versions().cluster);
         let peer = Peer::named(&member.name, &member.address);
         let other = peer.clone().identify(world, None).await;
@@ -380,7 +382,7 @@ impl Founder {
     }
 
     /// Changes the record, durably.
-    fn note(&self, i: usize, change: impl FnOnce(&mut Invited)) -> Result<(), String> {
+    fn note(&self, i: usize, change: impl FnOnce(&mut InvitedStore)) -> Result<(), String> {
         let mut record = self.record.lock();
         change(&mut record.members[i]);
         atomic_file::write(&*self.node.membership.files, "bootstrap", FORMAT, &*record)
@@ -388,7 +390,7 @@ impl Founder {
     }
 }
 
-fn planned(member: &Invited) -> (StoreId, Planned) {
+fn planned(member: &InvitedStore) -> (StoreId, Planned) {
     let planned = Planned {
         name: member.name.clone(),
         grpc_address: member.address.clone(),

@@ -22,9 +22,9 @@
 //! - A directory that has not recorded [`ClusterVersion::OLDEST`] or a later version is refused, even if it
 //!   is sealed for one: its cluster may not have reached that version. The refusal precedes every write to the directory.
 
-use super::atomic_file::{self, DurableError};
+use super::atomic_file::{self, DurableFileError};
 use crate::identity::Identity;
-use crate::world::Files;
+use crate::world::DataDirFiles;
 use rangekv_model::eval::View;
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::hex::{hex, unhex};
@@ -88,22 +88,22 @@ pub enum DataDirError {
     },
     /// One of its small files.
     #[error(transparent)]
-    File(#[from] DurableError),
+    File(#[from] DurableFileError),
 }
 
 /// An opened, locked data directory.
 pub struct DataDir {
-    pub files: Arc<dyn Files>,
+    pub files: Arc<dyn DataDirFiles>,
     /// The newest cluster version that this program supports.
     pub supports: ClusterVersion,
     identity: Option<Identity>,
-    versions: Versions,
+    versions: DataDirVersions,
     incarnation: u64,
 }
 
 /// The cluster versions that the directory records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Versions {
+pub struct DataDirVersions {
     /// The cluster's, as last heard; never above
     pub cluster: ClusterVersion,
     /// that which a program must support to open the directory.
@@ -112,7 +112,7 @@ pub struct Versions {
 
 /// The contents of the file IDENTITY.
 #[derive(Serialize, Deserialize)]
-struct Owner {
+struct IdentityFile {
     #[serde(flatten)]
     identity: Identity,
     /// Programs of version 1 left it out.
@@ -129,7 +129,7 @@ struct InitialRange {
 impl DataDir {
     /// Reads the directory, for a program that `supports` this cluster version. A new one gets its incarnation from `random`.
     pub fn read(
-        files: Arc<dyn Files>,
+        files: Arc<dyn DataDirFiles>,
         supports: ClusterVersion,
         random: u64,
     ) -> Result<Self, DataDirError> {
@@ -206,16 +206,16 @@ impl DataDir {
     }
 
     /// What it says of the cluster's version.
-    pub fn versions(&self) -> Versions {
+    pub fn versions(&self) -> DataDirVersions {
         self.versions
     }
 
     /// Keeps what was heard of the cluster's version, as far as it is new, and seals the directory for
     /// `sealed`, and for the cluster's version in any case. Returns whether anything was new.
-    pub fn learn_versions(&mut self, heard: Versions) -> Result<bool, DataDirError> {
+    pub fn learn_versions(&mut self, heard: DataDirVersions) -> Result<bool, DataDirError> {
         let cluster = heard.cluster.max(self.versions.cluster);
         let sealed = heard.sealed.max(self.versions.sealed).max(cluster);
-        let versions = Versions { cluster, sealed };
+        let versions = DataDirVersions { cluster, sealed };
         let Some(identity) = self.identity.as_ref().filter(|_| versions != self.versions) else {
             return Ok(false);
         };
@@ -247,7 +247,7 @@ impl DataDir {
         if !initial.is_empty() {
             atomic_file::write(&*self.files, "initial", FORMAT, &initial)?;
         }
-        let versions = Versions {
+        let versions = DataDirVersions {
             cluster: version,
             sealed: version,
         };
@@ -273,7 +273,7 @@ impl DataDir {
         Ok(())
     }
 
-    fn was_opened(&self) -> Result<bool, DurableError> {
+    fn was_opened(&self) -> Result<bool, DurableFileError> {
         Ok(atomic_file::read(&*self.files, "opened", FORMAT)? == Some(true))
     }
 
@@ -283,7 +283,7 @@ impl DataDir {
         let initial: Vec<InitialRange> =
             atomic_file::read(&*self.files, "initial", FORMAT)?.unwrap_or_default();
         let decode = |range: InitialRange| {
-            let damaged = |why: String| DurableError::Damaged {
+            let damaged = |why: String| DurableFileError::Damaged {
                 path: path.clone(),
                 why,
             };
@@ -300,20 +300,20 @@ impl DataDir {
 }
 
 pub(super) fn read_owner(
-    files: &dyn Files,
+    files: &dyn DataDirFiles,
     supports: ClusterVersion,
-) -> Result<Option<(Identity, Versions)>, DataDirError> {
+) -> Result<Option<(Identity, DataDirVersions)>, DataDirError> {
     let path = files.path();
     let read = atomic_file::read_with_format(files, "identity", supports.0);
     let owner = read.map_err(|error| match error {
-        DurableError::Newer { found, .. } => DataDirError::Sealed {
+        DurableFileError::Newer { found, .. } => DataDirError::Sealed {
             path: path.to_path_buf(),
             sealed: ClusterVersion(found),
             supports,
         },
         other => other.into(),
     })?;
-    let Some((format, owner)): Option<(u32, Owner)> = owner else {
+    let Some((format, owner)): Option<(u32, IdentityFile)> = owner else {
         return Ok(None);
     };
     let cluster = ClusterVersion(owner.cluster_version);
@@ -324,15 +324,15 @@ pub(super) fn read_owner(
             found: cluster.max(ClusterVersion(1)),
         });
     }
-    Ok(Some((owner.identity, Versions { cluster, sealed })))
+    Ok(Some((owner.identity, DataDirVersions { cluster, sealed })))
 }
 
 fn write_owner(
-    files: &dyn Files,
+    files: &dyn DataDirFiles,
     identity: &Identity,
-    versions: Versions,
-) -> Result<(), DurableError> {
-    let owner = Owner {
+    versions: DataDirVersions,
+) -> Result<(), DurableFileError> {
+    let owner = IdentityFile {
         identity: identity.clone(),
         cluster_version: versions.cluster.0,
     };
@@ -341,7 +341,7 @@ fn write_owner(
 
 /// The number kept in INCARNATION, drawn now if there is none. Kept, so that an empty store may be
 /// restarted while it waits: only another directory has another number.
-fn draw_incarnation(files: &dyn Files, random: u64) -> Result<u64, DurableError> {
+fn draw_incarnation(files: &dyn DataDirFiles, random: u64) -> Result<u64, DurableFileError> {
     if let Some(kept) = atomic_file::read(files, "incarnation", FORMAT)? {
         return Ok(kept);
     }
@@ -409,7 +409,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let current = ClusterVersion::CURRENT;
         let later = ClusterVersion(current.0 + 1);
-        let versions = |cluster, sealed| Versions { cluster, sealed };
+        let versions = |cluster, sealed| DataDirVersions { cluster, sealed };
         let mut dir = DataDir::open(root.path()).unwrap();
         dir.initialise(identity(dir.incarnation()), current, &[])
             .unwrap();
@@ -428,7 +428,7 @@ mod tests {
         // Neither version goes back.
         assert!(dir.learn_versions(versions(later, current)).unwrap());
         assert!(!dir.learn_versions(versions(current, current)).unwrap());
-        let read = atomic_file::read_with_format::<Owner>(&*dir.files, "identity", later.0);
+        let read = atomic_file::read_with_format::<IdentityFile>(&*dir.files, "identity", later.0);
         let (sealed, owner) = read.unwrap().unwrap();
         assert_eq!((sealed, owner.cluster_version), (later.0, later.0));
     }
@@ -440,7 +440,7 @@ mod tests {
         // A development build, release 0.1.0, a finalization that has just begun, and one whose databases migrate. The last one
         // also stands for a store that was down when the others heard of version 13.
         for (cluster_version, sealed, found) in [(0, 1, 1), (8, 8, 8), (8, 13, 8), (12, 13, 12)] {
-            let owner = Owner {
+            let owner = IdentityFile {
                 identity: identity(5),
                 cluster_version,
             };

@@ -1,9 +1,9 @@
 //! A data directory on a real disk. No other file of this crate touches the file system.
 
+use super::atomic_file::DurableFileError;
 use super::data_dir::read_owner;
-use super::atomic_file::DurableError;
 use super::{DataDir, DataDirError};
-use crate::world::Files;
+use crate::world::DataDirFiles;
 use rangekv_proto::ClusterVersion;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -30,7 +30,7 @@ impl DataDir {
     /// Opens `path`, creating it if need be, and locks it.
     #[allow(clippy::disallowed_methods, reason = "the simulation has other files")]
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
-        let io_error = |e| DurableError::from_io(path, e);
+        let io_error = |e| DurableFileError::from_io(path, e);
         fs::create_dir_all(path).map_err(io_error)?;
         Self::check_version(path)?;
         let lock = File::options()
@@ -58,7 +58,7 @@ impl DataDir {
     }
 }
 
-impl Files for DataDirectory {
+impl DataDirFiles for DataDirectory {
     fn path(&self) -> &Path {
         &self.path
     }

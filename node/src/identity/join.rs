@@ -2,7 +2,7 @@
 
 use super::address_book::{store_address, with_registered, AddressBook, StoreEntry};
 use super::membership::Membership;
-use super::Versions;
+use super::DataDirVersions;
 use crate::client::Client;
 use crate::rpc::Peer;
 use crate::world::World;
@@ -145,9 +145,9 @@ pub(crate) async fn keep_registered(node: Arc<Node>) -> anyhow::Error {
     let (metadata, membership_state) = (&node.metadata, &node.heartbeats.membership_state);
     loop {
         match register(&node).await {
-            Ok(cluster) => node.learn_versions(Versions {
+            Ok(cluster) => node.learn_versions(DataDirVersions {
                 cluster,
-                ..Versions::default()
+                ..DataDirVersions::default()
             }),
             Err(why) => return anyhow::anyhow!("the cluster refuses this store: {why}"),
         }

@@ -7,10 +7,10 @@
 //!   have voted, and this one does not have its votes.
 
 use super::address_book::{AddressBook, StoreEntry};
-use crate::identity::{wiped, DataDir, DataDirError, Identity, Versions, FORMAT};
-use crate::world::Files;
+use crate::identity::{wiped, DataDir, DataDirError, DataDirVersions, Identity, FORMAT};
+use crate::world::DataDirFiles;
 use parking_lot::Mutex;
-use rangekv_net::greeting::Greeting;
+use rangekv_net::greeting::StoreHandshake;
 use rangekv_pd::state::StoreRole;
 use rangekv_pd::version::unjoinable;
 use rangekv_proto::internal as pb;
@@ -37,7 +37,7 @@ pub struct Addresses {
 
 /// An empty store's progress towards founding a cluster; the values of `Identity.founding` on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Founding {
+pub enum BootstrapPhase {
     /// Waits for its place.
     No = 0,
     /// Asks around whether somebody else has made, or makes, a cluster.
@@ -50,7 +50,7 @@ pub enum Founding {
 pub struct Membership {
     /// Held while files are written: memberships are taken one at a time.
     data: Mutex<DataDir>,
-    pub(crate) files: Arc<dyn Files>,
+    pub(crate) files: Arc<dyn DataDirFiles>,
     /// The newest cluster version that this program supports.
     pub supports: ClusterVersion,
     incarnation: u64,
@@ -90,7 +90,7 @@ impl Membership {
             addresses,
             book,
             met: Mutex::default(),
-            founding: AtomicU32::new(Founding::No as u32),
+            founding: AtomicU32::new(BootstrapPhase::No as u32),
             notice: Mutex::default(),
         })
     }
@@ -158,16 +158,16 @@ impl Membership {
     }
 
     /// What this empty store is about to do.
-    pub fn founding(&self) -> Founding {
+    pub fn founding(&self) -> BootstrapPhase {
         match self.founding.load(Ordering::SeqCst) {
-            2 => Founding::Decided,
-            1 => Founding::Asking,
-            _ => Founding::No,
+            2 => BootstrapPhase::Decided,
+            1 => BootstrapPhase::Asking,
+            _ => BootstrapPhase::No,
         }
     }
 
     /// Says what this empty store is about to do.
-    pub fn set_founding(&self, founding: Founding) {
+    pub fn set_founding(&self, founding: BootstrapPhase) {
         self.founding.store(founding as u32, Ordering::SeqCst);
     }
 
@@ -218,7 +218,7 @@ impl Membership {
 
     /// A store of the cluster called this empty one. If it knows another data directory in
     /// this place, this one was wiped.
-    pub fn was_called(&self, greeting: &Greeting) {
+    pub fn was_called(&self, greeting: &StoreHandshake) {
         if greeting.to_incarnation != 0 && greeting.to_incarnation != self.incarnation {
             self.warn(wiped(&self.name(), greeting.to));
         }
@@ -305,12 +305,12 @@ impl Membership {
     }
 
     /// What the data directory says of the cluster's version.
-    pub fn versions(&self) -> Versions {
+    pub fn versions(&self) -> DataDirVersions {
         self.data.lock().versions()
     }
 
     /// Keeps what was heard of the cluster's version; whether it was new. Blocks on the disk if so.
-    pub fn learn_versions(&self, heard: Versions) -> Result<bool, DataDirError> {
+    pub fn learn_versions(&self, heard: DataDirVersions) -> Result<bool, DataDirError> {
         self.data.lock().learn_versions(heard)
     }
 

@@ -6,9 +6,9 @@
 //! after many have moved.
 
 pub mod address_book;
+pub mod atomic_file;
 pub mod data_dir;
 mod directory;
-pub mod atomic_file;
 mod store;
 
 pub mod bootstrap;
@@ -17,7 +17,7 @@ pub mod membership;
 pub mod peers;
 pub mod rejoin;
 
-pub use data_dir::{DataDir, DataDirError, Versions, FORMAT};
+pub use data_dir::{DataDir, DataDirError, DataDirVersions, FORMAT};
 pub use store::{wiped, Identity};
 
 use crate::world::World;
@@ -30,11 +30,11 @@ const LISTEN: Duration = Duration::from_millis(1_500);
 
 /// The way in which an empty store finds its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FirstStart {
+pub enum FirstStartMode {
     /// Makes a cluster of one.
     Single,
     /// Makes a cluster of these members, this store among them.
-    Bootstrap(Vec<Member>),
+    Bootstrap(Vec<InitialMember>),
     /// Waits until the bootstrapping member, or a joining administrator, gives it its place.
     Wait,
     /// Asks these stores (`host:port`) for a place in their cluster.
@@ -48,7 +48,7 @@ pub enum FirstStart {
 
 /// The addresses of other members, from the command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Contacts {
+pub struct SeedAddresses {
     /// gRPC addresses, `host:port`.
     pub grpc: Vec<String>,
     /// Status addresses of placement nodes, `host:port`.
@@ -57,7 +57,7 @@ pub struct Contacts {
 
 /// A member of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct InitialMember {
     /// Unique name, such as `n1`.
     pub name: String,
     /// gRPC address, `host:port`, as others reach it.
@@ -68,7 +68,7 @@ pub struct Member {
 pub async fn obtain(
     world: &dyn World,
     membership: &Arc<Membership>,
-    first_start: &FirstStart,
+    first_start: &FirstStartMode,
     data_ranges: Option<usize>,
 ) -> anyhow::Result<()> {
     tracing::info!(
@@ -81,36 +81,38 @@ pub async fn obtain(
     );
     let address = &membership.addresses().grpc;
     let may_found_again = match first_start {
-        FirstStart::Single => membership.has_asked_name() || !is_loopback(address),
-        FirstStart::Bootstrap(_) | FirstStart::BootstrapOrJoin(_) => !is_loopback(address),
-        FirstStart::Wait | FirstStart::Join(_) | FirstStart::Peers(_) => false,
+        FirstStartMode::Single => membership.has_asked_name() || !is_loopback(address),
+        FirstStartMode::Bootstrap(_) | FirstStartMode::BootstrapOrJoin(_) => !is_loopback(address),
+        FirstStartMode::Wait | FirstStartMode::Join(_) | FirstStartMode::Peers(_) => false,
     };
     if may_found_again {
         // The command line may name none of the stores that have joined this one's earlier directory.
         world.sleep(LISTEN).await;
     }
-    let alone = [Member {
+    let alone = [InitialMember {
         name: membership.name(),
         address: address.clone(),
     }];
     match first_start {
-        FirstStart::Single => bootstrap::found(world, membership, &alone, data_ranges).await?,
-        FirstStart::Bootstrap(members) => {
+        FirstStartMode::Single => bootstrap::found(world, membership, &alone, data_ranges).await?,
+        FirstStartMode::Bootstrap(members) => {
             bootstrap::found(world, membership, members, data_ranges).await?;
         }
-        FirstStart::BootstrapOrJoin(all) if bootstrap::is_founder(world, membership, all).await => {
+        FirstStartMode::BootstrapOrJoin(all)
+            if bootstrap::is_founder(world, membership, all).await =>
+        {
             bootstrap::found(world, membership, &alone, data_ranges).await?;
         }
-        FirstStart::BootstrapOrJoin(addresses) => {
+        FirstStartMode::BootstrapOrJoin(addresses) => {
             let joined = join::join(world, membership, addresses, None).await;
             joined.map_err(anyhow::Error::msg)?;
         }
-        FirstStart::Join(addresses) => {
+        FirstStartMode::Join(addresses) => {
             let joined = join::join(world, membership, addresses, data_ranges).await;
             joined.map_err(anyhow::Error::msg)?;
         }
-        FirstStart::Peers(peers) => peers::meet(world, membership, peers).await?,
-        FirstStart::Wait => drop(membership.taken().await),
+        FirstStartMode::Peers(peers) => peers::meet(world, membership, peers).await?,
+        FirstStartMode::Wait => drop(membership.taken().await),
     }
     Ok(())
 }

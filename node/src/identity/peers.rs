@@ -10,7 +10,7 @@
 use super::bootstrap::found_placement;
 use super::join;
 use super::membership::Membership;
-use crate::identity::Member;
+use crate::identity::InitialMember;
 use crate::rpc::Peer;
 use crate::world::World;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// The answer to `/identity`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Introduction {
+pub struct PeerIntroduction {
     /// Of the node.
     pub name: String,
     /// `store` or `placement node`.
@@ -40,11 +40,11 @@ pub struct Introduction {
     pub members: Vec<String>,
 }
 
-impl Introduction {
+impl PeerIntroduction {
     /// Of the store of `membership`.
     pub fn of(membership: &Membership) -> Self {
         let identity = membership.identity();
-        Introduction {
+        PeerIntroduction {
             name: membership.name(),
             role: membership.role().name().into(),
             grpc_address: membership.addresses().grpc.clone(),
@@ -61,11 +61,11 @@ impl Introduction {
 
 /// This node's next step, given the answers of all peers.
 #[derive(Debug, PartialEq, Eq)]
-enum Next {
+enum DiscoveryDecision {
     /// Ask again; why.
     Wait(String),
     /// Make a cluster of these, in this order.
-    Found(Vec<Member>),
+    Found(Vec<InitialMember>),
     /// Ask these for a place in theirs.
     Join(Vec<String>),
 }
@@ -90,13 +90,15 @@ pub async fn meet(
         let known = answers.iter().flatten();
         met.extend(known.filter_map(|a| u64::from_str_radix(&a.incarnation, 16).ok()));
         membership.set_met(met);
-        match next(&Introduction::of(membership), answers)? {
-            Next::Found(members) => return Ok(found_placement(world, membership, &members).await?),
-            Next::Join(addresses) => {
+        match next(&PeerIntroduction::of(membership), answers)? {
+            DiscoveryDecision::Found(members) => {
+                return Ok(found_placement(world, membership, &members).await?)
+            }
+            DiscoveryDecision::Join(addresses) => {
                 let joined = join::join(world, membership, &addresses, None).await;
                 return joined.map_err(anyhow::Error::msg);
             }
-            Next::Wait(problem) => {
+            DiscoveryDecision::Wait(problem) => {
                 if problem != last_problem {
                     tracing::info!(problem, "not a member yet; asking again");
                     last_problem = problem;
@@ -110,7 +112,10 @@ pub async fn meet(
 }
 
 /// What to do about the `answers` of all peers. The error is final.
-fn next(me: &Introduction, answers: Vec<Result<Introduction, String>>) -> anyhow::Result<Next> {
+fn next(
+    me: &PeerIntroduction,
+    answers: Vec<Result<PeerIntroduction, String>>,
+) -> anyhow::Result<DiscoveryDecision> {
     let other_role = answers.iter().flatten().find(|a| a.role != me.role);
     if let Some(peer) = other_role {
         anyhow::bail!(
@@ -126,13 +131,13 @@ fn next(me: &Introduction, answers: Vec<Result<Introduction, String>>) -> anyhow
     let joined = Vec::from_iter(answers.iter().flatten().filter(|a| a.cluster.is_some()));
     if let Some(one) = joined.first() {
         return Ok(if joined.iter().any(|a| a.members.contains(&me.name)) {
-            Next::Wait(format!(
+            DiscoveryDecision::Wait(format!(
                 "the cluster of {} has a place for {}, or had one: if its directory was wiped, \
                  remove it with `rangekv ctl store remove {}`, and it joins anew",
                 one.name, me.name, me.name
             ))
         } else {
-            Next::Join(joined.iter().map(|a| a.grpc_address.clone()).collect())
+            DiscoveryDecision::Join(joined.iter().map(|a| a.grpc_address.clone()).collect())
         });
     }
     let mut all = vec![me.clone()];
@@ -141,14 +146,14 @@ fn next(me: &Introduction, answers: Vec<Result<Introduction, String>>) -> anyhow
             // An address of this process itself.
             Ok(peer) if all.iter().any(|it| it.incarnation == peer.incarnation) => {}
             Ok(peer) => all.push(peer),
-            Err(problem) => return Ok(Next::Wait(problem)),
+            Err(problem) => return Ok(DiscoveryDecision::Wait(problem)),
         }
     }
     all.sort_by_cached_key(|a| (a.name.parse::<u64>().unwrap_or(u64::MAX), a.name.clone()));
     let wanted: BTreeSet<&String> = all.iter().map(|a| &a.incarnation).collect();
-    let has_met_all = |a: &Introduction| a.met.iter().eq(wanted.iter().copied());
+    let has_met_all = |a: &PeerIntroduction| a.met.iter().eq(wanted.iter().copied());
     if let Some(other) = all.iter().find(|a| !has_met_all(a)) {
-        return Ok(Next::Wait(format!(
+        return Ok(DiscoveryDecision::Wait(format!(
             "{} has met {} of the {} placement nodes; each must name all others in its --peers",
             other.name,
             other.met.len(),
@@ -165,14 +170,14 @@ fn next(me: &Introduction, answers: Vec<Result<Introduction, String>>) -> anyhow
         );
     }
     Ok(if all[0].incarnation == me.incarnation {
-        Next::Found(all.into_iter().map(member).collect())
+        DiscoveryDecision::Found(all.into_iter().map(member).collect())
     } else {
-        Next::Wait(format!("{} makes the cluster", all[0].name))
+        DiscoveryDecision::Wait(format!("{} makes the cluster", all[0].name))
     })
 }
 
-fn member(node: Introduction) -> Member {
-    Member {
+fn member(node: PeerIntroduction) -> InitialMember {
+    InitialMember {
         name: node.name,
         address: node.grpc_address,
     }
@@ -188,8 +193,8 @@ mod tests {
     use rangekv_pd::state::StoreRole;
 
     /// Node `name` of an empty directory that has met `met`.
-    fn node(name: &str, met: &[&str]) -> Introduction {
-        Introduction {
+    fn node(name: &str, met: &[&str]) -> PeerIntroduction {
+        PeerIntroduction {
             name: name.into(),
             role: StoreRole::Placement.name().into(),
             grpc_address: format!("pd{name}:50051"),
@@ -200,9 +205,9 @@ mod tests {
         }
     }
 
-    fn names(next: &Next) -> Vec<&str> {
+    fn names(next: &DiscoveryDecision) -> Vec<&str> {
         match next {
-            Next::Found(members) => members.iter().map(|m| m.name.as_str()).collect(),
+            DiscoveryDecision::Found(members) => members.iter().map(|m| m.name.as_str()).collect(),
             other => panic!("{other:?}"),
         }
     }
@@ -218,7 +223,7 @@ mod tests {
             vec![Ok(two.clone()), Ok(node("3", &all))],
         )
         .unwrap();
-        assert_eq!(ten, Next::Wait("2 makes the cluster".into()));
+        assert_eq!(ten, DiscoveryDecision::Wait("2 makes the cluster".into()));
         let alone = node("2", &["2"]);
         assert_eq!(names(&next(&alone, vec![]).unwrap()), ["2"]);
         // Its own address among the peers.
@@ -233,11 +238,11 @@ mod tests {
         let me = node("1", &["1", "2", "3"]);
         let two = node("2", &["1", "2", "3"]);
         let silent = next(&me, vec![Ok(two.clone()), Err("pd3 is silent".into())]).unwrap();
-        assert_eq!(silent, Next::Wait("pd3 is silent".into()));
+        assert_eq!(silent, DiscoveryDecision::Wait("pd3 is silent".into()));
         for met in [&["1", "3"][..], &["1", "2", "3", "4"], &["2", "3", "4"]] {
             let other = next(&me, vec![Ok(two.clone()), Ok(node("3", met))]).unwrap();
             assert!(
-                matches!(&other, Next::Wait(why) if why.starts_with("3 has met")),
+                matches!(&other, DiscoveryDecision::Wait(why) if why.starts_with("3 has met")),
                 "{other:?}"
             );
         }
@@ -250,13 +255,13 @@ mod tests {
         one.cluster = Some("7".into());
         one.members = vec!["1".into(), "2".into()];
         let joined = next(&me, vec![Ok(one.clone()), Err("down".into())]).unwrap();
-        assert_eq!(joined, Next::Join(vec!["pd1:50051".into()]));
+        assert_eq!(joined, DiscoveryDecision::Join(vec!["pd1:50051".into()]));
         let two = next(&node("2", &["1", "2"]), vec![Ok(one.clone())]).unwrap();
         assert!(
-            matches!(&two, Next::Wait(why) if why.contains("store remove 2")),
+            matches!(&two, DiscoveryDecision::Wait(why) if why.contains("store remove 2")),
             "{two:?}"
         );
-        let store = Introduction {
+        let store = PeerIntroduction {
             role: StoreRole::Store.name().into(),
             ..one
         };
@@ -264,7 +269,7 @@ mod tests {
         assert!(error.to_string().contains("--join pd1:50051"), "{error}");
         let error = next(
             &node("1", &["1", "x"]),
-            vec![Ok(Introduction {
+            vec![Ok(PeerIntroduction {
                 incarnation: "ix".into(),
                 ..node("1", &["1", "x"])
             })],

@@ -12,7 +12,7 @@
 
 use super::address_book::{store_address, AddressBook, StoreEntry};
 use super::membership::Membership;
-use crate::identity::Contacts;
+use crate::identity::SeedAddresses;
 use crate::rpc::Peer;
 use crate::Node;
 use rangekv_proto::internal as pb;
@@ -27,7 +27,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Looks for the others whenever the placement driver is silent; runs until the process ends.
-pub async fn run(node: Arc<Node>, contacts: Contacts) {
+pub async fn run(node: Arc<Node>, contacts: SeedAddresses) {
     loop {
         if node.heartbeats.silence() >= SILENCE_MAX {
             ask_around(&node, &contacts).await;
@@ -38,7 +38,7 @@ pub async fn run(node: Arc<Node>, contacts: Contacts) {
 }
 
 /// Asks at all known places, and at those that the answers name.
-async fn ask_around(node: &Node, contacts: &Contacts) {
+async fn ask_around(node: &Node, contacts: &SeedAddresses) {
     let (world, membership, book) = (&*node.world, &node.membership, &node.book);
     let asking = contacts.http.iter().map(|a| Peer::at(a).introduce(world));
     let told = futures::future::join_all(asking).await;

@@ -1,6 +1,6 @@
 //! A store's identity. The data directory keeps it, and every greeting of the store carries it.
 
-use rangekv_net::greeting::Greeting;
+use rangekv_net::greeting::StoreHandshake;
 use rangekv_pd::state::StoreRole;
 use rangekv_pd::version::unsupported;
 use rangekv_proto::{ClusterVersion, StoreId};
@@ -39,8 +39,8 @@ impl Identity {
     }
 
     /// The greeting from this store to `to`, for which `incarnation` is registered.
-    pub fn greeting(&self, to: StoreId, incarnation: u64) -> Greeting {
-        Greeting {
+    pub fn greeting(&self, to: StoreId, incarnation: u64) -> StoreHandshake {
+        StoreHandshake {
             cluster: self.cluster,
             from: self.store_id(),
             incarnation: self.incarnation,
@@ -52,7 +52,7 @@ impl Identity {
 
     /// Refuses a caller that does not mean this store, or whose program does not support the cluster's
     /// `version`.
-    pub fn check(&self, greeting: &Greeting, version: ClusterVersion) -> Result<(), Status> {
+    pub fn check(&self, greeting: &StoreHandshake, version: ClusterVersion) -> Result<(), Status> {
         let me = self;
         if greeting.cluster != me.cluster {
             return Err(Status::failed_precondition(format!(
@@ -110,22 +110,22 @@ mod tests {
             incarnation: 4,
             placement: false,
         };
-        let check = |greeting: Greeting| {
+        let check = |greeting: StoreHandshake| {
             let mut metadata = MetadataMap::new();
             greeting.put(&mut metadata);
-            assert_eq!(Greeting::read(&metadata).unwrap(), greeting);
-            assert_eq!(Greeting::from_bytes(&greeting.to_bytes()), greeting);
+            assert_eq!(StoreHandshake::read(&metadata).unwrap(), greeting);
+            assert_eq!(StoreHandshake::from_bytes(&greeting.to_bytes()), greeting);
             let checked = me.check(&greeting, ClusterVersion::CURRENT);
             checked.map_err(|e| e.message().to_string())
         };
         let greeting = caller.greeting(StoreId(2), 5);
         check(greeting).unwrap();
-        check(Greeting {
+        check(StoreHandshake {
             to_incarnation: 0,
             ..greeting
         })
         .unwrap();
-        let foreign = check(Greeting {
+        let foreign = check(StoreHandshake {
             cluster: 8,
             ..greeting
         })
@@ -134,13 +134,13 @@ mod tests {
             foreign.contains("belongs to cluster 0000000000000007"),
             "{foreign}"
         );
-        let astray = check(Greeting {
+        let astray = check(StoreHandshake {
             to: StoreId(3),
             ..greeting
         })
         .unwrap_err();
         assert_eq!(astray, "this is store 2 (n2), not store 3");
-        let wiped = check(Greeting {
+        let wiped = check(StoreHandshake {
             to_incarnation: 4,
             ..greeting
         })
@@ -148,7 +148,7 @@ mod tests {
         assert!(wiped.contains("ctl store remove 2"), "{wiped}");
         for (version, program) in [(0, "names no version"), (8, "supports versions up to 8")] {
             let supports = ClusterVersion(version);
-            let old = check(Greeting {
+            let old = check(StoreHandshake {
                 supports,
                 ..greeting
             })
@@ -158,6 +158,6 @@ mod tests {
             );
             assert!(old.ends_with(&said), "{old}");
         }
-        assert!(Greeting::read(&MetadataMap::new()).is_err());
+        assert!(StoreHandshake::read(&MetadataMap::new()).is_err());
     }
 }

@@ -2,14 +2,16 @@
 
 use super::external::{ExternalJob, ProgressCell};
 use super::transfers;
+use crate::admin::wire::JobProgress;
 use crate::backups::storage::{BackupWorld, ExternalStorage};
 use crate::backups::{replace_table_backup, table_backups};
-use crate::admin::wire::JobProgress;
 use crate::Node;
 use anyhow::Result;
 use futures::channel::oneshot::{channel, Sender};
 use futures::{select_biased, FutureExt};
-use rangekv_backup::restore::{everything, find, standby, table, Loader, Observer, Site};
+use rangekv_backup::restore::{
+    everything, find, standby, table, BulkLoader, RestoreObserver, RestoreSite,
+};
 use rangekv_backup::time_text;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
@@ -62,7 +64,7 @@ impl JobAttempt {
     }
 
     async fn execute(&self, job: &ExternalJob, reply: &mut Reply) -> Result<()> {
-        let site = Site {
+        let site = RestoreSite {
             destination: &*self.storage.connect(),
             world: &BackupWorld(self.node.world.clone()),
         };
@@ -81,7 +83,7 @@ impl JobAttempt {
         }
     }
 
-    async fn follow(&self, site: Site<'_>, reply: &mut Reply) -> Result<()> {
+    async fn follow(&self, site: RestoreSite<'_>, reply: &mut Reply) -> Result<()> {
         let gave_up_at = &self.node.jobs.executions.standby_gave_up_at;
         let opened = select_biased! {
             () = reply.cancellation().fuse() => None,
@@ -109,7 +111,12 @@ impl JobAttempt {
         Ok(())
     }
 
-    async fn restore(&self, site: Site<'_>, record: &TableRecord, reply: &mut Reply) -> Result<()> {
+    async fn restore(
+        &self,
+        site: RestoreSite<'_>,
+        record: &TableRecord,
+        reply: &mut Reply,
+    ) -> Result<()> {
         let from = record.restore.clone().unwrap_or_default();
         let mut archive = self.storage.archive(&from.backup)?;
         let mut backups = table_backups(&self.node).await?.into_iter();
@@ -129,7 +136,7 @@ impl JobAttempt {
         let is_deleted = table::current(site, record.id).await?.is_none();
         if let Some(left) = site.record(&name).await?.filter(|_| is_deleted) {
             let scope = left.scope.clone().unwrap_or_default();
-            let mut loader = Loader::take_over(site, &name, left).await?;
+            let mut loader = BulkLoader::take_over(site, &name, left).await?;
             if !loader.record.is_loaded {
                 loader.clear(&scope, [everything()]).await?;
             }
@@ -139,7 +146,7 @@ impl JobAttempt {
     }
 }
 
-impl Observer for JobAttempt {
+impl RestoreObserver for JobAttempt {
     fn chosen(&self, time_ms: u64, resumes: bool) {
         let point = time_text(time_ms);
         tracing::info!(point, resumes, "a table is being restored");

@@ -8,13 +8,13 @@
 //! A standby relies on that. The store remembers its failure, too, since the owner may change.
 
 use super::execute::{can_run, JobAttempt};
-use super::find::{self, Work};
-use crate::backups::storage::ExternalStorage;
-use crate::admin::failure::Failure;
+use super::find::{self, JobKind};
+use crate::admin::failure::AdminError;
 use crate::admin::stores::store_name;
 use crate::admin::wire::{CtlCommand, JobOrder, JobProgress};
-use crate::admin::Cluster;
-use crate::tables::Ranges;
+use crate::admin::ClusterAdmin;
+use crate::backups::storage::ExternalStorage;
+use crate::tables::DynamoBackend;
 use crate::Node;
 use futures::future::{BoxFuture, RemoteHandle, Shared};
 use futures::stream::FuturesUnordered;
@@ -68,11 +68,11 @@ pub struct JobExecutions {
     /// The job that has last failed here, and the uptime of that.
     last_failure: Mutex<Option<(String, Duration)>>,
     /// By the ids of their jobs. Held for a moment, never while waiting.
-    all: Mutex<BTreeMap<String, Execution>>,
+    all: Mutex<BTreeMap<String, JobExecution>>,
 }
 
 #[derive(Clone)]
-struct Execution {
+struct JobExecution {
     job: ExternalJob,
     /// The uptime at which it is stopped, unless an owner asks about it.
     expires: Duration,
@@ -200,13 +200,13 @@ async fn ask(
     store: StoreId,
     id: &str,
     order: JobOrder,
-) -> Result<ExecutionState, Failure> {
+) -> Result<ExecutionState, AdminError> {
     if store == node.identity.store_id() {
         return answer(node, id, order).await;
     }
     let job = id.to_owned();
     let command = CtlCommand::NodeJob { job, order };
-    Cluster::of(node).ask_store(store, command).await
+    ClusterAdmin::of(node).ask_store(store, command).await
 }
 
 /// The store's side: carries out an order about the job `id`.
@@ -214,7 +214,7 @@ pub async fn answer(
     node: &Arc<Node>,
     id: &str,
     order: JobOrder,
-) -> Result<ExecutionState, Failure> {
+) -> Result<ExecutionState, AdminError> {
     let (all, expires) = (&node.jobs.executions.all, node.world.uptime() + LEASE);
     let known = all.lock().get_mut(id).map(|execution| {
         execution.expires = expires;
@@ -243,15 +243,17 @@ async fn offer_or_start(
     node: &Arc<Node>,
     id: &str,
     order: JobOrder,
-) -> Result<ExecutionState, Failure> {
+) -> Result<ExecutionState, AdminError> {
     let Some(storage) = node.jobs.executions.storage.get() else {
         return Ok(ExecutionState::Absent);
     };
     // The store reads the records itself, so a late order starts nothing that has ended.
-    let mut jobs = find::all(&Ranges::new(node.clone())).await?.into_iter();
+    let mut jobs = find::all(&DynamoBackend::new(node.clone()))
+        .await?
+        .into_iter();
     let found = jobs.find(|job| job.id == id && job.is_ready);
     let job = match found.map(|job| job.work) {
-        Some(Work::External(job)) if can_run(node, &job) => job,
+        Some(JobKind::External(job)) if can_run(node, &job) => job,
         _ => return Ok(ExecutionState::Absent),
     };
     let mut all = node.jobs.executions.all.lock();
@@ -274,7 +276,7 @@ async fn offer_or_start(
         *here.jobs.executions.last_failure.lock() = Some((failed, here.world.uptime()));
         format!("{error:#}")
     };
-    all.entry(id.to_owned()).or_insert_with(|| Execution {
+    all.entry(id.to_owned()).or_insert_with(|| JobExecution {
         job: job.clone(),
         expires: node.world.uptime() + LEASE,
         result: super::spawn(node, attempt.run(job).map_err(note_failure)).shared(),

@@ -2,10 +2,10 @@
 
 use super::external::ExternalJob;
 use super::maintenance::MaintenanceJob;
-use crate::backups;
 use crate::admin::wire::JobProgress;
 use crate::admin::CALL_TIME_MAX;
-use crate::tables::Ranges;
+use crate::backups;
+use crate::tables::DynamoBackend;
 use rangekv_backup::closed_scopes;
 use rangekv_backup::restore::silent_ms;
 use rangekv_backup::restore::table::{is_left_over, record_name};
@@ -26,11 +26,11 @@ const SILENT_MS: u64 = 30_000;
 pub(super) const STANDBY: &str = "standby-cluster";
 
 /// Work that the records ask for.
-pub struct Job {
+pub struct JobSpec {
     /// Its kind and its subject, such as `backfill-7`. All nodes derive the same id.
     pub id: String,
     pub description: String,
-    pub work: Work,
+    pub work: JobKind,
     /// Otherwise it is only listed, because something else must happen first.
     pub is_ready: bool,
     /// As far as the records tell.
@@ -38,7 +38,7 @@ pub struct Job {
 }
 
 /// The kind of a job, which decides how it is carried out.
-pub enum Work {
+pub enum JobKind {
     Maintenance(MaintenanceJob),
     External(ExternalJob),
     /// By a process of `rangekv restore` or `rangekv import`. `abort` is the command that gives it up.
@@ -49,7 +49,7 @@ pub enum Work {
 }
 
 /// All jobs, as the records are now.
-pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, RouterError> {
+pub async fn all(ranges: &DynamoBackend) -> Result<Vec<JobSpec>, RouterError> {
     let node = &ranges.node;
     // The tables are read last, so they are at least as new as the records that refer to them.
     let restores = node.backups.closed.restores();
@@ -65,7 +65,7 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, RouterError> {
     for table in &reply.tables {
         if is_abandoned(table, &backups, &transfers) {
             let what = format!("removing the table {}, which nothing can load", table.name);
-            let work = Work::Maintenance(MaintenanceJob::Abandon(table.clone()));
+            let work = JobKind::Maintenance(MaintenanceJob::Abandon(table.clone()));
             jobs.add("abandon", table.id, what, work);
         } else {
             jobs.of_table(ranges, table, &backups);
@@ -82,7 +82,12 @@ pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, RouterError> {
     }
     let what = "forgetting the tokens of old transactions".into();
     // The job's id must stay as 0.2.0 shows it.
-    jobs.add("sweep", "tokens", what, Work::Maintenance(MaintenanceJob::TokenGc));
+    jobs.add(
+        "sweep",
+        "tokens",
+        what,
+        JobKind::Maintenance(MaintenanceJob::TokenGc),
+    );
     Ok(jobs.0)
 }
 
@@ -99,11 +104,17 @@ fn is_abandoned(table: &TableRecord, backups: &[TableBackup], imports: &[TableTr
         })
 }
 
-struct JobList(Vec<Job>);
+struct JobList(Vec<JobSpec>);
 
 impl JobList {
-    fn add(&mut self, kind: &str, of: impl Display, description: String, work: Work) -> &mut Job {
-        self.0.push(Job {
+    fn add(
+        &mut self,
+        kind: &str,
+        of: impl Display,
+        description: String,
+        work: JobKind,
+    ) -> &mut JobSpec {
+        self.0.push(JobSpec {
             id: format!("{kind}-{of}"),
             description,
             work,
@@ -113,17 +124,21 @@ impl JobList {
         self.0.last_mut().expect("a job was just added")
     }
 
-    fn of_table(&mut self, ranges: &Ranges, table: &TableRecord, backups: &[TableBackup]) {
+    fn of_table(&mut self, ranges: &DynamoBackend, table: &TableRecord, backups: &[TableBackup]) {
         let name = &table.name;
         let mut add = |kind, doing: &str, maintenance: fn(TableRecord) -> MaintenanceJob| {
-            let work = Work::Maintenance(maintenance(table.clone()));
+            let work = JobKind::Maintenance(maintenance(table.clone()));
             self.add(kind, table.id, format!("{doing} the table {name}"), work);
         };
         if !table::is_published(table) {
             add("publish", "publishing the plan of", MaintenanceJob::Publish);
         }
         if streams::is_due(ranges, table) {
-            add("streams", "rotating the streams of", MaintenanceJob::Streams);
+            add(
+                "streams",
+                "rotating the streams of",
+                MaintenanceJob::Streams,
+            );
         }
         if table.deleting {
             if !table.gone {
@@ -132,26 +147,30 @@ impl JobList {
             return;
         }
         if !table.ttl_attribute.is_empty() {
-            add("expire", "removing expired items of", MaintenanceJob::Expire);
+            add(
+                "expire",
+                "removing expired items of",
+                MaintenanceJob::Expire,
+            );
         }
         // The indexes of a restored table are filled one after the other.
         let mut is_first = true;
         for index in &table.indexes {
             let what = |doing| format!("{doing} the index {} of the table {name}", index.name);
             if let Some(backfill) = &index.backfill {
-                let work = Work::Maintenance(MaintenanceJob::Fill(table.clone(), index.id));
+                let work = JobKind::Maintenance(MaintenanceJob::Fill(table.clone(), index.id));
                 let job = self.add("backfill", index.id, what("filling"), work);
                 job.progress = Some(JobProgress::new(backfill.items, 0, "items"));
                 job.is_ready = std::mem::take(&mut is_first);
             }
             if index.deleting {
-                let work = Work::Maintenance(MaintenanceJob::DropIndex(table.clone(), index.id));
+                let work = JobKind::Maintenance(MaintenanceJob::DropIndex(table.clone(), index.id));
                 self.add("drop-index", index.id, what("removing"), work);
             }
         }
         let mut restore = table.restore.iter();
         if restore.any(|it| it.in_progress && it.is_job && it.import.is_empty()) {
-            let work = Work::External(ExternalJob::Restore(table.clone()));
+            let work = JobKind::External(ExternalJob::Restore(table.clone()));
             let what = format!("restoring the table {name}");
             let mut needed = backups.iter().filter(|it| needs_backup(table, it));
             let job = self.add("restore", table.id, what, work);
@@ -171,20 +190,20 @@ impl JobList {
         };
         let is_needed = tables.iter().any(|table| needs_backup(table, &backup));
         let what = format!("{doing} the backup {}", backup.name);
-        let job = self.add(kind, &backup.id, what, Work::External(work));
+        let job = self.add(kind, &backup.id, what, JobKind::External(work));
         job.is_ready = backup.state() == State::Creating || !is_needed;
     }
 
     fn of_transfer(&mut self, loading: Option<&Restore>, transfer: TableTransfer) {
         let (id, name) = (transfer.id.clone(), transfer.table_name.clone());
         let (kind, doing, work) = if transfer.is_export {
-            let work = Work::External(ExternalJob::Export(transfer));
+            let work = JobKind::External(ExternalJob::Export(transfer));
             ("export", "exporting", work)
         } else if transfer.failure_code == CANCELLED {
-            let work = Work::Maintenance(MaintenanceJob::EndImport(transfer));
+            let work = JobKind::Maintenance(MaintenanceJob::EndImport(transfer));
             ("end-import", "cancelling the import of", work)
         } else {
-            let work = Work::External(ExternalJob::Import(transfer));
+            let work = JobKind::External(ExternalJob::Import(transfer));
             ("import", "importing", work)
         };
         let job = self.add(kind, id, format!("{doing} the table {name}"), work);
@@ -197,7 +216,7 @@ impl JobList {
         let id = name.to_lowercase().replace(' ', "-");
         if restore.standby.is_some() && restore.is_checked {
             let what = "following an archive as a standby".into();
-            self.add("standby", id, what, Work::External(ExternalJob::Standby));
+            self.add("standby", id, what, JobKind::External(ExternalJob::Standby));
             return;
         }
         let mut loading = tables.iter().filter(|it| is_loading(it) && !it.deleting);
@@ -205,7 +224,7 @@ impl JobList {
         if table.is_none() && !scope.tables.is_empty() {
             let is_ready = is_left_over(&restore, tables, now_ms);
             let what = format!("cleaning up after loading {}", restore.what);
-            let work = Work::Maintenance(MaintenanceJob::EndRestore(name, restore));
+            let work = JobKind::Maintenance(MaintenanceJob::EndRestore(name, restore));
             self.add("end-restore", id, what, work).is_ready = is_ready;
             return;
         }
@@ -227,7 +246,7 @@ impl JobList {
         let into = table.map_or(name, |it| format!("table {}", it.name));
         let what = format!("`rangekv {kind}` of {} into the {into}", restore.what);
         let is_silent = silent_ms(&restore, now_ms) > SILENT_MS;
-        let job = self.add(kind, id, what, Work::Command { abort, is_silent });
+        let job = self.add(kind, id, what, JobKind::Command { abort, is_silent });
         job.progress = imported(&restore, table.map_or("keys", |_| "items"));
     }
 }

@@ -1,9 +1,9 @@
 //! Maintenance jobs. They need nothing but the cluster, so their owner runs them itself. Most of their steps are in [`table_maintenance`].
 
-use crate::admin::Cluster;
+use crate::admin::ClusterAdmin;
 use crate::tables::catalog::FRESH;
-use crate::tables::Ranges;
-use rangekv_model_dynamo::command::Command;
+use crate::tables::DynamoBackend;
+use rangekv_model_dynamo::command::DynamoCommand;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::token::WINDOW_MS;
 use rangekv_proto::backup::{order, Restore, SetRestore, TableTransfer};
@@ -66,7 +66,7 @@ impl MaintenanceJob {
     }
 
     /// Returns how many records it has handled.
-    pub(super) async fn run(&self, ranges: &Ranges) -> Result<u64, DynamoError> {
+    pub(super) async fn run(&self, ranges: &DynamoBackend) -> Result<u64, DynamoError> {
         match self {
             Self::Publish(table) => table_maintenance::publish(ranges, table).await.map(|_| 0),
             Self::Fill(table, _) => table_maintenance::fill(ranges, table, FILL_MAX).await,
@@ -78,10 +78,16 @@ impl MaintenanceJob {
                 let span = keys::table_start(keys::TOKENS)..keys::table_end(keys::TOKENS);
                 let max = GC_MAX;
                 // As a read: it becomes a write where something is over.
-                table_maintenance::remove(ranges, span, true, |start| Command::Gc { start, max }).await
+                table_maintenance::remove(ranges, span, true, |start| DynamoCommand::Gc {
+                    start,
+                    max,
+                })
+                .await
             }
             Self::EndRestore(name, restore) => end_restore(ranges, name, restore).await,
-            Self::Abandon(table) => table_maintenance::delete_if_loading(ranges, table).await.map(|_| 0),
+            Self::Abandon(table) => table_maintenance::delete_if_loading(ranges, table)
+                .await
+                .map(|_| 0),
             Self::EndImport(import) => end_import(ranges, import).await.map(|()| 0),
         }
     }
@@ -100,7 +106,11 @@ impl MaintenanceJob {
 }
 
 /// If the table is deleted, this first removes what was loaded behind the deletion.
-async fn end_restore(ranges: &Ranges, name: &str, restore: &Restore) -> Result<u64, DynamoError> {
+async fn end_restore(
+    ranges: &DynamoBackend,
+    name: &str,
+    restore: &Restore,
+) -> Result<u64, DynamoError> {
     let (ids, mut removed) = (restore.scope.clone().unwrap_or_default().tables, 0);
     let tables = ranges.tables().await?;
     if !tables.iter().any(|it| ids.contains(&it.id) && !it.deleting) {
@@ -113,12 +123,12 @@ async fn end_restore(ranges: &Ranges, name: &str, restore: &Restore) -> Result<u
         expected: restore.owner,
         ..SetRestore::default()
     });
-    let ended = Cluster::of(&ranges.node).restore(end).await;
+    let ended = ClusterAdmin::of(&ranges.node).restore(end).await;
     ended.map_err(|failure| DynamoError::new(Exception::Internal, failure.to_string()))?;
     Ok(removed)
 }
 
-async fn end_import(ranges: &Ranges, import: &TableTransfer) -> Result<(), DynamoError> {
+async fn end_import(ranges: &DynamoBackend, import: &TableTransfer) -> Result<(), DynamoError> {
     let (tables, mut ended) = (ranges.tables().await?, import.clone());
     if let Some(table) = tables.iter().find(|it| it.id == import.table_id) {
         let table = table_maintenance::delete_if_loading(ranges, table).await?;

@@ -15,13 +15,13 @@
 mod execute;
 pub mod external;
 pub mod find;
-mod transfers;
 pub mod maintenance;
+mod transfers;
 
 use crate::admin::wire::{JobInfo, JobProgress};
-use crate::tables::Ranges;
+use crate::tables::DynamoBackend;
 use crate::Node;
-use find::{Job, Work};
+use find::{JobKind, JobSpec};
 use futures::future::RemoteHandle;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -43,7 +43,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
 /// The registry of background jobs: those that this store owns, and those that it executes.
 #[derive(Default)]
-pub struct Jobs {
+pub struct JobRegistry {
     /// Range 1 was written, or an attempt has ended.
     wake: Arc<Notify>,
     /// By id; empty unless this store leads range 1. Held for a moment, never while waiting.
@@ -82,7 +82,7 @@ impl OwnedJob {
 
 /// Owns the jobs whenever this store leads range 1, until the process ends.
 pub async fn run(node: Arc<Node>) {
-    let (ranges, jobs) = (Ranges::new(node.clone()), &node.jobs);
+    let (ranges, jobs) = (DynamoBackend::new(node.clone()), &node.jobs);
     loop {
         let wait = jobs.until_due(node.world.uptime());
         node.world.timeout(wait, jobs.wake.notified()).await;
@@ -101,12 +101,12 @@ pub async fn run(node: Arc<Node>) {
     }
 }
 
-impl Jobs {
-    /// `wake` is that of the store's [`WatchedPlacement`](crate::placement::writes::WatchedPlacement).
-    pub(crate) fn new(wake: Arc<Notify>) -> Jobs {
-        Jobs {
+impl JobRegistry {
+    /// `wake` is that of the store's [`NotifyingPlacementModel`](crate::placement::writes::NotifyingPlacementModel).
+    pub(crate) fn new(wake: Arc<Notify>) -> JobRegistry {
+        JobRegistry {
             wake,
-            ..Jobs::default()
+            ..JobRegistry::default()
         }
     }
 
@@ -118,14 +118,14 @@ impl Jobs {
     }
 
     /// A job as administrators see it. Only the owner knows of attempts.
-    pub(crate) fn describe(&self, job: Job) -> JobInfo {
+    pub(crate) fn describe(&self, job: JobSpec) -> JobInfo {
         let (all, unknown) = (self.owned.lock(), OwnedJob::default());
         let owned = all.get(&job.id).unwrap_or(&unknown);
         let state = match job.work {
-            Work::Command {
+            JobKind::Command {
                 is_silent: true, ..
             } => "interrupted",
-            Work::Command { .. } => "running",
+            JobKind::Command { .. } => "running",
             _ if owned.store.is_some() => "running",
             _ if owned.error.is_some() => "retrying",
             _ => "waiting",
@@ -183,21 +183,21 @@ impl Jobs {
     }
 
     /// Starts the jobs of `found` that are due, and stops all that are not in `found`.
-    fn start_due(&self, ranges: &Ranges, found: Vec<Job>) {
+    fn start_due(&self, ranges: &DynamoBackend, found: Vec<JobSpec>) {
         let (now, mut all) = (ranges.node.world.uptime(), self.owned.lock());
         let mut before = std::mem::take(&mut *all);
         for job in found.into_iter().filter(|job| job.is_ready) {
             let earlier = before.remove(&job.id);
             let delay = match &job.work {
-                Work::Maintenance(maintenance) => maintenance.delay(),
-                Work::External(_) => Duration::ZERO,
-                Work::Command { .. } => continue,
+                JobKind::Maintenance(maintenance) => maintenance.delay(),
+                JobKind::External(_) => Duration::ZERO,
+                JobKind::Command { .. } => continue,
             };
             let owned = all
                 .entry(job.id.clone())
                 .or_insert(earlier.unwrap_or(OwnedJob {
                     due: now + delay,
-                    is_external: matches!(job.work, Work::External(_)),
+                    is_external: matches!(job.work, JobKind::External(_)),
                     ..OwnedJob::default()
                 }));
             if owned.attempt.is_none() && now >= owned.next_attempt() {
@@ -211,9 +211,9 @@ impl Jobs {
 }
 
 /// Returns the pause before the next attempt, which follows if the records still ask for the job.
-async fn attempt(ranges: Ranges, job: Job) -> Result<Duration, String> {
+async fn attempt(ranges: DynamoBackend, job: JobSpec) -> Result<Duration, String> {
     let node = &ranges.node;
-    let Work::Maintenance(maintenance) = &job.work else {
+    let JobKind::Maintenance(maintenance) = &job.work else {
         return external::supervise(node, &job.id)
             .await
             .map(|()| RETRY_AFTER);
@@ -224,7 +224,10 @@ async fn attempt(ranges: Ranges, job: Job) -> Result<Duration, String> {
     };
     node.jobs.report(&job.id, node.identity.store_id(), None);
     let began = node.world.uptime();
-    let records = maintenance.run(&ranges).await.map_err(|error| error.message)?;
+    let records = maintenance
+        .run(&ranges)
+        .await
+        .map_err(|error| error.message)?;
     if records > 0 {
         tracing::info!(job = job.id, records, "{}", job.description);
     }

@@ -6,17 +6,17 @@
 use super::execute::JobAttempt;
 use crate::backups::replace_transfer;
 use anyhow::{anyhow, Result};
-use rangekv_backup::restore::{closing, silent_ms, table, Site};
+use rangekv_backup::restore::{closing, silent_ms, table, RestoreSite};
 use rangekv_backup::Error;
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::request::Parameters;
-use rangekv_router_dynamo::transfers::{request_of, Input, Output};
+use rangekv_router_dynamo::transfers::{request_of, ExportOutput, ImportInput};
 
 /// The files of an import.
-pub(super) fn input(job: &TableTransfer) -> Result<Input> {
-    let input = Parameters::of(&request_of(job)).and_then(|it| Input::of(&it));
+pub(super) fn input(job: &TableTransfer) -> Result<ImportInput> {
+    let input = Parameters::of(&request_of(job)).and_then(|it| ImportInput::of(&it));
     input.map_err(|error| anyhow!(error.message))
 }
 
@@ -31,7 +31,7 @@ fn failed(job: &TableTransfer, code: &str, failure: String) -> TableTransfer {
 impl JobAttempt {
     /// Takes the next step of an import. It is never interrupted: it stops by itself within a second when its table is deleted, or when
     /// another attempt has taken the table's fencing token.
-    pub(super) async fn import(&self, site: Site<'_>, job: &TableTransfer) -> Result<()> {
+    pub(super) async fn import(&self, site: RestoreSite<'_>, job: &TableTransfer) -> Result<()> {
         match table::current(site, job.table_id).await? {
             Some(table) if is_loading(&table) => self.load(site, job, &table).await,
             // Its plan is being published.
@@ -45,7 +45,12 @@ impl JobAttempt {
     }
 
     /// Loads the table and opens it, unless another attempt does.
-    async fn load(&self, site: Site<'_>, job: &TableTransfer, table: &TableRecord) -> Result<()> {
+    async fn load(
+        &self,
+        site: RestoreSite<'_>,
+        job: &TableTransfer,
+        table: &TableRecord,
+    ) -> Result<()> {
         let (input, now_ms) = (input(job)?, closing::time_ms(site).await?);
         let earlier = site.record(&table::record_name(table.id)).await?;
         if earlier.is_some_and(|it| silent_ms(&it, now_ms) < 3 * closing::SILENT_MS) {
@@ -95,7 +100,9 @@ impl JobAttempt {
         job: &TableTransfer,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<()> {
-        let bucket = Output::of(job).map_err(|it| anyhow!(it.message))?.bucket;
+        let bucket = ExportOutput::of(job)
+            .map_err(|it| anyhow!(it.message))?
+            .bucket;
         let Some(target) = self.node.backups.buckets.get(&bucket) else {
             let why = format!(
                 "The node {} runs the continuous backup, and lacks --dynamo-bucket {bucket}",

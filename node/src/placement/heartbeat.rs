@@ -5,10 +5,10 @@
 //! to [`orders`](super::orders).
 
 use crate::client::Client;
-use crate::health::Finding;
+use crate::health::HealthFinding;
 use crate::identity::address_book::{AddressBook, StoreEntry};
-use crate::identity::atomic_file::DurableError;
-use crate::identity::{Identity, Versions};
+use crate::identity::atomic_file::DurableFileError;
+use crate::identity::{DataDirVersions, Identity};
 use crate::Node;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -16,19 +16,21 @@ use parking_lot::Mutex;
 use prost::Message;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
-use rangekv_pd::client::{Behind, HeartbeatState, HeartbeatUpdate, StoreReport, GAP_MS};
-use rangekv_pd::operator::{Order, Step};
+use rangekv_pd::client::{HeartbeatState, HeartbeatUpdate, LaggingVoters, StoreReport, GAP_MS};
+use rangekv_pd::operator::{PlannedStep, StepOrder};
 use rangekv_pd::schedule::split_ranges::{is_burden, BURDEN_QPS_MIN};
 use rangekv_pd::state::StoreState;
 use rangekv_pd::version::StoreVersions;
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, Missed, RangeReport, ReplicaReport, StoreRecord,
 };
-use rangekv_proto::{Epoch, Mark, PeerCall, RangeDescriptor, RangeId, ReplicaId, Route, StoreId};
+use rangekv_proto::{
+    Epoch, PeerCall, RangeDescriptor, RangeId, ReplicaId, Route, StoreId, TraceMark,
+};
 use rangekv_store::event::Event;
-use rangekv_store::measure::meter::Meter;
+use rangekv_store::measure::meter::LoadMeter;
 use rangekv_store::meta::spans;
-use rangekv_store::wire::{self, Envelope, Payload};
+use rangekv_store::wire::{self, Envelope, EnvelopePayload};
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -44,7 +46,7 @@ const MEASURE_MAX: Duration = Duration::from_secs(1);
 const TRIPS_EVERY: Duration = Duration::from_millis(250);
 
 /// The state of this store's heartbeats to the placement driver.
-pub struct Heartbeats {
+pub struct HeartbeatSender {
     /// How heartbeats go. Their answers are read while the worker is busy, for instance with a snapshot. Without
     /// answers this store would look for another placement driver, and the present one would not hear of it.
     pub reports: Client,
@@ -92,7 +94,7 @@ pub struct MembershipState {
     /// The process's uptime when it first answered.
     first_answer: OnceLock<Duration>,
     /// How far this store's replicas are, as the placement driver last said.
-    pub behind: Mutex<Behind>,
+    pub behind: Mutex<LaggingVoters>,
     /// All replicas have caught up since the process started.
     pub caught_up: AtomicBool,
     /// The store builds search indexes.
@@ -113,7 +115,7 @@ pub struct MembershipState {
     election_timeout_ms: AtomicU64,
 }
 
-type AllMetrics = BTreeMap<RangeId, RangeMetrics>;
+type MetricsByRange = BTreeMap<RangeId, RangeMetrics>;
 
 /// Metrics of one led range, between heartbeats.
 #[derive(Default)]
@@ -123,16 +125,16 @@ struct RangeMetrics {
     /// Of the bounds that were measured.
     version: u64,
     sized_ms: u64,
-    meter: Meter,
+    meter: LoadMeter,
 }
 
-impl Heartbeats {
+impl HeartbeatSender {
     pub(crate) fn new(
         me: &Identity,
         reports: Client,
         trigger: Arc<HeartbeatTrigger>,
-    ) -> Heartbeats {
-        Heartbeats {
+    ) -> HeartbeatSender {
+        HeartbeatSender {
             trigger,
             reports,
             state: Mutex::new(HeartbeatState::new(me.store_id(), me.incarnation)),
@@ -178,13 +180,13 @@ impl Heartbeats {
 
 /// Sends heartbeats. Ends only if the store can't be measured.
 pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
-    let Heartbeats {
+    let HeartbeatSender {
         state,
         membership_state,
         trigger,
         ..
     } = &node.heartbeats;
-    let mut metrics = AllMetrics::new();
+    let mut metrics = MetricsByRange::new();
     loop {
         node.learn_own_routes();
         if trigger.has_changed.swap(false, Relaxed) {
@@ -204,7 +206,7 @@ pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
                     Some(measured) => break measured,
                     // The measuring hangs in the disk, too. The node still needs routes.
                     None if node.machine.is_stuck() => {
-                        node.report(node.store_report(&mut AllMetrics::new(), true))
+                        node.report(node.store_report(&mut MetricsByRange::new(), true))
                     }
                     None => {}
                 }
@@ -289,7 +291,9 @@ impl Node {
         let update = state.lock().reply(self.world.now_ms(), ticket, &reply);
         match update {
             Ok(update) => {
-                membership_state.answered_ms.store(self.world.now_ms(), Relaxed);
+                membership_state
+                    .answered_ms
+                    .store(self.world.now_ms(), Relaxed);
                 membership_state.stop_is_known.fetch_or(stopping, Relaxed);
                 self.learn(update, &reply.stores);
                 membership_state
@@ -304,10 +308,10 @@ impl Node {
         }
     }
 
-    fn learn_progress(&self, behind: Behind) {
+    fn learn_progress(&self, behind: LaggingVoters) {
         let membership_state = &self.heartbeats.membership_state;
         *membership_state.behind.lock() = behind;
-        if behind == Behind::Voters(0) && !membership_state.caught_up.swap(true, Relaxed) {
+        if behind == LaggingVoters::Voters(0) && !membership_state.caught_up.swap(true, Relaxed) {
             tracing::info!(elapsed = ?self.world.uptime(), "all replicas of this store have caught up");
         }
     }
@@ -322,21 +326,25 @@ impl Node {
             tracing::error!(error = %e, "the addresses of the stores can't be kept");
         }
         self.machine.connect_all();
-        self.learn_versions(Versions {
+        self.learn_versions(DataDirVersions {
             cluster: update.cluster_version,
             sealed: update.seal,
         });
         self.follow_election_timeout();
         self.check_zone(stores);
-        update.orders
+        update
+            .orders
             .into_iter()
             .for_each(|order| self.begin_order(order));
-        update.gone.iter().for_each(|gone| self.remove_replica(gone));
+        update
+            .gone
+            .iter()
+            .for_each(|gone| self.remove_replica(gone));
     }
 
     /// A founder that never registers has no record that could mark it as removed, so majorities of stores would count it for ever.
     /// It is given up when the registry has lacked it for as long as a store may be silent.
-    fn give_up_absent_founders(&self, registered: &[StoreRecord]) -> Result<(), DurableError> {
+    fn give_up_absent_founders(&self, registered: &[StoreRecord]) -> Result<(), DurableFileError> {
         let down_max_ms = self.heartbeats.state.lock().config().max_store_down_ms;
         let first_answer = &self.heartbeats.membership_state.first_answer;
         let waited = self
@@ -368,11 +376,11 @@ impl Node {
     }
 
     /// New formats are used when the data directory says so, never before.
-    pub fn learn_versions(&self, heard: Versions) {
+    pub fn learn_versions(&self, heard: DataDirVersions) {
         match self.membership.learn_versions(heard) {
             Ok(false) => {}
             Ok(true) => {
-                let Versions { cluster, sealed } = self.membership.versions();
+                let DataDirVersions { cluster, sealed } = self.membership.versions();
                 tracing::info!(%cluster, %sealed, "what all nodes of the cluster support");
                 self.shared.raise_cluster_version(cluster);
                 // Others may wait for this one's seal.
@@ -383,7 +391,7 @@ impl Node {
         }
     }
 
-    fn begin_order(self: &Arc<Self>, order: Order) {
+    fn begin_order(self: &Arc<Self>, order: StepOrder) {
         let (operator, group) = (order.operator, order.range.0);
         let (step, reason) = (order.step.to_string(), order.reason.clone());
         let attributes = [
@@ -396,7 +404,7 @@ impl Node {
             .begin_span(name(&order.step), order.range, &attributes);
         let node = self.clone();
         self.world.spawn(async move {
-            let mark = span.as_ref().map_or(Mark::NONE, |span| span.mark);
+            let mark = span.as_ref().map_or(TraceMark::NONE, |span| span.mark);
             let done = node.carry_out(order, mark).await;
             if let Some(span) = span {
                 (span.end)(done.clone().err());
@@ -425,7 +433,7 @@ impl Node {
                 version: 0,
             },
             bounds: None,
-            payload: Payload::Gone,
+            payload: EnvelopePayload::Gone,
         };
         let envelopes = wire::encode([&envelope]);
         let from = self.identity.store_id();
@@ -433,7 +441,7 @@ impl Node {
     }
 
     /// A store that is `stuck` leads nothing, and does not touch its disk.
-    fn store_report(&self, metrics: &mut AllMetrics, stuck: bool) -> StoreReport {
+    fn store_report(&self, metrics: &mut MetricsByRange, stuck: bool) -> StoreReport {
         let me = self.identity.store_id();
         let (mut led, mut followed) = (Vec::new(), Vec::new());
         for Route { range, leader } in self.shared.routes() {
@@ -454,7 +462,9 @@ impl Node {
             self.measure(d, metrics.entry(d.id).or_default());
         }
         let led_qps = metrics.values().map(|f| f.meter.qps()).sum();
-        let of_machine = self.machine.store_report(self.heartbeats.is_slow() && !stuck);
+        let of_machine = self
+            .machine
+            .store_report(self.heartbeats.is_slow() && !stuck);
         let busy_percent = of_machine.busy_percent;
         let config = self.heartbeats.state.lock().config().clone();
         let report = |(d, term): (RangeDescriptor, u64)| {
@@ -489,7 +499,12 @@ impl Node {
         StoreReport {
             led: led.into_iter().map(report).collect(),
             followed,
-            failed_checks: self.health.findings().iter().map(Finding::report).collect(),
+            failed_checks: self
+                .health
+                .findings()
+                .iter()
+                .map(HealthFinding::report)
+                .collect(),
             uptime_ms: self.world.uptime().as_millis() as u64,
             clock_ahead_ms: self.shared.own_clock_ahead_ms(),
             versions: StoreVersions {
@@ -507,8 +522,8 @@ impl Node {
         }
     }
 
-    /// As [`Meter::load_key`].
-    fn load_key(&self, d: &RangeDescriptor, meter: &Meter) -> Option<(Bytes, u64)> {
+    /// As [`LoadMeter::load_key`].
+    fn load_key(&self, d: &RangeDescriptor, meter: &LoadMeter) -> Option<(Bytes, u64)> {
         let cell = self.shared.cell(d.id)?;
         meter.load_key(&cell, d, &[&RedisModel, &DynamoModel])
     }
@@ -545,18 +560,18 @@ impl Node {
 }
 
 /// Of the span of an order.
-fn name(step: &Step) -> &'static str {
+fn name(step: &PlannedStep) -> &'static str {
     match step {
-        Step::TransferLeader(_) => "transfer leader",
-        Step::Change(_) => "change members",
-        Step::LeaveJoint => "leave joint configuration",
-        Step::Split(_) => "split",
-        Step::Merge(..) => "merge",
+        PlannedStep::TransferLeader(_) => "transfer leader",
+        PlannedStep::Change(_) => "change members",
+        PlannedStep::LeaveJoint => "leave joint configuration",
+        PlannedStep::Split(_) => "split",
+        PlannedStep::Merge(..) => "merge",
     }
 }
 
 /// Takes over the registry's addresses, and forgets stores that were removed.
-pub fn learn_stores(book: &AddressBook, stores: &[StoreRecord]) -> Result<bool, DurableError> {
+pub fn learn_stores(book: &AddressBook, stores: &[StoreRecord]) -> Result<bool, DurableFileError> {
     let (removed, present): (Vec<_>, Vec<_>) = stores
         .iter()
         .partition(|s| StoreState::of(s) == StoreState::Removed);

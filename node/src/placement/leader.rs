@@ -5,11 +5,11 @@
 //! the `pd` crate keeps.
 
 use crate::client::{placement_body, request};
-use crate::world::{Machine, World};
+use crate::world::{LocalMachine, World};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use rangekv_pd::leader::Leader;
+use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::state::encode;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::{Heartbeat, PlacementReply, PlacementState};
@@ -25,26 +25,26 @@ use tokio::sync::Notify;
 const DEPOSED_WITHIN: Duration = Duration::from_millis(500);
 
 /// Answers heartbeats and runs the placement driver while this store leads range 1.
-pub struct Placement {
+pub struct PlacementServer {
     me: StoreId,
     shared: Arc<StoreShared>,
-    machine: Arc<dyn Machine>,
+    machine: Arc<dyn LocalMachine>,
     world: Arc<dyn World>,
     /// The soft state of the last term in which this store has led. Held for one heartbeat, without waiting.
-    pub leader: Mutex<Leader>,
+    pub leader: Mutex<DriverLeaderState>,
     /// A heartbeat has arrived.
     heard: Notify,
 }
 
-impl Placement {
+impl PlacementServer {
     /// Knows nothing yet.
     pub fn new(
         me: StoreId,
         shared: Arc<StoreShared>,
-        machine: Arc<dyn Machine>,
+        machine: Arc<dyn LocalMachine>,
         world: Arc<dyn World>,
     ) -> Arc<Self> {
-        Arc::new(Placement {
+        Arc::new(PlacementServer {
             me,
             shared,
             machine,
@@ -66,7 +66,7 @@ impl Placement {
     /// Looks at the soft state, if this store leads range 1 now; with the replicated state.
     pub async fn inspect<T>(
         &self,
-        inspector: impl FnOnce(&mut Leader, u64, &PlacementState) -> T,
+        inspector: impl FnOnce(&mut DriverLeaderState, u64, &PlacementState) -> T,
     ) -> Result<T, RequestError> {
         let (term, state) = self.command(Kind::ReadState(ReadState {})).await?;
         let mut leader = self.leader.lock();

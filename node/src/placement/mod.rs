@@ -7,4 +7,4 @@ pub mod orders;
 pub mod leader;
 pub mod writes;
 
-pub use leader::Placement;
+pub use leader::PlacementServer;

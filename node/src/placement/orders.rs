@@ -9,10 +9,10 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
-use rangekv_pd::operator::{Order, Step};
+use rangekv_pd::operator::{PlannedStep, StepOrder};
 use rangekv_proto::internal::placement_command::{AllocateIds, BumpCatalog, Kind};
 use rangekv_proto::internal::HeartbeatReply;
-use rangekv_proto::{Mark, RangeDescriptor, Request};
+use rangekv_proto::{RangeDescriptor, Request, TraceMark};
 use rangekv_store::measure::size::split_key;
 use std::time::Duration;
 
@@ -21,11 +21,15 @@ const IDS_TIME_MAX: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Under `mark` the request is traced. The error says why nothing, or perhaps nothing, was done.
-    pub(super) async fn carry_out(&self, mut order: Order, mark: Mark) -> Result<(), String> {
+    pub(super) async fn carry_out(
+        &self,
+        mut order: StepOrder,
+        mark: TraceMark,
+    ) -> Result<(), String> {
         let cell = self.shared.cell(order.range);
         let route = cell.and_then(|cell| cell.route());
         let range = &route.ok_or("this store has no replica of the range")?.range;
-        if let Step::Split(key) = &mut order.step {
+        if let PlannedStep::Split(key) = &mut order.step {
             if key.is_empty() {
                 *key = self.middle(range).await?;
             }
@@ -42,7 +46,7 @@ impl Node {
         };
         let response = self.machine.ask(request);
         let reply = response.await.map_err(|e| e.to_string())?;
-        if matches!(order.step, Step::Split(_) | Step::Merge(..)) {
+        if matches!(order.step, PlannedStep::Split(_) | PlannedStep::Merge(..)) {
             self.tell_of_bounds(reply).await;
         }
         Ok(())

@@ -8,9 +8,9 @@ use tokio::sync::Notify;
 
 /// The [`PlacementModel`], with the signal that it gives when it has evaluated a write. Only a leader evaluates, and the write is not
 /// committed yet.
-pub struct WatchedPlacement(pub Arc<Notify>);
+pub struct NotifyingPlacementModel(pub Arc<Notify>);
 
-impl Evaluator for WatchedPlacement {
+impl Evaluator for NotifyingPlacementModel {
     fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let reply = PlacementModel.evaluate(context, command, txn);
         if !txn.is_read_only() {

@@ -9,7 +9,7 @@
 //! - A range is not recovered if another range holds some of its keys in a greater version. It was
 //!   split or merged meanwhile, and recovering it would give those keys two timelines.
 
-use super::survey::{ReplicaFound, Survey, FORMAT};
+use super::survey::{StoreSurvey, SurveyedReplica, FORMAT};
 use rangekv_proto::hex::hex;
 use rangekv_proto::{RangeDescriptor, StoreId, PLACEMENT_RANGE};
 use rangekv_store::recover::has_quorum;
@@ -19,7 +19,7 @@ use std::fmt::Write;
 
 /// The decisions for all survivors and ranges.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct RecoveryPlan {
     /// Always [`FORMAT`].
     pub format: u32,
     /// Cluster id, in hex.
@@ -42,7 +42,7 @@ pub struct PlannedStore {
     pub name: String,
     /// Incarnation of the store's data directory, in hex.
     pub incarnation: String,
-    /// [Fingerprint](Survey::fingerprint) of the store's survey.
+    /// [Fingerprint](StoreSurvey::fingerprint) of the store's survey.
     pub fingerprint: String,
 }
 
@@ -74,7 +74,7 @@ pub enum RangeOutcome {
     Refused,
 }
 
-impl Plan {
+impl RecoveryPlan {
     /// A checksum that identifies the plan.
     pub fn id(&self) -> String {
         let json = serde_json::to_vec(self).expect("our own types serialise");
@@ -89,22 +89,22 @@ impl Plan {
 }
 
 /// One surviving replica of a range.
-struct Found<'a> {
-    store: &'a Survey,
-    replica: &'a ReplicaFound,
+struct RecoveryCandidate<'a> {
+    store: &'a StoreSurvey,
+    replica: &'a SurveyedReplica,
     committed: RangeDescriptor,
     last: RangeDescriptor,
 }
 
 /// Makes the plan.
-pub fn plan(surveys: &[Survey], lost: &[String]) -> anyhow::Result<Plan> {
+pub fn plan(surveys: &[StoreSurvey], lost: &[String]) -> anyhow::Result<RecoveryPlan> {
     let stores = check_surveys(surveys)?;
-    let alive: BTreeSet<StoreId> = surveys.iter().map(Survey::store_id).collect();
+    let alive: BTreeSet<StoreId> = surveys.iter().map(StoreSurvey::store_id).collect();
     let lost = find_lost(lost, &stores, &alive)?;
-    let mut ranges: BTreeMap<u64, Vec<Found<'_>>> = BTreeMap::new();
+    let mut ranges: BTreeMap<u64, Vec<RecoveryCandidate<'_>>> = BTreeMap::new();
     for store in surveys {
         for replica in &store.replicas {
-            let found = Found {
+            let found = RecoveryCandidate {
                 store,
                 replica,
                 committed: replica.committed_range()?,
@@ -136,7 +136,7 @@ pub fn plan(surveys: &[Survey], lost: &[String]) -> anyhow::Result<Plan> {
             why,
         });
     }
-    Ok(Plan {
+    Ok(RecoveryPlan {
         format: FORMAT,
         cluster: surveys[0].cluster.clone(),
         lost,
@@ -155,7 +155,7 @@ pub fn plan(surveys: &[Survey], lost: &[String]) -> anyhow::Result<Plan> {
 }
 
 /// Checks that the surveys fit together. Returns the names of all stores that any of them knows.
-fn check_surveys(surveys: &[Survey]) -> anyhow::Result<BTreeMap<u64, String>> {
+fn check_surveys(surveys: &[StoreSurvey]) -> anyhow::Result<BTreeMap<u64, String>> {
     let mut stores = BTreeMap::new();
     let first = surveys
         .first()
@@ -212,7 +212,7 @@ fn find_lost(
 }
 
 fn decide(
-    found: &[Found<'_>],
+    found: &[RecoveryCandidate<'_>],
     alive: &BTreeSet<StoreId>,
     newest: &[RangeDescriptor],
 ) -> (RangeOutcome, String) {
@@ -250,7 +250,7 @@ fn decide(
         .iter()
         .map(|f| f.store.store)
         .filter(|s| *s != best.store.store);
-    let ReplicaFound {
+    let SurveyedReplica {
         applied,
         committed,
         last,
@@ -278,7 +278,7 @@ fn decide(
 /// Checks that every member of a range is either surveyed or given up as lost.
 fn check_members(
     range: u64,
-    found: &[Found<'_>],
+    found: &[RecoveryCandidate<'_>],
     alive: &BTreeSet<StoreId>,
     lost: &BTreeMap<u64, String>,
     stores: &BTreeMap<u64, String>,
@@ -299,7 +299,7 @@ fn check_members(
 }
 
 /// Describes the plan for the administrator.
-pub fn describe(plan: &Plan, surveys: &[Survey]) -> String {
+pub fn describe(plan: &RecoveryPlan, surveys: &[StoreSurvey]) -> String {
     let name = |id: u64| {
         let planned = plan.stores.iter().find(|s| s.store == id);
         planned.map_or(id.to_string(), |s| s.name.clone())
@@ -343,7 +343,11 @@ pub fn describe(plan: &Plan, surveys: &[Survey]) -> String {
             }
             RangeOutcome::Refused => "LOST ITS MAJORITY, can't be recovered".into(),
         };
-        let _ = writeln!(out, "range {}{bounds}: {outcome}: {}", range.range, range.why);
+        let _ = writeln!(
+            out,
+            "range {}{bounds}: {outcome}: {}",
+            range.range, range.why
+        );
         for survey in surveys {
             for r in survey.replicas.iter().filter(|r| r.range == range.range) {
                 let _ = writeln!(
@@ -391,7 +395,7 @@ pub fn describe(plan: &Plan, surveys: &[Survey]) -> String {
 }
 
 /// Key ranges of which no survivor has a replica.
-fn gaps(surveys: &[Survey]) -> Vec<String> {
+fn gaps(surveys: &[StoreSurvey]) -> Vec<String> {
     let replicas = surveys.iter().flat_map(|s| &s.replicas);
     let mut ranges: Vec<RangeDescriptor> = replicas.filter_map(|r| r.final_range().ok()).collect();
     ranges.sort_by(|a, b| a.start.cmp(&b.start));

@@ -31,8 +31,8 @@ fn range(
 }
 
 /// A replica of `range` on `store` whose log ends with entry `last` of `last_term`.
-fn replica(range: &RangeDescriptor, store: u64, last_term: u64, last: u64) -> ReplicaFound {
-    ReplicaFound {
+fn replica(range: &RangeDescriptor, store: u64, last_term: u64, last: u64) -> SurveyedReplica {
+    SurveyedReplica {
         range: range.id.0,
         replica: 10 * range.id.0 + store,
         committed_range: hex(&range.encode()),
@@ -47,8 +47,8 @@ fn replica(range: &RangeDescriptor, store: u64, last_term: u64, last: u64) -> Re
     }
 }
 
-fn survey(store: u64, replicas: Vec<ReplicaFound>) -> Survey {
-    Survey {
+fn survey(store: u64, replicas: Vec<SurveyedReplica>) -> StoreSurvey {
+    StoreSurvey {
         format: FORMAT,
         cluster: "7".into(),
         store,
@@ -64,7 +64,7 @@ fn names(list: &str) -> Vec<String> {
     list.split(',').map(str::to_owned).collect()
 }
 
-fn outcomes(plan: &Plan) -> Vec<(u64, RangeOutcome)> {
+fn outcomes(plan: &RecoveryPlan) -> Vec<(u64, RangeOutcome)> {
     plan.ranges
         .iter()
         .map(|r| (r.range, r.outcome.clone()))
@@ -157,7 +157,10 @@ fn what_was_cut_or_absorbed_since_does_not_come_back() {
     let plan = plan(&surveys, &names("n3,n4,n5")).unwrap();
     let outcomes = outcomes(&plan);
     assert_eq!(outcomes[0], (2, RangeOutcome::Refused));
-    assert!(matches!(outcomes[1].1, RangeOutcome::Recovered { on: 1, .. }));
+    assert!(matches!(
+        outcomes[1].1,
+        RangeOutcome::Recovered { on: 1, .. }
+    ));
     // During a merge one log alone can't decide the outcome.
     let mut merging = replica(&whole, 1, 5, 9);
     merging.refused = "it was being merged with a neighbour".into();

@@ -10,7 +10,7 @@ pub const FORMAT: u32 = 1;
 
 /// The survey of a stopped store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Survey {
+pub struct StoreSurvey {
     /// Always [`FORMAT`].
     pub format: u32,
     /// Cluster id, in hex.
@@ -26,12 +26,12 @@ pub struct Survey {
     /// The greatest id of a range, replica or store that this store knows.
     pub highest_id: u64,
     /// The store's replicas, in the order of their ranges.
-    pub replicas: Vec<ReplicaFound>,
+    pub replicas: Vec<SurveyedReplica>,
 }
 
 /// A replica of a stopped store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaFound {
+pub struct SurveyedReplica {
     /// Range id.
     pub range: u64,
     /// Replica id.
@@ -58,7 +58,7 @@ pub struct ReplicaFound {
     pub refused: String,
 }
 
-impl Survey {
+impl StoreSurvey {
     /// A checksum of the replicas' state. It changes once the store has run.
     pub fn fingerprint(&self) -> String {
         let json = serde_json::to_vec(&self.replicas).expect("our own types serialise");
@@ -70,7 +70,7 @@ impl Survey {
     }
 }
 
-impl ReplicaFound {
+impl SurveyedReplica {
     /// The range descriptor with the members by which the replica votes.
     pub fn committed_range(&self) -> anyhow::Result<RangeDescriptor> {
         decode(&self.committed_range)

@@ -1,17 +1,17 @@
 //! `CLUSTER METARAFT`: the placement driver's group.
 
-use crate::admin::failure::Failure;
+use crate::admin::failure::AdminError;
 use crate::admin::groups::leader_status;
 use crate::admin::members::{ChangeProgress, MembershipChange};
 use crate::admin::stores::{role_name, store_name};
-use crate::admin::Cluster;
+use crate::admin::ClusterAdmin;
 use crate::sentinel::cluster_view;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_proto::{ReplicaRole, StoreId, PLACEMENT_RANGE};
-use rangekv_router_redis::session::Metaraft;
+use rangekv_router_redis::session::MetaraftCommand;
 use std::time::Duration;
 
 /// The group's leader has this long to say how it is.
@@ -20,19 +20,23 @@ const STATUS_TIME_MAX: Duration = Duration::from_secs(2);
 const CHANGE_TIME_BUDGET: Duration = Duration::from_secs(4);
 
 /// Does `what`; the reply.
-pub async fn run(node: &Node, what: Metaraft, protocol: Protocol) -> Result<Bytes, Failure> {
+pub async fn run(
+    node: &Node,
+    what: MetaraftCommand,
+    protocol: Protocol,
+) -> Result<Bytes, AdminError> {
     match what {
-        Metaraft::Members => members(node, protocol).await,
-        Metaraft::Status => status(node, protocol).await,
-        Metaraft::AddLearner { store, address } => {
+        MetaraftCommand::Members => members(node, protocol).await,
+        MetaraftCommand::Status => status(node, protocol).await,
+        MetaraftCommand::AddLearner { store, address } => {
             let store = find(node, &store, &address).await?;
             change(node, MembershipChange::Learner(store)).await
         }
-        Metaraft::Promote(store) => {
+        MetaraftCommand::Promote(store) => {
             let store = find(node, &store, "").await?;
             change(node, MembershipChange::Promoted(store)).await
         }
-        Metaraft::Remove(store) => {
+        MetaraftCommand::Remove(store) => {
             let store = find(node, &store, "").await?;
             change(node, MembershipChange::Gone(store)).await
         }
@@ -40,14 +44,15 @@ pub async fn run(node: &Node, what: Metaraft, protocol: Protocol) -> Result<Byte
 }
 
 /// A registered store by its name, number, or node id.
-async fn find(node: &Node, store: &str, address: &str) -> Result<StoreId, Failure> {
+async fn find(node: &Node, store: &str, address: &str) -> Result<StoreId, AdminError> {
     let by_node_id = cluster_view(node).find(store.as_bytes()).map(|s| s.id);
     let store = by_node_id.map_or(store.to_owned(), |id| id.0.to_string());
-    Cluster::of(node).find(&store, address).await
+    ClusterAdmin::of(node).find(&store, address).await
 }
 
-async fn change(node: &Node, wanted_change: MembershipChange) -> Result<Bytes, Failure> {
-    let progress = Cluster::of(node).pursue(PLACEMENT_RANGE, wanted_change, CHANGE_TIME_BUDGET);
+async fn change(node: &Node, wanted_change: MembershipChange) -> Result<Bytes, AdminError> {
+    let progress =
+        ClusterAdmin::of(node).pursue(PLACEMENT_RANGE, wanted_change, CHANGE_TIME_BUDGET);
     match progress.await? {
         ChangeProgress::Met(_) => Ok(reply::ok()),
         ChangeProgress::UnderWay(waits_for) => Ok(reply::error(&format!(
@@ -56,10 +61,10 @@ async fn change(node: &Node, wanted_change: MembershipChange) -> Result<Bytes, F
     }
 }
 
-async fn members(node: &Node, protocol: Protocol) -> Result<Bytes, Failure> {
+async fn members(node: &Node, protocol: Protocol) -> Result<Bytes, AdminError> {
     let (leader, group) = leader_status(node, PLACEMENT_RANGE, STATUS_TIME_MAX).await?;
     let view = cluster_view(node);
-    let mut reply = Reply::new(protocol);
+    let mut reply = ReplyWriter::new(protocol);
     reply.array(group.replicas.len());
     for member in &group.replicas {
         let address = node.book.grpc(member.store).unwrap_or_default();
@@ -78,7 +83,7 @@ async fn members(node: &Node, protocol: Protocol) -> Result<Bytes, Failure> {
     Ok(reply.finish())
 }
 
-async fn status(node: &Node, protocol: Protocol) -> Result<Bytes, Failure> {
+async fn status(node: &Node, protocol: Protocol) -> Result<Bytes, AdminError> {
     let (status, group) = leader_status(node, PLACEMENT_RANGE, STATUS_TIME_MAX).await?;
     let leader = group.replicas.iter().find(|r| r.id.0 == status.replica);
     let leader = leader.map_or(StoreId(0), |r| r.store);
@@ -86,7 +91,7 @@ async fn status(node: &Node, protocol: Protocol) -> Result<Bytes, Failure> {
     let is_learner = |role| role == ReplicaRole::Learner;
     let learners = group.replicas.iter().filter(|r| is_learner(r.role)).count();
     let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-    let mut reply = Reply::new(protocol);
+    let mut reply = ReplyWriter::new(protocol);
     reply.map(10);
     reply.bulk(b"leader-id").int(number(leader.0));
     reply

@@ -1,14 +1,14 @@
 //! Reads and writes strings of Redis's database 0 in the ranges that hold them.
 
-use crate::client::{Target, REQUEST_TIME_MAX};
+use crate::client::{RouteTarget, REQUEST_TIME_MAX};
 use crate::request_memory as request;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model::cache::CacheState;
-use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_proto::reservation::copies;
 use rangekv_proto::{EvaluatorId, Route};
@@ -24,7 +24,7 @@ use std::time::Duration;
 const PAGE_RECORDS: usize = 2_000;
 
 /// A page of the keys that this node's replicas hold.
-pub struct Page {
+pub struct LocalKeyPage {
     /// In the order of their slots.
     pub keys: Vec<Bytes>,
     /// Where the next page begins, if there is more.
@@ -32,7 +32,7 @@ pub struct Page {
 }
 
 /// Why a request has failed.
-pub enum Failure {
+pub enum StringRequestError {
     /// The request is at fault.
     Invalid(String),
     /// The cluster is at fault. `leader` has the name and the addresses of the range's leader, if that is known.
@@ -40,23 +40,25 @@ pub enum Failure {
 }
 
 /// Sets a string, whatever was there; returns when it is on a majority's disks.
-pub async fn set(node: &Node, key: &Bytes, value: &Bytes) -> Result<(), Failure> {
+pub async fn set(node: &Node, key: &Bytes, value: &Bytes) -> Result<(), StringRequestError> {
     if node.eviction.full_databases().contains(0) {
-        return Err(Failure::Invalid(CommandError::MemoryExceeded.to_string()));
+        return Err(StringRequestError::Invalid(
+            CommandError::MemoryExceeded.to_string(),
+        ));
     }
     let words = [Bytes::from_static(b"SET"), key.clone(), value.clone()];
     checked(command(node, key, false, &words).await?).map(drop)
 }
 
 /// A string, as of now.
-pub async fn get(node: &Node, key: &Bytes) -> Result<Option<Bytes>, Failure> {
+pub async fn get(node: &Node, key: &Bytes) -> Result<Option<Bytes>, StringRequestError> {
     let words = [Bytes::from_static(b"GET"), key.clone()];
     let found = checked(command(node, key, true, &words).await?)?;
     reply::bulk(&found).ok_or_else(strange)
 }
 
 /// Deletes a key, of whatever type; whether it was there.
-pub async fn delete(node: &Node, key: &Bytes) -> Result<bool, Failure> {
+pub async fn delete(node: &Node, key: &Bytes) -> Result<bool, StringRequestError> {
     let words = [Bytes::from_static(b"DEL"), key.clone()];
     let deleted = checked(command(node, key, false, &words).await?)?;
     Ok(reply::int(&deleted).ok_or_else(strange)? > 0)
@@ -64,11 +66,15 @@ pub async fn delete(node: &Node, key: &Bytes) -> Result<bool, Failure> {
 
 /// Up to `limit` keys of the ranges that this node has a replica of, from `cursor` on. Their
 /// leaders are asked, so that what was set before is listed. Ends early when it has taken long.
-pub async fn list(node: &Node, cursor: Option<Bytes>, limit: usize) -> Result<Page, Failure> {
+pub async fn list(
+    node: &Node,
+    cursor: Option<Bytes>,
+    limit: usize,
+) -> Result<LocalKeyPage, StringRequestError> {
     let me = node.identity.store_id();
     let end = keys::slot_start(keys::SLOTS);
     let began = node.world.uptime();
-    let mut page = Page {
+    let mut page = LocalKeyPage {
         keys: Vec::new(),
         next: None,
     };
@@ -84,7 +90,7 @@ pub async fn list(node: &Node, cursor: Option<Bytes>, limit: usize) -> Result<Pa
             let why = format!("nothing was found within {REQUEST_TIME_MAX:?}: try again");
             return Err(unavailable(why));
         }
-        let Some(route) = node.client.route(Target::Key(&at)) else {
+        let Some(route) = node.client.route(RouteTarget::Key(&at)) else {
             return Err(unavailable(
                 "this node does not know the cluster's ranges yet",
             ));
@@ -97,7 +103,7 @@ pub async fn list(node: &Node, cursor: Option<Bytes>, limit: usize) -> Result<Pa
         // A page has no more keys than it visits records.
         let visited = PAGE_RECORDS.min(limit - page.keys.len());
         let words = [
-            Internal::Keys.arg(),
+            InternalCommand::Keys.arg(),
             at.clone(),
             visited.to_string().into(),
             Bytes::new(),
@@ -105,7 +111,7 @@ pub async fn list(node: &Node, cursor: Option<Bytes>, limit: usize) -> Result<Pa
         ];
         let found = evaluate(node, &at, true, &words, began).await?;
         // If the range has become another one meanwhile, it is not known how far this reaches.
-        if !is_same(&route, node.client.route(Target::Key(&at))) {
+        if !is_same(&route, node.client.route(RouteTarget::Key(&at))) {
             continue;
         }
         let (next, keys) = parse(&checked(found)?).ok_or_else(strange)?;
@@ -137,7 +143,7 @@ async fn command(
     key: &Bytes,
     read_only: bool,
     words: &[Bytes],
-) -> Result<Bytes, Failure> {
+) -> Result<Bytes, StringRequestError> {
     let key = keys::record_key(Database::ZERO, key);
     evaluate(node, &key, read_only, words, node.world.uptime()).await
 }
@@ -149,16 +155,16 @@ async fn evaluate(
     read_only: bool,
     words: &[Bytes],
     began: Duration,
-) -> Result<Bytes, Failure> {
+) -> Result<Bytes, StringRequestError> {
     // Who does not answer is forgotten as leader; whom it was asked of is worth telling.
-    let leader = leader(node, Target::Key(record));
+    let leader = leader(node, RouteTarget::Key(record));
     let command = encode_command(Protocol::Resp2, node.layout().first(), words);
     let within = REQUEST_TIME_MAX.saturating_sub(node.world.since(began));
     let command = RangeCommand::at(record.clone(), EvaluatorId::REDIS, read_only, command);
     let asked = node.client.within(within).command(command).await;
     let reply = asked.map_err(|error| {
         let why = match error {
-            RouterError::Invalid(why) => return Failure::Invalid(why),
+            RouterError::Invalid(why) => return StringRequestError::Invalid(why),
             RouterError::OutcomeUnknown(why) => {
                 format!("outcome unknown: {why}; the write may or may not take effect")
             }
@@ -166,18 +172,18 @@ async fn evaluate(
             RouterError::Unavailable(why) => why,
             RouterError::Busy(why) => why.to_string(),
         };
-        Failure::Unavailable { why, leader }
+        StringRequestError::Unavailable { why, leader }
     })?;
     // Only reads have large replies.
     if reply.len() >= request::FREE_BYTES && !request::reserve(copies::VALUE_AS_JSON * reply.len())
     {
         return Err(unavailable(request::NO_MEMORY));
     }
-    Ok(Answer::decode(reply).into_reply().1)
+    Ok(RangeAnswer::decode(reply).into_reply().1)
 }
 
 /// The leader of the range, as far as it is known.
-fn leader(node: &Node, target: Target<'_>) -> Option<Value> {
+fn leader(node: &Node, target: RouteTarget<'_>) -> Option<Value> {
     let store = node.client.route(target)?.leader?.store;
     let entry = node.book.get(store)?;
     Some(json!({
@@ -189,20 +195,20 @@ fn leader(node: &Node, target: Target<'_>) -> Option<Value> {
 }
 
 /// A reply that is no error of Redis's.
-fn checked(reply: Bytes) -> Result<Bytes, Failure> {
+fn checked(reply: Bytes) -> Result<Bytes, StringRequestError> {
     if reply::is_error(&reply) {
         let text = String::from_utf8_lossy(&reply[1..]);
-        Err(Failure::Invalid(text.trim_end().to_owned()))
+        Err(StringRequestError::Invalid(text.trim_end().to_owned()))
     } else {
         Ok(reply)
     }
 }
 
-fn strange() -> Failure {
+fn strange() -> StringRequestError {
     unavailable("the range's leader is of another version: its answer is not understood")
 }
 
-fn unavailable(why: impl Into<String>) -> Failure {
+fn unavailable(why: impl Into<String>) -> StringRequestError {
     let why = why.into();
-    Failure::Unavailable { why, leader: None }
+    StringRequestError::Unavailable { why, leader: None }
 }

@@ -4,13 +4,13 @@
 //! have it. The leader is asked where its log ends, which is after the write, and then which replicas have
 //! reached that index.
 
-use crate::client::Target;
 use crate::admin::groups::leader_status;
+use crate::client::RouteTarget;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_proto::RangeId;
 use std::sync::Weak;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
 /// The acknowledgements that end the wait.
 #[derive(Clone, Copy)]
-pub struct Wanted {
+pub struct RequiredAcks {
     /// Replicas besides the leader.
     pub replicas: u64,
     /// 1 = the leader's own disk too.
@@ -32,20 +32,20 @@ pub struct Wanted {
 
 /// The replicas that hold a write on their disks.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Held {
+pub struct ReceivedAcks {
     /// 1 = the leader.
     pub local: u64,
     /// Replicas besides the leader.
     pub replicas: u64,
 }
 
-impl Held {
+impl ReceivedAcks {
     /// The reply to `WAIT`, or to `WAITAOF`, which tells both counts.
     pub fn reply(self, both: bool, protocol: Protocol) -> Bytes {
         if !both {
             return reply::int(self.replicas as i64);
         }
-        let mut reply = Reply::new(protocol);
+        let mut reply = ReplyWriter::new(protocol);
         reply
             .array(2)
             .int(self.local as i64)
@@ -53,7 +53,7 @@ impl Held {
         reply.finish()
     }
 
-    fn is_enough(self, wanted: Wanted) -> bool {
+    fn is_enough(self, wanted: RequiredAcks) -> bool {
         self.replicas >= wanted.replicas && self.local >= wanted.local.unwrap_or(0)
     }
 }
@@ -64,14 +64,14 @@ impl Held {
 pub async fn wait(
     node: &Node,
     key: Option<Bytes>,
-    wanted: Wanted,
+    wanted: RequiredAcks,
     timeout: Option<Duration>,
     waiter: &Weak<()>,
-) -> Held {
+) -> ReceivedAcks {
     let began = node.world.uptime();
     let key = key.unwrap_or_else(|| keys::slot_start(0));
     let mut target: Option<(RangeId, u64)> = None;
-    let mut held = Held::default();
+    let mut held = ReceivedAcks::default();
     let mut interval = POLL_INTERVAL_MIN;
     loop {
         if let Some(now) = count(node, &key, &mut target).await {
@@ -91,8 +91,12 @@ pub async fn wait(
 
 /// Who is up to `target`, which is the end of the leader's log when it is first asked. `None` =
 /// the leader does not answer.
-async fn count(node: &Node, key: &[u8], target: &mut Option<(RangeId, u64)>) -> Option<Held> {
-    let range = node.client.route(Target::Key(key))?.range.id;
+async fn count(
+    node: &Node,
+    key: &[u8],
+    target: &mut Option<(RangeId, u64)>,
+) -> Option<ReceivedAcks> {
+    let range = node.client.route(RouteTarget::Key(key))?.range.id;
     let (status, _) = leader_status(node, range, ASK_TIME_MAX).await.ok()?;
     let index = match *target {
         Some((of, index)) if of == range => index,
@@ -102,7 +106,7 @@ async fn count(node: &Node, key: &[u8], target: &mut Option<(RangeId, u64)>) -> 
     *target = Some((range, index));
     let holders = status.peers.iter().filter(|peer| peer.matched >= index);
     let (own, others): (Vec<_>, Vec<_>) = holders.partition(|peer| peer.replica == status.replica);
-    Some(Held {
+    Some(ReceivedAcks {
         local: own.len() as u64,
         replicas: others.len() as u64,
     })

@@ -25,7 +25,7 @@ type Tables = Arc<BTreeMap<String, Arc<TableRecord>>>;
 
 /// A cache of the DynamoDB tables, as last read from the placement driver.
 #[derive(Default)]
-pub struct Catalog {
+pub struct TableCatalogCache {
     /// When the read began that brought them. Held for a moment, never while waiting.
     known: Mutex<Option<(Duration, Tables)>>,
     /// One reader at a time; the others find what it brought.
@@ -34,7 +34,7 @@ pub struct Catalog {
     failed: Mutex<Option<(Duration, DynamoError)>>,
 }
 
-impl Catalog {
+impl TableCatalogCache {
     /// The table of this name.
     pub async fn table(
         &self,

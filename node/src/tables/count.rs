@@ -4,9 +4,9 @@
 //! begins another scan if the last one has ended long enough ago ([`rest`]). So a client that polls a large table keeps no
 //! node busy.
 
-use super::Ranges;
+use super::DynamoBackend;
 use parking_lot::Mutex;
-use rangekv_model_dynamo::command::{Expressions, Page};
+use rangekv_model_dynamo::command::{Expressions, PageRequest};
 use rangekv_model_dynamo::keys;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::each_range;
@@ -24,7 +24,7 @@ const REST_MAX: Duration = Duration::from_secs(6 * 3600);
 const STEP_BYTES: u32 = 1 << 20;
 
 #[derive(Clone, Copy, Default)]
-struct Count {
+struct TableItemCount {
     items: u64,
     bytes: u64,
     is_scanning: bool,
@@ -32,7 +32,7 @@ struct Count {
     due: Option<Duration>,
 }
 
-impl Count {
+impl TableItemCount {
     /// Whether a scan begins now.
     fn begin(&mut self, now: Duration) -> bool {
         let begins = !self.is_scanning && self.due.is_none_or(|due| now >= due);
@@ -55,11 +55,11 @@ fn rest(took: Duration) -> Duration {
 
 /// The last counts, by table id.
 #[derive(Default)]
-pub struct Counts(Mutex<BTreeMap<u32, Count>>);
+pub struct TableItemCounts(Mutex<BTreeMap<u32, TableItemCount>>);
 
-impl Counts {
+impl TableItemCounts {
     /// Items and bytes under the id of `table` or of an index, as last counted; (0, 0) before it was counted at all.
-    pub fn of(&self, ranges: &Ranges, table: &TableRecord, id: u32) -> (u64, u64) {
+    pub fn of(&self, ranges: &DynamoBackend, table: &TableRecord, id: u32) -> (u64, u64) {
         let mut counts = self.0.lock();
         let count = counts.entry(id).or_default();
         let known = (count.items, count.bytes);
@@ -79,8 +79,12 @@ impl Counts {
     }
 }
 
-async fn scan(ranges: &Ranges, record: &TableRecord, id: u32) -> Result<(u64, u64), DynamoError> {
-    let page = Page {
+async fn scan(
+    ranges: &DynamoBackend,
+    record: &TableRecord,
+    id: u32,
+) -> Result<(u64, u64), DynamoError> {
+    let page = PageRequest {
         table: table::model(record)?,
         start: keys::table_start(id),
         end: keys::table_end(id),
@@ -108,7 +112,7 @@ mod tests {
     fn scans_do_not_overlap_and_a_slow_one_is_followed_by_a_long_rest() {
         let began = Duration::ZERO;
         let at = |seconds| began + Duration::from_secs(seconds);
-        let mut count = Count::default();
+        let mut count = TableItemCount::default();
         assert!(count.begin(began) && !count.begin(at(59)));
         count.end(began, at(60), Some((7, 70)));
         assert!(!count.begin(at(6_059)) && count.begin(at(6_060)));

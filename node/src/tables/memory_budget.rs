@@ -1,8 +1,8 @@
 //! Reserves memory for the items in the replies of ranges.
 
 use crate::request_memory::{self as request, FREE_BYTES};
-use rangekv_model_dynamo::command::{Ended, Reply};
-use rangekv_model_dynamo::stream::Change;
+use rangekv_model_dynamo::command::{DynamoReply, OperationResult};
+use rangekv_model_dynamo::stream::ItemChangeRecord;
 use rangekv_model_dynamo::value::{item_values, Item};
 use rangekv_proto::reservation::{copies, overhead};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
@@ -14,25 +14,28 @@ tokio::task_local! {
 }
 
 /// Reserves memory for the items in a reply of `bytes` from a range, and for the answer that is made of them.
-pub fn reserve_for_items(reply: &Reply, bytes: usize) -> bool {
+pub fn reserve_for_items(reply: &DynamoReply, bytes: usize) -> bool {
     if bytes < FREE_BYTES {
         return true;
     }
-    let of_change =
-        |change: Change| sum([Some(&change.key), change.old.as_ref(), change.new.as_ref()]);
-    let of_ended = |ended: &Ended| match ended {
-        Ended::Done(done) => sum([done.old.as_ref(), done.new.as_ref()]),
-        Ended::ConditionFailed(item) => sum([item.as_ref()]),
-        Ended::Invalid(_) => 0,
+    let of_change = |change: ItemChangeRecord| {
+        sum([Some(&change.key), change.old.as_ref(), change.new.as_ref()])
+    };
+    let of_ended = |ended: &OperationResult| match ended {
+        OperationResult::Done(done) => sum([done.old.as_ref(), done.new.as_ref()]),
+        OperationResult::ConditionFailed(item) => sum([item.as_ref()]),
+        OperationResult::Invalid(_) => 0,
     };
     let values: usize = match reply {
-        Reply::Ended(all)
-        | Reply::Cancelled(all)
-        | Reply::Stamped(_, all)
-        | Reply::WithEffects(all, _) => all.iter().map(of_ended).sum(),
-        Reply::Page(page) => page.items.values(),
-        Reply::Changes(all, _) => {
-            let changes = all.iter().filter_map(|(_, record)| Change::decode(record));
+        DynamoReply::Ended(all)
+        | DynamoReply::Cancelled(all)
+        | DynamoReply::Stamped(_, all)
+        | DynamoReply::WithEffects(all, _) => all.iter().map(of_ended).sum(),
+        DynamoReply::Page(page) => page.items.values(),
+        DynamoReply::Changes(all, _) => {
+            let changes = all
+                .iter()
+                .filter_map(|(_, record)| ItemChangeRecord::decode(record));
             changes.map(of_change).sum()
         }
         _ => 0,

@@ -8,9 +8,9 @@ use crate::backups;
 use crate::request_memory as request;
 use crate::Node;
 use bytes::Bytes;
-use catalog::Catalog;
-use count::Counts;
-use rangekv_model_dynamo::command::{Ended, Reply};
+use catalog::TableCatalogCache;
+use count::TableItemCounts;
+use rangekv_model_dynamo::command::{DynamoReply, OperationResult};
 use rangekv_pd::config::Config;
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
@@ -19,8 +19,8 @@ use rangekv_proto::settings::ENCRYPTED_VOLUMES;
 use rangekv_proto::ClusterVersion;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::retry::RouterError;
-use rangekv_router::txn::work::Work;
-use rangekv_router::txn::Failure;
+use rangekv_router::txn::work::TxnWork;
+use rangekv_router::txn::TxnFailure;
 use rangekv_router_dynamo::backend::{self, Backend, CrossRangeItems};
 use rangekv_router_dynamo::error::DynamoError;
 use std::cell::RefCell;
@@ -44,17 +44,17 @@ pub async fn with_used_tables<F: Future>(request: F) -> (F::Output, BTreeSet<u32
 
 /// DynamoDB's backend: the cluster's ranges and its catalog of tables, as this node reaches them.
 #[derive(Clone)]
-pub struct Ranges {
+pub struct DynamoBackend {
     pub node: Arc<Node>,
-    catalog: Arc<Catalog>,
-    pub(super) counts: Arc<Counts>,
+    catalog: Arc<TableCatalogCache>,
+    pub(super) counts: Arc<TableItemCounts>,
     cross_range_items: Arc<CrossRangeItems>,
 }
 
-impl Ranges {
+impl DynamoBackend {
     /// The cluster, as this node reaches it.
-    pub fn new(node: Arc<Node>) -> Ranges {
-        Ranges {
+    pub fn new(node: Arc<Node>) -> DynamoBackend {
+        DynamoBackend {
             node,
             catalog: Arc::default(),
             counts: Arc::default(),
@@ -63,12 +63,12 @@ impl Ranges {
     }
 }
 
-impl Backend for Ranges {
+impl Backend for DynamoBackend {
     fn client(&self) -> &impl ClusterClient {
         &self.node.client
     }
 
-    fn decode(&self, reply: &[u8], read_only: bool) -> Result<Reply, DynamoError> {
+    fn decode(&self, reply: &[u8], read_only: bool) -> Result<DynamoReply, DynamoError> {
         let decoded = backend::decode(reply)?;
         if !memory_budget::reserve_for_items(&decoded, reply.len()) {
             return Err(no_memory_for(&decoded, read_only).into());
@@ -81,13 +81,13 @@ impl Backend for Ranges {
         fits.then_some(()).ok_or_else(memory_budget::no_memory)
     }
 
-    async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
+    async fn transact(&self, work: Box<dyn TxnWork>) -> Result<Bytes, TxnFailure> {
         let read_only = work.is_read_only();
         let reply = self.node.client.transact(work).await?;
         let long = Some(&reply).filter(|reply| reply.len() >= request::FREE_BYTES);
-        let decoded = long.and_then(|reply| Reply::decode(reply));
+        let decoded = long.and_then(|reply| DynamoReply::decode(reply));
         match decoded.filter(|decoded| !memory_budget::reserve_for_items(decoded, reply.len())) {
-            Some(decoded) => Err(Failure::Router(no_memory_for(&decoded, read_only))),
+            Some(decoded) => Err(TxnFailure::Router(no_memory_for(&decoded, read_only))),
             None => Ok(reply),
         }
     }
@@ -116,7 +116,9 @@ impl Backend for Ranges {
         if let (Kind::CreateTable(_), node) = (&kind, &self.node) {
             node.metadata.read(node, node.client.time_budget).await?;
             if node.backups.closed.has_cluster() {
-                return Err(RouterError::Unavailable("the cluster is being restored".into()).into());
+                return Err(
+                    RouterError::Unavailable("the cluster is being restored".into()).into(),
+                );
             }
         }
         self.catalog.change(&self.node.client, kind).await
@@ -191,11 +193,13 @@ impl Backend for Ranges {
 }
 
 /// The error for a reply that has arrived, but whose items find no memory. The reply says whether anything was written.
-fn no_memory_for(reply: &Reply, read_only: bool) -> RouterError {
+fn no_memory_for(reply: &DynamoReply, read_only: bool) -> RouterError {
     let has_written = match reply {
         _ if read_only => false,
-        Reply::Ended(all) => all.iter().any(|one| matches!(one, Ended::Done(_))),
-        Reply::Cancelled(_) | Reply::Failed(_) => false,
+        DynamoReply::Ended(all) => all
+            .iter()
+            .any(|one| matches!(one, OperationResult::Done(_))),
+        DynamoReply::Cancelled(_) | DynamoReply::Failed(_) => false,
         _ => true,
     };
     let why = request::NO_MEMORY.into();
@@ -220,16 +224,16 @@ mod tests {
     #[test]
     fn a_reply_without_memory_says_whether_the_write_has_taken_effect() {
         let (done, failed) = (
-            Ended::Done(Default::default()),
-            Ended::ConditionFailed(None),
+            OperationResult::Done(Default::default()),
+            OperationResult::ConditionFailed(None),
         );
         let lost = RouterError::ReplyLost(request::NO_MEMORY.into());
         let busy = RouterError::Busy(request::NO_MEMORY.into());
         for (reply, read_only, expected) in [
-            (Reply::Ended(vec![done.clone()]), false, &lost),
-            (Reply::Ended(vec![done.clone()]), true, &busy),
-            (Reply::Ended(vec![failed.clone()]), false, &busy),
-            (Reply::Cancelled(vec![done, failed]), false, &busy),
+            (DynamoReply::Ended(vec![done.clone()]), false, &lost),
+            (DynamoReply::Ended(vec![done.clone()]), true, &busy),
+            (DynamoReply::Ended(vec![failed.clone()]), false, &busy),
+            (DynamoReply::Cancelled(vec![done, failed]), false, &busy),
         ] {
             assert_eq!(no_memory_for(&reply, read_only), *expected, "{reply:?}");
         }

@@ -1,10 +1,10 @@
 //! Tests both ends of the heartbeat together, with and without losses.
 
 use super::*;
-use crate::bootstrap::{Bootstrap, Member};
+use crate::bootstrap::{Bootstrap, BootstrapMember};
 use crate::config::ReplicationFactor;
-use crate::leader::Leader;
-use crate::operator::Step;
+use crate::leader::DriverLeaderState;
+use crate::operator::PlannedStep;
 use crate::routes::ReportedRoutes;
 use proptest::prelude::*;
 use rangekv_proto::internal::PlacementState;
@@ -16,7 +16,7 @@ struct Cluster {
     stores: Vec<HeartbeatState>,
     /// What each store has learned from the replies, in the order of `stores`.
     learned: Vec<ReportedRoutes>,
-    leader: Leader,
+    leader: DriverLeaderState,
     term: u64,
     state: PlacementState,
     now_ms: u64,
@@ -24,13 +24,13 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Cluster {
-        let name = |i| Member {
+        let name = |i| BootstrapMember {
             name: format!("n{i}"),
             grpc_address: format!("h{i}:1"),
         };
-        let members: Vec<Member> = (1..=3).map(name).collect();
+        let members: Vec<BootstrapMember> = (1..=3).map(name).collect();
         let plan = Bootstrap::plan(&members, 8, ReplicationFactor::Auto).unwrap();
-        let record = |(id, m): &(StoreId, Member)| StoreRecord {
+        let record = |(id, m): &(StoreId, BootstrapMember)| StoreRecord {
             store: id.0,
             name: m.name.clone(),
             incarnation: 70,
@@ -56,7 +56,7 @@ impl Cluster {
                 .map(|id| HeartbeatState::new(StoreId(id), 70))
                 .collect(),
             learned: vec![ReportedRoutes::default(); 3],
-            leader: Leader::default(),
+            leader: DriverLeaderState::default(),
             term: 7,
             state: PlacementState {
                 stores: plan.stores.iter().map(record).collect(),
@@ -112,7 +112,7 @@ impl Cluster {
                 self.learned[i].merge(&route.range, route.leader);
             }
             for order in update.orders {
-                let Step::TransferLeader(to) = order.step else {
+                let PlannedStep::TransferLeader(to) = order.step else {
                     panic!("nothing else is to be done: {order:?}");
                 };
                 let (range, leader) = self.ranges.get_mut(&order.range).unwrap();
@@ -244,7 +244,10 @@ fn a_change_is_reported_at_once_and_a_small_one_not_at_all() {
     );
     assert!(!state.due(2_100));
     // The store no longer leads the range. Only a full report can show that.
-    assert_eq!(acknowledge(&mut state, 3_100, StoreReport::default()), (true, 0));
+    assert_eq!(
+        acknowledge(&mut state, 3_100, StoreReport::default()),
+        (true, 0)
+    );
     assert_eq!(
         acknowledge(&mut state, 4_100, StoreReport::default()),
         (false, 0)

@@ -9,7 +9,7 @@
 //!   (`state/stop_leases.rs`). It ends when the store has restarted and caught up, or after `stop-lease-time`. A store
 //!   that is down by then counts as gone anyway.
 
-use super::Leader;
+use super::DriverLeaderState;
 use crate::config::Config;
 use crate::view::{ClusterView, RangeView, StoreView};
 use rangekv_proto::internal::placement_command::GrantStopLease;
@@ -26,7 +26,7 @@ const CONFIGURATIONS: [[ReplicaRole; 2]; 2] = [
     [ReplicaRole::Voter, ReplicaRole::DemotingVoter],
 ];
 
-impl Leader {
+impl DriverLeaderState {
     /// Voters by store that lag behind their leaders. Stores without any are left out.
     pub fn voters_behind(&self) -> BTreeMap<StoreId, u64> {
         let behind = self.entries_behind().into_iter();

@@ -1,9 +1,9 @@
 //! Operators that people request. They take the same path as those of the schedulers.
 
-use super::{Leader, HELD_MS};
+use super::{DriverLeaderState, HELD_MS};
 use crate::config::Config;
-use crate::operator::{Goal, ManualOperator, OperatorId, Proposal, Scheduler};
-use crate::plan::{next, Next};
+use crate::operator::{ManualOperator, OperatorGoal, OperatorId, Proposal, Scheduler};
+use crate::plan::{next, NextStep};
 use crate::schedule::merge_ranges;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::internal::PlacementState;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// How [`StoppedByHand`](crate::operator::Progress::StoppedByHand) is shown to people.
 pub const STOPPED_BY_HAND: &str = "stopped by hand";
 
-impl Leader {
+impl DriverLeaderState {
     /// Starts an operator that a person requests. It replaces a scheduler's operator on the same
     /// range. A request that is known to be impossible is refused with the reason. For [`HELD_MS`]
     /// the schedulers then only repair the range; after that they restore its number of voters.
@@ -53,11 +53,11 @@ impl Leader {
         }
         let goal = goal(&wanted, &range, &view)?;
         match next(&goal, &range, &view.stores) {
-            Next::Fail(why) => return Err(why),
-            Next::Done => return Err(format!("range {id} is so already: {goal}")),
-            Next::Step(_) | Next::Wait(_) => {}
+            NextStep::Fail(why) => return Err(why),
+            NextStep::Done => return Err(format!("range {id} is so already: {goal}")),
+            NextStep::Step(_) | NextStep::Wait(_) => {}
         }
-        if matches!(goal, Goal::Place { .. }) {
+        if matches!(goal, OperatorGoal::Place { .. }) {
             self.held.insert(id, now_ms.saturating_add(HELD_MS));
         }
         let proposal = Proposal {
@@ -151,7 +151,11 @@ impl Leader {
     }
 }
 
-fn goal(wanted: &ManualOperator, range: &RangeView, view: &ClusterView) -> Result<Goal, String> {
+fn goal(
+    wanted: &ManualOperator,
+    range: &RangeView,
+    view: &ClusterView,
+) -> Result<OperatorGoal, String> {
     let mut voters: BTreeSet<StoreId> = range.voters().map(|r| r.store).collect();
     let mut learners: BTreeSet<StoreId> = range.learners().map(|r| r.store).collect();
     let id = range.range.id;
@@ -163,14 +167,14 @@ fn goal(wanted: &ManualOperator, range: &RangeView, view: &ClusterView) -> Resul
     match wanted {
         ManualOperator::TransferLeader { to, .. } => {
             known(view, *to)?;
-            return Ok(Goal::Lead(*to));
+            return Ok(OperatorGoal::Lead(*to));
         }
         ManualOperator::Split { key, .. } => {
             let inside = key.is_empty() || (range.range.contains(key) && *key != range.range.start);
             return match (inside, id == PLACEMENT_RANGE) {
                 (_, true) => Err("range 1 is never split".into()),
                 (false, _) => Err(format!("the key doesn't lie strictly inside range {id}")),
-                (true, false) => Ok(Goal::Split(key.clone())),
+                (true, false) => Ok(OperatorGoal::Split(key.clone())),
             };
         }
         ManualOperator::Merge { .. } => return Err("a merge is of two ranges".into()),
@@ -218,7 +222,7 @@ fn goal(wanted: &ManualOperator, range: &RangeView, view: &ClusterView) -> Resul
     if voters.is_empty() {
         Err(format!("range {id} would be left without a voter"))
     } else {
-        Ok(Goal::Place { voters, learners })
+        Ok(OperatorGoal::Place { voters, learners })
     }
 }
 

@@ -1,8 +1,8 @@
 //! Reports on the placement driver and the cluster, for people.
 
-use super::{present, Leader};
-use crate::operator::{Progress, Scheduler};
-use crate::schedule::{Reason, Verdict};
+use super::{present, DriverLeaderState};
+use crate::operator::{OperatorState, Scheduler};
+use crate::schedule::{SchedulerOutput, SkipReason};
 use crate::state::StoreState;
 use crate::view::RangeView;
 use rangekv_proto::internal::PlacementState;
@@ -23,22 +23,22 @@ pub struct SchedulerStatus {
     /// Number of proposals in this term.
     pub proposed_in_all: u64,
     /// Why it made no more proposals.
-    pub reasons: Vec<Reason>,
+    pub reasons: Vec<SkipReason>,
 }
 
 /// The rounds of one scheduler in this term.
 #[derive(Debug, Default)]
-pub(super) struct Round {
+pub(super) struct SchedulerRounds {
     enabled: bool,
     ran_ms: u64,
     proposed: u64,
     proposed_in_all: u64,
 }
 
-impl Round {
-    pub(super) fn note(&mut self, now_ms: u64, enabled: bool, verdict: &Verdict) {
+impl SchedulerRounds {
+    pub(super) fn note(&mut self, now_ms: u64, enabled: bool, verdict: &SchedulerOutput) {
         let proposed = verdict.proposals.len() as u64;
-        *self = Round {
+        *self = SchedulerRounds {
             enabled,
             ran_ms: now_ms,
             proposed,
@@ -64,7 +64,7 @@ pub struct DrainProgress {
 
 /// A range that has fewer healthy voters than its target.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct UnderReplicated {
+pub struct UnderReplicatedRange {
     /// Id of the range.
     pub range: RangeId,
     /// Number of voters that keep up and are on live stores.
@@ -73,7 +73,7 @@ pub struct UnderReplicated {
     pub target: u64,
 }
 
-impl Leader {
+impl DriverLeaderState {
     /// Every scheduler, in order of urgency.
     pub fn scheduler_status(&self) -> Vec<SchedulerStatus> {
         let status = |scheduler: Scheduler| {
@@ -111,14 +111,18 @@ impl Leader {
     }
 
     /// Ranges with fewer healthy voters than their target, in key order.
-    pub fn under_replicated(&self, now_ms: u64, state: &PlacementState) -> Vec<UnderReplicated> {
+    pub fn under_replicated(
+        &self,
+        now_ms: u64,
+        state: &PlacementState,
+    ) -> Vec<UnderReplicatedRange> {
         let view = self.view(now_ms, state);
         let status = |range: &RangeView| {
             let voters = range.range.replicas.iter();
             let voters = voters.filter(|r| r.role == ReplicaRole::Voter);
             let healthy = voters.filter(|r| range.is_healthy(&view.stores, r.store));
             let (healthy, target) = (healthy.count(), view.target(range));
-            (healthy < target).then_some(UnderReplicated {
+            (healthy < target).then_some(UnderReplicatedRange {
                 range: range.range.id,
                 healthy: healthy as u64,
                 target: target as u64,
@@ -129,14 +133,14 @@ impl Leader {
 
     /// Explains the placement of `range`: the running operator, what prevents changes, and the
     /// schedulers' reasons in their last round. Empty if there is no such range.
-    pub fn why(&self, now_ms: u64, state: &PlacementState, range: RangeId) -> Vec<Reason> {
+    pub fn why(&self, now_ms: u64, state: &PlacementState, range: RangeId) -> Vec<SkipReason> {
         let cluster = self.view(now_ms, state);
         let Some(view) = cluster.range(range) else {
             return Vec::new();
         };
         let mut reasons = Vec::new();
         let mut say = |scheduler, text: String| {
-            reasons.push(Reason {
+            reasons.push(SkipReason {
                 scheduler,
                 range: Some(range),
                 text,
@@ -163,11 +167,14 @@ impl Leader {
         if view.backing_off {
             let history = self.operators.history().filter(|o| o.range == range);
             let failed = |o: &&crate::operator::Operator| {
-                matches!(o.progress, Progress::Failed(_) | Progress::TimedOut(_))
+                matches!(
+                    o.progress,
+                    OperatorState::Failed(_) | OperatorState::TimedOut(_)
+                )
             };
             if let Some(o) = history.filter(failed).last() {
                 let what = match &o.progress {
-                    Progress::Failed(why) => format!("failed: {why}"),
+                    OperatorState::Failed(why) => format!("failed: {why}"),
                     _ => format!("timed out: {}", o.waits_for()),
                 };
                 say(
@@ -184,19 +191,24 @@ impl Leader {
             let text = "its leader was moved not long ago";
             say(Scheduler::BalanceLeaders, text.into());
         }
-        let about = |r: &&Reason| r.range == Some(range);
+        let about = |r: &&SkipReason| r.range == Some(range);
         reasons.extend(self.reasons.iter().filter(about).cloned());
         let has_own = !reasons.is_empty();
-        reasons.extend(transactions(view).map(|text| Reason {
+        reasons.extend(transactions(view).map(|text| SkipReason {
             scheduler: Scheduler::SplitRanges,
             range: Some(range),
             text,
         }));
-        reasons.extend(cluster.explain_zones(view).into_iter().map(|text| Reason {
-            scheduler: Scheduler::SpreadZones,
-            range: Some(range),
-            text,
-        }));
+        reasons.extend(
+            cluster
+                .explain_zones(view)
+                .into_iter()
+                .map(|text| SkipReason {
+                    scheduler: Scheduler::SpreadZones,
+                    range: Some(range),
+                    text,
+                }),
+        );
         if !has_own {
             reasons.extend(self.reasons.iter().filter(|r| r.range.is_none()).cloned());
         }

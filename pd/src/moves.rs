@@ -25,7 +25,7 @@ pub struct MoveProgress {
 
 /// Follows the moves from one round of the schedulers to the next.
 #[derive(Debug, Default)]
-pub struct Moves {
+pub struct MoveTracker {
     /// Sizes of the replicas under way, bytes.
     arriving: BTreeMap<(RangeId, StoreId), u64>,
     /// When replicas were first and last seen under way.
@@ -34,7 +34,7 @@ pub struct Moves {
     progress: Option<MoveProgress>,
 }
 
-impl Moves {
+impl MoveTracker {
     /// `None` if no replica moves.
     pub fn progress(&self) -> Option<MoveProgress> {
         self.progress
@@ -57,7 +57,7 @@ impl Moves {
         if self.arriving.is_empty() {
             let is_over = |(_, last_ms)| now_ms.saturating_sub(last_ms) > PAUSE_MAX_MS;
             if self.busy_ms.is_none_or(is_over) {
-                *self = Moves::default();
+                *self = MoveTracker::default();
                 return;
             }
         }
@@ -108,7 +108,7 @@ fn uneven_bytes(view: &ClusterView) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::Goal;
+    use crate::operator::OperatorGoal;
     use crate::view::StoreView;
     use rangekv_proto::{Replica, ReplicaId, ReplicaRole};
 
@@ -149,10 +149,14 @@ mod tests {
 
     fn order(range: &mut RangeView, by: Scheduler) {
         let (voters, learners) = ([1, 2, 4].map(StoreId).into(), [].into());
-        (range.goal, range.goal_of) = (Some(Goal::Place { voters, learners }), Some(by));
+        (range.goal, range.goal_of) = (Some(OperatorGoal::Place { voters, learners }), Some(by));
     }
 
-    fn seen(moves: &mut Moves, now_ms: u64, view: &ClusterView) -> Option<(u64, u64, Option<u64>)> {
+    fn seen(
+        moves: &mut MoveTracker,
+        now_ms: u64,
+        view: &ClusterView,
+    ) -> Option<(u64, u64, Option<u64>)> {
         moves.observe(now_ms, view);
         let progress = moves.progress()?;
         Some((progress.copied_bytes, progress.left_bytes, progress.left_ms))
@@ -160,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_drain_counts_the_replicas_that_are_not_ordered_yet() {
-        let (mut moves, mut view) = (Moves::default(), cluster());
+        let (mut moves, mut view) = (MoveTracker::default(), cluster());
         view.stores[2].draining = true;
         assert_eq!(seen(&mut moves, 0, &view), None);
         for done in 0..8 {
@@ -175,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_new_store_is_expected_to_get_its_share_and_a_cancelled_move_has_copied_nothing() {
-        let (mut moves, mut view) = (Moves::default(), cluster());
+        let (mut moves, mut view) = (MoveTracker::default(), cluster());
         order(&mut view.ranges[0], Scheduler::BalanceReplicas);
         assert_eq!(seen(&mut moves, 0, &view), Some((0, 600, None)));
         place(&mut view.ranges[0], [1, 2, 3]);

@@ -19,7 +19,7 @@ pub struct OperatorId(pub u64);
 
 /// The state that a range should reach.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Goal {
+pub enum OperatorGoal {
     /// This store leads the range.
     Lead(StoreId),
     /// These stores, and no others, hold the range.
@@ -36,21 +36,21 @@ pub enum Goal {
     Merge(RangeId, Epoch),
 }
 
-impl Goal {
+impl OperatorGoal {
     /// These stores hold the range as voters, and the range has no learners.
-    pub(crate) fn only_voters(voters: BTreeSet<StoreId>) -> Goal {
+    pub(crate) fn only_voters(voters: BTreeSet<StoreId>) -> OperatorGoal {
         let learners = BTreeSet::new();
-        Goal::Place { voters, learners }
+        OperatorGoal::Place { voters, learners }
     }
 }
 
 /// One step towards a goal, carried out by the leader of the range.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum PlannedStep {
     /// Transfer leadership to this store.
     TransferLeader(StoreId),
     /// Change members. More than one promotion or demotion at once enters a joint configuration.
-    Change(Vec<Change>),
+    Change(Vec<MemberChange>),
     /// Leave the joint configuration.
     LeaveJoint,
     /// Split the range at this key; empty = at a key that divides the bytes in half.
@@ -61,7 +61,7 @@ pub enum Step {
 
 /// The change of one member in a membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum MemberChange {
     /// Add a learner on this store. The store that carries out the order gets a replica id for it.
     AddLearner(StoreId),
     /// Make a learner a voter.
@@ -74,7 +74,7 @@ pub enum Change {
 
 /// A step on its way to the leader of a range.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Order {
+pub struct StepOrder {
     /// The operator to which the step belongs.
     pub operator: OperatorId,
     /// The range whose leader carries out the step.
@@ -82,7 +82,7 @@ pub struct Order {
     /// The epoch for which the step was planned.
     pub epoch: Epoch,
     /// The step to carry out.
-    pub step: Step,
+    pub step: PlannedStep,
     /// The operator's reason, for people.
     pub reason: String,
     /// Whether a person has requested the operator.
@@ -215,7 +215,7 @@ pub struct Proposal {
     /// The range to change.
     pub range: RangeId,
     /// The state that the range should reach.
-    pub goal: Goal,
+    pub goal: OperatorGoal,
     /// The source of the proposal.
     pub scheduler: Scheduler,
     /// Why, for people.
@@ -306,7 +306,7 @@ impl ManualOperator {
 
 /// The state of an operator.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Progress {
+pub enum OperatorState {
     /// Running. The text says what it waits for; empty = the outcome of its last step.
     Running(String),
     /// The range has reached the goal.
@@ -323,9 +323,9 @@ pub enum Progress {
 
 /// A step that has been ordered.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StepTaken {
+pub struct StepRecord {
     /// What the range's leader was told to do.
-    pub step: Step,
+    pub step: PlannedStep,
     /// The range's epoch when the step was ordered.
     pub epoch: Epoch,
     /// When the step was first ordered, in ms of the leader's monotonic clock.
@@ -348,7 +348,7 @@ pub struct Operator {
     /// The range to change.
     pub range: RangeId,
     /// The state that the range should reach.
-    pub goal: Goal,
+    pub goal: OperatorGoal,
     /// The source of the operator.
     pub scheduler: Scheduler,
     /// The reason, for people.
@@ -357,9 +357,9 @@ pub struct Operator {
     /// changed.
     pub version: u64,
     /// The operator's present state.
-    pub progress: Progress,
+    pub progress: OperatorState,
     /// Steps ordered so far, newest last. At most [`STEPS_KEPT_MAX`] are kept.
-    pub steps: Vec<StepTaken>,
+    pub steps: Vec<StepRecord>,
     /// When it began, ms of the leader's monotonic clock.
     pub created_ms: u64,
     /// When the operator last made progress.
@@ -377,7 +377,7 @@ impl fmt::Display for OperatorId {
     }
 }
 
-impl fmt::Display for Goal {
+impl fmt::Display for OperatorGoal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lead(to) => write!(f, "leader to store {to}"),
@@ -396,12 +396,12 @@ impl fmt::Display for Goal {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for PlannedStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TransferLeader(to) => write!(f, "transfer the leader to store {to}"),
             Self::Change(changes) => {
-                let parts: Vec<String> = changes.iter().map(Change::to_string).collect();
+                let parts: Vec<String> = changes.iter().map(MemberChange::to_string).collect();
                 f.write_str(&parts.join(", "))
             }
             Self::LeaveJoint => f.write_str("leave the joint configuration"),
@@ -412,7 +412,7 @@ impl fmt::Display for Step {
     }
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for MemberChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AddLearner(store) => write!(f, "add a learner on store {store}"),

@@ -6,10 +6,10 @@
 //! nothing has been heard of it for a while.
 
 use crate::operator::{
-    Goal, Operator, OperatorId, Order, Progress, Proposal, Scheduler, Step, StepTaken,
-    STEPS_KEPT_MAX,
+    Operator, OperatorGoal, OperatorId, OperatorState, PlannedStep, Proposal, Scheduler, StepOrder,
+    StepRecord, STEPS_KEPT_MAX,
 };
-use crate::plan::{next, Next};
+use crate::plan::{next, NextStep};
 use crate::view::{RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeId};
 use std::collections::{BTreeMap, VecDeque};
@@ -38,7 +38,7 @@ pub const BACKOFF_MAX_MS: u64 = 5 * 60_000;
 pub struct Operators {
     running: BTreeMap<RangeId, Operator>,
     history: VecDeque<Operator>,
-    failures: BTreeMap<RangeId, Failures>,
+    failures: BTreeMap<RangeId, RangeFailures>,
     /// When the last leader transfer of a range ended, and who had wanted it.
     leader_moved: BTreeMap<RangeId, (u64, Scheduler)>,
     last_id: u64,
@@ -46,7 +46,7 @@ pub struct Operators {
 
 /// Failures on one range since an operator last succeeded on it.
 #[derive(Clone, Copy, Debug)]
-struct Failures {
+struct RangeFailures {
     count: u32,
     until_ms: u64,
     back_off: BackOff,
@@ -102,7 +102,7 @@ impl Operators {
         self.end(
             now_ms,
             proposal.range,
-            Progress::Cancelled(format!("{by} came first")),
+            OperatorState::Cancelled(format!("{by} came first")),
         );
         self.last_id += 1;
         let id = OperatorId(self.last_id);
@@ -113,7 +113,7 @@ impl Operators {
             scheduler: proposal.scheduler,
             reason: proposal.reason,
             version: epoch.version,
-            progress: Progress::Running(String::new()),
+            progress: OperatorState::Running(String::new()),
             steps: Vec::new(),
             created_ms: now_ms,
             moved_ms: now_ms,
@@ -125,12 +125,12 @@ impl Operators {
 
     /// Stops the running operator of `range`. `why` is shown to people.
     pub fn cancel(&mut self, now_ms: u64, range: RangeId, why: String) {
-        self.end(now_ms, range, Progress::Cancelled(why));
+        self.end(now_ms, range, OperatorState::Cancelled(why));
     }
 
     /// Stops the running operator of `range` at a person's request.
     pub fn stop_by_hand(&mut self, now_ms: u64, range: RangeId) {
-        self.end(now_ms, range, Progress::StoppedByHand);
+        self.end(now_ms, range, OperatorState::StoppedByHand);
     }
 
     /// Stops the operator of a range that no longer exists, and forgets the range's failures.
@@ -138,7 +138,7 @@ impl Operators {
         self.end(
             now_ms,
             range,
-            Progress::Cancelled("the range is gone".into()),
+            OperatorState::Cancelled("the range is gone".into()),
         );
         self.failures.remove(&range);
         self.leader_moved.remove(&range);
@@ -159,30 +159,33 @@ impl Operators {
         now_ms: u64,
         range: &RangeView,
         stores: &[StoreView],
-    ) -> Option<Order> {
+    ) -> Option<StepOrder> {
         let id = range.range.id;
         let operator = self.running.get_mut(&id)?;
         operator.see(now_ms, range.range.epoch);
-        let reshapes = matches!(operator.goal, Goal::Split(_) | Goal::Merge(..));
+        let reshapes = matches!(
+            operator.goal,
+            OperatorGoal::Split(_) | OperatorGoal::Merge(..)
+        );
         let next = if reshapes && range.range.epoch.version != operator.version {
-            Next::Done
+            NextStep::Done
         } else {
             next(&operator.goal, range, stores)
         };
         match next {
-            Next::Done => {
-                self.end(now_ms, id, Progress::Done);
+            NextStep::Done => {
+                self.end(now_ms, id, OperatorState::Done);
                 None
             }
-            Next::Fail(why) => {
-                self.end(now_ms, id, Progress::Failed(why));
+            NextStep::Fail(why) => {
+                self.end(now_ms, id, OperatorState::Failed(why));
                 None
             }
-            Next::Wait(what) => {
-                operator.progress = Progress::Running(what);
+            NextStep::Wait(what) => {
+                operator.progress = OperatorState::Running(what);
                 None
             }
-            Next::Step(step) => operator
+            NextStep::Step(step) => operator
                 .order(now_ms, step, range.range.epoch)
                 .then(|| operator.last_order(range.range.epoch)),
         }
@@ -192,7 +195,7 @@ impl Operators {
     pub fn time_out(&mut self, now_ms: u64, size_bytes: impl Fn(RangeId) -> u64) {
         let late = |o: &&Operator| {
             let time_budget = match o.goal {
-                Goal::Place { .. } => LONG_MS + size_bytes(o.range) / COPIED_BYTES_PER_MS,
+                OperatorGoal::Place { .. } => LONG_MS + size_bytes(o.range) / COPIED_BYTES_PER_MS,
                 _ => BRIEF_MS,
             };
             now_ms.saturating_sub(o.moved_ms) >= time_budget
@@ -204,24 +207,24 @@ impl Operators {
             .map(|o| (o.range, o.waits_for()))
             .collect();
         for (range, what) in late {
-            self.end(now_ms, range, Progress::TimedOut(what));
+            self.end(now_ms, range, OperatorState::TimedOut(what));
         }
     }
 
-    fn end(&mut self, now_ms: u64, range: RangeId, progress: Progress) {
+    fn end(&mut self, now_ms: u64, range: RangeId, progress: OperatorState) {
         let Some(mut operator) = self.running.remove(&range) else {
             return;
         };
         match &progress {
-            Progress::Done => {
+            OperatorState::Done => {
                 self.failures.remove(&range);
                 if let Some(last) = operator.steps.last_mut() {
                     last.done_ms.get_or_insert(now_ms);
                 }
             }
-            Progress::Failed(_) | Progress::TimedOut(_) => {
+            OperatorState::Failed(_) | OperatorState::TimedOut(_) => {
                 let back_off = match &operator.goal {
-                    Goal::Split(key) if key.is_empty() => BackOff::Splits,
+                    OperatorGoal::Split(key) if key.is_empty() => BackOff::Splits,
                     _ => BackOff::All,
                 };
                 let alike = self.failures.get(&range).filter(|f| f.back_off == back_off);
@@ -231,16 +234,18 @@ impl Operators {
                 let count = count + 1;
                 self.failures.insert(
                     range,
-                    Failures {
+                    RangeFailures {
                         count,
                         until_ms,
                         back_off,
                     },
                 );
             }
-            Progress::Cancelled(_) | Progress::StoppedByHand | Progress::Running(_) => {}
+            OperatorState::Cancelled(_)
+            | OperatorState::StoppedByHand
+            | OperatorState::Running(_) => {}
         }
-        if matches!(operator.goal, Goal::Lead(_)) {
+        if matches!(operator.goal, OperatorGoal::Lead(_)) {
             self.leader_moved
                 .insert(range, (now_ms, operator.scheduler));
         }
@@ -257,7 +262,7 @@ impl Operator {
     /// What the operator waits for, as text for people.
     pub fn waits_for(&self) -> String {
         match (&self.progress, self.steps.last()) {
-            (Progress::Running(what), _) if !what.is_empty() => what.clone(),
+            (OperatorState::Running(what), _) if !what.is_empty() => what.clone(),
             (_, Some(step)) if !step.error.is_empty() => format!("{}: {}", step.step, step.error),
             (_, Some(step)) => step.step.to_string(),
             (_, None) => "the leader of the range has not asked for it yet".into(),
@@ -276,8 +281,8 @@ impl Operator {
     }
 
     /// Whether `step` should be sent now. If so, it is recorded as sent.
-    fn order(&mut self, now_ms: u64, step: Step, epoch: Epoch) -> bool {
-        self.progress = Progress::Running(String::new());
+    fn order(&mut self, now_ms: u64, step: PlannedStep, epoch: Epoch) -> bool {
+        self.progress = OperatorState::Running(String::new());
         if let Some(last) = self.steps.last_mut() {
             if last.step == step && last.epoch == epoch {
                 let wait = if last.error.is_empty() {
@@ -298,7 +303,7 @@ impl Operator {
             self.steps.remove(0);
         }
         self.moved_ms = now_ms;
-        self.steps.push(StepTaken {
+        self.steps.push(StepRecord {
             step,
             epoch,
             ordered_ms: now_ms,
@@ -310,8 +315,8 @@ impl Operator {
         true
     }
 
-    fn last_order(&self, epoch: Epoch) -> Order {
-        Order {
+    fn last_order(&self, epoch: Epoch) -> StepOrder {
+        StepOrder {
             operator: self.id,
             range: self.range,
             epoch,

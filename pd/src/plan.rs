@@ -12,18 +12,18 @@
 //! Step 3 is safe: afterwards there are at least as many healthy voters as before, or all voters
 //! are healthy. In any case a majority of them is.
 
-use crate::operator::{Change, Goal, Step};
+use crate::operator::{MemberChange, OperatorGoal, PlannedStep};
 use crate::view::{find, name, RangeView, StoreView};
 use rangekv_proto::{Replica, ReplicaRole, StoreId};
 use std::collections::BTreeSet;
 
 /// The next step towards a goal.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Next {
+pub enum NextStep {
     /// The range is what it should be.
     Done,
     /// Carry out this step.
-    Step(Step),
+    Step(PlannedStep),
     /// Do nothing until this has changed.
     Wait(String),
     /// The goal can't be reached, for this reason.
@@ -31,37 +31,37 @@ pub enum Next {
 }
 
 /// Computes the next step of `range` towards `goal`.
-pub fn next(goal: &Goal, range: &RangeView, stores: &[StoreView]) -> Next {
+pub fn next(goal: &OperatorGoal, range: &RangeView, stores: &[StoreView]) -> NextStep {
     if range.leader.is_none() {
-        return Next::Wait("nobody leads the range".into());
+        return NextStep::Wait("nobody leads the range".into());
     }
     match goal {
-        Goal::Lead(to) => lead(*to, range, stores),
-        Goal::Place { voters, learners } => place(voters, learners, range, stores),
-        Goal::Split(_) | Goal::Merge(..) if range.range.is_joint() => {
-            Next::Wait("a membership change is half done".into())
+        OperatorGoal::Lead(to) => lead(*to, range, stores),
+        OperatorGoal::Place { voters, learners } => place(voters, learners, range, stores),
+        OperatorGoal::Split(_) | OperatorGoal::Merge(..) if range.range.is_joint() => {
+            NextStep::Wait("a membership change is half done".into())
         }
-        Goal::Split(key) => Next::Step(Step::Split(key.clone())),
-        Goal::Merge(right, epoch) => Next::Step(Step::Merge(*right, *epoch)),
+        OperatorGoal::Split(key) => NextStep::Step(PlannedStep::Split(key.clone())),
+        OperatorGoal::Merge(right, epoch) => NextStep::Step(PlannedStep::Merge(*right, *epoch)),
     }
 }
 
-fn lead(to: StoreId, range: &RangeView, stores: &[StoreView]) -> Next {
+fn lead(to: StoreId, range: &RangeView, stores: &[StoreView]) -> NextStep {
     if range.leader == Some(to) {
-        return Next::Done;
+        return NextStep::Done;
     }
     match range.range.replica_on(to) {
         _ if !find(stores, to).is_some_and(|s| s.live) => {
-            Next::Fail(format!("{} is silent", name(stores, to)))
+            NextStep::Fail(format!("{} is silent", name(stores, to)))
         }
         Some(r) if r.role != ReplicaRole::Voter => {
-            Next::Fail(format!("the replica on {} has no vote", name(stores, to)))
+            NextStep::Fail(format!("the replica on {} has no vote", name(stores, to)))
         }
         Some(r) if range.lagging.contains(&r.id) => {
-            Next::Wait(format!("the replica on {} lags", name(stores, to)))
+            NextStep::Wait(format!("the replica on {} lags", name(stores, to)))
         }
-        Some(_) => Next::Step(Step::TransferLeader(to)),
-        None => Next::Fail(format!("{} has no replica of it", name(stores, to))),
+        Some(_) => NextStep::Step(PlannedStep::TransferLeader(to)),
+        None => NextStep::Fail(format!("{} has no replica of it", name(stores, to))),
     }
 }
 
@@ -70,7 +70,7 @@ fn place(
     learners: &BTreeSet<StoreId>,
     range: &RangeView,
     stores: &[StoreView],
-) -> Next {
+) -> NextStep {
     let replicas = &range.range.replicas;
     let leader = range.leader.expect("checked by next");
     if range.range.is_joint() {
@@ -78,9 +78,9 @@ fn place(
             .iter()
             .any(|r| r.store == leader && r.role == ReplicaRole::DemotingVoter);
         return if demoted {
-            Next::Wait("the leader, which is being demoted, hands over".into())
+            NextStep::Wait("the leader, which is being demoted, hands over".into())
         } else {
-            Next::Step(Step::LeaveJoint)
+            NextStep::Step(PlannedStep::LeaveJoint)
         };
     }
     if let Some(missing) = voters
@@ -89,9 +89,11 @@ fn place(
     {
         return match find(stores, *missing) {
             Some(store) if store.live => {
-                Next::Step(Step::Change(vec![Change::AddLearner(*missing)]))
+                NextStep::Step(PlannedStep::Change(vec![MemberChange::AddLearner(
+                    *missing,
+                )]))
             }
-            _ => Next::Fail(format!("{} is silent", name(stores, *missing))),
+            _ => NextStep::Fail(format!("{} is silent", name(stores, *missing))),
         };
     }
     let promoted: Vec<&Replica> = replicas
@@ -104,12 +106,12 @@ fn place(
             Some(store) if store.live => {}
             // Its snapshot resumes when it is back.
             Some(store) if !store.lost && range.is_large() => {
-                return Next::Wait(format!("{there} is silent"))
+                return NextStep::Wait(format!("{there} is silent"))
             }
-            _ => return Next::Fail(format!("{there} fell silent before it had caught up")),
+            _ => return NextStep::Fail(format!("{there} fell silent before it had caught up")),
         }
         if range.lagging.contains(&learner.id) {
-            return Next::Wait(format!("the replica on {there} catches up"));
+            return NextStep::Wait(format!("the replica on {there} catches up"));
         }
     }
     let demoted: Vec<&Replica> = replicas
@@ -125,9 +127,9 @@ fn place(
     match extra {
         // The replica was demoted while it was being elected. The store ensures that it transfers
         // its leadership.
-        Some(r) if r.store == leader => Next::Wait("the leader, a learner, hands over".into()),
-        Some(r) => Next::Step(Step::Change(vec![Change::RemoveLearner(*r)])),
-        None => Next::Done,
+        Some(r) if r.store == leader => NextStep::Wait("the leader, a learner, hands over".into()),
+        Some(r) => NextStep::Step(PlannedStep::Change(vec![MemberChange::RemoveLearner(*r)])),
+        None => NextStep::Done,
     }
 }
 
@@ -138,17 +140,17 @@ fn exchange(
     demoted: Vec<&Replica>,
     range: &RangeView,
     stores: &[StoreView],
-) -> Next {
+) -> NextStep {
     let healthy = |s: &StoreId| range.is_healthy(stores, *s);
-    let promote = || promoted.iter().map(|r| Change::Promote(**r));
+    let promote = || promoted.iter().map(|r| MemberChange::Promote(**r));
     // A chosen store that was lost meanwhile will not return: the goal fails, and others are
     // chosen.
     let gone = voters
         .iter()
         .find(|s| find(stores, **s).is_none_or(|s| s.lost));
     let wait = |what: String| match gone {
-        Some(store) => Next::Fail(format!("{} is gone", name(stores, *store))),
-        None => Next::Wait(what),
+        Some(store) => NextStep::Fail(format!("{} is gone", name(stores, *store))),
+        None => NextStep::Wait(what),
     };
     if demoted.iter().any(|r| Some(r.store) == range.leader) {
         let stay = range.voters().map(|r| r.store);
@@ -156,9 +158,11 @@ fn exchange(
             .filter(|s| voters.contains(s) && healthy(s))
             .min_by_key(|s| find(stores, *s).map(|s| (s.disk, s.slow.is_some())));
         return match stays {
-            Some(to) => Next::Step(Step::TransferLeader(to)),
+            Some(to) => NextStep::Step(PlannedStep::TransferLeader(to)),
             // No voter stays when a single one is replaced. So for a moment there are two or more.
-            None if !promoted.is_empty() => Next::Step(Step::Change(promote().collect())),
+            None if !promoted.is_empty() => {
+                NextStep::Step(PlannedStep::Change(promote().collect()))
+            }
             None => wait("none of those that stay is fit to lead".into()),
         };
     }
@@ -170,6 +174,6 @@ fn exchange(
             voters.len()
         ));
     }
-    let demote = demoted.into_iter().map(|r| Change::Demote(*r));
-    Next::Step(Step::Change(promote().chain(demote).collect()))
+    let demote = demoted.into_iter().map(|r| MemberChange::Demote(*r));
+    NextStep::Step(PlannedStep::Change(promote().chain(demote).collect()))
 }

@@ -35,18 +35,18 @@ pub struct ReportedRoutes {
 
 /// The result of [`ReportedRoutes::merge`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Merged {
+pub struct RouteMergeResult {
     /// Whether the range's route has changed.
     pub changed: bool,
     /// Overlapping ranges that were removed.
     pub superseded: Vec<RangeId>,
     /// Why the descriptor was rejected; `None` = it was accepted, or was known already.
-    pub stale: Option<Stale>,
+    pub stale: Option<StaleReason>,
 }
 
 /// Why a descriptor is out of date.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stale {
+pub enum StaleReason {
     /// The range contains no key.
     Empty,
     /// A part of its epoch is less than in this epoch, which is known for the same range.
@@ -57,8 +57,12 @@ pub enum Stale {
 
 impl ReportedRoutes {
     /// Merges `range` and `leader` if they are newer than what is known.
-    pub fn merge(&mut self, range: &RangeDescriptor, leader: Option<LeaderHint>) -> Merged {
-        let mut merged = Merged::default();
+    pub fn merge(
+        &mut self,
+        range: &RangeDescriptor,
+        leader: Option<LeaderHint>,
+    ) -> RouteMergeResult {
+        let mut merged = RouteMergeResult::default();
         let known = self.ranges.get(&range.id).map(|(_, route)| route);
         let mut route = match (known, self.staleness(range)) {
             // The leader may be new even if the descriptor is out of date.
@@ -67,7 +71,7 @@ impl ReportedRoutes {
                 known.clone()
             }
             (None, Some(stale)) => {
-                return Merged {
+                return RouteMergeResult {
                     stale: Some(stale),
                     ..merged
                 }
@@ -185,14 +189,14 @@ impl ReportedRoutes {
         }
     }
 
-    fn staleness(&self, range: &RangeDescriptor) -> Option<Stale> {
+    fn staleness(&self, range: &RangeDescriptor) -> Option<StaleReason> {
         if !range.end.is_empty() && range.start >= range.end {
-            return Some(Stale::Empty);
+            return Some(StaleReason::Empty);
         }
         if let Some(known) = self.get(range.id) {
             let (known, new) = (known.range.epoch, range.epoch);
             if new.version < known.version || new.conf_version < known.conf_version {
-                return Some(Stale::Epoch(known));
+                return Some(StaleReason::Epoch(known));
             }
             if new == known {
                 return None;
@@ -202,7 +206,7 @@ impl ReportedRoutes {
         self.overlapping(range)
             .into_iter()
             .find(|id| *id != range.id && rank(&self.ranges[id].1.range) >= rank(range))
-            .map(Stale::Overlap)
+            .map(StaleReason::Overlap)
     }
 
     fn overlapping(&self, range: &RangeDescriptor) -> Vec<RangeId> {

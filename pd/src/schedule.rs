@@ -16,8 +16,8 @@
 //! - The same view always gives the same result. Ties go to the lower id.
 
 pub mod drain_status;
-pub mod members;
 pub mod fair_share;
+pub mod members;
 
 pub mod add_missing;
 pub mod finish_joint;
@@ -40,7 +40,7 @@ pub mod balance_leaders;
 pub mod balance_replicas;
 pub mod spread_hot_leaders;
 
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{OperatorGoal, Proposal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{RangeId, ReplicaRole, StoreId};
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ pub const RANGE_REASONS_MAX: usize = 64;
 
 /// Why a scheduler made no proposal, or no more.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Reason {
+pub struct SkipReason {
     /// The scheduler that gives the reason.
     pub scheduler: Scheduler,
     /// The range that the reason is about; `None` = the whole cluster.
@@ -62,15 +62,15 @@ pub struct Reason {
 
 /// The result of one scheduler's round.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Verdict {
+pub struct SchedulerOutput {
     /// The operators that the scheduler wants.
     pub proposals: Vec<Proposal>,
     /// Why it wants no more.
-    pub reasons: Vec<Reason>,
+    pub reasons: Vec<SkipReason>,
 }
 
 /// Runs all schedulers once, in order of urgency.
-pub fn schedule(view: &ClusterView) -> Vec<(Scheduler, Verdict)> {
+pub fn schedule(view: &ClusterView) -> Vec<(Scheduler, SchedulerOutput)> {
     let mut view = view.clone();
     for range in &mut view.ranges {
         range.is_copying = range.may_send_large_snapshot(&view.stores);
@@ -79,7 +79,7 @@ pub fn schedule(view: &ClusterView) -> Vec<(Scheduler, Verdict)> {
     for scheduler in Scheduler::ALL {
         let verdict = match scheduler.setting() {
             Some(setting) if !view.config.is_on(setting) => {
-                Verdict::quiet(scheduler, format!("switched off by {setting}"))
+                SchedulerOutput::quiet(scheduler, format!("switched off by {setting}"))
             }
             _ => run(scheduler, &view),
         };
@@ -92,10 +92,10 @@ pub fn schedule(view: &ClusterView) -> Vec<(Scheduler, Verdict)> {
     round
 }
 
-fn run(scheduler: Scheduler, view: &ClusterView) -> Verdict {
+fn run(scheduler: Scheduler, view: &ClusterView) -> SchedulerOutput {
     match scheduler {
         // Requests from people are handled outside of rounds.
-        Scheduler::Manual => Verdict::default(),
+        Scheduler::Manual => SchedulerOutput::default(),
         Scheduler::FinishJoint => finish_joint::schedule(view),
         Scheduler::RelieveFull => relieve_full::schedule(view),
         Scheduler::ReplaceLost => replace_lost::schedule(view),
@@ -115,15 +115,21 @@ fn run(scheduler: Scheduler, view: &ClusterView) -> Verdict {
     }
 }
 
-impl Verdict {
+impl SchedulerOutput {
     /// A verdict without proposals. `text` is the reason.
-    pub fn quiet(scheduler: Scheduler, text: impl Into<String>) -> Verdict {
-        let mut verdict = Verdict::default();
+    pub fn quiet(scheduler: Scheduler, text: impl Into<String>) -> SchedulerOutput {
+        let mut verdict = SchedulerOutput::default();
         verdict.because(scheduler, text);
         verdict
     }
 
-    fn propose(&mut self, scheduler: Scheduler, range: RangeId, goal: Goal, reason: String) {
+    fn propose(
+        &mut self,
+        scheduler: Scheduler,
+        range: RangeId,
+        goal: OperatorGoal,
+        reason: String,
+    ) {
         self.proposals.push(Proposal {
             range,
             goal,
@@ -133,7 +139,7 @@ impl Verdict {
     }
 
     fn because(&mut self, scheduler: Scheduler, text: impl Into<String>) {
-        self.reasons.push(Reason {
+        self.reasons.push(SkipReason {
             scheduler,
             range: None,
             text: text.into(),
@@ -142,7 +148,7 @@ impl Verdict {
 
     fn because_of(&mut self, scheduler: Scheduler, range: RangeId, text: impl Into<String>) {
         if self.reasons.len() < RANGE_REASONS_MAX {
-            self.reasons.push(Reason {
+            self.reasons.push(SkipReason {
                 scheduler,
                 range: Some(range),
                 text: text.into(),
@@ -154,7 +160,7 @@ impl Verdict {
 /// Why the leader of a range can't move to a store. If there are several reasons, the first in this
 /// order is given.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Obstacle {
+pub enum TransferObstacle {
     /// The range is in a joint configuration.
     Joint,
     /// The range has a running operator.
@@ -177,7 +183,7 @@ pub enum Obstacle {
     Placement,
 }
 
-impl fmt::Display for Obstacle {
+impl fmt::Display for TransferObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Joint => "in a membership change",
@@ -198,10 +204,10 @@ impl RangeView {
     /// What prevents the leader from moving to `store` to even out the cluster. Such a move also
     /// waits while the range is as a person arranged it, and after an earlier move of the leader.
     /// The store must be one that can lead.
-    pub fn balance_obstacle(&self, store: StoreId) -> Option<Obstacle> {
-        let cooling = (self.cooling || self.held).then_some(Obstacle::Cooling);
-        let copying = self.is_copying.then_some(Obstacle::Copying);
-        let colocated = self.is_colocated.then_some(Obstacle::Colocated);
+    pub fn balance_obstacle(&self, store: StoreId) -> Option<TransferObstacle> {
+        let cooling = (self.cooling || self.held).then_some(TransferObstacle::Cooling);
+        let copying = self.is_copying.then_some(TransferObstacle::Copying);
+        let colocated = self.is_colocated.then_some(TransferObstacle::Colocated);
         [self.planned_obstacle(store), cooling, copying, colocated]
             .into_iter()
             .flatten()
@@ -209,28 +215,31 @@ impl RangeView {
     }
 
     /// What prevents a move to `store` that can wait.
-    pub fn planned_obstacle(&self, store: StoreId) -> Option<Obstacle> {
-        let indexing = self.indexing.contains(&store).then_some(Obstacle::Indexing);
+    pub fn planned_obstacle(&self, store: StoreId) -> Option<TransferObstacle> {
+        let indexing = self
+            .indexing
+            .contains(&store)
+            .then_some(TransferObstacle::Indexing);
         self.obstacle(store).or(indexing)
     }
 
     /// What prevents the leader from moving to `store`, however urgent the move is. The store must
     /// be one that can lead.
-    pub fn obstacle(&self, store: StoreId) -> Option<Obstacle> {
+    pub fn obstacle(&self, store: StoreId) -> Option<TransferObstacle> {
         if self.range.is_joint() {
-            return Some(Obstacle::Joint);
+            return Some(TransferObstacle::Joint);
         }
         if self.goal.is_some() {
-            return Some(Obstacle::UnderWay);
+            return Some(TransferObstacle::UnderWay);
         }
         if self.backing_off {
-            return Some(Obstacle::Cooling);
+            return Some(TransferObstacle::Cooling);
         }
         match self.range.replica_on(store) {
-            Some(r) if r.role != ReplicaRole::Voter => Some(Obstacle::NoVoter),
-            Some(r) if self.lagging.contains(&r.id) => Some(Obstacle::Lagging),
+            Some(r) if r.role != ReplicaRole::Voter => Some(TransferObstacle::NoVoter),
+            Some(r) if self.lagging.contains(&r.id) => Some(TransferObstacle::Lagging),
             Some(_) => None,
-            None => Some(Obstacle::NoVoter),
+            None => Some(TransferObstacle::NoVoter),
         }
     }
 }

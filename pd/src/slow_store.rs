@@ -27,25 +27,25 @@ const RELAPSE_MS: u64 = 10 * 60_000;
 const WELL_MAX_MS: u64 = 60 * 60_000;
 
 /// One way to be slow.
-struct Kind {
+struct SlownessKind {
     metric: fn(&Pace) -> u64,
     /// Quicker is never slow, µs.
     floor_us: u64,
     what: &'static str,
 }
 
-const KINDS: [Kind; 3] = [
-    Kind {
+const KINDS: [SlownessKind; 3] = [
+    SlownessKind {
         metric: |pace| pace.sync_us,
         floor_us: 20_000,
         what: "syncs of its disk take",
     },
-    Kind {
+    SlownessKind {
         metric: |pace| pace.wait_us,
         floor_us: 30_000,
         what: "its worker keeps messages waiting for",
     },
-    Kind {
+    SlownessKind {
         metric: |pace| pace.trip_us,
         // A store on another continent is far, not slow.
         floor_us: 200_000,
@@ -58,27 +58,27 @@ const KINDS: [Kind; 3] = [
 pub struct SlowStores {
     /// Since when stores have been slow that don't count as slow yet.
     suspects: BTreeMap<StoreId, u64>,
-    slow: Option<Slow>,
+    slow: Option<SlowStore>,
     /// For how long a store had to be well before it led again, and since when it does.
     back: BTreeMap<StoreId, (u64, u64)>,
 }
 
 #[derive(Debug)]
-struct Slow {
+struct SlowStore {
     store: StoreId,
     said: Slowness,
     well_since_ms: Option<u64>,
 }
 
 /// The latencies that the live stores last reported.
-type Paces<'a> = BTreeMap<StoreId, &'a Pace>;
+type StoreLatencies<'a> = BTreeMap<StoreId, &'a Pace>;
 
 /// In percent of what counts as slow: what does, and what is no longer well.
 const SLOW: u64 = 100;
 const WELL: u64 = 50;
 
 /// The slowness of a store compared with the others.
-struct Finding {
+struct SlownessFinding {
     /// Of what counts as slow.
     percent: u64,
     why: String,
@@ -101,7 +101,7 @@ impl SlowStores {
     pub fn adopt(&mut self, store: StoreId, said: &Slowness) {
         // What this leader has taken back is not true again because the store has not heard of it yet.
         if self.slow.is_none() && !self.back.contains_key(&store) {
-            self.slow = Some(Slow {
+            self.slow = Some(SlowStore {
                 store,
                 said: said.clone(),
                 well_since_ms: None,
@@ -121,13 +121,13 @@ impl SlowStores {
             return *self = SlowStores::default();
         }
         let live = stores.iter().filter(|s| s.live);
-        let paces: Paces<'a> = live.filter_map(|s| Some((s.id, pace(s.id)?))).collect();
+        let paces: StoreLatencies<'a> = live.filter_map(|s| Some((s.id, pace(s.id)?))).collect();
         // A lost store leads nothing, and another one may need help.
         let lost = |store| stores.iter().all(|s| s.id != store || s.lost);
         self.slow = self.slow.take().filter(|slow| !lost(slow.store));
         self.look_again(now_ms, &paces);
         let findings = paces.keys().map(|s| (*s, compare(*s, &paces, 1)));
-        let findings: BTreeMap<StoreId, Finding> = findings.collect();
+        let findings: BTreeMap<StoreId, SlownessFinding> = findings.collect();
         self.suspects
             .retain(|store, _| findings.get(store).is_some_and(|f| f.percent >= WELL));
         for (store, _) in findings.iter().filter(|(_, f)| f.percent >= SLOW) {
@@ -144,8 +144,8 @@ impl SlowStores {
     }
 
     /// Lets the slow store lead again if it has been well for long enough.
-    fn look_again(&mut self, now_ms: u64, paces: &Paces<'_>) {
-        let heard = |slow: &&mut Slow| paces.contains_key(&slow.store);
+    fn look_again(&mut self, now_ms: u64, paces: &StoreLatencies<'_>) {
+        let heard = |slow: &&mut SlowStore| paces.contains_key(&slow.store);
         let Some(slow) = self.slow.as_mut().filter(heard) else {
             return;
         };
@@ -167,20 +167,25 @@ impl SlowStores {
     }
 
     /// Takes the slowest of the stores that have been slow for a while.
-    fn find(&mut self, now_ms: u64, findings: BTreeMap<StoreId, Finding>, well_after_ms: u64) {
+    fn find(
+        &mut self,
+        now_ms: u64,
+        findings: BTreeMap<StoreId, SlownessFinding>,
+        well_after_ms: u64,
+    ) {
         let long = |store: &StoreId| {
             let since_ms = self.suspects.get(store);
             since_ms.is_some_and(|since_ms| now_ms - since_ms >= SLOW_FOR_MS)
         };
         let slow = findings.into_iter().filter(|(_, f)| f.percent >= SLOW);
         let slowest = slow.filter(|(s, _)| long(s)).max_by_key(|(_, f)| f.percent);
-        let Some((store, Finding { why, .. })) = slowest else {
+        let Some((store, SlownessFinding { why, .. })) = slowest else {
             return;
         };
         let before = self.back.remove(&store);
         let relapse = before.filter(|(_, since_ms)| now_ms - since_ms < RELAPSE_MS);
         let twice_ms = relapse.map_or(0, |(well_for_ms, _)| (2 * well_for_ms).min(WELL_MAX_MS));
-        self.slow = Some(Slow {
+        self.slow = Some(SlowStore {
             store,
             said: Slowness {
                 why,
@@ -193,7 +198,7 @@ impl SlowStores {
 
 /// How slow `store` is, by the metric that is worst (slow-is-relative). A metric that fewer than `others_min` other
 /// stores have is left out.
-fn compare(store: StoreId, paces: &Paces<'_>, others_min: usize) -> Finding {
+fn compare(store: StoreId, paces: &StoreLatencies<'_>, others_min: usize) -> SlownessFinding {
     let by_kind = KINDS.iter().map(|kind| {
         let own = (kind.metric)(paces[&store]);
         let others = paces.iter().filter(|(s, _)| **s != store);
@@ -210,7 +215,7 @@ fn compare(store: StoreId, paces: &Paces<'_>, others_min: usize) -> Finding {
     });
     let worst = by_kind.max_by_key(|(percent, _)| *percent);
     let (percent, why) = worst.expect("several kinds");
-    Finding { percent, why }
+    SlownessFinding { percent, why }
 }
 
 fn ms(us: u64) -> String {

@@ -8,7 +8,7 @@
 //! The last two concern only the ranges that the transactions use. All of this is soft state of one term.
 
 use crate::affinity::{are_many, Affinity, CROSSING_MS, CROSSING_QPS_MIN};
-use crate::operator::{Goal, Scheduler};
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::RangeId;
 
@@ -21,8 +21,8 @@ const LOAD_OVER_MS: u64 = 60_000;
 
 /// A detector for splits that have reduced throughput and should be merged again.
 #[derive(Debug, Default)]
-pub struct Undo {
-    trial: Option<Trial>,
+pub struct HarmfulSplitDetector {
+    trial: Option<SplitTrial>,
     affinity: Affinity,
     /// Since when transactions across ranges have been most of the work.
     crossing_since_ms: Option<u64>,
@@ -31,7 +31,7 @@ pub struct Undo {
 }
 
 #[derive(Debug)]
-struct Trial {
+struct SplitTrial {
     /// Its splits have made the ranges with greater ids, up to `newest`.
     newest_before: RangeId,
     newest: RangeId,
@@ -42,11 +42,11 @@ struct Trial {
     failed_ms: Option<u64>,
 }
 
-impl Undo {
+impl HarmfulSplitDetector {
     /// Takes in the cluster with the proposals of a round.
     pub fn observe(&mut self, now_ms: u64, view: &ClusterView) {
         if !view.config.is_on("range-gather") {
-            return *self = Undo::default();
+            return *self = HarmfulSplitDetector::default();
         }
         // Each merge leaves fewer transactions to cross, so less is enough to go on.
         let percent_min = if self.is_crossing(now_ms) { 10 } else { 50 };
@@ -74,7 +74,7 @@ impl Undo {
                 .iter()
                 .map(|r| r.range.id)
                 .max()
-                .map(|newest_before| Trial {
+                .map(|newest_before| SplitTrial {
                     newest_before,
                     newest: newest_before,
                     before_qps: qps,
@@ -123,7 +123,7 @@ impl Undo {
     }
 }
 
-impl Trial {
+impl SplitTrial {
     fn has_made(&self, range: &RangeView) -> bool {
         self.newest_before < range.range.id && range.range.id <= self.newest
     }
@@ -137,7 +137,7 @@ impl Trial {
             .iter()
             .filter(is_new)
             .filter_map(|r| r.goal.as_ref());
-        let is_moving = goals.any(|it| !matches!(it, Goal::Lead(_)));
+        let is_moving = goals.any(|it| !matches!(it, OperatorGoal::Lead(_)));
         if let Some(failed_ms) = self.failed_ms {
             let is_merging = |r: &RangeView| r.goal_of == Some(Scheduler::MergeRanges);
             if is_moving
@@ -171,7 +171,7 @@ impl Trial {
 
 /// A split by size leaves the key to the range's leader, and a person's split is no trial.
 fn is_split_by_load(range: &RangeView) -> bool {
-    matches!(&range.goal, Some(Goal::Split(key)) if !key.is_empty())
+    matches!(&range.goal, Some(OperatorGoal::Split(key)) if !key.is_empty())
         && range.goal_of == Some(Scheduler::SplitRanges)
 }
 

@@ -32,7 +32,7 @@ use rangekv_proto::internal::placement_command::{self as command, Kind};
 use rangekv_proto::internal::{
     PlacementCommand, PlacementReply, PlacementState, RangeDescriptor, StoreRecord,
 };
-use rangekv_proto::settings::{self, Scope};
+use rangekv_proto::settings::{self, SettingScope};
 use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -107,9 +107,8 @@ impl Evaluator for PlacementModel {
             _ if context.start >= keys::PLACEMENT_END => {
                 refused("placement commands are for range 1 alone")
             }
-            Ok(PlacementCommand { kind: Some(kind) }) => {
-                execute(kind, context.now_ms, txn).unwrap_or_else(|Refused(why)| refused(why))
-            }
+            Ok(PlacementCommand { kind: Some(kind) }) => execute(kind, context.now_ms, txn)
+                .unwrap_or_else(|PlacementRefusal(why)| refused(why)),
             Ok(PlacementCommand { kind: None }) => {
                 refused("a placement command that this version doesn't know")
             }
@@ -185,15 +184,15 @@ pub fn store_named<'a>(state: &'a PlacementState, name: &str) -> Option<&'a Stor
 }
 
 /// Why a command was refused.
-pub(crate) struct Refused(pub String);
+pub(crate) struct PlacementRefusal(pub String);
 
-pub(crate) fn refuse<T>(why: impl Into<String>) -> Result<T, Refused> {
-    Err(Refused(why.into()))
+pub(crate) fn refuse<T>(why: impl Into<String>) -> Result<T, PlacementRefusal> {
+    Err(PlacementRefusal(why.into()))
 }
 
-impl From<String> for Refused {
+impl From<String> for PlacementRefusal {
     fn from(why: String) -> Self {
-        Refused(why)
+        PlacementRefusal(why)
     }
 }
 
@@ -205,12 +204,12 @@ fn refused(why: impl Into<String>) -> PlacementReply {
 }
 
 /// Executes a command. Each arm checks everything before it writes anything.
-fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply, Refused> {
+fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply, PlacementRefusal> {
     let state = read_state(txn)?;
     let (mut first_id, mut ranges) = (0, Vec::new());
     match kind {
         Kind::ReadState(_) => {
-            let hints = hints::Stored::read(txn, now_ms)?.into_hints();
+            let hints = hints::StoredHints::read(txn, now_ms)?.into_hints();
             let stop_leases = stop_leases::read(txn, &state, now_ms)?;
             return Ok(PlacementReply {
                 state: Some(PlacementState {
@@ -222,7 +221,7 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
             });
         }
         Kind::AllocateIds(c) => {
-            let hints = hints::Stored::read(txn, now_ms)?;
+            let hints = hints::StoredHints::read(txn, now_ms)?;
             let first_id = allocate_ids(&state, c.count, txn)?;
             if c.is_manual_split {
                 hints.note_manual(first_id..first_id + c.count, txn);
@@ -233,7 +232,7 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
             });
         }
         Kind::RegisterStore(c) => {
-            let hints = hints::Stored::read(txn, now_ms)?;
+            let hints = hints::StoredHints::read(txn, now_ms)?;
             (first_id, ranges) = register_store(&state, c, txn)?;
             let given = ranges.iter().map(|range| range.id);
             hints.registered(state.next_id, given, state.stores.is_empty(), txn);
@@ -278,7 +277,7 @@ pub(crate) fn allocate_ids(
     state: &PlacementState,
     count: u64,
     txn: &mut Txn<'_>,
-) -> Result<u64, Refused> {
+) -> Result<u64, PlacementRefusal> {
     if !(1..=ALLOCATE_IDS_MAX).contains(&count) {
         return refuse(format!(
             "{count} ids at once; expected 1 to {ALLOCATE_IDS_MAX}"
@@ -295,9 +294,9 @@ fn set_config(
     state: &PlacementState,
     c: command::SetConfig,
     txn: &mut Txn<'_>,
-) -> Result<(), Refused> {
+) -> Result<(), PlacementRefusal> {
     // "default" deletes the record, so that the default of a later version takes effect.
-    if c.value == "default" && Scope::Placement.find(&c.name).is_some() {
+    if c.value == "default" && SettingScope::Placement.find(&c.name).is_some() {
         txn.delete(keys::config(&c.name));
     } else {
         let value = config::check(&c.name, &c.value)?;
@@ -318,7 +317,7 @@ fn set_store_state(
     c: command::SetStoreState,
     now_ms: u64,
     txn: &mut Txn<'_>,
-) -> Result<(), Refused> {
+) -> Result<(), PlacementRefusal> {
     let Some(record) = state.stores.iter().find(|s| s.store == c.store) else {
         return refuse(format!("there is no store {}", c.store));
     };
@@ -350,7 +349,7 @@ fn check_successor(
     state: &PlacementState,
     old: &StoreRecord,
     c: &command::SetStoreState,
-) -> Result<(), Refused> {
+) -> Result<(), PlacementRefusal> {
     let name = &c.successor;
     if c.state != StoreState::Draining as u32 || name.len() > NAME_BYTES_MAX {
         return refuse(format!(
@@ -379,7 +378,7 @@ fn register_store(
     state: &PlacementState,
     c: command::RegisterStore,
     txn: &mut Txn<'_>,
-) -> Result<(u64, Vec<RangeDescriptor>), Refused> {
+) -> Result<(u64, Vec<RangeDescriptor>), PlacementRefusal> {
     let Some(mut record) = c.record.clone() else {
         return refuse("a registration without a store");
     };
@@ -457,7 +456,7 @@ fn register_store(
     Ok((record.store, ranges))
 }
 
-fn check_role(known: &StoreRecord, asking: &StoreRecord) -> Result<(), Refused> {
+fn check_role(known: &StoreRecord, asking: &StoreRecord) -> Result<(), PlacementRefusal> {
     let (role, asked) = (StoreRole::of(known), StoreRole::of(asking));
     if role == asked {
         return Ok(());
@@ -484,7 +483,7 @@ pub(crate) fn check_incarnation(record: &StoreRecord, incarnation: u64) -> Resul
     }
 }
 
-fn check_record(record: &StoreRecord) -> Result<(), Refused> {
+fn check_record(record: &StoreRecord) -> Result<(), PlacementRefusal> {
     let StoreRecord {
         name, grpc_address, ..
     } = record;

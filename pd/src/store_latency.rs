@@ -29,18 +29,18 @@ pub const STALL_US: u64 = 10_000;
 
 /// A store's measurements. Times are in µs of a monotonic clock.
 #[derive(Clone, Debug, Default)]
-pub struct Pacer {
-    syncs: Samples,
-    waits: Samples,
-    trips: BTreeMap<StoreId, Samples>,
+pub struct LatencyMeter {
+    syncs: LatencySamples,
+    waits: LatencySamples,
+    trips: BTreeMap<StoreId, LatencySamples>,
     /// When the last stall ended; 0 = there was none.
     stalled_us: u64,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Samples(VecDeque<(u64, u64)>);
+struct LatencySamples(VecDeque<(u64, u64)>);
 
-impl Pacer {
+impl LatencyMeter {
     /// A sync of the log has ended at `now_us`, and took so long.
     pub fn synced(&mut self, now_us: u64, took_us: u64) {
         self.syncs.note(now_us, took_us);
@@ -98,7 +98,7 @@ impl Pacer {
     }
 }
 
-impl Samples {
+impl LatencySamples {
     fn note(&mut self, at_us: u64, us: u64) {
         if self.0.back().is_some_and(|(at, _)| at_us < at + STEP_US) {
             return;
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_stall_is_a_strain_and_a_disk_that_is_always_slow_is_none() {
-        let mut pacer = Pacer::default();
+        let mut pacer = LatencyMeter::default();
         for now in 1..20 {
             pacer.synced(now * 100 * MS, 30 * MS);
         }
@@ -143,8 +143,8 @@ mod tests {
 
     #[test]
     fn a_slow_disk_shows_within_two_seconds_and_one_slow_sync_never() {
-        let mut pacer = Pacer::default();
-        let pace = |pacer: &Pacer, now_ms: u64| pacer.pace(now_ms * MS).sync_us;
+        let mut pacer = LatencyMeter::default();
+        let pace = |pacer: &LatencyMeter, now_ms: u64| pacer.pace(now_ms * MS).sync_us;
         for now in 0..4_000 {
             pacer.synced(now * MS, 200);
         }
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn the_way_to_one_slow_store_makes_no_other_store_slow() {
         let trip = |others: &[u64]| {
-            let mut pacer = Pacer::default();
+            let mut pacer = LatencyMeter::default();
             for step in 0..20 {
                 for (ms, store) in others.iter().zip(1..) {
                     pacer.answered(step * STEP_US, StoreId(store), ms * MS);
@@ -179,11 +179,11 @@ mod tests {
 
     #[test]
     fn a_worker_that_stood_still_is_slow_for_as_long_as_it_stood_and_soon_well() {
-        let mut pacer = Pacer::default();
+        let mut pacer = LatencyMeter::default();
         for step in 0..20 {
             pacer.waited(step * STEP_US + 80, step * STEP_US);
         }
-        let wait = |pacer: &Pacer| pacer.pace(20 * STEP_US).wait_us;
+        let wait = |pacer: &LatencyMeter| pacer.pace(20 * STEP_US).wait_us;
         assert_eq!(wait(&pacer), 80);
         // Due at 2.0 s, taken at 2.9 s: ten messages have waited 900 to 0 ms, and the last nine count.
         pacer.waited(29 * STEP_US, 20 * STEP_US);

@@ -35,8 +35,8 @@
 
 use crate::config::Config;
 use crate::keys;
-use crate::leader::{present, Leader};
-use crate::state::{read_counter, refuse, write_counter, Refused};
+use crate::leader::{present, DriverLeaderState};
+use crate::state::{read_counter, refuse, write_counter, PlacementRefusal};
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::internal::placement_command::{RaiseVersion, RegisterStore};
 use rangekv_proto::internal::{PlacementState, StoreRecord};
@@ -67,7 +67,7 @@ pub(crate) fn check(
     state: &PlacementState,
     store: &StoreRecord,
     supports: u32,
-) -> Result<(), Refused> {
+) -> Result<(), PlacementRefusal> {
     match unsupported(&store.name, ClusterVersion(supports), of(state)) {
         Some(why) => refuse(why),
         None => Ok(()),
@@ -124,7 +124,7 @@ pub(crate) fn raise(
     state: &PlacementState,
     c: &RaiseVersion,
     txn: &mut Txn<'_>,
-) -> Result<(), Refused> {
+) -> Result<(), PlacementRefusal> {
     let mut stores = present(state);
     if let Some(store) = stores.find(|s| !c.sealed.contains(&s.store)) {
         return refuse(format!(
@@ -140,14 +140,14 @@ pub(crate) fn raise(
 
 /// Why the cluster's version is lower than the newest that a program supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeldBack {
+pub struct VersionBlocker {
     /// The store that holds the version back.
     pub store: StoreId,
     /// The reason, as text for people.
     pub why: String,
 }
 
-impl Leader {
+impl DriverLeaderState {
     /// The version for which all stores should seal their directories.
     pub fn version_to_seal(&self, state: &PlacementState, config: &Config) -> ClusterVersion {
         let supported = self.least(state, |versions| versions.supports);
@@ -175,7 +175,7 @@ impl Leader {
     }
 
     /// The stores that keep the cluster's version from rising, in the order of their ids.
-    pub fn held_back(&self, now_ms: u64, state: &PlacementState) -> Vec<HeldBack> {
+    pub fn held_back(&self, now_ms: u64, state: &PlacementState) -> Vec<VersionBlocker> {
         let versions: Vec<_> = self.versions(state).collect();
         let supported = versions.iter().flat_map(|(_, v)| v.map(|v| v.supports));
         let newest = supported.fold(ClusterVersion::CURRENT, Ord::max);
@@ -202,7 +202,7 @@ impl Leader {
         };
         let held = versions.into_iter().filter_map(|(store, versions)| {
             let why = why(store, versions)?;
-            Some(HeldBack { store, why })
+            Some(VersionBlocker { store, why })
         });
         held.collect()
     }

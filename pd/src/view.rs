@@ -4,7 +4,7 @@
 //! that are the operator's goal. So a later decision never repeats an earlier one.
 
 use crate::config::{Config, ReplicationFactor};
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{OperatorGoal, Proposal, Scheduler};
 use bytes::Bytes;
 use rangekv_proto::internal::TransactionLoad;
 use rangekv_proto::PLACEMENT_RANGE;
@@ -94,7 +94,7 @@ pub struct RangeView {
     /// The store that leads the range; `None` = no store reports that it does.
     pub leader: Option<StoreId>,
     /// The goal of the running operator.
-    pub goal: Option<Goal>,
+    pub goal: Option<OperatorGoal>,
     /// The source of the running operator.
     pub goal_of: Option<Scheduler>,
     /// The leader was moved not long ago, and should stay unless a move is necessary.
@@ -282,7 +282,7 @@ impl ClusterView {
 
     /// Number of leader transfers that may start, beside the running ones.
     pub fn transfers_left(&self) -> u64 {
-        let moving = |r: &&RangeView| matches!(r.goal, Some(Goal::Lead(_)));
+        let moving = |r: &&RangeView| matches!(r.goal, Some(OperatorGoal::Lead(_)));
         let moving = self.ranges.iter().filter(moving).count() as u64;
         self.config.leader_transfers_max.saturating_sub(moving)
     }
@@ -430,7 +430,7 @@ impl RangeView {
     /// The leader after the running operator has finished.
     pub fn expected_leader(&self) -> Option<StoreId> {
         match &self.goal {
-            Some(Goal::Lead(to)) => Some(*to),
+            Some(OperatorGoal::Lead(to)) => Some(*to),
             _ => self.leader,
         }
     }
@@ -438,7 +438,7 @@ impl RangeView {
     /// The voters' stores after the running operator has finished.
     pub fn expected_voters(&self) -> BTreeSet<StoreId> {
         match &self.goal {
-            Some(Goal::Place { voters, .. }) => voters.clone(),
+            Some(OperatorGoal::Place { voters, .. }) => voters.clone(),
             _ => self.voters().map(|r| r.store).collect(),
         }
     }
@@ -446,14 +446,14 @@ impl RangeView {
     /// The stores of all replicas after the running operator has finished.
     pub fn expected_replicas(&self) -> BTreeSet<StoreId> {
         match &self.goal {
-            Some(Goal::Place { voters, learners }) => voters | learners,
+            Some(OperatorGoal::Place { voters, learners }) => voters | learners,
             _ => self.range.replicas.iter().map(|r| r.store).collect(),
         }
     }
 
     /// Stores that are receiving a new replica.
     pub fn arriving(&self) -> Vec<StoreId> {
-        let Some(Goal::Place { voters, learners }) = &self.goal else {
+        let Some(OperatorGoal::Place { voters, learners }) = &self.goal else {
             return Vec::new();
         };
         let there = |s: &StoreId| {

@@ -1,6 +1,6 @@
 //! Converts orders to protobuf and back.
 
-use crate::operator::{Change, OperatorId, Order, Step};
+use crate::operator::{MemberChange, OperatorId, PlannedStep, StepOrder};
 use prost::Message;
 use rangekv_proto::internal as pb;
 use rangekv_proto::internal::admin_command::{
@@ -8,29 +8,30 @@ use rangekv_proto::internal::admin_command::{
 };
 use rangekv_proto::internal::placement_command::AllocateIds;
 use rangekv_proto::{
-    Body, Epoch, RequestStreamTag, Mark, RangeId, Replica, ReplicaId, ReplicaRole, Request, StoreId,
+    Epoch, RangeId, Replica, ReplicaId, ReplicaRole, Request, RequestBody, RequestStreamTag,
+    StoreId, TraceMark,
 };
 
-impl From<&Order> for pb::Order {
-    fn from(order: &Order) -> Self {
+impl From<&StepOrder> for pb::Order {
+    fn from(order: &StepOrder) -> Self {
         use pb::order::Step as Wire;
         let step = match &order.step {
-            Step::TransferLeader(to) => Wire::TransferLeader(to.0),
-            Step::Change(changes) => Wire::ChangeReplicas(ChangeReplicas {
+            PlannedStep::TransferLeader(to) => Wire::TransferLeader(to.0),
+            PlannedStep::Change(changes) => Wire::ChangeReplicas(ChangeReplicas {
                 conf_version: order.epoch.conf_version,
                 changes: changes.iter().map(change_to_wire).collect(),
                 leave_joint: false,
             }),
-            Step::LeaveJoint => Wire::ChangeReplicas(ChangeReplicas {
+            PlannedStep::LeaveJoint => Wire::ChangeReplicas(ChangeReplicas {
                 conf_version: order.epoch.conf_version,
                 changes: Vec::new(),
                 leave_joint: true,
             }),
-            Step::Split(key) => Wire::Split(Split {
+            PlannedStep::Split(key) => Wire::Split(Split {
                 key: key.clone(),
                 ..Split::default()
             }),
-            Step::Merge(right, epoch) => Wire::Merge(merge_to_wire(*right, *epoch)),
+            PlannedStep::Merge(right, epoch) => Wire::Merge(merge_to_wire(*right, *epoch)),
         };
         pb::Order {
             range: order.range.0,
@@ -44,28 +45,28 @@ impl From<&Order> for pb::Order {
     }
 }
 
-impl TryFrom<&pb::Order> for Order {
+impl TryFrom<&pb::Order> for StepOrder {
     type Error = &'static str;
 
     fn try_from(order: &pb::Order) -> Result<Self, Self::Error> {
         use pb::order::Step as Wire;
         let unknown = "an order that this version doesn't know";
         let step = match order.step.as_ref().ok_or(unknown)? {
-            Wire::TransferLeader(to) => Step::TransferLeader(StoreId(*to)),
-            Wire::ChangeReplicas(change) if change.leave_joint => Step::LeaveJoint,
+            Wire::TransferLeader(to) => PlannedStep::TransferLeader(StoreId(*to)),
+            Wire::ChangeReplicas(change) if change.leave_joint => PlannedStep::LeaveJoint,
             Wire::ChangeReplicas(change) => {
-                Step::Change(change.changes.iter().map(change_from_wire).collect())
+                PlannedStep::Change(change.changes.iter().map(change_from_wire).collect())
             }
-            Wire::Split(split) => Step::Split(split.key.clone()),
+            Wire::Split(split) => PlannedStep::Split(split.key.clone()),
             Wire::Merge(merge) => {
                 let epoch = Epoch {
                     conf_version: merge.source_conf_version,
                     version: merge.source_version,
                 };
-                Step::Merge(RangeId(merge.source), epoch)
+                PlannedStep::Merge(RangeId(merge.source), epoch)
             }
         };
-        Ok(Order {
+        Ok(StepOrder {
             operator: OperatorId(order.operator),
             range: RangeId(order.range),
             epoch: Epoch {
@@ -87,12 +88,12 @@ fn merge_to_wire(right: RangeId, epoch: Epoch) -> Merge {
     }
 }
 
-fn change_to_wire(change: &Change) -> pb::admin_command::Change {
+fn change_to_wire(change: &MemberChange) -> pb::admin_command::Change {
     let (kind, replica, store) = match change {
-        Change::AddLearner(store) => (ChangeKind::AddLearner, ReplicaId(0), *store),
-        Change::Promote(r) => (ChangeKind::Promote, r.id, r.store),
-        Change::Demote(r) => (ChangeKind::Demote, r.id, r.store),
-        Change::RemoveLearner(r) => (ChangeKind::RemoveLearner, r.id, r.store),
+        MemberChange::AddLearner(store) => (ChangeKind::AddLearner, ReplicaId(0), *store),
+        MemberChange::Promote(r) => (ChangeKind::Promote, r.id, r.store),
+        MemberChange::Demote(r) => (ChangeKind::Demote, r.id, r.store),
+        MemberChange::RemoveLearner(r) => (ChangeKind::RemoveLearner, r.id, r.store),
     };
     pb::admin_command::Change {
         kind: kind as i32,
@@ -101,37 +102,37 @@ fn change_to_wire(change: &Change) -> pb::admin_command::Change {
     }
 }
 
-fn change_from_wire(change: &pb::admin_command::Change) -> Change {
+fn change_from_wire(change: &pb::admin_command::Change) -> MemberChange {
     let replica = |role| Replica {
         id: ReplicaId(change.replica),
         store: StoreId(change.store),
         role,
     };
     match change.kind() {
-        ChangeKind::AddLearner => Change::AddLearner(StoreId(change.store)),
-        ChangeKind::Promote => Change::Promote(replica(ReplicaRole::Learner)),
-        ChangeKind::Demote => Change::Demote(replica(ReplicaRole::Voter)),
-        ChangeKind::RemoveLearner => Change::RemoveLearner(replica(ReplicaRole::Learner)),
+        ChangeKind::AddLearner => MemberChange::AddLearner(StoreId(change.store)),
+        ChangeKind::Promote => MemberChange::Promote(replica(ReplicaRole::Learner)),
+        ChangeKind::Demote => MemberChange::Demote(replica(ReplicaRole::Voter)),
+        ChangeKind::RemoveLearner => MemberChange::RemoveLearner(replica(ReplicaRole::Learner)),
     }
 }
 
-impl Order {
+impl StepOrder {
     /// The command to range 1 for the ids that the order needs on a range with `replicas` replicas; `None` = it needs
     /// none.
     pub fn ids_needed(&self, replicas: usize) -> Option<AllocateIds> {
         let count = match &self.step {
-            Step::TransferLeader(_) | Step::LeaveJoint | Step::Merge(..) => 0,
-            Step::Change(changes) => {
+            PlannedStep::TransferLeader(_) | PlannedStep::LeaveJoint | PlannedStep::Merge(..) => 0,
+            PlannedStep::Change(changes) => {
                 let added = changes
                     .iter()
-                    .filter(|c| matches!(c, Change::AddLearner(_)));
+                    .filter(|c| matches!(c, MemberChange::AddLearner(_)));
                 added.count() as u64
             }
-            Step::Split(_) => 1 + replicas as u64,
+            PlannedStep::Split(_) => 1 + replicas as u64,
         };
         (count > 0).then_some(AllocateIds {
             count,
-            is_manual_split: self.is_manual && matches!(self.step, Step::Split(_)),
+            is_manual_split: self.is_manual && matches!(self.step, PlannedStep::Split(_)),
         })
     }
 
@@ -140,10 +141,10 @@ impl Order {
     /// first.
     pub fn request(&self, first_id: u64, replicas: usize) -> Request {
         let kind = match &self.step {
-            Step::TransferLeader(to) => Kind::TransferLeader(TransferLeader { store: to.0 }),
-            Step::Change(changes) => {
+            PlannedStep::TransferLeader(to) => Kind::TransferLeader(TransferLeader { store: to.0 }),
+            PlannedStep::Change(changes) => {
                 let mut ids = first_id..;
-                let mut change = |c: &Change| {
+                let mut change = |c: &MemberChange| {
                     let mut wire = change_to_wire(c);
                     if wire.replica == 0 {
                         wire.replica = ids.next().expect("endless");
@@ -156,26 +157,26 @@ impl Order {
                     leave_joint: false,
                 })
             }
-            Step::LeaveJoint => Kind::ChangeReplicas(ChangeReplicas {
+            PlannedStep::LeaveJoint => Kind::ChangeReplicas(ChangeReplicas {
                 conf_version: self.epoch.conf_version,
                 changes: Vec::new(),
                 leave_joint: true,
             }),
-            Step::Split(key) => Kind::Split(Split {
+            PlannedStep::Split(key) => Kind::Split(Split {
                 key: key.clone(),
                 new_range: first_id,
                 new_replicas: (first_id + 1..).take(replicas).collect(),
             }),
-            Step::Merge(right, epoch) => Kind::Merge(merge_to_wire(*right, *epoch)),
+            PlannedStep::Merge(right, epoch) => Kind::Merge(merge_to_wire(*right, *epoch)),
         };
         let command = pb::AdminCommand { kind: Some(kind) };
         Request {
             range: self.range,
             version: self.epoch.version,
             term: 0,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
-            body: Body::Admin(command.encode_to_vec().into()),
+            body: RequestBody::Admin(command.encode_to_vec().into()),
         }
     }
 }

@@ -8,8 +8,8 @@ use crate::model;
 use model::{apply, catch_up};
 use proptest::prelude::*;
 use rangekv_pd::config::ReplicationFactor;
-use rangekv_pd::operator::Goal;
-use rangekv_pd::plan::{next, Next};
+use rangekv_pd::operator::OperatorGoal;
+use rangekv_pd::plan::{next, NextStep};
 use rangekv_pd::schedule::schedule;
 use rangekv_pd::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
@@ -126,12 +126,12 @@ fn round(view: &mut ClusterView, steps: usize) -> bool {
             };
             moved = true;
             match next(&goal, range, &stores) {
-                Next::Done | Next::Fail(_) => {
-                    range.cooling = matches!(goal, Goal::Lead(_));
+                NextStep::Done | NextStep::Fail(_) => {
+                    range.cooling = matches!(goal, OperatorGoal::Lead(_));
                     (range.goal, range.goal_of) = (None, None);
                 }
-                Next::Wait(_) => catch_up(range, &stores),
-                Next::Step(step) => {
+                NextStep::Wait(_) => catch_up(range, &stores),
+                NextStep::Step(step) => {
                     let newest = range.range.replicas.iter().map(|r| r.id.0).max();
                     apply(range, &step, newest.unwrap_or(0) + 1);
                 }

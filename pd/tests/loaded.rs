@@ -8,10 +8,10 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model::slots::{slot_at, slot_start, SLOTS};
-use rangekv_pd::bootstrap::{Bootstrap, Member};
+use rangekv_pd::bootstrap::{Bootstrap, BootstrapMember};
 use rangekv_pd::config::{Config, ReplicationFactor};
-use rangekv_pd::leader::Leader;
-use rangekv_pd::operator::{ManualOperator, Order, Step};
+use rangekv_pd::leader::DriverLeaderState;
+use rangekv_pd::operator::{ManualOperator, PlannedStep, StepOrder};
 use rangekv_pd::schedule::split_ranges::is_burden;
 use rangekv_pd::state::{encode, PlacementModel};
 use rangekv_pd::view::RangeView;
@@ -86,9 +86,9 @@ pub struct Cluster {
     pub job_slots: u16,
     /// In key order, beginning with range 1. The descriptor, the leader and the lagging replicas count.
     pub ranges: Vec<RangeView>,
-    pub leader: Leader,
+    pub leader: DriverLeaderState,
     /// The steps that were carried out, each with its second and its reason.
-    pub steps: Vec<(u64, Step, String)>,
+    pub steps: Vec<(u64, PlannedStep, String)>,
     pub second: u64,
     /// The size of all snapshots that were begun.
     pub copied_bytes: u64,
@@ -139,11 +139,11 @@ impl Cluster {
         machine: Machine,
         factor: ReplicationFactor,
     ) -> Cluster {
-        let member = |n| Member {
+        let member = |n| BootstrapMember {
             name: format!("n{n}"),
             grpc_address: format!("n{n}:1"),
         };
-        let members: Vec<Member> = (1..=stores).map(member).collect();
+        let members: Vec<BootstrapMember> = (1..=stores).map(member).collect();
         let plan = Bootstrap::plan(&members, ranges, factor).unwrap();
         let ranges = plan.ranges.into_iter().map(|range| RangeView {
             leader: Some(range.replicas[0].store),
@@ -156,7 +156,7 @@ impl Cluster {
             disk_free_bytes: 0,
             job_slots: SLOTS,
             ranges: ranges.collect(),
-            leader: Leader::default(),
+            leader: DriverLeaderState::default(),
             steps: Vec::new(),
             second: 0,
             copied_bytes: 0,
@@ -498,9 +498,9 @@ impl Cluster {
         }
     }
 
-    fn carry_out(&mut self, order: &Order) {
-        if matches!(order.step, Step::TransferLeader(to) if self.down.contains(&to))
-            || self.is_one_key && matches!(order.step, Step::Split(_))
+    fn carry_out(&mut self, order: &StepOrder) {
+        if matches!(order.step, PlannedStep::TransferLeader(to) if self.down.contains(&to))
+            || self.is_one_key && matches!(order.step, PlannedStep::Split(_))
         {
             return;
         }
@@ -514,10 +514,10 @@ impl Cluster {
         let first_id = ids.map_or(0, |ids| self.command(Kind::AllocateIds(ids)).first_id);
         apply(&mut self.ranges[at], &order.step, first_id);
         match &order.step {
-            Step::TransferLeader(_) => {
+            PlannedStep::TransferLeader(_) => {
                 self.led_since.insert(order.range, self.second);
             }
-            Step::Change(_) if first_id > 0 => {
+            PlannedStep::Change(_) if first_id > 0 => {
                 let bytes = self.bytes(&self.ranges[at]);
                 self.copied_bytes += bytes;
                 self.arrivals.insert(
@@ -525,7 +525,7 @@ impl Cluster {
                     self.second + bytes / self.machine.copy_rate,
                 );
             }
-            Step::Split(key) => {
+            PlannedStep::Split(key) => {
                 self.led_since.insert(RangeId(first_id), self.second);
                 let left = &mut self.ranges[at];
                 let key = if key.is_empty() {
@@ -541,7 +541,7 @@ impl Cluster {
                 }
                 self.ranges.insert(at + 1, right);
             }
-            Step::Merge(id, epoch) => {
+            PlannedStep::Merge(id, epoch) => {
                 let right = self.ranges.remove(at + 1);
                 let left = &mut self.ranges[at];
                 assert_eq!((right.range.id, right.range.epoch), (*id, *epoch));

@@ -1,35 +1,36 @@
 //! A model of a range that carries out orders as the engine would, to test the orders.
 
-use rangekv_pd::operator::{Change, Goal, Step};
-use rangekv_pd::plan::{next, Next};
+use rangekv_pd::operator::{MemberChange, OperatorGoal, PlannedStep};
+use rangekv_pd::plan::{next, NextStep};
 use rangekv_pd::view::{RangeView, StoreView};
 use rangekv_proto::{Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::BTreeSet;
 
 /// Carries out `step`, after the checks that the engine would make. A new replica gets `id`, and
 /// lags until [`catch_up`] is called.
-pub fn apply(range: &mut RangeView, step: &Step, id: u64) {
+pub fn apply(range: &mut RangeView, step: &PlannedStep, id: u64) {
     let leader = range.leader.expect("orders go to a leader");
     let roles = |range: &RangeView, voting: fn(ReplicaRole) -> bool| {
         let voting = range.range.replicas.iter().filter(|r| voting(r.role));
         voting.count()
     };
     match step {
-        Step::TransferLeader(to) => {
+        PlannedStep::TransferLeader(to) => {
             let replica = range.range.replica_on(*to).expect("a replica there");
             assert_eq!(replica.role, ReplicaRole::Voter, "{range:?}");
             assert!(!range.range.is_joint());
             range.leader = Some(*to);
         }
-        Step::Change(changes) => {
+        PlannedStep::Change(changes) => {
             assert!(!range.range.is_joint(), "{range:?}");
             range.range.epoch.conf_version += changes.len() as u64;
-            let votes = |c: &&Change| matches!(c, Change::Promote(_) | Change::Demote(_));
+            let votes =
+                |c: &&MemberChange| matches!(c, MemberChange::Promote(_) | MemberChange::Demote(_));
             let joint = changes.iter().filter(votes).count() > 1;
             assert!(joint || changes.len() == 1, "raft would make it joint");
             for change in changes {
                 match change {
-                    Change::AddLearner(store) => {
+                    MemberChange::AddLearner(store) => {
                         assert!(range.range.replica_on(*store).is_none());
                         let id = ReplicaId(id);
                         range.range.replicas.push(Replica {
@@ -39,20 +40,20 @@ pub fn apply(range: &mut RangeView, step: &Step, id: u64) {
                         });
                         range.lagging.insert(id);
                     }
-                    Change::RemoveLearner(r) => {
+                    MemberChange::RemoveLearner(r) => {
                         assert_eq!(role(range, r.id), ReplicaRole::Learner);
                         assert_ne!(r.store, leader, "the leader is not removed");
                         range.range.replicas.retain(|m| m.id != r.id);
                         range.lagging.remove(&r.id);
                     }
-                    Change::Promote(r) => {
+                    MemberChange::Promote(r) => {
                         assert_eq!(role(range, r.id), ReplicaRole::Learner);
                         assert!(!range.lagging.contains(&r.id), "caught up first");
                         let to =
                             [ReplicaRole::Voter, ReplicaRole::IncomingVoter][usize::from(joint)];
                         set_role(range, r.id, to);
                     }
-                    Change::Demote(r) => {
+                    MemberChange::Demote(r) => {
                         assert_eq!(role(range, r.id), ReplicaRole::Voter);
                         assert_ne!(r.store, leader, "the leader is not demoted");
                         let to =
@@ -67,7 +68,7 @@ pub fn apply(range: &mut RangeView, step: &Step, id: u64) {
                     > 0
             );
         }
-        Step::LeaveJoint => {
+        PlannedStep::LeaveJoint => {
             assert!(range.range.is_joint());
             range.range.epoch.conf_version += 1;
             for r in &mut range.range.replicas {
@@ -78,7 +79,7 @@ pub fn apply(range: &mut RangeView, step: &Step, id: u64) {
                 };
             }
         }
-        Step::Split(_) | Step::Merge(..) => range.range.epoch.version += 1,
+        PlannedStep::Split(_) | PlannedStep::Merge(..) => range.range.epoch.version += 1,
     }
 }
 
@@ -97,22 +98,22 @@ pub fn catch_up(range: &mut RangeView, stores: &[StoreView]) {
 #[allow(dead_code)]
 pub fn pursue(
     range: &mut RangeView,
-    goal: &Goal,
+    goal: &OperatorGoal,
     stores: &[StoreView],
-) -> (Vec<Step>, Option<String>) {
+) -> (Vec<PlannedStep>, Option<String>) {
     let mut steps = Vec::new();
     for _ in 0..50 {
         match next(goal, range, stores) {
-            Next::Done => return (steps, None),
-            Next::Fail(why) => return (steps, Some(format!("failed: {why}"))),
-            Next::Wait(what) => {
+            NextStep::Done => return (steps, None),
+            NextStep::Fail(why) => return (steps, Some(format!("failed: {why}"))),
+            NextStep::Wait(what) => {
                 let before = range.clone();
                 catch_up(range, stores);
                 if *range == before {
                     return (steps, Some(format!("waits: {what}")));
                 }
             }
-            Next::Step(step) => {
+            NextStep::Step(step) => {
                 let newest = range
                     .range
                     .replicas
@@ -122,7 +123,7 @@ pub fn pursue(
                     .unwrap_or(0);
                 apply(range, &step, newest + 1);
                 steps.push(step);
-                if matches!(goal, Goal::Split(_) | Goal::Merge(..)) {
+                if matches!(goal, OperatorGoal::Split(_) | OperatorGoal::Merge(..)) {
                     return (steps, None);
                 }
             }

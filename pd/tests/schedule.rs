@@ -25,7 +25,7 @@ use crate::model;
 use model::pursue;
 use proptest::prelude::*;
 use rangekv_pd::config::{self, Config};
-use rangekv_pd::operator::{Goal, Proposal, Scheduler};
+use rangekv_pd::operator::{OperatorGoal, Proposal, Scheduler};
 use rangekv_pd::schedule::{drain_status, merge_ranges, schedule};
 use rangekv_pd::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
@@ -205,14 +205,14 @@ fn range(id: u64, words: &[&str]) -> RangeView {
             (word, "reads") => range.reads = word.parse().unwrap(),
             (word, "writes") => range.writes = word.parse().unwrap(),
             (word, "load-key") => range.load_key = word.to_owned().into(),
-            (word, "moving-to") => range.goal = Some(Goal::Lead(store(word))),
+            (word, "moving-to") => range.goal = Some(OperatorGoal::Lead(store(word))),
             (word, "going-to") => {
                 let mut to = match range.goal.take() {
-                    Some(Goal::Place { voters, .. }) => voters,
+                    Some(OperatorGoal::Place { voters, .. }) => voters,
                     _ => BTreeSet::new(),
                 };
                 to.insert(store(word));
-                range.goal = Some(Goal::Place {
+                range.goal = Some(OperatorGoal::Place {
                     voters: to,
                     learners: BTreeSet::new(),
                 });
@@ -276,9 +276,9 @@ fn arrive(view: &mut ClusterView, proposal: &Proposal, out: &mut String) {
     let mut ranges = view.ranges.iter_mut();
     let range = ranges.find(|r| r.range.id == proposal.range).unwrap();
     range.goal = None;
-    range.cooling = matches!(proposal.goal, Goal::Lead(_));
+    range.cooling = matches!(proposal.goal, OperatorGoal::Lead(_));
     let (steps, stopped) = pursue(range, &proposal.goal, &stores);
-    if matches!(proposal.goal, Goal::Place { .. }) {
+    if matches!(proposal.goal, OperatorGoal::Place { .. }) {
         for step in steps {
             writeln!(out, "  {step}").unwrap();
         }
@@ -384,7 +384,7 @@ fn transfers(view: &ClusterView) -> Vec<(RangeId, StoreId)> {
         .filter(|(s, _)| leading.contains(s))
         .flat_map(|(_, v)| v.proposals);
     let to = |p: Proposal| match p.goal {
-        Goal::Lead(to) => (p.range, to),
+        OperatorGoal::Lead(to) => (p.range, to),
         other => panic!("{other}"),
     };
     proposals.map(to).collect()
@@ -403,7 +403,7 @@ proptest! {
         }
         for (_, verdict) in &round {
             for proposal in &verdict.proposals {
-                let Goal::Place { voters, learners } = &proposal.goal else { continue };
+                let OperatorGoal::Place { voters, learners } = &proposal.goal else { continue };
                 let range = view.range(proposal.range).unwrap();
                 let given = (voters | learners).into_iter().filter(|s| range.range.replica_on(*s).is_none());
                 for store in given {

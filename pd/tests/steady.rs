@@ -5,7 +5,7 @@ use crate::loaded::{Cluster, Demand, Machine};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rangekv_model::slots::slot_start;
-use rangekv_pd::operator::{ManualOperator, Step};
+use rangekv_pd::operator::{ManualOperator, PlannedStep};
 
 const GIB: u64 = 1 << 30;
 const HOUR: u64 = 3_600;
@@ -161,7 +161,7 @@ fn a_split_that_slows_its_clients_down_is_undone_and_then_skipped() {
         assert!(cluster
             .steps
             .iter()
-            .any(|it| matches!(it.1, Step::Split(_))));
+            .any(|it| matches!(it.1, PlannedStep::Split(_))));
         assert_eq!(cluster.shape_after(demand, 600), (1, 1));
         assert_eq!(cluster.steps.len(), steps);
         cluster.assert_why("splits have slowed this load down");

@@ -46,15 +46,15 @@ const QUARANTINE: u8 = 0xC7;
 
 /// The frame's bytes were not written by [`put_call`] or [`put_response`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Malformed(pub &'static str);
+pub struct MalformedFrame(pub &'static str);
 
-impl std::fmt::Display for Malformed {
+impl std::fmt::Display for MalformedFrame {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "malformed frame: {}", self.0)
     }
 }
 
-impl std::error::Error for Malformed {}
+impl std::error::Error for MalformedFrame {}
 
 /// Appends a call. Its response will carry the same `token`.
 pub fn put_call(out: &mut BytesMut, token: u64, call: &PeerCall) {
@@ -92,11 +92,11 @@ fn put_request(out: &mut BytesMut, request: &Request) {
     varint::put(out, request.version);
     varint::put(out, request.term);
     let (kind, evaluator, body) = match &request.body {
-        Body::Write {
+        RequestBody::Write {
             evaluator, command, ..
         } => (WRITE, Some(evaluator.0), command),
-        Body::Outcome { .. } => (OUTCOME, None, &NOTHING),
-        Body::Command {
+        RequestBody::Outcome { .. } => (OUTCOME, None, &NOTHING),
+        RequestBody::Command {
             evaluator,
             read_only,
             command,
@@ -105,11 +105,16 @@ fn put_request(out: &mut BytesMut, request: &Request) {
             Some(evaluator.0),
             command,
         ),
-        Body::Admin(bytes) => (ADMIN, None, bytes),
-        Body::Txn(bytes) => (TXN, None, bytes),
+        RequestBody::Admin(bytes) => (ADMIN, None, bytes),
+        RequestBody::Txn(bytes) => (TXN, None, bytes),
     };
-    let (is_traced, is_in_request_stream) = (request.mark.is_some(), request.request_stream != RequestStreamTag::NONE);
-    out.put_u8(kind + TRACED * u8::from(is_traced) + IN_REQUEST_STREAM * u8::from(is_in_request_stream));
+    let (is_traced, is_in_request_stream) = (
+        request.mark.is_some(),
+        request.request_stream != RequestStreamTag::NONE,
+    );
+    out.put_u8(
+        kind + TRACED * u8::from(is_traced) + IN_REQUEST_STREAM * u8::from(is_in_request_stream),
+    );
     if is_traced {
         out.put_u64_le(request.mark.0);
     }
@@ -117,13 +122,13 @@ fn put_request(out: &mut BytesMut, request: &Request) {
         out.put_u64_le(request.request_stream.0);
     }
     match &request.body {
-        Body::Write { id, .. } => id.put(out),
-        Body::Outcome { id, term } => {
+        RequestBody::Write { id, .. } => id.put(out),
+        RequestBody::Outcome { id, term } => {
             id.put(out);
             varint::put(out, varint::size(*term) as u64);
             return varint::put(out, *term);
         }
-        Body::Command { .. } | Body::Admin(_) | Body::Txn(_) => {}
+        RequestBody::Command { .. } | RequestBody::Admin(_) | RequestBody::Txn(_) => {}
     }
     varint::put(out, (body.len() + usize::from(evaluator.is_some())) as u64);
     if let Some(evaluator) = evaluator {
@@ -133,7 +138,7 @@ fn put_request(out: &mut BytesMut, request: &Request) {
 }
 
 /// Removes the next call and its token from the front of `from`. The call shares the memory of `from`.
-pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), Malformed> {
+pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), MalformedFrame> {
     let token = get_varint(from)?;
     let range = RangeId(get_varint(from)?);
     let version = get_varint(from)?;
@@ -141,22 +146,27 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), Malformed> {
     let kind = get_byte(from)?;
     let mut number_if = |flag: u8| match kind & flag {
         0 => Ok(0),
-        _ => from.try_get_u64_le().map_err(|_| Malformed("ends early")),
+        _ => from
+            .try_get_u64_le()
+            .map_err(|_| MalformedFrame("ends early")),
     };
-    let (mark, request_stream) = (Mark(number_if(TRACED)?), RequestStreamTag(number_if(IN_REQUEST_STREAM)?));
+    let (mark, request_stream) = (
+        TraceMark(number_if(TRACED)?),
+        RequestStreamTag(number_if(IN_REQUEST_STREAM)?),
+    );
     let kind = kind & !(TRACED | IN_REQUEST_STREAM);
     let id = match kind {
-        WRITE | OUTCOME => WriteId::take(from).ok_or(Malformed("id of a write"))?,
+        WRITE | OUTCOME => WriteId::take(from).ok_or(MalformedFrame("id of a write"))?,
         _ => WriteId { boot: 0, number: 0 },
     };
     let mut bytes = get_bytes(from)?;
     let body = match kind {
-        COMMAND | READ => Body::Command {
+        COMMAND | READ => RequestBody::Command {
             evaluator: EvaluatorId(get_byte(&mut bytes)?),
             read_only: kind == READ,
             command: bytes,
         },
-        ADMIN => Body::Admin(bytes),
+        ADMIN => RequestBody::Admin(bytes),
         HEARTBEAT if bytes.is_empty() => return Ok((token, PeerCall::Ping)),
         HEARTBEAT => return Ok((token, PeerCall::Heartbeat(bytes))),
         PUBSUB => {
@@ -170,17 +180,17 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), Malformed> {
         SEQUENCER => return Ok((token, PeerCall::Sequencer(bytes))),
         EVICTION => return Ok((token, PeerCall::Eviction(bytes))),
         READS => return Ok((token, PeerCall::Reads(bytes))),
-        TXN => Body::Txn(bytes),
-        WRITE => Body::Write {
+        TXN => RequestBody::Txn(bytes),
+        WRITE => RequestBody::Write {
             id,
             evaluator: EvaluatorId(get_byte(&mut bytes)?),
             command: bytes,
         },
-        OUTCOME => Body::Outcome {
+        OUTCOME => RequestBody::Outcome {
             id,
             term: get_varint(&mut bytes)?,
         },
-        _ => return Err(Malformed("unknown kind of request")),
+        _ => return Err(MalformedFrame("unknown kind of request")),
     };
     let request = Request {
         range,
@@ -229,32 +239,32 @@ pub fn get_reply_head(from: &mut Bytes) -> Option<(u64, u64)> {
 }
 
 /// Removes the next response and its token from the front of `from`. An unknown kind of error becomes `OutcomeUnknown`.
-pub fn get_response(from: &mut Bytes) -> Result<(u64, Response), Malformed> {
+pub fn get_response(from: &mut Bytes) -> Result<(u64, Response), MalformedFrame> {
     let token = get_varint(from)?;
     let kind = get_byte(from)?;
     let bytes = get_bytes(from)?;
     let response = match kind {
         REPLY => Ok(bytes),
         ERROR => Err(pb::Error::decode(bytes)
-            .map_err(|_| Malformed("error"))?
+            .map_err(|_| MalformedFrame("error"))?
             .into()),
-        _ => return Err(Malformed("unknown kind of response")),
+        _ => return Err(MalformedFrame("unknown kind of response")),
     };
     Ok((token, response))
 }
 
-fn get_varint(from: &mut Bytes) -> Result<u64, Malformed> {
-    varint::take(from).map_err(|error| Malformed(error.text()))
+fn get_varint(from: &mut Bytes) -> Result<u64, MalformedFrame> {
+    varint::take(from).map_err(|error| MalformedFrame(error.text()))
 }
 
-fn get_byte(from: &mut Bytes) -> Result<u8, Malformed> {
-    from.try_get_u8().map_err(|_| Malformed("ends early"))
+fn get_byte(from: &mut Bytes) -> Result<u8, MalformedFrame> {
+    from.try_get_u8().map_err(|_| MalformedFrame("ends early"))
 }
 
-fn get_bytes(from: &mut Bytes) -> Result<Bytes, Malformed> {
+fn get_bytes(from: &mut Bytes) -> Result<Bytes, MalformedFrame> {
     let length = get_varint(from)?;
     if length > from.len() as u64 {
-        return Err(Malformed("longer than what is left"));
+        return Err(MalformedFrame("longer than what is left"));
     }
     Ok(from.split_to(length as usize))
 }
@@ -265,19 +275,19 @@ mod tests {
 
     fn calls() -> Vec<PeerCall> {
         let bodies = [
-            Body::Command {
+            RequestBody::Command {
                 evaluator: EvaluatorId(200),
                 read_only: false,
                 command: Bytes::from(vec![b'c'; 300]),
             },
-            Body::Command {
+            RequestBody::Command {
                 evaluator: EvaluatorId::PLACEMENT,
                 read_only: true,
                 command: Bytes::new(),
             },
-            Body::Admin(Bytes::from_static(b"a")),
-            Body::Txn(Bytes::from_static(b"t")),
-            Body::Write {
+            RequestBody::Admin(Bytes::from_static(b"a")),
+            RequestBody::Txn(Bytes::from_static(b"t")),
+            RequestBody::Write {
                 id: WriteId {
                     boot: u64::MAX,
                     number: 300,
@@ -285,7 +295,7 @@ mod tests {
                 evaluator: EvaluatorId::REDIS,
                 command: Bytes::from_static(b"w"),
             },
-            Body::Outcome {
+            RequestBody::Outcome {
                 id: WriteId { boot: 7, number: 0 },
                 term: 300,
             },
@@ -304,7 +314,7 @@ mod tests {
             range: RangeId(u64::MAX - n as u64),
             version: 127 + n as u64,
             term: n as u64,
-            mark: Mark(n as u64 % 2 * u64::MAX),
+            mark: TraceMark(n as u64 % 2 * u64::MAX),
             request_stream: RequestStreamTag::NONE,
             body,
         };
@@ -387,12 +397,15 @@ mod tests {
         let mut unknown = Bytes::from_static(&[1, 1, 1, 1, 19, 0]);
         assert_eq!(
             get_call(&mut unknown).unwrap_err(),
-            Malformed("unknown kind of request")
+            MalformedFrame("unknown kind of request")
         );
         let mut large = Bytes::from_static(&[0xff; 11]);
         assert!(get_response(&mut large).is_err());
         let mut large =
             Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2]);
-        assert_eq!(get_response(&mut large), Err(Malformed("number too large")));
+        assert_eq!(
+            get_response(&mut large),
+            Err(MalformedFrame("number too large"))
+        );
     }
 }

@@ -4,7 +4,6 @@
 //! Only [`convert`] and [`frame`] convert domain types to and from their wire form. All hand-written formats share one
 //! encoding of numbers ([`varint`]). All crates reserve memory by one type ([`reservation`]).
 
-mod rejected_streams;
 mod bugs;
 pub mod cluster_version;
 pub mod convert;
@@ -12,6 +11,7 @@ pub mod database_settings;
 pub mod frame;
 pub mod hex;
 pub mod outcome;
+mod rejected_streams;
 pub mod reservation;
 pub mod settings;
 pub mod store_names;
@@ -45,7 +45,7 @@ pub mod etcd {
 /// Descriptors of the services that a store offers, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-pub use rejected_streams::RejectedStreams;
 pub use cluster_version::ClusterVersion;
-pub use outcome::{WriteOutcome, WriteId};
+pub use outcome::{WriteId, WriteOutcome};
+pub use rejected_streams::RejectedStreams;
 pub use types::*;

@@ -99,7 +99,10 @@ mod tests {
             WriteOutcome::Open,
         ];
         for write_outcome in write_outcomes {
-            assert_eq!(WriteOutcome::decode(write_outcome.encode()), Some(write_outcome));
+            assert_eq!(
+                WriteOutcome::decode(write_outcome.encode()),
+                Some(write_outcome)
+            );
         }
         assert_eq!(WriteOutcome::decode(Bytes::new()), None);
         assert_eq!(WriteOutcome::decode(Bytes::from_static(&[9])), None);

@@ -3,7 +3,7 @@
 //! A queue that turns a request away *rejects* its whole request stream. It then refuses the requests that were sent behind it as well, up to the next
 //! one that is the [first](RequestStreamTag::is_first) of its stream. The gateway sends them all again, as in go-back-N.
 
-use crate::{RequestStreamTag, RequestError};
+use crate::{RequestError, RequestStreamTag};
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 

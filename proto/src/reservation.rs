@@ -2,7 +2,7 @@
 //!
 //! All crates use this one type, and the factors in [`copies`]. `docs/design/memory.md` says who reserves what.
 //!
-//! Invariant: the bytes that a [`Pool`] has granted are the sum of its live reservations.
+//! Invariant: the bytes that a [`MemoryPool`] has granted are the sum of its live reservations.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub mod overhead {
 }
 
 /// Memory that reservations are taken from.
-pub trait Pool: Send + Sync {
+pub trait MemoryPool: Send + Sync {
     /// Grants so many bytes. Returns `false`, and grants nothing, if they don't fit.
     fn take(&self, bytes: usize) -> bool;
 
@@ -51,13 +51,13 @@ pub trait Pool: Send + Sync {
 /// The default reservation belongs to no pool, and always fits.
 #[derive(Default)]
 pub struct Reservation {
-    pool: Option<Arc<dyn Pool>>,
+    pool: Option<Arc<dyn MemoryPool>>,
     bytes: AtomicUsize,
 }
 
 impl Reservation {
     /// A reservation of no bytes yet.
-    pub fn new(pool: Arc<dyn Pool>) -> Self {
+    pub fn new(pool: Arc<dyn MemoryPool>) -> Self {
         Reservation {
             pool: Some(pool),
             bytes: AtomicUsize::new(0),
@@ -65,7 +65,7 @@ impl Reservation {
     }
 
     /// A reservation of so many bytes; `None` if they don't fit.
-    pub fn of(pool: Arc<dyn Pool>, bytes: usize) -> Option<Self> {
+    pub fn of(pool: Arc<dyn MemoryPool>, bytes: usize) -> Option<Self> {
         Some(Reservation::new(pool)).filter(|reservation| reservation.add(bytes))
     }
 
@@ -120,7 +120,7 @@ impl FixedPool {
     }
 }
 
-impl Pool for FixedPool {
+impl MemoryPool for FixedPool {
     fn take(&self, bytes: usize) -> bool {
         let with = |granted: usize| {
             let sum = granted.saturating_add(bytes);

@@ -10,19 +10,19 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub struct Setting {
     /// Decides where its value is stored.
-    pub scope: Scope,
+    pub scope: SettingScope,
     /// As in `rangekv ctl config set`, in lower case.
     pub name: &'static str,
     /// In canonical form.
     pub default: &'static str,
     /// One line of help text.
     pub help: &'static str,
-    kind: Kind,
+    kind: SettingKind,
 }
 
 /// The part of the product that a setting configures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum SettingScope {
     /// The value is in `PlacementState::config`, and reaches the stores in the replies to their heartbeats.
     Placement,
     /// `CONFIG` knows it too, and its errors are Redis's. The value is in the cluster metadata, which each node keeps on disk.
@@ -31,7 +31,7 @@ pub enum Scope {
 
 /// The type and bounds of a value.
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum SettingKind {
     /// One of these words.
     Word(&'static [&'static str]),
     /// A number within two bounds.
@@ -58,7 +58,7 @@ macro_rules! settings {
         $(
             #[doc = concat!("`", $name, "`: ", $help)]
             pub const $constant: Setting =
-                Setting { scope: Scope::$scope, name: $name, default: $default, help: $help, kind: Kind::$kind $(($($bounds),+))? };
+                Setting { scope: SettingScope::$scope, name: $name, default: $default, help: $help, kind: SettingKind::$kind $(($($bounds),+))? };
         )+
         /// All settings. Those of one scope are sorted by name.
         pub const SETTINGS: &[Setting] = &[$($constant),+];
@@ -198,7 +198,7 @@ const MEMORY_UNITS: Units = &[
     ("k", 1_000), ("m", 1_000_000), ("g", 1_000_000_000), ("b", 1),
 ];
 
-impl Scope {
+impl SettingScope {
     /// Its settings, sorted by name.
     pub fn settings(self) -> impl Iterator<Item = &'static Setting> {
         SETTINGS.iter().filter(move |it| it.scope == self)
@@ -224,20 +224,22 @@ impl Setting {
             |it: &str| (1..=128).contains(&it.len()) && it.bytes().all(|b| b.is_ascii_graphic());
         let lower = typed.to_ascii_lowercase();
         match self.kind {
-            Kind::Word(words) => match (self.scope, words.join(", ")) {
-                (Scope::Placement, _) if words.contains(&typed) => Ok(typed.into()),
-                (Scope::Placement, all) => Err(format!("{name} is one of {all}, not \"{typed}\"")),
-                (Scope::Redis, _) if words.contains(&&*lower) => Ok(lower),
-                (Scope::Redis, all) => {
+            SettingKind::Word(words) => match (self.scope, words.join(", ")) {
+                (SettingScope::Placement, _) if words.contains(&typed) => Ok(typed.into()),
+                (SettingScope::Placement, all) => {
+                    Err(format!("{name} is one of {all}, not \"{typed}\""))
+                }
+                (SettingScope::Redis, _) if words.contains(&&*lower) => Ok(lower),
+                (SettingScope::Redis, all) => {
                     Err(format!("argument(s) must be one of the following: {all}"))
                 }
             },
-            Kind::Count(min, max) => within(&[], min, max, ""),
-            Kind::Bytes(min, max) => within(BYTE_UNITS, min, max, " bytes"),
-            Kind::Millis(min, max) => within(TIME_UNITS, min, max, " milliseconds"),
-            Kind::Zone => check_zone(typed),
+            SettingKind::Count(min, max) => within(&[], min, max, ""),
+            SettingKind::Bytes(min, max) => within(BYTE_UNITS, min, max, " bytes"),
+            SettingKind::Millis(min, max) => within(TIME_UNITS, min, max, " milliseconds"),
+            SettingKind::Zone => check_zone(typed),
             // Redis takes no plus sign and no leading zero.
-            Kind::Integer(min, max) => {
+            SettingKind::Integer(min, max) => {
                 match typed.parse().ok().filter(|n: &i64| n.to_string() == typed) {
                     None => Err("argument couldn't be parsed into an integer".into()),
                     Some(n) if (min..=max).contains(&n) => Ok(typed.into()),
@@ -246,13 +248,13 @@ impl Setting {
                     )),
                 }
             }
-            Kind::Memory => match number(MEMORY_UNITS, &lower).map(i64::try_from) {
+            SettingKind::Memory => match number(MEMORY_UNITS, &lower).map(i64::try_from) {
                 Some(Ok(bytes)) => Ok(bytes.to_string()),
                 _ => Err("argument must be a memory value".into()),
             },
-            Kind::Events => check_events(typed),
-            Kind::Names if typed.split(',').all(is_name) => Ok(typed.into()),
-            Kind::Names => {
+            SettingKind::Events => check_events(typed),
+            SettingKind::Names if typed.split(',').all(is_name) => Ok(typed.into()),
+            SettingKind::Names => {
                 Err("argument must be names without spaces, with commas between them".into())
             }
         }
@@ -260,7 +262,7 @@ impl Setting {
 
     /// Whether its values are `on` and `off`.
     pub fn is_switch(&self) -> bool {
-        matches!(self.kind, Kind::Word(words) if words == ON_OFF)
+        matches!(self.kind, SettingKind::Word(words) if words == ON_OFF)
     }
 
     /// The name of its record in the cluster metadata.
@@ -271,20 +273,20 @@ impl Setting {
 
 /// Valid values of some settings. The others have their defaults.
 #[derive(Clone, Debug, Default)]
-pub struct Values(BTreeMap<&'static str, String>);
+pub struct SettingValues(BTreeMap<&'static str, String>);
 
-impl Values {
-    /// Reads the settings of [`Scope::Redis`] from the records of the cluster metadata.
+impl SettingValues {
+    /// Reads the settings of [`SettingScope::Redis`] from the records of the cluster metadata.
     pub fn new(records: &BTreeMap<String, Bytes>) -> Self {
         let stored =
             |it: &Setting| Some((it.name, it.check(records.get(&it.record_name())?).ok()?));
-        Values(Scope::Redis.settings().filter_map(stored).collect())
+        SettingValues(SettingScope::Redis.settings().filter_map(stored).collect())
     }
 
-    /// Adds the settings of [`Scope::Placement`] from pairs of name and value.
+    /// Adds the settings of [`SettingScope::Placement`] from pairs of name and value.
     pub fn with<'a>(mut self, pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
         self.0.extend(pairs.into_iter().filter_map(|(name, value)| {
-            let setting = Scope::Placement.find(name)?;
+            let setting = SettingScope::Placement.find(name)?;
             Some((setting.name, setting.check(value.as_bytes()).ok()?))
         }));
         self
@@ -319,16 +321,16 @@ impl Values {
 
     /// Checks that [`DATABASES`] is at least that of the cluster metadata. A lower one would hide keys.
     pub fn check_raises_databases(&self, records: &BTreeMap<String, Bytes>) -> Result<(), String> {
-        let stored = Values::new(records).number(&DATABASES);
+        let stored = SettingValues::new(records).number(&DATABASES);
         if self.number(&DATABASES) < stored {
             return Err(format!("it is {stored}, and can only be raised"));
         }
         Ok(())
     }
 
-    /// Writes the settings of [`Scope::Redis`] that are set to the records of the cluster metadata.
+    /// Writes the settings of [`SettingScope::Redis`] that are set to the records of the cluster metadata.
     pub fn store(&self, records: &mut BTreeMap<String, Bytes>) {
-        for setting in Scope::Redis.settings().filter(|it| self.has(it)) {
+        for setting in SettingScope::Redis.settings().filter(|it| self.has(it)) {
             records.insert(setting.record_name(), self.text(setting).to_owned().into());
         }
     }
@@ -380,7 +382,7 @@ fn check_events(typed: &str) -> Result<String, String> {
 
 /// The highest number of a database, by these records of the cluster metadata.
 pub fn last_database(records: &BTreeMap<String, Bytes>) -> u8 {
-    (Values::new(records).number(&DATABASES) - 1) as u8
+    (SettingValues::new(records).number(&DATABASES) - 1) as u8
 }
 
 #[cfg(test)]
@@ -412,16 +414,16 @@ mod tests {
             format!("{} to {}", with_unit(units, min), with_unit(units, max))
         };
         let values = match setting.kind {
-            Kind::Word(words) => words.join(", "),
-            Kind::Count(min, max) => within(&[], min, max),
-            Kind::Bytes(min, max) => within(BYTE_UNITS, min, max),
-            Kind::Millis(min, max) => within(TIME_UNITS, min, max),
-            Kind::Zone => "a zone".into(),
-            Kind::Integer(min, i64::MAX) => format!("{min} or more"),
-            Kind::Integer(min, max) => format!("{min} to {max}"),
-            Kind::Memory => "a size".into(),
-            Kind::Events => format!("letters of `{EVENT_CLASSES}`"),
-            Kind::Names => "names".into(),
+            SettingKind::Word(words) => words.join(", "),
+            SettingKind::Count(min, max) => within(&[], min, max),
+            SettingKind::Bytes(min, max) => within(BYTE_UNITS, min, max),
+            SettingKind::Millis(min, max) => within(TIME_UNITS, min, max),
+            SettingKind::Zone => "a zone".into(),
+            SettingKind::Integer(min, i64::MAX) => format!("{min} or more"),
+            SettingKind::Integer(min, max) => format!("{min} to {max}"),
+            SettingKind::Memory => "a size".into(),
+            SettingKind::Events => format!("letters of `{EVENT_CLASSES}`"),
+            SettingKind::Names => "names".into(),
         };
         let (name, help) = (setting.name, setting.help.trim_start_matches("Redis: "));
         format!("| `{name}` | {default} | {values} | {help} |\n")
@@ -436,11 +438,11 @@ mod tests {
         );
         for (scope, heading) in [
             (
-                Scope::Placement,
+                SettingScope::Placement,
                 "Cluster\n\nTimes take `ms`, `s`, `m` or `h`. Sizes take `KiB`, `MiB` or `GiB`.",
             ),
             (
-                Scope::Redis,
+                SettingScope::Redis,
                 "Redis\n\n`CONFIG GET` and `CONFIG SET` know these, too.",
             ),
         ] {

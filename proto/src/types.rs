@@ -179,15 +179,15 @@ impl EvaluatorId {
 /// Identifies a traced request. The mark is drawn at random where the trace begins, and all ids of the trace are
 /// derived from it. 0 = not traced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
-pub struct Mark(pub u64);
+pub struct TraceMark(pub u64);
 
-impl Mark {
+impl TraceMark {
     /// Not traced.
-    pub const NONE: Mark = Mark(0);
+    pub const NONE: TraceMark = TraceMark(0);
 
     /// Whether the request is traced.
     pub fn is_some(self) -> bool {
-        self != Mark::NONE
+        self != TraceMark::NONE
     }
 }
 
@@ -289,7 +289,7 @@ impl Votes {
 
 /// An attempt that a leader wants to be ended, because it holds lock keys for too long or its gateway is gone.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Orphan {
+pub struct OrphanedAttempt {
     /// Which attempt of which transaction.
     pub id: AttemptId,
     /// The anchor of the participant that the leader found.
@@ -313,27 +313,27 @@ pub struct Request {
     /// route, and a retry preserves their order.
     pub term: u64,
     /// Set if the request is traced. It doesn't affect how the request is executed.
-    pub mark: Mark,
+    pub mark: TraceMark,
     /// Which earlier requests it follows.
     pub request_stream: RequestStreamTag,
     /// What the range's leader is asked to do.
-    pub body: Body,
+    pub body: RequestBody,
 }
 
 impl Request {
     /// Whether nothing can have been proposed, whatever has become of the request.
     pub fn is_harmless(&self) -> bool {
         match self.body {
-            Body::Command { read_only, .. } => read_only,
-            Body::Outcome { .. } => true,
-            Body::Write { .. } | Body::Admin(_) | Body::Txn(_) => false,
+            RequestBody::Command { read_only, .. } => read_only,
+            RequestBody::Outcome { .. } => true,
+            RequestBody::Write { .. } | RequestBody::Admin(_) | RequestBody::Txn(_) => false,
         }
     }
 }
 
 /// The operation of a [`Request`].
 #[derive(Clone, Debug)]
-pub enum Body {
+pub enum RequestBody {
     /// Execute a command of a data model. The store doesn't interpret the command.
     Command {
         /// The data model.
@@ -367,19 +367,19 @@ pub enum Body {
     Txn(Bytes),
 }
 
-impl Body {
+impl RequestBody {
     /// The data model, whether the command never writes, and the command; `None` if this is no command.
     pub fn command(&self) -> Option<(EvaluatorId, bool, &Bytes)> {
         match self {
-            Body::Command {
+            RequestBody::Command {
                 evaluator,
                 read_only,
                 command,
             } => Some((*evaluator, *read_only, command)),
-            Body::Write {
+            RequestBody::Write {
                 evaluator, command, ..
             } => Some((*evaluator, false, command)),
-            Body::Outcome { .. } | Body::Admin(_) | Body::Txn(_) => None,
+            RequestBody::Outcome { .. } | RequestBody::Admin(_) | RequestBody::Txn(_) => None,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Tests the leader's soft state over a sequence of heartbeats.
 
 use super::*;
-use crate::operator::{ManualOperator, Progress};
+use crate::operator::{ManualOperator, OperatorState};
 use crate::state::{encode, tests::Range1};
 use rangekv_proto::internal::placement_command::GrantStopLease;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
@@ -70,7 +70,7 @@ fn transfers(reply: &HeartbeatReply) -> Vec<(u64, u64)> {
 
 #[test]
 fn an_unknown_store_is_refused_and_changes_nothing() {
-    let mut leader = Leader::default();
+    let mut leader = DriverLeaderState::default();
     let mut state = state(3);
     state.stores[1].state = StoreState::Removed as u32;
     let mut refused = |heartbeat: Heartbeat| leader.heartbeat(0, 7, &heartbeat, &state).error;
@@ -89,14 +89,14 @@ fn an_unknown_store_is_refused_and_changes_nothing() {
 
 #[test]
 fn routes_since_what_was_seen() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     let first = leader.heartbeat(0, 7, &full(1, 6, &[2, 3]), &state);
     assert_eq!(
         (first.routes_term, first.routes.len(), first.stores.len()),
         (7, 2, 3)
     );
     assert_eq!(first.catalog_version, 4);
-    let since = |leader: &mut Leader, routes_term, routes_seen| {
+    let since = |leader: &mut DriverLeaderState, routes_term, routes_seen| {
         let heartbeat = Heartbeat {
             routes_term,
             routes_seen,
@@ -112,7 +112,7 @@ fn routes_since_what_was_seen() {
 
 #[test]
 fn a_new_term_begins_with_nothing() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     leader.heartbeat(0, 7, &full(1, 6, &[2, 3]), &state);
     let reply = leader.heartbeat(10, 8, &full(2, 6, &[4]), &state);
     assert_eq!((reply.routes_term, reply.routes.len()), (8, 1));
@@ -124,12 +124,15 @@ fn a_new_term_begins_with_nothing() {
 
 #[test]
 fn a_store_that_joins_late_in_a_term_is_silent_only_since_then() {
-    let (mut leader, down_ms) = (Leader::default(), Config::default().max_store_down_ms);
-    let lost = |leader: &Leader, now_ms| {
+    let (mut leader, down_ms) = (
+        DriverLeaderState::default(),
+        Config::default().max_store_down_ms,
+    );
+    let lost = |leader: &DriverLeaderState, now_ms| {
         let stores = leader.view(now_ms, &state(4)).stores;
         Vec::from_iter(stores.iter().filter(|s| s.lost).map(|s| s.id.0))
     };
-    let listen = |leader: &mut Leader, from_ms: u64, stores| {
+    let listen = |leader: &mut DriverLeaderState, from_ms: u64, stores| {
         for now_ms in (from_ms..=from_ms + down_ms).step_by(1_000) {
             leader.heartbeat(now_ms, 7, &full(1, 6, &[2]), &state(stores));
             leader.heartbeat(now_ms, 7, &full(2, 6, &[]), &state(stores));
@@ -145,7 +148,7 @@ fn a_store_that_joins_late_in_a_term_is_silent_only_since_then() {
 
 #[test]
 fn scheduling_waits_for_full_reports_of_a_quorum() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     let partial = Heartbeat {
         full: false,
         ..full(2, 6, &[])
@@ -166,14 +169,14 @@ fn scheduling_waits_for_full_reports_of_a_quorum() {
 
 #[test]
 fn an_order_is_given_again_until_it_is_given_up_and_then_not_for_a_while() {
-    let (mut leader, mut state) = (Leader::default(), state(2));
+    let (mut leader, mut state) = (DriverLeaderState::default(), state(2));
     let cooldown = ("leader-transfer-cooldown".into(), "10000".into());
     state.config.extend([cooldown]);
     leader.heartbeat(0, 7, &full(1, 6, &[2, 3]), &state);
     // The order is created in the round that store 2 triggers, and waits for store 1's heartbeat.
     let other = leader.heartbeat(1_000, 7, &full(2, 6, &[]), &state);
     assert_eq!(transfers(&other), []);
-    let heartbeat = |leader: &mut Leader, now_ms, outcomes: &[u64]| {
+    let heartbeat = |leader: &mut DriverLeaderState, now_ms, outcomes: &[u64]| {
         leader.heartbeat(now_ms, 7, &full(2, 6, &[]), &state);
         let outcome = |operator: &u64| pb::OrderOutcome {
             operator: *operator,
@@ -199,7 +202,7 @@ fn an_order_is_given_again_until_it_is_given_up_and_then_not_for_a_while() {
     let ended = leader.history().next().unwrap();
     assert_eq!(
         ended.progress,
-        Progress::TimedOut("transfer the leader to store 2: no".into())
+        OperatorState::TimedOut("transfer the leader to store 2: no".into())
     );
     assert_eq!(heartbeat(&mut leader, 31_000, &[]), []);
     assert_eq!(heartbeat(&mut leader, 33_000, &[]), [(2, 2)]);
@@ -207,7 +210,7 @@ fn an_order_is_given_again_until_it_is_given_up_and_then_not_for_a_while() {
 
 #[test]
 fn an_order_is_for_the_range_as_it_is_now() {
-    let (mut leader, state) = (Leader::default(), state(2));
+    let (mut leader, state) = (DriverLeaderState::default(), state(2));
     leader.heartbeat(0, 7, &full(1, 6, &[2, 3]), &state);
     leader.heartbeat(1_000, 7, &full(2, 6, &[]), &state);
     let mut heartbeat = full(1, 6, &[2, 3]);
@@ -221,7 +224,7 @@ fn an_order_is_for_the_range_as_it_is_now() {
 
 #[test]
 fn a_member_that_never_registers_is_given_up_in_time_where_another_can_take_its_place() {
-    let round = |leader: &mut Leader, now_ms, state: &PlacementState| {
+    let round = |leader: &mut DriverLeaderState, now_ms, state: &PlacementState| {
         leader.heartbeat(now_ms, 7, &full(1, 6, &[2]), state);
         leader.heartbeat(now_ms, 7, &full(2, 6, &[]), state);
         for spare in state.stores.iter().filter(|s| s.store == 4) {
@@ -229,13 +232,13 @@ fn a_member_that_never_registers_is_given_up_in_time_where_another_can_take_its_
         }
     };
     // Members may take any time to register.
-    let (mut leader, two) = (Leader::default(), state(2));
+    let (mut leader, two) = (DriverLeaderState::default(), state(2));
     for now_ms in (0..600_000).step_by(1_000) {
         round(&mut leader, now_ms, &two);
         assert_eq!(leader.operators().count(), 0);
     }
     assert_eq!(leader.under_replicated(599_000, &two).len(), 1);
-    let (mut leader, mut with_spare) = (Leader::default(), state(4));
+    let (mut leader, mut with_spare) = (DriverLeaderState::default(), state(4));
     with_spare.stores.retain(|s| s.store != 3);
     let down_max = Config::default().max_store_down_ms;
     for now_ms in (0..down_max).step_by(1_000) {
@@ -249,11 +252,11 @@ fn a_member_that_never_registers_is_given_up_in_time_where_another_can_take_its_
 
 #[test]
 fn a_leader_that_stood_still_gives_nobody_up() {
-    let (mut leader, mut state) = (Leader::default(), state(4));
+    let (mut leader, mut state) = (DriverLeaderState::default(), state(4));
     state
         .config
         .extend([("max-store-down-time".into(), "10000".into())]);
-    let round = |leader: &mut Leader, now_ms, stores: std::ops::RangeInclusive<u64>| {
+    let round = |leader: &mut DriverLeaderState, now_ms, stores: std::ops::RangeInclusive<u64>| {
         for store in stores {
             let led: &[u64] = if store == 1 { &[2] } else { &[] };
             leader.heartbeat(now_ms, 7, &full(store, 6, led), &state);
@@ -289,7 +292,7 @@ fn a_leader_that_stood_still_gives_nobody_up() {
 
 #[test]
 fn a_member_that_was_removed_is_told_so() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     let mut report = full(1, 6, &[2]);
     let mut range = range(2, 1);
     range.epoch.conf_version = 5;
@@ -327,7 +330,7 @@ fn a_member_that_was_removed_is_told_so() {
 #[test]
 fn by_hand() {
     use ManualOperator::{AddReplica, MoveReplica, RemoveReplica, TransferLeader};
-    let (mut leader, state) = (Leader::default(), state(4));
+    let (mut leader, state) = (DriverLeaderState::default(), state(4));
     let id = RangeId(2);
     let to = |store| TransferLeader {
         range: id,
@@ -380,7 +383,7 @@ fn by_hand() {
         .orders
         .iter()
         .map(|o| {
-            crate::operator::Order::try_from(o)
+            crate::operator::StepOrder::try_from(o)
                 .unwrap()
                 .step
                 .to_string()
@@ -401,15 +404,15 @@ fn by_hand() {
         .contains("is not under way"));
     assert_eq!(
         leader.history().last().unwrap().progress,
-        Progress::StoppedByHand
+        OperatorState::StoppedByHand
     );
 }
 
 #[test]
 fn a_range_that_its_leader_no_longer_reports_is_left_alone() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     leader.heartbeat(0, 7, &full(1, 6, &[2, 3]), &state);
-    let led = |leader: &Leader| {
+    let led = |leader: &DriverLeaderState| {
         let view = leader.view(0, &state);
         view.ranges
             .iter()
@@ -429,7 +432,7 @@ fn a_range_that_its_leader_no_longer_reports_is_left_alone() {
 
 #[test]
 fn reports_of_others_and_without_a_range_are_ignored() {
-    let (mut leader, state) = (Leader::default(), state(5));
+    let (mut leader, state) = (DriverLeaderState::default(), state(5));
     let mut heartbeat = full(1, 6, &[2, 3]);
     heartbeat.ranges[0].range = None;
     heartbeat.ranges[1].leader_store = 2;
@@ -441,10 +444,11 @@ fn reports_of_others_and_without_a_range_are_ignored() {
 
 #[test]
 fn a_store_that_serves_is_not_removed() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     leader.heartbeat(0, 7, &full(1, 6, &[2, 3]), &state);
-    let check =
-        |leader: &Leader, now_ms, store| leader.check_removal(now_ms, StoreId(store), &state);
+    let check = |leader: &DriverLeaderState, now_ms, store| {
+        leader.check_removal(now_ms, StoreId(store), &state)
+    };
     assert!(check(&leader, 0, 3).unwrap_err().contains("waiting for 2"));
     leader.heartbeat(0, 7, &full(2, 6, &[]), &state);
     assert_eq!(
@@ -460,13 +464,13 @@ fn a_store_that_serves_is_not_removed() {
 
 #[test]
 fn a_live_store_is_not_removed_before_all_ranges_are_reported() {
-    let (mut leader, state) = (Leader::default(), state(4));
+    let (mut leader, state) = (DriverLeaderState::default(), state(4));
     for now_ms in [0, 60_000] {
         for store in 1..=4 {
             leader.heartbeat(now_ms, 7, &full(store, 6, &[]), &state);
         }
     }
-    let check = |leader: &Leader| leader.check_removal(60_000, StoreId(4), &state);
+    let check = |leader: &DriverLeaderState| leader.check_removal(60_000, StoreId(4), &state);
     assert!(check(&leader).unwrap_err().contains("try again"));
     let mut whole = full(1, 6, &[2]);
     let range = whole.ranges[0].range.as_mut().unwrap();
@@ -477,7 +481,7 @@ fn a_live_store_is_not_removed_before_all_ranges_are_reported() {
 
 #[test]
 fn the_schedulers_leave_a_range_where_a_person_put_it_and_not_one_that_was_cut() {
-    let (mut leader, state) = (Leader::default(), state(4));
+    let (mut leader, state) = (DriverLeaderState::default(), state(4));
     leader.heartbeat(0, 7, &full(1, 6, &[2, 3]), &state);
     for store in 2..=4 {
         leader.heartbeat(0, 7, &full(store, 6, &[]), &state);
@@ -511,7 +515,7 @@ fn with_laggards(lagging: &[u64]) -> Heartbeat {
 
 #[test]
 fn a_store_catches_up_until_the_leaders_say_that_it_has() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     let progress = |reply: HeartbeatReply| (reply.catching_up, reply.voters_behind);
     let first = leader.heartbeat(0, 7, &full(3, 6, &[]), &state);
     assert_eq!(progress(first), (true, 0), "most ranges are unknown");
@@ -526,8 +530,8 @@ fn a_store_catches_up_until_the_leaders_say_that_it_has() {
 
 #[test]
 fn a_store_may_be_stopped_while_the_others_have_healthy_majorities() {
-    let (mut leader, state) = (Leader::default(), state(3));
-    let may_stop = |leader: &Leader, now_ms| {
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
+    let may_stop = |leader: &DriverLeaderState, now_ms| {
         [1, 2, 3].map(|store| {
             let obstacles = leader.obstacles_to_stop(now_ms, StoreId(store), &state);
             obstacles.is_empty()
@@ -579,7 +583,7 @@ fn a_store_may_be_stopped_while_the_others_have_healthy_majorities() {
 
 #[test]
 fn a_slow_leader_of_the_placement_driver_gives_up_all_data_and_its_successor_knows_why() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     let beat = |store, ranges: &[u64], slow: Option<Slowness>| Heartbeat {
         pace: Some(Pace {
             sync_us: if store == 1 { 300_000 } else { 2_000 },
@@ -606,7 +610,7 @@ fn a_slow_leader_of_the_placement_driver_gives_up_all_data_and_its_successor_kno
         assert!(seconds < 6, "nobody notices");
     };
     // Store 2 takes over range 1, and starts with nothing.
-    let mut next = Leader::default();
+    let mut next = DriverLeaderState::default();
     next.heartbeat(0, 8, &beat(2, &[1, 3, 4], None), &state);
     next.heartbeat(10, 8, &beat(1, &[], Some(said.clone())), &state);
     next.heartbeat(20, 8, &beat(3, &[2, 5, 6], None), &state);
@@ -629,7 +633,7 @@ fn a_slow_leader_of_the_placement_driver_gives_up_all_data_and_its_successor_kno
 #[test]
 fn a_range_that_is_a_burden_for_a_while_is_split() {
     for is_burden in [false, true] {
-        let (mut leader, state) = (Leader::default(), state(3));
+        let (mut leader, state) = (DriverLeaderState::default(), state(3));
         let mut heartbeat = with_laggards(&[]);
         heartbeat.ranges[0] = RangeReport {
             writes: 20_000,
@@ -654,7 +658,7 @@ fn a_range_that_is_a_burden_for_a_while_is_split() {
 
 #[test]
 fn the_schedulers_of_an_idle_cluster_rest_until_something_changes() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     leader.heartbeat(0, 7, &with_laggards(&[]), &state);
     let mut runs = |second: u64, stopping| {
         for store in [3, 2, 1] {
@@ -674,7 +678,7 @@ fn the_schedulers_of_an_idle_cluster_rest_until_something_changes() {
 
 #[test]
 fn what_a_store_misses_is_known_until_it_has_caught_up() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     let mut after = |second: u64, lagging: &[u64], entries| {
         let mut heartbeat = with_laggards(lagging);
         let replica = 23;
@@ -708,7 +712,7 @@ fn with_free_mib(store: u64, ranges: &[u64], mib: u64) -> Heartbeat {
 #[test]
 fn a_disk_is_low_before_it_is_full_and_until_it_has_clearly_more_space() {
     use DiskSpace::{Enough, Full, Low};
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     for (term, own_mib, others_mib, expected) in [
         (7, 9_000, 9_000, Enough),
         (7, 512, 9_000, Enough),
@@ -732,7 +736,7 @@ fn a_disk_is_low_before_it_is_full_and_until_it_has_clearly_more_space() {
 
 #[test]
 fn a_store_that_is_low_on_disk_space_loses_its_leader_and_is_no_sentinel_master() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     let mut second = |second: u64, mib| {
         for store in [2, 3] {
             let heartbeat = with_free_mib(store, &[], 9_000);
@@ -748,8 +752,9 @@ fn a_store_that_is_low_on_disk_space_loses_its_leader_and_is_no_sentinel_master(
 }
 
 /// Range 1 with `n` stores, and a leader of `term` that has heard them all. Each has a voter of the only range.
-fn all_heard(n: u64, term: u64, lagging: &[u64]) -> (Range1, Leader) {
-    let (mut range_1, mut leader, state) = (Range1::default(), Leader::default(), state(n));
+fn all_heard(n: u64, term: u64, lagging: &[u64]) -> (Range1, DriverLeaderState) {
+    let (mut range_1, mut leader, state) =
+        (Range1::default(), DriverLeaderState::default(), state(n));
     let mut first = with_laggards(lagging);
     let replicas = &mut first.ranges[0].range.as_mut().unwrap().replicas;
     replicas.extend((4..=n).map(|store| pb::Replica {
@@ -773,7 +778,7 @@ fn state_at(range_1: &mut Range1, now_ms: u64) -> PlacementState {
 }
 
 /// Whether `store` gets a lease at this time of range 1.
-fn ask_to_stop(range_1: &mut Range1, leader: &Leader, now_ms: u64, store: u64) -> bool {
+fn ask_to_stop(range_1: &mut Range1, leader: &DriverLeaderState, now_ms: u64, store: u64) -> bool {
     let grant = leader.stop_lease(0, StoreId(store), &state_at(range_1, now_ms));
     grant.is_ok_and(|grant| {
         let reply = range_1.run_at(now_ms, encode(Kind::GrantStopLease(grant)));
@@ -821,7 +826,7 @@ fn a_lease_ends_in_time_or_when_its_store_has_restarted_and_caught_up() {
     assert!(!ask_to_stop(&mut range_1, &leader, lease_ms - 1, 3));
     assert!(ask_to_stop(&mut range_1, &leader, lease_ms, 3));
 
-    let holds = |range_1: &mut Range1, leader: &Leader| {
+    let holds = |range_1: &mut Range1, leader: &DriverLeaderState| {
         leader.view(0, &state_at(range_1, lease_ms)).stores[2].has_stop_lease
     };
     assert!(holds(&mut range_1, &leader));
@@ -842,7 +847,7 @@ fn a_store_that_builds_search_indexes_holds_the_others_back_without_a_lease() {
     assert!(obstacles(3).is_empty());
 }
 
-fn with_n3_indexing() -> Leader {
+fn with_n3_indexing() -> DriverLeaderState {
     let (mut leader, mut heartbeat) = (all_heard(3, 7, &[]).1, full(3, 6, &[]));
     heartbeat.is_indexing = true;
     leader.heartbeat(0, 7, &heartbeat, &state(3));
@@ -879,7 +884,7 @@ fn the_start_of_a_store_that_was_down_does_not_end_its_lease() {
 
 #[test]
 fn no_store_may_stop_while_a_range_is_unknown() {
-    let (mut leader, state) = (Leader::default(), state(3));
+    let (mut leader, state) = (DriverLeaderState::default(), state(3));
     leader.heartbeat(0, 7, &full(1, 6, &[2]), &state);
     leader.heartbeat(0, 7, &full(2, 6, &[]), &state);
     leader.heartbeat(0, 7, &full(3, 6, &[]), &state);

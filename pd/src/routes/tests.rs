@@ -40,7 +40,7 @@ fn a_split_supersedes_the_parent_until_the_parent_reports_again() {
     assert_eq!(right.superseded, [RangeId(2)]);
     assert_eq!(routes.lookup(b"b"), None);
     let old = routes.merge(&range(2, "a", "", 1, 1), led(1, 6));
-    assert_eq!(old.stale, Some(Stale::Overlap(RangeId(3))));
+    assert_eq!(old.stale, Some(StaleReason::Overlap(RangeId(3))));
     assert!(routes.merge(&range(2, "a", "m", 2, 1), led(1, 6)).changed);
     assert_eq!(ids(&routes), [2, 3]);
     assert_eq!(routes.lookup(b"lzzz").unwrap().range.id, RangeId(2));
@@ -87,7 +87,7 @@ fn a_merge_given_up_and_one_done_later_leave_the_union_alone() {
     let union = range(2, "a", "", 4, 1);
     assert_eq!(routes.merge(&union, led(1, 6)).superseded, [RangeId(3)]);
     let late = routes.merge(&range(3, "m", "", 3, 1), led(2, 9));
-    assert_eq!(late.stale, Some(Stale::Overlap(RangeId(2))));
+    assert_eq!(late.stale, Some(StaleReason::Overlap(RangeId(2))));
     assert_eq!(ids(&routes), [2]);
     assert_eq!(routes.lookup(b"z").unwrap().range, union);
 }
@@ -98,7 +98,7 @@ fn both_parts_of_the_epoch_must_not_go_back() {
     routes.merge(&range(2, "a", "", 3, 5), led(1, 6));
     for (version, conf_version) in [(2, 5), (3, 4), (4, 4), (2, 6)] {
         let merged = routes.merge(&range(2, "a", "", version, conf_version), led(1, 6));
-        assert!(matches!(merged.stale, Some(Stale::Epoch(_))) && !merged.changed);
+        assert!(matches!(merged.stale, Some(StaleReason::Epoch(_))) && !merged.changed);
     }
     assert!(routes.merge(&range(2, "a", "", 3, 6), led(1, 6)).changed);
     assert!(routes.merge(&range(2, "a", "", 4, 6), led(1, 6)).changed);
@@ -143,11 +143,11 @@ fn a_range_without_keys_is_refused() {
     let mut routes = ReportedRoutes::default();
     assert_eq!(
         routes.merge(&range(2, "m", "m", 1, 1), None).stale,
-        Some(Stale::Empty)
+        Some(StaleReason::Empty)
     );
     assert_eq!(
         routes.merge(&range(2, "m", "a", 1, 1), None).stale,
-        Some(Stale::Empty)
+        Some(StaleReason::Empty)
     );
     assert!(routes.is_empty());
 }

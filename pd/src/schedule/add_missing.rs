@@ -5,9 +5,9 @@
 //! having two. If there are not enough stores, the range grows to the next lower odd number,
 //! because an even number survives no more failures.
 
-use super::members::{is_free, Chooser};
-use super::Verdict;
-use crate::operator::{Goal, Scheduler};
+use super::members::{is_free, StoreChooser};
+use super::SchedulerOutput;
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
@@ -18,9 +18,9 @@ const ME: Scheduler = Scheduler::AddMissing;
 const SAFE_VOTERS: usize = 3;
 
 /// Proposes as many additions as `store-snapshots-max` allows each store to receive.
-pub fn schedule(view: &ClusterView) -> Verdict {
-    let mut verdict = Verdict::default();
-    let mut chooser = Chooser::new(view);
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+    let mut verdict = SchedulerOutput::default();
+    let mut chooser = StoreChooser::new(view);
     let mut affected = 0;
     for range in &view.ranges {
         let now = range.expected_voters();
@@ -70,7 +70,12 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         }
         chosen.iter().for_each(|s| chooser.take(range, *s));
         let reason = format!("{} voters of {target}", now.len());
-        verdict.propose(ME, range.range.id, Goal::only_voters(voters), reason);
+        verdict.propose(
+            ME,
+            range.range.id,
+            OperatorGoal::only_voters(voters),
+            reason,
+        );
     }
     match affected {
         0 => verdict.because(ME, "every range has its voters"),

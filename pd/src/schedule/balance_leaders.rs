@@ -11,8 +11,8 @@
 //! can't receive orders, and draining stores are handled by evict_leaders.rs.
 
 use super::fair_share::LeaderLoads;
-use super::{tally, Obstacle, Verdict};
-use crate::operator::{Goal, Proposal, Scheduler};
+use super::{tally, SchedulerOutput, TransferObstacle};
+use crate::operator::{OperatorGoal, Proposal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::cmp::Reverse;
@@ -21,19 +21,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const ME: Scheduler = Scheduler::BalanceLeaders;
 
 /// Keeps at most `leader-transfers-max` transfers running.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     let all = view.leaders();
     let mut leaders: BTreeMap<StoreId, u64> = view.can_lead_data().map(|s| (s, all[&s])).collect();
     if leaders.len() < 2 {
         let text = format!("stores that can lead: {}; balance takes two", leaders.len());
-        return Verdict::quiet(ME, text);
+        return SchedulerOutput::quiet(ME, text);
     }
     let mean = leaders.values().sum::<u64>() / leaders.len() as u64;
     let tolerance = view.config.leader_balance_tolerance.max(mean / 20);
 
     let proposals_max = view.transfers_left();
     let mut view = view.clone();
-    let mut verdict = Verdict::default();
+    let mut verdict = SchedulerOutput::default();
     let text = loop {
         let counts: Vec<String> = leaders
             .iter()
@@ -58,7 +58,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         };
         let proposal = Proposal {
             range: range.range.id,
-            goal: Goal::Lead(to),
+            goal: OperatorGoal::Lead(to),
             scheduler: ME,
             reason: format!(
                 "{} leads {} ranges, {} leads {}",
@@ -175,14 +175,14 @@ fn obstacle(
     range: &RangeView,
     from: StoreId,
     to: StoreId,
-) -> Option<Obstacle> {
+) -> Option<TransferObstacle> {
     if range.range.id == PLACEMENT_RANGE {
-        Some(Obstacle::Placement)
+        Some(TransferObstacle::Placement)
     } else {
         // The margin is that of spread_hot_leaders.rs. Without it, noise lets the two undo each other.
         let relieved_qps = loads.qps[&from].saturating_sub(range.qps() / 4);
         let qps_max = loads.fair_qps.max(relieved_qps).max(loads.qps[&to]);
-        let load = (loads.qps[&to] + range.qps() > qps_max).then_some(Obstacle::Load);
+        let load = (loads.qps[&to] + range.qps() > qps_max).then_some(TransferObstacle::Load);
         range.balance_obstacle(to).or(load)
     }
 }

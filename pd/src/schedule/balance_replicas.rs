@@ -15,12 +15,12 @@
 //! which costs nothing. Range 1 counts but stays, because its members are not chosen for balance.
 //! Placement nodes take no part. A range that has much load or is co-located keeps the replica of its leader.
 
-use super::members::Chooser;
-use super::fair_share::Shares;
+use super::fair_share::FairStoreShares;
+use super::members::StoreChooser;
 use super::spread_zones::moved;
-use super::Verdict;
+use super::SchedulerOutput;
 use crate::config::ReplicationFactor;
-use crate::operator::{Goal, Proposal, Scheduler};
+use crate::operator::{OperatorGoal, Proposal, Scheduler};
 use crate::view::{ClusterView, DiskSpace, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::cmp::Reverse;
@@ -35,17 +35,17 @@ const REPLICA_BYTES: u64 = 128 << 20;
 const SHORT_OF_DISK: u64 = u64::MAX / 2;
 
 /// Keeps at most `replica-moves-max` moves running. Proposes none while a range needs repair.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     if let Some(range) = view.ranges.iter().find(|r| needs_repair(view, r)) {
         let text = format!("range {} is to be repaired first", range.range.id);
-        return Verdict::quiet(ME, text);
+        return SchedulerOutput::quiet(ME, text);
     }
     let is_short = |store: StoreId| view.disk(store) != DiskSpace::Enough;
     let is_merged = |r: &RangeView| r.goal_of == Some(Scheduler::MergeRanges);
     if (view.is_partial || view.ranges.iter().any(is_merged))
         && !view.stores.iter().any(|s| is_short(s.id))
     {
-        return Verdict::quiet(ME, "ranges are being merged, or have not been reported");
+        return SchedulerOutput::quiet(ME, "ranges are being merged, or have not been reported");
     }
     let mut held = weights(view);
     if held.len() < 2 {
@@ -53,11 +53,11 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             "stores that can hold more: {}; balance takes two",
             held.len()
         );
-        return Verdict::quiet(ME, text);
+        return SchedulerOutput::quiet(ME, text);
     }
     if view.data_stores().count() < 3 && view.config.replication_factor == ReplicationFactor::Auto {
         // Ranges have a single replica here. A third store would undo any move.
-        return Verdict::quiet(ME, "two stores: nothing moves until there is a third");
+        return SchedulerOutput::quiet(ME, "two stores: nothing moves until there is a third");
     }
     let mean = held.values().sum::<u64>() / held.len() as u64;
     let tolerance = (view.config.replica_balance_tolerance * REPLICA_BYTES).max(mean / 20);
@@ -67,7 +67,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let proposals_max = moves_left(view);
 
     let mut view = view.clone();
-    let mut verdict = Verdict::default();
+    let mut verdict = SchedulerOutput::default();
     let text = loop {
         let (most, least) = extremes(&held);
         let shown = show(&view);
@@ -87,12 +87,12 @@ pub fn schedule(view: &ClusterView) -> Verdict {
                 format!("no replica that could move would make it more even: {shown}")
             };
         };
-        let Move { range, from, to } = best;
+        let ReplicaMove { range, from, to } = best;
         let weight = weight(range.size_bytes);
         let voters = moved(&range.expected_voters(), from, to);
         let proposal = Proposal {
             range: range.range.id,
-            goal: Goal::only_voters(voters),
+            goal: OperatorGoal::only_voters(voters),
             scheduler: ME,
             reason: if is_short(from) {
                 format!("{} is short of disk space", view.name(from))
@@ -111,14 +111,15 @@ pub fn schedule(view: &ClusterView) -> Verdict {
 
 /// Number of moves that may start to even out, beside the running ones.
 pub(super) fn moves_left(view: &ClusterView) -> u64 {
-    let moving = |r: &&RangeView| matches!(r.goal, Some(Goal::Place { .. })) && r.goal_can_wait();
+    let moving =
+        |r: &&RangeView| matches!(r.goal, Some(OperatorGoal::Place { .. })) && r.goal_can_wait();
     let moving = view.ranges.iter().filter(moving).count() as u64;
     view.config.replica_moves_max.saturating_sub(moving)
 }
 
 /// The split of a range of which one half could move. It waits until all else is done, and leaves some splits for load.
 fn split(view: &ClusterView, held: &BTreeMap<StoreId, u64>, tolerance: u64) -> Option<Proposal> {
-    let shares = Shares::of(view);
+    let shares = FairStoreShares::of(view);
     let may_split = shares.ranges_left > shares.stores as isize / 3
         && view.config.is_on("range-split")
         && view
@@ -129,10 +130,11 @@ fn split(view: &ClusterView, held: &BTreeMap<StoreId, u64>, tolerance: u64) -> O
         (r.size_bytes >= shares.bytes * 2 / 3 && !r.is_unsplittable && shares.splits_data.covers(r))
             .then_some(r.size_bytes / 2)
     };
-    let Move { range, from, to } = may_split.then(|| best_move(view, held, tolerance, half))??;
+    let ReplicaMove { range, from, to } =
+        may_split.then(|| best_move(view, held, tolerance, half))??;
     Some(Proposal {
         range: range.range.id,
-        goal: Goal::Split(Default::default()),
+        goal: OperatorGoal::Split(Default::default()),
         scheduler: ME,
         reason: format!(
             "{} has no range that fits {}",
@@ -143,7 +145,7 @@ fn split(view: &ClusterView, held: &BTreeMap<StoreId, u64>, tolerance: u64) -> O
 }
 
 /// A replica that can move, and between which stores.
-struct Move<'a> {
+struct ReplicaMove<'a> {
     range: &'a RangeView,
     from: StoreId,
     to: StoreId,
@@ -151,7 +153,7 @@ struct Move<'a> {
 
 /// Whether `range` is being repaired, or lacks voters that can be added.
 fn needs_repair(view: &ClusterView, range: &RangeView) -> bool {
-    matches!(range.goal, Some(Goal::Place { .. })) && !range.goal_can_wait()
+    matches!(range.goal, Some(OperatorGoal::Place { .. })) && !range.goal_can_wait()
         || range.voters().count() < view.target(range) && range.leader.is_some() && is_whole(view)
 }
 
@@ -176,7 +178,7 @@ fn weights(view: &ClusterView) -> BTreeMap<StoreId, u64> {
     let is_successor = |name: &str| replaced().any(|s| s.successor == name);
     let able = view.data_stores().filter(|s| s.live && !s.draining);
     let able = able.filter(|s| !is_successor(&s.name));
-    let chooser = Chooser::new(view);
+    let chooser = StoreChooser::new(view);
     able.map(|s| (s.id, chooser.weight(s.id))).collect()
 }
 
@@ -204,8 +206,8 @@ fn best_move<'a>(
     held: &BTreeMap<StoreId, u64>,
     tolerance: u64,
     moved_bytes: impl Fn(&RangeView) -> Option<u64>,
-) -> Option<Move<'a>> {
-    let chooser = Chooser::new(view);
+) -> Option<ReplicaMove<'a>> {
+    let chooser = StoreChooser::new(view);
     let mut sources: Vec<StoreId> = held.keys().copied().collect();
     sources.sort_by_key(|s| (Reverse(held[s]), *s));
     let mut targets: Vec<StoreId> = held.keys().copied().collect();
@@ -235,7 +237,7 @@ fn best_move<'a>(
                 (leads, gap.abs_diff(2 * weight), r.range.id)
             });
             if let Some(&(range, _)) = best {
-                return Some(Move { range, from, to });
+                return Some(ReplicaMove { range, from, to });
             }
         }
     }

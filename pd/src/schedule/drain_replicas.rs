@@ -5,9 +5,9 @@
 //! This never reduces the number of voters of a range. If no store can take a replica, it stays,
 //! and the scheduler gives the reason.
 
-use super::members::{is_free, Chooser};
-use super::Verdict;
-use crate::operator::{Goal, Scheduler};
+use super::members::{is_free, StoreChooser};
+use super::SchedulerOutput;
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 const ME: Scheduler = Scheduler::DrainReplicas;
 
 /// Proposes as many moves as `store-snapshots-max` allows each store to receive.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     let draining: BTreeSet<StoreId> = view
         .stores
         .iter()
@@ -30,10 +30,10 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         on.filter(|s| !view.belongs(range.range.id, *s)).collect()
     };
     if draining.is_empty() && view.ranges.iter().all(|r| strays(r).is_empty()) {
-        return Verdict::quiet(ME, "no store is draining");
+        return SchedulerOutput::quiet(ME, "no store is draining");
     }
-    let mut verdict = Verdict::default();
-    let mut chooser = Chooser::new(view);
+    let mut verdict = SchedulerOutput::default();
+    let mut chooser = StoreChooser::new(view);
     let mut left = 0;
     for range in &view.ranges {
         let drained = &range.expected_replicas() & &draining;
@@ -53,7 +53,9 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             format!("{names} is draining")
         };
         match chooser.replace(range, &on) {
-            Ok(voters) => verdict.propose(ME, range.range.id, Goal::only_voters(voters), why),
+            Ok(voters) => {
+                verdict.propose(ME, range.range.id, OperatorGoal::only_voters(voters), why)
+            }
             Err(refusals) => {
                 let others = chooser.explain(&refusals);
                 let text = format!("{why}, and no store can take its place: {others}");

@@ -1,6 +1,6 @@
 //! Explains why the replicas of a draining or removed store stay where they are, and what a person can do about it.
 
-use super::members::{Chooser, Refusal};
+use super::members::{PlacementVeto, StoreChooser};
 use crate::config::ReplicationFactor;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::settings::{PLACEMENT_REPLICAS, REPLICATION_FACTOR};
@@ -40,9 +40,9 @@ pub fn obstacle(view: &ClusterView, store: StoreId) -> Option<String> {
     let (_, refusals) = stuck.first()?;
     let mut text = format!("no store can take {} of its replicas", stuck.len());
     if !refusals.is_empty() {
-        text += &format!(" ({})", Chooser::new(&view).explain(refusals));
+        text += &format!(" ({})", StoreChooser::new(&view).explain(refusals));
     }
-    let is_placement = |(range, _): &Stuck<'_>| range.range.id == PLACEMENT_RANGE;
+    let is_placement = |(range, _): &StuckRange<'_>| range.range.id == PLACEMENT_RANGE;
     text += if view.has_placement_nodes() && stuck.iter().all(is_placement) {
         ". Add a placement node with `rangekv pd --join`"
     } else {
@@ -61,21 +61,21 @@ pub fn obstacle(view: &ClusterView, store: StoreId) -> Option<String> {
 }
 
 /// A range, and why the stores that could hold it, and don't, refuse it.
-type Stuck<'a> = (&'a RangeView, BTreeMap<StoreId, Refusal>);
+type StuckRange<'a> = (&'a RangeView, BTreeMap<StoreId, PlacementVeto>);
 
 /// The ranges that need their voter on `store`, because no other store can take it.
-fn stuck_ranges(view: &ClusterView, store: StoreId) -> Vec<Stuck<'_>> {
-    let chooser = Chooser::new(view);
+fn stuck_ranges(view: &ClusterView, store: StoreId) -> Vec<StuckRange<'_>> {
+    let chooser = StoreChooser::new(view);
     let stuck = view.ranges.iter().filter_map(|range| {
         let voters = range.expected_voters();
         if !voters.contains(&store) || staying(view, range) >= view.target(range) {
             return None;
         }
         let mut refusals = chooser.choose(range, &voters).err()?;
-        refusals.retain(|_, why| !matches!(why, Refusal::Holds | Refusal::Role));
+        refusals.retain(|_, why| !matches!(why, PlacementVeto::Holds | PlacementVeto::Role));
         let will_pass = refusals
             .values()
-            .any(|why| matches!(why, Refusal::Busy | Refusal::Stopping));
+            .any(|why| matches!(why, PlacementVeto::Busy | PlacementVeto::Stopping));
         (!will_pass).then_some((range, refusals))
     });
     stuck.collect()

@@ -2,8 +2,8 @@
 //!
 //! It runs before the balancing schedulers and shares their limit of transfers. Range 1 moves too.
 
-use super::{tally, Obstacle, Verdict};
-use crate::operator::{Goal, Scheduler};
+use super::{tally, SchedulerOutput, TransferObstacle};
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ const ME: Scheduler = Scheduler::EvictLeaders;
 /// Also moves leaders that a person, or another scheduler, moved a moment ago.
 ///
 /// Keeps at most `leader-transfers-max` transfers running.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     // A silent store can't receive orders. The others elect new leaders without it.
     let draining = view.stores.iter().filter(|s| s.draining && s.live);
     let draining = draining.map(|s| (s.id, format!("{} is draining", s.name)));
@@ -30,10 +30,10 @@ pub(super) fn move_off(
     leaving: &BTreeMap<StoreId, String>,
     proposals_max: u64,
     quiet: [&str; 2],
-) -> Verdict {
+) -> SchedulerOutput {
     let mut leaders = view.leaders();
-    let mut verdict = Verdict::default();
-    let mut stuck: Vec<Obstacle> = Vec::new();
+    let mut verdict = SchedulerOutput::default();
+    let mut stuck: Vec<TransferObstacle> = Vec::new();
     let mut waiting = 0;
     for range in &view.ranges {
         let Some(reason) = range.expected_leader().and_then(|s| leaving.get(&s)) else {
@@ -48,14 +48,19 @@ pub(super) fn move_off(
         match free.min_by_key(|s| (range.indexing.contains(s), is_outside(s), leaders[s], *s)) {
             Some(to) => {
                 *leaders.get_mut(&to).expect("a target") += 1;
-                verdict.propose(scheduler, range.range.id, Goal::Lead(to), reason.clone());
+                verdict.propose(
+                    scheduler,
+                    range.range.id,
+                    OperatorGoal::Lead(to),
+                    reason.clone(),
+                );
             }
             // Report the obstacle that may go away soonest: a lagging voter rather than no voter.
             None => stuck.push(
                 view.can_lead()
                     .filter_map(|s| range.obstacle(s))
-                    .min_by_key(|o| (*o == Obstacle::NoVoter, *o))
-                    .unwrap_or(Obstacle::NoVoter),
+                    .min_by_key(|o| (*o == TransferObstacle::NoVoter, *o))
+                    .unwrap_or(TransferObstacle::NoVoter),
             ),
         }
     }

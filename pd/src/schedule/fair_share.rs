@@ -2,11 +2,11 @@
 //! follows the number of stores.
 //!
 //! Invariant two-ranges-a-store: the schedulers split no range if there are two for each store, and merge ranges while there are more.
-//! Boundaries that [must stay](Shares::must_stay) don't count. `range-split-size` and a lack of disk space for a snapshot override the limit.
+//! Boundaries that [must stay](FairStoreShares::must_stay) don't count. `range-split-size` and a lack of disk space for a snapshot override the limit.
 
 use super::split_ranges::DIVIDED_PERCENT_MAX;
 use crate::affinity::CROSSING_QPS_MIN;
-use crate::operator::Goal;
+use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use rangekv_model::database::{all_databases, Database, DatabaseSet};
 use rangekv_proto::StoreId;
@@ -23,7 +23,7 @@ const LASTING_LAG_MS: u64 = 300_000;
 
 /// One store's fair share of the data and of the load. Running splits count as finished.
 #[derive(Clone, Copy, Debug)]
-pub struct Shares {
+pub struct FairStoreShares {
     /// Stores that can hold data; at least 1.
     pub stores: usize,
     /// Data ranges.
@@ -36,16 +36,16 @@ pub struct Shares {
     pub qps: u64,
     /// Ranges are split for their size: there is `range-spread-size` of data, and there are more stores than replicas, or than three.
     /// Stores that hold all data then share the leaders, and so their caches and disks. Unless the data needs the space, the load has a veto.
-    pub splits_data: Spread,
+    pub splits_data: SpreadScope,
     /// Such splits stay. That takes only half as much data.
-    pub keeps_data_split: Spread,
+    pub keeps_data_split: SpreadScope,
 }
 
 /// The part of the keyspace in which data is spread for its size: everywhere but in these databases.
 #[derive(Clone, Copy, Debug)]
-pub struct Spread(DatabaseSet);
+pub struct SpreadScope(DatabaseSet);
 
-impl Spread {
+impl SpreadScope {
     /// Whether `range` has only data that is spread.
     pub fn covers(self, range: &RangeView) -> bool {
         !databases(&range.range.start, &range.range.end).overlaps(self.0)
@@ -63,28 +63,29 @@ fn databases(start: &[u8], end: &[u8]) -> DatabaseSet {
     (first as u8..=reached.count() as u8).collect()
 }
 
-impl Shares {
+impl FairStoreShares {
     /// The shares in `view`.
-    pub fn of(view: &ClusterView) -> Shares {
+    pub fn of(view: &ClusterView) -> FairStoreShares {
         let staying = || view.data_stores().filter(|s| !s.draining);
         let stores = staying().filter(|s| !s.lost).count().max(1);
-        let ranges = view.sum(|r| 1 + u64::from(matches!(r.goal, Some(Goal::Split(_))))) as usize;
+        let ranges =
+            view.sum(|r| 1 + u64::from(matches!(r.goal, Some(OperatorGoal::Split(_))))) as usize;
         let largest = view.data_ranges().max_by_key(|r| r.size_bytes);
         let replicas = largest.map_or(0, |r| view.target(r)).max(2);
         let (all_bytes, spread_bytes) =
             (view.sum(|r| r.size_bytes), view.config.range_spread_bytes);
         let spread = |stores: usize, least_bytes: u64, is_vetoed: fn(&RangeView) -> bool| {
             if stores > replicas && all_bytes >= SPACE_FIRST_FACTOR * least_bytes {
-                return Spread(DatabaseSet::NONE);
+                return SpreadScope(DatabaseSet::NONE);
             }
             if stores <= replicas.min(3) || all_bytes < least_bytes {
-                return Spread(DatabaseSet::ALL);
+                return SpreadScope(DatabaseSet::ALL);
             }
             let vetoes = view.data_ranges().filter(|r| is_vetoed(r));
             let vetoed = vetoes.map(|r| databases(&r.range.start, &r.range.end));
-            Spread(vetoed.fold(DatabaseSet::NONE, DatabaseSet::union))
+            SpreadScope(vetoed.fold(DatabaseSet::NONE, DatabaseSet::union))
         };
-        let mut shares = Shares {
+        let mut shares = FairStoreShares {
             stores,
             ranges,
             // Lost stores count until they are removed, so that an outage causes no merges.

@@ -5,20 +5,20 @@
 //! and needs a majority of both the old and the new voters.
 
 use super::members::is_free;
-use super::Verdict;
-use crate::operator::{Goal, Scheduler};
+use super::SchedulerOutput;
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::ClusterView;
 
 const ME: Scheduler = Scheduler::FinishJoint;
 
 /// Proposes to leave all of them.
-pub fn schedule(view: &ClusterView) -> Verdict {
-    let mut verdict = Verdict::default();
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+    let mut verdict = SchedulerOutput::default();
     for range in view.ranges.iter().filter(|r| r.range.is_joint()) {
-        if matches!(range.goal, Some(Goal::Place { .. })) || !is_free(range) {
+        if matches!(range.goal, Some(OperatorGoal::Place { .. })) || !is_free(range) {
             continue;
         }
-        let goal = Goal::only_voters(range.voters().map(|r| r.store).collect());
+        let goal = OperatorGoal::only_voters(range.voters().map(|r| r.store).collect());
         let reason = "a membership change was left half done".into();
         verdict.propose(ME, range.range.id, goal, reason);
     }

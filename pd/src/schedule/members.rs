@@ -9,7 +9,7 @@ use std::fmt;
 
 /// Why a store can't get a replica of a range.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Refusal {
+pub enum PlacementVeto {
     /// It has a replica already.
     Holds,
     /// Its role doesn't fit: a placement node for a data range, or a store for range 1 if there are
@@ -27,7 +27,7 @@ pub enum Refusal {
     Stopping,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for PlacementVeto {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Holds => "holding one already",
@@ -43,14 +43,14 @@ impl fmt::Display for Refusal {
 
 /// Chooses stores for replicas. Counts the replicas that each store holds and receives.
 #[derive(Debug)]
-pub struct Chooser<'a> {
+pub struct StoreChooser<'a> {
     view: &'a ClusterView,
     weights: BTreeMap<StoreId, u64>,
     arriving: BTreeMap<StoreId, u64>,
     arriving_bytes: BTreeMap<StoreId, u64>,
 }
 
-impl<'a> Chooser<'a> {
+impl<'a> StoreChooser<'a> {
     /// Starts with the counts in `view`.
     pub fn new(view: &'a ClusterView) -> Self {
         let mut arriving_bytes = BTreeMap::new();
@@ -63,7 +63,7 @@ impl<'a> Chooser<'a> {
                 *arriving_bytes.entry(store).or_default() += range.size_bytes;
             }
         }
-        Chooser {
+        StoreChooser {
             view,
             arriving_bytes,
             weights,
@@ -78,24 +78,24 @@ impl<'a> Chooser<'a> {
         range: &RangeView,
         taken: &BTreeSet<StoreId>,
         store: StoreId,
-    ) -> Option<Refusal> {
+    ) -> Option<PlacementVeto> {
         let s = self.view.store(store)?;
         let learner = has_learner(range, store);
         if taken.contains(&store) || (range.range.replica_on(store).is_some() && !learner) {
-            return Some(Refusal::Holds);
+            return Some(PlacementVeto::Holds);
         }
         let arriving = self.arriving.get(&store).copied().unwrap_or(0);
         let arriving_bytes = self.arriving_bytes.get(&store).copied().unwrap_or(0);
         match s {
-            _ if !self.view.belongs(range.range.id, store) => Some(Refusal::Role),
-            _ if !s.live => Some(Refusal::Silent),
-            _ if s.draining => Some(Refusal::Draining),
-            _ if s.has_stop_lease => Some(Refusal::Stopping),
+            _ if !self.view.belongs(range.range.id, store) => Some(PlacementVeto::Role),
+            _ if !s.live => Some(PlacementVeto::Silent),
+            _ if s.draining => Some(PlacementVeto::Draining),
+            _ if s.has_stop_lease => Some(PlacementVeto::Stopping),
             _ if learner => None,
             _ if s.spare_bytes <= snapshot_disk_bytes(arriving_bytes + range.size_bytes) => {
-                Some(Refusal::Full)
+                Some(PlacementVeto::Full)
             }
-            _ if arriving >= self.view.config.store_snapshots_max => Some(Refusal::Busy),
+            _ if arriving >= self.view.config.store_snapshots_max => Some(PlacementVeto::Busy),
             _ => None,
         }
     }
@@ -116,7 +116,7 @@ impl<'a> Chooser<'a> {
         &self,
         range: &RangeView,
         taken: &BTreeSet<StoreId>,
-    ) -> Result<StoreId, BTreeMap<StoreId, Refusal>> {
+    ) -> Result<StoreId, BTreeMap<StoreId, PlacementVeto>> {
         let mut refusals = BTreeMap::new();
         let free = self.view.stores.iter().map(|s| s.id).filter(|s| {
             let refusal = self.refusal(range, taken, *s);
@@ -169,11 +169,11 @@ impl<'a> Chooser<'a> {
 
     /// Formats refusals, for example "n1 and n2 holding one already, n4 silent". There are none if a voter waits for a
     /// store that does not exist yet.
-    pub fn explain(&self, refusals: &BTreeMap<StoreId, Refusal>) -> String {
+    pub fn explain(&self, refusals: &BTreeMap<StoreId, PlacementVeto>) -> String {
         if refusals.is_empty() {
             return "its successor has not joined yet".into();
         }
-        let mut by_kind: BTreeMap<Refusal, Vec<String>> = BTreeMap::new();
+        let mut by_kind: BTreeMap<PlacementVeto, Vec<String>> = BTreeMap::new();
         for (store, refusal) in refusals {
             let name = self.view.name(*store);
             by_kind.entry(*refusal).or_default().push(name);
@@ -259,7 +259,7 @@ impl<'a> Chooser<'a> {
         range: &RangeView,
         taken: &BTreeSet<StoreId>,
         store: StoreId,
-    ) -> Option<Result<StoreId, BTreeMap<StoreId, Refusal>>> {
+    ) -> Option<Result<StoreId, BTreeMap<StoreId, PlacementVeto>>> {
         let old = self.view.store(store).filter(|s| !s.successor.is_empty())?;
         let Some(new) = self.view.store_named(&old.successor) else {
             return (!old.lost).then(|| Err(BTreeMap::new()));
@@ -267,8 +267,8 @@ impl<'a> Chooser<'a> {
         let wait = |why| Some(Err(BTreeMap::from([(new.id, why)])));
         match self.refusal(range, taken, new.id) {
             None => Some(Ok(new.id)),
-            Some(why @ (Refusal::Busy | Refusal::Stopping)) => wait(why),
-            Some(Refusal::Silent) if !old.lost && !new.lost => wait(Refusal::Silent),
+            Some(why @ (PlacementVeto::Busy | PlacementVeto::Stopping)) => wait(why),
+            Some(PlacementVeto::Silent) if !old.lost && !new.lost => wait(PlacementVeto::Silent),
             Some(_) => None,
         }
     }
@@ -279,7 +279,7 @@ impl<'a> Chooser<'a> {
         &mut self,
         range: &RangeView,
         leaving: &BTreeSet<StoreId>,
-    ) -> Result<BTreeSet<StoreId>, BTreeMap<StoreId, Refusal>> {
+    ) -> Result<BTreeSet<StoreId>, BTreeMap<StoreId, PlacementVeto>> {
         let now: BTreeSet<StoreId> = range.voters().map(|r| r.store).collect();
         let staying: BTreeSet<StoreId> = now.difference(leaving).copied().collect();
         let target = self.view.target(range);

@@ -1,4 +1,4 @@
-//! Merges neighbours that have no reason to be apart. Two ranges are merged if together they hold about one store's [share](Shares)
+//! Merges neighbours that have no reason to be apart. Two ranges are merged if together they hold about one store's [share](FairStoreShares)
 //! of the data at most, or the data is not spread at all, and if one of these holds:
 //!
 //! - Neither was split or had much load for `range-merge-after`, and little must be copied.
@@ -6,16 +6,16 @@
 //! - There are too many ranges, or another one needs a split and there may be no more. Then they must not have more than a share of the load.
 //!
 //! Splits begin well above these bounds, so a merge causes none. The splits of a failed trial are undone whatever must be copied,
-//! unless the data needs them. Some boundaries [stay in any case](Shares::must_stay).
+//! unless the data needs them. Some boundaries [stay in any case](FairStoreShares::must_stay).
 //!
 //! The left range absorbs the right one. Before that, the smaller range moves to the stores of the larger one: first its replicas,
 //! then its leader. Each of these is a separate operator, and each round decides anew which is next.
 
-use super::members::Chooser;
-use super::fair_share::Shares;
+use super::fair_share::FairStoreShares;
+use super::members::StoreChooser;
 use super::split_ranges::is_too_busy;
-use super::Verdict;
-use crate::operator::{Goal, Proposal, Scheduler};
+use super::SchedulerOutput;
+use crate::operator::{OperatorGoal, Proposal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
@@ -24,13 +24,13 @@ const ME: Scheduler = Scheduler::MergeRanges;
 
 /// Proposes the next operators of at most `replica-moves-max` merges. Those that copy the least part of their result come first. So a
 /// large range absorbs its small neighbours one by one, and no byte is copied again and again.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     if view.is_partial {
-        return Verdict::quiet(ME, "not all ranges have been reported");
+        return SchedulerOutput::quiet(ME, "not all ranges have been reported");
     }
     let under_way = view.sum(|r| u64::from(r.goal_of == Some(ME)));
-    let mut rules = Rules::of(view);
-    let all = (1..view.ranges.len()).filter_map(|at| Pair::at(view, &rules.shares, at));
+    let mut rules = MergeLimits::of(view);
+    let all = (1..view.ranges.len()).filter_map(|at| MergeCandidate::at(view, &rules.shares, at));
     let mut pairs = Vec::from_iter(all);
     if rules.shares.ranges_left < 0 && pairs.iter().all(|it| rules.reason(it).is_none()) {
         // Among more than two ranges for each store, some pair has at most two shares of both data and load.
@@ -45,7 +45,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             it.left.leader != it.right.leader,
         )
     });
-    let (mut verdict, mut chooser) = (Verdict::default(), Chooser::new(view));
+    let (mut verdict, mut chooser) = (SchedulerOutput::default(), StoreChooser::new(view));
     let mut taken = BTreeSet::from_iter(near_merges(view));
     for pair in &pairs {
         let (left, right) = (pair.left.range.id, pair.right.range.id);
@@ -98,7 +98,7 @@ fn near_merges(view: &ClusterView) -> Vec<usize> {
 }
 
 /// Two neighbours whose boundary may go.
-struct Pair<'a> {
+struct MergeCandidate<'a> {
     /// The index of `right` in the view.
     at: usize,
     left: &'a RangeView,
@@ -108,8 +108,8 @@ struct Pair<'a> {
     moves: &'a RangeView,
 }
 
-impl<'a> Pair<'a> {
-    fn at(view: &'a ClusterView, shares: &Shares, at: usize) -> Option<Self> {
+impl<'a> MergeCandidate<'a> {
+    fn at(view: &'a ClusterView, shares: &FairStoreShares, at: usize) -> Option<Self> {
         let (left, right) = (&view.ranges[at - 1], &view.ranges[at]);
         let is_left_smaller = left.size_bytes >> 20 < right.size_bytes >> 20;
         let (stays, moves) = if is_left_smaller {
@@ -117,7 +117,7 @@ impl<'a> Pair<'a> {
         } else {
             (left, right)
         };
-        let pair = Pair {
+        let pair = MergeCandidate {
             at,
             left,
             right,
@@ -139,8 +139,8 @@ impl<'a> Pair<'a> {
     }
 
     /// Whether the smaller range can get the stores and the leader of the larger one now.
-    fn can_meet(&self, view: &ClusterView, chooser: &Chooser<'_>) -> bool {
-        let Pair { stays, moves, .. } = self;
+    fn can_meet(&self, view: &ClusterView, chooser: &StoreChooser<'_>) -> bool {
+        let MergeCandidate { stays, moves, .. } = self;
         let takes = |store| {
             chooser.refusal(moves, &BTreeSet::new(), store).is_none()
                 && chooser.has_ample_space(moves, store)
@@ -156,23 +156,23 @@ impl<'a> Pair<'a> {
 }
 
 /// The limits that decide which ranges may merge in one round.
-struct Rules {
-    shares: Shares,
+struct MergeLimits {
+    shares: FairStoreShares,
     /// The most that a merged range has of one share.
     tenths_max: u64,
     /// Some range has much more than a share, and can be split.
     is_split_due: bool,
 }
 
-impl Rules {
-    fn of(view: &ClusterView) -> Rules {
-        let shares = Shares::of(view);
+impl MergeLimits {
+    fn of(view: &ClusterView) -> MergeLimits {
+        let shares = FairStoreShares::of(view);
         let is_due = |r: &RangeView| {
             r.goal.is_none()
                 && !r.is_unsplittable
                 && (shares.is_too_large(&[r]) || is_too_busy(r, shares.qps * 3 / 2))
         };
-        Rules {
+        MergeLimits {
             shares,
             tenths_max: 11,
             is_split_due: view.config.is_on("range-split") && view.data_ranges().any(is_due),
@@ -180,7 +180,7 @@ impl Rules {
     }
 
     /// Why `pair` should be merged; `None` = it should not.
-    fn reason(&self, pair: &Pair<'_>) -> Option<&'static str> {
+    fn reason(&self, pair: &MergeCandidate<'_>) -> Option<&'static str> {
         let (shares, both) = (&self.shares, [pair.left, pair.right]);
         let fits = |sum: u64, share: u64| sum * 10 <= share * self.tenths_max;
         let mut after = *shares;
@@ -221,13 +221,19 @@ pub fn step(
     };
     let leader = stays.leader.filter(|_| stays.learners().next().is_none())?;
     let (range, goal) = if on(stays) != on(moves) {
-        (moves, Goal::only_voters(on(stays)))
+        (moves, OperatorGoal::only_voters(on(stays)))
     } else if moves.leader? != leader {
-        (moves, Goal::Lead(leader))
+        (moves, OperatorGoal::Lead(leader))
     } else if stays.range.start < moves.range.start {
-        (stays, Goal::Merge(moves.range.id, moves.range.epoch))
+        (
+            stays,
+            OperatorGoal::Merge(moves.range.id, moves.range.epoch),
+        )
     } else {
-        (moves, Goal::Merge(stays.range.id, stays.range.epoch))
+        (
+            moves,
+            OperatorGoal::Merge(stays.range.id, stays.range.epoch),
+        )
     };
     Some(Proposal {
         range: range.range.id,

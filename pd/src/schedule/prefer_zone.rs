@@ -2,26 +2,26 @@
 //!
 //! The other schedulers move no leader of data out of that zone while one of its stores can lead ([`ClusterView::can_lead_data`]).
 
-use super::{Obstacle, Verdict};
-use crate::operator::{Goal, Scheduler};
+use super::{SchedulerOutput, TransferObstacle};
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::PLACEMENT_RANGE;
 
 const ME: Scheduler = Scheduler::PreferZone;
 
 /// Keeps at most `leader-transfers-max` transfers running.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     let (zone, stores) = (
         &view.config.leader_zone,
         Vec::from_iter(view.can_lead_in_zone()),
     );
     if zone.is_empty() {
-        return Verdict::quiet(ME, "leader-zone is not set");
+        return SchedulerOutput::quiet(ME, "leader-zone is not set");
     }
     if stores.is_empty() {
-        return Verdict::quiet(ME, format!("no store of zone {zone} can lead now"));
+        return SchedulerOutput::quiet(ME, format!("no store of zone {zone} can lead now"));
     }
-    let (mut verdict, mut leaders, mut outside) = (Verdict::default(), view.leaders(), 0);
+    let (mut verdict, mut leaders, mut outside) = (SchedulerOutput::default(), view.leaders(), 0);
     let proposals_max = view.transfers_left() as usize;
     for range in view
         .ranges
@@ -36,12 +36,12 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         let (id, obstacle) = (range.range.id, |store| range.planned_obstacle(store));
         let best = stores.iter().min_by_key(|it| {
             (
-                obstacle(**it).map(|it| (it == Obstacle::NoVoter, it)),
+                obstacle(**it).map(|it| (it == TransferObstacle::NoVoter, it)),
                 leaders[it],
             )
         });
         let to = *best.expect("there are some");
-        match obstacle(to).or(range.is_copying.then_some(Obstacle::Copying)) {
+        match obstacle(to).or(range.is_copying.then_some(TransferObstacle::Copying)) {
             _ if range.held || range.led_by_hand => verdict.because_of(
                 ME,
                 id,
@@ -55,7 +55,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             None if verdict.proposals.len() < proposals_max => {
                 *leaders.get_mut(&to).expect("a store") += 1;
                 let reason = format!("leader-zone is {zone}");
-                verdict.propose(ME, id, Goal::Lead(to), reason);
+                verdict.propose(ME, id, OperatorGoal::Lead(to), reason);
             }
             None => {}
         }

@@ -4,21 +4,21 @@
 //! All leaders move at once, whatever `leader-transfers-max` is. A leader on a full disk refuses writes, so its move is more
 //! urgent than a repair: it interrupts a running operator, and takes a slow or draining store if there is no other.
 
-use super::Verdict;
-use crate::operator::{Goal, Scheduler};
+use super::SchedulerOutput;
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use rangekv_proto::{ReplicaRole, PLACEMENT_RANGE};
 
 const ME: Scheduler = Scheduler::RelieveFull;
 
 /// Also moves leaders that a person, or another scheduler, moved a moment ago.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     // A silent store can't receive orders. The others elect new leaders without it.
     let is_short = |store: &&StoreView| store.live && store.disk != DiskSpace::Enough;
     if !view.stores.iter().any(|store| is_short(&store)) {
-        return Verdict::quiet(ME, "no live store is short of disk space");
+        return SchedulerOutput::quiet(ME, "no live store is short of disk space");
     }
-    let (mut verdict, mut leaders) = (Verdict::default(), view.leaders());
+    let (mut verdict, mut leaders) = (SchedulerOutput::default(), view.leaders());
     let (mut led, mut is_data_moving) = (0, false);
     let is_data = |range: &&RangeView| range.range.id != PLACEMENT_RANGE;
     let data = view.ranges.iter().filter(is_data);
@@ -27,7 +27,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             continue;
         };
         led += 1;
-        let is_moving = matches!(range.goal, Some(Goal::Lead(_)));
+        let is_moving = matches!(range.goal, Some(OperatorGoal::Lead(_)));
         is_data_moving |= is_moving;
         if is_moving || is_data_moving && !is_data(&range) {
             continue;
@@ -53,7 +53,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         if let Some(to) = best {
             *leaders.get_mut(&to.id).expect("a store") += 1;
             is_data_moving = true;
-            verdict.propose(ME, range.range.id, Goal::Lead(to.id), why);
+            verdict.propose(ME, range.range.id, OperatorGoal::Lead(to.id), why);
         } else {
             let text = format!("{why}, and no voter with more space can lead now");
             verdict.because_of(ME, range.range.id, text);

@@ -4,8 +4,8 @@
 //! While a slow store leads, the clients of its ranges wait. So all of its leaders move at once, whatever
 //! `leader-transfers-max` is. A store that stops does the same. The balancing schedulers wait for these transfers.
 
-use super::{evict_leaders, Verdict};
-use crate::operator::{Goal, Scheduler};
+use super::{evict_leaders, SchedulerOutput};
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const ME: Scheduler = Scheduler::RelieveSlow;
 
 /// Also moves leaders that a person, or another scheduler, moved a moment ago.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     // A silent store can't receive orders. The others elect new leaders without it.
     let slow = view.stores.iter().filter(|s| s.live);
     let slow =
@@ -32,7 +32,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let verdict = move_off(&data);
     let leaves = |r: &RangeView| {
         let leader = r.leader.is_some_and(|store| slow.contains_key(&store));
-        leader && matches!(r.goal, Some(Goal::Lead(_)))
+        leader && matches!(r.goal, Some(OperatorGoal::Lead(_)))
     };
     if verdict.proposals.is_empty() && !data.ranges.iter().any(leaves) {
         move_off(view)

@@ -5,9 +5,9 @@
 //! goes last. A range keeps three voters when only two stores are left (see
 //! [`ClusterView::may_shrink_to`]), because a third store would need the removed replica again.
 
-use super::members::{is_free, Chooser};
-use super::Verdict;
-use crate::operator::{Goal, Scheduler};
+use super::members::{is_free, StoreChooser};
+use super::SchedulerOutput;
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
@@ -19,9 +19,9 @@ const ME: Scheduler = Scheduler::RemoveExtra;
 const AT_ONCE_MAX: usize = 8;
 
 /// Keeps at most `AT_ONCE_MAX` of its operators running.
-pub fn schedule(view: &ClusterView) -> Verdict {
-    let mut verdict = Verdict::default();
-    let mut chooser = Chooser::new(view);
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+    let mut verdict = SchedulerOutput::default();
+    let mut chooser = StoreChooser::new(view);
     let under_way = view.ranges.iter().filter(|r| r.goal_of == Some(ME));
     let proposals_max = AT_ONCE_MAX.saturating_sub(under_way.count());
     let (mut affected, mut kept) = (0, 0);
@@ -61,7 +61,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         if let Some(voters) = is_moving.then(|| chooser.finish_move(range)).flatten() {
             // As the balancer's operator, it yields to a repair.
             let (goal, reason) = (
-                Goal::only_voters(voters),
+                OperatorGoal::only_voters(voters),
                 "a move was left half done".into(),
             );
             verdict.propose(Scheduler::BalanceReplicas, range.range.id, goal, reason);
@@ -77,7 +77,12 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         } else {
             format!("{orphans} learners that nobody needs")
         };
-        verdict.propose(ME, range.range.id, Goal::only_voters(voters), reason);
+        verdict.propose(
+            ME,
+            range.range.id,
+            OperatorGoal::only_voters(voters),
+            reason,
+        );
     }
     if kept > 0 {
         let text = format!("{kept} ranges keep more voters than two stores need, for a third one");

@@ -4,9 +4,9 @@
 //! members, and the scheduler gives the reason. A lost store never causes the removal of a healthy
 //! voter.
 
-use super::members::{is_free, Chooser};
-use super::Verdict;
-use crate::operator::{Goal, Scheduler};
+use super::members::{is_free, StoreChooser};
+use super::SchedulerOutput;
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 const ME: Scheduler = Scheduler::ReplaceLost;
 
 /// Proposes as many replacements as `store-snapshots-max` allows each store to receive.
-pub fn schedule(view: &ClusterView) -> Verdict {
-    let mut verdict = Verdict::default();
-    let mut chooser = Chooser::new(view);
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+    let mut verdict = SchedulerOutput::default();
+    let mut chooser = StoreChooser::new(view);
     let mut affected = 0;
     for range in &view.ranges {
         let voters = range.expected_voters().into_iter();
@@ -33,7 +33,12 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         match chooser.replace(range, &lost) {
             Ok(voters) => {
                 let reason = format!("{names} is gone");
-                verdict.propose(ME, range.range.id, Goal::only_voters(voters), reason);
+                verdict.propose(
+                    ME,
+                    range.range.id,
+                    OperatorGoal::only_voters(voters),
+                    reason,
+                );
             }
             Err(refusals) => {
                 let others = chooser.explain(&refusals);

@@ -1,17 +1,17 @@
 //! Splits a range so that stores can share it. There are four reasons:
 //!
-//! - It holds more than one store's [share](Shares) of the data. Its leader finds the middle of its bytes.
+//! - It holds more than one store's [share](FairStoreShares) of the data. Its leader finds the middle of its bytes.
 //! - Its load has been a [burden](is_burden) to its leader for a while, or at least `range-split-qps`, and is more than half of
 //!   one store's share. The leader's samples give a key that divides the load. A single hot key is no reason.
 //! - It has reached `range-split-size`, if a person has set that.
-//! - One of its stores will soon lack the [disk space for a snapshot](Shares::is_too_large_to_copy) of it.
+//! - One of its stores will soon lack the [disk space for a snapshot](FairStoreShares::is_too_large_to_copy) of it.
 //!
 //! Keys lie in hash order, so a cut divides most pipelines and requests on several keys, and each of them then takes more round trips.
 //! A range is therefore not split by load if they are much of that load.
 
-use super::fair_share::Shares;
-use super::Verdict;
-use crate::operator::{Goal, Scheduler};
+use super::fair_share::FairStoreShares;
+use super::SchedulerOutput;
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use bytes::Bytes;
 use rangekv_model::database::Database;
@@ -107,11 +107,11 @@ fn bound_between_loads(range: &RangeView) -> Option<Bytes> {
 }
 
 /// Proposes the busiest ranges first, then the largest.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     if view.is_partial {
-        return Verdict::quiet(ME, "not all ranges have been reported");
+        return SchedulerOutput::quiet(ME, "not all ranges have been reported");
     }
-    let (mut verdict, mut shares) = (Verdict::default(), Shares::of(view));
+    let (mut verdict, mut shares) = (SchedulerOutput::default(), FairStoreShares::of(view));
     let mut ranges = Vec::from_iter(view.data_ranges());
     let proposals_max = AT_ONCE_MAX.saturating_sub(shares.ranges - ranges.len());
     ranges.sort_by_key(|r| Reverse((r.hot.then(|| r.qps()), r.size_bytes)));
@@ -168,7 +168,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             waiting += 1;
         } else {
             shares.add_ranges(1);
-            verdict.propose(ME, id, Goal::Split(key), reason);
+            verdict.propose(ME, id, OperatorGoal::Split(key), reason);
         }
     }
     match (waiting, verdict.proposals.len()) {

@@ -3,11 +3,11 @@
 //! The difference between the two stores must shrink by a clear margin, as in balance_replicas.rs. After a transfer the range is left
 //! alone for `leader-transfer-cooldown`. If a store is busy and no voter can relieve it, a follower first moves to a store that can.
 
-use super::members::Chooser;
 use super::fair_share::LeaderLoads;
+use super::members::StoreChooser;
 use super::spread_zones::moved;
-use super::{balance_replicas, Verdict};
-use crate::operator::{Goal, Scheduler};
+use super::{balance_replicas, SchedulerOutput};
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::StoreId;
 use std::cmp::Reverse;
@@ -19,15 +19,15 @@ const COPIED_BYTES_PER_MS: u64 = (64 << 20) / 1_000;
 const LASTING_MS: u64 = 60_000;
 
 /// Proposes at most one operator for each store that leads too much.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     let mut loads = LeaderLoads::of(view);
     let mut sources = Vec::from_iter(loads.qps.clone());
     sources.retain(|(_, qps)| *qps > loads.fair_qps * 11 / 10);
     sources.sort_by_key(|(_, qps)| Reverse(*qps));
     if sources.is_empty() {
-        return Verdict::quiet(ME, "no store is much busier than others");
+        return SchedulerOutput::quiet(ME, "no store is much busier than others");
     }
-    let (mut verdict, mut chooser) = (Verdict::default(), Chooser::new(view));
+    let (mut verdict, mut chooser) = (SchedulerOutput::default(), StoreChooser::new(view));
     let (mut transfers_left, mut moves_left) =
         (view.transfers_left(), balance_replicas::moves_left(view));
     for (from, qps) in sources {
@@ -47,7 +47,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         let (range, to, goal) = if let Some(&(range, to)) = transfer.filter(|_| transfers_left > 0)
         {
             transfers_left -= 1;
-            (range, to, Goal::Lead(to))
+            (range, to, OperatorGoal::Lead(to))
         } else if let Some(copy) =
             copies.find_map(|&(r, to)| Some((r, to, with_follower_on(view, &chooser, r, to)?)))
         {
@@ -88,10 +88,10 @@ fn helpful_transfers<'a>(
 /// The goal that moves a follower of `range` to `to`, from the store that holds most.
 fn with_follower_on(
     view: &ClusterView,
-    chooser: &Chooser<'_>,
+    chooser: &StoreChooser<'_>,
     range: &RangeView,
     to: StoreId,
-) -> Option<Goal> {
+) -> Option<OperatorGoal> {
     let voters = range.expected_voters();
     let busy_ms = view.store(range.leader?)?.busy_ms;
     let may_move = balance_replicas::is_movable(view, range)
@@ -105,5 +105,5 @@ fn with_follower_on(
         .filter(|it| may_move && range.leader != Some(**it));
     let fit = followers.filter(|it| view.fits_as_well(range, &moved(&voters, **it, to)));
     let from = fit.max_by_key(|it| chooser.weight(**it))?;
-    Some(Goal::only_voters(moved(&voters, *from, to)))
+    Some(OperatorGoal::only_voters(moved(&voters, *from, to)))
 }

@@ -3,9 +3,9 @@
 //! One voter of a range moves at a time, and each move lessens its [`ZoneViolations`]. No other scheduler raises those, except to repair or to
 //! drain. So the moves end. With two zones, the voters are spread as evenly as can be.
 
-use super::members::{is_free, Chooser};
-use super::Verdict;
-use crate::operator::{Goal, Scheduler};
+use super::members::{is_free, StoreChooser};
+use super::SchedulerOutput;
+use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use crate::zones::ZoneViolations;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
@@ -15,11 +15,12 @@ use std::collections::BTreeSet;
 const ME: Scheduler = Scheduler::SpreadZones;
 
 /// Proposes as many moves as `store-snapshots-max` allows each store to receive.
-pub fn schedule(view: &ClusterView) -> Verdict {
+pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     if !view.has_zones() {
-        return Verdict::quiet(ME, "no store has a zone");
+        return SchedulerOutput::quiet(ME, "no store has a zone");
     }
-    let (mut verdict, mut chooser, mut affected) = (Verdict::default(), Chooser::new(view), 0);
+    let (mut verdict, mut chooser, mut affected) =
+        (SchedulerOutput::default(), StoreChooser::new(view), 0);
     for range in &view.ranges {
         let (id, voters) = (range.range.id, range.expected_voters());
         let violations = view.zone_violations(range, &voters);
@@ -54,7 +55,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             ),
             _ => "too many voters lie in one zone".into(),
         };
-        let goal = Goal::only_voters(moved(&voters, from, to));
+        let goal = OperatorGoal::only_voters(moved(&voters, from, to));
         verdict.propose(ME, id, goal, reason);
     }
     match affected {
@@ -81,7 +82,7 @@ pub(super) fn moved(voters: &BTreeSet<StoreId>, from: StoreId, to: StoreId) -> B
 /// The move that lessens `violations` most. It keeps the leader if it can, and goes from a store with many replicas to one with few.
 fn best_move(
     view: &ClusterView,
-    chooser: &Chooser<'_>,
+    chooser: &StoreChooser<'_>,
     range: &RangeView,
     violations: ZoneViolations,
 ) -> Option<(StoreId, StoreId)> {

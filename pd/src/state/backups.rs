@@ -4,7 +4,7 @@
 //! Invariant: a write replaces the value that its author has read.
 
 use crate::keys;
-use crate::state::{refuse, Refused};
+use crate::state::{refuse, PlacementRefusal};
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::internal::placement_command::WriteBackupRecord;
@@ -34,7 +34,7 @@ pub(crate) fn read(prefix: &str, view: &dyn View) -> PlacementReply {
 pub(crate) fn write(
     write: WriteBackupRecord,
     txn: &mut Txn<'_>,
-) -> Result<PlacementReply, Refused> {
+) -> Result<PlacementReply, PlacementRefusal> {
     let WriteBackupRecord {
         name,
         expected,

@@ -372,7 +372,7 @@ impl Reference {
                 Some(first)
             }
             Kind::SetConfig(SetConfig { name, value }) => {
-                Scope::Placement.find(name)?;
+                SettingScope::Placement.find(name)?;
                 if value == "default" {
                     self.config.remove(name);
                 } else {

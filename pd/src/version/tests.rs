@@ -28,7 +28,7 @@ struct Node {
 struct Process {
     program: ClusterVersion,
     heartbeats: HeartbeatState,
-    leader: Leader,
+    leader: DriverLeaderState,
 }
 
 #[derive(Default)]
@@ -142,7 +142,7 @@ impl Cluster {
         node.process = (program >= node.sealed && !node.removed).then(|| Process {
             program,
             heartbeats: HeartbeatState::new(StoreId(node.id), node.id),
-            leader: Leader::default(),
+            leader: DriverLeaderState::default(),
         });
     }
 
@@ -428,7 +428,7 @@ fn a_program_below_the_oldest_version_may_neither_register_nor_report() {
                 supports,
                 ..Heartbeat::default()
             };
-            let reply = Leader::default().heartbeat(0, 1, &heartbeat, &state);
+            let reply = DriverLeaderState::default().heartbeat(0, 1, &heartbeat, &state);
             assert_eq!(reply.error, said("store 1"));
         }
         assert_eq!(cluster.state(), state);
@@ -454,7 +454,7 @@ fn only_a_store_with_a_directory_of_the_cluster_tells_range_1_the_version() {
 fn a_member_that_holds_replicas_counts_before_it_registers() {
     let mut cluster = Cluster::new(2, NEW);
     let state = cluster.state();
-    let mut leader = Leader::default();
+    let mut leader = DriverLeaderState::default();
     for id in [1, 2] {
         let heartbeat = Heartbeat {
             store: id,
@@ -477,7 +477,7 @@ fn a_member_that_holds_replicas_counts_before_it_registers() {
 fn the_version_waits_until_every_range_is_known() {
     let mut cluster = Cluster::new(2, NEW);
     let state = cluster.state();
-    let mut leader = Leader::default();
+    let mut leader = DriverLeaderState::default();
     let mut left = all_keys(5, 1, &[1]);
     left.range.as_mut().expect("it is set").end = b"m".to_vec().into();
     let mut right = all_keys(5, 2, &[2]);

@@ -129,16 +129,16 @@ fn is_pattern(pattern: &str) -> bool {
 
 /// The permissions of one request.
 #[derive(Clone, Debug)]
-pub struct Access {
+pub struct RequestPermissions {
     name: Arc<str>,
     grants: Arc<[Grant]>,
     denied: OnceLock<String>,
 }
 
-impl Access {
+impl RequestPermissions {
     /// For a request that was signed with the access key called `name`.
-    pub fn new(name: Arc<str>, grants: Arc<[Grant]>) -> Access {
-        Access {
+    pub fn new(name: Arc<str>, grants: Arc<[Grant]>) -> RequestPermissions {
+        RequestPermissions {
             name,
             grants,
             denied: OnceLock::new(),

@@ -10,7 +10,7 @@ use crate::error::{DynamoError, Exception, Result};
 use crate::indexes::define;
 use crate::request::{check_table_name, constraint, Parameters};
 use crate::table::{self, describe, seconds};
-use crate::{unsupported, table_maintenance, Caller};
+use crate::{table_maintenance, unsupported, Caller};
 use rangekv_model_dynamo::restore_record::{copy_of, is_loading};
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
@@ -433,7 +433,13 @@ pub async fn restore_backup<B: Backend>(
     // A backup that is deleted from now on stays until this table is loaded.
     let failed = named(backend, &request).await.err();
     match failed.filter(|it| it.kind == Exception::BackupNotFound) {
-        Some(error) if table_maintenance::delete_if_loading(backend, &record).await?.deleting => Err(error),
+        Some(error)
+            if table_maintenance::delete_if_loading(backend, &record)
+                .await?
+                .deleting =>
+        {
+            Err(error)
+        }
         _ => Ok(restoring(&record, caller)),
     }
 }

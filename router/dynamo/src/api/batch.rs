@@ -4,8 +4,8 @@
 //! failed and no operation was carried out, the request fails.
 
 use super::items::{about, key_of, usable};
-use crate::backend::{not_understood, Backend, Destination};
-use crate::capacity::{self, Units, Wanted};
+use crate::backend::{not_understood, Backend, RangeSelector};
+use crate::capacity::{self, CapacityDetail, Units};
 use crate::cross_range;
 use crate::error::{DynamoError, Exception, Result};
 use crate::indexes;
@@ -14,7 +14,9 @@ use crate::request::{check_table_name, constraint, missing, table_of_arn, Parame
 use crate::table::{check_key, plan, NOT_THE_SCHEMA};
 use bytes::Bytes;
 use futures::future::join_all;
-use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
+use rangekv_model_dynamo::command::{
+    DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
+};
 use rangekv_model_dynamo::fast_path::EncodedItem;
 use rangekv_model_dynamo::value::{item_size, ITEM_BYTES_MAX};
 use rangekv_proto::internal::TableRecord;
@@ -37,19 +39,19 @@ struct BatchItem {
     /// The place of its table in the request.
     table: usize,
     key: Bytes,
-    verb: Verb,
+    verb: ItemAction,
     encoded: Vec<u8>,
 }
 
 impl BatchItem {
-    fn operation(&self) -> Operation {
-        Operation::decode(&self.encoded).expect("it was encoded here")
+    fn operation(&self) -> ItemOperation {
+        ItemOperation::decode(&self.encoded).expect("it was encoded here")
     }
 }
 
 /// BatchGetItem.
 pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
-    let wanted = Wanted::of(&request)?;
+    let wanted = CapacityDetail::of(&request)?;
     let tables = tables_of(&request)?;
     let kinds = [crate::ExpressionKind::Projection];
     let bodies = tables
@@ -85,7 +87,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
         for key in *keys {
             let item = json::item(key)?;
             check_key(&table.schema, &item, true)?;
-            let mut operation = about(Verb::Get, &table, &item);
+            let mut operation = about(ItemAction::Get, &table, &item);
             operation.expressions = expressions.clone();
             let key = key_of(&operation);
             if !seen.insert(key.clone()) {
@@ -94,7 +96,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
             parts.push(BatchItem {
                 table: at,
                 key,
-                verb: Verb::Get,
+                verb: ItemAction::Get,
                 encoded: operation.encode(),
             });
         }
@@ -141,7 +143,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
 
 /// BatchWriteItem.
 pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
-    let wanted = Wanted::of(&request)?;
+    let wanted = CapacityDetail::of(&request)?;
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
     let tables = tables_of(&request)?;
     let mut drafts = Vec::new();
@@ -151,8 +153,8 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
             let one = Parameters::of(one)?;
             let (put, delete) = (one.object("PutRequest")?, one.object("DeleteRequest")?);
             let (verb, body, member) = match (put, delete) {
-                (Some(_), None) => (Verb::Put, one.get("PutRequest"), "Item"),
-                (None, Some(_)) => (Verb::Delete, one.get("DeleteRequest"), "Key"),
+                (Some(_), None) => (ItemAction::Put, one.get("PutRequest"), "Item"),
+                (None, Some(_)) => (ItemAction::Delete, one.get("DeleteRequest"), "Key"),
                 (Some(_), Some(_)) => {
                     let why = "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the supported datatypes";
                     return Err(DynamoError::validation(why));
@@ -164,7 +166,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
             };
             let body = Parameters::of(body.unwrap_or(&Json::Null))?;
             let item = body.item(member)?.ok_or_else(|| missing(member))?;
-            if verb == Verb::Put && item_size(&item) > ITEM_BYTES_MAX {
+            if verb == ItemAction::Put && item_size(&item) > ITEM_BYTES_MAX {
                 let why = "Item size has exceeded the maximum allowed size";
                 return Err(DynamoError::validation(why));
             }
@@ -183,8 +185,8 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
 /// `ItemCollectionMetrics` are wanted.
 pub async fn write_all<B: Backend>(
     backend: &B,
-    drafts: Vec<(&str, Vec<(Verb, EncodedItem)>)>,
-    wanted: Wanted,
+    drafts: Vec<(&str, Vec<(ItemAction, EncodedItem)>)>,
+    wanted: CapacityDetail,
     metrics: bool,
 ) -> Result<Json> {
     let total: usize = drafts.iter().map(|(_, writes)| writes.len()).sum();
@@ -203,9 +205,9 @@ pub async fn write_all<B: Backend>(
         records.push(record);
         for (verb, item) in writes {
             let key = item.key(verb, &table);
-            if key.is_none() || verb == Verb::Put && !indexes.is_empty() {
+            if key.is_none() || verb == ItemAction::Put && !indexes.is_empty() {
                 let item = item.decode().expect("it was encoded here");
-                check_key(&table.schema, &item, verb != Verb::Put)?;
+                check_key(&table.schema, &item, verb != ItemAction::Put)?;
                 // The leaders check this, too. But nothing of an invalid batch should be written.
                 for index in &indexes {
                     index.check(&item)?;
@@ -243,7 +245,7 @@ pub async fn write_all<B: Backend>(
         if let Some(list) = entry.as_array_mut() {
             let item = item_json(&part.operation().item);
             list.push(match part.verb {
-                Verb::Put => json!({ "PutRequest": { "Item": item } }),
+                ItemAction::Put => json!({ "PutRequest": { "Item": item } }),
                 _ => json!({ "DeleteRequest": { "Key": item } }),
             });
         }
@@ -277,14 +279,14 @@ async fn send<B: Backend>(
     parts: &[BatchItem],
     group: &[usize],
     read_only: bool,
-) -> Result<Reply> {
-    let place = Destination::At(parts[group[0]].key.clone());
+) -> Result<DynamoReply> {
+    let place = RangeSelector::At(parts[group[0]].key.clone());
     let of_group = || group.iter().map(|at| &parts[*at]);
     let encoded: Vec<&[u8]> = of_group().map(|part| &part.encoded[..]).collect();
-    let command = Command::encode_each(&encoded);
+    let command = DynamoCommand::encode_each(&encoded);
     let reply = backend.encoded_command(place, read_only, command).await?;
     match backend.decode(&reply, read_only)? {
-        Reply::NeedsOtherRanges => {
+        DynamoReply::NeedsOtherRanges => {
             Box::pin(cross_range::each(
                 backend,
                 of_group().map(BatchItem::operation).collect(),
@@ -302,15 +304,15 @@ async fn run<'p, B: Backend>(
     backend: &B,
     parts: &'p [BatchItem],
     read_only: bool,
-) -> Result<(Vec<(&'p BatchItem, Done)>, Vec<&'p BatchItem>)> {
+) -> Result<(Vec<(&'p BatchItem, OperationOutput)>, Vec<&'p BatchItem>)> {
     let mut todo: Vec<usize> = (0..parts.len()).collect();
-    let mut results: Vec<Option<Done>> = vec![None; parts.len()];
+    let mut results: Vec<Option<OperationOutput>> = vec![None; parts.len()];
     let mut failure = None;
     for _ in 0..ROUNDS_MAX {
         let mut groups = BTreeMap::<_, Vec<usize>>::new();
         for at in std::mem::take(&mut todo) {
             let range = backend.client().range_of(&parts[at].key);
-            let deletes = parts[at].verb == Verb::Delete;
+            let deletes = parts[at].verb == ItemAction::Delete;
             groups.entry((range, deletes)).or_default().push(at);
         }
         let sent = groups
@@ -319,16 +321,16 @@ async fn run<'p, B: Backend>(
         let replies = join_all(sent).await;
         for (group, reply) in groups.into_values().zip(replies) {
             match reply {
-                Ok(Reply::Ended(ended)) if ended.len() == group.len() => {
+                Ok(DynamoReply::Ended(ended)) if ended.len() == group.len() => {
                     for (at, ended) in group.into_iter().zip(ended) {
                         match ended {
-                            Ended::Done(found) => results[at] = Some(found),
-                            Ended::Invalid(why) => return Err(why.into()),
-                            other => return Err(not_understood(&Reply::Ended(vec![other]))),
+                            OperationResult::Done(found) => results[at] = Some(found),
+                            OperationResult::Invalid(why) => return Err(why.into()),
+                            other => return Err(not_understood(&DynamoReply::Ended(vec![other]))),
                         }
                     }
                 }
-                Ok(Reply::OutsideRange) => todo.extend(group),
+                Ok(DynamoReply::OutsideRange) => todo.extend(group),
                 Ok(other) => return Err(not_understood(&other)),
                 Err(error) if error.kind == Exception::Internal => return Err(error),
                 Err(error) => failure = Some(error),
@@ -353,7 +355,7 @@ async fn run<'p, B: Backend>(
 
 fn add_capacity(
     response: &mut Json,
-    wanted: Wanted,
+    wanted: CapacityDetail,
     records: &[Arc<TableRecord>],
     units: &[Units],
 ) {
@@ -362,7 +364,7 @@ fn add_capacity(
         .zip(units)
         .filter_map(|(record, units)| wanted.json(record, units))
         .collect();
-    if wanted != Wanted::None {
+    if wanted != CapacityDetail::None {
         response["ConsumedCapacity"] = list.into();
     }
 }

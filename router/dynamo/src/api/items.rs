@@ -1,15 +1,18 @@
 //! PutItem, GetItem, UpdateItem, DeleteItem.
 
-use crate::backend::{not_understood, try_in_range, Backend, Destination};
-use crate::capacity::{self, Units, Wanted};
+use crate::backend::{not_understood, try_in_range, Backend, RangeSelector};
+use crate::capacity::{self, CapacityDetail, Units};
 use crate::cross_range;
 use crate::error::{DynamoError, Exception, Result};
-use crate::expressions::{self, check_update_keys, Parsed};
+use crate::expressions::{self, check_update_keys, ParsedExpressions};
 use crate::indexes;
 use crate::json::{body, item_json, ItemText};
 use crate::request::{missing, Parameters};
 use crate::table::{self, check_key};
-use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Table, Verb};
+use rangekv_model_dynamo::command::{
+    DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
+    TableInfo,
+};
 use rangekv_model_dynamo::expr::path::{project, Path};
 use rangekv_model_dynamo::expr::ExpressionKind;
 use rangekv_model_dynamo::keys;
@@ -21,22 +24,22 @@ use serde_json::{json, Value as Json};
 use std::sync::Arc;
 
 /// An operation on one item, read from a request and not yet checked against its table.
-pub struct Draft {
+pub struct UncheckedOperation {
     /// The table's name.
     pub table: String,
     /// What to do.
-    pub verb: Verb,
+    pub verb: ItemAction,
     /// The key; for a put, the whole item.
     pub item: Item,
     /// Its expressions.
-    pub parsed: Parsed,
+    pub parsed: ParsedExpressions,
     /// Whether to answer the item if the condition fails.
     pub want_failed: bool,
 }
 
 /// `ReturnValues`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Return {
+pub enum ReturnValuesMode {
     /// Nothing.
     None,
     /// The item as it was.
@@ -49,20 +52,22 @@ pub enum Return {
     UpdatedNew,
 }
 
-impl Return {
-    fn of(request: &Parameters<'_>, verb: Verb) -> Result<Return> {
+impl ReturnValuesMode {
+    fn of(request: &Parameters<'_>, verb: ItemAction) -> Result<ReturnValuesMode> {
         let choice = request.choice(
             "ReturnValues",
             &["NONE", "ALL_OLD", "UPDATED_OLD", "ALL_NEW", "UPDATED_NEW"],
         )?;
         let wanted = match choice {
-            "ALL_OLD" => Return::AllOld,
-            "UPDATED_OLD" => Return::UpdatedOld,
-            "ALL_NEW" => Return::AllNew,
-            "UPDATED_NEW" => Return::UpdatedNew,
-            _ => Return::None,
+            "ALL_OLD" => ReturnValuesMode::AllOld,
+            "UPDATED_OLD" => ReturnValuesMode::UpdatedOld,
+            "ALL_NEW" => ReturnValuesMode::AllNew,
+            "UPDATED_NEW" => ReturnValuesMode::UpdatedNew,
+            _ => ReturnValuesMode::None,
         };
-        if verb != Verb::Update && !matches!(wanted, Return::None | Return::AllOld) {
+        if verb != ItemAction::Update
+            && !matches!(wanted, ReturnValuesMode::None | ReturnValuesMode::AllOld)
+        {
             return Err(DynamoError::validation(
                 "Return values set to invalid value",
             ));
@@ -71,15 +76,15 @@ impl Return {
     }
 }
 
-impl Draft {
+impl UncheckedOperation {
     /// Reads an operation from `request`; `body` is the parameter that has the key or item.
-    pub fn read(request: &Parameters<'_>, verb: Verb) -> Result<Draft> {
+    pub fn read(request: &Parameters<'_>, verb: ItemAction) -> Result<UncheckedOperation> {
         let table = request.table_name()?.to_owned();
         let (body, kinds): (_, &[ExpressionKind]) = match verb {
-            Verb::Get => ("Key", &[ExpressionKind::Projection]),
-            Verb::Put => ("Item", &[ExpressionKind::Condition]),
-            Verb::Update => ("Key", &[ExpressionKind::Update, ExpressionKind::Condition]),
-            Verb::Delete | Verb::Check | Verb::Expire | Verb::Fill => {
+            ItemAction::Get => ("Key", &[ExpressionKind::Projection]),
+            ItemAction::Put => ("Item", &[ExpressionKind::Condition]),
+            ItemAction::Update => ("Key", &[ExpressionKind::Update, ExpressionKind::Condition]),
+            ItemAction::Delete | ItemAction::Check | ItemAction::Expire | ItemAction::Fill => {
                 ("Key", &[ExpressionKind::Condition])
             }
         };
@@ -87,11 +92,11 @@ impl Draft {
             request.choice("ReturnValuesOnConditionCheckFailure", &["NONE", "ALL_OLD"])?;
         let item = request.item(body)?.ok_or_else(|| missing(body))?;
         let parsed = expressions::read(request, kinds)?;
-        if verb == Verb::Put && item_size(&item) > ITEM_BYTES_MAX {
+        if verb == ItemAction::Put && item_size(&item) > ITEM_BYTES_MAX {
             let why = "Item size has exceeded the maximum allowed size";
             return Err(DynamoError::validation(why));
         }
-        Ok(Draft {
+        Ok(UncheckedOperation {
             table,
             verb,
             item,
@@ -101,22 +106,22 @@ impl Draft {
     }
 
     /// Checks the operation against its table.
-    pub fn operation(&self, table: &Table) -> Result<Operation> {
+    pub fn operation(&self, table: &TableInfo) -> Result<ItemOperation> {
         self.operation_on(self.item.clone(), table)
     }
 
     /// As [`operation`](Self::operation). The draft is left without its item.
-    pub fn take_operation(&mut self, table: &Table) -> Result<Operation> {
+    pub fn take_operation(&mut self, table: &TableInfo) -> Result<ItemOperation> {
         let item = std::mem::take(&mut self.item);
         self.operation_on(item, table)
     }
 
-    fn operation_on(&self, item: Item, table: &Table) -> Result<Operation> {
-        check_key(&table.schema, &item, self.verb != Verb::Put)?;
+    fn operation_on(&self, item: Item, table: &TableInfo) -> Result<ItemOperation> {
+        check_key(&table.schema, &item, self.verb != ItemAction::Put)?;
         if let Some(update) = &self.parsed.update {
             check_update_keys(update, &table.schema)?;
         }
-        Ok(Operation {
+        Ok(ItemOperation {
             verb: self.verb,
             table: table.clone(),
             item,
@@ -129,7 +134,7 @@ impl Draft {
 }
 
 /// The table called `name`. A table that is being created or deleted counts as missing.
-pub async fn usable<B: Backend>(backend: &B, name: &str) -> Result<(Arc<TableRecord>, Table)> {
+pub async fn usable<B: Backend>(backend: &B, name: &str) -> Result<(Arc<TableRecord>, TableInfo)> {
     let record = backend.table(name).await?.ok_or_else(table::not_found)?;
     if record.creating || record.deleting {
         return Err(table::not_found());
@@ -139,7 +144,7 @@ pub async fn usable<B: Backend>(backend: &B, name: &str) -> Result<(Arc<TableRec
 }
 
 /// The key of an operation that was checked.
-pub fn key_of(operation: &Operation) -> bytes::Bytes {
+pub fn key_of(operation: &ItemOperation) -> bytes::Bytes {
     let schema = &operation.table.schema;
     let sort = schema.sort.as_ref().map(|key| &operation.item[&key.name]);
     keys::item(
@@ -151,13 +156,13 @@ pub fn key_of(operation: &Operation) -> bytes::Bytes {
 
 /// GetItem.
 pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
-    let wanted = Wanted::of(&request)?;
+    let wanted = CapacityDetail::of(&request)?;
     let consistent = request.flag("ConsistentRead")?;
-    let mut draft = Draft::read(&request, Verb::Get)?;
+    let mut draft = UncheckedOperation::read(&request, ItemAction::Get)?;
     let (record, model) = usable(backend, &draft.table).await?;
     let done = one(backend, draft.take_operation(&model)?).await?;
     let units = capacity::read(done.old_bytes.into(), consistent);
-    body(&Got {
+    body(&GetItemAnswer {
         item: done.old.as_ref().map(ItemText),
         consumed_capacity: wanted.json(&record, &Units::of(units)),
     })
@@ -166,7 +171,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Str
 /// The answer to a GetItem.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Got<'a> {
+struct GetItemAnswer<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     item: Option<ItemText<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -174,16 +179,26 @@ struct Got<'a> {
 }
 
 /// PutItem, UpdateItem, DeleteItem.
-pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>, verb: Verb) -> Result<Json> {
-    let wanted = Wanted::of(&request)?;
+pub async fn write<B: Backend>(
+    backend: &B,
+    request: Parameters<'_>,
+    verb: ItemAction,
+) -> Result<Json> {
+    let wanted = CapacityDetail::of(&request)?;
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
-    let returned = Return::of(&request, verb)?;
-    let mut draft = Draft::read(&request, verb)?;
+    let returned = ReturnValuesMode::of(&request, verb)?;
+    let mut draft = UncheckedOperation::read(&request, verb)?;
     let (record, model) = usable(backend, &draft.table).await?;
     let mut operation = draft.take_operation(&model)?;
     let key = metrics.then(|| model.schema.key_in(&operation.item));
-    operation.want_old = matches!(returned, Return::AllOld | Return::UpdatedOld);
-    operation.want_new = matches!(returned, Return::AllNew | Return::UpdatedNew);
+    operation.want_old = matches!(
+        returned,
+        ReturnValuesMode::AllOld | ReturnValuesMode::UpdatedOld
+    );
+    operation.want_new = matches!(
+        returned,
+        ReturnValuesMode::AllNew | ReturnValuesMode::UpdatedNew
+    );
     let done = if will_have_remote_effects(backend, &record, &operation)? {
         only(Box::pin(cross_range::each(backend, vec![operation])).await?)?
     } else {
@@ -196,11 +211,11 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>, verb: Verb)
         None => Vec::new(),
     };
     let attributes = match returned {
-        Return::None => None,
-        Return::AllOld => done.old,
-        Return::AllNew => done.new,
-        Return::UpdatedOld => done.old.map(|item| project(&item, &targets)),
-        Return::UpdatedNew => done.new.map(|item| project(&item, &targets)),
+        ReturnValuesMode::None => None,
+        ReturnValuesMode::AllOld => done.old,
+        ReturnValuesMode::AllNew => done.new,
+        ReturnValuesMode::UpdatedOld => done.old.map(|item| project(&item, &targets)),
+        ReturnValuesMode::UpdatedNew => done.new.map(|item| project(&item, &targets)),
     };
     if let Some(attributes) = attributes.filter(|a| !a.is_empty()) {
         response["Attributes"] = item_json(&attributes);
@@ -219,7 +234,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>, verb: Verb)
 fn will_have_remote_effects<B: Backend>(
     backend: &B,
     record: &TableRecord,
-    one: &Operation,
+    one: &ItemOperation,
 ) -> Result<bool> {
     if record.plan_version == 0 || one.expressions.condition.is_some() {
         return Ok(false);
@@ -228,7 +243,7 @@ fn will_have_remote_effects<B: Backend>(
     let whole = plan
         .indexes
         .iter()
-        .filter(|index| index.included.is_none() && one.verb == Verb::Put);
+        .filter(|index| index.included.is_none() && one.verb == ItemAction::Put);
     let entries = whole.filter_map(|index| index.key_of(&one.table.schema, &one.item));
     let mut places = entries.chain(plan.stream.map(|stream| stream.shard(&key).seal()));
     let range = backend.client().range_of(&key);
@@ -236,19 +251,19 @@ fn will_have_remote_effects<B: Backend>(
 }
 
 /// An operation without expressions on the item whose key attributes `item` has.
-pub fn about(verb: Verb, table: &Table, item: &Item) -> Operation {
-    Operation::plain(verb, table.clone(), table.schema.key_in(item))
+pub fn about(verb: ItemAction, table: &TableInfo, item: &Item) -> ItemOperation {
+    ItemOperation::plain(verb, table.clone(), table.schema.key_in(item))
 }
 
 /// Carries out one operation.
-pub async fn one<B: Backend>(backend: &B, operation: Operation) -> Result<Done> {
-    let (key, read_only) = (key_of(&operation), operation.verb == Verb::Get);
-    let command = Command::One(operation);
+pub async fn one<B: Backend>(backend: &B, operation: ItemOperation) -> Result<OperationOutput> {
+    let (key, read_only) = (key_of(&operation), operation.verb == ItemAction::Get);
+    let command = DynamoCommand::One(operation);
     match (
         try_in_range(backend, key, read_only, &command).await?,
         command,
     ) {
-        (Reply::NeedsOtherRanges, Command::One(one)) => {
+        (DynamoReply::NeedsOtherRanges, DynamoCommand::One(one)) => {
             only(Box::pin(cross_range::each(backend, vec![one])).await?)
         }
         (reply, _) => only(reply),
@@ -256,31 +271,37 @@ pub async fn one<B: Backend>(backend: &B, operation: Operation) -> Result<Done> 
 }
 
 /// Carries out independent operations with one verb, whose items probably lie in one range.
-pub async fn each<B: Backend>(backend: &B, operations: Vec<Operation>) -> Result<Vec<Ended>> {
+pub async fn each<B: Backend>(
+    backend: &B,
+    operations: Vec<ItemOperation>,
+) -> Result<Vec<OperationResult>> {
     let Some(first) = operations.first() else {
         return Ok(Vec::new());
     };
-    let (place, read_only) = (Destination::At(key_of(first)), first.verb == Verb::Get);
-    let command = Command::Each(operations.clone());
+    let (place, read_only) = (
+        RangeSelector::At(key_of(first)),
+        first.verb == ItemAction::Get,
+    );
+    let command = DynamoCommand::Each(operations.clone());
     let reply = match backend.command(place, read_only, &command).await? {
-        Reply::NeedsOtherRanges | Reply::OutsideRange => {
+        DynamoReply::NeedsOtherRanges | DynamoReply::OutsideRange => {
             cross_range::each(backend, operations).await?
         }
         reply => reply,
     };
     match reply {
-        Reply::Ended(ended) => Ok(ended),
+        DynamoReply::Ended(ended) => Ok(ended),
         other => Err(not_understood(&other)),
     }
 }
 
 /// The result in the reply to one operation.
-pub(crate) fn only(reply: Reply) -> Result<Done> {
+pub(crate) fn only(reply: DynamoReply) -> Result<OperationOutput> {
     match reply {
-        Reply::Ended(mut ended) if ended.len() == 1 => match ended.remove(0) {
-            Ended::Done(done) => Ok(done),
-            Ended::ConditionFailed(item) => Err(condition_failed(item)),
-            Ended::Invalid(why) => Err(why.into()),
+        DynamoReply::Ended(mut ended) if ended.len() == 1 => match ended.remove(0) {
+            OperationResult::Done(done) => Ok(done),
+            OperationResult::ConditionFailed(item) => Err(condition_failed(item)),
+            OperationResult::Invalid(why) => Err(why.into()),
         },
         other => Err(not_understood(&other)),
     }

@@ -7,9 +7,9 @@
 
 use crate::json;
 use rangekv_model_dynamo::codec::{put_bytes, put_length, put_string, put_value};
-use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::fast_path::EncodedItem;
-use rangekv_model_dynamo::value::Value;
+use rangekv_model_dynamo::number::Number;
+use rangekv_model_dynamo::value::DynamoValue;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -40,8 +40,8 @@ impl Attribute<'_> {
                 put_string(out, &text);
                 return Some(());
             }
-            Attribute::N(text) => Value::N(Number::parse(text).ok()?),
-            Attribute::Bool(truth) => Value::Bool(truth),
+            Attribute::N(text) => DynamoValue::N(Number::parse(text).ok()?),
+            Attribute::Bool(truth) => DynamoValue::Bool(truth),
             Attribute::B(inner) => general("B", inner)?,
             Attribute::Null(inner) => general("NULL", inner)?,
             Attribute::L(inner) => general("L", inner)?,

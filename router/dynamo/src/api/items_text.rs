@@ -2,7 +2,7 @@
 
 use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
-use rangekv_model_dynamo::codec::{Head, Input};
+use rangekv_model_dynamo::codec::{DecodeCursor, ValueHeader};
 use rangekv_model_dynamo::encoded_items::EncodedItems;
 use rangekv_model_dynamo::number::Number;
 
@@ -18,7 +18,7 @@ pub fn write(out: &mut Vec<u8>, items: &EncodedItems) -> Option<()> {
 
 /// Appends one item, as [`write()`] does.
 pub fn write_one(out: &mut Vec<u8>, item: &[u8]) -> Option<()> {
-    let mut input = Input(item);
+    let mut input = DecodeCursor(item);
     let attributes = input.count()?;
     entries(out, &mut input, attributes, 0)
 }
@@ -41,7 +41,12 @@ fn each(
     Some(())
 }
 
-fn entries(out: &mut Vec<u8>, input: &mut Input<'_>, count: usize, depth: usize) -> Option<()> {
+fn entries(
+    out: &mut Vec<u8>,
+    input: &mut DecodeCursor<'_>,
+    count: usize,
+    depth: usize,
+) -> Option<()> {
     each(out, *b"{}", count, |out| {
         text(out, input.bytes()?)?;
         out.push(b':');
@@ -49,20 +54,20 @@ fn entries(out: &mut Vec<u8>, input: &mut Input<'_>, count: usize, depth: usize)
     })
 }
 
-fn value(out: &mut Vec<u8>, input: &mut Input<'_>, depth: usize) -> Option<()> {
+fn value(out: &mut Vec<u8>, input: &mut DecodeCursor<'_>, depth: usize) -> Option<()> {
     let head = input.head(depth)?;
     out.extend_from_slice(match head {
-        Head::S(_) => br#"{"S":"#,
-        Head::N(_) => br#"{"N":"#,
-        Head::B(_) => br#"{"B":"#,
-        Head::Bool(true) => br#"{"BOOL":true"#,
-        Head::Bool(false) => br#"{"BOOL":false"#,
-        Head::Null => br#"{"NULL":true"#,
-        Head::L(_) => br#"{"L":"#,
-        Head::M(_) => br#"{"M":"#,
-        Head::Ss(_) => br#"{"SS":"#,
-        Head::Ns(_) => br#"{"NS":"#,
-        Head::Bs(_) => br#"{"BS":"#,
+        ValueHeader::S(_) => br#"{"S":"#,
+        ValueHeader::N(_) => br#"{"N":"#,
+        ValueHeader::B(_) => br#"{"B":"#,
+        ValueHeader::Bool(true) => br#"{"BOOL":true"#,
+        ValueHeader::Bool(false) => br#"{"BOOL":false"#,
+        ValueHeader::Null => br#"{"NULL":true"#,
+        ValueHeader::L(_) => br#"{"L":"#,
+        ValueHeader::M(_) => br#"{"M":"#,
+        ValueHeader::Ss(_) => br#"{"SS":"#,
+        ValueHeader::Ns(_) => br#"{"NS":"#,
+        ValueHeader::Bs(_) => br#"{"BS":"#,
     });
     let number = |out: &mut Vec<u8>, number: Number| {
         out.push(b'"');
@@ -72,15 +77,15 @@ fn value(out: &mut Vec<u8>, input: &mut Input<'_>, depth: usize) -> Option<()> {
     };
     let binary = |out: &mut Vec<u8>, bytes| text(out, BASE64.encode(bytes).as_bytes());
     match head {
-        Head::S(bytes) => text(out, bytes),
-        Head::N(n) => number(out, n),
-        Head::B(bytes) => binary(out, bytes),
-        Head::Bool(_) | Head::Null => Some(()),
-        Head::L(count) => each(out, *b"[]", count, |out| value(out, input, depth + 1)),
-        Head::M(count) => entries(out, input, count, depth + 1),
-        Head::Ss(count) => each(out, *b"[]", count, |out| text(out, input.bytes()?)),
-        Head::Ns(count) => each(out, *b"[]", count, |out| number(out, input.decimal()?)),
-        Head::Bs(count) => each(out, *b"[]", count, |out| binary(out, input.bytes()?)),
+        ValueHeader::S(bytes) => text(out, bytes),
+        ValueHeader::N(n) => number(out, n),
+        ValueHeader::B(bytes) => binary(out, bytes),
+        ValueHeader::Bool(_) | ValueHeader::Null => Some(()),
+        ValueHeader::L(count) => each(out, *b"[]", count, |out| value(out, input, depth + 1)),
+        ValueHeader::M(count) => entries(out, input, count, depth + 1),
+        ValueHeader::Ss(count) => each(out, *b"[]", count, |out| text(out, input.bytes()?)),
+        ValueHeader::Ns(count) => each(out, *b"[]", count, |out| number(out, input.decimal()?)),
+        ValueHeader::Bs(count) => each(out, *b"[]", count, |out| binary(out, input.bytes()?)),
     }?;
     out.push(b'}');
     Some(())

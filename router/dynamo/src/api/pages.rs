@@ -3,16 +3,16 @@
 use super::items::usable;
 use super::items_text;
 use crate::backend::{next_page, not_understood, Backend};
-use crate::capacity::{self, Units, Wanted};
+use crate::capacity::{self, CapacityDetail, Units};
 use crate::error::{DynamoError, Result};
-use crate::expressions::{self, Parsed};
+use crate::expressions::{self, ParsedExpressions};
 use crate::indexes;
 use crate::json::{body, ItemText};
-use crate::key_condition::{self, Bounds};
+use crate::key_condition::{self, KeyBounds};
 use crate::request::{check_table_name, Parameters};
 use crate::table::{check_key, NOT_THE_SCHEMA};
 use bytes::Bytes;
-use rangekv_model_dynamo::command::{Page, PageFound, Reply, Table};
+use rangekv_model_dynamo::command::{DynamoReply, PageRequest, PageResult, TableInfo};
 use rangekv_model_dynamo::expr::ast::Condition;
 use rangekv_model_dynamo::expr::ExpressionKind;
 use rangekv_model_dynamo::index::Index;
@@ -122,15 +122,15 @@ fn uses(condition: &Option<String>, projection: &Option<String>, placeholder: &s
 }
 
 /// The table or index that a page is read from.
-struct Source {
+struct PageSource {
     record: Arc<TableRecord>,
-    table: Table,
+    table: TableInfo,
     index: Option<Index>,
     /// Whether the request wants attributes that the index lacks.
     fetches: bool,
 }
 
-impl Source {
+impl PageSource {
     fn id(&self) -> u32 {
         self.index.as_ref().map_or(self.table.id, |index| index.id)
     }
@@ -171,7 +171,7 @@ impl Source {
     }
 
     /// Refuses the start key of a Query unless it lies within the bounds, and another key can follow it there.
-    fn check_start(&self, start: &Bytes, bounds: &Bounds, reverse: bool) -> Result<()> {
+    fn check_start(&self, start: &Bytes, bounds: &KeyBounds, reverse: bool) -> Result<()> {
         if bounds.keys.contains(start) && !is_last(&bounds.keys, start, reverse) {
             return Ok(());
         }
@@ -213,7 +213,7 @@ struct PageOptions {
     count_only: bool,
     select: Option<&'static str>,
     start: Option<Item>,
-    wanted: Wanted,
+    wanted: CapacityDetail,
 }
 
 impl PageOptions {
@@ -250,7 +250,7 @@ impl PageOptions {
             count_only: select == Some("COUNT"),
             select,
             start: request.item("ExclusiveStartKey")?,
-            wanted: Wanted::of(request)?,
+            wanted: CapacityDetail::of(request)?,
         })
     }
 
@@ -268,9 +268,13 @@ impl PageOptions {
         Err(DynamoError::validation(why))
     }
 
-    async fn source<B: Backend>(&self, backend: &B, parsed: &Parsed) -> Result<Source> {
+    async fn source<B: Backend>(
+        &self,
+        backend: &B,
+        parsed: &ParsedExpressions,
+    ) -> Result<PageSource> {
         let (record, table) = usable(backend, &self.table).await?;
-        let mut source = Source {
+        let mut source = PageSource {
             record,
             table,
             index: None,
@@ -297,7 +301,7 @@ impl PageOptions {
     }
 
     /// The key of `ExclusiveStartKey`. `invalid_key` is the error for one with other attributes or types than `source` has.
-    fn start_key(&self, source: &Source, invalid_key: &str) -> Result<Option<Bytes>> {
+    fn start_key(&self, source: &PageSource, invalid_key: &str) -> Result<Option<Bytes>> {
         let key = |item| {
             let key = source.key_of(item);
             key.ok_or_else(|| DynamoError::validation(invalid_key))
@@ -308,12 +312,12 @@ impl PageOptions {
     async fn answer<B: Backend>(
         &self,
         backend: &B,
-        source: &Source,
+        source: &PageSource,
         bounds: Range<Bytes>,
         reverse: bool,
-        parsed: Parsed,
+        parsed: ParsedExpressions,
     ) -> Result<String> {
-        let page = Page {
+        let page = PageRequest {
             table: source.table.clone(),
             start: bounds.start.clone(),
             end: bounds.end.clone(),
@@ -339,13 +343,13 @@ impl PageOptions {
                 indexes: [(index.id, read(found.bytes))].into(),
             },
         };
-        let unreadable = || not_understood(&Reply::Failed("an unreadable key".into()));
+        let unreadable = || not_understood(&DynamoReply::Failed("an unreadable key".into()));
         let decode = |key: &Bytes| keys::decode(source.stored(), key).ok_or_else(unreadable);
         // A key that nothing can follow would be refused as a start key.
         let last = found.stopped_at.as_ref();
         let last = last.filter(|key| !is_last(&bounds, key, reverse));
         let last = last.map(decode).transpose()?;
-        let summary = body(&Found {
+        let summary = body(&PageSummary {
             count: found.count,
             scanned_count: found.scanned,
             last_evaluated_key: last.as_ref().map(ItemText),
@@ -364,13 +368,13 @@ impl PageOptions {
 
 /// The error for a page with an item that can't be read.
 pub fn damaged() -> DynamoError {
-    not_understood(&Reply::Failed("an unreadable item".into()))
+    not_understood(&DynamoReply::Failed("an unreadable item".into()))
 }
 
 /// The answer to a Query or Scan, except for its items.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Found<'a> {
+struct PageSummary<'a> {
     count: u32,
     scanned_count: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -411,8 +415,8 @@ fn is_last(bounds: &Range<Bytes>, key: &Bytes, reverse: bool) -> bool {
 }
 
 /// Scans as many ranges as one page takes.
-pub async fn scan_ranges<B: Backend>(backend: &B, mut left: Page) -> Result<PageFound> {
-    let mut all = PageFound::default();
+pub async fn scan_ranges<B: Backend>(backend: &B, mut left: PageRequest) -> Result<PageResult> {
+    let mut all = PageResult::default();
     let mut ranges = each_range(left.start.clone()..left.end.clone());
     while let Some(found) = next_page(backend, &mut ranges, &left).await? {
         all.count += found.count;

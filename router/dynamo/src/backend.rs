@@ -2,7 +2,7 @@
 
 use super::error::{DynamoError, Exception};
 use bytes::Bytes;
-use rangekv_model_dynamo::command::{Command, Page, PageFound, Reply};
+use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply, PageRequest, PageResult};
 use rangekv_model_dynamo::keys;
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::Kind;
@@ -12,13 +12,13 @@ use rangekv_router::client::{ClusterClient, RangeIterator};
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
 use rangekv_router::txn::expiring_set::ExpiringSet;
-use rangekv_router::txn::work::Work;
-use rangekv_router::txn::Failure;
+use rangekv_router::txn::work::TxnWork;
+use rangekv_router::txn::TxnFailure;
 use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
 
-pub use rangekv_router::dispatch::Destination;
+pub use rangekv_router::dispatch::RangeSelector;
 
 /// How often [`ask_next`] may reach a range that is not the expected one.
 const ASTRAY_MAX: u32 = 16;
@@ -41,10 +41,10 @@ pub trait Backend: Send + Sync + 'static {
     /// Evaluates a command on the leader of a range, with the frontend's retry policy.
     fn command(
         &self,
-        place: Destination,
+        place: RangeSelector,
         read_only: bool,
-        command: &Command,
-    ) -> impl Future<Output = Result<Reply, DynamoError>> + Send {
+        command: &DynamoCommand,
+    ) -> impl Future<Output = Result<DynamoReply, DynamoError>> + Send {
         let command = command.encode();
         async move {
             let reply = self.encoded_command(place, read_only, command).await?;
@@ -55,7 +55,7 @@ pub trait Backend: Send + Sync + 'static {
     /// As [`command`](Self::command), with the encodings of the command and the reply.
     fn encoded_command(
         &self,
-        to: Destination,
+        to: RangeSelector,
         read_only: bool,
         command: Bytes,
     ) -> impl Future<Output = Result<Bytes, RouterError>> + Send {
@@ -69,7 +69,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Decodes the reply to a command. Fails as well if there is too little memory for an answer with its items.
-    fn decode(&self, reply: &[u8], _read_only: bool) -> Result<Reply, DynamoError> {
+    fn decode(&self, reply: &[u8], _read_only: bool) -> Result<DynamoReply, DynamoError> {
         decode(reply)
     }
 
@@ -79,7 +79,10 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Runs a transaction whose items lie in several ranges. Returns the reply that `work` makes.
-    fn transact(&self, work: Box<dyn Work>) -> impl Future<Output = Result<Bytes, Failure>> + Send {
+    fn transact(
+        &self,
+        work: Box<dyn TxnWork>,
+    ) -> impl Future<Output = Result<Bytes, TxnFailure>> + Send {
         self.client().transact(work)
     }
 
@@ -170,14 +173,14 @@ pub trait Backend: Send + Sync + 'static {
     fn uuid(&self) -> String;
 }
 
-/// Sends `command` to the next of `ranges`, and moves them on by the reply. `None` = nothing is left. After [`Reply::Changes`] the rest
+/// Sends `command` to the next of `ranges`, and moves them on by the reply. `None` = nothing is left. After [`DynamoReply::Changes`] the rest
 /// begins at the next range, so a caller that has reached its limit must stop.
 pub async fn ask_next<B: Backend>(
     backend: &B,
     ranges: &mut RangeIterator,
     read_only: bool,
-    command: impl FnOnce(Range<Bytes>) -> Command,
-) -> Result<Option<Reply>, DynamoError> {
+    command: impl FnOnce(Range<Bytes>) -> DynamoCommand,
+) -> Result<Option<DynamoReply>, DynamoError> {
     if ranges.is_done() {
         return Ok(None);
     }
@@ -185,22 +188,24 @@ pub async fn ask_next<B: Backend>(
     let reply = loop {
         let reply = backend.command(ranges.destination(), read_only, &command);
         match reply.await? {
-            Reply::OutsideRange if astray < ASTRAY_MAX => astray += 1,
+            DynamoReply::OutsideRange if astray < ASTRAY_MAX => astray += 1,
             reply => break reply,
         }
     };
     let to = match &reply {
-        Reply::Page(found) => match &found.stopped_at {
+        DynamoReply::Page(found) => match &found.stopped_at {
             Some(last) if ranges.is_reverse => last.clone(),
             Some(last) => keys::after_prefix(last),
             None => found.covered_to.clone(),
         },
         // A removal begins at the start of its range, where it may find late writes.
-        Reply::Removed(1.., to) => {
+        DynamoReply::Removed(1.., to) => {
             ranges.rest.start = to.clone();
             return Ok(Some(reply));
         }
-        Reply::Published(to) | Reply::Removed(_, to) | Reply::Changes(_, to) => to.clone(),
+        DynamoReply::Published(to) | DynamoReply::Removed(_, to) | DynamoReply::Changes(_, to) => {
+            to.clone()
+        }
         other => return Err(not_understood(other)),
     };
     let stuck = |why| DynamoError::new(Exception::Internal, why);
@@ -211,50 +216,50 @@ pub async fn ask_next<B: Backend>(
 pub async fn next_page<B: Backend>(
     backend: &B,
     ranges: &mut RangeIterator,
-    page: &Page,
-) -> Result<Option<PageFound>, DynamoError> {
-    let within = |start, end, page| Command::Page(Page { start, end, ..page });
+    page: &PageRequest,
+) -> Result<Option<PageResult>, DynamoError> {
+    let within = |start, end, page| DynamoCommand::Page(PageRequest { start, end, ..page });
     let command = |Range { start, end }| within(start, end, page.clone());
     ranges.is_reverse = page.reverse;
     match ask_next(backend, ranges, true, command).await? {
-        Some(Reply::Page(found)) => Ok(Some(found)),
+        Some(DynamoReply::Page(found)) => Ok(Some(found)),
         Some(other) => Err(not_understood(&other)),
         None => Ok(None),
     }
 }
 
-/// Evaluates a command on the items of one range, of which the first has this key. It may answer [`Reply::NeedsOtherRanges`] from
+/// Evaluates a command on the items of one range, of which the first has this key. It may answer [`DynamoReply::NeedsOtherRanges`] from
 /// [memory](CrossRangeItems), without asking.
 pub(crate) async fn try_in_range<B: Backend>(
     backend: &B,
     key: Bytes,
     read_only: bool,
-    command: &Command,
-) -> Result<Reply, DynamoError> {
+    command: &DynamoCommand,
+) -> Result<DynamoReply, DynamoError> {
     let CrossRangeItems(remote) = backend.cross_range_items();
     if !read_only && remote.has(&key, backend.now_ms()) {
-        return Ok(Reply::NeedsOtherRanges);
+        return Ok(DynamoReply::NeedsOtherRanges);
     }
-    let place = Destination::At(key.clone());
+    let place = RangeSelector::At(key.clone());
     let reply = backend.command(place, read_only, command).await?;
-    if matches!(reply, Reply::NeedsOtherRanges) {
+    if matches!(reply, DynamoReply::NeedsOtherRanges) {
         remote.note(&key, backend.now_ms());
     }
     Ok(reply)
 }
 
 /// Decodes the reply of a range.
-pub fn decode(reply: &[u8]) -> Result<Reply, DynamoError> {
-    Reply::decode(reply).ok_or_else(|| {
+pub fn decode(reply: &[u8]) -> Result<DynamoReply, DynamoError> {
+    DynamoReply::decode(reply).ok_or_else(|| {
         let why = "the range's leader is of another version: its answer is not understood";
         DynamoError::new(Exception::Internal, why)
     })
 }
 
 /// The error for an answer that only another version of this program gives.
-pub fn not_understood(reply: &Reply) -> DynamoError {
+pub fn not_understood(reply: &DynamoReply) -> DynamoError {
     let why = match reply {
-        Reply::Failed(why) => why.clone(),
+        DynamoReply::Failed(why) => why.clone(),
         other => format!("an unexpected answer from a range: {other:?}"),
     };
     DynamoError::new(Exception::Internal, why)

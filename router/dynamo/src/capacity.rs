@@ -6,14 +6,14 @@
 
 use super::error::DynamoError;
 use super::request::Parameters;
-use rangekv_model_dynamo::command::Done;
+use rangekv_model_dynamo::command::OperationOutput;
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
 
 /// `ReturnConsumedCapacity`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Wanted {
+pub enum CapacityDetail {
     /// Nothing.
     #[default]
     None,
@@ -23,30 +23,30 @@ pub enum Wanted {
     Indexes,
 }
 
-impl Wanted {
+impl CapacityDetail {
     /// The choice that `request` makes.
-    pub fn of(request: &Parameters<'_>) -> Result<Wanted, DynamoError> {
+    pub fn of(request: &Parameters<'_>) -> Result<CapacityDetail, DynamoError> {
         let choice = request.choice("ReturnConsumedCapacity", &["NONE", "TOTAL", "INDEXES"])?;
-        Ok(Wanted::named(choice).unwrap_or(Wanted::None))
+        Ok(CapacityDetail::named(choice).unwrap_or(CapacityDetail::None))
     }
 
     /// The choice of this name.
-    pub fn named(name: &str) -> Option<Wanted> {
+    pub fn named(name: &str) -> Option<CapacityDetail> {
         match name {
-            "NONE" => Some(Wanted::None),
-            "TOTAL" => Some(Wanted::Total),
-            "INDEXES" => Some(Wanted::Indexes),
+            "NONE" => Some(CapacityDetail::None),
+            "TOTAL" => Some(CapacityDetail::Total),
+            "INDEXES" => Some(CapacityDetail::Indexes),
             _ => None,
         }
     }
 
     /// `ConsumedCapacity` of one table; `None` if it was not asked for.
     pub fn json(self, table: &TableRecord, units: &Units) -> Option<Json> {
-        if self == Wanted::None {
+        if self == CapacityDetail::None {
             return None;
         }
         let mut json = json!({ "TableName": table.name, "CapacityUnits": units.total() });
-        if self == Wanted::Indexes {
+        if self == CapacityDetail::Indexes {
             json["Table"] = json!({ "CapacityUnits": units.table });
             for index in &table.indexes {
                 let kind = if index.local {
@@ -71,7 +71,7 @@ impl Wanted {
             "WriteCapacityUnits"
         };
         json[kind] = units.total().into();
-        if self == Wanted::Indexes {
+        if self == CapacityDetail::Indexes {
             json["Table"][kind] = units.table.into();
         }
         Some(json)
@@ -97,7 +97,7 @@ impl Units {
     }
 
     /// Units for writing an item and its entries. Those for the item count `times` times.
-    pub fn of_write(done: &Done, times: f64) -> Units {
+    pub fn of_write(done: &OperationOutput, times: f64) -> Units {
         let mut units = Units::of(times * write(done.old_bytes.max(done.new_bytes)));
         for (index, bytes) in &done.entries {
             *units.indexes.entry(*index).or_default() += write(*bytes);

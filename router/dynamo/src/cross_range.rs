@@ -11,65 +11,72 @@ use super::error::{DynamoError, Exception};
 use crate::api::items::key_of;
 use crate::api::transact::cancelled;
 use bytes::Bytes;
-use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
-use rangekv_model_dynamo::effects::Effect;
+use rangekv_model_dynamo::command::{
+    DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
+};
+use rangekv_model_dynamo::effects::SideEffect;
 use rangekv_model_dynamo::keys;
-use rangekv_model_dynamo::stream::Shard;
-use rangekv_model_dynamo::token::Token;
+use rangekv_model_dynamo::stream::StreamShard;
+use rangekv_model_dynamo::token::IdempotencyToken;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{SubRequest, Forwarded, Member, Next, Vote, Work, OPTIMISTIC_READS_MAX};
-use rangekv_router::txn::Failure;
+use rangekv_router::txn::work::{
+    BatchMember, ForwardedTxn, SubRequest, TxnNextStep, TxnWork, Vote, OPTIMISTIC_READS_MAX,
+};
+use rangekv_router::txn::TxnFailure;
 use std::collections::BTreeMap;
 
 /// A transaction with a longer encoding is not forwarded to a sequencer.
 const FORWARDED_BYTES_MAX: usize = 1 << 20;
 
 /// Carries out a transaction whose items lie in several ranges.
-pub(super) async fn run<B: Backend>(backend: &B, items: Items) -> Result<Reply, DynamoError> {
+pub(super) async fn run<B: Backend>(
+    backend: &B,
+    items: ItemTransaction,
+) -> Result<DynamoReply, DynamoError> {
     let (has_token, independent) = (items.token.is_some(), items.independent);
     let keys = items.keys.clone();
     match backend.transact(Box::new(items)).await {
-        Ok(reply) => Ok(Reply::decode(&reply).unwrap_or(Reply::OutsideRange)),
-        Err(Failure::Router(error)) => Err(error.into()),
+        Ok(reply) => Ok(DynamoReply::decode(&reply).unwrap_or(DynamoReply::OutsideRange)),
+        Err(TxnFailure::Router(error)) => Err(error.into()),
         // The client has asked for no transaction. SDKs try again after this error.
-        Err(Failure::Conflict(_)) if independent => Err(DynamoError::new(
+        Err(TxnFailure::Conflict(_)) if independent => Err(DynamoError::new(
             Exception::Throttling,
             "other writes have held an item for too long",
         )),
-        Err(Failure::Conflict(lock_key)) => match keys.iter().position(|key| *key == lock_key) {
+        Err(TxnFailure::Conflict(lock_key)) => match keys.iter().position(|key| *key == lock_key) {
             None if has_token => Err(DynamoError::new(
                 Exception::TransactionInProgress,
                 "Transaction from previous request is still in progress",
             )),
             held => {
-                let fine = vec![Ended::Done(Done::default()); keys.len()];
+                let fine = vec![OperationResult::Done(OperationOutput::default()); keys.len()];
                 Err(cancelled(&fine, Some(held.unwrap_or(0))))
             }
         },
     }
 }
 
-/// Carries out independent operations, as [`Command::Each`] does, wherever their items and effects lie.
+/// Carries out independent operations, as [`DynamoCommand::Each`] does, wherever their items and effects lie.
 pub(super) async fn each<B: Backend>(
     backend: &B,
-    operations: Vec<Operation>,
-) -> Result<Reply, DynamoError> {
-    let read_only = operations.iter().all(|one| one.verb == Verb::Get);
-    let items = Items {
+    operations: Vec<ItemOperation>,
+) -> Result<DynamoReply, DynamoError> {
+    let read_only = operations.iter().all(|one| one.verb == ItemAction::Get);
+    let items = ItemTransaction {
         independent: true,
-        ..Items::new(operations, None, read_only)
+        ..ItemTransaction::new(operations, None, read_only)
     };
     run(backend, items.with_remote_effects(!read_only)).await
 }
 
 /// A transaction over any items.
 #[derive(Default)]
-pub struct Items {
-    operations: Vec<Operation>,
+pub struct ItemTransaction {
+    operations: Vec<ItemOperation>,
     /// The keys of the items.
     keys: Vec<Bytes>,
-    token: Option<Token>,
+    token: Option<IdempotencyToken>,
     read_only: bool,
     /// Whether the other operations are carried out if one fails.
     independent: bool,
@@ -80,46 +87,50 @@ pub struct Items {
     is_member: bool,
     /// The operations that each range has got, in the request's order.
     groups: Vec<(Option<RangeId>, Vec<usize>)>,
-    ended: Option<Reply>,
+    ended: Option<DynamoReply>,
 }
 
-impl Items {
+impl ItemTransaction {
     /// A transaction with these operations, of which no two are about the same item.
-    pub fn new(operations: Vec<Operation>, token: Option<Token>, read_only: bool) -> Self {
-        Items {
+    pub fn new(
+        operations: Vec<ItemOperation>,
+        token: Option<IdempotencyToken>,
+        read_only: bool,
+    ) -> Self {
+        ItemTransaction {
             keys: operations.iter().map(key_of).collect(),
             operations,
             token,
             read_only,
-            ..Items::default()
+            ..ItemTransaction::default()
         }
     }
 
     /// The [decoder](rangekv_router::txn::sequencer::Decoder) of DynamoDB's transactions.
-    pub fn decode(encoded: &Bytes, _unix_us: u64) -> Option<Box<dyn Member>> {
-        let (operations, token, independent) = match Command::decode(encoded)? {
-            Command::Each(operations) => (operations, None, true),
-            Command::All(operations) => (operations, None, false),
-            Command::Claim(operations, token) => (operations, Some(token), false),
+    pub fn decode(encoded: &Bytes, _unix_us: u64) -> Option<Box<dyn BatchMember>> {
+        let (operations, token, independent) = match DynamoCommand::decode(encoded)? {
+            DynamoCommand::Each(operations) => (operations, None, true),
+            DynamoCommand::All(operations) => (operations, None, false),
+            DynamoCommand::Claim(operations, token) => (operations, Some(token), false),
             _ => return None,
         };
-        Some(Box::new(Items {
+        Some(Box::new(ItemTransaction {
             independent,
-            ..Items::new(operations, token, false)
+            ..ItemTransaction::new(operations, token, false)
         }))
     }
 
     /// Says whether the first try has remote effects.
     pub(super) fn with_remote_effects(self, has_remote_effects: bool) -> Self {
-        Items {
+        ItemTransaction {
             has_remote_effects,
             ..self
         }
     }
 
-    fn encode(&self, command: Command) -> Bytes {
+    fn encode(&self, command: DynamoCommand) -> Bytes {
         if self.has_remote_effects {
-            Command::WithEffects(Box::new(command)).encode()
+            DynamoCommand::WithEffects(Box::new(command)).encode()
         } else {
             command.encode()
         }
@@ -144,7 +155,7 @@ impl Items {
         let token = self.token.as_ref()?;
         Some(SubRequest {
             lock_keys: vec![(keys::token(&token.text), true)],
-            command: self.encode(Command::Claim(Vec::new(), token.clone())),
+            command: self.encode(DynamoCommand::Claim(Vec::new(), token.clone())),
         })
     }
 
@@ -154,17 +165,17 @@ impl Items {
         let writes = |i: usize| {
             !matches!(
                 self.operations[i].verb,
-                Verb::Get | Verb::Check | Verb::Fill
+                ItemAction::Get | ItemAction::Check | ItemAction::Fill
             )
         };
         let lock_keys = of.iter().map(|i| (self.keys[*i].clone(), writes(*i)));
         let lock_keys = lock_keys.collect();
         let command = if self.is_optimistic {
-            Command::OptimisticRead(operations)
+            DynamoCommand::OptimisticRead(operations)
         } else if self.independent {
-            Command::Each(operations)
+            DynamoCommand::Each(operations)
         } else {
-            Command::All(operations)
+            DynamoCommand::All(operations)
         };
         SubRequest {
             lock_keys,
@@ -173,8 +184,9 @@ impl Items {
     }
 
     /// Puts the results of the ranges into the order of the request. What is missing counts as fine.
-    fn merged(&self, replies: Vec<Option<Vec<Ended>>>) -> Vec<Ended> {
-        let mut all = vec![Ended::Done(Done::default()); self.operations.len()];
+    fn merged(&self, replies: Vec<Option<Vec<OperationResult>>>) -> Vec<OperationResult> {
+        let mut all =
+            vec![OperationResult::Done(OperationOutput::default()); self.operations.len()];
         for ((_, of), ended) in self.groups.iter().zip(replies) {
             for (index, one) in of.iter().zip(ended.into_iter().flatten()) {
                 all[*index] = one;
@@ -184,63 +196,67 @@ impl Items {
     }
 
     /// Brings the effects that the step has found to their ranges.
-    fn route_effects(&mut self, replies: &[Bytes], routes: &Routes) -> Next {
+    fn route_effects(&mut self, replies: &[Bytes], routes: &Routes) -> TxnNextStep {
         let mut all = Vec::new();
-        let mut groups = BTreeMap::<_, Vec<Effect>>::new();
+        let mut groups = BTreeMap::<_, Vec<SideEffect>>::new();
         for reply in &replies[usize::from(self.token.is_some())..] {
-            let Some(Reply::WithEffects(ended, effects)) = Reply::decode(reply) else {
+            let Some(DynamoReply::WithEffects(ended, effects)) = DynamoReply::decode(reply) else {
                 let why = "a range has not answered the effects of a write";
-                return Next::GiveUp(Reply::Failed(why.into()).encode());
+                return TxnNextStep::GiveUp(DynamoReply::Failed(why.into()).encode());
             };
             all.push(Some(ended));
             for effect in effects {
-                let range = routes.lookup(&effect.lock_key().0).map(|route| route.range.id);
+                let range = routes
+                    .lookup(&effect.lock_key().0)
+                    .map(|route| route.range.id);
                 groups.entry(range).or_default().push(effect);
             }
         }
-        self.ended = Some(Reply::Ended(self.merged(all)));
-        let sub_request = |effects: Vec<Effect>| SubRequest {
-            lock_keys: effects.iter().map(Effect::lock_key).collect(),
-            command: Command::Apply(effects).encode(),
+        self.ended = Some(DynamoReply::Ended(self.merged(all)));
+        let sub_request = |effects: Vec<SideEffect>| SubRequest {
+            lock_keys: effects.iter().map(SideEffect::lock_key).collect(),
+            command: DynamoCommand::Apply(effects).encode(),
         };
-        Next::Commit(groups.into_values().map(sub_request).collect())
+        TxnNextStep::Commit(groups.into_values().map(sub_request).collect())
     }
 
     /// What follows when a try with remote effects is refused.
-    fn refused_with_remote_effects(&mut self, votes: Vec<Vote>) -> Next {
+    fn refused_with_remote_effects(&mut self, votes: Vec<Vote>) -> TxnNextStep {
         // A step ends at its first refusal. A commit collects the reasons of all ranges.
         self.has_remote_effects = self.ended.is_some();
         let failure = votes.into_iter().find_map(|vote| match vote {
-            Vote::No(reply) if matches!(Reply::decode(&reply), Some(Reply::Failed(_))) => {
+            Vote::No(reply)
+                if matches!(DynamoReply::decode(&reply), Some(DynamoReply::Failed(_))) =>
+            {
                 Some(reply)
             }
             _ => None,
         });
-        failure.map_or(Next::Again, Next::Reply)
+        failure.map_or(TxnNextStep::Again, TxnNextStep::Reply)
     }
 
     /// Asks whether the items are as they were read.
-    fn confirm(&mut self, replies: &[Bytes]) -> Next {
+    fn confirm(&mut self, replies: &[Bytes]) -> TxnNextStep {
         let (mut all, mut sub_requests) = (Vec::new(), Vec::new());
         for ((_, of), reply) in self.groups.iter().zip(replies) {
-            let (stamp, ended) = match Reply::decode(reply) {
-                Some(Reply::Stamped(stamp, ended)) => (stamp, ended),
-                Some(Reply::OutsideRange) => return Next::Again,
-                _ => return Next::Reply(reply.clone()),
+            let (stamp, ended) = match DynamoReply::decode(reply) {
+                Some(DynamoReply::Stamped(stamp, ended)) => (stamp, ended),
+                Some(DynamoReply::OutsideRange) => return TxnNextStep::Again,
+                _ => return TxnNextStep::Reply(reply.clone()),
             };
             let items = of.iter().map(|i| (self.keys[*i].clone(), stamp.clone()));
             sub_requests.push(SubRequest {
                 lock_keys: of.iter().map(|i| (self.keys[*i].clone(), false)).collect(),
-                command: Command::AreUnchanged(items.collect()).encode(),
+                command: DynamoCommand::AreUnchanged(items.collect()).encode(),
             });
             all.push(Some(ended));
         }
-        self.ended = Some(Reply::Ended(self.merged(all)));
-        Next::OptimisticRead(sub_requests)
+        self.ended = Some(DynamoReply::Ended(self.merged(all)));
+        TxnNextStep::OptimisticRead(sub_requests)
     }
 }
 
-impl Work for Items {
+impl TxnWork for ItemTransaction {
     fn evaluator(&self) -> EvaluatorId {
         EvaluatorId::DYNAMO
     }
@@ -255,23 +271,23 @@ impl Work for Items {
         self.ended = None;
     }
 
-    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> TxnNextStep {
         if self.groups.is_empty() {
             let sub_requests = self.sub_requests(routes);
             return if self.is_optimistic {
-                Next::OptimisticRead(sub_requests)
+                TxnNextStep::OptimisticRead(sub_requests)
             } else if self.has_remote_effects {
-                Next::Step(sub_requests)
+                TxnNextStep::Step(sub_requests)
             } else {
-                Next::Commit(sub_requests)
+                TxnNextStep::Commit(sub_requests)
             };
         }
         if let Some(ended) = self.ended.take() {
-            let same = Reply::Unchanged(true).encode();
+            let same = DynamoReply::Unchanged(true).encode();
             return if self.has_remote_effects || replies.iter().all(|reply| *reply == same) {
-                Next::Reply(ended.encode())
+                TxnNextStep::Reply(ended.encode())
             } else {
-                Next::Again
+                TxnNextStep::Again
             };
         }
         if self.is_optimistic {
@@ -280,17 +296,17 @@ impl Work for Items {
         if self.has_remote_effects {
             return self.route_effects(&replies, routes);
         }
-        let ended = |reply: &Bytes| match Reply::decode(reply) {
-            Some(Reply::Ended(ended)) => Some(ended),
+        let ended = |reply: &Bytes| match DynamoReply::decode(reply) {
+            Some(DynamoReply::Ended(ended)) => Some(ended),
             _ => None,
         };
         let claims = usize::from(self.token.is_some());
         let all = replies[claims..].iter().map(ended).collect();
-        Next::Reply(Reply::Ended(self.merged(all)).encode())
+        TxnNextStep::Reply(DynamoReply::Ended(self.merged(all)).encode())
     }
 
     /// That the transaction was carried out before outweighs what else is wrong: the first time has changed the items.
-    fn refused(&mut self, votes: Vec<Vote>) -> Next {
+    fn refused(&mut self, votes: Vec<Vote>) -> TxnNextStep {
         if self.has_remote_effects && !self.is_member {
             return self.refused_with_remote_effects(votes);
         }
@@ -302,18 +318,20 @@ impl Work for Items {
         let is_known = votes[..claims].iter().all(|v| *v != Vote::Missing);
         for vote in votes {
             let reply = match &vote {
-                Vote::Yes(reply) | Vote::No(reply) => Reply::decode(reply),
+                Vote::Yes(reply) | Vote::No(reply) => DynamoReply::decode(reply),
                 Vote::Missing => None,
             };
             all.push(match reply {
                 Some(
-                    Reply::Ended(ended) | Reply::Cancelled(ended) | Reply::WithEffects(ended, _),
+                    DynamoReply::Ended(ended)
+                    | DynamoReply::Cancelled(ended)
+                    | DynamoReply::WithEffects(ended, _),
                 ) => Some(ended),
-                Some(Reply::OutsideRange) => return Next::Again,
-                Some(reply @ (Reply::Repeated | Reply::OtherContent)) => {
-                    return Next::Reply(reply.encode());
+                Some(DynamoReply::OutsideRange) => return TxnNextStep::Again,
+                Some(reply @ (DynamoReply::Repeated | DynamoReply::OtherContent)) => {
+                    return TxnNextStep::Reply(reply.encode());
                 }
-                Some(Reply::NeedsOtherRanges) => {
+                Some(DynamoReply::NeedsOtherRanges) => {
                     has_remote_effects = true;
                     None
                 }
@@ -325,47 +343,51 @@ impl Work for Items {
             });
         }
         if !is_known {
-            return Next::Again;
+            return TxnNextStep::Again;
         }
         let ended = self.merged(all.split_off(claims));
-        let is_fine = self.independent || ended.iter().all(|one| matches!(one, Ended::Done(_)));
+        let is_fine = self.independent
+            || ended
+                .iter()
+                .all(|one| matches!(one, OperationResult::Done(_)));
         if has_remote_effects && is_fine && whole.is_none() {
             self.has_remote_effects = true;
-            return Next::Again;
+            return TxnNextStep::Again;
         }
-        let whole = whole.unwrap_or(Reply::Cancelled(ended));
-        Next::Reply(whole.encode())
+        let whole = whole.unwrap_or(DynamoReply::Cancelled(ended));
+        TxnNextStep::Reply(whole.encode())
     }
 
     /// After a step the results are known. With a token it is answered like a repetition.
     fn without_replies(&self) -> Option<Bytes> {
-        let repeated = self.token.as_ref().map(|_| &Reply::Repeated);
-        self.ended.as_ref().or(repeated).map(Reply::encode)
+        let repeated = self.token.as_ref().map(|_| &DynamoReply::Repeated);
+        self.ended.as_ref().or(repeated).map(DynamoReply::encode)
     }
 
     fn only_reads(&self, lock_key: &[u8]) -> bool {
-        keys::is_plan(lock_key) || Shard::of(lock_key).is_some_and(|shard| shard.seal() == lock_key)
+        keys::is_plan(lock_key)
+            || StreamShard::of(lock_key).is_some_and(|shard| shard.seal() == lock_key)
     }
 
     fn wants_all_votes(&self) -> bool {
         true
     }
 
-    fn for_sequencer(&self) -> Option<Forwarded> {
+    fn for_sequencer(&self) -> Option<ForwardedTxn> {
         let operations = (!self.read_only).then(|| self.operations.clone())?;
         let command = match &self.token {
-            Some(token) => Command::Claim(operations, token.clone()),
-            None if self.independent => Command::Each(operations),
-            None => Command::All(operations),
+            Some(token) => DynamoCommand::Claim(operations, token.clone()),
+            None if self.independent => DynamoCommand::Each(operations),
+            None => DynamoCommand::All(operations),
         };
-        Some(Forwarded {
+        Some(ForwardedTxn {
             encoded: Some(command.encode()).filter(|it| it.len() <= FORWARDED_BYTES_MAX)?,
             lock_keys: self.keys.clone(),
         })
     }
 }
 
-impl Member for Items {
+impl BatchMember for ItemTransaction {
     fn begin_in_batch(&mut self) {
         self.begin(OPTIMISTIC_READS_MAX);
         (self.has_remote_effects, self.is_member) = (true, true);
@@ -375,25 +397,25 @@ impl Member for Items {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rangekv_model_dynamo::command::{Expressions, Table};
+    use rangekv_model_dynamo::command::{Expressions, TableInfo};
     use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema, KeyType};
-    use rangekv_model_dynamo::value::{Item, Value};
+    use rangekv_model_dynamo::value::{DynamoValue, Item};
 
-    fn put() -> Operation {
+    fn put() -> ItemOperation {
         let partition = KeyAttribute {
             name: "pk".into(),
             kind: KeyType::S,
         };
-        Operation {
-            verb: Verb::Put,
-            table: Table {
+        ItemOperation {
+            verb: ItemAction::Put,
+            table: TableInfo {
                 id: 1,
                 schema: KeySchema {
                     partition,
                     sort: None,
                 },
             },
-            item: Item::from([("pk".into(), Value::S("a".into()))]),
+            item: Item::from([("pk".into(), DynamoValue::S("a".into()))]),
             expressions: Expressions::default(),
             want_old: false,
             want_new: false,
@@ -404,19 +426,29 @@ mod tests {
     /// The first time may have changed the items, so that their conditions fail.
     #[test]
     fn what_is_known_of_the_token_comes_before_the_items() {
-        let failed = Reply::Cancelled(vec![Ended::ConditionFailed(None)]).encode();
-        let unclaimed = Reply::Ended(Vec::new()).encode();
-        let repeated = Reply::Repeated.encode();
-        let mut items = Items::new(vec![put()], Some(Token::of("t", &[put()])), false);
+        let failed = DynamoReply::Cancelled(vec![OperationResult::ConditionFailed(None)]).encode();
+        let unclaimed = DynamoReply::Ended(Vec::new()).encode();
+        let repeated = DynamoReply::Repeated.encode();
+        let mut items = ItemTransaction::new(
+            vec![put()],
+            Some(IdempotencyToken::of("t", &[put()])),
+            false,
+        );
         items.begin(0);
-        let Next::Commit(sub_requests) = items.next(Vec::new(), &Routes::default()) else {
+        let TxnNextStep::Commit(sub_requests) = items.next(Vec::new(), &Routes::default()) else {
             panic!("no commit")
         };
         assert_eq!(sub_requests.len(), 2);
         for (claim, expected) in [
-            (Vote::Yes(unclaimed.clone()), Next::Reply(failed.clone())),
-            (Vote::No(repeated.clone()), Next::Reply(repeated.clone())),
-            (Vote::Missing, Next::Again),
+            (
+                Vote::Yes(unclaimed.clone()),
+                TxnNextStep::Reply(failed.clone()),
+            ),
+            (
+                Vote::No(repeated.clone()),
+                TxnNextStep::Reply(repeated.clone()),
+            ),
+            (Vote::Missing, TxnNextStep::Again),
         ] {
             let votes = vec![claim, Vote::No(failed.clone())];
             assert_eq!(items.refused(votes), expected);

@@ -1,6 +1,6 @@
 //! Errors in DynamoDB's dialect.
 
-use rangekv_model_dynamo::schema::Invalid;
+use rangekv_model_dynamo::schema::InvalidOperation;
 use rangekv_proto::BusyReason;
 use rangekv_router::retry::RouterError;
 use serde_json::{json, Value as Json};
@@ -280,8 +280,8 @@ impl DynamoError {
     }
 }
 
-impl From<Invalid> for DynamoError {
-    fn from(why: Invalid) -> Self {
+impl From<InvalidOperation> for DynamoError {
+    fn from(why: InvalidOperation) -> Self {
         DynamoError::validation(why.to_string())
     }
 }
@@ -295,9 +295,9 @@ impl From<RouterError> for DynamoError {
                 return DynamoError::new(Exception::TransactionConflict, why);
             }
             RouterError::Busy(_) => Exception::Throttling,
-            RouterError::OutcomeUnknown(_) | RouterError::ReplyLost(_) | RouterError::Invalid(_) => {
-                Exception::Internal
-            }
+            RouterError::OutcomeUnknown(_)
+            | RouterError::ReplyLost(_)
+            | RouterError::Invalid(_) => Exception::Internal,
         };
         DynamoError::new(kind, error.to_string())
     }

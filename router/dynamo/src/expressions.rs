@@ -17,7 +17,7 @@ const PLACEHOLDER_BYTES_MAX: usize = 255;
 
 /// The expressions of a request: as they are sent to a range, and parsed.
 #[derive(Default)]
-pub struct Parsed {
+pub struct ParsedExpressions {
     /// As they are sent. A filter is sent as the condition; a key condition is not sent.
     pub expressions: Expressions,
     /// Condition or filter.
@@ -31,7 +31,7 @@ pub struct Parsed {
 }
 
 /// Reads the expressions of the kinds that an operation allows.
-pub fn read(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<Parsed> {
+pub fn read(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<ParsedExpressions> {
     check_dialect(|name| request.has(name), kinds)?;
     let texts: Vec<(ExpressionKind, Option<&str>)> = kinds
         .iter()
@@ -50,7 +50,7 @@ pub fn read(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<Parsed
         (_, Some(text)) => Some((*text, &given)),
         (_, None) => Some((translated.get(kind.name())?.as_str(), &made)),
     };
-    let mut parsed = Parsed::default();
+    let mut parsed = ParsedExpressions::default();
     let wrong = DynamoError::validation;
     if let Some((text, placeholders)) = find(ExpressionKind::KeyCondition) {
         let condition =

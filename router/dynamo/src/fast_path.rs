@@ -5,8 +5,8 @@
 //! - A request gets the same answer on either path (plain-is-the-same).
 //! - A request leaves the fast path only while nothing is written.
 
-use super::backend::{not_understood, Backend, Destination};
-use super::capacity::{self, Units, Wanted};
+use super::backend::{not_understood, Backend, RangeSelector};
+use super::capacity::{self, CapacityDetail, Units};
 use super::error::Result;
 use super::request::check_table_name;
 use super::Caller;
@@ -15,7 +15,7 @@ use crate::api::items::{only, usable};
 use crate::api::items_read::read;
 use crate::api::items_text;
 use crate::api::pages::damaged;
-use rangekv_model_dynamo::command::{Reply, Verb};
+use rangekv_model_dynamo::command::{DynamoReply, ItemAction};
 use rangekv_model_dynamo::fast_path::{EncodedItem, PlainResult};
 use rangekv_model_dynamo::value::ITEM_BYTES_MAX;
 use serde::de::{Deserializer, Error};
@@ -24,48 +24,49 @@ use std::collections::BTreeMap;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
-struct Single<'a> {
+struct SingleItemBody<'a> {
     table_name: &'a str,
-    item: Option<Encoded>,
-    key: Option<Encoded>,
+    item: Option<EncodedItemField>,
+    key: Option<EncodedItemField>,
     #[serde(default)]
     consistent_read: bool,
     #[serde(default, deserialize_with = "wanted")]
-    return_consumed_capacity: Wanted,
+    return_consumed_capacity: CapacityDetail,
 }
 
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct Encoded(#[serde(deserialize_with = "read")] EncodedItem);
+struct EncodedItemField(#[serde(deserialize_with = "read")] EncodedItem);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
-struct Batch<'a> {
+struct BatchWriteBody<'a> {
     #[serde(borrow)]
-    request_items: BTreeMap<&'a str, Vec<Write>>,
+    request_items: BTreeMap<&'a str, Vec<BatchWriteEntry>>,
     #[serde(default, deserialize_with = "wanted")]
-    return_consumed_capacity: Wanted,
+    return_consumed_capacity: CapacityDetail,
 }
 
 // These are enums, because serde reads a struct from an array as well.
 #[derive(Deserialize)]
-enum Write {
-    PutRequest(Put),
-    DeleteRequest(Delete),
+enum BatchWriteEntry {
+    PutRequest(PutRequestBody),
+    DeleteRequest(DeleteRequestBody),
 }
 
 #[derive(Deserialize)]
-enum Put {
-    Item(Encoded),
+enum PutRequestBody {
+    Item(EncodedItemField),
 }
 
 #[derive(Deserialize)]
-enum Delete {
-    Key(Encoded),
+enum DeleteRequestBody {
+    Key(EncodedItemField),
 }
 
-fn wanted<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Wanted, D::Error> {
-    Wanted::named(Deserialize::deserialize(input)?).ok_or_else(|| Error::custom("no such choice"))
+fn wanted<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<CapacityDetail, D::Error> {
+    CapacityDetail::named(Deserialize::deserialize(input)?)
+        .ok_or_else(|| Error::custom("no such choice"))
 }
 
 /// Answers a request if it is plain and valid. `None` = it must take the general path.
@@ -76,9 +77,9 @@ pub async fn answer<B: Backend>(
     body: &[u8],
 ) -> Option<Result<String>> {
     let verb = match operation {
-        "GetItem" => Some(Verb::Get),
-        "PutItem" => Some(Verb::Put),
-        "DeleteItem" => Some(Verb::Delete),
+        "GetItem" => Some(ItemAction::Get),
+        "PutItem" => Some(ItemAction::Put),
+        "DeleteItem" => Some(ItemAction::Delete),
         "BatchWriteItem" => None,
         _ => return None,
     };
@@ -94,18 +95,18 @@ pub async fn answer<B: Backend>(
         check_table_name(table).is_ok() && access.is_none_or(|it| it.allows(operation, table, None))
     };
     if let Some(verb) = verb {
-        let request = serde_json::from_str::<Single<'_>>(text).ok();
+        let request = serde_json::from_str::<SingleItemBody<'_>>(text).ok();
         let request = request.filter(|request| may_use(request.table_name))?;
         return single(backend, verb, &request).await.transpose();
     }
-    let request: Batch<'_> = serde_json::from_str(text).ok()?;
+    let request: BatchWriteBody<'_> = serde_json::from_str(text).ok()?;
     let tables = request.request_items;
     if tables.is_empty() || !tables.keys().all(|table| may_use(table)) {
         return None;
     }
     let write = |write| match write {
-        Write::PutRequest(Put::Item(item)) => (Verb::Put, item.0),
-        Write::DeleteRequest(Delete::Key(key)) => (Verb::Delete, key.0),
+        BatchWriteEntry::PutRequest(PutRequestBody::Item(item)) => (ItemAction::Put, item.0),
+        BatchWriteEntry::DeleteRequest(DeleteRequestBody::Key(key)) => (ItemAction::Delete, key.0),
     };
     let of_table = |(name, all): (_, Vec<_>)| (name, all.into_iter().map(write).collect());
     let tables: Vec<(_, Vec<_>)> = tables.into_iter().map(of_table).collect();
@@ -119,12 +120,13 @@ pub async fn answer<B: Backend>(
 
 async fn single<B: Backend>(
     backend: &B,
-    verb: Verb,
-    request: &Single<'_>,
+    verb: ItemAction,
+    request: &SingleItemBody<'_>,
 ) -> Result<Option<String>> {
-    let read_only = verb == Verb::Get;
+    let read_only = verb == ItemAction::Get;
     let item = match (verb, &request.item, &request.key) {
-        (Verb::Put, Some(item), None) | (Verb::Get | Verb::Delete, None, Some(item)) => &item.0,
+        (ItemAction::Put, Some(item), None)
+        | (ItemAction::Get | ItemAction::Delete, None, Some(item)) => &item.0,
         _ => return Ok(None),
     };
     let (record, table) = usable(backend, request.table_name).await?;
@@ -133,7 +135,7 @@ async fn single<B: Backend>(
     let Some(key) = key.filter(|_| read_only || record.plan_version == 0) else {
         return Ok(None);
     };
-    let (place, command) = (Destination::At(key), item.command(verb, &table));
+    let (place, command) = (RangeSelector::At(key), item.command(verb, &table));
     let reply = backend.encoded_command(place, read_only, command).await?;
     let mut text = Vec::with_capacity(2 * reply.len());
     text.push(b'{');
@@ -152,7 +154,7 @@ async fn single<B: Backend>(
         ))
     } else {
         match backend.decode(&reply, false)? {
-            Reply::NeedsOtherRanges => return Ok(None),
+            DynamoReply::NeedsOtherRanges => return Ok(None),
             reply => Units::of_write(&only(reply)?, 1.0),
         }
     };
@@ -174,12 +176,12 @@ mod tests {
     fn requests_as_sdks_write_them_are_plain() {
         let put =
             format!(r#"{{"TableName": "tab", "Item": {ITEM}, "ReturnConsumedCapacity": "TOTAL"}}"#);
-        let put: Single<'_> = serde_json::from_str(&put).unwrap();
+        let put: SingleItemBody<'_> = serde_json::from_str(&put).unwrap();
         let item = super::super::json::item(&serde_json::from_str(ITEM).unwrap()).unwrap();
         assert_eq!(put.item.unwrap().0, EncodedItem::from(&item));
         let batch =
             format!(r#"{{"RequestItems": {{"tab": [{{"PutRequest": {{"Item": {ITEM}}}}}]}}}}"#);
-        assert!(serde_json::from_str::<Batch<'_>>(&batch).is_ok());
+        assert!(serde_json::from_str::<BatchWriteBody<'_>>(&batch).is_ok());
     }
 
     #[test]
@@ -190,7 +192,10 @@ mod tests {
             r#"{"a": "S"}"#,
             r#"[["a", {"S": "1"}]]"#,
         ] {
-            assert!(serde_json::from_str::<Encoded>(item).is_err(), "{item}");
+            assert!(
+                serde_json::from_str::<EncodedItemField>(item).is_err(),
+                "{item}"
+            );
         }
     }
 }

@@ -4,7 +4,7 @@ use super::error::{DynamoError, Exception, Result};
 use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
 use rangekv_model_dynamo::number::Number;
-use rangekv_model_dynamo::value::{Item, Value, DEPTH_MAX, NAME_BYTES_MAX};
+use rangekv_model_dynamo::value::{DynamoValue, Item, DEPTH_MAX, NAME_BYTES_MAX};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{json, Map, Value as Json};
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ pub fn stored_item(json: &Json) -> Result<Item> {
 }
 
 /// An attribute value of a request: an object whose only key is the type.
-pub fn attribute(json: &Json) -> Result<Value> {
+pub fn attribute(json: &Json) -> Result<DynamoValue> {
     let parsed = value(json, 0)?;
     if parsed.deeper_than(DEPTH_MAX) {
         return Err(nested_too_deep());
@@ -48,10 +48,10 @@ pub fn check_name(name: &str) -> Result<()> {
     }
 }
 
-fn check_names_in(value: &Value) -> Result<()> {
+fn check_names_in(value: &DynamoValue) -> Result<()> {
     match value {
-        Value::L(list) => list.iter().try_for_each(check_names_in),
-        Value::M(map) => map
+        DynamoValue::L(list) => list.iter().try_for_each(check_names_in),
+        DynamoValue::M(map) => map
             .iter()
             .try_for_each(|(name, inner)| check_name(name).and_then(|()| check_names_in(inner))),
         _ => Ok(()),
@@ -62,7 +62,7 @@ fn nested_too_deep() -> DynamoError {
     DynamoError::validation(rangekv_model_dynamo::NESTED_TOO_DEEP)
 }
 
-fn value(json: &Json, depth: usize) -> Result<Value> {
+fn value(json: &Json, depth: usize) -> Result<DynamoValue> {
     if depth > DEPTH_MAX + 1 {
         return Err(nested_too_deep());
     }
@@ -78,28 +78,28 @@ fn value(json: &Json, depth: usize) -> Result<Value> {
         }));
     };
     Ok(match name.as_str() {
-        "S" => Value::S(text(inner)?.to_owned()),
-        "N" => Value::N(number(text(inner)?)?),
-        "B" => Value::B(binary(inner)?.into()),
-        "BOOL" => Value::Bool(boolean(inner)?),
+        "S" => DynamoValue::S(text(inner)?.to_owned()),
+        "N" => DynamoValue::N(number(text(inner)?)?),
+        "B" => DynamoValue::B(binary(inner)?.into()),
+        "BOOL" => DynamoValue::Bool(boolean(inner)?),
         "NULL" => {
             if boolean(inner)? {
-                Value::Null
+                DynamoValue::Null
             } else {
                 let why = "Null attribute value types must have the value of true";
                 return Err(DynamoError::validation(format!("{INVALID}{why}")));
             }
         }
-        "L" => Value::L(
+        "L" => DynamoValue::L(
             array(inner)?
                 .iter()
                 .map(|element| value(element, depth + 1))
                 .collect::<Result<_>>()?,
         ),
-        "M" => Value::M(members(inner, depth + 1)?),
-        "SS" => Value::Ss(set(inner, "string", |e| Ok(text(e)?.to_owned()))?),
-        "NS" => Value::Ns(set(inner, "number", |e| number(text(e)?))?),
-        _ => Value::Bs(set(inner, "binary", |e| Ok(binary(e)?.into()))?),
+        "M" => DynamoValue::M(members(inner, depth + 1)?),
+        "SS" => DynamoValue::Ss(set(inner, "string", |e| Ok(text(e)?.to_owned()))?),
+        "NS" => DynamoValue::Ns(set(inner, "number", |e| number(text(e)?))?),
+        _ => DynamoValue::Bs(set(inner, "binary", |e| Ok(binary(e)?.into()))?),
     })
 }
 
@@ -161,18 +161,20 @@ pub fn item_json(item: &Item) -> Json {
 }
 
 /// An attribute value in a response.
-pub fn value_json(value: &Value) -> Json {
+pub fn value_json(value: &DynamoValue) -> Json {
     match value {
-        Value::S(s) => json!({ "S": s }),
-        Value::N(n) => json!({ "N": n.to_string() }),
-        Value::B(b) => json!({ "B": BASE64.encode(b) }),
-        Value::Bool(b) => json!({ "BOOL": b }),
-        Value::Null => json!({ "NULL": true }),
-        Value::L(list) => json!({ "L": list.iter().map(value_json).collect::<Vec<_>>() }),
-        Value::M(map) => json!({ "M": item_json(map) }),
-        Value::Ss(set) => json!({ "SS": set }),
-        Value::Ns(set) => json!({ "NS": set.iter().map(Number::to_string).collect::<Vec<_>>() }),
-        Value::Bs(set) => {
+        DynamoValue::S(s) => json!({ "S": s }),
+        DynamoValue::N(n) => json!({ "N": n.to_string() }),
+        DynamoValue::B(b) => json!({ "B": BASE64.encode(b) }),
+        DynamoValue::Bool(b) => json!({ "BOOL": b }),
+        DynamoValue::Null => json!({ "NULL": true }),
+        DynamoValue::L(list) => json!({ "L": list.iter().map(value_json).collect::<Vec<_>>() }),
+        DynamoValue::M(map) => json!({ "M": item_json(map) }),
+        DynamoValue::Ss(set) => json!({ "SS": set }),
+        DynamoValue::Ns(set) => {
+            json!({ "NS": set.iter().map(Number::to_string).collect::<Vec<_>>() })
+        }
+        DynamoValue::Bs(set) => {
             json!({ "BS": set.iter().map(|b| BASE64.encode(b)).collect::<Vec<_>>() })
         }
     }
@@ -188,29 +190,29 @@ impl Serialize for ItemText<'_> {
 }
 
 /// Serializes a value, as [`ItemText`].
-struct ValueText<'a>(&'a Value);
+struct ValueText<'a>(&'a DynamoValue);
 
 impl Serialize for ValueText<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> std::result::Result<S::Ok, S::Error> {
         let mut map = out.serialize_map(Some(1))?;
         map.serialize_key(self.0.type_name())?;
         match self.0 {
-            Value::S(s) => map.serialize_value(s)?,
-            Value::N(n) => map.serialize_value(&n.to_string())?,
-            Value::B(b) => map.serialize_value(&BASE64.encode(b))?,
-            Value::Bool(b) => map.serialize_value(b)?,
-            Value::Null => map.serialize_value(&true)?,
-            Value::L(list) => {
+            DynamoValue::S(s) => map.serialize_value(s)?,
+            DynamoValue::N(n) => map.serialize_value(&n.to_string())?,
+            DynamoValue::B(b) => map.serialize_value(&BASE64.encode(b))?,
+            DynamoValue::Bool(b) => map.serialize_value(b)?,
+            DynamoValue::Null => map.serialize_value(&true)?,
+            DynamoValue::L(list) => {
                 let list: Vec<_> = list.iter().map(ValueText).collect();
                 map.serialize_value(&list)?;
             }
-            Value::M(item) => map.serialize_value(&ItemText(item))?,
-            Value::Ss(set) => map.serialize_value(set)?,
-            Value::Ns(set) => {
+            DynamoValue::M(item) => map.serialize_value(&ItemText(item))?,
+            DynamoValue::Ss(set) => map.serialize_value(set)?,
+            DynamoValue::Ns(set) => {
                 let set: Vec<_> = set.iter().map(Number::to_string).collect();
                 map.serialize_value(&set)?;
             }
-            Value::Bs(set) => {
+            DynamoValue::Bs(set) => {
                 let set: Vec<_> = set.iter().map(|b| BASE64.encode(b)).collect();
                 map.serialize_value(&set)?;
             }

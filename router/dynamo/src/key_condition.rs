@@ -5,14 +5,14 @@ use bytes::Bytes;
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::{check_key_sizes, KeyAttribute, EMPTY_KEY};
-use rangekv_model_dynamo::value::Value;
+use rangekv_model_dynamo::value::DynamoValue;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 const INVALID: &str = "Invalid KeyConditionExpression: ";
 
 /// The keys that fulfil a key condition.
-pub struct Bounds {
+pub struct KeyBounds {
     /// The prefix of all keys of their partition.
     pub partition: Bytes,
     /// They lie side by side.
@@ -31,7 +31,7 @@ pub fn bounds(
     partition: &[KeyAttribute],
     sort: &[KeyAttribute],
     condition: &Condition,
-) -> Result<Bounds> {
+) -> Result<KeyBounds> {
     let mut parts = Vec::new();
     flatten(condition, &mut parts)?;
     let is_multi_attribute = partition.len() > 1 || sort.len() > 1;
@@ -81,7 +81,7 @@ pub fn bounds(
         Some((key, part)) => sort_bounds(&prefix, key, &part)?,
         None => partition.clone()..keys::after_prefix(&partition),
     };
-    Ok(Bounds { partition, keys })
+    Ok(KeyBounds { partition, keys })
 }
 
 /// Refuses a condition on a multi-attribute key that lacks a `=`. DynamoDB has other words for such keys.
@@ -201,7 +201,7 @@ fn oriented(part: &Condition) -> Result<Condition> {
     ))
 }
 
-fn literal(operand: &Operand) -> Result<Value> {
+fn literal(operand: &Operand) -> Result<DynamoValue> {
     match operand {
         Operand::Value(value) => Ok(value.clone()),
         _ => Err(DynamoError::validation(format!(
@@ -210,17 +210,18 @@ fn literal(operand: &Operand) -> Result<Value> {
     }
 }
 
-fn check(key: &KeyAttribute, value: &Value) -> Result<()> {
+fn check(key: &KeyAttribute, value: &DynamoValue) -> Result<()> {
     if !key.kind.fits(value) {
         return Err(DynamoError::validation(
             "One or more parameter values were invalid: Condition parameter type does not match schema type",
         ));
     }
-    if matches!(value, Value::S(s) if s.is_empty()) || matches!(value, Value::B(b) if b.is_empty())
+    if matches!(value, DynamoValue::S(s) if s.is_empty())
+        || matches!(value, DynamoValue::B(b) if b.is_empty())
     {
         return Err(DynamoError::validation(format!(
             "One or more parameter values are not valid. {EMPTY_KEY} {} value. Key: {}",
-            if matches!(value, Value::S(_)) {
+            if matches!(value, DynamoValue::S(_)) {
                 "string"
             } else {
                 "binary"
@@ -260,8 +261,8 @@ fn sort_bounds(prefix: &[u8], key: &KeyAttribute, part: &Condition) -> Result<Ra
             check(key, &value)?;
             let mut out = prefix.to_vec();
             match &value {
-                Value::S(s) => keys::escape_open(s.as_bytes(), &mut out),
-                Value::B(b) => keys::escape_open(b, &mut out),
+                DynamoValue::S(s) => keys::escape_open(s.as_bytes(), &mut out),
+                DynamoValue::B(b) => keys::escape_open(b, &mut out),
                 _ => return Err(unsupported()),
             }
             let behind = keys::after_prefix(&out);

@@ -8,7 +8,7 @@ use super::error::{DynamoError, Result};
 use super::json;
 use super::request::{constraint, Parameters};
 use rangekv_model_dynamo::expr::{ExpressionKind, Placeholders};
-use rangekv_model_dynamo::value::Value;
+use rangekv_model_dynamo::value::DynamoValue;
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,7 @@ pub fn translate(
     request: &Parameters<'_>,
     kinds: &[ExpressionKind],
 ) -> Result<(BTreeMap<&'static str, String>, Placeholders)> {
-    let (mut texts, mut writer) = (BTreeMap::new(), Writer::default());
+    let (mut texts, mut writer) = (BTreeMap::new(), LegacyTranslator::default());
     let joined = request.choice("ConditionalOperator", &["AND", "OR"])?;
     let mut joins = None;
     for kind in kinds {
@@ -74,7 +74,7 @@ pub fn translate(
                 None => continue,
                 Some(updates) if updates.is_empty() => continue,
                 Some(updates) => {
-                    let mut sections = Sections::default();
+                    let mut sections = UpdateSections::default();
                     for (name, update) in updates {
                         json::check_name(name)?;
                         writer.update(name, Parameters::of(update)?, &mut sections)?;
@@ -133,14 +133,14 @@ pub fn translate(
 }
 
 #[derive(Default)]
-struct Sections {
+struct UpdateSections {
     set: Vec<String>,
     remove: Vec<String>,
     add: Vec<String>,
     delete: Vec<String>,
 }
 
-impl Sections {
+impl UpdateSections {
     fn text(&self) -> String {
         let sections = [
             ("SET", &self.set),
@@ -155,12 +155,12 @@ impl Sections {
 }
 
 #[derive(Default)]
-struct Writer {
+struct LegacyTranslator {
     placeholders: Placeholders,
     next: usize,
 }
 
-impl Writer {
+impl LegacyTranslator {
     fn name(&mut self, name: String) -> String {
         self.next += 1;
         let placeholder = format!("#__{}", self.next);
@@ -168,7 +168,7 @@ impl Writer {
         placeholder
     }
 
-    fn value(&mut self, value: Value) -> String {
+    fn value(&mut self, value: DynamoValue) -> String {
         self.next += 1;
         let placeholder = format!(":__{}", self.next);
         self.placeholders.values.insert(placeholder.clone(), value);
@@ -179,7 +179,7 @@ impl Writer {
         &mut self,
         name: &str,
         update: Parameters<'_>,
-        sections: &mut Sections,
+        sections: &mut UpdateSections,
     ) -> Result<()> {
         let action = update.choice("Action", &["PUT", "ADD", "DELETE"])?;
         let value = update.get("Value").map(json::attribute).transpose()?;
@@ -195,18 +195,32 @@ impl Writer {
                 let value = self.value(value);
                 sections.set.push(format!("{attribute} = {value}"));
             }
-            ("ADD", Some(Value::L(list))) => {
-                let (list, empty) = (self.value(Value::L(list)), self.value(Value::L(Vec::new())));
+            ("ADD", Some(DynamoValue::L(list))) => {
+                let (list, empty) = (
+                    self.value(DynamoValue::L(list)),
+                    self.value(DynamoValue::L(Vec::new())),
+                );
                 let old = format!("if_not_exists({attribute}, {empty})");
                 sections
                     .set
                     .push(format!("{attribute} = list_append({old}, {list})"));
             }
-            ("ADD", Some(value @ (Value::N(_) | Value::Ss(_) | Value::Ns(_) | Value::Bs(_)))) => {
+            (
+                "ADD",
+                Some(
+                    value @ (DynamoValue::N(_)
+                    | DynamoValue::Ss(_)
+                    | DynamoValue::Ns(_)
+                    | DynamoValue::Bs(_)),
+                ),
+            ) => {
                 let value = self.value(value);
                 sections.add.push(format!("{attribute} {value}"));
             }
-            ("DELETE", Some(value @ (Value::Ss(_) | Value::Ns(_) | Value::Bs(_)))) => {
+            (
+                "DELETE",
+                Some(value @ (DynamoValue::Ss(_) | DynamoValue::Ns(_) | DynamoValue::Bs(_))),
+            ) => {
                 let value = self.value(value);
                 sections.delete.push(format!("{attribute} {value}"));
             }
@@ -220,7 +234,7 @@ impl Writer {
         Ok(())
     }
 
-    /// A member of `Expected`: with `Value` and `Exists`, or a comparison.
+    /// A member of `Expected`: with `DynamoValue` and `Exists`, or a comparison.
     fn expected(&mut self, name: &str, condition: Parameters<'_>) -> Result<String> {
         if condition.has("ComparisonOperator") {
             if condition.has("Value") && condition.has("AttributeValueList") {

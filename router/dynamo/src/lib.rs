@@ -19,17 +19,17 @@ mod capacity;
 mod cross_range;
 pub mod error;
 mod expressions;
+mod fast_path;
 pub mod indexes;
 pub mod json;
 mod key_condition;
 mod legacy;
 mod partiql;
-mod fast_path;
-mod unsupported;
 pub mod request;
 pub mod streams;
 pub mod table;
 pub mod table_maintenance;
+mod unsupported;
 
 use api::backups;
 use api::batch;
@@ -40,7 +40,7 @@ use api::tags;
 use api::transact;
 use backend::Backend;
 use error::DynamoError;
-use rangekv_model_dynamo::command::Verb;
+use rangekv_model_dynamo::command::ItemAction;
 pub(crate) use rangekv_model_dynamo::expr::ExpressionKind;
 use request::Parameters;
 use serde_json::Value as Json;
@@ -48,7 +48,7 @@ use serde_json::Value as Json;
 pub use api::backups::needs as needs_backup;
 pub use api::tables::define_table;
 pub use api::transfers;
-pub use cross_range::Items;
+pub use cross_range::ItemTransaction;
 
 /// Prefix of the `X-Amz-Target` header.
 pub const TARGET: &str = "DynamoDB_20120810.";
@@ -64,7 +64,7 @@ pub struct Caller {
     /// `Host` header.
     pub host: String,
     /// What its access key allows; `None` = there are no access keys, and everything is allowed.
-    pub access: Option<access::Access>,
+    pub access: Option<access::RequestPermissions>,
 }
 
 /// The operations, by name.
@@ -162,9 +162,9 @@ async fn answer_generally<B: Backend>(
         "GetItem" => return items::get(backend, request).await,
         "Query" => return Box::pin(pages::query(backend, request)).await,
         "Scan" => return Box::pin(pages::scan(backend, request)).await,
-        "PutItem" => Box::pin(items::write(backend, request, Verb::Put)).await,
-        "UpdateItem" => Box::pin(items::write(backend, request, Verb::Update)).await,
-        "DeleteItem" => Box::pin(items::write(backend, request, Verb::Delete)).await,
+        "PutItem" => Box::pin(items::write(backend, request, ItemAction::Put)).await,
+        "UpdateItem" => Box::pin(items::write(backend, request, ItemAction::Update)).await,
+        "DeleteItem" => Box::pin(items::write(backend, request, ItemAction::Delete)).await,
         "BatchWriteItem" => Box::pin(batch::write(backend, request)).await,
         _ => Box::pin(answer_other(backend, caller, operation, request)).await,
     };

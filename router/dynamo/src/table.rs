@@ -3,13 +3,13 @@
 use super::error::{DynamoError, Exception, Result};
 use super::{indexes, streams};
 use crate::api::{backups, throughput};
-use rangekv_model_dynamo::command::Table;
+use rangekv_model_dynamo::command::TableInfo;
 use rangekv_model_dynamo::index::Index;
-use rangekv_model_dynamo::plan::Plan;
+use rangekv_model_dynamo::plan::TableWritePlan;
 use rangekv_model_dynamo::schema::{
-    check_key_sizes, Invalid, KeyAttribute, KeySchema, KeyType, EMPTY_KEY,
+    check_key_sizes, InvalidOperation, KeyAttribute, KeySchema, KeyType, EMPTY_KEY,
 };
-use rangekv_model_dynamo::value::{Item, Value};
+use rangekv_model_dynamo::value::{DynamoValue, Item};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 
@@ -17,13 +17,13 @@ use serde_json::{json, Value as Json};
 pub const ACCOUNT: &str = "000000000000";
 
 /// The table, as evaluation sees it.
-pub fn model(record: &TableRecord) -> Result<Table> {
+pub fn model(record: &TableRecord) -> Result<TableInfo> {
     let sort = if record.sort_name.is_empty() {
         None
     } else {
         Some(attribute(&record.sort_name, &record.sort_type)?)
     };
-    Ok(Table {
+    Ok(TableInfo {
         id: record.id,
         schema: KeySchema {
             partition: attribute(&record.partition_name, &record.partition_type)?,
@@ -43,12 +43,12 @@ pub(super) fn attribute(name: &str, kind: &str) -> Result<KeyAttribute> {
 }
 
 /// The plan that follows from a record. That of a deleted table is empty.
-pub fn plan(record: &TableRecord) -> Result<Plan> {
+pub fn plan(record: &TableRecord) -> Result<TableWritePlan> {
     let kept = record
         .indexes
         .iter()
         .filter(|index| !index.deleting && !record.deleting);
-    Ok(Plan {
+    Ok(TableWritePlan {
         version: record.plan_version,
         stream: streams::model(record),
         indexes: kept.map(indexes::model).collect::<Result<_>>()?,
@@ -172,13 +172,17 @@ pub fn table_not_found(name: &str) -> DynamoError {
 pub const NOT_THE_SCHEMA: &str = "The provided key element does not match the schema";
 
 /// Refuses an item (or a key, if `exact`) that does not fit the schema.
-pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> std::result::Result<(), Invalid> {
+pub fn check_key(
+    schema: &KeySchema,
+    item: &Item,
+    exact: bool,
+) -> std::result::Result<(), InvalidOperation> {
     if exact && item.len() != schema.attributes().count() {
-        return Err(Invalid::Other(NOT_THE_SCHEMA.into()));
+        return Err(InvalidOperation::Other(NOT_THE_SCHEMA.into()));
     }
     for key in schema.attributes() {
         let Some(value) = item.get(&key.name) else {
-            return Err(Invalid::Other(if exact {
+            return Err(InvalidOperation::Other(if exact {
                 NOT_THE_SCHEMA.to_string()
             } else {
                 format!(
@@ -188,7 +192,7 @@ pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> std::result::R
             }));
         };
         if !key.kind.fits(value) {
-            return Err(Invalid::Other(if exact {
+            return Err(InvalidOperation::Other(if exact {
                 NOT_THE_SCHEMA.to_string()
             } else {
                 format!(
@@ -200,12 +204,12 @@ pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> std::result::R
             }));
         }
         let (kind, length) = match value {
-            Value::S(s) => ("string", s.len()),
-            Value::B(b) => ("binary", b.len()),
+            DynamoValue::S(s) => ("string", s.len()),
+            DynamoValue::B(b) => ("binary", b.len()),
             _ => continue,
         };
         if length == 0 {
-            return Err(Invalid::EmptyKey(format!(
+            return Err(InvalidOperation::EmptyKey(format!(
                 "One or more parameter values are not valid. {EMPTY_KEY} {kind} value. Key: {}",
                 key.name
             )));
@@ -213,5 +217,5 @@ pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> std::result::R
     }
     let bytes = |key: &KeyAttribute| item[&key.name].size();
     let sort = schema.sort.as_ref().map(bytes);
-    check_key_sizes(&[bytes(&schema.partition)], sort.as_slice()).map_err(Invalid::Other)
+    check_key_sizes(&[bytes(&schema.partition)], sort.as_slice()).map_err(InvalidOperation::Other)
 }

@@ -14,11 +14,12 @@ use super::{streams, table};
 use crate::api::{items, pages, tables};
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{
-    Command, Ended, Expressions, Operation, Page, Reply, Table, Verb,
+    DynamoCommand, DynamoReply, Expressions, ItemAction, ItemOperation, OperationResult,
+    PageRequest, TableInfo,
 };
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::restore_record::is_loading;
-use rangekv_model_dynamo::value::Value;
+use rangekv_model_dynamo::value::DynamoValue;
 use rangekv_model_dynamo::{keys, EXPIRY_AGE_MAX_SECONDS};
 use rangekv_proto::internal::placement_command::{Kind, RemoveTable};
 use rangekv_proto::internal::TableRecord;
@@ -36,7 +37,7 @@ pub async fn publish<B: Backend>(backend: &B, record: &TableRecord) -> Result<Ta
     if table::is_published(record) {
         return Ok(record.clone());
     }
-    let command = Command::Publish(record.id, table::plan(record)?);
+    let command = DynamoCommand::Publish(record.id, table::plan(record)?);
     // plan-never-goes-back: from left to right.
     let mut ranges = each_range(keys::table_start(record.id)..keys::table_end(record.id));
     while ask_next(backend, &mut ranges, false, |_| command.clone())
@@ -71,7 +72,15 @@ pub async fn fill<B: Backend>(backend: &B, record: &TableRecord, step_items: u32
             return Ok(filled);
         };
         let (all, steps) = (Expressions::default(), (FILL_STEPS, step_items));
-        let (count, next) = visit(backend, &table, backfill.next, steps, Verb::Fill, &all).await?;
+        let (count, next) = visit(
+            backend,
+            &table,
+            backfill.next,
+            steps,
+            ItemAction::Fill,
+            &all,
+        )
+        .await?;
         filled += count;
         backfill.items += count;
         backfill.next = next;
@@ -94,7 +103,7 @@ pub async fn fill<B: Backend>(backend: &B, record: &TableRecord, step_items: u32
 pub async fn expire<B: Backend>(backend: &B, record: &TableRecord, step_items: u32) -> Result<u64> {
     let table = table::model(record)?;
     let now = (backend.now_ms() / 1000) as i64;
-    let number = |n: i64| Value::N(Number::parse(&n.to_string()).expect("an integer"));
+    let number = |n: i64| DynamoValue::N(Number::parse(&n.to_string()).expect("an integer"));
     let is_over = Expressions {
         condition: Some("#at >= :oldest AND #at < :now".into()),
         names: [("#at".into(), record.ttl_attribute.clone())].into(),
@@ -106,7 +115,15 @@ pub async fn expire<B: Backend>(backend: &B, record: &TableRecord, step_items: u
         ..Expressions::default()
     };
     let steps = (usize::MAX, step_items);
-    let (removed, _) = visit(backend, &table, Bytes::new(), steps, Verb::Expire, &is_over).await?;
+    let (removed, _) = visit(
+        backend,
+        &table,
+        Bytes::new(),
+        steps,
+        ItemAction::Expire,
+        &is_over,
+    )
+    .await?;
     Ok(removed)
 }
 
@@ -114,10 +131,10 @@ pub async fn expire<B: Backend>(backend: &B, record: &TableRecord, step_items: u
 /// items done, and where to go on.
 async fn visit<B: Backend>(
     backend: &B,
-    table: &Table,
+    table: &TableInfo,
     from: Bytes,
     (steps_max, items_max): (usize, u32),
-    verb: Verb,
+    verb: ItemAction,
     condition: &Expressions,
 ) -> Result<(u64, Bytes)> {
     let mut expressions = condition.clone();
@@ -137,7 +154,7 @@ async fn visit<B: Backend>(
             .iter()
             .map(|(name, key)| ((*name).to_owned(), key.name.clone())),
     );
-    let page = Page {
+    let page = PageRequest {
         table: table.clone(),
         start: keys::table_start(table.id).max(from),
         end: keys::table_end(table.id),
@@ -154,13 +171,15 @@ async fn visit<B: Backend>(
             break;
         };
         // An item may change meanwhile. So its leader reads it again, and checks the condition again.
-        let operation = |key| Operation {
+        let operation = |key| ItemOperation {
             expressions: condition.clone(),
             ..items::about(verb, table, key)
         };
         let keys = found.items.decode().ok_or_else(pages::damaged)?;
         let ended = items::each(backend, keys.iter().map(operation).collect()).await?;
-        let ended = ended.iter().filter(|one| matches!(one, Ended::Done(_)));
+        let ended = ended
+            .iter()
+            .filter(|one| matches!(one, OperationResult::Done(_)));
         done += ended.count() as u64;
         backend.pause().await;
     }
@@ -194,14 +213,14 @@ pub async fn drop_table<B: Backend>(backend: &B, record: &TableRecord) -> Result
 /// Frees the name of a deleted table. Its record goes too, unless it has streams.
 pub(super) async fn forget<B: Backend>(backend: &B, record: &TableRecord) -> Result<()> {
     let remove = Kind::RemoveTable(RemoveTable { id: record.id });
-    let refused = |why| not_understood(&Reply::Failed(why));
+    let refused = |why| not_understood(&DynamoReply::Failed(why));
     backend.change(remove).await?.map(drop).map_err(refused)
 }
 
 /// Removes all records under the id of a table or an index. Returns how many it has seen go.
 pub async fn drop_records<B: Backend>(backend: &B, table: u32) -> Result<u64> {
     let span = keys::table_start(table)..keys::table_end(table);
-    remove(backend, span, false, |_| Command::Drop {
+    remove(backend, span, false, |_| DynamoCommand::Drop {
         table,
         max: DROP_MAX,
     })
@@ -213,14 +232,14 @@ pub async fn remove<B: Backend>(
     backend: &B,
     span: std::ops::Range<Bytes>,
     read_only: bool,
-    command: impl Fn(Bytes) -> Command,
+    command: impl Fn(Bytes) -> DynamoCommand,
 ) -> Result<u64> {
     let (mut ranges, mut removed) = (each_range(span), 0);
     while let Some(reply) =
         ask_next(backend, &mut ranges, read_only, |rest| command(rest.start)).await?
     {
         match reply {
-            Reply::Removed(count, _) => removed += u64::from(count),
+            DynamoReply::Removed(count, _) => removed += u64::from(count),
             other => return Err(not_understood(&other)),
         }
         backend.pause().await;

@@ -1,7 +1,7 @@
 //! Permissions of access keys.
 
 use super::cluster::{create, Cluster};
-use rangekv_router_dynamo::access::{Access, Grant};
+use rangekv_router_dynamo::access::{Grant, RequestPermissions};
 use rangekv_router_dynamo::OPERATIONS;
 use serde_json::{json, Value as Json};
 
@@ -11,7 +11,7 @@ fn allow(c: &Cluster, grants: &str) {
     let grants = grants
         .split_whitespace()
         .map(|grant| grant.parse().unwrap());
-    *c.access.lock() = Some(Access::new("app".into(), grants.collect()));
+    *c.access.lock() = Some(RequestPermissions::new("app".into(), grants.collect()));
 }
 
 fn is_denied(c: &Cluster, grants: &str, operation: &str, request: &Json) -> bool {

@@ -2,7 +2,7 @@
 
 use super::cluster::{create, Cluster};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables, UpdateTable};
-use rangekv_router_dynamo::access::Access;
+use rangekv_router_dynamo::access::RequestPermissions;
 use serde_json::{json, Value as Json};
 
 /// A request for UpdateContinuousBackups.
@@ -207,7 +207,7 @@ fn a_restore_needs_its_action_on_both_tables() {
         ("backup:tab backup:new", true),
     ] {
         let parsed = grants.split(' ').map(|grant| grant.parse().unwrap());
-        *c.access.lock() = Some(Access::new("key".into(), parsed.collect()));
+        *c.access.lock() = Some(RequestPermissions::new("key".into(), parsed.collect()));
         assert_eq!(
             c.ask("RestoreTableFromBackup", restore.clone()).is_ok(),
             is_allowed,

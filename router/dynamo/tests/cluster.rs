@@ -14,10 +14,10 @@ use rangekv_proto::*;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
-use rangekv_router::txn::work::Work;
-use rangekv_router::txn::Failure;
-use rangekv_router_dynamo::access::Access;
-use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, Destination};
+use rangekv_router::txn::work::TxnWork;
+use rangekv_router::txn::TxnFailure;
+use rangekv_router_dynamo::access::RequestPermissions;
+use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, RangeSelector};
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::{answer, target_of, Caller};
 use serde_json::{json, Value as Json};
@@ -41,7 +41,7 @@ pub struct Cluster {
     /// Whether leaders say once that what was read has changed.
     pub changed: Mutex<bool>,
     /// What requests may do, if that is less than everything.
-    pub access: Mutex<Option<Access>>,
+    pub access: Mutex<Option<RequestPermissions>>,
     /// Milliseconds since the cluster began.
     pub elapsed_ms: Mutex<u64>,
     /// The frontend's copy of a table's record, if it is out of date.
@@ -276,8 +276,8 @@ impl ClusterClient for Cluster {
         *self.commands.lock() += 1;
         self.travel().await;
         let (range, start, end) = match &place {
-            Destination::At(key) => self.range_at(key),
-            Destination::Before(key) => {
+            RangeSelector::At(key) => self.range_at(key),
+            RangeSelector::Before(key) => {
                 let mut below = key.to_vec();
                 // The greatest key that matters: nothing lies between it and `key`.
                 match below.last_mut() {
@@ -302,7 +302,7 @@ impl ClusterClient for Cluster {
         Ok(reply)
     }
 
-    async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
+    async fn transact(&self, work: Box<dyn TxnWork>) -> Result<Bytes, TxnFailure> {
         *self.transactions.lock() += 1;
         super::leaders::transact(self, work)
     }

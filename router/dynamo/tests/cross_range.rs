@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::number::Number;
-use rangekv_model_dynamo::value::Value;
+use rangekv_model_dynamo::value::DynamoValue;
 use rangekv_router::client::ClusterClient;
 use rangekv_router_dynamo::backend::Backend;
 use serde_json::{json, Value as Json};
@@ -255,8 +255,8 @@ fn counts(c: &Cluster) -> Vec<String> {
 /// The second of the items that [`count`] names.
 fn second(c: &Cluster) -> Bytes {
     let table = block_on(c.table("tab")).unwrap().unwrap().id;
-    let two = Value::N(Number::parse("2").unwrap());
-    keys::item(table, &Value::S("a".into()), Some(&two))
+    let two = DynamoValue::N(Number::parse("2").unwrap());
+    keys::item(table, &DynamoValue::S("a".into()), Some(&two))
 }
 
 #[test]

@@ -394,7 +394,10 @@ fn an_index_is_added_and_removed() {
     );
     (*cluster.away.lock(), *cluster.stale.lock()) = (None, Some(old));
     let filling = cluster.record("tab");
-    assert_eq!(block_on(table_maintenance::fill(&cluster, &filling, 2)), Ok(81));
+    assert_eq!(
+        block_on(table_maintenance::fill(&cluster, &filling, 2)),
+        Ok(81)
+    );
     cluster.split("tab", 7);
     (40..100).for_each(|n| {
         put(
@@ -410,7 +413,11 @@ fn an_index_is_added_and_removed() {
     );
     let id = filling.indexes[0].id;
     assert_eq!(
-        block_on(table_maintenance::drop_index(&cluster, &cluster.record("tab"), id)),
+        block_on(table_maintenance::drop_index(
+            &cluster,
+            &cluster.record("tab"),
+            id
+        )),
         Ok(100)
     );
     // A backfill that has stood still brings nothing back.
@@ -437,12 +444,20 @@ fn entries_go_with_expired_items_and_with_their_table() {
         );
     }
     assert_eq!(
-        block_on(table_maintenance::expire(&cluster, &cluster.record("tab"), 2)),
+        block_on(table_maintenance::expire(
+            &cluster,
+            &cluster.record("tab"),
+            2
+        )),
         Ok(2)
     );
     assert_eq!(entries(&cluster, "global").len(), 3);
     cluster.ok("DeleteTable", json!({ "TableName": "tab" }));
-    block_on(table_maintenance::drop_table(&cluster, &cluster.record("tab"))).unwrap();
+    block_on(table_maintenance::drop_table(
+        &cluster,
+        &cluster.record("tab"),
+    ))
+    .unwrap();
     assert!(cluster.records.lock().is_empty());
     assert_eq!(block_on(cluster.tables()), Ok(Vec::new()));
 }

@@ -4,18 +4,18 @@ use super::cluster::{apply, context, Cluster};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use rangekv_model::eval::{Evaluator, Txn, Watches};
+use rangekv_model::eval::{Evaluator, Txn, WatchTracker};
 use rangekv_model_dynamo::DynamoModel;
-use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, LockKeys};
+use rangekv_proto::internal::txn_reply::{Kind as Answer, LockKeys, Replies};
 use rangekv_proto::internal::txn_request::{Commands, Kind};
 use rangekv_proto::internal::{Attempt, TxnReply, TxnRequest};
 use rangekv_proto::*;
-use rangekv_router::cache::SharedCache;
-use rangekv_router::retry::Policy;
+use rangekv_router::cache::SharedRouteCache;
+use rangekv_router::retry::RetryPolicy;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::run::{Ended, Io};
-use rangekv_router::txn::work::Work;
-use rangekv_router::txn::{is_for_lock_resolver, Transactions, TxnRun};
+use rangekv_router::txn::run::{TxnIo, TxnResult};
+use rangekv_router::txn::work::TxnWork;
+use rangekv_router::txn::{is_for_lock_resolver, SharedTxnState, TxnRun};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ type Writes = BTreeMap<Bytes, Option<Bytes>>;
 /// A lock key is unchanged, as long as the test does not say otherwise.
 struct Remembered(bool);
 
-impl Watches for Remembered {
+impl WatchTracker for Remembered {
     fn stamp(&self) -> Bytes {
         Bytes::from_static(b"now")
     }
@@ -51,11 +51,12 @@ impl ReplySink for Nowhere {
 }
 
 /// Runs a transaction until it is over everywhere.
-pub fn transact(cluster: &Cluster, work: Box<dyn Work>) -> Ended {
+pub fn transact(cluster: &Cluster, work: Box<dyn TxnWork>) -> TxnResult {
     let sink: Arc<dyn ReplySink> = Arc::new(Nowhere);
-    let cache = Arc::new(SharedCache::new());
+    let cache = Arc::new(SharedRouteCache::new());
     cache.apply_routes(cluster.routes());
-    let transactions = Transactions::new(StoreId(1), 1, cache, Policy::default(), sink.clone());
+    let transactions =
+        SharedTxnState::new(StoreId(1), 1, cache, RetryPolicy::default(), sink.clone());
     let shared = Arc::new(transactions);
     let leaders = Leaders {
         cluster,
@@ -65,7 +66,7 @@ pub fn transact(cluster: &Cluster, work: Box<dyn Work>) -> Ended {
     };
     let mut now_ms = 0;
     let mut run = TxnRun::new(shared.clone(), work, 5_000);
-    let io = |now_ms| Io {
+    let io = |now_ms| TxnIo {
         now_ms,
         stores: &leaders,
         sink: &sink,
@@ -114,8 +115,8 @@ impl Leaders<'_> {
         let remembered = Remembered(changed);
         let records = self.cluster.records.lock().clone();
         let message = match &request.body {
-            Body::Txn(message) => message.clone(),
-            Body::Command { command, .. } => {
+            RequestBody::Txn(message) => message.clone(),
+            RequestBody::Command { command, .. } => {
                 let mut txn = Txn::new(&records).with_watches(&remembered);
                 return Ok(DynamoModel.evaluate(&context, command, &mut txn));
             }

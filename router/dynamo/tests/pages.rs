@@ -3,7 +3,7 @@
 use super::cluster::{create, Cluster};
 use super::indexes::{put, refuses};
 use futures::executor::block_on;
-use rangekv_model_dynamo::{command::Command, keys};
+use rangekv_model_dynamo::{command::DynamoCommand, keys};
 use rangekv_router::client::each_range;
 use rangekv_router_dynamo::backend::ask_next;
 use serde_json::{json, Value as Json};
@@ -150,8 +150,8 @@ fn pages_go_on_where_they_ended_over_all_ranges_in_both_directions() {
     assert_eq!(together, reference);
     // Now a range ends within a partition.
     let id = rangekv_model_dynamo::keys::table_of(&c.cuts.lock().last().unwrap().clone()).unwrap();
-    let pk = rangekv_model_dynamo::value::Value::S("c".into());
-    let sk = rangekv_model_dynamo::value::Value::N(Default::default());
+    let pk = rangekv_model_dynamo::value::DynamoValue::S("c".into());
+    let sk = rangekv_model_dynamo::value::DynamoValue::N(Default::default());
     c.cuts
         .lock()
         .push(rangekv_model_dynamo::keys::item(id, &pk, Some(&sk)));
@@ -310,7 +310,7 @@ fn a_reply_that_makes_no_progress_is_an_error() {
     let cluster = Cluster::default();
     let mut ranges = each_range(keys::table_start(7)..keys::table_end(8));
     // Its replies never pass the end of the first table.
-    let command = |_| Command::Drop { table: 7, max: 1 };
+    let command = |_| DynamoCommand::Drop { table: 7, max: 1 };
     block_on(ask_next(&cluster, &mut ranges, false, command)).unwrap();
     assert_eq!(ranges.rest.start, keys::table_end(7));
     let error = block_on(ask_next(&cluster, &mut ranges, false, command)).unwrap_err();

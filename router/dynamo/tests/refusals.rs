@@ -3,10 +3,10 @@
 use super::cluster::{create, Cluster};
 use super::indexes::{change, definition, index, indexed, put, query, refuses, typed};
 use futures::executor::block_on;
-use rangekv_model_dynamo::command::{Command, Operation, Verb};
-use rangekv_model_dynamo::value::{Item, Value};
+use rangekv_model_dynamo::command::{DynamoCommand, ItemAction, ItemOperation};
+use rangekv_model_dynamo::value::{DynamoValue, Item};
 use rangekv_proto::internal::placement_command::{Kind, UpdateTable};
-use rangekv_router_dynamo::backend::{Backend, Destination};
+use rangekv_router_dynamo::backend::{Backend, RangeSelector};
 use rangekv_router_dynamo::table;
 use serde_json::{json, Value as Json};
 
@@ -105,12 +105,12 @@ fn names_and_tags_of_an_earlier_release_can_be_read_and_removed() {
     c.ok("CreateTable", create("tab", "pk", None));
     let mut record = c.record("tab");
     let item = Item::from([
-        ("pk".into(), Value::S("a".into())),
-        (String::new(), Value::Null),
+        ("pk".into(), DynamoValue::S("a".into())),
+        (String::new(), DynamoValue::Null),
     ]);
-    let operation = Operation::plain(Verb::Put, table::model(&record).unwrap(), item);
-    let place = Destination::At(Default::default());
-    block_on(c.command(place, false, &Command::One(operation))).unwrap();
+    let operation = ItemOperation::plain(ItemAction::Put, table::model(&record).unwrap(), item);
+    let place = RangeSelector::At(Default::default());
+    block_on(c.command(place, false, &DynamoCommand::One(operation))).unwrap();
     let select = json!({ "Statement": "SELECT pk FROM tab WHERE pk = 'a'" });
     assert_eq!(
         c.ok("ExecuteStatement", select)["Items"],

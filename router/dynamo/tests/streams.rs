@@ -4,11 +4,11 @@ use super::cluster::{context, create, Cluster};
 use super::indexes::{put, refuses, typed};
 use futures::executor::block_on;
 use rangekv_model::eval::{Evaluator, Txn};
-use rangekv_model_dynamo::command::{Command, Reply};
-use rangekv_model_dynamo::effects::Effect;
-use rangekv_model_dynamo::stream::{position_at, Shard, TAG};
+use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
+use rangekv_model_dynamo::effects::SideEffect;
+use rangekv_model_dynamo::stream::{position_at, StreamShard, TAG};
 use rangekv_model_dynamo::DynamoModel;
-use rangekv_router_dynamo::backend::{Backend, Destination};
+use rangekv_router_dynamo::backend::{Backend, RangeSelector};
 use rangekv_router_dynamo::{streams, table_maintenance};
 use serde_json::{json, Value as Json};
 
@@ -75,8 +75,8 @@ fn later(cluster: &Cluster, minutes: u64) {
     }
 }
 
-fn first_shard(cluster: &Cluster) -> Shard {
-    Shard {
+fn first_shard(cluster: &Cluster) -> StreamShard {
+    StreamShard {
         generation: cluster.record("tab").streams[0].generations[0].id,
         number: 0,
     }
@@ -106,7 +106,12 @@ fn each_view_type_has_its_images_and_only_changes_count() {
         put(&cluster, item(cluster.now_ms() / 1000 - 1));
         let ttl = json!({ "TableName": "tab", "TimeToLiveSpecification": { "Enabled": true, "AttributeName": "n" } });
         cluster.ok("UpdateTimeToLive", ttl);
-        block_on(table_maintenance::expire(&cluster, &cluster.record("tab"), 9)).unwrap();
+        block_on(table_maintenance::expire(
+            &cluster,
+            &cluster.record("tab"),
+            9,
+        ))
+        .unwrap();
         let (records, _) = whole(&cluster, &arn, 0);
         let names: Vec<_> = records.iter().map(|record| &record["eventName"]).collect();
         assert_eq!(names, ["INSERT", "MODIFY", "REMOVE", "INSERT", "REMOVE"]);
@@ -223,10 +228,10 @@ fn shards_close_have_children_and_go_after_a_day() {
 
     // A transaction that comes late can't append to a closed shard.
     let closed = first_shard(&cluster);
-    let late = Command::Apply(vec![Effect::Change(closed, 0, "change".into())]);
+    let late = DynamoCommand::Apply(vec![SideEffect::Change(closed, 0, "change".into())]);
     assert_eq!(
-        block_on(cluster.command(Destination::At(closed.seal()), false, &late)),
-        Ok(Reply::OutsideRange)
+        block_on(cluster.command(RangeSelector::At(closed.seal()), false, &late)),
+        Ok(DynamoReply::OutsideRange)
     );
 
     later(&cluster, 20 * 60 - 2);
@@ -239,7 +244,7 @@ fn shards_close_have_children_and_go_after_a_day() {
         .records
         .lock()
         .keys()
-        .all(|key| Shard::of(key) != Some(closed)));
+        .all(|key| StreamShard::of(key) != Some(closed)));
 }
 
 #[test]
@@ -255,7 +260,11 @@ fn a_stream_outlives_its_end_and_its_table_by_a_day() {
         cluster.ok("UpdateTable", switch(true))["TableDescription"]["LatestStreamArn"].take();
     put(&cluster, json!({ "pk": "second" }));
     cluster.ok("DeleteTable", json!({ "TableName": "tab" }));
-    block_on(table_maintenance::drop_table(&cluster, &cluster.record("tab"))).unwrap();
+    block_on(table_maintenance::drop_table(
+        &cluster,
+        &cluster.record("tab"),
+    ))
+    .unwrap();
     assert_eq!(cluster.ok("ListTables", json!({}))["TableNames"], json!([]));
     cluster.ok("CreateTable", create("tab", "pk", None));
     let mut list = json!({ "TableName": "tab", "Limit": 1 });

@@ -13,11 +13,13 @@ use parking_lot::Mutex;
 use rangekv_model::eval::{Context, Evaluator, Txn, SEED_STEP};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
-use rangekv_router::cache::SharedCache;
+use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::Transactions;
-use rangekv_router_redis::resp::{Limits, Parser};
-use rangekv_router_redis::session::{Config, RedisFrontend, HangUp, Node, Session};
+use rangekv_router::txn::SharedTxnState;
+use rangekv_router_redis::resp::{Parser, RequestLimits};
+use rangekv_router_redis::session::{
+    Config, ConnectionControl, NodeServices, RedisFrontend, Session,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -68,7 +70,9 @@ impl Stores for Store {
     }
 
     fn send(&self, _: StoreId, request: Request, _: &Arc<dyn ReplySink>, token: u64) {
-        let (Body::Command { command, .. } | Body::Write { command, .. }) = &request.body else {
+        let (RequestBody::Command { command, .. } | RequestBody::Write { command, .. }) =
+            &request.body
+        else {
             unreachable!("nothing but commands");
         };
         let mut state = self.state.lock();
@@ -85,21 +89,21 @@ impl Stores for Store {
     }
 }
 
-struct Nobody;
+struct NullSink;
 
-impl ReplySink for Nobody {
+impl ReplySink for NullSink {
     fn complete(&self, _: u64, _: Response) {}
 
     fn at_work(&self, _: u64) {}
 }
 
-impl HangUp for Nobody {
+impl ConnectionControl for NullSink {
     fn hang_up(&self) {}
     fn finish(&self) {}
     fn wake(&self) {}
 }
 
-impl Node for Nobody {
+impl NodeServices for NullSink {
     fn unix_micros(&self) -> u64 {
         1_700_000_000_000_000
     }
@@ -123,7 +127,7 @@ fn drive(session: &mut Session, store: &Store, batches: &[Vec<u8>]) -> usize {
 /// Runs a connection's turns, with a batch of commands each.
 #[inline(never)]
 fn turns(session: &mut Session, store: &Store, batches: &[Vec<u8>]) -> usize {
-    let mut parser = Parser::new(Limits::default());
+    let mut parser = Parser::new(RequestLimits::default());
     let (mut buffer, mut args) = (BytesMut::new(), Vec::new());
     let mut replied = 0;
     for (batch, turn) in batches.iter().zip(1u64..) {
@@ -169,7 +173,7 @@ fn main() {
             role: ReplicaRole::Voter,
         }],
     };
-    let cache = Arc::new(SharedCache::new());
+    let cache = Arc::new(SharedRouteCache::new());
     let leader = LeaderHint {
         store: StoreId(1),
         term: 6,
@@ -182,14 +186,19 @@ fn main() {
         range,
         state: Mutex::default(),
     };
-    let (config, nobody) = (Config::default(), Arc::new(Nobody));
+    let (config, nobody) = (Config::default(), Arc::new(NullSink));
     let transactions =
-        Transactions::new(StoreId(1), 1, cache.clone(), config.policy, nobody.clone());
-    let frontend = Arc::new(RedisFrontend::new(config, cache, Arc::new(transactions), nobody));
+        SharedTxnState::new(StoreId(1), 1, cache.clone(), config.policy, nobody.clone());
+    let frontend = Arc::new(RedisFrontend::new(
+        config,
+        cache,
+        Arc::new(transactions),
+        nobody,
+    ));
     let (from, to) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
-    let client = frontend.clients.open(from, to, Arc::new(Nobody), 0, 100);
+    let client = frontend.clients.open(from, to, Arc::new(NullSink), 0, 100);
     let client = client.expect("room for one");
-    let mut session = Session::new(frontend, client, Arc::new(Nobody), 1);
+    let mut session = Session::new(frontend, client, Arc::new(NullSink), 1);
 
     let value = "x".repeat(128);
     let words = |n: u64| {

@@ -7,20 +7,22 @@
 //! repetition is recognized. The record is written with the items. If it belongs in another range than
 //! these, that makes a transaction across ranges, too.
 
-use super::items::{self, key_of, usable, Draft};
+use super::items::{self, key_of, usable, UncheckedOperation};
 use crate::backend::{not_understood, try_in_range, Backend};
-use crate::capacity::{self, Units, Wanted};
-use crate::cross_range::{self, Items};
+use crate::capacity::{self, CapacityDetail, Units};
+use crate::cross_range::{self, ItemTransaction};
 use crate::error::{DynamoError, Exception, Result};
 use crate::indexes;
 use crate::json::item_json;
 use crate::request::{constraint, missing, Parameters};
 use crate::table::check_key;
-use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
+use rangekv_model_dynamo::command::{
+    DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
+};
 use rangekv_model_dynamo::keys;
-use rangekv_model_dynamo::schema::Invalid;
-use rangekv_model_dynamo::token::Token;
-use rangekv_model_dynamo::value::{item_size, Value};
+use rangekv_model_dynamo::schema::InvalidOperation;
+use rangekv_model_dynamo::token::IdempotencyToken;
+use rangekv_model_dynamo::value::{item_size, DynamoValue};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::ClusterClient;
 use serde_json::{json, Value as Json};
@@ -36,17 +38,20 @@ const TOKEN_MAX: usize = 36;
 
 /// TransactGetItems.
 pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
-    let wanted = Wanted::of(&request)?;
+    let wanted = CapacityDetail::of(&request)?;
     let mut drafts = Vec::new();
     for entry in entries(&request)? {
         let body = Parameters::of(entry)?;
         let body = body.required("Get")?;
-        drafts.push(Draft::read(&Parameters::of(body)?, Verb::Get)?);
+        drafts.push(UncheckedOperation::read(
+            &Parameters::of(body)?,
+            ItemAction::Get,
+        )?);
     }
     let (operations, records) = operations(backend, &drafts).await?;
     let done = match run(backend, &operations, &records, None, true).await? {
         Some(done) => done,
-        None => return Err(not_understood(&Reply::Repeated)),
+        None => return Err(not_understood(&DynamoReply::Repeated)),
     };
     let items = done.iter().filter_map(|done| done.old.as_ref());
     if items.map(item_size).sum::<usize>() > BYTES_MAX {
@@ -67,13 +72,13 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     Ok(response)
 }
 
-fn read_units(done: &Done) -> Units {
+fn read_units(done: &OperationOutput) -> Units {
     Units::of(2.0 * capacity::read(done.old_bytes.into(), true))
 }
 
 /// TransactWriteItems.
 pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
-    let wanted = Wanted::of(&request)?;
+    let wanted = CapacityDetail::of(&request)?;
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
     let token = token(&request)?;
     let mut drafts = Vec::new();
@@ -87,11 +92,11 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
         )));
     }
     let (operations, records) = operations(backend, &drafts).await?;
-    let token = token.map(|token| Token::of(token, &operations));
+    let token = token.map(|token| IdempotencyToken::of(token, &operations));
     let mut response = json!({});
     match run(backend, &operations, &records, token, false).await? {
         Some(done) => {
-            let units = |done: &Done| Units::of_write(done, 2.0);
+            let units = |done: &OperationOutput| Units::of_write(done, 2.0);
             add_capacity(
                 &mut response,
                 wanted,
@@ -101,10 +106,10 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
             );
         }
         // The transaction was done before, so it costs as much as reading the items.
-        None if wanted != Wanted::None => {
+        None if wanted != CapacityDetail::None => {
             let mut units = Vec::new();
             for operation in &operations {
-                let read = items::about(Verb::Get, &operation.table, &operation.item);
+                let read = items::about(ItemAction::Get, &operation.table, &operation.item);
                 units.push(read_units(&items::one(backend, read).await?));
             }
             add_capacity(&mut response, wanted, &records, units.into_iter(), true);
@@ -112,7 +117,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
         None => {}
     }
     for (record, one) in records.iter().zip(&operations) {
-        if metrics && one.verb != Verb::Check {
+        if metrics && one.verb != ItemAction::Check {
             indexes::add_collection(backend, record, &one.item, &mut response);
         }
     }
@@ -120,12 +125,12 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
 }
 
 /// Reads an entry of a TransactWriteItems. `number` counts from 1.
-fn read_write(entry: &Parameters<'_>, number: usize) -> Result<Draft> {
+fn read_write(entry: &Parameters<'_>, number: usize) -> Result<UncheckedOperation> {
     let verbs = [
-        ("ConditionCheck", Verb::Check),
-        ("Put", Verb::Put),
-        ("Delete", Verb::Delete),
-        ("Update", Verb::Update),
+        ("ConditionCheck", ItemAction::Check),
+        ("Put", ItemAction::Put),
+        ("Delete", ItemAction::Delete),
+        ("Update", ItemAction::Update),
     ];
     let verbs = verbs.into_iter();
     let mut found = verbs.filter_map(|(name, verb)| Some((entry.get(name)?, verb)));
@@ -141,17 +146,19 @@ fn read_write(entry: &Parameters<'_>, number: usize) -> Result<Draft> {
     }
     let body = Parameters::of(body)?;
     let absent = match verb {
-        Verb::Check if !body.has("ConditionExpression") => "conditionCheck.conditionExpression",
-        Verb::Update if !body.has("UpdateExpression") => "update.updateExpression",
-        _ => return Draft::read(&body, verb),
+        ItemAction::Check if !body.has("ConditionExpression") => {
+            "conditionCheck.conditionExpression"
+        }
+        ItemAction::Update if !body.has("UpdateExpression") => "update.updateExpression",
+        _ => return UncheckedOperation::read(&body, verb),
     };
     Err(missing(&format!("transactItems.{number}.member.{absent}")))
 }
 
 /// What an operation counts against [`BYTES_MAX`]: its item or key, and the values of its expressions.
-fn payload_bytes(draft: &Draft) -> usize {
+fn payload_bytes(draft: &UncheckedOperation) -> usize {
     let values = draft.parsed.expressions.values.values();
-    item_size(&draft.item) + values.map(Value::size).sum::<usize>()
+    item_size(&draft.item) + values.map(DynamoValue::size).sum::<usize>()
 }
 
 fn token<'a>(request: &Parameters<'a>) -> Result<Option<&'a str>> {
@@ -182,8 +189,8 @@ fn entries<'a>(request: &Parameters<'a>) -> Result<&'a Vec<Json>> {
 /// The operations and the records of their tables, in the request's order.
 async fn operations<B: Backend>(
     backend: &B,
-    drafts: &[Draft],
-) -> Result<(Vec<Operation>, Vec<Arc<TableRecord>>)> {
+    drafts: &[UncheckedOperation],
+) -> Result<(Vec<ItemOperation>, Vec<Arc<TableRecord>>)> {
     let mut operations = Vec::new();
     let mut records = Vec::new();
     let mut seen = BTreeSet::new();
@@ -191,7 +198,7 @@ async fn operations<B: Backend>(
     for (at, draft) in drafts.iter().enumerate() {
         let (record, table) = usable(backend, &draft.table).await?;
         // A key that does not fit is the fault of its operation. DynamoDB reports only the first.
-        if let Err(why) = check_key(&table.schema, &draft.item, draft.verb != Verb::Put) {
+        if let Err(why) = check_key(&table.schema, &draft.item, draft.verb != ItemAction::Put) {
             invalid_key = invalid_key.or(Some((at, why)));
             continue;
         }
@@ -205,8 +212,8 @@ async fn operations<B: Backend>(
         operations.push(operation);
     }
     if let Some((at, why)) = invalid_key {
-        let mut reasons = vec![Ended::Done(Done::default()); drafts.len()];
-        reasons[at] = Ended::Invalid(why);
+        let mut reasons = vec![OperationResult::Done(OperationOutput::default()); drafts.len()];
+        reasons[at] = OperationResult::Invalid(why);
         return Err(refusal(&reasons));
     }
     Ok((operations, records))
@@ -215,38 +222,38 @@ async fn operations<B: Backend>(
 /// Returns the result of each operation, or `None` if the transaction was carried out before.
 async fn run<B: Backend>(
     backend: &B,
-    operations: &[Operation],
+    operations: &[ItemOperation],
     records: &[Arc<TableRecord>],
-    token: Option<Token>,
+    token: Option<IdempotencyToken>,
     read_only: bool,
-) -> Result<Option<Vec<Done>>> {
+) -> Result<Option<Vec<OperationOutput>>> {
     let reply = match in_one_range(backend, operations, token.as_ref()) {
         Some(command) => try_in_range(backend, key_of(&operations[0]), read_only, &command).await?,
-        None => Reply::OutsideRange,
+        None => DynamoReply::OutsideRange,
     };
     let reply = match reply {
-        Reply::OutsideRange | Reply::NeedsOtherRanges => {
+        DynamoReply::OutsideRange | DynamoReply::NeedsOtherRanges => {
             let has_remote_effects =
                 !read_only && records.iter().any(|record| record.plan_version > 0);
-            let items = Items::new(operations.to_vec(), token, read_only);
+            let items = ItemTransaction::new(operations.to_vec(), token, read_only);
             cross_range::run(backend, items.with_remote_effects(has_remote_effects)).await?
         }
         reply => reply,
     };
     match reply {
-        Reply::Ended(ended) if ended.len() == operations.len() => {
+        DynamoReply::Ended(ended) if ended.len() == operations.len() => {
             let done = ended.into_iter().map(|one| match one {
-                Ended::Done(done) => Ok(done),
-                other => Err(not_understood(&Reply::Ended(vec![other]))),
+                OperationResult::Done(done) => Ok(done),
+                other => Err(not_understood(&DynamoReply::Ended(vec![other]))),
             });
             Ok(Some(done.collect::<Result<_>>()?))
         }
-        Reply::Repeated => Ok(None),
-        Reply::OtherContent => Err(DynamoError::new(
+        DynamoReply::Repeated => Ok(None),
+        DynamoReply::OtherContent => Err(DynamoError::new(
             Exception::IdempotentParameterMismatch,
             "The request uses the same client token as a previous request, but is not identical to it: its ClientRequestToken was used with other parameters within the last 10 minutes",
         )),
-        Reply::Cancelled(ended) => Err(refusal(&ended)),
+        DynamoReply::Cancelled(ended) => Err(refusal(&ended)),
         other => Err(not_understood(&other)),
     }
 }
@@ -254,38 +261,38 @@ async fn run<B: Backend>(
 /// The whole transaction as one command, if one range seems to hold everything that it touches.
 fn in_one_range<B: Backend>(
     backend: &B,
-    operations: &[Operation],
-    token: Option<&Token>,
-) -> Option<Command> {
+    operations: &[ItemOperation],
+    token: Option<&IdempotencyToken>,
+) -> Option<DynamoCommand> {
     let range = backend.client().range_of(&key_of(&operations[0]));
     let claimed = token.map(|token| keys::token(&token.text));
     let mut others = operations[1..].iter().map(key_of).chain(claimed);
     let is_in_one_range = others.all(|key| backend.client().range_of(&key) == range);
     is_in_one_range.then(|| match token {
-        Some(token) => Command::Claim(operations.to_vec(), token.clone()),
-        None => Command::All(operations.to_vec()),
+        Some(token) => DynamoCommand::Claim(operations.to_vec(), token.clone()),
+        None => DynamoCommand::All(operations.to_vec()),
     })
 }
 
 /// The error of a transaction of which an operation has failed. An empty key, of a table or of an index, makes the
 /// request invalid. Every other failure cancels the transaction.
-fn refusal(ended: &[Ended]) -> DynamoError {
+fn refusal(ended: &[OperationResult]) -> DynamoError {
     let empty_key = ended.iter().find_map(|one| match one {
-        Ended::Invalid(Invalid::EmptyKey(why)) => Some(why),
+        OperationResult::Invalid(InvalidOperation::EmptyKey(why)) => Some(why),
         _ => None,
     });
     empty_key.map_or_else(|| cancelled(ended, None), DynamoError::validation)
 }
 
 /// The error of a transaction that had no effect. `held` is the index of an item that another transaction holds.
-pub(crate) fn cancelled(ended: &[Ended], held: Option<usize>) -> DynamoError {
-    let reason = |(index, one): (usize, &Ended)| match one {
+pub(crate) fn cancelled(ended: &[OperationResult], held: Option<usize>) -> DynamoError {
+    let reason = |(index, one): (usize, &OperationResult)| match one {
         _ if Some(index) == held => {
             let why = "Transaction is ongoing for the item";
             json!({ "Code": "TransactionConflict", "Message": why })
         }
-        Ended::Done(_) => json!({ "Code": "None" }),
-        Ended::ConditionFailed(item) => {
+        OperationResult::Done(_) => json!({ "Code": "None" }),
+        OperationResult::ConditionFailed(item) => {
             let why = "The conditional request failed";
             let mut reason = json!({ "Code": "ConditionalCheckFailed", "Message": why });
             if let Some(item) = item {
@@ -293,19 +300,21 @@ pub(crate) fn cancelled(ended: &[Ended], held: Option<usize>) -> DynamoError {
             }
             reason
         }
-        Ended::Invalid(why) => json!({ "Code": "ValidationError", "Message": why.to_string() }),
+        OperationResult::Invalid(why) => {
+            json!({ "Code": "ValidationError", "Message": why.to_string() })
+        }
     };
     DynamoError::cancelled(ended.iter().enumerate().map(reason).collect())
 }
 
 fn add_capacity(
     response: &mut Json,
-    wanted: Wanted,
+    wanted: CapacityDetail,
     records: &[Arc<TableRecord>],
     units: impl Iterator<Item = Units>,
     reads: bool,
 ) {
-    if wanted == Wanted::None {
+    if wanted == CapacityDetail::None {
         return;
     }
     // One entry per table.

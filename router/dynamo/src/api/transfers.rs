@@ -35,7 +35,7 @@ pub const CANCELLED: &str = "Cancelled";
 pub(crate) const CREATION: &str = "TableCreationParameters";
 
 /// The names in which imports and exports differ.
-pub(crate) struct Direction {
+pub(crate) struct TransferVocabulary {
     is_export: bool,
     /// `Import` or `Export`, as the names of members begin.
     word: &'static str,
@@ -50,7 +50,7 @@ pub(crate) struct Direction {
     conflict: Exception,
 }
 
-pub(crate) const IMPORT: Direction = Direction {
+pub(crate) const IMPORT: TransferVocabulary = TransferVocabulary {
     is_export: false,
     word: "Import",
     repeated: &[
@@ -77,7 +77,7 @@ pub(crate) const IMPORT: Direction = Direction {
     conflict: Exception::ImportConflict,
 };
 
-pub(crate) const EXPORT: Direction = Direction {
+pub(crate) const EXPORT: TransferVocabulary = TransferVocabulary {
     is_export: true,
     word: "Export",
     repeated: &[
@@ -101,7 +101,7 @@ pub(crate) const EXPORT: Direction = Direction {
 
 /// The files that an import reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Input {
+pub struct ImportInput {
     /// One that the administrator has listed.
     pub bucket: String,
     /// The beginning of their keys.
@@ -137,7 +137,7 @@ pub enum Compression {
 
 /// The destination of an export, and the facts for its manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Output {
+pub struct ExportOutput {
     /// The name of the bucket, for the manifest.
     pub bucket: String,
     /// The beginning of all keys; may be empty.
@@ -187,9 +187,9 @@ fn place(request: &Parameters<'_>, prefix: &str) -> Result<(String, String)> {
     Ok((bucket.to_owned(), text.to_owned()))
 }
 
-impl Input {
+impl ImportInput {
     /// The files that the parameters of an ImportTable name.
-    pub fn of(request: &Parameters<'_>) -> Result<Input> {
+    pub fn of(request: &Parameters<'_>) -> Result<ImportInput> {
         let source = object(request, "S3BucketSource")?.ok_or_else(|| missing("S3BucketSource"))?;
         let (bucket, prefix) = place(&source, "S3KeyPrefix")?;
         request.required("InputFormat")?;
@@ -217,7 +217,7 @@ impl Input {
             "ZSTD" => Compression::Zstd,
             _ => Compression::None,
         };
-        Ok(Input {
+        Ok(ImportInput {
             bucket,
             prefix,
             format,
@@ -231,11 +231,11 @@ pub fn request_of(transfer: &TableTransfer) -> Json {
     serde_json::from_str(&transfer.request).unwrap_or_else(|_| json!({}))
 }
 
-impl Output {
+impl ExportOutput {
     /// Of an export's record.
-    pub fn of(export: &TableTransfer) -> Result<Output> {
+    pub fn of(export: &TableTransfer) -> Result<ExportOutput> {
         let (bucket, prefix) = place(&Parameters::of(&request_of(export))?, "S3Prefix")?;
-        Ok(Output {
+        Ok(ExportOutput {
             bucket,
             prefix,
             id: export.id.clone(),
@@ -245,7 +245,7 @@ impl Output {
     }
 }
 
-impl Direction {
+impl TransferVocabulary {
     fn arn(&self, transfer: &TableTransfer, region: &str) -> String {
         format!(
             "{}/{}/{}",
@@ -460,7 +460,7 @@ pub(crate) async fn import<B: Backend>(
     request: Parameters<'_>,
 ) -> Result<Json> {
     let (input, creation) = (
-        Input::of(&request)?,
+        ImportInput::of(&request)?,
         object(&request, CREATION)?.ok_or_else(|| missing(CREATION))?,
     );
     if let Some(name) = [
@@ -485,7 +485,10 @@ pub(crate) async fn import<B: Backend>(
         record.restore.iter_mut().for_each(|it| it.is_job = true);
         let table = add_to_catalog(backend, record, Exception::ResourceInUse).await?;
         if let Err(error) = begin(backend, &mut import, &table).await {
-            if table_maintenance::delete_if_loading(backend, &table).await?.deleting {
+            if table_maintenance::delete_if_loading(backend, &table)
+                .await?
+                .deleting
+            {
                 return Err(error);
             }
         }
@@ -497,7 +500,7 @@ pub(crate) async fn import<B: Backend>(
 pub(crate) async fn describe<B: Backend>(
     backend: &B,
     caller: &Caller,
-    direction: &Direction,
+    direction: &TransferVocabulary,
     request: Parameters<'_>,
 ) -> Result<Json> {
     let ((table, id), mut all) = (
@@ -520,7 +523,7 @@ pub(crate) async fn describe<B: Backend>(
 pub(crate) async fn list<B: Backend>(
     backend: &B,
     caller: &Caller,
-    direction: &Direction,
+    direction: &TransferVocabulary,
     request: Parameters<'_>,
 ) -> Result<Json> {
     let table = request

@@ -5,8 +5,8 @@
 use crate::api::tables::{in_use, read_units, unchanged, INVALID};
 use crate::api::throughput;
 use crate::error::{DynamoError, Exception, Result};
-use crate::unsupported;
 use crate::request::{check_table_name, constraint, missing, Parameters};
+use crate::unsupported;
 use rangekv_model_dynamo::restore_record::is_defined_as;
 use rangekv_model_dynamo::schema::KeyType;
 use rangekv_proto::internal::{Backfill, IndexRecord, KeyRecord, TableRecord};
@@ -24,7 +24,7 @@ const INCLUDED_MAX: usize = 20;
 const ALL_INCLUDED_MAX: usize = 100;
 
 /// `AttributeDefinitions`: types by name.
-type Types<'a> = BTreeMap<&'a str, &'static str>;
+type AttributeTypes<'a> = BTreeMap<&'a str, &'static str>;
 
 fn invalid(why: impl std::fmt::Display) -> DynamoError {
     DynamoError::validation(format!("{INVALID}{why}"))
@@ -132,7 +132,7 @@ pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
 pub fn choose(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> {
     let source = record.clone();
     let kinds = used_types(&source).into_iter();
-    let types: Types<'_> = kinds
+    let types: AttributeTypes<'_> = kinds
         .filter_map(|(name, kind)| Some((name, KeyType::named(kind)?.name())))
         .collect();
     for (parameter, local) in [
@@ -282,7 +282,11 @@ fn read_name<'a>(body: &Parameters<'a>) -> Result<&'a str> {
     check_table_name(body.required_text("IndexName")?)
 }
 
-fn read_index(body: &Parameters<'_>, types: &Types<'_>, local: bool) -> Result<IndexRecord> {
+fn read_index(
+    body: &Parameters<'_>,
+    types: &AttributeTypes<'_>,
+    local: bool,
+) -> Result<IndexRecord> {
     let name = read_name(body)?.to_owned();
     let (partition, sort) = read_keys(body, types, if local { 1 } else { KEY_ATTRIBUTES_MAX })?;
     let projection = Parameters::of(body.required("Projection")?)?;
@@ -331,9 +335,9 @@ fn read_throughput(body: &Parameters<'_>) -> Result<Option<(u64, u64)>> {
     body.get("ProvisionedThroughput").map(units).transpose()
 }
 
-fn read_types<'a>(request: &Parameters<'a>) -> Result<Types<'a>> {
+fn read_types<'a>(request: &Parameters<'a>) -> Result<AttributeTypes<'a>> {
     let definitions = request.array("AttributeDefinitions")?;
-    let mut types = Types::new();
+    let mut types = AttributeTypes::new();
     for definition in definitions.ok_or_else(|| missing("AttributeDefinitions"))? {
         let definition = Parameters::of(definition)?;
         let name = definition.required_text("AttributeName")?;
@@ -351,7 +355,7 @@ fn read_types<'a>(request: &Parameters<'a>) -> Result<Types<'a>> {
 /// Reads a `KeySchema`: 1 to `max` attributes of the partition key, and 0 to `max` of the sort key.
 fn read_keys(
     body: &Parameters<'_>,
-    types: &Types<'_>,
+    types: &AttributeTypes<'_>,
     max: usize,
 ) -> Result<(Vec<KeyRecord>, Vec<KeyRecord>)> {
     let schema = body.required_array("KeySchema")?;

@@ -8,7 +8,9 @@ use crate::api::pages::{after, damaged, scan_ranges, PAGE_BYTES_MAX};
 use crate::api::tables::{current, INVALID};
 use crate::backend::{not_understood, Backend};
 use crate::error::{DynamoError, Exception, Result};
-use rangekv_model_dynamo::command::{Ended, Page, PageFound, Reply, Verb};
+use rangekv_model_dynamo::command::{
+    DynamoReply, ItemAction, OperationResult, PageRequest, PageResult,
+};
 use rangekv_model_dynamo::expr::ast::Condition;
 use rangekv_model_dynamo::expr::path::{project, Path};
 use rangekv_model_dynamo::index::Index;
@@ -95,12 +97,12 @@ pub fn check_wanted(
 pub async fn fetch<B: Backend>(
     backend: &B,
     index: &Index,
-    mut left: Page,
+    mut left: PageRequest,
     projection: Option<&[Path]>,
-) -> Result<(PageFound, Vec<u32>)> {
+) -> Result<(PageResult, Vec<u32>)> {
     left.expressions.projection = None;
     let limit = left.items_max;
-    let (mut all, mut sizes, mut fetched) = (PageFound::default(), Vec::new(), 0);
+    let (mut all, mut sizes, mut fetched) = (PageResult::default(), Vec::new(), 0);
     loop {
         left.items_max = FETCHED_MAX.min(limit - all.scanned);
         let (found, items) = fetch_some(backend, index, &left).await?;
@@ -131,19 +133,19 @@ pub async fn fetch<B: Backend>(
 async fn fetch_some<B: Backend>(
     backend: &B,
     index: &Index,
-    page: &Page,
-) -> Result<(PageFound, Vec<Item>)> {
+    page: &PageRequest,
+) -> Result<(PageResult, Vec<Item>)> {
     let (table, schema) = (&page.table, &page.table.schema);
     for _ in 0..FETCH_TRIES_MAX {
         let found = scan_ranges(backend, page.clone()).await?;
         let (entries, mut agreed) = (found.items.decode().ok_or_else(damaged)?, Vec::new());
         let gets = entries
             .iter()
-            .map(|entry| items::about(Verb::Get, table, entry));
+            .map(|entry| items::about(ItemAction::Get, table, entry));
         let ended = items::each(backend, gets.collect()).await?;
         for (entry, ended) in entries.iter().zip(ended) {
-            let Ended::Done(done) = ended else {
-                return Err(not_understood(&Reply::Ended(vec![ended])));
+            let OperationResult::Done(done) = ended else {
+                return Err(not_understood(&DynamoReply::Ended(vec![ended])));
             };
             // Without a filter, only its place decides whether an item belongs on the page.
             agreed.extend(done.old.filter(|item| match page.expressions.condition {

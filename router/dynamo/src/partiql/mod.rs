@@ -26,8 +26,8 @@ use super::json;
 use super::request::{constraint, Parameters};
 use super::Caller;
 use serde_json::{json, Value as Json};
-use single::Single;
-use statement::{Action, Statement};
+use single::SingleItemRequest;
+use statement::{Statement, StatementAction};
 
 /// Most characters of a statement.
 const STATEMENT_MAX: usize = 8192;
@@ -43,12 +43,14 @@ pub async fn execute<B: Backend>(
     let limit = request.bounded("Limit", 1, i32::MAX.into())?;
     let statement = read(caller, &request)?;
     match statement.action {
-        Action::Select { .. } => return select::page(backend, &statement, &request, limit).await,
-        Action::Exists => return invalid(EXISTS_ALONE),
+        StatementAction::Select { .. } => {
+            return select::page(backend, &statement, &request, limit).await
+        }
+        StatementAction::Exists => return invalid(EXISTS_ALONE),
         _ if request.has("NextToken") => return invalid("NextToken does not match request"),
         _ => {}
     }
-    let single = Single::of(backend, &statement, &request, "ExecuteStatement").await?;
+    let single = SingleItemRequest::of(backend, &statement, &request, "ExecuteStatement").await?;
     let (item, capacity) = single.run(backend, &request).await?;
     let mut response = json!({ "Items": item.as_slice() });
     add_capacity(&mut response, &capacity);

@@ -1,16 +1,16 @@
 //! BatchExecuteStatement and ExecuteTransaction. Each statement concerns one item. Either all read, or none does.
 
-use super::single::{Single, DUPLICATE};
-use super::statement::Action;
+use super::single::{SingleItemRequest, DUPLICATE};
+use super::statement::StatementAction;
 use super::{add_units, check_length, invalid, pass_on, read, Result, EXISTS_ALONE};
 use crate::api::transact;
 use crate::backend::Backend;
-use crate::capacity::Wanted;
+use crate::capacity::CapacityDetail;
 use crate::error::{DynamoError, Exception};
 use crate::request::Parameters;
 use crate::Caller;
 use futures::future::join_all;
-use rangekv_model_dynamo::command::Verb;
+use rangekv_model_dynamo::command::ItemAction;
 use serde_json::{json, Value as Json};
 
 /// Most statements of a batch.
@@ -24,12 +24,16 @@ pub async fn batch<B: Backend>(
     caller: &Caller,
     request: Parameters<'_>,
 ) -> Result<Json> {
-    let wanted = Wanted::of(&request)?;
+    let wanted = CapacityDetail::of(&request)?;
     let mut singles = Vec::new();
     for entry in entries(&request, "Statements", BATCH_MAX)? {
         singles.push(match read(caller, &entry) {
-            Ok(statement) if matches!(statement.action, Action::Exists) => invalid(EXISTS_ALONE),
-            Ok(statement) => Single::of(backend, &statement, &entry, "BatchExecuteStatement").await,
+            Ok(statement) if matches!(statement.action, StatementAction::Exists) => {
+                invalid(EXISTS_ALONE)
+            }
+            Ok(statement) => {
+                SingleItemRequest::of(backend, &statement, &entry, "BatchExecuteStatement").await
+            }
             Err(error) => Err(error),
         });
         // Nothing was done yet, so the client may send the whole batch again.
@@ -43,7 +47,7 @@ pub async fn batch<B: Backend>(
             return Err(error.clone());
         }
     }
-    let valid: Vec<&Single> = singles.iter().flatten().collect();
+    let valid: Vec<&SingleItemRequest> = singles.iter().flatten().collect();
     for (at, single) in valid.iter().enumerate() {
         if reads(single) != reads(valid[0]) {
             return invalid("Read and write requests together in the same batch is not supported.");
@@ -63,7 +67,7 @@ pub async fn batch<B: Backend>(
     .await;
     let (responses, capacities): (Vec<Json>, Vec<Json>) = outcomes.into_iter().unzip();
     let mut response = json!({ "Responses": responses });
-    if wanted != Wanted::None {
+    if wanted != CapacityDetail::None {
         let mut tables: Vec<Json> = Vec::new();
         for capacity in capacities.into_iter().filter(Json::is_object) {
             match tables
@@ -82,7 +86,7 @@ pub async fn batch<B: Backend>(
 /// Runs one statement of a batch. Returns its entry in `Responses`, and its capacity.
 async fn outcome<B: Backend>(
     backend: &B,
-    single: Result<Single>,
+    single: Result<SingleItemRequest>,
     request: Parameters<'_>,
 ) -> (Json, Json) {
     let (mut entry, ran) = match single {
@@ -119,11 +123,11 @@ pub async fn transaction<B: Backend>(
     }
     let parts = singles.iter_mut().map(|single| {
         let member = match single.verb {
-            Verb::Get => "Get",
-            Verb::Put => "Put",
-            Verb::Update => "Update",
-            Verb::Delete | Verb::Expire => "Delete",
-            Verb::Check | Verb::Fill => "ConditionCheck",
+            ItemAction::Get => "Get",
+            ItemAction::Put => "Put",
+            ItemAction::Update => "Update",
+            ItemAction::Delete | ItemAction::Expire => "Delete",
+            ItemAction::Check | ItemAction::Fill => "ConditionCheck",
         };
         Json::from_iter([(member, single.request.take())])
     });
@@ -152,7 +156,11 @@ pub async fn transaction<B: Backend>(
     Ok(response)
 }
 
-async fn part<B: Backend>(backend: &B, caller: &Caller, entry: &Parameters<'_>) -> Result<Single> {
+async fn part<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    entry: &Parameters<'_>,
+) -> Result<SingleItemRequest> {
     let statement = read(caller, entry)?;
     if statement.returning.is_some() {
         return invalid("RETURNING clause is not supported in ExecuteTransaction.");
@@ -160,7 +168,7 @@ async fn part<B: Backend>(backend: &B, caller: &Caller, entry: &Parameters<'_>) 
     if statement.index.is_some() {
         return invalid("Reads on indices are not supported within transactions.");
     }
-    Single::of(backend, &statement, entry, "ExecuteTransaction").await
+    SingleItemRequest::of(backend, &statement, entry, "ExecuteTransaction").await
 }
 
 /// The error of a transaction with `count` statements, of which the one at index `at` can't be translated.
@@ -180,12 +188,12 @@ fn at_statement(error: DynamoError, at: usize, count: usize) -> DynamoError {
 }
 
 /// Reports the failed condition of each `INSERT` of a cancelled transaction as a duplicate.
-fn with_duplicates(mut error: DynamoError, singles: &[Single]) -> DynamoError {
+fn with_duplicates(mut error: DynamoError, singles: &[SingleItemRequest]) -> DynamoError {
     let Some(("CancellationReasons", Json::Array(reasons))) = &mut error.detail else {
         return error;
     };
     for (single, one) in singles.iter().zip(reasons.iter_mut()) {
-        if single.verb == Verb::Put && one["Code"] == "ConditionalCheckFailed" {
+        if single.verb == ItemAction::Put && one["Code"] == "ConditionalCheckFailed" {
             *one = reason(DynamoError::new(Exception::DuplicateItem, DUPLICATE));
         }
     }
@@ -218,6 +226,6 @@ fn entries<'a>(request: &Parameters<'a>, name: &str, most: usize) -> Result<Vec<
     entries.iter().map(Parameters::of).collect()
 }
 
-fn reads(single: &Single) -> bool {
-    single.verb == Verb::Get
+fn reads(single: &SingleItemRequest) -> bool {
+    single.verb == ItemAction::Get
 }

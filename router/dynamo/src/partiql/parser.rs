@@ -5,14 +5,14 @@
 //! Invariant: brackets and operators are bounded, so no [`Term`] is too deep for the functions that recurse over it.
 
 use super::lexer::{malformed, tokens, Token};
-use super::statement::{Action, Columns, Statement, Term};
+use super::statement::{Columns, Statement, StatementAction, Term};
 use super::{invalid, writer, Result};
 use crate::error::DynamoError;
 use crate::request::check_table_name;
 use rangekv_model_dynamo::expr::path::{Path, PathStep};
 use rangekv_model_dynamo::expr::{too_many_operators, OPERATORS_MAX};
 use rangekv_model_dynamo::number::Number;
-use rangekv_model_dynamo::value::{Item, Value};
+use rangekv_model_dynamo::value::{DynamoValue, Item};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -39,7 +39,7 @@ const TYPES: [(&str, &str); 9] = [
 const PARAMETERS: &str = "Number of parameters in request and statement don't match.";
 
 /// Parses `text`, and refuses every mistake that can be found without the table.
-pub fn parse(text: &str, parameters: Vec<Value>) -> Result<Statement> {
+pub fn parse(text: &str, parameters: Vec<DynamoValue>) -> Result<Statement> {
     let mut parser = Parser {
         text,
         tokens: tokens(text)?,
@@ -72,7 +72,7 @@ struct Parser<'a> {
     tokens: Vec<(Token<'a>, Range<usize>)>,
     next: usize,
     /// The parameters that no question mark has taken yet.
-    parameters: std::vec::IntoIter<Value>,
+    parameters: std::vec::IntoIter<DynamoValue>,
     nesting: usize,
     /// How often `NOT` and arithmetic have occurred. They deepen a term without brackets.
     operators: usize,
@@ -97,7 +97,7 @@ impl<'a> Parser<'a> {
             Some("DELETE") => {
                 self.expect("FROM", "Expected FROM after DELETE")?;
                 let table = self.target()?;
-                self.write(table, Action::Delete)
+                self.write(table, StatementAction::Delete)
             }
             Some(_) => {
                 self.expect("(", "Expected ( after EXISTS")?;
@@ -105,7 +105,7 @@ impl<'a> Parser<'a> {
                 let select = self.select()?;
                 self.close(")")?;
                 Ok(Statement {
-                    action: Action::Exists,
+                    action: StatementAction::Exists,
                     ..select
                 })
             }
@@ -145,7 +145,7 @@ impl<'a> Parser<'a> {
         }
         self.refuse_clauses(&["LIMIT", "OFFSET", "GROUP", "HAVING", "UNION"])?;
         Ok(Statement {
-            action: Action::Select { columns, order },
+            action: StatementAction::Select { columns, order },
             table,
             index,
             clauses: writer::clauses(filter)?,
@@ -168,17 +168,17 @@ impl<'a> Parser<'a> {
         if !self.accept("VALUE") {
             return invalid("Unsupported operation: Inserting multiple items in a single statement is not supported, use \"INSERT INTO tableName VALUE item\" instead");
         }
-        let Value::M(item) = self.value()? else {
+        let DynamoValue::M(item) = self.value()? else {
             return Err(malformed("Expected a tuple after VALUE"));
         };
         self.refuse_clauses(&["ON", "WHERE"])?;
         if self.is("RETURNING") {
             return invalid("RETURNING is not supported in INSERT");
         }
-        self.write(table, Action::Insert(item))
+        self.write(table, StatementAction::Insert(item))
     }
 
-    fn changes(&mut self) -> Result<Action> {
+    fn changes(&mut self) -> Result<StatementAction> {
         self.operators = 0;
         let mut changes = Vec::new();
         while let Some(section) = self.one_of(&["SET", "REMOVE"]) {
@@ -194,7 +194,7 @@ impl<'a> Parser<'a> {
         if changes.is_empty() {
             return Err(malformed("Expected data manipulation"));
         }
-        Ok(Action::Update(changes))
+        Ok(StatementAction::Update(changes))
     }
 
     /// The table of a statement that writes.
@@ -210,7 +210,7 @@ impl<'a> Parser<'a> {
     }
 
     /// The end of a statement that writes: `WHERE` and `RETURNING`.
-    fn write(&mut self, table: String, action: Action) -> Result<Statement> {
+    fn write(&mut self, table: String, action: StatementAction) -> Result<Statement> {
         let filter = self.filter()?;
         self.write_where(table, action, filter)
     }
@@ -218,7 +218,7 @@ impl<'a> Parser<'a> {
     fn write_where(
         &mut self,
         table: String,
-        action: Action,
+        action: StatementAction,
         filter: Option<Term>,
     ) -> Result<Statement> {
         let clauses = writer::clauses(filter)?;
@@ -235,7 +235,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn returning(&mut self, action: &Action) -> Result<&'static str> {
+    fn returning(&mut self, action: &StatementAction) -> Result<&'static str> {
         let (Some(part), Some(time)) = (
             self.one_of(&["ALL", "MODIFIED"]),
             self.one_of(&["OLD", "NEW"]),
@@ -247,7 +247,7 @@ impl<'a> Parser<'a> {
         self.expect("*", "Expected '*' after ( MODIFIED | ALL ) ( NEW | OLD )")?;
         match (part, time) {
             ("ALL", "OLD") => Ok("ALL_OLD"),
-            _ if matches!(action, Action::Delete) => invalid(format!(
+            _ if matches!(action, StatementAction::Delete) => invalid(format!(
                 "Invalid returning clause: RETURNING {part} {time} *. Only RETURNING ALL OLD * is allowed in DELETE statements."
             )),
             ("ALL", _) => Ok("ALL_NEW"),
@@ -335,7 +335,7 @@ impl<'a> Parser<'a> {
             let names = TYPES.map(|(name, _)| name).join(", ");
             return Err(malformed(&format!("Expected type name: MISSING, {names}")));
         };
-        let kind = Term::Value(Value::S((*kind).into()));
+        let kind = Term::Value(DynamoValue::S((*kind).into()));
         let test = Term::Call("attribute_type".into(), vec![left, kind]);
         Ok(if not { Term::Not(test.into()) } else { test })
     }
@@ -390,8 +390,8 @@ impl<'a> Parser<'a> {
             }
             let start = self.next;
             let step = match self.value()? {
-                Value::S(name) if !name.is_empty() => Some(PathStep::Name(name)),
-                Value::N(index) => index.to_string().parse().ok().map(PathStep::Index),
+                DynamoValue::S(name) if !name.is_empty() => Some(PathStep::Name(name)),
+                DynamoValue::N(index) => index.to_string().parse().ok().map(PathStep::Index),
                 _ => None,
             };
             let Some(step) = step else {
@@ -406,7 +406,7 @@ impl<'a> Parser<'a> {
 
     // ---- Values
 
-    fn value(&mut self) -> Result<Value> {
+    fn value(&mut self) -> Result<DynamoValue> {
         if let Some(name) = self.peek_name() {
             return invalid(format!(
                 "Unsupported data type: Id at {}. {name:?} is a name; strings have single quotes",
@@ -415,28 +415,28 @@ impl<'a> Parser<'a> {
         }
         if let Some(word) = self.one_of(&["NULL", "TRUE", "FALSE"]) {
             return Ok(if word == "NULL" {
-                Value::Null
+                DynamoValue::Null
             } else {
-                Value::Bool(word == "TRUE")
+                DynamoValue::Bool(word == "TRUE")
             });
         }
         let unexpected = self.unexpected();
         self.nested(|parser| match parser.take() {
-            Token::Text(text) => Ok(Value::S(text)),
+            Token::Text(text) => Ok(DynamoValue::S(text)),
             Token::Number(digits) => Number::parse(digits)
-                .map(Value::N)
+                .map(DynamoValue::N)
                 .or_else(|why| invalid(why.to_string())),
             Token::Symbol("?") => parser
                 .parameters
                 .next()
                 .ok_or_else(|| DynamoError::validation(PARAMETERS)),
             Token::Symbol(sign @ ("-" | "+")) => match parser.value()? {
-                Value::N(n) => Ok(Value::N(if sign == "-" { n.negate() } else { n })),
+                DynamoValue::N(n) => Ok(DynamoValue::N(if sign == "-" { n.negate() } else { n })),
                 _ => Err(malformed(&format!("Expected a number after {sign}"))),
             },
-            Token::Symbol("[") => parser.list("]", Self::value).map(Value::L),
+            Token::Symbol("[") => parser.list("]", Self::value).map(DynamoValue::L),
             Token::Symbol("<<") => set(parser.list(">>", Self::value)?),
-            Token::Symbol("{") => parser.tuple().map(Value::M),
+            Token::Symbol("{") => parser.tuple().map(DynamoValue::M),
             _ => Err(malformed(unexpected)),
         })
     }
@@ -450,9 +450,9 @@ impl<'a> Parser<'a> {
                 .is_none()
                 .then(|| parser.value())
                 .transpose()?;
-            let Some(Value::S(name)) = key else {
+            let Some(DynamoValue::S(name)) = key else {
                 parser.next = start;
-                let kind = key.as_ref().map_or("Id", Value::type_name);
+                let kind = key.as_ref().map_or("Id", DynamoValue::type_name);
                 return invalid(format!(
                     "Tuple keys must be of type String. Actual type: {kind} at {}",
                     parser.place()
@@ -606,8 +606,8 @@ impl<'a> Parser<'a> {
 fn compared(symbol: &'static str, left: Term, right: Term) -> Term {
     let is_test = |term: &Term| matches!(term, Term::Call(name, _) if name != "size");
     match (symbol, left, right) {
-        ("=" | "<>", test, Term::Value(Value::Bool(wanted)))
-        | ("=" | "<>", Term::Value(Value::Bool(wanted)), test)
+        ("=" | "<>", test, Term::Value(DynamoValue::Bool(wanted)))
+        | ("=" | "<>", Term::Value(DynamoValue::Bool(wanted)), test)
             if is_test(&test) =>
         {
             if wanted == (symbol == "=") {
@@ -628,18 +628,18 @@ fn joined(mut terms: Vec<Term>, join: fn(Vec<Term>) -> Term) -> Term {
 }
 
 /// The set that a bag, `<<…>>`, stands for.
-fn set(elements: Vec<Value>) -> Result<Value> {
+fn set(elements: Vec<DynamoValue>) -> Result<DynamoValue> {
     let mut set = match elements.first() {
         None => return invalid("Empty bags are not supported"),
-        Some(Value::N(_)) => Value::Ns(BTreeSet::new()),
-        Some(Value::B(_)) => Value::Bs(BTreeSet::new()),
-        Some(_) => Value::Ss(BTreeSet::new()),
+        Some(DynamoValue::N(_)) => DynamoValue::Ns(BTreeSet::new()),
+        Some(DynamoValue::B(_)) => DynamoValue::Bs(BTreeSet::new()),
+        Some(_) => DynamoValue::Ss(BTreeSet::new()),
     };
     for element in elements {
         let is_new = match (&mut set, element) {
-            (Value::Ss(set), Value::S(s)) => set.insert(s),
-            (Value::Ns(set), Value::N(n)) => set.insert(n),
-            (Value::Bs(set), Value::B(b)) => set.insert(b),
+            (DynamoValue::Ss(set), DynamoValue::S(s)) => set.insert(s),
+            (DynamoValue::Ns(set), DynamoValue::N(n)) => set.insert(n),
+            (DynamoValue::Bs(set), DynamoValue::B(b)) => set.insert(b),
             _ => return invalid("Unsupported data type in Bag. DynamoDB only supports either numbers or strings in bags"),
         };
         if !is_new {

@@ -6,9 +6,9 @@
 //! A `NextToken` holds the number of a span, the last key read in it, and a digest of the statement. No node remembers
 //! anything, so any node continues.
 
-use super::spans::{self, Span};
-use super::statement::{Action, Clause, Columns, Statement};
-use super::writer::Writer;
+use super::spans::{self, SortKeySpan};
+use super::statement::{Clause, Columns, Statement, StatementAction};
+use super::writer::ExpressionWriter;
 use super::{add_capacity, invalid, pass_on, response_of, Result};
 use crate::api::{items, pages};
 use crate::backend::Backend;
@@ -26,13 +26,13 @@ use std::collections::BTreeSet;
 const REQUESTS_MAX: usize = 100;
 
 /// The plan for reading a `SELECT`.
-struct Plan<'a> {
+struct SelectPlan<'a> {
     statement: &'a Statement,
     columns: &'a Columns,
     /// The keys of the table, or of the index.
     schema: KeySchema,
     /// In the order of the answer. A scan is the only read of its plan, and has no span.
-    reads: Vec<Option<Span>>,
+    reads: Vec<Option<SortKeySpan>>,
     descending: bool,
     at_gateway: Vec<&'a Clause>,
     in_ranges: Vec<&'a Clause>,
@@ -40,8 +40,8 @@ struct Plan<'a> {
 
 /// The position at which a page begins.
 #[derive(Default)]
-struct Position {
-    /// An index of [`Plan::reads`].
+struct PagePosition {
+    /// An index of [`SelectPlan::reads`].
     read: usize,
     /// `ExclusiveStartKey`, or null.
     after: Json,
@@ -54,8 +54,8 @@ pub async fn page<B: Backend>(
     request: &Parameters<'_>,
     limit: Option<i64>,
 ) -> Result<Json> {
-    let plan = Plan::of(statement, schema(backend, statement, request).await?)?;
-    let mut position = Position::of(request)?;
+    let plan = SelectPlan::of(statement, schema(backend, statement, request).await?)?;
+    let mut position = PagePosition::of(request)?;
     let mut items_left = limit.unwrap_or(i32::MAX.into());
     let (mut response, mut rows, mut bytes) = (json!({}), Vec::new(), 0);
     for _ in 0..REQUESTS_MAX {
@@ -134,9 +134,9 @@ async fn schema<B: Backend>(
     })
 }
 
-impl<'a> Plan<'a> {
-    fn of(statement: &'a Statement, schema: KeySchema) -> Result<Plan<'a>> {
-        let Action::Select { columns, order } = &statement.action else {
+impl<'a> SelectPlan<'a> {
+    fn of(statement: &'a Statement, schema: KeySchema) -> Result<SelectPlan<'a>> {
+        let StatementAction::Select { columns, order } = &statement.action else {
             return invalid("Only a SELECT has pages");
         };
         let mut spans = spans::of(&statement.clauses, &schema)?;
@@ -157,7 +157,7 @@ impl<'a> Plan<'a> {
             .iter()
             .partition(|clause| spans.is_some() && names_key(clause));
         let reads = spans.map_or(vec![None], |spans| spans.into_iter().map(Some).collect());
-        Ok(Plan {
+        Ok(SelectPlan {
             statement,
             columns,
             schema,
@@ -169,10 +169,10 @@ impl<'a> Plan<'a> {
     }
 
     /// The `Query` of a span, or the `Scan`.
-    fn request(&self, span: Option<&Span>) -> Result<Json> {
+    fn request(&self, span: Option<&SortKeySpan>) -> Result<Json> {
         let mut request =
             json!({ "TableName": self.statement.table, "IndexName": self.statement.index });
-        let mut writer = Writer::default();
+        let mut writer = ExpressionWriter::default();
         if let Some(span) = span {
             request["KeyConditionExpression"] =
                 span.key_condition(&self.schema, &mut writer).into();
@@ -185,7 +185,11 @@ impl<'a> Plan<'a> {
         let mut needed: BTreeSet<&str> =
             self.columns.paths().map(|path| &*path.attribute).collect();
         if !needed.is_empty() {
-            needed.extend(self.at_gateway.iter().flat_map(|clause| clause.attributes()));
+            needed.extend(
+                self.at_gateway
+                    .iter()
+                    .flat_map(|clause| clause.attributes()),
+            );
             let names: Vec<String> = needed.iter().map(|name| writer.name(name)).collect();
             request["ProjectionExpression"] = names.join(",").into();
         }
@@ -194,7 +198,12 @@ impl<'a> Plan<'a> {
     }
 
     /// Moves the wanted `items` to `rows`. Returns how many lay outside the span: these don't count against `Limit`.
-    fn add_rows(&self, span: Option<&Span>, items: &mut Json, rows: &mut Vec<Json>) -> Result<i64> {
+    fn add_rows(
+        &self,
+        span: Option<&SortKeySpan>,
+        items: &mut Json,
+        rows: &mut Vec<Json>,
+    ) -> Result<i64> {
         let mut outside = 0;
         for found in items.as_array_mut().into_iter().flatten() {
             if let Some(span) = span {
@@ -218,7 +227,7 @@ impl<'a> Plan<'a> {
 }
 
 /// Puts `spans` in the order of `ORDER BY`. Returns whether sort keys descend.
-fn sort(spans: &mut [Span], order: &[(String, bool)], schema: &KeySchema) -> Result<bool> {
+fn sort(spans: &mut [SortKeySpan], order: &[(String, bool)], schema: &KeySchema) -> Result<bool> {
     if let Some((name, _)) = order.iter().find(|(name, _)| schema.find(name).is_none()) {
         return invalid(format!(
             "Attribute {name} in ORDER BY clause must be part of the primary key"
@@ -240,15 +249,15 @@ fn sort(spans: &mut [Span], order: &[(String, bool)], schema: &KeySchema) -> Res
     Ok(descending)
 }
 
-impl Position {
-    fn of(request: &Parameters<'_>) -> Result<Position> {
+impl PagePosition {
+    fn of(request: &Parameters<'_>) -> Result<PagePosition> {
         let Some(token) = request.text("NextToken")? else {
-            return Ok(Position::default());
+            return Ok(PagePosition::default());
         };
         let bytes = BASE64.decode(token).unwrap_or_default();
         match serde_json::from_slice::<(String, usize, Json)>(&bytes) {
             Ok((made_for, read, after)) if made_for == digest(request) => {
-                Ok(Position { read, after })
+                Ok(PagePosition { read, after })
             }
             Ok(_) => invalid("NextToken does not match request"),
             Err(_) => invalid("Invalid NextToken"),

@@ -9,25 +9,25 @@
 //! | `DELETE` | delete | the item is absent, or the rest holds |
 //! | `SELECT` in a batch or transaction | get | there must be no rest |
 
-use super::statement::{Action, Clause, Columns, Statement};
-use super::writer::Writer;
+use super::statement::{Clause, Columns, Statement, StatementAction};
+use super::writer::ExpressionWriter;
 use super::{invalid, pass_on, response_of, Result};
 use crate::api::items;
 use crate::backend::Backend;
 use crate::error::{DynamoError, Exception};
 use crate::json::item_json;
 use crate::request::Parameters;
-use rangekv_model_dynamo::command::Verb;
+use rangekv_model_dynamo::command::ItemAction;
 use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema};
-use rangekv_model_dynamo::value::{Item, Value};
+use rangekv_model_dynamo::value::{DynamoValue, Item};
 use serde_json::{json, Value as Json};
 
 /// Why an `INSERT` has failed its condition.
 pub const DUPLICATE: &str = "Duplicate primary key exists in table";
 
 /// A request about one item.
-pub struct Single {
-    pub verb: Verb,
+pub struct SingleItemRequest {
+    pub verb: ItemAction,
     pub table: String,
     pub key: Item,
     /// As GetItem, PutItem and so on take it, and as an operation of a transaction.
@@ -36,14 +36,14 @@ pub struct Single {
     pub columns: Columns,
 }
 
-impl Single {
+impl SingleItemRequest {
     /// Translates `statement`. `options` are the parameters that stand beside it in a request of `operation`.
     pub async fn of<B: Backend>(
         backend: &B,
         statement: &Statement,
         options: &Parameters<'_>,
         operation: &str,
-    ) -> Result<Single> {
+    ) -> Result<SingleItemRequest> {
         let (_, table) = items::usable(backend, &statement.table).await?;
         let (key, rest) = key_and_rest(statement, &table.schema, operation)?;
         let mut request = json!({ "TableName": statement.table, "Key": item_json(&key), "ReturnValues": statement.returning });
@@ -52,27 +52,27 @@ impl Single {
             &["ConsistentRead", "ReturnValuesOnConditionCheckFailure"],
             &mut request,
         );
-        let mut writer = Writer::default();
+        let mut writer = ExpressionWriter::default();
         let mut answered = Columns::default();
         let verb = match &statement.action {
-            Action::Select { columns, .. } => {
+            StatementAction::Select { columns, .. } => {
                 answered = columns.clone();
-                Verb::Get
+                ItemAction::Get
             }
-            Action::Insert(item) => {
+            StatementAction::Insert(item) => {
                 request["Item"] = item_json(item);
-                Verb::Put
+                ItemAction::Put
             }
-            Action::Update(changes) => {
+            StatementAction::Update(changes) => {
                 request["UpdateExpression"] = writer.update(changes)?.into();
-                Verb::Update
+                ItemAction::Update
             }
-            Action::Delete => Verb::Delete,
-            Action::Exists => Verb::Check,
+            StatementAction::Delete => ItemAction::Delete,
+            StatementAction::Exists => ItemAction::Check,
         };
-        if !rest.is_empty() || matches!(verb, Verb::Put | Verb::Update) {
+        if !rest.is_empty() || matches!(verb, ItemAction::Put | ItemAction::Update) {
             let (function, joint) = match verb {
-                Verb::Put | Verb::Delete => ("attribute_not_exists", "OR"),
+                ItemAction::Put | ItemAction::Delete => ("attribute_not_exists", "OR"),
                 _ => ("attribute_exists", "AND"),
             };
             let mut condition =
@@ -83,7 +83,7 @@ impl Single {
             request["ConditionExpression"] = condition.into();
         }
         writer.finish(&mut request);
-        Ok(Single {
+        Ok(SingleItemRequest {
             verb,
             table: statement.table.clone(),
             key,
@@ -101,10 +101,11 @@ impl Single {
         pass_on(outer, &["ReturnConsumedCapacity"], &mut self.request);
         let request = Parameters::of(&self.request)?;
         let (mut response, member) = match self.verb {
-            Verb::Get => (response_of(&items::get(backend, request).await?)?, "Item"),
+            ItemAction::Get => (response_of(&items::get(backend, request).await?)?, "Item"),
             verb => match items::write(backend, request, verb).await {
                 Err(error)
-                    if verb == Verb::Put && error.kind == Exception::ConditionalCheckFailed =>
+                    if verb == ItemAction::Put
+                        && error.kind == Exception::ConditionalCheckFailed =>
                 {
                     return Err(DynamoError::new(Exception::DuplicateItem, DUPLICATE));
                 }
@@ -119,7 +120,7 @@ impl Single {
 }
 
 /// Refuses a value that `key` can't have.
-pub fn check_type(key: &KeyAttribute, value: &Value) -> Result<()> {
+pub fn check_type(key: &KeyAttribute, value: &DynamoValue) -> Result<()> {
     if key.kind.fits(value) {
         return Ok(());
     }
@@ -137,9 +138,9 @@ fn key_and_rest<'a>(
 ) -> Result<(Item, Vec<&'a Clause>)> {
     let refusal = |attribute: &str| {
         match statement.action {
-        Action::Select { .. } => invalid(format!("Select statements within {operation} must specify the primary key in the where clause.")),
-        Action::Exists => invalid("EXISTS() must contain a single item read with additional condition"),
-        Action::Insert(_) => invalid(format!("Key attribute should be present in the item: Key {attribute}")),
+        StatementAction::Select { .. } => invalid(format!("Select statements within {operation} must specify the primary key in the where clause.")),
+        StatementAction::Exists => invalid("EXISTS() must contain a single item read with additional condition"),
+        StatementAction::Insert(_) => invalid(format!("Key attribute should be present in the item: Key {attribute}")),
         _ => invalid("Where clause does not contain a mandatory equality on all key attributes"),
     }
     };
@@ -148,7 +149,7 @@ fn key_and_rest<'a>(
     for attribute in schema.attributes() {
         let name = &attribute.name;
         let value = match &statement.action {
-            Action::Insert(item) => item.get(name),
+            StatementAction::Insert(item) => item.get(name),
             _ => statement
                 .clauses
                 .iter()
@@ -162,8 +163,8 @@ fn key_and_rest<'a>(
         key.insert(name.clone(), value.clone());
     }
     match statement.action {
-        Action::Select { .. } if statement.index.is_some() || !rest.is_empty() => refusal(""),
-        Action::Exists if rest.is_empty() => refusal(""),
+        StatementAction::Select { .. } if statement.index.is_some() || !rest.is_empty() => refusal(""),
+        StatementAction::Exists if rest.is_empty() => refusal(""),
         _ => match key.keys().find(|name| rest.iter().any(|clause| clause.equality(name).is_some())) {
             Some(name) => invalid(format!("Multiple conditions on same key {name}. Only single item Update/Insert/Delete are supported")),
             None => Ok((key, rest)),

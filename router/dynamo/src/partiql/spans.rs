@@ -5,11 +5,11 @@
 
 use super::single::check_type;
 use super::statement::{is_attribute, Clause};
-use super::writer::Writer;
+use super::writer::ExpressionWriter;
 use super::{invalid, Result};
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::schema::KeySchema;
-use rangekv_model_dynamo::value::{Item, Value};
+use rangekv_model_dynamo::value::{DynamoValue, Item};
 use std::cmp::Ordering;
 
 /// Most spans of a statement, as in DynamoDB.
@@ -23,25 +23,25 @@ const TOO_MANY: &str = "Too many decomposed read operations for a given query.";
 
 /// The items of a partition whose sort keys lie between two cuts. It is never empty.
 #[derive(Clone)]
-pub struct Span {
+pub struct SortKeySpan {
     /// `None` = every partition. [`of`] returns no such span.
-    pub partition: Option<Key>,
+    pub partition: Option<KeyAttributeValue>,
     low: Cut,
     high: Cut,
 }
 
 /// The value of a key attribute. Only values of the same type are ever compared.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Key(Value);
+pub struct KeyAttributeValue(DynamoValue);
 
-impl Ord for Key {
-    fn cmp(&self, other: &Key) -> Ordering {
+impl Ord for KeyAttributeValue {
+    fn cmp(&self, other: &KeyAttributeValue) -> Ordering {
         self.0.compare(&other.0).unwrap_or(Ordering::Equal)
     }
 }
 
-impl PartialOrd for Key {
-    fn partial_cmp(&self, other: &Key) -> Option<Ordering> {
+impl PartialOrd for KeyAttributeValue {
+    fn partial_cmp(&self, other: &KeyAttributeValue) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
@@ -50,17 +50,17 @@ impl PartialOrd for Key {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Cut {
     First,
-    At(Key, Side),
+    At(KeyAttributeValue, BoundSide),
     Last,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Side {
+enum BoundSide {
     Before,
     After,
 }
 
-const EVERYTHING: Span = Span {
+const EVERYTHING: SortKeySpan = SortKeySpan {
     partition: None,
     low: Cut::First,
     high: Cut::Last,
@@ -75,7 +75,7 @@ pub fn is_keyed(clauses: &[Clause], name: &str) -> bool {
 
 /// The spans of a `WHERE`; `None` if it does not name the partitions. Partitions come in the order of the statement,
 /// and the spans of one partition in ascending order.
-pub fn of(clauses: &[Clause], schema: &KeySchema) -> Result<Option<Vec<Span>>> {
+pub fn of(clauses: &[Clause], schema: &KeySchema) -> Result<Option<Vec<SortKeySpan>>> {
     if !is_keyed(clauses, &schema.partition.name) {
         return Ok(None);
     }
@@ -89,26 +89,26 @@ pub fn of(clauses: &[Clause], schema: &KeySchema) -> Result<Option<Vec<Span>>> {
     Ok(Some(all))
 }
 
-impl Span {
+impl SortKeySpan {
     /// The key condition of a `Query` that reads the span. With two bounds it reads both, even if they lie outside.
-    pub fn key_condition(&self, schema: &KeySchema, writer: &mut Writer) -> String {
+    pub fn key_condition(&self, schema: &KeySchema, writer: &mut ExpressionWriter) -> String {
         let mut parts = Vec::new();
-        if let Some(Key(value)) = &self.partition {
+        if let Some(KeyAttributeValue(value)) = &self.partition {
             parts.push(format!(
                 "{} = {}",
                 writer.name(&schema.partition.name),
                 writer.value(value)
             ));
         }
-        let mut value = |key: &Key| writer.value(&key.0);
+        let mut value = |key: &KeyAttributeValue| writer.value(&key.0);
         let bounds = match (&self.low, &self.high) {
             (Cut::At(low, _), Cut::At(high, _)) => {
                 Some(format!("BETWEEN {} AND {}", value(low), value(high)))
             }
-            (Cut::At(low, Side::Before), _) => Some(format!(">= {}", value(low))),
-            (Cut::At(low, Side::After), _) => Some(format!("> {}", value(low))),
-            (_, Cut::At(high, Side::Before)) => Some(format!("< {}", value(high))),
-            (_, Cut::At(high, Side::After)) => Some(format!("<= {}", value(high))),
+            (Cut::At(low, BoundSide::Before), _) => Some(format!(">= {}", value(low))),
+            (Cut::At(low, BoundSide::After), _) => Some(format!("> {}", value(low))),
+            (_, Cut::At(high, BoundSide::Before)) => Some(format!("< {}", value(high))),
+            (_, Cut::At(high, BoundSide::After)) => Some(format!("<= {}", value(high))),
             _ => None,
         };
         if let (Some(sort), Some(bounds)) = (&schema.sort, bounds) {
@@ -120,7 +120,7 @@ impl Span {
     /// Whether an item of the span's partition lies in the span.
     pub fn contains(&self, schema: &KeySchema, item: &Item) -> bool {
         let sort = schema.sort.as_ref().and_then(|sort| item.get(&sort.name));
-        sort.is_none_or(|value| (&self.low..&self.high).contains(&&cut(value, Side::Before)))
+        sort.is_none_or(|value| (&self.low..&self.high).contains(&&cut(value, BoundSide::Before)))
     }
 
     /// Whether all items of the span have the same key.
@@ -142,7 +142,7 @@ fn names_partitions(condition: &Condition, name: &str) -> bool {
     }
 }
 
-fn spans(condition: &Condition, schema: &KeySchema) -> Result<Vec<Span>> {
+fn spans(condition: &Condition, schema: &KeySchema) -> Result<Vec<SortKeySpan>> {
     let compared = |comparator, a, b: &Operand| comparison(schema, comparator, a, b);
     match condition {
         Condition::And(a, b) => intersection(&spans(a, schema)?, &spans(b, schema)?),
@@ -176,7 +176,7 @@ fn comparison(
     comparator: Comparator,
     a: &Operand,
     b: &Operand,
-) -> Result<Span> {
+) -> Result<SortKeySpan> {
     let key = schema.attributes().find(|key| is_attribute(a, &key.name));
     let (Some(key), Operand::Value(value), false) = (key, b, comparator == Comparator::Ne) else {
         return Ok(EVERYTHING);
@@ -186,45 +186,45 @@ fn comparison(
         return invalid(format!("One or more parameter values were invalid: Size of key {} has exceeded the maximum size limit", key.name));
     }
     if *key == schema.partition {
-        let partition = (comparator == Comparator::Eq).then(|| Key(value.clone()));
-        return Ok(Span {
+        let partition = (comparator == Comparator::Eq).then(|| KeyAttributeValue(value.clone()));
+        return Ok(SortKeySpan {
             partition,
             ..EVERYTHING
         });
     }
     let (low, high) = match comparator {
-        Comparator::Eq => (cut(value, Side::Before), cut(value, Side::After)),
+        Comparator::Eq => (cut(value, BoundSide::Before), cut(value, BoundSide::After)),
         // A key condition takes no empty value.
         _ if value.length() == Some(0) => return Ok(EVERYTHING),
-        Comparator::Lt => (Cut::First, cut(value, Side::Before)),
-        Comparator::Le => (Cut::First, cut(value, Side::After)),
-        Comparator::Gt => (cut(value, Side::After), Cut::Last),
-        Comparator::Ge => (cut(value, Side::Before), Cut::Last),
+        Comparator::Lt => (Cut::First, cut(value, BoundSide::Before)),
+        Comparator::Le => (Cut::First, cut(value, BoundSide::After)),
+        Comparator::Gt => (cut(value, BoundSide::After), Cut::Last),
+        Comparator::Ge => (cut(value, BoundSide::Before), Cut::Last),
         Comparator::Ne => return Ok(EVERYTHING),
     };
-    Ok(Span {
+    Ok(SortKeySpan {
         partition: None,
         low,
         high,
     })
 }
 
-fn cut(value: &Value, side: Side) -> Cut {
-    Cut::At(Key(value.clone()), side)
+fn cut(value: &DynamoValue, side: BoundSide) -> Cut {
+    Cut::At(KeyAttributeValue(value.clone()), side)
 }
 
 /// The least value that is greater than all values with this prefix, if there is one.
-fn after_prefix(prefix: &Value) -> Option<Value> {
+fn after_prefix(prefix: &DynamoValue) -> Option<DynamoValue> {
     match prefix {
-        Value::S(text) => {
+        DynamoValue::S(text) => {
             let mut text = text.trim_end_matches(char::MAX).to_owned();
             let next = (text.pop()?..=char::MAX).nth(1)?;
             text.push(next);
-            Some(Value::S(text))
+            Some(DynamoValue::S(text))
         }
-        Value::B(bytes) => {
+        DynamoValue::B(bytes) => {
             let last = bytes.iter().rposition(|byte| *byte != u8::MAX)?;
-            Some(Value::B(
+            Some(DynamoValue::B(
                 [&bytes[..last], &[bytes[last] + 1]].concat().into(),
             ))
         }
@@ -232,7 +232,7 @@ fn after_prefix(prefix: &Value) -> Option<Value> {
     }
 }
 
-fn intersection(left: &[Span], right: &[Span]) -> Result<Vec<Span>> {
+fn intersection(left: &[SortKeySpan], right: &[SortKeySpan]) -> Result<Vec<SortKeySpan>> {
     let pairs = left.iter().flat_map(|a| right.iter().map(move |b| (a, b)));
     union(pairs.filter_map(|(a, b)| {
         let (low, high) = ((&a.low).max(&b.low), (&a.high).min(&b.high));
@@ -240,7 +240,7 @@ fn intersection(left: &[Span], right: &[Span]) -> Result<Vec<Span>> {
             (Some(a), Some(b)) if a != b => return None,
             (a, b) => a.as_ref().or(b.as_ref()),
         };
-        (low < high).then(|| Span {
+        (low < high).then(|| SortKeySpan {
             partition: partition.cloned(),
             low: low.clone(),
             high: high.clone(),
@@ -249,12 +249,12 @@ fn intersection(left: &[Span], right: &[Span]) -> Result<Vec<Span>> {
 }
 
 /// Sorts the spans, and joins those that overlap.
-fn union(spans: impl IntoIterator<Item = Span>) -> Result<Vec<Span>> {
-    let spans: Vec<Span> = spans.into_iter().take(PART_SPANS_MAX + 1).collect();
+fn union(spans: impl IntoIterator<Item = SortKeySpan>) -> Result<Vec<SortKeySpan>> {
+    let spans: Vec<SortKeySpan> = spans.into_iter().take(PART_SPANS_MAX + 1).collect();
     if spans.len() > PART_SPANS_MAX {
         return invalid(TOO_MANY);
     }
-    let mut sorted: Vec<&Span> = spans.iter().collect();
+    let mut sorted: Vec<&SortKeySpan> = spans.iter().collect();
     sorted.sort_by_cached_key(|span| {
         (
             spans
@@ -263,7 +263,7 @@ fn union(spans: impl IntoIterator<Item = Span>) -> Result<Vec<Span>> {
             &span.low,
         )
     });
-    let mut joined: Vec<Span> = Vec::new();
+    let mut joined: Vec<SortKeySpan> = Vec::new();
     for span in sorted {
         match joined.last_mut() {
             Some(last) if last.partition == span.partition && span.low <= last.high => {

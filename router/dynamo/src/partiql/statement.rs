@@ -4,12 +4,12 @@ use super::{invalid, Result};
 use crate::json::{self, value_json};
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::expr::path::{Path, PathStep};
-use rangekv_model_dynamo::value::{Item, Value};
+use rangekv_model_dynamo::value::{DynamoValue, Item};
 use serde_json::Value as Json;
 
 /// A parsed PartiQL statement, with its parameters filled in.
 pub struct Statement {
-    pub action: Action,
+    pub action: StatementAction,
     /// A valid name. The table may not exist.
     pub table: String,
     /// Only `SELECT` and `EXISTS` have one.
@@ -21,7 +21,7 @@ pub struct Statement {
 }
 
 /// The kind of a statement.
-pub enum Action {
+pub enum StatementAction {
     /// `order` has the attributes of `ORDER BY`, and whether each is descending.
     Select {
         columns: Columns,
@@ -35,15 +35,15 @@ pub enum Action {
     Delete,
 }
 
-impl Action {
+impl StatementAction {
     /// The action that an access key must allow.
     pub fn permission(&self) -> &'static str {
         match self {
-            Action::Select { .. } => "PartiQLSelect",
-            Action::Exists => "ConditionCheckItem",
-            Action::Insert(_) => "PartiQLInsert",
-            Action::Update(_) => "PartiQLUpdate",
-            Action::Delete => "PartiQLDelete",
+            StatementAction::Select { .. } => "PartiQLSelect",
+            StatementAction::Exists => "ConditionCheckItem",
+            StatementAction::Insert(_) => "PartiQLInsert",
+            StatementAction::Update(_) => "PartiQLUpdate",
+            StatementAction::Delete => "PartiQLDelete",
         }
     }
 }
@@ -51,7 +51,7 @@ impl Action {
 /// An expression of PartiQL, whether or not DynamoDB allows it in its place.
 pub enum Term {
     Path(Path),
-    Value(Value),
+    Value(DynamoValue),
     /// A function, named in lower case. `IS` becomes one, too.
     Call(String, Vec<Term>),
     /// `+`, `-`, or an operator of this kind that DynamoDB refuses.
@@ -72,7 +72,7 @@ pub struct Clause {
 
 impl Clause {
     /// The value, if the clause says that `attribute` equals it.
-    pub fn equality(&self, attribute: &str) -> Option<&Value> {
+    pub fn equality(&self, attribute: &str) -> Option<&DynamoValue> {
         match &self.condition {
             Condition::Compare(Comparator::Eq, a, Operand::Value(value))
             | Condition::Compare(Comparator::Eq, Operand::Value(value), a) => {

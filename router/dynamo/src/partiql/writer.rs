@@ -3,13 +3,13 @@
 //! Invariant: names and values become placeholders, and functions come from a list. So no text of the client can change
 //! the structure of an expression.
 
-use super::statement::{Action, Clause, Term};
+use super::statement::{Clause, StatementAction, Term};
 use super::{invalid, Result};
 use crate::error::DynamoError;
 use crate::json::item_json;
 use rangekv_model_dynamo::expr::path::{Path, PathStep};
 use rangekv_model_dynamo::expr::{self, ExpressionKind, Placeholders};
-use rangekv_model_dynamo::value::Value;
+use rangekv_model_dynamo::value::DynamoValue;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub fn clauses(filter: Option<Term>) -> Result<Vec<Clause>> {
     if let Some(filter) = &filter {
         expr::check_size(
             ExpressionKind::Condition,
-            &Writer::default().condition(filter)?,
+            &ExpressionWriter::default().condition(filter)?,
         )
         .map_err(of_statement)?;
     }
@@ -41,7 +41,7 @@ pub fn clauses(filter: Option<Term>) -> Result<Vec<Clause>> {
             todo.extend(terms.into_iter().rev());
             continue;
         }
-        let mut writer = Writer::default();
+        let mut writer = ExpressionWriter::default();
         let text = writer.condition(&term)?;
         let condition =
             expr::parse_condition(ExpressionKind::Condition, &text, &writer.placeholders())
@@ -52,15 +52,15 @@ pub fn clauses(filter: Option<Term>) -> Result<Vec<Clause>> {
 }
 
 /// Checks the columns of a `SELECT`, or the changes of an `UPDATE`.
-pub fn check(action: &Action) -> Result<()> {
-    let mut writer = Writer::default();
+pub fn check(action: &StatementAction) -> Result<()> {
+    let mut writer = ExpressionWriter::default();
     let checked = match action {
-        Action::Update(changes) => {
+        StatementAction::Update(changes) => {
             let text = writer.update(changes)?;
             expr::check_size(ExpressionKind::Update, &text).map_err(of_statement)?;
             expr::parse_update(&text, &writer.placeholders()).map(drop)
         }
-        Action::Select { columns, .. } if columns.paths().next().is_some() => {
+        StatementAction::Select { columns, .. } if columns.paths().next().is_some() => {
             let paths: Vec<String> = columns.paths().map(|path| writer.path(path)).collect();
             expr::parse_projection(&paths.join(","), &writer.placeholders()).map(drop)
         }
@@ -83,12 +83,12 @@ fn of_statement(why: String) -> DynamoError {
 
 /// Collects the placeholders of the expressions of one request.
 #[derive(Default)]
-pub struct Writer {
+pub struct ExpressionWriter {
     names: BTreeMap<String, String>,
-    values: BTreeMap<String, Value>,
+    values: BTreeMap<String, DynamoValue>,
 }
 
-impl Writer {
+impl ExpressionWriter {
     /// Adds the placeholders to the request that has the expressions.
     pub fn finish(self, request: &mut Json) {
         if !self.names.is_empty() {
@@ -107,7 +107,7 @@ impl Writer {
     }
 
     /// A new placeholder for a value.
-    pub fn value(&mut self, value: &Value) -> String {
+    pub fn value(&mut self, value: &DynamoValue) -> String {
         let placeholder = format!(":{:x}", self.values.len());
         self.values.insert(placeholder.clone(), value.clone());
         placeholder
@@ -227,10 +227,12 @@ impl Writer {
 }
 
 /// The set in `SET target = set_add(target, set)`, or in `set_delete`.
-fn elements<'a>(section: &str, target: &Path, arguments: &'a [Term]) -> Result<&'a Value> {
+fn elements<'a>(section: &str, target: &Path, arguments: &'a [Term]) -> Result<&'a DynamoValue> {
     match arguments {
         [Term::Path(path), second] if path == target => match second {
-            Term::Value(set @ (Value::Ss(_) | Value::Ns(_) | Value::Bs(_))) => Ok(set),
+            Term::Value(set @ (DynamoValue::Ss(_) | DynamoValue::Ns(_) | DynamoValue::Bs(_))) => {
+                Ok(set)
+            }
             _ => invalid(format!(
                 "The second argument to SET_{section} must be a value with type SET"
             )),

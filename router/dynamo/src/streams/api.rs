@@ -10,8 +10,10 @@ use crate::json::item_json;
 use crate::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
 use crate::{table, Caller};
 use bytes::Bytes;
-use rangekv_model_dynamo::command::{Command, Reply};
-use rangekv_model_dynamo::stream::{position_at, position_of, Change, Event, Shard, CLOSED_MS};
+use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
+use rangekv_model_dynamo::stream::{
+    position_at, position_of, ItemChangeRecord, ItemEventKind, StreamShard, CLOSED_MS,
+};
 use rangekv_model_dynamo::value::item_size;
 use rangekv_proto::internal::{Generation, StreamRecord, TableRecord};
 use rangekv_router::client::each_range;
@@ -31,28 +33,28 @@ const ITERATOR_MS: u64 = 15 * 60 * 1000;
 const DIGITS: usize = 34;
 
 /// The contents of a shard iterator.
-struct Cursor<'a> {
+struct IteratorPosition<'a> {
     table: &'a str,
-    shard: Shard,
+    shard: StreamShard,
     /// The first position that is not read yet.
     position: u128,
     issued_ms: u64,
 }
 
-impl Cursor<'_> {
+impl IteratorPosition<'_> {
     fn text(&self) -> String {
-        let Shard { generation, number } = self.shard;
+        let StreamShard { generation, number } = self.shard;
         format!(
             "{}/{generation}/{number}/{}/{}",
             self.table, self.position, self.issued_ms
         )
     }
 
-    fn parse(text: &str) -> Option<Cursor<'_>> {
+    fn parse(text: &str) -> Option<IteratorPosition<'_>> {
         let mut parts = text.splitn(5, '/');
-        Some(Cursor {
+        Some(IteratorPosition {
             table: check_table_name(parts.next()?).ok()?,
-            shard: Shard {
+            shard: StreamShard {
                 generation: parts.next()?.parse().ok()?,
                 number: parts.next()?.parse().ok()?,
             },
@@ -68,7 +70,7 @@ impl Cursor<'_> {
 
 /// The name of the only table whose changes an iterator can read; `None` if the text is no iterator.
 pub fn table_of_iterator(text: &str) -> Option<&str> {
-    Some(Cursor::parse(text)?.table)
+    Some(IteratorPosition::parse(text)?.table)
 }
 
 /// The name of the table in a stream's ARN, and the stream's label.
@@ -227,7 +229,7 @@ pub async fn iterator<B: Backend>(backend: &B, request: Parameters<'_>) -> Resul
     if is_over(generation, issued_ms) {
         return Err(trimmed());
     }
-    let shard = Shard {
+    let shard = StreamShard {
         generation: generation.id,
         number: number as u8,
     };
@@ -244,7 +246,7 @@ pub async fn iterator<B: Backend>(backend: &B, request: Parameters<'_>) -> Resul
         _ if kind == "LATEST" => position_at(seal(backend, shard, false).await?),
         _ => 0,
     };
-    let cursor = Cursor {
+    let cursor = IteratorPosition {
         table: table::name(&record),
         shard,
         position,
@@ -263,7 +265,7 @@ pub async fn records<B: Backend>(
         .bounded("Limit", 1, RECORDS_MAX)?
         .unwrap_or(RECORDS_MAX) as usize;
     let text = request.required_text("ShardIterator")?;
-    let mut cursor = Cursor::parse(text)
+    let mut cursor = IteratorPosition::parse(text)
         .ok_or_else(|| DynamoError::validation(format!("Invalid ShardIterator: {text}")))?;
     if backend.now_ms() > cursor.issued_ms.saturating_add(ITERATOR_MS) {
         let why = "Iterator expired: an iterator is valid for 15 minutes";
@@ -285,12 +287,12 @@ pub async fn records<B: Backend>(
     let mut records = Vec::with_capacity(found.len());
     for (key, record) in found {
         let unreadable = || {
-            not_understood(&Reply::Failed(format!(
+            not_understood(&DynamoReply::Failed(format!(
                 "the change at {key:02x?} is unreadable"
             )))
         };
         let (change, position) = (
-            Change::decode(&record).ok_or_else(unreadable)?,
+            ItemChangeRecord::decode(&record).ok_or_else(unreadable)?,
             position_of(&key),
         );
         records.push(record_json(
@@ -319,13 +321,13 @@ async fn read<B: Backend>(
     let (mut all, mut bytes) = (Vec::new(), 0);
     let mut ranges = each_range(span);
     while all.len() < limit && bytes < BYTES_MAX {
-        let command = |span| Command::Changes {
+        let command = |span| DynamoCommand::Changes {
             span,
             max: (limit - all.len()) as u32,
             bytes_max: (BYTES_MAX - bytes) as u32,
         };
         let found = match ask_next(backend, &mut ranges, true, command).await? {
-            Some(Reply::Changes(found, _)) => found,
+            Some(DynamoReply::Changes(found, _)) => found,
             Some(other) => return Err(not_understood(&other)),
             None => return Ok((all, true)),
         };
@@ -336,16 +338,16 @@ async fn read<B: Backend>(
 }
 
 fn record_json(
-    change: &Change,
+    change: &ItemChangeRecord,
     generation: &Generation,
     position: u128,
     view: &str,
     region: &str,
 ) -> Json {
     let name = match change.event {
-        Event::Insert => "INSERT",
-        Event::Modify => "MODIFY",
-        Event::Remove | Event::Expire => "REMOVE",
+        ItemEventKind::Insert => "INSERT",
+        ItemEventKind::Modify => "MODIFY",
+        ItemEventKind::Remove | ItemEventKind::Expire => "REMOVE",
     };
     let mut record = json!({
         "eventID": format!("{:04x}{position:028x}", generation.id as u16),
@@ -371,7 +373,7 @@ fn record_json(
         }
     }
     record["dynamodb"]["SizeBytes"] = bytes.into();
-    if change.event == Event::Expire {
+    if change.event == ItemEventKind::Expire {
         record["userIdentity"] =
             json!({ "Type": "Service", "PrincipalId": "dynamodb.amazonaws.com" });
     }
@@ -400,7 +402,7 @@ async fn find<B: Backend>(
 /// The view type and the generation of an iterator's shard, which must belong to a table of the iterator's name.
 async fn generation_of<B: Backend>(
     backend: &B,
-    cursor: &Cursor<'_>,
+    cursor: &IteratorPosition<'_>,
 ) -> Result<(String, Generation)> {
     let is_it = |g: &&Generation| {
         g.id == cursor.shard.generation && u32::from(cursor.shard.number) < g.shards

@@ -8,14 +8,14 @@
 
 pub mod api;
 
-use super::backend::{not_understood, Backend, Destination};
+use super::backend::{not_understood, Backend, RangeSelector};
 use super::error::{DynamoError, Result};
 use super::request::Parameters;
 use super::{table, table_maintenance};
 use crate::api::tables::INVALID;
-use rangekv_model_dynamo::command::{Command, Reply};
+use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
 use rangekv_model_dynamo::keys;
-use rangekv_model_dynamo::stream::{self, Shard, Stream};
+use rangekv_model_dynamo::stream::{self, StreamSettings, StreamShard};
 use rangekv_proto::internal::{Generation, StreamRecord, TableRecord};
 use rangekv_router::client::ClusterClient;
 use serde_json::{json, Value as Json};
@@ -123,8 +123,8 @@ fn generations(record: &TableRecord) -> impl Iterator<Item = &Generation> {
 }
 
 /// The stream in the table's plan.
-pub(super) fn model(record: &TableRecord) -> Option<Stream> {
-    enabled(record).map(|(stream, generation)| Stream {
+pub(super) fn model(record: &TableRecord) -> Option<StreamSettings> {
+    enabled(record).map(|(stream, generation)| StreamSettings {
         generation: generation.id,
         shards: generation.shards as u8,
         has_old: stream.view.contains("OLD"),
@@ -162,13 +162,13 @@ fn is_over(generation: &Generation, now_ms: u64) -> bool {
 }
 
 /// Raises the seal of a shard, or `closes` it. Returns the time below which the shard is final.
-async fn seal<B: Backend>(backend: &B, shard: Shard, closes: bool) -> Result<u64> {
-    let command = Command::Seal { shard, closes };
+async fn seal<B: Backend>(backend: &B, shard: StreamShard, closes: bool) -> Result<u64> {
+    let command = DynamoCommand::Seal { shard, closes };
     match backend
-        .command(Destination::At(shard.seal()), false, &command)
+        .command(RangeSelector::At(shard.seal()), false, &command)
         .await?
     {
-        Reply::Sealed(time_ms) => Ok(time_ms),
+        DynamoReply::Sealed(time_ms) => Ok(time_ms),
         other => Err(not_understood(&other)),
     }
 }
@@ -184,7 +184,7 @@ pub(super) async fn close<B: Backend>(backend: &B, record: &TableRecord) -> Resu
         for number in 0..generation.shards as u8 {
             seal(
                 backend,
-                Shard {
+                StreamShard {
                     generation: generation.id,
                     number,
                 },
@@ -229,11 +229,12 @@ pub fn is_due<B: Backend>(backend: &B, record: &TableRecord) -> bool {
 pub async fn tend<B: Backend>(backend: &B, record: &TableRecord) -> Result<u64> {
     let (doomed, mut removed) = (doomed(backend, record), 0);
     for &generation in &doomed {
-        let trim = |_| Command::Trim {
+        let trim = |_| DynamoCommand::Trim {
             generation,
             max: table_maintenance::DROP_MAX,
         };
-        removed += table_maintenance::remove(backend, stream::span(generation), false, trim).await?;
+        removed +=
+            table_maintenance::remove(backend, stream::span(generation), false, trim).await?;
     }
     let record = table_maintenance::amend(backend, record, |current| {
         current.streams.retain_mut(|stream| {

@@ -4,7 +4,7 @@
 //! the command, as it does with the script of an `EVALSHA`.
 //!
 //! A copy older than [`FRESH_MS`] is read again before it is used, and so is one that lacks the function asked for. When a
-//! client changes the libraries, all nodes are told to [forget](Functions::forget) their copies before it is answered. So
+//! client changes the libraries, all nodes are told to [forget](FunctionCache::forget) their copies before it is answered. So
 //! a node uses an old function only if the message was lost, and no longer than that time.
 
 use bytes::Bytes;
@@ -18,10 +18,10 @@ pub const FRESH_MS: u64 = 1000;
 
 /// This node's cache of the function libraries that `FCALL` runs.
 #[derive(Default)]
-pub struct Functions(RwLock<Known>);
+pub struct FunctionCache(RwLock<CachedLibraries>);
 
 #[derive(Default)]
-struct Known {
+struct CachedLibraries {
     /// When the read began that brought them, by the frontend's clock. `None` if they were forgotten.
     as_of_ms: Option<u64>,
     /// How often they were forgotten.
@@ -32,15 +32,15 @@ struct Known {
 
 /// A read of the libraries.
 #[derive(Clone, Copy, Debug)]
-pub struct Reading {
+pub struct LibraryRead {
     began_ms: u64,
     changes: u64,
 }
 
-impl Functions {
+impl FunctionCache {
     /// The function's name as `FCALL` sends it to a range, with the library's text. `None` if the libraries must be read
     /// first. `since` is the read that was made for this command.
-    pub fn find(&self, name: &[u8], now_ms: u64, since: Option<Reading>) -> Option<Bytes> {
+    pub fn find(&self, name: &[u8], now_ms: u64, since: Option<LibraryRead>) -> Option<Bytes> {
         let known = self.0.read();
         let is_fresh = |as_of_ms: u64| {
             now_ms < as_of_ms + FRESH_MS || since.is_some_and(|read| as_of_ms >= read.began_ms)
@@ -64,8 +64,8 @@ impl Functions {
     }
 
     /// Notes when a read of the libraries begins, for [`learn`](Self::learn).
-    pub fn begin(&self, now_ms: u64) -> Reading {
-        Reading {
+    pub fn begin(&self, now_ms: u64) -> LibraryRead {
+        LibraryRead {
             began_ms: now_ms,
             changes: self.0.read().changes,
         }
@@ -73,7 +73,7 @@ impl Functions {
 
     /// A read has brought this record. Returns whether it can be read. If the libraries have changed meanwhile, they have
     /// to be read again.
-    pub fn learn(&self, reading: Reading, record: &Bytes) -> bool {
+    pub fn learn(&self, reading: LibraryRead, record: &Bytes) -> bool {
         let Some(all) = functions::read(record) else {
             return false;
         };
@@ -106,11 +106,11 @@ impl Functions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rangekv_model_redis::internal::Internal;
+    use rangekv_model_redis::internal::InternalCommand;
 
     #[test]
     fn a_copy_is_used_while_it_is_fresh_and_until_it_is_forgotten() {
-        let functions = Functions::default();
+        let functions = FunctionCache::default();
         let code = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
         let record = record_of(code);
         assert_eq!(functions.find(b"f", 0, None), None);
@@ -146,8 +146,8 @@ mod tests {
         };
         let records = std::collections::BTreeMap::new();
         let mut txn = Txn::new(&records);
-        let args =
-            [Internal::Function.name(), b"LOAD", code.as_bytes()].map(Bytes::copy_from_slice);
+        let args = [InternalCommand::Function.name(), b"LOAD", code.as_bytes()]
+            .map(Bytes::copy_from_slice);
         let command = encode_command(Protocol::Resp2, Database::ZERO, &args);
         let reply = rangekv_model_redis::RedisModel.evaluate(&context, &command, &mut txn);
         assert_eq!(&reply[..], b"$1\r\nl\r\n");

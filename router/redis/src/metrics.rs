@@ -4,7 +4,7 @@
 //! requests. The number of counters is bounded: names and kinds come from tables, and anything else
 //! is counted as [`OTHER`].
 //!
-//! A connection counts into a [`Stripe`], chosen by its number, so that threads seldom write to the
+//! A connection counts into a [`CounterStripe`], chosen by its number, so that threads seldom write to the
 //! same cache line. A reader adds up all stripes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,13 +45,13 @@ pub(crate) const STRIPES: usize = 16;
 pub struct FrontendMetrics {
     names: Vec<&'static str>,
     kinds: &'static [&'static str],
-    stripes: Vec<Stripe>,
+    stripes: Vec<CounterStripe>,
 }
 
 /// Counters that some of a frontend's connections share. Aligned, so that two stripes never share a
 /// cache line.
 #[repr(align(128))]
-pub struct Stripe {
+pub struct CounterStripe {
     /// Requests by index of their name; the last one is [`OTHER`].
     requests: Box<[AtomicU64]>,
     /// For the requests of each name: microseconds until they were answered, how many were refused before they began,
@@ -73,7 +73,7 @@ pub const BUCKETS: usize = LATENCY_BOUNDS_US.len() + 1;
 
 /// Outcomes of the requests of one name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Outcomes {
+pub struct CommandStats {
     /// Total time until they were answered, in microseconds.
     pub time_us: u64,
     /// Number of requests that were refused before they began.
@@ -88,7 +88,7 @@ pub struct FrontendMetricsSnapshot {
     /// Requests by name: the names that were requested, and [`OTHER`].
     pub requests: Vec<(&'static str, u64)>,
     /// Outcomes of these requests, in the same order.
-    pub outcomes: Vec<Outcomes>,
+    pub outcomes: Vec<CommandStats>,
     /// Error replies by kind: all kinds, and [`OTHER`].
     pub errors: Vec<(&'static str, u64)>,
     /// Number of answers in each bucket of [`LATENCY_BOUNDS_US`]; not cumulative.
@@ -106,7 +106,7 @@ impl FrontendMetrics {
     /// separately.
     pub fn new(names: Vec<&'static str>, kinds: &'static [&'static str]) -> Self {
         let counters = |count: usize| (0..=count).map(|_| AtomicU64::new(0)).collect();
-        let stripe = || Stripe {
+        let stripe = || CounterStripe {
             requests: counters(names.len()),
             times_us: counters(names.len()),
             rejected: counters(names.len()),
@@ -127,11 +127,11 @@ impl FrontendMetrics {
     }
 
     /// The counters that connection `number` adds to.
-    pub fn stripe(&self, number: u64) -> &Stripe {
+    pub fn stripe(&self, number: u64) -> &CounterStripe {
         &self.stripes[number as usize % STRIPES]
     }
 
-    /// The index of `kind` for [`Stripe::error`].
+    /// The index of `kind` for [`CounterStripe::error`].
     pub fn kind(&self, kind: &[u8]) -> usize {
         let found = self.kinds.iter().position(|k| k.as_bytes() == kind);
         found.unwrap_or(self.kinds.len())
@@ -188,7 +188,7 @@ impl FrontendMetrics {
 
     /// The sums over all stripes.
     pub fn snapshot(&self) -> FrontendMetricsSnapshot {
-        let sum = |counter: &dyn Fn(&Stripe) -> &AtomicU64| -> u64 {
+        let sum = |counter: &dyn Fn(&CounterStripe) -> &AtomicU64| -> u64 {
             self.stripes
                 .iter()
                 .map(|stripe| counter(stripe).load(Ordering::Relaxed))
@@ -196,7 +196,7 @@ impl FrontendMetrics {
         };
         let names = self.names.iter().copied().chain([OTHER]).enumerate();
         let latency_buckets = self.latencies_where(|_| true);
-        let outcomes = |i: usize| Outcomes {
+        let outcomes = |i: usize| CommandStats {
             time_us: sum(&|s| &s.times_us[i]),
             rejected: sum(&|s| &s.rejected[i]),
             failed: sum(&|s| &s.failed[i]),
@@ -218,7 +218,7 @@ impl FrontendMetrics {
     }
 }
 
-impl Stripe {
+impl CounterStripe {
     /// Counts requests of the name with this index. An index beyond the names counts as [`OTHER`].
     pub fn requests(&self, index: usize, count: u64) {
         let index = index.min(self.requests.len() - 1);

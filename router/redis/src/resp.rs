@@ -8,8 +8,8 @@
 //! - An argument is a slice of the buffer that received its bytes, never a copy (except for an inline argument with
 //!   escapes).
 //!
-//! An argument of more than [`Limits::large_bytes_min`] is [offered](Parsed::Large) before it has arrived. The caller may
-//! take it in [chunks](Parsed::Chunk) as they arrive. The command then has an empty argument in its place.
+//! An argument of more than [`RequestLimits::large_bytes_min`] is [offered](ParseStep::Large) before it has arrived. The caller may
+//! take it in [chunks](ParseStep::Chunk) as they arrive. The command then has an empty argument in its place.
 //!
 //! A malformed stream can't be resynchronized: the connection answers the error and closes.
 
@@ -23,7 +23,7 @@ const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 << 10;
 
 /// Bounds of a client's requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct RequestLimits {
     /// Most arguments of one command.
     pub args_max: usize,
     /// Most bytes of one argument.
@@ -36,9 +36,9 @@ pub struct Limits {
     pub large_bytes_min: usize,
 }
 
-impl Default for Limits {
+impl Default for RequestLimits {
     fn default() -> Self {
-        Limits {
+        RequestLimits {
             args_max: 1_048_576,
             bulk_bytes_max: 512 << 20,
             request_bytes_max: 64 << 20,
@@ -50,7 +50,7 @@ impl Default for Limits {
 
 /// The result of [`Parser::step`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum Parsed {
+pub enum ParseStep {
     /// More bytes are needed.
     Nothing,
     /// A command is complete.
@@ -66,21 +66,21 @@ pub enum Parsed {
 pub enum ProtocolError {
     /// `*<count>` is no number.
     MultibulkLength,
-    /// `*<count>` exceeds [`Limits::args_max`].
+    /// `*<count>` exceeds [`RequestLimits::args_max`].
     TooManyArguments(usize),
-    /// `$<length>` is no number, negative, or exceeds [`Limits::bulk_bytes_max`].
+    /// `$<length>` is no number, negative, or exceeds [`RequestLimits::bulk_bytes_max`].
     BulkLength,
     /// An argument begins with something other than `$`.
     ExpectedDollar(u8),
-    /// No line end within [`Limits::inline_bytes_max`] of a `*`.
+    /// No line end within [`RequestLimits::inline_bytes_max`] of a `*`.
     MultibulkLine,
-    /// No line end within [`Limits::inline_bytes_max`] of a `$`.
+    /// No line end within [`RequestLimits::inline_bytes_max`] of a `$`.
     BulkLine,
-    /// No line end within [`Limits::inline_bytes_max`] of an inline command.
+    /// No line end within [`RequestLimits::inline_bytes_max`] of an inline command.
     InlineTooBig,
     /// An inline command opens a quote and does not close it.
     UnbalancedQuotes,
-    /// The command exceeds [`Limits::request_bytes_max`].
+    /// The command exceeds [`RequestLimits::request_bytes_max`].
     RequestTooBig(usize),
     /// A client that must log in has announced too many arguments.
     UnauthenticatedMultibulk,
@@ -129,7 +129,7 @@ impl std::error::Error for ProtocolError {}
 /// between two calls.
 #[derive(Debug, Default)]
 pub struct Parser {
-    limits: Limits,
+    limits: RequestLimits,
     is_unauthenticated: bool,
     /// Bytes parsed so far.
     at: usize,
@@ -153,11 +153,11 @@ pub struct Parser {
 
 impl Parser {
     /// A parser at the start of a stream.
-    pub fn new(limits: Limits) -> Self {
+    pub fn new(limits: RequestLimits) -> Self {
         // Offsets are kept in 32 bits.
         let request_bytes_max = limits.request_bytes_max.min(u32::MAX as usize / 2);
         Parser {
-            limits: Limits {
+            limits: RequestLimits {
                 request_bytes_max,
                 ..limits
             },
@@ -184,10 +184,10 @@ impl Parser {
     ) -> Result<bool, ProtocolError> {
         loop {
             match self.step(buffer, args)? {
-                Parsed::Nothing => return Ok(false),
-                Parsed::Command => return Ok(true),
-                Parsed::Large => self.take_whole()?,
-                Parsed::Chunk(_) => {}
+                ParseStep::Nothing => return Ok(false),
+                ParseStep::Command => return Ok(true),
+                ParseStep::Large => self.take_whole()?,
+                ParseStep::Chunk(_) => {}
             }
         }
     }
@@ -243,18 +243,18 @@ impl Parser {
     }
 
     /// The next bytes of an argument that is taken in chunks; `None` if it is complete.
-    fn chunk(&mut self, buffer: &mut BytesMut) -> Option<Parsed> {
+    fn chunk(&mut self, buffer: &mut BytesMut) -> Option<ParseStep> {
         let left = self.left.as_mut()?;
         if *left > 0 {
             let length = (*left).min(buffer.len());
             *left -= length;
             return Some(match length {
-                0 => Parsed::Nothing,
-                _ => Parsed::Chunk(buffer.split_to(length).freeze()),
+                0 => ParseStep::Nothing,
+                _ => ParseStep::Chunk(buffer.split_to(length).freeze()),
             });
         }
         if buffer.len() < 2 {
-            return Some(Parsed::Nothing);
+            return Some(ParseStep::Nothing);
         }
         let _ = buffer.split_to(2);
         self.taken.push(Bytes::new());
@@ -268,10 +268,10 @@ impl Parser {
         &mut self,
         buffer: &mut BytesMut,
         args: &mut Vec<Bytes>,
-    ) -> Result<Parsed, ProtocolError> {
+    ) -> Result<ParseStep, ProtocolError> {
         args.clear();
         if self.offered.is_some() {
-            return Ok(Parsed::Large);
+            return Ok(ParseStep::Large);
         }
         if let Some(parsed) = self.chunk(buffer) {
             return Ok(parsed);
@@ -280,25 +280,25 @@ impl Parser {
             // Nothing is missing if the last argument was taken in chunks.
             if self.missing != Some(0) {
                 let Some(&first) = buffer.first() else {
-                    return Ok(Parsed::Nothing);
+                    return Ok(ParseStep::Nothing);
                 };
                 if self.missing.is_none() && first != b'*' {
                     match self.inline(buffer, args)? {
-                        Some(true) => return Ok(Parsed::Command),
-                        Some(false) => return Ok(Parsed::Nothing),
+                        Some(true) => return Ok(ParseStep::Command),
+                        Some(false) => return Ok(ParseStep::Nothing),
                         None => continue,
                     }
                 }
             }
             let complete = self.multibulk(buffer)?;
             if self.offered.is_some() {
-                return Ok(Parsed::Large);
+                return Ok(ParseStep::Large);
             }
             if !complete {
                 if buffer.len() > self.limits.request_bytes_max {
                     return Err(ProtocolError::RequestTooBig(self.limits.request_bytes_max));
                 }
-                return Ok(Parsed::Nothing);
+                return Ok(ParseStep::Nothing);
             }
             if self.at > self.limits.request_bytes_max {
                 return Err(ProtocolError::RequestTooBig(self.limits.request_bytes_max));
@@ -319,7 +319,7 @@ impl Parser {
                 self.found = Vec::new();
             }
             if !args.is_empty() {
-                return Ok(Parsed::Command);
+                return Ok(ParseStep::Command);
             }
         }
     }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 fn feed(
     stream: &[u8],
     read_sizes: &[usize],
-    limits: Limits,
+    limits: RequestLimits,
 ) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
     let mut parser = Parser::new(limits);
     let mut buffer = BytesMut::new();
@@ -33,7 +33,7 @@ fn feed(
 }
 
 fn whole(stream: &[u8]) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
-    feed(stream, &[usize::MAX], Limits::default())
+    feed(stream, &[usize::MAX], RequestLimits::default())
 }
 
 fn encode(args: &[Vec<u8>]) -> Vec<u8> {
@@ -128,9 +128,9 @@ fn a_long_run_of_empty_commands_needs_no_stack() {
 
 #[test]
 fn a_request_beyond_the_limit_is_refused_while_it_arrives() {
-    let limits = Limits {
+    let limits = RequestLimits {
         request_bytes_max: 100,
-        ..Limits::default()
+        ..RequestLimits::default()
     };
     let args: Vec<Vec<u8>> = (0..30).map(|_| b"abc".to_vec()).collect();
     let (commands, error) = feed(&encode(&args), &[7], limits);
@@ -140,7 +140,7 @@ fn a_request_beyond_the_limit_is_refused_while_it_arrives() {
 
 #[test]
 fn a_claimed_length_reserves_nothing() {
-    let mut parser = Parser::new(Limits::default());
+    let mut parser = Parser::new(RequestLimits::default());
     let mut buffer = BytesMut::new();
     let mut args = Vec::new();
     buffer.extend_from_slice(b"*1048576\r\n$60000000\r\n");
@@ -182,7 +182,7 @@ proptest! {
         stream in stream(),
         read_sizes in prop::collection::vec(1usize..30, 1..8),
     ) {
-        prop_assert_eq!(whole(&stream), feed(&stream, &read_sizes, Limits::default()));
+        prop_assert_eq!(whole(&stream), feed(&stream, &read_sizes, RequestLimits::default()));
     }
 
     #[test]
@@ -193,7 +193,7 @@ proptest! {
             0..200),
         read_sizes in prop::collection::vec(1usize..9, 1..8),
     ) {
-        prop_assert_eq!(whole(&stream), feed(&stream, &read_sizes, Limits::default()));
+        prop_assert_eq!(whole(&stream), feed(&stream, &read_sizes, RequestLimits::default()));
     }
 }
 
@@ -203,9 +203,9 @@ fn feed_chunks(
     read_sizes: &[usize],
     chunked: fn(usize) -> bool,
 ) -> (Vec<Vec<Vec<u8>>>, usize) {
-    let limits = Limits {
+    let limits = RequestLimits {
         large_bytes_min: 3,
-        ..Limits::default()
+        ..RequestLimits::default()
     };
     let mut parser = Parser::new(limits);
     let (mut buffer, mut args) = (BytesMut::new(), Vec::new());
@@ -215,7 +215,7 @@ fn feed_chunks(
     let mut sizes = read_sizes.iter().cycle();
     loop {
         match parser.step(&mut buffer, &mut args).unwrap() {
-            Parsed::Command => {
+            ParseStep::Command => {
                 let mut command: Vec<Vec<u8>> = args.iter().map(|a| a.to_vec()).collect();
                 for (at, value) in taken.drain(..) {
                     assert!(command[at].is_empty());
@@ -223,7 +223,7 @@ fn feed_chunks(
                 }
                 commands.push(command);
             }
-            Parsed::Large => {
+            ParseStep::Large => {
                 let (length, arguments) = parser.offer(&buffer).unwrap();
                 assert!(length > 3);
                 let position = arguments.len();
@@ -236,12 +236,12 @@ fn feed_chunks(
                     parser.take_whole().unwrap()
                 }
             }
-            Parsed::Chunk(bytes) => {
+            ParseStep::Chunk(bytes) => {
                 assert!(!bytes.is_empty());
                 taken.last_mut().unwrap().1.extend_from_slice(&bytes);
             }
-            Parsed::Nothing if rest.is_empty() => return (commands, count),
-            Parsed::Nothing => {
+            ParseStep::Nothing if rest.is_empty() => return (commands, count),
+            ParseStep::Nothing => {
                 let size = (*sizes.next().unwrap_or(&1)).clamp(1, rest.len());
                 buffer.extend_from_slice(&rest[..size]);
                 rest = &rest[size..];
@@ -252,11 +252,11 @@ fn feed_chunks(
 
 #[test]
 fn an_argument_that_is_offered_is_told_by_those_before_it() {
-    let mut parser = Parser::new(Limits::default());
+    let mut parser = Parser::new(RequestLimits::default());
     let (mut buffer, mut args) = (BytesMut::new(), Vec::new());
     buffer.extend_from_slice(b"*5\r\n$4\r\nMSET\r\n$1\r\na\r\n$500000000\r\n");
-    assert_eq!(parser.step(&mut buffer, &mut args), Ok(Parsed::Large));
-    assert_eq!(parser.step(&mut buffer, &mut args), Ok(Parsed::Large));
+    assert_eq!(parser.step(&mut buffer, &mut args), Ok(ParseStep::Large));
+    assert_eq!(parser.step(&mut buffer, &mut args), Ok(ParseStep::Large));
     let (length, arguments) = parser.offer(&buffer).unwrap();
     assert_eq!(length, 500_000_000);
     assert_eq!(arguments.collect::<Vec<_>>(), [&b"MSET"[..], b"a"]);
@@ -266,10 +266,10 @@ fn an_argument_that_is_offered_is_told_by_those_before_it() {
     for _ in 0..500 {
         buffer.extend_from_slice(&[b'x'; 1_000_000]);
         let parsed = parser.step(&mut buffer, &mut args);
-        assert!(matches!(parsed, Ok(Parsed::Chunk(bytes)) if bytes.len() == 1_000_000));
+        assert!(matches!(parsed, Ok(ParseStep::Chunk(bytes)) if bytes.len() == 1_000_000));
     }
     buffer.extend_from_slice(b"\r\n$1\r\nb\r\n$2000000\r\n");
-    assert_eq!(parser.step(&mut buffer, &mut args), Ok(Parsed::Large));
+    assert_eq!(parser.step(&mut buffer, &mut args), Ok(ParseStep::Large));
     let (_, arguments) = parser.offer(&buffer).unwrap();
     let expected = [&b"MSET"[..], b"a", b"", b"b"];
     assert_eq!(arguments.collect::<Vec<_>>(), expected);

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rangekv_model_redis::script::{memory_max, Source};
+use rangekv_model_redis::script::{memory_max, ScriptSource};
 
 /// Scripts are forgotten when all take more than this, in bytes. On a small store the bound is that of an interpreter.
 const BYTES_MAX: usize = 64 << 20;
@@ -16,33 +16,33 @@ const SCRIPT_BYTES: usize = 200;
 
 /// This node's cache of scripts by their SHA-1 hash, for `EVALSHA`.
 #[derive(Default)]
-pub struct Scripts {
+pub struct ScriptCache {
     /// By the hash, as clients write it.
-    by_hash: DashMap<String, Script>,
+    by_hash: DashMap<String, CachedScript>,
     /// Locked during each change of `by_hash`, so that the bound on memory is exact. Readers don't take it.
-    usage: Mutex<Usage>,
+    usage: Mutex<ScriptCacheUsage>,
 }
 
 #[derive(Default)]
-struct Usage {
+struct ScriptCacheUsage {
     bytes: usize,
     /// Number of scripts that were forgotten to make room.
     evicted: u64,
 }
 
-struct Script {
+struct CachedScript {
     text: Bytes,
     /// It came with `SCRIPT LOAD`.
     is_loaded: bool,
 }
 
-impl Script {
+impl CachedScript {
     fn bytes(&self) -> usize {
         SCRIPT_BYTES + self.text.len()
     }
 }
 
-impl Scripts {
+impl ScriptCache {
     /// The text of a script.
     pub fn find(&self, name: &[u8]) -> Option<Bytes> {
         let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
@@ -50,16 +50,19 @@ impl Scripts {
     }
 
     /// Remembers a script, and returns its hash.
-    pub fn add(&self, source: &Source, is_loaded: bool) -> String {
+    pub fn add(&self, source: &ScriptSource, is_loaded: bool) -> String {
         let name = source.name();
-        let is_known = |script: &Script| script.is_loaded || !is_loaded;
+        let is_known = |script: &CachedScript| script.is_loaded || !is_loaded;
         if self.by_hash.get(&name).is_some_and(|it| is_known(&it)) {
             return name;
         }
         let mut usage = self.usage.lock();
         // A copy: a slice would keep the whole buffer in which it was received.
         let text = Bytes::copy_from_slice(source.text());
-        let (script, bytes_max) = (Script { text, is_loaded }, BYTES_MAX.min(memory_max()));
+        let (script, bytes_max) = (
+            CachedScript { text, is_loaded },
+            BYTES_MAX.min(memory_max()),
+        );
         let count = self.by_hash.len();
         if usage.bytes + script.bytes() > bytes_max {
             self.by_hash.retain(|_, script| script.is_loaded);
@@ -81,7 +84,7 @@ impl Scripts {
         self.forget_all(&mut self.usage.lock());
     }
 
-    fn forget_all(&self, usage: &mut Usage) {
+    fn forget_all(&self, usage: &mut ScriptCacheUsage) {
         self.by_hash.clear();
         self.by_hash.shrink_to_fit();
         usage.bytes = 0;
@@ -99,8 +102,8 @@ mod tests {
 
     #[test]
     fn scripts_of_eval_make_room_for_loaded_ones() {
-        let scripts = Scripts::default();
-        let source = |text: String| Source::new(text.into()).unwrap();
+        let scripts = ScriptCache::default();
+        let source = |text: String| ScriptSource::new(text.into()).unwrap();
         let loaded = scripts.add(&source("return 1".into()), true);
         assert_eq!(loaded, "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         let long = |n: usize| source(format!("return {n} -- {}", "x".repeat(BYTES_MAX / 3)));

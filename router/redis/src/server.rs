@@ -5,25 +5,25 @@
 //! that they have started, one batch per store. So the requests of many clients cost the worker one
 //! wake-up, and a stream one frame. In the other direction, a worker leaves the responses of a
 //! round in the thread's `inbox` and wakes the thread once. The thread itself reads the responses
-//! of other stores, from the [`ports`](rangekv_net::poll::ports) of its [`Workplace`].
+//! of other stores, from the [`ports`](rangekv_net::poll::ports) of its [`ThreadResources`].
 //!
 //! The caller binds the listener, so that a test can pass port 0. Shutdown is a future.
 #![allow(clippy::disallowed_methods)] // The shell owns the clock and threads.
 
 mod backlog;
 mod connection;
-mod lingering_close;
 mod inbox;
+mod lingering_close;
 mod thread;
 mod unauthenticated;
 
 use crate::session::{RedisFrontend, SAMPLE_EVERY_MS};
-use connection::Connection;
-use inbox::{Inbox, Mail, Mailbox};
-use rangekv_net::audit::Outcome;
-use rangekv_net::acceptor::{Gate, Visitor};
-use rangekv_net::poll::ports::Ports;
-use rangekv_net::stream::Stream;
+use connection::RedisClientConnection;
+use inbox::{Inbox, Mailbox, ThreadMessage};
+use rangekv_net::acceptor::{Acceptor, PeerInfo};
+use rangekv_net::audit::AuditOutcome;
+use rangekv_net::poll::ports::PolledSockets;
+use rangekv_net::stream::MaybeTlsStream;
 use rangekv_router::stores::Stores;
 use std::future::Future;
 use std::io;
@@ -39,18 +39,18 @@ pub const THREADS: &str = "redis";
 const DRAIN: Duration = Duration::from_secs(3);
 
 /// What one thread of the frontend works with.
-pub struct Workplace {
+pub struct ThreadResources {
     /// Access to stores. Responses should arrive through `ports`.
     pub stores: Arc<dyn Stores>,
     /// Sockets that the thread polls besides those of its clients.
-    pub ports: Ports,
+    pub ports: PolledSockets,
 }
 
-impl Workplace {
+impl ThreadResources {
     /// A place without ports.
     pub fn new(stores: Arc<dyn Stores>) -> io::Result<Self> {
-        let ports = Ports::new()?;
-        Ok(Workplace { stores, ports })
+        let ports = PolledSockets::new()?;
+        Ok(ThreadResources { stores, ports })
     }
 }
 
@@ -61,14 +61,14 @@ impl Workplace {
 ///
 /// Returns an error only if the listener itself is broken, or if the threads can't be started.
 pub async fn run(
-    gate: impl Into<Gate>,
+    gate: impl Into<Acceptor>,
     frontend: Arc<RedisFrontend>,
     epoch: Instant,
-    places: Vec<Workplace>,
+    places: Vec<ThreadResources>,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let mut gate = gate.into();
-    let mut threads = Threads::start(places, epoch)?;
+    let mut threads = ServerThreads::start(places, epoch)?;
     tokio::pin!(shutdown);
     let mut samples = tokio::time::interval(Duration::from_millis(SAMPLE_EVERY_MS));
     samples.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -86,8 +86,10 @@ pub async fn run(
         };
         let stream = stream.into_socket()?;
         let mailbox = threads.mailbox();
-        if let Some(connection) = Connection::open(stream, &frontend, &mailbox, epoch) {
-            mailbox.inbox.send(Mail::Open(Box::new(connection)));
+        if let Some(connection) = RedisClientConnection::open(stream, &frontend, &mailbox, epoch) {
+            mailbox
+                .inbox
+                .send(ThreadMessage::Open(Box::new(connection)));
         }
     }
     drop(gate);
@@ -95,7 +97,7 @@ pub async fn run(
         client.finish();
     }
     threads.inboxes.iter().for_each(|inbox| {
-        inbox.send(Mail::Stop);
+        inbox.send(ThreadMessage::Stop);
     });
     if tokio::time::timeout(DRAIN, threads.ended()).await.is_err() {
         tracing::warn!(
@@ -109,11 +111,11 @@ pub async fn run(
 }
 
 /// Returns the connection if it keeps the rules of its port. Otherwise tells the client why not, and hangs up.
-pub fn admit(mut stream: Stream, visitor: &Visitor) -> Option<Stream> {
+pub fn admit(mut stream: MaybeTlsStream, visitor: &PeerInfo) -> Option<MaybeTlsStream> {
     let Err(why) = visitor.check() else {
         return Some(stream);
     };
-    visitor.audit(None, "connect", "", Outcome::Refused(&why));
+    visitor.audit(None, "connect", "", AuditOutcome::Refused(&why));
     // The limits of an unauthenticated connection end this task. Nobody needs to know whether the client has listened.
     tokio::spawn(async move {
         stream
@@ -127,7 +129,7 @@ pub fn admit(mut stream: Stream, visitor: &Visitor) -> Option<Stream> {
 }
 
 /// The threads of a frontend. Dropping it ends them and all their connections.
-struct Threads {
+struct ServerThreads {
     inboxes: Vec<Arc<Inbox>>,
     /// One per thread. Its sender is dropped when the thread ends.
     running: Vec<oneshot::Receiver<()>>,
@@ -135,10 +137,10 @@ struct Threads {
     connections: u64,
 }
 
-impl Threads {
-    fn start(places: Vec<Workplace>, epoch: Instant) -> io::Result<Self> {
+impl ServerThreads {
+    fn start(places: Vec<ThreadResources>, epoch: Instant) -> io::Result<Self> {
         assert!(!places.is_empty(), "a frontend without threads");
-        let mut threads = Threads {
+        let mut threads = ServerThreads {
             inboxes: Vec::new(),
             running: Vec::new(),
             connections: 0,
@@ -171,12 +173,12 @@ impl Threads {
 
     fn cut_off(&self) {
         self.inboxes.iter().for_each(|inbox| {
-            inbox.send(Mail::CutOff);
+            inbox.send(ThreadMessage::CutOff);
         });
     }
 }
 
-impl Drop for Threads {
+impl Drop for ServerThreads {
     fn drop(&mut self) {
         self.cut_off();
     }

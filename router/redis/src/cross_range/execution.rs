@@ -1,6 +1,6 @@
 //! One Redis command whose keys may lie in several ranges, as commands that each have their keys in one.
 //!
-//! The [`Plan`] in the command's row says how.
+//! The [`CrossRangePlan`] in the command's row says how.
 //!
 //! | command | sub-requests, round by round |
 //! |---|---|
@@ -18,36 +18,36 @@
 //! | `XREAD` | the same command for the keys of each range |
 //! | `XREADGROUP` | do all groups exist? then as `XREAD` |
 //! | `KEYS SCAN DBSIZE RANDOMKEY FLUSHDB FLUSHALL` | the pages of a [keyspace scan](KeyspaceScan) |
-//! | `EVAL` | the sub-requests of each command that the [script](Rerun) calls |
+//! | `EVAL` | the sub-requests of each command that the [script](CrossRangeScript) calls |
 //!
 //! Invariant: a command that answers an error has written nothing. So everything that may fail is asked before the last
-//! round. An [eager](Execution::eager) move gives up its transaction instead.
+//! round. An [eager](CommandExecution::eager) move gives up its transaction instead.
 
-use super::schedule::Access;
-use super::Origin;
+use super::schedule::KeyUseTiming;
+use super::TxnOrigin;
 use crate::reply as parse;
-use crate::session::jobs::gather::{self, Gather, Merge};
-use crate::session::jobs::keyspace_scan::{AfterPage, KeyspaceScan};
+use crate::session::jobs::gather::{self, ReplyMerge, ScatterGatherJob};
+use crate::session::jobs::keyspace_scan::{KeyspaceScan, PageOutcome};
 use bytes::Bytes;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::internal::serialized_value::{self, Stored};
-use rangekv_model_redis::internal::Internal;
-use rangekv_model_redis::internal::{sub_request, records, upload};
+use rangekv_model_redis::internal::serialized_value::{self, StoreEffect};
+use rangekv_model_redis::internal::InternalCommand;
+use rangekv_model_redis::internal::{records, sub_request, upload};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply;
-use rangekv_model_redis::script::{self, Progress, Replies, Rerun};
+use rangekv_model_redis::script::{self, CrossRangeScript, RecordedReplies, ScriptProgress};
 use rangekv_model_redis::table::key_specs;
-use rangekv_model_redis::table::plan::{Destination, Plan, Transfer};
-use rangekv_model_redis::table::spec::{self, Scope, Spec};
-use rangekv_model_redis::types::string::msetex::ByKey;
+use rangekv_model_redis::table::plan::{CrossRangePlan, DestinationKey, KeyTransfer};
+use rangekv_model_redis::table::spec::{self, CommandScope, CommandSpec};
+use rangekv_model_redis::types::string::msetex::PerKeyMsetex;
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::SubRequest;
 use std::collections::BTreeMap;
 
 /// The next step of a command.
 #[derive(Debug)]
-pub enum Round {
+pub enum ExecutionStep {
     /// It goes on when these are answered.
     More(Vec<SubRequest>),
     /// It needs the replies to these only for its own. So the commands behind it can go on.
@@ -64,14 +64,14 @@ pub enum Round {
     Inquire(Protocol, u8, Vec<Bytes>),
 }
 
-pub(super) type Then = fn(&mut Execution, Vec<Bytes>, &Routes) -> Round;
+pub(super) type RoundContinuation = fn(&mut CommandExecution, Vec<Bytes>, &Routes) -> ExecutionStep;
 
 /// The execution of one Redis command as rounds of sub-requests, each with its keys in one range.
 #[derive(Debug)]
-pub struct Execution {
+pub struct CommandExecution {
     pub(super) protocol: Protocol,
     pub(super) db: Database,
-    pub(super) spec: &'static Spec,
+    pub(super) spec: &'static CommandSpec,
     pub(super) args: Vec<Bytes>,
     /// Record keys, and where they stand among the arguments.
     pub(super) keys: Vec<Bytes>,
@@ -87,23 +87,23 @@ pub struct Execution {
     /// See [`eager`](Self::eager).
     is_eager: bool,
     /// What follows the replies to the sub-requests.
-    pub(super) then: Then,
-    gather: Option<Box<Gather>>,
+    pub(super) then: RoundContinuation,
+    gather: Option<Box<ScatterGatherJob>>,
     fetched: BTreeMap<Bytes, Bytes>,
     /// The reply, if it does not depend on those to the last sub-requests.
     reply: Option<Bytes>,
-    origin: Origin,
-    script: Option<Box<Script>>,
+    origin: TxnOrigin,
+    script: Option<Box<CoordinatedScript>>,
     keyspace_scan: Option<Box<KeyspaceScan>>,
 }
 
 /// A script that runs here.
 #[derive(Debug)]
-struct Script {
-    rerun: Rerun,
-    replies: Replies,
+struct CoordinatedScript {
+    rerun: CrossRangeScript,
+    replies: RecordedReplies,
     /// The command that it waits for.
-    current: Option<Execution>,
+    current: Option<CommandExecution>,
     /// It waits for what nodes answer.
     inquires: bool,
     /// Its computation is slow.
@@ -114,17 +114,17 @@ struct Script {
 
 const ONE: Bytes = Bytes::from_static(b"1");
 
-impl Execution {
+impl CommandExecution {
     /// A command that has not begun. Its number of arguments is right.
     pub fn new(
         protocol: Protocol,
         db: Database,
-        spec: &'static Spec,
+        spec: &'static CommandSpec,
         args: Vec<Bytes>,
         is_alone: bool,
-        origin: Origin,
+        origin: TxnOrigin,
     ) -> Self {
-        Execution {
+        CommandExecution {
             protocol,
             db,
             spec,
@@ -140,7 +140,7 @@ impl Execution {
             is_alone,
             is_speculative: false,
             is_eager: false,
-            then: Execution::begin,
+            then: CommandExecution::begin,
             gather: None,
             fetched: BTreeMap::new(),
             reply: None,
@@ -163,7 +163,7 @@ impl Execution {
     }
 
     /// Lets `LMOVE` or `SMOVE` remove its element in the first round, so that the next command on the source need not wait. It
-    /// [gives up](Round::GiveUp) if the destination has the wrong type.
+    /// [gives up](ExecutionStep::GiveUp) if the destination has the wrong type.
     pub(super) fn eager(mut self) -> Self {
         self.is_eager = true;
         self
@@ -172,29 +172,37 @@ impl Execution {
     /// Whether it may use keys that it does not name. All other commands take two rounds at most.
     pub(super) fn is_barrier(&self) -> bool {
         match self.spec.plan {
-            Plan::Script => true,
-            Plan::Sort => self.args.iter().any(|arg| arg.contains(&b'*')),
+            CrossRangePlan::Script => true,
+            CrossRangePlan::Sort => self.args.iter().any(|arg| arg.contains(&b'*')),
             _ => self.keys.is_empty(),
         }
     }
 
     /// Its record keys, and when it uses them.
-    pub(super) fn accesses(&self, has_two_rounds: bool) -> impl Iterator<Item = (&Bytes, Access)> {
+    pub(super) fn accesses(
+        &self,
+        has_two_rounds: bool,
+    ) -> impl Iterator<Item = (&Bytes, KeyUseTiming)> {
         let plan = self.spec.plan;
-        let moves = [Plan::MoveElement, Plan::MoveLastElement, Plan::MoveMember].contains(&plan);
+        let moves = [
+            CrossRangePlan::MoveElement,
+            CrossRangePlan::MoveLastElement,
+            CrossRangePlan::MoveMember,
+        ]
+        .contains(&plan);
         let access = move |key: usize| match plan {
-            _ if !has_two_rounds => Access::FirstRound,
-            Plan::Transfer(Transfer::Copy) if key == 0 => Access::FirstRound,
-            Plan::Store(_) if key != self.destination() => Access::FirstRound,
-            _ if moves && key == 1 => Access::Adds(plan),
-            _ if moves && self.is_eager => Access::FirstRound,
-            _ => Access::BothRounds,
+            _ if !has_two_rounds => KeyUseTiming::FirstRound,
+            CrossRangePlan::Transfer(KeyTransfer::Copy) if key == 0 => KeyUseTiming::FirstRound,
+            CrossRangePlan::Store(_) if key != self.destination() => KeyUseTiming::FirstRound,
+            _ if moves && key == 1 => KeyUseTiming::Adds(plan),
+            _ if moves && self.is_eager => KeyUseTiming::FirstRound,
+            _ => KeyUseTiming::BothRounds,
         };
         self.keys.iter().zip((0..).map(access))
     }
 
     /// Begins, or goes on with the replies to its sub-requests.
-    pub fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
+    pub fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> ExecutionStep {
         (self.then)(self, replies, routes)
     }
 
@@ -204,11 +212,11 @@ impl Execution {
     }
 
     /// Lets a script go on where it was in an earlier try. Only a planted bug does so.
-    pub(super) fn go_on_as(&mut self, before: Execution) {
+    pub(super) fn go_on_as(&mut self, before: CommandExecution) {
         if let Some(script) = before.script {
             let current = None;
-            self.script = Some(Box::new(Script { current, ..*script }));
-            self.then = Execution::run_script;
+            self.script = Some(Box::new(CoordinatedScript { current, ..*script }));
+            self.then = CommandExecution::run_script;
         }
     }
 
@@ -216,56 +224,65 @@ impl Execution {
     pub fn scans_keyspace(&self) -> bool {
         let script = self.script.as_ref();
         let current = script.and_then(|script| script.current.as_ref());
-        self.keyspace_scan.is_some() || current.is_some_and(Execution::scans_keyspace)
+        self.keyspace_scan.is_some() || current.is_some_and(CommandExecution::scans_keyspace)
     }
 
-    fn begin(&mut self, _: Vec<Bytes>, routes: &Routes) -> Round {
-        if self.spec.scope == Scope::Keyspace {
+    fn begin(&mut self, _: Vec<Bytes>, routes: &Routes) -> ExecutionStep {
+        if self.spec.scope == CommandScope::Keyspace {
             let (protocol, seed) = (self.protocol, self.origin.seed);
             return match KeyspaceScan::in_transaction(
                 self.spec, &self.args, self.db, protocol, seed,
             ) {
                 Ok(keyspace_scan) => {
-                    self.then = Execution::turn_page;
+                    self.then = CommandExecution::turn_page;
                     self.ask_for_page(keyspace_scan.into())
                 }
-                Err(error) => Round::Reply(error),
+                Err(error) => ExecutionStep::Reply(error),
             };
         }
         let groups = gather::group_all(routes, &self.keys);
         let groups: Vec<Vec<u32>> = groups.into_iter().map(|(_, of)| of).collect();
         match self.spec.plan {
-            Plan::Script => self.begin_script(routes),
-            Plan::UnknownScript => Round::Reply(CommandError::NoScript.to_reply()),
+            CrossRangePlan::Script => self.begin_script(routes),
+            CrossRangePlan::UnknownScript => {
+                ExecutionStep::Reply(CommandError::NoScript.to_reply())
+            }
             // The keys that a pattern names are known only later.
-            Plan::Sort if self.is_barrier() => self.begin_sort(),
-            Plan::OneKey | Plan::BySession => self.whole(),
+            CrossRangePlan::Sort if self.is_barrier() => self.begin_sort(),
+            CrossRangePlan::OneKey | CrossRangePlan::BySession => self.whole(),
             _ if groups.len() <= 1 => self.whole(),
-            Plan::JoinArrays => self.gather(Merge::Array, groups),
-            Plan::AddIntegers => self.gather(Merge::Sum, groups),
-            Plan::Lcs => self.gather(Merge::Lcs, groups),
-            Plan::OverRecords => self.gather(Merge::Records, groups),
-            Plan::Store(store) => self.combine(store.destination, routes),
-            Plan::Sort => self.begin_sort(),
-            Plan::SetPairs => self.set(&groups, false),
-            Plan::SetPairsIfAbsent => self.set(&groups, true),
-            Plan::SetPairsWithOptions => self.checked(|this, _| this.set_with_options(&groups)),
-            Plan::SetTriples => self.try_triples(groups),
-            Plan::ReadStreams => self.read_streams(groups, false),
-            Plan::ReadStreamsInGroup => self.read_streams(groups, true),
-            Plan::Transfer(transfer) => self.checked(|this, _| this.take(transfer)),
-            Plan::MoveElement | Plan::MoveLastElement => self.checked(Execution::look_at_ends),
-            Plan::MoveMember => self.checked(Execution::look_for_member),
-            Plan::FirstList => self.checked(|this, none| this.count(b"LLEN", none)),
-            Plan::FirstSortedSet => self.checked(|this, none| this.count(b"ZCARD", none)),
+            CrossRangePlan::JoinArrays => self.gather(ReplyMerge::Array, groups),
+            CrossRangePlan::AddIntegers => self.gather(ReplyMerge::Sum, groups),
+            CrossRangePlan::Lcs => self.gather(ReplyMerge::Lcs, groups),
+            CrossRangePlan::OverRecords => self.gather(ReplyMerge::Records, groups),
+            CrossRangePlan::Store(store) => self.combine(store.destination, routes),
+            CrossRangePlan::Sort => self.begin_sort(),
+            CrossRangePlan::SetPairs => self.set(&groups, false),
+            CrossRangePlan::SetPairsIfAbsent => self.set(&groups, true),
+            CrossRangePlan::SetPairsWithOptions => {
+                self.checked(|this, _| this.set_with_options(&groups))
+            }
+            CrossRangePlan::SetTriples => self.try_triples(groups),
+            CrossRangePlan::ReadStreams => self.read_streams(groups, false),
+            CrossRangePlan::ReadStreamsInGroup => self.read_streams(groups, true),
+            CrossRangePlan::Transfer(transfer) => self.checked(|this, _| this.take(transfer)),
+            CrossRangePlan::MoveElement | CrossRangePlan::MoveLastElement => {
+                self.checked(CommandExecution::look_at_ends)
+            }
+            CrossRangePlan::MoveMember => self.checked(CommandExecution::look_for_member),
+            CrossRangePlan::FirstList => self.checked(|this, none| this.count(b"LLEN", none)),
+            CrossRangePlan::FirstSortedSet => self.checked(|this, none| this.count(b"ZCARD", none)),
         }
     }
 
     /// Checks the arguments by running the handler over no keys. If they are right, `begin` gets that reply.
-    fn checked(&mut self, begin: impl FnOnce(&mut Execution, Bytes) -> Round) -> Round {
+    fn checked(
+        &mut self,
+        begin: impl FnOnce(&mut CommandExecution, Bytes) -> ExecutionStep,
+    ) -> ExecutionStep {
         let empty = records::evaluate_over(&self.fetched, self.protocol, self.db, &self.args);
         if parse::is_error(&empty) && empty != CommandError::NoSuchKey.to_reply() {
-            return Round::Reply(empty);
+            return ExecutionStep::Reply(empty);
         }
         begin(self, empty)
     }
@@ -317,25 +334,25 @@ impl Execution {
     }
 
     /// The last sub-requests of a command whose reply is known.
-    fn last(&mut self, reply: Bytes, sub_requests: Vec<SubRequest>) -> Round {
+    fn last(&mut self, reply: Bytes, sub_requests: Vec<SubRequest>) -> ExecutionStep {
         self.reply = Some(reply);
-        self.then = Execution::done;
-        Round::Last(sub_requests)
+        self.then = CommandExecution::done;
+        ExecutionStep::Last(sub_requests)
     }
 
-    fn done(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
+    fn done(&mut self, replies: Vec<Bytes>, _: &Routes) -> ExecutionStep {
         let error = replies.into_iter().find(|reply| parse::is_error(reply));
         debug_assert!(
             error.is_none() || self.is_speculative,
             "in the last round: {error:?}"
         );
-        Round::Reply(error.or(self.reply.take()).unwrap_or_else(unreadable))
+        ExecutionStep::Reply(error.or(self.reply.take()).unwrap_or_else(unreadable))
     }
 
-    fn whole(&mut self) -> Round {
+    fn whole(&mut self) -> ExecutionStep {
         self.then = |_, replies, _| {
             let reply = replies.into_iter().next();
-            Round::Reply(reply.unwrap_or_else(unreadable))
+            ExecutionStep::Reply(reply.unwrap_or_else(unreadable))
         };
         let write = !self.spec.is_readonly();
         let mut lock_keys: Vec<_> = self.keys.iter().map(|key| (key.clone(), write)).collect();
@@ -344,32 +361,32 @@ impl Execution {
             lock_keys.push((self.db.slot_start(0), false));
         }
         let command = encode_command(self.protocol, self.db, &self.args);
-        Round::Last(vec![SubRequest { lock_keys, command }])
+        ExecutionStep::Last(vec![SubRequest { lock_keys, command }])
     }
 
     // ---- EVAL
 
-    fn begin_script(&mut self, routes: &Routes) -> Round {
-        let Origin { unix_us, seed, .. } = self.origin;
+    fn begin_script(&mut self, routes: &Routes) -> ExecutionStep {
+        let TxnOrigin { unix_us, seed, .. } = self.origin;
         let args = self.args.clone();
-        let rerun = Rerun::new(self.protocol, self.db, args, unix_us, seed);
+        let rerun = CrossRangeScript::new(self.protocol, self.db, args, unix_us, seed);
         let rerun = rerun
             .monitored(self.origin.is_monitored)
             .speculative(self.is_speculative);
-        self.script = Some(Box::new(Script {
+        self.script = Some(Box::new(CoordinatedScript {
             rerun,
-            replies: Replies::default(),
+            replies: RecordedReplies::default(),
             current: None,
             inquires: false,
             is_slow: false,
             is_offloaded: false,
         }));
-        self.then = Execution::run_script;
+        self.then = CommandExecution::run_script;
         self.run_script(Vec::new(), routes)
     }
 
     /// Runs the script up to the next command that needs a range.
-    fn run_script(&mut self, mut answers: Vec<Bytes>, routes: &Routes) -> Round {
+    fn run_script(&mut self, mut answers: Vec<Bytes>, routes: &Routes) -> ExecutionStep {
         let script = self.script.as_mut().expect("it has begun");
         if std::mem::take(&mut script.inquires) {
             script
@@ -379,11 +396,11 @@ impl Execution {
         loop {
             if let Some(current) = &mut script.current {
                 match current.next(std::mem::take(&mut answers), routes) {
-                    Round::Reply(reply) => script.replies.push(reply),
+                    ExecutionStep::Reply(reply) => script.replies.push(reply),
                     // The script needs the replies.
-                    Round::More(sub_requests) | Round::Last(sub_requests) => {
+                    ExecutionStep::More(sub_requests) | ExecutionStep::Last(sub_requests) => {
                         script.is_offloaded = false;
-                        return Round::More(sub_requests);
+                        return ExecutionStep::More(sub_requests);
                     }
                     round => return round,
                 }
@@ -391,15 +408,15 @@ impl Execution {
             }
             if script.is_slow && !script.is_offloaded {
                 script.is_offloaded = true;
-                return Round::Offload;
+                return ExecutionStep::Offload;
             }
             let progress = script.rerun.go_on(&script.replies, script.is_offloaded);
             let (protocol, db, args) = match progress {
-                Progress::Calls { protocol, db, args } => (protocol, db, args),
-                Progress::Replies(reply) => return Round::Reply(reply),
-                Progress::Killed(reply) => return Round::Killed(reply),
-                Progress::Exceeded(reply) => return Round::GiveUp(reply),
-                Progress::IsSlow => {
+                ScriptProgress::Calls { protocol, db, args } => (protocol, db, args),
+                ScriptProgress::Replies(reply) => return ExecutionStep::Reply(reply),
+                ScriptProgress::Killed(reply) => return ExecutionStep::Killed(reply),
+                ScriptProgress::Exceeded(reply) => return ExecutionStep::GiveUp(reply),
+                ScriptProgress::IsSlow => {
                     script.is_slow = true;
                     continue;
                 }
@@ -407,11 +424,11 @@ impl Execution {
             let spec = spec::lookup(&args[0]).expect("the script calls known commands");
             if script::asks_nodes(spec) {
                 (script.inquires, script.is_offloaded) = (true, false);
-                return Round::Inquire(protocol, db.number, args);
+                return ExecutionStep::Inquire(protocol, db.number, args);
             }
-            script.current = Some(Execution {
+            script.current = Some(CommandExecution {
                 is_speculative: self.is_speculative,
-                ..Execution::new(protocol, db, spec, args, false, self.origin)
+                ..CommandExecution::new(protocol, db, spec, args, false, self.origin)
             });
         }
     }
@@ -419,31 +436,31 @@ impl Execution {
     // ---- KEYS, SCAN, DBSIZE, RANDOMKEY, FLUSHDB, FLUSHALL
 
     /// Asks the range that holds the keyspace scan's position for its next page.
-    fn ask_for_page(&mut self, keyspace_scan: Box<KeyspaceScan>) -> Round {
+    fn ask_for_page(&mut self, keyspace_scan: Box<KeyspaceScan>) -> ExecutionStep {
         let sub_request = SubRequest {
             lock_keys: vec![(keyspace_scan.at().clone(), false)],
             command: keyspace_scan.page(),
         };
         self.keyspace_scan = Some(keyspace_scan);
-        Round::More(vec![sub_request])
+        ExecutionStep::More(vec![sub_request])
     }
 
-    fn turn_page(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
+    fn turn_page(&mut self, replies: Vec<Bytes>, routes: &Routes) -> ExecutionStep {
         let mut keyspace_scan = self.keyspace_scan.take().expect("it has asked for a page");
         let route = routes.lookup(keyspace_scan.at());
         let route = route.expect("the page came from there, and routes do not change during a try");
         let page = replies.into_iter().next().unwrap_or_default();
         match keyspace_scan.on_page(&page, &route.range.end) {
-            AfterPage::Again => self.ask_for_page(keyspace_scan),
-            AfterPage::Reply(reply) => Round::Reply(reply),
+            PageOutcome::Again => self.ask_for_page(keyspace_scan),
+            PageOutcome::Reply(reply) => ExecutionStep::Reply(reply),
         }
     }
 
     // ---- The same command for each range
 
-    fn gather(&mut self, merge: Merge, groups: Vec<Vec<u32>>) -> Round {
+    fn gather(&mut self, merge: ReplyMerge, groups: Vec<Vec<u32>>) -> ExecutionStep {
         let (spec, db, protocol) = (self.spec, self.db, self.protocol);
-        let mut gather = Gather::new(merge, spec, db, protocol, self.args.clone());
+        let mut gather = ScatterGatherJob::new(merge, spec, db, protocol, self.args.clone());
         let write = !spec.is_readonly();
         let mut sub_requests = Vec::with_capacity(groups.len());
         for of in groups {
@@ -451,9 +468,9 @@ impl Execution {
             let lock_keys = lock_keys.collect();
             let args = gather.add(of);
             sub_requests.push(match merge {
-                Merge::Records => self.auxiliary_request(lock_keys, protocol, db, &args),
+                ReplyMerge::Records => self.auxiliary_request(lock_keys, protocol, db, &args),
                 // These read their keys as the client's command does.
-                Merge::Array | Merge::Sum | Merge::Lcs => SubRequest {
+                ReplyMerge::Array | ReplyMerge::Sum | ReplyMerge::Lcs => SubRequest {
                     lock_keys,
                     command: encode_command(protocol, db, &args),
                 },
@@ -461,44 +478,48 @@ impl Execution {
         }
         self.gather = Some(Box::new(gather));
         self.then = |this, replies, _| {
-            let mut gather = this.gather.take().expect("it was made with the sub-requests");
+            let mut gather = this
+                .gather
+                .take()
+                .expect("it was made with the sub-requests");
             let mut whole = None;
             for (part, reply) in (0..).zip(replies) {
                 whole = gather.answer(part, reply);
             }
-            Round::Reply(whole.unwrap_or_else(unreadable))
+            ExecutionStep::Reply(whole.unwrap_or_else(unreadable))
         };
-        Round::Last(sub_requests)
+        ExecutionStep::Last(sub_requests)
     }
 
     // ---- MSET, MSETNX, MSETEX
 
-    fn set(&mut self, groups: &[Vec<u32>], if_none: bool) -> Round {
+    fn set(&mut self, groups: &[Vec<u32>], if_none: bool) -> ExecutionStep {
         if self.args.len().is_multiple_of(2) {
             let error = CommandError::Arity(self.spec.name.to_owned());
-            return Round::Reply(error.to_reply());
+            return ExecutionStep::Reply(error.to_reply());
         }
         if if_none && !self.is_alone {
-            self.then = Execution::set_if_none;
+            self.then = CommandExecution::set_if_none;
             let exists = |of: &Vec<u32>| self.keyed(of, true, b"EXISTS");
-            return Round::More(groups.iter().map(exists).collect());
+            return ExecutionStep::More(groups.iter().map(exists).collect());
         }
         let mut sub_requests = Vec::with_capacity(2 * groups.len());
         for of in groups {
             // If a key exists, its range refuses the whole transaction, and this answers 0.
-            sub_requests.extend(if_none.then(|| self.keyed(of, true, Internal::Absent.name())));
+            sub_requests
+                .extend(if_none.then(|| self.keyed(of, true, InternalCommand::Absent.name())));
             sub_requests.push(self.pairs(of));
         }
         let reply = if if_none { reply::int(1) } else { reply::ok() };
         self.last(reply, sub_requests)
     }
 
-    fn set_if_none(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
+    fn set_if_none(&mut self, replies: Vec<Bytes>, routes: &Routes) -> ExecutionStep {
         if let Some(other) = replies
             .into_iter()
             .find(|reply| parse::int(reply) != Some(0))
         {
-            return Round::Reply(if parse::is_error(&other) {
+            return ExecutionStep::Reply(if parse::is_error(&other) {
                 other
             } else {
                 reply::int(0)
@@ -509,15 +530,15 @@ impl Execution {
         self.last(reply::int(1), sub_requests)
     }
 
-    fn set_with_options(&mut self, groups: &[Vec<u32>]) -> Round {
-        match ByKey::of(&self.args, self.origin.unix_us / 1000) {
-            Err(error) => return Round::Reply(error.to_reply()),
+    fn set_with_options(&mut self, groups: &[Vec<u32>]) -> ExecutionStep {
+        match PerKeyMsetex::of(&self.args, self.origin.unix_us / 1000) {
+            Err(error) => return ExecutionStep::Reply(error.to_reply()),
             Ok(by_key) if by_key.must_exist.is_none() => return self.set_each(),
             Ok(_) => {}
         }
         self.then = |this, replies, _| {
             if let Some(error) = first_error(&replies) {
-                return Round::Reply(error);
+                return ExecutionStep::Reply(error);
             }
             let found: i64 = replies.iter().filter_map(|reply| parse::int(reply)).sum();
             let wanted = match this.by_key().must_exist {
@@ -527,15 +548,15 @@ impl Execution {
             if found == wanted {
                 this.set_each()
             } else {
-                Round::Reply(reply::int(0))
+                ExecutionStep::Reply(reply::int(0))
             }
         };
         let exists = |of: &Vec<u32>| self.keyed(of, true, b"EXISTS");
-        Round::More(groups.iter().map(exists).collect())
+        ExecutionStep::More(groups.iter().map(exists).collect())
     }
 
     /// Sends a `SET` for each key.
-    fn set_each(&mut self) -> Round {
+    fn set_each(&mut self) -> ExecutionStep {
         let (options, count) = (self.by_key().options, self.keys.len());
         let set = |key: usize| {
             let value = std::slice::from_ref(&self.args[self.positions[key] + 1]);
@@ -546,8 +567,8 @@ impl Execution {
         self.last(reply::int(1), sub_requests)
     }
 
-    fn by_key(&self) -> ByKey {
-        ByKey::of(&self.args, 0).expect("the arguments were checked")
+    fn by_key(&self) -> PerKeyMsetex {
+        PerKeyMsetex::of(&self.args, 0).expect("the arguments were checked")
     }
 
     /// A command on some of the keys.
@@ -578,20 +599,20 @@ impl Execution {
 
     // ---- JSON.MSET
 
-    fn try_triples(&mut self, groups: Vec<Vec<u32>>) -> Round {
+    fn try_triples(&mut self, groups: Vec<Vec<u32>>) -> ExecutionStep {
         if self.args.len() % 3 != 1 {
             let error = CommandError::Arity(self.spec.name.to_owned());
-            return Round::Reply(error.to_reply());
+            return ExecutionStep::Reply(error.to_reply());
         }
         self.groups = groups;
         self.then = |this, replies, _| {
             if let Some(error) = first_error(&replies) {
-                return Round::Reply(error);
+                return ExecutionStep::Reply(error);
             }
             let sub_requests = this.triples(&[]);
             this.last(reply::ok(), sub_requests)
         };
-        Round::More(self.triples(&[Internal::DryRun.arg()]))
+        ExecutionStep::More(self.triples(&[InternalCommand::DryRun.arg()]))
     }
 
     /// For each range: `before`, and the command with the triples of that range.
@@ -609,48 +630,51 @@ impl Execution {
 
     // ---- RENAME, RENAMENX, COPY
 
-    fn take(&mut self, transfer: Transfer) -> Round {
-        let moves = transfer != Transfer::Copy;
+    fn take(&mut self, transfer: KeyTransfer) -> ExecutionStep {
+        let moves = transfer != KeyTransfer::Copy;
         let is = |arg: &Bytes| arg.eq_ignore_ascii_case(b"replace");
         let replaces = match transfer {
-            Transfer::Rename => true,
-            Transfer::RenameIfAbsent | Transfer::Move => false,
-            Transfer::Copy => self.args[3..].iter().any(is),
+            KeyTransfer::Rename => true,
+            KeyTransfer::RenameIfAbsent | KeyTransfer::Move => false,
+            KeyTransfer::Copy => self.args[3..].iter().any(is),
         };
-        let mut sub_requests = vec![self.on(0, moves, Internal::Take.name(), &[])];
+        let mut sub_requests = vec![self.on(0, moves, InternalCommand::Take.name(), &[])];
         if !replaces {
             sub_requests.push(self.on(1, true, b"EXISTS", &[]));
         }
-        self.then = Execution::taken;
-        Round::More(sub_requests)
+        self.then = CommandExecution::taken;
+        ExecutionStep::More(sub_requests)
     }
 
-    fn taken(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
+    fn taken(&mut self, replies: Vec<Bytes>, _: &Routes) -> ExecutionStep {
         if let Some(error) = first_error(&replies) {
-            return Round::Reply(error);
+            return ExecutionStep::Reply(error);
         }
         let plan = self.spec.plan;
-        let is = |transfer| plan == Plan::Transfer(transfer);
+        let is = |transfer| plan == CrossRangePlan::Transfer(transfer);
         let Some(Some(value)) = parse::bulk(&replies[0]) else {
-            return Round::Reply(if is(Transfer::Rename) || is(Transfer::RenameIfAbsent) {
-                CommandError::NoSuchKey.to_reply()
-            } else {
-                reply::int(0)
-            });
+            return ExecutionStep::Reply(
+                if is(KeyTransfer::Rename) || is(KeyTransfer::RenameIfAbsent) {
+                    CommandError::NoSuchKey.to_reply()
+                } else {
+                    reply::int(0)
+                },
+            );
         };
         if replies
             .get(1)
             .is_some_and(|found| parse::int(found) != Some(0))
         {
-            return Round::Reply(reply::int(0));
+            return ExecutionStep::Reply(reply::int(0));
         }
         let command = Bytes::from_static(self.spec.name.as_bytes());
-        let mut sub_requests = vec![self.on(1, true, Internal::Put.name(), &[value, command])];
-        if !is(Transfer::Copy) {
-            let by = is(Transfer::Move).then(|| Bytes::from_static(b"MOVE"));
-            sub_requests.push(self.on(0, true, Internal::Moved.name(), by.as_slice()));
+        let mut sub_requests =
+            vec![self.on(1, true, InternalCommand::Put.name(), &[value, command])];
+        if !is(KeyTransfer::Copy) {
+            let by = is(KeyTransfer::Move).then(|| Bytes::from_static(b"MOVE"));
+            sub_requests.push(self.on(0, true, InternalCommand::Moved.name(), by.as_slice()));
         }
-        let reply = if is(Transfer::Rename) {
+        let reply = if is(KeyTransfer::Rename) {
             reply::ok()
         } else {
             reply::int(1)
@@ -663,7 +687,7 @@ impl Execution {
     /// Whether the element leaves the source on the left, and arrives on the left.
     fn ends(&self) -> (bool, bool) {
         let is_left = |at: usize| self.args[at].eq_ignore_ascii_case(b"left");
-        if self.spec.plan == Plan::MoveLastElement {
+        if self.spec.plan == CrossRangePlan::MoveLastElement {
             return (false, true);
         }
         (is_left(3), is_left(4))
@@ -673,21 +697,21 @@ impl Execution {
         self.on(0, true, if self.ends().0 { b"LPOP" } else { b"RPOP" }, &[])
     }
 
-    fn wrong_destination(&self) -> Round {
+    fn wrong_destination(&self) -> ExecutionStep {
         let error = CommandError::WrongType.to_reply();
         if self.is_eager {
-            return Round::GiveUp(error);
+            return ExecutionStep::GiveUp(error);
         }
-        Round::Reply(error)
+        ExecutionStep::Reply(error)
     }
 
-    fn look_at_ends(&mut self, _: Bytes) -> Round {
+    fn look_at_ends(&mut self, _: Bytes) -> ExecutionStep {
         self.then = |this, replies, _| {
             if let Some(error) = first_error(&replies[..1]) {
-                return Round::Reply(error);
+                return ExecutionStep::Reply(error);
             }
             let Some(Some(element)) = parse::bulk(&replies[0]) else {
-                return Round::Reply(reply::nil(this.protocol));
+                return ExecutionStep::Reply(reply::nil(this.protocol));
             };
             if !is_type(&replies[1], b"list") {
                 return this.wrong_destination();
@@ -703,29 +727,29 @@ impl Execution {
             let index = if self.ends().0 { "0" } else { "-1" };
             self.on(0, true, b"LINDEX", &[index.into()])
         };
-        Round::More(vec![source, self.on(1, true, b"TYPE", &[])])
+        ExecutionStep::More(vec![source, self.on(1, true, b"TYPE", &[])])
     }
 
     // ---- SMOVE
 
-    fn look_for_member(&mut self, _: Bytes) -> Round {
+    fn look_for_member(&mut self, _: Bytes) -> ExecutionStep {
         let member = self.args[3].clone();
         self.then = |this, replies, _| {
             let [from, found, to] = &replies[..] else {
-                return Round::Reply(unreadable());
+                return ExecutionStep::Reply(unreadable());
             };
             // If the source does not exist, the command does not look at the destination.
             if parse::simple(from) == Some(b"none") {
-                return Round::Reply(reply::int(0));
+                return ExecutionStep::Reply(reply::int(0));
             }
             if parse::is_error(found) {
-                return Round::Reply(found.clone());
+                return ExecutionStep::Reply(found.clone());
             }
             if !is_type(to, b"set") {
                 return this.wrong_destination();
             }
             if parse::int(found) == Some(0) {
-                return Round::Reply(reply::int(0));
+                return ExecutionStep::Reply(reply::int(0));
             }
             let member = [this.args[3].clone()];
             let remove = (!this.is_eager).then(|| this.on(0, true, b"SREM", &member));
@@ -734,7 +758,7 @@ impl Execution {
             this.last(reply::int(1), sub_requests)
         };
         let find = if self.is_eager { "SREM" } else { "SISMEMBER" };
-        Round::More(vec![
+        ExecutionStep::More(vec![
             self.on(0, true, b"TYPE", &[]),
             self.on(0, true, find.as_bytes(), &[member]),
             self.on(1, true, b"TYPE", &[]),
@@ -744,16 +768,16 @@ impl Execution {
     // ---- LMPOP, ZMPOP
 
     /// Asks for the size of each key by the command `name`. `none` is the reply if no key exists.
-    fn count(&mut self, name: &'static [u8], none: Bytes) -> Round {
+    fn count(&mut self, name: &'static [u8], none: Bytes) -> ExecutionStep {
         self.reply = Some(none);
         self.then = |this, replies, _| {
             let none = this.reply.take().unwrap_or_else(unreadable);
             let found = replies.iter().position(|size| parse::int(size) != Some(0));
             let Some(found) = found else {
-                return Round::Reply(none);
+                return ExecutionStep::Reply(none);
             };
             if parse::is_error(&replies[found]) {
-                return Round::Reply(replies[found].clone());
+                return ExecutionStep::Reply(replies[found].clone());
             }
             // The same command with only this key.
             let (first, last) = (this.positions[0], this.positions[this.positions.len() - 1]);
@@ -767,36 +791,41 @@ impl Execution {
             let lock_keys = vec![(this.keys[found].clone(), true)];
             this.then = |_, replies, _| {
                 let reply = replies.into_iter().next();
-                Round::Reply(reply.unwrap_or_else(unreadable))
+                ExecutionStep::Reply(reply.unwrap_or_else(unreadable))
             };
-            Round::Last(vec![SubRequest { lock_keys, command }])
+            ExecutionStep::Last(vec![SubRequest { lock_keys, command }])
         };
         let each = (0..self.keys.len()).map(|key| self.on(key, false, name, &[]));
-        Round::More(each.collect())
+        ExecutionStep::More(each.collect())
     }
 
     // ---- Commands that store a result
 
-    fn combine(&mut self, destination: Destination, routes: &Routes) -> Round {
-        let reads_all = destination == Destination::FirstAndSource;
+    fn combine(&mut self, destination: DestinationKey, routes: &Routes) -> ExecutionStep {
+        let reads_all = destination == DestinationKey::FirstAndSource;
         let destination = self.destination();
         let sources = (0..self.keys.len()).filter(|key| reads_all || *key != destination);
         let sources: Vec<u32> = sources.map(|key| key as u32).collect();
         let groups = gather::group(routes, &self.keys, &sources);
         if groups.len() == 1 && !reads_all {
-            self.then = Execution::made;
+            self.then = CommandExecution::made;
             let mut args = self.args.clone();
             let at = self.positions[destination];
             args[at] = self.args[self.positions[sources[0] as usize]].clone();
             let at = Bytes::from(at.to_string());
-            args.splice(..0, [Internal::Make.arg(), at]);
+            args.splice(..0, [InternalCommand::Make.arg(), at]);
             let lock_keys = sources.iter().map(|i| self.keys[*i as usize].clone());
             let lock_keys = lock_keys.map(|lock_key| (lock_key, false)).collect();
-            return Round::More(vec![self.auxiliary_request(lock_keys, self.protocol, self.db, &args)]);
+            return ExecutionStep::More(vec![self.auxiliary_request(
+                lock_keys,
+                self.protocol,
+                self.db,
+                &args,
+            )]);
         }
         self.then = |this, replies, _| match this.fetch(replies) {
             Ok(()) => this.store(),
-            Err(error) => Round::Reply(error),
+            Err(error) => ExecutionStep::Reply(error),
         };
         let name = Bytes::from_static(self.spec.name.as_bytes());
         let sub_requests = groups.iter().map(|(_, of)| {
@@ -804,21 +833,21 @@ impl Execution {
             let args = records::arguments(&name, of.iter().map(at));
             self.sub_request(of, false, &args)
         });
-        Round::More(sub_requests.collect())
+        ExecutionStep::More(sub_requests.collect())
     }
 
-    fn made(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
+    fn made(&mut self, replies: Vec<Bytes>, _: &Routes) -> ExecutionStep {
         if let Some(error) = first_error(&replies) {
-            return Round::Reply(error);
+            return ExecutionStep::Reply(error);
         }
         let made = replies.first().and_then(parse::array);
         let Some([answer, kind, value]) = made.as_deref() else {
-            return Round::Reply(unreadable());
+            return ExecutionStep::Reply(unreadable());
         };
         let stored = match (parse::int(kind), parse::bulk(value)) {
-            (Some(2), Some(Some(value))) => Stored::Value(value),
-            (Some(1), _) => Stored::Removed,
-            _ => Stored::Nothing,
+            (Some(2), Some(Some(value))) => StoreEffect::Value(value),
+            (Some(1), _) => StoreEffect::Removed,
+            _ => StoreEffect::Nothing,
         };
         self.put(answer.clone(), stored)
     }
@@ -827,13 +856,13 @@ impl Execution {
     fn destination(&self) -> usize {
         let store = self.spec.plan.store().expect("the command stores a result");
         match store.destination {
-            Destination::First | Destination::FirstAndSource => 0,
-            Destination::Last => self.keys.len() - 1,
+            DestinationKey::First | DestinationKey::FirstAndSource => 0,
+            DestinationKey::Last => self.keys.len() - 1,
         }
     }
 
     /// Stores the result of the command over the fetched records.
-    fn store(&mut self) -> Round {
+    fn store(&mut self) -> ExecutionStep {
         let (protocol, db) = (self.protocol, self.db);
         let destination = &self.keys[self.destination()];
         let (answer, stored) =
@@ -841,14 +870,19 @@ impl Execution {
         self.put(answer, stored)
     }
 
-    fn put(&mut self, answer: Bytes, stored: Stored) -> Round {
+    fn put(&mut self, answer: Bytes, stored: StoreEffect) -> ExecutionStep {
         let destination = self.destination();
         let sub_request = match stored {
-            Stored::Nothing => return Round::Reply(answer),
-            Stored::Removed => self.on(destination, true, b"DEL", &[]),
-            Stored::Value(value) => {
+            StoreEffect::Nothing => return ExecutionStep::Reply(answer),
+            StoreEffect::Removed => self.on(destination, true, b"DEL", &[]),
+            StoreEffect::Value(value) => {
                 let command = Bytes::from_static(self.spec.name.as_bytes());
-                self.on(destination, true, Internal::Put.name(), &[value, command])
+                self.on(
+                    destination,
+                    true,
+                    InternalCommand::Put.name(),
+                    &[value, command],
+                )
             }
         };
         self.last(answer, vec![sub_request])
@@ -867,21 +901,21 @@ impl Execution {
 
     // ---- SORT
 
-    fn begin_sort(&mut self) -> Round {
-        self.then = Execution::sort;
+    fn begin_sort(&mut self) -> ExecutionStep {
+        self.then = CommandExecution::sort;
         let sort = Bytes::from_static(b"SORT");
         let source = std::iter::once(self.args[1].clone());
         let args = records::arguments(&sort, source);
-        Round::More(vec![self.sub_request(&[0], false, &args)])
+        ExecutionStep::More(vec![self.sub_request(&[0], false, &args)])
     }
 
-    fn sort(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
+    fn sort(&mut self, replies: Vec<Bytes>, routes: &Routes) -> ExecutionStep {
         let named = self.fetch(replies);
         let named = named.and_then(|()| records::named(&self.fetched, self.db, &self.args));
         let named = match named {
             Ok(named) if named.is_empty() => return self.sorted(Vec::new(), routes),
             Ok(named) => named,
-            Err(error) => return Round::Reply(error),
+            Err(error) => return ExecutionStep::Reply(error),
         };
         let of_key = |(key, _): &(Bytes, Bytes)| keys::record_key(self.db, key);
         let keys: Vec<Bytes> = named.iter().map(of_key).collect();
@@ -895,23 +929,23 @@ impl Execution {
             }
         });
         let sub_requests = sub_requests.collect();
-        self.then = Execution::sorted;
+        self.then = CommandExecution::sorted;
         match self.keys.len() {
-            1 => Round::Last(sub_requests),
-            _ => Round::More(sub_requests),
+            1 => ExecutionStep::Last(sub_requests),
+            _ => ExecutionStep::More(sub_requests),
         }
     }
 
-    fn sorted(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
+    fn sorted(&mut self, replies: Vec<Bytes>, _: &Routes) -> ExecutionStep {
         if let Err(error) = self.fetch(replies) {
-            return Round::Reply(error);
+            return ExecutionStep::Reply(error);
         }
         if self.keys.len() > 1 {
             return self.store();
         }
         let (protocol, db) = (self.protocol, self.db);
         let reply = records::evaluate_over(&self.fetched, protocol, db, &self.args);
-        Round::Reply(reply)
+        ExecutionStep::Reply(reply)
     }
 }
 

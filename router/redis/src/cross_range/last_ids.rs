@@ -4,15 +4,15 @@ use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::Bytes;
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_proto::EvaluatorId;
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{SubRequest, Next, Vote, Work};
+use rangekv_router::txn::work::{SubRequest, TxnNextStep, TxnWork, Vote};
 
 /// A read of the last ids of streams, for an `XREAD` with `$`. The reply has an id for each stream.
-pub struct Ends {
+pub struct StreamEndsRead {
     db: Database,
     /// Record keys.
     keys: Vec<Bytes>,
@@ -20,10 +20,10 @@ pub struct Ends {
     asked: Vec<Vec<u32>>,
 }
 
-impl Ends {
+impl StreamEndsRead {
     /// Asks for the last ids of the streams at these record keys of `db`.
     pub fn new(db: Database, keys: Vec<Bytes>) -> Self {
-        Ends {
+        StreamEndsRead {
             db,
             keys,
             asked: Vec::new(),
@@ -38,7 +38,7 @@ impl Ends {
                 ids[*index as usize] = parse::bulk(&id)??;
             }
         }
-        let mut reply = Reply::new(Protocol::Resp2);
+        let mut reply = ReplyWriter::new(Protocol::Resp2);
         reply.array(ids.len());
         for id in &ids {
             reply.bulk(id);
@@ -47,7 +47,7 @@ impl Ends {
     }
 }
 
-impl Work for Ends {
+impl TxnWork for StreamEndsRead {
     fn evaluator(&self) -> EvaluatorId {
         EvaluatorId::REDIS
     }
@@ -56,17 +56,17 @@ impl Work for Ends {
         self.asked.clear();
     }
 
-    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> TxnNextStep {
         if !self.asked.is_empty() {
             let error = replies.iter().find(|reply| parse::is_error(reply)).cloned();
             let reply = error.or_else(|| self.in_order(&replies));
-            return Next::Reply(reply.unwrap_or_else(super::execution::unreadable));
+            return TxnNextStep::Reply(reply.unwrap_or_else(super::execution::unreadable));
         }
         let groups = gather::group_all(routes, &self.keys);
         self.asked = groups.into_iter().map(|(_, of)| of).collect();
         let sub_request = |of: &Vec<u32>| {
             let keys = of.iter().map(|i| self.keys[*i as usize].clone());
-            let args: Vec<Bytes> = std::iter::once(Internal::Ends.arg())
+            let args: Vec<Bytes> = std::iter::once(InternalCommand::Ends.arg())
                 .chain(keys.clone())
                 .collect();
             SubRequest {
@@ -74,10 +74,10 @@ impl Work for Ends {
                 command: encode_command(Protocol::Resp2, self.db.layout.first(), &args),
             }
         };
-        Next::OptimisticRead(self.asked.iter().map(sub_request).collect())
+        TxnNextStep::OptimisticRead(self.asked.iter().map(sub_request).collect())
     }
 
-    fn refused(&mut self, _: Vec<Vote>) -> Next {
-        Next::Again
+    fn refused(&mut self, _: Vec<Vote>) -> TxnNextStep {
+        TxnNextStep::Again
     }
 }

@@ -10,21 +10,21 @@
 //! These are the arguments of one command in the model's [encoding](rangekv_model_redis::codec). Each command in it has its own database
 //! and layout.
 
-use super::{Commands, One, Origin, Scripts, SentAs};
+use super::{CrossRangeCommands, ScriptPlacement, SubmissionMode, TxnCommand, TxnOrigin};
 use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::{Buf, Bytes};
 use rangekv_model_redis::acl::script_rights;
 use rangekv_model_redis::codec::{self, decode_command, encode_command, Protocol};
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::number::parse_int;
-use rangekv_model_redis::table::plan::Plan;
-use rangekv_model_redis::table::spec::{self, Scope, Spec};
+use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::spec::{self, CommandScope, CommandSpec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::expiring_set::hash;
-use rangekv_router::txn::work::{SubRequest, Forwarded, Member, Name, Next};
+use rangekv_router::txn::work::{BatchMember, ForwardedTxn, SubRequest, TxnNextStep, WorkName};
 
 /// Commands with more bytes of arguments are no member.
 pub(crate) const BYTES_MAX: usize = 1 << 20;
@@ -34,15 +34,15 @@ const COMMANDS_MAX: usize = 1024;
 /// So many bytes at each end of a script's text or a key stand for all of it.
 const SAMPLE_BYTES: usize = 96;
 
-const SENT_AS: [SentAs; 3] = [
-    SentAs::Alone,
-    SentAs::Exec,
-    SentAs::Pipeline(Scripts::Predicted),
+const SENT_AS: [SubmissionMode; 3] = [
+    SubmissionMode::Alone,
+    SubmissionMode::Exec,
+    SubmissionMode::Pipeline(ScriptPlacement::Predicted),
 ];
 
 /// The [name](rangekv_router::txn::work::Work::name) of a command that runs a script: a hash of the script, and of the first key that it declares.
-pub(crate) fn name(spec: &Spec, args: &[Bytes]) -> Option<Name> {
-    let script = (spec.plan == Plan::Script).then(|| hash_of_script(args))?;
+pub(crate) fn name(spec: &CommandSpec, args: &[Bytes]) -> Option<WorkName> {
+    let script = (spec.plan == CrossRangePlan::Script).then(|| hash_of_script(args))?;
     let key = spec::keys(spec, args).next().map(|at| &args[at][..]);
     Some(hash(script, key.unwrap_or_default()).to_le_bytes())
 }
@@ -65,13 +65,15 @@ fn hash_without_ids(earlier: u64, key: &[u8]) -> u64 {
     words.fold(earlier, hash)
 }
 
-impl Commands {
+impl CrossRangeCommands {
     /// Whether the commands can be a member: they are not too large, and no value of theirs was uploaded ahead.
     pub(crate) fn fit_batch(&self) -> bool {
         let args = self.commands.iter().flat_map(|one| &one.args);
-        let fits = |one: &One| {
-            !Internal::is_reserved(&one.args[0])
-                && one.spec.is_none_or(|spec| spec.scope != Scope::Keyspace)
+        let fits = |one: &TxnCommand| {
+            !InternalCommand::is_reserved(&one.args[0])
+                && one
+                    .spec
+                    .is_none_or(|spec| spec.scope != CommandScope::Keyspace)
         };
         self.commands.len() + self.watched.len() <= COMMANDS_MAX
             && args.map(Bytes::len).sum::<usize>() <= BYTES_MAX
@@ -102,7 +104,7 @@ impl Commands {
     }
 
     /// What a sequencer needs to run the commands; `None` if it can't.
-    pub(super) fn forwarded(&self) -> Option<Forwarded> {
+    pub(super) fn forwarded(&self) -> Option<ForwardedTxn> {
         let sent_as = SENT_AS.iter().position(|it| *it == self.sent_as)?;
         let origin = self.commands.first()?.origin;
         // A leader knows one author for a whole attempt.
@@ -114,7 +116,7 @@ impl Commands {
             origin.is_monitored.into(),
             origin.reports_misses.into(),
         ];
-        let encode = |one: &One| -> Bytes {
+        let encode = |one: &TxnCommand| -> Bytes {
             let command = encode_command(one.protocol, one.db, &one.args);
             [&one.origin.seed.to_le_bytes()[..], &command]
                 .concat()
@@ -122,12 +124,12 @@ impl Commands {
         };
         let mut args = exec::arguments(&self.watched, self.commands.iter().map(encode).collect());
         args[0] = Bytes::copy_from_slice(&head);
-        let named = |one: &One| {
+        let named = |one: &TxnCommand| {
             one.spec
                 .map(|spec| spec::record_keys(spec, one.db, &one.args))
         };
         let watched = self.watched.iter().map(|(key, _)| key.clone());
-        Some(Forwarded {
+        Some(ForwardedTxn {
             encoded: encode_command(self.protocol, Database::ZERO, &args),
             lock_keys: self
                 .commands
@@ -142,7 +144,7 @@ impl Commands {
 
 /// The [decoder](rangekv_router::txn::sequencer::Decoder) of Redis commands. Their scripts see the sequencer's time, so it grows from member
 /// to member.
-pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn Member>> {
+pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn BatchMember>> {
     let whole = decode_command(encoded).ok()?;
     let [sent_as, is_monitored, reports_misses] = **whole.args.first()? else {
         return None;
@@ -150,7 +152,7 @@ pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn Member>> {
     let watched = exec::watched(&whole.args)?;
     let decode = |encoded: &Bytes| {
         let mut encoded = encoded.clone();
-        let origin = Origin {
+        let origin = TxnOrigin {
             unix_us,
             seed: encoded.try_get_u64_le().ok()?,
             author: 0,
@@ -162,7 +164,7 @@ pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn Member>> {
         let spec = spec.filter(|spec| !exec::is_for_router(spec, &command.args));
         let is_whole = spec.is_none_or(|spec| spec.accepts(command.args.len()));
         is_whole.then(|| {
-            One::new(
+            TxnCommand::new(
                 command.protocol,
                 command.db,
                 spec,
@@ -172,11 +174,11 @@ pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn Member>> {
         })
     };
     let commands = whole.args[2 + 2 * watched.len()..].iter().map(decode);
-    let commands: Vec<One> = commands.collect::<Option<_>>()?;
+    let commands: Vec<TxnCommand> = commands.collect::<Option<_>>()?;
     let sent_as = *SENT_AS
         .get(usize::from(sent_as))
         .filter(|_| !commands.is_empty())?;
-    Some(Box::new(Commands::new(
+    Some(Box::new(CrossRangeCommands::new(
         None,
         whole.protocol,
         watched,
@@ -186,13 +188,13 @@ pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn Member>> {
     )))
 }
 
-impl Member for Commands {
+impl BatchMember for CrossRangeCommands {
     fn begin_in_batch(&mut self) {
         self.reset(false, true);
     }
 
     /// These sub-requests take the place of the first command's own, and no command runs.
-    fn begin_read(&mut self, sub_requests: &[SubRequest], routes: &Routes) -> Option<Next> {
+    fn begin_read(&mut self, sub_requests: &[SubRequest], routes: &Routes) -> Option<TxnNextStep> {
         let sub_request = |SubRequest { lock_keys, command }: &SubRequest| SubRequest {
             lock_keys: lock_keys.clone(),
             command: command.slice_ref(codec::split_author(command).1),
@@ -213,21 +215,26 @@ impl Member for Commands {
     /// The close likeness is the same script, command and number of arguments, and a like key and field. The loose one is the same
     /// script and command.
     fn fingerprints(&self, sub_request: &SubRequest) -> Option<[u64; 2]> {
-        let command = sub_request.command.slice_ref(codec::split_author(&sub_request.command).1);
+        let command = sub_request
+            .command
+            .slice_ref(codec::split_author(&sub_request.command).1);
         let command = decode_command(&command).ok()?;
         let name = command.args.first()?;
         // The gateway reads the replies to its other internal commands as records, and trusts them.
-        if Internal::parse(name).is_some_and(|it| it != Internal::Exec) {
+        if InternalCommand::parse(name).is_some_and(|it| it != InternalCommand::Exec) {
             return None;
         }
         let waiting = self.commands.get(self.at);
-        let script = waiting.filter(|one| one.spec.is_some_and(|spec| spec.plan == Plan::Script));
+        let script = waiting.filter(|one| {
+            one.spec
+                .is_some_and(|spec| spec.plan == CrossRangePlan::Script)
+        });
         let script = script.map_or(0, |one| hash_of_script(&one.args));
         let loose = hash(script ^ u64::from(command.protocol.version()), name);
         let words = command.args[1..]
             .iter()
             .take(2)
-            .filter(|_| !Internal::is_reserved(name));
+            .filter(|_| !InternalCommand::is_reserved(name));
         let count = hash(loose, &command.args.len().to_le_bytes());
         // The argument behind the key may be a value, and those are not alike.
         let words = (0..)
@@ -255,6 +262,6 @@ impl Member for Commands {
     }
 
     fn runs_alone(&self) -> bool {
-        !matches!(self.sent_as, SentAs::Pipeline(_))
+        !matches!(self.sent_as, SubmissionMode::Pipeline(_))
     }
 }

@@ -10,54 +10,56 @@
 //!
 //! [`member`] has what the commands need to be part of a batch, at their own gateway or at a sequencer.
 
-mod last_ids;
 pub mod execution;
+mod last_ids;
 pub mod member;
 mod schedule;
 mod streams;
 mod wait;
 mod watch;
 
-pub use last_ids::Ends;
-pub use wait::Wait;
-pub use watch::Watch;
+pub use last_ids::StreamEndsRead;
+pub use wait::CrossRangeWait;
+pub use watch::CrossRangeWatch;
 
 use crate::reply as parse;
-use crate::session::commands::scripting::Inquiry;
+use crate::session::commands::scripting::ScriptNodeQuery;
 use crate::session::RedisFrontend;
 use bytes::Bytes;
-use execution::{Execution, Round};
+use execution::{CommandExecution, ExecutionStep};
 use rangekv_model::eval::SEED_STEP;
-use rangekv_model_redis::answer::Answer;
-use rangekv_model_redis::codec::{encode_command, with_author, Command, Protocol};
+use rangekv_model_redis::answer::RangeAnswer;
+use rangekv_model_redis::codec::{encode_command, with_author, DecodedCommand, Protocol};
 use rangekv_model_redis::exec;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::script::messages::{self, Message};
-use rangekv_model_redis::table::plan::Plan;
-use rangekv_model_redis::table::spec::{self, Spec};
+use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::script::messages::{self, ScriptMessage};
+use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{SubRequest, Forwarded, Name, Next, Vote, Work, OPTIMISTIC_READS_MAX};
-use schedule::Schedule;
+use rangekv_router::txn::work::{
+    ForwardedTxn, SubRequest, TxnNextStep, TxnWork, Vote, WorkName, OPTIMISTIC_READS_MAX,
+};
+use schedule::RoundSchedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// One Redis command, or those of an `EXEC` or a pipeline, as the work of a transaction across ranges.
-pub struct Commands {
+pub struct CrossRangeCommands {
     /// Answers what scripts ask about this node. A sequencer has none.
     frontend: Option<Arc<RedisFrontend>>,
     protocol: Protocol,
     /// Record keys with the stamps of their `WATCH`.
     watched: Vec<(Bytes, Bytes)>,
-    commands: Vec<One>,
-    sent_as: SentAs,
-    /// See [`Origin::author`].
+    commands: Vec<TxnCommand>,
+    sent_as: SubmissionMode,
+    /// See [`TxnOrigin::author`].
     author: u64,
     /// It holds nothing while it reads.
     reads: bool,
-    /// Its moves are [eager](Execution::eager), until one of them gives up.
+    /// Its moves are [eager](CommandExecution::eager), until one of them gives up.
     is_eager: bool,
     // Of the current try:
     is_optimistic: bool,
@@ -65,26 +67,26 @@ pub struct Commands {
     is_member: bool,
     /// The first command that is not scheduled, and has not sent its last sub-requests.
     at: usize,
-    schedule: Schedule,
+    schedule: RoundSchedule,
     /// Commands with their last sub-requests in the current round.
     asked: Vec<usize>,
-    round: Vec<Group>,
+    round: Vec<RangeShare>,
     /// The lock keys that were read, with their stamps, by range.
     seen: BTreeMap<RangeId, Vec<(Bytes, Bytes)>>,
     /// Something was sent in an earlier round.
     has_begun: bool,
-    stage: Stage,
+    stage: CommandsStage,
     /// It goes on where it stopped, on another thread.
     resumes: bool,
     /// What a script has asked other nodes.
-    inquiry: Option<Inquiry>,
+    inquiry: Option<ScriptNodeQuery>,
     /// What scripts have published.
-    messages: Vec<Message>,
+    messages: Vec<ScriptMessage>,
 }
 
 /// The time, seed and author that a transaction gets when it begins. It stays the same however often the transaction is tried.
 #[derive(Clone, Copy, Debug)]
-pub struct Origin {
+pub struct TxnOrigin {
     /// Microseconds since the Unix epoch.
     pub unix_us: u64,
     /// For random numbers.
@@ -99,19 +101,19 @@ pub struct Origin {
 
 /// The form in which the client has sent the commands.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum SentAs {
+enum SubmissionMode {
     /// There is one. Its reply is the transaction's.
     Alone,
     /// Between `MULTI` and `EXEC`.
     Exec,
     /// As a pipeline. They run together only for speed, so none of them may fail for another.
-    Pipeline(Scripts),
+    Pipeline(ScriptPlacement),
 }
 
-/// The place where the scripts of a [pipeline](Commands::pipeline) run.
+/// The place where the scripts of a [pipeline](CrossRangeCommands::pipeline) run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Scripts {
-    /// There are none. The transaction [yields](Work::yields) to all obstacles.
+pub enum ScriptPlacement {
+    /// There are none. The transaction [yields](TxnWork::yields) to all obstacles.
     None,
     /// Whole, in the ranges of their declared keys. The transaction yields as well.
     InRanges,
@@ -119,20 +121,20 @@ pub enum Scripts {
     Predicted,
 }
 
-/// A command of a [pipeline](Commands::pipeline).
-pub struct Pipelined {
+/// A command of a [pipeline](CrossRangeCommands::pipeline).
+pub struct PipelinedCommand {
     /// The connection's protocol when the command was read.
     pub protocol: Protocol,
     /// Its database.
     pub db: Database,
     /// Its row.
-    pub spec: &'static Spec,
+    pub spec: &'static CommandSpec,
     /// Its name and arguments.
     pub args: Vec<Bytes>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum CommandsStage {
     /// A member asks first whether its watched keys are unchanged.
     Watching,
     Commands,
@@ -141,24 +143,24 @@ enum Stage {
 }
 
 /// One of the commands.
-struct One {
+struct TxnCommand {
     db: Database,
     protocol: Protocol,
     /// `None`: the session answers it.
-    spec: Option<&'static Spec>,
+    spec: Option<&'static CommandSpec>,
     args: Vec<Bytes>,
-    origin: Origin,
+    origin: TxnOrigin,
     /// The reply of a script that was killed. Later tries go without the script.
     killed: Option<Bytes>,
     // Of the current try:
-    execution: Option<Execution>,
+    execution: Option<CommandExecution>,
     /// The replies to its sub-requests in this round.
     sub_replies: Vec<Bytes>,
     reply: Option<Bytes>,
 }
 
 /// The commands for one range in one round.
-struct Group {
+struct RangeShare {
     range: Option<RangeId>,
     lock_keys: BTreeMap<Bytes, bool>,
     watched: Vec<(Bytes, Bytes)>,
@@ -167,23 +169,23 @@ struct Group {
     of: Vec<(usize, usize)>,
 }
 
-impl Commands {
+impl CrossRangeCommands {
     /// A command that a client has sent alone.
     pub fn one(
         frontend: Arc<RedisFrontend>,
         protocol: Protocol,
         db: Database,
-        spec: &'static Spec,
+        spec: &'static CommandSpec,
         args: Vec<Bytes>,
-        origin: Origin,
+        origin: TxnOrigin,
     ) -> Self {
-        let one = One::new(protocol, db, Some(spec), args, origin);
-        Commands::new(
+        let one = TxnCommand::new(protocol, db, Some(spec), args, origin);
+        CrossRangeCommands::new(
             Some(frontend),
             protocol,
             Vec::new(),
             vec![one],
-            SentAs::Alone,
+            SubmissionMode::Alone,
             origin.author,
         )
     }
@@ -194,19 +196,19 @@ impl Commands {
         frontend: Arc<RedisFrontend>,
         protocol: Protocol,
         args: &[Bytes],
-        origin: Origin,
+        origin: TxnOrigin,
     ) -> Option<Self> {
         let watched = exec::watched(args)?;
         let mut count = 0;
-        let one = |command: Command| {
+        let one = |command: DecodedCommand| {
             count += 1;
-            let origin = Origin {
+            let origin = TxnOrigin {
                 seed: origin.seed.wrapping_add(count),
                 ..origin
             };
             let is_ours = !exec::is_answered_by_router(&command.args);
             let spec = spec::lookup(&command.args[0]).filter(|_| is_ours);
-            One::new(
+            TxnCommand::new(
                 command.protocol,
                 command.db,
                 spec,
@@ -216,12 +218,12 @@ impl Commands {
         };
         let commands = exec::commands(args)?.into_iter().map(one).collect();
         let author = origin.author;
-        Some(Commands::new(
+        Some(CrossRangeCommands::new(
             Some(frontend),
             protocol,
             watched,
             commands,
-            SentAs::Exec,
+            SubmissionMode::Exec,
             author,
         ))
     }
@@ -229,23 +231,26 @@ impl Commands {
     /// Pipelined commands, which take effect in their order. The reply is an array of theirs.
     pub fn pipeline(
         frontend: Arc<RedisFrontend>,
-        commands: Vec<Pipelined>,
-        scripts: Scripts,
-        origin: Origin,
+        commands: Vec<PipelinedCommand>,
+        scripts: ScriptPlacement,
+        origin: TxnOrigin,
     ) -> Self {
-        let one = |(count, it): (u64, Pipelined)| {
+        let one = |(count, it): (u64, PipelinedCommand)| {
             let seed = origin.seed.wrapping_add(count.wrapping_mul(SEED_STEP));
-            One::new(
+            TxnCommand::new(
                 it.protocol,
                 it.db,
                 Some(it.spec),
                 it.args,
-                Origin { seed, ..origin },
+                TxnOrigin { seed, ..origin },
             )
         };
-        let (commands, sent_as) = ((0..).zip(commands).map(one), SentAs::Pipeline(scripts));
+        let (commands, sent_as) = (
+            (0..).zip(commands).map(one),
+            SubmissionMode::Pipeline(scripts),
+        );
         let (frontend, protocol) = (Some(frontend), Protocol::Resp2);
-        Commands::new(
+        CrossRangeCommands::new(
             frontend,
             protocol,
             Vec::new(),
@@ -259,20 +264,20 @@ impl Commands {
         frontend: Option<Arc<RedisFrontend>>,
         protocol: Protocol,
         watched: Vec<(Bytes, Bytes)>,
-        commands: Vec<One>,
-        sent_as: SentAs,
+        commands: Vec<TxnCommand>,
+        sent_as: SubmissionMode,
         author: u64,
     ) -> Self {
-        Commands {
+        CrossRangeCommands {
             frontend,
             protocol,
             watched,
             reads: match sent_as {
                 // A whole script may read keys that it has not declared, and that get no stamps.
-                SentAs::Pipeline(Scripts::InRanges) => false,
+                SubmissionMode::Pipeline(ScriptPlacement::InRanges) => false,
                 // Consumers find their queues empty most of the time.
-                SentAs::Alone if commands[0].pops() => true,
-                _ => commands.iter().all(One::reads),
+                SubmissionMode::Alone if commands[0].pops() => true,
+                _ => commands.iter().all(TxnCommand::reads),
             },
             is_eager: commands.len() > 1,
             commands,
@@ -281,12 +286,12 @@ impl Commands {
             is_optimistic: false,
             is_member: false,
             at: 0,
-            schedule: Schedule::new(),
+            schedule: RoundSchedule::new(),
             asked: Vec::new(),
             round: Vec::new(),
             seen: BTreeMap::new(),
             has_begun: false,
-            stage: Stage::Commands,
+            stage: CommandsStage::Commands,
             resumes: false,
             inquiry: None,
             messages: Vec::new(),
@@ -298,11 +303,13 @@ impl Commands {
         for one in &mut self.commands {
             let execution = |spec| {
                 let args = one.args.clone();
-                let is_alone = self.sent_as == SentAs::Alone && !is_member;
+                let is_alone = self.sent_as == SubmissionMode::Alone && !is_member;
                 let execution =
-                    Execution::new(one.protocol, one.db, spec, args, is_alone, one.origin);
+                    CommandExecution::new(one.protocol, one.db, spec, args, is_alone, one.origin);
                 match self.sent_as {
-                    SentAs::Pipeline(Scripts::InRanges) if spec.plan == Plan::Script => {
+                    SubmissionMode::Pipeline(ScriptPlacement::InRanges)
+                        if spec.plan == CrossRangePlan::Script =>
+                    {
                         execution.in_one_range()
                     }
                     _ if is_member => execution.speculative(),
@@ -330,9 +337,9 @@ impl Commands {
         self.seen.clear();
         self.has_begun = false;
         self.stage = if is_member && !self.watched.is_empty() {
-            Stage::Watching
+            CommandsStage::Watching
         } else {
-            Stage::Commands
+            CommandsStage::Commands
         };
         self.resumes = false;
         self.inquiry = None;
@@ -354,17 +361,17 @@ impl Commands {
         }
     }
 
-    fn group(&mut self, lock_key: &Bytes, routes: &Routes) -> &mut Group {
+    fn group(&mut self, lock_key: &Bytes, routes: &Routes) -> &mut RangeShare {
         let range = routes.lookup(lock_key).map(|route| route.range.id);
         let at = match self.sent_as {
             // The messages of scripts come with the group's reply. So they keep their order if each sub-request is a group.
-            SentAs::Pipeline(Scripts::InRanges) => None,
+            SubmissionMode::Pipeline(ScriptPlacement::InRanges) => None,
             // Each sub-request gets its own prediction.
             _ if self.is_member => None,
             _ => self.round.iter().position(|group| group.range == range),
         };
         let at = at.unwrap_or_else(|| {
-            self.round.push(Group {
+            self.round.push(RangeShare {
                 range,
                 lock_keys: BTreeMap::new(),
                 watched: Vec::new(),
@@ -383,7 +390,7 @@ impl Commands {
             let sub_replies = std::mem::take(&mut one.sub_replies);
             if let Some(execution) = &mut one.execution {
                 match execution.next(sub_replies, routes) {
-                    Round::Reply(reply) => one.reply = Some(reply),
+                    ExecutionStep::Reply(reply) => one.reply = Some(reply),
                     round => unreachable!("after its last sub-requests: {round:?}"),
                 }
             }
@@ -391,7 +398,7 @@ impl Commands {
     }
 
     /// Lets commands go on as far as they can without replies. Returns whether all have made their last sub-requests.
-    fn fill_round(&mut self, routes: &Routes) -> Result<bool, Next> {
+    fn fill_round(&mut self, routes: &Routes) -> Result<bool, TxnNextStep> {
         loop {
             for (at, first) in self.schedule.pop_front().unwrap_or_default() {
                 self.advance(at, first, routes)?;
@@ -410,58 +417,68 @@ impl Commands {
     }
 
     /// Adds a command's next sub-requests to the round. Returns whether it has no more. `Err` takes the place of the round.
-    fn advance(&mut self, at: usize, first: Option<Round>, routes: &Routes) -> Result<bool, Next> {
+    fn advance(
+        &mut self,
+        at: usize,
+        first: Option<ExecutionStep>,
+        routes: &Routes,
+    ) -> Result<bool, TxnNextStep> {
         let one = &mut self.commands[at];
         let sub_replies = std::mem::take(&mut one.sub_replies);
         let round = match (&one.killed, &mut one.execution) {
-            (Some(reply), _) => Round::Reply(reply.clone()),
+            (Some(reply), _) => ExecutionStep::Reply(reply.clone()),
             (None, Some(execution)) => first.unwrap_or_else(|| execution.next(sub_replies, routes)),
             (None, None) => {
-                self.messages.push(Message::Turn);
-                Round::Reply(reply::nil(self.protocol))
+                self.messages.push(ScriptMessage::Turn);
+                ExecutionStep::Reply(reply::nil(self.protocol))
             }
         };
         Err(match round {
-            Round::Reply(reply) => {
-                let (mut messages, reply) = Answer::decode(reply).into_reply();
+            ExecutionStep::Reply(reply) => {
+                let (mut messages, reply) = RangeAnswer::decode(reply).into_reply();
                 self.messages.append(&mut messages);
                 one.reply = Some(reply);
                 return Ok(true);
             }
-            Round::Killed(reply) if self.sent_as == SentAs::Exec => {
+            ExecutionStep::Killed(reply) if self.sent_as == SubmissionMode::Exec => {
                 one.killed = Some(reply);
-                Next::Again
+                TxnNextStep::Again
             }
-            Round::GiveUp(_) if self.is_eager && !one.is_barrier() => {
+            ExecutionStep::GiveUp(_) if self.is_eager && !one.is_barrier() => {
                 self.is_eager = false;
-                Next::Again
+                TxnNextStep::Again
             }
-            Round::Killed(reply) | Round::GiveUp(reply) => Next::GiveUp(reply),
-            Round::Offload => {
+            ExecutionStep::Killed(reply) | ExecutionStep::GiveUp(reply) => {
+                TxnNextStep::GiveUp(reply)
+            }
+            ExecutionStep::Offload => {
                 self.resumes = true;
-                Next::Offload
+                TxnNextStep::Offload
             }
-            Round::Inquire(protocol, db, args) => {
+            ExecutionStep::Inquire(protocol, db, args) => {
                 let frontend = self.frontend.as_ref().filter(|_| !self.is_member);
-                let inquiry = Inquiry::new(frontend.ok_or(Next::Yield)?, db, &args, protocol);
-                Next::Inquire(self.inquiry.insert(inquiry).question())
+                let inquiry =
+                    ScriptNodeQuery::new(frontend.ok_or(TxnNextStep::Yield)?, db, &args, protocol);
+                TxnNextStep::Inquire(self.inquiry.insert(inquiry).question())
             }
-            Round::Last(sub_requests) if self.is_optimistic && sub_requests.iter().any(SubRequest::writes) => {
+            ExecutionStep::Last(sub_requests)
+                if self.is_optimistic && sub_requests.iter().any(SubRequest::writes) =>
+            {
                 self.reads = false;
-                Next::Again
+                TxnNextStep::Again
             }
-            Round::Last(sub_requests) => {
+            ExecutionStep::Last(sub_requests) => {
                 self.asked.push(at);
                 self.add(at, sub_requests, routes);
                 return Ok(true);
             }
             // What a scan finds can't be predicted.
-            Round::More(_) if self.is_member && one.scans_keyspace() => Next::Yield,
-            Round::More(_) if self.is_optimistic && one.scans_keyspace() => {
+            ExecutionStep::More(_) if self.is_member && one.scans_keyspace() => TxnNextStep::Yield,
+            ExecutionStep::More(_) if self.is_optimistic && one.scans_keyspace() => {
                 self.reads = false;
-                Next::Again
+                TxnNextStep::Again
             }
-            Round::More(sub_requests) => {
+            ExecutionStep::More(sub_requests) => {
                 self.add(at, sub_requests, routes);
                 return Ok(false);
             }
@@ -469,7 +486,7 @@ impl Commands {
     }
 
     /// Sends the round. With `all`, nothing follows it.
-    fn send(&mut self, all: bool, routes: &Routes) -> Next {
+    fn send(&mut self, all: bool, routes: &Routes) -> TxnNextStep {
         let checks = if self.is_optimistic {
             !self.has_begun
         } else {
@@ -483,7 +500,7 @@ impl Commands {
             }
         }
         if self.round.is_empty() && !self.has_begun {
-            return Next::Reply(self.reply());
+            return TxnNextStep::Reply(self.reply());
         }
         if self.is_optimistic && self.round.is_empty() {
             return self.confirm();
@@ -516,21 +533,21 @@ impl Commands {
         });
         let sub_requests = sub_requests.collect();
         if self.is_optimistic {
-            return Next::OptimisticRead(sub_requests);
+            return TxnNextStep::OptimisticRead(sub_requests);
         }
         if all {
-            self.stage = Stage::Committing;
-            return Next::Commit(sub_requests);
+            self.stage = CommandsStage::Committing;
+            return TxnNextStep::Commit(sub_requests);
         }
-        Next::Step(sub_requests)
+        TxnNextStep::Step(sub_requests)
     }
 
     /// Asks whether everything is still as it was read.
-    fn confirm(&mut self) -> Next {
+    fn confirm(&mut self) -> TxnNextStep {
         if self.seen.len() == 1 && self.seen.values().all(|lock_keys| same_stamp(lock_keys)) {
-            return Next::Reply(self.reply());
+            return TxnNextStep::Reply(self.reply());
         }
-        self.stage = Stage::Confirming;
+        self.stage = CommandsStage::Confirming;
         let sub_requests = self.seen.values().map(|lock_keys| SubRequest {
             lock_keys: lock_keys
                 .iter()
@@ -542,14 +559,14 @@ impl Commands {
                 &exec::arguments(lock_keys, Vec::new()),
             ),
         });
-        Next::OptimisticRead(sub_requests.collect())
+        TxnNextStep::OptimisticRead(sub_requests.collect())
     }
 
     /// Hands the replies of the ranges to the commands. `Err` ends the try.
-    fn take_in(&mut self, replies: Vec<Bytes>) -> Result<(), Next> {
+    fn take_in(&mut self, replies: Vec<Bytes>) -> Result<(), TxnNextStep> {
         for (group, whole) in std::mem::take(&mut self.round).into_iter().zip(replies) {
-            let (mut messages, mut replies) = match Answer::decode(whole) {
-                Answer::NeedsOtherRanges => return Err(self.reached_out()),
+            let (mut messages, mut replies) = match RangeAnswer::decode(whole) {
+                RangeAnswer::NeedsOtherRanges => return Err(self.reached_out()),
                 answer => answer.into_reply(),
             };
             self.messages.append(&mut messages);
@@ -559,7 +576,10 @@ impl Commands {
                     return Err(self.refusal(replies));
                 };
                 let stamp = parse::bulk(stamp).flatten().unwrap_or_default();
-                let lock_keys = group.lock_keys.into_keys().map(|lock_key| (lock_key, stamp.clone()));
+                let lock_keys = group
+                    .lock_keys
+                    .into_keys()
+                    .map(|lock_key| (lock_key, stamp.clone()));
                 let range = group.range.unwrap_or_default();
                 self.seen.entry(range).or_default().extend(lock_keys);
                 replies = inner.clone();
@@ -580,17 +600,17 @@ impl Commands {
     }
 
     /// What follows if a sub-request has used a key outside its range.
-    fn reached_out(&self) -> Next {
+    fn reached_out(&self) -> TxnNextStep {
         if self.yields() {
-            Next::Yield
+            TxnNextStep::Yield
         } else {
-            Next::Again
+            TxnNextStep::Again
         }
     }
 
     /// What the client gets if a range has refused its sub-requests with this reply.
-    fn refusal(&self, reply: Bytes) -> Next {
-        Next::Reply(match parse::bulk(&reply) {
+    fn refusal(&self, reply: Bytes) -> TxnNextStep {
+        TxnNextStep::Reply(match parse::bulk(&reply) {
             // A watched key has changed.
             Some(None) => reply::nil_array(self.protocol),
             _ => reply,
@@ -599,19 +619,22 @@ impl Commands {
 
     fn reply(&self) -> Bytes {
         // Nothing waits for the last turns.
-        let last = self.messages.iter().rposition(|it| *it != Message::Turn);
+        let last = self
+            .messages
+            .iter()
+            .rposition(|it| *it != ScriptMessage::Turn);
         let messages = &self.messages[..last.map_or(0, |last| last + 1)];
         messages::wrap(messages, self.own_reply())
     }
 
     fn own_reply(&self) -> Bytes {
-        let of = |one: &One| one.reply.clone().unwrap_or_default();
-        if self.sent_as == SentAs::Alone {
+        let of = |one: &TxnCommand| one.reply.clone().unwrap_or_default();
+        if self.sent_as == SubmissionMode::Alone {
             return self.commands.first().map(of).unwrap_or_default();
         }
         let replies: Vec<Bytes> = self.commands.iter().map(of).collect();
         let bytes = replies.iter().map(Bytes::len).sum::<usize>();
-        let mut whole = Reply::with_capacity(self.protocol, bytes + 16);
+        let mut whole = ReplyWriter::with_capacity(self.protocol, bytes + 16);
         whole.array(replies.len());
         for reply in &replies {
             whole.raw(reply);
@@ -624,36 +647,41 @@ fn same_stamp(lock_keys: &[(Bytes, Bytes)]) -> bool {
     lock_keys.windows(2).all(|two| two[0].1 == two[1].1)
 }
 
-impl One {
+impl TxnCommand {
     /// Whether it takes elements from the first of several keys that has any.
     fn pops(&self) -> bool {
         let plan = self.spec.map(|spec| spec.plan);
-        matches!(plan, Some(Plan::FirstList | Plan::FirstSortedSet))
+        matches!(
+            plan,
+            Some(CrossRangePlan::FirstList | CrossRangePlan::FirstSortedSet)
+        )
     }
 
     fn is_barrier(&self) -> bool {
-        self.execution.as_ref().is_some_and(Execution::is_barrier)
+        self.execution
+            .as_ref()
+            .is_some_and(CommandExecution::is_barrier)
     }
 
     fn scans_keyspace(&self) -> bool {
         self.execution
             .as_ref()
-            .is_some_and(Execution::scans_keyspace)
+            .is_some_and(CommandExecution::scans_keyspace)
     }
 
     /// Whether it writes nothing in a range.
     fn reads(&self) -> bool {
-        self.spec.is_none_or(Spec::is_readonly)
+        self.spec.is_none_or(CommandSpec::is_readonly)
     }
 
     fn new(
         protocol: Protocol,
         db: Database,
-        spec: Option<&'static Spec>,
+        spec: Option<&'static CommandSpec>,
         args: Vec<Bytes>,
-        origin: Origin,
+        origin: TxnOrigin,
     ) -> Self {
-        One {
+        TxnCommand {
             db,
             protocol,
             spec,
@@ -667,7 +695,7 @@ impl One {
     }
 }
 
-impl Work for Commands {
+impl TxnWork for CrossRangeCommands {
     fn evaluator(&self) -> EvaluatorId {
         EvaluatorId::REDIS
     }
@@ -676,18 +704,18 @@ impl Work for Commands {
         self.reset(self.reads && repeats < OPTIMISTIC_READS_MAX, false);
     }
 
-    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
-        if self.stage == Stage::Watching {
-            (self.stage, self.has_begun) = (Stage::Commands, true);
-            return Next::Step(self.watches(routes));
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> TxnNextStep {
+        if self.stage == CommandsStage::Watching {
+            (self.stage, self.has_begun) = (CommandsStage::Commands, true);
+            return TxnNextStep::Step(self.watches(routes));
         }
-        if self.stage == Stage::Confirming {
+        if self.stage == CommandsStage::Confirming {
             let is_same =
                 |reply: &Bytes| parse::array(reply).is_some_and(|replies| replies.is_empty());
             return if replies.iter().all(is_same) {
-                Next::Reply(self.reply())
+                TxnNextStep::Reply(self.reply())
             } else {
-                Next::Again
+                TxnNextStep::Again
             };
         }
         if let Some(inquiry) = self.inquiry.take() {
@@ -699,7 +727,7 @@ impl Work for Commands {
             self.finish(routes);
         }
         match self.stage {
-            Stage::Committing => Next::Reply(self.reply()),
+            CommandsStage::Committing => TxnNextStep::Reply(self.reply()),
             _ => match self.fill_round(routes) {
                 Ok(all) => self.send(all, routes),
                 Err(next) => next,
@@ -710,37 +738,37 @@ impl Work for Commands {
     fn yields(&self) -> bool {
         matches!(
             self.sent_as,
-            SentAs::Pipeline(Scripts::None | Scripts::InRanges)
+            SubmissionMode::Pipeline(ScriptPlacement::None | ScriptPlacement::InRanges)
         )
     }
 
-    fn name(&self) -> Option<Name> {
+    fn name(&self) -> Option<WorkName> {
         self.commands
             .iter()
             .find_map(|one| member::name(one.spec?, &one.args))
     }
 
-    fn for_sequencer(&self) -> Option<Forwarded> {
+    fn for_sequencer(&self) -> Option<ForwardedTxn> {
         self.forwarded()
     }
 
-    fn refused(&mut self, votes: Vec<Vote>) -> Next {
-        if matches!(self.sent_as, SentAs::Pipeline(_)) {
-            return Next::Yield;
+    fn refused(&mut self, votes: Vec<Vote>) -> TxnNextStep {
+        if matches!(self.sent_as, SubmissionMode::Pipeline(_)) {
+            return TxnNextStep::Yield;
         }
         let reply = votes.into_iter().find_map(|vote| match vote {
             Vote::No(reply) => Some(reply),
             Vote::Yes(_) | Vote::Missing => None,
         });
         let reply = reply.unwrap_or_else(|| reply::error("ERR a range has refused its part"));
-        match Answer::decode(reply) {
-            Answer::NeedsOtherRanges => Next::Again,
+        match RangeAnswer::decode(reply) {
+            RangeAnswer::NeedsOtherRanges => TxnNextStep::Again,
             answer => self.refusal(answer.into_reply().1),
         }
     }
 
     fn is_read_only(&self) -> bool {
-        self.commands.iter().all(One::reads)
+        self.commands.iter().all(TxnCommand::reads)
     }
 
     fn only_reads(&self, _: &[u8]) -> bool {
@@ -751,8 +779,8 @@ impl Work for Commands {
         let one = self
             .commands
             .first()
-            .filter(|_| self.sent_as == SentAs::Alone)?;
-        let certain = || one.execution.as_ref().and_then(Execution::certain);
+            .filter(|_| self.sent_as == SubmissionMode::Alone)?;
+        let certain = || one.execution.as_ref().and_then(CommandExecution::certain);
         one.reply.clone().or_else(certain)
     }
 }

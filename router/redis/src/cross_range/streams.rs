@@ -1,10 +1,10 @@
 //! `XREAD` and `XREADGROUP` over streams in several ranges. See [`execution`](super::execution).
 
-use super::execution::{unreadable, Execution, Round};
+use super::execution::{unreadable, CommandExecution, ExecutionStep};
 use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::Bytes;
-use rangekv_model_redis::answer::Verdict;
+use rangekv_model_redis::answer::ReplyCategory;
 use rangekv_model_redis::codec::encode_command;
 use rangekv_model_redis::internal::records;
 use rangekv_model_redis::types::stream::blocking_read;
@@ -16,12 +16,15 @@ use std::collections::VecDeque;
 /// The keys of a range's streams with their entries, in the order of its reply.
 type StreamEntries = VecDeque<(Bytes, Bytes)>;
 
-impl Execution {
-    pub(super) fn read_streams(&mut self, groups: Vec<Vec<u32>>, in_group: bool) -> Round {
+impl CommandExecution {
+    pub(super) fn read_streams(&mut self, groups: Vec<Vec<u32>>, in_group: bool) -> ExecutionStep {
         // Over no keys, the command answers what is wrong with its arguments, or that there is no group.
         let empty = records::evaluate_over(&Default::default(), self.protocol, self.db, &self.args);
-        if matches!(Verdict::of(&empty), Verdict::Failed | Verdict::WrongType) {
-            return Round::Reply(empty);
+        if matches!(
+            ReplyCategory::of(&empty),
+            ReplyCategory::Failed | ReplyCategory::WrongType
+        ) {
+            return ExecutionStep::Reply(empty);
         }
         if !in_group {
             return self.read_by_range(groups);
@@ -33,7 +36,7 @@ impl Execution {
                 if let Some(error) =
                     blocking_read::delivery_error(&this.args, at, this.positions.len(), reply)
                 {
-                    return Round::Reply(error);
+                    return ExecutionStep::Reply(error);
                 }
             }
             let groups = gather::group_all(routes, &this.keys);
@@ -42,11 +45,11 @@ impl Execution {
         let group = blocking_read::group_of(&self.args);
         let keys = 0..self.keys.len();
         let sub_request = |key| self.on(key, true, b"XPENDING", &blocking_read::nothing_of(&group));
-        Round::More(keys.map(sub_request).collect())
+        ExecutionStep::More(keys.map(sub_request).collect())
     }
 
     /// The same command for the keys of each range.
-    fn read_by_range(&mut self, groups: Vec<Vec<u32>>) -> Round {
+    fn read_by_range(&mut self, groups: Vec<Vec<u32>>) -> ExecutionStep {
         let count = self.positions.len();
         let write = !self.spec.is_readonly();
         let sub_request = |of: &Vec<u32>| {
@@ -62,17 +65,17 @@ impl Execution {
         };
         let sub_requests = groups.iter().map(sub_request).collect();
         self.groups = groups;
-        self.then = Execution::streams_read;
-        Round::Last(sub_requests)
+        self.then = CommandExecution::streams_read;
+        ExecutionStep::Last(sub_requests)
     }
 
-    fn streams_read(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
+    fn streams_read(&mut self, replies: Vec<Bytes>, _: &Routes) -> ExecutionStep {
         if let Some(error) = replies.iter().find(|reply| parse::is_error(reply)) {
-            return Round::Reply(error.clone());
+            return ExecutionStep::Reply(error.clone());
         }
         let parts = replies.iter().map(part);
         let Some(mut parts) = parts.collect::<Option<Vec<StreamEntries>>>() else {
-            return Round::Reply(unreadable());
+            return ExecutionStep::Reply(unreadable());
         };
         let mut streams = Vec::new();
         for (index, position) in (0..).zip(&self.positions) {
@@ -84,7 +87,7 @@ impl Execution {
             };
             streams.extend(part.filter(is_next).and_then(|part| part.pop_front()));
         }
-        Round::Reply(reply_streams(self.protocol, &streams))
+        ExecutionStep::Reply(reply_streams(self.protocol, &streams))
     }
 }
 

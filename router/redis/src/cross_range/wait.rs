@@ -7,11 +7,11 @@ use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::types::stream::blocking_read::follow_command;
 use rangekv_proto::{AttemptId, EvaluatorId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{SubRequest, Next, Vote, Work};
+use rangekv_router::txn::work::{SubRequest, TxnNextStep, TxnWork, Vote};
 
 /// A wait for a write to one of several keys. The reply is 1 if a leader has found something to take, else
 /// [`WOKEN`](rangekv_model::eval::WOKEN). The run ends with an error when its time is over.
-pub struct Wait {
+pub struct CrossRangeWait {
     /// Record keys.
     keys: Vec<Bytes>,
     /// No other wait has it.
@@ -23,13 +23,13 @@ pub struct Wait {
     entries: Option<(Bytes, Vec<Bytes>)>,
 }
 
-impl Wait {
+impl CrossRangeWait {
     /// Waits for values of a type at these record keys. No other wait has this `id`. The client has waited for `waited_ms`
     /// before; `None` = it has not even tried its command.
     pub fn new(keys: Vec<Bytes>, kind: ValueKind, id: AttemptId, waited_ms: Option<u64>) -> Self {
         let parts = [id.store.0, id.boot, id.number];
         let id: Vec<u8> = parts.iter().flat_map(|part| part.to_be_bytes()).collect();
-        Wait {
+        CrossRangeWait {
             keys,
             name: match waited_ms {
                 Some(_) => wait_name(kind, &id),
@@ -42,7 +42,7 @@ impl Wait {
 
     /// The keys are those of streams. Waits for entries after these ids, or for new ones of a group.
     pub fn for_entries(self, group: Bytes, ids: Vec<Bytes>) -> Self {
-        Wait {
+        CrossRangeWait {
             entries: Some((group, ids)),
             ..self
         }
@@ -54,16 +54,16 @@ fn is_nothing(reply: &Bytes) -> bool {
     reply.is_empty() || crate::reply::int(reply) == Some(0)
 }
 
-impl Work for Wait {
+impl TxnWork for CrossRangeWait {
     fn evaluator(&self) -> EvaluatorId {
         EvaluatorId::REDIS
     }
 
     fn begin(&mut self, _: u32) {}
 
-    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> TxnNextStep {
         if let Some(reply) = replies.into_iter().find(|reply| !is_nothing(reply)) {
-            return Next::Reply(reply);
+            return TxnNextStep::Reply(reply);
         }
         let sub_request = |of: Vec<u32>| {
             let keys = of.iter().map(|i| self.keys[*i as usize].clone());
@@ -78,11 +78,11 @@ impl Work for Wait {
             SubRequest { lock_keys, command }
         };
         let groups = gather::group_all(routes, &self.keys);
-        Next::OptimisticRead(groups.into_iter().map(|(_, of)| sub_request(of)).collect())
+        TxnNextStep::OptimisticRead(groups.into_iter().map(|(_, of)| sub_request(of)).collect())
     }
 
-    fn refused(&mut self, _: Vec<Vote>) -> Next {
-        Next::Again
+    fn refused(&mut self, _: Vec<Vote>) -> TxnNextStep {
+        TxnNextStep::Again
     }
 
     fn is_enough(&self, reply: &Bytes) -> bool {

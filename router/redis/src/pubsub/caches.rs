@@ -4,10 +4,10 @@
 //! read it again then. A client that listens to prefixes is told of every written key with one of them. As in Redis, the
 //! databases are not told apart, except that a confined user hears only of its own.
 //!
-//! Invariant: a key is [remembered](Caches::read) before it is read. So a write after the read finds it here.
-//! What a script reads is known only afterwards. Then [`Stamp`]s say whether a key may have been written meanwhile.
+//! Invariant: a key is [remembered](ClientCaches::read) before it is read. So a write after the read finds it here.
+//! What a script reads is known only afterwards. Then [`LastWriteStamp`]s say whether a key may have been written meanwhile.
 
-use super::changes::Change;
+use super::changes::InvalidatedKeys;
 use super::confinement::ConfinedConnections;
 use crate::session::Client;
 use bytes::Bytes;
@@ -24,11 +24,11 @@ use std::sync::Arc;
 /// Memory of a remembered key besides its own bytes.
 const KEY_BYTES: usize = 200;
 
-/// Keys share so many [`Stamp`]s, by their hashes.
+/// Keys share so many [`LastWriteStamp`]s, by their hashes.
 const STAMPS: usize = 1 << 14;
 
 /// A client that tracks keys.
-pub struct Cacher {
+pub struct TrackingClient {
     /// The connection that has read the keys.
     pub client: Arc<Client>,
     /// Its id if it does not want to hear of its own writes; otherwise 0.
@@ -39,14 +39,14 @@ pub struct Cacher {
 
 /// The keys that this node's clients may have cached, for the invalidations of `CLIENT TRACKING`.
 #[derive(Default)]
-pub struct Caches {
+pub struct ClientCaches {
     clients: AtomicUsize,
-    table: Mutex<Table>,
+    table: Mutex<TrackingTable>,
 }
 
 #[derive(Default)]
-struct Table {
-    clients: BTreeMap<u64, Cacher>,
+struct TrackingTable {
+    clients: BTreeMap<u64, TrackingClient>,
     /// Clients that have read a key.
     keys: BTreeMap<Bytes, BTreeSet<u64>>,
     /// The databases in which `keys` may have been read.
@@ -60,13 +60,13 @@ struct Table {
     /// When any key may have been written, by `clock`.
     all_written_at: u64,
     /// Empty until a client runs a script.
-    stamps: Vec<Stamp>,
+    stamps: Vec<LastWriteStamp>,
 }
 
-/// When the keys with one hash were last written, by [`Table::clock`]. It errs only towards later, like CockroachDB's
+/// When the keys with one hash were last written, by [`TrackingTable::clock`]. It errs only towards later, like CockroachDB's
 /// timestamp cache.
 #[derive(Clone, Copy, Default)]
-struct Stamp {
+struct LastWriteStamp {
     at: u64,
     /// The client with `NOLOOP` that wrote then; otherwise 0.
     author: u64,
@@ -85,14 +85,14 @@ pub struct CacheMetrics {
     pub prefixes: usize,
 }
 
-impl Caches {
+impl ClientCaches {
     /// Number of clients that track keys.
     pub fn clients(&self) -> usize {
         self.clients.load(Ordering::Relaxed)
     }
 
     /// The client tracks keys from now on, or in another way.
-    pub fn add(&self, cacher: Cacher) {
+    pub fn add(&self, cacher: TrackingClient) {
         let mut table = self.table.lock();
         table.clients.insert(cacher.client.id, cacher);
         self.clients.store(table.clients.len(), Ordering::Relaxed);
@@ -145,7 +145,7 @@ impl Caches {
     /// The moment before a script is sent, for [`has_read`](Self::has_read).
     pub fn now(&self) -> u64 {
         let mut table = self.table.lock();
-        table.stamps.resize(STAMPS, Stamp::default());
+        table.stamps.resize(STAMPS, LastWriteStamp::default());
         table.clock
     }
 
@@ -178,7 +178,9 @@ impl Caches {
         let sees = |id: u64, db: u8, key: &[u8]| confined.allows(id, |it| it.cover_key_in(db, key));
         let mut table = self.table.lock();
         let mut all = BTreeSet::new();
-        while let Some((lock_key, author)) = take_name(&mut lock_keys).zip(varint::take(&mut lock_keys).ok()) {
+        while let Some((lock_key, author)) =
+            take_name(&mut lock_keys).zip(varint::take(&mut lock_keys).ok())
+        {
             if let Some((_, db, key)) = keys::decode(&lock_key) {
                 all.insert((Bytes::copy_from_slice(&key), author, db.number));
             }
@@ -287,7 +289,7 @@ fn stamp_index(key: &[u8]) -> usize {
     hasher.finish() as usize % STAMPS
 }
 
-impl Table {
+impl TrackingTable {
     /// Invalidates keys until the table is within its bounds.
     fn evict(&mut self, bytes_max: usize) {
         while (1..self.keys.len()).contains(&self.keys_max) || self.bytes > bytes_max {
@@ -339,9 +341,9 @@ impl Table {
     }
 }
 
-impl Cacher {
+impl TrackingClient {
     /// Leaves a change with the client's session, which decides when and where it goes.
-    fn tell(&self, change: Change) {
+    fn tell(&self, change: InvalidatedKeys) {
         self.client.leave_change(change);
     }
 }

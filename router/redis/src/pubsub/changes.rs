@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Keys that have changed; `None` = perhaps all.
-pub type Change = Option<Vec<Bytes>>;
+pub type InvalidatedKeys = Option<Vec<Bytes>>;
 
 /// If more bytes would wait, all keys count as changed instead.
 const BYTES_MAX: usize = 8 << 20;
@@ -14,16 +14,16 @@ const KEY_WEIGHT: usize = 64;
 
 /// A queue of the changed keys that one connection has yet to report.
 #[derive(Default)]
-pub struct Changes {
+pub struct InvalidationQueue {
     /// Read in each turn of the connection, so that it takes no lock for nothing.
     is_filled: AtomicBool,
     /// The changes in order, and their bytes.
-    waiting: Mutex<(Vec<Change>, usize)>,
+    waiting: Mutex<(Vec<InvalidatedKeys>, usize)>,
 }
 
-impl Changes {
+impl InvalidationQueue {
     /// Adds a change. Returns whether it is the only one, so that the connection has to be woken.
-    pub fn push(&self, change: Change) -> bool {
+    pub fn push(&self, change: InvalidatedKeys) -> bool {
         let mut waiting = self.waiting.lock();
         let (changes, bytes) = &mut *waiting;
         let keys = change.iter().flatten();
@@ -37,7 +37,7 @@ impl Changes {
     }
 
     /// Removes all changes, and returns them in order.
-    pub fn take(&self) -> Vec<Change> {
+    pub fn take(&self) -> Vec<InvalidatedKeys> {
         if !self.is_filled.load(Ordering::Acquire) {
             return Vec::new();
         }
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn too_many_keys_become_all_keys() {
-        let changes = Changes::default();
+        let changes = InvalidationQueue::default();
         let change = |bytes| Some(vec![Bytes::from(vec![0; bytes])]);
         assert!(changes.push(change(BYTES_MAX / 2)));
         assert!(!changes.push(change(BYTES_MAX / 2)));

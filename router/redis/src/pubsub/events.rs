@@ -12,12 +12,12 @@
 //! - A listener that may have missed a written key is told so by the answer to its next greeting, and then empties its
 //!   clients' caches (missed-means-flushed).
 
-use super::wire::Ask;
-use super::{Answer, Hub};
+use super::wire::PubSubRequest;
+use super::{PeerAnswer, PubSubHub};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use rangekv_model::eval::LOCK_KEYS;
-use rangekv_model_redis::events::{Classes, CALLS};
+use rangekv_model_redis::events::{EventClasses, CALLS};
 use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};
 use rangekv_router::stores::Stores;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ const SILENT_MAX: u32 = 10;
 
 /// A node's announcement of its subscriptions to the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Greeting {
+pub struct ListenerAnnouncement {
     /// The store of the node that greets.
     pub from: StoreId,
     /// A number that no earlier process of this store had.
@@ -46,7 +46,7 @@ pub struct Greeting {
 /// Bytes behind the fields are zeros, and are ignored.
 const GREETING_BYTES: usize = 32;
 
-impl Greeting {
+impl ListenerAnnouncement {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(GREETING_BYTES);
         out.put_u64_le(self.from.0);
@@ -57,7 +57,7 @@ impl Greeting {
     }
 
     pub(super) fn decode(mut bytes: Bytes) -> Option<Self> {
-        (bytes.len() == GREETING_BYTES).then(|| Greeting {
+        (bytes.len() == GREETING_BYTES).then(|| ListenerAnnouncement {
             from: StoreId(bytes.get_u64_le()),
             boot: bytes.get_u64_le(),
             listens: bytes.get_u32_le(),
@@ -70,20 +70,20 @@ impl Greeting {
 pub struct PeerSubscriptions {
     subscriptions: Arc<AtomicU32>,
     is_monitored: AtomicBool,
-    known: Mutex<Known>,
+    known: Mutex<KnownListeners>,
 }
 
 #[derive(Default)]
-struct Known {
+struct KnownListeners {
     me: StoreId,
     boot: u64,
-    classes: Classes,
-    listeners: BTreeMap<StoreId, Listener>,
+    classes: EventClasses,
+    listeners: BTreeMap<StoreId, ListeningNode>,
     /// Nodes that have confirmed that they know this one's subscriptions.
     confirmed: BTreeMap<StoreId, bool>,
 }
 
-struct Listener {
+struct ListeningNode {
     boot: u64,
     listens: u32,
     /// Seconds since its last greeting.
@@ -105,12 +105,12 @@ impl PeerSubscriptions {
     }
 
     /// The events that are published.
-    pub fn classes(&self) -> Classes {
+    pub fn classes(&self) -> EventClasses {
         self.known.lock().classes
     }
 
     /// Changes the events that are published: [`crate::settings::events`].
-    pub fn set_classes(&self, classes: Classes) {
+    pub fn set_classes(&self, classes: EventClasses) {
         let mut known = self.known.lock();
         known.classes = classes;
         self.weigh(&known);
@@ -130,9 +130,9 @@ impl PeerSubscriptions {
     }
 
     /// This node's greeting.
-    fn greeting(&self, listens: u32) -> Greeting {
+    fn greeting(&self, listens: u32) -> ListenerAnnouncement {
         let known = self.known.lock();
-        Greeting {
+        ListenerAnnouncement {
             from: known.me,
             boot: known.boot,
             listens,
@@ -140,9 +140,9 @@ impl PeerSubscriptions {
     }
 
     /// Takes in a greeting. Returns whether its sender has heard everything since the last one.
-    pub(super) fn greeted(&self, greeting: &Greeting) -> bool {
+    pub(super) fn greeted(&self, greeting: &ListenerAnnouncement) -> bool {
         let mut known = self.known.lock();
-        let listener = Listener {
+        let listener = ListeningNode {
             boot: greeting.boot,
             listens: greeting.listens,
             silent: 0,
@@ -186,7 +186,7 @@ impl PeerSubscriptions {
         self.weigh(&known);
     }
 
-    fn weigh(&self, known: &Known) {
+    fn weigh(&self, known: &KnownListeners) {
         let all = known.listeners.values();
         let all = all.fold(0, |all, listener| all | listener.listens);
         let lock_keys = if all & CACHES != 0 { LOCK_KEYS } else { 0 };
@@ -200,22 +200,22 @@ impl PeerSubscriptions {
     }
 }
 
-impl Hub {
+impl PubSubHub {
     /// What this node says to the others now.
-    pub fn greeting(&self) -> Ask {
+    pub fn greeting(&self) -> PubSubRequest {
         let caches = if self.caches.clients() > 0 { CACHES } else { 0 };
         let commands = if self.monitors.lock().is_empty() {
             0
         } else {
             COMMANDS
         };
-        Ask::Greet(self.peer_subscriptions.greeting(caches | commands))
+        PubSubRequest::Greet(self.peer_subscriptions.greeting(caches | commands))
     }
 }
 
 /// A notice from the leaders of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Notice {
+pub enum LeaderNotice {
     /// What evaluations have [noted](rangekv_model_redis::events).
     Events(Bytes),
     /// Lock keys that were written.
@@ -227,7 +227,7 @@ pub enum Notice {
 /// Passes a store's notices on to this node and the others. Its calls are answered to a sink, which hands the answers to
 /// [`on_response`](Self::on_response).
 pub struct EventForwarder {
-    hub: Arc<Hub>,
+    hub: Arc<PubSubHub>,
     stores: Arc<dyn Stores>,
     sink: Arc<dyn ReplySink>,
 }
@@ -237,17 +237,17 @@ const GREETED: u64 = 1 << 63;
 
 impl EventForwarder {
     /// For the store that `stores` belong to.
-    pub fn new(hub: Arc<Hub>, stores: Arc<dyn Stores>, sink: Arc<dyn ReplySink>) -> Self {
+    pub fn new(hub: Arc<PubSubHub>, stores: Arc<dyn Stores>, sink: Arc<dyn ReplySink>) -> Self {
         EventForwarder { hub, stores, sink }
     }
 
     /// Passes a notice on.
-    pub fn pass_on(&self, notice: Notice) {
+    pub fn pass_on(&self, notice: LeaderNotice) {
         let (ask, listeners) = match notice {
             // Nobody knows the subscriptions of another node.
-            Notice::Events(notes) => (Ask::Events(notes), None),
-            Notice::Written(lock_keys) => (Ask::Written(lock_keys), Some(CACHES)),
-            Notice::TakenOver(bounds) => (Ask::TakenOver(bounds), Some(CACHES)),
+            LeaderNotice::Events(notes) => (PubSubRequest::Events(notes), None),
+            LeaderNotice::Written(lock_keys) => (PubSubRequest::Written(lock_keys), Some(CACHES)),
+            LeaderNotice::TakenOver(bounds) => (PubSubRequest::TakenOver(bounds), Some(CACHES)),
         };
         let me = self.stores.local();
         let to = match listeners {
@@ -279,7 +279,7 @@ impl EventForwarder {
     pub fn tick(&self) {
         self.hub.peer_subscriptions.tick();
         let ask = self.hub.greeting();
-        let Ask::Greet(greeting) = &ask else {
+        let PubSubRequest::Greet(greeting) = &ask else {
             return;
         };
         if greeting.listens == 0 {
@@ -305,8 +305,8 @@ impl EventForwarder {
             }
             return;
         }
-        let answer = response.as_ref().ok().and_then(Answer::decode);
-        let has_heard_all = answer.map(|answer| answer == Answer::Count(1));
+        let answer = response.as_ref().ok().and_then(PeerAnswer::decode);
+        let has_heard_all = answer.map(|answer| answer == PeerAnswer::Count(1));
         if self.hub.peer_subscriptions.confirmed(store, has_heard_all) {
             // missed-means-flushed
             self.hub.caches.forget_all();
@@ -318,8 +318,8 @@ impl EventForwarder {
 mod tests {
     use super::*;
 
-    fn greeting(from: u64, listens: u32) -> Greeting {
-        Greeting {
+    fn greeting(from: u64, listens: u32) -> ListenerAnnouncement {
+        ListenerAnnouncement {
             from: StoreId(from),
             boot: 7,
             listens,
@@ -330,11 +330,11 @@ mod tests {
     fn the_subscription_mask_follows_the_setting_and_the_listeners() {
         let peer_subscriptions = PeerSubscriptions::default();
         let subscriptions = peer_subscriptions.subscriptions();
-        peer_subscriptions.set_classes(Classes::parse(b"Kg").expect("classes"));
+        peer_subscriptions.set_classes(EventClasses::parse(b"Kg").expect("classes"));
         assert_eq!(subscriptions.load(Ordering::Relaxed), 4);
         peer_subscriptions.greeted(&greeting(2, CACHES));
         assert_eq!(subscriptions.load(Ordering::Relaxed), 4 | LOCK_KEYS);
-        peer_subscriptions.set_classes(Classes::parse(b"El").expect("classes"));
+        peer_subscriptions.set_classes(EventClasses::parse(b"El").expect("classes"));
         for _ in 0..=SILENT_MAX {
             peer_subscriptions.tick();
         }
@@ -345,12 +345,15 @@ mod tests {
     fn whoever_has_missed_something_hears_of_it_once() {
         let peer_subscriptions = PeerSubscriptions::default();
         let caches = greeting(2, CACHES);
-        assert!(!peer_subscriptions.greeted(&caches), "nothing was sent before");
+        assert!(
+            !peer_subscriptions.greeted(&caches),
+            "nothing was sent before"
+        );
         assert!(peer_subscriptions.greeted(&caches));
         peer_subscriptions.missed(StoreId(2));
         assert!(!peer_subscriptions.greeted(&caches));
         assert!(peer_subscriptions.greeted(&caches));
-        assert!(!peer_subscriptions.greeted(&Greeting { boot: 8, ..caches }));
+        assert!(!peer_subscriptions.greeted(&ListenerAnnouncement { boot: 8, ..caches }));
         let more = greeting(2, CACHES | COMMANDS);
         assert!(!peer_subscriptions.greeted(&more) && peer_subscriptions.is_monitored());
         // A node that can't be reached may have written.

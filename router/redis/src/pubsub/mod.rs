@@ -1,9 +1,9 @@
 //! Pub/Sub: the subscriptions of this node's connections, and how a message reaches subscribers,
 //! here and on the other nodes of the cluster.
 //!
-//! A [`Hub`] holds the subscriptions of one node's connections ([`registry`]). A message is encoded
+//! A [`PubSubHub`] holds the subscriptions of one node's connections ([`registry`]). A message is encoded
 //! once and left in the [`outbox`] of each subscriber, whose own thread writes it. Other nodes get
-//! the message as an [`Ask`] and reply with an [`Answer`] ([`wire`]). They are asked for their
+//! the message as an [`PubSubRequest`] and reply with an [`PeerAnswer`] ([`wire`]). They are asked for their
 //! subscriptions in the same way.
 //!
 //! Delivery is at most once, as in Redis: nothing is kept for a client that is not connected, and a
@@ -18,26 +18,26 @@ pub mod outbox;
 pub mod registry;
 pub mod wire;
 
-pub use outbox::{Limit, Outbox};
-pub use rangekv_model_redis::table::action::Space;
-pub use wire::{Answer, Ask};
+pub use outbox::{Outbox, OutboxLimit};
+pub use rangekv_model_redis::table::action::ChannelKind;
+pub use wire::{PeerAnswer, PubSubRequest};
 
-use crate::functions::Functions;
-use crate::scripts::Scripts;
-use crate::session::commands::pause::Pause;
-use crate::session::{Clients, HangUp};
+use crate::functions::FunctionCache;
+use crate::scripts::ScriptCache;
+use crate::session::commands::pause::ClientPause;
+use crate::session::{ClientRegistry, ConnectionControl};
 use bytes::Bytes;
-use caches::Caches;
+use caches::ClientCaches;
 use confinement::ConfinedConnections;
 use events::PeerSubscriptions;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::memory::is_safe;
-use rangekv_model_redis::acl::Databases;
-use rangekv_model_redis::events::{self as key_events, Classes, Event};
+use rangekv_model_redis::acl::AllowedDatabases;
+use rangekv_model_redis::events::{self as key_events, EventClasses, KeyspaceEvent};
 use rangekv_model_redis::glob;
-use rangekv_model_redis::script::{self, Source};
+use rangekv_model_redis::script::{self, ScriptSource};
 use rangekv_proto::{RequestError, Response};
-use registry::Registry;
+use registry::SubscriptionRegistry;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -47,22 +47,22 @@ pub(crate) const SWITCH_MASTER: &str = "+switch-master";
 
 /// The subscriptions of one node's connections, and what else frontends ask each other for.
 #[derive(Default)]
-pub struct Hub {
+pub struct PubSubHub {
     // Read while a message is handed out, written when a connection subscribes.
-    registry: RwLock<Registry<Arc<Outbox>>>,
+    registry: RwLock<SubscriptionRegistry<Arc<Outbox>>>,
     counters: Arc<Counters>,
     /// This node's connections.
-    pub(crate) clients: Arc<Clients>,
+    pub(crate) clients: Arc<ClientRegistry>,
     /// The scripts that this node knows.
-    pub scripts: Scripts,
+    pub scripts: ScriptCache,
     /// This node's copy of the functions.
-    pub functions: Functions,
+    pub functions: FunctionCache,
     /// `CLIENT PAUSE` of the cluster's clients.
-    pub(crate) pause: Pause,
+    pub(crate) pause: ClientPause,
     /// What nodes want to hear about keys and commands.
     pub peer_subscriptions: PeerSubscriptions,
     /// Keys that clients have in their caches.
-    pub caches: Caches,
+    pub caches: ClientCaches,
     /// Clients that see all commands, by id.
     pub monitors: Mutex<BTreeMap<u64, Arc<Outbox>>>,
     pub(crate) confined: ConfinedConnections,
@@ -99,26 +99,32 @@ pub struct HubMetrics {
     pub unreached: u64,
 }
 
-impl Hub {
+impl PubSubHub {
     /// Whether clients of this node wait for the end of a `CLIENT PAUSE` at this time.
     pub fn pauses_clients(&self, now_unix_ms: u64) -> bool {
         self.pause.holds_clients(now_unix_ms)
     }
 
     /// Subscribes connection `id`. Returns whether the subscription is new.
-    pub fn subscribe(&self, space: Space, name: &[u8], id: u64, outbox: &Arc<Outbox>) -> bool {
+    pub fn subscribe(
+        &self,
+        space: ChannelKind,
+        name: &[u8],
+        id: u64,
+        outbox: &Arc<Outbox>,
+    ) -> bool {
         let mut registry = self.registry.write();
         registry.subscribe(space, name, id, outbox.clone())
     }
 
     /// Ends a subscription. Returns whether it existed. Afterwards none of its messages reaches the
     /// outbox.
-    pub fn unsubscribe(&self, space: Space, name: &[u8], id: u64) -> bool {
+    pub fn unsubscribe(&self, space: ChannelKind, name: &[u8], id: u64) -> bool {
         self.registry.write().unsubscribe(space, name, id)
     }
 
     /// An outbox whose messages this hub counts.
-    pub fn outbox(&self, thread: Arc<dyn HangUp>, limit: Limit) -> Arc<Outbox> {
+    pub fn outbox(&self, thread: Arc<dyn ConnectionControl>, limit: OutboxLimit) -> Arc<Outbox> {
         Arc::new(Outbox::new(thread, limit, self.counters.clone()))
     }
 
@@ -153,12 +159,12 @@ impl Hub {
             taken += leave(named.values(), &message);
         }
         if !shard {
-            for (pattern, subscribers) in registry.names(Space::Pattern) {
+            for (pattern, subscribers) in registry.names(ChannelKind::Pattern) {
                 if !glob::matches(pattern, channel) {
                     continue;
                 }
                 // Subscribers of a single channel were checked when they subscribed.
-                let is_shared = Databases::NONE.cover_channel(channel);
+                let is_shared = AllowedDatabases::NONE.cover_channel(channel);
                 let outboxes = subscribers
                     .iter()
                     .filter(|(id, _)| is_shared || self.confined.receives(**id, pattern, channel))
@@ -179,7 +185,7 @@ impl Hub {
     /// Leaves events of keys with the subscribers of this node.
     fn publish_events(&self, mut notes: Bytes) {
         let classes = self.peer_subscriptions.classes();
-        while let Some(Event {
+        while let Some(KeyspaceEvent {
             class,
             name,
             db,
@@ -189,11 +195,11 @@ impl Hub {
             if !classes.has(class) {
                 continue;
             }
-            if classes.has(Classes::BY_KEY) {
+            if classes.has(EventClasses::BY_KEY) {
                 let channel = [format!("__keyspace@{db}__:").as_bytes(), &key].concat();
                 self.deliver(false, &channel, &name);
             }
-            if classes.has(Classes::BY_EVENT) {
+            if classes.has(EventClasses::BY_EVENT) {
                 let channel = [format!("__keyevent@{db}__:").as_bytes(), &name].concat();
                 self.deliver(false, &channel, &key);
             }
@@ -202,11 +208,11 @@ impl Hub {
 
     /// Whether a client of this node would hear of a new master.
     pub fn has_switch_master_subscribers(&self) -> bool {
-        let ask = Ask::Receivers {
+        let ask = PubSubRequest::Receivers {
             shard: false,
             channel: Bytes::from_static(SWITCH_MASTER.as_bytes()),
         };
-        !matches!(self.answer(&ask), Answer::Count(0))
+        !matches!(self.answer(&ask), PeerAnswer::Count(0))
     }
 
     /// Tells this node's subscribers of a new master.
@@ -219,103 +225,107 @@ impl Hub {
     }
 
     /// This node's answer to a question.
-    pub fn answer(&self, ask: &Ask) -> Answer {
+    pub fn answer(&self, ask: &PubSubRequest) -> PeerAnswer {
         let registry = self.registry.read();
         match ask {
-            Ask::Publish {
+            PubSubRequest::Publish {
                 shard,
                 channel,
                 payload,
             } => {
                 drop(registry);
-                Answer::Count(self.deliver_from_client(*shard, channel, payload))
+                PeerAnswer::Count(self.deliver_from_client(*shard, channel, payload))
             }
-            Ask::Receivers { shard, channel } => {
+            PubSubRequest::Receivers { shard, channel } => {
                 let named = registry.subscribers(channel_space(*shard), channel);
-                let patterns = registry.names(Space::Pattern);
+                let patterns = registry.names(ChannelKind::Pattern);
                 let matching =
                     patterns.filter(|(pattern, _)| !shard && glob::matches(pattern, channel));
                 let all = matching.map(|(_, subscribers)| subscribers).chain(named);
-                Answer::Count(all.map(|subscribers| subscribers.len() as u64).sum())
+                PeerAnswer::Count(all.map(|subscribers| subscribers.len() as u64).sum())
             }
-            Ask::Channels { shard, pattern } => {
+            PubSubRequest::Channels { shard, pattern } => {
                 let pattern = pattern.as_deref().map(glob::Pattern::new);
                 let asked = |name: &&Bytes| {
                     let pattern = pattern.as_ref();
                     pattern.is_none_or(|pattern| pattern.matches(name, &|_| {}))
                 };
                 let names = registry.names(channel_space(*shard)).map(|(name, _)| name);
-                Answer::Names(names.filter(asked).cloned().collect())
+                PeerAnswer::Names(names.filter(asked).cloned().collect())
             }
-            Ask::Patterns => {
-                let names = registry.names(Space::Pattern);
-                Answer::Names(names.map(|(name, _)| name.clone()).collect())
+            PubSubRequest::Patterns => {
+                let names = registry.names(ChannelKind::Pattern);
+                PeerAnswer::Names(names.map(|(name, _)| name.clone()).collect())
             }
-            Ask::Subscribers { shard, channels } => {
+            PubSubRequest::Subscribers { shard, channels } => {
                 let count = |name: &Bytes| {
                     let found = registry.subscribers(channel_space(*shard), name);
                     found.map_or(0, |subscribers| subscribers.len() as u64)
                 };
-                Answer::Counts(channels.iter().map(count).collect())
+                PeerAnswer::Counts(channels.iter().map(count).collect())
             }
-            Ask::LoadScript(text) => {
+            PubSubRequest::LoadScript(text) => {
                 // Its node has checked it.
-                let source = Source::new(text.clone()).ok();
+                let source = ScriptSource::new(text.clone()).ok();
                 let known = source.map(|source| self.scripts.add(&source, true));
-                Answer::Count(known.is_some().into())
+                PeerAnswer::Count(known.is_some().into())
             }
-            Ask::FlushScripts => {
+            PubSubRequest::FlushScripts => {
                 self.scripts.clear();
-                Answer::Count(1)
+                PeerAnswer::Count(1)
             }
-            Ask::ForgetFunctions => {
+            PubSubRequest::ForgetFunctions => {
                 self.functions.forget();
-                Answer::Count(1)
+                PeerAnswer::Count(1)
             }
-            Ask::KillScripts => Answer::Count(script::kill() as u64),
-            Ask::Pause {
+            PubSubRequest::KillScripts => PeerAnswer::Count(script::kill() as u64),
+            PubSubRequest::Pause {
                 now_unix_ms,
                 until_unix_ms,
                 all,
             } => {
                 self.pause.begin(*now_unix_ms, *until_unix_ms, *all);
-                Answer::Count(1)
+                PeerAnswer::Count(1)
             }
-            Ask::Unpause => {
+            PubSubRequest::Unpause => {
                 self.pause.end();
-                Answer::Count(1)
+                PeerAnswer::Count(1)
             }
-            Ask::Kill { asker, filter } => Answer::Count(self.clients.kill(filter, *asker)),
-            Ask::Unblock { client, with_error } => {
+            PubSubRequest::Kill { asker, filter } => {
+                PeerAnswer::Count(self.clients.kill(filter, *asker))
+            }
+            PubSubRequest::Unblock { client, with_error } => {
                 let client = self.clients.get(*client);
-                Answer::Count(client.is_some_and(|it| it.unblock(*with_error)).into())
+                PeerAnswer::Count(client.is_some_and(|it| it.unblock(*with_error)).into())
             }
-            Ask::Redirect { client, changes } => {
+            PubSubRequest::Redirect { client, changes } => {
                 let client = self.clients.get(*client);
                 let leave = client.map(|it| it.leave_redirected(changes.clone()));
-                Answer::Count(leave.is_some().into())
+                PeerAnswer::Count(leave.is_some().into())
             }
-            Ask::Greet(greeting) => Answer::Count(self.peer_subscriptions.greeted(greeting).into()),
-            Ask::Events(notes) => {
+            PubSubRequest::Greet(greeting) => {
+                PeerAnswer::Count(self.peer_subscriptions.greeted(greeting).into())
+            }
+            PubSubRequest::Events(notes) => {
                 drop(registry);
                 self.publish_events(notes.clone());
-                Answer::Count(1)
+                PeerAnswer::Count(1)
             }
-            Ask::Written(lock_keys) => {
+            PubSubRequest::Written(lock_keys) => {
                 self.caches.written(lock_keys.clone(), &self.confined);
-                Answer::Count(1)
+                PeerAnswer::Count(1)
             }
-            Ask::TakenOver(bounds) => {
+            PubSubRequest::TakenOver(bounds) => {
                 self.caches.taken_over(bounds.clone());
-                Answer::Count(1)
+                PeerAnswer::Count(1)
             }
-            Ask::Flushed => {
+            PubSubRequest::Flushed => {
                 self.caches.flushed();
-                Answer::Count(1)
+                PeerAnswer::Count(1)
             }
-            Ask::Command(line) => {
+            PubSubRequest::Command(line) => {
                 self.show_command(line);
-                Answer::Count(1)
+                PeerAnswer::Count(1)
             }
         }
     }
@@ -331,7 +341,7 @@ impl Hub {
 
     /// Answers another node. An error says what is wrong with its question.
     pub fn answer_encoded(&self, ask: &Bytes) -> Response {
-        match Ask::decode(ask) {
+        match PubSubRequest::decode(ask) {
             Some(ask) => Ok(self.answer(&ask).encode()),
             None => Err(RequestError::Invalid(
                 "a Pub/Sub message of another version".into(),
@@ -345,8 +355,8 @@ impl Hub {
         let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         HubMetrics {
             subscribers: registry.subscriber_count() as u64,
-            subscriptions: Space::ALL.map(|space| registry.count(space) as u64),
-            names: Space::ALL.map(|space| registry.name_count(space) as u64),
+            subscriptions: ChannelKind::ALL.map(|space| registry.count(space) as u64),
+            names: ChannelKind::ALL.map(|space| registry.name_count(space) as u64),
             published: now(&self.counters.published),
             delivered: now(&self.counters.delivered),
             dropped: now(&self.counters.dropped),
@@ -356,11 +366,11 @@ impl Hub {
     }
 }
 
-fn channel_space(shard: bool) -> Space {
+fn channel_space(shard: bool) -> ChannelKind {
     if shard {
-        Space::Shard
+        ChannelKind::Shard
     } else {
-        Space::Channel
+        ChannelKind::Channel
     }
 }
 

@@ -7,7 +7,7 @@
 //! only this memory, and a message is in memory once, however many subscribers wait for it.
 
 use super::Counters;
-use crate::session::HangUp;
+use crate::session::ConnectionControl;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use rangekv_model_redis::codec::Protocol;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// The limits on the undelivered messages of one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limit {
+pub struct OutboxLimit {
     /// Bytes beyond which the connection is closed.
     pub hard_bytes: usize,
     /// Bytes beyond which the connection is closed after `soft_ms`.
@@ -26,9 +26,9 @@ pub struct Limit {
     pub soft_ms: u64,
 }
 
-impl Default for Limit {
+impl Default for OutboxLimit {
     fn default() -> Self {
-        Limit {
+        OutboxLimit {
             hard_bytes: 32 << 20,
             soft_bytes: 8 << 20,
             soft_ms: 60_000,
@@ -41,15 +41,15 @@ const MESSAGE_WEIGHT: usize = 64;
 
 /// A bounded queue of the Pub/Sub messages for one connection.
 pub struct Outbox {
-    thread: Arc<dyn HangUp>,
-    limit: Limit,
+    thread: Arc<dyn ConnectionControl>,
+    limit: OutboxLimit,
     counters: Arc<Counters>,
     // Held for a push or for taking a few messages.
-    waiting: Mutex<Undelivered>,
+    waiting: Mutex<UndeliveredMessages>,
 }
 
 #[derive(Default)]
-struct Undelivered {
+struct UndeliveredMessages {
     messages: VecDeque<Bytes>,
     bytes: usize,
     /// The connection's thread knows that messages wait, and will come back for them.
@@ -59,7 +59,11 @@ struct Undelivered {
 }
 
 impl Outbox {
-    pub(super) fn new(thread: Arc<dyn HangUp>, limit: Limit, counters: Arc<Counters>) -> Self {
+    pub(super) fn new(
+        thread: Arc<dyn ConnectionControl>,
+        limit: OutboxLimit,
+        counters: Arc<Counters>,
+    ) -> Self {
         Outbox {
             thread,
             limit,
@@ -147,7 +151,7 @@ impl Outbox {
         self.close_locked(&mut self.waiting.lock());
     }
 
-    fn close_locked(&self, waiting: &mut Undelivered) {
+    fn close_locked(&self, waiting: &mut UndeliveredMessages) {
         waiting.closed = true;
         waiting.bytes = 0;
         let dropped = std::mem::take(&mut waiting.messages).len();
@@ -166,7 +170,7 @@ mod tests {
         wakes: AtomicU64,
         hang_ups: AtomicU64,
     }
-    impl HangUp for Calls {
+    impl ConnectionControl for Calls {
         fn finish(&self) {}
         fn wake(&self) {
             self.wakes.fetch_add(1, Ordering::Relaxed);
@@ -178,7 +182,7 @@ mod tests {
 
     fn outbox(hard: usize, soft: usize) -> (Outbox, Arc<Calls>, Arc<Counters>) {
         let (calls, counters) = (Arc::new(Calls::default()), Arc::new(Counters::default()));
-        let limit = Limit {
+        let limit = OutboxLimit {
             hard_bytes: hard,
             soft_bytes: soft,
             soft_ms: 9,

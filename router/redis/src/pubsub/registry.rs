@@ -1,7 +1,7 @@
 //! Subscriptions: names and their subscribers, ordered by name and connection.
 
 use bytes::Bytes;
-use rangekv_model_redis::table::action::Space;
+use rangekv_model_redis::table::action::ChannelKind;
 use std::collections::BTreeMap;
 
 /// Subscribers of a name, by connection.
@@ -11,16 +11,16 @@ pub type Subscribers<S> = BTreeMap<u64, S>;
 ///
 /// Invariant: every name has a subscriber.
 #[derive(Debug)]
-pub struct Registry<S> {
+pub struct SubscriptionRegistry<S> {
     spaces: [BTreeMap<Bytes, Subscribers<S>>; 3],
     counts: [usize; 3],
     /// Number of subscriptions of each connection that has any.
     connections: BTreeMap<u64, usize>,
 }
 
-impl<S> Default for Registry<S> {
+impl<S> Default for SubscriptionRegistry<S> {
     fn default() -> Self {
-        Registry {
+        SubscriptionRegistry {
             spaces: Default::default(),
             counts: [0; 3],
             connections: BTreeMap::new(),
@@ -28,9 +28,9 @@ impl<S> Default for Registry<S> {
     }
 }
 
-impl<S> Registry<S> {
+impl<S> SubscriptionRegistry<S> {
     /// Adds a subscription of connection `id`. Returns whether it is new.
-    pub fn subscribe(&mut self, space: Space, name: &[u8], id: u64, subscriber: S) -> bool {
+    pub fn subscribe(&mut self, space: ChannelKind, name: &[u8], id: u64, subscriber: S) -> bool {
         let names = &mut self.spaces[space as usize];
         let subscribers = match names.get_mut(name) {
             Some(subscribers) => subscribers,
@@ -46,7 +46,7 @@ impl<S> Registry<S> {
     }
 
     /// Removes a subscription. Returns whether it existed.
-    pub fn unsubscribe(&mut self, space: Space, name: &[u8], id: u64) -> bool {
+    pub fn unsubscribe(&mut self, space: ChannelKind, name: &[u8], id: u64) -> bool {
         let names = &mut self.spaces[space as usize];
         let Some(subscribers) = names.get_mut(name) else {
             return false;
@@ -68,22 +68,22 @@ impl<S> Registry<S> {
     }
 
     /// The subscribers of a name, if it has any.
-    pub fn subscribers(&self, space: Space, name: &[u8]) -> Option<&Subscribers<S>> {
+    pub fn subscribers(&self, space: ChannelKind, name: &[u8]) -> Option<&Subscribers<S>> {
         self.spaces[space as usize].get(name)
     }
 
     /// All names that have subscribers, in ascending order, with their subscribers.
-    pub fn names(&self, space: Space) -> impl Iterator<Item = (&Bytes, &Subscribers<S>)> {
+    pub fn names(&self, space: ChannelKind) -> impl Iterator<Item = (&Bytes, &Subscribers<S>)> {
         self.spaces[space as usize].iter()
     }
 
     /// Number of names that have subscribers.
-    pub fn name_count(&self, space: Space) -> usize {
+    pub fn name_count(&self, space: ChannelKind) -> usize {
         self.spaces[space as usize].len()
     }
 
     /// Number of subscriptions in a space.
-    pub fn count(&self, space: Space) -> usize {
+    pub fn count(&self, space: ChannelKind) -> usize {
         self.counts[space as usize]
     }
 
@@ -105,10 +105,10 @@ mod tests {
         fn is_a_set_of_subscriptions(
             steps in proptest::collection::vec((any::<bool>(), 0..3usize, 0..4u8, 0..4u64), 0..80)
         ) {
-            let mut registry = Registry::default();
+            let mut registry = SubscriptionRegistry::default();
             let mut model: BTreeSet<(usize, u8, u64)> = BTreeSet::new();
             for (add, space, name, id) in steps {
-                let (at, key) = (Space::ALL[space], [name]);
+                let (at, key) = (ChannelKind::ALL[space], [name]);
                 let (changed, expected) = if add {
                     (registry.subscribe(at, &key, id, ()), model.insert((space, name, id)))
                 } else {
@@ -116,7 +116,7 @@ mod tests {
                 };
                 prop_assert_eq!(changed, expected);
                 let mut seen = BTreeSet::new();
-                for (index, space) in Space::ALL.into_iter().enumerate() {
+                for (index, space) in ChannelKind::ALL.into_iter().enumerate() {
                     for (name, subscribers) in registry.names(space) {
                         prop_assert!(!subscribers.is_empty());
                         seen.extend(subscribers.keys().map(|id| (index, name[0], *id)));

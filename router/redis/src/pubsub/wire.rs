@@ -6,13 +6,13 @@
 //! ```
 //! Integers are little-endian.
 
-use super::changes::Change;
-use super::events::Greeting;
+use super::changes::InvalidatedKeys;
+use super::events::ListenerAnnouncement;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// A question or a message from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum PubSubRequest {
     /// Leaves a message with the node's subscribers, and asks how many got it.
     Publish {
         /// Whether the channel is a shard channel (`SPUBLISH`).
@@ -65,7 +65,7 @@ pub enum Ask {
     /// Ends the pause. Answered with 1.
     Unpause,
     /// Says what the sender wants to hear. Answered with 1 if it has heard everything since it last did.
-    Greet(Greeting),
+    Greet(ListenerAnnouncement),
     /// Events of keys, as evaluations [note](rangekv_model_redis::events) them. Answered with 1, like those below.
     Events(Bytes),
     /// Lock keys that were written.
@@ -95,13 +95,13 @@ pub enum Ask {
         /// The target's id.
         client: u64,
         /// In order; may be empty. Each is one field: a 0 for all keys, or a 1 and a field for each key.
-        changes: Vec<Change>,
+        changes: Vec<InvalidatedKeys>,
     },
 }
 
-/// The answer to an [`Ask`].
+/// The answer to an [`PubSubRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum PeerAnswer {
     /// Number of subscribers that got a message.
     Count(u64),
     /// Channels or patterns, in ascending order.
@@ -134,7 +134,7 @@ const COUNT: u8 = 0;
 const NAMES: u8 = 1;
 const COUNTS: u8 = 2;
 
-impl Ask {
+impl PubSubRequest {
     /// Encodes the question for another node.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -144,14 +144,16 @@ impl Ask {
             put(&mut out, field);
         };
         match self {
-            Ask::Greet(greeting) => one(GREET, &greeting.encode()),
-            Ask::Events(notes) => one(EVENTS, notes),
-            Ask::Written(lock_keys) => one(WRITTEN, lock_keys),
-            Ask::TakenOver(bounds) => one(TAKEN_OVER, bounds),
-            Ask::Command(line) => one(COMMAND, line),
-            Ask::Receivers { shard, channel } => one(RECEIVERS + u8::from(*shard), channel),
-            Ask::Flushed => out.put_u8(FLUSHED),
-            Ask::Publish {
+            PubSubRequest::Greet(greeting) => one(GREET, &greeting.encode()),
+            PubSubRequest::Events(notes) => one(EVENTS, notes),
+            PubSubRequest::Written(lock_keys) => one(WRITTEN, lock_keys),
+            PubSubRequest::TakenOver(bounds) => one(TAKEN_OVER, bounds),
+            PubSubRequest::Command(line) => one(COMMAND, line),
+            PubSubRequest::Receivers { shard, channel } => {
+                one(RECEIVERS + u8::from(*shard), channel)
+            }
+            PubSubRequest::Flushed => out.put_u8(FLUSHED),
+            PubSubRequest::Publish {
                 shard,
                 channel,
                 payload,
@@ -161,23 +163,23 @@ impl Ask {
                 put(&mut out, channel);
                 put(&mut out, payload);
             }
-            Ask::Channels { shard, pattern } => {
+            PubSubRequest::Channels { shard, pattern } => {
                 out.put_u8(CHANNELS + u8::from(*shard));
                 pattern.iter().for_each(|pattern| put(&mut out, pattern));
             }
-            Ask::Subscribers { shard, channels } => {
+            PubSubRequest::Subscribers { shard, channels } => {
                 out.put_u8(SUBSCRIBERS + u8::from(*shard));
                 channels.iter().for_each(|channel| put(&mut out, channel));
             }
-            Ask::Patterns => out.put_u8(PATTERNS),
-            Ask::LoadScript(text) => {
+            PubSubRequest::Patterns => out.put_u8(PATTERNS),
+            PubSubRequest::LoadScript(text) => {
                 out.put_u8(LOAD_SCRIPT);
                 put(&mut out, text);
             }
-            Ask::FlushScripts => out.put_u8(FLUSH_SCRIPTS),
-            Ask::KillScripts => out.put_u8(KILL_SCRIPTS),
-            Ask::ForgetFunctions => out.put_u8(FORGET_FUNCTIONS),
-            Ask::Pause {
+            PubSubRequest::FlushScripts => out.put_u8(FLUSH_SCRIPTS),
+            PubSubRequest::KillScripts => out.put_u8(KILL_SCRIPTS),
+            PubSubRequest::ForgetFunctions => out.put_u8(FORGET_FUNCTIONS),
+            PubSubRequest::Pause {
                 now_unix_ms,
                 until_unix_ms,
                 all,
@@ -186,17 +188,17 @@ impl Ask {
                 put(&mut out, &now_unix_ms.to_le_bytes());
                 put(&mut out, &until_unix_ms.to_le_bytes());
             }
-            Ask::Unpause => out.put_u8(UNPAUSE),
-            Ask::Kill { asker, filter } => {
+            PubSubRequest::Unpause => out.put_u8(UNPAUSE),
+            PubSubRequest::Kill { asker, filter } => {
                 out.put_u8(KILL);
                 put(&mut out, &asker.to_le_bytes());
                 filter.iter().for_each(|word| put(&mut out, word));
             }
-            Ask::Unblock { client, with_error } => {
+            PubSubRequest::Unblock { client, with_error } => {
                 out.put_u8(UNBLOCK + u8::from(*with_error));
                 put(&mut out, &client.to_le_bytes());
             }
-            Ask::Redirect { client, changes } => {
+            PubSubRequest::Redirect { client, changes } => {
                 out.put_u8(REDIRECT);
                 put(&mut out, &client.to_le_bytes());
                 for change in changes {
@@ -221,50 +223,52 @@ impl Ask {
             (PUBLISH, 2) => {
                 let payload = fields.pop()?;
                 let channel = fields.pop()?;
-                Ask::Publish {
+                PubSubRequest::Publish {
                     shard,
                     channel,
                     payload,
                 }
             }
-            (RECEIVERS, 1) => Ask::Receivers {
+            (RECEIVERS, 1) => PubSubRequest::Receivers {
                 shard,
                 channel: fields.pop()?,
             },
-            (CHANNELS, 0 | 1) => Ask::Channels {
+            (CHANNELS, 0 | 1) => PubSubRequest::Channels {
                 shard,
                 pattern: fields.pop(),
             },
-            (SUBSCRIBERS, _) => Ask::Subscribers {
+            (SUBSCRIBERS, _) => PubSubRequest::Subscribers {
                 shard,
                 channels: fields,
             },
-            (PATTERNS, 0) if !shard => Ask::Patterns,
-            (LOAD_SCRIPT, 1) if !shard => Ask::LoadScript(fields.pop()?),
-            (FLUSH_SCRIPTS, 0) if !shard => Ask::FlushScripts,
-            (KILL_SCRIPTS, 0) if !shard => Ask::KillScripts,
-            (FORGET_FUNCTIONS, 0) if !shard => Ask::ForgetFunctions,
-            (PAUSE, 2) => Ask::Pause {
+            (PATTERNS, 0) if !shard => PubSubRequest::Patterns,
+            (LOAD_SCRIPT, 1) if !shard => PubSubRequest::LoadScript(fields.pop()?),
+            (FLUSH_SCRIPTS, 0) if !shard => PubSubRequest::FlushScripts,
+            (KILL_SCRIPTS, 0) if !shard => PubSubRequest::KillScripts,
+            (FORGET_FUNCTIONS, 0) if !shard => PubSubRequest::ForgetFunctions,
+            (PAUSE, 2) => PubSubRequest::Pause {
                 until_unix_ms: number(fields.pop()?)?,
                 now_unix_ms: number(fields.pop()?)?,
                 all: shard,
             },
-            (UNPAUSE, 0) if !shard => Ask::Unpause,
-            (GREET, 1) if !shard => Ask::Greet(Greeting::decode(fields.pop()?)?),
-            (EVENTS, 1) if !shard => Ask::Events(fields.pop()?),
-            (WRITTEN, 1) if !shard => Ask::Written(fields.pop()?),
-            (TAKEN_OVER, 1) if !shard => Ask::TakenOver(fields.pop()?),
-            (COMMAND, 1) if !shard => Ask::Command(fields.pop()?),
-            (FLUSHED, 0) if !shard => Ask::Flushed,
-            (KILL, 3..) if !shard => Ask::Kill {
+            (UNPAUSE, 0) if !shard => PubSubRequest::Unpause,
+            (GREET, 1) if !shard => {
+                PubSubRequest::Greet(ListenerAnnouncement::decode(fields.pop()?)?)
+            }
+            (EVENTS, 1) if !shard => PubSubRequest::Events(fields.pop()?),
+            (WRITTEN, 1) if !shard => PubSubRequest::Written(fields.pop()?),
+            (TAKEN_OVER, 1) if !shard => PubSubRequest::TakenOver(fields.pop()?),
+            (COMMAND, 1) if !shard => PubSubRequest::Command(fields.pop()?),
+            (FLUSHED, 0) if !shard => PubSubRequest::Flushed,
+            (KILL, 3..) if !shard => PubSubRequest::Kill {
                 asker: number(fields.remove(0))?,
                 filter: fields,
             },
-            (UNBLOCK, 1) => Ask::Unblock {
+            (UNBLOCK, 1) => PubSubRequest::Unblock {
                 client: number(fields.pop()?)?,
                 with_error: shard,
             },
-            (REDIRECT, 1..) if !shard => Ask::Redirect {
+            (REDIRECT, 1..) if !shard => PubSubRequest::Redirect {
                 client: number(fields.remove(0))?,
                 changes: fields.into_iter().map(change).collect::<Option<_>>()?,
             },
@@ -273,20 +277,20 @@ impl Ask {
     }
 }
 
-impl Answer {
+impl PeerAnswer {
     /// Encodes the answer for another node.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         match self {
-            Answer::Count(count) => {
+            PeerAnswer::Count(count) => {
                 out.put_u8(COUNT);
                 out.put_u64_le(*count);
             }
-            Answer::Names(names) => {
+            PeerAnswer::Names(names) => {
                 out.put_u8(NAMES);
                 names.iter().for_each(|name| put(&mut out, name));
             }
-            Answer::Counts(counts) => {
+            PeerAnswer::Counts(counts) => {
                 out.put_u8(COUNTS);
                 counts.iter().for_each(|count| out.put_u64_le(*count));
             }
@@ -298,11 +302,11 @@ impl Answer {
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.clone();
         match rest.try_get_u8().ok()? {
-            COUNT if rest.len() == 8 => Some(Answer::Count(rest.get_u64_le())),
-            NAMES => Some(Answer::Names(fields(rest)?)),
+            COUNT if rest.len() == 8 => Some(PeerAnswer::Count(rest.get_u64_le())),
+            NAMES => Some(PeerAnswer::Names(fields(rest)?)),
             COUNTS if rest.len().is_multiple_of(8) => {
                 let count = rest.len() / 8;
-                Some(Answer::Counts(
+                Some(PeerAnswer::Counts(
                     (0..count).map(|_| rest.get_u64_le()).collect(),
                 ))
             }
@@ -312,15 +316,15 @@ impl Answer {
 
     /// Adds another node's answer to the same question. Returns false if it does not fit the
     /// question.
-    pub fn add(&mut self, other: Answer) -> bool {
+    pub fn add(&mut self, other: PeerAnswer) -> bool {
         match (self, other) {
-            (Answer::Count(mine), Answer::Count(other)) => *mine += other,
-            (Answer::Names(mine), Answer::Names(other)) => {
+            (PeerAnswer::Count(mine), PeerAnswer::Count(other)) => *mine += other,
+            (PeerAnswer::Names(mine), PeerAnswer::Names(other)) => {
                 mine.extend(other);
                 mine.sort_unstable();
                 mine.dedup();
             }
-            (Answer::Counts(mine), Answer::Counts(other)) if mine.len() == other.len() => {
+            (PeerAnswer::Counts(mine), PeerAnswer::Counts(other)) if mine.len() == other.len() => {
                 mine.iter_mut().zip(other).for_each(|(mine, n)| *mine += n);
             }
             _ => return false,
@@ -363,7 +367,7 @@ fn number(field: Bytes) -> Option<u64> {
     Some(u64::from_le_bytes(*field.first_chunk::<8>()?))
 }
 
-fn change(mut field: Bytes) -> Option<Change> {
+fn change(mut field: Bytes) -> Option<InvalidatedKeys> {
     match field.try_get_u8().ok()? {
         0 => Some(None),
         _ => fields(field).map(Some),
@@ -393,59 +397,59 @@ mod tests {
     #[test]
     fn asks_and_answers_round_trip_and_nothing_cut_short_is_one_of_more_fields() {
         let mut asks = vec![
-            Ask::Patterns,
-            Ask::LoadScript(b("return 1")),
-            Ask::FlushScripts,
-            Ask::KillScripts,
-            Ask::Pause {
+            PubSubRequest::Patterns,
+            PubSubRequest::LoadScript(b("return 1")),
+            PubSubRequest::FlushScripts,
+            PubSubRequest::KillScripts,
+            PubSubRequest::Pause {
                 now_unix_ms: 1,
                 until_unix_ms: 1 << 40,
                 all: true,
             },
-            Ask::Unpause,
-            Ask::Greet(Greeting {
+            PubSubRequest::Unpause,
+            PubSubRequest::Greet(ListenerAnnouncement {
                 from: rangekv_proto::StoreId(3),
                 boot: 1 << 40,
                 listens: 3,
             }),
-            Ask::Events(b("x")),
-            Ask::Written(b("")),
-            Ask::TakenOver(b("y")),
-            Ask::Command(b("+")),
-            Ask::Flushed,
-            Ask::Kill {
+            PubSubRequest::Events(b("x")),
+            PubSubRequest::Written(b("")),
+            PubSubRequest::TakenOver(b("y")),
+            PubSubRequest::Command(b("+")),
+            PubSubRequest::Flushed,
+            PubSubRequest::Kill {
                 asker: 1 << 52,
                 filter: vec![b("id"), b("7")],
             },
-            Ask::Unblock {
+            PubSubRequest::Unblock {
                 client: 7,
                 with_error: true,
             },
-            Ask::Redirect {
+            PubSubRequest::Redirect {
                 client: 7,
                 changes: vec![Some(vec![b("a"), b("")]), None],
             },
         ];
         for shard in [false, true] {
             asks.extend([
-                Ask::Publish {
+                PubSubRequest::Publish {
                     shard,
                     channel: b(""),
                     payload: b("\r\n\0x"),
                 },
-                Ask::Channels {
+                PubSubRequest::Channels {
                     shard,
                     pattern: None,
                 },
-                Ask::Channels {
+                PubSubRequest::Channels {
                     shard,
                     pattern: Some(b("a*")),
                 },
-                Ask::Receivers {
+                PubSubRequest::Receivers {
                     shard,
                     channel: b("a"),
                 },
-                Ask::Subscribers {
+                PubSubRequest::Subscribers {
                     shard,
                     channels: vec![b("a"), b(""), b("a")],
                 },
@@ -453,33 +457,36 @@ mod tests {
         }
         for ask in asks {
             let bytes = ask.encode();
-            assert_eq!(Ask::decode(&bytes), Some(ask.clone()));
+            assert_eq!(PubSubRequest::decode(&bytes), Some(ask.clone()));
             for end in 0..bytes.len() {
-                assert_ne!(Ask::decode(&bytes.slice(..end)), Some(ask.clone()));
+                assert_ne!(
+                    PubSubRequest::decode(&bytes.slice(..end)),
+                    Some(ask.clone())
+                );
             }
         }
         for answer in [
-            Answer::Count(u64::MAX),
-            Answer::Names(vec![b("a"), b("")]),
-            Answer::Counts(vec![0, 7]),
+            PeerAnswer::Count(u64::MAX),
+            PeerAnswer::Names(vec![b("a"), b("")]),
+            PeerAnswer::Counts(vec![0, 7]),
         ] {
             let bytes = answer.encode();
-            assert_eq!(Answer::decode(&bytes), Some(answer));
+            assert_eq!(PeerAnswer::decode(&bytes), Some(answer));
         }
-        assert_eq!(Ask::decode(&b("\u{9}")), None);
-        assert_eq!(Answer::decode(&b("\0\0")), None);
+        assert_eq!(PubSubRequest::decode(&b("\u{9}")), None);
+        assert_eq!(PeerAnswer::decode(&b("\0\0")), None);
     }
 
     #[test]
     fn answers_of_several_nodes_add_up() {
-        let mut names = Answer::Names(vec![b("a"), b("c")]);
-        assert!(names.add(Answer::Names(vec![b("b"), b("c")])));
-        assert_eq!(names, Answer::Names(vec![b("a"), b("b"), b("c")]));
-        let mut counts = Answer::Counts(vec![1, 2]);
-        assert!(counts.add(Answer::Counts(vec![3, 4])));
-        assert_eq!(counts, Answer::Counts(vec![4, 6]));
-        assert!(!counts.add(Answer::Counts(vec![1])));
-        assert!(!counts.add(Answer::Count(1)));
+        let mut names = PeerAnswer::Names(vec![b("a"), b("c")]);
+        assert!(names.add(PeerAnswer::Names(vec![b("b"), b("c")])));
+        assert_eq!(names, PeerAnswer::Names(vec![b("a"), b("b"), b("c")]));
+        let mut counts = PeerAnswer::Counts(vec![1, 2]);
+        assert!(counts.add(PeerAnswer::Counts(vec![3, 4])));
+        assert_eq!(counts, PeerAnswer::Counts(vec![4, 6]));
+        assert!(!counts.add(PeerAnswer::Counts(vec![1])));
+        assert!(!counts.add(PeerAnswer::Count(1)));
     }
 
     #[test]

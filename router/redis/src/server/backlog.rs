@@ -7,11 +7,11 @@
 
 /// Since when a client and the frontend have been waiting for each other, in milliseconds.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct StallTimer {
     since_ms: Option<u64>,
 }
 
-impl Backlog {
+impl StallTimer {
     /// Takes in how a turn ended, and whether the client took any bytes in it.
     pub(super) fn note(&mut self, is_stuck: bool, took_some: bool, now_ms: u64) {
         let since_ms = self.since_ms.filter(|_| !took_some);
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn the_timeout_begins_anew_with_each_byte_that_is_taken() {
-        let mut backlog = Backlog::default();
+        let mut backlog = StallTimer::default();
         let mut ends = |is_stuck, took_some, now_ms| {
             backlog.note(is_stuck, took_some, now_ms);
             backlog.ends_ms(100)

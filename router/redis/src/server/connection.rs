@@ -3,14 +3,14 @@
 //! Commands that were read are carried out even if the socket breaks, as in Redis. Otherwise a client that sends and closes
 //! would leave a part of its pipeline undone, or a transaction without its messages.
 
-use super::backlog::Backlog;
+use super::backlog::StallTimer;
 use super::inbox::Mailbox;
-use super::unauthenticated::{Unauthenticated, OWN_BYTES};
+use super::unauthenticated::{PreAuthAccount, OWN_BYTES};
 use crate::resp::Parser;
-use crate::session::{Client, RedisFrontend, HangUp, Session};
+use crate::session::{Client, ConnectionControl, RedisFrontend, Session};
 use bytes::{Buf, Bytes, BytesMut};
 use rangekv_model::memory::is_safe;
-use rangekv_net::poll::ports::Next;
+use rangekv_net::poll::ports::PollAction;
 use rangekv_net::poll::Readiness;
 use rangekv_net::socket::Socket;
 use rangekv_proto::reservation::{copies, overhead};
@@ -41,7 +41,7 @@ const HALF_CLOSED_MS: u64 = 2_000;
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// One client's connection: its socket, its parser and its session.
-pub(super) struct Connection {
+pub(super) struct RedisClientConnection {
     pub(super) id: u64,
     pub(super) stream: Socket,
     frontend: Arc<RedisFrontend>,
@@ -54,7 +54,7 @@ pub(super) struct Connection {
     pub(super) ready: Readiness,
     /// The socket has failed. Nothing more is read, and replies are dropped.
     is_broken: bool,
-    backlog: Backlog,
+    backlog: StallTimer,
     /// Bytes that the connection held after its last turn.
     held_bytes: usize,
     /// The session's bytes when it was closed for lack of memory, its error included.
@@ -68,7 +68,7 @@ pub(super) struct Connection {
     /// See [`HALF_CLOSED_MS`].
     reads_end_ms: Option<u64>,
     /// While the client must log in.
-    unauthenticated: Option<Unauthenticated>,
+    unauthenticated: Option<PreAuthAccount>,
     /// Until when the client may read the error that ends the connection; `None` = the connection
     /// goes on.
     pub(super) linger_until_ms: Option<u64>,
@@ -79,13 +79,13 @@ pub(super) struct Connection {
     pub(super) timer_at_ms: Option<u64>,
 }
 
-impl Drop for Connection {
+impl Drop for RedisClientConnection {
     fn drop(&mut self) {
         self.frontend.clients.close(self.client.id);
     }
 }
 
-impl Connection {
+impl RedisClientConnection {
     /// Opens a connection. Returns `None` if there are too many, or if the client is already gone.
     pub(super) fn open(
         stream: Socket,
@@ -108,8 +108,11 @@ impl Connection {
             clients_max.min(CLIENTS_MIN)
         };
         let (peer, local) = (peer.to_string(), local.to_string());
-        let hang_up: Arc<dyn HangUp> = mailbox.clone();
-        let Some(client) = frontend.clients.open(peer, local, hang_up, now_ms, clients_max) else {
+        let hang_up: Arc<dyn ConnectionControl> = mailbox.clone();
+        let Some(client) = frontend
+            .clients
+            .open(peer, local, hang_up, now_ms, clients_max)
+        else {
             if let Err(error) = (&stream).write(TOO_MANY) {
                 tracing::debug!(%error, "a refused Redis client was not told why");
             }
@@ -121,10 +124,10 @@ impl Connection {
         let session = Session::new(frontend.clone(), client.clone(), sink, seed);
         let unauthenticated = session
             .is_unauthenticated()
-            .then(|| Unauthenticated::new(frontend, client.id, now_ms));
+            .then(|| PreAuthAccount::new(frontend, client.id, now_ms));
         // Commands may have come with the handshake.
         let read = stream.is_tls();
-        Some(Connection {
+        Some(RedisClientConnection {
             id: mailbox.id,
             stream,
             session,
@@ -140,7 +143,7 @@ impl Connection {
                 ended: false,
             },
             is_broken: false,
-            backlog: Backlog::default(),
+            backlog: StallTimer::default(),
             held_bytes: 0,
             closing_bytes: 0,
             unasked_bytes: (0, 0),
@@ -195,7 +198,7 @@ impl Connection {
         now_us: u64,
         epoch: Instant,
         stores: &dyn Stores,
-    ) -> io::Result<Next> {
+    ) -> io::Result<PollAction> {
         let now_ms = now_us / 1000;
         let left_over = self.session.replies().len();
         // The next bytes may complete a large command.
@@ -226,13 +229,13 @@ impl Connection {
         self.session.pump(now_ms, stores);
         self.session.end_turn(|| epoch.elapsed().as_micros() as u64);
         if self.session.is_cut() {
-            return Ok(Next::Close);
+            return Ok(PollAction::Close);
         }
         let to_send = self.session.replies().len();
         self.write();
         let made = to_send.saturating_sub(left_over);
         if !self.may_stay(received + made, now_ms) {
-            return Ok(Next::Close);
+            return Ok(PollAction::Close);
         }
         if !self.is_bearable(received, made) {
             return Ok(self.end_for_memory());
@@ -255,12 +258,12 @@ impl Connection {
         self.client.capacities(self.buffer.capacity(), replies);
         if self.session.is_finished() && self.session.replies().is_empty() {
             // Its timer would stay due throughout the lingering close.
-            self.backlog = Backlog::default();
+            self.backlog = StallTimer::default();
             return if self.session.is_refused() && self.unauthenticated.is_none() && !self.is_broken
             {
                 self.close_lingering(scratch, now_ms)
             } else {
-                Ok(Next::Close)
+                Ok(PollAction::Close)
             };
         }
         self.session.renew_turn_budget();
@@ -271,16 +274,16 @@ impl Connection {
         self.backlog.note(is_stuck, unsent < to_send, now_ms);
         if self.backlog_ends_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             self.cut_off(unsent);
-            return Ok(Next::Close);
+            return Ok(PollAction::Close);
         }
         // Commands may have been held back until replies were written, which may just have
         // happened.
         let more = self.session.accepts_more() && (self.ready.read || !executed)
             || self.session.has_messages() && self.session.replies().is_empty();
         Ok(if more || self.is_due(now_ms) {
-            Next::Turn
+            PollAction::Turn
         } else {
-            Next::Wait
+            PollAction::Wait
         })
     }
 
@@ -320,7 +323,8 @@ impl Connection {
             return unauthenticated.spend(bytes, now_ms);
         } else if self.session.is_idle() {
             // The client has logged out, and its earlier commands are answered.
-            self.unauthenticated = Some(Unauthenticated::new(&self.frontend, self.client.id, now_ms));
+            self.unauthenticated =
+                Some(PreAuthAccount::new(&self.frontend, self.client.id, now_ms));
         }
         true
     }
@@ -345,7 +349,7 @@ impl Connection {
     /// Ends the connection if the process has no memory for its next step. Replies are copied once more when their
     /// buffer grows. A command is also copied into the log and the state engine.
     #[cold]
-    fn end_if_memory_is_short(&mut self) -> Option<Next> {
+    fn end_if_memory_is_short(&mut self) -> Option<PollAction> {
         let command =
             copies::REQUEST * self.buffer.len() + overhead::ARGUMENT * self.parser.arguments();
         let fits = self.frontend.node.has_memory_for(self.held_bytes + command);
@@ -353,19 +357,19 @@ impl Connection {
     }
 
     #[cold]
-    fn end_for_memory(&mut self) -> Next {
+    fn end_for_memory(&mut self) -> PollAction {
         let is_told = self.session.is_refused();
         if !is_told {
             self.count_short_of_memory();
         }
         if !self.session.replies().is_empty() && !self.ready.write {
             // The error would wait behind replies that the client does not take.
-            return Next::Close;
+            return PollAction::Close;
         }
         let has_grown = self.session.memory_bytes() > self.closing_bytes + Client::LARGE_BYTES;
         if is_told && has_grown && !is_safe(0) {
             // The error waits for the commands under way, whose replies pile up behind the slowest one.
-            return Next::Close;
+            return PollAction::Close;
         }
         self.buffer = BytesMut::new();
         self.parser = Parser::new(self.frontend.config.limits);
@@ -373,7 +377,7 @@ impl Connection {
             self.session.close_for_memory();
             self.closing_bytes = self.session.memory_bytes();
         }
-        Next::Turn
+        PollAction::Turn
     }
 
     /// Counts and logs that the connection is closed for want of memory.

@@ -4,18 +4,18 @@
 //! mail wakes it. Only [deposited](ReplySink::deposit) responses wait until the depositor calls
 //! [`nudge`](ReplySink::nudge).
 
-use super::connection::Connection;
+use super::connection::RedisClientConnection;
 use crate::poll::Waker;
-use crate::session::HangUp;
+use crate::session::ConnectionControl;
 use crate::sync::{AtomicBool, Mutex};
 use rangekv_proto::{ReplySink, RequestError, Response};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 /// A message to a thread.
-pub(super) enum Mail {
+pub(super) enum ThreadMessage {
     /// Take over a connection.
-    Open(Box<Connection>),
+    Open(Box<RedisClientConnection>),
     /// A response to a request of a connection: the connection's id, the token, and the response.
     Response(u64, u64, Response),
     /// Pub/Sub messages wait for a connection.
@@ -34,7 +34,7 @@ pub(super) enum Mail {
 pub(super) struct Inbox {
     // Held for a push or a swap of vectors. Bounded, as each connection has at most a window of
     // responses.
-    mail: Mutex<Vec<Mail>>,
+    mail: Mutex<Vec<ThreadMessage>>,
     /// Set under the lock, and only when there is no mail.
     asleep: AtomicBool,
     waker: Arc<Waker>,
@@ -50,7 +50,7 @@ impl Inbox {
     }
 
     /// Sends mail, and wakes the thread.
-    pub(super) fn send(&self, mail: Mail) {
+    pub(super) fn send(&self, mail: ThreadMessage) {
         self.mail.lock().push(mail);
         self.nudge();
     }
@@ -65,7 +65,7 @@ impl Inbox {
     }
 
     /// Swaps all mail for the empty `into`.
-    pub(super) fn take(&self, into: &mut Vec<Mail>) {
+    pub(super) fn take(&self, into: &mut Vec<ThreadMessage>) {
         debug_assert!(into.is_empty());
         std::mem::swap(&mut *self.mail.lock(), into);
     }
@@ -95,11 +95,12 @@ pub(super) struct Mailbox {
 
 impl ReplySink for Mailbox {
     fn complete(&self, token: u64, response: Response) {
-        self.inbox.send(Mail::Response(self.id, token, response));
+        self.inbox
+            .send(ThreadMessage::Response(self.id, token, response));
     }
 
     fn deposit(&self, token: u64, response: Response) {
-        let mail = Mail::Response(self.id, token, response);
+        let mail = ThreadMessage::Response(self.id, token, response);
         self.inbox.mail.lock().push(mail);
     }
 
@@ -112,14 +113,14 @@ impl ReplySink for Mailbox {
     }
 }
 
-impl HangUp for Mailbox {
+impl ConnectionControl for Mailbox {
     fn hang_up(&self) {
-        self.inbox.send(Mail::HangUp(self.id));
+        self.inbox.send(ThreadMessage::HangUp(self.id));
     }
     fn finish(&self) {
-        self.inbox.send(Mail::Finish(self.id));
+        self.inbox.send(ThreadMessage::Finish(self.id));
     }
     fn wake(&self) {
-        self.inbox.send(Mail::Messages(self.id));
+        self.inbox.send(ThreadMessage::Messages(self.id));
     }
 }

@@ -4,8 +4,8 @@
 //! why. So the connection is first closed for writing only. What the client still sends is discarded until it closes
 //! its side, or for [`TIME_MAX_MS`].
 
-use super::connection::Connection;
-use rangekv_net::poll::ports::Next;
+use super::connection::RedisClientConnection;
+use rangekv_net::poll::ports::PollAction;
 use std::io::{self, ErrorKind};
 use std::net::Shutdown;
 
@@ -14,15 +14,19 @@ const TIME_MAX_MS: u64 = 30_000;
 /// Most reads of one turn.
 const READS_MAX: u32 = 16;
 
-impl Connection {
+impl RedisClientConnection {
     /// Called when all replies are written. The last reply was the error.
-    pub(super) fn close_lingering(&mut self, scratch: &mut [u8], now_ms: u64) -> io::Result<Next> {
+    pub(super) fn close_lingering(
+        &mut self,
+        scratch: &mut [u8],
+        now_ms: u64,
+    ) -> io::Result<PollAction> {
         let until_ms = match self.linger_until_ms {
             Some(until_ms) => until_ms,
             None => {
                 match self.stream.shutdown(Shutdown::Write) {
                     Err(error) if error.kind() == ErrorKind::NotConnected => {
-                        return Ok(Next::Close)
+                        return Ok(PollAction::Close)
                     }
                     result => result?,
                 }
@@ -31,16 +35,16 @@ impl Connection {
             }
         };
         if now_ms >= until_ms {
-            return Ok(Next::Close);
+            return Ok(PollAction::Close);
         }
         for _ in 0..READS_MAX {
             if !self.ready.read {
-                return Ok(Next::Wait);
+                return Ok(PollAction::Wait);
             }
             if self.ready.read(&self.stream, scratch)? == Some(0) {
-                return Ok(Next::Close);
+                return Ok(PollAction::Close);
             }
         }
-        Ok(Next::Turn)
+        Ok(PollAction::Turn)
     }
 }

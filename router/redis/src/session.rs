@@ -21,65 +21,65 @@
 
 mod acl;
 mod browser;
-pub(crate) mod commands;
-mod deletions;
-mod frontend;
-mod drive;
 mod close;
-mod reply_estimate;
+mod command_trace;
+pub(crate) mod commands;
+mod counters;
+mod deletions;
+mod drive;
+mod frontend;
 mod invalidations;
 pub(crate) mod jobs;
 mod layout;
 mod pipeline;
-mod recent_pushes;
 mod rates;
+mod recent_pushes;
 mod replies;
+mod reply_estimate;
 mod start;
-mod counters;
 mod throttle;
 mod token;
-mod command_trace;
 mod usage;
 
-pub use commands::clients::{Client, Clients, HangUp};
-pub use commands::cluster::{Metaraft, NodeRequest};
-pub use commands::info::{human_bytes, Lookups};
+pub use commands::clients::{Client, ClientRegistry, ConnectionControl};
+pub use commands::cluster::{MetaraftCommand, NodeRequest};
+pub use commands::info::{human_bytes, LookupTotals};
 pub use commands::migrate::Migration;
 pub use commands::sentinel::SentinelView;
 pub use commands::slots::{node_id, ClusterView, StoreView};
 pub use commands::slowlog::SlowEntry;
-pub use frontend::{ClusterMode, Config, RedisFrontend, Node};
+pub use frontend::{ClusterMode, Config, NodeServices, RedisFrontend};
 pub use rates::SAMPLE_EVERY_MS;
-pub use usage::{Origin, Usage};
+pub use usage::{ClientOrigin, ClientUsage};
 
-use acl::audit_log::Audited;
-use acl::login::Login;
+use acl::audit_log::AuditedCommand;
+use acl::login::LoginState;
 use bytes::Bytes;
-use commands::clients::{ClientState, Holdings};
+use close::CloseState;
+use commands::clients::{ClientResources, ClientState};
 use commands::pubsub::Subscriptions;
-use commands::tracking::Tracking;
-use commands::transaction::{Taken, Transaction};
+use commands::tracking::TrackingState;
+use commands::transaction::{MultiStep, Transaction};
 use commands::{info, scripting};
-use close::Ending;
+use counters::SessionCounters;
 use invalidations::Invalidations;
-use jobs::upload::Input;
-use pipeline::{Context, Pending, Pipeline, Stage};
-use recent_pushes::Pushed;
+use jobs::upload::UploadState;
+use pipeline::{CommandContext, CommandStage, PendingCommand, Pipeline};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::get_fast_path;
-use rangekv_model_redis::table::action::{Action, Local, Multi};
-use rangekv_model_redis::table::plan::Plan;
-use rangekv_model_redis::table::spec::{self, Spec};
+use rangekv_model_redis::table::action::{LocalCommand, RouterAction, TransactionCommand};
+use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_proto::ReplySink;
 use rangekv_router::dispatch::Dispatcher;
 use rangekv_router::stores::Stores;
 use rangekv_router::trace::Sampler;
+use recent_pushes::PushLocation;
 pub use replies::router_error;
-use replies::Output;
+use replies::ReplyBuffer;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use counters::Tally;
 
 /// One Redis connection without its socket: it takes commands, and gives their replies in order.
 pub struct Session {
@@ -89,40 +89,40 @@ pub struct Session {
     sink: Arc<dyn ReplySink>,
 
     // The way of a command.
-    input: Input,
+    input: UploadState,
     pipeline: Pipeline,
     calls: Dispatcher,
-    output: Output,
-    ending: Ending,
+    output: ReplyBuffer,
+    ending: CloseState,
 
     // What commands have set.
     state: ClientState,
-    login: Login,
+    login: LoginState,
     /// `None` = the user has no limit.
     throttle: Option<throttle::Throttle>,
     transaction: Transaction,
     pubsub: Subscriptions,
-    tracking: Tracking,
+    tracking: TrackingState,
     invalidations: Invalidations,
     /// A key of the last write that was started, for `WAIT`.
     last_write: Option<LastWrite>,
     /// The last command that had to wait began a batch. So the first command of the next pipeline waits for those behind it.
     expects_batch: bool,
 
-    get_fast_path: get_fast_path::Writer,
+    get_fast_path: get_fast_path::GetRequestWriter,
     seed: u64,
     telemetry: Telemetry,
 }
 
 /// The statistics, traces and audit entries of a connection's commands. It decides nothing.
 struct Telemetry {
-    tally: Tally,
+    tally: SessionCounters,
     /// Chooses the commands that are traced.
     sampler: Sampler,
     /// Unanswered commands for the audit log, in order.
-    audited: VecDeque<Audited>,
+    audited: VecDeque<AuditedCommand>,
     /// Unanswered commands that delete, in order.
-    deleting: VecDeque<deletions::Deleting>,
+    deleting: VecDeque<deletions::DeletionGuard>,
     /// For the slow log: when the last command was answered, if it was answered at once and in this turn.
     lap_us: Option<u64>,
 }
@@ -131,38 +131,44 @@ struct Telemetry {
 pub(crate) struct LastWrite {
     /// Its first record key.
     key: Bytes,
-    pushed: Pushed,
+    pushed: PushLocation,
 }
 
 impl Session {
     /// The session of a new connection. Responses of stores go to `sink`, and come back through
     /// [`on_response`](Self::on_response). `seed` decides what `RANDOMKEY` finds.
-    pub fn new(frontend: Arc<RedisFrontend>, client: Arc<Client>, sink: Arc<dyn ReplySink>, seed: u64) -> Self {
-        let mut calls = Dispatcher::new(frontend.cache.clone(), sink.clone(), frontend.config.policy);
+    pub fn new(
+        frontend: Arc<RedisFrontend>,
+        client: Arc<Client>,
+        sink: Arc<dyn ReplySink>,
+        seed: u64,
+    ) -> Self {
+        let mut calls =
+            Dispatcher::new(frontend.cache.clone(), sink.clone(), frontend.config.policy);
         calls.name_writes(frontend.transactions.names.clone());
         let sampler = match &frontend.tracer {
             Some(tracer) => Sampler::new(tracer.share(), tracer.seed()),
             None => Sampler::off(),
         };
         let mut session = Session {
-            input: Input::default(),
+            input: UploadState::default(),
             pipeline: Pipeline::new(frontend.config.deadline_ms),
             calls,
-            output: Output::new(),
-            ending: Ending::new(),
+            output: ReplyBuffer::new(),
+            ending: CloseState::new(),
             state: ClientState::default(),
-            login: Login::new(&frontend, client.id),
+            login: LoginState::new(&frontend, client.id),
             throttle: None,
             transaction: Transaction::default(),
             pubsub: Subscriptions::new(frontend.pubsub.clone(), client.id),
-            tracking: Tracking::new(frontend.pubsub.clone(), client.id),
+            tracking: TrackingState::new(frontend.pubsub.clone(), client.id),
             invalidations: Invalidations::default(),
             last_write: None,
             expects_batch: false,
-            get_fast_path: get_fast_path::Writer::default(),
+            get_fast_path: get_fast_path::GetRequestWriter::default(),
             seed: seed | 1,
             telemetry: Telemetry {
-                tally: Tally::new(client.id),
+                tally: SessionCounters::new(client.id),
                 sampler,
                 audited: VecDeque::new(),
                 deleting: VecDeque::new(),
@@ -216,7 +222,8 @@ impl Session {
         {
             return;
         }
-        let is_client = found.is_some_and(|spec| spec.action == Action::Local(Local::Client));
+        let is_client =
+            found.is_some_and(|spec| spec.action == RouterAction::Local(LocalCommand::Client));
         if is_client && self.look_up_target(args, now_ms, stores) {
             return;
         }
@@ -226,7 +233,7 @@ impl Session {
     /// As [`execute`](Self::execute), for a command that was looked up.
     fn execute_as(
         &mut self,
-        found: Option<&'static Spec>,
+        found: Option<&'static CommandSpec>,
         args: &mut Vec<Bytes>,
         now_ms: u64,
         stores: &dyn Stores,
@@ -244,7 +251,7 @@ impl Session {
             return self.cut_http(now_ms);
         }
         let command = counters::position(found);
-        let context = Context { command, ..context };
+        let context = CommandContext { command, ..context };
         let checked = found.filter(|_| !self.login.is_free);
         let refusal = checked.and_then(|spec| self.refuse(spec, args));
         if let Some(reply) = refusal.or_else(|| self.queue(found, args)) {
@@ -260,7 +267,7 @@ impl Session {
             let error = CommandError::Arity(spec.name.to_owned());
             return self.answer_instead(context, error.to_reply());
         }
-        if spec.flags.contains(spec::Flags::CONTAINER) {
+        if spec.flags.contains(spec::CommandFlags::CONTAINER) {
             if let Err(error) = subcommands::check(spec, args) {
                 return self.answer_instead(context, error.to_reply());
             }
@@ -269,43 +276,46 @@ impl Session {
         if let Some(reply) = self.refusal_by_state(spec, args) {
             return self.answer_instead(context, reply);
         }
-        if self.frontend.pubsub.peer_subscriptions.is_monitored() && spec.action != Action::Multi(Multi::Exec) {
+        if self.frontend.pubsub.peer_subscriptions.is_monitored()
+            && spec.action != RouterAction::Multi(TransactionCommand::Exec)
+        {
             self.show(spec, args, context.db, stores);
         }
         self.audit(spec, args, None);
         self.expect_deletion(spec, args, context.db.number, None);
-        if spec.group == spec::Group::Scripting {
+        if spec.group == spec::CommandGroup::Scripting {
             self.attach_rights(args);
             scripting::resolve(&self.frontend.pubsub, args);
-            if spec.plan == Plan::UnknownScript {
+            if spec.plan == CrossRangePlan::UnknownScript {
                 // A known hash has been replaced by its script, and the command's name with it.
                 spec = spec::lookup(&args[0]).unwrap_or(spec);
-                if spec.plan == Plan::UnknownScript {
+                if spec.plan == CrossRangePlan::UnknownScript {
                     return self.push_reply(context, CommandError::NoScript.to_reply());
                 }
             }
         }
-        if let Action::Multi(action) = spec.action {
+        if let RouterAction::Multi(action) = spec.action {
             let taken = self.transaction_command(action, spec, args, context);
-            let is_executed = action == Multi::Exec && !matches!(taken, Taken::Reply(_));
+            let is_executed =
+                action == TransactionCommand::Exec && !matches!(taken, MultiStep::Reply(_));
             if is_executed && self.frontend.pubsub.peer_subscriptions.is_monitored() {
                 self.show_transaction(args, context.db, stores);
             }
             match taken {
-                Taken::Reply(reply) => return self.push_reply(context, reply),
-                Taken::Send(sent_as) => spec = sent_as,
-                Taken::Answered(reply) => {
+                MultiStep::Reply(reply) => return self.push_reply(context, reply),
+                MultiStep::Send(sent_as) => spec = sent_as,
+                MultiStep::Answered(reply) => {
                     let command = self.pending(spec, args, context, now_ms);
-                    return self.push(command, Stage::Answered(reply), args);
+                    return self.push(command, CommandStage::Answered(reply), args);
                 }
             }
         }
         match spec.action {
-            Action::Local(Local::Info) if info::shows(args, info::KEYSPACE) => {}
-            Action::Local(action) => {
+            RouterAction::Local(LocalCommand::Info) if info::shows(args, info::KEYSPACE) => {}
+            RouterAction::Local(action) => {
                 return self.answer_here(action, args, context, began_us, now_ms)
             }
-            Action::Server(action) => {
+            RouterAction::Server(action) => {
                 let reply = self.server_command(action, spec, args);
                 self.end_lap(began_us, args);
                 return self.push_reply(context, reply);
@@ -315,20 +325,22 @@ impl Session {
         let mut command = self.pending(spec, args, self.tracked(context, spec), now_ms);
         let joins_batch = self.expects_batch
             && !self.input.is_last_received
-            && matches!(spec.action, Action::Forward | Action::Get);
+            && matches!(spec.action, RouterAction::Forward | RouterAction::Get);
         let stage = if self.pipeline.is_next(command.number) && !joins_batch {
             self.start(&mut command, now_ms, stores)
         } else {
-            Stage::Waiting
+            CommandStage::Waiting
         };
         match stage {
-            Stage::Done(reply) => {
+            CommandStage::Done(reply) => {
                 *args = command.args;
                 self.end_lap(began_us, args);
                 return self.push_reply(command.context, reply);
             }
             // It has taken no time worth a check of the clock.
-            Stage::OneRange(_) if spec.action == Action::Get => self.telemetry.lap_us = began_us,
+            CommandStage::OneRange(_) if spec.action == RouterAction::Get => {
+                self.telemetry.lap_us = began_us
+            }
             _ => {}
         }
         self.await_reply(&command);
@@ -337,14 +349,14 @@ impl Session {
 
     /// The reply to a valid command that the state of the connection or of its database keeps from running.
     #[inline]
-    fn refusal_by_state(&self, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+    fn refusal_by_state(&self, spec: &CommandSpec, args: &[Bytes]) -> Option<Bytes> {
         self.in_subscriber_mode(spec, args)
             .or_else(|| self.out_of_memory(spec, args))
     }
 
     /// The error for a command that `maxmemory` refuses.
     #[inline]
-    fn out_of_memory(&self, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+    fn out_of_memory(&self, spec: &CommandSpec, args: &[Bytes]) -> Option<Bytes> {
         let full = (!spec.is_readonly()).then(|| self.frontend.node.full_databases())?;
         rangekv_model_redis::cache::refusal(full, self.state.db, spec, args)
     }
@@ -353,12 +365,12 @@ impl Session {
     #[inline]
     fn pending(
         &self,
-        spec: &'static Spec,
+        spec: &'static CommandSpec,
         args: &mut Vec<Bytes>,
-        context: Context,
+        context: CommandContext,
         now_ms: u64,
-    ) -> Pending {
-        Pending {
+    ) -> PendingCommand {
+        PendingCommand {
             number: self.pipeline.next_number(),
             spec,
             args: std::mem::take(args),
@@ -370,7 +382,7 @@ impl Session {
 
     /// Adds that command to the pipeline. `next_args` gets a vector for the next command.
     #[inline]
-    fn push(&mut self, command: Pending, stage: Stage, next_args: &mut Vec<Bytes>) {
+    fn push(&mut self, command: PendingCommand, stage: CommandStage, next_args: &mut Vec<Bytes>) {
         self.pipeline
             .push(command, stage, self.telemetry.tally.turn_us());
         *next_args = self.pipeline.spare_args();
@@ -379,9 +391,9 @@ impl Session {
     /// Answers a command about the connection.
     fn answer_here(
         &mut self,
-        action: Local,
+        action: LocalCommand,
         args: &[Bytes],
-        context: Context,
+        context: CommandContext,
         began_us: Option<u64>,
         now_ms: u64,
     ) {
@@ -390,13 +402,13 @@ impl Session {
         self.end_lap(began_us, args);
         // `RESET` and `CLIENT REPLY` also decide whether their own reply is sent.
         let muted = match action {
-            Local::Reset => is_skipped,
-            Local::Client if args[1].eq_ignore_ascii_case(b"reply") => {
+            LocalCommand::Reset => is_skipped,
+            LocalCommand::Client if args[1].eq_ignore_ascii_case(b"reply") => {
                 self.state.muted || self.state.skip_one
             }
             _ => context.muted,
         };
-        self.push_reply(Context { muted, ..context }, reply);
+        self.push_reply(CommandContext { muted, ..context }, reply);
     }
 
     /// Handles the deadlines that have passed. The jobs get the time from the next [`pump`](Self::pump).
@@ -499,8 +511,8 @@ impl Session {
     }
 
     /// What `CLIENT LIST` shows of the connection.
-    fn holdings(&self) -> Holdings {
-        Holdings {
+    fn holdings(&self) -> ClientResources {
+        ClientResources {
             subscriptions: self.pubsub.counts(),
             queued: self.transaction.queued(),
             watched: self.transaction.watched(),
@@ -521,9 +533,9 @@ impl Session {
         self.seed
     }
 
-    fn context(&self) -> Context {
+    fn context(&self) -> CommandContext {
         let state = &self.state;
-        Context {
+        CommandContext {
             db: state.db,
             protocol: state.protocol,
             muted: state.muted || state.skip_one,

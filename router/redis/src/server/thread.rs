@@ -1,13 +1,13 @@
 //! A thread of the frontend: waits for sockets, mail and timers, and gives connections their turns.
 
-use super::connection::Connection;
-use super::inbox::{Inbox, Mail};
-use super::Workplace;
-use rangekv_model::memory::{guarded, is_safe, Guard};
-use rangekv_net::poll::ports::{Next, Ports};
+use super::connection::RedisClientConnection;
+use super::inbox::{Inbox, ThreadMessage};
+use super::ThreadResources;
+use rangekv_model::memory::{guarded, is_safe, MemoryCheck};
+use rangekv_net::poll::ports::{PollAction, PolledSockets};
 use rangekv_proto::reservation::copies;
 use rangekv_router::dispatch::IdHasher;
-use rangekv_router::outgoing::Outgoing;
+use rangekv_router::outgoing::BufferedStores;
 use rangekv_router::stores::Stores;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -26,35 +26,35 @@ const READ_BYTES_MAX: usize = 64 << 10;
 /// [`Entrance::looks`]: rangekv_net::poll::ports::Entrance::looks
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-struct Thread {
-    ports: Ports,
+struct ServerThread {
+    ports: PolledSockets,
     inbox: Arc<Inbox>,
-    outgoing: Outgoing,
+    outgoing: BufferedStores,
     epoch: Instant,
-    connections: HashMap<u64, Box<Connection>, BuildHasherDefault<IdHasher>>,
+    connections: HashMap<u64, Box<RedisClientConnection>, BuildHasherDefault<IdHasher>>,
     /// Connections that are due for a turn.
     queue: Vec<u64>,
     /// Times at which connections get a turn although nothing happens; see
-    /// [`Connection::timer_at_ms`].
+    /// [`RedisClientConnection::timer_at_ms`].
     timers: BinaryHeap<Reverse<(u64, u64)>>,
     scratch: Vec<u8>,
     /// Ends a turn whose replies the frontend makes itself, and has no memory for.
-    guard: Guard,
+    guard: MemoryCheck,
     stopping: bool,
 }
 
 /// Starts a thread; `ended` is dropped when it has ended.
 pub(super) fn start(
-    place: Workplace,
+    place: ThreadResources,
     epoch: Instant,
     ended: oneshot::Sender<()>,
 ) -> io::Result<Arc<Inbox>> {
-    let Workplace { stores, ports } = place;
+    let ThreadResources { stores, ports } = place;
     let inbox = Arc::new(Inbox::new(ports.waker().clone()));
-    let thread = Thread {
+    let thread = ServerThread {
         ports,
         inbox: inbox.clone(),
-        outgoing: Outgoing::new(stores),
+        outgoing: BufferedStores::new(stores),
         epoch,
         connections: HashMap::default(),
         queue: Vec::new(),
@@ -76,7 +76,7 @@ pub(super) fn start(
     Ok(inbox)
 }
 
-impl Thread {
+impl ServerThread {
     fn run(mut self) {
         let (mut mail, mut turns) = (Vec::new(), Vec::new());
         loop {
@@ -85,7 +85,7 @@ impl Thread {
             let now_us = self.epoch.elapsed().as_micros() as u64;
             let now_ms = now_us / 1000;
             for mail in mail.drain(..) {
-                if matches!(mail, Mail::CutOff) {
+                if matches!(mail, ThreadMessage::CutOff) {
                     return;
                 }
                 self.on_mail(mail, now_us);
@@ -101,7 +101,10 @@ impl Thread {
                 return;
             }
             let timeout = if self.queue.is_empty() && self.inbox.fall_asleep() {
-                Some(self.until_timer().map_or(POLL_INTERVAL, |timer| timer.min(POLL_INTERVAL)))
+                Some(
+                    self.until_timer()
+                        .map_or(POLL_INTERVAL, |timer| timer.min(POLL_INTERVAL)),
+                )
             } else {
                 Some(Duration::ZERO)
             };
@@ -119,15 +122,16 @@ impl Thread {
         }
     }
 
-    fn on_mail(&mut self, mail: Mail, now_us: u64) {
+    fn on_mail(&mut self, mail: ThreadMessage, now_us: u64) {
         let id = match &mail {
-            Mail::Open(connection) => connection.id,
-            Mail::Response(id, ..) | Mail::Messages(id) | Mail::HangUp(id) | Mail::Finish(id) => {
-                *id
-            }
-            Mail::Stop | Mail::CutOff => return self.stopping = true,
+            ThreadMessage::Open(connection) => connection.id,
+            ThreadMessage::Response(id, ..)
+            | ThreadMessage::Messages(id)
+            | ThreadMessage::HangUp(id)
+            | ThreadMessage::Finish(id) => *id,
+            ThreadMessage::Stop | ThreadMessage::CutOff => return self.stopping = true,
         };
-        if let Mail::Open(connection) = mail {
+        if let ThreadMessage::Open(connection) = mail {
             // Its first event says that it is writable, and perhaps that it is readable.
             match self.ports.watch(connection.socket(), id) {
                 Ok(()) => drop(self.connections.insert(id, connection)),
@@ -139,7 +143,7 @@ impl Thread {
             return;
         };
         match mail {
-            Mail::Response(_, token, response) => {
+            ThreadMessage::Response(_, token, response) => {
                 let stores: &dyn Stores = &self.outgoing;
                 let panicked = catch_unwind(AssertUnwindSafe(|| {
                     connection.on_response(token, response, now_us, stores);
@@ -148,9 +152,12 @@ impl Thread {
                     return self.broke(id);
                 }
             }
-            Mail::HangUp(_) => return self.close(id),
-            Mail::Finish(_) => connection.finish(),
-            Mail::Messages(_) | Mail::Open(_) | Mail::Stop | Mail::CutOff => {}
+            ThreadMessage::HangUp(_) => return self.close(id),
+            ThreadMessage::Finish(_) => connection.finish(),
+            ThreadMessage::Messages(_)
+            | ThreadMessage::Open(_)
+            | ThreadMessage::Stop
+            | ThreadMessage::CutOff => {}
         }
         enqueue(connection, &mut self.queue);
     }
@@ -168,13 +175,13 @@ impl Thread {
             });
             turn.unwrap_or_else(|| {
                 connection.count_short_of_memory();
-                Ok(Next::Close)
+                Ok(PollAction::Close)
             })
         }));
         match turn {
-            Ok(Ok(Next::Wait)) => {}
-            Ok(Ok(Next::Turn)) => return enqueue(connection, &mut self.queue),
-            Ok(Ok(Next::Close)) => return self.close(id),
+            Ok(Ok(PollAction::Wait)) => {}
+            Ok(Ok(PollAction::Turn)) => return enqueue(connection, &mut self.queue),
+            Ok(Ok(PollAction::Close)) => return self.close(id),
             Ok(Err(error)) => {
                 tracing::debug!(%error, client = id, "a Redis connection broke");
                 return self.close(id);
@@ -226,7 +233,7 @@ impl Thread {
     }
 }
 
-fn enqueue(connection: &mut Connection, queue: &mut Vec<u64>) {
+fn enqueue(connection: &mut RedisClientConnection, queue: &mut Vec<u64>) {
     if !std::mem::replace(&mut connection.queued, true) {
         queue.push(connection.id);
     }

@@ -14,7 +14,7 @@ const BYTES_MAX: usize = 64 << 10;
 const SHARED_BYTES: usize = 8 << 20;
 
 /// The account of a client that must log in.
-pub(super) struct Unauthenticated {
+pub(super) struct PreAuthAccount {
     frontend: Arc<RedisFrontend>,
     client: u64,
     /// When the connection is closed.
@@ -22,10 +22,10 @@ pub(super) struct Unauthenticated {
     used_bytes: usize,
 }
 
-impl Unauthenticated {
+impl PreAuthAccount {
     pub fn new(frontend: &Arc<RedisFrontend>, client: u64, now_ms: u64) -> Self {
         frontend.clients.set_unauthenticated(client, true);
-        Unauthenticated {
+        PreAuthAccount {
             frontend: frontend.clone(),
             client,
             until_ms: now_ms + frontend.config.login_ms,
@@ -51,11 +51,13 @@ impl Unauthenticated {
     }
 }
 
-impl Drop for Unauthenticated {
+impl Drop for PreAuthAccount {
     fn drop(&mut self) {
         self.frontend
             .unauthenticated_bytes
             .fetch_sub(self.borrowed(), Ordering::Relaxed);
-        self.frontend.clients.set_unauthenticated(self.client, false);
+        self.frontend
+            .clients
+            .set_unauthenticated(self.client, false);
     }
 }

@@ -13,9 +13,9 @@ const LOG_EVERY_MS: u64 = 60_000;
 
 /// When the log last reported a web page's request, in milliseconds of the frontend's clock; 0 = never.
 #[derive(Default)]
-pub(super) struct Logged(AtomicU64);
+pub(super) struct LastWarningTime(AtomicU64);
 
-impl Logged {
+impl LastWarningTime {
     fn is_due(&self, now_ms: u64) -> bool {
         let last_ms = self.0.load(Ordering::Relaxed);
         let is_due = last_ms == 0 || now_ms >= last_ms + LOG_EVERY_MS;
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn the_log_tells_once_a_minute() {
-        let logged = Logged::default();
+        let logged = LastWarningTime::default();
         let told = [0, 1, 59_999, 60_001, 60_002, 130_000].map(|now_ms| logged.is_due(now_ms));
         assert_eq!(told, [true, false, false, true, false, true]);
     }

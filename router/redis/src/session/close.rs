@@ -1,13 +1,13 @@
 //! How a connection ends.
 
-use super::pipeline::Context;
+use super::pipeline::CommandContext;
 use super::Session;
 use rangekv_model_redis::reply;
 use rangekv_router::stores::Stores;
 use std::sync::{Arc, Weak};
 
 /// A connection's progress towards closing.
-pub(crate) struct Ending {
+pub(crate) struct CloseState {
     /// No further command is taken in. The connection is closed when the earlier ones are answered.
     pub is_closing: bool,
     /// The connection is closed at once.
@@ -20,9 +20,9 @@ pub(crate) struct Ending {
     reader: Option<Arc<()>>,
 }
 
-impl Ending {
+impl CloseState {
     pub fn new() -> Self {
-        Ending {
+        CloseState {
             is_closing: false,
             is_cut: false,
             is_refused: false,
@@ -59,7 +59,7 @@ impl Session {
         // The rest of the command will not arrive.
         self.input.uploads = None;
         if let Some(error) = error {
-            let context = Context {
+            let context = CommandContext {
                 muted: false,
                 ..self.context()
             };

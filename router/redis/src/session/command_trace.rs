@@ -1,9 +1,9 @@
 //! Traces commands from the moment they are read until the reply is in the connection's buffer.
 
 use super::Session;
-use rangekv_model_redis::table::spec::Spec;
-use rangekv_proto::Mark;
-use rangekv_router::trace::{Answered, Asked, Open};
+use rangekv_model_redis::table::spec::CommandSpec;
+use rangekv_proto::TraceMark;
+use rangekv_router::trace::{AnsweredTrace, PendingTrace, TracedCalls};
 
 /// Stands for unknown commands, whose names may be private to the client.
 const UNKNOWN: &str = "unknown";
@@ -12,16 +12,16 @@ const WORD_MAX: usize = 32;
 
 impl Session {
     /// Begins to trace the command that is being taken in.
-    pub(super) fn begin_trace(&mut self, mark: Mark, spec: Option<&'static Spec>) {
+    pub(super) fn begin_trace(&mut self, mark: TraceMark, spec: Option<&'static CommandSpec>) {
         let Some(tracer) = &self.frontend.tracer else {
             return;
         };
-        self.calls.trace(Open {
+        self.calls.trace(PendingTrace {
             command: self.pipeline.next_number(),
             mark,
             name: spec.map_or(UNKNOWN, |spec| spec.name),
             began_ns: tracer.unix_ns(),
-            asked: Asked::default(),
+            asked: TracedCalls::default(),
         });
     }
 
@@ -29,10 +29,11 @@ impl Session {
     /// only while some command is traced.
     #[cold]
     pub(super) fn end_trace(&mut self, number: u64, reply: &[u8]) {
-        let (Some(open), Some(tracer)) = (self.calls.end_trace(number), &self.frontend.tracer) else {
+        let (Some(open), Some(tracer)) = (self.calls.end_trace(number), &self.frontend.tracer)
+        else {
             return;
         };
-        tracer.answered(Answered {
+        tracer.answered(AnsweredTrace {
             mark: open.mark,
             name: open.name,
             began_ns: open.began_ns,

@@ -5,16 +5,16 @@
 //! connection's buffer. The clock is read once per turn, and again at the end of a turn that has answered commands of
 //! its own. Such commands run one after the other, so `INFO commandstats` divides the turn's time evenly among them.
 
-use super::pipeline::Context;
+use super::pipeline::CommandContext;
 use super::Session;
 use crate::metrics::{FrontendMetrics, RESP_ERRORS};
 use crate::tenant_load::TenantLoads;
 use bytes::Bytes;
-use rangekv_model_redis::table::spec::{self, Spec};
+use rangekv_model_redis::table::spec::{self, CommandSpec};
 
 /// The counters of a session, which are added to the shared ones once per batch of inputs.
 #[derive(Default)]
-pub(super) struct Tally {
+pub(super) struct SessionCounters {
     /// The connection's id, which selects the stripe of counters.
     stripe: u64,
     /// Index of the last command's name, and how many commands of that name came in a row.
@@ -28,11 +28,11 @@ pub(super) struct Tally {
     /// When this turn began.
     turn_us: u64,
     /// The replies of this turn, for the counters of databases.
-    replies: Vec<Replies>,
+    replies: Vec<ReplyRun>,
 }
 
 /// Consecutive replies to commands of one database that were taken in together.
-struct Replies {
+struct ReplyRun {
     db: u8,
     /// `None` = the commands may block, so their time says nothing.
     began_us: Option<u64>,
@@ -40,11 +40,11 @@ struct Replies {
     errors: u64,
 }
 
-impl Tally {
+impl SessionCounters {
     pub(super) fn new(connection: u64) -> Self {
-        Tally {
+        SessionCounters {
             stripe: connection,
-            ..Tally::default()
+            ..SessionCounters::default()
         }
     }
 
@@ -59,7 +59,11 @@ impl Tally {
     }
 
     /// Counts a command that was taken in; `None` = its name is unknown.
-    pub(super) fn command(&mut self, spec: Option<&'static Spec>, metrics: &FrontendMetrics) {
+    pub(super) fn command(
+        &mut self,
+        spec: Option<&'static CommandSpec>,
+        metrics: &FrontendMetrics,
+    ) {
         self.commands += 1;
         let index = position(spec);
         if self.run.0 != index {
@@ -102,9 +106,9 @@ impl Tally {
 
     /// Notes the same reply for the command's database.
     #[inline]
-    pub(super) fn replied_in(&mut self, context: Context, began_us: u64, reply: &[u8]) {
+    pub(super) fn replied_in(&mut self, context: CommandContext, began_us: u64, reply: &[u8]) {
         let row = spec::all().get(context.command);
-        let is_timed = row.is_none_or(|it| !it.flags.contains(spec::Flags::BLOCKING));
+        let is_timed = row.is_none_or(|it| !it.flags.contains(spec::CommandFlags::BLOCKING));
         let (db, began_us) = (context.db.number, is_timed.then_some(began_us));
         let errors = u64::from(reply.first() == Some(&b'-'));
         match self.replies.last_mut() {
@@ -112,7 +116,7 @@ impl Tally {
                 last.count += 1;
                 last.errors += errors;
             }
-            _ => self.replies.push(Replies {
+            _ => self.replies.push(ReplyRun {
                 db,
                 began_us,
                 count: 1,
@@ -171,13 +175,15 @@ impl Tally {
 
 impl Session {
     /// Answers a command without running it. An error counts as a refusal.
-    pub(super) fn answer_instead(&mut self, context: Context, reply: Bytes) {
+    pub(super) fn answer_instead(&mut self, context: CommandContext, reply: Bytes) {
         let mut command = context.command;
         if reply.first() == Some(&b'-') {
-            self.telemetry.tally.rejected(command, &self.frontend.metrics);
+            self.telemetry
+                .tally
+                .rejected(command, &self.frontend.metrics);
             command = position(None);
         }
-        self.push_reply(Context { command, ..context }, reply);
+        self.push_reply(CommandContext { command, ..context }, reply);
     }
 }
 
@@ -188,23 +194,23 @@ pub(super) fn metrics() -> FrontendMetrics {
 }
 
 /// Index of a command's counters; `None` = its name is unknown.
-pub(super) fn position(spec: Option<&'static Spec>) -> usize {
+pub(super) fn position(spec: Option<&'static CommandSpec>) -> usize {
     spec.map_or(usize::MAX, index)
 }
 
 /// Position in the table of commands.
-pub(super) fn index(spec: &'static Spec) -> usize {
+pub(super) fn index(spec: &'static CommandSpec) -> usize {
     let (table, row) = (
         spec::all().as_ptr() as usize,
         std::ptr::from_ref(spec) as usize,
     );
-    (row - table) / size_of::<Spec>()
+    (row - table) / size_of::<CommandSpec>()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::Outcomes;
+    use crate::metrics::CommandStats;
 
     #[test]
     fn every_row_knows_its_position() {
@@ -216,7 +222,7 @@ mod tests {
     #[test]
     fn counts_by_name_kind_and_turn() {
         let metrics = metrics();
-        let mut tally = Tally::new(3);
+        let mut tally = SessionCounters::new(3);
         let (get, set) = (spec::lookup(b"GET"), spec::lookup(b"set"));
         tally.begin_turn(1_000);
         for spec in [get, get, set, None] {
@@ -236,7 +242,7 @@ mod tests {
         let snapshot = metrics.snapshot();
         assert_eq!(snapshot.requests, [("get", 2), ("set", 1), ("other", 1)]);
         assert_eq!(snapshot.errors[1], ("WRONGTYPE", 1));
-        let outcome = |time_us, failed| Outcomes {
+        let outcome = |time_us, failed| CommandStats {
             time_us,
             rejected: 0,
             failed,

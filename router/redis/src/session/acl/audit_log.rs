@@ -6,15 +6,15 @@ use super::secrets;
 use crate::reply as parse;
 use crate::session::Session;
 use bytes::Bytes;
-use rangekv_model_redis::table::action::{Action, NodeCommand, Search};
-use rangekv_model_redis::table::spec::{Flags, Group, Spec};
+use rangekv_model_redis::table::action::{NodeCommand, RouterAction, SearchCommand};
+use rangekv_model_redis::table::spec::{CommandFlags, CommandGroup, CommandSpec};
 use rangekv_model_redis::table::subcommands;
-use rangekv_net::audit::{self, Entry, Outcome};
+use rangekv_net::audit::{self, AuditOutcome, Entry};
 
 const FRONTEND: &str = "redis";
 
 /// A command that is to be audited. Its entry is written when it is dropped.
-pub(crate) struct Audited {
+pub(crate) struct AuditedCommand {
     number: u64,
     /// The command's place in its transaction.
     place: Option<usize>,
@@ -26,7 +26,7 @@ pub(crate) struct Audited {
     error: Option<String>,
 }
 
-impl Drop for Audited {
+impl Drop for AuditedCommand {
     fn drop(&mut self) {
         // Behind the first word of a wrong command, a password may stand anywhere.
         if self.error.is_some() {
@@ -38,7 +38,10 @@ impl Drop for Audited {
             from: &self.from,
             action: self.action,
             object: &String::from_utf8_lossy(&self.words.join(&b' ')),
-            outcome: self.error.as_deref().map_or(Outcome::Done, Outcome::Failed),
+            outcome: self
+                .error
+                .as_deref()
+                .map_or(AuditOutcome::Done, AuditOutcome::Failed),
         });
     }
 }
@@ -46,16 +49,21 @@ impl Drop for Audited {
 impl Session {
     /// Notes the command that is being taken in, if it is audited.
     #[inline]
-    pub(crate) fn audit(&mut self, spec: &Spec, args: &[Bytes], place: Option<usize>) {
+    pub(crate) fn audit(&mut self, spec: &CommandSpec, args: &[Bytes], place: Option<usize>) {
         let removes_keys = matches!(
             spec.action,
-            Action::Node(NodeCommand::Migrate | NodeCommand::Search(Search::DropIndex))
+            RouterAction::Node(
+                NodeCommand::Migrate | NodeCommand::Search(SearchCommand::DropIndex)
+            )
         );
-        if spec.group != Group::Server && !spec.flags.contains(Flags::CONTAINER) && !removes_keys {
+        if spec.group != CommandGroup::Server
+            && !spec.flags.contains(CommandFlags::CONTAINER)
+            && !removes_keys
+        {
             return;
         }
         if let Some((action, words)) = action(spec, args) {
-            self.telemetry.audited.push_back(Audited {
+            self.telemetry.audited.push_back(AuditedCommand {
                 number: self.pipeline.next_number(),
                 place,
                 who: String::from_utf8_lossy(&self.login.user.name).into_owned(),
@@ -70,7 +78,7 @@ impl Session {
     /// Writes the entries of a command that has this reply.
     #[cold]
     pub(crate) fn audit_reply(&mut self, number: u64, whole: &Bytes) {
-        let is_due = |audited: &&mut Audited| audited.number == number;
+        let is_due = |audited: &&mut AuditedCommand| audited.number == number;
         let mut places = None;
         while let Some(audited) = self.telemetry.audited.front_mut().filter(is_due) {
             let reply = match audited.place {
@@ -94,10 +102,16 @@ impl Session {
     }
 
     pub(crate) fn audit_refusal(&self, who: &[u8], action: &str, object: &[u8], why: &str) {
-        self.audit_now(who, action, object, Outcome::Refused(why));
+        self.audit_now(who, action, object, AuditOutcome::Refused(why));
     }
 
-    pub(crate) fn audit_now(&self, who: &[u8], action: &str, object: &[u8], outcome: Outcome<'_>) {
+    pub(crate) fn audit_now(
+        &self,
+        who: &[u8],
+        action: &str,
+        object: &[u8],
+        outcome: AuditOutcome<'_>,
+    ) {
         audit::record(&Entry {
             frontend: FRONTEND,
             who: &String::from_utf8_lossy(who),
@@ -110,7 +124,7 @@ impl Session {
 }
 
 /// The name of a command and its arguments without secrets, if it is audited.
-fn action(spec: &Spec, args: &[Bytes]) -> Option<(&'static str, Vec<Bytes>)> {
+fn action(spec: &CommandSpec, args: &[Bytes]) -> Option<(&'static str, Vec<Bytes>)> {
     let name = subcommands::named(spec, args).map_or(spec.name, |sub| sub.name);
     let has = |word: &[u8]| {
         args.get(2)

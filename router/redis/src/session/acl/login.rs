@@ -10,7 +10,7 @@ use crate::users::{PasswordHash, User, Users, DEFAULT};
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;
-use rangekv_model_redis::table::spec::Spec;
+use rangekv_model_redis::table::spec::CommandSpec;
 use rangekv_model_redis::table::subcommands;
 use rangekv_proto::UserTag;
 use rangekv_router::retry::RouterError;
@@ -26,7 +26,7 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 const GIVEN_UP_MS: u64 = 100;
 
 /// The user of a connection, and whether it has authenticated.
-pub(crate) struct Login {
+pub(crate) struct LoginState {
     /// The frontend's number of `users`.
     generation: u64,
     pub users: Arc<Users>,
@@ -52,11 +52,11 @@ pub(crate) struct Login {
     gave_up_ms: Option<u64>,
 }
 
-impl Login {
+impl LoginState {
     pub fn new(frontend: &RedisFrontend, client_id: u64) -> Self {
         let generation = frontend.users_generation.load(Ordering::Acquire);
         let users = frontend.users();
-        let mut login = Login {
+        let mut login = LoginState {
             generation,
             user: users.default_user().clone(),
             tag: UserTag::default(),
@@ -218,7 +218,7 @@ impl Session {
 
     /// Keeps a command back until the users are confirmed. Returns whether it does.
     #[cold]
-    pub(crate) fn hold(&mut self, spec: &Spec, args: &mut Vec<Bytes>, now_ms: u64) -> bool {
+    pub(crate) fn hold(&mut self, spec: &CommandSpec, args: &mut Vec<Bytes>, now_ms: u64) -> bool {
         let waits = self.unconfirmed(spec, args).is_some() && self.await_users(now_ms);
         if waits {
             self.login.held = std::mem::take(args);
@@ -252,7 +252,7 @@ impl Session {
     }
 
     /// The error for a command that needs confirmed users while there are none.
-    pub(crate) fn unconfirmed(&self, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+    pub(crate) fn unconfirmed(&self, spec: &CommandSpec, args: &[Bytes]) -> Option<Bytes> {
         if self.login.users.are_confirmed || is_harmless(spec, args) {
             return None;
         }
@@ -263,7 +263,7 @@ impl Session {
 }
 
 /// Whether the command may be checked by the users that the node knew before it started.
-fn is_harmless(spec: &Spec, args: &[Bytes]) -> bool {
+fn is_harmless(spec: &CommandSpec, args: &[Bytes]) -> bool {
     match subcommands::named(spec, args).map_or(spec.name, |sub| sub.name) {
         "ping" | "echo" | "time" | "info" | "select" | "quit" | "reset" | "readonly" => true,
         "client|id" | "client|setinfo" | "client|setname" => true,

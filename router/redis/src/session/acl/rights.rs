@@ -7,16 +7,16 @@
 //!
 //! Beyond Redis: subscriptions, `MONITOR` and tracking go on only as long as the user [has those commands](Session::may_listen).
 
-use crate::pubsub::Space;
+use crate::pubsub::ChannelKind;
 use crate::session::jobs::cross_range::is_exec;
-use crate::session::pipeline::Context;
+use crate::session::pipeline::CommandContext;
 use crate::session::Session;
-use crate::users::refusals::Refusal;
+use crate::users::refusals::AclDenial;
 use bytes::Bytes;
-use rangekv_model_redis::acl::{script_rights, Databases, Denial, Lack};
+use rangekv_model_redis::acl::{script_rights, AllowedDatabases, Denial, MissingRight};
 use rangekv_model_redis::codec::encode_command;
-use rangekv_model_redis::table::action::{Action, Multi};
-use rangekv_model_redis::table::spec::{self, Flags, Spec};
+use rangekv_model_redis::table::action::{RouterAction, TransactionCommand};
+use rangekv_model_redis::table::spec::{self, CommandFlags, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, reply};
 
@@ -26,7 +26,7 @@ pub(crate) const REFUSED: &[u8] = b"-refused";
 
 impl Session {
     /// The reply to a command that is taken in and not allowed. A malformed command passes: its own error comes first.
-    pub(crate) fn refuse(&mut self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
+    pub(crate) fn refuse(&mut self, spec: &'static CommandSpec, args: &[Bytes]) -> Option<Bytes> {
         if !spec.accepts(args.len()) || subcommands::check(spec, args).is_err() {
             return None;
         }
@@ -40,7 +40,7 @@ impl Session {
                 .sort_refusal(spec, db, args)
                 .filter(|_| runs_now);
         };
-        if spec.action == Action::Multi(Multi::Exec) {
+        if spec.action == RouterAction::Multi(TransactionCommand::Exec) {
             self.transaction.reset();
             return Some(aborted(&error));
         }
@@ -51,14 +51,14 @@ impl Session {
     /// The error if the client may not send this command. The refusal is logged.
     pub(crate) fn not_allowed(
         &mut self,
-        spec: &'static Spec,
+        spec: &'static CommandSpec,
         db: u8,
         args: &[Bytes],
     ) -> Option<Bytes> {
         if let Some(error) = self.unconfirmed(spec, args) {
             return Some(error);
         }
-        if self.is_unauthenticated() && !spec.flags.contains(Flags::NO_AUTH) {
+        if self.is_unauthenticated() && !spec.flags.contains(CommandFlags::NO_AUTH) {
             self.audit_refusal(b"", spec.name, b"", "not logged in");
             return Some(reply::error("NOAUTH Authentication required."));
         }
@@ -74,7 +74,7 @@ impl Session {
     /// The error that takes the place of a queued command when its transaction is executed.
     pub(crate) fn refuse_queued(
         &self,
-        spec: &'static Spec,
+        spec: &'static CommandSpec,
         db: u8,
         args: &[Bytes],
     ) -> Option<Bytes> {
@@ -87,10 +87,10 @@ impl Session {
         };
         self.note_denial(&denial, "multi", spec.name);
         let what = match denial.lack {
-            Lack::Command => "execute the command or subcommand",
-            Lack::Key => "touch the specified keys",
-            Lack::Channel => "access one of the channels used as arguments",
-            Lack::Database => "access the database",
+            MissingRight::Command => "execute the command or subcommand",
+            MissingRight::Key => "touch the specified keys",
+            MissingRight::Channel => "access one of the channels used as arguments",
+            MissingRight::Database => "access the database",
         };
         Some(reply::error(&format!(
             "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
@@ -111,10 +111,10 @@ impl Session {
     }
 
     /// The databases that the reply to a command such as `INFO` may show.
-    pub(crate) fn visible_databases(&self, args: &[Bytes]) -> Databases {
+    pub(crate) fn visible_databases(&self, args: &[Bytes]) -> AllowedDatabases {
         // A `RESET` behind a waiting command makes `default` the user, without its password.
         if self.is_unauthenticated() {
-            return Databases::NONE;
+            return AllowedDatabases::NONE;
         }
         self.login.user.rights.visible_databases(args)
     }
@@ -126,14 +126,14 @@ impl Session {
             let is_allowed = |spec| rights.check(spec, self.state.db.number, args).is_ok();
             !self.is_unauthenticated() && spec::lookup(&args[0]).is_some_and(is_allowed)
         };
-        let subscribes = |(space, name): (Space, &Bytes)| {
+        let subscribes = |(space, name): (ChannelKind, &Bytes)| {
             let command = match space {
-                Space::Channel => "subscribe",
-                Space::Pattern => "psubscribe",
-                Space::Shard => "ssubscribe",
+                ChannelKind::Channel => "subscribe",
+                ChannelKind::Pattern => "psubscribe",
+                ChannelKind::Shard => "ssubscribe",
             };
             // As in Redis, any selector may allow the channel.
-            allows(&[command.into()]) && rights.allow_channel(name, space == Space::Pattern)
+            allows(&[command.into()]) && rights.allow_channel(name, space == ChannelKind::Pattern)
         };
         let monitors = || {
             self.frontend
@@ -162,8 +162,8 @@ impl Session {
     #[cold]
     pub(crate) fn check_again(
         &mut self,
-        sent_as: &Spec,
-        context: Context,
+        sent_as: &CommandSpec,
+        context: CommandContext,
         args: &mut Vec<Bytes>,
     ) -> Result<(), Bytes> {
         if !is_exec(sent_as) {
@@ -184,7 +184,7 @@ impl Session {
 
     fn check_one_again(
         &mut self,
-        spec: &'static Spec,
+        spec: &'static CommandSpec,
         db: u8,
         args: &mut Vec<Bytes>,
     ) -> Result<(), Bytes> {
@@ -198,14 +198,14 @@ impl Session {
     /// Writes a denial to `ACL LOG` and to the audit log.
     pub(crate) fn note_denial(&self, denial: &Denial, context: &'static str, command: &str) {
         let (user, kind) = (&self.login.user.name, denial.lack.name());
-        self.note_refusal(Refusal::new(kind, context, &denial.object, user));
+        self.note_refusal(AclDenial::new(kind, context, &denial.object, user));
         let why = format!("no permission for this {kind}");
         self.audit_refusal(user, command, &denial.object, &why);
     }
 
     /// Writes a failed login to `ACL LOG` and to the audit log.
     pub(crate) fn note_wrong_password(&self, command: &[u8], name: &[u8]) {
-        self.note_refusal(Refusal::new("auth", self.log_context(), command, name));
+        self.note_refusal(AclDenial::new("auth", self.log_context(), command, name));
         // A name that no user has may be a password in the wrong place.
         match self.login.users.get(name) {
             Some(user) if user.is_on => self.audit_refusal(name, "auth", b"", "wrong password"),
@@ -214,11 +214,12 @@ impl Session {
         }
     }
 
-    fn note_refusal(&self, refusal: Refusal) {
+    fn note_refusal(&self, refusal: AclDenial) {
         let (frontend, now_ms) = (&self.frontend, self.telemetry.tally.turn_us() / 1000);
         self.client.update(&self.state, self.holdings(), now_ms);
         let (client, unix_ms) = (self.client.line(now_ms), frontend.node.unix_micros() / 1000);
-        frontend.refusals
+        frontend
+            .refusals
             .add(refusal, client, unix_ms, frontend.settings.refusals_max());
     }
 

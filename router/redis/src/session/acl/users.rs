@@ -3,14 +3,14 @@
 use crate::session::commands::cluster::NodeRequest;
 use crate::session::commands::connection::unknown_subcommand;
 use crate::session::jobs::keyspace_scan::integer;
-use crate::session::pipeline::Pending;
+use crate::session::pipeline::PendingCommand;
 use crate::session::Session;
-use crate::users::{Change, User};
+use crate::users::{AclChange, User};
 use bytes::Bytes;
 use rangekv_model_redis::acl::Selector;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::action::{Action, NodeCommand};
+use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::table::action::{NodeCommand, RouterAction};
 use rangekv_model_redis::table::{command_docs, spec, subcommands};
 use std::fmt::Write;
 
@@ -55,7 +55,7 @@ const PASSWORD_BITS_MAX: i64 = 4096;
 impl Session {
     pub(crate) fn acl_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
         let (users, protocol) = (&self.login.users, self.state.protocol);
-        let mut reply = Reply::new(protocol);
+        let mut reply = ReplyWriter::new(protocol);
         let wrong = || Err(CommandError::subcommand_syntax("ACL", &args[1]).to_reply());
         match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
             (b"whoami", _) => reply.bulk(&self.login.user.name),
@@ -107,16 +107,16 @@ impl Session {
     /// The node request of `ACL SETUSER` or `ACL DELUSER`. The error is the reply.
     pub(crate) fn change_users(
         &mut self,
-        command: &Pending,
+        command: &PendingCommand,
         args: &[Bytes],
     ) -> Result<NodeRequest, Bytes> {
         self.login.changing = Some(command.number);
         let users = &self.login.users;
         let change = if args[1].eq_ignore_ascii_case(b"deluser") {
-            Change::delete(&args[2..])
+            AclChange::delete(&args[2..])
         } else {
             let incarnation = self.seed.wrapping_mul(command.number + 1);
-            Change::set(users, &args[2], &args[3..], incarnation)
+            AclChange::set(users, &args[2], &args[3..], incarnation)
         };
         change.map(NodeRequest::Users)
     }
@@ -141,23 +141,28 @@ impl Session {
 }
 
 /// Whether a command that is carried out by this [row](subcommands::row) changes the users.
-pub(crate) fn changes_users(row: &spec::Spec, args: &[Bytes]) -> bool {
+pub(crate) fn changes_users(row: &spec::CommandSpec, args: &[Bytes]) -> bool {
     match row.action {
-        Action::Node(NodeCommand::ConfigSet) => subcommands::required_password(args).is_some(),
-        action => action == Action::Node(NodeCommand::ChangeUsers),
+        RouterAction::Node(NodeCommand::ConfigSet) => {
+            subcommands::required_password(args).is_some()
+        }
+        action => action == RouterAction::Node(NodeCommand::ChangeUsers),
     }
 }
 
-fn list(reply: &mut Reply, all: impl ExactSizeIterator<Item = impl AsRef<[u8]>>) -> &mut Reply {
+fn list(
+    reply: &mut ReplyWriter,
+    all: impl ExactSizeIterator<Item = impl AsRef<[u8]>>,
+) -> &mut ReplyWriter {
     reply.array(all.len());
     all.fold(reply, |reply, one| reply.bulk(one.as_ref()))
 }
 
 /// `ACL GETUSER`.
-fn describe<'a>(reply: &'a mut Reply, user: &User) -> &'a mut Reply {
+fn describe<'a>(reply: &'a mut ReplyWriter, user: &User) -> &'a mut ReplyWriter {
     // Redis has no such field, so only confined users show it.
     let has_databases = user.rights.are_confined();
-    let rules = |reply: &mut Reply, selector: &Selector| {
+    let rules = |reply: &mut ReplyWriter, selector: &Selector| {
         reply
             .bulk(b"commands")
             .bulk(&selector.command_rules().join(&b' '));

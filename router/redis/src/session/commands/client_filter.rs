@@ -14,21 +14,21 @@ use std::mem::discriminant;
 const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
 
 /// The options of one command. A connection must match all of them.
-pub(super) struct Filter<'a> {
+pub(super) struct ClientFilter<'a> {
     /// Each test, and the result that it must have: false for an option with `NOT-`.
-    tests: Vec<(Test<'a>, bool)>,
+    tests: Vec<(FilterCondition<'a>, bool)>,
     /// `SKIPME no`, which is the default of `CLIENT LIST`.
     pub includes_asker: bool,
 }
 
 /// The command that has the options.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum FilterCommand {
     List,
     Kill,
 }
 
-enum Test<'a> {
+enum FilterCondition<'a> {
     Ids(BTreeSet<i64>),
     Address(&'a [u8]),
     LocalAddress(&'a [u8]),
@@ -46,17 +46,17 @@ enum Test<'a> {
     IdleMsMin(u64),
 }
 
-impl<'a> Filter<'a> {
+impl<'a> ClientFilter<'a> {
     /// Of two equal options the later one counts, as in Redis. The error is the reply.
     pub fn parse(
         mut options: &'a [Bytes],
-        purpose: Purpose,
+        purpose: FilterCommand,
         last_db: u8,
         is_user: impl Fn(&[u8]) -> bool,
     ) -> Result<Self, Bytes> {
-        let mut filter = Filter {
+        let mut filter = ClientFilter {
             tests: Vec::new(),
-            includes_asker: purpose == Purpose::List,
+            includes_asker: purpose == FilterCommand::List,
         };
         while let [option, value, rest @ ..] = options {
             let lower = option.to_ascii_lowercase();
@@ -72,7 +72,7 @@ impl<'a> Filter<'a> {
                     let more = rest.iter().take_while(|id| integer(id).is_ok()).count();
                     options = &rest[more..];
                     let ids = [value].into_iter().chain(&rest[..more]);
-                    Test::Ids(
+                    FilterCondition::Ids(
                         ids.map(|id| client_id(id, purpose))
                             .collect::<Result<_, _>>()?,
                     )
@@ -83,7 +83,7 @@ impl<'a> Filter<'a> {
                         printable(value)
                     )));
                 }
-                _ => Test::parse(name, wanted, value, last_db)?,
+                _ => FilterCondition::parse(name, wanted, value, last_db)?,
             };
             filter.tests.retain(|(old, result)| {
                 (discriminant(old), *result) != (discriminant(&test), wanted)
@@ -92,7 +92,7 @@ impl<'a> Filter<'a> {
         }
         match (options, filter.tests.last()) {
             ([], _) => Ok(filter),
-            (_, Some((Test::Ids(_), _))) if purpose == Purpose::List => {
+            (_, Some((FilterCondition::Ids(_), _))) if purpose == FilterCommand::List => {
                 Err(reply::error(INVALID_ID))
             }
             _ => Err(CommandError::Syntax.to_reply()),
@@ -109,7 +109,7 @@ impl<'a> Filter<'a> {
     /// The ids of `ID`, if there is such an option.
     pub fn ids(&self) -> Option<&BTreeSet<i64>> {
         self.tests.iter().find_map(|test| match test {
-            (Test::Ids(ids), true) => Some(ids),
+            (FilterCondition::Ids(ids), true) => Some(ids),
             _ => None,
         })
     }
@@ -119,12 +119,12 @@ impl<'a> Filter<'a> {
         let has_address = self
             .tests
             .iter()
-            .any(|test| matches!(test, (Test::Address(_), true)));
+            .any(|test| matches!(test, (FilterCondition::Address(_), true)));
         has_address || self.ids().is_some_and(|ids| ids.len() == 1)
     }
 }
 
-impl<'a> Test<'a> {
+impl<'a> FilterCondition<'a> {
     /// An option with one value. `name` is in lower case, without `NOT-`.
     fn parse(name: &[u8], wanted: bool, value: &'a [u8], last_db: u8) -> Result<Self, Bytes> {
         let refused = |text: String| reply::error(&format!("ERR {text}"));
@@ -147,34 +147,34 @@ impl<'a> Test<'a> {
             seconds => Ok((seconds as u64).saturating_mul(1000)),
         };
         Ok(match name {
-            b"addr" => Test::Address(value),
-            b"laddr" => Test::LocalAddress(value),
-            b"ip" => Test::Ip(value),
+            b"addr" => FilterCondition::Address(value),
+            b"laddr" => FilterCondition::LocalAddress(value),
+            b"ip" => FilterCondition::Ip(value),
             b"type" => {
                 let unknown = || refused(format!("Unknown client type '{}'", printable(value)));
-                Test::Type(ClientType::parse(value).ok_or_else(unknown)?)
+                FilterCondition::Type(ClientType::parse(value).ok_or_else(unknown)?)
             }
-            b"user" => Test::User(value),
-            b"name" => Test::Name(value),
-            b"lib-name" => Test::LibName(value),
-            b"lib-ver" => Test::LibVersion(value),
+            b"user" => FilterCondition::User(value),
+            b"name" => FilterCondition::Name(value),
+            b"lib-name" => FilterCondition::LibName(value),
+            b"lib-ver" => FilterCondition::LibVersion(value),
             b"db" => {
                 let what = if wanted { "DB" } else { "NOT-DB" };
                 let db = u8::try_from(number(what)?).ok().filter(|db| *db <= last_db);
-                Test::Db(db.ok_or_else(|| {
+                FilterCondition::Db(db.ok_or_else(|| {
                     refused(format!("{what} number should be between 0 and {last_db}"))
                 })?)
             }
             b"flags" if value.iter().all(|flag| FLAGS.contains(flag)) => {
-                Test::Flags(value.iter().copied().collect())
+                FilterCondition::Flags(value.iter().copied().collect())
             }
             b"flags" => return Err(unknown("flags")),
             b"capa" if value.iter().all(|letter| *letter == b'r') => {
-                Test::Capabilities(!value.is_empty())
+                FilterCondition::Capabilities(!value.is_empty())
             }
             b"capa" => return Err(unknown("capa")),
-            b"maxage" if wanted => Test::AgeMsMin(millis("maxage")?),
-            b"idle" if wanted => Test::IdleMsMin(millis("idle")?),
+            b"maxage" if wanted => FilterCondition::AgeMsMin(millis("maxage")?),
+            b"idle" if wanted => FilterCondition::IdleMsMin(millis("idle")?),
             _ => return Err(CommandError::Syntax.to_reply()),
         })
     }
@@ -183,36 +183,38 @@ impl<'a> Test<'a> {
         // A name that was never set is equal to nothing.
         let is = |has: &str, wanted: &[u8]| !has.is_empty() && has.as_bytes() == wanted;
         match self {
-            Test::Ids(ids) => ids.contains(&(client.id as i64)),
-            Test::Address(address) => is(&client.address, address),
-            Test::LocalAddress(address) => is(&client.local_address, address),
-            Test::Ip(ip) => {
+            FilterCondition::Ids(ids) => ids.contains(&(client.id as i64)),
+            FilterCondition::Address(address) => is(&client.address, address),
+            FilterCondition::LocalAddress(address) => is(&client.local_address, address),
+            FilterCondition::Ip(ip) => {
                 let host = client.address.rsplit_once(':').map_or("", |(host, _)| host);
                 is(host.trim_matches(['[', ']']), ip)
             }
-            Test::Type(kind) => client.is_a(*kind),
-            Test::User(user) => client.user() == *user,
-            Test::Name(name) => client.has_state(|state| is(&state.name, name)),
-            Test::LibName(name) => client.has_state(|state| is(&state.lib_name, name)),
-            Test::LibVersion(version) => client.has_state(|state| is(&state.lib_version, version)),
-            Test::Db(db) => client.has_state(|state| state.db.number == *db),
-            Test::Flags(flags) => flags.is_subset(&client.flags().bytes().collect()),
-            Test::Capabilities(redirect) => {
+            FilterCondition::Type(kind) => client.is_a(*kind),
+            FilterCondition::User(user) => client.user() == *user,
+            FilterCondition::Name(name) => client.has_state(|state| is(&state.name, name)),
+            FilterCondition::LibName(name) => client.has_state(|state| is(&state.lib_name, name)),
+            FilterCondition::LibVersion(version) => {
+                client.has_state(|state| is(&state.lib_version, version))
+            }
+            FilterCondition::Db(db) => client.has_state(|state| state.db.number == *db),
+            FilterCondition::Flags(flags) => flags.is_subset(&client.flags().bytes().collect()),
+            FilterCondition::Capabilities(redirect) => {
                 !redirect || client.has_state(|state| state.follows_redirects)
             }
-            Test::AgeMsMin(min) => client.age_ms(now_ms) >= *min,
-            Test::IdleMsMin(min) => client.idle_ms(now_ms) >= *min,
+            FilterCondition::AgeMsMin(min) => client.age_ms(now_ms) >= *min,
+            FilterCondition::IdleMsMin(min) => client.idle_ms(now_ms) >= *min,
         }
     }
 }
 
 const INVALID_ID: &str = "ERR Invalid client ID";
 
-fn client_id(text: &[u8], purpose: Purpose) -> Result<i64, Bytes> {
+fn client_id(text: &[u8], purpose: FilterCommand) -> Result<i64, Bytes> {
     match (integer(text), purpose) {
-        (Ok(id @ 1..), _) | (Ok(id), Purpose::List) => Ok(id),
-        (_, Purpose::List) => Err(reply::error(INVALID_ID)),
-        (_, Purpose::Kill) => Err(reply::error("ERR client-id should be greater than 0")),
+        (Ok(id @ 1..), _) | (Ok(id), FilterCommand::List) => Ok(id),
+        (_, FilterCommand::List) => Err(reply::error(INVALID_ID)),
+        (_, FilterCommand::Kill) => Err(reply::error("ERR client-id should be greater than 0")),
     }
 }
 

@@ -4,15 +4,15 @@
 //! ids are unique in the cluster, and say which node to ask. The counter begins at the time of the process's start, so a
 //! restart does not repeat the ids of the process before, unless that accepted more than 10,000 connections a second.
 
-use crate::pubsub::changes::{Change, Changes};
-use crate::pubsub::{Hub, Limit, Outbox};
-use crate::session::usage::{Origin, Usage, Usages};
+use crate::pubsub::changes::{InvalidatedKeys, InvalidationQueue};
+use crate::pubsub::{Outbox, OutboxLimit, PubSubHub};
+use crate::session::usage::{ClientOrigin, ClientUsage, ClientUsageTable};
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::table::spec::{Flags, Spec};
+use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -36,7 +36,7 @@ pub(crate) fn may_own(store: StoreId, id: u64) -> bool {
 }
 
 /// Reaches a connection from outside its own thread.
-pub trait HangUp: Send + Sync {
+pub trait ConnectionControl: Send + Sync {
     /// Closes the connection soon. Called from any thread, never blocks.
     fn hang_up(&self);
 
@@ -69,7 +69,7 @@ pub(crate) struct ClientState {
     /// Subcommand of `last_command`, in lower case; empty if it has none.
     pub last_subcommand: String,
     /// What `SYNC` is to send.
-    pub snapshot: crate::session::jobs::snapshot::Wanted,
+    pub snapshot: crate::session::jobs::snapshot::ReplconfOptions,
 }
 
 impl Default for ClientState {
@@ -94,10 +94,10 @@ impl Default for ClientState {
 
 impl ClientState {
     /// Notes the last command, for `CLIENT LIST`.
-    pub fn note_command(&mut self, spec: &Spec, args: &[Bytes]) {
+    pub fn note_command(&mut self, spec: &CommandSpec, args: &[Bytes]) {
         self.last_command = spec.name;
         self.last_subcommand.clear();
-        if spec.flags.contains(Flags::CONTAINER) {
+        if spec.flags.contains(CommandFlags::CONTAINER) {
             let sub = args.get(1).filter(|sub| is_word(sub));
             let sub = sub.map(|sub| String::from_utf8_lossy(sub).to_ascii_lowercase());
             self.last_subcommand = sub.unwrap_or_default();
@@ -113,7 +113,7 @@ fn is_word(text: &[u8]) -> bool {
 
 /// The subscriptions, watches and memory that a connection holds at one moment.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Holdings {
+pub(crate) struct ClientResources {
     /// Subscriptions to channels, patterns and shard channels.
     pub subscriptions: [usize; 3],
     /// Commands queued since `MULTI`, and their bytes.
@@ -143,9 +143,9 @@ pub struct Client {
     /// The address it connected to.
     pub local_address: String,
     since_ms: u64,
-    hang_up: Arc<dyn HangUp>,
+    hang_up: Arc<dyn ConnectionControl>,
     // Copied by its own session once per batch, read by `CLIENT LIST`: hardly ever contended.
-    seen: Mutex<Seen>,
+    seen: Mutex<ClientSnapshot>,
     /// Bytes received and not yet parsed; `unsent`: bytes of replies that the socket has not taken.
     unread: AtomicUsize,
     unsent: AtomicUsize,
@@ -162,7 +162,7 @@ pub struct Client {
     answered: AtomicU64,
     /// Created with the first subscription.
     outbox: OnceLock<Arc<Outbox>>,
-    /// Whether a blocking command waits, and what `CLIENT UNBLOCK` has said: [`RUNS`], [`WAITS`], or an [`Interruption`].
+    /// Whether a blocking command waits, and what `CLIENT UNBLOCK` has said: [`RUNS`], [`WAITS`], or an [`UnblockMode`].
     waits: AtomicU8,
     /// See [`lose_redirect`](Self::lose_redirect).
     lost_redirect: AtomicBool,
@@ -171,18 +171,18 @@ pub struct Client {
     /// Commands wait because of the user's limit.
     is_throttled: AtomicBool,
     /// Changes of the keys that this connection tracks.
-    pub(crate) changes: Changes,
+    pub(crate) changes: InvalidationQueue,
     /// Changes of the keys that others track, and redirect to this connection.
-    pub(crate) redirected: Changes,
+    pub(crate) redirected: InvalidationQueue,
 }
 
 const RUNS: u8 = 0;
 const WAITS: u8 = 1;
 
 /// A client counts as blocked, and `CLIENT UNBLOCK` can reach it, as long as this exists.
-pub(crate) struct Waits(Arc<Client>);
+pub(crate) struct BlockedGuard(Arc<Client>);
 
-impl Drop for Waits {
+impl Drop for BlockedGuard {
     fn drop(&mut self) {
         self.0.waits.store(RUNS, Ordering::Relaxed);
     }
@@ -190,7 +190,7 @@ impl Drop for Waits {
 
 /// The reply with which `CLIENT UNBLOCK` ends a blocking command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Interruption {
+pub(crate) enum UnblockMode {
     /// As if its time were over.
     Timeout = 2,
     /// With `UNBLOCKED client unblocked via CLIENT UNBLOCK`.
@@ -198,10 +198,10 @@ pub(crate) enum Interruption {
 }
 
 #[derive(Default)]
-struct Seen {
+struct ClientSnapshot {
     user: Bytes,
     state: ClientState,
-    holdings: Holdings,
+    holdings: ClientResources,
     /// When the client sent its last command.
     last_ms: u64,
     /// The counters at the last [`take_growth`](Client::take_growth).
@@ -231,7 +231,7 @@ impl ClientType {
 
 /// The connections of a frontend.
 #[derive(Default)]
-pub struct Clients {
+pub struct ClientRegistry {
     /// Locked while a connection is admitted, so that two threads can't both take the last free place.
     last_id: Mutex<u64>,
     accepted: AtomicU64,
@@ -245,10 +245,10 @@ pub struct Clients {
     live: DashMap<u64, Arc<Client>>,
     /// The ids of the clients that must log in. Locked after `last_id`.
     unauthenticated_set: Mutex<BTreeSet<u64>>,
-    pub(in crate::session) usages: Usages,
+    pub(in crate::session) usages: ClientUsageTable,
 }
 
-impl Clients {
+impl ClientRegistry {
     /// Sets where ids begin, before the first connection. `unix_us` is the time, in microseconds since the Unix epoch.
     pub fn begin_ids(&self, store: StoreId, unix_us: u64) {
         // The lower half, so that 2^32 ids ascend before the counter wraps around.
@@ -278,13 +278,13 @@ impl Clients {
     }
 
     /// What the clients have done in the last 60 to 70 seconds, also on connections that are closed by now.
-    pub fn usage(&self) -> BTreeMap<Origin, Usage> {
+    pub fn usage(&self) -> BTreeMap<ClientOrigin, ClientUsage> {
         self.collect_usage();
         self.usages.sums()
     }
 
     /// The same with the names of the users, or else all that they have done `since_start`. A name may come several times.
-    pub fn usage_by_user(&self, since_start: bool) -> Vec<(Bytes, Usage)> {
+    pub fn usage_by_user(&self, since_start: bool) -> Vec<(Bytes, ClientUsage)> {
         if since_start {
             self.collect_usage();
             return self.usages.totals();
@@ -307,7 +307,7 @@ impl Clients {
         &self,
         address: String,
         local_address: String,
-        hang_up: Arc<dyn HangUp>,
+        hang_up: Arc<dyn ConnectionControl>,
         now_ms: u64,
         clients_max: usize,
     ) -> Option<Arc<Client>> {
@@ -322,10 +322,10 @@ impl Clients {
         self.accepted.fetch_add(1, Ordering::Relaxed);
         let id = self.id_after(*last_id);
         *last_id = id;
-        let seen = Mutex::new(Seen {
+        let seen = Mutex::new(ClientSnapshot {
             last_ms: now_ms,
             user: crate::users::DEFAULT.into(),
-            ..Seen::default()
+            ..ClientSnapshot::default()
         });
         let client = Arc::new(Client {
             id,
@@ -348,8 +348,8 @@ impl Clients {
             lost_redirect: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
             is_throttled: AtomicBool::new(false),
-            changes: Changes::default(),
-            redirected: Changes::default(),
+            changes: InvalidationQueue::default(),
+            redirected: InvalidationQueue::default(),
         });
         self.live.insert(id, client.clone());
         Some(client)
@@ -533,7 +533,7 @@ impl Client {
     pub(crate) const LARGE_BYTES: usize = 128 << 10;
 
     /// Shows the connection's current state to others.
-    pub(crate) fn update(&self, state: &ClientState, holdings: Holdings, now_ms: u64) {
+    pub(crate) fn update(&self, state: &ClientState, holdings: ClientResources, now_ms: u64) {
         let mut seen = self.seen.lock();
         seen.last_ms = now_ms;
         seen.holdings = holdings;
@@ -596,9 +596,9 @@ impl Client {
     }
 
     /// Shows others that a blocking command waits, until the result is dropped.
-    pub(crate) fn begin_wait(self: &Arc<Self>) -> Waits {
+    pub(crate) fn begin_wait(self: &Arc<Self>) -> BlockedGuard {
         self.waits.store(WAITS, Ordering::Relaxed);
-        Waits(self.clone())
+        BlockedGuard(self.clone())
     }
 
     /// Notes whether `CLIENT PAUSE` holds a command.
@@ -616,9 +616,9 @@ impl Client {
     }
 
     /// What has been said to the blocking command that waits.
-    pub(crate) fn interruption(&self) -> Option<Interruption> {
+    pub(crate) fn interruption(&self) -> Option<UnblockMode> {
         let said = self.waits.load(Ordering::Relaxed);
-        [Interruption::Timeout, Interruption::Error]
+        [UnblockMode::Timeout, UnblockMode::Error]
             .into_iter()
             .find(|how| *how as u8 == said)
     }
@@ -626,9 +626,9 @@ impl Client {
     /// Ends the connection's blocking command. Returns whether one waits.
     pub(crate) fn unblock(&self, with_error: bool) -> bool {
         let how = if with_error {
-            Interruption::Error
+            UnblockMode::Error
         } else {
-            Interruption::Timeout
+            UnblockMode::Timeout
         };
         let (old, new) = (WAITS, how as u8);
         let ordering = Ordering::Relaxed;
@@ -640,7 +640,7 @@ impl Client {
     }
 
     /// The outbox in which the connection's messages wait. Creates it if there is none.
-    pub(crate) fn outbox(&self, hub: &Hub, limit: Limit) -> Arc<Outbox> {
+    pub(crate) fn outbox(&self, hub: &PubSubHub, limit: OutboxLimit) -> Arc<Outbox> {
         let new = || hub.outbox(self.thread(), limit);
         self.outbox.get_or_init(new).clone()
     }
@@ -651,14 +651,14 @@ impl Client {
     }
 
     /// Tells the connection that keys have changed which it tracks.
-    pub(crate) fn leave_change(&self, change: Change) {
+    pub(crate) fn leave_change(&self, change: InvalidatedKeys) {
         if self.changes.push(change) {
             self.hang_up.wake();
         }
     }
 
     /// Tells the connection that keys have changed which another one tracks.
-    pub(crate) fn leave_redirected(&self, changes: Vec<Change>) {
+    pub(crate) fn leave_redirected(&self, changes: Vec<InvalidatedKeys>) {
         for change in changes {
             if self.redirected.push(change) {
                 self.hang_up.wake();
@@ -692,7 +692,7 @@ impl Client {
     }
 
     /// Reaches the connection's thread.
-    pub(crate) fn thread(&self) -> Arc<dyn HangUp> {
+    pub(crate) fn thread(&self) -> Arc<dyn ConnectionControl> {
         self.hang_up.clone()
     }
 
@@ -736,7 +736,7 @@ impl Client {
         self.flags_of(&self.seen.lock())
     }
 
-    fn flags_of(&self, seen: &Seen) -> String {
+    fn flags_of(&self, seen: &ClientSnapshot) -> String {
         let (state, holdings) = (&seen.state, &seen.holdings);
         let mut flags = String::new();
         for (flag, is_set) in [
@@ -762,7 +762,7 @@ impl Client {
     /// The connection's line of `CLIENT LIST`, without a line end. The buffer of replies is at its peak.
     pub(crate) fn line(&self, now_ms: u64) -> String {
         let seen = self.seen.lock();
-        let Seen {
+        let ClientSnapshot {
             user,
             state,
             holdings,

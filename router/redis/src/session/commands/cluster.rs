@@ -11,21 +11,21 @@ use super::connection::{arity, unknown_subcommand};
 use super::migrate::{self, Migration};
 use super::slots::SlotMap;
 use super::{debug, functions};
-use crate::session::jobs::keyspace_scan::{integer, KeyspaceScan, Scanning};
+use crate::session::jobs::keyspace_scan::{integer, KeyspaceScan, KeyspaceScanJob};
 use crate::session::jobs::node_request::NodeRequestJob;
 use crate::session::jobs::snapshot::SnapshotJob;
-use crate::session::pipeline::{Context, Pending, Stage, WaitsFor};
+use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand, StartCondition};
 use crate::session::{ClusterMode, Session};
-use crate::users::Change;
+use crate::users::AclChange;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::number;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::search;
-use rangekv_model_redis::table::action::{NodeCommand, Search};
+use rangekv_model_redis::table::action::{NodeCommand, SearchCommand};
 use rangekv_model_redis::table::spec;
-use rangekv_model_redis::wait::Wanted;
+use rangekv_model_redis::wait::WaitTarget;
 use rangekv_proto::{StoreId, UserTag};
 use rangekv_router::stores::Stores;
 use std::sync::Weak;
@@ -51,7 +51,7 @@ pub enum NodeRequest {
         protocol: Protocol,
     },
     /// A command about the placement driver's group.
-    Metaraft(Metaraft, Protocol),
+    Metaraft(MetaraftCommand, Protocol),
     /// Adds the store at this address to the cluster.
     Meet {
         /// A name or an IP address.
@@ -73,11 +73,11 @@ pub enum NodeRequest {
         changes: bool,
     },
     /// One of the commands `FT.*`, and its user. If it only reads, it ends when the third value has been dropped.
-    Search(search::Command, UserTag, Option<Weak<()>>),
+    Search(search::SearchInvocation, UserTag, Option<Weak<()>>),
     /// Changes the users, on all nodes.
-    Users(Change),
+    Users(AclChange),
     /// Changes the settings, on all nodes.
-    Settings(crate::settings::Change),
+    Settings(crate::settings::SettingsChange),
     /// Moves keys to another server.
     Migrate(Migration),
     /// Waits for a restore point, if the cluster has a continuous backup.
@@ -96,7 +96,7 @@ pub enum NodeRequest {
 
 /// The subcommands of `CLUSTER METARAFT`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Metaraft {
+pub enum MetaraftCommand {
     /// Lists the members.
     Members,
     /// Describes the state of the group.
@@ -172,50 +172,58 @@ impl Session {
     pub(crate) fn start_for_node(
         &mut self,
         action: NodeCommand,
-        command: &Pending,
+        command: &PendingCommand,
         stores: &dyn Stores,
-    ) -> Stage {
+    ) -> CommandStage {
         let (args, context) = (&command.args[..], command.context);
         let start = match action {
             NodeCommand::Cluster => self.begin_cluster(args, context, stores),
             NodeCommand::Function => functions::start(args, context.protocol),
             NodeCommand::ConfigSet => self.begin_config_set(command, args),
-            NodeCommand::ChangeUsers => self.change_users(command, args).map(Start::Request),
+            NodeCommand::ChangeUsers => self
+                .change_users(command, args)
+                .map(NodeCommandAction::Request),
             NodeCommand::Debug => debug::start(args, context.protocol),
             NodeCommand::Migrate => migrate::parse(args, context.db)
-                .map(|job| Start::Request(NodeRequest::Migrate(job))),
-            NodeCommand::Save => Ok(Start::Request(NodeRequest::Save)),
-            NodeCommand::Search(name) => Ok(Start::Request(self.search(
+                .map(|job| NodeCommandAction::Request(NodeRequest::Migrate(job))),
+            NodeCommand::Save => Ok(NodeCommandAction::Request(NodeRequest::Save)),
+            NodeCommand::Search(name) => Ok(NodeCommandAction::Request(self.search(
                 name,
                 args,
                 context.db,
                 context.protocol,
             ))),
-            NodeCommand::Shutdown => migrate::shutdown(args).map(Start::Request),
+            NodeCommand::Shutdown => migrate::shutdown(args).map(NodeCommandAction::Request),
             NodeCommand::Sync => return SnapshotJob::start(self, command),
             // Earlier writes must have been answered.
-            NodeCommand::Wait if !self.may_start(command, WaitsFor::AllCalls) => {
-                return Stage::Waiting
+            NodeCommand::Wait if !self.may_start(command, StartCondition::AllCalls) => {
+                return CommandStage::Waiting
             }
-            NodeCommand::Wait => self.wait(args, context.protocol).map(Start::Request),
+            NodeCommand::Wait => self
+                .wait(args, context.protocol)
+                .map(NodeCommandAction::Request),
         };
         match start {
-            Ok(Start::Reply(reply)) | Err(reply) => Stage::Done(reply),
-            Ok(Start::Scan(scan)) => Scanning::start_with(self, command, scan, stores),
-            Ok(Start::Request(request)) => NodeRequestJob::start(self, command, request),
+            Ok(NodeCommandAction::Reply(reply)) | Err(reply) => CommandStage::Done(reply),
+            Ok(NodeCommandAction::Scan(scan)) => {
+                KeyspaceScanJob::start_with(self, command, scan, stores)
+            }
+            Ok(NodeCommandAction::Request(request)) => {
+                NodeRequestJob::start(self, command, request)
+            }
         }
     }
 
     /// The request for a command `FT.*`.
     pub(crate) fn search(
         &self,
-        name: Search,
+        name: SearchCommand,
         args: &[Bytes],
         db: Database,
         protocol: Protocol,
     ) -> NodeRequest {
         // A cursor goes on with the rights of its aggregation.
-        let command = if name == Search::Cursor {
+        let command = if name == SearchCommand::Cursor {
             b"ft.aggregate"
         } else {
             &args[0][..]
@@ -224,7 +232,7 @@ impl Session {
         let rights = Some(&self.login.user.rights)
             .filter(|it| !it.allow_everything())
             .map(|it| it.narrowed(spec, db.number, args));
-        let command = search::Command {
+        let command = search::SearchInvocation {
             name,
             args: args.to_vec(),
             db,
@@ -290,9 +298,9 @@ impl Session {
     fn begin_cluster(
         &mut self,
         args: &[Bytes],
-        context: Context,
+        context: CommandContext,
         stores: &dyn Stores,
-    ) -> Result<Start, Bytes> {
+    ) -> Result<NodeCommandAction, Bytes> {
         self.as_cluster()?;
         let sub = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
         if MANAGED.contains(&sub.as_str()) {
@@ -301,11 +309,11 @@ impl Session {
         }
         let protocol = context.protocol;
         let text = |text: &str| {
-            let mut reply = Reply::new(protocol);
+            let mut reply = ReplyWriter::new(protocol);
             reply.verbatim(b"txt", text.as_bytes());
             reply.finish()
         };
-        Ok(Start::Reply(match (sub.as_str(), &args[2..]) {
+        Ok(NodeCommandAction::Reply(match (sub.as_str(), &args[2..]) {
             ("info", []) => text(&self.slot_map(stores).info()),
             ("nodes", []) => text(&self.slot_map(stores).nodes(&self.here())),
             // Its map would name only itself. A client that took it would ask no other node again.
@@ -337,7 +345,7 @@ impl Session {
             ("keyslot", [key]) => reply::int(i64::from(keys::slot(key))),
             ("countkeysinslot", [slot]) => {
                 let slot = slot_number(slot)?.ok_or_else(|| reply::error("ERR Invalid slot"))?;
-                return Ok(Start::Scan(KeyspaceScan::slot(
+                return Ok(NodeCommandAction::Scan(KeyspaceScan::slot(
                     slot, None, context.db, protocol,
                 )));
             }
@@ -347,7 +355,7 @@ impl Session {
                     return Err(reply::error("ERR Invalid slot or number of keys"));
                 };
                 let keyspace_scan = KeyspaceScan::slot(slot, Some(count), context.db, protocol);
-                return Ok(Start::Scan(keyspace_scan));
+                return Ok(NodeCommandAction::Scan(keyspace_scan));
             }
             ("meet", [host, port]) => return meet(host, port, None),
             ("meet", [host, port, bus]) => return meet(host, port, Some(bus)),
@@ -357,12 +365,12 @@ impl Session {
                     let text = "ERR I tried hard but I can't forget myself...";
                     return Err(reply::error(text));
                 }
-                return Ok(Start::Request(NodeRequest::Forget(store)));
+                return Ok(NodeCommandAction::Request(NodeRequest::Forget(store)));
             }
-            ("failover", []) => return Ok(Start::Request(NodeRequest::Failover)),
+            ("failover", []) => return Ok(NodeCommandAction::Request(NodeRequest::Failover)),
             // An election does not need the old leader.
             ("failover", [how]) if how.eq_ignore_ascii_case(b"force") => {
-                return Ok(Start::Request(NodeRequest::Failover));
+                return Ok(NodeCommandAction::Request(NodeRequest::Failover));
             }
             ("failover", [how]) if how.eq_ignore_ascii_case(b"takeover") => {
                 let text = "ERR TAKEOVER would lead without a majority, which no store does";
@@ -371,7 +379,9 @@ impl Session {
             ("failover", _) => return Err(reply::error("ERR syntax error")),
             ("metaraft", [sub, rest @ ..]) => {
                 let metaraft = metaraft(sub, rest)?;
-                return Ok(Start::Request(NodeRequest::Metaraft(metaraft, protocol)));
+                return Ok(NodeCommandAction::Request(NodeRequest::Metaraft(
+                    metaraft, protocol,
+                )));
             }
             ("meet", _) => return Err(arity("cluster|meet")),
             _ => return Err(unknown_subcommand("CLUSTER", &args[1])),
@@ -389,11 +399,11 @@ impl Session {
 
     /// `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`.
     fn wait(&mut self, args: &[Bytes], protocol: Protocol) -> Result<NodeRequest, Bytes> {
-        let Wanted {
+        let WaitTarget {
             local,
             replicas,
             timeout_ms,
-        } = Wanted::parse(args).map_err(|error| error.to_reply())?;
+        } = WaitTarget::parse(args).map_err(|error| error.to_reply())?;
         Ok(NodeRequest::Wait {
             key: self.last_write.as_ref().map(|it| it.key.clone()),
             replicas,
@@ -406,7 +416,7 @@ impl Session {
 }
 
 /// The way in which a command of `Scope::Node` is answered.
-pub(crate) enum Start {
+pub(crate) enum NodeCommandAction {
     Reply(Bytes),
     Scan(KeyspaceScan),
     Request(NodeRequest),
@@ -418,7 +428,7 @@ fn slot_number(arg: &[u8]) -> Result<Option<u16>, Bytes> {
     Ok(slot.filter(|slot| *slot < keys::SLOTS))
 }
 
-fn meet(host: &[u8], port: &[u8], bus: Option<&Bytes>) -> Result<Start, Bytes> {
+fn meet(host: &[u8], port: &[u8], bus: Option<&Bytes>) -> Result<NodeCommandAction, Bytes> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(256)]).into_owned();
     let number = |arg: &[u8], what: &str| match number::parse_int(arg) {
         Some(port) => Ok(u16::try_from(port).ok().filter(|port| *port > 0)),
@@ -447,29 +457,29 @@ fn meet(host: &[u8], port: &[u8], bus: Option<&Bytes>) -> Result<Start, Bytes> {
     if host.is_empty() || !host.bytes().all(|b| b.is_ascii_graphic()) {
         return Err(invalid());
     }
-    Ok(Start::Request(NodeRequest::Meet {
+    Ok(NodeCommandAction::Request(NodeRequest::Meet {
         host: host.to_owned(),
         port,
         bus_port,
     }))
 }
 
-fn metaraft(sub: &Bytes, rest: &[Bytes]) -> Result<Metaraft, Bytes> {
+fn metaraft(sub: &Bytes, rest: &[Bytes]) -> Result<MetaraftCommand, Bytes> {
     let name = String::from_utf8_lossy(sub).to_ascii_lowercase();
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     Ok(match (name.as_str(), rest) {
-        ("members", []) => Metaraft::Members,
-        ("status", []) => Metaraft::Status,
-        ("addlearner", [store]) => Metaraft::AddLearner {
+        ("members", []) => MetaraftCommand::Members,
+        ("status", []) => MetaraftCommand::Status,
+        ("addlearner", [store]) => MetaraftCommand::AddLearner {
             store: text(store),
             address: String::new(),
         },
-        ("addlearner", [store, address]) => Metaraft::AddLearner {
+        ("addlearner", [store, address]) => MetaraftCommand::AddLearner {
             store: text(store),
             address: text(address),
         },
-        ("promote", [store]) => Metaraft::Promote(text(store)),
-        ("remove", [store]) => Metaraft::Remove(text(store)),
+        ("promote", [store]) => MetaraftCommand::Promote(text(store)),
+        ("remove", [store]) => MetaraftCommand::Remove(text(store)),
         ("members" | "status" | "addlearner" | "promote" | "remove", _) => {
             return Err(arity(&format!("cluster|metaraft|{name}")));
         }

@@ -3,18 +3,18 @@
 //! `CONFIG SET` is a node request: it is answered when the change is replicated. `requirepass` changes the user `default`.
 //! Errors are those of Redis.
 
-use super::cluster::{NodeRequest, Start};
+use super::cluster::{NodeCommandAction, NodeRequest};
 use super::connection::{arity, unknown_subcommand};
-use crate::session::pipeline::Pending;
+use crate::session::pipeline::PendingCommand;
 use crate::session::{ClusterMode, Config, RedisFrontend, Session};
-use crate::settings::{self, Change, Scope, Setting, Values};
+use crate::settings::{self, Setting, SettingScope, SettingValues, SettingsChange};
 use crate::settings::{
     BUSY_AFTER, CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
 };
 use crate::users;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{glob, BOUNDS};
 use std::collections::BTreeSet;
@@ -41,7 +41,7 @@ const HELP: &[&str] = &[
 #[derive(Default)]
 pub struct Settings {
     /// For `CONFIG GET`. Commands read the numbers below, without a lock.
-    values: Mutex<Values>,
+    values: Mutex<SettingValues>,
     refusals_max: AtomicI64,
     latency_ms: AtomicI64,
     clients_max: AtomicI64,
@@ -54,11 +54,11 @@ impl Settings {
     /// The defaults.
     pub(crate) fn new(config: &Config) -> Self {
         let settings = Settings::default();
-        settings.replace(config, Values::default());
+        settings.replace(config, SettingValues::default());
         settings
     }
 
-    fn replace(&self, config: &Config, values: Values) {
+    fn replace(&self, config: &Config, values: SettingValues) {
         let clients_max = if values.has(&CLIENTS_MAX) {
             // Another node may allow more open files.
             (values.number(&CLIENTS_MAX) as usize).min(config.clients_possible)
@@ -80,7 +80,7 @@ impl Settings {
     }
 
     /// The value that `CONFIG GET` answers, after the changes in `pending`.
-    fn shown(&self, parameter: &Setting, pending: &Values) -> String {
+    fn shown(&self, parameter: &Setting, pending: &SettingValues) -> String {
         let stored = self.values.lock();
         let is_pending = pending.has(parameter);
         let values = if is_pending { pending } else { &stored };
@@ -144,7 +144,7 @@ impl Settings {
 impl RedisFrontend {
     /// Replaces the settings. The [classes of events](crate::pubsub::events::PeerSubscriptions::set_classes) are left to the process,
     /// which needs them also without a frontend.
-    pub fn set_settings(&self, values: Values) {
+    pub fn set_settings(&self, values: SettingValues) {
         let keys_max = values.number(&settings::TRACKED_KEYS_MAX) as usize;
         self.pubsub.caches.set_keys_max(keys_max);
         self.settings.replace(&self.config, values);
@@ -167,27 +167,30 @@ impl Session {
     /// Starts a `CONFIG SET`. The error is the reply.
     pub(crate) fn begin_config_set(
         &mut self,
-        command: &Pending,
+        command: &PendingCommand,
         args: &[Bytes],
-    ) -> Result<Start, Bytes> {
-        let values = self.config_set(&args[2..], &Values::default())?;
+    ) -> Result<NodeCommandAction, Bytes> {
+        let values = self.config_set(&args[2..], &SettingValues::default())?;
         let password = subcommands::required_password(args)
-            .map(|password| users::Change::require(&self.login.users, password))
+            .map(|password| users::AclChange::require(&self.login.users, password))
             .transpose()?;
         if password.is_some() {
             self.login.changing = Some(command.number);
         } else if values.is_empty() {
-            return Ok(Start::Reply(reply::ok()));
+            return Ok(NodeCommandAction::Reply(reply::ok()));
         }
-        Ok(Start::Request(NodeRequest::Settings(Change {
-            values,
-            password,
-        })))
+        Ok(NodeCommandAction::Request(NodeRequest::Settings(
+            SettingsChange { values, password },
+        )))
     }
 
     /// Answers a `CONFIG` of an executed transaction. `pending` collects the transaction's changes. Returns `None` if the
     /// reply is that of [`store_settings`](Self::store_settings).
-    pub(crate) fn queued_config(&self, args: &[Bytes], pending: &mut Values) -> Option<Bytes> {
+    pub(crate) fn queued_config(
+        &self,
+        args: &[Bytes],
+        pending: &mut SettingValues,
+    ) -> Option<Bytes> {
         let answer = if args[1].eq_ignore_ascii_case(b"set") {
             match self.config_set(&args[2..], pending) {
                 Ok(values) if values.is_empty() => Ok(reply::ok()),
@@ -208,15 +211,19 @@ impl Session {
         &self,
         number: u64,
         place: usize,
-        values: Values,
+        values: SettingValues,
     ) -> Option<Bytes> {
         let password = None;
-        let node_request = NodeRequest::Settings(Change { values, password });
+        let node_request = NodeRequest::Settings(SettingsChange { values, password });
         self.request(node_request, number, place)
     }
 
     /// Answers any subcommand but `SET`, as if the changes in `pending` were made.
-    pub(crate) fn config_command(&self, args: &[Bytes], pending: &Values) -> Result<Bytes, Bytes> {
+    pub(crate) fn config_command(
+        &self,
+        args: &[Bytes],
+        pending: &SettingValues,
+    ) -> Result<Bytes, Bytes> {
         let sub = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
         match (sub.as_str(), &args[2..]) {
             ("get", patterns @ [_, ..]) => Ok(self.config_get(patterns, pending)),
@@ -234,7 +241,7 @@ impl Session {
     }
 
     /// All parameters by name, with their values.
-    fn parameters(&self, pending: &Values) -> Vec<(&'static str, String)> {
+    fn parameters(&self, pending: &SettingValues) -> Vec<(&'static str, String)> {
         let config = &self.frontend.config;
         let is_cluster = config.cluster_mode == ClusterMode::Announced;
         let bulk_max = config.limits.bulk_bytes_max;
@@ -276,19 +283,19 @@ impl Session {
         ];
         all.extend(BOUNDS.map(|(name, bound)| (name, bound.to_string())));
         let shown = |it: &Setting| (it.name, self.frontend.settings.shown(it, pending));
-        all.extend(Scope::Redis.settings().map(shown));
+        all.extend(SettingScope::Redis.settings().map(shown));
         all.sort_unstable();
         all
     }
 
-    fn config_get(&self, patterns: &[Bytes], pending: &Values) -> Bytes {
+    fn config_get(&self, patterns: &[Bytes], pending: &SettingValues) -> Bytes {
         let asked = |name: &str| {
             let matches = |p: &Bytes| glob::matches(&p.to_ascii_lowercase(), name.as_bytes());
             patterns.iter().any(matches)
         };
         let mut found = self.parameters(pending);
         found.retain(|(name, _)| asked(name));
-        let mut reply = Reply::new(self.state.protocol);
+        let mut reply = ReplyWriter::new(self.state.protocol);
         reply.map(found.len());
         for (name, value) in found {
             reply.bulk(name.as_bytes()).bulk(value.as_bytes());
@@ -297,7 +304,7 @@ impl Session {
     }
 
     /// Checks the arguments of a `CONFIG SET`, and returns `pending` with its changes. The error is the reply.
-    fn config_set(&self, pairs: &[Bytes], pending: &Values) -> Result<Values, Bytes> {
+    fn config_set(&self, pairs: &[Bytes], pending: &SettingValues) -> Result<SettingValues, Bytes> {
         if !pairs.len().is_multiple_of(2) {
             return Err(arity("config|set"));
         }
@@ -326,7 +333,8 @@ impl Session {
                 continue;
             }
             let is_alias = name == BUSY_AFTER_ALIAS;
-            let Some(parameter) = Scope::Redis.find(if is_alias { BUSY_AFTER.name } else { &name })
+            let Some(parameter) =
+                SettingScope::Redis.find(if is_alias { BUSY_AFTER.name } else { &name })
             else {
                 // Setting the current value changes nothing.
                 if pair[1].eq_ignore_ascii_case(current.as_bytes()) {

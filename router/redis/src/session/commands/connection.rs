@@ -2,18 +2,18 @@
 //!
 //! Error texts and their precedence are those of Redis 7.4.
 
-use super::client_filter::{Filter, Purpose};
+use super::client_filter::{ClientFilter, FilterCommand};
 use super::clients::ClientState;
 use super::info::REDIS_VERSION;
 use crate::session::jobs::keyspace_scan::integer;
 use crate::session::Session;
-use crate::settings::Values;
+use crate::settings::SettingValues;
 use bytes::Bytes;
-use rangekv_model_redis::acl::Databases;
+use rangekv_model_redis::acl::AllowedDatabases;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::action::Local;
+use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::table::action::LocalCommand;
 use rangekv_model_redis::table::{command_docs, modules};
 
 const CLIENT_HELP: &[&str] = &[
@@ -69,26 +69,26 @@ impl Session {
     /// Answers a command about the connection or its frontend.
     pub(crate) fn connection_command(
         &mut self,
-        action: Local,
+        action: LocalCommand,
         args: &[Bytes],
         now_ms: u64,
     ) -> Bytes {
         let answer = match action {
-            Local::Ping => match args {
+            LocalCommand::Ping => match args {
                 [_] => Ok(reply::simple("PONG")),
                 [_, text] => Ok(reply::bulk(text)),
                 _ => Err(arity("ping")),
             },
-            Local::Echo => Ok(reply::bulk(&args[1])),
-            Local::Select => self.select(&args[1]),
-            Local::Hello => self.hello(args),
-            Local::Auth => self.auth(args),
-            Local::Quit => {
+            LocalCommand::Echo => Ok(reply::bulk(&args[1])),
+            LocalCommand::Select => self.select(&args[1]),
+            LocalCommand::Hello => self.hello(args),
+            LocalCommand::Auth => self.auth(args),
+            LocalCommand::Quit => {
                 self.ending.is_closing = true;
                 self.end_subscriptions();
                 Ok(reply::ok())
             }
-            Local::Reset => {
+            LocalCommand::Reset => {
                 self.end_subscriptions();
                 self.end_tracking();
                 self.frontend.pubsub.monitors.lock().remove(&self.client.id);
@@ -100,20 +100,20 @@ impl Session {
                 self.log_out();
                 Ok(reply::simple("RESET"))
             }
-            Local::Client => self.client_command(args, now_ms),
-            Local::Command => Ok(command_docs::command(args, self.state.protocol)),
-            Local::Info => Ok(self.info(args)),
-            Local::Config => self.config_command(args, &Values::default()),
-            Local::Sentinel => self.sentinel_command(args),
-            Local::Slowlog => self.slowlog_command(args),
-            Local::CommandLog => self.commandlog_command(args),
-            Local::Latency => self.latency_command(args),
-            Local::Acl => self.acl_command(args),
-            Local::Memory => self.memory_command(args),
+            LocalCommand::Client => self.client_command(args, now_ms),
+            LocalCommand::Command => Ok(command_docs::command(args, self.state.protocol)),
+            LocalCommand::Info => Ok(self.info(args)),
+            LocalCommand::Config => self.config_command(args, &SettingValues::default()),
+            LocalCommand::Sentinel => self.sentinel_command(args),
+            LocalCommand::Slowlog => self.slowlog_command(args),
+            LocalCommand::CommandLog => self.commandlog_command(args),
+            LocalCommand::Latency => self.latency_command(args),
+            LocalCommand::Acl => self.acl_command(args),
+            LocalCommand::Memory => self.memory_command(args),
             // Reads are linearizable on every node, and slots do not migrate between nodes.
-            Local::ClusterOption => self.as_cluster().map(|()| reply::ok()),
-            Local::Time => Ok(self.time()),
-            Local::Monitor => Ok(self.monitor()),
+            LocalCommand::ClusterOption => self.as_cluster().map(|()| reply::ok()),
+            LocalCommand::Time => Ok(self.time()),
+            LocalCommand::Monitor => Ok(self.monitor()),
         };
         answer.unwrap_or_else(|error| error)
     }
@@ -166,7 +166,7 @@ impl Session {
         if let Some(name) = name {
             self.state.name = name;
         }
-        let mut reply = Reply::new(protocol);
+        let mut reply = ReplyWriter::new(protocol);
         reply.map(7);
         reply.bulk(b"server").bulk(b"redis");
         reply.bulk(b"version").bulk(REDIS_VERSION.as_bytes());
@@ -180,7 +180,7 @@ impl Session {
 
     fn time(&self) -> Bytes {
         let micros = self.frontend.node.unix_micros();
-        let mut reply = Reply::new(self.state.protocol);
+        let mut reply = ReplyWriter::new(self.state.protocol);
         reply.array(2);
         reply.bulk((micros / 1_000_000).to_string().as_bytes());
         reply.bulk((micros % 1_000_000).to_string().as_bytes());
@@ -267,15 +267,20 @@ impl Session {
     fn client_list(&self, options: &[Bytes], now_ms: u64) -> Result<Bytes, Bytes> {
         self.client.update(&self.state, self.holdings(), now_ms);
         let is_user = |name: &[u8]| self.login.users.get(name).is_some();
-        let filter = Filter::parse(options, Purpose::List, self.state.db.layout.last(), is_user)?;
+        let filter = ClientFilter::parse(
+            options,
+            FilterCommand::List,
+            self.state.db.layout.last(),
+            is_user,
+        )?;
         let mut chosen = self.frontend.clients.all();
         let visible = self.visible_databases(&["client".into(), "list".into()]);
-        if visible != Databases::ALL {
+        if visible != AllowedDatabases::ALL {
             chosen.retain(|client| {
                 let name = client.user();
                 // The connections of all users begin in database 0, and subscribers may stay there.
                 let user = self.login.users.get(&name);
-                let theirs = user.map_or(Databases::NONE, |it| it.rights.root.databases);
+                let theirs = user.map_or(AllowedDatabases::NONE, |it| it.rights.root.databases);
                 name == self.login.user.name
                     || client.has_state(|it| {
                         visible.contains(it.db.number) && theirs.contains(it.db.number)
@@ -293,7 +298,7 @@ impl Session {
     }
 
     pub(crate) fn text(&self, text: &str) -> Bytes {
-        let mut reply = Reply::new(self.state.protocol);
+        let mut reply = ReplyWriter::new(self.state.protocol);
         reply.verbatim(b"txt", text.as_bytes());
         reply.finish()
     }

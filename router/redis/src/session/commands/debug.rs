@@ -2,11 +2,11 @@
 //!
 //! `DEBUG SLEEP` lets the client wait for its reply. In Redis all clients wait: see `CLIENT PAUSE` for that.
 
-use super::cluster::{NodeRequest, Start};
+use super::cluster::{NodeCommandAction, NodeRequest};
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 
 /// The longest sleep, in milliseconds.
 const SLEEP_MS_MAX: f64 = 3_600_000.0;
@@ -29,7 +29,7 @@ const HELP: &[&str] = &[
 ];
 
 /// How a `DEBUG` command is answered. `Err` is its reply.
-pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> {
+pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAction, Bytes> {
     let wrong = || CommandError::subcommand_syntax("DEBUG", &args[1]).to_reply();
     Ok(match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
         (b"sleep", [seconds]) => {
@@ -38,15 +38,17 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> 
             let seconds: f64 = seconds.and_then(|s| s.parse().ok()).unwrap_or(0.0);
             let ms = (seconds * 1000.0).clamp(0.0, SLEEP_MS_MAX) as u64;
             if ms == 0 {
-                Start::Reply(reply::ok())
+                NodeCommandAction::Reply(reply::ok())
             } else {
-                Start::Request(NodeRequest::Sleep { ms })
+                NodeCommandAction::Request(NodeRequest::Sleep { ms })
             }
         }
-        (b"error", [text]) => Start::Reply(reply::error(&String::from_utf8_lossy(text))),
-        (b"protocol", [kind]) => Start::Reply(sample(kind, protocol)?),
-        (b"set-active-expire", [_]) => Start::Reply(reply::ok()),
-        (b"help", []) => Start::Reply(reply::lines(protocol, HELP)),
+        (b"error", [text]) => {
+            NodeCommandAction::Reply(reply::error(&String::from_utf8_lossy(text)))
+        }
+        (b"protocol", [kind]) => NodeCommandAction::Reply(sample(kind, protocol)?),
+        (b"set-active-expire", [_]) => NodeCommandAction::Reply(reply::ok()),
+        (b"help", []) => NodeCommandAction::Reply(reply::lines(protocol, HELP)),
         _ => return Err(wrong()),
     })
 }
@@ -54,7 +56,7 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> 
 /// A value of each type, the same as Redis answers.
 #[allow(clippy::approx_constant, reason = "Redis answers 3.141")]
 fn sample(kind: &[u8], protocol: Protocol) -> Result<Bytes, Bytes> {
-    let mut reply = Reply::new(protocol);
+    let mut reply = ReplyWriter::new(protocol);
     match &kind.to_ascii_lowercase()[..] {
         b"string" => reply.bulk(b"Hello World"),
         b"integer" => reply.int(12345),

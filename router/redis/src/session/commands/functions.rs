@@ -1,18 +1,18 @@
 //! `FUNCTION`, and the functions that `FCALL` runs. This node may have to [read](crate::functions) them first.
 
-use super::cluster::{NodeRequest, Start};
+use super::cluster::{NodeCommandAction, NodeRequest};
 use super::connection::unknown_subcommand;
-use crate::functions::{Functions, Reading};
+use crate::functions::{FunctionCache, LibraryRead};
 use crate::reply as parse;
 use crate::session::jobs::cross_range::{is_exec, is_or_has};
-use crate::session::pipeline::{Pending, Stage};
+use crate::session::pipeline::{CommandStage, PendingCommand};
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model::memory::make;
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::table::spec::Spec;
+use rangekv_model_redis::table::spec::CommandSpec;
 use rangekv_model_redis::{exec, reply, script};
 
 const HELP: &[&str] = &[
@@ -39,31 +39,38 @@ const HELP: &[&str] = &[
 ];
 
 /// A read of the functions for a command that waits for it.
-pub(crate) struct Learning {
-    reading: Reading,
+pub(crate) struct PendingLibraryRead {
+    reading: LibraryRead,
     is_done: bool,
 }
 
 /// What a `FUNCTION` command takes. `Err` is its reply.
-pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> {
+pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAction, Bytes> {
     let name = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
     let changes = match &name[..] {
-        "help" => return Ok(Start::Reply(reply::lines(protocol, HELP))),
+        "help" => return Ok(NodeCommandAction::Reply(reply::lines(protocol, HELP))),
         "load" | "delete" | "flush" | "restore" => true,
         "list" | "stats" | "dump" => false,
         _ => return Err(unknown_subcommand("FUNCTION", &args[1])),
     };
     let mut sent = args.to_vec();
-    sent[0] = Internal::Function.arg();
+    sent[0] = InternalCommand::Function.arg();
     let command = encode_command(protocol, Database::ZERO, &sent);
-    Ok(Start::Request(NodeRequest::Functions { command, changes }))
+    Ok(NodeCommandAction::Request(NodeRequest::Functions {
+        command,
+        changes,
+    }))
 }
 
 impl Session {
     /// Puts the text of libraries into a command that calls functions. Returns the command's stage if that is not
     /// possible: it waits while the functions are read, or is answered with an error.
     #[inline]
-    pub(crate) fn find_functions(&mut self, command: &mut Pending, now_ms: u64) -> Option<Stage> {
+    pub(crate) fn find_functions(
+        &mut self,
+        command: &mut PendingCommand,
+        now_ms: u64,
+    ) -> Option<CommandStage> {
         if !is_or_has(command.spec, &command.args, lacks_library) {
             return None;
         }
@@ -71,7 +78,7 @@ impl Session {
         loop {
             let learning = command.state.as_ref().and_then(|it| it.learning.as_ref());
             if learning.is_some_and(|learning| !learning.is_done) {
-                return Some(Stage::Waiting);
+                return Some(CommandStage::Waiting);
             }
             let since = learning.map(|learning| learning.reading);
             let found = if is_exec(command.spec) {
@@ -83,18 +90,18 @@ impl Session {
                 command.args = found;
                 return None;
             }
-            let mut learning = Learning {
+            let mut learning = PendingLibraryRead {
                 reading: functions.begin(now_ms),
                 is_done: false,
             };
-            let read = [Internal::Libraries.arg()];
+            let read = [InternalCommand::Libraries.arg()];
             let request = NodeRequest::Functions {
                 command: encode_command(Protocol::Resp2, Database::ZERO, &read),
                 changes: false,
             };
             if let Some(reply) = self.request(request, command.number, 0) {
                 if let Err(error) = learning.learn(functions, reply) {
-                    return Some(Stage::Done(error));
+                    return Some(CommandStage::Done(error));
                 }
             }
             command.state().learning = Some(learning);
@@ -118,14 +125,15 @@ impl Session {
             return;
         };
         if let Err(error) = learning.learn(&self.frontend.pubsub.functions, reply) {
-            self.pipeline.set_stage(number, Stage::Done(error), now_ms);
+            self.pipeline
+                .set_stage(number, CommandStage::Done(error), now_ms);
         }
     }
 }
 
-impl Learning {
+impl PendingLibraryRead {
     /// Takes in the libraries. The error is the reply to the command.
-    fn learn(&mut self, functions: &Functions, reply: Bytes) -> Result<(), Bytes> {
+    fn learn(&mut self, functions: &FunctionCache, reply: Bytes) -> Result<(), Bytes> {
         let record = parse::bulk(&reply).flatten();
         self.is_done = record.is_some_and(|record| functions.learn(self.reading, &record));
         if self.is_done {
@@ -152,16 +160,16 @@ pub(crate) fn typed(mut args: Vec<Bytes>) -> Vec<Bytes> {
 }
 
 /// Whether a command with this first argument calls a function, and does not have the text of its library yet.
-fn lacks_library(spec: &Spec, function: &[u8]) -> bool {
+fn lacks_library(spec: &CommandSpec, function: &[u8]) -> bool {
     script::calls_function(spec.name.as_bytes()) && !function.contains(&0)
 }
 
 /// The arguments of an `FCALL` with the text of its library.
 fn in_call(
-    functions: &Functions,
+    functions: &FunctionCache,
     args: &[Bytes],
     now_ms: u64,
-    since: Option<Reading>,
+    since: Option<LibraryRead>,
 ) -> Option<Vec<Bytes>> {
     let mut args = args.to_vec();
     args[1] = functions.find(&args[1], now_ms, since)?;
@@ -172,10 +180,10 @@ fn in_call(
 
 /// The arguments of a transaction, with the text of libraries in each `FCALL`.
 fn in_transaction(
-    functions: &Functions,
+    functions: &FunctionCache,
     args: &[Bytes],
     now_ms: u64,
-    since: Option<Reading>,
+    since: Option<LibraryRead>,
 ) -> Option<Vec<Bytes>> {
     let commands = exec::commands(args).unwrap_or_default().into_iter();
     let commands = commands.map(|command| {

@@ -2,14 +2,14 @@
 //!
 //! All metrics are true. Metrics of Redis that would mean nothing here are absent: `docs/reference/info.md` lists both.
 
-use crate::metrics::{FrontendMetricsSnapshot, Outcomes, OTHER};
+use crate::metrics::{CommandStats, FrontendMetricsSnapshot, OTHER};
 use crate::session::{ClusterView, RedisFrontend, Session};
 use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
-use rangekv_model_redis::cache::Memory;
+use rangekv_model_redis::cache::MemoryQuota;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_model_redis::table::modules::{self, MODULES};
 
 /// Sections in the order in which Redis shows them. [`KEYSPACE`] is the last, because its keys are counted after the
@@ -37,7 +37,7 @@ const ASKED_FOR: &[&str] = &["commandstats"];
 
 /// The counters as they were at the last reset.
 #[derive(Default)]
-pub(crate) struct Since {
+pub(crate) struct StatsBaseline {
     pub commands: u64,
     pub accepted: u64,
     pub refused: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Since {
     pub cut_off: u64,
     pub too_long: u64,
     pub evicted_scripts: u64,
-    pub lookups: Lookups,
+    pub lookups: LookupTotals,
     pub snapshot: FrontendMetricsSnapshot,
 }
 
@@ -54,7 +54,7 @@ pub(crate) const REDIS_VERSION: &str = "8.2.0";
 
 /// Results of key lookups since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lookups {
+pub struct LookupTotals {
     /// Keys that read-only commands found.
     pub found: u64,
     /// Keys that read-only commands did not find.
@@ -70,7 +70,7 @@ pub struct Lookups {
 impl RedisFrontend {
     /// `CONFIG RESETSTAT`: starts the counters of `INFO` anew.
     pub(crate) fn reset_stats(&self) {
-        *self.since.lock() = Since {
+        *self.since.lock() = StatsBaseline {
             commands: self.commands(),
             accepted: self.clients.accepted(),
             refused: self.clients.refused(),
@@ -163,7 +163,7 @@ pub(crate) fn shows(args: &[Bytes], section: &str) -> bool {
 
 /// Lines as `INFO` answers them.
 pub(crate) fn reply(lines: &str, protocol: Protocol) -> Bytes {
-    let mut reply = Reply::new(protocol);
+    let mut reply = ReplyWriter::new(protocol);
     reply.verbatim(b"txt", lines.as_bytes());
     reply.finish()
 }
@@ -183,7 +183,12 @@ pub fn human_bytes(bytes: u64) -> String {
     format!("{size:.2}{}", units[at])
 }
 
-fn own_lines(frontend: &RedisFrontend, section: &str, db: Option<u8>, here: &str) -> Vec<(String, String)> {
+fn own_lines(
+    frontend: &RedisFrontend,
+    section: &str,
+    db: Option<u8>,
+    here: &str,
+) -> Vec<(String, String)> {
     match section {
         "server" => server(frontend),
         "clients" => clients(frontend),
@@ -258,7 +263,7 @@ fn replication(view: &ClusterView, here: &str) -> Vec<(String, String)> {
 fn memory(frontend: &RedisFrontend, db: Option<u8>) -> Vec<(String, String)> {
     let memory = db
         .and_then(|db| frontend.node.memory(db))
-        .unwrap_or_else(|| Memory {
+        .unwrap_or_else(|| MemoryQuota {
             limit_bytes: frontend
                 .settings
                 .text(&MEMORY_MAX)
@@ -310,7 +315,10 @@ fn clients(frontend: &RedisFrontend) -> Vec<(String, String)> {
         ("connected_clients", frontend.clients.count().to_string()),
         ("maxclients", frontend.settings.clients_max().to_string()),
         ("blocked_clients", blocked.to_string()),
-        ("tracking_clients", frontend.pubsub.caches.clients().to_string()),
+        (
+            "tracking_clients",
+            frontend.pubsub.caches.clients().to_string(),
+        ),
         (
             "pubsub_clients",
             frontend.pubsub.metrics().subscribers.to_string(),
@@ -402,11 +410,11 @@ fn command_stats(frontend: &RedisFrontend) -> Vec<(String, String)> {
     let (since, snapshot) = (frontend.since.lock(), frontend.metrics.snapshot());
     let before = |name: &str| {
         let at = since.snapshot.requests.iter().position(|(n, _)| *n == name);
-        at.map_or((0, Outcomes::default()), |at| {
+        at.map_or((0, CommandStats::default()), |at| {
             (since.snapshot.requests[at].1, since.snapshot.outcomes[at])
         })
     };
-    let line = |((name, count), outcomes): (&(&str, u64), &Outcomes)| {
+    let line = |((name, count), outcomes): (&(&str, u64), &CommandStats)| {
         let (count_before, outcomes_before) = before(name);
         let rejected = outcomes.rejected - outcomes_before.rejected;
         let failed = outcomes.failed - outcomes_before.failed;
@@ -443,9 +451,9 @@ fn errors<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::session::Node;
+    use crate::session::NodeServices;
     use rangekv_proto::{ReplySink, Response, StoreId};
-    use rangekv_router::txn::Transactions;
+    use rangekv_router::txn::SharedTxnState;
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::Arc;
     use std::sync::{OnceLock, Weak};
@@ -457,12 +465,12 @@ mod tests {
         done: AtomicBool,
     }
 
-    impl Node for Resets {
+    impl NodeServices for Resets {
         fn unix_micros(&self) -> u64 {
             0
         }
         fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
-        fn lookups(&self) -> Option<Lookups> {
+        fn lookups(&self) -> Option<LookupTotals> {
             let frontend = self.frontend.get()?.upgrade()?;
             if !self.done.swap(true, Ordering::Relaxed) {
                 frontend.metrics.stripe(0).received(1);
@@ -480,7 +488,7 @@ mod tests {
 
     fn frontend(node: Arc<Resets>) -> RedisFrontend {
         let (config, sink) = (crate::session::Config::default(), node.clone());
-        let transactions = Transactions::new(StoreId(1), 1, Arc::default(), config.policy, sink);
+        let transactions = SharedTxnState::new(StoreId(1), 1, Arc::default(), config.policy, sink);
         RedisFrontend::new(config, Arc::default(), Arc::new(transactions), node)
     }
 

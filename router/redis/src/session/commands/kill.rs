@@ -2,10 +2,10 @@
 //!
 //! A command that names ids asks their nodes. Any other `CLIENT KILL` asks all nodes.
 
-use super::client_filter::{Filter, Purpose};
-use super::clients::{may_own, owners, Clients};
+use super::client_filter::{ClientFilter, FilterCommand};
+use super::clients::{may_own, owners, ClientRegistry};
 use super::pubsub::ReplyFormat;
-use crate::pubsub::Ask;
+use crate::pubsub::PubSubRequest;
 use crate::session::jobs::keyspace_scan::integer;
 use crate::session::Session;
 use bytes::Bytes;
@@ -23,11 +23,12 @@ pub(crate) struct KillCount {
     is_old_form: bool,
 }
 
-impl Clients {
+impl ClientRegistry {
     /// Closes the connections that match the options of a `CLIENT KILL`, except `asker`. Returns how many.
     pub(crate) fn kill(&self, options: &[Bytes], asker: u64) -> u64 {
         // The asker's node has checked the options. One that this version does not know matches nothing.
-        let Ok(filter) = Filter::parse(options, Purpose::Kill, u8::MAX, |_| true) else {
+        let Ok(filter) = ClientFilter::parse(options, FilterCommand::Kill, u8::MAX, |_| true)
+        else {
             return 0;
         };
         let mut doomed = self.all();
@@ -58,16 +59,16 @@ impl Session {
         args: &[Bytes],
         others: &mut Vec<StoreId>,
         now_ms: u64,
-    ) -> Result<(Ask, ReplyFormat), Bytes> {
+    ) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
         let is_old_form = args.len() == 3;
         let options = if is_old_form {
             vec!["addr".into(), args[2].clone(), "skipme".into(), "no".into()]
         } else {
             args[2..].to_vec()
         };
-        let filter = Filter::parse(
+        let filter = ClientFilter::parse(
             &options,
-            Purpose::Kill,
+            FilterCommand::Kill,
             self.state.db.layout.last(),
             |name| self.login.users.get(name).is_some(),
         )?;
@@ -85,7 +86,7 @@ impl Session {
             is_old_form,
         });
         let (asker, filter) = (self.client.id, options);
-        Ok((Ask::Kill { asker, filter }, reply_format))
+        Ok((PubSubRequest::Kill { asker, filter }, reply_format))
     }
 }
 
@@ -93,7 +94,7 @@ impl Session {
 pub(crate) fn unblock_question(
     args: &[Bytes],
     others: &mut Vec<StoreId>,
-) -> Result<(Ask, ReplyFormat), Bytes> {
+) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
     let with_error = match &args[3..] {
         [] => false,
         [how] if how.eq_ignore_ascii_case(b"timeout") => false,
@@ -112,5 +113,5 @@ pub(crate) fn unblock_question(
         is_single: true,
         is_old_form: false,
     });
-    Ok((Ask::Unblock { client, with_error }, reply_format))
+    Ok((PubSubRequest::Unblock { client, with_error }, reply_format))
 }

@@ -9,8 +9,8 @@ use crate::metrics::LATENCY_BOUNDS_US;
 use crate::session::{counters, Session};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::spec::{self, Flags, Spec};
+use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::table::spec::{self, CommandFlags, CommandSpec};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Number of seconds for which an event's worst latency is kept, as in Redis.
@@ -36,19 +36,20 @@ const HELP: &[&str] = &[
 
 /// Slow commands by kind of event.
 #[derive(Default)]
-pub(crate) struct Latency(Mutex<BTreeMap<&'static str, Event>>);
+pub(crate) struct LatencyMonitor(Mutex<BTreeMap<&'static str, LatencyEvent>>);
 
 #[derive(Default)]
-struct Event {
+struct LatencyEvent {
     max_ms: u64,
     /// Unix second, and the longest time in it in milliseconds; the oldest first.
     samples: VecDeque<(i64, u64)>,
 }
 
-impl Latency {
+impl LatencyMonitor {
     /// Records that a command of this name took `took_ms`.
     pub(crate) fn add(&self, name: &[u8], unix_s: i64, took_ms: u64) {
-        let is_fast = spec::lookup(name).is_some_and(|spec| spec.flags.contains(Flags::FAST));
+        let is_fast =
+            spec::lookup(name).is_some_and(|spec| spec.flags.contains(CommandFlags::FAST));
         let event = if is_fast { "fast-command" } else { "command" };
         let mut events = self.0.lock();
         let event = events.entry(event).or_default();
@@ -70,7 +71,7 @@ impl Session {
             return Ok(self.histograms(&args[2..]));
         }
         let mut events = self.frontend.latency.0.lock();
-        let mut reply = Reply::new(self.state.protocol);
+        let mut reply = ReplyWriter::new(self.state.protocol);
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         match (sub.as_str(), &args[2..]) {
             ("latest", []) => {
@@ -121,7 +122,7 @@ impl Session {
     /// left out. There is no distinction of subcommands.
     fn histograms(&self, names: &[Bytes]) -> Bytes {
         let metrics = &self.frontend.metrics;
-        let named: Vec<&Spec> = match names {
+        let named: Vec<&CommandSpec> = match names {
             [] => spec::all().iter().collect(),
             names => names.iter().filter_map(|name| spec::lookup(name)).collect(),
         };
@@ -132,7 +133,7 @@ impl Session {
         let counted: Vec<_> = counted
             .filter(|(_, counts)| counts.iter().any(|count| *count > 0))
             .collect();
-        let mut reply = Reply::new(self.state.protocol);
+        let mut reply = ReplyWriter::new(self.state.protocol);
         reply.map(counted.len());
         for (name, counts) in counted {
             let calls: u64 = counts.iter().sum();
@@ -153,7 +154,7 @@ impl Session {
 }
 
 /// What `LATENCY DOCTOR` says.
-fn diagnosis(events: &BTreeMap<&'static str, Event>, is_on: bool) -> String {
+fn diagnosis(events: &BTreeMap<&'static str, LatencyEvent>, is_on: bool) -> String {
     if !is_on {
         return "Slow commands are not recorded. CONFIG SET latency-monitor-threshold <milliseconds> changes that.\n"
             .to_owned();
@@ -178,7 +179,7 @@ fn diagnosis(events: &BTreeMap<&'static str, Event>, is_on: bool) -> String {
 }
 
 /// What `LATENCY GRAPH` draws: a line for each of the latest seconds with an event.
-fn graph(name: &str, event: &Event, now: i64) -> String {
+fn graph(name: &str, event: &LatencyEvent, now: i64) -> String {
     const LINES_MAX: usize = 40;
     const WIDTH: u64 = 50;
     let latest = event.samples.iter().rev().take(LINES_MAX);
@@ -201,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_second_keeps_its_worst_and_old_seconds_go() {
-        let latency = Latency::default();
+        let latency = LatencyMonitor::default();
         for (second, ms) in [(1, 5), (1, 9), (1, 7), (2, 3)] {
             latency.add(b"GET", second, ms);
         }

@@ -4,7 +4,7 @@ use super::info::human_bytes;
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 
 /// Above this share of the machine's memory, in percent, `MEMORY DOCTOR` warns.
 const HIGH_PERCENT: u64 = 90;
@@ -66,7 +66,7 @@ impl Session {
         let metrics = self.memory_metrics();
         let int = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         let percent = 100.0 * metrics.used as f64 / metrics.peak.max(1) as f64;
-        let mut reply = Reply::new(self.state.protocol);
+        let mut reply = ReplyWriter::new(self.state.protocol);
         reply.map(5);
         reply.bulk(b"peak.allocated").int(int(metrics.peak));
         reply.bulk(b"total.allocated").int(int(metrics.used));

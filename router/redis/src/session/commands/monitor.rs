@@ -5,24 +5,24 @@
 //! of Redis 7.4.
 
 use crate::pubsub::events::COMMANDS;
-use crate::pubsub::Ask;
+use crate::pubsub::PubSubRequest;
 use crate::session::acl::secrets;
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::acl::script_rights;
 use rangekv_model_redis::codec::decode_command;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::table::spec::{self, Spec};
+use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::stores::Stores;
 use std::fmt::Write;
 
 /// Whether only administrators use this command.
-fn is_hidden(spec: &Spec, args: &[Bytes]) -> bool {
+fn is_hidden(spec: &CommandSpec, args: &[Bytes]) -> bool {
     let sub = subcommands::named(spec, args);
     let flags = sub.map_or(spec.flags, |sub| sub.flags);
-    flags.contains(spec::Flags::ADMIN)
+    flags.contains(spec::CommandFlags::ADMIN)
 }
 
 /// Appends an argument as Redis quotes it.
@@ -69,7 +69,13 @@ impl Session {
     }
 
     /// Shows a command to those who monitor the cluster.
-    pub(crate) fn show(&self, spec: &Spec, args: &[Bytes], db: Database, stores: &dyn Stores) {
+    pub(crate) fn show(
+        &self,
+        spec: &CommandSpec,
+        args: &[Bytes],
+        db: Database,
+        stores: &dyn Stores,
+    ) {
         if !is_hidden(spec, args) {
             self.show_from(&self.client.address, args, db, stores);
         }
@@ -87,7 +93,7 @@ impl Session {
         let selected = super::transaction::selected(db.layout, args).unwrap_or(db);
         let micros = self.frontend.node.unix_micros();
         let line = line(micros, selected.number, address, args);
-        let ask = Ask::Command(line);
+        let ask = PubSubRequest::Command(line);
         let me = stores.local();
         let mut listeners = self.frontend.pubsub.peer_subscriptions.listeners(COMMANDS);
         if listeners.contains(&me) {
@@ -101,7 +107,12 @@ impl Session {
     pub(crate) fn show_transaction(&self, args: &[Bytes], db: Database, stores: &dyn Stores) {
         for command in exec::commands(args).unwrap_or_default() {
             if let Some(spec) = spec::lookup(&command.args[0]) {
-                self.show(spec, script_rights::typed(&command.args), command.db, stores);
+                self.show(
+                    spec,
+                    script_rights::typed(&command.args),
+                    command.db,
+                    stores,
+                );
             }
         }
         if let Some(spec) = spec::lookup(b"exec") {

@@ -4,19 +4,19 @@
 //! and their deadlines start anew when the pause ends. Commands about the connection or the frontend are answered even during
 //! a pause of `ALL`. In Redis they wait too, so that not even `CLIENT UNPAUSE` gets through.
 
-use super::clients::HangUp;
+use super::clients::ConnectionControl;
 use super::pubsub::ReplyFormat;
-use crate::functions::Functions;
-use crate::pubsub::Ask;
+use crate::functions::FunctionCache;
+use crate::pubsub::PubSubRequest;
 use crate::session::jobs::cross_range::is_exec;
 use crate::session::Session;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::codec::Command;
+use rangekv_model_redis::codec::DecodedCommand;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::script::Source;
-use rangekv_model_redis::table::action::{Action, Broadcast, Local};
-use rangekv_model_redis::table::spec::{lookup, Flags, Spec};
+use rangekv_model_redis::script::ScriptSource;
+use rangekv_model_redis::table::action::{BroadcastCommand, LocalCommand, RouterAction};
+use rangekv_model_redis::table::spec::{lookup, CommandFlags, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, number, reply};
 use std::collections::BTreeMap;
@@ -27,24 +27,24 @@ use std::sync::Arc;
 /// written often may lie beside it.
 #[derive(Default)]
 #[repr(align(128))]
-pub(crate) struct Pause {
+pub(crate) struct ClientPause {
     /// Read by each command; the rest only while this is true.
     is_on: AtomicBool,
-    order: Mutex<Order>,
+    order: Mutex<PauseState>,
 }
 
 #[derive(Default)]
-struct Order {
+struct PauseState {
     until_unix_ms: u64,
     /// The same by the clock of the sessions; `None` = none has looked yet.
     until_ms: Option<u64>,
     /// Reads wait as well.
     all: bool,
     /// Connections that wait, by id.
-    held: BTreeMap<u64, Arc<dyn HangUp>>,
+    held: BTreeMap<u64, Arc<dyn ConnectionControl>>,
 }
 
-impl Pause {
+impl ClientPause {
     /// Begins a pause, or extends the current one, which never becomes shorter or less strict.
     pub fn begin(&self, now_unix_ms: u64, until_unix_ms: u64, all: bool) {
         let mut order = self.order.lock();
@@ -96,7 +96,7 @@ impl Pause {
         (writes || order.all).then_some(until_ms)
     }
 
-    fn note(&self, id: u64, client: Arc<dyn HangUp>) {
+    fn note(&self, id: u64, client: Arc<dyn ConnectionControl>) {
         self.order.lock().held.insert(id, client);
     }
 }
@@ -104,17 +104,19 @@ impl Pause {
 impl Session {
     /// Whether a command must wait. If so, no waiting command times out before the pause ends.
     #[inline]
-    pub(crate) fn is_held(&mut self, spec: &Spec, args: &[Bytes], now_ms: u64) -> bool {
+    pub(crate) fn is_held(&mut self, spec: &CommandSpec, args: &[Bytes], now_ms: u64) -> bool {
         // `CLIENT` may end the pause.
         let is_client = matches!(
             spec.action,
-            Action::Broadcast(Broadcast::Clients | Broadcast::Listen(Local::Client))
+            RouterAction::Broadcast(
+                BroadcastCommand::Clients | BroadcastCommand::Listen(LocalCommand::Client)
+            )
         );
         self.frontend.pubsub.pause.is_on() && !is_client && self.hold_back(spec, args, now_ms)
     }
 
     #[cold]
-    fn hold_back(&mut self, spec: &Spec, args: &[Bytes], now_ms: u64) -> bool {
+    fn hold_back(&mut self, spec: &CommandSpec, args: &[Bytes], now_ms: u64) -> bool {
         let unix_ms = || self.frontend.node.unix_micros() / 1000;
         let pause = &self.frontend.pubsub.pause;
         let writes = may_write(spec, args, &self.frontend.pubsub.functions);
@@ -127,9 +129,12 @@ impl Session {
     }
 
     /// What `CLIENT PAUSE` or `CLIENT UNPAUSE` asks of all nodes. `Err` is the reply if it is wrong.
-    pub(crate) fn pause_question(&self, args: &[Bytes]) -> Result<(Ask, ReplyFormat), Bytes> {
+    pub(crate) fn pause_question(
+        &self,
+        args: &[Bytes],
+    ) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
         let Some(timeout) = args.get(2) else {
-            return Ok((Ask::Unpause, ReplyFormat::Flushed));
+            return Ok((PubSubRequest::Unpause, ReplyFormat::Flushed));
         };
         let all = match &args[3..] {
             [] => true,
@@ -142,7 +147,7 @@ impl Session {
             _ => return Err(CommandError::subcommand_syntax("CLIENT", &args[1]).to_reply()),
         };
         let now_unix_ms = self.frontend.node.unix_micros() / 1000;
-        let ask = Ask::Pause {
+        let ask = PubSubRequest::Pause {
             now_unix_ms,
             until_unix_ms: now_unix_ms.saturating_add(pause_ms(timeout)?),
             all,
@@ -152,19 +157,19 @@ impl Session {
 }
 
 /// Whether a pause of writes holds this command. A script may write unless it says otherwise.
-fn may_write(spec: &Spec, args: &[Bytes], functions: &Functions) -> bool {
+fn may_write(spec: &CommandSpec, args: &[Bytes], functions: &FunctionCache) -> bool {
     if is_exec(spec) {
-        let writes = |command: &Command| {
+        let writes = |command: &DecodedCommand| {
             lookup(&command.args[0]).is_some_and(|spec| may_write(spec, &command.args, functions))
         };
         return exec::commands(args).is_none_or(|all| all.iter().any(writes));
     }
     match spec.name {
-        "eval" => !Source::new(args[1].clone()).is_ok_and(|source| source.is_read_only()),
+        "eval" => !ScriptSource::new(args[1].clone()).is_ok_and(|source| source.is_read_only()),
         "fcall" => !functions.is_read_only(&args[1]),
         _ => {
             let flags = subcommands::named(spec, args).map_or(spec.flags, |sub| sub.flags);
-            flags.contains(Flags::WRITE) || spec.action.publishes()
+            flags.contains(CommandFlags::WRITE) || spec.action.publishes()
         }
     }
 }
@@ -185,11 +190,11 @@ mod tests {
 
     #[test]
     fn a_pause_only_grows() {
-        let pause = Pause::default();
+        let pause = ClientPause::default();
         // Unix time is 1000 ahead.
         let holds = |name: &str, now_ms| {
             let spec = lookup(name.as_bytes()).unwrap();
-            let writes = may_write(spec, &[], &Functions::default());
+            let writes = may_write(spec, &[], &FunctionCache::default());
             pause.holds(writes, now_ms, || now_ms + 1_000)
         };
         assert_eq!(holds("set", 5), None);

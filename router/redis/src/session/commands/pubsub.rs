@@ -15,18 +15,22 @@
 use super::kill::{self, KillCount};
 use super::scripting;
 use crate::pubsub::wire::{bulk, header};
-use crate::pubsub::{Answer, Ask, Hub, Outbox, Space};
+use crate::pubsub::{ChannelKind, Outbox, PeerAnswer, PubSubHub, PubSubRequest};
 use crate::reply as parse;
-use crate::session::jobs::{Job, JobContext, JobInput, Step};
-use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
+use crate::session::jobs::{CommandJob, JobContext, JobInput, JobStep};
+use crate::session::pipeline::{
+    CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
+};
 use crate::session::{token, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::script::messages::Message;
-use rangekv_model_redis::table::action::{Action, Broadcast, Local, Multi, Subscription};
-use rangekv_model_redis::table::spec::{Flags, Spec};
+use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::script::messages::ScriptMessage;
+use rangekv_model_redis::table::action::{
+    BroadcastCommand, LocalCommand, RouterAction, SubscriptionCommand, TransactionCommand,
+};
+use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::{PeerCall, Response};
 use rangekv_router::stores::Stores;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -52,7 +56,7 @@ const HELP: &[&str] = &[
 
 /// The subscriptions of a connection. They end with the connection.
 pub(crate) struct Subscriptions {
-    hub: Arc<Hub>,
+    hub: Arc<PubSubHub>,
     /// The connection's id.
     id: u64,
     names: [BTreeSet<Bytes>; 3],
@@ -63,16 +67,16 @@ pub(crate) struct Subscriptions {
     /// Since when `left` has been above the soft limit.
     over_since_ms: Option<u64>,
     /// What others are to hear of this connection's scripts that have taken effect.
-    pub unsent: VecDeque<Message>,
+    pub unsent: VecDeque<ScriptMessage>,
     /// The messages of scripts that were answered before earlier commands, by the commands' numbers.
-    pub early: BTreeMap<u64, Vec<Message>>,
+    pub early: BTreeMap<u64, Vec<ScriptMessage>>,
     /// Messages that follow the reply at the front of the pipeline; `None` = messages need not wait for it.
     pub behind_reply: Option<BytesMut>,
 }
 
 /// A question to other nodes, and the job of a command that asks one.
-pub(crate) struct Asking {
-    answer: Answer,
+pub(crate) struct PeerQuery {
+    answer: PeerAnswer,
     /// Nodes that have not answered.
     missing: usize,
     /// A node has answered with an error.
@@ -100,7 +104,7 @@ pub(crate) enum ReplyFormat {
 }
 
 impl Subscriptions {
-    pub(crate) fn new(hub: Arc<Hub>, id: u64) -> Self {
+    pub(crate) fn new(hub: Arc<PubSubHub>, id: u64) -> Self {
         Subscriptions {
             hub,
             id,
@@ -120,13 +124,13 @@ impl Subscriptions {
     }
 
     /// All subscriptions.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (Space, &Bytes)> {
-        let of = |space: Space| {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (ChannelKind, &Bytes)> {
+        let of = |space: ChannelKind| {
             self.names[space as usize]
                 .iter()
                 .map(move |name| (space, name))
         };
-        Space::ALL.into_iter().flat_map(of)
+        ChannelKind::ALL.into_iter().flat_map(of)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -134,17 +138,19 @@ impl Subscriptions {
     }
 
     /// The number in a confirmation: subscriptions to shard channels, or to channels and patterns.
-    fn count(&self, space: Space) -> usize {
-        let len = |space: Space| self.names[space as usize].len();
+    fn count(&self, space: ChannelKind) -> usize {
+        let len = |space: ChannelKind| self.names[space as usize].len();
         match space {
-            Space::Shard => len(Space::Shard),
-            Space::Channel | Space::Pattern => len(Space::Channel) + len(Space::Pattern),
+            ChannelKind::Shard => len(ChannelKind::Shard),
+            ChannelKind::Channel | ChannelKind::Pattern => {
+                len(ChannelKind::Channel) + len(ChannelKind::Pattern)
+            }
         }
     }
 
     /// Ends all subscriptions. Messages that already wait for the connection stay.
     pub(crate) fn end(&mut self) {
-        for space in Space::ALL {
+        for space in ChannelKind::ALL {
             for name in std::mem::take(&mut self.names[space as usize]) {
                 self.hub.unsubscribe(space, &name, self.id);
             }
@@ -170,34 +176,39 @@ impl Session {
     /// Whether the last command taken in must run before the next is taken in.
     pub(crate) fn awaits_subscription(&self) -> bool {
         let last = self.pipeline.last_waiting();
-        last.is_some_and(|command| matches!(command.spec.action, Action::Subscription(_)))
+        last.is_some_and(|command| matches!(command.spec.action, RouterAction::Subscription(_)))
     }
 
     /// The reply in the subscriber mode of RESP2 to a command that is refused or answered
     /// differently there.
-    pub(crate) fn in_subscriber_mode(&self, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+    pub(crate) fn in_subscriber_mode(&self, spec: &CommandSpec, args: &[Bytes]) -> Option<Bytes> {
         if self.state.protocol == Protocol::Resp3 || self.pubsub.is_empty() {
             return None;
         }
-        if spec.action == Action::Local(Local::Ping) && args.len() <= 2 {
-            let mut reply = Reply::new(Protocol::Resp2);
+        if spec.action == RouterAction::Local(LocalCommand::Ping) && args.len() <= 2 {
+            let mut reply = ReplyWriter::new(Protocol::Resp2);
             let text = args.get(1).map_or(&b""[..], |text| text);
             reply.array(2).bulk(b"pong").bulk(text);
             return Some(reply.finish());
         }
         if matches!(
             spec.action,
-            Action::Subscription(_) | Action::Local(Local::Ping | Local::Quit | Local::Reset)
+            RouterAction::Subscription(_)
+                | RouterAction::Local(
+                    LocalCommand::Ping | LocalCommand::Quit | LocalCommand::Reset
+                )
         ) {
             return None;
         }
         let mut name = spec.name.to_owned();
-        if let (true, Some(sub)) = (spec.flags.contains(Flags::CONTAINER), args.get(1)) {
+        if let (true, Some(sub)) = (spec.flags.contains(CommandFlags::CONTAINER), args.get(1)) {
             name.push('|');
             name.push_str(&String::from_utf8_lossy(sub).to_ascii_lowercase());
         }
         let said = match spec.action {
-            Action::Multi(Multi::Exec) => "EXECABORT Transaction discarded because of:",
+            RouterAction::Multi(TransactionCommand::Exec) => {
+                "EXECABORT Transaction discarded because of:"
+            }
             _ => "ERR",
         };
         Some(reply::error(&format!(
@@ -207,18 +218,22 @@ impl Session {
     }
 
     /// Runs `SUBSCRIBE` or one of its relatives outside a transaction.
-    pub(crate) fn start_subscription(&mut self, action: Subscription, command: &Pending) -> Stage {
-        if !self.may_start(command, WaitsFor::AllReplies) {
-            return Stage::Waiting;
+    pub(crate) fn start_subscription(
+        &mut self,
+        action: SubscriptionCommand,
+        command: &PendingCommand,
+    ) -> CommandStage {
+        if !self.may_start(command, StartCondition::AllReplies) {
+            return CommandStage::Waiting;
         }
         let confirmations = self.change_subscriptions(action, command.spec, &command.args);
-        if matches!(action, Subscription::End(_)) {
+        if matches!(action, SubscriptionCommand::End(_)) {
             // No message of a subscription follows its end.
             self.take_all();
         }
         self.output.buffer.extend_from_slice(&confirmations);
         // Confirmations are no replies: they are written whatever CLIENT REPLY says.
-        Stage::Done(Bytes::new())
+        CommandStage::Done(Bytes::new())
     }
 
     /// Runs a command that asks all nodes. Returns the reply, or the question that they have yet to answer.
@@ -226,34 +241,34 @@ impl Session {
         &mut self,
         number: u64,
         place: usize,
-        action: Broadcast,
+        action: BroadcastCommand,
         args: &[Bytes],
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Result<Bytes, Box<Asking>> {
+    ) -> Result<Bytes, Box<PeerQuery>> {
         // What earlier scripts have published comes first.
         self.send_messages(stores);
         let protocol = self.state.protocol;
         let hub = &self.pubsub.hub.clone();
         let mut others = stores.others();
         let (ask, reply_format) = match action {
-            Broadcast::Publish(_) if args[1] == crate::pubsub::SWITCH_MASTER => {
+            BroadcastCommand::Publish(_) if args[1] == crate::pubsub::SWITCH_MASTER => {
                 return Ok(reply::error(
                     "ERR only sentinels publish to '+switch-master'",
                 ));
             }
-            Broadcast::Publish(space) => {
-                let shard = space == Space::Shard;
+            BroadcastCommand::Publish(space) => {
+                let shard = space == ChannelKind::Shard;
                 let (channel, payload) = (args[1].clone(), args[2].clone());
-                let ask = Ask::Publish {
+                let ask = PubSubRequest::Publish {
                     shard,
                     channel,
                     payload,
                 };
                 (ask, ReplyFormat::Published)
             }
-            Broadcast::KillFunction => (Ask::KillScripts, ReplyFormat::Killed),
-            Broadcast::Clients => {
+            BroadcastCommand::KillFunction => (PubSubRequest::KillScripts, ReplyFormat::Killed),
+            BroadcastCommand::Clients => {
                 let asked = match &args[1].to_ascii_lowercase()[..] {
                     b"kill" => self.kill_question(args, &mut others, now_ms),
                     b"unblock" => kill::unblock_question(args, &mut others),
@@ -264,35 +279,35 @@ impl Session {
                     Err(reply) => return Ok(reply),
                 }
             }
-            Broadcast::Listen(local) => {
+            BroadcastCommand::Listen(local) => {
                 let reply = self.connection_command(local, args, now_ms);
                 if parse::is_error(&reply) {
                     return Ok(reply);
                 }
                 (self.frontend.pubsub.greeting(), ReplyFormat::Told(reply))
             }
-            Broadcast::Scripts => match scripting::question(hub, args, protocol) {
+            BroadcastCommand::Scripts => match scripting::question(hub, args, protocol) {
                 Ok(asked) => asked,
                 Err(reply) => return Ok(reply),
             },
-            Broadcast::Subscribers => match introspection(args, protocol) {
+            BroadcastCommand::Subscribers => match introspection(args, protocol) {
                 Ok(asked) => asked,
                 Err(reply) => return Ok(reply),
             },
         };
         let answer = match &ask {
-            Ask::Publish {
+            PubSubRequest::Publish {
                 shard,
                 channel,
                 payload,
-            } => Answer::Count(hub.publish(*shard, channel, payload)),
+            } => PeerAnswer::Count(hub.publish(*shard, channel, payload)),
             ask => hub.answer(ask),
         };
         if others.is_empty() {
             return Ok(reply_format.reply(&answer, protocol));
         }
         let ask = ask.encode();
-        let asking = Asking {
+        let asking = PeerQuery {
             answer,
             missing: others.len(),
             has_failed: false,
@@ -382,11 +397,11 @@ impl Session {
     /// takes further messages of new subscriptions.
     pub(crate) fn change_subscriptions(
         &mut self,
-        action: Subscription,
-        spec: &Spec,
+        action: SubscriptionCommand,
+        spec: &CommandSpec,
         args: &[Bytes],
     ) -> Bytes {
-        let (Subscription::Start(space) | Subscription::End(space)) = action;
+        let (SubscriptionCommand::Start(space) | SubscriptionCommand::End(space)) = action;
         let (pubsub, protocol) = (&mut self.pubsub, self.state.protocol);
         let names = match &args[1..] {
             [] => pubsub.names[space as usize].iter().cloned().collect(),
@@ -407,7 +422,7 @@ impl Session {
         }
         for name in &names {
             let known = &mut pubsub.names[space as usize];
-            if matches!(action, Subscription::End(_)) {
+            if matches!(action, SubscriptionCommand::End(_)) {
                 if known.remove(name) {
                     pubsub.hub.unsubscribe(space, name, pubsub.id);
                 }
@@ -423,12 +438,12 @@ impl Session {
     }
 }
 
-impl Job for Asking {
+impl CommandJob for PeerQuery {
     /// The commands behind a `MONITOR` or `CLIENT TRACKING` may rely on the other nodes knowing of it.
-    fn holds(&self) -> Holds {
+    fn holds(&self) -> PipelineBarrier {
         match self.reply_format {
-            ReplyFormat::Told(_) => Holds::AllCommands,
-            _ => Holds::Nothing,
+            ReplyFormat::Told(_) => PipelineBarrier::AllCommands,
+            _ => PipelineBarrier::Nothing,
         }
     }
 
@@ -436,43 +451,44 @@ impl Job for Asking {
         KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let JobInput::OtherNode { response, .. } = heard else {
-            return Step::Running;
+            return JobStep::Running;
         };
         let reply = self.heard(&response, &cx.frontend.pubsub, cx.command.context.protocol);
-        reply.map_or(Step::Running, Step::NodeReply)
+        reply.map_or(JobStep::Running, JobStep::NodeReply)
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
         Some(self.until_ms)
     }
 
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         if cx.now_ms < self.until_ms {
-            return Step::Running;
+            return JobStep::Running;
         }
-        Step::NodeReply(self.give_up(&cx.frontend.pubsub, cx.command.context.protocol))
+        JobStep::NodeReply(self.give_up(&cx.frontend.pubsub, cx.command.context.protocol))
     }
 }
 
-impl Asking {
+impl PeerQuery {
     /// Starts a command that asks all nodes.
     pub(crate) fn start(
         session: &mut Session,
-        action: Broadcast,
-        command: &Pending,
+        action: BroadcastCommand,
+        command: &PendingCommand,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Stage {
-        let may_hear_itself = matches!(action, Broadcast::Publish(_)) && !session.pubsub.is_empty();
+    ) -> CommandStage {
+        let may_hear_itself =
+            matches!(action, BroadcastCommand::Publish(_)) && !session.pubsub.is_empty();
         let waits_for = if may_hear_itself {
-            WaitsFor::AllReplies
+            StartCondition::AllReplies
         } else {
-            WaitsFor::AllCalls
+            StartCondition::AllCalls
         };
         if !session.may_start(command, waits_for) {
-            return Stage::Waiting;
+            return CommandStage::Waiting;
         }
         let asked = session.ask(command.number, 0, action, &command.args, now_ms, stores);
         if may_hear_itself {
@@ -481,9 +497,9 @@ impl Asking {
         }
         match asked {
             // The reply must pass through the pipeline, for the messages to follow it.
-            Ok(reply) if may_hear_itself => Stage::Answered(reply),
-            Ok(reply) => Stage::Done(reply),
-            Err(asking) => Stage::Running(asking),
+            Ok(reply) if may_hear_itself => CommandStage::Answered(reply),
+            Ok(reply) => CommandStage::Done(reply),
+            Err(asking) => CommandStage::Running(asking),
         }
     }
 
@@ -491,10 +507,10 @@ impl Asking {
     pub(crate) fn heard(
         &mut self,
         response: &Response,
-        hub: &Hub,
+        hub: &PubSubHub,
         protocol: Protocol,
     ) -> Option<Bytes> {
-        let answer = response.as_ref().ok().and_then(Answer::decode);
+        let answer = response.as_ref().ok().and_then(PeerAnswer::decode);
         if !answer.is_some_and(|answer| self.answer.add(answer)) {
             self.has_failed = true;
             self.unheard(1, hub);
@@ -504,13 +520,13 @@ impl Asking {
     }
 
     /// The reply without the nodes that have not answered.
-    pub(crate) fn give_up(&self, hub: &Hub, protocol: Protocol) -> Bytes {
+    pub(crate) fn give_up(&self, hub: &PubSubHub, protocol: Protocol) -> Bytes {
         self.unheard(self.missing, hub);
         self.reply(protocol)
     }
 
     /// Counts `nodes` that did not answer for a message.
-    fn unheard(&self, nodes: usize, hub: &Hub) {
+    fn unheard(&self, nodes: usize, hub: &PubSubHub) {
         if matches!(self.reply_format, ReplyFormat::Published) {
             (0..nodes).for_each(|_| hub.unreached());
         }
@@ -518,7 +534,7 @@ impl Asking {
 
     fn reply(&self, protocol: Protocol) -> Bytes {
         match (&self.reply_format, &self.answer) {
-            (ReplyFormat::KillCount(reached), Answer::Count(count)) => {
+            (ReplyFormat::KillCount(reached), PeerAnswer::Count(count)) => {
                 reached.reply(*count, self.missing == 0 && !self.has_failed)
             }
             (reply_format, answer) => reply_format.reply(answer, protocol),
@@ -527,28 +543,30 @@ impl Asking {
 }
 
 impl ReplyFormat {
-    pub(crate) fn reply(&self, answer: &Answer, protocol: Protocol) -> Bytes {
-        let mut out = Reply::new(protocol);
+    pub(crate) fn reply(&self, answer: &PeerAnswer, protocol: Protocol) -> Bytes {
+        let mut out = ReplyWriter::new(protocol);
         match (self, answer) {
-            (ReplyFormat::Published, Answer::Count(count)) => return reply::int(*count as i64),
+            (ReplyFormat::Published, PeerAnswer::Count(count)) => return reply::int(*count as i64),
             (ReplyFormat::Loaded(name), _) => return reply::bulk(name),
-            (ReplyFormat::KillCount(reached), Answer::Count(count)) => {
+            (ReplyFormat::KillCount(reached), PeerAnswer::Count(count)) => {
                 return reached.reply(*count, true)
             }
             (ReplyFormat::Flushed, _) => return reply::ok(),
             (ReplyFormat::Told(reply), _) => return reply.clone(),
-            (ReplyFormat::Killed, Answer::Count(0)) => {
+            (ReplyFormat::Killed, PeerAnswer::Count(0)) => {
                 return reply::error("NOTBUSY No scripts in execution right now.");
             }
             (ReplyFormat::Killed, _) => return reply::ok(),
-            (ReplyFormat::HowManyNames, Answer::Names(names)) => return reply::int(names.len() as i64),
-            (ReplyFormat::Names, Answer::Names(names)) => {
+            (ReplyFormat::HowManyNames, PeerAnswer::Names(names)) => {
+                return reply::int(names.len() as i64)
+            }
+            (ReplyFormat::Names, PeerAnswer::Names(names)) => {
                 out.array(names.len());
                 for name in names {
                     out.bulk(name);
                 }
             }
-            (ReplyFormat::Counts(channels), Answer::Counts(counts)) => {
+            (ReplyFormat::Counts(channels), PeerAnswer::Counts(counts)) => {
                 out.array(channels.len() * 2);
                 for (channel, count) in channels.iter().zip(counts) {
                     out.bulk(channel).int(*count as i64);
@@ -562,13 +580,19 @@ impl ReplyFormat {
 }
 
 /// The question of a `PUBSUB` command to other nodes, or its reply if it asks none.
-pub(crate) fn introspection(args: &[Bytes], protocol: Protocol) -> Result<(Ask, ReplyFormat), Bytes> {
+pub(crate) fn introspection(
+    args: &[Bytes],
+    protocol: Protocol,
+) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
     let lower = args[1].to_ascii_lowercase();
     let shard = lower.starts_with(b"shard");
     match (&lower[..], &args[2..]) {
         (b"channels" | b"shardchannels", [] | [_]) => {
             let pattern = args.get(2).cloned();
-            Ok((Ask::Channels { shard, pattern }, ReplyFormat::Names))
+            Ok((
+                PubSubRequest::Channels { shard, pattern },
+                ReplyFormat::Names,
+            ))
         }
         (b"channels" | b"shardchannels", _) => {
             Err(CommandError::subcommand_syntax("PUBSUB", &args[1]).to_reply())
@@ -576,9 +600,9 @@ pub(crate) fn introspection(args: &[Bytes], protocol: Protocol) -> Result<(Ask, 
         (b"numsub" | b"shardnumsub", channels) => {
             let channels = channels.to_vec();
             let reply_format = ReplyFormat::Counts(channels.clone());
-            Ok((Ask::Subscribers { shard, channels }, reply_format))
+            Ok((PubSubRequest::Subscribers { shard, channels }, reply_format))
         }
-        (b"numpat", _) => Ok((Ask::Patterns, ReplyFormat::HowManyNames)),
+        (b"numpat", _) => Ok((PubSubRequest::Patterns, ReplyFormat::HowManyNames)),
         _ => Err(reply::lines(protocol, HELP)),
     }
 }

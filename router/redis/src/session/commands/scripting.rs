@@ -3,14 +3,14 @@
 use super::connection::{arity, unknown_subcommand};
 use super::info;
 use super::pubsub::{introspection, ReplyFormat};
-use crate::pubsub::{Answer, Ask, Hub};
+use crate::pubsub::{PeerAnswer, PubSubHub, PubSubRequest};
 use crate::session::{token, RedisFrontend, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::Answer as Evaluated;
+use rangekv_model_redis::answer::RangeAnswer as Evaluated;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::script::messages::Message;
-use rangekv_model_redis::script::Source;
+use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::script::messages::ScriptMessage;
+use rangekv_model_redis::script::ScriptSource;
 use rangekv_proto::{PeerCall, StoreId};
 use rangekv_router::stores::Stores;
 
@@ -32,7 +32,7 @@ const HELP: &[&str] = &[
 
 /// Puts the script's text in the place of its hash, if this node knows it. Remembers the script of an `EVAL`, and
 /// that of a `SCRIPT LOAD`: later commands of the same transaction may name it.
-pub(crate) fn resolve(hub: &Hub, args: &mut [Bytes]) {
+pub(crate) fn resolve(hub: &PubSubHub, args: &mut [Bytes]) {
     if args.len() < 3 {
         return;
     }
@@ -41,13 +41,13 @@ pub(crate) fn resolve(hub: &Hub, args: &mut [Bytes]) {
         b"evalsha" => Bytes::from_static(b"EVAL"),
         b"evalsha_ro" => Bytes::from_static(b"EVAL_RO"),
         b"eval" | b"eval_ro" => {
-            if let Ok(source) = Source::new(args[1].clone()) {
+            if let Ok(source) = ScriptSource::new(args[1].clone()) {
                 hub.scripts.add(&source, false);
             }
             return;
         }
         b"script" if args.len() == 3 && args[1].eq_ignore_ascii_case(b"load") => {
-            let source = Source::new(args[2].clone()).ok();
+            let source = ScriptSource::new(args[2].clone()).ok();
             if let Some(source) = source.filter(|source| source.check().is_ok()) {
                 hub.scripts.add(&source, true);
             }
@@ -68,20 +68,23 @@ pub(crate) fn resolve(hub: &Hub, args: &mut [Bytes]) {
 
 /// What a `SCRIPT` command asks of all nodes, or its reply if it asks nothing.
 pub(crate) fn question(
-    hub: &Hub,
+    hub: &PubSubHub,
     args: &[Bytes],
     protocol: Protocol,
-) -> Result<(Ask, ReplyFormat), Bytes> {
+) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
     let lower = args[1].to_ascii_lowercase();
     match (&lower[..], &args[2..]) {
         (b"load", [text]) => {
-            let source = Source::new(text.clone())?;
+            let source = ScriptSource::new(text.clone())?;
             source.check()?;
             let name = Bytes::from(source.name());
-            Ok((Ask::LoadScript(text.clone()), ReplyFormat::Loaded(name)))
+            Ok((
+                PubSubRequest::LoadScript(text.clone()),
+                ReplyFormat::Loaded(name),
+            ))
         }
         (b"exists", names @ [_, ..]) => {
-            let mut known = Reply::new(protocol);
+            let mut known = ReplyWriter::new(protocol);
             known.array(names.len());
             for name in names {
                 known.int(hub.scripts.find(name).is_some().into());
@@ -92,18 +95,18 @@ pub(crate) fn question(
             Some(text) => reply::bulk(&text),
             None => reply::error("NOSCRIPT No matching script."),
         }),
-        (b"flush", []) => Ok((Ask::FlushScripts, ReplyFormat::Flushed)),
+        (b"flush", []) => Ok((PubSubRequest::FlushScripts, ReplyFormat::Flushed)),
         (b"flush", [mode]) => {
             let is = |word: &str| mode.eq_ignore_ascii_case(word.as_bytes());
             if is("async") || is("sync") {
-                Ok((Ask::FlushScripts, ReplyFormat::Flushed))
+                Ok((PubSubRequest::FlushScripts, ReplyFormat::Flushed))
             } else {
                 Err(reply::error(
                     "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
                 ))
             }
         }
-        (b"kill", []) => Ok((Ask::KillScripts, ReplyFormat::Killed)),
+        (b"kill", []) => Ok((PubSubRequest::KillScripts, ReplyFormat::Killed)),
         // There is no debugger to switch off.
         (b"debug", [mode]) if mode.eq_ignore_ascii_case(b"no") => Err(reply::ok()),
         (b"debug", [_]) => Err(reply::error(
@@ -116,21 +119,26 @@ pub(crate) fn question(
 }
 
 /// A command of a script that [asks about nodes](rangekv_model_redis::script::asks_nodes).
-pub(crate) enum Inquiry {
+pub(crate) enum ScriptNodeQuery {
     /// This is its reply.
     Answered(Bytes),
     /// This node has given its answer, and the others have yet to.
     Open {
-        ask: Ask,
-        answer: Answer,
+        ask: PubSubRequest,
+        answer: PeerAnswer,
         reply_format: ReplyFormat,
         protocol: Protocol,
     },
 }
 
-impl Inquiry {
+impl ScriptNodeQuery {
     /// Lets this node answer the command.
-    pub(crate) fn new(frontend: &RedisFrontend, db: u8, args: &[Bytes], protocol: Protocol) -> Self {
+    pub(crate) fn new(
+        frontend: &RedisFrontend,
+        db: u8,
+        args: &[Bytes],
+        protocol: Protocol,
+    ) -> Self {
         let asked = match &args[0].to_ascii_lowercase()[..] {
             b"info" => Err(info::reply(
                 &frontend.info_text(args, Some(db), "localhost"),
@@ -139,36 +147,41 @@ impl Inquiry {
             b"pubsub" => introspection(args, protocol),
             publish => {
                 let (shard, channel) = (publish == b"spublish", args[1].clone());
-                Ok((Ask::Receivers { shard, channel }, ReplyFormat::Published))
+                Ok((
+                    PubSubRequest::Receivers { shard, channel },
+                    ReplyFormat::Published,
+                ))
             }
         };
-        asked.map_or_else(Inquiry::Answered, |(ask, reply_format)| Inquiry::Open {
-            answer: frontend.pubsub.answer(&ask),
-            ask,
-            reply_format,
-            protocol,
+        asked.map_or_else(ScriptNodeQuery::Answered, |(ask, reply_format)| {
+            ScriptNodeQuery::Open {
+                answer: frontend.pubsub.answer(&ask),
+                ask,
+                reply_format,
+                protocol,
+            }
         })
     }
 
     /// The encoded question for other nodes, if there is one.
     pub(crate) fn question(&self) -> Option<Bytes> {
         match self {
-            Inquiry::Answered(_) => None,
-            Inquiry::Open { ask, .. } => Some(ask.encode()),
+            ScriptNodeQuery::Answered(_) => None,
+            ScriptNodeQuery::Open { ask, .. } => Some(ask.encode()),
         }
     }
 
     /// The reply, with the answers of those nodes that have given one.
     pub(crate) fn reply(self, others: &[Bytes]) -> Bytes {
         match self {
-            Inquiry::Answered(reply) => reply,
-            Inquiry::Open {
+            ScriptNodeQuery::Answered(reply) => reply,
+            ScriptNodeQuery::Open {
                 mut answer,
                 reply_format,
                 protocol,
                 ..
             } => {
-                for other in others.iter().filter_map(Answer::decode) {
+                for other in others.iter().filter_map(PeerAnswer::decode) {
                     answer.add(other);
                 }
                 reply_format.reply(&answer, protocol)
@@ -186,8 +199,10 @@ impl Session {
         let (messages, reply) = answer.into_reply();
         for message in messages {
             match message {
-                Message::Read(keys) => self.script_has_read(keys.as_deref()),
-                Message::Deleted(kind, db, count) => self.script_has_deleted((kind, db), count),
+                ScriptMessage::Read(keys) => self.script_has_read(keys.as_deref()),
+                ScriptMessage::Deleted(kind, db, count) => {
+                    self.script_has_deleted((kind, db), count)
+                }
                 message => self.pubsub.unsent.push_back(message),
             }
         }
@@ -208,12 +223,12 @@ impl Session {
     /// Tells all clients with caches to empty them, because all keys are about to be removed. What they read again before
     /// that is told key by key.
     pub(crate) fn tell_flushed(&mut self, stores: &dyn Stores) {
-        self.frontend.pubsub.answer(&Ask::Flushed);
-        self.tell(&stores.others(), &Ask::Flushed, stores);
+        self.frontend.pubsub.answer(&PubSubRequest::Flushed);
+        self.tell(&stores.others(), &PubSubRequest::Flushed, stores);
     }
 
     /// Tells other nodes something. Nobody waits for the answers.
-    pub(crate) fn tell(&self, others: &[StoreId], ask: &Ask, stores: &dyn Stores) {
+    pub(crate) fn tell(&self, others: &[StoreId], ask: &PubSubRequest, stores: &dyn Stores) {
         let encoded = ask.encode();
         // No unanswered command has this number.
         let token = token::new(token::QUESTION, self.pipeline.first().wrapping_sub(1), 0);
@@ -229,7 +244,7 @@ impl Session {
         self.pubsub.unsent.pop_front();
     }
 
-    /// Publishes the messages of scripts that have taken effect, up to the next [turn](Message::Turn), and shows their
+    /// Publishes the messages of scripts that have taken effect, up to the next [turn](ScriptMessage::Turn), and shows their
     /// commands. Nobody waits for the answers.
     pub(crate) fn send_messages(&mut self, stores: &dyn Stores) {
         if self.pubsub.unsent.is_empty() {
@@ -238,24 +253,26 @@ impl Session {
         let others = stores.others();
         while let Some(message) = self.pubsub.unsent.pop_front() {
             let (shard, channel, payload) = match message {
-                Message::Published {
+                ScriptMessage::Published {
                     is_shard,
                     channel,
                     payload,
                 } => (is_shard, channel, payload),
-                Message::Denied(denial) => {
+                ScriptMessage::Denied(denial) => {
                     self.note_denial(&denial, "lua", "script");
                     continue;
                 }
-                Message::Called(command) => {
+                ScriptMessage::Called(command) => {
                     self.show_called(&command, stores);
                     continue;
                 }
-                Message::Read(_) | Message::Deleted(..) => unreachable!("taken off with the reply"),
-                Message::Turn => return self.pubsub.unsent.push_front(message),
+                ScriptMessage::Read(_) | ScriptMessage::Deleted(..) => {
+                    unreachable!("taken off with the reply")
+                }
+                ScriptMessage::Turn => return self.pubsub.unsent.push_front(message),
             };
             self.frontend.pubsub.publish(shard, &channel, &payload);
-            let ask = Ask::Publish {
+            let ask = PubSubRequest::Publish {
                 shard,
                 channel,
                 payload,

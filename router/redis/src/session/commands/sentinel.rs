@@ -8,7 +8,7 @@ use super::slots::{ClusterView, StoreView};
 use crate::session::{RedisFrontend, Session};
 use crate::settings::MASTER_NAMES;
 use bytes::Bytes;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_proto::StoreId;
 
 const HELP: &[&str] = &[
@@ -132,14 +132,14 @@ impl SentinelView {
     }
 }
 
-fn put(reply: &mut Reply, fields: &Fields) {
+fn put(reply: &mut ReplyWriter, fields: &Fields) {
     reply.map(fields.len());
     for (name, value) in fields {
         reply.bulk(name.as_bytes()).bulk(value.as_bytes());
     }
 }
 
-fn put_all(reply: &mut Reply, all: impl Iterator<Item = Fields>) {
+fn put_all(reply: &mut ReplyWriter, all: impl Iterator<Item = Fields>) {
     let all = Vec::from_iter(all);
     reply.array(all.len());
     all.iter().for_each(|fields| put(reply, fields));
@@ -178,7 +178,7 @@ impl Session {
                 "ERR No such master with that name: {typed:.100?}. sentinel-master-name is {names}"
             ))
         });
-        let mut reply = Reply::new(self.state.protocol);
+        let mut reply = ReplyWriter::new(self.state.protocol);
         match &args[1].to_ascii_lowercase()[..] {
             b"masters" | b"primaries" => put_all(&mut reply, names.iter().filter_map(|name| view.describe_master(here, name))),
             b"master" | b"primary" => {

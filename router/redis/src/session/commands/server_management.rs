@@ -9,12 +9,12 @@ use crate::session::jobs::snapshot::NO_STREAM;
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::layout::keys::Layout;
+use rangekv_model_redis::layout::keys::DatabaseLayout;
 use rangekv_model_redis::number;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::action::ServerCommand;
 use rangekv_model_redis::table::modules;
-use rangekv_model_redis::table::spec::Spec;
+use rangekv_model_redis::table::spec::CommandSpec;
 
 const MODULE_HELP: &[&str] = &[
     "MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -33,12 +33,22 @@ const NO_BACKUP: &str = "has nowhere to save to. All answered writes are on disk
                          --backup-to, or run `rangekv backup create`";
 
 impl Session {
-    pub(crate) fn server_command(&mut self, action: ServerCommand, spec: &Spec, args: &[Bytes]) -> Bytes {
+    pub(crate) fn server_command(
+        &mut self,
+        action: ServerCommand,
+        spec: &CommandSpec,
+        args: &[Bytes],
+    ) -> Bytes {
         self.try_server_command(action, spec, args)
             .unwrap_or_else(|error| error)
     }
 
-    fn try_server_command(&mut self, action: ServerCommand, spec: &Spec, args: &[Bytes]) -> Result<Bytes, Bytes> {
+    fn try_server_command(
+        &mut self,
+        action: ServerCommand,
+        spec: &CommandSpec,
+        args: &[Bytes],
+    ) -> Result<Bytes, Bytes> {
         let refused = |why: &str| {
             let name = spec.name.to_ascii_uppercase();
             Err(reply::error(&format!("ERR {name} {why}")))
@@ -55,7 +65,7 @@ impl Session {
             )),
             ServerCommand::LastSave => Ok(reply::int((self.frontend.node.restore_point_ms() / 1_000) as i64)),
             ServerCommand::Role if self.login.user.name == SENTINEL_USER => {
-                let (names, mut reply) = (self.frontend.master_names(), Reply::new(self.state.protocol));
+                let (names, mut reply) = (self.frontend.master_names(), ReplyWriter::new(self.state.protocol));
                 reply.array(2).bulk(b"sentinel").array(names.len());
                 for name in names {
                     reply.bulk(name.as_bytes());
@@ -63,7 +73,7 @@ impl Session {
                 Ok(reply.finish())
             }
             ServerCommand::Role => {
-                let mut reply = Reply::new(self.state.protocol);
+                let mut reply = ReplyWriter::new(self.state.protocol);
                 reply.array(3).bulk(b"master").int(0).array(0);
                 Ok(reply.finish())
             }
@@ -82,7 +92,7 @@ impl Session {
             ServerCommand::SwapDb => swap(self.state.db.layout, &args[1], &args[2]),
             ServerCommand::Module => match &args[1].to_ascii_lowercase()[..] {
                 b"list" => {
-                    let mut reply = Reply::new(self.state.protocol);
+                    let mut reply = ReplyWriter::new(self.state.protocol);
                     modules::list(&mut reply);
                     Ok(reply.finish())
                 }
@@ -133,7 +143,7 @@ impl Session {
     }
 }
 
-fn swap(layout: Layout, first: &[u8], second: &[u8]) -> Result<Bytes, Bytes> {
+fn swap(layout: DatabaseLayout, first: &[u8], second: &[u8]) -> Result<Bytes, Bytes> {
     let index = |arg: &[u8], which: &str| {
         let index = number::parse_int(arg).filter(|index| i32::try_from(*index).is_ok());
         index.ok_or_else(|| reply::error(&format!("ERR invalid {which} DB index")))

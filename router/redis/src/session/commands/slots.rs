@@ -12,7 +12,7 @@
 
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::{self, mix, SLOTS};
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_proto::{Replica, ReplicaRole, Route, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub struct ClusterView {
 
 /// Neighbouring slots with the same owner and the same replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Run {
+struct SlotRun {
     first: u16,
     /// Inclusive.
     last: u16,
@@ -64,7 +64,7 @@ struct Run {
 /// The owner and the replicas of each hash slot, as cluster clients are told them.
 pub struct SlotMap {
     view: ClusterView,
-    runs: Vec<Run>,
+    runs: Vec<SlotRun>,
 }
 
 /// The 40 hexadecimal digits that identify a store to cluster clients. They depend only on the
@@ -109,10 +109,10 @@ impl ClusterView {
 
     /// `CLUSTER LINKS`: the links that this node has opened and that are up. Redis also shows links
     /// that other nodes have opened, and for each link its age and its waiting bytes.
-    pub fn links(&self, protocol: Protocol) -> Reply {
+    pub fn links(&self, protocol: Protocol) -> ReplyWriter {
         let others = self.stores.iter().filter(|s| s.id != self.me && s.is_up);
         let linked: Vec<_> = others.collect();
-        let mut reply = Reply::new(protocol);
+        let mut reply = ReplyWriter::new(protocol);
         reply.array(linked.len());
         for store in linked {
             reply.map(2).bulk(b"direction").bulk(b"to");
@@ -133,7 +133,7 @@ impl ClusterView {
 impl SlotMap {
     /// Builds the map from `routes`, which are in key order.
     pub fn new(view: ClusterView, routes: &[Arc<Route>]) -> Self {
-        let mut runs: Vec<Run> = Vec::new();
+        let mut runs: Vec<SlotRun> = Vec::new();
         for route in routes {
             let range = &route.range;
             let first = slot_from(&range.start);
@@ -145,7 +145,7 @@ impl SlotMap {
             if first >= end {
                 continue;
             }
-            let run = Run::new(&view, route, first, end - 1);
+            let run = SlotRun::new(&view, route, first, end - 1);
             match runs.last_mut() {
                 Some(last) if last.last + 1 == first && last.is_alike(&run) => last.last = run.last,
                 _ => runs.push(run),
@@ -160,7 +160,7 @@ impl SlotMap {
     }
 
     /// Number of slots in the runs that are `wanted`.
-    fn count(&self, wanted: impl Fn(&Run) -> bool) -> u32 {
+    fn count(&self, wanted: impl Fn(&SlotRun) -> bool) -> u32 {
         let runs = self.runs.iter().filter(|run| wanted(run));
         runs.map(|run| u32::from(run.last - run.first) + 1).sum()
     }
@@ -202,14 +202,14 @@ impl SlotMap {
     }
 
     /// `CLUSTER REPLICAS`: a line for each store that replicates slots of `master`.
-    pub fn replicas(&self, master: StoreId, here: &str, protocol: Protocol) -> Reply {
+    pub fn replicas(&self, master: StoreId, here: &str, protocol: Protocol) -> ReplyWriter {
         let owned = self.runs.iter().filter(|run| run.owner == Some(master));
         let replicas: BTreeSet<StoreId> = owned.flat_map(|run| run.replicas.clone()).collect();
         let stores: Vec<_> = replicas
             .iter()
             .filter_map(|id| self.view.store(*id))
             .collect();
-        let mut reply = Reply::new(protocol);
+        let mut reply = ReplyWriter::new(protocol);
         reply.array(stores.len());
         for store in stores {
             let mut text = String::new();
@@ -249,13 +249,13 @@ impl SlotMap {
     }
 
     /// `CLUSTER SLOTS`.
-    pub fn slots(&self, here: &str, protocol: Protocol) -> Reply {
+    pub fn slots(&self, here: &str, protocol: Protocol) -> ReplyWriter {
         let owned: Vec<_> = self
             .runs
             .iter()
             .filter_map(|run| Some((run, self.view.store(run.owner?)?)))
             .collect();
-        let mut reply = Reply::with_capacity(protocol, 64 + owned.len() * 256);
+        let mut reply = ReplyWriter::with_capacity(protocol, 64 + owned.len() * 256);
         reply.array(owned.len());
         for (run, owner) in owned {
             let replicas = run.replicas.iter().filter_map(|id| self.view.store(*id));
@@ -272,9 +272,9 @@ impl SlotMap {
     }
 
     /// `CLUSTER SHARDS`: a shard consists of all slots with the same owner and the same replicas.
-    pub fn shards(&self, here: &str, protocol: Protocol) -> Reply {
+    pub fn shards(&self, here: &str, protocol: Protocol) -> ReplyWriter {
         type Members<'a> = (Option<StoreId>, &'a [StoreId]);
-        let mut shards: BTreeMap<Members, Vec<&Run>> = BTreeMap::new();
+        let mut shards: BTreeMap<Members, Vec<&SlotRun>> = BTreeMap::new();
         for run in self.runs.iter().filter(|run| run.owner.is_some()) {
             let members = (run.owner, &run.replicas[..]);
             shards.entry(members).or_default().push(run);
@@ -286,7 +286,7 @@ impl SlotMap {
         for store in self.view.stores.iter().filter(|s| !seen.contains(&s.id)) {
             shards.insert((Some(store.id), &[]), Vec::new());
         }
-        let mut reply = Reply::with_capacity(protocol, 64 + shards.len() * 512);
+        let mut reply = ReplyWriter::with_capacity(protocol, 64 + shards.len() * 512);
         reply.array(shards.len());
         for ((owner, replicas), runs) in shards {
             reply.map(2).bulk(b"slots").array(runs.len() * 2);
@@ -317,7 +317,7 @@ impl SlotMap {
     }
 }
 
-impl Run {
+impl SlotRun {
     fn new(view: &ClusterView, route: &Route, first: u16, last: u16) -> Self {
         let members = &route.range.replicas;
         let leader = route.leader.map(|hint| hint.store);
@@ -329,7 +329,7 @@ impl Run {
         let owner = live.or_else(stand_in).or(leader);
         let others = members.iter().map(|member| member.store);
         let others: BTreeSet<_> = others.filter(|store| Some(*store) != owner).collect();
-        Run {
+        SlotRun {
             first,
             last,
             owner,
@@ -338,7 +338,7 @@ impl Run {
         }
     }
 
-    fn is_alike(&self, other: &Run) -> bool {
+    fn is_alike(&self, other: &SlotRun) -> bool {
         (self.owner, &self.replicas, self.is_served)
             == (other.owner, &other.replicas, other.is_served)
     }

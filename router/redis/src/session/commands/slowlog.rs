@@ -14,11 +14,11 @@ use crate::session::acl::secrets;
 use crate::session::{RedisFrontend, Session};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::acl::{script_rights, Databases};
+use rangekv_model_redis::acl::{script_rights, AllowedDatabases};
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::number;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 use std::collections::VecDeque;
 
 /// Most arguments of an entry. If there were more, the last one says how many.
@@ -176,7 +176,7 @@ impl Session {
         // As in Redis, an `EXEC` is no entry.
         let is_exec = args
             .first()
-            .is_some_and(|name| name[..] == *Internal::Exec.name());
+            .is_some_and(|name| name[..] == *InternalCommand::Exec.name());
         if is_slow && !is_exec {
             let (client, max_len) = (&self.client, settings.slow_max_len());
             self.frontend
@@ -230,11 +230,11 @@ impl Session {
         }
     }
 
-    fn slowlog_get(&self, visible: Databases, count: i64) -> Bytes {
+    fn slowlog_get(&self, visible: AllowedDatabases, count: i64) -> Bytes {
         let log = self.frontend.slow.0.lock();
         let entries = log.entries.iter().filter(|it| visible.contains(it.db));
         let entries = Vec::from_iter(entries.take(usize::try_from(count).unwrap_or(usize::MAX)));
-        let mut reply = Reply::new(self.state.protocol);
+        let mut reply = ReplyWriter::new(self.state.protocol);
         reply.array(entries.len());
         for entry in entries {
             reply.array(6).int(entry.id).int(entry.unix_s);

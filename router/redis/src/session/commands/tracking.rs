@@ -9,26 +9,28 @@
 //! tracked in the way that the client has asked for.
 
 use super::connection::on_or_off;
-use crate::pubsub::caches::Cacher;
-use crate::pubsub::Hub;
+use crate::pubsub::caches::TrackingClient;
+use crate::pubsub::PubSubHub;
 use crate::session::jobs::cross_range::is_exec;
 use crate::session::jobs::keyspace_scan::integer;
-use crate::session::pipeline::Pending;
-use crate::session::pipeline::{Context, Stage};
+use crate::session::pipeline::PendingCommand;
+use crate::session::pipeline::{CommandContext, CommandStage};
 use crate::session::Session;
 use bytes::Bytes;
-use rangekv_model_redis::codec::Command;
+use rangekv_model_redis::codec::DecodedCommand;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::exec;
-use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::action::{Action, Local, Multi};
-use rangekv_model_redis::table::spec::{self, Flags, Group, Scope, Spec};
+use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::table::action::{LocalCommand, RouterAction, TransactionCommand};
+use rangekv_model_redis::table::spec::{
+    self, CommandFlags, CommandGroup, CommandScope, CommandSpec,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The state of a connection's `CLIENT TRACKING`.
-pub(crate) struct Tracking {
-    hub: Arc<Hub>,
+pub(crate) struct TrackingState {
+    hub: Arc<PubSubHub>,
     /// The connection's id.
     id: u64,
     is_on: bool,
@@ -36,11 +38,11 @@ pub(crate) struct Tracking {
     /// `CLIENT CACHING` was called for the next command.
     caching: bool,
     /// There is one at a time, since nothing starts behind a script.
-    script: Option<Script>,
+    script: Option<TrackedScript>,
 }
 
 /// A script, or a transaction with scripts, that is under way. Its reply says which keys it has read.
-struct Script {
+struct TrackedScript {
     /// The command's number.
     number: u64,
     /// When it began, by [the node's count of writes](crate::pubsub::caches::Caches::now).
@@ -59,7 +61,7 @@ struct TrackingOptions {
     prefixes: BTreeSet<Bytes>,
 }
 
-impl Drop for Tracking {
+impl Drop for TrackingState {
     fn drop(&mut self) {
         self.end();
         self.hub.monitors.lock().remove(&self.id);
@@ -67,9 +69,9 @@ impl Drop for Tracking {
     }
 }
 
-impl Tracking {
-    pub(crate) fn new(hub: Arc<Hub>, id: u64) -> Self {
-        Tracking {
+impl TrackingState {
+    pub(crate) fn new(hub: Arc<PubSubHub>, id: u64) -> Self {
+        TrackingState {
             hub,
             id,
             is_on: false,
@@ -125,7 +127,7 @@ impl Tracking {
     }
 
     fn end_script(&mut self) {
-        if let Some(Script { since, named, .. }) = self.script.take() {
+        if let Some(TrackedScript { since, named, .. }) = self.script.take() {
             self.hub
                 .caches
                 .has_read(self.id, &Vec::from_iter(named), since);
@@ -133,19 +135,19 @@ impl Tracking {
     }
 
     /// Remembers the keys that command `number`, or one of its queued commands, is about to read.
-    fn remember(&mut self, number: u64, db: u8, spec: &Spec, args: &[Bytes]) {
+    fn remember(&mut self, number: u64, db: u8, spec: &CommandSpec, args: &[Bytes]) {
         let keys = spec::keys(spec, args).map(|at| &args[at]);
-        if spec.group == Group::Scripting {
+        if spec.group == CommandGroup::Scripting {
             if self.script.as_ref().is_some_and(|it| it.number != number) {
                 self.end_script();
             }
-            let script = self.script.get_or_insert_with(|| Script {
+            let script = self.script.get_or_insert_with(|| TrackedScript {
                 number,
                 since: self.hub.caches.now(),
                 named: BTreeSet::new(),
             });
             script.named.extend(keys.cloned());
-        } else if spec.flags.contains(Flags::READONLY) {
+        } else if spec.flags.contains(CommandFlags::READONLY) {
             self.hub
                 .caches
                 .read(self.id, std::iter::once(db).collect(), keys);
@@ -273,7 +275,7 @@ impl Session {
             }
         }
         self.invalidations.set_target(target);
-        self.frontend.pubsub.caches.add(Cacher {
+        self.frontend.pubsub.caches.add(TrackingClient {
             client: self.client.clone(),
             author: if options.no_loop { self.client.id } else { 0 },
             prefixes: options.broadcasts.then(|| options.prefixes.clone()),
@@ -318,7 +320,7 @@ impl Session {
 
     /// `CLIENT TRACKINGINFO`.
     pub(crate) fn tracking_info(&self) -> Bytes {
-        let Tracking {
+        let TrackingState {
             is_on,
             options,
             caching,
@@ -336,7 +338,7 @@ impl Session {
             (*is_on && self.client.has_lost_redirect(), "broken_redirect"),
         ];
         let flags: Vec<&str> = flags.iter().filter(|f| f.0).map(|f| f.1).collect();
-        let mut info = Reply::new(self.state.protocol);
+        let mut info = ReplyWriter::new(self.state.protocol);
         info.map(3).bulk(b"flags").set(flags.len());
         for flag in flags {
             info.bulk(flag.as_bytes());
@@ -353,11 +355,16 @@ impl Session {
     /// Takes in a command. As in Redis, `CLIENT CACHING` holds for the next command other than `CLIENT`, or up to the end
     /// of a transaction.
     #[inline]
-    pub(crate) fn spend_caching(&mut self, found: Option<&Spec>) {
+    pub(crate) fn spend_caching(&mut self, found: Option<&CommandSpec>) {
         if self.tracking.caching {
             self.tracking.caching = match found.map(|spec| spec.action) {
-                Some(Action::Local(Local::Client) | Action::Multi(Multi::Begin)) => true,
-                Some(Action::Multi(Multi::Exec | Multi::Discard)) => false,
+                Some(
+                    RouterAction::Local(LocalCommand::Client)
+                    | RouterAction::Multi(TransactionCommand::Begin),
+                ) => true,
+                Some(RouterAction::Multi(
+                    TransactionCommand::Exec | TransactionCommand::Discard,
+                )) => false,
                 _ => self.transaction.queued().is_some(),
             };
         }
@@ -365,16 +372,16 @@ impl Session {
 
     /// The context of a command that is not answered at once.
     #[inline]
-    pub(crate) fn tracked(&self, context: Context, spec: &Spec) -> Context {
-        let is_on_data = !matches!(spec.scope, Scope::Connection | Scope::Node);
-        Context {
+    pub(crate) fn tracked(&self, context: CommandContext, spec: &CommandSpec) -> CommandContext {
+        let is_on_data = !matches!(spec.scope, CommandScope::Connection | CommandScope::Node);
+        CommandContext {
             is_tracked: self.tracking.is_on && is_on_data,
             ..context
         }
     }
 
     /// Remembers the keys that a command is about to read.
-    pub(crate) fn remember(&mut self, command: &Pending) {
+    pub(crate) fn remember(&mut self, command: &PendingCommand) {
         let args = &command.args;
         let tracking = &mut self.tracking;
         let mut is_wanted = command.context.remembered;
@@ -389,7 +396,7 @@ impl Session {
             }
             return;
         }
-        for Command { db, args, .. } in exec::commands(args).unwrap_or_default() {
+        for DecodedCommand { db, args, .. } in exec::commands(args).unwrap_or_default() {
             let options = &tracking.options;
             match (behind(b"caching", &args), spec::lookup(&args[0])) {
                 (Some([answer]), _) if answer.eq_ignore_ascii_case(b"yes") => {
@@ -419,7 +426,7 @@ impl Session {
             return;
         };
         let entry = self.pipeline.get(script.number);
-        if entry.is_none_or(|entry| matches!(entry.stage(), Stage::Done(_))) {
+        if entry.is_none_or(|entry| matches!(entry.stage(), CommandStage::Done(_))) {
             self.tracking.end_script();
         }
     }
@@ -428,16 +435,18 @@ impl Session {
     ///
     /// A `CLIENT TRACKING` among them took effect only after the range had answered. So what was read behind it was not
     /// tracked in time, and counts as changed.
-    pub(crate) fn track_executed(&mut self, commands: &[Command]) {
+    pub(crate) fn track_executed(&mut self, commands: &[DecodedCommand]) {
         self.tracking.caching = false;
         if !self.tracking.is_on {
             return;
         }
-        let is_earlier = |command: &&Command| behind(b"tracking", &command.args).is_none();
-        for Command { args, .. } in commands.iter().skip_while(is_earlier) {
+        let is_earlier = |command: &&DecodedCommand| behind(b"tracking", &command.args).is_none();
+        for DecodedCommand { args, .. } in commands.iter().skip_while(is_earlier) {
             match spec::lookup(&args[0]) {
-                Some(spec) if spec.group == Group::Scripting => self.client.leave_change(None),
-                Some(spec) if spec.flags.contains(Flags::READONLY) => {
+                Some(spec) if spec.group == CommandGroup::Scripting => {
+                    self.client.leave_change(None)
+                }
+                Some(spec) if spec.flags.contains(CommandFlags::READONLY) => {
                     let keys = spec::keys(spec, args).map(|at| args[at].clone());
                     self.client.leave_change(Some(keys.collect()));
                 }

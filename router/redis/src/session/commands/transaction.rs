@@ -17,26 +17,29 @@
 //!   published what. So the router runs a transaction in which [a script follows a `PUBLISH`](Transaction::has_turns).
 //! - Queued commands are bounded in number and bytes.
 
-use super::pubsub::Asking;
+use super::pubsub::PeerQuery;
 use super::scripting;
-use crate::pubsub::Hub;
+use crate::pubsub::PubSubHub;
 use crate::reply as parse;
 use crate::session::acl::rights::REFUSED;
 use crate::session::acl::users::changes_users;
-use crate::session::jobs::{Job, JobContext, JobInput, Step};
-use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage};
+use crate::session::jobs::{CommandJob, JobContext, JobInput, JobStep};
+use crate::session::pipeline::{
+    CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier,
+};
 use crate::session::Session;
-use crate::settings::Values;
+use crate::settings::SettingValues;
 use bytes::Bytes;
 use rangekv_model::memory::make;
-use rangekv_model_redis::codec::{encode_command, Command, Protocol};
+use rangekv_model_redis::codec::{encode_command, DecodedCommand, Protocol};
 use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::layout::keys::{self, Database, Layout};
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
+use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::action::{
-    Action, Broadcast, Local, Multi, NodeCommand, Space, Subscription,
+    BroadcastCommand, ChannelKind, LocalCommand, NodeCommand, RouterAction, SubscriptionCommand,
+    TransactionCommand,
 };
-use rangekv_model_redis::table::spec::{self, Flags, Group, Spec};
+use rangekv_model_redis::table::spec::{self, CommandFlags, CommandGroup, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, number};
 use rangekv_proto::Response;
@@ -51,7 +54,7 @@ pub(crate) struct Transaction {
     open: bool,
     /// A command could not be queued.
     failed: bool,
-    queued: Vec<(&'static Spec, Vec<Bytes>)>,
+    queued: Vec<(&'static CommandSpec, Vec<Bytes>)>,
     queued_bytes: usize,
     /// The database of the last queued `SELECT`.
     pub selected: Option<u8>,
@@ -68,38 +71,38 @@ pub(crate) struct Transaction {
 }
 
 /// The next step of a command of this family.
-pub(crate) enum Taken {
+pub(crate) enum MultiStep {
     Reply(Bytes),
     /// It is sent to a range, with this specification.
-    Send(&'static Spec),
+    Send(&'static CommandSpec),
     /// It goes on as if a range had answered this.
     Answered(Bytes),
 }
 
 /// The job of a transaction that was executed, and whose reply waits for nodes.
-pub(crate) struct Executed {
+pub(crate) struct ExecReplyJob {
     protocol: Protocol,
     /// Replies by place; empty where a reply is missing.
     places: Vec<Bytes>,
     /// Questions to other nodes, by place.
-    asking: Vec<(usize, Box<Asking>)>,
+    asking: Vec<(usize, Box<PeerQuery>)>,
     /// Places of `CONFIG SET`s. Their changes are stored together, so all get the reply of the first.
     configuring: Vec<usize>,
     /// Places without a reply.
     missing: usize,
 }
 
-impl Job for Executed {
+impl CommandJob for ExecReplyJob {
     /// The connection takes in no command behind the `EXEC`, and all commands before it are answered.
-    fn holds(&self) -> Holds {
-        Holds::Nothing
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::Nothing
     }
 
     fn uses(&self) -> KeysUsed {
         KeysUsed::AnyKey
     }
 
-    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let reply = match heard {
             JobInput::OwnNode { place, reply } => self.answered(place, reply),
             JobInput::OtherNode { place, response } => {
@@ -107,28 +110,28 @@ impl Job for Executed {
             }
             JobInput::Call(_) | JobInput::Transaction(..) => None,
         };
-        reply.map_or(Step::Running, Step::NodeReply)
+        reply.map_or(JobStep::Running, JobStep::NodeReply)
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
         self.asking.first().map(|(_, asking)| asking.until_ms)
     }
 
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         if self
             .next_timer(cx.is_first)
             .is_none_or(|at_ms| cx.now_ms < at_ms)
         {
-            return Step::Running;
+            return JobStep::Running;
         }
         let reply = self.give_up(&cx.frontend.pubsub);
-        reply.map_or(Step::Running, Step::NodeReply)
+        reply.map_or(JobStep::Running, JobStep::NodeReply)
     }
 }
 
-impl Executed {
+impl ExecReplyJob {
     /// Takes in another node's answer. Returns the whole reply if it was the last answer.
-    fn heard(&mut self, place: usize, response: &Response, hub: &Hub) -> Option<Bytes> {
+    fn heard(&mut self, place: usize, response: &Response, hub: &PubSubHub) -> Option<Bytes> {
         let at = self
             .asking
             .binary_search_by_key(&place, |(at, _)| *at)
@@ -153,7 +156,7 @@ impl Executed {
 
     /// Goes on without the nodes that have not answered. Returns the whole reply if nothing else is
     /// missing.
-    fn give_up(&mut self, hub: &Hub) -> Option<Bytes> {
+    fn give_up(&mut self, hub: &PubSubHub) -> Option<Bytes> {
         let mut whole = None;
         for (place, asking) in std::mem::take(&mut self.asking) {
             if self.places[place].is_empty() {
@@ -164,7 +167,7 @@ impl Executed {
     }
 
     fn reply(&self) -> Bytes {
-        let mut whole = Reply::new(self.protocol);
+        let mut whole = ReplyWriter::new(self.protocol);
         whole.array(self.places.len());
         for place in &self.places {
             whole.raw(place);
@@ -230,8 +233,8 @@ impl Transaction {
 }
 
 /// Whether the command's reply goes through [`finish_first`](Session::finish_first).
-pub(crate) fn is_finished_here(spec: &Spec) -> bool {
-    matches!(spec.action, Action::Multi(_))
+pub(crate) fn is_finished_here(spec: &CommandSpec) -> bool {
+    matches!(spec.action, RouterAction::Multi(_))
 }
 
 impl Session {
@@ -239,12 +242,13 @@ impl Session {
     /// usual.
     pub(crate) fn queue(
         &mut self,
-        found: Option<&'static Spec>,
+        found: Option<&'static CommandSpec>,
         args: &mut Vec<Bytes>,
     ) -> Option<Bytes> {
         // This applies outside a transaction, too.
         if found.is_some_and(|spec| {
-            spec.action == Action::Multi(Multi::Exec) && !spec.accepts(args.len())
+            spec.action == RouterAction::Multi(TransactionCommand::Exec)
+                && !spec.accepts(args.len())
         }) {
             self.transaction.reset();
             let why = "wrong number of arguments for 'exec' command";
@@ -291,7 +295,7 @@ impl Session {
         if let Some(spec) = found {
             let db = selected(self.state.db.layout, args);
             transaction.selected = db.map(|it| it.number).or(transaction.selected);
-            transaction.has_search |= spec.group == Group::Search;
+            transaction.has_search |= spec.group == CommandGroup::Search;
             transaction.queued.push((spec, std::mem::take(args)));
         }
         Some(reply::simple("QUEUED"))
@@ -300,51 +304,53 @@ impl Session {
     /// Handles a command of this family. Its number of arguments is right.
     pub(crate) fn transaction_command(
         &mut self,
-        action: Multi,
-        spec: &'static Spec,
+        action: TransactionCommand,
+        spec: &'static CommandSpec,
         args: &mut Vec<Bytes>,
-        context: Context,
-    ) -> Taken {
+        context: CommandContext,
+    ) -> MultiStep {
         let transaction = &mut self.transaction;
-        Taken::Reply(match (action, transaction.open) {
-            (Multi::Begin, true) => reply::error("ERR MULTI calls can not be nested"),
-            (Multi::Begin, false) => {
+        MultiStep::Reply(match (action, transaction.open) {
+            (TransactionCommand::Begin, true) => reply::error("ERR MULTI calls can not be nested"),
+            (TransactionCommand::Begin, false) => {
                 transaction.open = true;
                 self.invalidations.forget_targets();
                 reply::ok()
             }
-            (Multi::Watch, true) => reply::error("ERR WATCH inside MULTI is not allowed"),
-            (Multi::Watch, false) => {
-                transaction.unconfirmed += 1;
-                return Taken::Send(spec);
+            (TransactionCommand::Watch, true) => {
+                reply::error("ERR WATCH inside MULTI is not allowed")
             }
-            (Multi::Unwatch, _) => {
+            (TransactionCommand::Watch, false) => {
+                transaction.unconfirmed += 1;
+                return MultiStep::Send(spec);
+            }
+            (TransactionCommand::Unwatch, _) => {
                 transaction.reset();
                 reply::ok()
             }
-            (Multi::Discard | Multi::Exec, false) => {
+            (TransactionCommand::Discard | TransactionCommand::Exec, false) => {
                 let name = spec.name.to_ascii_uppercase();
                 reply::error(&format!("ERR {name} without MULTI"))
             }
-            (Multi::Discard, true) => {
+            (TransactionCommand::Discard, true) => {
                 transaction.reset();
                 reply::ok()
             }
-            (Multi::Exec, true) => return self.exec(args, context),
+            (TransactionCommand::Exec, true) => return self.exec(args, context),
         })
     }
 
-    fn exec(&mut self, args: &mut Vec<Bytes>, context: Context) -> Taken {
+    fn exec(&mut self, args: &mut Vec<Bytes>, context: CommandContext) -> MultiStep {
         let mut transaction = std::mem::take(&mut self.transaction);
         self.transaction.awaited = transaction.awaited;
         if transaction.failed || transaction.unconfirmed > 0 {
-            return Taken::Reply(reply::error(ABORTED));
+            return MultiStep::Reply(reply::error(ABORTED));
         }
         let (full, mut db) = (self.frontend.node.full_databases(), context.db);
         for (spec, queued) in transaction.queued.iter().take_while(|_| !full.is_empty()) {
             db = selected(db.layout, queued).unwrap_or(db);
             if let Some(error) = rangekv_model_redis::cache::refusal(full, db, spec, queued) {
-                return Taken::Reply(error);
+                return MultiStep::Reply(error);
             }
         }
         let mut db = context.db;
@@ -366,7 +372,7 @@ impl Session {
             }
             self.audit(spec, queued, Some(place));
             self.expect_deletion(spec, queued, db.number, Some(place));
-            if spec.group == Group::Scripting {
+            if spec.group == CommandGroup::Scripting {
                 self.attach_rights(queued);
                 scripting::resolve(&self.frontend.pubsub, queued);
                 // A short call has become its script and its user's rights. It is copied here and into the `EXEC`.
@@ -395,28 +401,32 @@ impl Session {
             self.transaction.awaited = Some(number);
         }
         if to_range {
-            return Taken::Send(sent_as);
+            return MultiStep::Send(sent_as);
         }
-        let mut places = Reply::new(context.protocol);
+        let mut places = ReplyWriter::new(context.protocol);
         places.array(transaction.queued.len());
         for _ in &transaction.queued {
             places.nil();
         }
-        Taken::Answered(places.finish())
+        MultiStep::Answered(places.finish())
     }
 
     /// Awaits a command if it is a `WATCH`, or if it changes users or settings. Scripts are looked up and
     /// remembered when they are taken in, so they wait for a `SCRIPT` as well. A `SCRIPT LOAD` has had its effect here already.
-    pub(crate) fn await_reply(&mut self, command: &Pending) {
+    pub(crate) fn await_reply(&mut self, command: &PendingCommand) {
         let (spec, args, number) = (command.spec, &command.args, command.number);
         let is_awaited = match spec.action {
-            Action::Multi(Multi::Watch)
-            | Action::Node(NodeCommand::ConfigSet | NodeCommand::ChangeUsers) => true,
+            RouterAction::Multi(TransactionCommand::Watch)
+            | RouterAction::Node(NodeCommand::ConfigSet | NodeCommand::ChangeUsers) => true,
             // It takes the rights of the user when it starts, and a `RESET` behind it would give it those of `default`.
-            Action::Node(NodeCommand::Search(_)) => !self.login.is_free,
+            RouterAction::Node(NodeCommand::Search(_)) => !self.login.is_free,
             // They change the connection when they run.
-            Action::Broadcast(Broadcast::Clients | Broadcast::Listen(_)) => true,
-            Action::Broadcast(Broadcast::Scripts) => !args[1].eq_ignore_ascii_case(b"load"),
+            RouterAction::Broadcast(BroadcastCommand::Clients | BroadcastCommand::Listen(_)) => {
+                true
+            }
+            RouterAction::Broadcast(BroadcastCommand::Scripts) => {
+                !args[1].eq_ignore_ascii_case(b"load")
+            }
             _ => false,
         };
         if is_awaited {
@@ -427,7 +437,7 @@ impl Session {
     /// Makes the reply to the first command, a transaction or a `WATCH`, from the ranges' answer. All earlier replies have
     /// gone out.
     pub(crate) fn finish_first(&mut self, now_ms: u64, stores: &dyn Stores) {
-        let Some(Stage::Answered(reply)) = self.pipeline.first_stage() else {
+        let Some(CommandStage::Answered(reply)) = self.pipeline.first_stage() else {
             return;
         };
         let (number, reply) = (self.pipeline.first(), reply.clone());
@@ -441,13 +451,15 @@ impl Session {
             std::mem::take(&mut command.args),
         );
         let stage = match spec.action {
-            Action::Multi(Multi::Watch) => Stage::Done(self.watched(&args, reply, context)),
+            RouterAction::Multi(TransactionCommand::Watch) => {
+                CommandStage::Done(self.watched(&args, reply, context))
+            }
             _ => self.executed(&args, reply, context, now_ms, stores),
         };
         self.pipeline.set_stage(number, stage, now_ms);
     }
 
-    fn watched(&mut self, args: &[Bytes], reply: Bytes, context: Context) -> Bytes {
+    fn watched(&mut self, args: &[Bytes], reply: Bytes, context: CommandContext) -> Bytes {
         let stamps: Vec<(Bytes, Bytes)> = match (parse::bulk(&reply), parse::array(&reply)) {
             (Some(Some(stamp)), _) => {
                 let key = |key: &Bytes| (keys::record_key(context.db, key), stamp.clone());
@@ -477,25 +489,25 @@ impl Session {
         &mut self,
         args: &[Bytes],
         reply: Bytes,
-        context: Context,
+        context: CommandContext,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Stage {
+    ) -> CommandStage {
         // `exec` has noted whether the frontend answers any of the commands.
         if self.transaction.awaited != Some(self.pipeline.first()) {
-            return Stage::Done(reply);
+            return CommandStage::Done(reply);
         }
-        let commands: Vec<Command> = exec::commands(args).unwrap_or_default();
-        let is_for_frontend = |command: &Command| exec::is_answered_by_router(&command.args);
+        let commands: Vec<DecodedCommand> = exec::commands(args).unwrap_or_default();
+        let is_for_frontend = |command: &DecodedCommand| exec::is_answered_by_router(&command.args);
         let places = match parse::array(&reply) {
             Some(places) if commands.iter().any(is_for_frontend) => places,
-            _ => return Stage::Done(reply),
+            _ => return CommandStage::Done(reply),
         };
         if commands.len() != places.len() {
             let text = "ERR a range answered with another number of replies";
-            return Stage::Done(reply::error(text));
+            return CommandStage::Done(reply::error(text));
         }
-        let mut executed = Executed {
+        let mut executed = ExecReplyJob {
             protocol: context.protocol,
             places,
             asking: Vec::new(),
@@ -504,53 +516,70 @@ impl Session {
         };
         // The transaction is at the front of the pipeline.
         let number = self.pipeline.first();
-        let mut settings = Values::default();
-        for (place, command) in commands.iter().enumerate().filter(|(_, c)| is_for_frontend(c)) {
+        let mut settings = SettingValues::default();
+        for (place, command) in commands
+            .iter()
+            .enumerate()
+            .filter(|(_, c)| is_for_frontend(c))
+        {
             let args = &command.args;
             let row = spec::lookup(&args[0]).map(|spec| subcommands::row(spec, args));
             let reply = match row.map(|row| (row, row.action)) {
                 // Only `UNWATCH` is queued.
-                Some((_, Action::Multi(_))) => Some(reply::ok()),
-                Some((_, Action::Subscription(Subscription::Start(Space::Shard)))) => Some(
-                    reply::error("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"),
-                ),
+                Some((_, RouterAction::Multi(_))) => Some(reply::ok()),
+                Some((
+                    _,
+                    RouterAction::Subscription(SubscriptionCommand::Start(ChannelKind::Shard)),
+                )) => Some(reply::error(
+                    "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
+                )),
                 // As in Redis, all confirmations stand in the place of one reply.
-                Some((row, Action::Subscription(action))) => {
+                Some((row, RouterAction::Subscription(action))) => {
                     Some(self.change_subscriptions(action, row, args))
                 }
-                Some((_, Action::Local(Local::Config) | Action::Node(NodeCommand::ConfigSet))) => {
+                Some((
+                    _,
+                    RouterAction::Local(LocalCommand::Config)
+                    | RouterAction::Node(NodeCommand::ConfigSet),
+                )) => {
                     let reply = self.queued_config(args, &mut settings);
                     executed
                         .configuring
                         .extend(reply.is_none().then_some(place));
                     reply
                 }
-                Some((_, Action::Broadcast(action))) => {
+                Some((_, RouterAction::Broadcast(action))) => {
                     let asked = self.ask(number, place, action, args, now_ms, stores);
                     asked
                         .map_err(|asking| executed.asking.push((place, asking)))
                         .ok()
                 }
-                Some((_, Action::Node(NodeCommand::Wait))) => {
+                Some((_, RouterAction::Node(NodeCommand::Wait))) => {
                     self.count_replicas(number, place, args, context.protocol)
                 }
-                Some((_, Action::Node(NodeCommand::Search(name)))) => self.request(
+                Some((_, RouterAction::Node(NodeCommand::Search(name)))) => self.request(
                     self.search(name, args, command.db, context.protocol),
                     number,
                     place,
                 ),
                 // An earlier command of the transaction may have subscribed.
-                Some((row, Action::Local(Local::Ping))) => Some(
-                    self.in_subscriber_mode(row, args)
-                        .unwrap_or_else(|| self.connection_command(Local::Ping, args, now_ms)),
-                ),
-                Some((_, Action::Local(action))) => {
+                Some((row, RouterAction::Local(LocalCommand::Ping))) => {
+                    Some(self.in_subscriber_mode(row, args).unwrap_or_else(|| {
+                        self.connection_command(LocalCommand::Ping, args, now_ms)
+                    }))
+                }
+                Some((_, RouterAction::Local(action))) => {
                     Some(self.queued_local(action, command, now_ms))
                 }
-                Some((row, Action::Server(action))) => Some(self.server_command(action, row, args)),
+                Some((row, RouterAction::Server(action))) => {
+                    Some(self.server_command(action, row, args))
+                }
                 Some((
                     _,
-                    Action::Node(_) | Action::Forward | Action::Get | Action::Keyspace(_),
+                    RouterAction::Node(_)
+                    | RouterAction::Forward
+                    | RouterAction::Get
+                    | RouterAction::Keyspace(_),
                 )) => Some(not_allowed()),
                 None if args[0] == REFUSED => Some(args[1].clone()),
                 None => Some(CommandError::unknown_command(args).to_reply()),
@@ -570,15 +599,20 @@ impl Session {
             self.revoke();
         }
         if executed.missing == 0 {
-            return Stage::Done(executed.reply());
+            return CommandStage::Done(executed.reply());
         }
         // The reply may confirm subscriptions that have messages already.
         self.pubsub.behind_reply.get_or_insert_default();
-        Stage::running(executed)
+        CommandStage::running(executed)
     }
 
     /// Answers a command about the connection in an executed transaction.
-    fn queued_local(&mut self, action: Local, command: &Command, now_ms: u64) -> Bytes {
+    fn queued_local(
+        &mut self,
+        action: LocalCommand,
+        command: &DecodedCommand,
+        now_ms: u64,
+    ) -> Bytes {
         let selects = |db: Database| selected(db.layout, &command.args).is_some();
         // `databases` was raised meanwhile. The commands behind this `SELECT` have run without it.
         if selects(self.state.db) && !selects(command.db) {
@@ -589,24 +623,29 @@ impl Session {
 }
 
 /// Whether the command is handled as usual even between `MULTI` and `EXEC`.
-fn is_never_queued(spec: &Spec) -> bool {
+fn is_never_queued(spec: &CommandSpec) -> bool {
     match spec.action {
-        Action::Multi(action) => action != Multi::Unwatch,
-        action => matches!(action, Action::Local(Local::Reset | Local::Quit)),
+        RouterAction::Multi(action) => action != TransactionCommand::Unwatch,
+        action => matches!(
+            action,
+            RouterAction::Local(LocalCommand::Reset | LocalCommand::Quit)
+        ),
     }
 }
 
 /// Why a command that exists cannot be part of a transaction.
-fn refusal(spec: &Spec, args: &[Bytes], follows_search: bool) -> Option<Bytes> {
+fn refusal(spec: &CommandSpec, args: &[Bytes], follows_search: bool) -> Option<Bytes> {
     let replies = |subcommand: &Bytes| subcommand.eq_ignore_ascii_case(b"reply");
     match spec.action {
         // They change how replies are written, the transaction's own reply included.
-        Action::Local(Local::Hello) => Some(not_allowed()),
-        Action::Local(Local::Client) if args.get(1).is_some_and(replies) => Some(not_allowed()),
-        _ if spec.flags.contains(Flags::NO_MULTI) => Some(not_allowed()),
+        RouterAction::Local(LocalCommand::Hello) => Some(not_allowed()),
+        RouterAction::Local(LocalCommand::Client) if args.get(1).is_some_and(replies) => {
+            Some(not_allowed())
+        }
+        _ if spec.flags.contains(CommandFlags::NO_MULTI) => Some(not_allowed()),
         // They ask other nodes after the transaction was executed.
-        Action::Node(NodeCommand::Wait) => None,
-        Action::Node(NodeCommand::Search(_)) if spec.is_readonly() => None,
+        RouterAction::Node(NodeCommand::Wait) => None,
+        RouterAction::Node(NodeCommand::Search(_)) if spec.is_readonly() => None,
         _ if follows_search && !spec.is_readonly() && !exec::is_answered_by_router(args) => {
             Some(reply::error(&format!(
                 "ERR '{}' can't follow a search in a transaction, since it may write",
@@ -616,9 +655,9 @@ fn refusal(spec: &Spec, args: &[Bytes], follows_search: bool) -> Option<Bytes> {
         _ if changes_users(spec, args) => Some(reply::error(
             "ERR users and passwords can't be changed inside a transaction",
         )),
-        Action::Node(NodeCommand::ConfigSet) => None,
+        RouterAction::Node(NodeCommand::ConfigSet) => None,
         // Their effects are not undone.
-        Action::Node(_) => Some(reply::error(&format!(
+        RouterAction::Node(_) => Some(reply::error(&format!(
             "ERR '{}' can't be part of a transaction",
             spec.name
         ))),
@@ -631,7 +670,7 @@ fn not_allowed() -> Bytes {
 }
 
 /// The database that a `SELECT` chooses; `None` for other commands.
-pub(crate) fn selected(layout: Layout, args: &[Bytes]) -> Option<Database> {
+pub(crate) fn selected(layout: DatabaseLayout, args: &[Bytes]) -> Option<Database> {
     if !args[0].eq_ignore_ascii_case(b"select") {
         return None;
     }

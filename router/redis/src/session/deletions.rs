@@ -3,13 +3,13 @@
 use super::{RedisFrontend, Session};
 use crate::reply as parse;
 use bytes::Bytes;
-use rangekv_model_redis::answer::Verdict;
-use rangekv_model_redis::table::spec::{self, Spec};
+use rangekv_model_redis::answer::ReplyCategory;
+use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_proto::backup::deletion::Kind;
 use std::sync::Arc;
 
 /// A command that deletes. It is reported when it is dropped, so also if the connection ends before the reply.
-pub(super) struct Deleting {
+pub(super) struct DeletionGuard {
     frontend: Arc<RedisFrontend>,
     user: Bytes,
     /// Its number in the pipeline, and its place in an `EXEC`.
@@ -21,7 +21,7 @@ pub(super) struct Deleting {
     began_us: u64,
 }
 
-impl Drop for Deleting {
+impl Drop for DeletionGuard {
     fn drop(&mut self) {
         if self.count > 0 {
             let node = &self.frontend.node;
@@ -35,13 +35,13 @@ impl Session {
     #[inline]
     pub(super) fn expect_deletion(
         &mut self,
-        spec: &Spec,
+        spec: &CommandSpec,
         args: &[Bytes],
         db: u8,
         place: Option<usize>,
     ) {
         let Some(kind) = spec.deletes() else { return };
-        self.telemetry.deleting.push_back(Deleting {
+        self.telemetry.deleting.push_back(DeletionGuard {
             frontend: self.frontend.clone(),
             user: self.login.user.name.clone(),
             at: (self.pipeline.next_number(), place),
@@ -64,7 +64,9 @@ impl Session {
             let reply: &Bytes = deleting.at.1.and_then(at).unwrap_or(whole);
             if let Some(count) = parse::int(reply) {
                 deleting.count = count as u64;
-            } else if Verdict::of(reply) != Verdict::Value && !reply.starts_with(b"-UNKNOWN") {
+            } else if ReplyCategory::of(reply) != ReplyCategory::Value
+                && !reply.starts_with(b"-UNKNOWN")
+            {
                 deleting.count = 0;
             }
             queue.pop_front();
@@ -76,6 +78,8 @@ impl Session {
         let oldest = self.pipeline.get(self.pipeline.first());
         let began_us = oldest.map_or(self.telemetry.tally.turn_us(), |it| it.began_us);
         let user = &self.login.user.name;
-        self.frontend.node.note_deletion(what, user, count, began_us);
+        self.frontend
+            .node
+            .note_deletion(what, user, count, began_us);
     }
 }

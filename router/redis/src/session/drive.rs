@@ -1,18 +1,18 @@
-//! Hands responses and the time to the [jobs](super::jobs) of a connection, and carries out their [steps](Step).
+//! Hands responses and the time to the [jobs](super::jobs) of a connection, and carries out their [steps](JobStep).
 
 use super::commands::transaction;
-use super::jobs::blocking::Blocked;
-use super::jobs::download::Download;
-use super::jobs::{Job, JobContext, JobInput, Step};
-use super::pipeline::{Pending, Stage};
-use super::{router_error, invalidations, token, Client, Session};
+use super::jobs::blocking::BlockedWait;
+use super::jobs::download::StringDownload;
+use super::jobs::{CommandJob, JobContext, JobInput, JobStep};
+use super::pipeline::{CommandStage, PendingCommand};
+use super::{invalidations, router_error, token, Client, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::blocking::may_block;
 use rangekv_model_redis::reply;
-use rangekv_model_redis::table::spec::{Flags, Group};
+use rangekv_model_redis::table::spec::{CommandFlags, CommandGroup};
 use rangekv_proto::{RequestError, Response};
-use rangekv_router::dispatch::Outcome;
+use rangekv_router::dispatch::CallOutcome;
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn;
@@ -78,7 +78,7 @@ impl Session {
 
     /// Takes in the outcome of a call.
     #[inline]
-    pub(super) fn settle(&mut self, outcome: Outcome, now_ms: u64, stores: &dyn Stores) {
+    pub(super) fn settle(&mut self, outcome: CallOutcome, now_ms: u64, stores: &dyn Stores) {
         let number = outcome.id.command;
         if self.is_arriving(number) {
             return self.chunk_ended(outcome);
@@ -121,7 +121,7 @@ impl Session {
         number: u64,
         now_ms: u64,
         stores: &dyn Stores,
-        input: impl FnOnce(&mut dyn Job, &mut JobContext<'_>) -> Step,
+        input: impl FnOnce(&mut dyn CommandJob, &mut JobContext<'_>) -> JobStep,
     ) {
         let is_first = number == self.pipeline.first();
         let Some((command, job)) = self.pipeline.get_mut(number).and_then(|entry| entry.job())
@@ -141,30 +141,35 @@ impl Session {
             stores,
         };
         match input(job, &mut cx) {
-            Step::Running => {}
-            Step::Evaluated(answer) => {
+            JobStep::Running => {}
+            JobStep::Evaluated(answer) => {
                 self.pipeline.note_progress(now_ms);
                 self.evaluated(number, answer, now_ms);
             }
-            Step::Members(count, answer) => self.answer_members(number, count, answer, now_ms),
-            Step::Replies(replies) => self.set_replies(number, replies, now_ms),
-            Step::OneByOne(count) => {
+            JobStep::Members(count, answer) => self.answer_members(number, count, answer, now_ms),
+            JobStep::Replies(replies) => self.set_replies(number, replies, now_ms),
+            JobStep::OneByOne(count) => {
                 self.pipeline.ungroup(number, count);
-                self.pipeline.set_stage(number, Stage::Waiting, now_ms);
+                self.pipeline
+                    .set_stage(number, CommandStage::Waiting, now_ms);
             }
-            Step::Reply(reply) => self.set_reply(number, reply, now_ms),
-            Step::NodeReply(reply) => {
+            JobStep::Reply(reply) => self.set_reply(number, reply, now_ms),
+            JobStep::NodeReply(reply) => {
                 self.discount_wait(number);
-                self.pipeline.set_stage(number, Stage::Done(reply), now_ms);
+                self.pipeline
+                    .set_stage(number, CommandStage::Done(reply), now_ms);
             }
-            Step::Stream(streamed) => {
+            JobStep::Stream(streamed) => {
                 self.log_if_slow(number);
                 self.pipeline
-                    .set_stage(number, Stage::Streaming(streamed), now_ms);
+                    .set_stage(number, CommandStage::Streaming(streamed), now_ms);
             }
-            Step::StartAgain => self.pipeline.set_stage(number, Stage::Waiting, now_ms),
-            Step::Woken => {
-                self.pipeline.set_stage(number, Stage::Waiting, now_ms);
+            JobStep::StartAgain => self
+                .pipeline
+                .set_stage(number, CommandStage::Waiting, now_ms),
+            JobStep::Woken => {
+                self.pipeline
+                    .set_stage(number, CommandStage::Waiting, now_ms);
                 self.pipeline.renew_deadlines(now_ms);
             }
         }
@@ -175,15 +180,15 @@ impl Session {
 
     /// Takes in what ranges have answered to a whole command.
     #[inline]
-    fn evaluated(&mut self, number: u64, answer: Answer, now_ms: u64) {
+    fn evaluated(&mut self, number: u64, answer: RangeAnswer, now_ms: u64) {
         let reply = match answer {
-            Answer::Done(reply) => reply,
-            Answer::Large(large) => {
-                let stage = Download::start_late(&self.pipeline, number, large);
+            RangeAnswer::Done(reply) => reply,
+            RangeAnswer::Large(large) => {
+                let stage = StringDownload::start_late(&self.pipeline, number, large);
                 return self.pipeline.set_stage(number, stage, now_ms);
             }
             // Scripts that travel together may be answered in any order.
-            Answer::WithMessages(messages, reply) if !self.pipeline.holds_back(number) => {
+            RangeAnswer::WithMessages(messages, reply) if !self.pipeline.holds_back(number) => {
                 self.pubsub.early.insert(number, messages);
                 reply
             }
@@ -193,7 +198,7 @@ impl Session {
             return;
         };
         match after_reply(command, reply, &self.client, self.ending.may_wait(), now_ms) {
-            Stage::Done(reply) => self.set_reply(number, reply, now_ms),
+            CommandStage::Done(reply) => self.set_reply(number, reply, now_ms),
             stage => self.pipeline.set_stage(number, stage, now_ms),
         }
     }
@@ -203,7 +208,7 @@ impl Session {
         &mut self,
         first: u64,
         count: usize,
-        answer: Result<Answer, RouterError>,
+        answer: Result<RangeAnswer, RouterError>,
         now_ms: u64,
     ) {
         let replies = answer.and_then(|answer| {
@@ -251,8 +256,8 @@ impl Session {
     #[inline]
     fn discount_wait(&mut self, number: u64) -> bool {
         let waits = self.pipeline.command(number).is_some_and(|it| {
-            it.spec.flags.contains(Flags::BLOCKING)
-                && (it.spec.group == Group::Generic || may_block(it.spec, &it.args))
+            it.spec.flags.contains(CommandFlags::BLOCKING)
+                && (it.spec.group == CommandGroup::Generic || may_block(it.spec, &it.args))
         });
         if waits {
             let now_us = self.telemetry.tally.turn_us();
@@ -269,7 +274,7 @@ impl Session {
         };
         let args = || {
             let name = match entry.stage() {
-                Stage::Running(job) => job.logged_as(),
+                CommandStage::Running(job) => job.logged_as(),
                 _ => None,
             };
             match (name, &entry.command) {
@@ -293,17 +298,17 @@ impl Session {
 /// The stage of a command to which ranges have given this reply.
 #[inline]
 pub(super) fn after_reply(
-    command: &mut Pending,
+    command: &mut PendingCommand,
     reply: Bytes,
     client: &Arc<Client>,
     may_wait: bool,
     now_ms: u64,
-) -> Stage {
+) -> CommandStage {
     if transaction::is_finished_here(command.spec) {
-        Stage::Answered(reply)
-    } else if may_wait && Blocked::follows(command, &reply) {
-        Blocked::start(command, client, Some(&reply), now_ms)
+        CommandStage::Answered(reply)
+    } else if may_wait && BlockedWait::follows(command, &reply) {
+        BlockedWait::start(command, client, Some(&reply), now_ms)
     } else {
-        Stage::Done(reply)
+        CommandStage::Done(reply)
     }
 }

@@ -1,36 +1,36 @@
 //! The shared state of a Redis frontend: its limits, its counters, and the process that it belongs to.
 
 use super::browser;
-use super::commands::clients::Clients;
+use super::commands::clients::ClientRegistry;
 use super::commands::cluster::NodeRequest;
 use super::commands::config::Settings;
-use super::commands::info::{Lookups, Since};
-use super::commands::latency::Latency;
+use super::commands::info::{LookupTotals, StatsBaseline};
+use super::commands::latency::LatencyMonitor;
 use super::commands::sentinel::SentinelView;
 use super::commands::slots::ClusterView;
 use super::commands::slowlog::SlowLog;
-use super::jobs::download::Downloading;
+use super::counters;
+use super::jobs::download::DownloadBudget;
 use super::jobs::wait_queue::WaitQueues;
 use super::layout::KnownLayout;
-use super::rates::Rates;
-use super::counters;
+use super::rates::ThroughputRates;
 use crate::metrics::FrontendMetrics;
-use crate::pubsub::{Hub, Limit};
-use crate::resp::Limits;
+use crate::pubsub::{OutboxLimit, PubSubHub};
+use crate::resp::RequestLimits;
 use crate::tenant_load::TenantLoads;
-use crate::users::refusals::Refusals;
+use crate::users::refusals::AclLog;
 use crate::users::Users;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_redis::cache::Memory;
+use rangekv_model_redis::cache::MemoryQuota;
 use rangekv_model_redis::layout::keys::DatabaseSet;
 use rangekv_model_redis::reply;
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink};
-use rangekv_router::cache::SharedCache;
-use rangekv_router::retry::Policy;
+use rangekv_router::cache::SharedRouteCache;
+use rangekv_router::retry::RetryPolicy;
 use rangekv_router::trace::Tracer;
-use rangekv_router::txn::Transactions;
+use rangekv_router::txn::SharedTxnState;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::mpsc::Receiver;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ pub struct Config {
     /// which fit into one entry of the log.
     pub upload_chunk_bytes: usize,
     /// The longest string that is fetched in one answer if commands follow its `GET`, in bytes. If none follow, the
-    /// bound is [`Limits::large_bytes_min`].
+    /// bound is [`RequestLimits::large_bytes_min`].
     pub whole_reply_bytes_max: usize,
     /// Most bytes of all strings that are fetched in chunks or wait for slow clients. A single string may be longer.
     pub downloads_bytes_max: usize,
@@ -65,7 +65,7 @@ pub struct Config {
     /// connections.
     pub clients_possible: usize,
     /// How much may wait for one subscriber.
-    pub messages_limit: Limit,
+    pub messages_limit: OutboxLimit,
     /// How long a `PUBLISH` waits for the answers of other nodes, in milliseconds.
     pub others_ms: u64,
     /// How long a client from which the frontend reads nothing more may take no replies before it is disconnected, in
@@ -74,9 +74,9 @@ pub struct Config {
     /// How long a client that needs a password has to log in, in milliseconds.
     pub login_ms: u64,
     /// Bounds of a client's requests.
-    pub limits: Limits,
+    pub limits: RequestLimits,
     /// How requests are retried after an error.
-    pub policy: Policy,
+    pub policy: RetryPolicy,
     /// What the frontend shows of the cluster.
     pub cluster_mode: ClusterMode,
     /// The commands of a connection take effect in their order. Otherwise only those on the same key do.
@@ -116,12 +116,12 @@ impl Default for Config {
             downloads_bytes_max: 1 << 30,
             clients_max: 10_000,
             clients_possible: usize::MAX,
-            messages_limit: Limit::default(),
+            messages_limit: OutboxLimit::default(),
             others_ms: 1_000,
             replies_ms: 10_000,
             login_ms: 10_000,
-            limits: Limits::default(),
-            policy: Policy::default(),
+            limits: RequestLimits::default(),
+            policy: RetryPolicy::default(),
             cluster_mode: ClusterMode::default(),
             orders_pipelines: true,
         }
@@ -129,7 +129,7 @@ impl Default for Config {
 }
 
 /// What the frontend needs from its process.
-pub trait Node: Send + Sync {
+pub trait NodeServices: Send + Sync {
     /// Microseconds since the Unix epoch, for `TIME`.
     fn unix_micros(&self) -> u64;
 
@@ -138,7 +138,7 @@ pub trait Node: Send + Sync {
     fn info(&self, section: &str, lines: &mut Vec<(String, String)>);
 
     /// Key lookups by the commands of all connections on this node; `None` if they are not counted.
-    fn lookups(&self) -> Option<Lookups> {
+    fn lookups(&self) -> Option<LookupTotals> {
         None
     }
 
@@ -185,7 +185,7 @@ pub trait Node: Send + Sync {
     }
 
     /// The bound of a database; `None` = the process keeps none.
-    fn memory(&self, _db: u8) -> Option<Memory> {
+    fn memory(&self, _db: u8) -> Option<MemoryQuota> {
         None
     }
 
@@ -222,42 +222,42 @@ pub struct RedisFrontend {
     /// Limits and timeouts.
     pub config: Config,
     /// The known ranges and their leaders.
-    pub cache: Arc<SharedCache>,
+    pub cache: Arc<SharedRouteCache>,
     /// The process that the frontend belongs to.
-    pub node: Arc<dyn Node>,
+    pub node: Arc<dyn NodeServices>,
     /// The open connections.
-    pub clients: Arc<Clients>,
+    pub clients: Arc<ClientRegistry>,
     /// The frontend's counters.
     pub metrics: FrontendMetrics,
     /// The requests of each database.
     pub databases: TenantLoads,
     /// The subscriptions. A process has one hub, even if it has several frontends.
-    pub pubsub: Arc<Hub>,
+    pub pubsub: Arc<PubSubHub>,
     /// Parameters that `CONFIG SET` changes.
     pub settings: Settings,
     /// Receives the traced requests; `None` = no request is traced.
     pub tracer: Option<Arc<dyn Tracer>>,
     /// The process's transactions across ranges.
-    pub transactions: Arc<Transactions>,
+    pub transactions: Arc<SharedTxnState>,
     pub(super) users: Mutex<Arc<Users>>,
     /// Grows after each change of `users`.
     pub(super) users_generation: AtomicU64,
     pub(super) known_layout: KnownLayout,
-    pub(super) refusals: Refusals,
+    pub(super) refusals: AclLog,
     /// Bytes that clients who must log in have used beyond their own.
     pub(crate) unauthenticated_bytes: AtomicUsize,
     pub(super) slow: SlowLog,
-    pub(super) latency: Latency,
-    pub(super) since: Mutex<Since>,
-    pub(super) http_logged: browser::Logged,
-    pub(super) rates: Rates,
-    pub(super) downloading: Downloading,
+    pub(super) latency: LatencyMonitor,
+    pub(super) since: Mutex<StatsBaseline>,
+    pub(super) http_logged: browser::LastWarningTime,
+    pub(super) rates: ThroughputRates,
+    pub(super) downloading: DownloadBudget,
     pub(super) wait_queues: WaitQueues,
 }
 
 impl RedisFrontend {
     /// Gives a new frontend the hub of its process, through which other nodes reach its connections.
-    pub fn set_hub(&mut self, hub: Arc<Hub>) {
+    pub fn set_hub(&mut self, hub: Arc<PubSubHub>) {
         self.clients = hub.clients.clone();
         self.pubsub = hub;
     }
@@ -265,11 +265,11 @@ impl RedisFrontend {
     /// A frontend without connections.
     pub fn new(
         config: Config,
-        cache: Arc<SharedCache>,
-        transactions: Arc<Transactions>,
-        node: Arc<dyn Node>,
+        cache: Arc<SharedRouteCache>,
+        transactions: Arc<SharedTxnState>,
+        node: Arc<dyn NodeServices>,
     ) -> Self {
-        let pubsub = Arc::<Hub>::default();
+        let pubsub = Arc::<PubSubHub>::default();
         RedisFrontend {
             config,
             cache,
@@ -284,14 +284,14 @@ impl RedisFrontend {
             users: Mutex::default(),
             users_generation: AtomicU64::new(0),
             known_layout: KnownLayout::default(),
-            refusals: Refusals::default(),
+            refusals: AclLog::default(),
             unauthenticated_bytes: AtomicUsize::new(0),
             slow: SlowLog::default(),
-            latency: Latency::default(),
+            latency: LatencyMonitor::default(),
             since: Mutex::default(),
-            http_logged: browser::Logged::default(),
-            rates: Rates::default(),
-            downloading: Downloading::new(&config),
+            http_logged: browser::LastWarningTime::default(),
+            rates: ThroughputRates::default(),
+            downloading: DownloadBudget::new(&config),
             wait_queues: WaitQueues::default(),
         }
     }

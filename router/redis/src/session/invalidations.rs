@@ -10,11 +10,11 @@
 //! - If another node may have missed a change, its target is told that all keys have changed.
 
 use super::commands::clients::{owners, Client};
-use super::pipeline::{Entry, Stage};
+use super::pipeline::{CommandStage, Entry};
 use super::{token, Session};
-use crate::pubsub::changes::{Change, Changes};
+use crate::pubsub::changes::{InvalidatedKeys, InvalidationQueue};
 use crate::pubsub::wire::{bulk, header};
-use crate::pubsub::{Answer, Ask};
+use crate::pubsub::{PeerAnswer, PubSubRequest};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::table::spec;
@@ -34,11 +34,11 @@ pub(super) const PLACE: usize = token::PLACE_MAX;
 #[derive(Default)]
 pub(super) struct Invalidations {
     /// Changes that wait for the replies to commands before this number.
-    held: Option<(u64, Vec<Change>)>,
+    held: Option<(u64, Vec<InvalidatedKeys>)>,
     /// `None` = the connection itself hears of changes.
-    target: Option<Target>,
+    target: Option<RedirectTarget>,
     /// A command that waits until another node has said whether its target exists.
-    lookup: Option<Lookup>,
+    lookup: Option<RedirectLookup>,
     /// The nodes of the targets that the current command or transaction names. `Err` is the reply to the command.
     found: BTreeMap<u64, Result<StoreId, Bytes>>,
     /// Counts the questions to other nodes, so that a late answer is not taken for another one.
@@ -46,16 +46,16 @@ pub(super) struct Invalidations {
 }
 
 /// The connection that hears of changes in the place of this one.
-pub(super) enum Target {
+pub(super) enum RedirectTarget {
     Here(Weak<Client>),
-    There(Box<Remote>),
+    There(Box<RemoteRedirect>),
 }
 
 /// A target on another node. One message to it is under way at a time.
-pub(super) struct Remote {
+pub(super) struct RemoteRedirect {
     id: u64,
     store: StoreId,
-    unsent: Changes,
+    unsent: InvalidationQueue,
     /// The token of the message that is under way.
     token: Option<u64>,
     /// When that message counts as lost; or when to send again after a loss.
@@ -64,7 +64,7 @@ pub(super) struct Remote {
     is_gone: bool,
 }
 
-struct Lookup {
+struct RedirectLookup {
     id: u64,
     store: StoreId,
     token: u64,
@@ -81,7 +81,7 @@ impl Invalidations {
     /// The latest time for the next call of [`Session::pump`].
     pub(super) fn next_timer(&self) -> Option<u64> {
         let due_ms = match &self.target {
-            Some(Target::There(remote)) => remote.due_ms,
+            Some(RedirectTarget::There(remote)) => remote.due_ms,
             _ => None,
         };
         let until_ms = self.lookup.as_ref().map(|lookup| lookup.until_ms);
@@ -94,10 +94,11 @@ impl Invalidations {
     }
 
     /// Sets where changes go from now on.
-    pub(super) fn set_target(&mut self, target: Option<Target>) {
+    pub(super) fn set_target(&mut self, target: Option<RedirectTarget>) {
         match (&self.target, &target) {
             // What has not reached it yet is still owed.
-            (Some(Target::There(old)), Some(Target::There(new))) if old.id == new.id => {}
+            (Some(RedirectTarget::There(old)), Some(RedirectTarget::There(new)))
+                if old.id == new.id => {}
             _ => self.target = target,
         }
     }
@@ -136,8 +137,8 @@ fn no_answer() -> Bytes {
 fn is_under_way(entry: &Entry) -> bool {
     entry.context.is_tracked
         && match entry.stage() {
-            Stage::Waiting => false,
-            Stage::Running(job) => !job.only_waits(),
+            CommandStage::Waiting => false,
+            CommandStage::Running(job) => !job.only_waits(),
             _ => true,
         }
 }
@@ -160,7 +161,7 @@ impl Session {
             return false;
         };
         let token = next_token(&mut self.invalidations.questions);
-        self.invalidations.lookup = Some(Lookup {
+        self.invalidations.lookup = Some(RedirectLookup {
             id,
             store,
             token,
@@ -168,7 +169,7 @@ impl Session {
             args: std::mem::take(args),
         });
         let (client, changes) = (id, Vec::new());
-        let ask = Ask::Redirect { client, changes }.encode();
+        let ask = PubSubRequest::Redirect { client, changes }.encode();
         stores.call(store, PeerCall::PubSub(ask), &self.sink, token);
         true
     }
@@ -192,15 +193,15 @@ impl Session {
     }
 
     /// The connection with this id, as a target. The error is the reply.
-    pub(super) fn find_target(&self, id: u64) -> Result<Target, Bytes> {
+    pub(super) fn find_target(&self, id: u64) -> Result<RedirectTarget, Bytes> {
         if let Some(client) = self.frontend.clients.get(id) {
-            return Ok(Target::Here(Arc::downgrade(&client)));
+            return Ok(RedirectTarget::Here(Arc::downgrade(&client)));
         }
         let found = self.invalidations.found.get(&id).ok_or_else(no_target)?;
-        Ok(Target::There(Box::new(Remote {
+        Ok(RedirectTarget::There(Box::new(RemoteRedirect {
             id,
             store: found.clone()?,
-            unsent: Changes::default(),
+            unsent: InvalidationQueue::default(),
             token: None,
             due_ms: None,
             is_gone: false,
@@ -262,7 +263,7 @@ impl Session {
         }
     }
 
-    fn pass_on(&mut self, mut changes: Vec<Change>) {
+    fn pass_on(&mut self, mut changes: Vec<InvalidatedKeys>) {
         let rights = &self.login.user.rights;
         changes.retain_mut(|change| {
             change.as_mut().is_none_or(|keys| {
@@ -276,12 +277,12 @@ impl Session {
         match &self.invalidations.target {
             None if self.state.protocol == Protocol::Resp2 => {}
             None => changes.into_iter().for_each(|it| self.show_change(it)),
-            Some(Target::Here(client)) => match client.upgrade() {
+            Some(RedirectTarget::Here(client)) => match client.upgrade() {
                 Some(client) => client.leave_redirected(changes),
                 None => self.show_broken_redirect(),
             },
-            Some(Target::There(remote)) if remote.is_gone => self.show_broken_redirect(),
-            Some(Target::There(remote)) => {
+            Some(RedirectTarget::There(remote)) if remote.is_gone => self.show_broken_redirect(),
+            Some(RedirectTarget::There(remote)) => {
                 for change in changes {
                     remote.unsent.push(change);
                 }
@@ -299,7 +300,7 @@ impl Session {
 
     /// Sends changes to a target on another node, or gives up on a message that is unanswered for too long.
     pub(super) fn redirect_changes(&mut self, now_ms: u64, stores: &dyn Stores) {
-        let Some(Target::There(remote)) = &mut self.invalidations.target else {
+        let Some(RedirectTarget::There(remote)) = &mut self.invalidations.target else {
             return;
         };
         if remote.due_ms.is_some_and(|due_ms| due_ms > now_ms) {
@@ -316,7 +317,7 @@ impl Session {
         let token = next_token(&mut self.invalidations.questions);
         remote.token = Some(token);
         remote.due_ms = Some(now_ms + self.frontend.config.deadline_ms);
-        let ask = Ask::Redirect { client, changes }.encode();
+        let ask = PubSubRequest::Redirect { client, changes }.encode();
         stores.call(store, PeerCall::PubSub(ask), &self.sink, token);
     }
 
@@ -328,13 +329,13 @@ impl Session {
         now_ms: u64,
         stores: &dyn Stores,
     ) {
-        let answer = response.and_then(|response| Answer::decode(&response.ok()?));
-        let exists = answer.map(|answer| answer == Answer::Count(1));
+        let answer = response.and_then(|response| PeerAnswer::decode(&response.ok()?));
+        let exists = answer.map(|answer| answer == PeerAnswer::Count(1));
         let lookup = self.invalidations.lookup.as_ref();
         if lookup.is_some_and(|lookup| lookup.token == token) {
             return self.end_lookup(exists, now_ms, stores);
         }
-        let Some(Target::There(remote)) = &mut self.invalidations.target else {
+        let Some(RedirectTarget::There(remote)) = &mut self.invalidations.target else {
             return;
         };
         if remote.token.take_if(|sent| *sent == token).is_none() {
@@ -359,7 +360,7 @@ impl Session {
         }
     }
 
-    fn show_change(&self, change: Change) {
+    fn show_change(&self, change: InvalidatedKeys) {
         self.leave_message(message(self.state.protocol, change));
     }
 
@@ -383,7 +384,7 @@ impl Session {
 }
 
 /// The message to a client.
-fn message(protocol: Protocol, change: Change) -> Bytes {
+fn message(protocol: Protocol, change: InvalidatedKeys) -> Bytes {
     let mut out = BytesMut::new();
     if protocol == Protocol::Resp3 {
         header(&mut out, b'>', 2);

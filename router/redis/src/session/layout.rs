@@ -1,8 +1,8 @@
 //! Follows the number of databases, which the setting `databases` raises.
 
 use super::{RedisFrontend, Session};
-use crate::users::Records;
-use rangekv_model_redis::layout::keys::Layout;
+use crate::users::MetadataByName;
+use rangekv_model_redis::layout::keys::DatabaseLayout;
 use rangekv_proto::settings::last_database;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -12,13 +12,13 @@ pub(super) struct KnownLayout(AtomicU8);
 
 impl Default for KnownLayout {
     fn default() -> Self {
-        KnownLayout(AtomicU8::new(Layout::DEFAULT.last()))
+        KnownLayout(AtomicU8::new(DatabaseLayout::DEFAULT.last()))
     }
 }
 
 impl RedisFrontend {
     /// Takes the number of databases from the cluster metadata.
-    pub fn follow_databases(&self, records: &Records) {
+    pub fn follow_databases(&self, records: &MetadataByName) {
         let last = last_database(records);
         self.known_layout.0.store(last, Ordering::Release);
     }
@@ -28,6 +28,7 @@ impl Session {
     /// Takes in the frontend's number of databases.
     #[inline]
     pub(super) fn follow_layout(&mut self) {
-        self.state.db.layout = Layout::up_to(self.frontend.known_layout.0.load(Ordering::Acquire));
+        self.state.db.layout =
+            DatabaseLayout::up_to(self.frontend.known_layout.0.load(Ordering::Acquire));
     }
 }

@@ -19,24 +19,24 @@
 
 use super::cross_range::{may_predict, origin, reaches_out};
 use super::independent::SubRequests;
-use super::{Job, JobContext, JobInput, Step};
-use crate::cross_range::{member, Commands, Pipelined, Scripts};
-use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
-use crate::session::recent_pushes::Pushed;
+use super::{CommandJob, JobContext, JobInput, JobStep};
+use crate::cross_range::{member, CrossRangeCommands, PipelinedCommand, ScriptPlacement};
+use crate::session::pipeline::{CommandStage, KeysUsed, PendingCommand, PipelineBarrier};
+use crate::session::recent_pushes::PushLocation;
 use crate::session::{LastWrite, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::blocking::pops;
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::script;
-use rangekv_model_redis::table::action::Action;
-use rangekv_model_redis::table::plan::Plan;
-use rangekv_model_redis::table::spec::{self, Flags};
+use rangekv_model_redis::table::action::RouterAction;
+use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::spec::{self, CommandFlags};
 use rangekv_proto::RangeId;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::run::Ended;
-use rangekv_router::txn::work::Work;
-use rangekv_router::txn::{self, Failure, TxnRun};
+use rangekv_router::txn::run::TxnResult;
+use rangekv_router::txn::work::TxnWork;
+use rangekv_router::txn::{self, TxnFailure, TxnRun};
 use std::collections::BTreeSet;
 
 /// The most members of a batch, and of one whose scripts run on predictions.
@@ -52,7 +52,7 @@ pub(crate) struct PipelineBatch {
     /// The record keys that the members name, if a later batch can do without one of them.
     keys: Vec<Bytes>,
     /// The first member's script, if it runs on predictions.
-    script: Option<txn::work::Name>,
+    script: Option<txn::work::WorkName>,
 }
 
 impl PipelineBatch {
@@ -62,7 +62,7 @@ impl PipelineBatch {
         first: u64,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Option<Stage> {
+    ) -> Option<CommandStage> {
         let may_batch = session.frontend.config.orders_pipelines
             && session.calls.is_idle()
             && session.pipeline.waiting_from(first).nth(1).is_some()
@@ -73,7 +73,7 @@ impl PipelineBatch {
         }
         session.calls.refresh();
         let (mut members, keys, scripts) = with_predictions(session, first, now_ms)
-            .map(|members| (members, Vec::new(), Scripts::Predicted))
+            .map(|members| (members, Vec::new(), ScriptPlacement::Predicted))
             .or_else(|| in_their_ranges(session, first, now_ms))?;
         if let Some(pop) = pop_behind_push(session, first, members) {
             session.pipeline.ungroup(first + pop as u64, 1);
@@ -87,7 +87,7 @@ impl PipelineBatch {
         let last_write = last_write.and_then(|it| record_keys(it).into_iter().next());
         let last_write = last_write.map(|key| LastWrite {
             key,
-            pushed: Pushed::Anywhere,
+            pushed: PushLocation::Anywhere,
         });
         session.last_write = last_write.or(session.last_write.take());
         let sub_requests = independent(session, first, keys.get(..members), stores);
@@ -95,22 +95,24 @@ impl PipelineBatch {
             return Some(stage);
         }
         let commands = || session.pipeline.waiting_from(first).take(members);
-        let pipelined = |command: &Pending| Pipelined {
+        let pipelined = |command: &PendingCommand| PipelinedCommand {
             protocol: command.context.protocol,
             db: command.context.db,
             spec: command.spec,
             args: command.args.clone(),
         };
         let (frontend, origin) = (&session.frontend, origin(session, first));
-        let work = Commands::pipeline(
+        let work = CrossRangeCommands::pipeline(
             frontend.clone(),
             commands().map(pipelined).collect(),
             scripts,
             origin,
         );
-        let script = work.name().filter(|_| scripts == Scripts::Predicted);
-        let work: Box<dyn Work> = match script {
-            Some(_) => Box::new(txn::batch::Batch::of_one(
+        let script = work
+            .name()
+            .filter(|_| scripts == ScriptPlacement::Predicted);
+        let work: Box<dyn TxnWork> = match script {
+            Some(_) => Box::new(txn::batch::TxnBatch::of_one(
                 frontend.transactions.clone(),
                 Box::new(work),
             )),
@@ -121,7 +123,7 @@ impl PipelineBatch {
         let mut run = TxnRun::new(frontend.transactions.clone(), work, deadline_ms);
         run.trace(session.calls.mark(first));
         run.charge_to(session.login.tag);
-        Some(Stage::running(PipelineBatch {
+        Some(CommandStage::running(PipelineBatch {
             run,
             members,
             keys: keys.concat(),
@@ -129,28 +131,33 @@ impl PipelineBatch {
         }))
     }
 
-    fn step(&self, ended: Option<Ended>, cx: &mut JobContext<'_>) -> Step {
+    fn step(&self, ended: Option<TxnResult>, cx: &mut JobContext<'_>) -> JobStep {
         let Some(ended) = ended else {
-            return Step::Running;
+            return JobStep::Running;
         };
         cx.calls.note_asked(cx.command.number, self.run.asked());
         match ended {
-            Ok(replies) => Step::Members(self.members, Ok(Answer::decode(replies))),
-            Err(Failure::Router(error)) if error.may_have_effect() => {
-                Step::Members(self.members, Err(error))
+            Ok(replies) => JobStep::Members(self.members, Ok(RangeAnswer::decode(replies))),
+            Err(TxnFailure::Router(error)) if error.may_have_effect() => {
+                JobStep::Members(self.members, Err(error))
             }
-            Err(Failure::Conflict(lock_key)) if self.keys.contains(&lock_key) => Step::StartAgain,
+            Err(TxnFailure::Conflict(lock_key)) if self.keys.contains(&lock_key) => {
+                JobStep::StartAgain
+            }
             Err(failure) => {
                 if let Some(script) = &self.script {
-                    cx.frontend.transactions.unpredictable.note(script, cx.now_ms);
+                    cx.frontend
+                        .transactions
+                        .unpredictable
+                        .note(script, cx.now_ms);
                     // The wait for one member's key must not use up the time of the others.
                     let has_waited =
                         cx.now_ms + cx.frontend.config.deadline_ms / 2 >= cx.command.deadline_ms;
-                    if has_waited && matches!(failure, Failure::Conflict(_)) {
-                        return Step::Woken;
+                    if has_waited && matches!(failure, TxnFailure::Conflict(_)) {
+                        return JobStep::Woken;
                     }
                 }
-                Step::OneByOne(self.members)
+                JobStep::OneByOne(self.members)
             }
         }
     }
@@ -177,21 +184,21 @@ fn independent(
 }
 
 /// The waiting commands from `first` on, as far as they may be members.
-fn candidates(session: &Session, first: u64) -> impl Iterator<Item = &Pending> {
+fn candidates(session: &Session, first: u64) -> impl Iterator<Item = &PendingCommand> {
     let mut bytes = 0;
     session
         .pipeline
         .waiting_from(first)
         .take_while(move |command| {
-            let Pending { spec, args, .. } = command;
+            let PendingCommand { spec, args, .. } = command;
             bytes += args.iter().map(Bytes::len).sum::<usize>();
             bytes <= member::BYTES_MAX
-            && matches!(spec.action, Action::Forward | Action::Get)
-            && !spec.flags.contains(Flags::BLOCKING)
+            && matches!(spec.action, RouterAction::Forward | RouterAction::Get)
+            && !spec.flags.contains(CommandFlags::BLOCKING)
             && !spec.is_sort()
             && !script::calls_function(&args[0])
             // Its value was uploaded ahead.
-            && !Internal::is_reserved(&args[0])
+            && !InternalCommand::is_reserved(&args[0])
             && !command.context.is_tracked
         })
 }
@@ -202,7 +209,7 @@ fn pop_behind_push(session: &Session, first: u64, members: usize) -> Option<usiz
     commands().find(|command| pops(command.spec))?;
     let mut pushed = BTreeSet::new();
     if let Some(LastWrite {
-        pushed: Pushed::At(key),
+        pushed: PushLocation::At(key),
         ..
     }) = &session.last_write
     {
@@ -215,7 +222,10 @@ fn pop_behind_push(session: &Session, first: u64, members: usize) -> Option<usiz
         }
         // Of the pops, only those that move an element add one, at their last key.
         if pops {
-            let moves = matches!(command.spec.plan, Plan::MoveElement | Plan::MoveLastElement);
+            let moves = matches!(
+                command.spec.plan,
+                CrossRangePlan::MoveElement | CrossRangePlan::MoveLastElement
+            );
             pushed.extend(keys.pop().filter(|_| moves));
         } else if !command.spec.is_readonly() {
             pushed.extend(keys);
@@ -224,7 +234,7 @@ fn pop_behind_push(session: &Session, first: u64, members: usize) -> Option<usiz
     })
 }
 
-fn record_keys(command: &Pending) -> Vec<Bytes> {
+fn record_keys(command: &PendingCommand) -> Vec<Bytes> {
     spec::record_keys(command.spec, command.context.db, &command.args)
 }
 
@@ -238,11 +248,11 @@ fn with_predictions(session: &Session, first: u64, now_ms: u64) -> Option<usize>
             .and_then(|key| session.calls.routes().lookup(key));
         route.is_some_and(|route| !keys.iter().all(|key| route.range.contains(key)))
     };
-    let may_write = script.spec.plan == Plan::Script && !script.spec.is_readonly();
+    let may_write = script.spec.plan == CrossRangePlan::Script && !script.spec.is_readonly();
     if !may_write || !reaches_out(session, script, now_ms) && !is_spread() {
         return None;
     }
-    let fits = |command: &&Pending| {
+    let fits = |command: &&PendingCommand| {
         let name = member::name(command.spec, &command.args);
         name.is_none_or(|name| may_predict(session, &name, now_ms))
     };
@@ -257,19 +267,19 @@ fn in_their_ranges(
     session: &Session,
     first: u64,
     now_ms: u64,
-) -> Option<(usize, Vec<Vec<Bytes>>, Scripts)> {
+) -> Option<(usize, Vec<Vec<Bytes>>, ScriptPlacement)> {
     if !session.pipeline.may_be_grouped(first) {
         return None;
     }
-    let (mut members, mut keys, mut scripts) = (0, Vec::new(), Scripts::None);
+    let (mut members, mut keys, mut scripts) = (0, Vec::new(), ScriptPlacement::None);
     let (mut last_range, mut range_changes) = (None, 0);
     for command in candidates(session, first).take(MEMBERS_MAX) {
         let Some((range, own_keys)) = place(session, command, now_ms) else {
             break;
         };
         range_changes += usize::from(last_range.replace(range).is_some_and(|it| it != range));
-        if command.spec.plan == Plan::Script {
-            scripts = Scripts::InRanges;
+        if command.spec.plan == CrossRangePlan::Script {
+            scripts = ScriptPlacement::InRanges;
         }
         keys.push(own_keys);
         members += 1;
@@ -278,7 +288,11 @@ fn in_their_ranges(
 }
 
 /// The range of a command's first key, and its record keys. `None` if it has to go alone.
-fn place(session: &Session, command: &Pending, now_ms: u64) -> Option<(RangeId, Vec<Bytes>)> {
+fn place(
+    session: &Session,
+    command: &PendingCommand,
+    now_ms: u64,
+) -> Option<(RangeId, Vec<Bytes>)> {
     let keys = command
         .state
         .as_ref()
@@ -288,24 +302,24 @@ fn place(session: &Session, command: &Pending, now_ms: u64) -> Option<(RangeId, 
     let range = &routes.lookup(keys.first()?)?.range;
     let fits = |key: &Bytes| {
         let is_placed = range.contains(key)
-            || command.spec.plan != Plan::Script && routes.lookup(key).is_some();
+            || command.spec.plan != CrossRangePlan::Script && routes.lookup(key).is_some();
         is_placed && !session.frontend.transactions.conflicts.has(key, now_ms)
     };
     keys.iter().all(fits).then_some((range.id, keys))
 }
 
-impl Job for PipelineBatch {
-    fn holds(&self) -> Holds {
-        Holds::AllCommands
+impl CommandJob for PipelineBatch {
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::AllCommands
     }
 
     fn uses(&self) -> KeysUsed {
         KeysUsed::AnyKey
     }
 
-    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let JobInput::Transaction(token, response) = heard else {
-            return Step::Running;
+            return JobStep::Running;
         };
         let ended = self.run.on_response(token, response, cx.io());
         self.step(ended, cx)
@@ -315,7 +329,7 @@ impl Job for PipelineBatch {
         Some(self.run.next_timer())
     }
 
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         let ended = self.run.on_timer(cx.io());
         self.step(ended, cx)
     }

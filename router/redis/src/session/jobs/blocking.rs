@@ -1,10 +1,10 @@
 //! The job of a `BLPOP`, or one of its kin, that has found nothing.
 //!
 //! A blocking command is sent like any other. If there is nothing, the leaders of its keys are asked to answer when one of
-//! them has been written ([`Wait`]). Then the command wakes up ([`Blocked::step`]), and is sent again. So an element is only
+//! them has been written ([`CrossRangeWait`]). Then the command wakes up ([`BlockedWait::step`]), and is sent again. So an element is only
 //! taken for a client that can still get it, and whoever comes first gets it.
 //!
-//! A command that follows its own connection's write to one of its keys [waits first](Blocked::before_try). Otherwise it would be
+//! A command that follows its own connection's write to one of its keys [waits first](BlockedWait::before_try). Otherwise it would be
 //! faster than the clients that this write has woken. Clients that wait for the same keys [share their requests](super::wait_queue).
 //!
 //! A leader keeps its waiters in memory only. If it stops leading, it refuses their requests. If it dies, they time out.
@@ -14,21 +14,23 @@
 //! As in Redis, a command that waits does not mind a key of another type. It gets `WRONGTYPE` only if there is something to
 //! take as well, as when the destination of a `BLMOVE` is a string.
 
-use super::wait_queue::Ticket;
-use super::{blocking_read, gather, Job, JobContext, JobInput, Step};
-use crate::cross_range::Wait;
-use crate::session::commands::clients::{Client, Interruption, Waits};
-use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
-use crate::session::recent_pushes::Pushed;
+use super::wait_queue::WaitTicket;
+use super::{blocking_read, gather, CommandJob, JobContext, JobInput, JobStep};
+use crate::cross_range::CrossRangeWait;
+use crate::session::commands::clients::{BlockedGuard, Client, UnblockMode};
+use crate::session::pipeline::{
+    CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
+};
+use crate::session::recent_pushes::PushLocation;
 use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
-use rangekv_model_redis::answer::Verdict;
+use rangekv_model_redis::answer::ReplyCategory;
 use rangekv_model_redis::blocking::{self, kind_of, may_block, sources};
 use rangekv_model_redis::internal::records;
 use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::reply;
-use rangekv_router::txn::run::Ended;
+use rangekv_router::txn::run::TxnResult;
 use rangekv_router::txn::TxnRun;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,18 +53,18 @@ const UNTRIED_MS: u64 = 500;
 const PASS_AGAIN_MS: u64 = 10;
 
 /// The state of a blocking command from its first wait to its reply.
-pub(crate) struct Blocking {
+pub(crate) struct BlockingState {
     since_ms: u64,
     until_ms: u64,
     /// The tries in a row, a running one included, that [count](WRONG_TYPES_MAX) if they meet `WRONGTYPE`.
     wrong_types: u8,
-    /// As in [`Blocked`], at the end of the last wait.
+    /// As in [`BlockedWait`], at the end of the last wait.
     has_tried: bool,
-    _waits: Waits,
+    _waits: BlockedGuard,
 }
 
 /// One wait, between two tries.
-pub(crate) struct Blocked {
+pub(crate) struct BlockedWait {
     since_ms: u64,
     until_ms: u64,
     /// A try has found nothing. Only then may the wait end with that reply.
@@ -70,16 +72,16 @@ pub(crate) struct Blocked {
     /// `None` until the leaders are asked.
     run: Option<TxnRun>,
     /// How a watcher's run has ended, while no client may try. The leaders are not asked again meanwhile.
-    deferred: Option<Ended>,
+    deferred: Option<TxnResult>,
     /// When there is something to do. It ends a run, even if leaders that are at work have given that more time.
     timer_ms: u64,
 }
 
-fn blocking_of(command: &mut Pending) -> Option<&mut Blocking> {
+fn blocking_of(command: &mut PendingCommand) -> Option<&mut BlockingState> {
     command.state.as_mut()?.blocking.as_mut()
 }
 
-fn ticket_of(command: &mut Pending) -> Option<&mut Ticket> {
+fn ticket_of(command: &mut PendingCommand) -> Option<&mut WaitTicket> {
     command.state.as_mut()?.ticket.as_mut()
 }
 
@@ -88,23 +90,23 @@ fn paused_until_ms(cx: &mut JobContext<'_>) -> u64 {
     ticket_of(cx.command).map_or(0, |ticket| ticket.paused_until_ms())
 }
 
-impl Blocked {
+impl BlockedWait {
     /// Takes in the reply to a try. Returns whether a wait follows it.
     #[inline]
-    pub(crate) fn follows(command: &mut Pending, reply: &[u8]) -> bool {
+    pub(crate) fn follows(command: &mut PendingCommand, reply: &[u8]) -> bool {
         if !may_block(command.spec, &command.args) {
             return false;
         }
-        let verdict = Verdict::of(reply);
+        let verdict = ReplyCategory::of(reply);
         match blocking_of(command) {
-            Some(blocking) if verdict == Verdict::WrongType => {
+            Some(blocking) if verdict == ReplyCategory::WrongType => {
                 blocking.wrong_types < WRONG_TYPES_MAX
             }
             Some(blocking) => {
                 blocking.wrong_types = 0;
-                verdict == Verdict::Nothing
+                verdict == ReplyCategory::Nothing
             }
-            None => verdict == Verdict::Nothing,
+            None => verdict == ReplyCategory::Nothing,
         }
     }
 
@@ -112,9 +114,9 @@ impl Blocked {
     /// own write, and behind those who stand by in its wait queue.
     pub(crate) fn before_try(
         session: &mut Session,
-        command: &mut Pending,
+        command: &mut PendingCommand,
         now_ms: u64,
-    ) -> Option<Stage> {
+    ) -> Option<CommandStage> {
         let (spec, context) = (command.spec, command.context);
         if kind_of(spec) == ValueKind::Stream
             || command.state.is_some()
@@ -126,57 +128,63 @@ impl Blocked {
         let is_valid = |args: &[Bytes]| {
             let reply =
                 records::evaluate_over(&BTreeMap::new(), context.protocol, context.db, args);
-            Verdict::of(&reply) == Verdict::Nothing
+            ReplyCategory::of(&reply) == ReplyCategory::Nothing
         };
         let is_own = |write: &LastWrite| match &write.pushed {
-            Pushed::Nowhere => false,
-            Pushed::At(key) => keys.contains(key),
-            Pushed::Anywhere => true,
+            PushLocation::Nowhere => false,
+            PushLocation::At(key) => keys.contains(key),
+            PushLocation::Anywhere => true,
         };
         if session.last_write.as_ref().is_some_and(is_own) && is_valid(&command.args) {
-            if !session.may_start(command, WaitsFor::AllCalls) {
-                return Some(Stage::Waiting);
+            if !session.may_start(command, StartCondition::AllCalls) {
+                return Some(CommandStage::Waiting);
             }
-            return Some(Blocked::start(command, &session.client, None, now_ms));
+            return Some(BlockedWait::start(command, &session.client, None, now_ms));
         }
         // Another client's try must not count for it while its earlier commands are under way.
         if keys.len() < 2 || !session.calls.is_idle() || !is_valid(&command.args) {
             return None;
         }
         let ranges = gather::group_all(session.calls.routes(), &keys).len();
-        let ticket = session.frontend.wait_queues.join(kind_of(spec), keys, ranges);
+        let ticket = session
+            .frontend
+            .wait_queues
+            .join(kind_of(spec), keys, ranges);
         let skips = command
             .state()
             .ticket
             .insert(ticket)
             .skip_try(&session.client, now_ms);
-        skips.then(|| Blocked::start(command, &session.client, None, now_ms))
+        skips.then(|| BlockedWait::start(command, &session.client, None, now_ms))
     }
 
     /// Lets a command wait, after a try with this reply or before its first. Its timeout runs from its first wait.
     pub(crate) fn start(
-        command: &mut Pending,
+        command: &mut PendingCommand,
         client: &Arc<Client>,
         reply: Option<&[u8]>,
         now_ms: u64,
-    ) -> Stage {
+    ) -> CommandStage {
         let timeout_ms = match blocking::timeout_ms(&command.args) {
             Ok(0) | Err(_) => FOR_EVER_MS,
             Ok(timeout_ms) => timeout_ms.min(FOR_EVER_MS),
         };
-        let blocking = command.state().blocking.get_or_insert_with(|| Blocking {
-            since_ms: now_ms,
-            until_ms: now_ms.saturating_add(timeout_ms),
-            wrong_types: 0,
-            has_tried: false,
-            _waits: client.begin_wait(),
-        });
+        let blocking = command
+            .state()
+            .blocking
+            .get_or_insert_with(|| BlockingState {
+                since_ms: now_ms,
+                until_ms: now_ms.saturating_add(timeout_ms),
+                wrong_types: 0,
+                has_tried: false,
+                _waits: client.begin_wait(),
+            });
         let (since_ms, until_ms) = (blocking.since_ms, blocking.until_ms);
         if let (Some(ticket), Some(reply)) = (ticket_of(command), reply) {
-            let is_empty = Verdict::of(reply) == Verdict::Nothing;
+            let is_empty = ReplyCategory::of(reply) == ReplyCategory::Nothing;
             ticket.wait(client, since_ms, is_empty, now_ms);
         }
-        Stage::running(Blocked {
+        CommandStage::running(BlockedWait {
             since_ms,
             until_ms,
             has_tried: reply.is_some(),
@@ -187,31 +195,33 @@ impl Blocked {
     }
 
     /// Asks the leaders of the command's keys to answer when there is something to take.
-    fn ask_leaders(&mut self, cx: &mut JobContext<'_>) -> Option<Ended> {
+    fn ask_leaders(&mut self, cx: &mut JobContext<'_>) -> Option<TxnResult> {
         let others_since_ms = ticket_of(cx.command).and_then(|ticket| ticket.others_since_ms());
         let since_ms = self.since_ms.min(others_since_ms.unwrap_or(u64::MAX));
         let (spec, args) = (cx.command.spec, &cx.command.args);
         let keys = sources(spec, cx.command.context.db, args);
         let transactions = cx.frontend.transactions.clone();
-        let wait = Wait::new(
+        let wait = CrossRangeWait::new(
             keys,
             kind_of(spec),
             transactions.next_id(),
             self.has_tried.then_some(cx.now_ms.saturating_sub(since_ms)),
         );
         let wait = blocking_read::for_entries(wait, spec, args);
-        self.timer_ms = self.until_ms.min(blocking_read::next_try_ms(args, cx.now_ms));
+        self.timer_ms = self
+            .until_ms
+            .min(blocking_read::next_try_ms(args, cx.now_ms));
         let run = TxnRun::new(transactions, Box::new(wait), self.timer_ms);
         self.run.insert(run).begin(cx.io())
     }
 
     /// Wakes the command up if the wait has ended, for whatever reason. The next try shows whether there is something.
-    fn step(&mut self, ended: Option<Ended>, cx: &mut JobContext<'_>) -> Step {
+    fn step(&mut self, ended: Option<TxnResult>, cx: &mut JobContext<'_>) -> JobStep {
         let Some(ended) = ended else {
-            return Step::Running;
+            return JobStep::Running;
         };
         if self.has_tried && cx.now_ms >= self.until_ms {
-            return Step::Reply(nothing(cx));
+            return JobStep::Reply(nothing(cx));
         }
         let paused_until_ms = paused_until_ms(cx);
         let (deferred, timer_ms) = if cx.now_ms < paused_until_ms {
@@ -225,11 +235,11 @@ impl Blocked {
         };
         (self.run, self.deferred) = (None, deferred);
         self.timer_ms = timer_ms.min(self.until_ms);
-        Step::Running
+        JobStep::Running
     }
 
     /// Ends the wait for another try. `has_seen_something`: a leader has seen something to take.
-    fn wake(&self, has_seen_something: bool, cx: &mut JobContext<'_>) -> Step {
+    fn wake(&self, has_seen_something: bool, cx: &mut JobContext<'_>) -> JobStep {
         if let Some(blocking) = blocking_of(cx.command) {
             blocking.has_tried = self.has_tried;
             blocking.wrong_types = match (self.has_tried, has_seen_something) {
@@ -241,12 +251,12 @@ impl Blocked {
         }
         ticket_of(cx.command)
             .into_iter()
-            .for_each(Ticket::try_again);
-        Step::Woken
+            .for_each(WaitTicket::try_again);
+        JobStep::Woken
     }
 
     /// Does what is due for a command that stands by in its wait queue.
-    fn stand_by(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn stand_by(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         let ticket = ticket_of(cx.command).expect("it stands by");
         let is_called = ticket.is_called();
         self.has_tried |= ticket.has_seen_empty();
@@ -257,30 +267,30 @@ impl Blocked {
             self.until_ms.min(self.since_ms + UNTRIED_MS)
         };
         match cx.now_ms >= self.timer_ms {
-            true if self.has_tried => Step::Reply(nothing(cx)),
-            false if !is_called => Step::Running,
+            true if self.has_tried => JobStep::Reply(nothing(cx)),
+            false if !is_called => JobStep::Running,
             false if cx.now_ms < paused_until_ms => {
                 self.timer_ms = self.timer_ms.min(paused_until_ms);
-                Step::Running
+                JobStep::Running
             }
             _ => self.wake(false, cx),
         }
     }
 }
 
-impl Job for Blocked {
+impl CommandJob for BlockedWait {
     /// The wait may last for ever and has no effect. So an earlier command that has to start again does not wait for it.
-    fn holds(&self) -> Holds {
-        Holds::LaterCommands
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::LaterCommands
     }
 
     fn uses(&self) -> KeysUsed {
         KeysUsed::ItsKeys
     }
 
-    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let (JobInput::Transaction(token, response), Some(run)) = (heard, &mut self.run) else {
-            return Step::Running;
+            return JobStep::Running;
         };
         let ended = run.on_response(token, response, cx.io());
         self.step(ended, cx)
@@ -291,7 +301,7 @@ impl Job for Blocked {
         Some(self.timer_ms.min(of_run))
     }
 
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         if let Some(reply) = interruption(cx) {
             if let Some(run) = &mut self.run {
                 run.abandon(cx.io());
@@ -301,7 +311,7 @@ impl Job for Blocked {
             return if is_due {
                 self.wake(false, cx)
             } else {
-                Step::Reply(reply)
+                JobStep::Reply(reply)
             };
         }
         if ticket_of(cx.command).is_some_and(|ticket| ticket.stands_by()) {
@@ -335,7 +345,7 @@ fn nothing(cx: &JobContext<'_>) -> Bytes {
 /// The reply to a command that shall not wait any longer, because its client has gone, or `CLIENT UNBLOCK` says so.
 fn interruption(cx: &JobContext<'_>) -> Option<Bytes> {
     match cx.client.interruption() {
-        Some(Interruption::Error) => Some(reply::error(UNBLOCKED)),
+        Some(UnblockMode::Error) => Some(reply::error(UNBLOCKED)),
         how => (how.is_some() || !cx.ending.may_wait()).then(|| nothing(cx)),
     }
 }

@@ -5,103 +5,112 @@
 //! and the job is a barrier.
 
 use super::independent::SubRequests;
-use super::{blocking_read, Job, JobContext, JobInput, Step};
-use crate::cross_range::{member, Commands, Ends, Origin, Watch};
-use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
+use super::{blocking_read, CommandJob, JobContext, JobInput, JobStep};
+use crate::cross_range::{member, CrossRangeCommands, CrossRangeWatch, StreamEndsRead, TxnOrigin};
+use crate::session::pipeline::{
+    CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
+};
 use crate::session::{router_error, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::Answer;
-use rangekv_model_redis::codec::Command;
-use rangekv_model_redis::events::Classes;
+use rangekv_model_redis::answer::RangeAnswer;
+use rangekv_model_redis::codec::DecodedCommand;
+use rangekv_model_redis::events::EventClasses;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::table::action::{Action, Multi};
-use rangekv_model_redis::table::plan::Plan;
-use rangekv_model_redis::table::spec::{self, Group, Scope, Spec};
+use rangekv_model_redis::table::action::{RouterAction, TransactionCommand};
+use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::spec::{self, CommandGroup, CommandScope, CommandSpec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::batch::Batch;
-use rangekv_router::txn::run::{Ended, Io};
-use rangekv_router::txn::work::{Name, Work};
-use rangekv_router::txn::{Failure, TxnRun};
+use rangekv_router::txn::batch::TxnBatch;
+use rangekv_router::txn::run::{TxnIo, TxnResult};
+use rangekv_router::txn::work::{TxnWork, WorkName};
+use rangekv_router::txn::{TxnFailure, TxnRun};
 
 /// The job of a command that runs as a transaction across ranges.
-pub(crate) struct CrossRange {
+pub(crate) struct CrossRangeJob {
     run: TxnRun,
 }
 
-impl CrossRange {
+impl CrossRangeJob {
     /// Begins the transaction of a command with these record keys.
     pub(crate) fn start(
         session: &mut Session,
-        command: &Pending,
+        command: &PendingCommand,
         keys: Vec<Bytes>,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Stage {
+    ) -> CommandStage {
         let (spec, args) = (command.spec, &command.args);
         // A pattern, a script or a keyspace scan may use more keys.
         let is_open = args.iter().any(|arg| arg.contains(&b'*'))
             || runs_scripts(spec, args)
             || scans_keyspace(spec, args);
         let waits_for = if is_open {
-            WaitsFor::AllCalls
+            StartCondition::AllCalls
         } else {
-            WaitsFor::RangesOf(&keys)
+            StartCondition::RangesOf(&keys)
         };
         if !session.may_start(command, waits_for) {
-            return Stage::Waiting;
+            return CommandStage::Waiting;
         }
         let sub_requests = SubRequests::of(session, command, &keys, now_ms, stores);
-        if let Some(stage) = sub_requests.and_then(|it| it.start(session, command.number, false, stores))
+        if let Some(stage) =
+            sub_requests.and_then(|it| it.start(session, command.number, false, stores))
         {
             return stage;
         }
         let key_count = keys.len();
         let Some(work) = work(session, command, keys, now_ms) else {
-            return Stage::Done(reply::error("ERR malformed transaction"));
+            return CommandStage::Done(reply::error("ERR malformed transaction"));
         };
-        let mut run = TxnRun::new(session.frontend.transactions.clone(), work, command.deadline_ms);
+        let mut run = TxnRun::new(
+            session.frontend.transactions.clone(),
+            work,
+            command.deadline_ms,
+        );
         if let Err(failure) = run.reserve_for_keys(key_count, stores) {
-            return Stage::Done(reply_of(Err(failure)));
+            return CommandStage::Done(reply_of(Err(failure)));
         }
         run.trace(session.calls.mark(command.number));
         run.charge_to(session.login.tag);
-        let io = Io {
+        let io = TxnIo {
             now_ms,
             stores,
             sink: &session.sink,
         };
         match run.begin(io) {
-            Some(ended) => Stage::Done(session.reply_in(Answer::decode(reply_of(ended)))),
-            None => Stage::running(CrossRange { run }),
+            Some(ended) => {
+                CommandStage::Done(session.reply_in(RangeAnswer::decode(reply_of(ended))))
+            }
+            None => CommandStage::running(CrossRangeJob { run }),
         }
     }
 
-    fn step(&self, ended: Option<Ended>, cx: &mut JobContext<'_>) -> Step {
+    fn step(&self, ended: Option<TxnResult>, cx: &mut JobContext<'_>) -> JobStep {
         let Some(reply) = ended.map(reply_of) else {
-            return Step::Running;
+            return JobStep::Running;
         };
         let command = &mut *cx.command;
         if blocking_read::has_open_end(command.spec, &command.args) {
             return blocking_read::ends_known(&mut command.args, reply);
         }
         cx.calls.note_asked(command.number, self.run.asked());
-        Step::Evaluated(Answer::decode(reply))
+        JobStep::Evaluated(RangeAnswer::decode(reply))
     }
 }
 
-impl Job for CrossRange {
-    fn holds(&self) -> Holds {
-        Holds::AllCommands
+impl CommandJob for CrossRangeJob {
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::AllCommands
     }
 
     fn uses(&self) -> KeysUsed {
         KeysUsed::AnyKey
     }
 
-    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let JobInput::Transaction(token, response) = heard else {
-            return Step::Running;
+            return JobStep::Running;
         };
         let ended = self.run.on_response(token, response, cx.io());
         self.step(ended, cx)
@@ -111,7 +120,7 @@ impl Job for CrossRange {
         Some(self.run.next_timer())
     }
 
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         let ended = self.run.on_timer(cx.io());
         self.step(ended, cx)
     }
@@ -120,48 +129,52 @@ impl Job for CrossRange {
 /// What the transaction of a command does; `None` if it is a malformed `EXEC`.
 fn work(
     session: &Session,
-    command: &Pending,
+    command: &PendingCommand,
     keys: Vec<Bytes>,
     now_ms: u64,
-) -> Option<Box<dyn Work>> {
+) -> Option<Box<dyn TxnWork>> {
     let (spec, args, frontend) = (command.spec, &command.args, session.frontend.clone());
-    let Context { db, protocol, .. } = command.context;
+    let CommandContext { db, protocol, .. } = command.context;
     let origin = origin(session, command.number);
     let commands = if is_exec(spec) {
-        Commands::exec(frontend, protocol, args, origin)?
-    } else if spec.action == Action::Multi(Multi::Watch) {
-        return Some(Box::new(Watch::new(db, keys)));
+        CrossRangeCommands::exec(frontend, protocol, args, origin)?
+    } else if spec.action == RouterAction::Multi(TransactionCommand::Watch) {
+        return Some(Box::new(CrossRangeWatch::new(db, keys)));
     } else if blocking_read::has_open_end(spec, args) {
-        return Some(Box::new(Ends::new(db, keys)));
+        return Some(Box::new(StreamEndsRead::new(db, keys)));
     } else {
-        Commands::one(frontend, protocol, db, spec, args.clone(), origin)
+        CrossRangeCommands::one(frontend, protocol, db, spec, args.clone(), origin)
     };
     let predicts = commands
         .name()
         .is_some_and(|name| may_predict(session, &name, now_ms));
     Some(if predicts && commands.fit_batch() {
         let transactions = session.frontend.transactions.clone();
-        Box::new(Batch::of_one(transactions, Box::new(commands)))
+        Box::new(TxnBatch::of_one(transactions, Box::new(commands)))
     } else {
         Box::new(commands)
     })
 }
 
 /// Whether a script of this name runs on predicted replies, and not step by step.
-pub(super) fn may_predict(session: &Session, name: &Name, now_ms: u64) -> bool {
-    !session.frontend.transactions.unpredictable.has(name, now_ms)
+pub(super) fn may_predict(session: &Session, name: &WorkName, now_ms: u64) -> bool {
+    !session
+        .frontend
+        .transactions
+        .unpredictable
+        .has(name, now_ms)
 }
 
 /// Whether a command is a script that needs a coordinator, although its declared keys may lie in one range: its range has said so,
 /// or the same script has just met others in a transaction.
 #[inline]
-pub(crate) fn reaches_out(session: &Session, command: &Pending, now_ms: u64) -> bool {
-    let is_contended = |name: Name| session.frontend.transactions.conflicts.has(&name, now_ms);
+pub(crate) fn reaches_out(session: &Session, command: &PendingCommand, now_ms: u64) -> bool {
+    let is_contended = |name: WorkName| session.frontend.transactions.conflicts.has(&name, now_ms);
     command
         .state
         .as_ref()
         .is_some_and(|it| it.needs_other_ranges)
-        || command.spec.plan == Plan::Script
+        || command.spec.plan == CrossRangePlan::Script
             && member::name(command.spec, &command.args).is_some_and(is_contended)
             && is_split(session, command.context.db)
 }
@@ -173,29 +186,37 @@ fn is_split(session: &Session, db: Database) -> bool {
 }
 
 /// What the transaction of the command with this number is given.
-pub(super) fn origin(session: &Session, number: u64) -> Origin {
+pub(super) fn origin(session: &Session, number: u64) -> TxnOrigin {
     let frontend = &session.frontend;
-    Origin {
+    TxnOrigin {
         unix_us: frontend.node.unix_micros(),
         seed: session.seed.wrapping_mul(number | 1),
         author: session.tracking.author().unwrap_or(0),
         is_monitored: frontend.pubsub.peer_subscriptions.is_monitored(),
-        reports_misses: frontend.pubsub.peer_subscriptions.classes().has(Classes::MISS),
+        reports_misses: frontend
+            .pubsub
+            .peer_subscriptions
+            .classes()
+            .has(EventClasses::MISS),
     }
 }
 
 /// Whether a command may use keys of other ranges that it has not named: a `SORT`, a script, or a transaction.
-pub(crate) fn may_reach_out(spec: &Spec) -> bool {
-    spec.is_sort() || spec.group == Group::Scripting || is_exec(spec)
+pub(crate) fn may_reach_out(spec: &CommandSpec) -> bool {
+    spec.is_sort() || spec.group == CommandGroup::Scripting || is_exec(spec)
 }
 
 /// Whether a command runs scripts, which may use keys that they don't name.
-pub(crate) fn runs_scripts(spec: &Spec, args: &[Bytes]) -> bool {
-    is_or_has(spec, args, |spec, _| spec.group == Group::Scripting)
+pub(crate) fn runs_scripts(spec: &CommandSpec, args: &[Bytes]) -> bool {
+    is_or_has(spec, args, |spec, _| spec.group == CommandGroup::Scripting)
 }
 
 /// Whether a command is of a kind, or is a transaction with such a command. `kind` gets the command and its first argument.
-pub(crate) fn is_or_has(spec: &Spec, args: &[Bytes], kind: impl Fn(&Spec, &[u8]) -> bool) -> bool {
+pub(crate) fn is_or_has(
+    spec: &CommandSpec,
+    args: &[Bytes],
+    kind: impl Fn(&CommandSpec, &[u8]) -> bool,
+) -> bool {
     if is_exec(spec) {
         return exec::has(args, kind);
     }
@@ -203,27 +224,27 @@ pub(crate) fn is_or_has(spec: &Spec, args: &[Bytes], kind: impl Fn(&Spec, &[u8])
 }
 
 /// Whether a command is a transaction with `KEYS`, `FLUSHDB` or the like.
-pub(crate) fn scans_keyspace(spec: &Spec, args: &[Bytes]) -> bool {
-    is_exec(spec) && exec::has(args, |spec, _| spec.scope == Scope::Keyspace)
+pub(crate) fn scans_keyspace(spec: &CommandSpec, args: &[Bytes]) -> bool {
+    is_exec(spec) && exec::has(args, |spec, _| spec.scope == CommandScope::Keyspace)
 }
 
 /// Whether this is a transaction on its way to ranges.
-pub(crate) fn is_exec(spec: &Spec) -> bool {
+pub(crate) fn is_exec(spec: &CommandSpec) -> bool {
     std::ptr::eq(spec, &exec::READS) || std::ptr::eq(spec, &exec::WRITES)
 }
 
 /// Whether a transaction has a `SORT` with a pattern.
 pub(crate) fn sorts(args: &[Bytes]) -> bool {
     let has_star = |arg: &Bytes| arg.contains(&b'*');
-    let is_open = |command: &Command| {
+    let is_open = |command: &DecodedCommand| {
         let spec = spec::lookup(&command.args[0]);
-        spec.is_some_and(Spec::is_sort) && command.args.iter().any(has_star)
+        spec.is_some_and(CommandSpec::is_sort) && command.args.iter().any(has_star)
     };
     args.iter().any(has_star) && exec::commands(args).is_some_and(|all| all.iter().any(is_open))
 }
 
 /// The record keys that decide whether a command lies in one range.
-pub(crate) fn record_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
+pub(crate) fn record_keys(spec: &CommandSpec, db: Database, args: &[Bytes]) -> Vec<Bytes> {
     if spec.may_have_several_keys(args.len()) {
         spec::record_keys(spec, db, args)
     } else {
@@ -231,11 +252,11 @@ pub(crate) fn record_keys(spec: &Spec, db: Database, args: &[Bytes]) -> Vec<Byte
     }
 }
 
-fn reply_of(ended: Ended) -> Bytes {
+fn reply_of(ended: TxnResult) -> Bytes {
     match ended {
         Ok(reply) => reply,
-        Err(Failure::Router(error)) => router_error(&error),
-        Err(Failure::Conflict(_)) => reply::error(
+        Err(TxnFailure::Router(error)) => router_error(&error),
+        Err(TxnFailure::Conflict(_)) => reply::error(
             "TRYAGAIN Another transaction holds a key of this command, nothing was written",
         ),
     }

@@ -10,23 +10,26 @@
 //!   command starts. But commands may have started before that. If one of them may have written to the key, the string
 //!   as it was is gone, and the client gets an error. If one of them has read the key, `GET` may not show a later
 //!   moment than that command did: the string can be sealed, but not mended.
-//! - If nothing had been received behind a `GET`, writes to its key wait until it is answered ([`Holds::WritesToItsKey`]).
+//! - If nothing had been received behind a `GET`, writes to its key wait until it is answered ([`PipelineBarrier::WritesToItsKey`]).
 //! - The bytes of such strings are bounded for all connections together ([`Config::downloads_bytes_max`]).
 
-use super::{Job, JobContext, JobInput, Step};
-use crate::session::pipeline::{Access, Context, Holds, KeysUsed, Pending, Pipeline, Stage};
+use super::{CommandJob, JobContext, JobInput, JobStep};
+use crate::session::pipeline::{
+    CommandContext, CommandStage, KeyAccessLevel, KeysUsed, PendingCommand, Pipeline,
+    PipelineBarrier,
+};
 use crate::session::{router_error, Config, Session};
 use bytes::{Bytes, BytesMut};
-use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::codec::{encode_slices, Protocol};
-use rangekv_model_redis::internal::download::{self, Fetched};
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::download::{self, DownloadReply};
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::layout::text::CHUNK_BYTES;
 use rangekv_model_redis::reply;
 use rangekv_proto::reservation::{FixedPool, Reservation};
 use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::{Call, CallId};
+use rangekv_router::dispatch::{CallId, RangeCall};
 use rangekv_router::retry::RouterError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,17 +47,17 @@ const OVERTAKEN: &str = "TRYAGAIN the string is long, and was written while comm
                          GET: send them when GET is answered";
 
 /// The strings that a frontend fetches in chunks.
-pub(crate) struct Downloading {
+pub(crate) struct DownloadBudget {
     /// Bytes of the strings that are under way.
     pool: Arc<FixedPool>,
     /// Limits for `\0GET`: if no command follows, and otherwise.
     whole_max: [[u8; 4]; 2],
 }
 
-impl Downloading {
+impl DownloadBudget {
     pub fn new(config: &Config) -> Self {
         let (short, large) = (config.limits.large_bytes_min, config.whole_reply_bytes_max);
-        Downloading {
+        DownloadBudget {
             pool: FixedPool::new(config.downloads_bytes_max),
             whole_max: [short, large.max(short)].map(download::whole_max),
         }
@@ -67,12 +70,12 @@ impl Downloading {
 }
 
 /// A string that is being fetched.
-pub(crate) struct Download {
+pub(crate) struct StringDownload {
     length: u64,
     stamp: Bytes,
     /// Chunks by number. A missing chunk consists of zeros.
     chunks: BTreeMap<u32, Bytes>,
-    next: Next,
+    next: DownloadStep,
     /// A command behind the `GET` has read the key.
     overtaken: bool,
     beginnings: u32,
@@ -84,25 +87,25 @@ pub(crate) struct Download {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Next {
+enum DownloadStep {
     /// Fetches a page that begins with this chunk.
     Page(u64),
     Seal,
     Mend,
 }
 
-impl Download {
+impl StringDownload {
     /// Takes in a range's answer to `GET`: the string is large. `overtaken`: a command behind the `GET` has read the key.
     #[cold]
-    pub(crate) fn start(answer: Fetched, overtaken: bool) -> Stage {
-        let Fetched::Large { length, stamp } = answer else {
-            return Stage::Done(unreadable());
+    pub(crate) fn start(answer: DownloadReply, overtaken: bool) -> CommandStage {
+        let DownloadReply::Large { length, stamp } = answer else {
+            return CommandStage::Done(unreadable());
         };
-        Stage::running(Download {
+        CommandStage::running(StringDownload {
             length,
             stamp,
             chunks: BTreeMap::new(),
-            next: Next::Page(0),
+            next: DownloadStep::Page(0),
             overtaken,
             beginnings: 1,
             reservation: None,
@@ -113,32 +116,40 @@ impl Download {
 
     /// As [`start`](Self::start), for a `GET` behind which commands may have started.
     #[cold]
-    pub(crate) fn start_late(pipeline: &Pipeline, number: u64, answer: Fetched) -> Stage {
+    pub(crate) fn start_late(
+        pipeline: &Pipeline,
+        number: u64,
+        answer: DownloadReply,
+    ) -> CommandStage {
         let Some(get) = pipeline.command(number) else {
-            return Stage::Done(unreadable());
+            return CommandStage::Done(unreadable());
         };
         match pipeline.access_behind(number, &keys::record_key(get.context.db, &get.args[1])) {
-            Access::Write => Stage::Done(reply::error(OVERTAKEN)),
-            access => Download::start(answer, access == Access::Read),
+            KeyAccessLevel::Write => CommandStage::Done(reply::error(OVERTAKEN)),
+            access => StringDownload::start(answer, access == KeyAccessLevel::Read),
         }
     }
 
-    fn question(&self, get: &Pending, whole_max: &[u8]) -> Bytes {
-        let (key, Context { db, protocol, .. }) = (&get.args[1], get.context);
+    fn question(&self, get: &PendingCommand, whole_max: &[u8]) -> Bytes {
+        let (key, CommandContext { db, protocol, .. }) = (&get.args[1], get.context);
         let encode = |args: &[&[u8]]| encode_slices(protocol, db, args);
         match self.next {
-            Next::Page(from) => encode(&[Internal::Page.name(), key, from.to_string().as_bytes()]),
-            Next::Seal => encode(&[Internal::Seal.name(), key, &self.stamp]),
-            Next::Mend => {
+            DownloadStep::Page(from) => encode(&[
+                InternalCommand::Page.name(),
+                key,
+                from.to_string().as_bytes(),
+            ]),
+            DownloadStep::Seal => encode(&[InternalCommand::Seal.name(), key, &self.stamp]),
+            DownloadStep::Mend => {
                 let known = download::known(self.chunks.iter());
-                encode(&[Internal::Mend.name(), key, whole_max, &known])
+                encode(&[InternalCommand::Mend.name(), key, whole_max, &known])
             }
         }
     }
 
     /// Requests the next page of the string, if there is memory for it.
-    fn ask_for_chunk(&mut self, cx: &mut JobContext<'_>) -> Step {
-        let busy = |why: &str| Step::Reply(router_error(&RouterError::Busy(why.into())));
+    fn ask_for_chunk(&mut self, cx: &mut JobContext<'_>) -> JobStep {
+        let busy = |why: &str| JobStep::Reply(router_error(&RouterError::Busy(why.into())));
         let (frontend, now_ms) = (cx.frontend, cx.now_ms);
         let deadline_ms = now_ms + frontend.config.deadline_ms;
         if self.reservation.is_none() {
@@ -149,7 +160,7 @@ impl Download {
                 return busy("too many long strings are being read through this node");
             }
             self.due_ms = Some(now_ms + RESERVE_EVERY_MS);
-            return Step::Running;
+            return JobStep::Running;
         }
         if !frontend.node.has_memory_for(0) {
             return busy("this node has too little memory for so long a string");
@@ -162,19 +173,19 @@ impl Download {
         };
         let key = keys::record_key(get.context.db, &get.args[1]);
         let question = self.question(get, &frontend.downloading.whole_max[0]);
-        let mut call = Call::new(id, key, EvaluatorId::REDIS, true, question, deadline_ms);
+        let mut call = RangeCall::new(id, key, EvaluatorId::REDIS, true, question, deadline_ms);
         call.waits_if_busy = true;
         cx.calls.refresh();
         let route = cx.calls.lookup(&call.key);
         match cx.calls.start(call, route, now_ms, cx.stores) {
-            Some(answer) => self.answered(Answer::decode(answer)),
-            None => Step::Running,
+            Some(answer) => self.answered(RangeAnswer::decode(answer)),
+            None => JobStep::Running,
         }
     }
 
     /// The string is complete, and is sent as the client reads.
-    fn complete(&mut self) -> Step {
-        Step::Stream(Box::new(Streamed {
+    fn complete(&mut self) -> JobStep {
+        JobStep::Stream(Box::new(StreamedReply {
             length: self.length,
             at: None,
             chunks: std::mem::take(&mut self.chunks),
@@ -182,26 +193,26 @@ impl Download {
         }))
     }
 
-    fn answered(&mut self, answer: Answer) -> Step {
-        let Answer::Large(answer) = answer else {
+    fn answered(&mut self, answer: RangeAnswer) -> JobStep {
+        let RangeAnswer::Large(answer) = answer else {
             // The key holds no large string any more.
-            return Step::Reply(answer.into_reply().1);
+            return JobStep::Reply(answer.into_reply().1);
         };
         match (self.next, answer) {
-            (Next::Page(_), Fetched::Chunks { next, chunks }) => {
+            (DownloadStep::Page(_), DownloadReply::Chunks { next, chunks }) => {
                 self.chunks.extend(chunks);
                 self.next = match next {
-                    0 if self.stamp.is_empty() => Next::Mend,
-                    0 => Next::Seal,
-                    next => Next::Page(next),
+                    0 if self.stamp.is_empty() => DownloadStep::Mend,
+                    0 => DownloadStep::Seal,
+                    next => DownloadStep::Page(next),
                 };
             }
-            (Next::Seal, Fetched::Sealed) => return self.complete(),
-            (Next::Page(_) | Next::Seal, _) if self.overtaken => {
-                return Step::Reply(reply::error(OVERTAKEN))
+            (DownloadStep::Seal, DownloadReply::Sealed) => return self.complete(),
+            (DownloadStep::Page(_) | DownloadStep::Seal, _) if self.overtaken => {
+                return JobStep::Reply(reply::error(OVERTAKEN))
             }
-            (Next::Page(_) | Next::Seal, _) => self.next = Next::Mend,
-            (_, Fetched::Chunks { next, chunks }) => {
+            (DownloadStep::Page(_) | DownloadStep::Seal, _) => self.next = DownloadStep::Mend,
+            (_, DownloadReply::Chunks { next, chunks }) => {
                 self.chunks.extend(chunks);
                 self.length = next;
                 return self.complete();
@@ -210,36 +221,36 @@ impl Download {
                 self.beginnings += 1;
                 self.chunks.clear();
                 self.stamp = Bytes::new();
-                self.next = Next::Page(0);
+                self.next = DownloadStep::Page(0);
             }
             _ => {
                 let text = "TRYAGAIN the string was replaced again and again while it was read";
-                return Step::Reply(reply::error(text));
+                return JobStep::Reply(reply::error(text));
             }
         }
         self.due_ms = Some(0);
-        Step::Running
+        JobStep::Running
     }
 }
 
-impl Job for Download {
+impl CommandJob for StringDownload {
     /// An earlier command may have to start again, because its range was split. The string is not fetched before that one
     /// is answered.
-    fn holds(&self) -> Holds {
-        Holds::LaterCommands
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::LaterCommands
     }
 
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, heard: JobInput, _: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, _: &mut JobContext<'_>) -> JobStep {
         let JobInput::Call(outcome) = heard else {
-            return Step::Running;
+            return JobStep::Running;
         };
         match outcome.result {
-            Ok(answer) => self.answered(Answer::decode(answer)),
-            Err(error) => Step::Reply(router_error(&error)),
+            Ok(answer) => self.answered(RangeAnswer::decode(answer)),
+            Err(error) => JobStep::Reply(router_error(&error)),
         }
     }
 
@@ -248,7 +259,7 @@ impl Job for Download {
     }
 
     /// Requests pages until a request is unanswered, the string is complete, or other connections are due.
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         for _ in 0..PAGES_PER_TURN {
             if self
                 .next_timer(cx.is_first)
@@ -257,16 +268,16 @@ impl Job for Download {
                 break;
             }
             match self.ask_for_chunk(cx) {
-                Step::Running => {}
+                JobStep::Running => {}
                 step => return step,
             }
         }
-        Step::Running
+        JobStep::Running
     }
 }
 
 /// The rest of a reply that is a large string.
-pub(crate) struct Streamed {
+pub(crate) struct StreamedReply {
     length: u64,
     /// Bytes of the string that were sent; `None` before its length was sent.
     at: Option<u64>,
@@ -275,7 +286,7 @@ pub(crate) struct Streamed {
     _reservation: Option<Reservation>,
 }
 
-impl Streamed {
+impl StreamedReply {
     /// Adds to `out`, until it has `out_bytes_max`. Returns whether the reply is complete.
     fn go_on(&mut self, out: &mut BytesMut, out_bytes_max: usize) -> bool {
         let mut at = self.at.unwrap_or_else(|| {
@@ -318,7 +329,11 @@ impl Session {
         let whole_max = self.frontend.downloading.whole_max[usize::from(!reads_alone)];
         let fast = self.get_fast_path.request(protocol, db, key, whole_max);
         fast.unwrap_or_else(|| {
-            encode_slices(protocol, db, &[Internal::Get.name(), key, &whole_max])
+            encode_slices(
+                protocol,
+                db,
+                &[InternalCommand::Get.name(), key, &whole_max],
+            )
         })
     }
 
@@ -335,7 +350,10 @@ impl Session {
     /// Whether the first command's reply is a large string that is being sent.
     #[inline]
     pub(crate) fn is_streaming(&self) -> bool {
-        matches!(self.pipeline.first_stage(), Some(Stage::Streaming(_)))
+        matches!(
+            self.pipeline.first_stage(),
+            Some(CommandStage::Streaming(_))
+        )
     }
 
     /// Whether the client has sent something behind the first command.
@@ -369,7 +387,7 @@ impl Session {
                 .is_some_and(|rest| rest.go_on(buffer, bytes_max));
         if is_complete {
             self.pipeline
-                .set_stage(first, Stage::Done(Bytes::new()), now_ms);
+                .set_stage(first, CommandStage::Done(Bytes::new()), now_ms);
         }
         is_complete
     }

@@ -7,15 +7,15 @@
 //!   ranges merge meanwhile.
 //! - The reply waits for all pages that were asked for. So it never precedes a removal, unless it is `UNKNOWN`.
 
-use super::keyspace_scan::{AfterPage, KeyspaceScan};
-use super::{Job, JobContext, JobInput, Step};
+use super::keyspace_scan::{KeyspaceScan, PageOutcome};
+use super::{CommandJob, JobContext, JobInput, JobStep};
 use crate::reply::is_error;
+use crate::session::pipeline::{KeysUsed, PipelineBarrier};
 use crate::session::router_error;
-use crate::session::pipeline::{Holds, KeysUsed};
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::{Call, CallId};
+use rangekv_router::dispatch::{CallId, RangeCall};
 use rangekv_router::retry::RouterError;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, VecDeque};
 const PAGES_MAX: usize = 64;
 
 /// A `FLUSHDB` or `FLUSHALL` in progress.
-pub(crate) struct Flush {
+pub(crate) struct FlushJob {
     /// The command's name.
     name: &'static str,
     /// A page has arrived, so more may be asked for.
@@ -38,10 +38,10 @@ pub(crate) struct Flush {
     failure: Option<Result<Bytes, RouterError>>,
 }
 
-impl Flush {
+impl FlushJob {
     /// Carries out `keyspace_scan`.
     pub fn new(keyspace_scan: KeyspaceScan) -> Self {
-        Flush {
+        FlushJob {
             name: keyspace_scan.name(),
             may_ask: true,
             due: [keyspace_scan].into(),
@@ -74,7 +74,7 @@ impl Flush {
             self.calls = self.calls.wrapping_add(1);
             let part = self.calls;
             let (id, key) = (CallId { command, part }, keyspace_scan.at().clone());
-            let mut call = Call::new(
+            let mut call = RangeCall::new(
                 id,
                 key,
                 EvaluatorId::REDIS,
@@ -100,13 +100,13 @@ impl Flush {
     ) -> Option<Bytes> {
         let mut keyspace_scan = self.asked.remove(&part)?;
         match page.map(|page| keyspace_scan.on_page(&page, range_end)) {
-            Ok(AfterPage::Reply(error)) if is_error(&error) => {
+            Ok(PageOutcome::Reply(error)) if is_error(&error) => {
                 self.failure.get_or_insert(Ok(error));
             }
             Ok(after) => {
                 self.may_have_removed = true;
                 self.due
-                    .extend(matches!(after, AfterPage::Again).then_some(keyspace_scan));
+                    .extend(matches!(after, PageOutcome::Again).then_some(keyspace_scan));
             }
             Err(error) => {
                 self.may_have_removed |= error.may_have_effect();
@@ -128,33 +128,33 @@ impl Flush {
     }
 }
 
-impl Job for Flush {
-    fn holds(&self) -> Holds {
-        Holds::AllCommands
+impl CommandJob for FlushJob {
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::AllCommands
     }
 
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, heard: JobInput, _: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, _: &mut JobContext<'_>) -> JobStep {
         let JobInput::Call(outcome) = heard else {
-            return Step::Running;
+            return JobStep::Running;
         };
         self.may_ask = true;
         let reply = self.on_page(outcome.id.part, outcome.result, &outcome.range_end);
-        reply.map_or(Step::Running, Step::Reply)
+        reply.map_or(JobStep::Running, JobStep::Reply)
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
         self.may_ask.then_some(0)
     }
 
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         if std::mem::take(&mut self.may_ask) {
             self.ask(cx);
         }
-        Step::Running
+        JobStep::Running
     }
 
     fn logged_as(&self) -> Option<&'static str> {
@@ -179,7 +179,7 @@ mod tests {
         let keyspace_scan = || {
             KeyspaceScan::in_transaction(spec, &args, Database::new(0), Protocol::Resp2, 0).unwrap()
         };
-        let mut flush = Flush::new(keyspace_scan());
+        let mut flush = FlushJob::new(keyspace_scan());
         flush
             .asked
             .extend([(1, keyspace_scan()), (2, keyspace_scan())]);

@@ -10,9 +10,9 @@ use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::records;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::plan::Plan;
-use rangekv_model_redis::table::spec::{self, Spec};
+use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_proto::Route;
 use rangekv_router::cache::Routes;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 /// The rule that merges the replies to the sub-commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Merge {
+pub(crate) enum ReplyMerge {
     /// Elements in the order of the keys.
     Array,
     /// The sum of integers.
@@ -33,8 +33,8 @@ pub(crate) enum Merge {
 
 /// A command that is split into sub-commands.
 #[derive(Debug)]
-pub(crate) struct Gather {
-    merge: Merge,
+pub(crate) struct ScatterGatherJob {
+    merge: ReplyMerge,
     db: Database,
     protocol: Protocol,
     /// The command as the client sent it.
@@ -55,13 +55,13 @@ struct SubCommand {
 }
 
 /// Keys that lie in one range: its route, and their indexes in ascending order.
-pub(crate) type Group = (Option<Arc<Route>>, Vec<u32>);
+pub(crate) type RangeKeyGroup = (Option<Arc<Route>>, Vec<u32>);
 
 /// Groups keys by the range that holds them. Keys without a route form the last group.
-pub(crate) fn group(cache: &Routes, keys: &[Bytes], of: &[u32]) -> Vec<Group> {
+pub(crate) fn group(cache: &Routes, keys: &[Bytes], of: &[u32]) -> Vec<RangeKeyGroup> {
     let mut order = of.to_vec();
     order.sort_unstable_by(|a, b| keys[*a as usize].cmp(&keys[*b as usize]));
-    let mut groups: Vec<Group> = Vec::new();
+    let mut groups: Vec<RangeKeyGroup> = Vec::new();
     let mut unrouted = Vec::new();
     for index in order {
         let key = &keys[index as usize];
@@ -83,18 +83,18 @@ pub(crate) fn group(cache: &Routes, keys: &[Bytes], of: &[u32]) -> Vec<Group> {
 }
 
 /// As [`group`], for all keys.
-pub(crate) fn group_all(cache: &Routes, keys: &[Bytes]) -> Vec<Group> {
+pub(crate) fn group_all(cache: &Routes, keys: &[Bytes]) -> Vec<RangeKeyGroup> {
     let all: Vec<u32> = (0..keys.len() as u32).collect();
     group(cache, keys, &all)
 }
 
 /// How a command over several ranges is merged; `None` if it can't be split.
-pub(crate) fn merge_of(spec: &Spec) -> Option<Merge> {
+pub(crate) fn merge_of(spec: &CommandSpec) -> Option<ReplyMerge> {
     match spec.plan {
-        Plan::JoinArrays => Some(Merge::Array),
-        Plan::AddIntegers => Some(Merge::Sum),
-        Plan::Lcs => Some(Merge::Lcs),
-        Plan::OverRecords => Some(Merge::Records),
+        CrossRangePlan::JoinArrays => Some(ReplyMerge::Array),
+        CrossRangePlan::AddIntegers => Some(ReplyMerge::Sum),
+        CrossRangePlan::Lcs => Some(ReplyMerge::Lcs),
+        CrossRangePlan::OverRecords => Some(ReplyMerge::Records),
         _ => None,
     }
 }
@@ -107,17 +107,17 @@ pub(crate) fn take_records(all: &mut BTreeMap<Bytes, Bytes>, reply: &Bytes) -> O
     Some(())
 }
 
-impl Gather {
+impl ScatterGatherJob {
     /// A command without sub-commands yet.
     pub fn new(
-        merge: Merge,
-        spec: &Spec,
+        merge: ReplyMerge,
+        spec: &CommandSpec,
         db: Database,
         protocol: Protocol,
         args: Vec<Bytes>,
     ) -> Self {
         let positions = spec::keys(spec, &args).collect();
-        Gather {
+        ScatterGatherJob {
             merge,
             db,
             protocol,
@@ -133,17 +133,17 @@ impl Gather {
     pub fn add(&mut self, of: Vec<u32>) -> Vec<Bytes> {
         let args: Vec<Bytes> = match self.merge {
             // A sub-command of LCS has one key. LCS is not split if one range holds both keys.
-            Merge::Lcs => {
+            ReplyMerge::Lcs => {
                 vec![
                     Bytes::from_static(b"GET"),
                     self.args[self.positions[of[0] as usize]].clone(),
                 ]
             }
-            Merge::Records => {
+            ReplyMerge::Records => {
                 let keys = of.iter().map(|i| self.positions[*i as usize]);
                 records::arguments(&self.args[0], keys.map(|at| self.args[at].clone()))
             }
-            Merge::Array | Merge::Sum => {
+            ReplyMerge::Array | ReplyMerge::Sum => {
                 let keys = of.iter().map(|i| self.positions[*i as usize]);
                 // The path of `JSON.MGET` follows its keys.
                 let rest = self.positions.last().map_or(1, |at| at + 1)..self.args.len();
@@ -160,8 +160,8 @@ impl Gather {
     pub fn answer(&mut self, part: u32, reply: Bytes) -> Option<Bytes> {
         if parse::is_error(&reply) {
             let reply = match self.merge {
-                Merge::Lcs => CommandError::LcsNotStrings.to_reply(),
-                Merge::Array | Merge::Sum | Merge::Records => reply,
+                ReplyMerge::Lcs => CommandError::LcsNotStrings.to_reply(),
+                ReplyMerge::Array | ReplyMerge::Sum | ReplyMerge::Records => reply,
             };
             self.failed.get_or_insert(reply);
         } else {
@@ -187,14 +187,14 @@ impl Gather {
 
     fn merged(&self) -> Option<Bytes> {
         match self.merge {
-            Merge::Sum => {
+            ReplyMerge::Sum => {
                 let mut sum = 0i64;
                 for part in &self.parts {
                     sum = sum.checked_add(parse::int(part.reply.as_ref()?)?)?;
                 }
                 Some(reply::int(sum))
             }
-            Merge::Array => {
+            ReplyMerge::Array => {
                 let mut elements = vec![Bytes::new(); self.positions.len()];
                 let mut bytes = 16;
                 for part in &self.parts {
@@ -208,18 +208,18 @@ impl Gather {
                         elements[*i as usize] = element;
                     }
                 }
-                let mut reply = Reply::with_capacity(self.protocol, bytes);
+                let mut reply = ReplyWriter::with_capacity(self.protocol, bytes);
                 reply.array(elements.len());
                 for element in &elements {
                     reply.raw(element);
                 }
                 Some(reply.finish())
             }
-            Merge::Records => {
+            ReplyMerge::Records => {
                 let (all, db) = (self.records()?, self.db);
                 Some(records::evaluate_over(&all, self.protocol, db, &self.args))
             }
-            Merge::Lcs => {
+            ReplyMerge::Lcs => {
                 let mut values = [Bytes::new(), Bytes::new()];
                 for part in &self.parts {
                     let value = parse::bulk(part.reply.as_ref()?)?.unwrap_or_default();

@@ -5,61 +5,65 @@
 //! the commands start again, as a [transaction](super::cross_range) or a [batch](super::batch) of their own.
 
 use super::cross_range::{is_exec, origin};
-use super::{Job, JobContext, JobInput, Step};
-use crate::cross_range::execution::{unreadable, Execution, Round};
+use super::{CommandJob, JobContext, JobInput, JobStep};
+use crate::cross_range::execution::{unreadable, CommandExecution, ExecutionStep};
 use crate::cross_range::member;
-use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
+use crate::session::pipeline::{CommandStage, KeysUsed, PendingCommand, PipelineBarrier};
 use crate::session::{router_error, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::exec;
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::reply::Reply;
-use rangekv_model_redis::table::action::Action;
-use rangekv_model_redis::table::plan::Plan;
-use rangekv_model_redis::table::spec::{self, Flags, Spec};
+use rangekv_model_redis::reply::ReplyWriter;
+use rangekv_model_redis::table::action::RouterAction;
+use rangekv_model_redis::table::plan::CrossRangePlan;
+use rangekv_model_redis::table::spec::{self, CommandFlags, CommandSpec};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
-use rangekv_router::trace::Asked;
-use rangekv_router::txn::group_commit::{self, Ticket, LOCK_KEYS_MAX};
-use rangekv_router::txn::snapshot_read::{Replies, SnapshotRead};
+use rangekv_router::trace::TracedCalls;
+use rangekv_router::txn::group_commit::{self, GroupTicket, LOCK_KEYS_MAX};
+use rangekv_router::txn::snapshot_read::{SnapshotRead, SnapshotReplies};
 use rangekv_router::txn::work::SubRequest;
-use rangekv_router::txn::Failure;
+use rangekv_router::txn::TxnFailure;
 
 /// The job of commands over several ranges that need no replies of each other, such as `MGET` and `MSET`.
-pub(crate) struct Independent {
-    access: Access,
-    commands: Vec<Division>,
+pub(crate) struct IndependentJob {
+    access: IndependentMode,
+    commands: Vec<CommandDivision>,
     is_pipeline: bool,
 }
 
-enum Access {
+enum IndependentMode {
     Read(SnapshotRead),
-    Write(Ticket),
+    Write(GroupTicket),
 }
 
 /// The division of a command among ranges.
-enum Division {
+enum CommandDivision {
     Whole,
     /// Into so many sub-requests.
-    SubRequests(Box<Execution>, usize),
+    SubRequests(Box<CommandExecution>, usize),
 }
 
 /// Commands on their way to becoming a job.
 #[derive(Default)]
 pub(crate) struct SubRequests {
     sub_requests: Vec<SubRequest>,
-    commands: Vec<Division>,
+    commands: Vec<CommandDivision>,
     lock_keys: usize,
     bytes: usize,
 }
 
 impl SubRequests {
     /// `None` if this command can't begin such a job, whatever it is.
-    pub fn new(session: &Session, first: &Pending, stores: &dyn Stores) -> Option<SubRequests> {
+    pub fn new(
+        session: &Session,
+        first: &PendingCommand,
+        stores: &dyn Stores,
+    ) -> Option<SubRequests> {
         // A leader knows one author for a whole attempt.
         let may =
             first.state.is_none() && session.tracking.author().is_none() && stores.reaches_nodes();
@@ -69,12 +73,12 @@ impl SubRequests {
     /// The sub-requests of one command with these record keys, which may be an `EXEC`; `None` if they are not independent.
     pub fn of(
         session: &Session,
-        command: &Pending,
+        command: &PendingCommand,
         keys: &[Bytes],
         now_ms: u64,
         stores: &dyn Stores,
     ) -> Option<SubRequests> {
-        let Pending {
+        let PendingCommand {
             spec,
             args,
             context,
@@ -114,7 +118,7 @@ impl SubRequests {
         &mut self,
         session: &Session,
         (protocol, db): (Protocol, Database),
-        spec: &'static Spec,
+        spec: &'static CommandSpec,
         args: &[Bytes],
         keys: &[Bytes],
     ) -> Option<()> {
@@ -122,10 +126,10 @@ impl SubRequests {
         self.bytes += args.iter().map(Bytes::len).sum::<usize>();
         let fits = self.lock_keys <= LOCK_KEYS_MAX
             && self.bytes <= member::BYTES_MAX
-            && matches!(spec.action, Action::Forward | Action::Get)
-            && !spec.flags.contains(Flags::BLOCKING)
+            && matches!(spec.action, RouterAction::Forward | RouterAction::Get)
+            && !spec.flags.contains(CommandFlags::BLOCKING)
             // Its value was uploaded ahead.
-            && !Internal::is_reserved(&args[0]);
+            && !InternalCommand::is_reserved(&args[0]);
         let routes = session.calls.routes();
         let (first, others) = keys.split_first().filter(|_| fits)?;
         let is_whole = others.is_empty()
@@ -134,7 +138,10 @@ impl SubRequests {
                 .is_some_and(|it| others.iter().all(|key| it.range.contains(key)));
         match spec.plan {
             // These may use keys that they don't name.
-            Plan::Script | Plan::UnknownScript | Plan::Sort | Plan::BySession => return None,
+            CrossRangePlan::Script
+            | CrossRangePlan::UnknownScript
+            | CrossRangePlan::Sort
+            | CrossRangePlan::BySession => return None,
             _ if is_whole => {
                 let lock_keys = keys
                     .iter()
@@ -144,10 +151,10 @@ impl SubRequests {
                     lock_keys,
                     command: encode_command(protocol, db, args),
                 });
-                self.commands.push(Division::Whole);
+                self.commands.push(CommandDivision::Whole);
             }
-            Plan::JoinArrays | Plan::AddIntegers | Plan::SetPairs => {
-                let mut execution = Box::new(Execution::new(
+            CrossRangePlan::JoinArrays | CrossRangePlan::AddIntegers | CrossRangePlan::SetPairs => {
+                let mut execution = Box::new(CommandExecution::new(
                     protocol,
                     db,
                     spec,
@@ -155,11 +162,11 @@ impl SubRequests {
                     false,
                     origin(session, 0),
                 ));
-                let Round::Last(sub_requests) = execution.next(Vec::new(), routes) else {
+                let ExecutionStep::Last(sub_requests) = execution.next(Vec::new(), routes) else {
                     return None;
                 };
                 self.commands
-                    .push(Division::SubRequests(execution, sub_requests.len()));
+                    .push(CommandDivision::SubRequests(execution, sub_requests.len()));
                 self.sub_requests.extend(sub_requests);
             }
             _ => return None,
@@ -174,11 +181,18 @@ impl SubRequests {
         number: u64,
         is_pipeline: bool,
         stores: &dyn Stores,
-    ) -> Option<Stage> {
-        let (SubRequests { sub_requests, commands, .. }, evaluator) = (self, EvaluatorId::REDIS);
+    ) -> Option<CommandStage> {
+        let (
+            SubRequests {
+                sub_requests,
+                commands,
+                ..
+            },
+            evaluator,
+        ) = (self, EvaluatorId::REDIS);
         let mark = session.calls.mark(number);
         if mark.is_some() {
-            let mut asked = Asked::default();
+            let mut asked = TracedCalls::default();
             for route in sub_requests
                 .iter()
                 .filter_map(|sub_request| session.calls.lookup(&sub_request.lock_keys[0].0))
@@ -189,23 +203,23 @@ impl SubRequests {
         }
         sub_requests.first()?;
         let access = if sub_requests.iter().any(SubRequest::writes) {
-            let transaction = group_commit::Independent {
+            let transaction = group_commit::IndependentTxn {
                 evaluator,
                 sub_requests,
                 may_be_forwarded: !is_pipeline,
                 timeout_ms: session.frontend.config.deadline_ms,
                 mark,
             };
-            Access::Write(transaction.join(&session.frontend.transactions, &session.sink)?)
+            IndependentMode::Write(transaction.join(&session.frontend.transactions, &session.sink)?)
         } else {
-            Access::Read(SnapshotRead::new(
+            IndependentMode::Read(SnapshotRead::new(
                 evaluator,
                 sub_requests,
                 session.calls.routes(),
                 stores,
             )?)
         };
-        Some(Stage::running(Independent {
+        Some(CommandStage::running(IndependentJob {
             access,
             commands,
             is_pipeline,
@@ -213,31 +227,31 @@ impl SubRequests {
     }
 }
 
-impl Independent {
-    fn step(&mut self, ended: Option<Replies>, cx: &mut JobContext<'_>) -> Step {
+impl IndependentJob {
+    fn step(&mut self, ended: Option<SnapshotReplies>, cx: &mut JobContext<'_>) -> JobStep {
         let replies = match ended {
-            None => return Step::Running,
+            None => return JobStep::Running,
             Some(Ok(replies)) => self.merge(replies, cx),
-            Some(Err(Failure::Router(error))) => vec![Err(error); self.commands.len()],
-            Some(Err(Failure::Conflict(lock_key))) => {
+            Some(Err(TxnFailure::Router(error))) => vec![Err(error); self.commands.len()],
+            Some(Err(TxnFailure::Conflict(lock_key))) => {
                 // Otherwise the frontend knows the lock key as contended, and the next start heeds that.
                 if lock_key.is_empty() {
                     cx.command.state().needs_own_transaction = true;
                 }
                 return match self.access {
-                    Access::Read(_) => Step::StartAgain,
-                    Access::Write(_) => Step::Woken,
+                    IndependentMode::Read(_) => JobStep::StartAgain,
+                    IndependentMode::Write(_) => JobStep::Woken,
                 };
             }
         };
         if self.is_pipeline {
-            return Step::Replies(replies);
+            return JobStep::Replies(replies);
         }
-        Step::Evaluated(Answer::Done(
+        JobStep::Evaluated(RangeAnswer::Done(
             match replies.into_iter().collect::<Result<Vec<Bytes>, _>>() {
                 Err(error) => router_error(&error),
                 Ok(replies) if is_exec(cx.command.spec) => {
-                    let mut all = Reply::new(cx.command.context.protocol);
+                    let mut all = ReplyWriter::new(cx.command.context.protocol);
                     all.array(replies.len());
                     replies.iter().for_each(|reply| _ = all.raw(reply));
                     all.finish()
@@ -248,17 +262,21 @@ impl Independent {
     }
 
     /// The reply to each command, given those to all sub-requests.
-    fn merge(&mut self, replies: Vec<Bytes>, cx: &JobContext<'_>) -> Vec<Result<Bytes, RouterError>> {
+    fn merge(
+        &mut self,
+        replies: Vec<Bytes>,
+        cx: &JobContext<'_>,
+    ) -> Vec<Result<Bytes, RouterError>> {
         let mut replies = replies.into_iter();
-        let merge = |division: Division| match division {
-            Division::Whole => replies.next().filter(|it| !it.is_empty()),
-            Division::SubRequests(mut execution, count) => {
+        let merge = |division: CommandDivision| match division {
+            CommandDivision::Whole => replies.next().filter(|it| !it.is_empty()),
+            CommandDivision::SubRequests(mut execution, count) => {
                 let sub_replies: Vec<Bytes> = replies.by_ref().take(count).collect();
                 if sub_replies.iter().any(Bytes::is_empty) {
                     return execution.certain();
                 }
                 match execution.next(sub_replies, cx.calls.routes()) {
-                    Round::Reply(reply) => Some(reply),
+                    ExecutionStep::Reply(reply) => Some(reply),
                     _ => Some(unreadable()),
                 }
             }
@@ -272,22 +290,24 @@ impl Independent {
     }
 }
 
-impl Job for Independent {
-    fn holds(&self) -> Holds {
-        Holds::AllCommands
+impl CommandJob for IndependentJob {
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::AllCommands
     }
 
     fn uses(&self) -> KeysUsed {
         KeysUsed::AnyKey
     }
 
-    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let JobInput::Transaction(token, response) = heard else {
-            return Step::Running;
+            return JobStep::Running;
         };
         let ended = match &mut self.access {
-            Access::Read(read) => read.on_response(token, response, &cx.frontend.transactions, cx.io()),
-            Access::Write(ticket) => ticket.take(token),
+            IndependentMode::Read(read) => {
+                read.on_response(token, response, &cx.frontend.transactions, cx.io())
+            }
+            IndependentMode::Write(ticket) => ticket.take(token),
         };
         self.step(ended, cx)
     }
@@ -295,14 +315,14 @@ impl Job for Independent {
     /// The group commit keeps the timers of its members.
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
         match &self.access {
-            Access::Read(read) => Some(read.next_timer()),
-            Access::Write(_) => None,
+            IndependentMode::Read(read) => Some(read.next_timer()),
+            IndependentMode::Write(_) => None,
         }
     }
 
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
-        let Access::Read(read) = &mut self.access else {
-            return Step::Running;
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
+        let IndependentMode::Read(read) = &mut self.access else {
+            return JobStep::Running;
         };
         let ended = read.on_timer(&cx.frontend.transactions, cx.io());
         self.step(ended, cx)

@@ -8,9 +8,9 @@
 
 use crate::session::commands::info;
 use bytes::Bytes;
-use rangekv_model_redis::acl::Databases;
+use rangekv_model_redis::acl::AllowedDatabases;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::layout::keys::{self, Layout};
+use rangekv_model_redis::layout::keys::{self, DatabaseLayout};
 use std::collections::BTreeMap;
 
 /// Records that are visited before estimates begin, which takes some tens of milliseconds.
@@ -29,7 +29,7 @@ pub(crate) struct KeyspaceMetrics {
     /// fails.
     insists: bool,
     /// The databases that the reply shows.
-    pub visible: Databases,
+    pub visible: AllowedDatabases,
     /// For each database: keys, keys with an expiry, the sum of their remaining times, and hashes with fields that
     /// expire.
     databases: BTreeMap<u8, [u64; 4]>,
@@ -45,7 +45,7 @@ impl KeyspaceMetrics {
         KeyspaceMetrics {
             before,
             insists,
-            visible: Databases::ALL,
+            visible: AllowedDatabases::ALL,
             databases: BTreeMap::new(),
             sampled_slots: BTreeMap::new(),
             records: 0,
@@ -85,7 +85,7 @@ impl KeyspaceMetrics {
 
     /// Where to go on after a page from `start` to `next`, once [enough](Self::is_enough) was visited. If the page lay within
     /// one database, the rest of that is left to an estimate. So each later database still gets a page.
-    pub fn skip_rest(&mut self, layout: Layout, start: &Bytes, next: Bytes) -> Bytes {
+    pub fn skip_rest(&mut self, layout: DatabaseLayout, start: &Bytes, next: Bytes) -> Bytes {
         let mut behind = None;
         for db in layout.databases() {
             let span = db.span();
@@ -178,7 +178,7 @@ mod tests {
             .add(&[RECORDS_MAX as i64, 0, 90_000, 10_000, 1_000_000, 5])
             .expect("numbers");
         assert!(metrics.is_enough());
-        let (layout, start) = (Layout::DEFAULT, keys::slot_start(0));
+        let (layout, start) = (DatabaseLayout::DEFAULT, keys::slot_start(0));
         let next = metrics.skip_rest(layout, &start, keys::slot_start(keys::SLOTS / 4));
         assert_eq!(next, layout.first().span().end);
         assert_eq!(

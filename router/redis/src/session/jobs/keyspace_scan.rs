@@ -12,26 +12,28 @@
 //! A keyspace scan is a barrier. So `FLUSHALL` removes what the connection
 //! wrote before it, and nothing that the connection writes after it.
 
-use super::flush::Flush;
+use super::flush::FlushJob;
 use super::keyspace::KeyspaceMetrics;
-use super::scan::Scan;
-use super::{Job, JobContext, JobInput, Step};
+use super::scan::ScanCall;
+use super::{CommandJob, JobContext, JobInput, JobStep};
 use crate::reply as parse;
 use crate::session::commands::info;
-use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
+use crate::session::pipeline::{
+    CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
+};
 use crate::session::{router_error, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::paging;
-use rangekv_model_redis::internal::Internal;
-use rangekv_model_redis::layout::keys::{self, Database, Layout};
+use rangekv_model_redis::internal::InternalCommand;
+use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 use rangekv_model_redis::number;
-use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::action::{Action, KeyspaceCommand};
-use rangekv_model_redis::table::spec::{Scope, Spec};
+use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::table::action::{KeyspaceCommand, RouterAction};
+use rangekv_model_redis::table::spec::{CommandScope, CommandSpec};
 use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::{Call, CallId, Outcome};
+use rangekv_router::dispatch::{CallId, CallOutcome, RangeCall};
 use rangekv_router::stores::Stores;
 use std::ops::Range;
 
@@ -55,11 +57,11 @@ pub(crate) struct KeyspaceScan {
     at: Bytes,
     /// Where the scan ends.
     end: Bytes,
-    kind: Kind,
+    kind: KeyspaceScanKind,
 }
 
 #[derive(Debug)]
-enum Kind {
+enum KeyspaceScanKind {
     Count {
         keys: i64,
     },
@@ -78,7 +80,7 @@ enum Kind {
         origin: Bytes,
         wrapped: bool,
     },
-    Scan(Scan),
+    Scan(ScanCall),
     Info(KeyspaceMetrics),
     /// Lists or counts the keys of one slot.
     Slot {
@@ -92,7 +94,7 @@ enum Kind {
 }
 
 /// The step that follows a page.
-pub(crate) enum AfterPage {
+pub(crate) enum PageOutcome {
     /// Another page.
     Again,
     /// The command's reply.
@@ -104,7 +106,7 @@ impl KeyspaceScan {
     ///
     /// `seed` decides where `RANDOMKEY` looks. A reply of `KEYS` above `bytes_max` is refused.
     pub(crate) fn new(
-        spec: &Spec,
+        spec: &CommandSpec,
         args: &[Bytes],
         db: Database,
         protocol: Protocol,
@@ -115,15 +117,15 @@ impl KeyspaceScan {
             start: mut at,
             mut end,
         } = db.span();
-        let Action::Keyspace(action) = spec.action else {
+        let RouterAction::Keyspace(action) = spec.action else {
             return Err(reply::error(&format!(
                 "ERR '{}' does not scan a keyspace",
                 spec.name
             )));
         };
         let kind = match action {
-            KeyspaceCommand::DbSize => Kind::Count { keys: 0 },
-            KeyspaceCommand::Keys => Kind::Keys {
+            KeyspaceCommand::DbSize => KeyspaceScanKind::Count { keys: 0 },
+            KeyspaceCommand::Keys => KeyspaceScanKind::Keys {
                 pattern: paging::pattern(&args[1]),
                 count: 0,
                 found: BytesMut::new(),
@@ -138,22 +140,22 @@ impl KeyspaceScan {
                 if all {
                     Range { start: at, end } = keys::all_databases();
                 }
-                Kind::Flush {
+                KeyspaceScanKind::Flush {
                     all,
                     names_end: false,
                 }
             }
             KeyspaceCommand::RandomKey => {
                 at = db.slot_start((seed % u64::from(keys::SLOTS)) as u16);
-                Kind::Random {
+                KeyspaceScanKind::Random {
                     origin: at.clone(),
                     wrapped: false,
                 }
             }
             KeyspaceCommand::Scan => {
-                let scan = Scan::new(db, args)?;
+                let scan = ScanCall::new(db, args)?;
                 at = scan.start();
-                Kind::Scan(scan)
+                KeyspaceScanKind::Scan(scan)
             }
         };
         Ok(KeyspaceScan {
@@ -167,7 +169,7 @@ impl KeyspaceScan {
 
     /// As [`new`](Self::new), for use within a cross-range transaction.
     pub fn in_transaction(
-        spec: &Spec,
+        spec: &CommandSpec,
         args: &[Bytes],
         db: Database,
         protocol: Protocol,
@@ -177,21 +179,21 @@ impl KeyspaceScan {
     }
 
     /// An `INFO` command with the section `keyspace`.
-    pub fn info(metrics: KeyspaceMetrics, layout: Layout, protocol: Protocol) -> Self {
+    pub fn info(metrics: KeyspaceMetrics, layout: DatabaseLayout, protocol: Protocol) -> Self {
         let Range { start: at, end } = keys::all_databases();
         KeyspaceScan {
             db: layout.first(),
             protocol,
             at,
             end,
-            kind: Kind::Info(metrics),
+            kind: KeyspaceScanKind::Info(metrics),
         }
     }
 
     /// `CLUSTER COUNTKEYSINSLOT slot`, or `CLUSTER GETKEYSINSLOT slot wanted`.
     pub fn slot(slot: u16, wanted: Option<usize>, db: Database, protocol: Protocol) -> Self {
         let Range { start: at, end } = db.slot_span(slot);
-        let kind = Kind::Slot {
+        let kind = KeyspaceScanKind::Slot {
             slot,
             wanted: wanted.unwrap_or(usize::MAX),
             counts: wanted.is_none(),
@@ -210,14 +212,14 @@ impl KeyspaceScan {
     /// The command's name.
     pub fn name(&self) -> &'static str {
         match &self.kind {
-            Kind::Count { .. } => "DBSIZE",
-            Kind::Keys { .. } => "KEYS",
-            Kind::Flush { all: false, .. } => "FLUSHDB",
-            Kind::Flush { all: true, .. } => "FLUSHALL",
-            Kind::Random { .. } => "RANDOMKEY",
-            Kind::Scan(_) => "SCAN",
-            Kind::Info(_) => "INFO",
-            Kind::Slot { .. } => "CLUSTER",
+            KeyspaceScanKind::Count { .. } => "DBSIZE",
+            KeyspaceScanKind::Keys { .. } => "KEYS",
+            KeyspaceScanKind::Flush { all: false, .. } => "FLUSHDB",
+            KeyspaceScanKind::Flush { all: true, .. } => "FLUSHALL",
+            KeyspaceScanKind::Random { .. } => "RANDOMKEY",
+            KeyspaceScanKind::Scan(_) => "SCAN",
+            KeyspaceScanKind::Info(_) => "INFO",
+            KeyspaceScanKind::Slot { .. } => "CLUSTER",
         }
     }
 
@@ -229,13 +231,13 @@ impl KeyspaceScan {
     /// Lets a scan that removes keys end at `key`, and returns a scan through the rest. `None` if there is no rest.
     /// `key` lies behind the scan's position, or is empty.
     pub(crate) fn split_off(&mut self, key: &Bytes) -> Option<KeyspaceScan> {
-        let Kind::Flush { all, names_end } = &mut self.kind else {
+        let KeyspaceScanKind::Flush { all, names_end } = &mut self.kind else {
             return None;
         };
         if key.is_empty() || *key >= self.end {
             return None;
         }
-        let kind = Kind::Flush {
+        let kind = KeyspaceScanKind::Flush {
             all: *all,
             names_end: std::mem::replace(names_end, true),
         };
@@ -253,30 +255,32 @@ impl KeyspaceScan {
         let number = |n: u32| Bytes::from(n.to_string());
         let start = self.at.clone();
         let args = match &self.kind {
-            Kind::Count { .. } => vec![Internal::Count.arg(), start, number(PAGE_RECORDS)],
-            Kind::Info(_) => vec![
-                Internal::Metrics.arg(),
+            KeyspaceScanKind::Count { .. } => {
+                vec![InternalCommand::Count.arg(), start, number(PAGE_RECORDS)]
+            }
+            KeyspaceScanKind::Info(_) => vec![
+                InternalCommand::Metrics.arg(),
                 start,
                 number(PAGE_RECORDS),
                 word(b"HASHES"),
             ],
-            Kind::Keys { pattern, .. } => vec![
-                Internal::Keys.arg(),
+            KeyspaceScanKind::Keys { pattern, .. } => vec![
+                InternalCommand::Keys.arg(),
                 start,
                 number(PAGE_RECORDS),
                 pattern.clone(),
                 Bytes::new(),
             ],
-            Kind::Flush { all, names_end } => {
-                let mut args = vec![Internal::Flush.arg(), start, number(PAGE_RECORDS)];
+            KeyspaceScanKind::Flush { all, names_end } => {
+                let mut args = vec![InternalCommand::Flush.arg(), start, number(PAGE_RECORDS)];
                 if *all || *names_end {
                     args.push(word(if *all { b"ALL" } else { b"ONE" }));
                 }
                 args.extend(names_end.then(|| self.end.clone()));
                 args
             }
-            Kind::Slot { wanted, .. } => vec![
-                Internal::Keys.arg(),
+            KeyspaceScanKind::Slot { wanted, .. } => vec![
+                InternalCommand::Keys.arg(),
                 start,
                 // Records behind the slot are read in vain.
                 number(
@@ -288,9 +292,9 @@ impl KeyspaceScan {
                 Bytes::new(),
             ],
             // An empty start lets the range choose by its own seed.
-            Kind::Random { .. } => vec![Internal::Random.arg(), Bytes::new()],
-            Kind::Scan(scan) => vec![
-                Internal::Keys.arg(),
+            KeyspaceScanKind::Random { .. } => vec![InternalCommand::Random.arg(), Bytes::new()],
+            KeyspaceScanKind::Scan(scan) => vec![
+                InternalCommand::Keys.arg(),
                 start,
                 number(scan.page_records()),
                 scan.pattern(),
@@ -303,7 +307,7 @@ impl KeyspaceScan {
     /// The most that a page may take, in milliseconds, if that is less than a command may take.
     pub fn time_budget_ms(&self) -> Option<u64> {
         match &self.kind {
-            Kind::Info(metrics) => metrics.time_budget_ms(),
+            KeyspaceScanKind::Info(metrics) => metrics.time_budget_ms(),
             _ => None,
         }
     }
@@ -311,26 +315,26 @@ impl KeyspaceScan {
     /// The reply when a page failed with `error`.
     pub fn fail(&self, error: Bytes) -> Bytes {
         match &self.kind {
-            Kind::Info(metrics) => metrics.without(self.protocol).unwrap_or(error),
+            KeyspaceScanKind::Info(metrics) => metrics.without(self.protocol).unwrap_or(error),
             _ => error,
         }
     }
 
     /// Takes in a page from a range that ends at `range_end`.
-    pub fn on_page(&mut self, page: &Bytes, range_end: &Bytes) -> AfterPage {
+    pub fn on_page(&mut self, page: &Bytes, range_end: &Bytes) -> PageOutcome {
         if parse::is_error(page) {
-            return AfterPage::Reply(self.fail(page.clone()));
+            return PageOutcome::Reply(self.fail(page.clone()));
         }
         self.take(page, range_end).unwrap_or_else(|| {
-            AfterPage::Reply(reply::error(
+            PageOutcome::Reply(reply::error(
                 "ERR a range answered with a page that can't be read",
             ))
         })
     }
 
     /// Returns `None` if the page does not have the requested shape.
-    fn take(&mut self, page: &Bytes, range_end: &Bytes) -> Option<AfterPage> {
-        if matches!(self.kind, Kind::Random { .. }) {
+    fn take(&mut self, page: &Bytes, range_end: &Bytes) -> Option<PageOutcome> {
+        if matches!(self.kind, KeyspaceScanKind::Random { .. }) {
             return self.take_random(page, range_end);
         }
         let parts = parse::array(page)?;
@@ -339,9 +343,9 @@ impl KeyspaceScan {
         };
         let mut next = next_start(&parse::bulk(next)??, range_end, &self.end);
         match &mut self.kind {
-            Kind::Count { keys } => *keys += parse::int(found)?,
-            Kind::Flush { .. } => _ = parse::int(found)?,
-            Kind::Keys {
+            KeyspaceScanKind::Count { keys } => *keys += parse::int(found)?,
+            KeyspaceScanKind::Flush { .. } => _ = parse::int(found)?,
+            KeyspaceScanKind::Keys {
                 count,
                 found: bytes,
                 bytes_max,
@@ -354,21 +358,21 @@ impl KeyspaceScan {
                 }
                 if bytes.len() > *bytes_max {
                     let text = format!("ERR the reply to KEYS exceeds {bytes_max} bytes; use SCAN");
-                    return Some(AfterPage::Reply(reply::error(&text)));
+                    return Some(PageOutcome::Reply(reply::error(&text)));
                 }
             }
-            Kind::Scan(scan) => {
+            KeyspaceScanKind::Scan(scan) => {
                 let mut user_keys = Vec::new();
                 for element in parse::array(found)? {
                     user_keys.push(parse::bulk(&element)??);
                 }
                 let Some(at) = scan.on_page(user_keys, next) else {
-                    return Some(AfterPage::Reply(scan.reply()));
+                    return Some(PageOutcome::Reply(scan.reply()));
                 };
                 self.at = at;
-                return Some(AfterPage::Again);
+                return Some(PageOutcome::Again);
             }
-            Kind::Info(metrics) => {
+            KeyspaceScanKind::Info(metrics) => {
                 let numbers = parse::array(found)?;
                 let numbers: Option<Vec<i64>> = numbers.iter().map(|n| parse::int(n)).collect();
                 metrics.add(&numbers?)?;
@@ -378,7 +382,7 @@ impl KeyspaceScan {
                         .filter(|next| *next < self.end);
                 }
             }
-            Kind::Slot {
+            KeyspaceScanKind::Slot {
                 slot,
                 wanted,
                 counts,
@@ -400,77 +404,81 @@ impl KeyspaceScan {
                     next = None;
                 }
             }
-            Kind::Random { .. } => return None,
+            KeyspaceScanKind::Random { .. } => return None,
         }
         if let Some(next) = next {
             self.at = next;
-            return Some(AfterPage::Again);
+            return Some(PageOutcome::Again);
         }
-        self.reply().map(AfterPage::Reply)
+        self.reply().map(PageOutcome::Reply)
     }
 
     /// Takes in what a range answered to `RANDOMKEY`: a key, or that it has none.
-    fn take_random(&mut self, page: &Bytes, range_end: &Bytes) -> Option<AfterPage> {
-        let Kind::Random { origin, wrapped } = &mut self.kind else {
+    fn take_random(&mut self, page: &Bytes, range_end: &Bytes) -> Option<PageOutcome> {
+        let KeyspaceScanKind::Random { origin, wrapped } = &mut self.kind else {
             return None;
         };
         if parse::bulk(page)?.is_some() {
-            return Some(AfterPage::Reply(page.clone()));
+            return Some(PageOutcome::Reply(page.clone()));
         }
         let next = next_start(&Bytes::new(), range_end, &self.end);
         if *wrapped && next.as_ref().is_none_or(|next| *next > *origin) {
-            return Some(AfterPage::Reply(reply::nil(self.protocol)));
+            return Some(PageOutcome::Reply(reply::nil(self.protocol)));
         }
         *wrapped |= next.is_none();
         self.at = next.unwrap_or_else(|| self.db.slot_start(0));
-        Some(AfterPage::Again)
+        Some(PageOutcome::Again)
     }
 
     /// The reply at the end of the scan; `None` if the last page gives it.
     fn reply(&self) -> Option<Bytes> {
         Some(match &self.kind {
-            Kind::Count { keys } => reply::int(*keys),
-            Kind::Keys { count, found, .. } => {
+            KeyspaceScanKind::Count { keys } => reply::int(*keys),
+            KeyspaceScanKind::Keys { count, found, .. } => {
                 let mut whole = BytesMut::with_capacity(found.len() + 16);
                 whole.extend_from_slice(format!("*{count}\r\n").as_bytes());
                 whole.extend_from_slice(found);
                 whole.freeze()
             }
-            Kind::Flush { .. } => reply::ok(),
-            Kind::Info(metrics) => metrics.reply(self.protocol),
-            Kind::Slot {
+            KeyspaceScanKind::Flush { .. } => reply::ok(),
+            KeyspaceScanKind::Info(metrics) => metrics.reply(self.protocol),
+            KeyspaceScanKind::Slot {
                 counts: true,
                 count,
                 ..
             } => reply::int(*count as i64),
-            Kind::Slot { found, .. } => {
-                let mut reply = Reply::new(self.protocol);
+            KeyspaceScanKind::Slot { found, .. } => {
+                let mut reply = ReplyWriter::new(self.protocol);
                 reply.array(found.len());
                 for key in found {
                     reply.bulk(key);
                 }
                 reply.finish()
             }
-            Kind::Random { .. } | Kind::Scan(_) => return None,
+            KeyspaceScanKind::Random { .. } | KeyspaceScanKind::Scan(_) => return None,
         })
     }
 }
 
 /// The job of a keyspace scan that only reads.
-pub(crate) struct Scanning {
+pub(crate) struct KeyspaceScanJob {
     scan: KeyspaceScan,
     /// The next page is to be requested.
     is_due: bool,
 }
 
-impl Scanning {
-    /// Starts a command of `Scope::Keyspace`, or `INFO`.
-    pub(crate) fn start(session: &mut Session, command: &Pending, stores: &dyn Stores) -> Stage {
-        if !session.may_start(command, WaitsFor::AllCalls) {
-            return Stage::Waiting;
+impl KeyspaceScanJob {
+    /// Starts a command of `CommandScope::Keyspace`, or `INFO`.
+    pub(crate) fn start(
+        session: &mut Session,
+        command: &PendingCommand,
+        stores: &dyn Stores,
+    ) -> CommandStage {
+        if !session.may_start(command, StartCondition::AllCalls) {
+            return CommandStage::Waiting;
         }
-        let (args, Context { db, protocol, .. }) = (&command.args, command.context);
-        let scan = if command.spec.scope == Scope::Keyspace {
+        let (args, CommandContext { db, protocol, .. }) = (&command.args, command.context);
+        let scan = if command.spec.scope == CommandScope::Keyspace {
             let bytes_max = session.frontend.config.keys_reply_bytes_max;
             KeyspaceScan::new(
                 command.spec,
@@ -487,56 +495,56 @@ impl Scanning {
             Ok(KeyspaceScan::info(metrics, db.layout, protocol))
         };
         match scan {
-            Ok(scan) => Scanning::start_with(session, command, scan, stores),
-            Err(error) => Stage::Done(error),
+            Ok(scan) => KeyspaceScanJob::start_with(session, command, scan, stores),
+            Err(error) => CommandStage::Done(error),
         }
     }
 
     /// Starts a command that is carried out by this scan.
     pub(crate) fn start_with(
         session: &mut Session,
-        command: &Pending,
+        command: &PendingCommand,
         scan: KeyspaceScan,
         stores: &dyn Stores,
-    ) -> Stage {
-        if !session.may_start(command, WaitsFor::AllCalls) {
-            return Stage::Waiting;
+    ) -> CommandStage {
+        if !session.may_start(command, StartCondition::AllCalls) {
+            return CommandStage::Waiting;
         }
-        if matches!(scan.kind, Kind::Flush { .. }) {
+        if matches!(scan.kind, KeyspaceScanKind::Flush { .. }) {
             session.tell_flushed(stores);
-            return Stage::running(Flush::new(scan));
+            return CommandStage::running(FlushJob::new(scan));
         }
-        Stage::running(Scanning { scan, is_due: true })
+        CommandStage::running(KeyspaceScanJob { scan, is_due: true })
     }
 
-    fn on_page(&mut self, outcome: Outcome) -> Step {
+    fn on_page(&mut self, outcome: CallOutcome) -> JobStep {
         match outcome
             .result
             .map(|page| self.scan.on_page(&page, &outcome.range_end))
         {
-            Ok(AfterPage::Again) => {
+            Ok(PageOutcome::Again) => {
                 self.is_due = true;
-                Step::Running
+                JobStep::Running
             }
-            Ok(AfterPage::Reply(reply)) => Step::Reply(reply),
-            Err(error) => Step::Reply(self.scan.fail(router_error(&error))),
+            Ok(PageOutcome::Reply(reply)) => JobStep::Reply(reply),
+            Err(error) => JobStep::Reply(self.scan.fail(router_error(&error))),
         }
     }
 }
 
-impl Job for Scanning {
-    fn holds(&self) -> Holds {
-        Holds::AllCommands
+impl CommandJob for KeyspaceScanJob {
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::AllCommands
     }
 
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, heard: JobInput, _: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, _: &mut JobContext<'_>) -> JobStep {
         match heard {
             JobInput::Call(outcome) => self.on_page(outcome),
-            _ => Step::Running,
+            _ => JobStep::Running,
         }
     }
 
@@ -545,7 +553,7 @@ impl Job for Scanning {
     }
 
     /// Requests pages until a request is unanswered, the scan is over, or other connections are due.
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         for _ in 0..PAGES_PER_TURN {
             if !std::mem::take(&mut self.is_due) {
                 break;
@@ -558,7 +566,7 @@ impl Job for Scanning {
                 part: 0,
             };
             let (key, page) = (self.scan.at().clone(), self.scan.page());
-            let mut call = Call::new(id, key, EvaluatorId::REDIS, true, page, deadline_ms);
+            let mut call = RangeCall::new(id, key, EvaluatorId::REDIS, true, page, deadline_ms);
             call.waits_if_busy = true;
             cx.calls.refresh();
             let route = cx.calls.lookup(&call.key);
@@ -566,11 +574,11 @@ impl Job for Scanning {
                 .calls
                 .start_for_outcome(call, route, cx.now_ms, cx.stores);
             match outcome.map(|outcome| self.on_page(outcome)) {
-                None | Some(Step::Running) => {}
+                None | Some(JobStep::Running) => {}
                 Some(step) => return step,
             }
         }
-        Step::Running
+        JobStep::Running
     }
 
     fn logged_as(&self) -> Option<&'static str> {

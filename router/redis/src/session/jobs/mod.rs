@@ -21,17 +21,17 @@
 //!
 //! Each kind has a function `start`, which asks the [pipeline](super::pipeline) whether it may start and returns the
 //! command's stage. [`Session::start`](super::Session::start) chooses the kind. From then on the session knows the job only
-//! as a [`Job`]. A job sees its own command and nothing else of the pipeline.
+//! as a [`CommandJob`]. A job sees its own command and nothing else of the pipeline.
 //!
 //! An [`upload`] is no job: it precedes its command.
 
 pub(crate) mod batch;
 pub(crate) mod blocking;
+pub(crate) mod blocking_read;
 pub(crate) mod cross_range;
 pub(crate) mod cursor;
 pub(crate) mod download;
 pub(crate) mod flush;
-pub(crate) mod blocking_read;
 pub(crate) mod gather;
 pub(crate) mod independent;
 pub(crate) mod keyspace;
@@ -43,36 +43,36 @@ pub(crate) mod snapshot;
 pub(crate) mod upload;
 pub(crate) mod wait_queue;
 
-use super::close::Ending;
-use super::pipeline::{Holds, KeysUsed, Pending};
+use super::close::CloseState;
+use super::pipeline::{KeysUsed, PendingCommand, PipelineBarrier};
 use super::{Client, RedisFrontend};
 use bytes::{Bytes, BytesMut};
-use download::Streamed;
-use rangekv_model_redis::answer::Answer;
+use download::StreamedReply;
+use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_proto::{ReplySink, Response};
-use rangekv_router::dispatch::{Dispatcher, Outcome};
+use rangekv_router::dispatch::{CallOutcome, Dispatcher};
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::run::Io;
+use rangekv_router::txn::run::TxnIo;
 use std::sync::Arc;
 
 /// A command that has started.
-pub(crate) trait Job: Send {
+pub(crate) trait CommandJob: Send {
     /// Which commands may not start meanwhile. This does not change while the job runs.
-    fn holds(&self) -> Holds;
+    fn holds(&self) -> PipelineBarrier;
 
     /// The keys that the job may read or write, as far as an earlier `GET` can be in flight beside it.
     fn uses(&self) -> KeysUsed;
 
     /// Takes in a response. A job ignores responses to requests that it has not sent.
-    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step;
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep;
 
     /// When [`on_timer`](Self::on_timer) has something to do. `is_first`: all earlier commands are answered. A job that holds
     /// nothing back is asked once, when it starts.
     fn next_timer(&self, is_first: bool) -> Option<u64>;
 
     /// Does what is due. It may be called at any time. A job that holds something back gets a call in each turn.
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step;
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep;
 
     /// Whether the job has read nothing that will be part of the reply.
     fn only_waits(&self) -> bool {
@@ -88,7 +88,7 @@ pub(crate) trait Job: Send {
 /// A response for a job.
 pub(crate) enum JobInput {
     /// A call through the dispatcher has ended.
-    Call(Outcome),
+    Call(CallOutcome),
     /// The response with this token, to a request of some transaction across ranges.
     Transaction(u64, Response),
     /// This process has carried out a request. In an `EXEC`, `place` is the position of the command that has asked.
@@ -98,15 +98,15 @@ pub(crate) enum JobInput {
 }
 
 /// The next step of a job. All steps but the first end it.
-pub(crate) enum Step {
+pub(crate) enum JobStep {
     Running,
     /// Ranges have answered the whole command. The session decides whether that is the reply.
-    Evaluated(Answer),
+    Evaluated(RangeAnswer),
     Reply(Bytes),
     /// The reply, made from the answers of nodes. The slow log and the estimate of reply sizes leave it out.
     NodeReply(Bytes),
     /// The reply is a large string.
-    Stream(Box<Streamed>),
+    Stream(Box<StreamedReply>),
     /// The command has had no effect. It waits for its turn again, and keeps its deadline.
     StartAgain,
     /// As `StartAgain`, but the deadlines of all waiting commands start anew.
@@ -115,21 +115,21 @@ pub(crate) enum Step {
     /// [grouped](super::pipeline::Pipeline::may_be_grouped).
     OneByOne(usize),
     /// So many commands from this one on are answered: by the elements of an array, or by an error that leaves their effect open.
-    Members(usize, Result<Answer, RouterError>),
+    Members(usize, Result<RangeAnswer, RouterError>),
     /// The same, with a reply or such an error for each command.
     Replies(Vec<Result<Bytes, RouterError>>),
 }
 
 /// The parts of a session that a job may use.
 pub(crate) struct JobContext<'a> {
-    pub command: &'a mut Pending,
+    pub command: &'a mut PendingCommand,
     /// All earlier commands are answered.
     pub is_first: bool,
     pub frontend: &'a RedisFrontend,
     pub client: &'a Client,
     pub sink: &'a Arc<dyn ReplySink>,
     pub calls: &'a mut Dispatcher,
-    pub ending: &'a mut Ending,
+    pub ending: &'a mut CloseState,
     /// The replies that are ready. Only the job of the first command may add to them.
     pub replies: &'a mut BytesMut,
     pub now_ms: u64,
@@ -138,8 +138,8 @@ pub(crate) struct JobContext<'a> {
 
 impl<'a> JobContext<'a> {
     /// What a transaction across ranges may use.
-    fn io(&self) -> Io<'a> {
-        Io {
+    fn io(&self) -> TxnIo<'a> {
+        TxnIo {
             now_ms: self.now_ms,
             stores: self.stores,
             sink: self.sink,

@@ -4,9 +4,11 @@
 //! [`Executed`](crate::session::commands::transaction::Executed) for such commands in a transaction.
 
 use super::blocking::UNBLOCKED;
-use super::{Job, JobContext, JobInput, Step};
-use crate::session::commands::clients::{Interruption, Waits};
-use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
+use super::{CommandJob, JobContext, JobInput, JobStep};
+use crate::session::commands::clients::{BlockedGuard, UnblockMode};
+use crate::session::pipeline::{
+    CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
+};
 use crate::session::{token, NodeRequest, Session};
 use bytes::Bytes;
 use rangekv_model_redis::reply;
@@ -14,50 +16,54 @@ use rangekv_model_redis::reply;
 /// A [`NodeRequest`] that the process has yet to answer.
 pub(crate) struct NodeRequestJob {
     /// It is a `WAIT`, which `CLIENT UNBLOCK` can end.
-    waits: Option<Waits>,
+    waits: Option<BlockedGuard>,
 }
 
 impl NodeRequestJob {
     /// Hands a request to the process.
-    pub(crate) fn start(session: &mut Session, command: &Pending, request: NodeRequest) -> Stage {
-        if !session.may_start(command, WaitsFor::AllCalls) {
-            return Stage::Waiting;
+    pub(crate) fn start(
+        session: &mut Session,
+        command: &PendingCommand,
+        request: NodeRequest,
+    ) -> CommandStage {
+        if !session.may_start(command, StartCondition::AllCalls) {
+            return CommandStage::Waiting;
         }
         let waits = matches!(request, NodeRequest::Wait { .. });
         let ends = matches!(request, NodeRequest::Shutdown { .. });
         match session.request(request, command.number, 0) {
-            Some(reply) => Stage::Done(reply),
+            Some(reply) => CommandStage::Done(reply),
             None if ends => {
                 session.ending.is_closing = true;
-                Stage::Done(Bytes::new())
+                CommandStage::Done(Bytes::new())
             }
-            None => Stage::running(NodeRequestJob {
+            None => CommandStage::running(NodeRequestJob {
                 waits: waits.then(|| session.client.begin_wait()),
             }),
         }
     }
 
-    fn interruption(&self, cx: &JobContext<'_>) -> Option<Interruption> {
+    fn interruption(&self, cx: &JobContext<'_>) -> Option<UnblockMode> {
         self.waits.as_ref().and(cx.client.interruption())
     }
 }
 
-impl Job for NodeRequestJob {
-    fn holds(&self) -> Holds {
-        Holds::AllCommands
+impl CommandJob for NodeRequestJob {
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::AllCommands
     }
 
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let JobInput::OwnNode { reply, .. } = heard else {
-            return Step::Running;
+            return JobStep::Running;
         };
-        Step::NodeReply(match self.interruption(cx) {
-            Some(Interruption::Error) => reply::error(UNBLOCKED),
-            Some(Interruption::Timeout) | None => reply,
+        JobStep::NodeReply(match self.interruption(cx) {
+            Some(UnblockMode::Error) => reply::error(UNBLOCKED),
+            Some(UnblockMode::Timeout) | None => reply,
         })
     }
 
@@ -67,11 +73,11 @@ impl Job for NodeRequestJob {
     }
 
     /// Lets a `WAIT` answer with what it has counted, if `CLIENT UNBLOCK` says so.
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         if self.interruption(cx).is_some() {
             cx.ending.end_current_wait();
         }
-        Step::Running
+        JobStep::Running
     }
 }
 

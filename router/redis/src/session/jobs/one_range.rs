@@ -3,56 +3,59 @@
 //! The [`Dispatcher`](rangekv_router::dispatch::Dispatcher) keeps the order of the calls to one range, retries them, and
 //! keeps their deadlines. So many such jobs run at a time.
 
-use super::cross_range::{self, CrossRange};
-use super::download::Download;
-use super::{Job, JobContext, JobInput, Step};
+use super::cross_range::{self, CrossRangeJob};
+use super::download::StringDownload;
+use super::{CommandJob, JobContext, JobInput, JobStep};
 use crate::session::drive::after_reply;
-use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
+use crate::session::pipeline::{
+    CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
+};
 use crate::session::{router_error, Session};
 use bytes::Bytes;
-use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::blocking::may_block;
 use rangekv_model_redis::codec::{encode_command, with_author};
-use rangekv_model_redis::table::action::Action;
-use rangekv_model_redis::table::spec::Flags;
+use rangekv_model_redis::table::action::RouterAction;
+use rangekv_model_redis::table::spec::CommandFlags;
 use rangekv_model_redis::types::stream::blocking_read::without_block;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::bugs::{self, Bug};
-use rangekv_router::dispatch::{Call, CallId};
+use rangekv_router::dispatch::{CallId, RangeCall};
 use rangekv_router::stores::Stores;
 use std::sync::Arc;
 
 /// The job of a command that is sent unchanged to the one range that holds its keys.
-pub(crate) struct OneRange {
-    holds: Holds,
+pub(crate) struct SingleRangeJob {
+    holds: PipelineBarrier,
 }
 
-impl OneRange {
+impl SingleRangeJob {
     /// Sends a command to the range of `key`. A read may be answered at once, if this store leads the range.
     #[inline]
     pub(crate) fn start(
         session: &mut Session,
-        command: &mut Pending,
+        command: &mut PendingCommand,
         key: Bytes,
         route: Option<Arc<Route>>,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Stage {
-        if !session.may_start(command, WaitsFor::RequestStream(route.as_deref())) {
-            return Stage::Waiting;
+    ) -> CommandStage {
+        if !session.may_start(command, StartCondition::RequestStream(route.as_deref())) {
+            return CommandStage::Waiting;
         }
         // Its range finds out what else it uses. By then, the range may have absorbed one that has yet to carry out an
         // earlier command.
         let finds_keys = finds_keys(command);
-        if finds_keys && !session.may_start(command, WaitsFor::OtherRanges(route.as_deref())) {
-            return Stage::Waiting;
+        if finds_keys && !session.may_start(command, StartCondition::OtherRanges(route.as_deref()))
+        {
+            return CommandStage::Waiting;
         }
-        let (spec, Context { db, protocol, .. }) = (command.spec, command.context);
-        let is_get = spec.action == Action::Get;
+        let (spec, CommandContext { db, protocol, .. }) = (command.spec, command.context);
+        let is_get = spec.action == RouterAction::Get;
         let reads_alone = is_get && session.reads_alone();
         let encoded = if is_get {
             session.get_command(protocol, db, &command.args[1], reads_alone)
-        } else if spec.flags.contains(Flags::BLOCKING)
+        } else if spec.flags.contains(CommandFlags::BLOCKING)
             && command.state.is_none()
             && !session.calls.is_idle()
         {
@@ -75,22 +78,22 @@ impl OneRange {
                 && !command.context.is_tracked
                 && session.pipeline.may_be_grouped(command.number);
             let holds = if finds_keys && !is_followed || may_block(spec, &command.args) {
-                Holds::AllCommands
+                PipelineBarrier::AllCommands
             } else if reads_alone {
-                Holds::WritesToItsKey
+                PipelineBarrier::WritesToItsKey
             } else {
-                Holds::Nothing
+                PipelineBarrier::Nothing
             };
-            return Stage::OneRange(OneRange { holds });
+            return CommandStage::OneRange(SingleRangeJob { holds });
         };
-        let reply = match Answer::decode(answer) {
-            Answer::Done(reply) => reply,
-            Answer::NeedsOtherRanges if cross_range::may_reach_out(spec) => {
+        let reply = match RangeAnswer::decode(answer) {
+            RangeAnswer::Done(reply) => reply,
+            RangeAnswer::NeedsOtherRanges if cross_range::may_reach_out(spec) => {
                 command.state().needs_other_ranges = true;
                 let keys = cross_range::record_keys(spec, db, &command.args);
-                return CrossRange::start(session, command, keys, now_ms, stores);
+                return CrossRangeJob::start(session, command, keys, now_ms, stores);
             }
-            Answer::Large(large) => return Download::start(large, false),
+            RangeAnswer::Large(large) => return StringDownload::start(large, false),
             answer => session.reply_in(answer),
         };
         let may_wait = session.ending.may_wait();
@@ -98,9 +101,9 @@ impl OneRange {
     }
 }
 
-impl Job for OneRange {
+impl CommandJob for SingleRangeJob {
     #[inline]
-    fn holds(&self) -> Holds {
+    fn holds(&self) -> PipelineBarrier {
         self.holds
     }
 
@@ -110,18 +113,18 @@ impl Job for OneRange {
     }
 
     #[inline]
-    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let JobInput::Call(outcome) = heard else {
-            return Step::Running;
+            return JobStep::Running;
         };
-        match outcome.result.map(Answer::decode) {
-            Ok(Answer::NeedsOtherRanges) if cross_range::may_reach_out(cx.command.spec) => {
+        match outcome.result.map(RangeAnswer::decode) {
+            Ok(RangeAnswer::NeedsOtherRanges) if cross_range::may_reach_out(cx.command.spec) => {
                 cx.command.state().needs_other_ranges = true;
                 // The scripts behind it most likely do the same, and each would have all others sent again.
-                Step::OneByOne(usize::MAX)
+                JobStep::OneByOne(usize::MAX)
             }
-            Ok(answer) => Step::Evaluated(answer),
-            Err(error) => Step::Reply(router_error(&error)),
+            Ok(answer) => JobStep::Evaluated(answer),
+            Err(error) => JobStep::Reply(router_error(&error)),
         }
     }
 
@@ -130,15 +133,15 @@ impl Job for OneRange {
         None
     }
 
-    fn on_timer(&mut self, _: &mut JobContext<'_>) -> Step {
-        Step::Running
+    fn on_timer(&mut self, _: &mut JobContext<'_>) -> JobStep {
+        JobStep::Running
     }
 }
 
 /// Whether a command may use keys that it does not name: a script, a transaction with a keyspace scan, or a `SORT` with
 /// patterns. It may wait for them or start again, even if there is only one range.
 #[inline]
-pub(crate) fn finds_keys(Pending { spec, args, .. }: &Pending) -> bool {
+pub(crate) fn finds_keys(PendingCommand { spec, args, .. }: &PendingCommand) -> bool {
     cross_range::runs_scripts(spec, args)
         || cross_range::scans_keyspace(spec, args)
         || spec.is_sort() && args.iter().any(|arg| arg.contains(&b'*'))
@@ -147,7 +150,7 @@ pub(crate) fn finds_keys(Pending { spec, args, .. }: &Pending) -> bool {
 
 /// The call that carries the whole command.
 #[inline]
-fn call(command: &Pending, key: Bytes, encoded: Bytes) -> Call {
+fn call(command: &PendingCommand, key: Bytes, encoded: Bytes) -> RangeCall {
     let id = CallId {
         command: command.number,
         part: 0,
@@ -156,7 +159,7 @@ fn call(command: &Pending, key: Bytes, encoded: Bytes) -> Call {
         && matches!(command.spec.name, "blpop" | "bzpopmin")
         || bugs::active(Bug::DeliveriesRepeated) && command.spec.name == "xreadgroup";
     let reads = command.spec.is_readonly() || is_repeated;
-    Call::new(
+    RangeCall::new(
         id,
         key,
         EvaluatorId::REDIS,

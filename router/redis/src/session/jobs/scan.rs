@@ -26,7 +26,7 @@ use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::paging;
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_model_redis::types::generic::scan;
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ const PAGES_MAX: u32 = 64;
 
 /// One call of `SCAN`.
 #[derive(Debug)]
-pub(crate) struct Scan {
+pub(crate) struct ScanCall {
     db: Database,
     slot: u16,
     pattern: Bytes,
@@ -48,13 +48,13 @@ pub(crate) struct Scan {
     keys_max: usize,
     page_records: u32,
     pages: u32,
-    order: Order,
+    order: ScanOrder,
     cursor: u64,
     result: Vec<Bytes>,
 }
 
 #[derive(Debug)]
-enum Order {
+enum ScanOrder {
     /// By slot: the keys found, in record order.
     Slots(Vec<Bytes>),
     /// Within one slot: the keys found with hashes from `from` up to, but not including, `below`, by the hash that a
@@ -67,7 +67,7 @@ enum Order {
     },
 }
 
-impl Scan {
+impl ScanCall {
     /// Reads the arguments, or returns the error reply if they are wrong.
     pub fn new(db: Database, args: &[Bytes]) -> Result<Self, Bytes> {
         let error = |error: CommandError| error.to_reply();
@@ -79,10 +79,10 @@ impl Scan {
         // No reply is longer than this, so a greater count means the same.
         let count = options.count.min(1 << 20);
         let order = match place.hash {
-            0 => Order::Slots(Vec::new()),
-            from => Order::hashes(from),
+            0 => ScanOrder::Slots(Vec::new()),
+            from => ScanOrder::hashes(from),
         };
-        Ok(Scan {
+        Ok(ScanCall {
             db,
             slot: place.slot,
             pattern,
@@ -105,8 +105,8 @@ impl Scan {
     /// Most records that the next page visits.
     pub fn page_records(&self) -> u32 {
         match self.order {
-            Order::Slots(_) => self.page_records,
-            Order::Hashes { .. } => PAGE_RECORDS_MAX,
+            ScanOrder::Slots(_) => self.page_records,
+            ScanOrder::Hashes { .. } => PAGE_RECORDS_MAX,
         }
     }
 
@@ -128,7 +128,7 @@ impl Scan {
             .as_ref()
             .map_or(keys::SLOTS, |next| self.db.slot_at(next));
         match &mut self.order {
-            Order::Slots(found) => {
+            ScanOrder::Slots(found) => {
                 found.extend(user_keys);
                 if reached > self.slot {
                     let enough = found.len() >= self.count || self.pages >= PAGES_MAX;
@@ -138,13 +138,13 @@ impl Scan {
                         return self.finish(found, reached, 0);
                     }
                 } else if found.len() > self.keys_max {
-                    self.order = Order::hashes(1);
+                    self.order = ScanOrder::hashes(1);
                     return Some(self.start());
                 }
                 self.page_records = (self.page_records * 2).min(PAGE_RECORDS_MAX);
                 next
             }
-            Order::Hashes {
+            ScanOrder::Hashes {
                 from,
                 below,
                 found,
@@ -182,7 +182,7 @@ impl Scan {
     /// The reply. Called when [`on_page`](Self::on_page) has said that it is ready.
     pub fn reply(&mut self) -> Bytes {
         // Bulk strings and arrays are the same in both protocol versions.
-        let mut reply = Reply::new(Protocol::Resp2);
+        let mut reply = ReplyWriter::new(Protocol::Resp2);
         reply
             .array(2)
             .bulk(self.cursor.to_string().as_bytes())
@@ -203,9 +203,9 @@ impl Scan {
     }
 }
 
-impl Order {
+impl ScanOrder {
     fn hashes(from: u64) -> Self {
-        Order::Hashes {
+        ScanOrder::Hashes {
             from,
             below: HASH_MAX + 1,
             found: BTreeMap::new(),

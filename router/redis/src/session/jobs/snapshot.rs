@@ -2,13 +2,15 @@
 //!
 //! No stream of writes follows the file. So a client must have said that it wants none: a replica would ask for files without end.
 
-use super::{Job, JobContext, JobInput, Step};
-use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
+use super::{CommandJob, JobContext, JobInput, JobStep};
+use crate::session::pipeline::{
+    CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
+};
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;
-use rangekv_net::audit::Outcome;
+use rangekv_net::audit::AuditOutcome;
 use std::sync::mpsc::{Receiver, TryRecvError};
 
 /// The job fills the buffer of replies up to so many bytes,
@@ -21,14 +23,14 @@ pub(crate) const NO_STREAM: &str = "is not supported: a cluster has many ranges,
 
 /// The options that a client has set with `REPLCONF`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct ReplconfOptions {
     /// `rdb-only 1`.
     is_only_file: bool,
     /// `rdb-filter-only functions`.
     is_only_functions: bool,
 }
 
-impl Wanted {
+impl ReplconfOptions {
     /// Answers `REPLCONF`.
     pub fn configure(&mut self, args: &[Bytes]) -> Result<Bytes, Bytes> {
         let (pairs, []) = args[1..].as_chunks() else {
@@ -57,44 +59,44 @@ pub(crate) struct SnapshotJob {
 }
 
 impl SnapshotJob {
-    pub(crate) fn start(session: &mut Session, command: &Pending) -> Stage {
+    pub(crate) fn start(session: &mut Session, command: &PendingCommand) -> CommandStage {
         let wanted = session.state.snapshot;
         if !wanted.is_only_file {
-            let failed = Outcome::Failed("ERR");
+            let failed = AuditOutcome::Failed("ERR");
             session.audit_now(&session.login.user.name, "sync", b"", failed);
-            return Stage::Done(reply::error(&format!("ERR SYNC {NO_STREAM}")));
+            return CommandStage::Done(reply::error(&format!("ERR SYNC {NO_STREAM}")));
         }
-        if !session.may_start(command, WaitsFor::AllCalls) {
-            return Stage::Waiting;
+        if !session.may_start(command, StartCondition::AllCalls) {
+            return CommandStage::Waiting;
         }
         // Before the first byte leaves: a client can put off the end for as long as it likes.
         let object = ["all keys", "functions"][usize::from(wanted.is_only_functions)].as_bytes();
-        session.audit_now(&session.login.user.name, "sync", object, Outcome::Done);
+        session.audit_now(&session.login.user.name, "sync", object, AuditOutcome::Done);
         match session.frontend.node.snapshot(wanted.is_only_functions) {
-            Some(chunks) => Stage::running(SnapshotJob { chunks, due_ms: 0 }),
-            None => Stage::Done(reply::error("ERR this process is no part of a cluster")),
+            Some(chunks) => CommandStage::running(SnapshotJob { chunks, due_ms: 0 }),
+            None => CommandStage::Done(reply::error("ERR this process is no part of a cluster")),
         }
     }
 }
 
-impl Job for SnapshotJob {
-    fn holds(&self) -> Holds {
-        Holds::AllCommands
+impl CommandJob for SnapshotJob {
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::AllCommands
     }
 
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, _: JobInput, _: &mut JobContext<'_>) -> Step {
-        Step::Running
+    fn on_response(&mut self, _: JobInput, _: &mut JobContext<'_>) -> JobStep {
+        JobStep::Running
     }
 
     fn next_timer(&self, is_first: bool) -> Option<u64> {
         is_first.then_some(self.due_ms)
     }
 
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         self.due_ms = cx.now_ms + POLL_INTERVAL_MS;
         while cx.is_first && cx.replies.len() < BUFFERED_BYTES {
             match self.chunks.try_recv() {
@@ -103,10 +105,10 @@ impl Job for SnapshotJob {
                 Err(TryRecvError::Disconnected) => {
                     // As in Redis. The client also notices a file that is cut short by that.
                     cx.ending.is_closing = true;
-                    return Step::NodeReply(Bytes::new());
+                    return JobStep::NodeReply(Bytes::new());
                 }
             }
         }
-        Step::Running
+        JobStep::Running
     }
 }

@@ -12,16 +12,16 @@
 //! command will have, and all of them have ended when the command is executed.
 
 use crate::reply as parse;
-use crate::resp::{Parsed, Parser, ProtocolError};
+use crate::resp::{ParseStep, Parser, ProtocolError};
 use crate::session::{router_error, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::upload::{self, Reference};
+use rangekv_model_redis::internal::upload::{self, UploadReference};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::table::spec;
 use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::{Call, CallId, Outcome};
+use rangekv_router::dispatch::{CallId, CallOutcome, RangeCall};
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use std::collections::VecDeque;
@@ -33,7 +33,7 @@ const FAILURES_MAX: u32 = 2;
 
 /// The state of the large values that a connection is receiving.
 #[derive(Default)]
-pub(crate) struct Input {
+pub(crate) struct UploadState {
     /// Large values of the command that is being received.
     pub uploads: Option<Box<Uploads>>,
     /// No bytes had been received behind the last command when it was taken in.
@@ -46,13 +46,13 @@ pub(crate) struct Input {
 #[derive(Default)]
 pub(crate) struct Uploads {
     /// References to the complete values, by their positions among the arguments.
-    complete: Vec<(usize, Reference)>,
-    arriving: Option<Arriving>,
+    complete: Vec<(usize, UploadReference)>,
+    arriving: Option<PartialUpload>,
     /// Why the command will not be executed. The rest of it is read and discarded.
     refusal: Option<Bytes>,
 }
 
-struct Arriving {
+struct PartialUpload {
     position: usize,
     key: Bytes,
     /// Record key of `key`.
@@ -69,11 +69,11 @@ struct Arriving {
     in_flight: usize,
     calls: u32,
     /// Reference to the confirmed bytes; `None` before the first chunk is confirmed.
-    upload: Option<Reference>,
+    upload: Option<UploadReference>,
     failures: u32,
 }
 
-impl Arriving {
+impl PartialUpload {
     fn take_in(&mut self, bytes: &[u8], chunk_bytes: usize) {
         self.missing -= bytes.len();
         self.gathered.extend_from_slice(bytes);
@@ -89,7 +89,7 @@ impl Arriving {
     }
 
     /// Takes in the end of a call: how much of the value the range has, or why that is unknown.
-    fn ended(&mut self, result: Result<Reference, RouterError>) -> Result<(), RouterError> {
+    fn ended(&mut self, result: Result<UploadReference, RouterError>) -> Result<(), RouterError> {
         self.in_flight -= 1;
         match result {
             Ok(upload) => {
@@ -103,7 +103,7 @@ impl Arriving {
                     self.sent = self.sent.saturating_sub(1);
                     self.failures = 0;
                 }
-                self.upload = Some(Reference {
+                self.upload = Some(UploadReference {
                     length: confirmed,
                     ..upload
                 });
@@ -138,7 +138,7 @@ impl Uploads {
     /// Ends the arriving value if it is complete.
     fn end_complete(&mut self) {
         let refused = self.refusal.is_some();
-        let is_complete = |arriving: &mut Arriving| {
+        let is_complete = |arriving: &mut PartialUpload| {
             arriving.missing == 0
                 && arriving.in_flight == 0
                 && (refused || arriving.chunks.is_empty())
@@ -197,22 +197,22 @@ impl Session {
             let parsed = parser.step(buffer, args);
             if let Some(throttle) = &mut self.throttle {
                 throttle.parsed_bytes += unparsed.saturating_sub(buffer.len());
-                if !matches!(parsed, Ok(Parsed::Nothing)) {
+                if !matches!(parsed, Ok(ParseStep::Nothing)) {
                     throttle.credit = throttle.credit.saturating_sub(1);
                 }
             }
             match parsed {
-                Ok(Parsed::Command) if self.input.uploads.is_some() => {
+                Ok(ParseStep::Command) if self.input.uploads.is_some() => {
                     self.execute_uploaded(args, now_ms, stores);
                 }
-                Ok(Parsed::Command) => {
+                Ok(ParseStep::Command) => {
                     self.input.is_last_received = buffer.is_empty();
                     self.execute(args, now_ms, stores);
                 }
-                Ok(Parsed::Nothing) => return true,
-                Ok(Parsed::Large) if self.await_users(now_ms) => {}
-                Ok(Parsed::Large) => self.begin_large(parser, buffer),
-                Ok(Parsed::Chunk(bytes)) => self.on_chunk(&bytes, now_ms, stores),
+                Ok(ParseStep::Nothing) => return true,
+                Ok(ParseStep::Large) if self.await_users(now_ms) => {}
+                Ok(ParseStep::Large) => self.begin_large(parser, buffer),
+                Ok(ParseStep::Chunk(bytes)) => self.on_chunk(&bytes, now_ms, stores),
                 Err(error) => {
                     if matches!(error, ProtocolError::RequestTooBig(_)) {
                         self.frontend.clients.count_too_long();
@@ -264,7 +264,7 @@ impl Session {
             )));
         }
         let key = key.unwrap_or_default();
-        uploads.arriving = Some(Arriving {
+        uploads.arriving = Some(PartialUpload {
             position,
             record: keys::record_key(self.state.db, &key),
             key,
@@ -333,7 +333,7 @@ impl Session {
             };
             let deadline_ms = now_ms + self.frontend.config.deadline_ms;
             let key = arriving.record.clone();
-            let mut call = Call::new(id, key, EvaluatorId::REDIS, false, command, deadline_ms);
+            let mut call = RangeCall::new(id, key, EvaluatorId::REDIS, false, command, deadline_ms);
             call.waits_if_busy = true;
             arriving.calls += 1;
             arriving.sent += 1;
@@ -349,7 +349,7 @@ impl Session {
     }
 
     /// Takes in the outcome of a chunk's call.
-    pub(crate) fn chunk_ended(&mut self, outcome: Outcome) {
+    pub(crate) fn chunk_ended(&mut self, outcome: CallOutcome) {
         let Some(uploads) = &mut self.input.uploads else {
             return;
         };
@@ -360,7 +360,7 @@ impl Session {
         let result = outcome.result.and_then(|reply| {
             let upload = parse::bulk(&reply).flatten();
             upload
-                .and_then(|upload| Reference::parse(&upload))
+                .and_then(|upload| UploadReference::parse(&upload))
                 .ok_or_else(|| {
                     refusal = Some(reply);
                     RouterError::Invalid("the range has refused a part of the value".into())
@@ -406,7 +406,7 @@ pub(crate) fn typed(mut args: Vec<Bytes>) -> Vec<Bytes> {
     if let Some((positions, name)) = with {
         args[0] = name;
         for position in positions {
-            let length = Reference::parse(&args[position]).map_or(0, |upload| upload.length);
+            let length = UploadReference::parse(&args[position]).map_or(0, |upload| upload.length);
             args[position] = format!("... ({length} more bytes)").into();
         }
     }

@@ -41,15 +41,15 @@ const PAUSE_MS_MAX: u64 = 100;
 const TRIED_KEYS_MAX: usize = 1_600;
 
 /// The key of a wait queue: whether its clients pop from lists, and the record keys, sorted.
-type Wanted = (bool, Vec<Bytes>);
+type WaitQueueKey = (bool, Vec<Bytes>);
 
 /// The wait queues of a frontend.
 #[derive(Default)]
-pub(crate) struct WaitQueues(Arc<DashMap<Wanted, Weak<WaitQueue>>>);
+pub(crate) struct WaitQueues(Arc<DashMap<WaitQueueKey, Weak<WaitQueue>>>);
 
 struct WaitQueue {
     all: WaitQueues,
-    wanted: Wanted,
+    wanted: WaitQueueKey,
     state: Mutex<State>,
 }
 
@@ -95,7 +95,7 @@ fn call(standby_clients: Option<(u64, (Arc<Client>, u64))>) {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum WaiterRole {
     /// Since this moment of the wait queue's clock.
     Tries(u64),
     Watches,
@@ -103,15 +103,15 @@ enum Role {
 }
 
 /// A client's place in a wait queue. It leaves when this is dropped.
-pub(crate) struct Ticket {
+pub(crate) struct WaitTicket {
     queue: Arc<WaitQueue>,
     arrived: u64,
-    role: Role,
+    role: WaiterRole,
 }
 
 impl WaitQueues {
     /// A client is about to try a pop from these record keys, which lie in so many ranges.
-    pub fn join(&self, kind: ValueKind, mut keys: Vec<Bytes>, ranges: usize) -> Ticket {
+    pub fn join(&self, kind: ValueKind, mut keys: Vec<Bytes>, ranges: usize) -> WaitTicket {
         keys.sort_unstable();
         let wanted = (kind == ValueKind::List, keys);
         let mut entry = self.0.entry(wanted).or_default();
@@ -130,10 +130,10 @@ impl WaitQueues {
         state.further_ranges = ranges.saturating_sub(1) as u64;
         let arrived = state.tick();
         drop(state);
-        Ticket {
+        WaitTicket {
             queue,
             arrived,
-            role: Role::Tries(arrived),
+            role: WaiterRole::Tries(arrived),
         }
     }
 }
@@ -146,7 +146,7 @@ impl Drop for WaitQueue {
     }
 }
 
-impl Ticket {
+impl WaitTicket {
     /// Stands by instead of trying, if others stand by before it. Returns whether it does.
     pub fn skip_try(&mut self, client: &Arc<Client>, now_ms: u64) -> bool {
         let mut state = self.queue.state.lock();
@@ -154,14 +154,14 @@ impl Ticket {
             state
                 .standby_clients
                 .insert(self.arrived, (client.clone(), now_ms));
-            self.role = Role::StandsBy;
+            self.role = WaiterRole::StandsBy;
         }
-        self.role == Role::StandsBy
+        self.role == WaiterRole::StandsBy
     }
 
     /// Watches or stands by after a try. `is_empty`: that has found all keys empty.
     pub fn wait(&mut self, client: &Arc<Client>, since_ms: u64, is_empty: bool, now_ms: u64) {
-        let Role::Tries(began) = self.role else {
+        let WaiterRole::Tries(began) = self.role else {
             return;
         };
         let mut state = self.queue.state.lock();
@@ -176,18 +176,18 @@ impl Ticket {
         }
         if state.watchers < WATCHERS {
             state.watchers += 1;
-            self.role = Role::Watches;
+            self.role = WaiterRole::Watches;
         } else {
             state
                 .standby_clients
                 .insert(self.arrived, (client.clone(), since_ms));
-            self.role = Role::StandsBy;
+            self.role = WaiterRole::StandsBy;
         }
     }
 
     /// Whether it sends nothing. It must not go on before it [is called](Self::is_called).
     pub fn stands_by(&self) -> bool {
-        self.role == Role::StandsBy
+        self.role == WaiterRole::StandsBy
     }
 
     /// No client that waits is to try before this time.
@@ -197,7 +197,13 @@ impl Ticket {
 
     /// Whether it has stood by, and is to try as soon as there is no pause.
     pub fn is_called(&self) -> bool {
-        self.stands_by() && !self.queue.state.lock().standby_clients.contains_key(&self.arrived)
+        self.stands_by()
+            && !self
+                .queue
+                .state
+                .lock()
+                .standby_clients
+                .contains_key(&self.arrived)
     }
 
     /// Whether the keys were all empty at some moment since its arrival.
@@ -225,23 +231,23 @@ impl Ticket {
     /// Its next try begins.
     pub fn try_again(&mut self) {
         let mut state = self.queue.state.lock();
-        state.watchers -= usize::from(self.role == Role::Watches);
+        state.watchers -= usize::from(self.role == WaiterRole::Watches);
         state.standby_clients.remove(&self.arrived);
-        self.role = Role::Tries(state.tick());
+        self.role = WaiterRole::Tries(state.tick());
     }
 }
 
-impl Drop for Ticket {
+impl Drop for WaitTicket {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
         state.clients -= 1;
         match self.role {
-            Role::Watches => {
+            WaiterRole::Watches => {
                 state.watchers -= 1;
                 call(state.standby_clients.pop_last());
             }
-            Role::StandsBy if state.standby_clients.remove(&self.arrived).is_some() => {}
-            Role::StandsBy | Role::Tries(_) => {
+            WaiterRole::StandsBy if state.standby_clients.remove(&self.arrived).is_some() => {}
+            WaiterRole::StandsBy | WaiterRole::Tries(_) => {
                 state.window = usize::min(state.window + 1, state.clients);
                 if state.further_ranges > 0 {
                     let (_, keys) = &self.queue.wanted;

@@ -13,10 +13,11 @@
 //! Pure: time is an argument, in milliseconds of any monotonic clock. The time of an answer must be read after the answer
 //! has arrived.
 
-use crate::cache::{Routes, SentTo};
-use crate::retry::Policy;
+use crate::cache::{RequestTarget, Routes};
+use crate::retry::RetryPolicy;
 use rangekv_proto::{
-    Body, WriteOutcome, RequestStreamTag, LeaderHint, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
+    LeaderHint, Request, RequestBody, RequestError, RequestStreamTag, Response, Route, StoreId,
+    TraceMark, WriteId, WriteOutcome,
 };
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +31,7 @@ const QUESTION_MS: u64 = 500;
 
 /// Names the writes of a process, and counts its questions.
 #[derive(Debug)]
-pub struct WriteNames {
+pub struct WriteIdAllocator {
     boot: u64,
     taken: AtomicU64,
     /// Counters.
@@ -54,10 +55,10 @@ fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-impl WriteNames {
+impl WriteIdAllocator {
     /// The names of a process that begins. `boot` is a random number, which no other process of the cluster has had.
     pub fn new(boot: u64) -> Self {
-        WriteNames {
+        WriteIdAllocator {
             boot,
             taken: AtomicU64::new(0),
             metrics: Metrics::default(),
@@ -78,16 +79,16 @@ impl WriteNames {
 }
 
 /// The names that one connection has taken. So connections don't disturb each other with every write.
-pub(crate) struct Names {
-    all: Arc<WriteNames>,
+pub(crate) struct WriteIdBlock {
+    all: Arc<WriteIdAllocator>,
     left: Range<u64>,
     /// How many it takes next. The count doubles, so that a single call wastes none: small numbers are shorter in the log.
     count: u64,
 }
 
-impl Names {
-    pub fn of(all: Arc<WriteNames>) -> Self {
-        Names {
+impl WriteIdBlock {
+    pub fn of(all: Arc<WriteIdAllocator>) -> Self {
+        WriteIdBlock {
             all,
             left: 0..0,
             count: 1,
@@ -108,14 +109,14 @@ impl Names {
         }
     }
 
-    pub fn all(&self) -> &Arc<WriteNames> {
+    pub fn all(&self) -> &Arc<WriteIdAllocator> {
         &self.all
     }
 }
 
 /// What a gateway has found out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum WriteFinding {
     /// The write took effect; this was its reply.
     Done(bytes::Bytes),
     /// The write took effect, but no replica has kept its reply. The text says why the reply did not arrive.
@@ -132,11 +133,11 @@ pub enum Finding {
 #[derive(Clone, Debug)]
 pub struct AmbiguousResult {
     id: WriteId,
-    sent: SentTo,
+    sent: RequestTarget,
     sent_ms: u64,
     /// The stores that had replicas when the write was sent.
     members: Vec<StoreId>,
-    names: Arc<WriteNames>,
+    names: Arc<WriteIdAllocator>,
     /// Why the outcome is unknown.
     why: String,
     asked: Option<(StoreId, u64)>,
@@ -148,9 +149,9 @@ pub struct AmbiguousResult {
 impl AmbiguousResult {
     /// Begins to resolve the ambiguous result of the write `id`, which was sent as `sent` by `route`, at `sent_ms` or later.
     pub fn new(
-        names: &Arc<WriteNames>,
+        names: &Arc<WriteIdAllocator>,
         id: WriteId,
-        sent: SentTo,
+        sent: RequestTarget,
         sent_ms: u64,
         route: &Route,
         why: &str,
@@ -190,7 +191,7 @@ impl AmbiguousResult {
         });
         self.tries += 1;
         self.asked = Some((store, term));
-        let body = Body::Outcome {
+        let body = RequestBody::Outcome {
             id: self.id,
             term: self.sent.term,
         };
@@ -198,7 +199,7 @@ impl AmbiguousResult {
             range: self.sent.range,
             version: self.sent.version,
             term: 0,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
             body,
         };
@@ -206,9 +207,9 @@ impl AmbiguousResult {
     }
 
     /// Where the last question was sent.
-    pub fn asked(&self) -> Option<SentTo> {
+    pub fn asked(&self) -> Option<RequestTarget> {
         let (store, term) = self.asked?;
-        Some(SentTo {
+        Some(RequestTarget {
             store,
             term,
             ..self.sent
@@ -216,30 +217,40 @@ impl AmbiguousResult {
     }
 
     /// Takes in an answer. `routes_changed`: the routes have learned something from it.
-    pub fn hear(&mut self, answer: &Response, routes_changed: bool, policy: &Policy, now_ms: u64) -> Finding {
-        let again = Finding::AskAt(now_ms + policy.backoff_ms(self.tries));
+    pub fn hear(
+        &mut self,
+        answer: &Response,
+        routes_changed: bool,
+        policy: &RetryPolicy,
+        now_ms: u64,
+    ) -> WriteFinding {
+        let again = WriteFinding::AskAt(now_ms + policy.backoff_ms(self.tries));
         let write_outcome = match answer {
             Ok(write_outcome) => WriteOutcome::decode(write_outcome.clone()),
             // The range was absorbed by another one, and its log is gone.
             Err(RequestError::EpochNotMatch { .. }) => return self.give_up("its range was merged"),
             Err(RequestError::RangeNotFound { .. }) => return self.no_help(again),
-            Err(RequestError::NotLeader { .. }) if routes_changed => return Finding::AskAt(now_ms),
+            Err(RequestError::NotLeader { .. }) if routes_changed => {
+                return WriteFinding::AskAt(now_ms)
+            }
             Err(_) => return again,
         };
         match write_outcome {
             Some(WriteOutcome::Done(Some(reply))) => {
                 count(&self.names.metrics.done);
-                Finding::Done(reply)
+                WriteFinding::Done(reply)
             }
             Some(WriteOutcome::Done(None)) => {
                 count(&self.names.metrics.unknown);
-                Finding::ReplyLost(self.why.clone())
+                WriteFinding::ReplyLost(self.why.clone())
             }
-            Some(WriteOutcome::Absent { remembered_ms }) if self.is_within(remembered_ms, now_ms) => {
+            Some(WriteOutcome::Absent { remembered_ms })
+                if self.is_within(remembered_ms, now_ms) =>
+            {
                 count(&self.names.metrics.absent);
-                Finding::Absent
+                WriteFinding::Absent
             }
-            Some(WriteOutcome::Absent { .. }) => self.no_help(Finding::AskAt(now_ms)),
+            Some(WriteOutcome::Absent { .. }) => self.no_help(WriteFinding::AskAt(now_ms)),
             Some(WriteOutcome::Open) | None => again,
         }
     }
@@ -251,7 +262,7 @@ impl AmbiguousResult {
         remembered_ms == u64::MAX || age_ms <= remembered_ms / 5 * 4
     }
 
-    fn no_help(&mut self, again: Finding) -> Finding {
+    fn no_help(&mut self, again: WriteFinding) -> WriteFinding {
         self.no_help += 1;
         if self.no_help > 2 * self.members.len() {
             return self.give_up("no replica remembers it");
@@ -259,9 +270,9 @@ impl AmbiguousResult {
         again
     }
 
-    fn give_up(&self, why: &str) -> Finding {
+    fn give_up(&self, why: &str) -> WriteFinding {
         count(&self.names.metrics.unknown);
-        Finding::Unknown(format!("{}; {why}", self.why))
+        WriteFinding::Unknown(format!("{}; {why}", self.why))
     }
 
     /// There is no time left to find out.

@@ -13,21 +13,21 @@
 
 mod shared;
 
-pub use shared::{SharedCache, Snapshot};
+pub use shared::{RouteSnapshot, SharedRouteCache};
 
 use crate::bugs::{self, Bug};
 use crate::dispatch::PROBE_TERM;
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, RequestError, Route, StoreId};
 use std::sync::Arc;
 
-/// A request that is unanswered for so long may be lost, in a store that is silent or [deposed](SentTo::is_deposed), ms.
+/// A request that is unanswered for so long may be lost, in a store that is silent or [deposed](RequestTarget::is_deposed), ms.
 pub(crate) const LOST_AFTER_MS: u64 = 1_000;
 /// From then on its sender looks at this interval whether it is, ms.
 pub(crate) const LOST_CHECK_MS: u64 = 250;
 
 /// The range and store that a request was sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SentTo {
+pub struct RequestTarget {
     /// The range that the request was for.
     pub range: RangeId,
     /// `epoch.version` that the request carried.
@@ -38,7 +38,7 @@ pub struct SentTo {
     pub term: u64,
 }
 
-impl SentTo {
+impl RequestTarget {
     /// Whether the range, which holds `key`, has a later leader. If the old one has hung, its response never comes, although its
     /// connection lasts. A node can't always see that it is [silent](crate::stores::Stores::is_silent): they may share no range.
     pub(crate) fn is_deposed(&self, routes: &Routes, key: &[u8]) -> bool {
@@ -150,7 +150,7 @@ impl Routes {
 
     /// Takes in `error`, the answer to a request that was sent as `asked`. Returns whether anything
     /// was new.
-    pub fn on_error(&mut self, asked: &SentTo, error: &RequestError) -> bool {
+    pub fn on_error(&mut self, asked: &RequestTarget, error: &RequestError) -> bool {
         match error {
             RequestError::NotLeader {
                 range,
@@ -191,7 +191,7 @@ impl Routes {
 
     /// Forgets the leader hint under which a request was sent, if the store did not answer like a
     /// leader.
-    pub fn suspect(&mut self, asked: &SentTo) -> bool {
+    pub fn suspect(&mut self, asked: &RequestTarget) -> bool {
         let Some(i) = self.index_of(asked.range) else {
             return false;
         };

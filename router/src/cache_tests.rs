@@ -30,8 +30,8 @@ fn hint(store: u64, term: u64) -> Option<LeaderHint> {
     })
 }
 
-fn asked(range: u64, store: u64, term: u64) -> SentTo {
-    SentTo {
+fn asked(range: u64, store: u64, term: u64) -> RequestTarget {
+    RequestTarget {
         range: RangeId(range),
         version: 1,
         store: StoreId(store),
@@ -152,7 +152,7 @@ fn errors_repair_the_hint_that_they_disprove() {
 
 #[test]
 fn a_snapshot_is_refreshed_when_something_changed() {
-    let shared = SharedCache::new();
+    let shared = SharedRouteCache::new();
     let route = Route {
         range: range(1, "", "", 1, 1),
         leader: None,

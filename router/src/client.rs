@@ -1,9 +1,9 @@
 //! How async code reaches ranges, like CockroachDB's `kv.DB` and `RangeIterator`. The crate `node` has the implementation.
 
-use crate::dispatch::{Destination, RangeCommand};
+use crate::dispatch::{RangeCommand, RangeSelector};
 use crate::retry::RouterError;
-use crate::txn::run::Ended;
-use crate::txn::work::Work;
+use crate::txn::run::TxnResult;
+use crate::txn::work::TxnWork;
 use bytes::Bytes;
 use rangekv_proto::RangeId;
 use std::future::Future;
@@ -18,7 +18,7 @@ pub trait ClusterClient: Sync {
     ) -> impl Future<Output = Result<Bytes, RouterError>> + Send;
 
     /// Runs a transaction across ranges. Returns the reply that `work` makes.
-    fn transact(&self, work: Box<dyn Work>) -> impl Future<Output = Ended> + Send;
+    fn transact(&self, work: Box<dyn TxnWork>) -> impl Future<Output = TxnResult> + Send;
 
     /// The range that holds `key`. It may be out of date.
     fn range_of(&self, key: &[u8]) -> Option<RangeId>;
@@ -52,11 +52,11 @@ impl RangeIterator {
     }
 
     /// The range to ask next.
-    pub fn destination(&self) -> Destination {
+    pub fn destination(&self) -> RangeSelector {
         if self.is_reverse {
-            Destination::Before(self.rest.end.clone())
+            RangeSelector::Before(self.rest.end.clone())
         } else {
-            Destination::At(self.rest.start.clone())
+            RangeSelector::At(self.rest.start.clone())
         }
     }
 

@@ -1,20 +1,20 @@
 //! Retries the calls that a node makes for the cluster itself: heartbeats, commands of the placement driver, splits and merges.
 //!
-//! The same [`Policy`] decides as for clients' commands. But these calls don't go through a
+//! The same [`RetryPolicy`] decides as for clients' commands. But these calls don't go through a
 //! [`Dispatcher`](crate::dispatch::Dispatcher): they name a range instead of a key, are valid in any term, and must reach
 //! range 1 before any route is known.
 //!
 //! Invariant: a call that is not repeatable is sent again only after an error that proves that nothing was proposed.
 
-use crate::cache::{Routes, SentTo, SharedCache};
-use crate::retry::{Action, Attempt, RouterError, Policy};
+use crate::cache::{RequestTarget, Routes, SharedRouteCache};
+use crate::retry::{FailedAttempt, RetryAction, RetryPolicy, RouterError};
 use rangekv_proto::{LeaderHint, RangeId, RequestError, StoreId, PLACEMENT_RANGE};
 
 /// The version of range 1, whose bounds never change.
 pub const PLACEMENT_VERSION: u64 = 1;
 
-/// Stands for "no store was asked" in an [`Attempt`].
-const NOBODY: SentTo = SentTo {
+/// Stands for "no store was asked" in an [`FailedAttempt`].
+const NOBODY: RequestTarget = RequestTarget {
     range: RangeId(0),
     version: 0,
     store: StoreId(0),
@@ -30,7 +30,7 @@ pub struct ControlCall {
     deadline_ms: u64,
     tries: u32,
     at_once: u32,
-    asked: Option<SentTo>,
+    asked: Option<RequestTarget>,
     /// The leader that the last error has named. The cache can't keep it while it has no route.
     told: Option<LeaderHint>,
 }
@@ -55,7 +55,7 @@ impl ControlCall {
         &mut self,
         routes: &Routes,
         known: impl FnOnce() -> Vec<StoreId>,
-    ) -> Result<SentTo, RequestError> {
+    ) -> Result<RequestTarget, RequestError> {
         self.tries += 1;
         self.asked = self.locate(routes, known);
         let unknown = || format!("no route to range {} is known", self.range);
@@ -67,14 +67,14 @@ impl ControlCall {
     pub fn on_error(
         &mut self,
         error: &RequestError,
-        cache: &SharedCache,
+        cache: &SharedRouteCache,
         now_ms: u64,
     ) -> Result<u64, RouterError> {
         self.told = match error {
             RequestError::NotLeader { leader, .. } => *leader,
             _ => None,
         };
-        let attempt = Attempt {
+        let attempt = FailedAttempt {
             now_ms,
             deadline_ms: self.deadline_ms,
             tries: self.tries,
@@ -84,13 +84,17 @@ impl ControlCall {
                 .asked
                 .is_some_and(|asked| cache.on_error(&asked, error)),
         };
-        match Policy::without_pipeline().next(error, &attempt, &mut self.at_once) {
-            Action::GiveUp(error) => Err(error),
-            Action::RetryAt { when_ms, .. } => Ok(when_ms),
+        match RetryPolicy::without_pipeline().next(error, &attempt, &mut self.at_once) {
+            RetryAction::GiveUp(error) => Err(error),
+            RetryAction::RetryAt { when_ms, .. } => Ok(when_ms),
         }
     }
 
-    fn locate(&self, routes: &Routes, known: impl FnOnce() -> Vec<StoreId>) -> Option<SentTo> {
+    fn locate(
+        &self,
+        routes: &Routes,
+        known: impl FnOnce() -> Vec<StoreId>,
+    ) -> Option<RequestTarget> {
         let (route, is_placement) = (routes.by_id(self.range), self.range == PLACEMENT_RANGE);
         let version = route.map(|route| route.range.epoch.version);
         let version = version.or(is_placement.then_some(PLACEMENT_VERSION))?;
@@ -106,7 +110,7 @@ impl ControlCall {
                 (turn(&members, &others, self.tries)?, 0)
             }
         };
-        Some(SentTo {
+        Some(RequestTarget {
             range: self.range,
             version,
             store,
@@ -150,7 +154,7 @@ mod tests {
     #[test]
     fn range_1_is_found_without_a_route_and_only_a_repeatable_call_is_sent_twice() {
         for is_repeatable in [true, false] {
-            let (cache, routes) = (SharedCache::new(), Routes::default());
+            let (cache, routes) = (SharedRouteCache::new(), Routes::default());
             let mut call = ControlCall::new(PLACEMENT_RANGE, is_repeatable, 1_000);
             let asked =
                 |call: &mut ControlCall| call.choose(&routes, || stores(&[4])).unwrap().store;

@@ -18,7 +18,7 @@
 //!   for the first call only. The caller gets an error instead. Backpressure [avoids that](rangekv_proto::RejectedStreams).
 //! - A write is sent again only after an error that proves that nothing was proposed, or when the range's replicas have
 //!   said that it is [absent](crate::ambiguous_result). Until then nothing is sent behind it.
-//! - Each started call ends in exactly one [`Outcome`], at its deadline at the latest. [`Backpressure`] puts that off.
+//! - Each started call ends in exactly one [`CallOutcome`], at its deadline at the latest. [`Backpressure`] puts that off.
 //!
 //! Sans-IO: time is an argument in milliseconds, effects go through `&dyn Stores`.
 
@@ -28,22 +28,26 @@ mod call;
 mod request_stream;
 mod single;
 
-pub use call::{Call, CallId, Outcome};
+pub use call::{CallId, CallOutcome, RangeCall};
 pub use request_stream::IdHasher;
 pub(crate) use request_stream::PROBE_TERM;
-pub use single::{Destination, RangeCommand, SingleCall};
+pub use single::{RangeCommand, RangeSelector, SingleCall};
 
-use crate::ambiguous_result::Names;
-use crate::cache::{Routes, SentTo, SharedCache, Snapshot, LOST_AFTER_MS, LOST_CHECK_MS};
-use crate::retry::{Action, Ask, Attempt, Backpressure, RouterError, Policy};
-use crate::stores::Stores;
-use crate::trace::{self, Open};
-use bytes::Bytes;
-use request_stream::{target, RequestStream};
-use rangekv_proto::{
-    Body, RequestStreamTag, Mark, RangeDescriptor, RangeId, ReplySink, Request, RequestError, Response,
-    Route, StoreId, UserTag,
+use crate::ambiguous_result::WriteIdBlock;
+use crate::cache::{
+    RequestTarget, RouteSnapshot, Routes, SharedRouteCache, LOST_AFTER_MS, LOST_CHECK_MS,
 };
+use crate::retry::{
+    Backpressure, FailedAttempt, RetryAction, RetryDestination, RetryPolicy, RouterError,
+};
+use crate::stores::Stores;
+use crate::trace::{self, PendingTrace};
+use bytes::Bytes;
+use rangekv_proto::{
+    RangeDescriptor, RangeId, ReplySink, Request, RequestBody, RequestError, RequestStreamTag,
+    Response, Route, StoreId, TraceMark, UserTag,
+};
+use request_stream::{target, RequestStream};
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
 use std::num::NonZeroU64;
@@ -51,10 +55,10 @@ use std::sync::Arc;
 
 /// Sends one caller's calls to the leaders of their ranges, retries them, and keeps their order. One per connection.
 pub struct Dispatcher {
-    shared: Arc<SharedCache>,
+    shared: Arc<SharedRouteCache>,
     sink: Arc<dyn ReplySink>,
-    policy: Policy,
-    routes: Snapshot,
+    policy: RetryPolicy,
+    routes: RouteSnapshot,
     request_streams: HashMap<RangeId, RequestStream, BuildHasherDefault<IdHasher>>,
     /// Request streams with refused calls, or with writes whose outcome is being found out.
     recovering: usize,
@@ -62,26 +66,30 @@ pub struct Dispatcher {
     /// agree.
     streams_generation: u64,
     /// Calls that found no route. They start over together when the first is due.
-    unrouted: Vec<Call>,
+    unrouted: Vec<RangeCall>,
     unrouted_at_ms: u64,
     /// Calls in flight by token. The first has the token `first_token`.
-    in_flight: VecDeque<Option<Call>>,
+    in_flight: VecDeque<Option<RangeCall>>,
     first_token: u64,
     /// No call in flight needs a check before this.
     expiry_ms: u64,
     /// Requests that [`flush`](Self::flush) sends, by store.
     outbox: Vec<(StoreId, Vec<(Request, u64)>)>,
     /// Traced commands under way; most often none.
-    traced: Vec<Open>,
+    traced: Vec<PendingTrace>,
     /// Names for writes; `None` = writes are sent without names.
-    names: Option<Names>,
+    names: Option<WriteIdBlock>,
     /// The caller's name in its requests; `None` = leaders may let a call pass one that waits.
     connection: Option<NonZeroU64>,
 }
 
 impl Dispatcher {
     /// A dispatcher with nothing in flight, whose responses go to `sink`.
-    pub fn new(shared: Arc<SharedCache>, sink: Arc<dyn ReplySink>, policy: Policy) -> Self {
+    pub fn new(
+        shared: Arc<SharedRouteCache>,
+        sink: Arc<dyn ReplySink>,
+        policy: RetryPolicy,
+    ) -> Self {
         let routes = shared.snapshot();
         Dispatcher {
             shared,
@@ -118,11 +126,12 @@ impl Dispatcher {
     /// The user in the caller's [name](Self::keep_order), if it has one.
     #[inline]
     pub fn user(&self) -> Option<UserTag> {
-        self.connection.map(|name| RequestStreamTag::new(name, false).user())
+        self.connection
+            .map(|name| RequestStreamTag::new(name, false).user())
     }
 
     /// Traces the calls of this command until [`end_trace`](Self::end_trace).
-    pub fn trace(&mut self, command: Open) {
+    pub fn trace(&mut self, command: PendingTrace) {
         self.traced.push(command);
     }
 
@@ -132,7 +141,7 @@ impl Dispatcher {
     }
 
     /// Ends the trace of a command, and returns what was noted if it was traced.
-    pub fn end_trace(&mut self, command: u64) -> Option<Open> {
+    pub fn end_trace(&mut self, command: u64) -> Option<PendingTrace> {
         let at = self
             .traced
             .iter()
@@ -180,11 +189,9 @@ impl Dispatcher {
             }
             // The routes have changed. Most often only a leader is new, and all bounds still hold.
             let cache = &self.routes.cache;
-            if self
-                .request_streams
-                .values()
-                .all(|request_stream| request_stream.agrees(cache.lookup(&request_stream.start()[..])))
-            {
+            if self.request_streams.values().all(|request_stream| {
+                request_stream.agrees(cache.lookup(&request_stream.start()[..]))
+            }) {
                 self.streams_generation = self.routes.generation;
                 return true;
             }
@@ -198,28 +205,31 @@ impl Dispatcher {
 
     /// Whether no call is unanswered that may have a key in this range. `None` stands for a range that is not known.
     pub fn is_clear(&self, range: Option<&RangeDescriptor>) -> bool {
-        let overlaps = |request_stream: &RequestStream| range.is_none_or(|range| request_stream.route.range.overlaps(range));
+        let overlaps = |request_stream: &RequestStream| {
+            range.is_none_or(|range| request_stream.route.range.overlaps(range))
+        };
         self.unrouted.is_empty() && !self.request_streams.values().any(overlaps)
     }
 
     /// Whether all unanswered calls went over this route.
     pub fn are_all_over(&self, route: Option<&Route>) -> bool {
-        let is_over =
-            |request_stream: &RequestStream| route.is_some_and(|route| request_stream.route.range.id == route.range.id);
+        let is_over = |request_stream: &RequestStream| {
+            route.is_some_and(|route| request_stream.route.range.id == route.range.id)
+        };
         self.unrouted.is_empty() && self.request_streams.values().all(is_over)
     }
 
     /// Adds the calls that a traced command has made past the dispatcher.
-    pub fn note_asked(&mut self, command: u64, asked: &trace::Asked) {
+    pub fn note_asked(&mut self, command: u64, asked: &trace::TracedCalls) {
         if let Some(open) = self.traced.iter_mut().find(|open| open.command == command) {
             open.asked.add(asked);
         }
     }
 
     /// The mark of a traced command.
-    pub fn mark(&self, command: u64) -> Mark {
+    pub fn mark(&self, command: u64) -> TraceMark {
         let open = self.traced.iter().find(|open| open.command == command);
-        open.map_or(Mark::NONE, |open| open.mark)
+        open.map_or(TraceMark::NONE, |open| open.mark)
     }
 
     /// Starts a call that [`admits`](Self::admits) has allowed, or starts a call over that
@@ -227,7 +237,7 @@ impl Dispatcher {
     /// this thread.
     pub fn start(
         &mut self,
-        mut call: Call,
+        mut call: RangeCall,
         route: Option<Arc<Route>>,
         now_ms: u64,
         stores: &dyn Stores,
@@ -276,13 +286,15 @@ impl Dispatcher {
         };
         let (store, term) = (request_stream.store, request_stream.term);
         let is_first = request_stream.in_flight == 0;
-        let tag = self.connection.map(|name| RequestStreamTag::new(name, is_first));
+        let tag = self
+            .connection
+            .map(|name| RequestStreamTag::new(name, is_first));
         request_stream.in_flight += 1;
         let mark = note(&mut self.traced, call.id.command, range, store);
         let token = self.first_token + self.in_flight.len() as u64;
         let attempts = &mut call.attempts;
         attempts.tries += 1;
-        attempts.last = Some(SentTo {
+        attempts.last = Some(RequestTarget {
             range,
             version,
             store,
@@ -302,13 +314,13 @@ impl Dispatcher {
             Some(names) if !call.read_only && term > PROBE_TERM => {
                 let id = names.next();
                 attempts.named = Some((id, now_ms));
-                Body::Write {
+                RequestBody::Write {
                     id,
                     evaluator: call.evaluator,
                     command: call.command.clone(),
                 }
             }
-            _ => Body::Command {
+            _ => RequestBody::Command {
                 evaluator: call.evaluator,
                 read_only: call.read_only,
                 command: call.command.clone(),
@@ -338,14 +350,14 @@ impl Dispatcher {
     /// As [`start`](Self::start), but a reply at once becomes an outcome.
     pub fn start_for_outcome(
         &mut self,
-        call: Call,
+        call: RangeCall,
         route: Option<Arc<Route>>,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Option<Outcome> {
+    ) -> Option<CallOutcome> {
         let (id, routed) = (call.id, route.clone());
         let reply = self.start(call, route, now_ms, stores)?;
-        Some(Outcome {
+        Some(CallOutcome {
             id,
             result: Ok(reply),
             range_end: routed.map_or_else(Bytes::new, |route| route.range.end.clone()),
@@ -369,7 +381,7 @@ impl Dispatcher {
         response: Response,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Option<Outcome> {
+    ) -> Option<CallOutcome> {
         if response == Err(RequestError::AtWork) {
             self.extend(token, now_ms);
             return None;
@@ -406,8 +418,8 @@ impl Dispatcher {
     }
 
     /// Ends the calls whose deadline has passed, and gives up waiting for tries that are unanswered
-    /// for too long, or whose store is silent or [deposed](SentTo::is_deposed).
-    pub fn on_timer(&mut self, now_ms: u64, stores: &dyn Stores, outcomes: &mut Vec<Outcome>) {
+    /// for too long, or whose store is silent or [deposed](RequestTarget::is_deposed).
+    pub fn on_timer(&mut self, now_ms: u64, stores: &dyn Stores, outcomes: &mut Vec<CallOutcome>) {
         if self.expiry_ms <= now_ms {
             self.expiry_ms = u64::MAX;
             self.shared.refresh(&mut self.routes);
@@ -453,9 +465,9 @@ impl Dispatcher {
     }
 
     /// Ends the calls that wait for another try, and whose deadline has passed.
-    fn give_up_expired(&mut self, now_ms: u64, outcomes: &mut Vec<Outcome>) {
+    fn give_up_expired(&mut self, now_ms: u64, outcomes: &mut Vec<CallOutcome>) {
         let mut expired = Vec::new();
-        let is_due = |call: &mut Call| call.expiry_ms() <= now_ms;
+        let is_due = |call: &mut RangeCall| call.expiry_ms() <= now_ms;
         for request_stream in self
             .request_streams
             .values_mut()
@@ -467,19 +479,27 @@ impl Dispatcher {
             }
         }
         if !expired.is_empty() {
-            self.request_streams.retain(|_, request_stream| !request_stream.is_empty());
+            self.request_streams
+                .retain(|_, request_stream| !request_stream.is_empty());
         }
         expired.extend(self.unrouted.extract_if(.., is_due));
         // Request streams are in a hash table; the order of the outcomes must not depend on it.
         expired.sort_by_key(|call| call.id);
-        let failed = |call: Call| Outcome::failed(call.id, call.gave_up());
+        let failed = |call: RangeCall| CallOutcome::failed(call.id, call.gave_up());
         outcomes.extend(expired.into_iter().map(failed));
     }
 
     /// Returns the refused calls of one request stream that are to start over now, in order. Call it until it
     /// returns `None`, and start each call before the next call of this function.
-    pub fn take_due(&mut self, now_ms: u64, outcomes: &mut Vec<Outcome>) -> Option<Vec<Call>> {
-        if !self.unrouted.is_empty() && self.request_streams.is_empty() && self.unrouted_at_ms <= now_ms {
+    pub fn take_due(
+        &mut self,
+        now_ms: u64,
+        outcomes: &mut Vec<CallOutcome>,
+    ) -> Option<Vec<RangeCall>> {
+        if !self.unrouted.is_empty()
+            && self.request_streams.is_empty()
+            && self.unrouted_at_ms <= now_ms
+        {
             // A process that has stood still hears responses before its timers. What has expired would be due for ever.
             self.give_up_expired(now_ms, outcomes);
             self.shared.refresh(&mut self.routes);
@@ -490,7 +510,9 @@ impl Dispatcher {
             return None;
         }
         let due = |request_stream: &RequestStream| {
-            request_stream.in_flight == 0 && !request_stream.refused.is_empty() && request_stream.retry_at_ms <= now_ms
+            request_stream.in_flight == 0
+                && !request_stream.refused.is_empty()
+                && request_stream.retry_at_ms <= now_ms
         };
         let range = self
             .request_streams
@@ -513,7 +535,7 @@ impl Dispatcher {
                     why.as_ref().map_or_else(String::new, |why| why.to_string())
                 )),
             };
-            outcomes.push(Outcome::failed(call.id, error));
+            outcomes.push(CallOutcome::failed(call.id, error));
         }
         for call in &mut request_stream.refused {
             if std::mem::take(&mut call.attempts.is_held_back) {
@@ -530,14 +552,18 @@ impl Dispatcher {
     pub fn next_timer(&self) -> Option<u64> {
         let mut next = self.expiry_ms;
         if self.recovering > 0 {
-            for request_stream in self.request_streams.values().filter(|request_stream| !request_stream.refused.is_empty()) {
+            for request_stream in self
+                .request_streams
+                .values()
+                .filter(|request_stream| !request_stream.refused.is_empty())
+            {
                 if request_stream.in_flight == 0 {
                     next = next.min(request_stream.retry_at_ms);
                 }
                 next = request_stream
                     .refused
                     .iter()
-                    .map(Call::expiry_ms)
+                    .map(RangeCall::expiry_ms)
                     .fold(next, u64::min);
             }
         }
@@ -556,14 +582,14 @@ impl Dispatcher {
 
     fn on_error(
         &mut self,
-        mut call: Call,
+        mut call: RangeCall,
         error: RequestError,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Option<Outcome> {
+    ) -> Option<CallOutcome> {
         let Some(asked) = call.attempts.last else {
             let error = RouterError::Invalid("answered before it was sent".into());
-            return Some(Outcome::failed(call.id, error));
+            return Some(CallOutcome::failed(call.id, error));
         };
         let is_lost = matches!(
             error,
@@ -598,14 +624,17 @@ impl Dispatcher {
                 let attempts = &mut call.attempts;
                 (attempts.tries, attempts.another, attempts.is_held_back) =
                     (attempts.tries - 1, false, true);
-                let extra_ms = self.request_streams.get(&asked.range).map_or(0, RequestStream::extra_pause_ms);
+                let extra_ms = self
+                    .request_streams
+                    .get(&asked.range)
+                    .map_or(0, RequestStream::extra_pause_ms);
                 return self.start_over(call, error, now_ms + pause_ms + extra_ms);
             }
             Some(Err(error)) => return Some(self.end(call, Err(error))),
             None => {}
         }
         let busy = matches!(error, RequestError::Busy { .. });
-        let attempt = Attempt {
+        let attempt = FailedAttempt {
             now_ms,
             deadline_ms: call.deadline_ms,
             tries: if busy && call.waits_if_busy {
@@ -621,20 +650,26 @@ impl Dispatcher {
             .policy
             .next(&error, &attempt, &mut call.attempts.at_once)
         {
-            Action::GiveUp(error) => Some(self.end(call, Err(error))),
-            Action::RetryAt { when_ms, ask } => {
-                call.attempts.another = ask == Ask::Another;
+            RetryAction::GiveUp(error) => Some(self.end(call, Err(error))),
+            RetryAction::RetryAt { when_ms, ask } => {
+                call.attempts.another = ask == RetryDestination::Another;
                 self.start_over(call, error, when_ms)
             }
         }
     }
 
     /// Lets a call that was in flight wait for its next try, not before `when_ms`.
-    fn start_over(&mut self, mut call: Call, why: RequestError, when_ms: u64) -> Option<Outcome> {
+    fn start_over(
+        &mut self,
+        mut call: RangeCall,
+        why: RequestError,
+        when_ms: u64,
+    ) -> Option<CallOutcome> {
         call.attempts.why = Some(why);
         let range = call.attempts.last.map(|asked| asked.range);
-        let Some(request_stream) = range.and_then(|range| self.request_streams.get_mut(&range)) else {
-            return Some(Outcome::failed(call.id, call.gave_up()));
+        let Some(request_stream) = range.and_then(|range| self.request_streams.get_mut(&range))
+        else {
+            return Some(CallOutcome::failed(call.id, call.gave_up()));
         };
         request_stream.in_flight -= 1;
         request_stream.retry_at_ms = if request_stream.refused.is_empty() {
@@ -650,13 +685,17 @@ impl Dispatcher {
     }
 
     /// Ends a call that was in flight.
-    fn end(&mut self, call: Call, result: Result<Bytes, RouterError>) -> Outcome {
+    fn end(&mut self, call: RangeCall, result: Result<Bytes, RouterError>) -> CallOutcome {
         let mut range_end = Bytes::new();
         if let Some(asked) = call.attempts.last {
             if let Some(request_stream) = self.request_streams.get_mut(&asked.range) {
                 range_end = request_stream.route.range.end.clone();
                 request_stream.in_flight -= 1;
-                if result.as_ref().err().is_none_or(RouterError::may_have_effect) {
+                if result
+                    .as_ref()
+                    .err()
+                    .is_none_or(RouterError::may_have_effect)
+                {
                     request_stream.accepted = request_stream.accepted.max(call.attempts.token);
                 }
                 if request_stream.is_empty() {
@@ -664,14 +703,14 @@ impl Dispatcher {
                 }
             }
         }
-        Outcome {
+        CallOutcome {
             id: call.id,
             result,
             range_end,
         }
     }
 
-    fn hold_unrouted(&mut self, mut call: Call, now_ms: u64, stores: &dyn Stores) {
+    fn hold_unrouted(&mut self, mut call: RangeCall, now_ms: u64, stores: &dyn Stores) {
         stores.want_route(&call.key);
         call.attempts.tries += 1;
         if self.unrouted.is_empty() {
@@ -688,7 +727,7 @@ impl Dispatcher {
     }
 
     /// The call in flight with `token`; `None` if it has already ended.
-    fn take(&mut self, token: u64) -> Option<Call> {
+    fn take(&mut self, token: u64) -> Option<RangeCall> {
         let index = usize::try_from(token.checked_sub(self.first_token)?).ok()?;
         let call = self.in_flight.get_mut(index)?.take();
         self.trim();
@@ -708,32 +747,44 @@ impl Dispatcher {
     /// Panics unless request streams, calls and counts agree.
     pub fn check_invariants(&self) {
         let in_flight = self.in_flight.iter().flatten().count();
-        let by_stream: usize = self.request_streams.values().map(|request_stream| request_stream.in_flight).sum();
-        assert_eq!(in_flight, by_stream, "calls in flight, and in request streams");
+        let by_stream: usize = self
+            .request_streams
+            .values()
+            .map(|request_stream| request_stream.in_flight)
+            .sum();
+        assert_eq!(
+            in_flight, by_stream,
+            "calls in flight, and in request streams"
+        );
         let recovering = self
             .request_streams
             .values()
             .filter(|request_stream| request_stream.is_recovering())
             .count();
-        assert_eq!(recovering, self.recovering, "request streams with refused calls");
+        assert_eq!(
+            recovering, self.recovering,
+            "request streams with refused calls"
+        );
         assert!(
-            self.request_streams.values().all(|request_stream| !request_stream.is_empty()),
+            self.request_streams
+                .values()
+                .all(|request_stream| !request_stream.is_empty()),
             "an empty request stream is left"
         );
     }
 }
 
 /// Notes that a call of `command` goes to `store`. Returns the mark that its request carries.
-fn note(traced: &mut [Open], command: u64, range: RangeId, store: StoreId) -> Mark {
+fn note(traced: &mut [PendingTrace], command: u64, range: RangeId, store: StoreId) -> TraceMark {
     if traced.is_empty() {
-        return Mark::NONE;
+        return TraceMark::NONE;
     }
     match traced.iter_mut().find(|open| open.command == command) {
         Some(open) => {
             open.asked.note(range, store);
             open.mark
         }
-        None => Mark::NONE,
+        None => TraceMark::NONE,
     }
 }
 

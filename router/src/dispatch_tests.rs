@@ -47,12 +47,12 @@ pub(super) fn route(id: u64, start: &'static str, end: &'static str, version: u6
 
 #[test]
 fn a_call_is_not_overtaken_when_its_range_is_absorbed_and_split_off_again() {
-    let cache = Arc::new(SharedCache::new());
+    let cache = Arc::new(SharedRouteCache::new());
     cache.apply_routes([route(2, "a", "m", 1), route(3, "m", "z", 1)]);
-    let mut calls = Dispatcher::new(cache.clone(), Arc::new(Silent), Policy::default());
+    let mut calls = Dispatcher::new(cache.clone(), Arc::new(Silent), RetryPolicy::default());
     for (command, key) in [(1, "b"), (2, "x")] {
         let id = CallId { command, part: 0 };
-        let call = Call::new(id, key.into(), EvaluatorId::REDIS, false, "".into(), 5_000);
+        let call = RangeCall::new(id, key.into(), EvaluatorId::REDIS, false, "".into(), 5_000);
         calls.start(call, calls.lookup(key.as_bytes()), 0, &Silent);
     }
 
@@ -76,15 +76,15 @@ fn a_call_is_not_overtaken_when_its_range_is_absorbed_and_split_off_again() {
 
 /// A dispatcher that has sent one call at time 0, with the token 1.
 fn sent(read_only: bool) -> Dispatcher {
-    let cache = Arc::new(SharedCache::new());
+    let cache = Arc::new(SharedRouteCache::new());
     cache.apply_routes([route(2, "a", "z", 1)]);
-    let mut calls = Dispatcher::new(cache, Arc::new(Silent), Policy::default());
-    calls.name_writes(Arc::new(crate::ambiguous_result::WriteNames::new(1)));
+    let mut calls = Dispatcher::new(cache, Arc::new(Silent), RetryPolicy::default());
+    calls.name_writes(Arc::new(crate::ambiguous_result::WriteIdAllocator::new(1)));
     let id = CallId {
         command: 1,
         part: 0,
     };
-    let call = Call::new(
+    let call = RangeCall::new(
         id,
         "b".into(),
         EvaluatorId::REDIS,
@@ -183,17 +183,23 @@ fn a_write_to_a_deposed_leader_is_asked_for() {
 
 #[test]
 fn a_release_is_repeated_until_a_broken_link_is_back() {
-    use crate::txn::{lock_resolver::LOCK_RESOLVER_TOKENS, wire::Place, Transactions};
+    use crate::txn::{lock_resolver::LOCK_RESOLVER_TOKENS, wire::LeaderAddress, SharedTxnState};
 
-    let cache = Arc::new(SharedCache::new());
-    let all = Transactions::new(StoreId(1), 1, cache, Policy::default(), Arc::new(Silent));
+    let cache = Arc::new(SharedRouteCache::new());
+    let all = SharedTxnState::new(
+        StoreId(1),
+        1,
+        cache,
+        RetryPolicy::default(),
+        Arc::new(Silent),
+    );
     let (store, lock_resolver) = (StoreId(2), &all.lock_resolver);
     let id = rangekv_proto::AttemptId {
         store,
         boot: 1,
         number: 1,
     };
-    let place = Place {
+    let place = LeaderAddress {
         range: RangeId(2),
         version: 1,
         store,

@@ -5,7 +5,7 @@
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The owner [turns](LastMinute::turn) to a new period after so many ms.
+/// The owner [turns](LastMinuteSums::turn) to a new period after so many ms.
 pub const PERIOD_MS: u64 = 10_000;
 
 /// So many periods are kept, beside the present one.
@@ -15,7 +15,7 @@ const PERIODS: usize = 6;
 const KEYS_MAX: usize = 4_096;
 
 /// A value that can be summed.
-pub trait Sum: Default {
+pub trait Summable: Default {
     /// Adds `more` to this.
     fn add(&mut self, more: &Self);
 
@@ -24,22 +24,22 @@ pub trait Sum: Default {
 }
 
 /// Sums by key over the last minute, in bounded memory.
-pub struct LastMinute<K, V> {
+pub struct LastMinuteSums<K, V> {
     present: BTreeMap<K, V>,
     /// The latest first.
     ended: VecDeque<BTreeMap<K, V>>,
 }
 
-impl<K, V> Default for LastMinute<K, V> {
+impl<K, V> Default for LastMinuteSums<K, V> {
     fn default() -> Self {
-        LastMinute {
+        LastMinuteSums {
             present: BTreeMap::new(),
             ended: VecDeque::new(),
         }
     }
 }
 
-impl<K: Ord + Clone, V: Sum> LastMinute<K, V> {
+impl<K: Ord + Clone, V: Summable> LastMinuteSums<K, V> {
     /// Adds to the sum of `key` in the present period.
     pub fn add(&mut self, key: K, more: &V) {
         if self.present.len() >= KEYS_MAX && !self.present.contains_key(&key) {
@@ -90,7 +90,7 @@ impl<K: Ord + Clone, V: Sum> LastMinute<K, V> {
 mod tests {
     use super::*;
 
-    impl Sum for u64 {
+    impl Summable for u64 {
         fn add(&mut self, more: &u64) {
             *self += more;
         }
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_heavy_key_that_comes_late_is_kept_for_a_minute() {
-        let mut minute = LastMinute::<usize, u64>::default();
+        let mut minute = LastMinuteSums::<usize, u64>::default();
         for key in 1..10 * KEYS_MAX {
             minute.add(key, &1);
             if key % (3 * KEYS_MAX) == 0 {

@@ -1,26 +1,26 @@
 //! Collects the requests that a thread has made in one turn, and sends them in one batch per
 //! store.
 
-use crate::stores::{Reservation, SentCall, Stores};
+use crate::stores::{OutgoingCall, Reservation, Stores};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model::memory::Guard;
+use rangekv_model::memory::MemoryCheck;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId, UserTag};
 use std::sync::Arc;
 
 /// [`Stores`] for one thread: keeps its requests until [`flush`](Self::flush).
 /// Requests of one connection to one store leave in order.
-pub struct Outgoing {
+pub struct BufferedStores {
     stores: Arc<dyn Stores>,
     // Never contended: only the owning thread sends. A list is enough, as a cluster has few stores.
-    calls: Mutex<Vec<(StoreId, Vec<SentCall>)>>,
+    calls: Mutex<Vec<(StoreId, Vec<OutgoingCall>)>>,
 }
 
-impl Outgoing {
+impl BufferedStores {
     /// Nothing is kept yet.
     pub fn new(stores: Arc<dyn Stores>) -> Self {
-        Outgoing {
+        BufferedStores {
             stores,
             calls: Mutex::default(),
         }
@@ -36,7 +36,7 @@ impl Outgoing {
         }
     }
 
-    fn keep(&self, store: StoreId, calls: impl Iterator<Item = SentCall>) {
+    fn keep(&self, store: StoreId, calls: impl Iterator<Item = OutgoingCall>) {
         let mut kept = self.calls.lock();
         match kept.iter_mut().find(|(to, _)| *to == store) {
             Some((_, kept)) => kept.extend(calls),
@@ -45,7 +45,7 @@ impl Outgoing {
     }
 }
 
-impl Stores for Outgoing {
+impl Stores for BufferedStores {
     fn local(&self) -> StoreId {
         self.stores.local()
     }
@@ -92,7 +92,7 @@ impl Stores for Outgoing {
         self.stores.give_back_memory();
     }
 
-    fn memory_guard(&self) -> Guard {
+    fn memory_guard(&self) -> MemoryCheck {
         self.stores.memory_guard()
     }
 

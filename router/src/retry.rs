@@ -7,13 +7,13 @@
 //!
 //! Pure: time is an argument, in milliseconds of any monotonic clock.
 
-use crate::cache::SentTo;
+use crate::cache::RequestTarget;
 use rangekv_proto::{BusyReason, RequestError};
 use std::fmt;
 
 /// Wait times and bounds of retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub struct RetryPolicy {
     /// Wait before the first retry, if no better store can be asked at once.
     pub backoff_min_ms: u64,
     /// The wait doubles up to this. Half of it adds to the time of a failover.
@@ -43,9 +43,9 @@ pub struct Policy {
     pub losses_max: u32,
 }
 
-impl Default for Policy {
+impl Default for RetryPolicy {
     fn default() -> Self {
-        Policy {
+        RetryPolicy {
             backoff_min_ms: 2,
             backoff_max_ms: 32,
             last_try_ms: 200,
@@ -72,10 +72,10 @@ impl Backpressure {
     /// The pause grows up to this multiple of what the store asks for, since each try costs the store something.
     const FACTOR_MAX: u32 = 4;
 
-    /// The pause before the next try, or the client's error. `None` if [`Policy::next`] decides on this `error`.
+    /// The pause before the next try, or the client's error. `None` if [`RetryPolicy::next`] decides on this `error`.
     pub fn pause_ms(
         &mut self,
-        policy: &Policy,
+        policy: &RetryPolicy,
         error: &RequestError,
         now_ms: u64,
     ) -> Option<Result<u64, RouterError>> {
@@ -100,7 +100,7 @@ impl Backpressure {
 
 /// A request that came back with an error.
 #[derive(Clone, Copy, Debug)]
-pub struct Attempt {
+pub struct FailedAttempt {
     /// The current time.
     pub now_ms: u64,
     /// The client must have an answer by this time.
@@ -110,20 +110,20 @@ pub struct Attempt {
     /// Whether the request has no effect.
     pub read_only: bool,
     /// Where the request was sent.
-    pub asked: SentTo,
+    pub asked: RequestTarget,
     /// Whether the route cache learned something from the error.
     pub routes_changed: bool,
 }
 
 /// The decision after a failed attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum RetryAction {
     /// Send it again at `when_ms`.
     RetryAt {
         /// Earliest time of the retry.
         when_ms: u64,
         /// The store to ask.
-        ask: Ask,
+        ask: RetryDestination,
     },
     /// Answer the client.
     GiveUp(RouterError),
@@ -131,7 +131,7 @@ pub enum Action {
 
 /// The store that a retry goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum RetryDestination {
     /// The store that the repaired cache names.
     Route,
     /// The leader if the cache has learned one by then, else the next replica in turn.
@@ -177,12 +177,12 @@ impl fmt::Display for RouterError {
 
 impl std::error::Error for RouterError {}
 
-impl Policy {
+impl RetryPolicy {
     /// For a call that holds up no other calls. It waits for a busy range until its deadline. It stops waiting for a silent
     /// leader early enough to find out what became of a write.
     pub fn without_pipeline() -> Self {
-        let usual = Policy::default();
-        Policy {
+        let usual = RetryPolicy::default();
+        RetryPolicy {
             busy_tries_max: u32::MAX,
             backpressure_ms: None,
             write_try_ms: Some(usual.read_try_ms),
@@ -192,19 +192,29 @@ impl Policy {
 
     /// Decides what to do with a request that came back with `error`. `at_once` counts the request's retries without a wait
     /// since its last wait. It starts at 0, and this function keeps it up to date.
-    pub fn next(&self, error: &RequestError, attempt: &Attempt, at_once: &mut u32) -> Action {
+    pub fn next(
+        &self,
+        error: &RequestError,
+        attempt: &FailedAttempt,
+        at_once: &mut u32,
+    ) -> RetryAction {
         let action = self.decide(error, attempt, *at_once < self.immediate_max);
         let is_immediate =
-            matches!(action, Action::RetryAt { when_ms, .. } if when_ms <= attempt.now_ms);
+            matches!(action, RetryAction::RetryAt { when_ms, .. } if when_ms <= attempt.now_ms);
         *at_once = if is_immediate { *at_once + 1 } else { 0 };
         action
     }
 
-    fn decide(&self, error: &RequestError, attempt: &Attempt, may_skip_wait: bool) -> Action {
+    fn decide(
+        &self,
+        error: &RequestError,
+        attempt: &FailedAttempt,
+        may_skip_wait: bool,
+    ) -> RetryAction {
         let now = attempt.now_ms;
         let back_off = || {
             let when_ms = now + self.backoff_ms(attempt.tries);
-            self.at(when_ms, Ask::Another, error, attempt)
+            self.at(when_ms, RetryDestination::Another, error, attempt)
         };
         match error {
             RequestError::NotLeader {
@@ -212,14 +222,14 @@ impl Policy {
             } => {
                 let elsewhere = hint.store != attempt.asked.store || hint.term > attempt.asked.term;
                 if elsewhere && may_skip_wait {
-                    self.at(now, Ask::Route, error, attempt)
+                    self.at(now, RetryDestination::Route, error, attempt)
                 } else {
                     back_off()
                 }
             }
             RequestError::EpochNotMatch { .. } => {
                 if attempt.routes_changed && may_skip_wait {
-                    self.at(now, Ask::Route, error, attempt)
+                    self.at(now, RetryDestination::Route, error, attempt)
                 } else {
                     back_off()
                 }
@@ -229,7 +239,7 @@ impl Policy {
             | RequestError::Unavailable(_) => back_off(),
             RequestError::OutcomeUnknown(_) if attempt.read_only => back_off(),
             RequestError::OutcomeUnknown(why) => {
-                Action::GiveUp(RouterError::OutcomeUnknown(why.clone()))
+                RetryAction::GiveUp(RouterError::OutcomeUnknown(why.clone()))
             }
             // The range is not overloaded. An earlier request of the connection has to go first.
             RequestError::Busy {
@@ -240,7 +250,7 @@ impl Policy {
                 } else {
                     self.backoff_min_ms
                 };
-                self.at(now + wait, Ask::Route, error, attempt)
+                self.at(now + wait, RetryDestination::Route, error, attempt)
             }
             RequestError::Busy {
                 reason,
@@ -248,14 +258,16 @@ impl Policy {
             } => {
                 let wait = u64::from(*retry_after_ms);
                 if attempt.tries >= self.busy_tries_max || wait > self.busy_wait_max_ms {
-                    return Action::GiveUp(RouterError::Busy(reason.clone()));
+                    return RetryAction::GiveUp(RouterError::Busy(reason.clone()));
                 }
-                match self.at(now + wait, Ask::Route, error, attempt) {
-                    Action::GiveUp(_) => Action::GiveUp(RouterError::Busy(reason.clone())),
+                match self.at(now + wait, RetryDestination::Route, error, attempt) {
+                    RetryAction::GiveUp(_) => {
+                        RetryAction::GiveUp(RouterError::Busy(reason.clone()))
+                    }
                     retry => retry,
                 }
             }
-            RequestError::Invalid(why) => Action::GiveUp(RouterError::Invalid(why.clone())),
+            RequestError::Invalid(why) => RetryAction::GiveUp(RouterError::Invalid(why.clone())),
             RequestError::AtWork => unreachable!("it ends no try"),
         }
     }
@@ -267,12 +279,18 @@ impl Policy {
         (self.backoff_min_ms << doublings).min(self.backoff_max_ms)
     }
 
-    fn at(&self, when_ms: u64, ask: Ask, error: &RequestError, attempt: &Attempt) -> Action {
+    fn at(
+        &self,
+        when_ms: u64,
+        ask: RetryDestination,
+        error: &RequestError,
+        attempt: &FailedAttempt,
+    ) -> RetryAction {
         let is_risky = !attempt.read_only && when_ms > attempt.now_ms;
         if when_ms + if is_risky { self.last_try_ms } else { 0 } >= attempt.deadline_ms {
-            return Action::GiveUp(RouterError::Unavailable(error.to_string()));
+            return RetryAction::GiveUp(RouterError::Unavailable(error.to_string()));
         }
-        Action::RetryAt { when_ms, ask }
+        RetryAction::RetryAt { when_ms, ask }
     }
 }
 

@@ -93,12 +93,12 @@ fn each_error_has_its_remedy() {
         let (tries, at_once) = words[1].split_once('/').unwrap_or((words[1], ""));
         let tries: u32 = tries.parse().unwrap();
         let (error, routes_changed) = error(words[3]);
-        let attempt = Attempt {
+        let attempt = FailedAttempt {
             now_ms: words[2].parse().unwrap(),
             deadline_ms: 5000,
             tries,
             read_only: words[0] == "r",
-            asked: SentTo {
+            asked: RequestTarget {
                 range: RangeId(7),
                 version: 3,
                 store: StoreId(1),
@@ -106,20 +106,20 @@ fn each_error_has_its_remedy() {
             },
             routes_changed,
         };
-        let action = match Policy::default().next(
+        let action = match RetryPolicy::default().next(
             &error,
             &attempt,
             &mut at_once.parse().unwrap_or(tries - 1),
         ) {
-            Action::RetryAt {
+            RetryAction::RetryAt {
                 when_ms,
-                ask: Ask::Route,
+                ask: RetryDestination::Route,
             } => format!("{when_ms} route"),
-            Action::RetryAt {
+            RetryAction::RetryAt {
                 when_ms,
-                ask: Ask::Another,
+                ask: RetryDestination::Another,
             } => format!("{when_ms} another"),
-            Action::GiveUp(error) => error.to_string(),
+            RetryAction::GiveUp(error) => error.to_string(),
         };
         assert_eq!(action, expected.trim(), "{line}");
     }

@@ -2,14 +2,14 @@
 //! streams, the simulation with its network.
 
 use bytes::Bytes;
-use rangekv_model::memory::Guard;
+use rangekv_model::memory::MemoryCheck;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{
     EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId, UserTag,
 };
 use std::sync::Arc;
 
-pub use rangekv_net::SentCall;
+pub use rangekv_net::OutgoingCall;
 pub use rangekv_proto::reservation::Reservation;
 
 /// Sends requests towards stores.
@@ -63,7 +63,7 @@ pub trait Stores: Send + Sync {
     }
 
     /// Makes calls of several callers, in order, and leaves `calls` empty.
-    fn send_calls(&self, store: StoreId, calls: &mut Vec<SentCall>) {
+    fn send_calls(&self, store: StoreId, calls: &mut Vec<OutgoingCall>) {
         for (call, sink, token) in calls.drain(..) {
             self.call(store, call, &sink, token);
         }
@@ -81,7 +81,7 @@ pub trait Stores: Send + Sync {
     }
 
     /// Reserves memory for one computation while it asks, and holds it until the guard is dropped.
-    fn memory_guard(&self) -> Guard {
+    fn memory_guard(&self) -> MemoryCheck {
         Arc::new(|_| true)
     }
 
@@ -108,7 +108,7 @@ pub trait Stores: Send + Sync {
 
     /// Reports that a request for `key` found no route, or only replicas that know nothing of its
     /// range. An implementation that can ask the placement driver does so, and passes the answer to
-    /// [`SharedCache::apply_routes`](crate::cache::SharedCache::apply_routes). Never blocks. It is
+    /// [`SharedRouteCache::apply_routes`](crate::cache::SharedRouteCache::apply_routes). Never blocks. It is
     /// called with every retry, so it must limit its own rate.
     fn want_route(&self, key: &[u8]) {
         let _ = key;

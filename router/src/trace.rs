@@ -4,7 +4,7 @@
 //! A request that is not traced costs its frontend one subtraction. The metrics of a traced request are
 //! noted while it runs, by the [`Dispatcher`](crate::dispatch::Dispatcher) that sends its calls.
 
-use rangekv_proto::{Mark, RangeId, StoreId};
+use rangekv_proto::{RangeId, StoreId, TraceMark};
 
 /// Receives the traced requests of a process.
 pub trait Tracer: Send + Sync {
@@ -18,14 +18,14 @@ pub trait Tracer: Send + Sync {
     fn unix_ns(&self) -> u64;
 
     /// Takes in a traced request that was answered. Never blocks.
-    fn answered(&self, request: Answered);
+    fn answered(&self, request: AnsweredTrace);
 }
 
 /// A traced request that was answered.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answered {
+pub struct AnsweredTrace {
     /// The mark of its calls.
-    pub mark: Mark,
+    pub mark: TraceMark,
     /// Name of the command.
     pub name: &'static str,
     /// When it was read, Unix ns.
@@ -33,14 +33,14 @@ pub struct Answered {
     /// When its reply stood in the connection's buffer, Unix ns.
     pub ended_ns: u64,
     /// The calls that it made.
-    pub asked: Asked,
+    pub asked: TracedCalls,
     /// The first word of an error reply.
     pub error: Option<String>,
 }
 
 /// The calls of a request to ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
+pub struct TracedCalls {
     /// The ranges, each once; at most the first 16.
     pub ranges: Vec<RangeId>,
     /// The store that was asked last.
@@ -52,7 +52,7 @@ pub struct Asked {
 /// Most ranges that are listed for one request.
 const RANGES_MAX: usize = 16;
 
-impl Asked {
+impl TracedCalls {
     /// Notes a call for `range` to `store`.
     pub fn note(&mut self, range: RangeId, store: StoreId) {
         self.questions += 1;
@@ -63,9 +63,9 @@ impl Asked {
     }
 }
 
-impl Asked {
+impl TracedCalls {
     /// Adds the calls that were noted elsewhere.
-    pub fn add(&mut self, other: &Asked) {
+    pub fn add(&mut self, other: &TracedCalls) {
         self.questions += other.questions;
         self.store = other.store.or(self.store);
         for range in &other.ranges {
@@ -78,17 +78,17 @@ impl Asked {
 
 /// A traced command that is not answered yet.
 #[derive(Debug)]
-pub struct Open {
+pub struct PendingTrace {
     /// The command's number on its connection.
     pub command: u64,
     /// The mark of its calls.
-    pub mark: Mark,
+    pub mark: TraceMark,
     /// Name of the command.
     pub name: &'static str,
     /// When it was read, Unix ns.
     pub began_ns: u64,
     /// The calls so far.
-    pub asked: Asked,
+    pub asked: TracedCalls,
 }
 
 /// Selects requests, each with the same probability and independently of the others.
@@ -121,16 +121,16 @@ impl Sampler {
         sampler
     }
 
-    /// Takes in a request. Returns its mark, or [`Mark::NONE`] if it is not traced.
+    /// Takes in a request. Returns its mark, or [`TraceMark::NONE`] if it is not traced.
     #[inline]
-    pub fn mark(&mut self) -> Mark {
+    pub fn mark(&mut self) -> TraceMark {
         self.left -= 1;
         match self.left {
             0 => {
                 self.draw();
-                Mark(self.random().max(1))
+                TraceMark(self.random().max(1))
             }
-            _ => Mark::NONE,
+            _ => TraceMark::NONE,
         }
     }
 
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn what_was_asked_is_bounded() {
-        let mut asked = Asked::default();
+        let mut asked = TracedCalls::default();
         for n in 0..100 {
             asked.note(RangeId(n / 2), StoreId(n));
         }

@@ -11,7 +11,7 @@ const SNAPSHOTS: usize = 7;
 
 /// Answered requests of one tenant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct TenantRequestStats {
     /// All of them.
     pub requests: u64,
     /// Those that were answered with an error.
@@ -22,8 +22,8 @@ pub struct Load {
     pub time_us: u64,
 }
 
-impl Load {
-    fn combine(&mut self, other: &Load, by: fn(u64, u64) -> u64) {
+impl TenantRequestStats {
+    fn combine(&mut self, other: &TenantRequestStats, by: fn(u64, u64) -> u64) {
         self.requests = by(self.requests, other.requests);
         self.errors = by(self.errors, other.errors);
         self.time_us = by(self.time_us, other.time_us);
@@ -34,15 +34,15 @@ impl Load {
 /// The loads of all tenants of one frontend.
 #[derive(Default)]
 pub struct TenantLoads {
-    stripes: [Stripe; STRIPES],
+    stripes: [TenantStripe; STRIPES],
     /// The totals at the ends of the last periods, the latest first.
-    snapshots: Mutex<VecDeque<BTreeMap<u32, Load>>>,
+    snapshots: Mutex<VecDeque<BTreeMap<u32, TenantRequestStats>>>,
 }
 
 /// One lock costs less than an atomic addition for each counter. Few connections share it.
 #[derive(Default)]
 #[repr(align(128))]
-struct Stripe(Mutex<BTreeMap<u32, Load>>);
+struct TenantStripe(Mutex<BTreeMap<u32, TenantRequestStats>>);
 
 impl TenantLoads {
     /// Counts requests of one connection, which took `took_us` each; `None` = they may have blocked.
@@ -68,8 +68,8 @@ impl TenantLoads {
     }
 
     /// Since the start of the process.
-    pub fn totals(&self) -> BTreeMap<u32, Load> {
-        let mut all = BTreeMap::<u32, Load>::new();
+    pub fn totals(&self) -> BTreeMap<u32, TenantRequestStats> {
+        let mut all = BTreeMap::<u32, TenantRequestStats>::new();
         for stripe in &self.stripes {
             for (tenant, load) in stripe.0.lock().iter() {
                 all.entry(*tenant)
@@ -88,7 +88,7 @@ impl TenantLoads {
     }
 
     /// Of the tenants that had requests in the last 60 to 70 seconds.
-    pub fn last_minute(&self) -> BTreeMap<u32, Load> {
+    pub fn last_minute(&self) -> BTreeMap<u32, TenantRequestStats> {
         let (mut all, snapshots) = (self.totals(), self.snapshots.lock());
         for (tenant, load) in snapshots.get(SNAPSHOTS - 1).into_iter().flatten() {
             all.entry(*tenant)

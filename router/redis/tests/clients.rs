@@ -6,7 +6,7 @@ use bytes::Bytes;
 use common::{Fake, Faults, World};
 use parking_lot::Mutex;
 use rangekv_proto::{ReplySink, StoreId};
-use rangekv_router_redis::session::{Config, Node, NodeRequest};
+use rangekv_router_redis::session::{Config, NodeRequest, NodeServices};
 use std::sync::Arc;
 
 fn text(reply: &Bytes) -> String {
@@ -404,7 +404,7 @@ fn info_has_what_monitoring_tools_read() {
 #[derive(Default)]
 struct WaitingNode(Mutex<Option<u64>>, Mutex<std::sync::Weak<()>>);
 
-impl Node for WaitingNode {
+impl NodeServices for WaitingNode {
     fn unix_micros(&self) -> u64 {
         0
     }

@@ -10,8 +10,8 @@ use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_router::stores::Stores;
-use rangekv_router_redis::pubsub::events::{EventForwarder, Notice};
-use rangekv_router_redis::pubsub::{Ask, Hub};
+use rangekv_router_redis::pubsub::events::{EventForwarder, LeaderNotice};
+use rangekv_router_redis::pubsub::{PubSubHub, PubSubRequest};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex};
 /// The way from node 1 to node 2, or back.
 struct Link {
     me: StoreId,
-    other: Arc<Hub>,
+    other: Arc<PubSubHub>,
     is_cut: AtomicBool,
 }
 
@@ -117,7 +117,12 @@ impl Node {
 
     /// This node's worker carries out a command.
     fn write(&self, line: &str) {
-        let subscriptions = self.world.frontend.pubsub.peer_subscriptions.subscriptions();
+        let subscriptions = self
+            .world
+            .frontend
+            .pubsub
+            .peer_subscriptions
+            .subscriptions();
         let subscriptions = subscriptions.load(Ordering::Relaxed);
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
         let context = Context {
@@ -135,7 +140,7 @@ impl Node {
         RedisModel.evaluate(&context, &command, &mut txn);
         let notes = txn.take_notes();
         if !notes.is_empty() {
-            self.forwarder.pass_on(Notice::Events(notes.into()));
+            self.forwarder.pass_on(LeaderNotice::Events(notes.into()));
         }
         if subscriptions & LOCK_KEYS != 0 {
             let mut lock_keys = Vec::new();
@@ -144,7 +149,8 @@ impl Node {
                 lock_keys.extend_from_slice(lock_key);
                 lock_keys.push(0);
             }
-            self.forwarder.pass_on(Notice::Written(lock_keys.into()));
+            self.forwarder
+                .pass_on(LeaderNotice::Written(lock_keys.into()));
         }
         self.hear();
     }
@@ -236,11 +242,11 @@ fn a_client_hears_once_of_each_key_that_it_has_read() {
     assert_eq!(b.received(), changed);
     // Another leader does not know what was told before it.
     a.forwarder
-        .pass_on(Notice::TakenOver(Bytes::from_static(b"\0\0")));
+        .pass_on(LeaderNotice::TakenOver(Bytes::from_static(b"\0\0")));
     assert_eq!(b.received(), ">2 $10 invalidate *1 $1 l ");
     assert!(b.ask("INFO clients").contains("tracking_clients:1 "));
     b.ask("GET k");
-    b.world.frontend.pubsub.answer(&Ask::Flushed);
+    b.world.frontend.pubsub.answer(&PubSubRequest::Flushed);
     assert_eq!(b.received(), ">2 $10 invalidate _ ");
     b.ask("GET k");
     b.ask("CLIENT TRACKING OFF");
@@ -286,7 +292,10 @@ fn a_change_is_told_after_the_replies_to_reads_under_way() {
     rangekv_proto::varint::put(&mut lock_key, key.len() as u64);
     lock_key.extend_from_slice(&key);
     lock_key.push(0);
-    b.world.frontend.pubsub.answer(&Ask::Written(lock_key.into()));
+    b.world
+        .frontend
+        .pubsub
+        .answer(&PubSubRequest::Written(lock_key.into()));
     assert_eq!(b.received(), "");
     b.world.settle();
     assert_eq!(b.received(), "_ >2 $10 invalidate *1 $1 k ");
@@ -327,7 +336,11 @@ fn monitors_see_the_commands_of_all_nodes() {
     // The sessions of a test know no other nodes, so these are the node's own commands.
     let mut other = common::session(&b.world.frontend, 9);
     std::mem::swap(&mut b.world.session, &mut other);
-    b.world.frontend.pubsub.peer_subscriptions.introduce(StoreId(1), 1);
+    b.world
+        .frontend
+        .pubsub
+        .peer_subscriptions
+        .introduce(StoreId(1), 1);
     b.greet();
     b.ask("SET k \"");
     b.ask("AUTH secret");

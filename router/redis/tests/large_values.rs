@@ -7,15 +7,15 @@ use bytes::{Bytes, BytesMut};
 use common::{Faults, Rng, World};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::text::CHUNK_BYTES;
-use rangekv_router_redis::resp::{Limits, Parser};
+use rangekv_router_redis::resp::{Parser, RequestLimits};
 use rangekv_router_redis::session::Config;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Values longer than `large_bytes_min` are handled as large values.
 fn config(large_bytes_min: usize, upload_chunk_bytes: usize) -> Config {
-    let limits = Limits {
+    let limits = RequestLimits {
         large_bytes_min,
-        ..Limits::default()
+        ..RequestLimits::default()
     };
     Config {
         limits,
@@ -38,7 +38,7 @@ impl Client {
         Client::of(World::with_config(seed, 5, faults, config), config.limits)
     }
 
-    fn of(world: World, limits: Limits) -> Self {
+    fn of(world: World, limits: RequestLimits) -> Self {
         Client {
             world,
             parser: Parser::new(limits),

@@ -14,11 +14,11 @@ use bytes::Bytes;
 use common::{Rng, TestNode};
 use parking_lot::Mutex;
 use rangekv_proto::*;
-use rangekv_router::cache::SharedCache;
+use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::stores::Stores;
-use rangekv_router_redis::pubsub::{Hub, HubMetrics, Limit};
+use rangekv_router_redis::pubsub::{HubMetrics, OutboxLimit, PubSubHub};
 use rangekv_router_redis::reply;
-use rangekv_router_redis::server::Workplace;
+use rangekv_router_redis::server::ThreadResources;
 use rangekv_router_redis::session::Config;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -28,9 +28,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 /// The frontend has two threads.
-fn places(stores: &Arc<dyn Stores>) -> Vec<Workplace> {
+fn places(stores: &Arc<dyn Stores>) -> Vec<ThreadResources> {
     (0..2)
-        .map(|_| Workplace::new(stores.clone()).unwrap())
+        .map(|_| ThreadResources::new(stores.clone()).unwrap())
         .collect()
 }
 const TIME_BUDGET: Duration = Duration::from_secs(20);
@@ -39,7 +39,7 @@ const LINE_END: &str = "\r\n";
 /// The other node of a cluster of two, which answers at once or never.
 #[derive(Default)]
 struct Other {
-    hub: Mutex<Option<Arc<Hub>>>,
+    hub: Mutex<Option<Arc<PubSubHub>>>,
     silent: bool,
 }
 
@@ -79,14 +79,18 @@ impl Stores for Other {
 
 struct Node {
     address: SocketAddr,
-    hub: Arc<Hub>,
+    hub: Arc<PubSubHub>,
     other: Arc<Other>,
 }
 
 async fn start(config: Config, silent: bool) -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let frontend = crate::common::frontend(config, Arc::new(SharedCache::new()), Arc::new(TestNode));
+    let frontend = crate::common::frontend(
+        config,
+        Arc::new(SharedRouteCache::new()),
+        Arc::new(TestNode),
+    );
     let hub = frontend.pubsub.clone();
     let other = Arc::new(Other {
         hub: Mutex::default(),
@@ -586,9 +590,9 @@ async fn a_node_that_does_not_answer_is_not_waited_for_long() {
 
 #[tokio::test]
 async fn who_does_not_read_is_cut_off_and_others_go_on() {
-    let limit = Limit {
+    let limit = OutboxLimit {
         hard_bytes: 1 << 20,
-        ..Limit::default()
+        ..OutboxLimit::default()
     };
     let config = Config {
         messages_limit: limit,
@@ -630,7 +634,7 @@ async fn who_does_not_read_is_cut_off_and_others_go_on() {
 
 #[tokio::test]
 async fn who_reads_too_little_for_too_long_is_cut_off() {
-    let limit = Limit {
+    let limit = OutboxLimit {
         hard_bytes: 64 << 20,
         soft_bytes: 1 << 20,
         soft_ms: 100,

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_proto::*;
 use rangekv_router::stores::Stores;
-use rangekv_router_redis::pubsub::{Ask, Hub};
-use rangekv_router_redis::resp::Limits;
+use rangekv_router_redis::pubsub::{PubSubHub, PubSubRequest};
+use rangekv_router_redis::resp::RequestLimits;
 use rangekv_router_redis::session::{Config, Session};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +27,7 @@ fn changed(key: &str) -> String {
 /// One node's ways to its ranges, and to the other node.
 struct Ways {
     ranges: Arc<common::Fake>,
-    other: (StoreId, Arc<Hub>),
+    other: (StoreId, Arc<PubSubHub>),
     is_cut: AtomicBool,
 }
 
@@ -94,9 +94,9 @@ impl Nodes {
     fn new() -> Self {
         let config = Config {
             whole_reply_bytes_max: 1 << 10,
-            limits: Limits {
+            limits: RequestLimits {
                 large_bytes_min: 1 << 10,
-                ..Limits::default()
+                ..RequestLimits::default()
             },
             ..Config::default()
         };
@@ -206,7 +206,7 @@ impl Nodes {
             varint::put(&mut lock_keys, author);
         }
         let hub = &self.worlds[0].frontend.pubsub;
-        hub.answer(&Ask::Written(lock_keys.into()));
+        hub.answer(&PubSubRequest::Written(lock_keys.into()));
         self.turn();
     }
 

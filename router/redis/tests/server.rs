@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
-use rangekv_router::cache::SharedCache;
+use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::stores::Stores;
-use rangekv_router_redis::server::Workplace;
-use rangekv_router_redis::session::{Config, RedisFrontend, Node};
-use rangekv_router_redis::users::{PasswordHash, Records, Users};
+use rangekv_router_redis::server::ThreadResources;
+use rangekv_router_redis::session::{Config, NodeServices, RedisFrontend};
+use rangekv_router_redis::users::{MetadataByName, PasswordHash, Users};
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,9 +24,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
 /// The frontend has two threads.
-fn places(stores: &Arc<dyn Stores>) -> Vec<Workplace> {
+fn places(stores: &Arc<dyn Stores>) -> Vec<ThreadResources> {
     (0..2)
-        .map(|_| Workplace::new(stores.clone()).unwrap())
+        .map(|_| ThreadResources::new(stores.clone()).unwrap())
         .collect()
 }
 
@@ -80,7 +80,9 @@ impl Stores for OneRange {
     }
 
     fn send(&self, _: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
-        let (Body::Command { command, .. } | Body::Write { command, .. }) = request.body else {
+        let (RequestBody::Command { command, .. } | RequestBody::Write { command, .. }) =
+            request.body
+        else {
             return sink.complete(token, Err(RequestError::Invalid("body".into())));
         };
         let sent = self.worker.lock().send((command, token, sink.clone()));
@@ -113,14 +115,18 @@ async fn start(config: Config) -> Server {
     start_on(Arc::new(TestNode), config).await
 }
 
-async fn start_on(node: Arc<dyn Node>, config: Config) -> Server {
+async fn start_on(node: Arc<dyn NodeServices>, config: Config) -> Server {
     start_over(OneRange::start(), node, config).await
 }
 
-async fn start_over(stores: Arc<dyn Stores>, node: Arc<dyn Node>, config: Config) -> Server {
+async fn start_over(
+    stores: Arc<dyn Stores>,
+    node: Arc<dyn NodeServices>,
+    config: Config,
+) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let cache = Arc::new(SharedCache::new());
+    let cache = Arc::new(SharedRouteCache::new());
     let frontend = Arc::new(crate::common::frontend(config, cache, node));
     let (stop, stopped) = oneshot::channel();
     let served = frontend.clone();
@@ -272,7 +278,7 @@ async fn of_clients_that_hold_too_much_together_the_largest_are_closed() {
 /// A node whose memory is short while the flag is set.
 struct ShortOfMemory(AtomicBool);
 
-impl Node for ShortOfMemory {
+impl NodeServices for ShortOfMemory {
     fn unix_micros(&self) -> u64 {
         0
     }
@@ -316,7 +322,7 @@ thread_local! {
 /// A node that is beyond its safe memory while the flag is set. It reports each refusal.
 struct NearItsLimit(Arc<AtomicBool>, Sender<()>);
 
-impl Node for NearItsLimit {
+impl NodeServices for NearItsLimit {
     fn unix_micros(&self) -> u64 {
         0
     }
@@ -550,7 +556,7 @@ async fn with_password(config: Config) -> Server {
     let password = Some(PasswordHash::of(b"secret"));
     server
         .frontend
-        .set_users(Users::new(&Records::new(), password, true));
+        .set_users(Users::new(&MetadataByName::new(), password, true));
     server
 }
 
@@ -616,7 +622,7 @@ async fn unauthenticated_get_little_time() {
     let password = Some(PasswordHash::of(b"secret"));
     server
         .frontend
-        .set_users(Users::new(&Records::new(), password, true));
+        .set_users(Users::new(&MetadataByName::new(), password, true));
     for request in ["", "*2\r\n$4\r\nAUTH\r\n$6\r\nsec"] {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();

@@ -4,14 +4,14 @@ use crate::common;
 
 use common::{session, Faults, TestNode, World};
 use parking_lot::Mutex;
-use rangekv_router::trace::{Answered, Tracer};
+use rangekv_router::trace::{AnsweredTrace, Tracer};
 use std::sync::Arc;
 
 /// Keeps the traced requests. Its clock counts how often it was read.
 #[derive(Default)]
 struct Told {
     clock: Mutex<u64>,
-    answered: Mutex<Vec<Answered>>,
+    answered: Mutex<Vec<AnsweredTrace>>,
 }
 
 impl Tracer for Told {
@@ -26,7 +26,7 @@ impl Tracer for Told {
         *clock += 1;
         *clock
     }
-    fn answered(&self, request: Answered) {
+    fn answered(&self, request: AnsweredTrace) {
         self.answered.lock().push(request);
     }
 }

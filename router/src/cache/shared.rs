@@ -1,12 +1,12 @@
 //! The routes of a process, which all its connections share.
 //!
-//! A connection keeps a [`Snapshot`] and checks one atomic to see whether it is current, so that the hot path takes no
+//! A connection keeps a [`RouteSnapshot`] and checks one atomic to see whether it is current, so that the hot path takes no
 //! lock. A writer copies the vector of routes, since changes are rare.
 //!
 //! Invariant: routes and generation change together, and are copied together, under one lock. So a snapshot that has the
 //! newest generation also has the newest routes.
 
-use super::{Routes, SentTo};
+use super::{RequestTarget, Routes};
 use crate::sync::{AtomicU64, RwLock};
 use rangekv_proto::{RequestError, Route};
 use std::sync::atomic::Ordering;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The cache of routes that all connections of a process share.
 #[derive(Debug, Default)]
-pub struct SharedCache {
+pub struct SharedRouteCache {
     // A lock around a pointer: held for the copy of an `Arc`, or while a change is made.
     current: RwLock<Arc<Routes>>,
     /// Changes with `current`, under its lock.
@@ -23,23 +23,23 @@ pub struct SharedCache {
 
 /// The routes that a connection uses until it refreshes them.
 #[derive(Clone, Debug, Default)]
-pub struct Snapshot {
+pub struct RouteSnapshot {
     /// Bounds and leaders of all ranges that were known at that moment.
     pub cache: Arc<Routes>,
     /// Grows with every change.
     pub generation: u64,
 }
 
-impl SharedCache {
+impl SharedRouteCache {
     /// An empty cache.
     pub fn new() -> Self {
         Self::default()
     }
 
     /// The current routes.
-    pub fn snapshot(&self) -> Snapshot {
+    pub fn snapshot(&self) -> RouteSnapshot {
         let current = self.current.read();
-        Snapshot {
+        RouteSnapshot {
             cache: current.clone(),
             generation: self.generation.load(Ordering::Relaxed),
         }
@@ -47,7 +47,7 @@ impl SharedCache {
 
     /// Replaces `snapshot` if it is out of date. Cheap if it is not.
     #[inline]
-    pub fn refresh(&self, snapshot: &mut Snapshot) {
+    pub fn refresh(&self, snapshot: &mut RouteSnapshot) {
         if self.generation.load(Ordering::Relaxed) != snapshot.generation {
             *snapshot = self.snapshot();
         }
@@ -65,12 +65,12 @@ impl SharedCache {
     }
 
     /// As [`Routes::on_error`].
-    pub fn on_error(&self, asked: &SentTo, error: &RequestError) -> bool {
+    pub fn on_error(&self, asked: &RequestTarget, error: &RequestError) -> bool {
         self.update(|cache| cache.on_error(asked, error))
     }
 
     /// As [`Routes::suspect`].
-    pub fn suspect(&self, asked: &SentTo) -> bool {
+    pub fn suspect(&self, asked: &RequestTarget) -> bool {
         self.update(|cache| cache.suspect(asked))
     }
 

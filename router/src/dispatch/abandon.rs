@@ -3,11 +3,11 @@
 //! The [first](RequestStreamTag::is_first) request of a stream says that nobody waits for earlier ones, and the leader cancels their slow reads.
 //! So a retry replaces the try before it, and an empty first request cancels it. Writes are never given up.
 
-use super::{Call, Dispatcher, Outcome};
+use super::{CallOutcome, Dispatcher, RangeCall};
 use crate::retry::RouterError;
 use crate::stores::Stores;
 use bytes::Bytes;
-use rangekv_proto::{Body, EvaluatorId, RequestStreamTag, Mark, Request};
+use rangekv_proto::{EvaluatorId, Request, RequestBody, RequestStreamTag, TraceMark};
 use std::collections::BTreeSet;
 
 /// No call has this token, so its response is dropped.
@@ -17,33 +17,40 @@ const SLOW_TIMES: u8 = 3;
 
 impl Dispatcher {
     /// Ends the calls of all request streams that have nothing but reads.
-    pub fn abandon_reads(&mut self, stores: &dyn Stores) -> Vec<Outcome> {
+    pub fn abandon_reads(&mut self, stores: &dyn Stores) -> Vec<CallOutcome> {
         self.abandon(|_| true, stores)
     }
 
     /// As [`abandon_reads`](Self::abandon_reads), for request streams whose leader has said several times that it is still at work.
-    pub fn abandon_slow_reads(&mut self, stores: &dyn Stores) -> Vec<Outcome> {
+    pub fn abandon_slow_reads(&mut self, stores: &dyn Stores) -> Vec<CallOutcome> {
         self.abandon(|call| call.attempts.times_at_work >= SLOW_TIMES, stores)
     }
 
-    fn abandon(&mut self, is_meant: fn(&Call) -> bool, stores: &dyn Stores) -> Vec<Outcome> {
+    fn abandon(
+        &mut self,
+        is_meant: fn(&RangeCall) -> bool,
+        stores: &dyn Stores,
+    ) -> Vec<CallOutcome> {
         let Some(name) = self.connection.filter(|_| !self.in_flight.is_empty()) else {
             return Vec::new();
         };
-        let range_of = |call: &Call| call.attempts.last.map(|asked| asked.range);
-        let ranges_with = |has: fn(&Call) -> bool| {
+        let range_of = |call: &RangeCall| call.attempts.last.map(|asked| asked.range);
+        let ranges_with = |has: fn(&RangeCall) -> bool| {
             let calls = self.in_flight.iter().flatten();
             BTreeSet::from_iter(calls.filter(|call| has(call)).filter_map(range_of))
         };
         let ranges = &ranges_with(is_meant) - &ranges_with(|call| !call.read_only);
-        for (range, request_stream) in ranges.iter().filter_map(|it| self.request_streams.get_key_value(it)) {
+        for (range, request_stream) in ranges
+            .iter()
+            .filter_map(|it| self.request_streams.get_key_value(it))
+        {
             let request = Request {
                 range: *range,
                 version: request_stream.route.range.epoch.version,
                 term: request_stream.term,
-                mark: Mark::NONE,
+                mark: TraceMark::NONE,
                 request_stream: RequestStreamTag::new(name, true),
-                body: Body::Command {
+                body: RequestBody::Command {
                     evaluator: EvaluatorId::NONE,
                     read_only: true,
                     command: Bytes::new(),
@@ -51,7 +58,7 @@ impl Dispatcher {
             };
             stores.send(request_stream.store, request, &self.sink, NO_TOKEN);
         }
-        let ends = |call: &mut Call| range_of(call).is_some_and(|it| ranges.contains(&it));
+        let ends = |call: &mut RangeCall| range_of(call).is_some_and(|it| ranges.contains(&it));
         let calls = Vec::from_iter(self.in_flight.iter_mut().filter_map(|it| it.take_if(ends)));
         self.trim();
         let error = RouterError::Invalid("the client has closed its connection".into());

@@ -3,10 +3,10 @@
 //! Meanwhile the call keeps its place in the request stream, and nothing is sent behind it. Its entry among the calls in flight stands
 //! for the question, or for the wait before the next one.
 
-use super::call::{Call, Outcome};
+use super::call::{CallOutcome, RangeCall};
 use super::request_stream::PROBE_TERM;
 use super::Dispatcher;
-use crate::ambiguous_result::{AmbiguousResult, Finding, Names, WriteNames};
+use crate::ambiguous_result::{AmbiguousResult, WriteFinding, WriteIdAllocator, WriteIdBlock};
 use crate::bugs::{self, Bug};
 use crate::retry::RouterError;
 use rangekv_proto::{RequestError, Response};
@@ -14,17 +14,17 @@ use std::sync::Arc;
 
 impl Dispatcher {
     /// Names all writes from now on.
-    pub fn name_writes(&mut self, names: Arc<WriteNames>) {
-        self.names = Some(Names::of(names));
+    pub fn name_writes(&mut self, names: Arc<WriteIdAllocator>) {
+        self.names = Some(WriteIdBlock::of(names));
     }
 
     /// If `error` leaves the outcome of a write open, begins to ask for it. Otherwise returns the call and what is known.
     pub(super) fn begin_ambiguous_result(
         &mut self,
-        mut call: Call,
+        mut call: RangeCall,
         error: RequestError,
         now_ms: u64,
-    ) -> Option<(Call, RequestError)> {
+    ) -> Option<(RangeCall, RequestError)> {
         let (RequestError::OutcomeUnknown(why), false) = (&error, call.read_only) else {
             return Some((call, error));
         };
@@ -58,7 +58,7 @@ impl Dispatcher {
     }
 
     /// Asks the next replica.
-    fn ask(&mut self, mut call: Call, now_ms: u64) {
+    fn ask(&mut self, mut call: RangeCall, now_ms: u64) {
         let ambiguous_result = call
             .attempts
             .ambiguous_result
@@ -70,7 +70,7 @@ impl Dispatcher {
     }
 
     /// Keeps the call among those in flight, until [`on_timer`](Self::on_timer) asks again. Returns its token.
-    fn keep(&mut self, mut call: Call, until_ms: u64) -> u64 {
+    fn keep(&mut self, mut call: RangeCall, until_ms: u64) -> u64 {
         let until_ms = until_ms.min(call.deadline_ms);
         call.attempts.try_until_ms = until_ms;
         self.expiry_ms = self.expiry_ms.min(until_ms);
@@ -79,7 +79,7 @@ impl Dispatcher {
     }
 
     /// A question was not answered, or the next one is due.
-    pub(super) fn ask_again(&mut self, call: Call, now_ms: u64) -> Option<Outcome> {
+    pub(super) fn ask_again(&mut self, call: RangeCall, now_ms: u64) -> Option<CallOutcome> {
         if now_ms < call.deadline_ms {
             self.ask(call, now_ms);
             return None;
@@ -92,10 +92,10 @@ impl Dispatcher {
     /// Takes in the answer of a replica.
     pub(super) fn on_answer(
         &mut self,
-        mut call: Call,
+        mut call: RangeCall,
         answer: &Response,
         now_ms: u64,
-    ) -> Option<Outcome> {
+    ) -> Option<CallOutcome> {
         let ambiguous_result = call
             .attempts
             .ambiguous_result
@@ -107,22 +107,22 @@ impl Dispatcher {
         };
         self.shared.refresh(&mut self.routes);
         match ambiguous_result.hear(answer, routes_changed, &self.policy, now_ms) {
-            Finding::Done(reply) => self.end_ambiguous_result(call, Ok(reply)),
-            Finding::ReplyLost(why) => {
+            WriteFinding::Done(reply) => self.end_ambiguous_result(call, Ok(reply)),
+            WriteFinding::ReplyLost(why) => {
                 self.end_ambiguous_result(call, Err(RouterError::ReplyLost(why)))
             }
-            Finding::Unknown(why) => {
+            WriteFinding::Unknown(why) => {
                 self.end_ambiguous_result(call, Err(RouterError::OutcomeUnknown(why)))
             }
-            Finding::AskAt(at_ms) if at_ms <= now_ms => {
+            WriteFinding::AskAt(at_ms) if at_ms <= now_ms => {
                 self.ask(call, now_ms);
                 None
             }
-            Finding::AskAt(at_ms) => {
+            WriteFinding::AskAt(at_ms) => {
                 self.keep(call, at_ms);
                 None
             }
-            Finding::Absent => {
+            WriteFinding::Absent => {
                 self.forget_ambiguous_result(&mut call);
                 // The replicas have just been asked, so what is known of the leader is good.
                 call.attempts.another = false;
@@ -135,8 +135,8 @@ impl Dispatcher {
     }
 
     /// The reply to a try that was given up ends the questions about it. Replicas remember only short replies.
-    pub(super) fn on_late_reply(&mut self, token: u64, reply: bytes::Bytes) -> Option<Outcome> {
-        let is_meant = |call: &mut Call| {
+    pub(super) fn on_late_reply(&mut self, token: u64, reply: bytes::Bytes) -> Option<CallOutcome> {
+        let is_meant = |call: &mut RangeCall| {
             call.attempts.token == token && call.attempts.ambiguous_result.is_some()
         };
         let mut calls = self.in_flight.iter_mut();
@@ -147,14 +147,14 @@ impl Dispatcher {
 
     fn end_ambiguous_result(
         &mut self,
-        mut call: Call,
+        mut call: RangeCall,
         result: Result<bytes::Bytes, RouterError>,
-    ) -> Option<Outcome> {
+    ) -> Option<CallOutcome> {
         self.forget_ambiguous_result(&mut call);
         Some(self.end(call, result))
     }
 
-    fn forget_ambiguous_result(&mut self, call: &mut Call) {
+    fn forget_ambiguous_result(&mut self, call: &mut RangeCall) {
         call.attempts.ambiguous_result = None;
         let range = call.attempts.last.map(|sent| sent.range);
         if let Some(request_stream) = range.and_then(|range| self.request_streams.get_mut(&range)) {

@@ -1,7 +1,7 @@
 //! A call, its history, and how it ended.
 
 use crate::ambiguous_result::AmbiguousResult;
-use crate::cache::{Routes, SentTo};
+use crate::cache::{RequestTarget, Routes};
 use crate::retry::{Backpressure, RouterError};
 use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RequestError, Route, WriteId};
@@ -19,7 +19,7 @@ pub struct CallId {
 
 /// One request to one range.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub struct RangeCall {
     /// The caller's name for the call.
     pub id: CallId,
     /// A key in the range that the call goes to.
@@ -36,15 +36,15 @@ pub struct Call {
     pub waits_if_busy: bool,
     /// Whether the call goes to the range that holds the keys just before `key` instead.
     pub(super) is_before_key: bool,
-    pub(super) attempts: Attempts,
+    pub(super) attempts: CallAttempts,
 }
 
 /// The history of a call.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Attempts {
+pub(super) struct CallAttempts {
     pub tries: u32,
     pub at_once: u32,
-    pub last: Option<SentTo>,
+    pub last: Option<RequestTarget>,
     pub another: bool,
     /// Token of the last send. Tokens give the order within the request stream.
     pub token: u64,
@@ -68,7 +68,7 @@ pub(super) struct Attempts {
     pub ambiguous_result: Option<Box<AmbiguousResult>>,
 }
 
-impl Call {
+impl RangeCall {
     /// A call that has not been sent yet.
     pub fn new(
         id: CallId,
@@ -78,8 +78,8 @@ impl Call {
         command: Bytes,
         deadline_ms: u64,
     ) -> Self {
-        let attempts = Attempts::default();
-        Call {
+        let attempts = CallAttempts::default();
+        RangeCall {
             id,
             key,
             evaluator,
@@ -127,8 +127,8 @@ impl Call {
 
 /// The result of a call.
 #[derive(Debug)]
-pub struct Outcome {
-    /// As in the [`Call`].
+pub struct CallOutcome {
+    /// As in the [`RangeCall`].
     pub id: CallId,
     /// The reply, or why there is none.
     pub result: Result<Bytes, RouterError>,
@@ -136,10 +136,10 @@ pub struct Outcome {
     pub range_end: Bytes,
 }
 
-impl Outcome {
+impl CallOutcome {
     /// A call that ended without a result.
     pub(super) fn failed(id: CallId, error: RouterError) -> Self {
-        Outcome {
+        CallOutcome {
             id,
             result: Err(error),
             range_end: Bytes::new(),

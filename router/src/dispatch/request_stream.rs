@@ -1,6 +1,6 @@
 //! Request streams: the calls to one range, which go to one store in one term.
 
-use super::call::Call;
+use super::call::RangeCall;
 use bytes::Bytes;
 use rangekv_proto::{RequestError, Route, StoreId, INITIAL_TERM};
 use std::hash::Hasher;
@@ -22,7 +22,7 @@ pub(super) struct RequestStream {
     pub ambiguous_results: usize,
     /// The greatest token of a call that the store accepted or may have accepted.
     pub accepted: u64,
-    pub refused: Vec<Call>,
+    pub refused: Vec<RangeCall>,
     pub retry_at_ms: u64,
 }
 
@@ -83,7 +83,7 @@ impl RequestStream {
 /// The store to ask, and the term of the request. This is the known leader, unless it has just
 /// denied that it leads. Otherwise it is one of the replicas in turn, beginning with this process's
 /// own store.
-pub(super) fn target(route: &Route, call: &Call, local: StoreId) -> (StoreId, u64) {
+pub(super) fn target(route: &Route, call: &RangeCall, local: StoreId) -> (StoreId, u64) {
     let attempts = &call.attempts;
     let last = attempts.last.filter(|last| last.range == route.range.id);
     if let Some(hint) = route.leader {

@@ -3,15 +3,15 @@
 //! A [`Dispatcher`] of its own retries the call, as it does the commands of a Redis connection. So the dispatcher's
 //! invariants hold: a write takes effect at most once, and the call ends at its deadline at the latest.
 
-use super::{Call, CallId, Dispatcher, Outcome};
-use crate::ambiguous_result::WriteNames;
+use super::{CallId, CallOutcome, Dispatcher, RangeCall};
+use crate::ambiguous_result::WriteIdAllocator;
 use crate::bugs::{self, Bug};
-use crate::cache::SharedCache;
-use crate::retry::{RouterError, Policy};
+use crate::cache::SharedRouteCache;
+use crate::retry::{RetryPolicy, RouterError};
 use crate::stores::Stores;
-use crate::trace::{Asked, Open};
+use crate::trace::{PendingTrace, TracedCalls};
 use bytes::Bytes;
-use rangekv_proto::{EvaluatorId, Mark, ReplySink, RequestError, Response};
+use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response, TraceMark};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ const ID: CallId = CallId {
 
 /// The range that a command goes to.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Destination {
+pub enum RangeSelector {
     /// The range that holds this key.
     At(Bytes),
     /// The range that holds the keys just before this one.
@@ -33,7 +33,7 @@ pub enum Destination {
 #[derive(Clone, Debug)]
 pub struct RangeCommand {
     /// The range is looked up again for each retry.
-    pub to: Destination,
+    pub to: RangeSelector,
     /// The data model that evaluates the command.
     pub evaluator: EvaluatorId,
     /// Whether the command never writes.
@@ -45,7 +45,7 @@ pub struct RangeCommand {
 impl RangeCommand {
     /// A command for the range that holds `key`.
     pub fn at(key: Bytes, evaluator: EvaluatorId, read_only: bool, command: Bytes) -> Self {
-        let to = Destination::At(key);
+        let to = RangeSelector::At(key);
         RangeCommand {
             to,
             evaluator,
@@ -62,8 +62,12 @@ pub struct SingleCall {
 
 impl SingleCall {
     /// A call that has not begun. Its responses go to `sink`, which no other call may share.
-    pub fn new(cache: Arc<SharedCache>, names: Arc<WriteNames>, sink: Arc<dyn ReplySink>) -> Self {
-        let mut dispatcher = Dispatcher::new(cache, sink, Policy::without_pipeline());
+    pub fn new(
+        cache: Arc<SharedRouteCache>,
+        names: Arc<WriteIdAllocator>,
+        sink: Arc<dyn ReplySink>,
+    ) -> Self {
+        let mut dispatcher = Dispatcher::new(cache, sink, RetryPolicy::without_pipeline());
         dispatcher.name_writes(names);
         SingleCall { dispatcher }
     }
@@ -79,18 +83,18 @@ impl SingleCall {
     }
 
     /// The requests carry this mark from now on.
-    pub fn trace(&mut self, mark: Mark) {
-        self.dispatcher.trace(Open {
+    pub fn trace(&mut self, mark: TraceMark) {
+        self.dispatcher.trace(PendingTrace {
             command: ID.command,
             mark,
             name: "",
             began_ns: 0,
-            asked: Asked::default(),
+            asked: TracedCalls::default(),
         });
     }
 
     /// Ends the trace. Returns the ranges and stores that were asked, if the call was traced.
-    pub fn end_trace(&mut self) -> Option<Asked> {
+    pub fn end_trace(&mut self) -> Option<TracedCalls> {
         Some(self.dispatcher.end_trace(ID.command)?.asked)
     }
 
@@ -108,9 +112,9 @@ impl SingleCall {
             read_only,
             command,
         } = command;
-        let is_before_key = matches!(to, Destination::Before(_));
-        let (Destination::At(key) | Destination::Before(key)) = to;
-        let mut call = Call::new(ID, key, evaluator, read_only, command, deadline_ms);
+        let is_before_key = matches!(to, RangeSelector::Before(_));
+        let (RangeSelector::At(key) | RangeSelector::Before(key)) = to;
+        let mut call = RangeCall::new(ID, key, evaluator, read_only, command, deadline_ms);
         call.is_before_key = is_before_key;
         self.start(call, now_ms, stores).map(Ok)
     }
@@ -146,7 +150,7 @@ impl SingleCall {
         now_ms: u64,
         stores: &dyn Stores,
     ) -> Option<Result<Bytes, RouterError>> {
-        let mut outcomes: Vec<Outcome> = Vec::new();
+        let mut outcomes: Vec<CallOutcome> = Vec::new();
         self.dispatcher.on_timer(now_ms, stores, &mut outcomes);
         while let Some(due) = self.dispatcher.take_due(now_ms, &mut outcomes) {
             for call in due {
@@ -159,7 +163,7 @@ impl SingleCall {
         outcomes.pop().map(|outcome| outcome.result)
     }
 
-    fn start(&mut self, call: Call, now_ms: u64, stores: &dyn Stores) -> Option<Bytes> {
+    fn start(&mut self, call: RangeCall, now_ms: u64, stores: &dyn Stores) -> Option<Bytes> {
         let route = call.route(self.dispatcher.routes()).cloned();
         let reply = self.dispatcher.start(call, route, now_ms, stores);
         self.dispatcher.flush(stores);
@@ -172,7 +176,7 @@ mod tests {
     use super::*;
     use crate::dispatch::tests::route;
     use parking_lot::Mutex;
-    use rangekv_proto::{Body, LeaderHint, RangeId, Request, Route, StoreId};
+    use rangekv_proto::{LeaderHint, RangeId, Request, RequestBody, Route, StoreId};
 
     /// Keeps all requests. The test gives the responses.
     #[derive(Default)]
@@ -208,10 +212,17 @@ mod tests {
     }
 
     /// A write that begins at time 0, when only the range from m to z and those in `more` are known.
-    fn write(to: Destination, more: Option<Route>) -> (SingleCall, Arc<SharedCache>, Arc<Sent>) {
-        let (cache, sent) = (Arc::new(SharedCache::new()), Arc::new(Sent::default()));
+    fn write(
+        to: RangeSelector,
+        more: Option<Route>,
+    ) -> (SingleCall, Arc<SharedRouteCache>, Arc<Sent>) {
+        let (cache, sent) = (Arc::new(SharedRouteCache::new()), Arc::new(Sent::default()));
         cache.apply_routes(more.into_iter().chain([route(3, "m", "z", 1)]));
-        let mut call = SingleCall::new(cache.clone(), Arc::new(WriteNames::new(1)), sent.clone());
+        let mut call = SingleCall::new(
+            cache.clone(),
+            Arc::new(WriteIdAllocator::new(1)),
+            sent.clone(),
+        );
         let command = RangeCommand {
             to,
             evaluator: EvaluatorId::DYNAMO,
@@ -227,9 +238,9 @@ mod tests {
         let (user, store) = (rangekv_proto::UserTag::of(b"ann"), StoreId(1));
         let (boot, number) = (u64::MAX, 7);
         for read_only in [true, false] {
-            let (cache, sent) = (Arc::new(SharedCache::new()), Arc::new(Sent::default()));
+            let (cache, sent) = (Arc::new(SharedRouteCache::new()), Arc::new(Sent::default()));
             cache.apply_routes([route(3, "m", "z", 1)]);
-            let mut call = SingleCall::new(cache, Arc::new(WriteNames::new(1)), sent.clone());
+            let mut call = SingleCall::new(cache, Arc::new(WriteIdAllocator::new(1)), sent.clone());
             call.name(user.request_stream_name(rangekv_proto::AttemptId {
                 store,
                 boot,
@@ -239,7 +250,10 @@ mod tests {
             let command = RangeCommand::at(key, EvaluatorId::SEARCH, read_only, Bytes::new());
             assert_eq!(call.begin(command, 5_000, 0, &*sent), None);
             let request_stream = sent.only().1.request_stream;
-            assert_eq!((request_stream.user(), request_stream.is_first()), (user, true));
+            assert_eq!(
+                (request_stream.user(), request_stream.is_first()),
+                (user, true)
+            );
             call.abandon(&*sent);
             call.dispatcher.check_invariants();
             let cancelled = sent.0.lock().pop().map(|it| it.1.request_stream);
@@ -249,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_write_follows_the_leader_at_once() {
-        let (mut call, _, sent) = write(Destination::At("m".into()), None);
+        let (mut call, _, sent) = write(RangeSelector::At("m".into()), None);
         let (store, term) = (StoreId(2), 7);
         let moved = RequestError::NotLeader {
             range: RangeId(3),
@@ -264,14 +278,14 @@ mod tests {
 
     #[test]
     fn a_write_without_an_answer_is_asked_for_and_never_sent_again() {
-        let (mut call, _, sent) = write(Destination::At("m".into()), None);
-        assert!(matches!(sent.only().1.body, Body::Write { .. }));
+        let (mut call, _, sent) = write(RangeSelector::At("m".into()), None);
+        assert!(matches!(sent.only().1.body, RequestBody::Write { .. }));
         assert_eq!(call.on_timer(1_999, &*sent), None);
         assert_eq!(call.next_timer(), 2_000);
         let ended = loop {
             match call.on_timer(call.next_timer(), &*sent) {
                 Some(ended) => break ended,
-                None => assert!(matches!(sent.only().1.body, Body::Outcome { .. })),
+                None => assert!(matches!(sent.only().1.body, RequestBody::Outcome { .. })),
             }
         };
         assert!(matches!(ended, Err(RouterError::OutcomeUnknown(_))));
@@ -279,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_call_before_a_key_goes_to_the_range_that_ends_there() {
-        let (before, left) = (Destination::Before("m".into()), route(2, "a", "m", 1));
+        let (before, left) = (RangeSelector::Before("m".into()), route(2, "a", "m", 1));
         let (_, _, sent) = write(before.clone(), Some(left.clone()));
         assert_eq!(sent.only().1.range, RangeId(2));
 

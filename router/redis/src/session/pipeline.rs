@@ -6,11 +6,11 @@
 //!    └─────────────────┘  its keys lie in other ranges now, or a blocked command has woken up
 //! ```
 //!
-//! Two declarations order the commands. Before it starts, a job says what it [waits for](WaitsFor). While it runs, it
-//! says what it [holds back](Holds). [`super::jobs`] has both for each kind of job.
+//! Two declarations order the commands. Before it starts, a job says what it [waits for](StartCondition). While it runs, it
+//! says what it [holds back](PipelineBarrier). [`super::jobs`] has both for each kind of job.
 //!
 //! Invariants:
-//! - **replies-in-order**: only the first command leaves the pipeline, and only when it is [done](Stage::Done).
+//! - **replies-in-order**: only the first command leaves the pipeline, and only when it is [done](CommandStage::Done).
 //! - **starts-in-order**: of the waiting commands, only the earliest may start. A command that waits again takes its old
 //!   place among them.
 //! - **holds-end-with-their-job**: a command holds back what its current job declares, and nothing else. Only
@@ -19,19 +19,19 @@
 //! - **held-commands-keep-their-time**: a command does not time out while a job or a pause holds it back. Its deadline
 //!   starts anew when that job is answered or the pause ends.
 
-use super::commands::functions::Learning;
-use super::reply_estimate::Expected;
-use super::jobs::blocking::Blocking;
+use super::commands::functions::PendingLibraryRead;
+use super::jobs::blocking::BlockingState;
 use super::jobs::cross_range::runs_scripts;
-use super::jobs::download::Streamed;
-use super::jobs::one_range::OneRange;
-use super::jobs::wait_queue::Ticket;
-use super::jobs::Job;
+use super::jobs::download::StreamedReply;
+use super::jobs::one_range::SingleRangeJob;
+use super::jobs::wait_queue::WaitTicket;
+use super::jobs::CommandJob;
 use super::replies::router_error;
+use super::reply_estimate::ExpectedReplySizes;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_model_redis::table::spec::{self, Spec};
+use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_proto::Route;
 use rangekv_router::dispatch::Dispatcher;
 use rangekv_router::retry::RouterError;
@@ -52,7 +52,7 @@ pub(crate) struct Pipeline {
     /// Numbers of the waiting commands, ascending.
     waiting: VecDeque<u64>,
     /// The commands whose jobs hold something back, ascending. Most often none or one.
-    holders: Vec<(u64, Holds)>,
+    holders: Vec<(u64, PipelineBarrier)>,
     /// Timers of the jobs that hold nothing back, with their commands' numbers. They all run for the same time, so the
     /// earliest is the first.
     alarms: VecDeque<(u64, u64)>,
@@ -67,14 +67,14 @@ pub(crate) struct Pipeline {
     held_bytes: usize,
     /// Bytes of the replies that stores will send, as far as they can be foreseen.
     awaited_bytes: usize,
-    expected: Expected,
+    expected: ExpectedReplySizes,
     /// Empty vectors of answered commands, for the arguments of later ones.
     spare_args: Vec<Vec<Bytes>>,
 }
 
 /// The calls that must be answered before a job starts.
 #[derive(Clone, Copy)]
-pub(crate) enum WaitsFor<'a> {
+pub(crate) enum StartCondition<'a> {
     /// The calls that it might overtake on its way to this range. Calls in the same request stream keep their order. `None` stands
     /// for a range that is not known yet.
     RequestStream(Option<&'a Route>),
@@ -90,7 +90,7 @@ pub(crate) enum WaitsFor<'a> {
 
 /// The commands that may not start while a job runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Holds {
+pub(crate) enum PipelineBarrier {
     Nothing,
     /// Commands that may write the key of this `GET`.
     WritesToItsKey,
@@ -102,11 +102,11 @@ pub(crate) enum Holds {
 
 /// A command whose reply is not yet in the connection's buffer.
 pub(crate) struct Entry {
-    pub context: Context,
+    pub context: CommandContext,
     pub began_us: u64,
     /// `None` if the command was answered when it was taken in, and while it starts.
-    pub command: Option<Pending>,
-    stage: Stage,
+    pub command: Option<PendingCommand>,
+    stage: CommandStage,
     uses: KeysUsed,
     bytes: usize,
     /// What the reply is [expected](super::reply_estimate) to take; 0 once it is there.
@@ -114,11 +114,11 @@ pub(crate) struct Entry {
 }
 
 /// A command that is to be carried out.
-pub(crate) struct Pending {
+pub(crate) struct PendingCommand {
     pub number: u64,
-    pub spec: &'static Spec,
+    pub spec: &'static CommandSpec,
     pub args: Vec<Bytes>,
-    pub context: Context,
+    pub context: CommandContext,
     pub deadline_ms: u64,
     /// Few commands have one. It ends with the reply.
     pub state: Option<Box<CommandState>>,
@@ -132,16 +132,16 @@ pub(crate) struct CommandState {
     /// It has had no effect as an [independent](super::jobs::independent) command.
     pub needs_own_transaction: bool,
     /// It is a blocking command that has found nothing.
-    pub blocking: Option<Blocking>,
+    pub blocking: Option<BlockingState>,
     /// It is a blocking pop from several keys, and others may want the same.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<WaitTicket>,
     /// The functions are read for it.
-    pub learning: Option<Learning>,
+    pub learning: Option<PendingLibraryRead>,
 }
 
 /// The connection's settings when a command was read.
 #[derive(Clone, Copy)]
-pub(crate) struct Context {
+pub(crate) struct CommandContext {
     pub db: Database,
     pub protocol: Protocol,
     pub muted: bool,
@@ -154,17 +154,17 @@ pub(crate) struct Context {
 }
 
 /// The progress of a command.
-pub(crate) enum Stage {
+pub(crate) enum CommandStage {
     /// It has not started, or has to start again.
     Waiting,
     /// The most frequent job, which therefore needs no allocation.
-    OneRange(OneRange),
+    OneRange(SingleRangeJob),
     /// Any other job.
-    Running(Box<dyn Job>),
+    Running(Box<dyn CommandJob>),
     /// A `WATCH`, an `EXEC` or a subscriber's `PUBLISH` was answered with this. The reply is made when the command is the first.
     Answered(Bytes),
     /// The reply is a large string, whose rest waits for the client.
-    Streaming(Box<Streamed>),
+    Streaming(Box<StreamedReply>),
     /// The reply waits for the replies before it.
     Done(Bytes),
 }
@@ -180,33 +180,34 @@ pub(crate) enum KeysUsed {
 
 /// The strongest access that commands may have made to a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Access {
+pub(crate) enum KeyAccessLevel {
     Nothing,
     Read,
     Write,
 }
 
-impl Pending {
+impl PendingCommand {
     /// The command's state, which is created if there is none.
     pub fn state(&mut self) -> &mut CommandState {
         self.state.get_or_insert_default()
     }
 }
 
-impl Stage {
+impl CommandStage {
     /// A command that runs as this job.
-    pub fn running(job: impl Job + 'static) -> Stage {
-        Stage::Running(Box::new(job))
+    pub fn running(job: impl CommandJob + 'static) -> CommandStage {
+        CommandStage::Running(Box::new(job))
     }
 
     #[inline]
-    fn holds(&self) -> Holds {
+    fn holds(&self) -> PipelineBarrier {
         match self {
-            Stage::OneRange(job) => job.holds(),
-            Stage::Running(job) => job.holds(),
-            Stage::Waiting | Stage::Answered(_) | Stage::Streaming(_) | Stage::Done(_) => {
-                Holds::Nothing
-            }
+            CommandStage::OneRange(job) => job.holds(),
+            CommandStage::Running(job) => job.holds(),
+            CommandStage::Waiting
+            | CommandStage::Answered(_)
+            | CommandStage::Streaming(_)
+            | CommandStage::Done(_) => PipelineBarrier::Nothing,
         }
     }
 
@@ -214,50 +215,50 @@ impl Stage {
     #[inline]
     fn uses(&self) -> Option<KeysUsed> {
         match self {
-            Stage::Waiting => Some(KeysUsed::NoKey),
-            Stage::OneRange(job) => Some(job.uses()),
-            Stage::Running(job) => Some(job.uses()),
-            Stage::Answered(_) => Some(KeysUsed::ItsKeys),
-            Stage::Streaming(_) | Stage::Done(_) => None,
+            CommandStage::Waiting => Some(KeysUsed::NoKey),
+            CommandStage::OneRange(job) => Some(job.uses()),
+            CommandStage::Running(job) => Some(job.uses()),
+            CommandStage::Answered(_) => Some(KeysUsed::ItsKeys),
+            CommandStage::Streaming(_) | CommandStage::Done(_) => None,
         }
     }
 }
 
 impl Entry {
-    pub fn stage(&self) -> &Stage {
+    pub fn stage(&self) -> &CommandStage {
         &self.stage
     }
 
     /// The command and its job, if it has one.
     #[inline]
-    pub fn job(&mut self) -> Option<(&mut Pending, &mut dyn Job)> {
-        let job: &mut dyn Job = match &mut self.stage {
-            Stage::OneRange(job) => job,
-            Stage::Running(job) => &mut **job,
+    pub fn job(&mut self) -> Option<(&mut PendingCommand, &mut dyn CommandJob)> {
+        let job: &mut dyn CommandJob = match &mut self.stage {
+            CommandStage::OneRange(job) => job,
+            CommandStage::Running(job) => &mut **job,
             _ => return None,
         };
         Some((self.command.as_mut()?, job))
     }
 
     /// The rest of the reply, if that is a large string.
-    pub fn streamed(&mut self) -> Option<&mut Streamed> {
+    pub fn streamed(&mut self) -> Option<&mut StreamedReply> {
         match &mut self.stage {
-            Stage::Streaming(streamed) => Some(streamed),
+            CommandStage::Streaming(streamed) => Some(streamed),
             _ => None,
         }
     }
 
     /// What the command may have done to a record key.
-    fn access(&self, key: &Bytes) -> Access {
-        let Some(Pending { spec, args, .. }) = &self.command else {
-            return Access::Nothing;
+    fn access(&self, key: &Bytes) -> KeyAccessLevel {
+        let Some(PendingCommand { spec, args, .. }) = &self.command else {
+            return KeyAccessLevel::Nothing;
         };
         let names = || spec::record_keys(spec, self.context.db, args).contains(key);
         match self.uses {
-            KeysUsed::NoKey => Access::Nothing,
-            KeysUsed::ItsKeys if !runs_scripts(spec, args) && !names() => Access::Nothing,
-            _ if spec.is_readonly() => Access::Read,
-            _ => Access::Write,
+            KeysUsed::NoKey => KeyAccessLevel::Nothing,
+            KeysUsed::ItsKeys if !runs_scripts(spec, args) && !names() => KeyAccessLevel::Nothing,
+            _ if spec.is_readonly() => KeyAccessLevel::Read,
+            _ => KeyAccessLevel::Write,
         }
     }
 }
@@ -274,9 +275,9 @@ impl Pipeline {
     #[inline]
     pub fn holds_back(&self, number: u64) -> bool {
         self.holders.iter().any(|(holder, holds)| match holds {
-            Holds::AllCommands => true,
-            Holds::LaterCommands => *holder < number,
-            Holds::Nothing | Holds::WritesToItsKey => false,
+            PipelineBarrier::AllCommands => true,
+            PipelineBarrier::LaterCommands => *holder < number,
+            PipelineBarrier::Nothing | PipelineBarrier::WritesToItsKey => false,
         })
     }
 
@@ -288,27 +289,32 @@ impl Pipeline {
 
     /// Whether the [next](Self::is_next) command may start as a job that waits for this. `calls` are the connection's.
     #[inline]
-    pub fn may_start(&self, number: u64, waits_for: WaitsFor<'_>, calls: &mut Dispatcher) -> bool {
+    pub fn may_start(
+        &self,
+        number: u64,
+        waits_for: StartCondition<'_>,
+        calls: &mut Dispatcher,
+    ) -> bool {
         debug_assert!(self.is_next(number), "command {number} starts out of turn");
         match waits_for {
-            WaitsFor::RequestStream(route) => calls.admits(route),
-            WaitsFor::OtherRanges(route) => calls.are_all_over(route),
-            WaitsFor::RangesOf(keys) => {
+            StartCondition::RequestStream(route) => calls.admits(route),
+            StartCondition::OtherRanges(route) => calls.are_all_over(route),
+            StartCondition::RangesOf(keys) => {
                 let is_clear = |key: &Bytes| {
                     let route = calls.lookup(key);
                     calls.is_clear(route.as_ref().map(|route| &route.range))
                 };
                 calls.is_idle() || keys.iter().all(is_clear)
             }
-            WaitsFor::AllCalls => calls.is_idle(),
-            WaitsFor::AllReplies => number == self.first,
+            StartCondition::AllCalls => calls.is_idle(),
+            StartCondition::AllReplies => number == self.first,
         }
     }
 
-    /// Whether a command that writes leaves the key alone that a `GET` [holds](Holds::WritesToItsKey). `record_keys` is
+    /// Whether a command that writes leaves the key alone that a `GET` [holds](PipelineBarrier::WritesToItsKey). `record_keys` is
     /// empty if the command has one key at most.
     #[inline]
-    pub fn may_write(&self, command: &Pending, record_keys: &[Bytes]) -> bool {
+    pub fn may_write(&self, command: &PendingCommand, record_keys: &[Bytes]) -> bool {
         let Some(get) = self.reader().and_then(|number| self.command(number)) else {
             return true;
         };
@@ -324,7 +330,7 @@ impl Pipeline {
     #[inline]
     pub fn reader(&self) -> Option<u64> {
         let mut holders = self.holders.iter();
-        let reader = holders.find(|(_, holds)| *holds == Holds::WritesToItsKey);
+        let reader = holders.find(|(_, holds)| *holds == PipelineBarrier::WritesToItsKey);
         reader.map(|(number, _)| *number)
     }
 
@@ -341,12 +347,12 @@ impl Pipeline {
     }
 
     /// The waiting command with this number, and those that follow it without a gap.
-    pub fn waiting_from(&self, number: u64) -> impl Iterator<Item = &Pending> {
+    pub fn waiting_from(&self, number: u64) -> impl Iterator<Item = &PendingCommand> {
         let entries = self.entries.iter().skip((number - self.first) as usize);
         entries.map_while(|it| {
             it.command
                 .as_ref()
-                .filter(|_| matches!(it.stage, Stage::Waiting))
+                .filter(|_| matches!(it.stage, CommandStage::Waiting))
         })
     }
 
@@ -387,14 +393,14 @@ impl Pipeline {
 
     /// Adds the command that is being taken in.
     #[inline]
-    pub fn push(&mut self, command: Pending, stage: Stage, began_us: u64) {
+    pub fn push(&mut self, command: PendingCommand, stage: CommandStage, began_us: u64) {
         let context = command.context;
         let bytes_of = |arg: &Bytes| arg.len() + size_of::<Bytes>();
         let bytes = ENTRY_BYTES + command.args.iter().map(bytes_of).sum::<usize>();
         let uses = stage.uses().unwrap_or(KeysUsed::NoKey);
         let awaited_bytes = match stage {
-            Stage::Answered(_) => 0,
-            Stage::Running(_) if uses == KeysUsed::NoKey => 0,
+            CommandStage::Answered(_) => 0,
+            CommandStage::Running(_) if uses == KeysUsed::NoKey => 0,
             _ => self.expected.bytes(context.command),
         };
         self.held_bytes += bytes;
@@ -412,14 +418,14 @@ impl Pipeline {
     }
 
     /// Adds the command that is being taken in, and that has its reply already.
-    pub fn push_done(&mut self, context: Context, reply: Bytes, began_us: u64) {
+    pub fn push_done(&mut self, context: CommandContext, reply: Bytes, began_us: u64) {
         let bytes = ENTRY_BYTES + reply.len();
         self.held_bytes += bytes;
         self.entries.push_back(Entry {
             context,
             began_us,
             command: None,
-            stage: Stage::Done(reply),
+            stage: CommandStage::Done(reply),
             uses: KeysUsed::NoKey,
             bytes,
             awaited_bytes: 0,
@@ -428,21 +434,24 @@ impl Pipeline {
 
     /// Moves an unanswered command to another stage. The holds of its job end, and those of the new job begin.
     #[inline]
-    pub fn set_stage(&mut self, number: u64, stage: Stage, now_ms: u64) {
+    pub fn set_stage(&mut self, number: u64, stage: CommandStage, now_ms: u64) {
         let at = (number - self.first) as usize;
         let entry = &mut self.entries[at];
-        let (was_waiting, held) = (matches!(entry.stage, Stage::Waiting), entry.stage.holds());
+        let (was_waiting, held) = (
+            matches!(entry.stage, CommandStage::Waiting),
+            entry.stage.holds(),
+        );
         entry.uses = stage.uses().unwrap_or(entry.uses);
-        if let (Stage::Done(_), Some(command)) = (&stage, &mut entry.command) {
+        if let (CommandStage::Done(_), Some(command)) = (&stage, &mut entry.command) {
             command.state = None;
         }
         if was_waiting {
             let place = self.waiting.partition_point(|other| *other < number);
             self.waiting.remove(place);
         }
-        if held != Holds::Nothing {
+        if held != PipelineBarrier::Nothing {
             self.holders.retain(|(holder, _)| *holder != number);
-            if held != Holds::WritesToItsKey && !matches!(stage, Stage::Waiting) {
+            if held != PipelineBarrier::WritesToItsKey && !matches!(stage, CommandStage::Waiting) {
                 self.renew_deadlines(now_ms);
             }
         }
@@ -455,17 +464,17 @@ impl Pipeline {
 
     /// Enters a command in the lists that its new stage belongs to.
     #[inline]
-    fn index(&mut self, number: u64, stage: &Stage) {
+    fn index(&mut self, number: u64, stage: &CommandStage) {
         match (stage, stage.holds()) {
-            (Stage::Waiting, _) => {
+            (CommandStage::Waiting, _) => {
                 let place = self.waiting.partition_point(|other| *other < number);
                 self.waiting.insert(place, number);
             }
-            (Stage::Running(job), Holds::Nothing) => {
+            (CommandStage::Running(job), PipelineBarrier::Nothing) => {
                 let timer = job.next_timer(number == self.first);
                 self.alarms.extend(timer.map(|at_ms| (at_ms, number)));
             }
-            (_, Holds::Nothing) => {}
+            (_, PipelineBarrier::Nothing) => {}
             (_, holds) => {
                 let place = self.holders.partition_point(|(other, _)| *other < number);
                 self.holders.insert(place, (number, holds));
@@ -481,14 +490,14 @@ impl Pipeline {
         self.awaited_bytes -= std::mem::take(&mut entry.awaited_bytes);
         self.held_bytes += reply.len();
         entry.bytes += reply.len();
-        self.set_stage(number, Stage::Done(reply), now_ms);
+        self.set_stage(number, CommandStage::Done(reply), now_ms);
     }
 
     /// Removes the first command if it is done. Returns its number, its context, when it began, and its reply.
     #[inline]
-    pub fn pop_done(&mut self) -> Option<(u64, Context, u64, Bytes)> {
+    pub fn pop_done(&mut self) -> Option<(u64, CommandContext, u64, Bytes)> {
         let entry = self.entries.front_mut()?;
-        let Stage::Done(reply) = &mut entry.stage else {
+        let CommandStage::Done(reply) = &mut entry.stage else {
             return None;
         };
         let done = (
@@ -499,7 +508,7 @@ impl Pipeline {
         );
         self.held_bytes -= entry.bytes;
         self.awaited_bytes -= entry.awaited_bytes;
-        if let Some(Pending { args, .. }) = &mut entry.command {
+        if let Some(PendingCommand { args, .. }) = &mut entry.command {
             if args.capacity() <= SPARE_ARGS_MAX && self.spare_args.len() < SPARES_MAX {
                 args.clear();
                 self.spare_args.push(std::mem::take(args));
@@ -540,7 +549,7 @@ impl Pipeline {
     }
 
     /// Takes a waiting command out of its entry, to start it.
-    pub fn take_waiting(&mut self, number: u64) -> Pending {
+    pub fn take_waiting(&mut self, number: u64) -> PendingCommand {
         let command = self.get_mut(number).and_then(|entry| entry.command.take());
         let mut command = command.expect("a waiting entry has its command");
         command.deadline_ms = command.deadline_ms.max(self.earliest_deadline_ms);
@@ -561,7 +570,7 @@ impl Pipeline {
         for number in expired {
             let why = "an earlier request of this connection is still waiting";
             let error = router_error(&RouterError::Unavailable(why.into()));
-            self.set_stage(number, Stage::Done(error), now_ms);
+            self.set_stage(number, CommandStage::Done(error), now_ms);
         }
     }
 
@@ -569,8 +578,8 @@ impl Pipeline {
     pub fn next_timer(&self) -> Option<u64> {
         let waiting = self.next_waiting().filter(|next| !self.holds_back(*next));
         let waiting = waiting.and_then(|next| self.paused_until_ms.or(self.deadline_ms(next)));
-        let timer = |(number, _): &(u64, Holds)| match &self.get(*number)?.stage {
-            Stage::Running(job) => job.next_timer(*number == self.first),
+        let timer = |(number, _): &(u64, PipelineBarrier)| match &self.get(*number)?.stage {
+            CommandStage::Running(job) => job.next_timer(*number == self.first),
             _ => None,
         };
         let alarm = self.alarms.front().map(|(at_ms, _)| *at_ms);
@@ -578,7 +587,7 @@ impl Pipeline {
         timers.chain(waiting).chain(alarm).min()
     }
 
-    /// The next command from number `from` on whose job holds something back, unless that job is [`OneRange`].
+    /// The next command from number `from` on whose job holds something back, unless that job is [`SingleRangeJob`].
     #[inline]
     pub fn holder_from(&self, from: u64) -> Option<u64> {
         let place = self.holders.partition_point(|(number, _)| *number < from);
@@ -629,7 +638,7 @@ impl Pipeline {
     }
 
     /// The stage of the first command.
-    pub fn first_stage(&self) -> Option<&Stage> {
+    pub fn first_stage(&self) -> Option<&CommandStage> {
         self.entries.front().map(Entry::stage)
     }
 
@@ -646,12 +655,12 @@ impl Pipeline {
     }
 
     #[inline]
-    pub fn command(&self, number: u64) -> Option<&Pending> {
+    pub fn command(&self, number: u64) -> Option<&PendingCommand> {
         self.get(number)?.command.as_ref()
     }
 
     #[inline]
-    pub fn command_mut(&mut self, number: u64) -> Option<&mut Pending> {
+    pub fn command_mut(&mut self, number: u64) -> Option<&mut PendingCommand> {
         self.get_mut(number)?.command.as_mut()
     }
 
@@ -661,26 +670,26 @@ impl Pipeline {
             .entries
             .iter()
             .take(number.saturating_sub(self.first) as usize);
-        before.any(|entry| matches!(entry.stage, Stage::OneRange(_)))
+        before.any(|entry| matches!(entry.stage, CommandStage::OneRange(_)))
     }
 
     /// The latest of the waiting commands.
     #[inline]
-    pub fn last_waiting(&self) -> Option<&Pending> {
+    pub fn last_waiting(&self) -> Option<&PendingCommand> {
         self.command(*self.waiting.back()?)
     }
 
     fn runs(&self, number: u64) -> bool {
         let stage = self.get(number).map(Entry::stage);
-        matches!(stage, Some(Stage::Running(_)))
+        matches!(stage, Some(CommandStage::Running(_)))
     }
 
     /// What the commands behind this one may have done to a record key. Large strings that are still to be fetched have not
     /// read it yet.
-    pub fn access_behind(&self, number: u64, key: &Bytes) -> Access {
+    pub fn access_behind(&self, number: u64, key: &Bytes) -> KeyAccessLevel {
         let behind = self.entries.iter().skip((number + 1 - self.first) as usize);
         let access = behind.map(|entry| entry.access(key));
-        access.max().unwrap_or(Access::Nothing)
+        access.max().unwrap_or(KeyAccessLevel::Nothing)
     }
 
     /// Panics unless the lists agree with the stages of the entries.
@@ -688,15 +697,15 @@ impl Pipeline {
         let (mut waiting, mut holders) = (self.waiting.iter(), self.holders.iter());
         let (mut barriers, mut readers) = (0, 0);
         for (entry, number) in self.entries.iter().zip(self.first..) {
-            if matches!(entry.stage, Stage::Waiting) {
+            if matches!(entry.stage, CommandStage::Waiting) {
                 assert_eq!(waiting.next(), Some(&number), "starts-in-order");
             }
             let holds = entry.stage.holds();
-            if holds != Holds::Nothing {
+            if holds != PipelineBarrier::Nothing {
                 let listed = holders.next();
                 assert_eq!(listed, Some(&(number, holds)), "holds-end-with-their-job");
-                barriers += usize::from(holds == Holds::AllCommands);
-                readers += usize::from(holds == Holds::WritesToItsKey);
+                barriers += usize::from(holds == PipelineBarrier::AllCommands);
+                readers += usize::from(holds == PipelineBarrier::WritesToItsKey);
             }
         }
         assert_eq!(waiting.next(), None, "starts-in-order");

@@ -11,18 +11,18 @@ pub const SAMPLE_EVERY_MS: u64 = 500;
 const SAMPLES: usize = 5;
 
 /// Commands, bytes received and bytes sent: in total, or per second.
-pub(super) type Totals = [u64; 3];
+pub(super) type TrafficTotals = [u64; 3];
 
 /// Commands and bytes per second, for `INFO`.
 #[derive(Default)]
-pub(super) struct Rates {
+pub(super) struct ThroughputRates {
     // Held for a few instructions, twice a second and by INFO.
-    samples: Mutex<VecDeque<(u64, Totals)>>,
+    samples: Mutex<VecDeque<(u64, TrafficTotals)>>,
 }
 
-impl Rates {
+impl ThroughputRates {
     /// Takes in the counters as they are at `now_ms`.
-    pub fn sample(&self, now_ms: u64, totals: Totals) {
+    pub fn sample(&self, now_ms: u64, totals: TrafficTotals) {
         let mut samples = self.samples.lock();
         if samples.len() == SAMPLES {
             samples.pop_front();
@@ -31,11 +31,11 @@ impl Rates {
     }
 
     /// Rates over the last samples; 0 until there are two.
-    pub fn per_second(&self) -> Totals {
+    pub fn per_second(&self) -> TrafficTotals {
         let samples = self.samples.lock();
         let (Some((from_ms, before)), Some((to_ms, now))) = (samples.front(), samples.back())
         else {
-            return Totals::default();
+            return TrafficTotals::default();
         };
         let elapsed_ms = to_ms.saturating_sub(*from_ms);
         let rate = |i: usize| {
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn rates_are_those_of_the_last_samples() {
-        let rates = Rates::default();
+        let rates = ThroughputRates::default();
         assert_eq!(rates.per_second(), [0, 0, 0]);
         rates.sample(1_000, [1_000_000, 7, 7]);
         assert_eq!(rates.per_second(), [0, 0, 0]);

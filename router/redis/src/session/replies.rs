@@ -1,6 +1,6 @@
 //! Moves replies into the connection's buffer, in the order of their commands.
 
-use super::pipeline::{Context, Stage};
+use super::pipeline::{CommandContext, CommandStage};
 use super::Session;
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::reply;
@@ -13,15 +13,15 @@ const SMALL_BUFFER_BYTES: usize = 1 << 20;
 const TURN_BYTES: usize = 16 << 20;
 
 /// The replies that are ready for the socket.
-pub(crate) struct Output {
+pub(crate) struct ReplyBuffer {
     pub buffer: BytesMut,
     /// Length of the buffer at which other connections get a turn.
     pub turn_bytes_max: usize,
 }
 
-impl Output {
+impl ReplyBuffer {
     pub fn new() -> Self {
-        Output {
+        ReplyBuffer {
             buffer: BytesMut::new(),
             turn_bytes_max: TURN_BYTES,
         }
@@ -55,14 +55,14 @@ impl Session {
                 has_moved = true;
             }
             match self.pipeline.first_stage() {
-                Some(Stage::Answered(_)) => self.finish_first(now_ms, stores),
-                Some(Stage::Streaming(_)) => {
+                Some(CommandStage::Answered(_)) => self.finish_first(now_ms, stores),
+                Some(CommandStage::Streaming(_)) => {
                     if !self.stream_first(now_ms) {
                         return;
                     }
                 }
                 // The job may have waited to be the first.
-                Some(Stage::Running(_)) if has_moved => {
+                Some(CommandStage::Running(_)) if has_moved => {
                     has_moved = false;
                     self.poll(self.pipeline.first(), now_ms, stores);
                 }
@@ -81,12 +81,14 @@ impl Session {
         } else if self.frontend.node.has_memory_for(bytes) {
             self.output.buffer.extend_from_slice(&reply);
         } else if !std::mem::replace(&mut self.ending.is_cut, true) {
-            self.frontend.clients.count_short_of_memory(&self.client, bytes);
+            self.frontend
+                .clients
+                .count_short_of_memory(&self.client, bytes);
         }
     }
 
     /// Counts the reply to a command, and adds it to the buffer.
-    fn send_reply(&mut self, number: u64, context: Context, began_us: u64, reply: Bytes) {
+    fn send_reply(&mut self, number: u64, context: CommandContext, began_us: u64, reply: Bytes) {
         self.telemetry
             .tally
             .replied(context.command, began_us, &reply, &self.frontend.metrics);
@@ -112,7 +114,7 @@ impl Session {
     }
 
     /// Answers the command that is being taken in.
-    pub(super) fn push_reply(&mut self, context: Context, reply: Bytes) {
+    pub(super) fn push_reply(&mut self, context: CommandContext, reply: Bytes) {
         let began_us = self.telemetry.tally.turn_us();
         if self.pipeline.is_empty() {
             let number = self.pipeline.pass();

@@ -8,12 +8,12 @@ const UNKNOWN: usize = 256 << 10;
 
 /// Sizes of the last replies by command.
 #[derive(Default)]
-pub(super) struct Expected {
+pub(super) struct ExpectedReplySizes {
     /// Index of the command's [counters](super::counters::position), and bytes. Connections use few different commands.
     sizes: Vec<(usize, usize)>,
 }
 
-impl Expected {
+impl ExpectedReplySizes {
     /// Bytes to expect of the next reply to `command`.
     pub fn bytes(&self, command: usize) -> usize {
         let found = self.sizes.iter().find(|(known, _)| *known == command);
@@ -41,7 +41,7 @@ mod tests {
 
     #[test]
     fn large_replies_are_expected_at_once_and_forgotten_slowly() {
-        let mut expected = Expected::default();
+        let mut expected = ExpectedReplySizes::default();
         assert_eq!(expected.bytes(1), UNKNOWN);
         expected.note(1, b"+OK\r\n");
         assert_eq!(expected.bytes(1), 5);
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn errors_only_raise_the_estimate() {
-        let mut expected = Expected::default();
+        let mut expected = ExpectedReplySizes::default();
         expected.note(1, b"-TRYAGAIN\r\n");
         assert_eq!(expected.bytes(1), UNKNOWN);
         expected.note(1, &[b'$'; 1_000]);

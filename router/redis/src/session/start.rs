@@ -2,23 +2,23 @@
 //!
 //! Each start looks up the ranges of the keys again, since ranges may have split or merged.
 
-use super::commands::pubsub::Asking;
+use super::commands::pubsub::PeerQuery;
 use super::commands::transaction;
 use super::jobs::batch::PipelineBatch;
-use super::jobs::blocking::Blocked;
-use super::jobs::cross_range::{self, CrossRange};
-use super::jobs::keyspace_scan::Scanning;
-use super::jobs::one_range::{self, OneRange};
+use super::jobs::blocking::BlockedWait;
+use super::jobs::cross_range::{self, CrossRangeJob};
+use super::jobs::keyspace_scan::KeyspaceScanJob;
+use super::jobs::one_range::{self, SingleRangeJob};
 use super::jobs::{blocking_read, gather};
-use super::pipeline::{Entry, Pending, Stage, WaitsFor};
+use super::pipeline::{CommandStage, Entry, PendingCommand, StartCondition};
 use super::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::table::action::Action;
-use rangekv_model_redis::table::spec::{Flags, Spec};
+use rangekv_model_redis::table::action::RouterAction;
+use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::Route;
 use rangekv_router::bugs::{self, Bug};
-use rangekv_router::dispatch::{Call, Dispatcher, Outcome};
+use rangekv_router::dispatch::{CallOutcome, Dispatcher, RangeCall};
 use rangekv_router::stores::Stores;
 use std::sync::Arc;
 
@@ -27,13 +27,13 @@ impl Session {
     #[inline]
     pub(super) fn start(
         &mut self,
-        command: &mut Pending,
+        command: &mut PendingCommand,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Stage {
+    ) -> CommandStage {
         match self.start_job(command, now_ms, stores) {
-            Stage::Done(reply) if transaction::is_finished_here(command.spec) => {
-                Stage::Answered(reply)
+            CommandStage::Done(reply) if transaction::is_finished_here(command.spec) => {
+                CommandStage::Answered(reply)
             }
             stage => stage,
         }
@@ -41,47 +41,63 @@ impl Session {
 
     /// Whether the next command may start as a job that waits for this.
     #[inline]
-    pub(super) fn may_start(&mut self, command: &Pending, waits_for: WaitsFor<'_>) -> bool {
+    pub(super) fn may_start(
+        &mut self,
+        command: &PendingCommand,
+        waits_for: StartCondition<'_>,
+    ) -> bool {
         self.pipeline
             .may_start(command.number, waits_for, &mut self.calls)
     }
 
-    fn start_job(&mut self, command: &mut Pending, now_ms: u64, stores: &dyn Stores) -> Stage {
+    fn start_job(
+        &mut self,
+        command: &mut PendingCommand,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> CommandStage {
         // First, since a pause of writes depends on a function's flags.
         if let Some(stage) = self.find_functions(command, now_ms) {
             return stage;
         }
         let spec = command.spec;
         if self.is_held(spec, &command.args, now_ms) {
-            return Stage::Waiting;
+            return CommandStage::Waiting;
         }
         if command.context.is_tracked {
             self.remember(command);
         }
         match spec.action {
-            Action::Forward | Action::Get | Action::Multi(_) => {
+            RouterAction::Forward | RouterAction::Get | RouterAction::Multi(_) => {
                 self.start_on_keys(command, now_ms, stores)
             }
-            Action::Subscription(action) => self.start_subscription(action, command),
-            Action::Broadcast(action) => Asking::start(self, action, command, now_ms, stores),
-            Action::Node(action) => self.start_for_node(action, command, stores),
+            RouterAction::Subscription(action) => self.start_subscription(action, command),
+            RouterAction::Broadcast(action) => {
+                PeerQuery::start(self, action, command, now_ms, stores)
+            }
+            RouterAction::Node(action) => self.start_for_node(action, command, stores),
             // Of the commands that the session answers, only an `INFO` that counts keys gets here.
-            Action::Keyspace(_) | Action::Local(_) | Action::Server(_) => {
-                Scanning::start(self, command, stores)
+            RouterAction::Keyspace(_) | RouterAction::Local(_) | RouterAction::Server(_) => {
+                KeyspaceScanJob::start(self, command, stores)
             }
         }
     }
 
     /// Starts a command on the range or the ranges of its keys.
     #[inline]
-    fn start_on_keys(&mut self, command: &mut Pending, now_ms: u64, stores: &dyn Stores) -> Stage {
+    fn start_on_keys(
+        &mut self,
+        command: &mut PendingCommand,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> CommandStage {
         self.calls.refresh();
         let (spec, args, db) = (command.spec, &command.args, command.context.db);
         let first = usize::from(spec.first_key);
         let record_keys = cross_range::record_keys(spec, db, args);
         let first_key = match (record_keys.first(), args.get(first)) {
             (Some(key), _) => key.clone(),
-            (None, Some(key)) if spec.action == Action::Get => {
+            (None, Some(key)) if spec.action == RouterAction::Get => {
                 let fast = self.get_fast_path.record_key(db, key);
                 fast.unwrap_or_else(|| keys::record_key(db, key))
             }
@@ -91,18 +107,18 @@ impl Session {
         };
         let placed = match record_keys.len() {
             2.. => place(&self.calls, spec, &record_keys),
-            _ => Placed::of(&self.calls, &first_key),
+            _ => KeyPlacement::of(&self.calls, &first_key),
         };
         if self.frontend.config.orders_pipelines && !self.keeps_order(command, &placed) {
-            return Stage::Waiting;
+            return CommandStage::Waiting;
         }
         if !spec.is_readonly() {
             if !self.pipeline.may_write(command, &record_keys) {
-                return Stage::Waiting;
+                return CommandStage::Waiting;
             }
-            let may_block = spec.flags.contains(Flags::BLOCKING);
+            let may_block = spec.flags.contains(CommandFlags::BLOCKING);
             if let Some(stage) = may_block
-                .then(|| Blocked::before_try(self, command, now_ms))
+                .then(|| BlockedWait::before_try(self, command, now_ms))
                 .flatten()
             {
                 return stage;
@@ -117,17 +133,17 @@ impl Session {
             || self.transaction.has_turns(command.number)
             || blocking_read::has_open_end(spec, &command.args);
         let (key, route) = match placed {
-            Placed::One(route) if !needs_coordinator => (first_key, Some(route)),
-            Placed::Unknown(key) if !needs_coordinator => (key, None),
-            _ => return CrossRange::start(self, command, record_keys, now_ms, stores),
+            KeyPlacement::One(route) if !needs_coordinator => (first_key, Some(route)),
+            KeyPlacement::Unknown(key) if !needs_coordinator => (key, None),
+            _ => return CrossRangeJob::start(self, command, record_keys, now_ms, stores),
         };
-        OneRange::start(self, command, key, route, now_ms, stores)
+        SingleRangeJob::start(self, command, key, route, now_ms, stores)
     }
 
     /// Whether a command can't overtake an earlier one: all are answered, or went to the same range, whose leader keeps their
     /// order (pipeline-in-order).
     #[inline]
-    fn keeps_order(&mut self, command: &Pending, placed: &Placed) -> bool {
+    fn keeps_order(&mut self, command: &PendingCommand, placed: &KeyPlacement) -> bool {
         if self.calls.is_idle() {
             if self.calls.user() != Some(self.login.tag) {
                 self.name_request_streams();
@@ -135,8 +151,8 @@ impl Session {
             return true;
         }
         let waits_for = match placed {
-            Placed::One(route) => WaitsFor::OtherRanges(Some(route)),
-            Placed::Unknown(_) | Placed::Several => WaitsFor::AllCalls,
+            KeyPlacement::One(route) => StartCondition::OtherRanges(Some(route)),
+            KeyPlacement::Unknown(_) | KeyPlacement::Several => StartCondition::AllCalls,
         };
         self.may_start(command, waits_for)
     }
@@ -145,7 +161,8 @@ impl Session {
     #[cold]
     fn name_request_streams(&mut self) {
         let id = self.frontend.transactions.next_id();
-        self.calls.keep_order(self.login.tag.request_stream_name(id));
+        self.calls
+            .keep_order(self.login.tag.request_stream_name(id));
     }
 
     /// Starts the next waiting command. Returns whether that command waits no more.
@@ -172,10 +189,11 @@ impl Session {
         entry.expect("a start removes no entry").command = Some(command);
         match started {
             Err(refusal) => self.set_reply(number, refusal, now_ms),
-            Ok(Stage::Waiting) => return false,
+            Ok(CommandStage::Waiting) => return false,
             // A wait begins in the next turn. If it ended at once, its command would start here again and again.
-            Ok(Stage::Running(job)) if !job.only_waits() => {
-                self.pipeline.set_stage(number, Stage::Running(job), now_ms);
+            Ok(CommandStage::Running(job)) if !job.only_waits() => {
+                self.pipeline
+                    .set_stage(number, CommandStage::Running(job), now_ms);
                 self.poll(number, now_ms, stores);
             }
             Ok(stage) => self.pipeline.set_stage(number, stage, now_ms),
@@ -203,25 +221,26 @@ impl Session {
     /// Routes a call again. Returns its outcome if it is answered at once.
     fn restart_call(
         &mut self,
-        mut call: Call,
+        mut call: RangeCall,
         now_ms: u64,
         stores: &dyn Stores,
-    ) -> Option<Outcome> {
+    ) -> Option<CallOutcome> {
         let number = call.id.command;
         let route = match self.pipeline.get(number).map(Entry::stage) {
-            Some(Stage::OneRange(_)) => match self.place_again(&call) {
-                Some(Placed::One(route)) => Some(route),
-                Some(Placed::Unknown(key)) => {
+            Some(CommandStage::OneRange(_)) => match self.place_again(&call) {
+                Some(KeyPlacement::One(route)) => Some(route),
+                Some(KeyPlacement::Unknown(key)) => {
                     call.key = key;
                     None
                 }
-                Some(Placed::Several) | None => {
-                    self.pipeline.set_stage(number, Stage::Waiting, now_ms);
+                Some(KeyPlacement::Several) | None => {
+                    self.pipeline
+                        .set_stage(number, CommandStage::Waiting, now_ms);
                     self.take_early_messages();
                     return None;
                 }
             },
-            Some(Stage::Running(_)) => self.calls.lookup(&call.key),
+            Some(CommandStage::Running(_)) => self.calls.lookup(&call.key),
             None if self.is_arriving(number) => self.calls.lookup(&call.key),
             // It is a chunk of an upload that was given up.
             _ => return None,
@@ -231,7 +250,7 @@ impl Session {
 
     /// Where the keys lie now of a command that one range has refused. `None` if the command has lost its place in the order,
     /// and must wait for its turn again.
-    fn place_again(&self, call: &Call) -> Option<Placed> {
+    fn place_again(&self, call: &RangeCall) -> Option<KeyPlacement> {
         let command = self.pipeline.command(call.id.command)?;
         // An earlier command waits again, because its keys lie in several ranges by now.
         if self
@@ -245,20 +264,21 @@ impl Session {
         // ones.
         let route = self.calls.lookup(&call.key);
         let has_moved = route.is_some_and(|route| call.has_moved_to(&route.range));
-        let is_ordered = self.frontend.config.orders_pipelines && !bugs::active(Bug::OrderLostInSplit);
+        let is_ordered =
+            self.frontend.config.orders_pipelines && !bugs::active(Bug::OrderLostInSplit);
         if has_moved && (is_ordered || one_range::finds_keys(command)) {
             return None;
         }
         let keys = cross_range::record_keys(command.spec, command.context.db, &command.args);
         Some(match keys.len() {
             2.. => place(&self.calls, command.spec, &keys),
-            _ => Placed::of(&self.calls, &call.key),
+            _ => KeyPlacement::of(&self.calls, &call.key),
         })
     }
 }
 
 /// The ranges in which the keys of a command lie.
-enum Placed {
+enum KeyPlacement {
     /// In one range.
     One(Arc<Route>),
     /// The range of this key is not known yet.
@@ -267,22 +287,22 @@ enum Placed {
     Several,
 }
 
-impl Placed {
+impl KeyPlacement {
     /// Of a command with one key.
-    fn of(calls: &Dispatcher, key: &Bytes) -> Placed {
+    fn of(calls: &Dispatcher, key: &Bytes) -> KeyPlacement {
         match calls.lookup(key) {
-            Some(route) => Placed::One(route),
-            None => Placed::Unknown(key.clone()),
+            Some(route) => KeyPlacement::One(route),
+            None => KeyPlacement::Unknown(key.clone()),
         }
     }
 }
 
-fn place(calls: &Dispatcher, spec: &Spec, keys: &[Bytes]) -> Placed {
+fn place(calls: &Dispatcher, spec: &CommandSpec, keys: &[Bytes]) -> KeyPlacement {
     // Most often the first key's range holds all keys.
     let first = keys.first().and_then(|key| calls.lookup(key));
     if let Some(route) = first {
         if keys.iter().all(|key| route.range.contains(key)) {
-            return Placed::One(route);
+            return KeyPlacement::One(route);
         }
     }
     let groups = gather::group_all(calls.routes(), keys);
@@ -290,7 +310,7 @@ fn place(calls: &Dispatcher, spec: &Spec, keys: &[Bytes]) -> Placed {
     // The transaction of a command that can be split looks up the unknown ranges itself.
     let is_split = groups.len() > 1 && gather::merge_of(spec).is_some();
     match unknown {
-        Some((_, of)) if !is_split => Placed::Unknown(keys[of[0] as usize].clone()),
-        _ => Placed::Several,
+        Some((_, of)) if !is_split => KeyPlacement::Unknown(keys[of[0] as usize].clone()),
+        _ => KeyPlacement::Several,
     }
 }

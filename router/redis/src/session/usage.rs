@@ -9,7 +9,7 @@ use super::Client;
 use crate::users::Users;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_router::last_minute::{LastMinute, Sum, PERIOD_MS};
+use rangekv_router::last_minute::{LastMinuteSums, Summable, PERIOD_MS};
 use std::collections::BTreeMap;
 
 /// Longer names of clients and users are cut off after so many bytes.
@@ -17,7 +17,7 @@ const NAME_BYTES_MAX: usize = 128;
 
 /// The host, name and user that the connections of one client have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Origin {
+pub struct ClientOrigin {
     /// Their address without its port.
     pub host: String,
     /// Of `CLIENT SETNAME`; empty = none.
@@ -28,7 +28,7 @@ pub struct Origin {
 
 /// Sums over the connections of one client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct ClientUsage {
     /// Answered commands, as `tot-cmds`.
     pub commands: u64,
     /// Bytes from the client, as `tot-net-in`.
@@ -39,8 +39,8 @@ pub struct Usage {
     pub busiest: (u64, String),
 }
 
-impl Sum for Usage {
-    fn add(&mut self, more: &Usage) {
+impl Summable for ClientUsage {
+    fn add(&mut self, more: &ClientUsage) {
         self.commands += more.commands;
         self.received_bytes += more.received_bytes;
         self.sent_bytes += more.sent_bytes;
@@ -57,26 +57,26 @@ impl Sum for Usage {
 
 /// The usage of all clients of a frontend.
 #[derive(Default)]
-pub(super) struct Usages(Mutex<Collected>);
+pub(super) struct ClientUsageTable(Mutex<CollectedUsage>);
 
 #[derive(Default)]
-struct Collected {
-    minute: LastMinute<Origin, Usage>,
+struct CollectedUsage {
+    minute: LastMinuteSums<ClientOrigin, ClientUsage>,
     /// By user, since the start of the process.
-    totals: BTreeMap<Bytes, Usage>,
+    totals: BTreeMap<Bytes, ClientUsage>,
     /// The number of the present period.
     period: u64,
 }
 
-impl Usages {
+impl ClientUsageTable {
     /// Adds what a connection has done since it was last collected.
     pub fn collect(&self, client: &Client) {
         let [commands, received_bytes, sent_bytes] = client.take_growth();
-        let mut usage = Usage {
+        let mut usage = ClientUsage {
             commands,
             received_bytes,
             sent_bytes,
-            ..Usage::default()
+            ..ClientUsage::default()
         };
         if usage.weight() == 0 {
             return;
@@ -84,7 +84,7 @@ impl Usages {
         let (address, user) = (&client.address, client.user());
         usage.busiest = (usage.weight(), address.clone());
         let host = address.rsplit_once(':').map_or(&address[..], |it| it.0);
-        let origin = Origin {
+        let origin = ClientOrigin {
             host: host.to_owned(),
             name: client.name_up_to(NAME_BYTES_MAX),
             user: Bytes::copy_from_slice(&user[..user.len().min(NAME_BYTES_MAX)]),
@@ -103,7 +103,7 @@ impl Usages {
     }
 
     /// All that was collected, by user.
-    pub fn totals(&self) -> Vec<(Bytes, Usage)> {
+    pub fn totals(&self) -> Vec<(Bytes, ClientUsage)> {
         Vec::from_iter(self.0.lock().totals.clone())
     }
 
@@ -117,7 +117,7 @@ impl Usages {
     }
 
     /// All that was collected in the last minute.
-    pub fn sums(&self) -> BTreeMap<Origin, Usage> {
+    pub fn sums(&self) -> BTreeMap<ClientOrigin, ClientUsage> {
         self.0.lock().minute.sums()
     }
 }

@@ -1,7 +1,7 @@
 //! `ACL SETUSER`, `ACL DELUSER` and `CONFIG SET requirepass`, as changes of the records of users.
 
-use super::{record_name, stored, PasswordHash, Records, Users, DEFAULT};
-use crate::settings::{Values, NEW_CHANNELS};
+use super::{record_name, stored, MetadataByName, PasswordHash, Users, DEFAULT};
+use crate::settings::{SettingValues, NEW_CHANNELS};
 use bytes::Bytes;
 use rangekv_model_redis::acl::has_blank;
 use rangekv_model_redis::reply;
@@ -16,7 +16,7 @@ const ALL_CHANNELS: &str = "allchannels";
 
 /// A change that a client has asked for.
 #[derive(Clone)]
-pub struct Change(Kind);
+pub struct AclChange(Kind);
 
 #[derive(Clone)]
 enum Kind {
@@ -31,7 +31,7 @@ enum Kind {
     Delete(Vec<Bytes>),
 }
 
-impl Change {
+impl AclChange {
     /// `ACL SETUSER`. No two calls have the same `incarnation`. The error is the reply.
     pub(crate) fn set(
         users: &Users,
@@ -50,7 +50,7 @@ impl Change {
                 "ERR ACL SETUSER takes at most {RULES_MAX} rules"
             )));
         }
-        Ok(Change(Kind::Set {
+        Ok(AclChange(Kind::Set {
             name: name.clone(),
             rules: join_selectors(words)?,
             incarnation,
@@ -64,7 +64,7 @@ impl Change {
             [] => "nopass".into(),
             _ => [b">", password].concat().into(),
         };
-        Change::set(users, &DEFAULT.into(), &["resetpass".into(), rule], 0)
+        AclChange::set(users, &DEFAULT.into(), &["resetpass".into(), rule], 0)
     }
 
     /// `ACL DELUSER`. The error is the reply.
@@ -72,12 +72,12 @@ impl Change {
         if names.iter().any(|name| name == DEFAULT) {
             return Err(reply::error("ERR The 'default' user cannot be removed"));
         }
-        Ok(Change(Kind::Delete(names.to_vec())))
+        Ok(AclChange(Kind::Delete(names.to_vec())))
     }
 
     /// Changes the records, and returns the reply. After an error they are unchanged; its text is for the client alone,
     /// since it may quote a password.
-    pub fn apply(&self, records: &mut Records) -> Result<Bytes, String> {
+    pub fn apply(&self, records: &mut MetadataByName) -> Result<Bytes, String> {
         let (mut user, rules, required) = match &self.0 {
             Kind::Delete(names) => {
                 let removed = names
@@ -99,7 +99,7 @@ impl Change {
         if let Some(hash) = required.filter(|_| user.takes_any_password) {
             user.add_password(hash.clone());
         }
-        let gets_channels = Values::new(records).text(&NEW_CHANNELS) == ALL_CHANNELS;
+        let gets_channels = SettingValues::new(records).text(&NEW_CHANNELS) == ALL_CHANNELS;
         if gets_channels && !records.contains_key(&record_name(&user.name)) {
             user.apply(ALL_CHANNELS.as_bytes())?;
         }
@@ -128,7 +128,7 @@ impl Change {
     }
 }
 
-impl fmt::Debug for Change {
+impl fmt::Debug for AclChange {
     /// Leaves the rules out: they hold passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Change").finish_non_exhaustive()

@@ -6,7 +6,7 @@
 //!
 //! Invariant: connections wait in the order of their arrival. Only the first has a timer, and it wakes the second when it leaves.
 
-use super::{record_name, Records, User, DEFAULT};
+use super::{record_name, MetadataByName, User, DEFAULT};
 use crate::session::Client;
 use parking_lot::Mutex;
 use rangekv_proto::settings::MEMORY_MAX;
@@ -32,7 +32,7 @@ pub struct RateLimit {
 impl RateLimit {
     /// Changes the `setting` of a user, which is `requests` or `bytes`. The error quotes the input.
     pub fn set(
-        records: &mut Records,
+        records: &mut MetadataByName,
         name: &str,
         setting: &str,
         typed: &str,

@@ -1,6 +1,6 @@
 //! Redis's users, as one node knows them.
 //!
-//! Each user is a record of the cluster metadata. The process replicates the records, applies a [`Change`] to them,
+//! Each user is a record of the cluster metadata. The process replicates the records, applies a [`AclChange`] to them,
 //! and gives its frontend a new [`Users`] after each change.
 //!
 //! A node may be started with a password. The user `default` then needs this password on this node whenever the records
@@ -11,7 +11,7 @@ pub(crate) mod limit;
 pub(crate) mod refusals;
 mod user;
 
-pub use change::Change;
+pub use change::AclChange;
 pub use limit::RateLimit;
 pub use user::PasswordHash;
 pub(crate) use user::User;
@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The cluster metadata by name. Those of Redis's users begin with `redis/`.
-pub type Records = BTreeMap<String, Bytes>;
+pub type MetadataByName = BTreeMap<String, Bytes>;
 
 /// The user of a new connection. It always exists.
 pub const DEFAULT: &[u8] = b"default";
@@ -42,7 +42,11 @@ pub struct Users {
 
 impl Users {
     /// Reads the records. A user whose record can't be read can't log in.
-    pub fn new(records: &Records, required: Option<PasswordHash>, are_confirmed: bool) -> Self {
+    pub fn new(
+        records: &MetadataByName,
+        required: Option<PasswordHash>,
+        are_confirmed: bool,
+    ) -> Self {
         let mut by_name = BTreeMap::new();
         for (name, record) in records.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
             match User::decode(record) {
@@ -114,7 +118,7 @@ impl Users {
 impl Default for Users {
     /// The users of a new cluster: `default` needs no password, and may do everything.
     fn default() -> Self {
-        Users::new(&Records::new(), None, true)
+        Users::new(&MetadataByName::new(), None, true)
     }
 }
 
@@ -124,13 +128,13 @@ pub fn record_name(user: &[u8]) -> String {
 }
 
 /// Whether `records` let `default` do everything without a password, as in a new cluster.
-pub fn default_is_unrestricted(records: &Records) -> bool {
+pub fn default_is_unrestricted(records: &MetadataByName) -> bool {
     if !records.contains_key(&record_name(DEFAULT)) {
         return true;
     }
     let (user, new) = (
         stored(records, DEFAULT, 0),
-        stored(&Records::new(), DEFAULT, 0),
+        stored(&MetadataByName::new(), DEFAULT, 0),
     );
     user.is_on
         && user.takes_any_password
@@ -138,7 +142,7 @@ pub fn default_is_unrestricted(records: &Records) -> bool {
 }
 
 /// The user of this name, or else a new one.
-fn stored(records: &Records, name: &[u8], incarnation: u64) -> User {
+fn stored(records: &MetadataByName, name: &[u8], incarnation: u64) -> User {
     let record = records.get(&record_name(name));
     if record.is_none() && name == DEFAULT {
         let mut user = User::new(name, 0);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A refusal is counted in the entry of an equal one, if that is among so many latest entries,
@@ -15,7 +15,7 @@ const NAME_BYTES_MAX: usize = 1024;
 
 /// A refused action, and its user.
 #[derive(PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct AclDenial {
     /// `auth`, `command`, `key`, `channel` or `database`.
     reason: &'static str,
     /// `toplevel`, `multi` or `lua`.
@@ -24,11 +24,11 @@ pub(crate) struct Refusal {
     user: Vec<u8>,
 }
 
-impl Refusal {
+impl AclDenial {
     pub fn new(reason: &'static str, context: &'static str, object: &[u8], user: &[u8]) -> Self {
         let [object, user] =
             [object, user].map(|name| name[..name.len().min(NAME_BYTES_MAX)].to_vec());
-        Refusal {
+        AclDenial {
             reason,
             context,
             object,
@@ -39,19 +39,19 @@ impl Refusal {
 
 /// The log of a frontend.
 #[derive(Default)]
-pub(crate) struct Refusals(Mutex<Log>);
+pub(crate) struct AclLog(Mutex<AclLogState>);
 
 #[derive(Default)]
-struct Log {
+struct AclLogState {
     /// The latest first.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<AclLogEntry>,
     next_id: i64,
     /// Refusals by reason.
     counts: BTreeMap<&'static str, u64>,
 }
 
-struct Entry {
-    refusal: Refusal,
+struct AclLogEntry {
+    refusal: AclDenial,
     id: i64,
     count: i64,
     /// The line in `CLIENT LIST` of the client that was refused last.
@@ -61,11 +61,11 @@ struct Entry {
     updated_ms: u64,
 }
 
-impl Refusals {
-    pub fn add(&self, refusal: Refusal, client: String, unix_ms: u64, entries_max: usize) {
+impl AclLog {
+    pub fn add(&self, refusal: AclDenial, client: String, unix_ms: u64, entries_max: usize) {
         let mut log = self.0.lock();
         *log.counts.entry(refusal.reason).or_default() += 1;
-        let is_same = |entry: &Entry| {
+        let is_same = |entry: &AclLogEntry| {
             entry.refusal == refusal && entry.updated_ms.abs_diff(unix_ms) <= GROUPED_MS
         };
         let same = log.entries.iter().take(GROUPED_ENTRIES).position(is_same);
@@ -76,7 +76,7 @@ impl Refusals {
                 (log.next_id - 1, 1, unix_ms)
             }
         };
-        log.entries.push_front(Entry {
+        log.entries.push_front(AclLogEntry {
             refusal,
             id,
             count,
@@ -100,7 +100,7 @@ impl Refusals {
     /// The reply with the latest `count` entries.
     pub fn reply(&self, count: usize, unix_ms: u64, protocol: Protocol) -> Bytes {
         let log = self.0.lock();
-        let mut reply = Reply::new(protocol);
+        let mut reply = ReplyWriter::new(protocol);
         reply.array(count.min(log.entries.len()));
         for entry in log.entries.iter().take(count) {
             let age_ms = unix_ms.saturating_sub(entry.updated_ms);

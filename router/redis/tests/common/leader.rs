@@ -7,10 +7,10 @@ use prost::Message;
 use rangekv_model::eval::{Evaluator, Txn, View, Visitor};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
-use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, State, Tried, LockKeys};
+use rangekv_proto::internal::txn_reply::{Kind as Answer, LockKeys, Replies, State, Tried};
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, SpeculativeRun, Step};
 use rangekv_proto::internal::{Attempt, ParticipantAddress, TxnReply, TxnRequest};
-use rangekv_proto::{Body, WriteOutcome, RangeId, Request, Response, WriteId};
+use rangekv_proto::{RangeId, Request, RequestBody, Response, WriteId, WriteOutcome};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,8 +124,15 @@ fn yes(replies: Vec<Bytes>) -> Answer {
 
 impl Inner {
     /// Whether another attempt than `id` keeps a command from reading, or writing, a lock key of this range.
-    pub fn holder(&mut self, range: RangeId, lock_key: &Bytes, write: bool, id: Option<Id>) -> bool {
-        let span = (lock_key.clone(), (0, 0, 0))..=(lock_key.clone(), (u64::MAX, u64::MAX, u64::MAX));
+    pub fn holder(
+        &mut self,
+        range: RangeId,
+        lock_key: &Bytes,
+        write: bool,
+        id: Option<Id>,
+    ) -> bool {
+        let span =
+            (lock_key.clone(), (0, 0, 0))..=(lock_key.clone(), (u64::MAX, u64::MAX, u64::MAX));
         let mut locks = self.locks.lock_keys.range(span);
         if locks.any(|((_, other), lock)| Some(*other) != id && (write || lock.write)) {
             return true;
@@ -487,8 +494,8 @@ fn state(known: Known, record: Option<&Record>) -> Answer {
 pub struct Outcomes(BTreeMap<WriteId, Bytes>);
 
 impl Outcomes {
-    pub fn remember(&mut self, body: &Body, reply: &Bytes) {
-        if let Body::Write { id, .. } = body {
+    pub fn remember(&mut self, body: &RequestBody, reply: &Bytes) {
+        if let RequestBody::Write { id, .. } = body {
             let before = self.0.insert(*id, reply.clone());
             assert_eq!(before, None, "{id:?} names two writes");
         }

@@ -10,17 +10,19 @@ use leader::{Done, Locks, Memory, Outcomes, Touching};
 pub use node::TestNode;
 use node::NODE_REPLIES;
 use parking_lot::Mutex;
-use rangekv_model::eval::{Context, Evaluator, Txn, Watches, SEED_STEP};
-use rangekv_model_redis::answer::Answer;
+use rangekv_model::eval::{Context, Evaluator, Txn, WatchTracker, SEED_STEP};
+use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
-use rangekv_router::cache::SharedCache;
+use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::{is_for_lock_resolver, Transactions};
-use rangekv_router_redis::session::{Config, RedisFrontend, HangUp, Lookups, Node, NodeRequest, Session};
+use rangekv_router::txn::{is_for_lock_resolver, SharedTxnState};
+use rangekv_router_redis::session::{
+    Config, ConnectionControl, LookupTotals, NodeRequest, NodeServices, RedisFrontend, Session,
+};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -147,7 +149,7 @@ struct Remembered<'a> {
     evaluation: u64,
 }
 
-impl Watches for Remembered<'_> {
+impl WatchTracker for Remembered<'_> {
     fn stamp(&self) -> Bytes {
         format!("{} {}", self.of, self.evaluation).into()
     }
@@ -161,7 +163,7 @@ impl Watches for Remembered<'_> {
 }
 
 /// A simulated cluster in one map, with faults that a seed chooses. Its local store is 1.
-pub struct Fake(Mutex<Inner>, Arc<SharedCache>);
+pub struct Fake(Mutex<Inner>, Arc<SharedRouteCache>);
 
 fn replicas(id: u64, stores: &[u64]) -> Vec<Replica> {
     let replica = |s: &u64| Replica {
@@ -173,7 +175,7 @@ fn replicas(id: u64, stores: &[u64]) -> Vec<Replica> {
 }
 
 impl Fake {
-    pub fn new(seed: u64, stores: u64, faults: Faults, cache: Arc<SharedCache>) -> Arc<Self> {
+    pub fn new(seed: u64, stores: u64, faults: Faults, cache: Arc<SharedRouteCache>) -> Arc<Self> {
         let descriptor = one_range();
         let range = Range {
             descriptor,
@@ -243,9 +245,9 @@ impl Fake {
             range: range.id,
             version: range.epoch.version,
             term: 0,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
-            body: Body::Command {
+            body: RequestBody::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,
                 command: encode_command(Protocol::Resp2, Database::new(0), args),
@@ -409,7 +411,7 @@ impl Inner {
 
     fn serve(&mut self, store: StoreId, request: Request, token: Caller) {
         let soon = self.now + self.rng.below(5);
-        if let Body::Outcome { id, .. } = request.body {
+        if let RequestBody::Outcome { id, .. } = request.body {
             let is_forgotten = self.rng.chance(self.faults.forgotten);
             let write_outcome = self.outcomes.write_outcome(id, is_forgotten);
             return self.respond(soon, token, Ok(write_outcome.encode()));
@@ -417,17 +419,24 @@ impl Inner {
         match self.refuse(store, &request) {
             Some(error) => self.respond(soon, token, Err(error)),
             None => {
-                if let Body::Txn(message) = &request.body {
+                if let RequestBody::Txn(message) = &request.body {
                     return self.serve_transaction(store, &request, &message.clone(), token);
                 }
                 let Some((_, read_only, _)) = request.body.command() else {
                     return self.respond(soon, token, Err(RequestError::Invalid("body".into())));
                 };
-                let request_stream = request.request_stream.connection().map(|name| (request.range, name));
-                if let Some(request_stream) = request_stream.filter(|_| request.request_stream.is_first()) {
+                let request_stream = request
+                    .request_stream
+                    .connection()
+                    .map(|name| (request.range, name));
+                if let Some(request_stream) =
+                    request_stream.filter(|_| request.request_stream.is_first())
+                {
                     self.rejected_streams.remove(&request_stream);
                 }
-                if request_stream.is_some_and(|request_stream| self.rejected_streams.contains(&request_stream)) {
+                if request_stream
+                    .is_some_and(|request_stream| self.rejected_streams.contains(&request_stream))
+                {
                     let (reason, retry_after_ms) = ("rejected stream".into(), 0);
                     return self.respond(
                         soon,
@@ -442,7 +451,7 @@ impl Inner {
                 if self.is_held(request.range, &lock_keys, &writes) {
                     return self.wait(store, (request, token));
                 }
-                if Answer::decode(reply.clone()) == Answer::NeedsOtherRanges {
+                if RangeAnswer::decode(reply.clone()) == RangeAnswer::NeedsOtherRanges {
                     self.rejected_streams.extend(request_stream);
                 }
                 let hang = self.rng.chance(self.faults.hang);
@@ -757,24 +766,28 @@ impl Stores for Fake {
 }
 
 /// A frontend on store 1.
-pub fn frontend(config: Config, cache: Arc<SharedCache>, node: Arc<dyn Node>) -> RedisFrontend {
+pub fn frontend(
+    config: Config,
+    cache: Arc<SharedRouteCache>,
+    node: Arc<dyn NodeServices>,
+) -> RedisFrontend {
     let transactions = transactions(&cache, 1);
     RedisFrontend::new(config, cache, transactions, node)
 }
 
 /// The transactions of a process on store 1.
-pub fn transactions(cache: &Arc<SharedCache>, boot: u64) -> Arc<Transactions> {
+pub fn transactions(cache: &Arc<SharedRouteCache>, boot: u64) -> Arc<SharedTxnState> {
     transactions_with(cache, boot, Arc::new(Nowhere))
 }
 
 /// The same, whose lock resolver gets its responses through `sink`.
 pub fn transactions_with(
-    cache: &Arc<SharedCache>,
+    cache: &Arc<SharedRouteCache>,
     boot: u64,
     sink: Arc<dyn ReplySink>,
-) -> Arc<Transactions> {
+) -> Arc<SharedTxnState> {
     let (cache, policy) = (cache.clone(), Config::default().policy);
-    Arc::new(Transactions::new(StoreId(1), boot, cache, policy, sink))
+    Arc::new(SharedTxnState::new(StoreId(1), boot, cache, policy, sink))
 }
 
 struct Nowhere;
@@ -785,7 +798,7 @@ impl ReplySink for Nowhere {
     fn at_work(&self, _: u64) {}
 }
 
-impl HangUp for Nowhere {
+impl ConnectionControl for Nowhere {
     fn hang_up(&self) {}
     fn finish(&self) {}
     fn wake(&self) {}
@@ -797,7 +810,11 @@ pub struct Closed(Arc<std::sync::atomic::AtomicBool>);
 
 impl Closed {
     /// Opens it.
-    pub fn open(&self, frontend: &RedisFrontend, now_ms: u64) -> Arc<rangekv_router_redis::session::Client> {
+    pub fn open(
+        &self,
+        frontend: &RedisFrontend,
+        now_ms: u64,
+    ) -> Arc<rangekv_router_redis::session::Client> {
         let thread = Arc::new(self.clone());
         let clients = &frontend.clients;
         let client = clients.open("a".into(), "b".into(), thread, now_ms, 100);
@@ -809,7 +826,7 @@ impl Closed {
     }
 }
 
-impl HangUp for Closed {
+impl ConnectionControl for Closed {
     fn hang_up(&self) {
         self.0.store(true, std::sync::atomic::Ordering::Relaxed);
     }
@@ -845,7 +862,7 @@ impl World {
     }
 
     pub fn with_config(seed: u64, stores: u64, faults: Faults, config: Config) -> Self {
-        let cache = Arc::new(SharedCache::new());
+        let cache = Arc::new(SharedRouteCache::new());
         let fake = Fake::new(seed, stores, faults, cache.clone());
         let frontend = RedisFrontend::new(
             config,

@@ -1,15 +1,15 @@
 //! The rest of a node, as far as sessions ask it.
 
 use super::*;
-use rangekv_router_redis::settings::{events, Values};
-use rangekv_router_redis::users::{Records, Users};
+use rangekv_router_redis::settings::{events, SettingValues};
+use rangekv_router_redis::users::{MetadataByName, Users};
 
 pub struct TestNode;
 
 thread_local! {
     static LIBRARIES: RefCell<Map> = const { RefCell::new(Map::new()) };
 /// The records of users, and whether the frontend has yet to be told.
-static USERS: RefCell<(Records, bool)> = const { RefCell::new((Records::new(), false)) };
+static USERS: RefCell<(MetadataByName, bool)> = const { RefCell::new((MetadataByName::new(), false)) };
     /// Node requests that are done. `World::step` tells the session.
     pub static NODE_REPLIES: RefCell<Vec<(u64, Response)>> = const { RefCell::new(Vec::new()) };
 }
@@ -24,8 +24,11 @@ pub fn tell_users(frontend: &RedisFrontend) {
 /// Gives the frontend the users and settings.
 pub fn replicate(frontend: &RedisFrontend) {
     USERS.with_borrow(|(records, _)| {
-        let values = Values::new(records);
-        frontend.pubsub.peer_subscriptions.set_classes(events(&values));
+        let values = SettingValues::new(records);
+        frontend
+            .pubsub
+            .peer_subscriptions
+            .set_classes(events(&values));
         frontend.follow_databases(records);
         frontend.set_settings(values);
         frontend.set_users(Users::new(records, None, true));
@@ -33,7 +36,7 @@ pub fn replicate(frontend: &RedisFrontend) {
 }
 
 /// Changes the records of users and settings, for the node request with this token.
-fn change_records(token: u64, apply: impl FnOnce(&mut Records) -> Result<Bytes, String>) {
+fn change_records(token: u64, apply: impl FnOnce(&mut MetadataByName) -> Result<Bytes, String>) {
     let reply = USERS.with_borrow_mut(|(records, are_new)| {
         *are_new = true;
         apply(records)
@@ -60,15 +63,15 @@ fn alone(map: &mut Map, command: &Bytes) -> Bytes {
     reply
 }
 
-impl Node for TestNode {
+impl NodeServices for TestNode {
     fn unix_micros(&self) -> u64 {
         1_700_000_000_123_456
     }
     fn cluster_version(&self) -> rangekv_proto::ClusterVersion {
         rangekv_proto::ClusterVersion::CURRENT
     }
-    fn lookups(&self) -> Option<Lookups> {
-        Some(Lookups {
+    fn lookups(&self) -> Option<LookupTotals> {
+        Some(LookupTotals {
             found: 7,
             missed: 2,
             expired: 1,
@@ -97,7 +100,7 @@ impl Node for TestNode {
             }
             _ => return Some(Bytes::from_static(b"-ERR no cluster\r\n")),
         };
-        let mut reply = Reply::new(protocol);
+        let mut reply = ReplyWriter::new(protocol);
         match local {
             None => reply.int(0),
             Some(_) => reply.array(2).int(1).int(0),

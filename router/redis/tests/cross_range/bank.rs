@@ -6,10 +6,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::{ReplySink, Response};
-use rangekv_router::cache::SharedCache;
+use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::txn::is_for_lock_resolver;
 use rangekv_router_redis::reply as parse;
-use rangekv_router_redis::session::{Config, RedisFrontend, HangUp, Session};
+use rangekv_router_redis::session::{Config, ConnectionControl, RedisFrontend, Session};
 use std::sync::Arc;
 
 const ACCOUNTS: usize = 10;
@@ -27,7 +27,7 @@ impl ReplySink for Inbox {
     fn at_work(&self, _: u64) {}
 }
 
-impl HangUp for Inbox {
+impl ConnectionControl for Inbox {
     fn hang_up(&self) {}
     fn finish(&self) {}
     fn wake(&self) {}
@@ -56,7 +56,7 @@ struct Bank {
 
 impl Bank {
     fn new(seed: u64, clients: usize, faults: Faults) -> Self {
-        let cache = Arc::new(SharedCache::new());
+        let cache = Arc::new(SharedRouteCache::new());
         let fake = Fake::new(seed, 5, faults, cache.clone());
         for n in 1..ACCOUNTS as u16 {
             fake.split_at(&keys::slot_start(n * (keys::SLOTS / ACCOUNTS as u16)));
@@ -88,7 +88,10 @@ impl Bank {
     fn client(&self, seed: u64) -> Client {
         let inbox = Arc::new(Inbox::default());
         let (peer, own) = ("127.0.0.1:1".into(), "127.0.0.1:2".into());
-        let client = self.frontend.clients.open(peer, own, inbox.clone(), 0, 1000);
+        let client = self
+            .frontend
+            .clients
+            .open(peer, own, inbox.clone(), 0, 1000);
         let client = client.expect("room for a client");
         Client {
             session: Session::new(self.frontend.clone(), client, inbox.clone(), seed),

@@ -10,12 +10,12 @@ use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_model_redis::table::spec;
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId};
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::batch::Batch;
-use rangekv_router::txn::run::{Ended, Io};
+use rangekv_router::txn::batch::TxnBatch;
+use rangekv_router::txn::run::{TxnIo, TxnResult};
 use rangekv_router::txn::sequencer::Sequencer;
-use rangekv_router::txn::work::Work;
+use rangekv_router::txn::work::TxnWork;
 use rangekv_router::txn::{is_for_lock_resolver, TxnRun};
-use rangekv_router_redis::cross_range::{member, Commands, Origin};
+use rangekv_router_redis::cross_range::{member, CrossRangeCommands, TxnOrigin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
@@ -191,7 +191,7 @@ impl ReplySink for Responses {
     fn at_work(&self, _: u64) {}
 }
 
-const ORIGIN: Origin = Origin {
+const ORIGIN: TxnOrigin = TxnOrigin {
     unix_us: 0,
     seed: 0,
     author: 0,
@@ -205,9 +205,9 @@ fn arguments(args: &[&str]) -> Vec<Bytes> {
         .collect()
 }
 
-fn script(world: &World, args: &[&str]) -> Box<dyn Work> {
+fn script(world: &World, args: &[&str]) -> Box<dyn TxnWork> {
     let (frontend, spec) = (world.frontend.clone(), spec::lookup(b"eval").unwrap());
-    let commands = Commands::one(
+    let commands = CrossRangeCommands::one(
         frontend,
         Protocol::Resp2,
         Database::new(0),
@@ -215,14 +215,14 @@ fn script(world: &World, args: &[&str]) -> Box<dyn Work> {
         arguments(args),
         ORIGIN,
     );
-    Box::new(Batch::of_one(
+    Box::new(TxnBatch::of_one(
         world.frontend.transactions.clone(),
         Box::new(commands),
     ))
 }
 
 /// The replies of [`end_at_sequencer`].
-fn run_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<String> {
+fn run_at_sequencer(world: &mut World, works: Vec<Box<dyn TxnWork>>) -> Vec<String> {
     // The frontend learns all leaders.
     world.ask("DBSIZE");
     let ended = end_at_sequencer(world, works).into_iter();
@@ -232,7 +232,7 @@ fn run_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<String>
 }
 
 /// Begins all transactions at once, while `a` is contended. Returns when and how each has ended.
-fn end_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, Ended)> {
+fn end_at_sequencer(world: &mut World, works: Vec<Box<dyn TxnWork>>) -> Vec<(u64, TxnResult)> {
     world.ask(
         "MSET a0 0 b0 0 c0 0 d0 0 e0 0 f0 0 g0 0 h0 0 i0 0 j0 0 k0 0 l0 0 m0 0 n0 0 o0 0 p0 0",
     );
@@ -254,7 +254,7 @@ fn end_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, E
     let mut runs: Vec<_> = works.into_iter().map(run).collect();
     while runs.iter().any(|(_, ended)| ended.is_none()) {
         world.now += 1;
-        let io = Io {
+        let io = TxnIo {
             now_ms: world.now,
             stores: &stores,
             sink: &sink,
@@ -341,9 +341,12 @@ fn a_member_whose_watched_key_has_changed_fails_alone() {
             &arguments(&["INCR", key]),
         )
     };
-    let transaction = |watched: &[(Bytes, Bytes)]| -> Box<dyn Work> {
+    let transaction = |watched: &[(Bytes, Bytes)]| -> Box<dyn TxnWork> {
         let args = exec::arguments(watched, vec![incr("a"), incr("b")]);
-        Box::new(Commands::exec(world.frontend.clone(), Protocol::Resp2, &args, ORIGIN).unwrap())
+        Box::new(
+            CrossRangeCommands::exec(world.frontend.clone(), Protocol::Resp2, &args, ORIGIN)
+                .unwrap(),
+        )
     };
     let stale = [(
         record_key(Database::new(0), b"c"),
@@ -373,14 +376,21 @@ fn hold(world: &mut World, key: &str) -> TxnRun {
         arguments(&["EVAL", "redis.call('incr', KEYS[1])", "1", key]),
         spec::lookup(b"eval").unwrap(),
     );
-    let work = Commands::one(frontend, Protocol::Resp2, Database::new(0), spec, args, ORIGIN);
+    let work = CrossRangeCommands::one(
+        frontend,
+        Protocol::Resp2,
+        Database::new(0),
+        spec,
+        args,
+        ORIGIN,
+    );
     let mut run = TxnRun::new(
         world.frontend.transactions.clone(),
         Box::new(work),
         world.now + 5_000,
     );
     let sink: Arc<dyn ReplySink> = Arc::new(Responses::default());
-    run.begin(Io {
+    run.begin(TxnIo {
         now_ms: world.now,
         stores: &*world.fake,
         sink: &sink,
@@ -401,7 +411,10 @@ fn a_script_does_not_wait_for_a_key_that_it_has_only_predicted() {
     world.send_args(&args);
     assert!(world.settle() < 1_000);
     assert_eq!(text(&world.replies()[0]), ":1");
-    assert_eq!(world.frontend.transactions.metrics.conflicts.load(Relaxed), 1);
+    assert_eq!(
+        world.frontend.transactions.metrics.conflicts.load(Relaxed),
+        1
+    );
 }
 
 #[test]

@@ -4,12 +4,12 @@ use super::{world, Faults};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::events::Classes;
+use rangekv_model_redis::events::EventClasses;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::RedisModel;
-use rangekv_router_redis::cross_range::execution::{Execution, Round};
-use rangekv_router_redis::cross_range::Origin;
+use rangekv_router_redis::cross_range::execution::{CommandExecution, ExecutionStep};
+use rangekv_router_redis::cross_range::TxnOrigin;
 use std::collections::BTreeMap;
 
 /// Records, and the notes of the evaluations over them.
@@ -30,7 +30,7 @@ impl Keyspace {
             cluster: rangekv_proto::ClusterVersion::CURRENT,
             cache: None,
         };
-        let misses = Classes::parse(b"Km").unwrap().subscriptions();
+        let misses = EventClasses::parse(b"Km").unwrap().subscriptions();
         let mut txn = Txn::new(&self.records).with_subscriptions(misses);
         let reply = RedisModel.evaluate(&context, command, &mut txn);
         // Each event begins with its class, the length of its name, and its name.
@@ -75,7 +75,7 @@ fn missing_keys_are_reported_as_in_one_range() {
             &words(line),
         ));
     }
-    let origin = Origin {
+    let origin = TxnOrigin {
         unix_us: 0,
         seed: 0,
         author: 0,
@@ -108,36 +108,36 @@ fn missing_keys_are_reported_as_in_one_range() {
         ("XINFO STREAM a", 1),
         ("OBJECT ENCODING a", 0),
     ] {
-        let (args, mut whole, mut divided) = (words(line), filled.clone(), filled.clone());
+        let (args, mut whole, mut across) = (words(line), filled.clone(), filled.clone());
         let expected = whole.evaluate(&encode_command(Protocol::Resp2, Database::new(0), &args));
         let spec = spec::lookup(&args[0]).unwrap();
         let mut execution =
-            Execution::new(Protocol::Resp2, Database::new(0), spec, args, false, origin);
+            CommandExecution::new(Protocol::Resp2, Database::new(0), spec, args, false, origin);
         let (mut replies, mut count) = (Vec::new(), 0);
         let reply = loop {
             match execution.next(replies, &routes) {
-                Round::More(sub_requests) | Round::Last(sub_requests) => {
+                ExecutionStep::More(sub_requests) | ExecutionStep::Last(sub_requests) => {
                     count += sub_requests.len();
                     replies = sub_requests
                         .iter()
-                        .map(|it| divided.evaluate(&it.command))
+                        .map(|it| across.evaluate(&it.command))
                         .collect();
                 }
-                Round::Reply(reply) => break reply,
+                ExecutionStep::Reply(reply) => break reply,
                 round => panic!("{line}: {round:?}"),
             }
         };
         divided += usize::from(count > 1);
         assert_eq!(reply, expected, "{line}");
         assert_eq!(whole.notes.len(), events, "{line}");
-        assert_eq!(divided.notes, whole.notes, "{line}");
+        assert_eq!(across.notes, whole.notes, "{line}");
     }
     assert!(divided >= 15, "only {divided} commands have crossed ranges");
 }
 
 #[test]
 fn a_get_reports_its_key_as_the_frontend_sends_it() {
-    let mut writer = rangekv_model_redis::get_fast_path::Writer::default();
+    let mut writer = rangekv_model_redis::get_fast_path::GetRequestWriter::default();
     let mut keyspace = Keyspace::default();
     keyspace.evaluate(
         &writer

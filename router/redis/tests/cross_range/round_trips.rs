@@ -3,18 +3,18 @@
 use super::common::apply;
 use super::{rest, world, Faults, World};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn, Watches};
+use rangekv_model::eval::{Context, Evaluator, Txn, WatchTracker};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::{exec, RedisModel};
-use rangekv_router::txn::batch::Batch;
-use rangekv_router::txn::work::{SubRequest, Next, Work};
-use rangekv_router_redis::cross_range::{Commands, Origin};
+use rangekv_router::txn::batch::TxnBatch;
+use rangekv_router::txn::work::{SubRequest, TxnNextStep, TxnWork};
+use rangekv_router_redis::cross_range::{CrossRangeCommands, TxnOrigin};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-const ORIGIN: Origin = Origin {
+const ORIGIN: TxnOrigin = TxnOrigin {
     unix_us: 0,
     seed: 0,
     author: 0,
@@ -27,7 +27,7 @@ const SUM: &str = "local n = 0 for i = 0, 99 do n = n + #redis.call('get', 'k:' 
 
 struct Undisturbed;
 
-impl Watches for Undisturbed {
+impl WatchTracker for Undisturbed {
     fn stamp(&self) -> Bytes {
         "stamp".into()
     }
@@ -64,18 +64,25 @@ impl Keyspace {
     }
 
     /// The reply of a transaction, and its round trips. One that only reads must hold nothing.
-    fn run(&mut self, world: &World, work: &mut dyn Work) -> (Bytes, u32) {
+    fn run(&mut self, world: &World, work: &mut dyn TxnWork) -> (Bytes, u32) {
         let routes = world.frontend.cache.snapshot().cache;
         let (mut replies, mut round_trips) = (Vec::new(), 0);
         work.begin(0);
         loop {
             let sub_requests: Vec<SubRequest> = match work.next(replies, &routes) {
-                Next::OptimisticRead(sub_requests) => sub_requests,
-                Next::Step(sub_requests) | Next::Commit(sub_requests) if !work.is_read_only() => sub_requests,
-                Next::Reply(reply) => return (reply, round_trips),
+                TxnNextStep::OptimisticRead(sub_requests) => sub_requests,
+                TxnNextStep::Step(sub_requests) | TxnNextStep::Commit(sub_requests)
+                    if !work.is_read_only() =>
+                {
+                    sub_requests
+                }
+                TxnNextStep::Reply(reply) => return (reply, round_trips),
                 next => panic!("{next:?}"),
             };
-            replies = sub_requests.iter().map(|it| self.evaluate(&it.command)).collect();
+            replies = sub_requests
+                .iter()
+                .map(|it| self.evaluate(&it.command))
+                .collect();
             round_trips += 1;
         }
     }
@@ -103,7 +110,7 @@ fn repeated(lines: &str, count: u32) -> Vec<Bytes> {
 #[test]
 fn a_thousand_commands_between_ranges_share_their_round_trips() {
     let mut world = world(1, Faults::default());
-    world.sub_request("DBSIZE");
+    world.ask("DBSIZE");
     for (fill, lines, check, round_trips) in [
         ("SET a# #", "COPY a# b#", "GET b#", 2),
         ("SET a #", "COPY a b#", "GET b#", 2),
@@ -119,7 +126,9 @@ fn a_thousand_commands_between_ranges_share_their_round_trips() {
         many.exec(&repeated(fill, 900));
         let mut one = many.clone();
         let (args, check) = (repeated(lines, 1_000), repeated(check, 1_000));
-        let mut work = Commands::exec(world.frontend.clone(), Protocol::Resp2, &args, ORIGIN).unwrap();
+        let mut work =
+            CrossRangeCommands::exec(world.frontend.clone(), Protocol::Resp2, &args, ORIGIN)
+                .unwrap();
         let expected = (one.exec(&args), round_trips);
         assert_eq!(many.run(&world, &mut work), expected, "{lines}");
         assert_eq!(many.exec(&check), one.exec(&check), "{lines}");
@@ -131,14 +140,21 @@ fn a_script_reads_a_hundred_keys_in_two_or_three_round_trips() {
     // A process does not remember large replies.
     for (bytes, runs) in [(1, [3, 2]), (5_000, [3, 3])] {
         let mut world = world(2, Faults::default());
-        world.sub_request("DBSIZE");
+        world.ask("DBSIZE");
         let mut keyspace = Keyspace::default();
         keyspace.exec(&repeated(&format!("SET k:# {}", "x".repeat(bytes)), 100));
         for round_trips in runs {
             let (frontend, spec) = (world.frontend.clone(), spec::lookup(b"eval_ro").unwrap());
             let args = ["EVAL_RO", SUM, "0"].map(Bytes::from).to_vec();
-            let script = Commands::one(frontend, Protocol::Resp2, Database::new(0), spec, args, ORIGIN);
-            let mut work = Batch::of_one(world.frontend.transactions.clone(), Box::new(script));
+            let script = CrossRangeCommands::one(
+                frontend,
+                Protocol::Resp2,
+                Database::new(0),
+                spec,
+                args,
+                ORIGIN,
+            );
+            let mut work = TxnBatch::of_one(world.frontend.transactions.clone(), Box::new(script));
             let sum = Bytes::from(format!(":{}\r\n", 100 * bytes));
             assert_eq!(keyspace.run(&world, &mut work), (sum, round_trips));
         }
@@ -148,7 +164,7 @@ fn a_script_reads_a_hundred_keys_in_two_or_three_round_trips() {
 #[test]
 fn a_script_whose_keys_keep_changing_locks_them_in_its_third_try() {
     let mut world = world(3, Faults::default());
-    world.sub_request("DBSIZE");
+    world.ask("DBSIZE");
     let fake = world.fake.clone();
     let write = || (0..100).for_each(|n| fake.write(&words(&format!("SET k:{n} x"))));
     write();

@@ -135,7 +135,14 @@ fn a_slow_read_of_keys_that_keep_changing_gets_as_far_as_locking_them() {
     let mut world = world(16);
     assert_eq!(world.ask("MSET a 1 b 2"), "+OK\r\n");
     (0..1_000).for_each(|_| world.step());
-    let repeated = |world: &World| world.frontend.transactions.metrics.reads_repeated.load(Relaxed);
+    let repeated = |world: &World| {
+        world
+            .frontend
+            .transactions
+            .metrics
+            .reads_repeated
+            .load(Relaxed)
+    };
     world.send("MGET a b");
     world.session.pump(world.now, &*world.fake);
     for (spoiled, seconds) in [(0, 20), (1, 10)] {

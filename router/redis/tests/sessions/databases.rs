@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::{spec, subcommands};
-use rangekv_router_redis::resp::{Limits, Parser};
+use rangekv_router_redis::resp::{Parser, RequestLimits};
 use std::collections::BTreeSet;
 
 const OK: &str = "+OK\r\n";
@@ -212,7 +212,10 @@ fn no_chunk_of_a_large_value_reaches_another_database() {
         "*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n",
         value.len()
     );
-    let (mut parser, mut buffer) = (Parser::new(Limits::default()), BytesMut::from(&request[..]));
+    let (mut parser, mut buffer) = (
+        Parser::new(RequestLimits::default()),
+        BytesMut::from(&request[..]),
+    );
     world.session.take_in(
         &mut parser,
         &mut buffer,
@@ -259,7 +262,10 @@ fn events_of_other_databases_are_neither_received_nor_forged() {
         ("news", 1),
     ] {
         assert_eq!(
-            world.frontend.pubsub.publish(false, channel.as_bytes(), b"set"),
+            world
+                .frontend
+                .pubsub
+                .publish(false, channel.as_bytes(), b"set"),
             receivers
         );
     }

@@ -50,7 +50,9 @@ fn check_value(seed: u64, key: &str, value: &str, history: &[(u64, CommandOutcom
                 there,
                 "seed {seed}: {key} lost {number}: {value} {history:?}"
             ),
-            CommandOutcome::NotDone => assert!(!there, "seed {seed}: {key} has {number}, which was refused"),
+            CommandOutcome::NotDone => {
+                assert!(!there, "seed {seed}: {key} has {number}, which was refused")
+            }
             CommandOutcome::Unknown => {}
         }
     }
@@ -65,7 +67,9 @@ fn outcome(reply: &str) -> CommandOutcome {
     match reply {
         r if r.starts_with(':') => CommandOutcome::Done,
         r if r.starts_with("-UNKNOWN ") => CommandOutcome::Unknown,
-        r if r.starts_with("-CLUSTERDOWN ") || r.starts_with("-TRYAGAIN ") => CommandOutcome::NotDone,
+        r if r.starts_with("-CLUSTERDOWN ") || r.starts_with("-TRYAGAIN ") => {
+            CommandOutcome::NotDone
+        }
         other => panic!("{other}"),
     }
 }
@@ -143,7 +147,11 @@ fn pipelines(seed: u64, faults: Faults) -> (u64, u64) {
                         let history = histories.get(&keys[0]).map_or(&[][..], |h| &h[..]);
                         check_value(seed, &keys[0], &value, history);
                     }
-                    None => assert_eq!(outcome(&line), CommandOutcome::NotDone, "seed {seed}: {line}"),
+                    None => assert_eq!(
+                        outcome(&line),
+                        CommandOutcome::NotDone,
+                        "seed {seed}: {line}"
+                    ),
                 },
                 _ => match rangekv_router_redis::reply::array(reply) {
                     Some(values) => {
@@ -152,7 +160,11 @@ fn pipelines(seed: u64, faults: Faults) -> (u64, u64) {
                             check_value(seed, key, &value_of(&value).unwrap(), history);
                         }
                     }
-                    None => assert_eq!(outcome(&line), CommandOutcome::NotDone, "seed {seed}: {line}"),
+                    None => assert_eq!(
+                        outcome(&line),
+                        CommandOutcome::NotDone,
+                        "seed {seed}: {line}"
+                    ),
                 },
             }
         }

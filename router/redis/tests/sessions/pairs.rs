@@ -5,7 +5,7 @@ use super::common::{Faults, World};
 use super::{text, APPEND};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::{slot, slot_start};
-use rangekv_router_redis::resp::Limits;
+use rangekv_router_redis::resp::RequestLimits;
 use rangekv_router_redis::session::Config;
 
 /// Keys with the tags `{b}` and `{c}` share a range until it splits. Keys with `{a}` lie in another range from the start.
@@ -50,9 +50,9 @@ const PUSH_EVERY_MS: u64 = 400;
 fn world(seed: u64, leader: u64) -> World {
     let large_bytes_min = 100;
     let config = Config {
-        limits: Limits {
+        limits: RequestLimits {
             large_bytes_min,
-            ..Limits::default()
+            ..RequestLimits::default()
         },
         whole_reply_bytes_max: large_bytes_min,
         ..Config::default()

@@ -3,15 +3,15 @@
 use super::common::{Faults, World};
 use bytes::BytesMut;
 use rangekv_proto::{ReplySink, Response};
-use rangekv_router_redis::resp::{Limits, Parser};
-use rangekv_router_redis::session::{HangUp, Session};
-use rangekv_router_redis::users::{RateLimit, Records, Users};
+use rangekv_router_redis::resp::{Parser, RequestLimits};
+use rangekv_router_redis::session::{ConnectionControl, Session};
+use rangekv_router_redis::users::{MetadataByName, RateLimit, Users};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 
 struct Woken(AtomicBool);
 
-impl HangUp for Woken {
+impl ConnectionControl for Woken {
     fn hang_up(&self) {
         panic!("a throttled connection is closed");
     }
@@ -36,7 +36,7 @@ struct Connection {
 }
 
 fn limit(world: &World, setting: &str, typed: &str) {
-    let mut records = Records::new();
+    let mut records = MetadataByName::new();
     RateLimit::set(&mut records, "default", setting, typed).unwrap();
     world.frontend.set_users(Users::new(&records, None, true));
 }
@@ -59,7 +59,7 @@ fn connect(world: &World, count: usize, input: &str) -> Vec<Connection> {
         Connection {
             session: Session::new(world.frontend.clone(), client.unwrap(), woken.clone(), 1),
             woken,
-            parser: Parser::new(Limits::default()),
+            parser: Parser::new(RequestLimits::default()),
             input: input.into(),
             replies: 0,
             turns: 0,

@@ -3,7 +3,7 @@
 use super::common::{Faults, World};
 use super::text;
 use rangekv_model_redis::layout::keys::slot_start;
-use rangekv_router::retry::Policy;
+use rangekv_router::retry::RetryPolicy;
 use rangekv_router_redis::session::{ClusterMode, Config};
 
 #[test]
@@ -72,9 +72,9 @@ fn an_ordered_pipeline_may_take_longer_than_the_deadline() {
     let config = Config {
         orders_pipelines: true,
         deadline_ms: 100,
-        policy: Policy {
+        policy: RetryPolicy {
             last_try_ms: 0,
-            ..Policy::default()
+            ..RetryPolicy::default()
         },
         ..Config::default()
     };

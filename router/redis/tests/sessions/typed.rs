@@ -2,7 +2,7 @@
 
 use super::common::{Faults, Rng, World};
 use super::seeds;
-use rangekv_model_redis::table::spec::{self, Flags, Scope, Spec};
+use rangekv_model_redis::table::spec::{self, CommandFlags, CommandScope, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 
 #[test]
@@ -221,9 +221,9 @@ fn slots_tell_their_keys() {
 /// A command of the router has a row in the model's table, and an arm in the session. Nobody forgets the arm.
 #[test]
 fn every_row_of_the_table_is_answered() {
-    let is_here = |spec: &&Spec| {
-        matches!(spec.scope, Scope::Connection | Scope::Node)
-            || spec.flags.contains(Flags::CONTAINER)
+    let is_here = |spec: &&CommandSpec| {
+        matches!(spec.scope, CommandScope::Connection | CommandScope::Node)
+            || spec.flags.contains(CommandFlags::CONTAINER)
     };
     for spec in spec::all().iter().filter(is_here) {
         let subcommands = subcommands::all_of(spec).iter();
@@ -314,7 +314,7 @@ fn whatever_is_typed_has_one_reply() {
             };
             // These answer once for each of their channels, late, or not at all.
             let spec = rangekv_model_redis::table::spec::lookup(command.as_bytes());
-            let waits = |spec: &Spec| spec.flags.contains(Flags::BLOCKING);
+            let waits = |spec: &CommandSpec| spec.flags.contains(CommandFlags::BLOCKING);
             if command == "quit" || command.ends_with("subscribe") || spec.is_some_and(waits) {
                 continue;
             }

@@ -6,8 +6,8 @@ use super::text;
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::acl::{script_rights, Rights};
 use rangekv_model_redis::layout::keys::slot_start;
-use rangekv_router_redis::resp::{Limits, Parser};
-use rangekv_router_redis::users::{PasswordHash, Records, Users};
+use rangekv_router_redis::resp::{Parser, RequestLimits};
+use rangekv_router_redis::users::{MetadataByName, PasswordHash, Users};
 
 const OK: &str = "+OK\r\n";
 const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
@@ -170,7 +170,10 @@ fn no_chunk_of_a_forbidden_large_value_is_sent() {
         "*3\r\n$3\r\nSET\r\n$6\r\nsecret\r\n${}\r\n{value}\r\n",
         value.len()
     );
-    let (mut parser, mut buffer) = (Parser::new(Limits::default()), BytesMut::from(&request[..]));
+    let (mut parser, mut buffer) = (
+        Parser::new(RequestLimits::default()),
+        BytesMut::from(&request[..]),
+    );
     world.session.take_in(
         &mut parser,
         &mut buffer,
@@ -194,7 +197,7 @@ fn a_node_that_has_just_started_serves_no_data_by_the_users_that_it_remembers() 
         let mut world = World::new(5, 3, Faults::default());
         world
             .frontend
-            .set_users(Users::new(&Records::new(), None, false));
+            .set_users(Users::new(&MetadataByName::new(), None, false));
         world.session = session(&world.frontend, 1);
         assert_eq!(world.ask("PING"), "+PONG\r\n");
         for command in [
@@ -213,7 +216,7 @@ fn a_node_that_has_just_started_serves_no_data_by_the_users_that_it_remembers() 
         assert!(!world.session.accepts_more());
         world
             .frontend
-            .set_users(Users::new(&Records::new(), password, true));
+            .set_users(Users::new(&MetadataByName::new(), password, true));
         assert_eq!(replies(&mut world), [expected]);
     }
 }

@@ -48,7 +48,10 @@ impl Clients {
     /// Returns the most requests that were under way at a time.
     fn run(&mut self, ms: u64) -> usize {
         let World {
-            fake, frontend, now, ..
+            fake,
+            frontend,
+            now,
+            ..
         } = &mut self.world;
         let step = |_| {
             *now += 1;

@@ -4,12 +4,12 @@
 mod inbox;
 
 mod connection {
-    pub struct Connection;
+    pub struct RedisClientConnection;
 }
 
 use crate::poll::Waker;
 use crate::sync::explore;
-use inbox::{Inbox, Mail, Mailbox};
+use inbox::{Inbox, Mailbox, ThreadMessage};
 use rangekv_proto::{ReplySink, RequestError};
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ fn mail_wakes_a_thread_that_sleeps() {
         let waker = Arc::<Waker>::default();
         let inbox = Arc::new(Inbox::new(waker.clone()));
         let sender = inbox.clone();
-        loom::thread::spawn(move || sender.send(Mail::HangUp(1)));
+        loom::thread::spawn(move || sender.send(ThreadMessage::HangUp(1)));
         let (sender, id) = (inbox.clone(), 2);
         loom::thread::spawn(move || {
             let mailbox = Mailbox {

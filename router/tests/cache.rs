@@ -5,11 +5,11 @@ mod shared;
 
 use crate::sync::explore;
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, Route};
-use rangekv_router::cache::{Routes, SentTo};
-use shared::SharedCache;
+use rangekv_router::cache::{RequestTarget, Routes};
+use shared::SharedRouteCache;
 use std::sync::Arc;
 
-fn learn(shared: &SharedCache, version: u64) {
+fn learn(shared: &SharedRouteCache, version: u64) {
     let epoch = Epoch {
         conf_version: 1,
         version,
@@ -27,7 +27,7 @@ fn learn(shared: &SharedCache, version: u64) {
 #[test]
 fn a_snapshot_that_counts_as_current_is() {
     explore(|| {
-        let shared = Arc::new(SharedCache::new());
+        let shared = Arc::new(SharedRouteCache::new());
         learn(&shared, 1);
         let writer = shared.clone();
         let writer = loom::thread::spawn(move || learn(&writer, 2));

@@ -21,17 +21,19 @@
 //!   ended. Otherwise a gateway that asks what has become of its attempt could find nothing, conclude that it was refused,
 //!   and do everything again.
 
-use super::run::{candidate, Io};
-use super::wire::{self, Answer, AttemptId, ParticipantAddress, Place};
-use crate::cache::{SentTo, SharedCache, Snapshot};
+use super::run::{candidate, TxnIo};
+use super::wire::{self, Answer, AttemptId, LeaderAddress, ParticipantAddress};
+use crate::cache::{RequestTarget, RouteSnapshot, SharedRouteCache};
 use crate::dispatch::IdHasher;
-use crate::retry::{Action, Attempt, Policy};
+use crate::retry::{FailedAttempt, RetryAction, RetryPolicy};
 use crate::stores::Stores;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_proto::internal::txn_reply::{state, State};
 use rangekv_proto::internal::txn_request::{Abort, Commit, Forget, Kind, Probe, Release};
-use rangekv_proto::{Body, Mark, Orphan, ReplySink, RequestError, Response, StoreId, Votes};
+use rangekv_proto::{
+    OrphanedAttempt, ReplySink, RequestBody, RequestError, Response, StoreId, TraceMark, Votes,
+};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
@@ -67,8 +69,8 @@ pub enum AttemptOutcome {
 
 /// Finds out the outcomes of attempts, and tells them to all ranges that hold their locks.
 pub struct LockResolver {
-    cache: Arc<SharedCache>,
-    policy: Policy,
+    cache: Arc<SharedRouteCache>,
+    policy: RetryPolicy,
     sink: Arc<dyn ReplySink>,
     // Held while messages are made, never while they are sent: a store that can't be reached answers at once.
     inner: Mutex<Inner>,
@@ -76,8 +78,8 @@ pub struct LockResolver {
 
 #[derive(Default)]
 struct Inner {
-    routes: Snapshot,
-    endings: BTreeMap<AttemptId, Ending>,
+    routes: RouteSnapshot,
+    endings: BTreeMap<AttemptId, AttemptResolution>,
     requests: HashMap<u64, PendingRequest, BuildHasherDefault<IdHasher>>,
     /// When requests are to be sent, or count as lost.
     due: BTreeSet<(u64, u64)>,
@@ -89,7 +91,7 @@ struct Inner {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum ResolutionStage {
     Asking,
     Committing,
     Aborting,
@@ -97,9 +99,9 @@ enum Stage {
     Over,
 }
 
-struct Ending {
-    stage: Stage,
-    participants: Vec<EndingParticipant>,
+struct AttemptResolution {
+    stage: ResolutionStage,
+    participants: Vec<ResolutionParticipant>,
     /// Whether `participants` is the complete list for the attempt.
     is_complete: bool,
     /// Whether its marks may be removed.
@@ -115,7 +117,7 @@ struct Ending {
     open: usize,
 }
 
-struct EndingParticipant {
+struct ResolutionParticipant {
     address: ParticipantAddress,
     /// Lock keys that lie elsewhere.
     lock_keys: Vec<Bytes>,
@@ -123,9 +125,9 @@ struct EndingParticipant {
     replies: Option<Vec<Bytes>>,
 }
 
-impl EndingParticipant {
-    fn at(address: ParticipantAddress) -> EndingParticipant {
-        EndingParticipant {
+impl ResolutionParticipant {
+    fn at(address: ParticipantAddress) -> ResolutionParticipant {
+        ResolutionParticipant {
             address,
             lock_keys: Vec::new(),
             known: None,
@@ -142,21 +144,25 @@ struct PendingRequest {
     /// Lock keys in another range than their anchor; empty = the message is for the anchor.
     lock_keys: Vec<Bytes>,
     /// It is a `Release`, for the leader that has the reservations.
-    release: Option<Place>,
+    release: Option<LeaderAddress>,
     /// When a `Release` was first sent.
     first_ms: Option<u64>,
     tries: u32,
     at_once: u32,
-    asked: Option<SentTo>,
+    asked: Option<RequestTarget>,
     due_ms: u64,
 }
 
 /// The requests to send once the lock is free.
-type Out = Vec<(Place, Body, u64)>;
+type OutgoingRequests = Vec<(LeaderAddress, RequestBody, u64)>;
 
 impl LockResolver {
     /// Without attempts. Answers come through `sink`.
-    pub(super) fn new(cache: Arc<SharedCache>, policy: Policy, sink: Arc<dyn ReplySink>) -> Self {
+    pub(super) fn new(
+        cache: Arc<SharedRouteCache>,
+        policy: RetryPolicy,
+        sink: Arc<dyn ReplySink>,
+    ) -> Self {
         LockResolver {
             cache,
             policy,
@@ -174,9 +180,9 @@ impl LockResolver {
         stores: &dyn Stores,
     ) {
         self.with(now_ms, stores, |to| {
-            let ending = Ending::new(participants, true);
+            let ending = AttemptResolution::new(participants, true);
             to.inner.endings.insert(id, ending);
-            to.enter(id, Stage::Committing);
+            to.enter(id, ResolutionStage::Committing);
             to.forget();
         });
     }
@@ -190,9 +196,9 @@ impl LockResolver {
         stores: &dyn Stores,
     ) {
         self.with(now_ms, stores, |to| {
-            let ending = Ending::new(participants, true);
+            let ending = AttemptResolution::new(participants, true);
             to.inner.endings.insert(id, ending);
-            to.enter(id, Stage::Aborting);
+            to.enter(id, ResolutionStage::Aborting);
         });
     }
 
@@ -205,12 +211,12 @@ impl LockResolver {
         stores: &dyn Stores,
     ) {
         self.with(now_ms, stores, |to| {
-            let ending = Ending {
+            let ending = AttemptResolution {
                 is_awaited: true,
-                ..Ending::new(participants, true)
+                ..AttemptResolution::new(participants, true)
             };
             to.inner.endings.insert(id, ending);
-            to.enter(id, Stage::Asking);
+            to.enter(id, ResolutionStage::Asking);
         });
     }
 
@@ -223,12 +229,12 @@ impl LockResolver {
         participants: Vec<ParticipantAddress>,
         votes: Votes,
         asks: bool,
-        io: Io<'_>,
+        io: TxnIo<'_>,
     ) {
         self.with(io.now_ms, io.stores, |to| {
-            let mut ending = Ending {
+            let mut ending = AttemptResolution {
                 is_awaited: true,
-                ..Ending::new(participants, true)
+                ..AttemptResolution::new(participants, true)
             };
             for (at, participant) in ending.participants.iter_mut().enumerate() {
                 let kind = |is_prepared| {
@@ -242,7 +248,9 @@ impl LockResolver {
             }
             to.inner.rounds += 1;
             ending.round = to.inner.rounds;
-            let stage = ending.decide(id).or(asks.then_some(Stage::Asking));
+            let stage = ending
+                .decide(id)
+                .or(asks.then_some(ResolutionStage::Asking));
             to.inner.endings.insert(id, ending);
             stage.into_iter().for_each(|stage| to.enter(id, stage));
             to.announce_votes(id);
@@ -271,7 +279,7 @@ impl LockResolver {
         let ending = inner.endings.get_mut(&id)?;
         let outcome = ending.outcome.take()?;
         ending.is_awaited = false;
-        if ending.stage == Stage::Over {
+        if ending.stage == ResolutionStage::Over {
             inner.endings.remove(&id);
         }
         Some(outcome)
@@ -282,7 +290,7 @@ impl LockResolver {
         let mut inner = self.inner.lock();
         if let Some(ending) = inner.endings.get_mut(&id) {
             ending.is_awaited = false;
-            if ending.stage == Stage::Over {
+            if ending.stage == ResolutionStage::Over {
                 inner.endings.remove(&id);
             }
         }
@@ -292,18 +300,26 @@ impl LockResolver {
     /// begins to find out what has become of it.
     pub fn adopt(&self, id: AttemptId, participants: Vec<ParticipantAddress>, is_refused: bool) {
         let stage = if is_refused {
-            Stage::Aborting
+            ResolutionStage::Aborting
         } else {
-            Stage::Asking
+            ResolutionStage::Asking
         };
         self.change(|inner| {
-            inner.endings.insert(id, Ending::new(participants, true));
+            inner
+                .endings
+                .insert(id, AttemptResolution::new(participants, true));
             inner.enter(id, stage);
         });
     }
 
     /// An attempt has ended after steps at these leaders, and was prepared nowhere.
-    pub fn release(&self, id: AttemptId, places: Vec<Place>, now_ms: u64, stores: &dyn Stores) {
+    pub fn release(
+        &self,
+        id: AttemptId,
+        places: Vec<LeaderAddress>,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) {
         self.with(now_ms, stores, |to| {
             let first = to.inner.last_token + 1;
             to.inner.release(id, places);
@@ -312,13 +328,13 @@ impl LockResolver {
     }
 
     /// The same, for an attempt whose connection has ended. The next [`on_timer`](Self::on_timer) sends the messages.
-    pub fn release_soon(&self, id: AttemptId, places: Vec<Place>) {
+    pub fn release_soon(&self, id: AttemptId, places: Vec<LeaderAddress>) {
         self.change(|inner| inner.release(id, places));
     }
 
     /// Ends an attempt for a leader. If that is under way already, the participant joins the others whose answers count.
-    pub fn recover(&self, orphan: Orphan, now_ms: u64, stores: &dyn Stores) {
-        let Orphan {
+    pub fn recover(&self, orphan: OrphanedAttempt, now_ms: u64, stores: &dyn Stores) {
+        let OrphanedAttempt {
             id,
             anchor,
             lock_keys,
@@ -330,14 +346,15 @@ impl LockResolver {
                 anchor,
                 ..ParticipantAddress::default()
             };
-            let participant = EndingParticipant {
+            let participant = ResolutionParticipant {
                 lock_keys,
-                ..EndingParticipant::at(address)
+                ..ResolutionParticipant::at(address)
             };
             if let Some(ending) = to.inner.endings.get_mut(&id) {
-                let is_new =
-                    |other: &EndingParticipant| other.address.anchor != participant.address.anchor;
-                if ending.stage == Stage::Asking
+                let is_new = |other: &ResolutionParticipant| {
+                    other.address.anchor != participant.address.anchor
+                };
+                if ending.stage == ResolutionStage::Asking
                     && !ending.is_complete
                     && ending.participants.iter().all(is_new)
                 {
@@ -355,13 +372,13 @@ impl LockResolver {
                 }
                 return;
             }
-            let ending = Ending {
+            let ending = AttemptResolution {
                 participants: vec![participant],
                 forgets: is_gateway_gone,
-                ..Ending::new(Vec::new(), false)
+                ..AttemptResolution::new(Vec::new(), false)
             };
             to.inner.endings.insert(id, ending);
-            to.enter(id, Stage::Asking);
+            to.enter(id, ResolutionStage::Asking);
         });
     }
 
@@ -415,11 +432,11 @@ impl LockResolver {
         }
     }
 
-    fn with(&self, now_ms: u64, stores: &dyn Stores, change: impl FnOnce(&mut Turn<'_>)) {
+    fn with(&self, now_ms: u64, stores: &dyn Stores, change: impl FnOnce(&mut ResolverTurn<'_>)) {
         let mut out = Vec::new();
         self.change(|inner| {
             self.cache.refresh(&mut inner.routes);
-            change(&mut Turn {
+            change(&mut ResolverTurn {
                 lock_resolver: self,
                 inner,
                 now_ms,
@@ -429,18 +446,18 @@ impl LockResolver {
             });
         });
         for (place, body, token) in out {
-            place.send(body, Mark::NONE, stores, &self.sink, token);
+            place.send(body, TraceMark::NONE, stores, &self.sink, token);
         }
     }
 }
 
-impl Ending {
+impl AttemptResolution {
     fn new(participants: Vec<ParticipantAddress>, is_complete: bool) -> Self {
-        Ending {
-            stage: Stage::Asking,
+        AttemptResolution {
+            stage: ResolutionStage::Asking,
             participants: participants
                 .into_iter()
-                .map(EndingParticipant::at)
+                .map(ResolutionParticipant::at)
                 .collect(),
             is_complete,
             forgets: true,
@@ -477,14 +494,14 @@ impl Ending {
     }
 
     /// What follows from the answers so far: the next stage, or nothing yet.
-    fn decide(&self, id: AttemptId) -> Option<Stage> {
+    fn decide(&self, id: AttemptId) -> Option<ResolutionStage> {
         if id.is_group() {
             // The refusal of one participant says nothing of the others. A mark without the list names a head that was prepared, and
             // that has the list until all is resolved.
             let next = match (self.is_complete, self.is(state::Kind::Committed)) {
-                (true, _) => Stage::Committing,
-                (false, true) => Stage::Forgetting,
-                (false, false) => Stage::Aborting,
+                (true, _) => ResolutionStage::Committing,
+                (false, true) => ResolutionStage::Forgetting,
+                (false, false) => ResolutionStage::Aborting,
             };
             return self
                 .participants
@@ -493,20 +510,20 @@ impl Ending {
                 .then_some(next);
         }
         let prepared =
-            |participant: &EndingParticipant| participant.known == Some(state::Kind::Prepared);
+            |participant: &ResolutionParticipant| participant.known == Some(state::Kind::Prepared);
         if self.is(state::Kind::Committed) {
             // Without a list, the head has been asked for it. If the head has nothing left, all was resolved.
             return match (self.is_complete, self.is(state::Kind::Refused)) {
-                (true, _) => Some(Stage::Committing),
-                (false, true) => Some(Stage::Forgetting),
+                (true, _) => Some(ResolutionStage::Committing),
+                (false, true) => Some(ResolutionStage::Forgetting),
                 (false, false) => None,
             };
         }
         if self.is(state::Kind::Refused) {
-            return Some(Stage::Aborting);
+            return Some(ResolutionStage::Aborting);
         }
         let all = self.is_complete && self.participants.iter().all(prepared);
-        all.then_some(Stage::Committing)
+        all.then_some(ResolutionStage::Committing)
     }
 }
 
@@ -542,7 +559,7 @@ impl Inner {
         self.requests.insert(token, pending);
     }
 
-    fn release(&mut self, id: AttemptId, places: Vec<Place>) {
+    fn release(&mut self, id: AttemptId, places: Vec<LeaderAddress>) {
         for place in places {
             self.post(PendingRequest {
                 release: Some(place),
@@ -552,17 +569,18 @@ impl Inner {
     }
 
     /// Begins a stage with a request to each participant, which are due at once.
-    fn enter(&mut self, id: AttemptId, stage: Stage) {
+    fn enter(&mut self, id: AttemptId, stage: ResolutionStage) {
         let Some(ending) = self.endings.get_mut(&id) else {
             return;
         };
         self.rounds += 1;
         ending.stage = stage;
         ending.round = self.rounds;
-        let wants = |participant: &&(usize, &EndingParticipant)| match stage {
-            Stage::Asking => participant.1.known.is_none(),
-            Stage::Aborting => {
-                participant.1.known != Some(state::Kind::Refused) || !participant.1.lock_keys.is_empty()
+        let wants = |participant: &&(usize, &ResolutionParticipant)| match stage {
+            ResolutionStage::Asking => participant.1.known.is_none(),
+            ResolutionStage::Aborting => {
+                participant.1.known != Some(state::Kind::Refused)
+                    || !participant.1.lock_keys.is_empty()
             }
             _ => !id.is_group() || participant.1.known != Some(state::Kind::Refused),
         };
@@ -580,18 +598,18 @@ impl Inner {
 }
 
 /// One call of the lock resolver, with the lock held.
-struct Turn<'a> {
+struct ResolverTurn<'a> {
     lock_resolver: &'a LockResolver,
     inner: &'a mut Inner,
     now_ms: u64,
     local: StoreId,
     missed: &'a dyn Fn(&[u8]),
-    out: &'a mut Out,
+    out: &'a mut OutgoingRequests,
 }
 
-impl Turn<'_> {
+impl ResolverTurn<'_> {
     /// Begins a stage and sends its requests.
-    fn enter(&mut self, id: AttemptId, stage: Stage) {
+    fn enter(&mut self, id: AttemptId, stage: ResolutionStage) {
         let first = self.inner.last_token + 1;
         self.inner.enter(id, stage);
         self.send_from(first);
@@ -610,7 +628,9 @@ impl Turn<'_> {
 
     /// Sends a `Commit` to the prepared participants of a group that still misses votes, if they have not heard of all the others.
     fn announce_votes(&mut self, id: AttemptId) {
-        let has_new_votes = |it: &&mut Ending| it.stage == Stage::Asking && it.votes(id) != it.announced;
+        let has_new_votes = |it: &&mut AttemptResolution| {
+            it.stage == ResolutionStage::Asking && it.votes(id) != it.announced
+        };
         let Some(ending) = self.inner.endings.get_mut(&id).filter(has_new_votes) else {
             return;
         };
@@ -628,7 +648,7 @@ impl Turn<'_> {
     /// Removes the marks of attempts that are resolved everywhere.
     fn forget(&mut self) {
         for id in std::mem::take(&mut self.inner.resolved) {
-            self.enter(id, Stage::Forgetting);
+            self.enter(id, ResolutionStage::Forgetting);
         }
     }
 
@@ -656,30 +676,35 @@ impl Turn<'_> {
         let participant = &ending.participants[pending.participant];
         let Votes { prepared, refused } = ending.votes(pending.id);
         let body = match ending.stage {
-            Stage::Asking if prepared == 0 || participant.known.is_none() => Kind::Probe(Probe {
-                address: Some(participant.address.clone()),
-            }),
-            Stage::Asking | Stage::Committing => Kind::Commit(Commit {
+            ResolutionStage::Asking if prepared == 0 || participant.known.is_none() => {
+                Kind::Probe(Probe {
+                    address: Some(participant.address.clone()),
+                })
+            }
+            ResolutionStage::Asking | ResolutionStage::Committing => Kind::Commit(Commit {
                 prepared,
                 refused,
                 anchor: participant.address.anchor.clone(),
                 lock_keys: pending.lock_keys.clone(),
             }),
-            Stage::Aborting => Kind::Abort(Abort {
+            ResolutionStage::Aborting => Kind::Abort(Abort {
                 address: Some(participant.address.clone()),
                 lock_keys: pending.lock_keys.clone(),
             }),
-            Stage::Forgetting => Kind::Forget(Forget {
+            ResolutionStage::Forgetting => Kind::Forget(Forget {
                 anchor: participant.address.anchor.clone(),
             }),
-            Stage::Over => return,
+            ResolutionStage::Over => return,
         };
         if let Some(asked) = &pending.asked {
             // It was not answered in time.
             self.lock_resolver.cache.suspect(asked);
             self.lock_resolver.cache.refresh(&mut self.inner.routes);
         }
-        let key = pending.lock_keys.first().unwrap_or(&participant.address.anchor);
+        let key = pending
+            .lock_keys
+            .first()
+            .unwrap_or(&participant.address.anchor);
         pending.tries += 1;
         pending.asked = None;
         let after_ms = match self.inner.routes.cache.lookup(key) {
@@ -690,14 +715,14 @@ impl Turn<'_> {
             Some(route) => {
                 let leader = route.leader.map(|hint| hint.store);
                 let store = leader.unwrap_or_else(|| candidate(route, pending.tries, self.local));
-                let place = Place {
+                let place = LeaderAddress {
                     range: route.range.id,
                     version: route.range.epoch.version,
                     store,
                     // Whoever leads can answer.
                     term: 0,
                 };
-                pending.asked = Some(SentTo {
+                pending.asked = Some(RequestTarget {
                     range: place.range,
                     version: place.version,
                     store,
@@ -737,16 +762,21 @@ impl Turn<'_> {
             return;
         };
         match (ending.stage, wire::answer(response)) {
-            (Stage::Asking, Ok(Answer::State(state))) if state.kind() != state::Kind::Later => {
+            (ResolutionStage::Asking, Ok(Answer::State(state)))
+                if state.kind() != state::Kind::Later =>
+            {
                 ending.open -= 1;
                 self.told(id, pending.participant, state);
             }
-            (Stage::Asking | Stage::Committing | Stage::Aborting, Ok(Answer::Done(remote))) => {
+            (
+                ResolutionStage::Asking | ResolutionStage::Committing | ResolutionStage::Aborting,
+                Ok(Answer::Done(remote)),
+            ) => {
                 ending.open -= 1;
                 self.participant_done(&pending, remote.lock_keys);
                 self.end_if_done(id);
             }
-            (Stage::Forgetting, Ok(_)) => {
+            (ResolutionStage::Forgetting, Ok(_)) => {
                 ending.open -= 1;
                 self.end_if_done(id);
             }
@@ -768,7 +798,7 @@ impl Turn<'_> {
         } else if let Some(asked) = pending.asked.take() {
             let routes_changed = self.lock_resolver.cache.on_error(&asked, error);
             self.lock_resolver.cache.refresh(&mut self.inner.routes);
-            let attempt = Attempt {
+            let attempt = FailedAttempt {
                 now_ms: self.now_ms,
                 deadline_ms: u64::MAX,
                 tries: 1,
@@ -776,7 +806,7 @@ impl Turn<'_> {
                 asked,
                 routes_changed,
             };
-            if let Action::RetryAt { when_ms: at_ms, .. } =
+            if let RetryAction::RetryAt { when_ms: at_ms, .. } =
                 policy.next(error, &attempt, &mut pending.at_once)
             {
                 if at_ms == self.now_ms {
@@ -814,10 +844,10 @@ impl Turn<'_> {
             ending.participants = state
                 .participants
                 .into_iter()
-                .map(EndingParticipant::at)
+                .map(ResolutionParticipant::at)
                 .collect();
             ending.is_complete = true;
-            return self.enter(id, Stage::Asking);
+            return self.enter(id, ResolutionStage::Asking);
         }
         let kind = state.kind();
         ending.participants[participant].known = Some(kind);
@@ -831,7 +861,7 @@ impl Turn<'_> {
         let mut requests = Vec::new();
         for address in learned {
             let anchor = &address.anchor;
-            let known = |participant: &EndingParticipant| participant.address.anchor == anchor;
+            let known = |participant: &ResolutionParticipant| participant.address.anchor == anchor;
             if let Some(participant) = ending
                 .participants
                 .iter_mut()
@@ -840,7 +870,7 @@ impl Turn<'_> {
                 participant.address = address;
                 continue;
             }
-            ending.participants.push(EndingParticipant::at(address));
+            ending.participants.push(ResolutionParticipant::at(address));
             ending.open += 1;
             let participant = ending.participants.len() - 1;
             requests.push(PendingRequest::new(
@@ -858,19 +888,19 @@ impl Turn<'_> {
         };
         let ending = self.inner.endings.get_mut(&id).expect("just seen");
         if ending.is_awaited && !id.is_group() {
-            let replies = |participant: &mut EndingParticipant| {
+            let replies = |participant: &mut ResolutionParticipant| {
                 let replies = participant.replies.take()?;
                 Some((participant.address.anchor.clone(), replies))
             };
             ending.outcome = Some(match stage {
-                Stage::Aborting => AttemptOutcome::Aborted,
+                ResolutionStage::Aborting => AttemptOutcome::Aborted,
                 _ => AttemptOutcome::Committed(
                     ending.participants.iter_mut().filter_map(replies).collect(),
                 ),
             });
         }
-        if stage == Stage::Forgetting && !ending.forgets {
-            ending.stage = Stage::Over;
+        if stage == ResolutionStage::Forgetting && !ending.forgets {
+            ending.stage = ResolutionStage::Over;
             ending.open = 0;
             return self.end_if_done(id);
         }
@@ -926,14 +956,14 @@ impl Turn<'_> {
             return;
         }
         match ending.stage {
-            Stage::Asking => return,
-            Stage::Committing if ending.forgets => {
+            ResolutionStage::Asking => return,
+            ResolutionStage::Committing if ending.forgets => {
                 if self.inner.resolved.is_empty() {
                     self.inner.forget_at_ms = self.now_ms + FORGET_MS;
                 }
                 return self.inner.resolved.push(id);
             }
-            _ => ending.stage = Stage::Over,
+            _ => ending.stage = ResolutionStage::Over,
         }
         if !ending.is_awaited {
             self.inner.endings.remove(&id);

@@ -2,7 +2,7 @@
 //!
 //! In reading order: [`work`] is what a transaction does, [`run`] tries it until it has an answer, [`lock_resolver`] makes its
 //! outcome known to all ranges afterwards, also when the connection is gone. Each frontend brings its own work.
-//! Both frontends of a process share one [`Transactions`].
+//! Both frontends of a process share one [`SharedTxnState`].
 //!
 //! For speed, a [`batch`] runs several transactions as one, and predicts replies instead of waiting for each. Gateways forward
 //! transactions that conflict to a [`sequencer`], which makes batches of them. [`sequencer_hints`] say to which one.
@@ -30,13 +30,13 @@ pub mod wire;
 pub mod work;
 
 pub use lock_resolver::is_for_lock_resolver;
-pub use run::{Failure, TxnRun};
+pub use run::{TxnFailure, TxnRun};
 pub use wire::AttemptId;
 
-use crate::ambiguous_result::WriteNames;
-use crate::cache::SharedCache;
-use crate::retry::Policy;
-use batch::Predictions;
+use crate::ambiguous_result::WriteIdAllocator;
+use crate::cache::SharedRouteCache;
+use crate::retry::RetryPolicy;
+use batch::ReplyPredictions;
 use expiring_set::ExpiringSet;
 use lock_resolver::LockResolver;
 use parking_lot::Mutex;
@@ -50,30 +50,30 @@ use std::sync::{Arc, OnceLock};
 const HINTS_MS: u64 = 1_000;
 
 /// The state that all transactions of a process share.
-pub struct Transactions {
+pub struct SharedTxnState {
     /// This process's store, and a random number that no other process has.
     pub process: (StoreId, u64),
     /// Names for the writes of single commands.
-    pub names: Arc<WriteNames>,
+    pub names: Arc<WriteIdAllocator>,
     started: AtomicU64,
     tokens: AtomicU64,
     /// How long votes have lately taken at most, in milliseconds.
     votes_ms: AtomicU64,
-    cache: Arc<SharedCache>,
-    policy: Policy,
+    cache: Arc<SharedRouteCache>,
+    policy: RetryPolicy,
     /// The lock keys at which transactions have met lately, and the [names](work::Work::name) of those transactions. The next ones
     /// don't try their luck.
     pub conflicts: ExpiringSet,
     /// The names of transactions whose batches have lately not settled. The next ones go step by step.
     pub unpredictable: ExpiringSet,
     /// The replies that batches have seen.
-    pub predictions: Predictions,
+    pub predictions: ReplyPredictions,
     sequencers: SequencerHints,
     /// The numbers of the transactions that are at sequencers.
     forwarded: Mutex<BTreeSet<u64>>,
     /// Hands a transaction to this process's [`group_commit::GroupCommit`], once that runs.
-    pub join_group: OnceLock<Box<dyn Fn(group_commit::Member) + Send + Sync>>,
-    stamps: snapshot_read::Stamps,
+    pub join_group: OnceLock<Box<dyn Fn(group_commit::GroupMember) + Send + Sync>>,
+    stamps: snapshot_read::StoreStamps,
     /// Ends the transactions that have an outcome.
     pub lock_resolver: LockResolver,
     /// Counters.
@@ -119,20 +119,20 @@ pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-impl Transactions {
+impl SharedTxnState {
     /// The transactions of a process that begins. `boot` is a random number, which no other process of the cluster has
     /// had. Answers to the [`lock_resolver`](Self::lock_resolver) go to `sink`, which hands them to
     /// [`LockResolver::on_response`].
     pub fn new(
         store: StoreId,
         boot: u64,
-        cache: Arc<SharedCache>,
-        policy: Policy,
+        cache: Arc<SharedRouteCache>,
+        policy: RetryPolicy,
         sink: Arc<dyn ReplySink>,
     ) -> Self {
-        Transactions {
+        SharedTxnState {
             process: (store, boot),
-            names: Arc::new(WriteNames::new(boot)),
+            names: Arc::new(WriteIdAllocator::new(boot)),
             started: AtomicU64::new(0),
             tokens: AtomicU64::new(0),
             votes_ms: AtomicU64::new(0),
@@ -141,7 +141,7 @@ impl Transactions {
             policy,
             conflicts: ExpiringSet::new(HINTS_MS),
             unpredictable: ExpiringSet::new(HINTS_MS),
-            predictions: Predictions::default(),
+            predictions: ReplyPredictions::default(),
             sequencers: SequencerHints::default(),
             forwarded: Mutex::default(),
             join_group: OnceLock::new(),

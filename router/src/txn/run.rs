@@ -16,6 +16,7 @@
 //! [`offload`] what another thread computes for it, [`nodes`] what it asks other nodes, and [`reply_memory`] the memory that it needs.
 
 mod attempt;
+mod failures;
 mod forwarding;
 mod nodes;
 mod offload;
@@ -23,29 +24,30 @@ mod participants;
 mod reply_memory;
 mod retries;
 mod round;
-mod failures;
 mod speculative_runs;
 mod voting;
 
-use self::attempt::{Attempt, ParticipantState};
-use self::forwarding::Forwarding;
-use self::offload::{Computed, Held};
+use self::attempt::{ParticipantState, TxnAttempt};
+use self::forwarding::ForwardingGuard;
+use self::offload::{OffloadResult, WorkSlot};
 use self::reply_memory::ReplyMemory;
-use self::retries::Retries;
-use self::round::Round;
+use self::retries::RetryBudget;
+use self::round::RequestRound;
 use self::voting::VoteTimes;
 use super::lock_resolver::LOCK_RESOLVER_TOKENS;
 use super::wire::{self, Answer, AttemptId};
-use super::work::{Next, Vote, Work};
-use super::{count, Transactions};
-use crate::cache::Snapshot;
+use super::work::{TxnNextStep, TxnWork, Vote};
+use super::{count, SharedTxnState};
+use crate::cache::RouteSnapshot;
 use crate::retry::RouterError;
 use crate::stores::{Reservation, Stores};
 use crate::trace;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Prepare, Reserve, Step};
 use rangekv_proto::internal::SequencerHint;
-use rangekv_proto::{Body, Mark, ReplySink, RequestError, Response, Route, StoreId, UserTag};
+use rangekv_proto::{
+    ReplySink, RequestBody, RequestError, Response, Route, StoreId, TraceMark, UserTag,
+};
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -66,25 +68,25 @@ const WAIT_BUDGET_VOTES: u64 = 16;
 const CONFLICTS_MAX: u32 = 2;
 
 /// The answer to a transaction: the client's reply, or why there is none.
-pub type Ended = Result<Bytes, Failure>;
+pub type TxnResult = Result<Bytes, TxnFailure>;
 
 /// The reason why a transaction has no reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Failure {
+pub enum TxnFailure {
     /// Another transaction held this lock key until the deadline; empty = one of them. Nothing was written.
     Conflict(Bytes),
     /// As for a command of one range.
     Router(RouterError),
 }
 
-impl Failure {
+impl TxnFailure {
     /// The transaction has had no effect, and its caller goes on in another way.
-    pub const YIELDED: Failure = Failure::Conflict(Bytes::new());
+    pub const YIELDED: TxnFailure = TxnFailure::Conflict(Bytes::new());
 }
 
 /// The time, and the receivers of a transaction's effects.
 #[derive(Clone, Copy)]
-pub struct Io<'a> {
+pub struct TxnIo<'a> {
     /// Milliseconds of any monotonic clock.
     pub now_ms: u64,
     /// The way to the stores.
@@ -95,26 +97,26 @@ pub struct Io<'a> {
 
 /// Runs one transaction across ranges, and retries it until it has an answer.
 pub struct TxnRun {
-    shared: Arc<Transactions>,
-    work: Held,
+    shared: Arc<SharedTxnState>,
+    work: WorkSlot,
     user: UserTag,
-    routes: Snapshot,
-    role: Role,
-    retries: Retries,
+    routes: RouteSnapshot,
+    role: RunRole,
+    retries: RetryBudget,
     /// The lock keys that the work has named in any try, and whether it may write them. Of speculative runs only the contended ones count.
     lock_keys: BTreeMap<Bytes, bool>,
     keys_reservation: Option<Reservation>,
     // Of the current try:
-    attempt: Attempt,
+    attempt: TxnAttempt,
     reply_memory: ReplyMemory,
-    stage: Stage,
-    round: Round,
+    stage: TxnStage,
+    round: RequestRound,
     /// When the current stage has lasted too long, or a pause is over.
     timer_ms: u64,
 }
 
 /// The owner of the transaction that a run serves.
-enum Role {
+enum RunRole {
     /// That of a client of this process.
     Own {
         may_forward: bool,
@@ -134,7 +136,7 @@ pub(super) struct BatchContext {
     pub waits_for: Option<Bytes>,
 }
 
-enum Stage {
+enum TxnStage {
     /// Before a try, or after the last one.
     Paused,
     /// Asks for the leaders of ranges.
@@ -144,53 +146,53 @@ enum Stage {
     /// Reserves lock keys range by range; the last element is being reserved. Then the commands follow.
     Reserving {
         groups: Vec<Vec<Reserve>>,
-        then: Box<Next>,
+        then: Box<TxnNextStep>,
         since_ms: u64,
     },
     ReadingOptimistically,
     Stepping,
     Voting(VoteTimes),
     /// A sequencer has the transaction.
-    Forwarded(Forwarding),
+    Forwarded(ForwardingGuard),
     /// The lock resolver asks what has become of the participants, or of the transaction whose sequencer is lost.
-    Settling(VoteTimes, Option<Forwarding>),
+    Settling(VoteTimes, Option<ForwardingGuard>),
     /// Another thread has the work.
-    Computing(Computed),
+    Computing(OffloadResult),
     /// Other nodes are asked. These have answered.
     Inquiring(Vec<Bytes>),
 }
 
 /// A participant, and the indexes of its commands.
-type Share = (usize, Vec<usize>);
+type ParticipantCommands = (usize, Vec<usize>);
 /// The same, with its message.
-type PendingRequest = (usize, Vec<usize>, Body);
+type PendingRequest = (usize, Vec<usize>, RequestBody);
 /// A lock key in a range whose leader is not known, and the range's route if that is known.
-type Unknown = (Bytes, Option<Arc<Route>>);
+type UnroutedKey = (Bytes, Option<Arc<Route>>);
 
-enum Flow {
+enum RunFlow {
     Wait,
     /// Begin another try, after a pause of so many milliseconds.
     Again(u64),
-    End(Ended),
+    End(TxnResult),
 }
 
 impl TxnRun {
     /// A transaction that has not begun. It is answered soon after `deadline_ms` at the latest, unless it has many steps
     /// and makes progress.
-    pub fn new(shared: Arc<Transactions>, work: Box<dyn Work>, deadline_ms: u64) -> Self {
+    pub fn new(shared: Arc<SharedTxnState>, work: Box<dyn TxnWork>, deadline_ms: u64) -> Self {
         TxnRun {
             routes: shared.cache.snapshot(),
-            retries: Retries::new(shared.policy, deadline_ms),
+            retries: RetryBudget::new(shared.policy, deadline_ms),
             shared,
-            work: Held(Some(work)),
+            work: WorkSlot(Some(work)),
             user: UserTag::default(),
-            role: Role::Own { may_forward: true },
+            role: RunRole::Own { may_forward: true },
             lock_keys: BTreeMap::new(),
             keys_reservation: None,
-            attempt: Attempt::default(),
+            attempt: TxnAttempt::default(),
             reply_memory: ReplyMemory::default(),
-            stage: Stage::Paused,
-            round: Round::default(),
+            stage: TxnStage::Paused,
+            round: RequestRound::default(),
             timer_ms: 0,
         }
     }
@@ -200,14 +202,14 @@ impl TxnRun {
         self.lock_keys
             .extend(batch.waits_for.clone().map(|lock_key| (lock_key, true)));
         self.retries.conflicts = self.lock_keys.len() as u32;
-        self.role = Role::ForOthers(batch);
+        self.role = RunRole::ForOthers(batch);
         self
     }
 
     fn sequenced(&self) -> Option<&BatchContext> {
         match &self.role {
-            Role::ForOthers(batch) => Some(batch),
-            Role::Own { .. } => None,
+            RunRole::ForOthers(batch) => Some(batch),
+            RunRole::Own { .. } => None,
         }
     }
 
@@ -227,41 +229,46 @@ impl TxnRun {
     }
 
     /// The work, if it is of this type.
-    pub(super) fn work<W: Work>(&self) -> Option<&W> {
+    pub(super) fn work<W: TxnWork>(&self) -> Option<&W> {
         (&*self.work as &dyn Any).downcast_ref()
     }
 
     /// The requests carry this mark from now on.
-    pub fn trace(&mut self, mark: Mark) {
+    pub fn trace(&mut self, mark: TraceMark) {
         self.round.mark = mark;
     }
 
     /// The ranges and stores that were asked so far.
-    pub fn asked(&self) -> &trace::Asked {
+    pub fn asked(&self) -> &trace::TracedCalls {
         &self.round.asked
     }
 
     /// Begins a try. The first [timer](Self::on_timer) does the same. Returns the answer if it is known at once.
-    pub fn begin(&mut self, io: Io<'_>) -> Option<Ended> {
+    pub fn begin(&mut self, io: TxnIo<'_>) -> Option<TxnResult> {
         self.attempt.stay_ms = io.now_ms + STAY_MS;
-        self.follow(Flow::Again(0), io)
+        self.follow(RunFlow::Again(0), io)
     }
 
     /// Takes in the response to a request with one of the run's [`TOKENS`].
-    pub fn on_response(&mut self, token: u64, response: Response, io: Io<'_>) -> Option<Ended> {
+    pub fn on_response(
+        &mut self,
+        token: u64,
+        response: Response,
+        io: TxnIo<'_>,
+    ) -> Option<TxnResult> {
         let is_only_token = token == self.round.first_token;
         let flow = match &self.stage {
-            Stage::Computing(_) if is_only_token => self.on_computed(io),
-            Stage::Forwarded(sent) if is_only_token => {
+            TxnStage::Computing(_) if is_only_token => self.on_computed(io),
+            TxnStage::Forwarded(sent) if is_only_token => {
                 self.sequencer_answered(sent.place.sent_to(), response, io)
             }
-            Stage::Inquiring(_) if is_only_token => self.on_answer(response, io),
+            TxnStage::Inquiring(_) if is_only_token => self.on_answer(response, io),
             _ => self.on_range_response(self.round.find(token)?, response, io),
         };
         self.follow(flow, io)
     }
 
-    fn on_range_response(&mut self, call: usize, response: Response, io: Io<'_>) -> Flow {
+    fn on_range_response(&mut self, call: usize, response: Response, io: TxnIo<'_>) -> RunFlow {
         if response == Err(RequestError::AtWork) {
             return self.on_at_work(io);
         }
@@ -270,14 +277,14 @@ impl TxnRun {
             .add(response.as_ref().map_or(0, Bytes::len), io.stores);
         match self.stage {
             // Once `Prepare` is sent, the ranges decide.
-            Stage::Voting(times) => self.voted(times, call, response, io),
-            _ if self.reply_memory.is_exceeded() => Flow::End(Err(reply_memory::no_memory())),
+            TxnStage::Voting(times) => self.voted(times, call, response, io),
+            _ if self.reply_memory.is_exceeded() => RunFlow::End(Err(reply_memory::no_memory())),
             _ => self.heard(call, response, io),
         }
     }
 
     /// A leader works on a request, or lets it wait for a lock key.
-    fn on_at_work(&mut self, io: Io<'_>) -> Flow {
+    fn on_at_work(&mut self, io: TxnIo<'_>) -> RunFlow {
         let until_ms = self.retries.note_progress(io.now_ms);
         if let Some(lock_key) = self.awaited().cloned() {
             if let Some(flow) = self.rejoin_sequencer(lock_key, io) {
@@ -285,11 +292,11 @@ impl TxnRun {
             }
             self.stay(true, io);
             if self.holds_up_others() {
-                return Flow::Wait;
+                return RunFlow::Wait;
             }
         }
         self.timer_ms = self.timer_ms.max(until_ms);
-        Flow::Wait
+        RunFlow::Wait
     }
 
     /// When [`on_timer`](Self::on_timer) has something to do.
@@ -303,7 +310,7 @@ impl TxnRun {
     }
 
     /// Handles what is due.
-    pub fn on_timer(&mut self, io: Io<'_>) -> Option<Ended> {
+    pub fn on_timer(&mut self, io: TxnIo<'_>) -> Option<TxnResult> {
         if self.attempt.id.is_some() && io.now_ms >= self.attempt.stay_ms {
             self.attempt.stay_ms = io.now_ms + STAY_MS;
             self.stay(false, io);
@@ -315,41 +322,41 @@ impl TxnRun {
             return None;
         }
         let flow = match &self.stage {
-            Stage::Paused => return self.begin(io),
-            Stage::Seeking { .. } | Stage::ReadingOptimistically | Stage::Stepping => {
+            TxnStage::Paused => return self.begin(io),
+            TxnStage::Seeking { .. } | TxnStage::ReadingOptimistically | TxnStage::Stepping => {
                 self.silent(io)
             }
-            Stage::Forwarded(_) => self.fence(io),
-            Stage::Reserving { .. } => Flow::End(Err(Failure::Conflict(
+            TxnStage::Forwarded(_) => self.fence(io),
+            TxnStage::Reserving { .. } => RunFlow::End(Err(TxnFailure::Conflict(
                 self.awaited().cloned().unwrap_or_default(),
             ))),
-            &Stage::Voting(times) => {
+            &TxnStage::Voting(times) => {
                 self.round.close_all();
                 self.count_votes(times, io)
             }
-            Stage::Settling(times, _) => self.settled(*times, io),
-            Stage::Inquiring(_) => self.end_inquiry(io),
-            Stage::Computing(_) => Flow::Wait,
+            TxnStage::Settling(times, _) => self.settled(*times, io),
+            TxnStage::Inquiring(_) => self.end_inquiry(io),
+            TxnStage::Computing(_) => RunFlow::Wait,
         };
         self.follow(flow, io)
     }
 
-    fn follow(&mut self, mut flow: Flow, io: Io<'_>) -> Option<Ended> {
+    fn follow(&mut self, mut flow: RunFlow, io: TxnIo<'_>) -> Option<TxnResult> {
         loop {
             let pause_ms = match flow {
-                Flow::Wait => return None,
-                Flow::End(ended) if self.fall_back(&ended, io) => 0,
-                Flow::End(ended) => {
+                RunFlow::Wait => return None,
+                RunFlow::End(ended) if self.fall_back(&ended, io) => 0,
+                RunFlow::End(ended) => {
                     self.abandon(io);
                     return Some(ended);
                 }
-                Flow::Again(pause_ms) => pause_ms,
+                RunFlow::Again(pause_ms) => pause_ms,
             };
             self.release_attempt(io);
             self.reply_memory = ReplyMemory::default();
-            self.stage = Stage::Paused;
+            self.stage = TxnStage::Paused;
             if !self.retries.may_begin(io.now_ms + pause_ms) {
-                flow = Flow::End(Err(self.retries.why.clone()));
+                flow = RunFlow::End(Err(self.retries.why.clone()));
                 continue;
             }
             if pause_ms > 0 {
@@ -369,64 +376,80 @@ impl TxnRun {
 
     /// Each round copies, hashes and compares its lock keys dozens of times, also on the leaders' workers, and a lock puts them into the log. With
     /// keys of many megabytes that would cause elections. A wait has only one round.
-    fn refusal_of_long_lock_key(&self, next: &Next) -> Option<RouterError> {
+    fn refusal_of_long_lock_key(&self, next: &TxnNextStep) -> Option<RouterError> {
         const LOCK_KEY_BYTES_MAX: usize = 1 << 20;
-        let (Next::OptimisticRead(sub_requests)
-        | Next::Step(sub_requests)
-        | Next::Commit(sub_requests)
-        | Next::SpeculativeRun { sub_requests, .. }) = next
+        let (TxnNextStep::OptimisticRead(sub_requests)
+        | TxnNextStep::Step(sub_requests)
+        | TxnNextStep::Commit(sub_requests)
+        | TxnNextStep::SpeculativeRun { sub_requests, .. }) = next
         else {
             return None;
         };
-        let mut lock_keys = sub_requests.iter().flat_map(|sub_request| &sub_request.lock_keys);
+        let mut lock_keys = sub_requests
+            .iter()
+            .flat_map(|sub_request| &sub_request.lock_keys);
         let why =
             "a key whose name has 1 MiB or more can't be used together with keys of other ranges";
-        (lock_keys.any(|(lock_key, _)| lock_key.len() > LOCK_KEY_BYTES_MAX) && self.work.cancellation().is_none())
-            .then(|| RouterError::Invalid(why.into()))
+        (lock_keys.any(|(lock_key, _)| lock_key.len() > LOCK_KEY_BYTES_MAX)
+            && self.work.cancellation().is_none())
+        .then(|| RouterError::Invalid(why.into()))
     }
 
-    fn carry_out(&mut self, next: Next, io: Io<'_>) -> Flow {
+    fn carry_out(&mut self, next: TxnNextStep, io: TxnIo<'_>) -> RunFlow {
         if let Some(error) = self.refusal_of_long_lock_key(&next) {
-            return Flow::End(Err(Failure::Router(error)));
+            return RunFlow::End(Err(TxnFailure::Router(error)));
         }
         // A read that is disturbed would otherwise find its busy lock keys one by one, each in a try of its own.
-        if let Next::SpeculativeRun { sub_requests, .. } | Next::OptimisticRead(sub_requests) = &next {
-            let may_lock = self.retries.repeats > 0 || matches!(next, Next::SpeculativeRun { .. });
+        if let TxnNextStep::SpeculativeRun { sub_requests, .. }
+        | TxnNextStep::OptimisticRead(sub_requests) = &next
+        {
+            let may_lock =
+                self.retries.repeats > 0 || matches!(next, TxnNextStep::SpeculativeRun { .. });
             if may_lock && self.work.is_read_only() {
-                let lock_keys = sub_requests.iter().flat_map(|sub_request| &sub_request.lock_keys);
-                lock_keys.for_each(|(lock_key, _)| _ = self.lock_keys.entry(lock_key.clone()).or_default());
+                let lock_keys = sub_requests
+                    .iter()
+                    .flat_map(|sub_request| &sub_request.lock_keys);
+                lock_keys.for_each(|(lock_key, _)| {
+                    _ = self.lock_keys.entry(lock_key.clone()).or_default()
+                });
             }
         }
         let holds = match &next {
-            Next::Reply(reply) => {
+            TxnNextStep::Reply(reply) => {
                 debug_assert!(self
                     .attempt
                     .participants
                     .iter()
                     .all(|participant| participant.steps == 0));
-                return Flow::End(Ok(reply.clone()));
+                return RunFlow::End(Ok(reply.clone()));
             }
-            Next::GiveUp(reply) => return Flow::End(Ok(reply.clone())),
-            Next::Yield => return Flow::End(Err(Failure::YIELDED)),
-            Next::Again => {
+            TxnNextStep::GiveUp(reply) => return RunFlow::End(Ok(reply.clone())),
+            TxnNextStep::Yield => return RunFlow::End(Err(TxnFailure::YIELDED)),
+            TxnNextStep::Again => {
                 count(&self.shared.metrics.reads_repeated);
                 return self.retries.after_conflict(None);
             }
-            Next::Offload => return self.offload_work(Vec::new(), io),
-            Next::Inquire(ask) => return self.inquire(ask.as_ref(), io),
-            Next::OptimisticRead(_) => false,
-            Next::Step(sub_requests) | Next::Commit(sub_requests) => {
-                for (lock_key, write) in sub_requests.iter().flat_map(|sub_request| &sub_request.lock_keys) {
+            TxnNextStep::Offload => return self.offload_work(Vec::new(), io),
+            TxnNextStep::Inquire(ask) => return self.inquire(ask.as_ref(), io),
+            TxnNextStep::OptimisticRead(_) => false,
+            TxnNextStep::Step(sub_requests) | TxnNextStep::Commit(sub_requests) => {
+                for (lock_key, write) in sub_requests
+                    .iter()
+                    .flat_map(|sub_request| &sub_request.lock_keys)
+                {
                     *self.lock_keys.entry(lock_key.clone()).or_default() |= write;
                 }
                 true
             }
             // Each range that is reserved first costs a round trip, and most of these lock keys follow from predictions.
-            Next::SpeculativeRun { sub_requests, .. } if self.attempt.id.is_none() => {
+            TxnNextStep::SpeculativeRun { sub_requests, .. } if self.attempt.id.is_none() => {
                 let takes_all =
                     self.sequenced().is_some() && self.retries.conflicts >= CONFLICTS_MAX;
                 let mut seen = BTreeSet::new();
-                for (lock_key, write) in sub_requests.iter().flat_map(|sub_request| &sub_request.lock_keys) {
+                for (lock_key, write) in sub_requests
+                    .iter()
+                    .flat_map(|sub_request| &sub_request.lock_keys)
+                {
                     if takes_all && !seen.insert(lock_key)
                         || self.is_contended(lock_key, io) && self.work.decide_to_wait(lock_key)
                     {
@@ -435,7 +458,7 @@ impl TxnRun {
                 }
                 true
             }
-            Next::SpeculativeRun { .. } | Next::CommitSpeculativeRun(_) => true,
+            TxnNextStep::SpeculativeRun { .. } | TxnNextStep::CommitSpeculativeRun(_) => true,
         };
         let contended = |lock_key: &Bytes| self.is_contended(lock_key, io);
         let may_wait = holds && self.attempt.id.is_none() && !self.work.yields();
@@ -448,7 +471,7 @@ impl TxnRun {
     }
 
     /// Whether a try that waits for nothing would probably be refused this lock key, or because of this name.
-    fn is_contended(&self, lock_key: &[u8], io: Io<'_>) -> bool {
+    fn is_contended(&self, lock_key: &[u8], io: TxnIo<'_>) -> bool {
         self.sequenced().is_none() && self.shared.conflicts.has(lock_key, io.now_ms)
     }
 
@@ -460,34 +483,41 @@ impl TxnRun {
     }
 
     /// Sends the commands of the next stage.
-    fn ask(&mut self, next: Next, io: Io<'_>) -> Flow {
+    fn ask(&mut self, next: TxnNextStep, io: TxnIo<'_>) -> RunFlow {
         let (sub_requests, stage) = match next {
-            Next::OptimisticRead(sub_requests) => (sub_requests, Stage::ReadingOptimistically),
-            Next::Step(sub_requests) => (sub_requests, Stage::Stepping),
-            Next::Commit(sub_requests) => {
+            TxnNextStep::OptimisticRead(sub_requests) => {
+                (sub_requests, TxnStage::ReadingOptimistically)
+            }
+            TxnNextStep::Step(sub_requests) => (sub_requests, TxnStage::Stepping),
+            TxnNextStep::Commit(sub_requests) => {
                 let fill = |run: &TxnRun, of: &[usize], prepare: &mut Prepare| {
                     prepare.commands = run.commands(&sub_requests, of);
                 };
                 return self.vote(&sub_requests, io, fill);
             }
-            Next::SpeculativeRun { sub_requests, dry } => return self.speculative_run(&sub_requests, &dry, io),
-            Next::CommitSpeculativeRun(idempotency_records) => {
+            TxnNextStep::SpeculativeRun { sub_requests, dry } => {
+                return self.speculative_run(&sub_requests, &dry, io)
+            }
+            TxnNextStep::CommitSpeculativeRun(idempotency_records) => {
                 return self.commit_speculative_run(&idempotency_records, io)
             }
-            Next::Reply(_)
-            | Next::GiveUp(_)
-            | Next::Yield
-            | Next::Again
-            | Next::Offload
-            | Next::Inquire(_) => return self.carry_out(next, io),
+            TxnNextStep::Reply(_)
+            | TxnNextStep::GiveUp(_)
+            | TxnNextStep::Yield
+            | TxnNextStep::Again
+            | TxnNextStep::Offload
+            | TxnNextStep::Inquire(_) => return self.carry_out(next, io),
         };
-        let shares = match self.share(&sub_requests, matches!(stage, Stage::ReadingOptimistically)) {
+        let shares = match self.share(
+            &sub_requests,
+            matches!(stage, TxnStage::ReadingOptimistically),
+        ) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
         };
         self.round.replies = vec![Vote::Missing; sub_requests.len()];
         let sends = match stage {
-            Stage::ReadingOptimistically => self.optimistic_reads(&sub_requests, shares),
+            TxnStage::ReadingOptimistically => self.optimistic_reads(&sub_requests, shares),
             _ => self.steps(&sub_requests, shares),
         };
         self.enter(stage, sends, self.retries.deadline_ms, io)
@@ -496,25 +526,25 @@ impl TxnRun {
     /// Sends the messages of a stage, which may last until this time.
     fn enter(
         &mut self,
-        stage: Stage,
+        stage: TxnStage,
         sends: Vec<PendingRequest>,
         until_ms: u64,
-        io: Io<'_>,
-    ) -> Flow {
+        io: TxnIo<'_>,
+    ) -> RunFlow {
         self.stage = stage;
         self.timer_ms = until_ms.min(io.now_ms + self.shared.policy.read_try_ms);
         if sends.is_empty() {
             return self.committed(io);
         }
         self.send(sends, io);
-        Flow::Wait
+        RunFlow::Wait
     }
 
     fn id(&mut self) -> AttemptId {
         *self.attempt.id.get_or_insert_with(|| self.shared.next_id())
     }
 
-    fn send(&mut self, sends: Vec<PendingRequest>, io: Io<'_>) {
+    fn send(&mut self, sends: Vec<PendingRequest>, io: TxnIo<'_>) {
         self.round.begin(sends.len(), &self.shared);
         for (participant, of, body) in sends {
             self.round.call(
@@ -528,7 +558,7 @@ impl TxnRun {
     }
 
     /// Reserves all lock keys in the order of their keys, before the commands of `then` are sent.
-    fn begin_reserving(&mut self, then: Next, io: Io<'_>) -> Flow {
+    fn begin_reserving(&mut self, then: TxnNextStep, io: TxnIo<'_>) -> RunFlow {
         let mut groups: Vec<(Option<Arc<Route>>, Vec<Reserve>)> = Vec::new();
         for (lock_key, write) in &self.lock_keys {
             let one = Reserve {
@@ -543,7 +573,10 @@ impl TxnRun {
         // All leaders are found before the first lock key is held.
         let mut unknown = Vec::new();
         for (_, group) in &groups {
-            if let Err(route) = self.attempt.participant(&group[0].lock_key, &self.routes.cache) {
+            if let Err(route) = self
+                .attempt
+                .participant(&group[0].lock_key, &self.routes.cache)
+            {
                 unknown.push((group[0].lock_key.clone(), route));
             }
         }
@@ -552,7 +585,7 @@ impl TxnRun {
         }
         let groups = groups.into_iter().rev().map(|(_, group)| group).collect();
         let then = Box::new(then);
-        self.stage = Stage::Reserving {
+        self.stage = TxnStage::Reserving {
             groups,
             then,
             since_ms: io.now_ms,
@@ -567,7 +600,7 @@ impl TxnRun {
 
     /// The lock key that is taken to be held while lock keys are being reserved: an optional one, or else the first.
     fn awaited(&self) -> Option<&Bytes> {
-        let Stage::Reserving { groups, .. } = &self.stage else {
+        let TxnStage::Reserving { groups, .. } = &self.stage else {
             return None;
         };
         let mut lock_keys = groups.last()?.iter().map(|it| &it.lock_key);
@@ -577,15 +610,17 @@ impl TxnRun {
             .or(lock_keys.next())
     }
 
-    fn reserve_next(&mut self, io: Io<'_>) -> Flow {
-        let Stage::Reserving { groups, then, .. } = &mut self.stage else {
-            return Flow::Wait;
+    fn reserve_next(&mut self, io: TxnIo<'_>) -> RunFlow {
+        let TxnStage::Reserving { groups, then, .. } = &mut self.stage else {
+            return RunFlow::Wait;
         };
         let Some(group) = groups.last().cloned() else {
-            let next = std::mem::replace(&mut **then, Next::Again);
+            let next = std::mem::replace(&mut **then, TxnNextStep::Again);
             return self.ask(next, io);
         };
-        let participant = self.attempt.participant(&group[0].lock_key, &self.routes.cache);
+        let participant = self
+            .attempt
+            .participant(&group[0].lock_key, &self.routes.cache);
         let participant =
             participant.expect("all leaders were known, and routes do not change during a try");
         // The leader's first word that the request waits must be able to come in time.
@@ -605,24 +640,25 @@ impl TxnRun {
             },
         );
         self.send(vec![(participant, Vec::new(), body)], io);
-        Flow::Wait
+        RunFlow::Wait
     }
 
-    fn heard(&mut self, call: usize, response: Response, io: Io<'_>) -> Flow {
+    fn heard(&mut self, call: usize, response: Response, io: TxnIo<'_>) -> RunFlow {
         let asked = self.round.calls[call].place.sent_to();
         match &mut self.stage {
-            Stage::Seeking { routes_changed } => {
+            TxnStage::Seeking { routes_changed } => {
                 if let Err(error) = response {
                     *routes_changed |= self.shared.cache.on_error(&asked, &error);
-                    self.retries.why = Failure::Router(RouterError::Unavailable(error.to_string()));
+                    self.retries.why =
+                        TxnFailure::Router(RouterError::Unavailable(error.to_string()));
                 }
                 let routes_changed = *routes_changed;
                 match self.round.open {
-                    0 => Flow::Again(self.retries.pause(routes_changed)),
-                    _ => Flow::Wait,
+                    0 => RunFlow::Again(self.retries.pause(routes_changed)),
+                    _ => RunFlow::Wait,
                 }
             }
-            Stage::ReadingOptimistically => match response {
+            TxnStage::ReadingOptimistically => match response {
                 Ok(reply) => {
                     let is_enough = self.work.is_enough(&reply);
                     self.round.note(call, vec![reply], Vote::Yes);
@@ -639,14 +675,14 @@ impl TxnRun {
                 }
                 Err(error) => self.failed(asked, error, io),
             },
-            Stage::Reserving { groups, .. } => match wire::answer(response) {
+            TxnStage::Reserving { groups, .. } => match wire::answer(response) {
                 Ok(Answer::Yes(_)) => {
                     groups.pop();
                     self.reserve_next(io)
                 }
                 answer => self.not_taken(asked, answer, io),
             },
-            Stage::Stepping => match wire::answer(response) {
+            TxnStage::Stepping => match wire::answer(response) {
                 Ok(Answer::Yes(answer)) => {
                     self.round.note(call, answer.replies, Vote::Yes);
                     if self.round.open == 0 {
@@ -667,37 +703,37 @@ impl TxnRun {
                 }
                 answer => self.not_taken(asked, answer, io),
             },
-            Stage::Paused
-            | Stage::Voting(_)
-            | Stage::Forwarded(_)
-            | Stage::Settling(..)
-            | Stage::Computing(_)
-            | Stage::Inquiring(_) => Flow::Wait,
+            TxnStage::Paused
+            | TxnStage::Voting(_)
+            | TxnStage::Forwarded(_)
+            | TxnStage::Settling(..)
+            | TxnStage::Computing(_)
+            | TxnStage::Inquiring(_) => RunFlow::Wait,
         }
     }
 
     /// Goes on when all commands of an optimistic read or a step are answered.
-    fn go_on(&mut self, io: Io<'_>) -> Flow {
+    fn go_on(&mut self, io: TxnIo<'_>) -> RunFlow {
         if self.round.open > 0 {
-            return Flow::Wait;
+            return RunFlow::Wait;
         }
         match self.round.take_replies() {
             Some(replies) => self.compute(replies, io),
-            None => Flow::End(Err(Failure::Router(RouterError::Invalid(
+            None => RunFlow::End(Err(TxnFailure::Router(RouterError::Invalid(
                 "a range has answered some of its commands only".into(),
             )))),
         }
     }
 
     /// Late responses no longer count.
-    fn forget_calls(&mut self, io: Io<'_>) {
+    fn forget_calls(&mut self, io: TxnIo<'_>) {
         self.send_cancellations(io);
         self.round.forget();
     }
 
     /// Tells the leaders of unanswered optimistic reads that their answers are not needed.
-    fn send_cancellations(&self, io: Io<'_>) {
-        let is_optimistic = matches!(self.stage, Stage::ReadingOptimistically);
+    fn send_cancellations(&self, io: TxnIo<'_>) {
+        let is_optimistic = matches!(self.stage, TxnStage::ReadingOptimistically);
         let cancellation = if is_optimistic {
             self.work.cancellation()
         } else {
@@ -707,7 +743,7 @@ impl TxnRun {
             let Some(command) = cancellation.clone().filter(|_| call.is_open) else {
                 continue;
             };
-            let body = Body::Command {
+            let body = RequestBody::Command {
                 evaluator: self.work.evaluator(),
                 read_only: true,
                 command,
@@ -720,14 +756,14 @@ impl TxnRun {
     }
 
     /// Ends without an answer. Whoever keeps a request of the run hears of it.
-    pub fn abandon(&mut self, io: Io<'_>) {
+    pub fn abandon(&mut self, io: TxnIo<'_>) {
         self.release_attempt(io);
-        self.stage = Stage::Paused;
+        self.stage = TxnStage::Paused;
         self.timer_ms = u64::MAX;
     }
 
     /// Ends an attempt that will not commit, since nothing is prepared, or a participant has refused for good.
-    fn release_attempt(&mut self, io: Io<'_>) {
+    fn release_attempt(&mut self, io: TxnIo<'_>) {
         self.forget_calls(io);
         self.attempt.abort(&self.shared, io);
     }
@@ -737,12 +773,12 @@ impl Drop for TxnRun {
     fn drop(&mut self) {
         let Some(id) = self.attempt.id else { return };
         match self.stage {
-            Stage::Voting(_) => {
+            TxnStage::Voting(_) => {
                 let refused = self.attempt.has(ParticipantState::has_failed);
                 let participants = self.attempt.addresses(|state| !state.has_failed());
                 self.shared.lock_resolver.adopt(id, participants, refused);
             }
-            Stage::Settling(..) => self.shared.lock_resolver.lose_interest(id),
+            TxnStage::Settling(..) => self.shared.lock_resolver.lose_interest(id),
             _ => self
                 .shared
                 .lock_resolver

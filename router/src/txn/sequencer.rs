@@ -15,12 +15,12 @@
 //! - A member is returned only if it has had no effect (forwarded-once).
 //! - Members that share a key start in the order of their arrival, unless they wait in a waiting batch.
 
-use super::batch::{Batch, MemberOutcome};
+use super::batch::{MemberOutcome, TxnBatch};
 use super::expiring_set::ExpiringSet;
-use super::run::{BatchContext, Ended, Io};
-use super::wire::Place;
-use super::work::{Member, Work};
-use super::{count, sequencer_hints, Failure, Transactions, TxnRun};
+use super::run::{BatchContext, TxnIo, TxnResult};
+use super::wire::LeaderAddress;
+use super::work::{BatchMember, TxnWork};
+use super::{count, sequencer_hints, SharedTxnState, TxnFailure, TxnRun};
 use crate::dispatch::IdHasher;
 use bytes::Bytes;
 use prost::Message;
@@ -52,14 +52,14 @@ const CONTENDED_MS: u64 = 100;
 /// A gateway hears of so many contended lock keys of a member.
 const CONTENDED_MAX: usize = 8;
 
-/// Makes a member of what [`Work::for_sequencer`] has encoded; `None` if that is malformed. It gets the
+/// Makes a member of what [`TxnWork::for_sequencer`] has encoded; `None` if that is malformed. It gets the
 /// microseconds since the Unix epoch as well.
-pub type Decoder = fn(&Bytes, u64) -> Option<Box<dyn Member>>;
+pub type MemberDecoder = fn(&Bytes, u64) -> Option<Box<dyn BatchMember>>;
 
 type Hasher = BuildHasherDefault<IdHasher>;
 
 /// A member that is not answered yet.
-struct Waiter {
+struct WaitingMember {
     request: SequencerRequest,
     sink: Arc<dyn ReplySink>,
     token: u64,
@@ -74,12 +74,12 @@ struct Waiter {
     waits_for: Option<Bytes>,
 }
 
-struct Running {
+struct RunningBatch {
     run: TxnRun,
-    waiters: Vec<Waiter>,
+    waiters: Vec<WaitingMember>,
 }
 
-impl Running {
+impl RunningBatch {
     /// The lock key of a waiting batch.
     fn waits_for(&self) -> Option<&Bytes> {
         self.waiters[0].waits_for.as_ref()
@@ -88,11 +88,11 @@ impl Running {
 
 /// Runs conflicting transactions from all gateways in [batches](super::batch).
 pub struct Sequencer {
-    shared: Arc<Transactions>,
-    decoders: Vec<(EvaluatorId, Decoder)>,
+    shared: Arc<SharedTxnState>,
+    decoders: Vec<(EvaluatorId, MemberDecoder)>,
     unix_micros: Box<dyn Fn() -> u64 + Send>,
-    queue: VecDeque<Waiter>,
-    running: Vec<Running>,
+    queue: VecDeque<WaitingMember>,
+    running: Vec<RunningBatch>,
     /// How many waiters have each key.
     keys: HashMap<u64, usize, Hasher>,
     /// The number and the bytes of all waiters.
@@ -111,8 +111,8 @@ pub struct Sequencer {
 impl Sequencer {
     /// A sequencer for the members of these models. `unix_micros` tells the time, for their scripts.
     pub fn new(
-        shared: Arc<Transactions>,
-        decoders: Vec<(EvaluatorId, Decoder)>,
+        shared: Arc<SharedTxnState>,
+        decoders: Vec<(EvaluatorId, MemberDecoder)>,
         unix_micros: Box<dyn Fn() -> u64 + Send>,
     ) -> Self {
         Sequencer {
@@ -161,7 +161,7 @@ impl Sequencer {
             since_us: it.since_us.min(now_us),
             ..it
         });
-        self.queue.push_back(Waiter {
+        self.queue.push_back(WaitingMember {
             hint: hint.filter(|it| sequencer_hints::is_current(it, now_us)),
             moved_ms: now_ms,
             request,
@@ -174,7 +174,7 @@ impl Sequencer {
     }
 
     /// Takes in the response to a request of a batch. [`on_timer`](Self::on_timer) starts the next batch.
-    pub fn on_response(&mut self, token: u64, response: &Response, io: Io<'_>) {
+    pub fn on_response(&mut self, token: u64, response: &Response, io: TxnIo<'_>) {
         self.drive(io, |run| run.on_response(token, response.clone(), io));
     }
 
@@ -187,7 +187,7 @@ impl Sequencer {
     }
 
     /// Does what is due, and starts the members whose keys are free.
-    pub fn on_timer(&mut self, io: Io<'_>) {
+    pub fn on_timer(&mut self, io: TxnIo<'_>) {
         self.drive(io, |run| run.on_timer(io));
         if io.now_ms >= self.at_work_ms {
             self.at_work_ms = io.now_ms + AT_WORK_MS;
@@ -203,7 +203,7 @@ impl Sequencer {
         }
     }
 
-    fn drive(&mut self, io: Io<'_>, input: impl Fn(&mut TxnRun) -> Option<Ended>) {
+    fn drive(&mut self, io: TxnIo<'_>, input: impl Fn(&mut TxnRun) -> Option<TxnResult>) {
         for at in (0..self.running.len()).rev() {
             if let Some(ended) = input(&mut self.running[at].run) {
                 let running = self.running.swap_remove(at);
@@ -214,13 +214,13 @@ impl Sequencer {
 
     /// Takes the members of the next batch, which all have one anchor. A member that waits for a lock key stays behind while a waiting batch
     /// does so. Any other stays behind if a running batch has one of its keys, or an earlier member that stays behind.
-    fn take_free(&mut self) -> Vec<Waiter> {
+    fn take_free(&mut self) -> Vec<WaitingMember> {
         let running = self.running.iter().filter(|it| it.waits_for().is_none());
         let keys = running
             .flat_map(|it| &it.waiters)
             .flat_map(|it| &it.request.keys);
         let mut held: HashSet<u64, Hasher> = keys.copied().collect();
-        let (mut free, mut bytes) = (Vec::<Waiter>::new(), 0);
+        let (mut free, mut bytes) = (Vec::<WaitingMember>::new(), 0);
         for waiter in std::mem::take(&mut self.queue) {
             let request = &waiter.request;
             let fits = free.first().is_none_or(|first| {
@@ -231,7 +231,10 @@ impl Sequencer {
                     && bytes + request.member.len() <= BATCH_BYTES_MAX
             });
             let is_behind = || match &waiter.waits_for {
-                Some(lock_key) => self.running.iter().any(|it| it.waits_for() == Some(lock_key)),
+                Some(lock_key) => self
+                    .running
+                    .iter()
+                    .any(|it| it.waits_for() == Some(lock_key)),
                 None => request.keys.iter().any(|key| held.contains(key)),
             };
             if fits && !is_behind() {
@@ -245,11 +248,12 @@ impl Sequencer {
         free
     }
 
-    fn start(&mut self, free: Vec<Waiter>, io: Io<'_>) {
+    fn start(&mut self, free: Vec<WaitingMember>, io: TxnIo<'_>) {
         let (mut members, mut waiters) = (Vec::new(), Vec::new());
         for waiter in free {
             let request = &waiter.request;
-            let is_its = |(id, _): &&(EvaluatorId, Decoder)| u32::from(id.0) == request.evaluator;
+            let is_its =
+                |(id, _): &&(EvaluatorId, MemberDecoder)| u32::from(id.0) == request.evaluator;
             self.last_us = (self.unix_micros)().max(self.last_us + 1);
             let decoder = self.decoders.iter().find(is_its);
             match decoder.and_then(|(_, decode)| decode(&request.member, self.last_us)) {
@@ -273,7 +277,7 @@ impl Sequencer {
             .map(|it| io.now_ms.saturating_sub(it.since_ms))
             .sum();
         let waits_for = waiters[0].waits_for.clone();
-        let batch = Box::new(Batch::new(self.shared.clone(), members));
+        let batch = Box::new(TxnBatch::new(self.shared.clone(), members));
         let run = TxnRun::new(
             self.shared.clone(),
             batch,
@@ -287,7 +291,7 @@ impl Sequencer {
             queued_ms,
             waits_for,
         };
-        let mut running = Running {
+        let mut running = RunningBatch {
             run: run.for_others(sequenced),
             waiters,
         };
@@ -298,10 +302,10 @@ impl Sequencer {
     }
 
     /// Answers the members of a batch that has ended, or lets them queue again.
-    fn end(&mut self, running: Running, ended: Ended, io: Io<'_>) {
+    fn end(&mut self, running: RunningBatch, ended: TxnResult, io: TxnIo<'_>) {
         let (waited_for, now_ms) = (running.waits_for().cloned(), io.now_ms);
-        let Running { run, waiters } = running;
-        let batch: &Batch = run.work().expect("a sequencer runs batches");
+        let RunningBatch { run, waiters } = running;
+        let batch: &TxnBatch = run.work().expect("a sequencer runs batches");
         let kept = (0..waiters.len())
             .filter(|at| batch.member_outcome(*at).0 != MemberOutcome::Postponed)
             .count();
@@ -312,11 +316,16 @@ impl Sequencer {
         };
         self.members_max = wanted.clamp(MEMBERS_MIN, MEMBERS_MAX);
         let held = match &ended {
-            Err(Failure::Conflict(lock_key)) if !lock_key.is_empty() => Some(lock_key),
+            Err(TxnFailure::Conflict(lock_key)) if !lock_key.is_empty() => Some(lock_key),
             _ => None,
         };
         let routes = self.shared.cache.snapshot().cache;
-        let is_lost = |lock_key: &Bytes| routes.lookup(lock_key).and_then(|it| Place::of(it)).is_none();
+        let is_lost = |lock_key: &Bytes| {
+            routes
+                .lookup(lock_key)
+                .and_then(|it| LeaderAddress::of(it))
+                .is_none()
+        };
         let is_anchor_lost = held.is_some() && anchor(&waiters[0].request).is_some_and(is_lost);
         let all_need_it = held.is_some_and(|lock_key| !batch.is_optional(lock_key));
         let needs = |at, lock_key| {
@@ -343,7 +352,11 @@ impl Sequencer {
             waiter.moved_ms = moved_ms.unwrap_or(waiter.moved_ms);
             let (member_outcome, reply) = batch.member_outcome(at);
             match (
-                if is_anchor_lost { MemberOutcome::Fenced } else { member_outcome },
+                if is_anchor_lost {
+                    MemberOutcome::Fenced
+                } else {
+                    member_outcome
+                },
                 &ended,
                 held,
             ) {
@@ -363,20 +376,25 @@ impl Sequencer {
                     };
                     self.answer(waiter, Ok(reply.encode_to_vec().into()));
                 }
-                (MemberOutcome::Included, Err(Failure::Router(error)), _) if error.may_have_effect() => {
+                (MemberOutcome::Included, Err(TxnFailure::Router(error)), _)
+                    if error.may_have_effect() =>
+                {
                     self.answer(waiter, Err(RequestError::OutcomeUnknown(error.to_string())));
                 }
                 (MemberOutcome::Fenced, ..) => {
                     let why = "its address is out of date";
                     self.answer(waiter, Err(RequestError::Unavailable(why.into())));
                 }
-                (MemberOutcome::Included, _, Some(lock_key)) if !needs(at, lock_key) => others.push(waiter),
+                (MemberOutcome::Included, _, Some(lock_key)) if !needs(at, lock_key) => {
+                    others.push(waiter)
+                }
                 (MemberOutcome::Included, _, Some(lock_key)) if waited_for.is_none() => {
                     waiter.waits_for = Some(lock_key.clone());
                     again.push(waiter);
                 }
                 // At their gateways they would wait for the same lock key, one by one.
-                (MemberOutcome::Postponed, ..) | (MemberOutcome::Included, Err(Failure::Conflict(_)), None)
+                (MemberOutcome::Postponed, ..)
+                | (MemberOutcome::Included, Err(TxnFailure::Conflict(_)), None)
                     if now_ms < waiter.moved_ms + QUEUED_MS_MAX =>
                 {
                     again.push(waiter)
@@ -410,7 +428,7 @@ impl Sequencer {
 
     /// The waiting batch of a lock key has ended. The members behind it queue like all others, or are returned if it has failed.
     fn end_wait(&mut self, lock_key: &Bytes, is_free: bool, now_ms: u64) {
-        let waits = |it: &Waiter| it.waits_for.as_ref() == Some(lock_key);
+        let waits = |it: &WaitingMember| it.waits_for.as_ref() == Some(lock_key);
         self.give_back(|it| (waits(it) && !is_free).then(SequencerReply::default));
         for waiter in self.queue.iter_mut().filter(|it| waits(it)) {
             (waiter.waits_for, waiter.moved_ms) = (None, now_ms);
@@ -420,7 +438,7 @@ impl Sequencer {
     /// Tells the members that have waited for a batch when it has made way, and lets all agree on the oldest hint. Returns that.
     fn pass_on(
         &mut self,
-        batch: &[Waiter],
+        batch: &[WaitingMember],
         hint: Option<&SequencerHint>,
         moved_ms: Option<u64>,
     ) -> Option<SequencerHint> {
@@ -433,7 +451,7 @@ impl Sequencer {
             .queue
             .iter_mut()
             .filter(|it| it.request.keys.iter().any(|key| keys.contains(key)));
-        let behind: Vec<&mut Waiter> = behind.collect();
+        let behind: Vec<&mut WaitingMember> = behind.collect();
         let hint = sequencer_hints::oldest(behind.iter().flat_map(|it| &it.hint).chain(hint));
         for waiter in behind {
             (waiter.hint, waiter.moved_ms) = (hint.clone(), moved_ms.unwrap_or(waiter.moved_ms));
@@ -459,7 +477,7 @@ impl Sequencer {
     }
 
     /// Answers the queued members for which `reply` has one.
-    fn give_back(&mut self, reply: impl Fn(&Waiter) -> Option<SequencerReply>) {
+    fn give_back(&mut self, reply: impl Fn(&WaitingMember) -> Option<SequencerReply>) {
         for waiter in std::mem::take(&mut self.queue) {
             match reply(&waiter) {
                 Some(reply) => self.answer(waiter, Ok(reply.encode_to_vec().into())),
@@ -468,7 +486,7 @@ impl Sequencer {
         }
     }
 
-    fn answer(&mut self, waiter: Waiter, response: Response) {
+    fn answer(&mut self, waiter: WaitingMember, response: Response) {
         for key in &waiter.request.keys {
             let waiters = self.keys.get_mut(key).expect("it was counted");
             *waiters -= 1;

@@ -9,9 +9,9 @@
 //! Invariant (true-when-asked): the read takes effect when a round begins. Each accepted reply was true from before that moment until
 //! after it. A store that answers before any other is asked may use the stamp at which it began: then that is the moment.
 
-use super::run::Io;
+use super::run::TxnIo;
 use super::work::{SubRequest, OPTIMISTIC_READS_MAX};
-use super::{count, Failure, Transactions};
+use super::{count, SharedTxnState, TxnFailure};
 use crate::bugs::{self, Bug};
 use crate::cache::Routes;
 use crate::stores::Stores;
@@ -27,10 +27,10 @@ use std::collections::BTreeMap;
 const ANSWERS_MS: u64 = 1_000;
 
 /// The boot id and the latest stamp that this process has heard from each store.
-pub(super) type Stamps = Mutex<BTreeMap<StoreId, (u64, u64)>>;
+pub(super) type StoreStamps = Mutex<BTreeMap<StoreId, (u64, u64)>>;
 
 /// The replies to the commands, in their order, or why there are none.
-pub type Replies = Result<Vec<Bytes>, Failure>;
+pub type SnapshotReplies = Result<Vec<Bytes>, TxnFailure>;
 
 /// A store's response to a [`PeerCall::Reads`].
 pub fn answer(request: &Bytes, stores: &dyn Stores) -> Response {
@@ -46,7 +46,7 @@ pub fn answer(request: &Bytes, stores: &dyn Stores) -> Response {
 /// A read of keys in several ranges as of one moment, with one message for each store.
 pub struct SnapshotRead {
     /// This process's own store comes first.
-    shares: Vec<Share>,
+    shares: Vec<StoreReads>,
     replies: Vec<Bytes>,
     rounds: u32,
     first_token: u64,
@@ -54,12 +54,12 @@ pub struct SnapshotRead {
 }
 
 /// The reads of one store.
-struct Share {
+struct StoreReads {
     store: StoreId,
     reads: Reads,
     /// Indexes of the commands.
     of: Vec<usize>,
-    /// The store's entry in [`Stamps`] when the round began.
+    /// The store's entry in [`StoreStamps`] when the round began.
     known: Option<(u64, u64)>,
     /// Whether its replies were true when the round began; `None` = it has not answered.
     is_true: Option<bool>,
@@ -73,7 +73,7 @@ impl SnapshotRead {
         routes: &Routes,
         stores: &dyn Stores,
     ) -> Option<Self> {
-        let (mut shares, total) = (Vec::<Share>::new(), sub_requests.len());
+        let (mut shares, total) = (Vec::<StoreReads>::new(), sub_requests.len());
         for (index, sub_request) in sub_requests.into_iter().enumerate() {
             let route = routes.lookup(&sub_request.lock_keys[0].0)?;
             let store = route.leader?.store;
@@ -85,7 +85,7 @@ impl SnapshotRead {
                         evaluator: evaluator.0.into(),
                         reads: Vec::with_capacity(total / 2),
                     };
-                    shares.push(Share {
+                    shares.push(StoreReads {
                         store,
                         reads,
                         of: Vec::with_capacity(total / 2),
@@ -119,10 +119,10 @@ impl SnapshotRead {
     }
 
     /// Begins the read, or gives it up if a store has not answered in time.
-    pub fn on_timer(&mut self, shared: &Transactions, io: Io<'_>) -> Option<Replies> {
+    pub fn on_timer(&mut self, shared: &SharedTxnState, io: TxnIo<'_>) -> Option<SnapshotReplies> {
         match self.rounds {
             0 => self.begin_round(shared, io),
-            _ => (io.now_ms >= self.timer_ms).then_some(Err(Failure::YIELDED)),
+            _ => (io.now_ms >= self.timer_ms).then_some(Err(TxnFailure::YIELDED)),
         }
     }
 
@@ -131,9 +131,9 @@ impl SnapshotRead {
         &mut self,
         token: u64,
         response: Response,
-        shared: &Transactions,
-        io: Io<'_>,
-    ) -> Option<Replies> {
+        shared: &SharedTxnState,
+        io: TxnIo<'_>,
+    ) -> Option<SnapshotReplies> {
         let at = usize::try_from(token.checked_sub(self.first_token)?).ok()?;
         self.shares
             .get(at)
@@ -142,9 +142,9 @@ impl SnapshotRead {
         self.take_in(at, reply, shared, io)
     }
 
-    fn begin_round(&mut self, shared: &Transactions, io: Io<'_>) -> Option<Replies> {
+    fn begin_round(&mut self, shared: &SharedTxnState, io: TxnIo<'_>) -> Option<SnapshotReplies> {
         if self.rounds == OPTIMISTIC_READS_MAX {
-            return Some(Err(Failure::YIELDED));
+            return Some(Err(TxnFailure::YIELDED));
         }
         (self.rounds, self.timer_ms) = (self.rounds + 1, io.now_ms + ANSWERS_MS);
         self.first_token = shared.take_tokens(self.shares.len() as u64);
@@ -154,7 +154,7 @@ impl SnapshotRead {
         }
         drop(stamps);
         for at in 0..self.shares.len() {
-            let Share { store, reads, .. } = &self.shares[at];
+            let StoreReads { store, reads, .. } = &self.shares[at];
             if *store != io.stores.local() {
                 let call = PeerCall::Reads(reads.encode_to_vec().into());
                 io.stores
@@ -170,13 +170,13 @@ impl SnapshotRead {
         &mut self,
         at: usize,
         reply: Option<ReadsReply>,
-        shared: &Transactions,
-        io: Io<'_>,
-    ) -> Option<Replies> {
+        shared: &SharedTxnState,
+        io: TxnIo<'_>,
+    ) -> Option<SnapshotReplies> {
         let is_first = self.shares.len() == 1 || self.shares[at].store == io.stores.local();
         let share = &mut self.shares[at];
         let Some(reply) = reply.filter(|it| it.replies.len() == share.of.len()) else {
-            return Some(Err(Failure::YIELDED));
+            return Some(Err(TxnFailure::YIELDED));
         };
         let heard = (reply.boot, reply.began);
         shared.stamps.lock().insert(share.store, heard);

@@ -1,13 +1,14 @@
 //! Messages about transactions, as requests and from replies.
 
-use crate::cache::SentTo;
+use crate::cache::RequestTarget;
 use crate::stores::Stores;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::{txn_reply, TxnReply, TxnRequest};
 use rangekv_proto::{
-    Body, RequestStreamTag, Mark, RangeId, ReplySink, Request, RequestError, Response, Route, StoreId,
+    RangeId, ReplySink, Request, RequestBody, RequestError, RequestStreamTag, Response, Route,
+    StoreId, TraceMark,
 };
 use std::sync::Arc;
 
@@ -16,12 +17,12 @@ pub use rangekv_proto::AttemptId;
 pub use txn_reply::Kind as Answer;
 
 /// The body of a message about an attempt.
-pub fn body(id: AttemptId, kind: Kind) -> Body {
+pub fn body(id: AttemptId, kind: Kind) -> RequestBody {
     let request = TxnRequest {
         attempt: Some(id.into()),
         kind: Some(kind),
     };
-    Body::Txn(request.encode_to_vec().into())
+    RequestBody::Txn(request.encode_to_vec().into())
 }
 
 /// The answer in a response. A response that is no answer means that nobody knows what has happened.
@@ -33,7 +34,7 @@ pub fn answer(response: Response) -> Result<Answer, RequestError> {
 
 /// The range and store that a request goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct LeaderAddress {
     /// The range that holds the keys, as far as the sender knows.
     pub range: RangeId,
     /// The version of its bounds.
@@ -44,11 +45,11 @@ pub struct Place {
     pub term: u64,
 }
 
-impl Place {
+impl LeaderAddress {
     /// The leader of a range, if it and its term are known.
-    pub fn of(route: &Route) -> Option<Place> {
+    pub fn of(route: &Route) -> Option<LeaderAddress> {
         let leader = route.leader.filter(|leader| leader.term > 0)?;
-        Some(Place {
+        Some(LeaderAddress {
             range: route.range.id,
             version: route.range.epoch.version,
             store: leader.store,
@@ -57,8 +58,8 @@ impl Place {
     }
 
     /// The same, for the cache of routes.
-    pub fn sent_to(self) -> SentTo {
-        SentTo {
+    pub fn sent_to(self) -> RequestTarget {
+        RequestTarget {
             range: self.range,
             version: self.version,
             store: self.store,
@@ -69,8 +70,8 @@ impl Place {
     /// Sends a request there.
     pub fn send(
         self,
-        body: Body,
-        mark: Mark,
+        body: RequestBody,
+        mark: TraceMark,
         stores: &dyn Stores,
         sink: &Arc<dyn ReplySink>,
         token: u64,

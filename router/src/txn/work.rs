@@ -27,14 +27,14 @@ impl SubRequest {
 
 /// The next step of a transaction.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Next {
+pub enum TxnNextStep {
     /// Read, without holding anything.
     OptimisticRead(Vec<SubRequest>),
     /// Evaluate these commands on top of the transaction's earlier ones. Nobody else sees what they write.
     Step(Vec<SubRequest>),
     /// Evaluate these commands as well, and make everything permanent if all ranges agree.
     Commit(Vec<SubRequest>),
-    /// These are all the transaction's commands now, in the place of those of its last speculative run. [`Work::tried`] gets the votes.
+    /// These are all the transaction's commands now, in the place of those of its last speculative run. [`TxnWork::tried`] gets the votes.
     SpeculativeRun {
         /// The commands.
         sub_requests: Vec<SubRequest>,
@@ -69,26 +69,30 @@ pub enum Vote {
     Missing,
 }
 
-/// See [`Work::name`].
-pub type Name = [u8; 8];
+/// See [`TxnWork::name`].
+pub type WorkName = [u8; 8];
 
 /// A transaction on its way to a sequencer.
-pub struct Forwarded {
-    /// The sequencer's [decoder](super::sequencer::Decoder) makes a [`Member`] of this.
+pub struct ForwardedTxn {
+    /// The sequencer's [decoder](super::sequencer::Decoder) makes a [`BatchMember`] of this.
     pub encoded: Bytes,
     /// The lock keys that it names.
     pub lock_keys: Vec<Bytes>,
 }
 
 /// Work that can be part of a [batch](super::batch).
-pub trait Member: Work {
-    /// As [`Work::begin`], for a run in a batch. Replies may be predictions then, so the run must have no effect but its answers, and
-    /// must be short. It [yields](Next::Yield) if it needs more than steps and a commit.
+pub trait BatchMember: TxnWork {
+    /// As [`TxnWork::begin`], for a run in a batch. Replies may be predictions then, so the run must have no effect but its answers, and
+    /// must be short. It [yields](TxnNextStep::Yield) if it needs more than steps and a commit.
     fn begin_in_batch(&mut self);
 
-    /// Begins to read the replies to `sub_requests` as of one moment, without holding anything; `None` if it can't. [`Work::next`] goes on,
-    /// up to a [`Next::Reply`] without meaning.
-    fn begin_read(&mut self, _sub_requests: &[SubRequest], _routes: &Routes) -> Option<Next> {
+    /// Begins to read the replies to `sub_requests` as of one moment, without holding anything; `None` if it can't. [`TxnWork::next`] goes on,
+    /// up to a [`TxnNextStep::Reply`] without meaning.
+    fn begin_read(
+        &mut self,
+        _sub_requests: &[SubRequest],
+        _routes: &Routes,
+    ) -> Option<TxnNextStep> {
         None
     }
 
@@ -115,7 +119,7 @@ pub trait Member: Work {
 }
 
 /// The logic of a transaction, apart from routes and retries. All methods are pure functions of the arguments so far.
-pub trait Work: Any + Send {
+pub trait TxnWork: Any + Send {
     /// The model that evaluates the commands.
     fn evaluator(&self) -> EvaluatorId;
 
@@ -125,13 +129,13 @@ pub trait Work: Any + Send {
 
     /// What comes next. `replies` are those to the commands of the last answer, in their order; empty at the beginning
     /// of a try. `routes` stays the same during a try.
-    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next;
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> TxnNextStep;
 
-    /// What the client gets when the model has refused the transaction, or [`Next::Again`]. `votes` are those on the
+    /// What the client gets when the model has refused the transaction, or [`TxnNextStep::Again`]. `votes` are those on the
     /// commands of the commit or step.
-    fn refused(&mut self, votes: Vec<Vote>) -> Next;
+    fn refused(&mut self, votes: Vec<Vote>) -> TxnNextStep;
 
-    /// Takes in the votes on all commands of a [speculative run](Next::SpeculativeRun). [`next`](Self::next) follows, without replies.
+    /// Takes in the votes on all commands of a [speculative run](TxnNextStep::SpeculativeRun). [`next`](Self::next) follows, without replies.
     fn tried(&mut self, _votes: Vec<Vote>) {}
 
     /// Whether the transaction should wait for a lock key of its last speculative run that another one holds. It should not if only a prediction has
@@ -147,17 +151,17 @@ pub trait Work: Any + Send {
 
     /// What the transaction shares with others that probably use the same lock keys, if it does not name them all: for example its
     /// script.
-    fn name(&self) -> Option<Name> {
+    fn name(&self) -> Option<WorkName> {
         None
     }
 
     /// What a [sequencer](super::sequencer) needs to run it; `None` if only this gateway can.
-    fn for_sequencer(&self) -> Option<Forwarded> {
+    fn for_sequencer(&self) -> Option<ForwardedTxn> {
         None
     }
 
     /// A slower way to do the same, after the transaction has failed without an effect.
-    fn fallback(&mut self) -> Option<Box<dyn Work>> {
+    fn fallback(&mut self) -> Option<Box<dyn TxnWork>> {
         None
     }
 

@@ -1,10 +1,10 @@
 //! A cluster over gRPC, for a backup or a restore. The connections stay open, so a barrier takes one round trip.
 
 use super::world::begin;
-use crate::secure::login::Login;
+use crate::secure::login::ClientCredentials;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use rangekv_backup::environment::{Call, Destination, Source};
+use rangekv_backup::environment::{CallFuture, DestinationCluster, SourceCluster};
 use rangekv_net::dial::GRPC_MESSAGE_BYTES_MAX;
 use rangekv_proto::backup::backup_client::BackupClient;
 use rangekv_proto::backup::{
@@ -31,17 +31,17 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A client of a cluster over gRPC, for a backup or a restore.
 #[derive(Clone)]
-pub struct Remote(Arc<Shared>);
+pub struct RemoteCluster(Arc<Shared>);
 
 struct Shared {
-    login: Login,
+    login: ClientCredentials,
     /// How long to look for a store that answers.
     timeout: Duration,
-    known: Mutex<Known>,
+    known: Mutex<KnownStores>,
 }
 
 #[derive(Default)]
-struct Known {
+struct KnownStores {
     /// The cluster that has answered first; 0 = none has. No other one is accepted later.
     cluster: u64,
     /// The addresses at which any store is asked, in turn. One that fails goes to the end.
@@ -63,14 +63,18 @@ fn about(address: &str, status: &Status) -> String {
     format!("{address}: {message}{hint}")
 }
 
-impl Remote {
+impl RemoteCluster {
     /// The cluster of the stores at `endpoints`.
-    pub fn new(login: Login, endpoints: Vec<String>, timeout: Duration) -> Remote {
-        let known = Mutex::new(Known {
+    pub fn new(
+        login: ClientCredentials,
+        endpoints: Vec<String>,
+        timeout: Duration,
+    ) -> RemoteCluster {
+        let known = Mutex::new(KnownStores {
             turn: endpoints,
-            ..Known::default()
+            ..KnownStores::default()
         });
-        Remote(Arc::new(Shared {
+        RemoteCluster(Arc::new(Shared {
             login,
             timeout,
             known,
@@ -177,8 +181,8 @@ impl Remote {
     }
 }
 
-impl Source for Remote {
-    fn describe(&self) -> Call<Description> {
+impl SourceCluster for RemoteCluster {
+    fn describe(&self) -> CallFuture<Description> {
         let this = self.clone();
         Box::pin(async move {
             let description = this.find_description().await?;
@@ -187,7 +191,7 @@ impl Source for Remote {
         })
     }
 
-    fn ask(&self, store: StoreId, question: question::Kind) -> Call<answer::Kind> {
+    fn ask(&self, store: StoreId, question: question::Kind) -> CallFuture<answer::Kind> {
         let (this, address) = (
             self.clone(),
             self.0.known.lock().stores.get(&store).cloned(),
@@ -209,8 +213,8 @@ impl Source for Remote {
     }
 }
 
-impl Destination for Remote {
-    fn order(&self, kind: order::Kind) -> Call<Outcome> {
+impl DestinationCluster for RemoteCluster {
+    fn order(&self, kind: order::Kind) -> CallFuture<Outcome> {
         let (this, known) = (self.clone(), self.0.known.lock());
         let address = known.turn.first().cloned().unwrap_or_default();
         let order = self.0.login.request(Order {

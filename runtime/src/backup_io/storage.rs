@@ -1,28 +1,28 @@
 //! The [`ExternalStorage`] of a real node: directories and S3, the threads of an import, and the process of an export.
 
-use super::remote::Remote;
+use super::remote::RemoteCluster;
 use super::target::{self, Location};
 use crate::exports;
 use crate::options::BackupOptions;
-use crate::running_node::Running;
-use crate::secure::login::Login;
+use crate::running_node::RunningNode;
+use crate::secure::login::ClientCredentials;
 use base64::prelude::{Engine, BASE64_STANDARD};
 use futures::future::LocalBoxFuture;
 use prost::Message;
-use rangekv_backup::archive::{Archive, Keys};
-use rangekv_backup::environment::Destination;
-use rangekv_backup::restore::{Loader, Site};
+use rangekv_backup::archive::{Archive, EncryptionKeys};
+use rangekv_backup::environment::DestinationCluster;
 use rangekv_backup::log_shipper::Settings;
+use rangekv_backup::restore::{BulkLoader, RestoreSite};
 use rangekv_backup::{time_text, Error};
-use rangekv_node::backups::continuous::Continuous;
-use rangekv_node::backups::storage::{ExternalStorage, Transferred};
+use rangekv_node::backups::continuous::ContinuousBackupTask;
+use rangekv_node::backups::storage::{ExternalStorage, TableTransferResult};
 use rangekv_node::jobs::external::ProgressCell;
 use rangekv_node::Task;
 use rangekv_proto::backup::{Standby, TableTransfer};
 use rangekv_proto::internal::TableRecord;
-use rangekv_router_dynamo::transfers::Input;
+use rangekv_router_dynamo::transfers::ImportInput;
 use rangekv_transfer::dynamo::files;
-use rangekv_transfer::{Cluster, Observer, Process, Stop, Unit};
+use rangekv_transfer::{ImportCluster, ProgressUnit, StopFlag, TransferContext, TransferObserver};
 use serde_json::Value as Json;
 use std::cell::OnceCell;
 use std::path::Path;
@@ -37,7 +37,7 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// The archive that `--backup-to` names.
 pub struct BackupTarget {
     location: Location,
-    keys: Keys,
+    keys: EncryptionKeys,
     /// As they were typed.
     options: BackupOptions,
 }
@@ -54,17 +54,17 @@ impl BackupTarget {
 }
 
 struct RealStorage {
-    node: Arc<Running>,
+    node: Arc<RunningNode>,
     target: Option<BackupTarget>,
 }
 
 /// As [`Node::backup_task`](rangekv_node::Node::backup_task).
-pub fn backup_task(node: Arc<Running>, target: Option<BackupTarget>) -> Task {
+pub fn backup_task(node: Arc<RunningNode>, target: Option<BackupTarget>) -> Task {
     let name = format!("store {}", node.identity.name);
     let storage = Arc::new(RealStorage { node, target });
     let backup = storage.target.as_ref().map(|it| {
         let keep_ms = u64::try_from(it.options.keep.as_millis()).unwrap_or(u64::MAX);
-        Continuous {
+        ContinuousBackupTask {
             storage: storage.clone(),
             target: it.location.to_string(),
             settings: Settings::continuous(name, keep_ms),
@@ -76,10 +76,10 @@ pub fn backup_task(node: Arc<Running>, target: Option<BackupTarget>) -> Task {
 const NO_TARGET: &str = "the node lacks --backup-to";
 
 impl ExternalStorage for RealStorage {
-    fn connect(&self) -> Rc<dyn Destination> {
+    fn connect(&self) -> Rc<dyn DestinationCluster> {
         let endpoints = vec![self.node.membership.addresses().grpc.clone()];
-        let login = Login::of_node(self.node.process.dialer.clone());
-        Rc::new(Remote::new(login, endpoints, CONNECT_TIME_MAX))
+        let login = ClientCredentials::of_node(self.node.process.dialer.clone());
+        Rc::new(RemoteCluster::new(login, endpoints, CONNECT_TIME_MAX))
     }
 
     fn archive(&self, id: &str) -> Result<Archive, Error> {
@@ -111,21 +111,21 @@ impl ExternalStorage for RealStorage {
 
     fn import<'a>(
         &'a self,
-        site: Site<'a>,
-        into: (&'a TableRecord, &'a mut Loader<'_>),
-        input: &'a Input,
+        site: RestoreSite<'a>,
+        into: (&'a TableRecord, &'a mut BulkLoader<'_>),
+        input: &'a ImportInput,
         job: TableTransfer,
-    ) -> LocalBoxFuture<'a, Result<Transferred, Error>> {
+    ) -> LocalBoxFuture<'a, Result<TableTransferResult, Error>> {
         blocking(move || {
             let location = self.node.backups.buckets[&input.bucket].parse();
             let bucket = location.and_then(|it: Location| it.bucket(false));
             let bucket = bucket.map_err(Error::Target)?;
-            let process = &Process {
+            let process = &TransferContext {
                 runtime: tokio::runtime::Handle::current(),
-                observer: &Logged,
-                stop: Stop::default(),
+                observer: &LoggingObserver,
+                stop: StopFlag::default(),
             };
-            match files::load(Cluster { site, process }, into, (&bucket, input), job) {
+            match files::load(ImportCluster { site, process }, into, (&bucket, input), job) {
                 Ok(loaded) => Ok(loaded.map_err(|error| error.to_string())),
                 Err(rangekv_transfer::Error::Refused(why)) => Err(Error::Refused(why)),
                 Err(error) => Err(Error::Cluster(error.to_string())),
@@ -139,7 +139,7 @@ impl ExternalStorage for RealStorage {
         target: &'a str,
         progress: &'a ProgressCell,
         is_wanted: &'a dyn Fn() -> bool,
-    ) -> LocalBoxFuture<'a, Transferred> {
+    ) -> LocalBoxFuture<'a, TableTransferResult> {
         blocking(move || {
             let backup = self.target.as_ref().ok_or(NO_TARGET)?;
             let scratch = OnceCell::new();
@@ -173,10 +173,10 @@ fn blocking<'a, T>(work: impl FnOnce() -> T + 'a) -> LocalBoxFuture<'a, T> {
 }
 
 /// An import notes its progress in the record that closes its table.
-struct Logged;
+struct LoggingObserver;
 
-impl Observer for Logged {
-    fn progress(&self, _: &'static str, _: Unit, _: u64, _: u64) {}
+impl TransferObserver for LoggingObserver {
+    fn progress(&self, _: &'static str, _: ProgressUnit, _: u64, _: u64) {}
 
     fn event(&self, text: &str, _: Json) {
         tracing::warn!("{}", text.trim_start_matches("warning: "));

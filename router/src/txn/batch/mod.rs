@@ -3,7 +3,7 @@
 //! This is speculative execution with a check, like the reconnaissance queries of Calvin. A member's commands rarely depend on the
 //! exact replies, so the batch does not wait for each one:
 //! 1. It runs all members to their ends, on [predicted](predictions) replies. A member stops at a command without a prediction.
-//! 2. It sends all commands as a [speculative run](Next::SpeculativeRun). All ranges evaluate theirs at once, and keep the lock keys.
+//! 2. It sends all commands as a [speculative run](TxnNextStep::SpeculativeRun). All ranges evaluate theirs at once, and keep the lock keys.
 //! 3. It runs the members again, with the real replies. If they make the same commands, they have *settled*, and the batch commits.
 //!    Otherwise it goes back to 2.
 //!
@@ -19,16 +19,18 @@
 mod predictions;
 mod speculation;
 
-pub use predictions::Predictions;
+pub use predictions::ReplyPredictions;
 
-use super::work::{Forwarded, Member, Name, Next, Vote, Work, OPTIMISTIC_READS_MAX};
-use super::Transactions;
+use super::work::{
+    BatchMember, ForwardedTxn, TxnNextStep, TxnWork, Vote, WorkName, OPTIMISTIC_READS_MAX,
+};
+use super::SharedTxnState;
 use crate::cache::Routes;
 use bytes::Bytes;
-use predictions::Predictor;
+use predictions::ReplyPredictor;
 use rangekv_proto::internal::IdempotencyRecord;
 use rangekv_proto::EvaluatorId;
-use speculation::{Rerun, Speculation};
+use speculation::{RerunComparison, Speculation};
 use std::sync::Arc;
 
 /// After so many speculative runs, the members that have settled don't wait for the others.
@@ -59,7 +61,7 @@ pub(super) enum MemberOutcome {
     Fenced,
 }
 
-struct Entry {
+struct BatchEntry {
     run: Speculation,
     /// Of a member that a gateway has forwarded.
     idempotency_record: Option<IdempotencyRecord>,
@@ -67,11 +69,11 @@ struct Entry {
 }
 
 /// Several transactions that run as one, and take effect in the order of their list.
-pub struct Batch {
-    shared: Arc<Transactions>,
+pub struct TxnBatch {
+    shared: Arc<SharedTxnState>,
     evaluator: EvaluatorId,
-    entries: Vec<Entry>,
-    predictor: Predictor,
+    entries: Vec<BatchEntry>,
+    predictor: ReplyPredictor,
     tries: u32,
     /// Its speculative runs hold their lock keys.
     holds: bool,
@@ -81,27 +83,27 @@ pub struct Batch {
     is_settled: bool,
 }
 
-impl Batch {
+impl TxnBatch {
     /// A transaction at its own gateway. The batch's reply is the member's.
-    pub fn of_one(shared: Arc<Transactions>, member: Box<dyn Member>) -> Self {
-        Batch::new(shared, vec![(member, None)])
+    pub fn of_one(shared: Arc<SharedTxnState>, member: Box<dyn BatchMember>) -> Self {
+        TxnBatch::new(shared, vec![(member, None)])
     }
 
     /// At least one member, all of one model, each with the idempotency record that its gateway has sent.
     pub(super) fn new(
-        shared: Arc<Transactions>,
-        members: Vec<(Box<dyn Member>, Option<IdempotencyRecord>)>,
+        shared: Arc<SharedTxnState>,
+        members: Vec<(Box<dyn BatchMember>, Option<IdempotencyRecord>)>,
     ) -> Self {
-        let entry = |(member, idempotency_record)| Entry {
+        let entry = |(member, idempotency_record)| BatchEntry {
             run: Speculation::new(member),
             idempotency_record,
             member_outcome: MemberOutcome::Included,
         };
-        Batch {
+        TxnBatch {
             shared,
             evaluator: members[0].0.evaluator(),
             entries: members.into_iter().map(entry).collect(),
-            predictor: Predictor::default(),
+            predictor: ReplyPredictor::default(),
             tries: 0,
             holds: false,
             speculative_runs: 0,
@@ -112,7 +114,10 @@ impl Batch {
 
     /// The outcome of the member at this place, and its reply if it has settled.
     pub(super) fn member_outcome(&self, at: usize) -> (MemberOutcome, Option<Bytes>) {
-        (self.entries[at].member_outcome, self.entries[at].run.reply.clone())
+        (
+            self.entries[at].member_outcome,
+            self.entries[at].run.reply.clone(),
+        )
     }
 
     /// The lock keys of the member at this place, and whether it may write them. Some come several times.
@@ -124,11 +129,13 @@ impl Batch {
             .flat_map(|it| &it.sub_request.lock_keys)
     }
 
-    fn included(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.iter().filter(|it| it.member_outcome == MemberOutcome::Included)
+    fn included(&self) -> impl Iterator<Item = &BatchEntry> {
+        self.entries
+            .iter()
+            .filter(|it| it.member_outcome == MemberOutcome::Included)
     }
 
-    fn included_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+    fn included_mut(&mut self) -> impl Iterator<Item = &mut BatchEntry> {
         self.entries
             .iter_mut()
             .filter(|it| it.member_outcome == MemberOutcome::Included)
@@ -149,14 +156,15 @@ impl Batch {
         let is_hopeless =
             self.speculative_runs >= SPECULATIVE_RUNS_MAX || self.misses >= MISSES_MAX;
         let mut bytes = 0;
-        let (mut calls, mut kept, mut is_full, mut worst) = (0, 0, false, Rerun::Same);
+        let (mut calls, mut kept, mut is_full, mut worst) = (0, 0, false, RerunComparison::Same);
         for entry in self
             .entries
             .iter_mut()
             .filter(|it| it.member_outcome == MemberOutcome::Included)
         {
             if is_full || calls > CALLS_MAX || bytes > BYTES_MAX {
-                (entry.member_outcome, worst) = (MemberOutcome::Postponed, worst.max(Rerun::Longer));
+                (entry.member_outcome, worst) =
+                    (MemberOutcome::Postponed, worst.max(RerunComparison::Longer));
                 continue;
             }
             let run = entry
@@ -164,13 +172,14 @@ impl Batch {
                 .run(&mut self.predictor, &self.shared.predictions, routes);
             worst = worst.max(run);
             entry.member_outcome = match run {
-                Rerun::Same => MemberOutcome::Included,
-                Rerun::Stuck => MemberOutcome::Returned,
+                RerunComparison::Same => MemberOutcome::Included,
+                RerunComparison::Stuck => MemberOutcome::Returned,
                 _ if is_late && kept > 0 => MemberOutcome::Postponed,
                 _ if is_hopeless => MemberOutcome::Returned,
                 _ => MemberOutcome::Included,
             };
-            is_full = is_late && matches!(run, Rerun::Longer | Rerun::Different);
+            is_full =
+                is_late && matches!(run, RerunComparison::Longer | RerunComparison::Different);
             if entry.member_outcome == MemberOutcome::Included {
                 (calls, kept) = (calls + entry.run.calls.len(), kept + 1);
                 bytes += entry
@@ -181,41 +190,42 @@ impl Batch {
                     .sum::<usize>();
             }
         }
-        self.misses += u32::from(worst >= Rerun::Different);
-        worst == Rerun::Same
+        self.misses += u32::from(worst >= RerunComparison::Different);
+        worst == RerunComparison::Same
     }
 
-    fn speculative_run(&mut self, routes: &Routes) -> Next {
+    fn speculative_run(&mut self, routes: &Routes) -> TxnNextStep {
         // Each optimistic read may find other values, so the member may never settle on them.
         if !self.holds && self.misses >= MISSES_MAX / 2 {
             self.holds = true;
-            return Next::Again;
+            return TxnNextStep::Again;
         }
         self.speculative_runs += 1;
         let calls = self.included().flat_map(|entry| &entry.run.calls);
-        let (sub_requests, dry): (Vec<_>, _) = calls.map(|it| (it.sub_request.clone(), it.is_dry)).unzip();
+        let (sub_requests, dry): (Vec<_>, _) =
+            calls.map(|it| (it.sub_request.clone(), it.is_dry)).unzip();
         let member = &mut self.entries[0].run.member;
         let read = (!self.holds).then(|| member.begin_read(&sub_requests, routes));
         read.flatten().unwrap_or_else(|| {
             self.holds = true;
-            Next::SpeculativeRun { sub_requests, dry }
+            TxnNextStep::SpeculativeRun { sub_requests, dry }
         })
     }
 
-    fn commit(&mut self) -> Next {
+    fn commit(&mut self) -> TxnNextStep {
         self.is_settled = true;
         self.learn();
         if !self.holds {
-            return Next::Reply(self.reply());
+            return TxnNextStep::Reply(self.reply());
         }
-        let idempotency_record = |entry: &Entry| {
+        let idempotency_record = |entry: &BatchEntry| {
             let reply = entry.run.reply.clone();
             Some(IdempotencyRecord {
                 reply: reply.filter(|reply| reply.len() <= REPLY_BYTES_MAX),
                 ..entry.idempotency_record.clone()?
             })
         };
-        Next::CommitSpeculativeRun(self.included().filter_map(idempotency_record).collect())
+        TxnNextStep::CommitSpeculativeRun(self.included().filter_map(idempotency_record).collect())
     }
 
     fn learn(&self) {
@@ -236,7 +246,7 @@ impl Batch {
     }
 }
 
-impl Work for Batch {
+impl TxnWork for TxnBatch {
     fn evaluator(&self) -> EvaluatorId {
         self.evaluator
     }
@@ -250,26 +260,26 @@ impl Work for Batch {
             .for_each(|entry| entry.run.is_tried = false);
     }
 
-    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> TxnNextStep {
         if self.is_settled {
-            return Next::Reply(self.reply());
+            return TxnNextStep::Reply(self.reply());
         }
         if !self.holds && self.speculative_runs > 0 {
             let member = &mut self.entries[0].run.member;
             let read = match member.next(replies, routes) {
-                Next::Reply(_) => member.end_read(),
+                TxnNextStep::Reply(_) => member.end_read(),
                 next => return next,
             };
             let Some(read) = read else {
-                return Next::Yield;
+                return TxnNextStep::Yield;
             };
             self.tried(read.into_iter().map(Vote::Yes).collect());
         }
         let is_settled = self.run_members(routes);
         if self.included().next().is_none() {
-            Next::Yield
+            TxnNextStep::Yield
         } else if self.included().all(|entry| entry.run.calls.is_empty()) {
-            Next::GiveUp(self.reply())
+            TxnNextStep::GiveUp(self.reply())
         } else if is_settled {
             self.commit()
         } else {
@@ -295,13 +305,13 @@ impl Work for Batch {
     }
 
     /// Only idempotency records are refused. The other members try again.
-    fn refused(&mut self, votes: Vec<Vote>) -> Next {
+    fn refused(&mut self, votes: Vec<Vote>) -> TxnNextStep {
         for (entry, vote) in self.included_mut().zip(votes) {
             if matches!(vote, Vote::No(why) if !why.is_empty()) {
                 entry.member_outcome = MemberOutcome::Fenced;
             }
         }
-        Next::Again
+        TxnNextStep::Again
     }
 
     fn decide_to_wait(&mut self, lock_key: &Bytes) -> bool {
@@ -309,7 +319,10 @@ impl Work for Batch {
         if self.is_read_only() {
             return true;
         }
-        let calls = || self.included().flat_map(|entry| entry.run.calls_on(lock_key));
+        let calls = || {
+            self.included()
+                .flat_map(|entry| entry.run.calls_on(lock_key))
+        };
         let is_predicted = calls().next().is_some() && !calls().any(|call| call.is_certain);
         if is_predicted {
             self.predictor.avoided.insert(lock_key.clone());
@@ -320,22 +333,22 @@ impl Work for Batch {
     }
 
     fn is_optional(&self, lock_key: &Bytes) -> bool {
-        let names = |entry: &Entry| entry.run.calls_on(lock_key).next().is_some();
+        let names = |entry: &BatchEntry| entry.run.calls_on(lock_key).next().is_some();
         self.included().any(names) && !self.included().all(names)
     }
 
-    fn name(&self) -> Option<Name> {
+    fn name(&self) -> Option<WorkName> {
         self.own()?.member.name()
     }
 
-    fn for_sequencer(&self) -> Option<Forwarded> {
+    fn for_sequencer(&self) -> Option<ForwardedTxn> {
         let writer = self.own().filter(|_| !self.is_read_only())?;
         writer.member.for_sequencer()
     }
 
-    fn fallback(&mut self) -> Option<Box<dyn Work>> {
+    fn fallback(&mut self) -> Option<Box<dyn TxnWork>> {
         self.own().filter(|own| own.member.runs_alone())?;
-        let member: Box<dyn Work> = self.entries.pop()?.run.member;
+        let member: Box<dyn TxnWork> = self.entries.pop()?.run.member;
         Some(member)
     }
 

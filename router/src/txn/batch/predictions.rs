@@ -1,9 +1,9 @@
-//! Predicts the reply to a command from the last replies to commands of the same [fingerprint](Member::fingerprints): value prediction.
+//! Predicts the reply to a command from the last replies to commands of the same [fingerprint](BatchMember::fingerprints): value prediction.
 //!
 //! A prediction decides nothing. A wrong one costs a round trip.
 
 use crate::dispatch::IdHasher;
-use crate::txn::work::Member;
+use crate::txn::work::BatchMember;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
@@ -16,13 +16,13 @@ const REPLY_BYTES_MAX: usize = 2 << 10;
 const FINGERPRINTS_MAX: usize = 4096;
 
 /// The last two replies, by fingerprint.
-type Table = HashMap<u64, (Bytes, Bytes), BuildHasherDefault<IdHasher>>;
+type PredictionTable = HashMap<u64, (Bytes, Bytes), BuildHasherDefault<IdHasher>>;
 
 /// The replies that the batches of a process have seen. Fingerprints that are no longer used leave with the older generation.
 #[derive(Default)]
-pub struct Predictions(Mutex<(Table, Table)>);
+pub struct ReplyPredictions(Mutex<(PredictionTable, PredictionTable)>);
 
-impl Predictions {
+impl ReplyPredictions {
     fn get(&self, fingerprint: u64) -> Option<(Bytes, Bytes)> {
         let (young, old) = &*self.0.lock();
         young
@@ -47,28 +47,28 @@ impl Predictions {
     }
 }
 
-fn push(table: &mut Table, fingerprint: u64, reply: &Bytes) {
+fn push(table: &mut PredictionTable, fingerprint: u64, reply: &Bytes) {
     let (before, last) = table.entry(fingerprint).or_default();
     *before = std::mem::replace(last, reply.clone());
 }
 
 /// The predictions of one batch. Each prediction counts as a reply for the next one, so a counter goes on from member to member.
 #[derive(Default)]
-pub(super) struct Predictor {
-    seen: Table,
+pub(super) struct ReplyPredictor {
+    seen: PredictionTable,
     /// Others hold these lock keys. A member stops before a prediction leads it there.
     pub avoided: BTreeSet<Bytes>,
     /// Nothing is predicted any more.
     pub is_off: bool,
 }
 
-impl Predictor {
+impl ReplyPredictor {
     /// The probable reply to a command of these fingerprints, if there was any like it.
     pub fn predict(
         &mut self,
         fingerprints: [u64; 2],
-        of: &dyn Member,
-        known: &Predictions,
+        of: &dyn BatchMember,
+        known: &ReplyPredictions,
     ) -> Option<Bytes> {
         let find = |fingerprint: &u64| {
             self.seen

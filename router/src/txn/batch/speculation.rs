@@ -1,9 +1,9 @@
 //! Runs one member of a batch to its end, on the replies of the last speculative run as far as they fit, and on predictions from there.
 
-use super::predictions::{Predictions, Predictor};
+use super::predictions::{ReplyPredictions, ReplyPredictor};
 use crate::bugs::{self, Bug};
 use crate::cache::Routes;
-use crate::txn::work::{SubRequest, Member, Next, Vote};
+use crate::txn::work::{BatchMember, SubRequest, TxnNextStep, Vote};
 use bytes::Bytes;
 
 /// The most commands of a member, and the most bytes of these and their replies.
@@ -15,7 +15,7 @@ const PREDICTIONS_MAX: usize = 1024;
 const LOOKAHEAD: usize = 16;
 
 /// A command of a member.
-pub(super) struct Call {
+pub(super) struct SpeculativeCall {
     pub sub_request: SubRequest,
     /// The member is refused by another command, so this one must not write.
     pub is_dry: bool,
@@ -30,7 +30,7 @@ pub(super) struct Call {
 
 /// The result of comparing the commands of a run with those that were tried.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Rerun {
+pub(super) enum RerunComparison {
     /// They are the same, and the member has its reply: it has settled.
     Same,
     /// They begin with them.
@@ -43,8 +43,8 @@ pub(super) enum Rerun {
 
 /// A member, and its last run.
 pub(super) struct Speculation {
-    pub member: Box<dyn Member>,
-    pub calls: Vec<Call>,
+    pub member: Box<dyn BatchMember>,
+    pub calls: Vec<SpeculativeCall>,
     /// The client's reply, if the run came to its end.
     pub reply: Option<Bytes>,
     /// The calls were sent in the current attempt, and have their real replies.
@@ -52,21 +52,26 @@ pub(super) struct Speculation {
 }
 
 /// Gives a run its replies.
-struct Source<'a> {
+struct ReplySource<'a> {
     /// The calls of the last run.
-    old: Vec<Call>,
+    old: Vec<SpeculativeCall>,
     /// The first of them that was not used yet.
     next_old: usize,
     /// All commands so far are those that were tried, so their replies are real.
     is_real: bool,
     predicted: usize,
-    predictor: &'a mut Predictor,
-    known: &'a Predictions,
+    predictor: &'a mut ReplyPredictor,
+    known: &'a ReplyPredictions,
 }
 
-impl Source<'_> {
+impl ReplySource<'_> {
     /// The member's next call. `is_last`: no command depends on its reply.
-    fn call(&mut self, sub_request: SubRequest, is_last: bool, member: &dyn Member) -> Call {
+    fn call(
+        &mut self,
+        sub_request: SubRequest,
+        is_last: bool,
+        member: &dyn BatchMember,
+    ) -> SpeculativeCall {
         let same = self.old.get(self.next_old);
         let same = same.filter(|old| self.is_real && old.sub_request == sub_request);
         self.is_real = same.is_some();
@@ -76,7 +81,9 @@ impl Source<'_> {
                 (old.fingerprints, old.real.clone(), old.real.clone())
             }
             None => {
-                let fingerprints = (!is_last).then(|| member.fingerprints(&sub_request)).flatten();
+                let fingerprints = (!is_last)
+                    .then(|| member.fingerprints(&sub_request))
+                    .flatten();
                 let prediction =
                     fingerprints.and_then(|fingerprints| self.predict(fingerprints, member));
                 (
@@ -86,7 +93,7 @@ impl Source<'_> {
                 )
             }
         };
-        Call {
+        SpeculativeCall {
             sub_request,
             is_dry: false,
             is_certain: false,
@@ -96,7 +103,7 @@ impl Source<'_> {
         }
     }
 
-    fn predict(&mut self, fingerprints: [u64; 2], member: &dyn Member) -> Option<Bytes> {
+    fn predict(&mut self, fingerprints: [u64; 2], member: &dyn BatchMember) -> Option<Bytes> {
         self.predicted += 1;
         if self.predicted > PREDICTIONS_MAX || self.predictor.is_off {
             return None;
@@ -121,7 +128,7 @@ impl Source<'_> {
 
 impl Speculation {
     /// A member that has not run.
-    pub fn new(member: Box<dyn Member>) -> Self {
+    pub fn new(member: Box<dyn BatchMember>) -> Self {
         Speculation {
             member,
             calls: Vec::new(),
@@ -131,23 +138,33 @@ impl Speculation {
     }
 
     /// Its calls that name this lock key.
-    pub fn calls_on<'a>(&'a self, lock_key: &'a Bytes) -> impl Iterator<Item = &'a Call> {
-        let names = move |call: &&Call| call.sub_request.lock_keys.iter().any(|(own, _)| own == lock_key);
+    pub fn calls_on<'a>(
+        &'a self,
+        lock_key: &'a Bytes,
+    ) -> impl Iterator<Item = &'a SpeculativeCall> {
+        let names = move |call: &&SpeculativeCall| {
+            call.sub_request
+                .lock_keys
+                .iter()
+                .any(|(own, _)| own == lock_key)
+        };
         self.calls.iter().filter(names)
     }
 
     /// Runs the member again, unless it has assumed the real replies.
     pub fn run(
         &mut self,
-        predictor: &mut Predictor,
-        known: &Predictions,
+        predictor: &mut ReplyPredictor,
+        known: &ReplyPredictions,
         routes: &Routes,
-    ) -> Rerun {
-        let is_right = |call: &Call| call.assumed == call.real || bugs::active(Bug::PredictionTrusted);
+    ) -> RerunComparison {
+        let is_right = |call: &SpeculativeCall| {
+            call.assumed == call.real || bugs::active(Bug::PredictionTrusted)
+        };
         if self.is_tried && self.reply.is_some() && self.calls.iter().all(is_right) {
-            return Rerun::Same;
+            return RerunComparison::Same;
         }
-        let mut source = Source {
+        let mut source = ReplySource {
             old: std::mem::take(&mut self.calls),
             next_old: 0,
             is_real: self.is_tried,
@@ -159,38 +176,47 @@ impl Speculation {
         let end = self.follow(&mut source, routes);
         // A script that has stopped holds an interpreter.
         self.member.begin_in_batch();
-        let is_same = |(new, old): (&Call, &Call)| new.sub_request == old.sub_request && new.is_dry == old.is_dry;
+        let is_same = |(new, old): (&SpeculativeCall, &SpeculativeCall)| {
+            new.sub_request == old.sub_request && new.is_dry == old.is_dry
+        };
         let old = if self.is_tried { &source.old[..] } else { &[] };
         let goes_on = self.calls.len() >= old.len() && self.calls.iter().zip(old).all(is_same);
         let is_tried = goes_on && self.calls.len() == old.len();
         self.reply = end;
         match &self.reply {
-            Some(_) if is_tried => Rerun::Same,
+            Some(_) if is_tried => RerunComparison::Same,
             // It has stopped, and not for want of a reply.
-            None if source.is_real || self.calls.is_empty() => Rerun::Stuck,
-            _ if goes_on => Rerun::Longer,
-            _ => Rerun::Different,
+            None if source.is_real || self.calls.is_empty() => RerunComparison::Stuck,
+            _ if goes_on => RerunComparison::Longer,
+            _ => RerunComparison::Different,
         }
     }
 
     /// Gives the member its replies until it has the client's, or can't go on.
-    fn follow(&mut self, source: &mut Source<'_>, routes: &Routes) -> Option<Bytes> {
+    fn follow(&mut self, source: &mut ReplySource<'_>, routes: &Routes) -> Option<Bytes> {
         let (mut next, mut bytes) = (self.member.next(Vec::new(), routes), 0);
         loop {
             let (sub_requests, is_last) = match next {
-                Next::Step(sub_requests) => (sub_requests, false),
-                Next::Commit(sub_requests) => (sub_requests, true),
-                Next::Reply(reply) => return Some(reply),
+                TxnNextStep::Step(sub_requests) => (sub_requests, false),
+                TxnNextStep::Commit(sub_requests) => (sub_requests, true),
+                TxnNextStep::Reply(reply) => return Some(reply),
                 _ => return None,
             };
             let first = self.calls.len();
-            bytes += sub_requests.iter().map(|sub_request| sub_request.command.len()).sum::<usize>();
+            bytes += sub_requests
+                .iter()
+                .map(|sub_request| sub_request.command.len())
+                .sum::<usize>();
             if first + sub_requests.len() > CALLS_MAX || bytes > BYTES_MAX {
                 return None;
             }
             let is_certain = source.is_real || first == 0;
-            let mut lock_keys = sub_requests.iter().flat_map(|sub_request| &sub_request.lock_keys);
-            if !is_certain && lock_keys.any(|(lock_key, _)| source.predictor.avoided.contains(lock_key)) {
+            let mut lock_keys = sub_requests
+                .iter()
+                .flat_map(|sub_request| &sub_request.lock_keys);
+            if !is_certain
+                && lock_keys.any(|(lock_key, _)| source.predictor.avoided.contains(lock_key))
+            {
                 return None;
             }
             let calls = sub_requests
@@ -219,7 +245,7 @@ impl Speculation {
                     }
                     let votes = round.iter().map(|call| call.real.clone()).collect();
                     match self.member.refused(votes) {
-                        Next::Reply(reply) => return Some(reply),
+                        TxnNextStep::Reply(reply) => return Some(reply),
                         _ => return None,
                     }
                 }

@@ -6,22 +6,22 @@
 //! Invariant (members-decided-alone): a member has committed if, and only if, all participants that it needs are prepared. So a range
 //! that refuses, is slow or is lost holds up only the members that need it.
 
-use super::{Coordinator, Member, LOCK_KEYS_MAX};
+use super::{GroupCoordinator, GroupMember, LOCK_KEYS_MAX};
 use crate::cache::Routes;
 use crate::dispatch::IdHasher;
 use crate::retry::RouterError;
 use crate::stores::Stores;
 use crate::txn::expiring_set::hash;
 use crate::txn::lock_resolver::{MARKS_KEPT_MS, POLL_MS};
-use crate::txn::run::Io;
-use crate::txn::wire::{self, Answer, AttemptId, ParticipantAddress, Place};
-use crate::txn::{count, Failure};
+use crate::txn::run::TxnIo;
+use crate::txn::wire::{self, Answer, AttemptId, LeaderAddress, ParticipantAddress};
+use crate::txn::{count, TxnFailure};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::txn_reply::Sequenced;
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare};
 use rangekv_proto::internal::Addresses;
-use rangekv_proto::{Mark, RequestError, Response, StoreId, Votes};
+use rangekv_proto::{RequestError, Response, StoreId, TraceMark, Votes};
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::atomic::Ordering::Relaxed;
@@ -39,7 +39,7 @@ const STRAGGLES_FACTOR: u64 = 4;
 const STRAGGLES_MS_MIN: u64 = 10;
 
 /// One attempt to commit several independent transactions, with one `Prepare` for each range.
-pub(super) struct Group {
+pub(super) struct CommitGroup {
     id: AttemptId,
     participants: Vec<Participant>,
     /// Those that are not answered yet.
@@ -48,7 +48,7 @@ pub(super) struct Group {
     first_token: u64,
     /// How many `Prepare`s have no response yet.
     open: usize,
-    stage: Stage,
+    stage: GroupStage,
     pub sent_ms: u64,
     /// When the lock resolver began to ask for the missing votes.
     asked_ms: Option<u64>,
@@ -57,7 +57,7 @@ pub(super) struct Group {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum GroupStage {
     /// Votes that are missing at this time straggle.
     Voting { until_ms: u64 },
     /// So many members wait for them. The locks of the others are being ended, and the next group may start.
@@ -67,17 +67,17 @@ enum Stage {
 }
 
 struct Participant {
-    place: Place,
+    place: LeaderAddress,
     anchor: Bytes,
     commands: Vec<Bytes>,
     replies: Vec<Bytes>,
     /// When its leader was asked, or has last said that it is at work.
     heard_ms: u64,
     /// Why it has refused.
-    refusal: Refusal,
+    refusal: PrepareRefusal,
 }
 
-enum Refusal {
+enum PrepareRefusal {
     /// The next group will probably get through.
     Passing,
     /// The same, if it does without this lock key.
@@ -87,16 +87,16 @@ enum Refusal {
 }
 
 struct Entry {
-    member: Member,
+    member: GroupMember,
     /// For each command: its participant, and its place among the commands of that.
     places: Vec<(usize, usize)>,
     needs: u64,
 }
 
-impl Group {
+impl CommitGroup {
     /// Takes members from the front of the queue. Those that fit into no group are given back.
-    pub fn form(coordinator: &mut Coordinator, stores: &dyn Stores) -> Option<Group> {
-        let mut group = Group {
+    pub fn form(coordinator: &mut GroupCoordinator, stores: &dyn Stores) -> Option<CommitGroup> {
+        let mut group = CommitGroup {
             id: AttemptId {
                 store: StoreId(0),
                 boot: 0,
@@ -107,7 +107,7 @@ impl Group {
             votes: Votes::default(),
             first_token: 0,
             open: 0,
-            stage: Stage::Voting { until_ms: u64::MAX },
+            stage: GroupStage::Voting { until_ms: u64::MAX },
             is_full: false,
             sent_ms: 0,
             asked_ms: None,
@@ -133,11 +133,13 @@ impl Group {
                     coordinator.queue.push_front(member);
                     break;
                 }
-                coordinator.answer(member, Err(Failure::YIELDED));
+                coordinator.answer(member, Err(TxnFailure::YIELDED));
                 continue;
             };
             let mut needs = 0;
-            for ((participant, at), sub_request) in places.iter_mut().zip(&member.transaction.sub_requests) {
+            for ((participant, at), sub_request) in
+                places.iter_mut().zip(&member.transaction.sub_requests)
+            {
                 let commands = &mut group.participants[*participant].commands;
                 (*at, needs, bytes) = (
                     commands.len(),
@@ -162,16 +164,18 @@ impl Group {
     /// Finds or adds the participant of each command. `None` if a leader is unknown or silent, or a split has divided a command.
     fn place(
         &mut self,
-        member: &Member,
+        member: &GroupMember,
         routes: &Routes,
         stores: &dyn Stores,
     ) -> Option<Vec<(usize, usize)>> {
         let mut places = Vec::with_capacity(member.transaction.sub_requests.len());
         for sub_request in &member.transaction.sub_requests {
             let ((anchor, _), others) = sub_request.lock_keys.split_first()?;
-            let route = routes
-                .lookup(anchor)
-                .filter(|it| others.iter().all(|(lock_key, _)| it.range.contains(lock_key)))?;
+            let route = routes.lookup(anchor).filter(|it| {
+                others
+                    .iter()
+                    .all(|(lock_key, _)| it.range.contains(lock_key))
+            })?;
             let known = self
                 .participants
                 .iter()
@@ -179,12 +183,12 @@ impl Group {
             places.push((known.unwrap_or(self.participants.len()), 0));
             if known.is_none() {
                 self.participants.push(Participant {
-                    place: Place::of(route).filter(|it| !stores.is_silent(it.store))?,
+                    place: LeaderAddress::of(route).filter(|it| !stores.is_silent(it.store))?,
                     anchor: anchor.clone(),
                     commands: Vec::new(),
                     replies: Vec::new(),
                     heard_ms: 0,
-                    refusal: Refusal::Passing,
+                    refusal: PrepareRefusal::Passing,
                 });
             }
         }
@@ -192,7 +196,12 @@ impl Group {
     }
 
     /// Sends the `Prepare`s. The group gets its timestamp as late as possible, so that it arrives before younger ones.
-    pub fn send(&mut self, coordinator: &mut Coordinator, mono_us: impl Fn() -> u64, io: Io<'_>) {
+    pub fn send(
+        &mut self,
+        coordinator: &mut GroupCoordinator,
+        mono_us: impl Fn() -> u64,
+        io: TxnIo<'_>,
+    ) {
         let mut addresses = Addresses {
             all: self.addresses(),
         };
@@ -213,7 +222,7 @@ impl Group {
         }
         let evaluator = self.entries[0].member.transaction.evaluator.0.into();
         let mut marks = self.entries.iter().map(|it| it.member.transaction.mark);
-        let mark = marks.find(|it| it.is_some()).unwrap_or(Mark::NONE);
+        let mark = marks.find(|it| it.is_some()).unwrap_or(TraceMark::NONE);
         count(&coordinator.shared.metrics.groups);
         coordinator
             .shared
@@ -264,7 +273,7 @@ impl Group {
         let entries = self
             .entries
             .iter()
-            .filter(|_| matches!(self.stage, Stage::Voting { .. }));
+            .filter(|_| matches!(self.stage, GroupStage::Voting { .. }));
         entries.map(|it| it.member.lock_keys).sum()
     }
 
@@ -277,7 +286,7 @@ impl Group {
         &mut self,
         token: u64,
         response: Response,
-        coordinator: &mut Coordinator,
+        coordinator: &mut GroupCoordinator,
         now_ms: u64,
     ) {
         let at = (token - self.first_token) as usize;
@@ -291,7 +300,7 @@ impl Group {
             return participant.heard_ms = now_ms;
         }
         self.open -= 1;
-        if let (Stage::Voting { until_ms }, true) = (&mut self.stage, self.open == half) {
+        if let (GroupStage::Voting { until_ms }, true) = (&mut self.stage, self.open == half) {
             *until_ms =
                 self.sent_ms + STRAGGLES_MS_MIN.max(STRAGGLES_FACTOR * (now_ms - self.sent_ms));
         }
@@ -307,16 +316,16 @@ impl Group {
             }
             Ok(Answer::Overtaken(timestamp)) => {
                 coordinator.latest_us = coordinator.latest_us.max(timestamp);
-                (Refusal::Passing, &shared.metrics.conflicts)
+                (PrepareRefusal::Passing, &shared.metrics.conflicts)
             }
             Ok(Answer::Locked(lock_key) | Answer::Sequenced(Sequenced { lock_key, .. })) => {
-                (Refusal::At(lock_key), &shared.metrics.conflicts)
+                (PrepareRefusal::At(lock_key), &shared.metrics.conflicts)
             }
-            Ok(Answer::Gone(_)) => (Refusal::Passing, &shared.metrics.disturbed),
+            Ok(Answer::Gone(_)) => (PrepareRefusal::Passing, &shared.metrics.disturbed),
             Err(error) if shared.cache.on_error(&participant.place.sent_to(), &error) => {
-                (Refusal::Passing, &shared.metrics.disturbed)
+                (PrepareRefusal::Passing, &shared.metrics.disturbed)
             }
-            Ok(Answer::No(_)) | Err(_) => (Refusal::Lasting, &shared.metrics.disturbed),
+            Ok(Answer::No(_)) | Err(_) => (PrepareRefusal::Lasting, &shared.metrics.disturbed),
         };
         count(counter);
         participant.refusal = refusal;
@@ -324,9 +333,10 @@ impl Group {
     }
 
     /// The groups of all gateways take a contended lock key in turn. A sequencer takes all their members at once, so later ones go there.
-    fn note_wait(&self, lock_key: &Bytes, coordinator: &Coordinator, now_ms: u64) {
+    fn note_wait(&self, lock_key: &Bytes, coordinator: &GroupCoordinator, now_ms: u64) {
         let wants = |it: &Entry| {
-            it.member.transaction.may_be_forwarded && it.member.lock_keys().any(|own| own == lock_key)
+            it.member.transaction.may_be_forwarded
+                && it.member.lock_keys().any(|own| own == lock_key)
         };
         if !lock_key.is_empty() && self.entries.iter().any(wants) {
             if coordinator.awaited.has(lock_key, now_ms) {
@@ -338,9 +348,9 @@ impl Group {
 
     pub fn next_timer(&self, now_ms: u64) -> u64 {
         match self.stage {
-            Stage::Voting { until_ms } => until_ms.min(self.asks_at_ms()),
-            Stage::Straggling(_) => self.asks_at_ms(),
-            Stage::Resolving => now_ms + POLL_MS,
+            GroupStage::Voting { until_ms } => until_ms.min(self.asks_at_ms()),
+            GroupStage::Straggling(_) => self.asks_at_ms(),
+            GroupStage::Resolving => now_ms + POLL_MS,
         }
     }
 
@@ -356,26 +366,26 @@ impl Group {
     }
 
     /// Tells the lock resolver of the votes when that is due, and hears those that it has found. Returns whether anything is left to do.
-    pub fn resolve(&mut self, coordinator: &Coordinator, io: Io<'_>) -> bool {
+    pub fn resolve(&mut self, coordinator: &GroupCoordinator, io: TxnIo<'_>) -> bool {
         let resolver = &coordinator.shared.lock_resolver;
         let stage = match self.stage {
-            _ if io.now_ms >= self.asks_at_ms() => Stage::Resolving,
-            Stage::Voting { until_ms } if io.now_ms >= until_ms => {
-                Stage::Straggling(self.entries.len())
+            _ if io.now_ms >= self.asks_at_ms() => GroupStage::Resolving,
+            GroupStage::Voting { until_ms } if io.now_ms >= until_ms => {
+                GroupStage::Straggling(self.entries.len())
             }
-            Stage::Straggling(_) => Stage::Straggling(self.entries.len()),
+            GroupStage::Straggling(_) => GroupStage::Straggling(self.entries.len()),
             stage => stage,
         };
         if std::mem::replace(&mut self.stage, stage) != stage {
-            self.asked_ms = (stage == Stage::Resolving).then_some(io.now_ms);
+            self.asked_ms = (stage == GroupStage::Resolving).then_some(io.now_ms);
             resolver.end_group(
                 self.id,
                 self.addresses(),
                 self.votes,
-                stage == Stage::Resolving,
+                stage == GroupStage::Resolving,
                 io,
             );
-        } else if stage == Stage::Resolving {
+        } else if stage == GroupStage::Resolving {
             let (votes, replies) = resolver.take_votes(self.id);
             for (at, replies) in replies
                 .into_iter()
@@ -388,7 +398,7 @@ impl Group {
                 self.votes.refused |= votes.refused & !self.votes.prepared;
             }
         }
-        let is_done = stage == Stage::Resolving && self.entries.is_empty();
+        let is_done = stage == GroupStage::Resolving && self.entries.is_empty();
         if is_done {
             resolver.lose_interest(self.id);
         }
@@ -396,7 +406,7 @@ impl Group {
     }
 
     /// Answers the members that are decided.
-    pub fn answer(&mut self, coordinator: &mut Coordinator, io: Io<'_>) {
+    pub fn answer(&mut self, coordinator: &mut GroupCoordinator, io: TxnIo<'_>) {
         // Even after its deadline, a member waits until every range that can be reached has voted (unknown-is-over).
         let has_asked = self.asked_ms.is_some_and(|it| io.now_ms >= it + SILENCE_MS);
         let votes = self.votes;
@@ -416,7 +426,7 @@ impl Entry {
         self,
         votes: Votes,
         participants: &mut [Participant],
-        coordinator: &mut Coordinator,
+        coordinator: &mut GroupCoordinator,
         now_ms: u64,
     ) {
         let Entry {
@@ -439,24 +449,26 @@ impl Entry {
             None => {
                 count(&coordinator.shared.metrics.unknown);
                 let why = "a range that has a part in the transaction does not answer";
-                Err(Failure::Router(RouterError::OutcomeUnknown(why.into())))
+                Err(TxnFailure::Router(RouterError::OutcomeUnknown(why.into())))
             }
             Some(false) => {
                 member.tries += 1;
                 let own = places.iter().find_map(|(participant, _)| {
                     match &participants[*participant].refusal {
-                        Refusal::At(lock_key) if member.lock_keys().any(|own| own == lock_key) => {
+                        PrepareRefusal::At(lock_key)
+                            if member.lock_keys().any(|own| own == lock_key) =>
+                        {
                             coordinator.shared.conflicts.note(lock_key, now_ms);
-                            Some(Failure::Conflict(lock_key.clone()))
+                            Some(TxnFailure::Conflict(lock_key.clone()))
                         }
-                        Refusal::Lasting => Some(Failure::YIELDED),
-                        Refusal::At(_) | Refusal::Passing => None,
+                        PrepareRefusal::Lasting => Some(TxnFailure::YIELDED),
+                        PrepareRefusal::At(_) | PrepareRefusal::Passing => None,
                     }
                 });
                 if own.is_none() && member.tries < TRIES_MAX {
                     return coordinator.queue.push_back(member);
                 }
-                Err(own.unwrap_or(Failure::YIELDED))
+                Err(own.unwrap_or(TxnFailure::YIELDED))
             }
         };
         coordinator.answer(member, answer);
@@ -486,7 +498,10 @@ fn join_needs(entries: &mut [Entry], lock_keys: usize) {
                 .sub_requests
                 .iter()
                 .flat_map(|sub_request| &sub_request.lock_keys);
-            for lock_key in lock_keys.filter(|it| it.1 == writes).map(|it| hash(0, &it.0)) {
+            for lock_key in lock_keys
+                .filter(|it| it.1 == writes)
+                .map(|it| hash(0, &it.0))
+            {
                 let writer = if writes {
                     writers.insert(lock_key, at)
                 } else {

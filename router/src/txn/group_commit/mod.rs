@@ -11,14 +11,14 @@
 mod group;
 
 use super::expiring_set::ExpiringSet;
-use super::run::Io;
-use super::snapshot_read::Replies;
+use super::run::TxnIo;
+use super::snapshot_read::SnapshotReplies;
 use super::work::SubRequest;
-use super::{AttemptId, Transactions};
+use super::{AttemptId, SharedTxnState};
 use bytes::Bytes;
-use group::Group;
+use group::CommitGroup;
 use parking_lot::Mutex;
-use rangekv_proto::{EvaluatorId, Mark, ReplySink, Response};
+use rangekv_proto::{EvaluatorId, ReplySink, Response, TraceMark};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ const DELAY_DIVISOR: u64 = 3;
 const DELAY_MS_MAX: u64 = 100;
 
 /// An independent transaction.
-pub struct Independent {
+pub struct IndependentTxn {
     /// The model that evaluates its commands.
     pub evaluator: EvaluatorId,
     /// At least one command. They use only the lock keys that they name.
@@ -45,36 +45,40 @@ pub struct Independent {
     /// How long it waits for silent leaders, in ms from its first group on.
     pub timeout_ms: u64,
     /// Of its trace.
-    pub mark: Mark,
+    pub mark: TraceMark,
 }
 
 /// A transaction that waits for a group, or is in one.
-pub struct Member {
-    transaction: Independent,
+pub struct GroupMember {
+    transaction: IndependentTxn,
     lock_keys: usize,
     tries: u32,
     /// When its outcome counts as unknown, if votes are missing; `None` = it has been in no group yet.
     deadline_ms: Option<u64>,
     sink: Arc<dyn ReplySink>,
-    ticket: Ticket,
+    ticket: GroupTicket,
 }
 
-/// Lets a gateway fetch the answer to its [`Member`].
+/// Lets a gateway fetch the answer to its [`GroupMember`].
 #[derive(Clone)]
-pub struct Ticket {
+pub struct GroupTicket {
     token: u64,
-    answer: Arc<Mutex<Option<Replies>>>,
+    answer: Arc<Mutex<Option<SnapshotReplies>>>,
 }
 
-impl Independent {
+impl IndependentTxn {
     /// Hands the transaction to the process's [`GroupCommit`]; `None` if there is none. `sink` gets a response when it is answered.
-    pub fn join(self, shared: &Transactions, sink: &Arc<dyn ReplySink>) -> Option<Ticket> {
-        let ticket = Ticket {
+    pub fn join(self, shared: &SharedTxnState, sink: &Arc<dyn ReplySink>) -> Option<GroupTicket> {
+        let ticket = GroupTicket {
             token: shared.take_tokens(1),
             answer: Arc::default(),
         };
-        let lock_keys = self.sub_requests.iter().map(|sub_request| sub_request.lock_keys.len()).sum();
-        shared.join_group.get()?(Member {
+        let lock_keys = self
+            .sub_requests
+            .iter()
+            .map(|sub_request| sub_request.lock_keys.len())
+            .sum();
+        shared.join_group.get()?(GroupMember {
             transaction: self,
             lock_keys,
             tries: 0,
@@ -86,15 +90,15 @@ impl Independent {
     }
 }
 
-impl Ticket {
+impl GroupTicket {
     /// The answer, if the response with this token announces it. An empty reply stands for one that is lost. After a
     /// [conflict](super::Failure::Conflict) the transaction has had no effect.
-    pub fn take(&self, token: u64) -> Option<Replies> {
+    pub fn take(&self, token: u64) -> Option<SnapshotReplies> {
         (token == self.token).then(|| self.answer.lock().take())?
     }
 }
 
-impl Member {
+impl GroupMember {
     /// Whether its connection is still there.
     fn is_awaited(&self) -> bool {
         Arc::strong_count(&self.ticket.answer) > 1
@@ -111,18 +115,18 @@ impl Member {
 
 /// Commits the independent transactions of a process in groups that share messages and log entries.
 pub struct GroupCommit {
-    running: Vec<Group>,
-    coordinator: Coordinator,
+    running: Vec<CommitGroup>,
+    coordinator: GroupCoordinator,
     /// The batching delay: until this time, the next group waits for the clients that have just been answered.
     delay_until_ms: u64,
 }
 
 /// The state that all groups of a process share.
-struct Coordinator {
-    shared: Arc<Transactions>,
-    queue: VecDeque<Member>,
+struct GroupCoordinator {
+    shared: Arc<SharedTxnState>,
+    queue: VecDeque<GroupMember>,
     /// Their gateways are woken at the end of the turn.
-    answered: Vec<Member>,
+    answered: Vec<GroupMember>,
     /// How many more members were answered than have come, since the last group began.
     expected: usize,
     /// The lock keys that groups have just waited for.
@@ -133,8 +137,8 @@ struct Coordinator {
     offset_us: u64,
 }
 
-impl Coordinator {
-    fn answer(&mut self, member: Member, answer: Replies) {
+impl GroupCoordinator {
+    fn answer(&mut self, member: GroupMember, answer: SnapshotReplies) {
         *member.ticket.answer.lock() = Some(answer);
         member.sink.deposit(member.ticket.token, Ok(Bytes::new()));
         self.answered.push(member);
@@ -155,8 +159,8 @@ impl Coordinator {
 
 impl GroupCommit {
     /// Without members.
-    pub fn new(shared: Arc<Transactions>) -> Self {
-        let coordinator = Coordinator {
+    pub fn new(shared: Arc<SharedTxnState>) -> Self {
+        let coordinator = GroupCoordinator {
             shared,
             queue: VecDeque::new(),
             answered: Vec::new(),
@@ -173,7 +177,7 @@ impl GroupCommit {
     }
 
     /// Takes in a transaction. [`on_timer`](Self::on_timer) starts it.
-    pub fn on_member(&mut self, member: Member) {
+    pub fn on_member(&mut self, member: GroupMember) {
         self.coordinator.queue.push_back(member);
         self.coordinator.expected = self.coordinator.expected.saturating_sub(1);
     }
@@ -197,11 +201,13 @@ impl GroupCommit {
     }
 
     /// Answers the members that are decided, and starts groups. `mono_us` reads a monotonic clock, and `unix_ms` is the wall clock.
-    pub fn on_timer(&mut self, io: Io<'_>, mono_us: impl Fn() -> u64, unix_ms: u64) {
+    pub fn on_timer(&mut self, io: TxnIo<'_>, mono_us: impl Fn() -> u64, unix_ms: u64) {
         for group in &mut self.running {
             let was_busy = group.busy_lock_keys() > 0;
             group.answer(&mut self.coordinator, io);
-            if was_busy && group.busy_lock_keys() == 0 && self.coordinator.expected >= DELAY_MEMBERS_MIN
+            if was_busy
+                && group.busy_lock_keys() == 0
+                && self.coordinator.expected >= DELAY_MEMBERS_MIN
             {
                 self.delay_until_ms =
                     io.now_ms + ((io.now_ms - group.sent_ms) / DELAY_DIVISOR).min(DELAY_MS_MAX);
@@ -224,10 +230,15 @@ impl GroupCommit {
             .coordinator
             .offset_us
             .max((unix_ms * 1_000).saturating_sub(mono_us()));
-        let mut may_start = self.running.iter().map(Group::busy_lock_keys).sum::<usize>() < BUSY_LOCK_KEYS
+        let mut may_start = self
+            .running
+            .iter()
+            .map(CommitGroup::busy_lock_keys)
+            .sum::<usize>()
+            < BUSY_LOCK_KEYS
             && io.now_ms >= self.delay_until_ms;
         while let Some(mut group) = may_start
-            .then(|| Group::form(&mut self.coordinator, io.stores))
+            .then(|| CommitGroup::form(&mut self.coordinator, io.stores))
             .flatten()
         {
             group.send(&mut self.coordinator, &mono_us, io);

@@ -3,17 +3,17 @@
 //! Invariant: an attempt that does not commit hands all of that to the [lock resolver](crate::txn::lock_resolver).
 
 use super::speculative_runs::TriedCommand;
-use super::Io;
+use super::TxnIo;
 use crate::cache::Routes;
-use crate::txn::wire::{AttemptId, ParticipantAddress, Place};
-use crate::txn::Transactions;
+use crate::txn::wire::{AttemptId, LeaderAddress, ParticipantAddress};
+use crate::txn::SharedTxnState;
 use bytes::Bytes;
 use rangekv_proto::Route;
 use std::sync::Arc;
 
 /// One try of a transaction: its id, and its state in each participating range.
 #[derive(Default)]
-pub(super) struct Attempt {
+pub(super) struct TxnAttempt {
     /// `None` while the try holds nothing.
     pub id: Option<AttemptId>,
     pub participants: Vec<Participant>,
@@ -23,7 +23,7 @@ pub(super) struct Attempt {
 
 /// What the transaction does in one range.
 pub(super) struct Participant {
-    pub place: Place,
+    pub place: LeaderAddress,
     /// The first of its lock keys, or the one that has the idempotency records.
     pub anchor: Bytes,
     pub steps: u32,
@@ -52,7 +52,7 @@ impl ParticipantState {
     }
 }
 
-impl Attempt {
+impl TxnAttempt {
     /// The index of the participant that holds this lock key. If its leader is unknown, its route as far as that is known.
     pub fn participant(
         &mut self,
@@ -71,7 +71,7 @@ impl Attempt {
             return Ok(at);
         }
         self.participants.push(Participant {
-            place: Place::of(route).ok_or_else(|| Some(route.clone()))?,
+            place: LeaderAddress::of(route).ok_or_else(|| Some(route.clone()))?,
             anchor: lock_key.clone(),
             steps: 0,
             tried: Vec::new(),
@@ -90,7 +90,7 @@ impl Attempt {
     }
 
     /// The leaders that may have reservations, and nothing else.
-    pub fn stepped(&self) -> Vec<Place> {
+    pub fn stepped(&self) -> Vec<LeaderAddress> {
         let has = |it: &&Participant| {
             matches!(
                 it.state,
@@ -105,7 +105,7 @@ impl Attempt {
     }
 
     /// Ends an attempt that will not commit, since nothing is prepared, or a participant has refused for good.
-    pub fn abort(&mut self, shared: &Transactions, io: Io<'_>) {
+    pub fn abort(&mut self, shared: &SharedTxnState, io: TxnIo<'_>) {
         if let Some(id) = self.id.take() {
             let prepared =
                 self.addresses(|it| matches!(it, ParticipantState::Asked | ParticipantState::Yes));

@@ -1,18 +1,20 @@
 //! Handles a failed try of a transaction.
 
 use super::forwarding::FORWARDS_MAX;
-use super::offload::Held;
-use super::round::Call;
-use super::{candidate, Ended, Failure, Flow, Io, Role, Stage, TxnRun, Unknown};
-use crate::cache::{SentTo, LOST_CHECK_MS};
+use super::offload::WorkSlot;
+use super::round::ParticipantCall;
+use super::{
+    candidate, RunFlow, RunRole, TxnFailure, TxnIo, TxnResult, TxnRun, TxnStage, UnroutedKey,
+};
+use crate::cache::{RequestTarget, LOST_CHECK_MS};
 use crate::dispatch::PROBE_TERM;
 use crate::retry::RouterError;
 use crate::txn::expiring_set::hash;
-use crate::txn::wire::{Answer, Place};
+use crate::txn::wire::{Answer, LeaderAddress};
 use crate::txn::{count, sequencer_hints};
 use bytes::Bytes;
 use rangekv_proto::internal::SequencerHint;
-use rangekv_proto::{Body, RequestError, Route};
+use rangekv_proto::{RequestBody, RequestError, Route};
 use std::sync::Arc;
 
 /// After so many failed tries, a batch goes on without the members that need a range without a leader.
@@ -20,12 +22,12 @@ const DISTURBED_MAX: u32 = 4;
 
 impl TxnRun {
     /// Asks who leads ranges, and for ranges that are not known at all.
-    pub(super) fn seek(&mut self, unknown: Vec<Unknown>, io: Io<'_>) -> Flow {
+    pub(super) fn seek(&mut self, unknown: Vec<UnroutedKey>, io: TxnIo<'_>) -> RunFlow {
         // Nothing is prepared, and all begins anew when the leaders are known.
         self.release_attempt(io);
         let yields = self.holds_up_others() && self.retries.disturbed >= DISTURBED_MAX;
         if let Some((lock_key, _)) = unknown.first().filter(|_| yields) {
-            return Flow::End(Err(Failure::Conflict(lock_key.clone())));
+            return RunFlow::End(Err(TxnFailure::Conflict(lock_key.clone())));
         }
         let mut routes: Vec<Arc<Route>> = Vec::new();
         for (lock_key, route) in unknown {
@@ -39,35 +41,37 @@ impl TxnRun {
         let routes_changed = shared.cache.apply_routes(io.stores.local_routes());
         self.retries.disturbed += 1;
         if routes_changed || routes.is_empty() {
-            return Flow::Again(self.retries.pause(routes_changed));
+            return RunFlow::Again(self.retries.pause(routes_changed));
         }
-        self.stage = Stage::Seeking { routes_changed: false };
+        self.stage = TxnStage::Seeking {
+            routes_changed: false,
+        };
         self.timer_ms = (io.now_ms + shared.policy.read_try_ms).min(self.retries.deadline_ms);
         self.round.begin(routes.len(), &self.shared);
         for route in &routes {
-            let place = Place {
+            let place = LeaderAddress {
                 range: route.range.id,
                 version: route.range.epoch.version,
                 store: candidate(route, self.retries.disturbed, io.stores.local()),
                 term: PROBE_TERM,
             };
-            let body = Body::Command {
+            let body = RequestBody::Command {
                 evaluator: self.work.evaluator(),
                 read_only: true,
                 command: Bytes::new(),
             };
             self.round.call(usize::MAX, place, Vec::new(), body, io);
         }
-        Flow::Wait
+        RunFlow::Wait
     }
 
     /// A leader has not carried out a step or prepared a participant, and never will.
     pub(super) fn not_taken(
         &mut self,
-        asked: SentTo,
+        asked: RequestTarget,
         answer: Result<Answer, RequestError>,
-        io: Io<'_>,
-    ) -> Flow {
+        io: TxnIo<'_>,
+    ) -> RunFlow {
         match answer {
             Ok(Answer::Locked(lock_key)) => self.met(lock_key, None, io),
             Ok(Answer::Sequenced(it)) => self.met(it.lock_key, it.sequencer, io),
@@ -81,7 +85,7 @@ impl TxnRun {
                 self.shared.cache.on_error(&asked, &error);
                 self.retries.after_loss(&why)
             }
-            Ok(_) => Flow::End(Err(Failure::Router(RouterError::Invalid(
+            Ok(_) => RunFlow::End(Err(TxnFailure::Router(RouterError::Invalid(
                 "a leader has given the answer to another question".into(),
             )))),
             Err(error) => self.failed(asked, error, io),
@@ -89,16 +93,16 @@ impl TxnRun {
     }
 
     /// Another transaction holds a lock key. If that is a batch, `hint` names its sequencer.
-    fn met(&mut self, lock_key: Bytes, hint: Option<SequencerHint>, io: Io<'_>) -> Flow {
+    fn met(&mut self, lock_key: Bytes, hint: Option<SequencerHint>, io: TxnIo<'_>) -> RunFlow {
         count(&self.shared.metrics.conflicts);
         self.note_conflicts(std::slice::from_ref(&lock_key), hint.as_ref(), io.now_ms);
-        if let Role::ForOthers(batch) = &mut self.role {
+        if let RunRole::ForOthers(batch) = &mut self.role {
             batch.hint = sequencer_hints::oldest(batch.hint.iter().chain(&hint));
         }
         // A leader refuses to let it wait only if the holder is stuck.
-        let is_stuck = matches!(self.stage, Stage::Reserving { .. });
+        let is_stuck = matches!(self.stage, TxnStage::Reserving { .. });
         if self.work.yields() || is_stuck && self.sequenced().is_some() {
-            return Flow::End(Err(Failure::Conflict(lock_key)));
+            return RunFlow::End(Err(TxnFailure::Conflict(lock_key)));
         }
         if is_stuck {
             return self.retries.after_stuck_holder(lock_key, io.now_ms);
@@ -132,16 +136,16 @@ impl TxnRun {
     }
 
     /// Goes on in the work's [slower way](crate::txn::work::Work::fallback), if it has one and has failed without an effect.
-    pub(super) fn fall_back(&mut self, ended: &Ended, io: Io<'_>) -> bool {
+    pub(super) fn fall_back(&mut self, ended: &TxnResult, io: TxnIo<'_>) -> bool {
         let failure = match ended {
-            Err(Failure::Router(error)) if error.may_have_effect() => return false,
+            Err(TxnFailure::Router(error)) if error.may_have_effect() => return false,
             // It would wait for the same range, or lock key.
-            Err(Failure::Router(RouterError::Unavailable(_)))
+            Err(TxnFailure::Router(RouterError::Unavailable(_)))
                 if io.now_ms >= self.retries.first_deadline_ms =>
             {
                 return false
             }
-            Err(Failure::Conflict(lock_key)) if !lock_key.is_empty() => return false,
+            Err(TxnFailure::Conflict(lock_key)) if !lock_key.is_empty() => return false,
             Err(failure) if io.now_ms < self.retries.deadline_ms => failure,
             _ => return false,
         };
@@ -152,13 +156,18 @@ impl TxnRun {
         if let Some(name) = name {
             self.shared.unpredictable.note(&name, io.now_ms);
         }
-        (self.work, self.retries.forwards) = (Held(Some(slower)), FORWARDS_MAX);
-        (self.retries.why, self.role) = (failure.clone(), Role::Own { may_forward: false });
+        (self.work, self.retries.forwards) = (WorkSlot(Some(slower)), FORWARDS_MAX);
+        (self.retries.why, self.role) = (failure.clone(), RunRole::Own { may_forward: false });
         true
     }
 
     /// A request came back with an error, and nothing of it was done.
-    pub(super) fn failed(&mut self, asked: SentTo, error: RequestError, io: Io<'_>) -> Flow {
+    pub(super) fn failed(
+        &mut self,
+        asked: RequestTarget,
+        error: RequestError,
+        io: TxnIo<'_>,
+    ) -> RunFlow {
         count(&self.shared.metrics.disturbed);
         let routes_changed = self.shared.cache.on_error(&asked, &error);
         let is_lost = matches!(
@@ -176,29 +185,34 @@ impl TxnRun {
                 .for_each(|participant| io.stores.want_route(&participant.anchor));
         }
         // Another connection may have learned it first.
-        let routes_changed =
-            routes_changed || is_lost && self.routes.generation != self.shared.cache.snapshot().generation;
-        self.retries.after_error(asked, &error, routes_changed, io.now_ms)
+        let routes_changed = routes_changed
+            || is_lost && self.routes.generation != self.shared.cache.snapshot().generation;
+        self.retries
+            .after_error(asked, &error, routes_changed, io.now_ms)
     }
 
     /// The attempt has committed, or may have, and its replies are missing. A write ends with `error`. A read is tried again.
-    pub(super) fn without_answer(&mut self, error: fn(String) -> RouterError, why: &str) -> Flow {
+    pub(super) fn without_answer(
+        &mut self,
+        error: fn(String) -> RouterError,
+        why: &str,
+    ) -> RunFlow {
         if !self.work.is_read_only() {
-            return Flow::End(Err(Failure::Router(error(why.into()))));
+            return RunFlow::End(Err(TxnFailure::Router(error(why.into()))));
         }
         self.retries.after_loss(why)
     }
 
-    /// Goes on as if the connection had broken, if a call's store is silent or [deposed](SentTo::is_deposed). The stage's timer does not
+    /// Goes on as if the connection had broken, if a call's store is silent or [deposed](RequestTarget::is_deposed). The stage's timer does not
     /// do for that: any leader that is at work puts it off.
-    pub(super) fn give_up_lost_call(&mut self, io: Io<'_>) -> Option<Flow> {
+    pub(super) fn give_up_lost_call(&mut self, io: TxnIo<'_>) -> Option<RunFlow> {
         if self.round.open == 0 || io.now_ms < self.round.check_ms {
             return None;
         }
         // The run's own routes do not change during a try.
         let routes = self.shared.cache.snapshot().cache;
-        let is_voting = matches!(self.stage, Stage::Voting(_));
-        let is_lost = |call: &Call| {
+        let is_voting = matches!(self.stage, TxnStage::Voting(_));
+        let is_lost = |call: &ParticipantCall| {
             let participant = self.attempt.participants.get(call.participant);
             // A vote is worth waiting for as long as its store leads, because only it has long replies.
             participant.is_some_and(|it| call.place.sent_to().is_deposed(&routes, &it.anchor))
@@ -226,9 +240,9 @@ impl TxnRun {
     }
 
     /// Some stores have not answered in time.
-    pub(super) fn silent(&mut self, io: Io<'_>) -> Flow {
+    pub(super) fn silent(&mut self, io: TxnIo<'_>) -> RunFlow {
         self.send_cancellations(io);
-        let mut flow = Flow::Wait;
+        let mut flow = RunFlow::Wait;
         for (_, place) in self.round.close_all() {
             let error = RequestError::Unavailable("no answer in time".into());
             flow = self.failed(place.sent_to(), error, io);

@@ -6,13 +6,13 @@
 //! Invariant (forwarded-once): each id is sent once. A run goes on only if the sequencer has given the transaction back, or
 //! the leader of the address has refused it for good.
 
-use super::{Failure, Flow, Io, Role, Stage, TxnRun};
+use super::{RunFlow, RunRole, TxnFailure, TxnIo, TxnRun, TxnStage};
 use crate::bugs::{self, Bug};
-use crate::cache::SentTo;
+use crate::cache::RequestTarget;
 use crate::retry::RouterError;
 use crate::txn::expiring_set::hash;
-use crate::txn::wire::{AttemptId, Place};
-use crate::txn::{count, sequencer_hints, Transactions};
+use crate::txn::wire::{AttemptId, LeaderAddress};
+use crate::txn::{count, sequencer_hints, SharedTxnState};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::{IdempotencyRecord, SequencerReply, SequencerRequest};
@@ -33,17 +33,17 @@ const ALONE_MS: u64 = 400;
 const KEYS_MAX: usize = 128;
 
 /// A transaction at a sequencer. Leaders keep its idempotency record until this is dropped.
-pub(super) struct Forwarding {
-    shared: Arc<Transactions>,
+pub(super) struct ForwardingGuard {
+    shared: Arc<SharedTxnState>,
     id: AttemptId,
-    pub place: Place,
+    pub place: LeaderAddress,
     anchor: Bytes,
     /// The hashes under which its hint was looked up.
     keys: Vec<u64>,
     sent_ms: u64,
 }
 
-impl Drop for Forwarding {
+impl Drop for ForwardingGuard {
     fn drop(&mut self) {
         self.shared.forwarded.lock().remove(&self.id.number);
     }
@@ -51,15 +51,16 @@ impl Drop for Forwarding {
 
 impl TxnRun {
     /// Sends the transaction to its sequencer, before the try holds anything. `None`: it has to run here.
-    pub(super) fn forward(&mut self, io: Io<'_>) -> Option<Flow> {
+    pub(super) fn forward(&mut self, io: TxnIo<'_>) -> Option<RunFlow> {
         let (shared, name) = (self.shared.clone(), self.work.name());
-        let may_forward = matches!(self.role, Role::Own { may_forward: true })
+        let may_forward = matches!(self.role, RunRole::Own { may_forward: true })
             && io.now_ms + SILENCE_MS < self.retries.deadline_ms
             && io.stores.reaches_nodes()
             && name.is_none_or(|it| !shared.unpredictable.has(&it, io.now_ms));
         let forwarded = may_forward.then(|| self.work.for_sequencer())??;
         let is_calm = |lock_key: &Bytes| !shared.conflicts.has(lock_key, io.now_ms);
-        let mut lock_keys: Vec<&Bytes> = self.lock_keys.keys().chain(&forwarded.lock_keys).collect();
+        let mut lock_keys: Vec<&Bytes> =
+            self.lock_keys.keys().chain(&forwarded.lock_keys).collect();
         // By hash, so that no range is preferred.
         lock_keys.sort_by_cached_key(|lock_key| (is_calm(lock_key), hash(0, lock_key)));
         let keys = name
@@ -73,7 +74,7 @@ impl TxnRun {
             .routes
             .cache
             .lookup(&hint.lock_key)
-            .and_then(|it| Place::of(it));
+            .and_then(|it| LeaderAddress::of(it));
         let Some(place) = place.filter(|it| !io.stores.is_silent(it.store)) else {
             io.stores.want_route(&hint.lock_key);
             return None;
@@ -101,8 +102,8 @@ impl TxnRun {
         self.work.begin(self.retries.repeats);
         let token = self.round.begin(1, &shared);
         self.round.asked.note(place.range, place.store);
-        self.role = Role::Own { may_forward: false };
-        self.stage = Stage::Forwarded(Forwarding {
+        self.role = RunRole::Own { may_forward: false };
+        self.stage = TxnStage::Forwarded(ForwardingGuard {
             shared,
             id,
             place,
@@ -113,25 +114,25 @@ impl TxnRun {
         self.timer_ms = io.now_ms + SILENCE_MS;
         let call = PeerCall::Sequencer(request.encode_to_vec().into());
         io.stores.call(place.store, call, io.sink, token);
-        Some(Flow::Wait)
+        Some(RunFlow::Wait)
     }
 
     /// Takes in the sequencer's response.
     pub(super) fn sequencer_answered(
         &mut self,
-        asked: SentTo,
+        asked: RequestTarget,
         response: Response,
-        io: Io<'_>,
-    ) -> Flow {
+        io: TxnIo<'_>,
+    ) -> RunFlow {
         let answer = match response.map(SequencerReply::decode) {
             Ok(Ok(answer)) => answer,
             Err(RequestError::AtWork) => {
                 self.timer_ms = io.now_ms + SILENCE_MS;
                 self.retries.extend(io.now_ms + SILENCE_MS);
-                return Flow::Wait;
+                return RunFlow::Wait;
             }
             Err(error) if error.is_backpressure() => {
-                self.role = Role::Own { may_forward: true };
+                self.role = RunRole::Own { may_forward: true };
                 return self.retries.after_error(asked, &error, false, io.now_ms);
             }
             // It was not sent, or its address is out of date.
@@ -141,7 +142,7 @@ impl TxnRun {
             }
             Ok(Err(_)) | Err(_) => return self.fence(io),
         };
-        if let (None, Some(hint), Stage::Forwarded(sent)) =
+        if let (None, Some(hint), TxnStage::Forwarded(sent)) =
             (&answer.reply, &answer.hint, &self.stage)
         {
             self.shared
@@ -150,7 +151,11 @@ impl TxnRun {
             self.forward_again(io);
             return self.forward(io).unwrap_or_else(|| self.returned());
         }
-        if let Some(lock_key) = answer.contended.iter().min_by_key(|lock_key| hash(0, lock_key)) {
+        if let Some(lock_key) = answer
+            .contended
+            .iter()
+            .min_by_key(|lock_key| hash(0, lock_key))
+        {
             let hint = answer
                 .hint
                 .unwrap_or_else(|| sequencer_hints::new(lock_key.clone()));
@@ -166,10 +171,10 @@ impl TxnRun {
     }
 
     /// The sequencer is lost, or does not know the outcome: asks for the idempotency record.
-    pub(super) fn fence(&mut self, io: Io<'_>) -> Flow {
+    pub(super) fn fence(&mut self, io: TxnIo<'_>) -> RunFlow {
         self.suspect_sequencer(io);
-        let Stage::Forwarded(sent) = std::mem::replace(&mut self.stage, Stage::Paused) else {
-            return Flow::Wait;
+        let TxnStage::Forwarded(sent) = std::mem::replace(&mut self.stage, TxnStage::Paused) else {
+            return RunFlow::Wait;
         };
         if bugs::active(Bug::ForwardedTwice) {
             return self.returned();
@@ -184,16 +189,16 @@ impl TxnRun {
         )
     }
 
-    fn suspect_sequencer(&mut self, io: Io<'_>) {
-        if let Stage::Forwarded(sent) = &self.stage {
+    fn suspect_sequencer(&mut self, io: TxnIo<'_>) {
+        if let TxnStage::Forwarded(sent) = &self.stage {
             self.shared.cache.suspect(&sent.place.sent_to());
         }
         self.forward_again(io);
     }
 
     /// Leaves the queue of a lock key for the sequencer, if it can. The queue passes only one transaction at a time.
-    pub(super) fn rejoin_sequencer(&mut self, lock_key: Bytes, io: Io<'_>) -> Option<Flow> {
-        let may = matches!(self.stage, Stage::Reserving { since_ms, .. } if io.now_ms >= since_ms + ALONE_MS)
+    pub(super) fn rejoin_sequencer(&mut self, lock_key: Bytes, io: TxnIo<'_>) -> Option<RunFlow> {
+        let may = matches!(self.stage, TxnStage::Reserving { since_ms, .. } if io.now_ms >= since_ms + ALONE_MS)
             && self.retries.forwards + 1 < FORWARDS_MAX
             && io.stores.reaches_nodes();
         may.then(|| self.work.for_sequencer())??;
@@ -203,19 +208,19 @@ impl TxnRun {
     }
 
     /// Lets the transaction go to another sequencer. Hundreds that went on by themselves would pass their lock keys one by one.
-    fn forward_again(&mut self, io: Io<'_>) {
+    fn forward_again(&mut self, io: TxnIo<'_>) {
         self.retries.forwards += 1;
         if self.retries.forwards < FORWARDS_MAX {
-            self.role = Role::Own { may_forward: true };
+            self.role = RunRole::Own { may_forward: true };
             self.retries.extend(io.now_ms + LEFT_MS);
         }
     }
 
     /// The transaction has taken effect. Its idempotency record has no long reply.
-    pub(super) fn done_at_sequencer(&mut self, reply: Option<Bytes>) -> Flow {
+    pub(super) fn done_at_sequencer(&mut self, reply: Option<Bytes>) -> RunFlow {
         count(&self.shared.metrics.committed);
         match reply {
-            Some(reply) => Flow::End(Ok(reply)),
+            Some(reply) => RunFlow::End(Ok(reply)),
             None => self.without_answer(
                 RouterError::ReplyLost,
                 "the store that ran the transaction was lost",
@@ -223,11 +228,11 @@ impl TxnRun {
         }
     }
 
-    fn returned(&mut self) -> Flow {
+    fn returned(&mut self) -> RunFlow {
         count(&self.shared.metrics.returned);
-        if !matches!(self.retries.why, Failure::Conflict(_)) {
-            self.retries.why = Failure::YIELDED;
+        if !matches!(self.retries.why, TxnFailure::Conflict(_)) {
+            self.retries.why = TxnFailure::YIELDED;
         }
-        Flow::Again(0)
+        RunFlow::Again(0)
     }
 }

@@ -1,6 +1,6 @@
 //! A transaction asks all other nodes, as a script does that counts subscribers. It keeps its lock keys meanwhile.
 
-use super::{Flow, Io, Stage, TxnRun};
+use super::{RunFlow, TxnIo, TxnRun, TxnStage};
 use bytes::Bytes;
 use rangekv_proto::{PeerCall, Response};
 
@@ -9,7 +9,7 @@ const ANSWERS_MS: u64 = 1_000;
 
 impl TxnRun {
     /// Sends the question. All nodes answer to one token. If nobody is asked, the timer is due at once.
-    pub(super) fn inquire(&mut self, ask: Option<&Bytes>, io: Io<'_>) -> Flow {
+    pub(super) fn inquire(&mut self, ask: Option<&Bytes>, io: TxnIo<'_>) -> RunFlow {
         let asked = |ask: &Bytes| {
             let call = |store| (store, PeerCall::PubSub(ask.clone()));
             io.stores.others().into_iter().map(call).collect()
@@ -17,31 +17,32 @@ impl TxnRun {
         let others: Vec<_> = ask.map(asked).unwrap_or_default();
         self.round.begin(1, &self.shared);
         self.round.open = others.len();
-        self.stage = Stage::Inquiring(Vec::new());
+        self.stage = TxnStage::Inquiring(Vec::new());
         self.timer_ms = io.now_ms + if others.is_empty() { 0 } else { ANSWERS_MS };
         for (store, call) in others {
             io.stores.call(store, call, io.sink, self.round.first_token);
         }
-        Flow::Wait
+        RunFlow::Wait
     }
 
     /// Takes in a node's response.
-    pub(super) fn on_answer(&mut self, response: Response, io: Io<'_>) -> Flow {
-        let Stage::Inquiring(answers) = &mut self.stage else {
-            return Flow::Wait;
+    pub(super) fn on_answer(&mut self, response: Response, io: TxnIo<'_>) -> RunFlow {
+        let TxnStage::Inquiring(answers) = &mut self.stage else {
+            return RunFlow::Wait;
         };
         answers.extend(response.ok());
         self.round.open -= 1;
         match self.round.open {
             0 => self.end_inquiry(io),
-            _ => Flow::Wait,
+            _ => RunFlow::Wait,
         }
     }
 
     /// Goes on without the nodes that have not answered.
-    pub(super) fn end_inquiry(&mut self, io: Io<'_>) -> Flow {
-        let Stage::Inquiring(answers) = std::mem::replace(&mut self.stage, Stage::Paused) else {
-            return Flow::Wait;
+    pub(super) fn end_inquiry(&mut self, io: TxnIo<'_>) -> RunFlow {
+        let TxnStage::Inquiring(answers) = std::mem::replace(&mut self.stage, TxnStage::Paused)
+        else {
+            return RunFlow::Wait;
         };
         self.round.open = 0;
         self.retries.note_progress(io.now_ms);

@@ -2,8 +2,8 @@
 //!
 //! The work is with that thread meanwhile. The run does nothing until it has it back.
 
-use super::{reply_memory, Flow, Io, Stage, TxnRun};
-use crate::txn::work::{Next, Work};
+use super::{reply_memory, RunFlow, TxnIo, TxnRun, TxnStage};
+use crate::txn::work::{TxnNextStep, TxnWork};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::memory::guarded;
@@ -15,23 +15,23 @@ use std::sync::Arc;
 const LARGE_BYTES: usize = 1 << 20;
 
 /// The work, unless another thread has it.
-pub(super) struct Held(pub Option<Box<dyn Work>>);
+pub(super) struct WorkSlot(pub Option<Box<dyn TxnWork>>);
 
 /// The work when it is given back, and how it goes on; `None` if it has no memory for that.
-pub(super) type Computed = Arc<Mutex<Option<(Box<dyn Work>, Option<Next>)>>>;
+pub(super) type OffloadResult = Arc<Mutex<Option<(Box<dyn TxnWork>, Option<TxnNextStep>)>>>;
 
 const AWAY: &str = "nothing asks for the work while another thread has it";
 
-impl Deref for Held {
-    type Target = dyn Work;
+impl Deref for WorkSlot {
+    type Target = dyn TxnWork;
 
-    fn deref(&self) -> &(dyn Work + 'static) {
+    fn deref(&self) -> &(dyn TxnWork + 'static) {
         self.0.as_deref().expect(AWAY)
     }
 }
 
-impl DerefMut for Held {
-    fn deref_mut(&mut self) -> &mut (dyn Work + 'static) {
+impl DerefMut for WorkSlot {
+    fn deref_mut(&mut self) -> &mut (dyn TxnWork + 'static) {
         self.0.as_deref_mut().expect(AWAY)
     }
 }
@@ -43,7 +43,7 @@ impl TxnRun {
     }
 
     /// Lets the work go on with these replies.
-    pub(super) fn compute(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Flow {
+    pub(super) fn compute(&mut self, replies: Vec<Bytes>, io: TxnIo<'_>) -> RunFlow {
         if replies.iter().map(Bytes::len).sum::<usize>() > LARGE_BYTES {
             return self.offload_work(replies, io);
         }
@@ -52,19 +52,23 @@ impl TxnRun {
     }
 
     /// What comes next; `None` if the process has too little memory to find out.
-    pub(super) fn compute_here(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Option<Next> {
+    pub(super) fn compute_here(
+        &mut self,
+        replies: Vec<Bytes>,
+        io: TxnIo<'_>,
+    ) -> Option<TxnNextStep> {
         let guard = self.reply_memory.guard(io.stores);
         guarded(guard, || self.work.next(replies, &self.routes.cache))
     }
 
-    fn go_on_with(&mut self, next: Option<Next>, io: Io<'_>) -> Flow {
+    fn go_on_with(&mut self, next: Option<TxnNextStep>, io: TxnIo<'_>) -> RunFlow {
         match next {
             Some(next) => self.carry_out(next, io),
-            None => Flow::End(Err(reply_memory::no_memory())),
+            None => RunFlow::End(Err(reply_memory::no_memory())),
         }
     }
 
-    pub(super) fn offload_work(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Flow {
+    pub(super) fn offload_work(&mut self, replies: Vec<Bytes>, io: TxnIo<'_>) -> RunFlow {
         let mut work = self.work.0.take().expect(AWAY);
         self.round.begin(1, &self.shared);
         let (token, routes, sink) = (
@@ -72,8 +76,8 @@ impl TxnRun {
             self.routes.cache.clone(),
             io.sink.clone(),
         );
-        let computed = Computed::default();
-        self.stage = Stage::Computing(computed.clone());
+        let computed = OffloadResult::default();
+        self.stage = TxnStage::Computing(computed.clone());
         self.timer_ms = u64::MAX;
         let guard = self.reply_memory.guard(io.stores).clone();
         io.stores.offload(
@@ -84,18 +88,18 @@ impl TxnRun {
                 sink.complete(token, Ok(Bytes::new()));
             }),
         );
-        Flow::Wait
+        RunFlow::Wait
     }
 
     /// Goes on if the other thread has given the work back.
-    pub(super) fn on_computed(&mut self, io: Io<'_>) -> Flow {
-        let Stage::Computing(computed) = &self.stage else {
-            return Flow::Wait;
+    pub(super) fn on_computed(&mut self, io: TxnIo<'_>) -> RunFlow {
+        let TxnStage::Computing(computed) = &self.stage else {
+            return RunFlow::Wait;
         };
         let Some((work, next)) = computed.lock().take() else {
-            return Flow::Wait;
+            return RunFlow::Wait;
         };
-        self.work = Held(Some(work));
+        self.work = WorkSlot(Some(work));
         self.retries.note_progress(io.now_ms);
         self.go_on_with(next, io)
     }

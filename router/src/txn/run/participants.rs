@@ -1,12 +1,14 @@
 //! The requests that one try of a transaction sends to each range.
 
-use super::round::Call;
-use super::{Io, ParticipantState, PendingRequest, Share, Stage, TxnRun, Unknown};
+use super::round::ParticipantCall;
+use super::{
+    ParticipantCommands, ParticipantState, PendingRequest, TxnIo, TxnRun, TxnStage, UnroutedKey,
+};
 use crate::txn::wire;
 use crate::txn::work::SubRequest;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, Reserve, Step};
-use rangekv_proto::Body;
+use rangekv_proto::RequestBody;
 use std::collections::BTreeMap;
 
 impl TxnRun {
@@ -16,15 +18,19 @@ impl TxnRun {
         &mut self,
         sub_requests: &[SubRequest],
         is_optimistic: bool,
-    ) -> Result<Vec<Share>, Vec<Unknown>> {
-        let mut shares: Vec<Share> = Vec::with_capacity(sub_requests.len());
+    ) -> Result<Vec<ParticipantCommands>, Vec<UnroutedKey>> {
+        let mut shares: Vec<ParticipantCommands> = Vec::with_capacity(sub_requests.len());
         let mut unknown = Vec::new();
         for (index, sub_request) in sub_requests.iter().enumerate() {
-            let first = sub_request.lock_keys.iter().map(|(lock_key, _)| lock_key).min();
-            match self
-                .attempt
-                .participant(first.expect("a command names a lock key"), &self.routes.cache)
-            {
+            let first = sub_request
+                .lock_keys
+                .iter()
+                .map(|(lock_key, _)| lock_key)
+                .min();
+            match self.attempt.participant(
+                first.expect("a command names a lock key"),
+                &self.routes.cache,
+            ) {
                 Ok(participant) => match shares.iter_mut().find(|(other, _)| *other == participant)
                 {
                     Some((_, of)) if !is_optimistic => of.push(index),
@@ -48,9 +54,13 @@ impl TxnRun {
         })
     }
 
-    pub(super) fn optimistic_reads(&self, sub_requests: &[SubRequest], shares: Vec<Share>) -> Vec<PendingRequest> {
-        let optimistic_read = |(participant, of): Share| {
-            let body = Body::Command {
+    pub(super) fn optimistic_reads(
+        &self,
+        sub_requests: &[SubRequest],
+        shares: Vec<ParticipantCommands>,
+    ) -> Vec<PendingRequest> {
+        let optimistic_read = |(participant, of): ParticipantCommands| {
+            let body = RequestBody::Command {
                 evaluator: self.work.evaluator(),
                 read_only: true,
                 command: sub_requests[of[0]].command.clone(),
@@ -61,7 +71,7 @@ impl TxnRun {
     }
 
     /// Makes this the next step of a participant.
-    pub(super) fn step(&mut self, participant: usize, step: Step) -> Body {
+    pub(super) fn step(&mut self, participant: usize, step: Step) -> RequestBody {
         let (number, sequencer) = (
             self.attempt.participants[participant].steps,
             self.hint().cloned(),
@@ -77,7 +87,11 @@ impl TxnRun {
         )
     }
 
-    pub(super) fn steps(&mut self, sub_requests: &[SubRequest], shares: Vec<Share>) -> Vec<PendingRequest> {
+    pub(super) fn steps(
+        &mut self,
+        sub_requests: &[SubRequest],
+        shares: Vec<ParticipantCommands>,
+    ) -> Vec<PendingRequest> {
         let mut sends = Vec::with_capacity(shares.len());
         for (participant, of) in shares {
             let lock_keys = of.iter().flat_map(|index| &sub_requests[*index].lock_keys);
@@ -92,15 +106,15 @@ impl TxnRun {
     }
 
     /// Lets the leaders keep what they have reserved, while the transaction waits for something else. `wait`: that is a lock key.
-    pub(super) fn stay(&mut self, wait: bool, io: Io<'_>) {
+    pub(super) fn stay(&mut self, wait: bool, io: TxnIo<'_>) {
         if !matches!(
             self.stage,
-            Stage::Stepping | Stage::Reserving { .. } | Stage::Computing(_)
+            TxnStage::Stepping | TxnStage::Reserving { .. } | TxnStage::Computing(_)
         ) {
             return;
         }
         for index in 0..self.attempt.participants.len() {
-            let is_asked = |call: &Call| call.is_open && call.participant == index;
+            let is_asked = |call: &ParticipantCall| call.is_open && call.participant == index;
             if self.attempt.participants[index].steps > 0 && !self.round.calls.iter().any(is_asked)
             {
                 // Nobody waits for the response: if the reservations are lost, `Prepare` hears of it.
@@ -128,7 +142,7 @@ impl TxnRun {
     /// A `Prepare` for each participant, also for those without further commands. `fill` adds a participant's share to it.
     pub(super) fn prepares(
         &mut self,
-        mut shares: Vec<Share>,
+        mut shares: Vec<ParticipantCommands>,
         fill: impl Fn(&TxnRun, &[usize], &mut Prepare),
     ) -> Vec<PendingRequest> {
         let id = self.id();

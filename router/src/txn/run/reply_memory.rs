@@ -2,10 +2,10 @@
 //!
 //! Each range checks that its own reply fits into its store. Only the gateway sees the sum.
 
-use super::{RouterError, Failure, TxnRun};
+use super::{RouterError, TxnFailure, TxnRun};
 use crate::stores::{Reservation, Stores};
 use rangekv_model::eval::REPLY_BYTES_MAX;
-use rangekv_model::memory::Guard;
+use rangekv_model::memory::MemoryCheck;
 use rangekv_proto::reservation::{copies, overhead};
 
 /// Replies need no reservation while they have fewer bytes than this together.
@@ -13,21 +13,21 @@ const FREE_BYTES: usize = 1 << 20;
 
 impl TxnRun {
     /// Reserves memory for these keys until the run ends. Few keys need no reservation.
-    pub fn reserve_for_keys(&mut self, keys: usize, stores: &dyn Stores) -> Result<(), Failure> {
+    pub fn reserve_for_keys(&mut self, keys: usize, stores: &dyn Stores) -> Result<(), TxnFailure> {
         if overhead::LOCKED_KEY * keys > FREE_BYTES {
             let why = format!("this node has too little memory for a transaction of {keys} keys");
             let reservation = stores.reserve_memory(overhead::LOCKED_KEY * keys);
             self.keys_reservation =
-                Some(reservation.ok_or(Failure::Router(RouterError::Busy(why.into())))?);
+                Some(reservation.ok_or(TxnFailure::Router(RouterError::Busy(why.into())))?);
         }
         Ok(())
     }
 }
 
 /// How a transaction ends that has no memory before its commit.
-pub(super) fn no_memory() -> Failure {
+pub(super) fn no_memory() -> TxnFailure {
     let why = "this node has too little memory for the replies of the ranges";
-    Failure::Router(RouterError::Busy(why.into()))
+    TxnFailure::Router(RouterError::Busy(why.into()))
 }
 
 /// The memory that the replies of one try take.
@@ -35,7 +35,7 @@ pub(super) fn no_memory() -> Failure {
 pub(super) struct ReplyMemory {
     received_bytes: usize,
     reservation: Option<Reservation>,
-    guard: Option<Guard>,
+    guard: Option<MemoryCheck>,
     is_exceeded: bool,
 }
 
@@ -54,7 +54,7 @@ impl ReplyMemory {
     }
 
     /// Decides on what the work makes of the replies.
-    pub fn guard(&mut self, stores: &dyn Stores) -> &Guard {
+    pub fn guard(&mut self, stores: &dyn Stores) -> &MemoryCheck {
         self.guard.get_or_insert_with(|| stores.memory_guard())
     }
 

@@ -3,9 +3,9 @@
 //! Invariant: progress gives a try more time. A try that fails passes this time on only if it got further than all tries before it, or if
 //! it is among the first to end in a conflict. So a range without a leader ends the run at its deadline, however often the others answer.
 
-use super::{Failure, Flow};
-use crate::cache::SentTo;
-use crate::retry::{Action, Attempt, Backpressure, RouterError, Policy};
+use super::{RunFlow, TxnFailure};
+use crate::cache::RequestTarget;
+use crate::retry::{Backpressure, FailedAttempt, RetryAction, RetryPolicy, RouterError};
 use bytes::Bytes;
 use rangekv_proto::RequestError;
 
@@ -16,8 +16,8 @@ const CONFLICTS_WITH_TIME_MAX: u32 = 10;
 const STUCK_PAUSE_MS: u64 = 250;
 
 /// The deadline of a transaction, and the state that decides when it is tried again.
-pub(super) struct Retries {
-    policy: Policy,
+pub(super) struct RetryBudget {
+    policy: RetryPolicy,
     /// The deadline of the current try.
     pub deadline_ms: u64,
     /// The deadline with which each try begins. None begins after it.
@@ -40,15 +40,15 @@ pub(super) struct Retries {
     /// How often it was allowed to go to a sequencer once more.
     pub forwards: u32,
     /// What the client hears if there is no time for another try.
-    pub why: Failure,
+    pub why: TxnFailure,
 }
 
-impl Retries {
-    pub fn new(policy: Policy, deadline_ms: u64) -> Self {
-        let why = Failure::Router(RouterError::Unavailable(
+impl RetryBudget {
+    pub fn new(policy: RetryPolicy, deadline_ms: u64) -> Self {
+        let why = TxnFailure::Router(RouterError::Unavailable(
             "the ranges that hold the keys are not known".into(),
         ));
-        Retries {
+        RetryBudget {
             policy,
             deadline_ms,
             tries_until_ms: deadline_ms,
@@ -102,15 +102,15 @@ impl Retries {
     }
 
     /// Tries again after a leader or a sequencer was lost.
-    pub fn after_loss(&mut self, why: &str) -> Flow {
-        self.why = Failure::Router(RouterError::Unavailable(why.into()));
+    pub fn after_loss(&mut self, why: &str) -> RunFlow {
+        self.why = TxnFailure::Router(RouterError::Unavailable(why.into()));
         self.disturbed += 1;
-        Flow::Again(self.pause(true))
+        RunFlow::Again(self.pause(true))
     }
 
     /// Tries again after another client has held this lock key, or else has written what was read; without a pause the first two times. The
     /// ranges have answered, so the time that the try has earned is passed on: a slow read must reach the try in which it locks its keys.
-    pub fn after_conflict(&mut self, lock_key: Option<Bytes>) -> Flow {
+    pub fn after_conflict(&mut self, lock_key: Option<Bytes>) -> RunFlow {
         let failed = if lock_key.is_some() {
             &mut self.conflicts
         } else {
@@ -121,43 +121,43 @@ impl Retries {
             0..=2 => 0,
             more => self.policy.backoff_ms(more - 2),
         };
-        self.why = Failure::Conflict(lock_key.unwrap_or_default());
+        self.why = TxnFailure::Conflict(lock_key.unwrap_or_default());
         if self.conflicts + self.repeats <= CONFLICTS_WITH_TIME_MAX {
             self.tries_until_ms = self.deadline_ms;
         }
-        Flow::Again(pause_ms)
+        RunFlow::Again(pause_ms)
     }
 
     /// A leader has refused to let the transaction wait for this lock key any longer, because its holder is stuck.
-    pub fn after_stuck_holder(&mut self, lock_key: Bytes, now_ms: u64) -> Flow {
-        (self.why, self.conflicts) = (Failure::Conflict(lock_key), self.conflicts + 1);
+    pub fn after_stuck_holder(&mut self, lock_key: Bytes, now_ms: u64) -> RunFlow {
+        (self.why, self.conflicts) = (TxnFailure::Conflict(lock_key), self.conflicts + 1);
         if now_ms + STUCK_PAUSE_MS >= self.first_deadline_ms {
-            return Flow::End(Err(self.why.clone()));
+            return RunFlow::End(Err(self.why.clone()));
         }
-        Flow::Again(STUCK_PAUSE_MS)
+        RunFlow::Again(STUCK_PAUSE_MS)
     }
 
     /// What follows a request that came back with an error. `routes_changed`: the routes have changed.
     pub fn after_error(
         &mut self,
-        asked: SentTo,
+        asked: RequestTarget,
         error: &RequestError,
         routes_changed: bool,
         now_ms: u64,
-    ) -> Flow {
+    ) -> RunFlow {
         match self.backpressure.pause_ms(&self.policy, error, now_ms) {
             Some(Ok(pause_ms)) => {
                 self.extend(now_ms + self.policy.at_work_ms);
-                return Flow::Again(pause_ms);
+                return RunFlow::Again(pause_ms);
             }
-            Some(Err(error)) => return Flow::End(Err(Failure::Router(error))),
+            Some(Err(error)) => return RunFlow::End(Err(TxnFailure::Router(error))),
             None => {}
         }
         let is_busy = matches!(error, RequestError::Busy { .. });
         self.disturbed += 1;
         self.busy += u32::from(is_busy);
         let tries = if is_busy { self.busy } else { self.disturbed };
-        let attempt = Attempt {
+        let attempt = FailedAttempt {
             now_ms,
             deadline_ms: self.deadline_ms,
             tries,
@@ -166,10 +166,10 @@ impl Retries {
             routes_changed,
         };
         match self.policy.next(error, &attempt, &mut self.at_once) {
-            Action::GiveUp(error) => Flow::End(Err(Failure::Router(error))),
-            Action::RetryAt { when_ms, .. } => {
-                self.why = Failure::Router(RouterError::Unavailable(error.to_string()));
-                Flow::Again(when_ms.saturating_sub(now_ms))
+            RetryAction::GiveUp(error) => RunFlow::End(Err(TxnFailure::Router(error))),
+            RetryAction::RetryAt { when_ms, .. } => {
+                self.why = TxnFailure::Router(RouterError::Unavailable(error.to_string()));
+                RunFlow::Again(when_ms.saturating_sub(now_ms))
             }
         }
     }

@@ -2,19 +2,19 @@
 //!
 //! Invariant: each round has tokens of its own, so a late response to an earlier one never counts.
 
-use super::Io;
+use super::TxnIo;
 use crate::cache::LOST_AFTER_MS;
-use crate::trace::Asked;
-use crate::txn::wire::Place;
+use crate::trace::TracedCalls;
+use crate::txn::wire::LeaderAddress;
 use crate::txn::work::Vote;
-use crate::txn::Transactions;
+use crate::txn::SharedTxnState;
 use bytes::Bytes;
-use rangekv_proto::{Body, Mark};
+use rangekv_proto::{RequestBody, TraceMark};
 
 /// The requests that a transaction waits for at one time, and their replies.
 #[derive(Default)]
-pub(super) struct Round {
-    pub calls: Vec<Call>,
+pub(super) struct RequestRound {
+    pub calls: Vec<ParticipantCall>,
     pub first_token: u64,
     /// How many calls have no response yet.
     pub open: usize,
@@ -23,22 +23,22 @@ pub(super) struct Round {
     /// One for each command.
     pub replies: Vec<Vote>,
     /// Of the transaction's trace, which also hears what all rounds have asked.
-    pub mark: Mark,
-    pub asked: Asked,
+    pub mark: TraceMark,
+    pub asked: TracedCalls,
 }
 
-pub(super) struct Call {
+pub(super) struct ParticipantCall {
     /// Index of the participant; none of a question about a leader.
     pub participant: usize,
-    pub place: Place,
+    pub place: LeaderAddress,
     /// Indexes of the commands.
     pub of: Vec<usize>,
     pub is_open: bool,
 }
 
-impl Round {
+impl RequestRound {
     /// Begins a round of up to `count` requests. Returns the first of their tokens.
-    pub fn begin(&mut self, count: usize, shared: &Transactions) -> u64 {
+    pub fn begin(&mut self, count: usize, shared: &SharedTxnState) -> u64 {
         self.forget();
         self.first_token = shared.take_tokens(count as u64);
         self.first_token
@@ -54,13 +54,13 @@ impl Round {
     pub fn call(
         &mut self,
         participant: usize,
-        place: Place,
+        place: LeaderAddress,
         of: Vec<usize>,
-        body: Body,
-        io: Io<'_>,
+        body: RequestBody,
+        io: TxnIo<'_>,
     ) {
         let token = self.first_token + self.calls.len() as u64;
-        self.calls.push(Call {
+        self.calls.push(ParticipantCall {
             participant,
             place,
             of,
@@ -85,9 +85,9 @@ impl Round {
     }
 
     /// Stops waiting. Returns the participant and the place of each call that has no response.
-    pub fn close_all(&mut self) -> Vec<(usize, Place)> {
+    pub fn close_all(&mut self) -> Vec<(usize, LeaderAddress)> {
         self.open = 0;
-        let close = |call: &mut Call| {
+        let close = |call: &mut ParticipantCall| {
             std::mem::take(&mut call.is_open).then_some((call.participant, call.place))
         };
         self.calls.iter_mut().filter_map(close).collect()

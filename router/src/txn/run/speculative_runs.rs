@@ -4,7 +4,7 @@
 //! (prepare-what-was-run).
 
 use super::participants::reserve;
-use super::{Flow, Io, PendingRequest, Stage, TxnRun};
+use super::{PendingRequest, RunFlow, TxnIo, TxnRun, TxnStage};
 use crate::txn::count;
 use crate::txn::work::{SubRequest, Vote};
 use bytes::Bytes;
@@ -21,7 +21,12 @@ pub(super) struct TriedCommand {
 
 impl TxnRun {
     /// Sends each range what has changed of its commands.
-    pub(super) fn speculative_run(&mut self, sub_requests: &[SubRequest], dry: &[bool], io: Io<'_>) -> Flow {
+    pub(super) fn speculative_run(
+        &mut self,
+        sub_requests: &[SubRequest],
+        dry: &[bool],
+        io: TxnIo<'_>,
+    ) -> RunFlow {
         let shares = match self.share(sub_requests, false) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
@@ -32,10 +37,11 @@ impl TxnRun {
         }
         self.round.replies = vec![Vote::Missing; sub_requests.len()];
         let lists = lists.into_iter().enumerate();
-        let sends = lists.filter_map(|(participant, of)| self.redo(participant, of, sub_requests, dry));
+        let sends =
+            lists.filter_map(|(participant, of)| self.redo(participant, of, sub_requests, dry));
         let sends: Vec<PendingRequest> = sends.collect();
         count(&self.shared.metrics.speculative_runs);
-        self.stage = Stage::Stepping;
+        self.stage = TxnStage::Stepping;
         self.timer_ms = self
             .retries
             .deadline_ms
@@ -104,9 +110,9 @@ impl TxnRun {
     }
 
     /// Goes on when all participants have answered.
-    pub(super) fn go_on_after_speculative_run(&mut self, io: Io<'_>) -> Flow {
+    pub(super) fn go_on_after_speculative_run(&mut self, io: TxnIo<'_>) -> RunFlow {
         if self.round.open > 0 {
-            return Flow::Wait;
+            return RunFlow::Wait;
         }
         self.retries.note_progress(io.now_ms);
         let votes = std::mem::take(&mut self.round.replies);
@@ -118,8 +124,8 @@ impl TxnRun {
     pub(super) fn commit_speculative_run(
         &mut self,
         idempotency_records: &[IdempotencyRecord],
-        io: Io<'_>,
-    ) -> Flow {
+        io: TxnIo<'_>,
+    ) -> RunFlow {
         let anchor = self.sequenced().map(|it| it.anchor.clone());
         let route = anchor.as_ref().and_then(|it| self.routes.cache.lookup(it));
         // Only wrong predictions have led there. Nothing depends on what was read.

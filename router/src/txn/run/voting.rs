@@ -3,12 +3,14 @@
 //! Invariant: the client hears of a commit only if all participants are prepared (committed-means-all). If a vote is missing, the
 //! [lock resolver](crate::txn::lock_resolver) asks for it.
 
-use super::{reply_memory, Failure, Flow, Forwarding, Io, ParticipantState, Stage, TxnRun};
+use super::{
+    reply_memory, ForwardingGuard, ParticipantState, RunFlow, TxnFailure, TxnIo, TxnRun, TxnStage,
+};
 use crate::retry::RouterError;
 use crate::txn::count;
 use crate::txn::lock_resolver::{AttemptOutcome, MARKS_KEPT_MS, POLL_MS};
 use crate::txn::wire::{self, Answer, ParticipantAddress};
-use crate::txn::work::{SubRequest, Next, Vote};
+use crate::txn::work::{SubRequest, TxnNextStep, Vote};
 use rangekv_proto::internal::txn_request::Prepare;
 use rangekv_proto::{RequestError, Response};
 
@@ -30,9 +32,9 @@ impl TxnRun {
     pub(super) fn vote(
         &mut self,
         sub_requests: &[SubRequest],
-        io: Io<'_>,
+        io: TxnIo<'_>,
         fill: impl Fn(&TxnRun, &[usize], &mut Prepare),
-    ) -> Flow {
+    ) -> RunFlow {
         let shares = match self.share(sub_requests, false) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
@@ -43,7 +45,7 @@ impl TxnRun {
             until_ms: self.retries.deadline_ms.max(io.now_ms + VOTES_MS),
         };
         let sends = self.prepares(shares, fill);
-        self.enter(Stage::Voting(times), sends, times.until_ms, io)
+        self.enter(TxnStage::Voting(times), sends, times.until_ms, io)
     }
 
     /// Takes in a participant's response to its `Prepare`.
@@ -52,8 +54,8 @@ impl TxnRun {
         times: VoteTimes,
         call: usize,
         response: Response,
-        io: Io<'_>,
-    ) -> Flow {
+        io: TxnIo<'_>,
+    ) -> RunFlow {
         let participant = &mut self.attempt.participants[self.round.calls[call].participant];
         match wire::answer(response) {
             Ok(Answer::Yes(answer)) => {
@@ -80,10 +82,10 @@ impl TxnRun {
     }
 
     /// Decides the try, unless votes may still come.
-    pub(super) fn count_votes(&mut self, times: VoteTimes, io: Io<'_>) -> Flow {
+    pub(super) fn count_votes(&mut self, times: VoteTimes, io: TxnIo<'_>) -> RunFlow {
         let is_refused = self.attempt.has(ParticipantState::has_failed);
         if self.round.open > 0 && (!is_refused || self.work.wants_all_votes()) {
-            return Flow::Wait;
+            return RunFlow::Wait;
         }
         if is_refused {
             self.release_attempt(io);
@@ -107,9 +109,9 @@ impl TxnRun {
         &mut self,
         addresses: Vec<ParticipantAddress>,
         asked_ms: u64,
-        forwarding: Option<Forwarding>,
-        io: Io<'_>,
-    ) -> Flow {
+        forwarding: Option<ForwardingGuard>,
+        io: TxnIo<'_>,
+    ) -> RunFlow {
         let (id, until_ms) = (
             self.id(),
             self.retries.deadline_ms.max(io.now_ms + VOTES_MS),
@@ -117,47 +119,47 @@ impl TxnRun {
         self.shared
             .lock_resolver
             .settle(id, addresses, io.now_ms, io.stores);
-        self.stage = Stage::Settling(VoteTimes { asked_ms, until_ms }, forwarding);
+        self.stage = TxnStage::Settling(VoteTimes { asked_ms, until_ms }, forwarding);
         self.timer_ms = io.now_ms + POLL_MS;
-        Flow::Wait
+        RunFlow::Wait
     }
 
     /// Answers the client: the transaction has taken effect.
-    pub(super) fn committed(&mut self, io: Io<'_>) -> Flow {
+    pub(super) fn committed(&mut self, io: TxnIo<'_>) -> RunFlow {
         self.count_own(&self.shared.metrics.committed);
         self.attempt.participants.clear();
         let replies = self.round.take_replies();
         let is_lost = replies.is_none() && !self.reply_memory.is_exceeded();
         match replies.and_then(|replies| self.compute_here(replies, io)) {
-            Some(Next::Reply(reply)) => Flow::End(Ok(reply)),
+            Some(TxnNextStep::Reply(reply)) => RunFlow::End(Ok(reply)),
             Some(next) => unreachable!("after its commit, a transaction goes on: {next:?}"),
             None => match self.work.without_replies() {
-                Some(reply) => Flow::End(Ok(reply)),
+                Some(reply) => RunFlow::End(Ok(reply)),
                 None if is_lost => self.without_answer(RouterError::ReplyLost, "a leader was lost"),
-                None if self.work.is_read_only() => Flow::End(Err(reply_memory::no_memory())),
+                None if self.work.is_read_only() => RunFlow::End(Err(reply_memory::no_memory())),
                 None => {
                     let why = "this node has too little memory for it";
-                    Flow::End(Err(Failure::Router(RouterError::ReplyLost(why.into()))))
+                    RunFlow::End(Err(TxnFailure::Router(RouterError::ReplyLost(why.into()))))
                 }
             },
         }
     }
 
-    pub(super) fn refused(&mut self, io: Io<'_>) -> Flow {
+    pub(super) fn refused(&mut self, io: TxnIo<'_>) -> RunFlow {
         let votes = std::mem::take(&mut self.round.replies);
         let next = self.work.refused(votes);
-        if matches!(next, Next::Reply(_)) {
+        if matches!(next, TxnNextStep::Reply(_)) {
             self.count_own(&self.shared.metrics.refused);
         }
         self.carry_out(next, io)
     }
 
     /// Looks whether the lock resolver knows the outcome.
-    pub(super) fn settled(&mut self, times: VoteTimes, io: Io<'_>) -> Flow {
+    pub(super) fn settled(&mut self, times: VoteTimes, io: TxnIo<'_>) -> RunFlow {
         let id = self.id();
         match self.shared.lock_resolver.take_outcome(id) {
             Some(AttemptOutcome::Committed(replies))
-                if matches!(self.stage, Stage::Settling(_, Some(_))) =>
+                if matches!(self.stage, TxnStage::Settling(_, Some(_))) =>
             {
                 self.done_at_sequencer(
                     replies
@@ -196,7 +198,7 @@ impl TxnRun {
             }
             None => {
                 self.timer_ms = io.now_ms + POLL_MS;
-                Flow::Wait
+                RunFlow::Wait
             }
         }
     }

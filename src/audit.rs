@@ -7,7 +7,7 @@
 
 use anyhow::Context;
 use parking_lot::Mutex;
-use rangekv_net::audit::{self, Entry, Outcome};
+use rangekv_net::audit::{self, AuditOutcome, Entry};
 use rangekv_runtime::options::NodeOptions;
 use serde::Serialize;
 use std::fs::{self, File, OpenOptions};
@@ -57,7 +57,7 @@ struct AuditLog {
 }
 
 #[derive(Serialize)]
-struct Line<'a> {
+struct AuditLine<'a> {
     time: String,
     /// Programs that read the log know this field by its name in release 0.2.0.
     #[serde(rename = "door")]
@@ -76,13 +76,13 @@ struct Line<'a> {
 impl AuditLog {
     fn add(&mut self, entry: &Entry<'_>, second: u64) {
         let (outcome, reason, chars_max) = match entry.outcome {
-            Outcome::Done => ("done", None, FIELD_CHARS_MAX),
-            Outcome::Failed(why) => ("failed", Some(why), FIELD_CHARS_MAX),
-            Outcome::Refused(_) if self.unused_second >= second + REFUSALS_MAX => {
+            AuditOutcome::Done => ("done", None, FIELD_CHARS_MAX),
+            AuditOutcome::Failed(why) => ("failed", Some(why), FIELD_CHARS_MAX),
+            AuditOutcome::Refused(_) if self.unused_second >= second + REFUSALS_MAX => {
                 self.omitted += 1;
                 return;
             }
-            Outcome::Refused(why) => {
+            AuditOutcome::Refused(why) => {
                 self.unused_second = self.unused_second.max(second) + 1;
                 ("refused", Some(why), REFUSED_CHARS_MAX)
             }
@@ -94,7 +94,7 @@ impl AuditLog {
         let mut time = String::new();
         let written = SystemTime.format_time(&mut Writer::new(&mut time));
         debug_assert!(written.is_ok(), "a String takes whatever is written to it");
-        let line = Line {
+        let line = AuditLine {
             time,
             frontend: entry.frontend,
             who: cut(entry.who),
@@ -153,11 +153,11 @@ mod tests {
             outcome,
         };
         for _ in 0..REFUSALS_MAX + 7 {
-            log.add(&entry(Outcome::Refused("wrong")), 50);
+            log.add(&entry(AuditOutcome::Refused("wrong")), 50);
         }
-        log.add(&entry(Outcome::Done), 50);
-        log.add(&entry(Outcome::Refused("again")), 51);
-        log.add(&entry(Outcome::Refused("too soon")), 51);
+        log.add(&entry(AuditOutcome::Done), 50);
+        log.add(&entry(AuditOutcome::Refused("again")), 51);
+        log.add(&entry(AuditOutcome::Refused("too soon")), 51);
         let text = fs::read_to_string(&path).unwrap();
         let parse = |line| serde_json::from_str::<serde_json::Value>(line).unwrap();
         let lines: Vec<_> = text.lines().map(parse).collect();
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(again["who"].as_str().unwrap().chars().count(), 201);
 
         open(&path).unwrap().set_len(FILE_BYTES_MAX).unwrap();
-        log.add(&entry(Outcome::Done), 52);
+        log.add(&entry(AuditOutcome::Done), 52);
         assert!(!path.exists() && dir.path().join("audit.log.1").exists());
     }
 }

@@ -1,6 +1,6 @@
 //! `rangekv start`: the process's runtime, logging and signals around [`run`].
 
-use super::process::{run, Stop};
+use super::process::{run, ShutdownMode};
 use rangekv_cli::terminal::exit_code;
 use rangekv_router_redis::server::THREADS as REDIS_THREADS;
 use rangekv_runtime::log::{log, LogFiles, LogFormat};
@@ -72,9 +72,9 @@ fn block_on(options: NodeOptions) -> anyhow::Result<()> {
                 tracing::info!("SIGHUP: the log goes on here");
             }
         });
-        let (stop, stopped) = watch::channel(Stop::No);
+        let (stop, stopped) = watch::channel(ShutdownMode::No);
         tokio::spawn(async move {
-            for wanted_change in [Stop::Gracefully, Stop::AtOnce] {
+            for wanted_change in [ShutdownMode::Gracefully, ShutdownMode::AtOnce] {
                 tokio::select! {
                     _ = term.recv() => {}
                     _ = int.recv() => {}

@@ -3,19 +3,19 @@
 use super::files;
 use anyhow::Context;
 use futures::future::{maybe_done, try_join_all};
+use rangekv_frontend::http::routes::StatusSite;
 use rangekv_frontend::http::server::CLOSE_DELAY;
-use rangekv_frontend::http::routes::Site;
 use rangekv_frontend::redis::info::NodeInfo;
 use rangekv_frontend::{dynamo, kv};
-use rangekv_net::acceptor::Gate;
+use rangekv_net::acceptor::Acceptor;
 use rangekv_node::sentinel;
-use rangekv_router_redis::server::{self, Workplace};
+use rangekv_router_redis::server::{self, ThreadResources};
 use rangekv_router_redis::session::{self, RedisFrontend};
-use rangekv_router_redis::settings::Values;
+use rangekv_router_redis::settings::SettingValues;
 use rangekv_router_redis::users::{PasswordHash, Users};
+use rangekv_runtime::cors::AllowedOrigins;
 use rangekv_runtime::options::NodeOptions;
-use rangekv_runtime::cors::Pages;
-use rangekv_runtime::running_node::{Here, Running};
+use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use rangekv_runtime::trace::RedisTracer;
 use std::future::Future;
 use std::os::fd::OwnedFd;
@@ -54,10 +54,10 @@ impl Frontends {
     /// Opens the frontends that speak HTTP. Until the store is a member, they refuse every request with an error
     /// that clients retry. With `kv` comes whether the node was started with a password for Redis.
     pub fn over_http(
-        dynamo: Option<(Gate, Pages, dynamo::Verifier)>,
-        kv: Option<(Gate, bool)>,
-        here: &Here,
-        site: &Site,
+        dynamo: Option<(Acceptor, AllowedOrigins, dynamo::SignatureVerifier)>,
+        kv: Option<(Acceptor, bool)>,
+        here: &LocalStoreHandle,
+        site: &StatusSite,
     ) -> Self {
         let dynamo = dynamo.map(|(listener, pages, verifier)| {
             let counters = site.dynamo.clone();
@@ -81,19 +81,22 @@ impl Frontends {
     /// Opens the Redis frontend with a thread for each of `places`.
     pub fn open_redis(
         &mut self,
-        listener: Gate,
-        node: &Arc<Running>,
-        site: &Site,
-        places: Vec<Workplace>,
+        listener: Acceptor,
+        node: &Arc<RunningNode>,
+        site: &StatusSite,
+        places: Vec<ThreadResources>,
         config: session::Config,
         password: Option<PasswordHash>,
     ) -> anyhow::Result<()> {
         self.redis_port = Some(listener.hold_open().context("the Redis port")?);
         let info = Arc::new(NodeInfo::new(node.clone()));
-        let mut frontend = RedisFrontend::new(config, node.cache.clone(), node.transactions.clone(), info);
+        let mut frontend =
+            RedisFrontend::new(config, node.cache.clone(), node.transactions.clone(), info);
         frontend.set_hub(node.hub.clone());
         let store = node.identity.store_id();
-        frontend.clients.begin_ids(store, frontend.node.unix_micros());
+        frontend
+            .clients
+            .begin_ids(store, frontend.node.unix_micros());
         if let Some(tracer) = &node.tracer {
             frontend.tracer = Some(Arc::new(RedisTracer(tracer.clone())));
         }
@@ -102,7 +105,7 @@ impl Frontends {
         node.metadata.watch(Box::new(move |set, is_confirmed| {
             // Before the users, whose confirmation lets the first commands in.
             follower.follow_databases(&set.records);
-            follower.set_settings(Values::new(&set.records));
+            follower.set_settings(SettingValues::new(&set.records));
             follower.set_users(Users::new(&set.records, password.clone(), is_confirmed));
         }));
         site.set_redis(frontend.clone());
@@ -170,7 +173,7 @@ pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Con
         // These bounds follow the store's memory, as `replies_bytes` does. From 4 GiB on they are the usual ones.
         window_bytes: usual.window_bytes.min(replies_bytes / 32),
         keys_reply_bytes_max: usual.keys_reply_bytes_max.min(replies_bytes),
-        limits: rangekv_router_redis::resp::Limits {
+        limits: rangekv_router_redis::resp::RequestLimits {
             request_bytes_max: usual.limits.request_bytes_max.min(replies_bytes / 4),
             ..usual.limits
         },
@@ -181,16 +184,16 @@ pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Con
 }
 
 /// Ends when a frontend is told to close.
-type Closing = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
+type CloseSignal = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl OpenFrontend {
-    fn open<R>(which: &'static str, run: impl FnOnce(Closing) -> R) -> Self
+    fn open<R>(which: &'static str, run: impl FnOnce(CloseSignal) -> R) -> Self
     where
         R: Future<Output = std::io::Result<()>> + Send + 'static,
     {
         let (close, closing) = oneshot::channel();
         // Dropping the sender closes the frontend as well.
-        let closing: Closing = Box::pin(async { drop(closing.await) });
+        let closing: CloseSignal = Box::pin(async { drop(closing.await) });
         OpenFrontend {
             which,
             close,

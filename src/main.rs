@@ -12,16 +12,16 @@ mod entry;
 mod process;
 
 mod audit;
-mod frontends;
 mod files;
+mod frontends;
 mod password;
 mod ports;
 mod security;
 
 use rangekv_cli::config::ConfigFile;
-use rangekv_cli::start::Start;
-use rangekv_cli::terminal::{exit_code, output, Invalid};
-use rangekv_cli::{self as cli, backup_restore, ctl, import_export, Cli, Command};
+use rangekv_cli::start::StartOptions;
+use rangekv_cli::terminal::{exit_code, output, UsageError};
+use rangekv_cli::{self as cli, backup_restore, ctl, import_export, Cli, CliCommand};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -30,20 +30,20 @@ fn main() -> ExitCode {
         Err(invalid) => return invalid.exit(),
     };
     match command {
-        Command::Start(args) => run(args.plan(args.is_member()), file),
-        Command::Pd(args) => run(args.plan(), file),
-        Command::Demo(args) => cli::demo::demo(&args),
-        Command::Cert(args) => cli::cert::cert(args),
-        Command::Ctl(args) => ctl::ctl(&args),
-        Command::Backup(args) => backup_restore::backup(&args),
-        Command::Restore(args) => backup_restore::restore(&args),
-        Command::Import(args) => import_export::import(&args),
-        Command::Export(args) => import_export::export(&args),
-        Command::Probe(args) => ctl::probe(&args),
-        Command::Bench(args) => rangekv_bench::main(&args, |metrics| output::print(metrics)),
-        Command::Completions { shell } => exit_code(output::print(cli::completions(shell))),
-        Command::Man { directory } => exit_code(cli::write_manual(&directory)),
-        Command::Version => {
+        CliCommand::Start(args) => run(args.plan(args.is_member()), file),
+        CliCommand::Pd(args) => run(args.plan(), file),
+        CliCommand::Demo(args) => cli::demo::demo(&args),
+        CliCommand::Cert(args) => cli::cert::cert(args),
+        CliCommand::Ctl(args) => ctl::ctl(&args),
+        CliCommand::Backup(args) => backup_restore::backup(&args),
+        CliCommand::Restore(args) => backup_restore::restore(&args),
+        CliCommand::Import(args) => import_export::import(&args),
+        CliCommand::Export(args) => import_export::export(&args),
+        CliCommand::Probe(args) => ctl::probe(&args),
+        CliCommand::Bench(args) => rangekv_bench::main(&args, |metrics| output::print(metrics)),
+        CliCommand::Completions { shell } => exit_code(output::print(cli::completions(shell))),
+        CliCommand::Man { directory } => exit_code(cli::write_manual(&directory)),
+        CliCommand::Version => {
             println!("rangekv {}", *cli::VERSION);
             ExitCode::SUCCESS
         }
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs a node, if its command line makes sense.
-fn run(plan: Result<Start, Invalid>, file: Option<ConfigFile>) -> ExitCode {
+fn run(plan: Result<StartOptions, UsageError>, file: Option<ConfigFile>) -> ExitCode {
     let start = match (plan, file) {
         (Ok(start), _) => start,
         (Err(invalid), Some(file)) => return file.explain(&invalid.0).exit(),

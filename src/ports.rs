@@ -2,8 +2,8 @@
 
 use super::files;
 use rangekv_frontend::http::server::STATUS_UNAUTHENTICATED_MAX;
-use rangekv_net::acceptor::{Gate, Rules};
-use rangekv_net::listen::{bind, Listen};
+use rangekv_net::acceptor::{Acceptor, ConnectionRules};
+use rangekv_net::listen::{bind, ListenAddress};
 use rangekv_net::tls::{Tls, HTTP1, HTTP2, LINK};
 use rangekv_node::identity::membership::Addresses;
 use rangekv_pd::state::StoreRole;
@@ -15,15 +15,15 @@ use tokio::net::TcpListener;
 /// The listening ports of a node, and the addresses that it advertises. A placement node opens `grpc` and `http` alone.
 pub struct OpenPorts {
     /// Other stores and administrators.
-    pub grpc: Gate,
+    pub grpc: Acceptor,
     /// Redis clients.
-    pub redis: Option<Gate>,
+    pub redis: Option<Acceptor>,
     /// Status page, JSON API and metrics.
-    pub http: Option<Gate>,
+    pub http: Option<Acceptor>,
     /// DynamoDB clients.
-    pub dynamo: Option<Gate>,
+    pub dynamo: Option<Acceptor>,
     /// Keys and values over HTTP.
-    pub kv: Option<Gate>,
+    pub kv: Option<Acceptor>,
     /// Where others reach them.
     pub addresses: Addresses,
     /// Where `kv` is reached: told to whoever starts the node, and to no other store.
@@ -45,7 +45,7 @@ impl OpenPorts {
         } else {
             None
         };
-        let http = Optional {
+        let http = OptionalPort {
             what: "HTTP",
             flag: "--http-address",
             without: "no status over HTTP",
@@ -54,14 +54,14 @@ impl OpenPorts {
         let http = http.bind(&options.http).await?;
         let (mut dynamo, mut kv) = (None, None);
         if serves_clients {
-            let frontend = Optional {
+            let frontend = OptionalPort {
                 what: "DynamoDB",
                 flag: "--dynamo-address",
                 without: "no DynamoDB frontend",
                 asked_for: options.dynamo_asked_for,
             };
             dynamo = frontend.bind(&options.dynamo).await?;
-            let frontend = Optional {
+            let frontend = OptionalPort {
                 what: "KV",
                 flag: "--kv-http-address",
                 without: "no KV over HTTP",
@@ -69,7 +69,7 @@ impl OpenPorts {
             };
             kv = frontend.bind(&options.kv_http).await?;
         }
-        let told = |listener: &Option<TcpListener>, listen: &Listen| match listener {
+        let told = |listener: &Option<TcpListener>, listen: &ListenAddress| match listener {
             Some(listener) => advertised(listener, listen, remote),
             None => Ok(String::new()),
         };
@@ -87,11 +87,11 @@ impl OpenPorts {
         });
         let [of_grpc, of_redis, of_http, of_dynamo, of_kv] = rules(options, tls);
         Ok(OpenPorts {
-            grpc: Gate::new(grpc, of_grpc),
-            redis: redis.map(|port| Gate::new(port, of_redis)),
-            http: http.map(|port| Gate::new(port, of_http)),
-            dynamo: dynamo.map(|port| Gate::new(port, of_dynamo)),
-            kv: kv.map(|port| Gate::new(port, of_kv)),
+            grpc: Acceptor::new(grpc, of_grpc),
+            redis: redis.map(|port| Acceptor::new(port, of_redis)),
+            http: http.map(|port| Acceptor::new(port, of_http)),
+            dynamo: dynamo.map(|port| Acceptor::new(port, of_dynamo)),
+            kv: kv.map(|port| Acceptor::new(port, of_kv)),
             addresses,
             kv_address,
         })
@@ -99,33 +99,33 @@ impl OpenPorts {
 }
 
 /// The rules of the ports, in the order of [`OpenPorts`].
-fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [Rules; 5] {
+fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [ConnectionRules; 5] {
     // The unauthenticated connections of all ports together leave most file descriptors to others.
     let unauthenticated_max =
-        (files::clients_possible() / 16).clamp(1, Rules::default().unauthenticated_max);
+        (files::clients_possible() / 16).clamp(1, ConnectionRules::default().unauthenticated_max);
     let needs_certificate = options.secure.iter().any(|s| s.client_certificates);
-    let usual = |frontend| Rules {
+    let usual = |frontend| ConnectionRules {
         frontend,
         tls: tls.clone(),
         protocols: &[HTTP1, HTTP2],
         unauthenticated_max,
-        ..Rules::default()
+        ..ConnectionRules::default()
     };
     [
-        Rules {
+        ConnectionRules {
             protocols: &[LINK, HTTP2, HTTP1],
             ..usual("grpc")
         },
-        Rules {
+        ConnectionRules {
             protocols: &[],
             needs_certificate,
             ..usual("redis")
         },
-        Rules {
+        ConnectionRules {
             unauthenticated_max: unauthenticated_max.min(STATUS_UNAUTHENTICATED_MAX),
             ..usual("http")
         },
-        Rules {
+        ConnectionRules {
             needs_certificate,
             ..usual("dynamodb")
         },
@@ -134,7 +134,7 @@ fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [Rules; 5] {
 }
 
 /// A port without which a node can do.
-struct Optional {
+struct OptionalPort {
     what: &'static str,
     flag: &'static str,
     /// Logged when the node goes on without it.
@@ -143,8 +143,8 @@ struct Optional {
     asked_for: bool,
 }
 
-impl Optional {
-    async fn bind(self, listen: &Listen) -> anyhow::Result<Option<TcpListener>> {
+impl OptionalPort {
+    async fn bind(self, listen: &ListenAddress) -> anyhow::Result<Option<TcpListener>> {
         match bind(self.what, self.flag, listen).await {
             Ok(listener) => Ok(Some(listener)),
             Err(error) if self.asked_for => Err(error),
@@ -156,6 +156,10 @@ impl Optional {
     }
 }
 
-fn advertised(listener: &TcpListener, listen: &Listen, remote: bool) -> anyhow::Result<String> {
+fn advertised(
+    listener: &TcpListener,
+    listen: &ListenAddress,
+    remote: bool,
+) -> anyhow::Result<String> {
     Ok(listen.advertised(listener.local_addr()?.port(), remote)?)
 }

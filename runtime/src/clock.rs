@@ -1,6 +1,6 @@
 //! The process's clocks. The pure crates have none: time is an argument there.
 
-use rangekv_store::event::Now;
+use rangekv_store::event::ClockReading;
 use rustix::time::{clock_gettime, ClockId};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -8,8 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 ///
 /// The monotonic part counts the time for which the machine was suspended
 /// (`CLOCK_BOOTTIME`): a lease must not outlive a virtual machine's pause.
-pub fn now() -> Now {
-    Now {
+pub fn now() -> ClockReading {
+    ClockReading {
         mono_ns: mono_ns(),
         wall_ms: wall_ms(),
     }

@@ -12,7 +12,7 @@ use std::fmt;
 
 /// The sites whose pages may use the frontend.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Pages {
+pub enum AllowedOrigins {
     /// Pages of the browser's own machine, such as `http://localhost:3000`, and of these sites, such as
     /// `https://app.example.com`.
     Of(Vec<String>),
@@ -20,17 +20,17 @@ pub enum Pages {
     All,
 }
 
-impl Default for Pages {
+impl Default for AllowedOrigins {
     fn default() -> Self {
-        Pages::Of(Vec::new())
+        AllowedOrigins::Of(Vec::new())
     }
 }
 
 /// A site that can't be the origin of a page.
 #[derive(PartialEq, Eq, Debug)]
-pub struct NoSite(String);
+pub struct InvalidOrigin(String);
 
-impl fmt::Display for NoSite {
+impl fmt::Display for InvalidOrigin {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         write!(
             f,
@@ -40,11 +40,11 @@ impl fmt::Display for NoSite {
     }
 }
 
-impl std::error::Error for NoSite {}
+impl std::error::Error for InvalidOrigin {}
 
-impl Pages {
+impl AllowedOrigins {
     /// Reads a list such as `https://app.example.com,http://10.0.0.5:3000`, or `*` for all pages.
-    pub fn parse(list: &str) -> Result<Pages, NoSite> {
+    pub fn parse(list: &str) -> Result<AllowedOrigins, InvalidOrigin> {
         let mut sites = Vec::new();
         for typed in list
             .split(',')
@@ -52,22 +52,22 @@ impl Pages {
             .filter(|site| !site.is_empty())
         {
             if typed == "*" {
-                return Ok(Pages::All);
+                return Ok(AllowedOrigins::All);
             }
             let site = typed.strip_suffix('/').unwrap_or(typed);
             if host(site).is_none() {
-                return Err(NoSite(typed.into()));
+                return Err(InvalidOrigin(typed.into()));
             }
             sites.push(site.to_owned());
         }
-        Ok(Pages::Of(sites))
+        Ok(AllowedOrigins::Of(sites))
     }
 
     /// Whether pages of `origin`, as a browser names it, may use the frontend.
     pub fn allow(&self, origin: &str) -> bool {
         match self {
-            Pages::All => true,
-            Pages::Of(sites) => {
+            AllowedOrigins::All => true,
+            AllowedOrigins::Of(sites) => {
                 sites.iter().any(|site| site.eq_ignore_ascii_case(origin))
                     || host(origin).is_some_and(|host| is_own_machine(&host))
             }
@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn pages_of_this_machine_and_named_sites_are_allowed() {
-        let named = Pages::parse("https://app.example.com/, http://10.0.0.5:3000").unwrap();
+        let named =
+            AllowedOrigins::parse("https://app.example.com/, http://10.0.0.5:3000").unwrap();
         for (origin, local, of_named) in [
             ("http://localhost:3000", true, true),
             ("http://LOCALHOST", true, true),
@@ -122,23 +123,29 @@ mod tests {
             ("null", false, false),
             ("", false, false),
         ] {
-            assert_eq!(Pages::default().allow(origin), local, "{origin}");
+            assert_eq!(AllowedOrigins::default().allow(origin), local, "{origin}");
             assert_eq!(named.allow(origin), of_named, "{origin}");
-            assert!(Pages::All.allow(origin), "{origin}");
+            assert!(AllowedOrigins::All.allow(origin), "{origin}");
         }
     }
 
     #[test]
     fn lists_of_sites() {
-        assert_eq!(Pages::parse(""), Ok(Pages::default()));
-        assert_eq!(Pages::parse("http://a.example,*"), Ok(Pages::All));
+        assert_eq!(AllowedOrigins::parse(""), Ok(AllowedOrigins::default()));
+        assert_eq!(
+            AllowedOrigins::parse("http://a.example,*"),
+            Ok(AllowedOrigins::All)
+        );
         for wrong in [
             "app.example.com",
             "https://a.example/path",
             "https://",
             "null",
         ] {
-            assert_eq!(Pages::parse(wrong), Err(NoSite(wrong.into())));
+            assert_eq!(
+                AllowedOrigins::parse(wrong),
+                Err(InvalidOrigin(wrong.into()))
+            );
         }
     }
 }

@@ -13,20 +13,20 @@ const AVERAGE_US: u64 = 1_900_000;
 /// Measures the share of its cores or of its processor quota that the process uses.
 #[derive(Default)]
 pub struct CpuUse {
-    last: Option<Reading>,
+    last: Option<CpuReading>,
     percent: u64,
 }
 
 #[derive(Clone, Copy)]
-struct Reading {
+struct CpuReading {
     /// Monotonic.
     at_us: u64,
     used_seconds: f64,
-    limit: Limit,
+    limit: CpuLimit,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Limit {
+struct CpuLimit {
     cores: f64,
     /// The length of all periods in which the quota ran out.
     throttled_us: u64,
@@ -40,7 +40,7 @@ impl CpuUse {
             .last
             .is_none_or(|last| at_us >= last.at_us + AVERAGE_US)
         {
-            let now = Reading::take(at_us);
+            let now = CpuReading::take(at_us);
             self.percent = now
                 .zip(self.last)
                 .map_or(0, |(now, last)| now.percent_since(last));
@@ -50,29 +50,29 @@ impl CpuUse {
     }
 }
 
-impl Reading {
-    fn take(at_us: u64) -> Option<Reading> {
+impl CpuReading {
+    fn take(at_us: u64) -> Option<CpuReading> {
         let stat = procfs::stat()?;
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let files = procfs::group_files(&groups, "cpu", ["cpu.cfs_quota_us", "cpu.max"]);
-        let quotas = files.iter().filter_map(|file| Limit::read(file));
+        let quotas = files.iter().filter_map(|file| CpuLimit::read(file));
         // This rounds a quota down. A quota above the machine's cores is never reached.
         let cores = std::thread::available_parallelism().ok()?.get() as f64;
         let limit = quotas
             .filter(|it| it.cores < cores + 1.0)
             .min_by(|a, b| a.cores.total_cmp(&b.cores))
-            .unwrap_or(Limit {
+            .unwrap_or(CpuLimit {
                 cores,
                 throttled_us: 0,
             });
-        Some(Reading {
+        Some(CpuReading {
             at_us,
             used_seconds: stat.user_seconds + stat.system_seconds,
             limit,
         })
     }
 
-    fn percent_since(self, last: Reading) -> u64 {
+    fn percent_since(self, last: CpuReading) -> u64 {
         let used_us = (self.used_seconds - last.used_seconds) * 1e6 / self.limit.cores;
         let throttled_us = self
             .limit
@@ -82,9 +82,9 @@ impl Reading {
     }
 }
 
-impl Limit {
+impl CpuLimit {
     /// `None` = the group has no quota, which the file says by `max` or -1.
-    fn read(quota_file: &Path) -> Option<Limit> {
+    fn read(quota_file: &Path) -> Option<CpuLimit> {
         let beside = |name| fs::read_to_string(quota_file.with_file_name(name)).ok();
         let text = fs::read_to_string(quota_file).ok()?;
         let mut words = text.split_whitespace();
@@ -98,7 +98,7 @@ impl Limit {
         let periods = stat
             .lines()
             .find_map(|it| it.strip_prefix("nr_throttled ")?.parse::<u64>().ok());
-        Some(Limit {
+        Some(CpuLimit {
             cores: quota_us as f64 / period_us as f64,
             throttled_us: periods.unwrap_or(0) * period_us,
         })
@@ -122,17 +122,17 @@ mod tests {
             ("max 100000\n", None),
         ] {
             fs::write(at("quota"), text).unwrap();
-            let limit = Limit::read(&at("quota"));
+            let limit = CpuLimit::read(&at("quota"));
             assert_eq!(limit.map(|it| (it.cores, it.throttled_us)), expected);
         }
     }
 
     #[test]
     fn the_use_of_the_quota_counts_or_else_the_throttling() {
-        let reading = |at_us, used_seconds, throttled_us| Reading {
+        let reading = |at_us, used_seconds, throttled_us| CpuReading {
             at_us,
             used_seconds,
-            limit: Limit {
+            limit: CpuLimit {
                 cores: 0.25,
                 throttled_us,
             },

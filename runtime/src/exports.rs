@@ -4,7 +4,7 @@
 //! the data directory, and the export is ended before they would fill its disk.
 
 use crate::options::NodeOptions;
-use crate::running_node::Running;
+use crate::running_node::RunningNode;
 use crate::worker_threads::disk::free_bytes;
 use parking_lot::Mutex;
 use rangekv_node::admin::wire::JobProgress;
@@ -22,7 +22,7 @@ const LOG: &str = "log";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs `rangekv export` as a child process, for a client of this node.
-pub struct Exports {
+pub struct ExportRunner {
     /// One export at a time uses it.
     directory: Mutex<PathBuf>,
     /// That of `--secure`.
@@ -32,9 +32,9 @@ pub struct Exports {
 }
 
 /// Is killed when it is dropped.
-struct Process(Child);
+struct ExportProcess(Child);
 
-impl Drop for Process {
+impl Drop for ExportProcess {
     fn drop(&mut self) {
         // Both fail only if it has been waited for.
         drop((self.0.kill(), self.0.wait()));
@@ -65,12 +65,12 @@ pub fn progress(file: &Path) -> Option<JobProgress> {
         })
 }
 
-impl Exports {
+impl ExportRunner {
     /// Removes what an earlier process has left.
-    pub fn new(options: &NodeOptions) -> Exports {
+    pub fn new(options: &NodeOptions) -> ExportRunner {
         let directory = options.data_dir.join("export-scratch");
         remove(&directory);
-        Exports {
+        ExportRunner {
             directory: Mutex::new(directory),
             certificates: options.secure.as_ref().map(|it| it.dir.0.clone()),
             free_bytes_min: options.disk_reserve_bytes.saturating_mul(2),
@@ -81,7 +81,7 @@ impl Exports {
     /// asked again and again. Returns the export's result, and the file at that path if there is one. The error is for people.
     pub fn run(
         &self,
-        node: &Running,
+        node: &RunningNode,
         flags: impl FnOnce(&mut Command, &Path),
         is_wanted: &mut dyn FnMut() -> bool,
     ) -> Result<(Json, Option<File>), String> {
@@ -123,7 +123,7 @@ impl Exports {
             .stdin(Stdio::null())
             .stdout(File::create(&result)?)
             .stderr(File::create(&log)?);
-        let mut process = Process(command.spawn()?);
+        let mut process = ExportProcess(command.spawn()?);
         let status = loop {
             if let Some(status) = process.0.try_wait()? {
                 break status;

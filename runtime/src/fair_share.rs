@@ -22,59 +22,59 @@ const PREEMPTION_NS: u64 = 2_000_000_000;
 
 /// The user who owns some slow work.
 #[derive(Clone)]
-pub struct Owner {
+pub struct WorkOwner {
     pub user: UserTag,
     /// Whether anybody still waits for the result. Once false, it stays so.
     pub is_waiting: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
-impl Owner {
+impl WorkOwner {
     /// The owner of work that is never cancelled.
-    pub fn uncancellable(user: UserTag) -> Owner {
+    pub fn uncancellable(user: UserTag) -> WorkOwner {
         let is_waiting = Arc::new(|| true);
-        Owner { user, is_waiting }
+        WorkOwner { user, is_waiting }
     }
 }
 
 /// Shares processors and memory fairly between the users who have slow work on this node.
-pub struct Shares {
+pub struct FairShareScheduler {
     processors: usize,
     /// Only users with running work. Each thread locks it once in a slice.
-    users: Mutex<BTreeMap<UserTag, Account>>,
+    users: Mutex<BTreeMap<UserTag, UserAccount>>,
 }
 
 #[derive(Default)]
-struct Account {
-    running: Vec<Arc<Work>>,
+struct UserAccount {
+    running: Vec<Arc<ScheduledWork>>,
     /// When the user's share will have paid for its slices so far, monotonic ns: a leaky bucket.
     paid_ns: u64,
 }
 
-struct Work {
-    shares: Arc<Shares>,
-    owner: Owner,
+struct ScheduledWork {
+    shares: Arc<FairShareScheduler>,
+    owner: WorkOwner,
     reserved_bytes: AtomicUsize,
     is_preempted: AtomicBool,
 }
 
 /// Counts as running work of its user until it is dropped.
-pub struct Registration(Arc<Work>);
+pub struct WorkRegistration(Arc<ScheduledWork>);
 
 thread_local! {
-    static CURRENT: RefCell<Option<Arc<Work>>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Arc<ScheduledWork>>> = const { RefCell::new(None) };
     static SLICE_BEGAN_NS: Cell<u64> = const { Cell::new(0) };
 }
 
-impl Shares {
+impl FairShareScheduler {
     /// For a process that may use so many processors.
-    pub fn new(processors: usize) -> Arc<Shares> {
+    pub fn new(processors: usize) -> Arc<FairShareScheduler> {
         let users = Mutex::default();
-        Arc::new(Shares { processors, users })
+        Arc::new(FairShareScheduler { processors, users })
     }
 
     /// Counts work that is about to run.
-    pub fn register(self: &Arc<Self>, owner: Owner) -> Registration {
-        let work = Arc::new(Work {
+    pub fn register(self: &Arc<Self>, owner: WorkOwner) -> WorkRegistration {
+        let work = Arc::new(ScheduledWork {
             shares: self.clone(),
             owner,
             reserved_bytes: AtomicUsize::new(0),
@@ -83,7 +83,7 @@ impl Shares {
         let mut users = self.users.lock();
         let account = users.entry(work.owner.user).or_default();
         account.running.push(work.clone());
-        Registration(work)
+        WorkRegistration(work)
     }
 
     /// The number of threads of each user who has any.
@@ -113,8 +113,8 @@ impl Shares {
 
     /// Preempts the largest work of the user with the most memory, if that is more than `user` would have with `bytes` more.
     fn preempt_for(&self, user: UserTag, bytes: usize) -> Option<()> {
-        let of_work = |work: &Arc<Work>| work.reserved_bytes.load(Relaxed);
-        let of_user = |account: &Account| account.running.iter().map(of_work).sum::<usize>();
+        let of_work = |work: &Arc<ScheduledWork>| work.reserved_bytes.load(Relaxed);
+        let of_user = |account: &UserAccount| account.running.iter().map(of_work).sum::<usize>();
         let users = self.users.lock();
         let wanted = of_user(users.get(&user)?).saturating_add(bytes);
         let others = users.iter().filter(|it| *it.0 != user).map(|it| it.1);
@@ -126,22 +126,22 @@ impl Shares {
     }
 }
 
-impl Registration {
+impl WorkRegistration {
     /// Does the work on this thread.
     pub fn run<T>(self, work: impl FnOnce() -> T) -> T {
-        struct Outer(Option<Arc<Work>>);
-        impl Drop for Outer {
+        struct RestoreOnDrop(Option<Arc<ScheduledWork>>);
+        impl Drop for RestoreOnDrop {
             fn drop(&mut self) {
                 CURRENT.set(self.0.take());
             }
         }
-        let _outer = Outer(CURRENT.replace(Some(self.0.clone())));
+        let _outer = RestoreOnDrop(CURRENT.replace(Some(self.0.clone())));
         SLICE_BEGAN_NS.set(clock::mono_ns());
         work()
     }
 }
 
-impl Drop for Registration {
+impl Drop for WorkRegistration {
     fn drop(&mut self) {
         let (mut users, user) = (self.0.shares.users.lock(), self.0.owner.user);
         let running = &mut users.entry(user).or_default().running;
@@ -152,7 +152,7 @@ impl Drop for Registration {
     }
 }
 
-impl Work {
+impl ScheduledWork {
     fn goes_on(&self) -> bool {
         !self.is_preempted.load(Relaxed) && (self.owner.is_waiting)()
     }
@@ -216,8 +216,8 @@ pub fn release(bytes: usize) {
 mod tests {
     use super::*;
 
-    fn register(shares: &Arc<Shares>, name: &str) -> Registration {
-        shares.register(Owner::uncancellable(UserTag::of(name.as_bytes())))
+    fn register(shares: &Arc<FairShareScheduler>, name: &str) -> WorkRegistration {
+        shares.register(WorkOwner::uncancellable(UserTag::of(name.as_bytes())))
     }
 
     #[test]
@@ -229,7 +229,7 @@ mod tests {
             (60, 60, Some(70)),
             (4, 60, None),
         ] {
-            let shares = Shares::new(8);
+            let shares = FairShareScheduler::new(8);
             let names = [vec!["a"; own], vec!["b"; others]].concat();
             let running = Vec::from_iter(names.iter().map(|name| register(&shares, name)));
             assert_eq!(shares.charge(UserTag::of(b"a"), 280, 280), paid);
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn released_memory_is_no_reason_to_yield() {
-        let shares = Shares::new(1);
+        let shares = FairShareScheduler::new(1);
         register(&shares, "a").run(|| {
             assert!(reserve(100, || true));
             release(90);
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn only_another_user_with_more_memory_yields() {
-        let shares = Shares::new(1);
+        let shares = FairShareScheduler::new(1);
         let (large, small) = (register(&shares, "a"), register(&shares, "a"));
         large.0.reserved_bytes.store(70, Relaxed);
         small.0.reserved_bytes.store(30, Relaxed);

@@ -7,7 +7,7 @@
 
 use crossbeam::channel::{bounded, Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
-use rangekv_node::world::Files;
+use rangekv_node::world::DataDirFiles;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,19 +18,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLLS_MAX: usize = 50;
 
 /// Whether the worker is stuck; `None` = the node is still starting, and waits for its disk.
-type IsStuck = Box<dyn Fn() -> Option<bool> + Send + Sync>;
+type StuckProbe = Box<dyn Fn() -> Option<bool> + Send + Sync>;
 
 /// The small files of the data directory, with writes that time out when the disk hangs.
 pub struct TimedFiles {
-    files: Arc<dyn Files>,
-    is_stuck: IsStuck,
+    files: Arc<dyn DataDirFiles>,
+    is_stuck: StuckProbe,
     /// The result of the write that was given up last.
     abandoned: Mutex<Option<Receiver<io::Result<()>>>>,
 }
 
 impl TimedFiles {
     /// Limits the time of writes to `files`.
-    pub fn new(files: Arc<dyn Files>, is_stuck: IsStuck) -> Self {
+    pub fn new(files: Arc<dyn DataDirFiles>, is_stuck: StuckProbe) -> Self {
         TimedFiles {
             files,
             is_stuck,
@@ -39,7 +39,7 @@ impl TimedFiles {
     }
 }
 
-impl Files for TimedFiles {
+impl DataDirFiles for TimedFiles {
     fn path(&self) -> &Path {
         self.files.path()
     }

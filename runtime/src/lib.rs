@@ -31,20 +31,20 @@ pub mod secure;
 pub mod trace;
 
 pub mod clock;
+pub mod cors;
 mod cpu;
 pub mod exports;
+mod fair_share;
 pub mod files;
 pub mod log;
 pub mod memory;
 mod notices;
-pub mod cors;
 pub mod procfs;
 pub mod pubsub;
 pub mod quarantine;
 mod rate_limiter;
 pub mod recent_log;
 pub mod search;
-mod fair_share;
 
 /// Starts a thread that nobody joins. docs/design/threads.md lists the names.
 pub fn spawn_thread(name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {

@@ -1,7 +1,7 @@
 //! How a store shares out its memory, and what it does when memory runs short: admission control.
 //!
 //! The usable memory is the machine's, or the limit of the process's control group. Everything that holds data for a
-//! while has a bound that follows it ([`Budget`]): caches, memtables, the Raft log's copy in memory, writes in flight,
+//! while has a bound that follows it ([`MemoryBudgets`]): caches, memtables, the Raft log's copy in memory, writes in flight,
 //! waiting requests, and replies that a client has not read. By default the sum is at most five eighths of the usable
 //! memory, and a quarter more with search indexes.
 //!
@@ -12,14 +12,14 @@
 //! ([`MemoryWatch::has_memory_for`]). Work that runs beside other work holds a [`Reservation`], so that no two count on the same
 //! free bytes: a slow evaluation, a large reply on a link, a transaction across ranges, a [request](rangekv_node::request_memory) over HTTP.
 
-use super::options::CACHE_BYTES_MIN;
 use super::fair_share;
+use super::options::CACHE_BYTES_MIN;
 use crate::clock;
 use crate::procfs;
-use rangekv_model::memory::{Guard, Usage};
+use rangekv_model::memory::{EvaluationMemory, MemoryCheck};
 use rangekv_model_redis::reply;
 use rangekv_net::frame::FRAME_BYTES;
-use rangekv_proto::reservation::{copies, Pool, Reservation};
+use rangekv_proto::reservation::{copies, MemoryPool, Reservation};
 use rangekv_proto::{ReplySink, RequestError};
 use rangekv_store::metrics::{Metrics, Refusal};
 use std::cell::Cell;
@@ -40,7 +40,7 @@ const MEMTABLES_MAX: u64 = 3;
 
 /// The bounds, bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Budget {
+pub struct MemoryBudgets {
     /// Records and blocks that were read before.
     pub cache: u64,
     /// One memtable; there are up to [`MEMTABLES_MAX`].
@@ -59,7 +59,7 @@ pub struct Budget {
     pub search: u64,
 }
 
-impl Budget {
+impl MemoryBudgets {
     /// The bounds for a process that may use `usable` bytes; `None` = not known, taken for a small machine.
     ///
     /// The caches get an eighth, because other programs run on the machine, too. `cache` overrides that, but leaves
@@ -68,7 +68,7 @@ impl Budget {
         let all = usable.unwrap_or(0);
         let share = |part: u64, least: u64, most: u64| (all / part).clamp(least * MIB, most * MIB);
         let usual = (all / 8).clamp(CACHE_BYTES_MIN, CACHE_BYTES_USUAL_MAX);
-        let budget = Budget {
+        let budget = MemoryBudgets {
             cache: cache.unwrap_or(usual),
             memtable: share(32, 8, 64),
             log: share(16, 16, 256),
@@ -82,7 +82,7 @@ impl Budget {
             let enough = usable / 100 * ENOUGH_PERCENT;
             enough.saturating_sub(budget.beside_cache())
         });
-        Budget {
+        MemoryBudgets {
             cache: budget.cache.min(room.max(CACHE_BYTES_MIN)),
             ..budget
         }
@@ -90,12 +90,16 @@ impl Budget {
 
     /// The bounds for this process.
     pub fn of_this_process(cache: Option<u64>) -> Self {
-        Budget::of(procfs::usable_memory(), cache)
+        MemoryBudgets::of(procfs::usable_memory(), cache)
     }
 
     /// The most that everything but the caches holds, as far as one client and one range go.
     fn beside_cache(&self) -> u64 {
-        MEMTABLES_MAX * self.memtable + self.log + self.pending_writes + self.requests + self.replies
+        MEMTABLES_MAX * self.memtable
+            + self.log
+            + self.pending_writes
+            + self.requests
+            + self.replies
     }
 }
 
@@ -227,7 +231,7 @@ impl MemoryWatch {
     }
 
     /// Decides whether an evaluation that begins now may go on. It may while the copies of its result would fit.
-    pub fn guard(self: &Arc<Self>) -> Guard {
+    pub fn guard(self: &Arc<Self>) -> MemoryCheck {
         let (watch, before) = (self.clone(), OnceLock::new());
         let reservation = Reservation::new(self.clone());
         Arc::new(move |usage| {
@@ -342,7 +346,7 @@ impl MemoryWatch {
     }
 }
 
-impl Pool for MemoryWatch {
+impl MemoryPool for MemoryWatch {
     fn take(&self, bytes: usize) -> bool {
         fair_share::reserve(bytes, || {
             // Added first: of two threads that ask at once, at least one sees the other's bytes.
@@ -395,7 +399,7 @@ pub fn disable_huge_pages() {
 /// A scan may only count or search, and what was made may be freed, so both count as far as the process has grown.
 /// Records that are fetched by key may be shared with the cache until the reply is made, so they count in full, up to the
 /// longest reply.
-fn result_bytes(usage: Usage, growth: u64) -> u64 {
+fn result_bytes(usage: EvaluationMemory, growth: u64) -> u64 {
     let kept = growth.min(usage.scanned_bytes + usage.fetched_bytes + usage.made_bytes);
     let shared = usage.fetched_bytes.min(reply::BYTES_MAX as u64);
     kept.max(shared).max(usage.next_bytes)
@@ -418,7 +422,7 @@ mod tests {
             (0, 0, 90, 1, 80, 80),
             (0, 0, 400, 400, 0, 400),
         ] {
-            let memory = Usage {
+            let memory = EvaluationMemory {
                 scanned_bytes: scanned * MIB,
                 fetched_bytes: fetched * MIB,
                 made_bytes: made * MIB,
@@ -488,25 +492,26 @@ mod tests {
 
     #[test]
     fn a_large_machine_has_the_largest_bounds_and_a_small_one_keeps_memory_free() {
-        let large = Budget::of(Some(64 << 30), None);
+        let large = MemoryBudgets::of(Some(64 << 30), None);
         assert_eq!(large.cache, 1 << 30);
         assert_eq!((large.memtable, large.log), (64 * MIB, 256 * MIB));
         for mib in [400, 512, 1000, 2000, 4000] {
-            let budget = Budget::of(Some(mib * MIB), None);
+            let budget = MemoryBudgets::of(Some(mib * MIB), None);
             let all = budget.cache + budget.beside_cache();
             assert!(all <= mib * MIB * 5 / 8, "{mib} MiB: {all}");
         }
-        assert_eq!(Budget::of(None, None).cache, CACHE_BYTES_MIN);
+        assert_eq!(MemoryBudgets::of(None, None).cache, CACHE_BYTES_MIN);
     }
 
     #[test]
     fn caches_of_any_size_leave_memory_for_requests() {
-        let cache =
-            |mib: u64, asked: u64| Budget::of(Some(mib * MIB), Some(asked * MIB)).cache / MIB;
+        let cache = |mib: u64, asked: u64| {
+            MemoryBudgets::of(Some(mib * MIB), Some(asked * MIB)).cache / MIB
+        };
         assert_eq!(cache(64 << 10, 40 << 10), 40 << 10);
         assert_eq!(cache(4096, 1024), 1024);
         for mib in [512, 1024, 4096, 64 << 10] {
-            let budget = Budget::of(Some(mib * MIB), Some(1 << 40));
+            let budget = MemoryBudgets::of(Some(mib * MIB), Some(1 << 40));
             let full = MemoryWatch {
                 usable_bytes: mib * MIB,
                 ..MemoryWatch::default()
@@ -516,6 +521,6 @@ mod tests {
             assert!(!full.is_short(), "{mib} MiB: {budget:?}");
         }
         // Where nothing is known of the machine, the flag is believed.
-        assert_eq!(Budget::of(None, Some(8 << 30)).cache, 8 << 30);
+        assert_eq!(MemoryBudgets::of(None, Some(8 << 30)).cache, 8 << 30);
     }
 }

@@ -6,9 +6,9 @@
 use bytes::{Bytes, BytesMut};
 use rangekv_proto::{ReplySink, Response};
 use rangekv_router::stores::Stores;
-use rangekv_router_redis::pubsub::events::{EventForwarder, Notice};
-use rangekv_router_redis::pubsub::Hub;
-use rangekv_store::notices::{Notices, NOTES, TAKEN_OVER, WRITTEN};
+use rangekv_router_redis::pubsub::events::{EventForwarder, LeaderNotice};
+use rangekv_router_redis::pubsub::PubSubHub;
+use rangekv_store::notices::{WriteNotifier, NOTES, TAKEN_OVER, WRITTEN};
 use rangekv_store::shared::StoreShared;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ const BATCH_BYTES: usize = 64 << 10;
 /// How often this node greets the others.
 const GREET_EVERY: Duration = Duration::from_secs(1);
 
-enum Heard {
+enum ForwarderInput {
     /// From the worker.
     Notice(u64, Bytes),
     /// An answer to the event forwarder.
@@ -32,21 +32,21 @@ enum Heard {
 
 /// The size of the queue between the worker and the thread.
 #[derive(Default)]
-struct Load {
+struct NoticeBacklog {
     bytes: AtomicUsize,
     has_dropped: AtomicBool,
 }
 
-struct FromWorker(Sender<Heard>, Arc<Load>);
+struct NoticeSender(Sender<ForwarderInput>, Arc<NoticeBacklog>);
 
-impl ReplySink for FromWorker {
+impl ReplySink for NoticeSender {
     fn complete(&self, token: u64, response: Response) {
         // What a leader could not write did not happen.
         let Ok(notice) = response else { return };
-        let FromWorker(thread, load) = self;
+        let NoticeSender(thread, load) = self;
         let length = notice.len();
         if load.bytes.fetch_add(length, Ordering::Relaxed) > WAITING_MAX
-            || thread.send(Heard::Notice(token, notice)).is_err()
+            || thread.send(ForwarderInput::Notice(token, notice)).is_err()
         {
             load.bytes.fetch_sub(length, Ordering::Relaxed);
             load.has_dropped.store(true, Ordering::Relaxed);
@@ -57,12 +57,12 @@ impl ReplySink for FromWorker {
     fn at_work(&self, _: u64) {}
 }
 
-struct Answers(Sender<Heard>);
+struct AnswerSink(Sender<ForwarderInput>);
 
-impl ReplySink for Answers {
+impl ReplySink for AnswerSink {
     fn complete(&self, token: u64, response: Response) {
         // The thread ends with the process.
-        drop(self.0.send(Heard::Answer(token, response)));
+        drop(self.0.send(ForwarderInput::Answer(token, response)));
     }
 
     /// Other nodes answer at once.
@@ -70,20 +70,24 @@ impl ReplySink for Answers {
 }
 
 /// Starts the thread, and has the worker of `stores` tell it what is wanted. It ends with the process.
-pub fn start(hub: &Arc<Hub>, stores: Arc<dyn Stores>, shared: &StoreShared) -> io::Result<()> {
+pub fn start(
+    hub: &Arc<PubSubHub>,
+    stores: Arc<dyn Stores>,
+    shared: &StoreShared,
+) -> io::Result<()> {
     let (send, heard) = channel();
-    let load = Arc::<Load>::default();
-    let answers = Arc::new(Answers(send.clone()));
+    let load = Arc::<NoticeBacklog>::default();
+    let answers = Arc::new(AnswerSink(send.clone()));
     let forwarder = EventForwarder::new(hub.clone(), stores, answers);
-    let from_worker = Arc::new(FromWorker(send, load.clone()));
-    let notices = Notices::new(hub.peer_subscriptions.subscriptions(), from_worker);
+    let from_worker = Arc::new(NoticeSender(send, load.clone()));
+    let notices = WriteNotifier::new(hub.peer_subscriptions.subscriptions(), from_worker);
     if shared.notices.set(notices).is_err() {
         return Err(io::Error::other("the worker has somebody to tell already"));
     }
     super::spawn_thread("notices", move || run(&forwarder, &heard, &load))
 }
 
-fn run(forwarder: &EventForwarder, heard: &Receiver<Heard>, load: &Load) {
+fn run(forwarder: &EventForwarder, heard: &Receiver<ForwarderInput>, load: &NoticeBacklog) {
     let mut greeted = Instant::now();
     loop {
         let left = GREET_EVERY.saturating_sub(greeted.elapsed());
@@ -106,22 +110,26 @@ fn run(forwarder: &EventForwarder, heard: &Receiver<Heard>, load: &Load) {
 }
 
 /// Passes notices on, those of one kind together.
-fn take_in(forwarder: &EventForwarder, load: &Load, all: impl Iterator<Item = Heard>) {
+fn take_in(
+    forwarder: &EventForwarder,
+    load: &NoticeBacklog,
+    all: impl Iterator<Item = ForwarderInput>,
+) {
     let mut together: Option<(u64, BytesMut)> = None;
     let pass_on = |kind: u64, bytes: BytesMut| {
         let bytes = bytes.freeze();
         load.bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
         match kind {
-            NOTES => forwarder.pass_on(Notice::Events(bytes)),
-            WRITTEN => forwarder.pass_on(Notice::Written(bytes)),
-            TAKEN_OVER => forwarder.pass_on(Notice::TakenOver(bytes)),
+            NOTES => forwarder.pass_on(LeaderNotice::Events(bytes)),
+            WRITTEN => forwarder.pass_on(LeaderNotice::Written(bytes)),
+            TAKEN_OVER => forwarder.pass_on(LeaderNotice::TakenOver(bytes)),
             _ => unreachable!("the worker has three kinds of notices"),
         }
     };
     for heard in all {
         let (kind, notice) = match heard {
-            Heard::Notice(kind, notice) => (kind, notice),
-            Heard::Answer(token, response) => {
+            ForwarderInput::Notice(kind, notice) => (kind, notice),
+            ForwarderInput::Answer(token, response) => {
                 forwarder.on_response(token, &response);
                 continue;
             }

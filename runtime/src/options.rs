@@ -1,11 +1,11 @@
 //! The options of a node. The command line (`cli/src/`) fills them in.
 
-use super::memory::Budget;
-use crate::cors::Pages;
+use super::memory::MemoryBudgets;
+use crate::cors::AllowedOrigins;
 use crate::secure::SecureOptions;
 use crate::trace::TraceOptions;
-use rangekv_net::listen::Listen;
-use rangekv_node::identity::{Contacts, FirstStart};
+use rangekv_net::listen::ListenAddress;
+use rangekv_node::identity::{FirstStartMode, SeedAddresses};
 use rangekv_pd::state::StoreRole;
 use rangekv_router_redis::session::ClusterMode;
 use std::collections::BTreeMap;
@@ -41,31 +41,31 @@ pub struct NodeOptions {
     /// Where everything is kept.
     pub data_dir: PathBuf,
     /// What to do if the data directory is empty. Without effect otherwise.
-    pub first_start: FirstStart,
+    pub first_start: FirstStartMode,
     /// Where to look for the others when they can't be found where they were.
-    pub contacts: Contacts,
+    pub contacts: SeedAddresses,
     /// The file of the audit log, or `-` for standard output; `None` = `audit.log` in the data directory.
     pub audit_log: Option<PathBuf>,
     /// Raft, admin services and forwarding.
-    pub grpc: Listen,
+    pub grpc: ListenAddress,
     /// Where Redis clients connect.
-    pub redis: Listen,
+    pub redis: ListenAddress,
     /// The file with the password of Redis's user `default`; `None` = `RANGEKV_REQUIREPASS` has it, or there is none.
     pub requirepass_file: Option<PathBuf>,
     /// Status page, JSON API and metrics.
-    pub http: Listen,
+    pub http: ListenAddress,
     /// Somebody asked for that very address: without it the process can't start.
     pub http_asked_for: bool,
     /// Where DynamoDB clients connect.
-    pub dynamo: Listen,
+    pub dynamo: ListenAddress,
     /// Somebody asked for that very address: without it the process can't start.
     pub dynamo_asked_for: bool,
     /// Which web pages may use the DynamoDB address.
-    pub dynamo_pages: Pages,
+    pub dynamo_pages: AllowedOrigins,
     /// Access keys that may do everything at the DynamoDB address.
     pub dynamo_credentials_file: Option<PathBuf>,
     /// Keys and values over HTTP.
-    pub kv_http: Listen,
+    pub kv_http: ListenAddress,
     /// Somebody asked for that very address: without it the process can't start.
     pub kv_http_asked_for: bool,
     /// Data ranges that a bootstrap makes, or the first store of a cluster of placement nodes;
@@ -115,7 +115,7 @@ pub struct BackupOptions {
 impl Default for NodeOptions {
     /// `rangekv start` without flags: a cluster of one in `./rangekv-data`.
     fn default() -> Self {
-        let local = |port: u16| Listen {
+        let local = |port: u16| ListenAddress {
             bind: format!("127.0.0.1:{port}"),
             advertise: None,
         };
@@ -125,8 +125,8 @@ impl Default for NodeOptions {
             role: StoreRole::Store,
             secure: None,
             data_dir: "rangekv-data".into(),
-            first_start: FirstStart::Single,
-            contacts: Contacts::default(),
+            first_start: FirstStartMode::Single,
+            contacts: SeedAddresses::default(),
             audit_log: None,
             requirepass_file: None,
             grpc: local(50051),
@@ -135,7 +135,7 @@ impl Default for NodeOptions {
             http_asked_for: false,
             dynamo: local(8000),
             dynamo_asked_for: false,
-            dynamo_pages: Pages::default(),
+            dynamo_pages: AllowedOrigins::default(),
             dynamo_credentials_file: None,
             kv_http: local(9080),
             kv_http_asked_for: false,
@@ -178,12 +178,12 @@ impl NodeOptions {
     }
 
     /// How this process shares out its memory. A placement node reads next to nothing.
-    pub fn memory(&self) -> Budget {
+    pub fn memory(&self) -> MemoryBudgets {
         let cache_bytes = match self.role {
             StoreRole::Store => self.cache_bytes,
             StoreRole::Placement => Some(CACHE_BYTES_MIN),
         };
-        Budget::of_this_process(cache_bytes)
+        MemoryBudgets::of_this_process(cache_bytes)
     }
 
     /// Threads of the runtime: gRPC, HTTP. Half the cores, for that reason.

@@ -1,30 +1,30 @@
 //! Builds a store that is a member of a cluster: opens its data, makes its worker ready to run, and starts its background
 //! tasks.
 
-use super::exports::Exports;
-use super::memory::{warn_of_small_cache, Budget, MemoryWatch};
+use super::exports::ExportRunner;
+use super::fair_share::{self, WorkOwner};
+use super::memory::{warn_of_small_cache, MemoryBudgets, MemoryWatch};
 use super::notices;
 use super::options::NodeOptions;
-use super::pubsub::Inbound;
+use super::pubsub::InboundPubSub;
 use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
-use super::running_node::Running;
-use super::fair_share::{self, Owner};
+use super::running_node::RunningNode;
 use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
 use super::stores::NodeStores;
 use super::transport::{Transport, FRONTENDS, MAIN, REPORTS};
 use super::worker_threads::ballast::Ballast;
-use super::worker_threads::catch_up::CatchUp;
+use super::worker_threads::catch_up::CatchUpThreads;
 use super::worker_threads::disk::{self, DiskWatch};
-use super::worker_threads::driver::{self, Sources};
-use super::worker_threads::evaluations::Evaluations;
-use super::worker_threads::mailbox::{mailbox, Inbox, Limits, Mailbox};
-use super::worker_threads::store_latency;
+use super::worker_threads::disk_reads::PrefetchQueue;
+use super::worker_threads::driver::{self, EventSources};
+use super::worker_threads::evaluations::EvaluationPool;
+use super::worker_threads::mailbox::{mailbox, Inbox, Mailbox, MailboxLimits};
 use super::worker_threads::pool::WorkerPool;
-use super::worker_threads::round::{Post, Rounds};
-use super::worker_threads::storage::{self, Opened};
-use super::worker_threads::syncers::Syncers;
-use super::worker_threads::disk_reads::Warming;
+use super::worker_threads::round::{RoundContext, WorkerOutbox};
+use super::worker_threads::storage::{self, OpenedStore};
+use super::worker_threads::store_latency;
+use super::worker_threads::syncers::LogSyncThreads;
 use super::worker_threads::watchdog::Watchdog;
 use super::world::{RealMachine, RealWorld};
 use crate::clock;
@@ -32,21 +32,21 @@ use crate::trace::Tracer;
 use anyhow::Context;
 use crossbeam::channel::{unbounded, Receiver};
 use rangekv_model_redis::script::busy;
-use rangekv_net::poll::ports::{Entrance, Ports};
+use rangekv_net::poll::ports::{PollRegistrar, PolledSockets};
 use rangekv_node::identity::membership::Membership;
-use rangekv_node::placement::Placement;
+use rangekv_node::placement::PlacementServer;
 use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};
 use rangekv_node::{Node, NodeParts, Task};
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::StoreId;
-use rangekv_router_redis::pubsub::Hub;
-use rangekv_router_redis::server::Workplace;
-use rangekv_router_redis::settings::{events, Values, BUSY_AFTER};
-use rangekv_store::event::{Offloaded, SnapshotToSend};
+use rangekv_router_redis::pubsub::PubSubHub;
+use rangekv_router_redis::server::ThreadResources;
+use rangekv_router_redis::settings::{events, SettingValues, BUSY_AFTER};
+use rangekv_store::event::{OffloadedWork, SnapshotToSend};
 use rangekv_store::metrics::{MessageDrop, Metrics};
 use rangekv_store::reader::LocalReader;
-use rangekv_store::replica::txn::Orphan;
-use rangekv_store::trace::{Election, Traced};
+use rangekv_store::replica::txn::OrphanedAttempt;
+use rangekv_store::trace::{Election, RequestTimings};
 use rangekv_store::wire::{self, Envelope};
 use rangekv_store::worker::Worker;
 use std::future::Future;
@@ -64,24 +64,24 @@ const MEET_MAX: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A store with everything but its worker's thread.
-pub struct Prepared {
+pub struct PreparedStore {
     /// What services and frontends share.
-    pub running: Arc<Running>,
+    pub running: Arc<RunningNode>,
     worker: Worker,
     inbox: Inbox,
     watchdog: Watchdog,
     /// The threads of the Redis frontend.
-    frontends: Vec<Arc<Entrance>>,
-    syncers: Syncers,
+    frontends: Vec<Arc<PollRegistrar>>,
+    syncers: LogSyncThreads,
     workers: RangeInclusive<usize>,
     /// What each thread of the Redis frontend works with.
-    pub places: Vec<Workplace>,
-    post: StorePost,
+    pub places: Vec<ThreadResources>,
+    post: StoreOutbox,
     /// It has made its first ranges just now.
     is_new: bool,
 }
 
-impl Prepared {
+impl PreparedStore {
     /// Starts the worker, on a new store once there is somebody to hear its first words.
     pub async fn start_worker(self) -> anyhow::Result<JoinHandle<Worker>> {
         if self.is_new {
@@ -100,15 +100,16 @@ impl Prepared {
         let (mut worker, post, syncers) = (self.worker, self.post, self.syncers);
         let workers = self.workers;
         let metrics = stores.shared.metrics.clone();
-        let warming = Warming::start(&stores.reader, &stores.disk_waits, &stores.mailbox, metrics);
-        let sources = Sources {
+        let warming =
+            PrefetchQueue::start(&stores.reader, &stores.disk_waits, &stores.mailbox, metrics);
+        let sources = EventSources {
             inbox: self.inbox,
             ports,
             warming: warming.context("the threads that read the disk")?,
         };
         worker.measure_with(Box::new(clock::mono_ns));
         let run = move || {
-            let rounds = Rounds {
+            let rounds = RoundContext {
                 post: &post,
                 syncers: &syncers,
                 memory: &stores.memory,
@@ -134,20 +135,20 @@ pub async fn prepare(
     options: &NodeOptions,
     process: &Arc<RealWorld>,
     background: &mut JoinSet<anyhow::Result<()>>,
-) -> anyhow::Result<Prepared> {
+) -> anyhow::Result<PreparedStore> {
     let memory = options.memory();
     let opened = open_within(membership, options, memory).await?;
     assemble((opened, memory), membership, options, process, background)
 }
 
-/// Not async, for the reason of [`Prepared::spawn_worker`].
+/// Not async, for the reason of [`PreparedStore::spawn_worker`].
 fn assemble(
-    (opened, memory): (Opened, Budget),
+    (opened, memory): (OpenedStore, MemoryBudgets),
     membership: &Arc<Membership>,
     options: &NodeOptions,
     process: &Arc<RealWorld>,
     background: &mut JoinSet<anyhow::Result<()>>,
-) -> anyhow::Result<Prepared> {
+) -> anyhow::Result<PreparedStore> {
     let (ports, mailbox, inbox) = post_office(&memory, &opened.shared.metrics)?;
     let Transports {
         machine,
@@ -176,7 +177,8 @@ fn assemble(
     })?;
     start_sequencer(node.clone(), stores.clone(), sequencer_mail)
         .context("the thread of the sequencer")?;
-    let syncers = Syncers::start(mailbox.clone()).context("the threads that sync the raft log")?;
+    let syncers =
+        LogSyncThreads::start(mailbox.clone()).context("the threads that sync the raft log")?;
     store_latency::start(mailbox.clone()).context("the thread that measures the worker's pace")?;
     let rate_limiter = |most| RateLimiter::new(RATE_MIN..=most, mailbox.clone());
     let compactions = rate_limiter(RATE_MAX);
@@ -192,12 +194,12 @@ fn assemble(
         options.log_history_bytes,
     )));
     let (hub, pubsub) = publish(&stores, &node)?;
-    let running = Arc::new(Running {
+    let running = Arc::new(RunningNode {
         snapshots: SnapshotReceiver::new(options, &node, &machine, snapshots.clone()),
         process: process.clone(),
         disk: machine.disk.clone(),
         tracer: machine.tracer.clone(),
-        exports: Exports::new(options),
+        exports: ExportRunner::new(options),
         has_backup_target: options.backup.is_some(),
         search: opened.search,
         metrics: Default::default(),
@@ -208,14 +210,14 @@ fn assemble(
         mailbox,
         stores,
     });
-    let post = StorePost {
+    let post = StoreOutbox {
         node: running.clone(),
         snapshots: SnapshotSender::spawn(options.snapshots_max, snapshots, &running)
             .context("the snapshot threads")?,
-        for_replicas: CatchUp::start(&running.mailbox, running.shared.metrics.clone())
+        for_replicas: CatchUpThreads::start(&running.mailbox, running.shared.metrics.clone())
             .context("the threads for replicas that lag")?,
     };
-    Ok(Prepared {
+    Ok(PreparedStore {
         watchdog: Watchdog {
             pulse: Arc::default(),
             mailbox: running.mailbox.clone(),
@@ -262,8 +264,8 @@ pub fn spawn_all(tasks: Vec<Task>, background: &mut JoinSet<anyhow::Result<()>>)
 async fn open_within(
     membership: &Arc<Membership>,
     options: &NodeOptions,
-    memory: Budget,
-) -> anyhow::Result<Opened> {
+    memory: MemoryBudgets,
+) -> anyhow::Result<OpenedStore> {
     warn_of_small_cache(options.cache_bytes, memory.cache);
     rangekv_model::time_budget::set_clock(crate::clock::mono_ns);
     rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
@@ -273,7 +275,11 @@ async fn open_within(
 
 /// Opens the data. A store that has stopped for lack of disk space is to start, so that it can be emptied: its ballast
 /// yields.
-fn open(membership: &Membership, memory: Budget, reserve: u64) -> anyhow::Result<Opened> {
+fn open(
+    membership: &Membership,
+    memory: MemoryBudgets,
+    reserve: u64,
+) -> anyhow::Result<OpenedStore> {
     let ballast = Ballast::of(membership.path(), reserve);
     let balanced = disk::free_bytes(membership.path()).and_then(|f| ballast.balance(f, reserve));
     if let Err(error) = balanced {
@@ -292,31 +298,35 @@ fn open(membership: &Membership, memory: Budget, reserve: u64) -> anyhow::Result
 
 /// The worker's epoll, and both ends of its mailbox.
 fn post_office(
-    memory: &Budget,
+    memory: &MemoryBudgets,
     metrics: &Arc<Metrics>,
-) -> anyhow::Result<(Ports, Arc<Mailbox>, Inbox)> {
-    let ports = Ports::new().context("the worker's epoll")?;
-    let limits = Limits {
+) -> anyhow::Result<(PolledSockets, Arc<Mailbox>, Inbox)> {
+    let ports = PolledSockets::new().context("the worker's epoll")?;
+    let limits = MailboxLimits {
         request_bytes_max: usize::try_from(memory.requests)?,
-        ..Limits::default()
+        ..MailboxLimits::default()
     };
     let (mailbox, inbox) = mailbox(limits, metrics.clone(), ports.waker().clone());
     Ok((ports, mailbox, inbox))
 }
 
 /// Starts what tells this node's clients of messages, and of written keys.
-fn publish(stores: &Arc<NodeStores>, node: &Node) -> anyhow::Result<(Arc<Hub>, Inbound)> {
-    let hub = Arc::<Hub>::default();
+fn publish(
+    stores: &Arc<NodeStores>,
+    node: &Node,
+) -> anyhow::Result<(Arc<PubSubHub>, InboundPubSub)> {
+    let hub = Arc::<PubSubHub>::default();
     let follower = hub.clone();
     node.metadata.watch(Box::new(move |set, _| {
-        let values = Values::new(&set.records);
+        let values = SettingValues::new(&set.records);
         follower.peer_subscriptions.set_classes(events(&values));
         busy::set_threshold(values.number(&BUSY_AFTER) as u64);
     }));
-    let pubsub = Inbound::start(hub.clone(), node.metadata.clone(), node.eviction.clone())
+    let pubsub = InboundPubSub::start(hub.clone(), node.metadata.clone(), node.eviction.clone())
         .context("the Pub/Sub thread")?;
     // The clock may have gone back since the last start. Then others take this process for another one a little later.
-    hub.peer_subscriptions.introduce(stores.me, clock::wall_ms());
+    hub.peer_subscriptions
+        .introduce(stores.me, clock::wall_ms());
     notices::start(&hub, stores.clone(), &stores.shared).context("the thread for notices")?;
     Ok((hub, pubsub))
 }
@@ -331,7 +341,7 @@ struct Transports {
     /// Of heartbeats.
     reports: Arc<NodeStores>,
     /// One for each thread of the Redis frontend, which reads its answers itself.
-    places: Vec<Workplace>,
+    places: Vec<ThreadResources>,
 }
 
 /// Makes the transports, and starts the thread that reads the answers to heartbeats.
@@ -339,8 +349,8 @@ fn transports(
     options: &NodeOptions,
     membership: &Membership,
     process: &Arc<RealWorld>,
-    opened: &Opened,
-    (worker, mailbox): (&Ports, &Arc<Mailbox>),
+    opened: &OpenedStore,
+    (worker, mailbox): (&PolledSockets, &Arc<Mailbox>),
 ) -> anyhow::Result<Transports> {
     let identity = membership
         .identity()
@@ -352,9 +362,9 @@ fn transports(
         StoreRole::Store => options.redis_threads().get(),
         StoreRole::Placement => 0,
     };
-    let ports: Result<Vec<_>, _> = (0..frontends).map(|_| Ports::new()).collect();
+    let ports: Result<Vec<_>, _> = (0..frontends).map(|_| PolledSockets::new()).collect();
     let ports = ports.context("the Redis frontend's epolls")?;
-    let reports = Ports::new().context("the heartbeats' epoll")?;
+    let reports = PolledSockets::new().context("the heartbeats' epoll")?;
     let readers = [worker, &reports].into_iter().chain(&ports);
     let readers = readers.map(|ports| ports.entrance().clone()).collect();
     let memory = MemoryWatch::new();
@@ -365,7 +375,7 @@ fn transports(
     rangekv_model::memory::set_scheduler(fair_share::checkpoint);
     // A script holds its variables, and as much again in what it builds.
     let job_bytes = 2 * options.memory().script;
-    let evaluations = Evaluations::start(memory.clone(), job_bytes);
+    let evaluations = EvaluationPool::start(memory.clone(), job_bytes);
     let transport = Transport::new(
         identity,
         membership.book.clone(),
@@ -398,7 +408,7 @@ fn transports(
             opened.evaluators.clone(),
         ),
         shared: shared.clone(),
-        placement: Placement::new(me, shared.clone(), machine.clone(), process.clone()),
+        placement: PlacementServer::new(me, shared.clone(), machine.clone(), process.clone()),
         heartbeat_trigger: Arc::default(),
         evaluations: evaluations.context("the threads for long evaluations")?,
     };
@@ -407,7 +417,7 @@ fn transports(
         let stores = stores.clone();
         Arc::new(NodeStores { way, ..stores })
     };
-    let place = |(number, ports)| Workplace {
+    let place = |(number, ports)| ThreadResources {
         stores: by(FRONTENDS + number),
         ports,
     };
@@ -421,7 +431,7 @@ fn transports(
 }
 
 /// Reads the answers to heartbeats until the process ends.
-fn read_reports(mut ports: Ports) -> std::io::Result<()> {
+fn read_reports(mut ports: PolledSockets) -> std::io::Result<()> {
     let read = move || loop {
         let waited = ports.wait(Some(POLL_INTERVAL));
         waited.expect("waiting on an epoll of our own");
@@ -438,19 +448,19 @@ pub async fn forever(task: impl Future<Output = ()>) -> anyhow::Result<()> {
 
 /// Waits until streams to and from a majority are up, but not long: first elections that nobody
 /// hears of, or answers, would cost an election timeout.
-async fn meet_others(node: &Running) {
+async fn meet_others(node: &RunningNode) {
     let met = node.stores.transport.meet_majority();
     node.world.timeout(MEET_MAX, met).await;
 }
 
 /// The worker's messages, to streams and snapshot threads.
-struct StorePost {
-    node: Arc<Running>,
+struct StoreOutbox {
+    node: Arc<RunningNode>,
     snapshots: SnapshotSender,
-    for_replicas: CatchUp,
+    for_replicas: CatchUpThreads,
 }
 
-impl Post for StorePost {
+impl WorkerOutbox for StoreOutbox {
     fn envelopes(&self, store: StoreId, envelopes: Vec<Envelope>) {
         let transport = &self.node.stores.transport;
         if !transport.send_raft(store, wire::encode(&envelopes)) {
@@ -464,21 +474,24 @@ impl Post for StorePost {
         self.snapshots.send(snapshot);
     }
 
-    fn offload(&self, work: Offloaded) {
+    fn offload(&self, work: OffloadedWork) {
         let evaluation = match work {
-            Offloaded::Read(read) => return self.for_replicas.read(read),
-            Offloaded::Install(installation) => return self.for_replicas.install(installation),
-            Offloaded::Evaluate(evaluation) => evaluation,
+            OffloadedWork::Read(read) => return self.for_replicas.read(read),
+            OffloadedWork::Install(installation) => return self.for_replicas.install(installation),
+            OffloadedWork::Evaluate(evaluation) => evaluation,
         };
         let (user, wanted) = (evaluation.user, evaluation.wanted.clone());
         let is_waiting = Arc::new(move || wanted.strong_count() > 0);
-        let (owner, work) = (Owner { user, is_waiting }, Offloaded::Evaluate(evaluation));
+        let (owner, work) = (
+            WorkOwner { user, is_waiting },
+            OffloadedWork::Evaluate(evaluation),
+        );
         let (mailbox, memory) = (self.node.mailbox.clone(), self.node.stores.memory.clone());
         let job = move || mailbox.push(work.run_while(&memory.guard()));
         self.node.stores.evaluations.submit(owner, Box::new(job));
     }
 
-    fn orphan(&self, orphan: Orphan) {
+    fn orphan(&self, orphan: OrphanedAttempt) {
         self.node.recovery.push(orphan);
     }
 
@@ -486,7 +499,7 @@ impl Post for StorePost {
         self.node.after_round();
     }
 
-    fn telemetry(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>) {
+    fn telemetry(&self, traced: Drain<'_, RequestTimings>, elections: Drain<'_, Election>) {
         if let Some(tracer) = &self.node.tracer {
             tracer.worker(traced, elections);
         }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Of `/proc/self/stat`.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Stat {
+pub struct ProcessStat {
     /// Processor time in user mode.
     pub user_seconds: f64,
     /// Processor time in system mode.
@@ -16,7 +16,7 @@ pub struct Stat {
 
 /// Of `/proc/self/statm`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Memory {
+pub struct ProcessMemory {
     /// Address space in use.
     pub virtual_bytes: u64,
     /// What of it is resident (RSS).
@@ -26,18 +26,18 @@ pub struct Memory {
 }
 
 /// Processor time and threads of this process; `None` if the kernel does not say.
-pub fn stat() -> Option<Stat> {
+pub fn stat() -> Option<ProcessStat> {
     parse_stat(&fs::read_to_string("/proc/self/stat").ok()?)
 }
 
 /// How much memory this process uses; `None` if the kernel does not say.
-pub fn memory() -> Option<Memory> {
+pub fn memory() -> Option<ProcessMemory> {
     let statm = fs::read_to_string("/proc/self/statm").ok()?;
     let mut pages = statm.split_whitespace().map(str::parse::<u64>);
     let page_bytes = rustix::param::page_size() as u64;
     let mut bytes = || Some(pages.next()?.ok()? * page_bytes);
     let (virtual_bytes, resident_bytes, shared_bytes) = (bytes()?, bytes()?, bytes()?);
-    Some(Memory {
+    Some(ProcessMemory {
         virtual_bytes,
         resident_bytes,
         own_bytes: resident_bytes.saturating_sub(shared_bytes),
@@ -113,12 +113,12 @@ pub fn group_files(groups: &str, controller: &str, names: [&str; 2]) -> Vec<Path
     files.collect()
 }
 
-fn parse_stat(stat: &str) -> Option<Stat> {
+fn parse_stat(stat: &str) -> Option<ProcessStat> {
     // The name stands in brackets and may hold anything; behind it, 0 = the state.
     let (_, rest) = stat.rsplit_once(')')?;
     let field = |number| rest.split_whitespace().nth(number)?.parse::<u64>().ok();
     let per_second = rustix::param::clock_ticks_per_second() as f64;
-    Some(Stat {
+    Some(ProcessStat {
         user_seconds: field(11)? as f64 / per_second,
         system_seconds: field(12)? as f64 / per_second,
         threads: field(17)?,

@@ -6,10 +6,10 @@
 
 use super::quarantine;
 use parking_lot::Mutex;
-use rangekv_node::eviction::Eviction;
-use rangekv_node::metadata::Metadata;
+use rangekv_node::eviction::EvictionState;
+use rangekv_node::metadata::MetadataCache;
 use rangekv_proto::{PeerCall, ReplySink, RequestError, StoreId};
-use rangekv_router_redis::pubsub::Hub;
+use rangekv_router_redis::pubsub::PubSubHub;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 const BATCH_MAX: usize = 256;
 
 /// The queue of a thread that hands other nodes' Pub/Sub messages to this node's subscribers.
-pub struct Inbound {
+pub struct InboundPubSub {
     messages: Sender<Message>,
     /// The number of each store's newest link.
     links: Mutex<BTreeMap<StoreId, Arc<AtomicU64>>>,
@@ -30,7 +30,7 @@ pub struct Inbound {
 ///
 /// What is left on a link when the next one of the same store is open is not handed out: it
 /// would come after what its publishers have published since.
-pub struct Incoming {
+pub struct IncomingLink {
     messages: Sender<Message>,
     newest: Arc<AtomicU64>,
     number: u64,
@@ -44,28 +44,28 @@ struct Message {
     token: u64,
 }
 
-impl Inbound {
+impl InboundPubSub {
     /// Starts the thread, which ends with the last of this and its links.
     pub fn start(
-        hub: Arc<Hub>,
-        metadata: Arc<Metadata>,
-        eviction: Arc<Eviction>,
+        hub: Arc<PubSubHub>,
+        metadata: Arc<MetadataCache>,
+        eviction: Arc<EvictionState>,
     ) -> io::Result<Self> {
         let (messages, received) = channel();
         super::spawn_thread("pubsub", move || {
             hand_out(&hub, &metadata, &eviction, &received)
         })?;
-        Ok(Inbound {
+        Ok(InboundPubSub {
             messages,
             links: Mutex::default(),
         })
     }
 
     /// A store has opened a link.
-    pub fn link(&self, from: StoreId) -> Incoming {
+    pub fn link(&self, from: StoreId) -> IncomingLink {
         let newest = self.links.lock().entry(from).or_default().clone();
         let number = newest.fetch_add(1, Ordering::Relaxed) + 1;
-        Incoming {
+        IncomingLink {
             messages: self.messages.clone(),
             newest,
             number,
@@ -73,7 +73,7 @@ impl Inbound {
     }
 }
 
-impl Incoming {
+impl IncomingLink {
     /// A message, and who hears what became of it.
     pub fn push(&self, ask: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
         let message = Message {
@@ -90,7 +90,12 @@ impl Incoming {
     }
 }
 
-fn hand_out(hub: &Hub, metadata: &Metadata, eviction: &Eviction, received: &Receiver<Message>) {
+fn hand_out(
+    hub: &PubSubHub,
+    metadata: &MetadataCache,
+    eviction: &EvictionState,
+    received: &Receiver<Message>,
+) {
     let mut answered: Vec<Arc<dyn ReplySink>> = Vec::new();
     while let Ok(first) = received.recv() {
         let rest = received.try_iter().take(BATCH_MAX - 1);
@@ -119,7 +124,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use rangekv_proto::Response;
-    use rangekv_router_redis::pubsub::{Answer, Ask};
+    use rangekv_router_redis::pubsub::{PeerAnswer, PubSubRequest};
     use std::sync::mpsc;
 
     struct Answers(mpsc::Sender<(u64, Response)>);
@@ -134,23 +139,24 @@ mod tests {
     #[test]
     fn answers_in_order_and_hands_out_nothing_of_an_older_link() {
         let dir = tempfile::tempdir().unwrap();
-        let metadata = Metadata::open(
+        let metadata = MetadataCache::open(
             rangekv_node::identity::DataDir::open(dir.path())
                 .unwrap()
                 .files,
         )
         .unwrap();
-        let inbound = Inbound::start(Arc::default(), metadata, Eviction::new(0)).unwrap();
+        let inbound =
+            InboundPubSub::start(Arc::default(), metadata, EvictionState::new(0)).unwrap();
         let (answers, answered) = mpsc::channel();
         let sink: Arc<dyn ReplySink> = Arc::new(Answers(answers));
         let (old, other) = (inbound.link(StoreId(2)), inbound.link(StoreId(3)));
         let new = inbound.link(StoreId(2));
-        let ask = PeerCall::PubSub(Ask::Patterns.encode());
+        let ask = PeerCall::PubSub(PubSubRequest::Patterns.encode());
         for (token, link) in [&old, &new, &other, &old].into_iter().enumerate() {
             link.push(ask.clone(), &sink, token as u64);
         }
         new.push(PeerCall::PubSub(Bytes::from_static(b"\xff")), &sink, 4);
-        let nothing = Answer::Names(Vec::new()).encode();
+        let nothing = PeerAnswer::Names(Vec::new()).encode();
         for token in 0..5 {
             let (answered, response) = answered.recv().unwrap();
             assert_eq!(answered, token);

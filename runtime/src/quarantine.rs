@@ -6,7 +6,7 @@
 //!
 //! Nobody can handle SIGKILL. `Policy::losses_max` bounds the damage of a slow command that brings it about.
 
-use super::running_node::Running;
+use super::running_node::RunningNode;
 use crate::clock::mono_ns;
 use futures::future::join_all;
 use libc::c_int;
@@ -42,7 +42,7 @@ static REFUSED: Mutex<BTreeMap<Fingerprint, u64>> = Mutex::new(BTreeMap::new());
 static HANDLER: OnceLock<UnixStream> = OnceLock::new();
 
 /// Starts the thread and handles the signals. The process has one node.
-pub fn start(node: &Arc<Running>) -> io::Result<()> {
+pub fn start(node: &Arc<RunningNode>) -> io::Result<()> {
     let (handler, thread) = UnixStream::pair()?;
     handler.set_read_timeout(Some(PERIOD))?;
     thread.set_read_timeout(Some(PERIOD))?;

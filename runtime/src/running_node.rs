@@ -1,70 +1,70 @@
 //! A [`Node`] in a real process: the node, and the threads and links that services and frontends share.
 
-use super::exports::Exports;
-use super::pubsub::Inbound;
-use super::search::Search;
+use super::exports::ExportRunner;
+use super::pubsub::InboundPubSub;
+use super::search::SearchService;
 use super::snapshots::receive::SnapshotReceiver;
 use super::stores::NodeStores;
 use super::worker_threads::disk::DiskWatch;
 use super::worker_threads::mailbox::Mailbox;
 use super::world::RealWorld;
-use crate::secure::access::Access;
+use crate::secure::access::AccessControl;
 use crate::trace::Tracer;
 use futures::future::BoxFuture;
-use rangekv_net::poll::ports::Entrance;
+use rangekv_net::poll::ports::PollRegistrar;
 use rangekv_node::identity::membership::Membership;
 use rangekv_node::Node;
-use rangekv_router_redis::pubsub::Hub;
+use rangekv_router_redis::pubsub::PubSubHub;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use tonic::Status;
 
 /// Gathers all metrics of the process, as text for Prometheus.
-pub type Metrics = Box<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
+pub type MetricsRenderer = Box<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
 
 /// A [`Node`] in a real process, with the threads and links that its services share.
-pub struct Running {
+pub struct RunningNode {
     pub node: Arc<Node>,
     /// The node's world.
     pub process: Arc<RealWorld>,
     pub disk: Arc<DiskWatch>,
-    pub exports: Exports,
+    pub exports: ExportRunner,
     /// Whether the node was started with `--backup-to`.
     pub has_backup_target: bool,
     /// The worker's mailbox.
     pub mailbox: Arc<Mailbox>,
     /// Links that the worker reads.
-    pub worker: Arc<Entrance>,
+    pub worker: Arc<PollRegistrar>,
     /// The way to all stores.
     pub stores: Arc<NodeStores>,
     /// Snapshots from other stores.
     pub snapshots: Arc<SnapshotReceiver>,
     /// The subscriptions of this node's clients.
-    pub hub: Arc<Hub>,
+    pub hub: Arc<PubSubHub>,
     /// Pub/Sub messages of other nodes.
-    pub pubsub: Inbound,
+    pub pubsub: InboundPubSub,
     /// Its part in search.
-    pub search: Search,
+    pub search: SearchService,
     /// Set when the frontends are open.
-    pub metrics: OnceLock<Metrics>,
+    pub metrics: OnceLock<MetricsRenderer>,
     /// Makes spans; `None` = nothing is traced.
     pub tracer: Option<Arc<Tracer>>,
 }
 
 /// This store, which may be waiting for its membership.
 #[derive(Clone)]
-pub struct Here {
+pub struct LocalStoreHandle {
     /// What it has or will have.
     pub membership: Arc<Membership>,
     /// The permissions at the node's ports.
-    pub access: Arc<Access>,
+    pub access: Arc<AccessControl>,
     /// Set once it runs.
-    pub running: Arc<OnceLock<Arc<Running>>>,
+    pub running: Arc<OnceLock<Arc<RunningNode>>>,
 }
 
-impl Here {
+impl LocalStoreHandle {
     /// The running store, or the answer to whoever needs one.
-    pub fn running(&self) -> Result<&Arc<Running>, Status> {
+    pub fn running(&self) -> Result<&Arc<RunningNode>, Status> {
         self.running.get().ok_or_else(|| {
             let notice = self.membership.notice().map(|n| format!(": {n}"));
             Status::unavailable(format!(
@@ -76,7 +76,7 @@ impl Here {
     }
 }
 
-impl Deref for Running {
+impl Deref for RunningNode {
     type Target = Arc<Node>;
 
     fn deref(&self) -> &Arc<Node> {

@@ -1,16 +1,16 @@
 //! This node's part in search: the threads that keep its shards, and the way of `FT.*` to the ranges. docs/design/search.md has the rest.
 
-use super::running_node::Running;
-use super::fair_share::Owner;
+use super::fair_share::WorkOwner;
+use super::running_node::RunningNode;
 use crate::clock;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_backup::closed_scopes::Closed;
+use rangekv_backup::closed_scopes::ClosedScopes;
 use rangekv_model_redis::reply;
-use rangekv_model_redis::search::Command;
+use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_search::coordinator::{SearchCoordinator, SearchNode};
 use rangekv_model_search::{Indexes, SearchModel};
-use rangekv_node::client::{Client, Target};
+use rangekv_node::client::{Client, RouteTarget};
 use rangekv_node::search::{announce, indexed_databases};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{RangeId, StoreId, UserTag};
@@ -41,17 +41,17 @@ const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 const FIRST_ROUNDS: u32 = 5;
 
 /// A thread's name, its niceness as nice(1) takes it, and its work.
-type Keeper = (&'static str, i32, fn(&Indexes));
+type IndexThreadSpec = (&'static str, i32, fn(&Indexes));
 
 /// Searches wait for what the first thread leaves undone. Nobody waits for a merge or a graph.
-const KEEPERS: [Keeper; 3] = [
+const KEEPERS: [IndexThreadSpec; 3] = [
     ("indexes", 5, |indexes| while indexes.refresh() {}),
     ("segments", 10, Indexes::merge),
     ("graphs", 15, Indexes::build_graphs),
 ];
 
 /// This node's part in search: its shards of the indexes, and the entry point of `FT.*` commands.
-pub struct Search {
+pub struct SearchService {
     /// The shards of this store's replicas.
     pub indexes: Arc<Indexes>,
     coordinator: SearchCoordinator,
@@ -59,11 +59,11 @@ pub struct Search {
     permits: Mutex<BTreeMap<UserTag, Arc<Semaphore>>>,
 }
 
-impl Search {
+impl SearchService {
     /// Shards may take `memory_bytes`, and have their files in `directory`.
-    pub fn new(journals: StoreJournals, directory: PathBuf, memory_bytes: usize) -> Search {
+    pub fn new(journals: StoreJournals, directory: PathBuf, memory_bytes: usize) -> SearchService {
         let indexes = Indexes::new(Box::new(journals), Some(directory), memory_bytes);
-        Search {
+        SearchService {
             indexes: Arc::new(indexes),
             coordinator: SearchCoordinator::new(rand::random()),
             permits: Mutex::default(),
@@ -71,7 +71,7 @@ impl Search {
     }
 
     /// The model that answers for this store's ranges.
-    pub fn model(&self, closed: Arc<Closed>) -> SearchModel {
+    pub fn model(&self, closed: Arc<ClosedScopes>) -> SearchModel {
         SearchModel {
             indexes: self.indexes.clone(),
             closed: Box::new(move || closed.redis()),
@@ -81,8 +81,8 @@ impl Search {
 
 /// The reply to a client's command. With a `reader`, the command ends when that has been dropped.
 pub async fn answer(
-    node: &Running,
-    command: &Command,
+    node: &RunningNode,
+    command: &SearchInvocation,
     user: UserTag,
     reader: Option<Weak<()>>,
 ) -> Bytes {
@@ -90,7 +90,7 @@ pub async fn answer(
     let is_waiting = Arc::new(move || {
         reader.as_ref().is_none_or(|it| it.strong_count() > 0) || clock::now_ms() < slow_at_ms
     });
-    let searcher = Searcher::new(node, Owner { user, is_waiting });
+    let searcher = SearchContext::new(node, WorkOwner { user, is_waiting });
     let is_waiting = &searcher.owner.is_waiting;
     let new = || Arc::new(Semaphore::new(SEARCHES_PER_USER));
     let permits = node
@@ -122,7 +122,7 @@ pub async fn answer(
 }
 
 /// Keeps shards and cursors for as long as the process lives. Its threads start with the first index.
-pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
+pub async fn run(node: Arc<RunningNode>) -> anyhow::Result<()> {
     let (indexes, mut has_threads) = (&node.search.indexes, false);
     let has_had_files = node.membership.with_data(|data| data.search().exists());
     let mut first_rounds = 0..FIRST_ROUNDS;
@@ -130,7 +130,7 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
         let is_indexing = has_had_files && first_rounds.next().is_some() || indexes.building() > 0;
         let membership_state = &node.heartbeats.membership_state;
         membership_state.is_indexing.store(is_indexing, Relaxed);
-        let searcher = Searcher::new(&node, Owner::uncancellable(UserTag::default()));
+        let searcher = SearchContext::new(&node, WorkOwner::uncancellable(UserTag::default()));
         let indexed = indexed_databases(&node);
         indexes.follow_catalogs(&searcher, &indexed).await;
         if !has_threads && indexes.is_used() {
@@ -166,16 +166,16 @@ fn start_threads(indexes: &Arc<Indexes>) -> anyhow::Result<()> {
 }
 
 /// The node, at work for one command.
-struct Searcher<'a> {
-    node: &'a Running,
+struct SearchContext<'a> {
+    node: &'a RunningNode,
     client: Client,
-    owner: Owner,
+    owner: WorkOwner,
 }
 
-impl<'a> Searcher<'a> {
-    fn new(node: &'a Running, owner: Owner) -> Self {
+impl<'a> SearchContext<'a> {
+    fn new(node: &'a RunningNode, owner: WorkOwner) -> Self {
         let client = node.client.for_user(owner.user);
-        Searcher {
+        SearchContext {
             node,
             client,
             owner,
@@ -183,13 +183,13 @@ impl<'a> Searcher<'a> {
     }
 }
 
-impl SearchNode for Searcher<'_> {
+impl SearchNode for SearchContext<'_> {
     fn client(&self) -> &impl ClusterClient {
         &self.client
     }
 
     fn leader_of(&self, key: &[u8]) -> Option<(StoreId, RangeId)> {
-        let route = self.client.route(Target::Key(key))?;
+        let route = self.client.route(RouteTarget::Key(key))?;
         Some((route.leader?.store, route.range.id))
     }
 

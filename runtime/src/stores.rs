@@ -1,28 +1,28 @@
 //! The way from this process's callers to any store: the local worker's mailbox, or a link.
 
+use super::fair_share::WorkOwner;
 use super::memory::MemoryWatch;
-use super::fair_share::Owner;
-use super::transport::{Transport, Way};
-use super::worker_threads::evaluations::Evaluations;
-use super::worker_threads::mailbox::Mailbox;
+use super::transport::{LinkIndex, Transport};
 use super::worker_threads::disk_reads::DiskWaits;
+use super::worker_threads::evaluations::EvaluationPool;
+use super::worker_threads::mailbox::Mailbox;
 use crate::clock;
 use bytes::Bytes;
-use rangekv_model::memory::Guard;
+use rangekv_model::memory::MemoryCheck;
 use rangekv_node::placement::heartbeat::HeartbeatTrigger;
-use rangekv_node::placement::Placement;
+use rangekv_node::placement::PlacementServer;
 use rangekv_node::sequencer::SequencerMailbox;
 use rangekv_proto::internal::{reads::Read, Reads, ReadsReply};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
     EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId, UserTag,
 };
-use rangekv_router::stores::{SentCall, Stores};
+use rangekv_router::stores::{OutgoingCall, Stores};
 use rangekv_router::txn::snapshot_read;
-use rangekv_store::event::{is_refusable, Now};
-use rangekv_store::prefetch::Ask;
+use rangekv_store::event::{is_refusable, ClockReading};
+use rangekv_store::prefetch::PrefetchRequest;
 use rangekv_store::reader::LocalReader;
-use rangekv_store::shared::{Presence, StoreShared};
+use rangekv_store::shared::{PeerLiveness, StoreShared};
 use std::sync::Arc;
 
 /// [`Stores`] of a running store, for one thread of the Redis frontend, for its heartbeats, or for everybody else.
@@ -30,7 +30,7 @@ use std::sync::Arc;
 pub struct NodeStores {
     pub me: StoreId,
     /// By which links requests go.
-    pub way: Way,
+    pub way: LinkIndex,
     /// Its worker.
     pub mailbox: Arc<Mailbox>,
     /// The other stores.
@@ -44,10 +44,10 @@ pub struct NodeStores {
     /// Whether requests can be taken at all.
     pub memory: Arc<MemoryWatch>,
     /// Heartbeats are answered here, not by the worker.
-    pub placement: Arc<Placement>,
+    pub placement: Arc<PlacementServer>,
     pub heartbeat_trigger: Arc<HeartbeatTrigger>,
     /// For what takes long.
-    pub evaluations: Evaluations,
+    pub evaluations: EvaluationPool,
     /// Takes in the transactions that gateways forward to this node.
     pub sequencer: SequencerMailbox,
 }
@@ -69,7 +69,7 @@ impl Stores for NodeStores {
         if self.mailbox.is_stuck() {
             return store == self.me;
         }
-        self.shared.presence(store) == Some(Presence::Silent)
+        self.shared.presence(store) == Some(PeerLiveness::Silent)
     }
 
     fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
@@ -90,7 +90,7 @@ impl Stores for NodeStores {
         self.pass_on(store, batch.drain(..).map(call));
     }
 
-    fn send_calls(&self, store: StoreId, calls: &mut Vec<SentCall>) {
+    fn send_calls(&self, store: StoreId, calls: &mut Vec<OutgoingCall>) {
         self.pass_on(store, calls.drain(..));
     }
 
@@ -105,7 +105,7 @@ impl Stores for NodeStores {
         if self.memory.is_short_at(now.mono_ns) {
             return None;
         }
-        let ask = || Ask {
+        let ask = || PrefetchRequest {
             range,
             version,
             evaluator,
@@ -118,13 +118,13 @@ impl Stores for NodeStores {
         // The clock is read again: the lease must cover the whole read.
         let mono_ns = clock::mono_ns();
         self.disk_waits.note(now.mono_ns, mono_ns);
-        read.validate(Now { mono_ns, ..now })
+        read.validate(ClockReading { mono_ns, ..now })
     }
 
     fn read_ranges(&self, reads: &Reads) -> Option<ReadsReply> {
         let now = clock::now();
         let may_need_disk = |read: &Read| {
-            let ask = Ask {
+            let ask = PrefetchRequest {
                 range: RangeId(read.range),
                 version: read.version,
                 evaluator: EvaluatorId(reads.evaluator as u8),
@@ -145,14 +145,14 @@ impl Stores for NodeStores {
     }
 
     fn offload(&self, user: UserTag, job: Box<dyn FnOnce() + Send>) {
-        self.evaluations.submit(Owner::uncancellable(user), job);
+        self.evaluations.submit(WorkOwner::uncancellable(user), job);
     }
 
     fn reserve_memory(&self, bytes: usize) -> Option<Reservation> {
         Reservation::of(self.memory.clone(), bytes)
     }
 
-    fn memory_guard(&self) -> Guard {
+    fn memory_guard(&self) -> MemoryCheck {
         self.memory.guard()
     }
 
@@ -177,7 +177,7 @@ impl NodeStores {
     }
 
     /// Calls of this process to any store, in order.
-    fn pass_on(&self, store: StoreId, calls: impl Iterator<Item = SentCall>) {
+    fn pass_on(&self, store: StoreId, calls: impl Iterator<Item = OutgoingCall>) {
         if store == self.me {
             self.deliver(calls);
         } else if self.memory.is_short() {
@@ -191,7 +191,7 @@ impl NodeStores {
 
     /// Answers the requests of clients: memory is short. Returns the other calls, which the cluster needs.
     #[cold]
-    fn refuse(&self, calls: impl Iterator<Item = SentCall>) -> Vec<SentCall> {
+    fn refuse(&self, calls: impl Iterator<Item = OutgoingCall>) -> Vec<OutgoingCall> {
         let is_client = |call: &PeerCall| match call {
             PeerCall::Range(request) => is_refusable(request),
             PeerCall::Sequencer(_) | PeerCall::Reads(_) => true,
@@ -210,7 +210,7 @@ impl NodeStores {
     }
 
     /// Calls to this store, its own or another's, in order.
-    pub fn deliver(&self, calls: impl Iterator<Item = SentCall>) {
+    pub fn deliver(&self, calls: impl Iterator<Item = OutgoingCall>) {
         if self.memory.is_short() {
             let others = self.refuse(calls);
             return self.hand_over(others.into_iter());
@@ -218,7 +218,7 @@ impl NodeStores {
         self.hand_over(calls);
     }
 
-    fn hand_over(&self, calls: impl Iterator<Item = SentCall>) {
+    fn hand_over(&self, calls: impl Iterator<Item = OutgoingCall>) {
         let mut reads = Vec::new();
         let for_worker = calls.filter_map(|(call, sink, token)| match call {
             PeerCall::Range(request) => Some((request, sink, token)),

@@ -16,18 +16,18 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rangekv_net::dial::Backoff;
 use rangekv_net::frame::Frame;
-use rangekv_net::send_queue::SendQueue;
-use rangekv_net::link::{self, Open};
-use rangekv_net::poll::ports::Entrance;
-use rangekv_net::reader::Reader;
+use rangekv_net::link::{self, OpenLink};
+use rangekv_net::poll::ports::PollRegistrar;
+use rangekv_net::reader::FrameReader;
 use rangekv_net::relay::{self, Relay};
-use rangekv_net::stream::Stream;
-use rangekv_net::SentCall;
+use rangekv_net::send_queue::SendQueue;
+use rangekv_net::stream::MaybeTlsStream;
+use rangekv_net::OutgoingCall;
 use rangekv_node::identity::address_book::{AddressBook, StoreEntry};
 use rangekv_node::identity::Identity;
 use rangekv_proto::{RequestError, StoreId};
 use rangekv_store::event::Event;
-use rangekv_store::shared::{Presence, StoreShared};
+use rangekv_store::shared::{PeerLiveness, StoreShared};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -38,13 +38,13 @@ use tokio::sync::watch;
 const UNREACHABLE_EVERY_NS: u64 = 200_000_000;
 
 /// Whose link to use: the worker's, that of the heartbeats, or that of a thread of the Redis frontend.
-pub type Way = usize;
+pub type LinkIndex = usize;
 /// The worker's.
-pub const MAIN: Way = 0;
+pub const MAIN: LinkIndex = 0;
 /// That of the heartbeats.
-pub const REPORTS: Way = 1;
+pub const REPORTS: LinkIndex = 1;
 /// That of the Redis frontend's first thread.
-pub const FRONTENDS: Way = 2;
+pub const FRONTENDS: LinkIndex = 2;
 
 /// Links to the other stores, opened when first needed.
 pub struct Transport {
@@ -53,8 +53,8 @@ pub struct Transport {
     mailbox: Arc<Mailbox>,
     shared: Arc<StoreShared>,
     process: Arc<RealWorld>,
-    /// Who reads the responses, by [`Way`].
-    readers: Vec<Arc<Entrance>>,
+    /// Who reads the responses, by [`LinkIndex`].
+    readers: Vec<Arc<PollRegistrar>>,
     memory: Arc<MemoryWatch>,
     peers: RwLock<BTreeMap<StoreId, Arc<Peer>>>,
     /// Stores that have opened a stream to this one since the start. Watchers also wake when a link of this store comes up.
@@ -63,7 +63,7 @@ pub struct Transport {
 
 struct Peer {
     store: StoreId,
-    /// By [`Way`].
+    /// By [`LinkIndex`].
     send_queues: Vec<Arc<SendQueue>>,
     reported_ns: AtomicU64,
     /// The name of the relay of the worker's latest link; `None` = that is direct.
@@ -78,13 +78,13 @@ impl Peer {
 
 impl Transport {
     /// Connects to nobody yet. `mailbox` hears of stores that messages don't reach; `readers` are
-    /// the threads that read responses, by [`Way`].
+    /// the threads that read responses, by [`LinkIndex`].
     pub fn new(
         me: Identity,
         book: Arc<AddressBook>,
         (mailbox, shared): (Arc<Mailbox>, Arc<StoreShared>),
         process: Arc<RealWorld>,
-        readers: Vec<Arc<Entrance>>,
+        readers: Vec<Arc<PollRegistrar>>,
         memory: Arc<MemoryWatch>,
     ) -> Arc<Self> {
         let transport = Arc::new(Transport {
@@ -129,7 +129,7 @@ impl Transport {
     }
 
     /// Passes the bytes of another store on to `target`, if this store reaches that directly.
-    pub async fn relay(&self, mut stream: Stream, target: StoreId) -> std::io::Result<()> {
+    pub async fn relay(&self, mut stream: MaybeTlsStream, target: StoreId) -> std::io::Result<()> {
         match self.book.grpc(target).filter(|_| self.is_direct(target)) {
             Some(address) => relay::serve(stream, &address).await,
             None => link::answer(&mut stream, Some("it has no direct link to that store")).await,
@@ -164,9 +164,9 @@ impl Transport {
     /// order in which they come here.
     pub fn send_calls(
         self: &Arc<Self>,
-        way: Way,
+        way: LinkIndex,
         store: StoreId,
-        calls: impl Iterator<Item = SentCall>,
+        calls: impl Iterator<Item = OutgoingCall>,
     ) {
         match self.known_peer(store) {
             Some(peer) if way == MAIN => peer.send_queues[MAIN].push_calls(calls),
@@ -210,7 +210,9 @@ impl Transport {
     /// Whether the worker's link to `store` is up.
     pub fn is_connected(&self, store: StoreId) -> bool {
         let peers = self.peers.read();
-        peers.get(&store).is_some_and(|p| p.send_queues[MAIN].is_open())
+        peers
+            .get(&store)
+            .is_some_and(|p| p.send_queues[MAIN].is_open())
     }
 
     /// A store has opened a stream to this one.
@@ -275,7 +277,7 @@ impl Transport {
     }
 
     /// Connects again and again, for as long as the store belongs to the cluster.
-    async fn keep_connected(self: Arc<Self>, peer: Arc<Peer>, way: Way) {
+    async fn keep_connected(self: Arc<Self>, peer: Arc<Peer>, way: LinkIndex) {
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
         let mut last_error = String::new();
         loop {
@@ -303,7 +305,7 @@ impl Transport {
     }
 
     /// One link, from its opening to its end, and why it ended.
-    async fn converse(&self, peer: &Peer, way: Way) -> String {
+    async fn converse(&self, peer: &Peer, way: LinkIndex) -> String {
         let Some(address) = self.book.grpc(peer.store) else {
             return "its address is unknown".into();
         };
@@ -328,13 +330,13 @@ impl Transport {
         let session = send_queue.open(stream.clone(), capabilities);
         self.callers.send_modify(|_| {});
         tracing::info!(store = %peer.store, way, address, relay, tls = stream.is_tls(), "link to store is up");
-        let link = Open {
+        let link = OpenLink {
             stream,
             sending: send_queue.clone(),
             session,
         };
         let (memory, asked) = (self.memory.clone(), send_queue.clone());
-        let reader = Reader::new(Box::new(move |token, bytes| {
+        let reader = FrameReader::new(Box::new(move |token, bytes| {
             memory.reserve_for_reply(bytes, || asked.is_write(token))
         }));
         let take = move |frame: Frame| match frame.skipped {
@@ -342,7 +344,7 @@ impl Transport {
             None => send_queue.complete(frame.responses),
         };
         // Its ranges get other leaders then, and the requests that wait here should go there.
-        let is_silent = || self.shared.presence(peer.store) == Some(Presence::Silent);
+        let is_silent = || self.shared.presence(peer.store) == Some(PeerLiveness::Silent);
         tokio::select! {
             ended = link::run(link, &self.readers[way], reader, take, is_silent) => ended.to_string(),
             why = revoked => why,

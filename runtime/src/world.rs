@@ -14,14 +14,14 @@ use hyper_util::rt::TokioIo;
 use prost::Message;
 use rangekv_net::dial::Dialer;
 use rangekv_net::tls::HTTP1;
-use rangekv_node::backups::barriers::Standstill;
+use rangekv_node::backups::barriers::ActiveBarrier;
 use rangekv_node::rpc::{Peer, Rpc};
-use rangekv_node::trace::Span;
-use rangekv_node::world::{LocalTask, Machine, World};
+use rangekv_node::trace::BackgroundSpan;
+use rangekv_node::world::{LocalMachine, LocalTask, World};
 use rangekv_pd::client::StoreReport;
 use rangekv_proto::internal::{CtlRequest, ProbeRequest};
 use rangekv_proto::{RangeId, ReplySink, StoreId};
-use rangekv_store::event::{Event, Now};
+use rangekv_store::event::{ClockReading, Event};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl RealWorld {
 }
 
 impl World for RealWorld {
-    fn now(&self) -> Now {
+    fn now(&self) -> ClockReading {
         clock::now()
     }
 
@@ -158,7 +158,7 @@ async fn introduce(dialer: &Dialer, address: &str) -> anyhow::Result<Bytes> {
     Ok(body.to_bytes())
 }
 
-/// The [`Machine`] of this process.
+/// The [`LocalMachine`] of this process.
 pub struct RealMachine {
     pub mailbox: Arc<Mailbox>,
     pub transport: Arc<Transport>,
@@ -169,7 +169,7 @@ pub struct RealMachine {
     pub tracer: Option<Arc<Tracer>>,
 }
 
-impl Machine for RealMachine {
+impl LocalMachine for RealMachine {
     fn push(&self, event: Event) {
         self.mailbox.push(event);
     }
@@ -179,7 +179,7 @@ impl Machine for RealMachine {
     }
 
     /// That time counts neither as a slow worker nor as waiting clients.
-    fn stand_still(&self, mut standstill: Standstill) {
+    fn stand_still(&self, mut standstill: ActiveBarrier) {
         let mailbox = self.mailbox.clone();
         let inspect = move |worker: &_| {
             if standstill.begin(worker) {
@@ -236,13 +236,13 @@ impl Machine for RealMachine {
         name: &'static str,
         range: RangeId,
         attributes: &[(&'static str, String)],
-    ) -> Option<Span> {
+    ) -> Option<BackgroundSpan> {
         let work = self.tracer.as_ref()?.begin(name);
         let mut work = work.with("rangekv.range", range.0 as i64);
         for (name, value) in attributes {
             work = work.with(name, value.clone());
         }
-        Some(Span {
+        Some(BackgroundSpan {
             mark: work.mark(),
             end: Box::new(|error| work.end(error)),
         })

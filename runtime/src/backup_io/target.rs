@@ -8,8 +8,8 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
 use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
-use rangekv_backup::archive::Keys;
-use rangekv_backup::environment::{Call, Target};
+use rangekv_backup::archive::EncryptionKeys;
+use rangekv_backup::environment::{ArchiveStorage, CallFuture};
 use rangekv_transfer::export::Bucket;
 use std::fs::Metadata;
 use std::future::Future;
@@ -105,10 +105,10 @@ impl Location {
     }
 
     /// Opens the target. A missing directory is made with the first object, since a share may only be unmounted. The error names the place.
-    pub fn open(&self) -> Result<Objects, String> {
+    pub fn open(&self) -> Result<ObjectStoreTarget, String> {
         let is_s3 = matches!(self, Location::S3 { .. });
         let s3 = is_s3.then(|| self.bucket(false)).transpose()?;
-        Ok(Objects {
+        Ok(ObjectStoreTarget {
             s3: s3.map(|it| (it.store, it.root)),
             name: self.to_string(),
             location: self.clone(),
@@ -204,26 +204,26 @@ fn s3(
 }
 
 /// Reads the file of `--backup-key`; without one, there are no keys.
-pub fn keys(file: Option<&Path>) -> Result<Keys, String> {
+pub fn keys(file: Option<&Path>) -> Result<EncryptionKeys, String> {
     let Some(file) = file else {
-        return Ok(Keys::default());
+        return Ok(EncryptionKeys::default());
     };
     let keys = std::fs::read(file).map_err(|error| error.to_string());
-    let keys = keys.and_then(|bytes| Keys::parse(&bytes));
+    let keys = keys.and_then(|bytes| EncryptionKeys::parse(&bytes));
     keys.map_err(|why| format!("--backup-key '{}': {why}", file.display()))
 }
 
-/// A [`Target`] by `object_store`.
-pub struct Objects {
+/// A [`ArchiveStorage`] by `object_store`.
+pub struct ObjectStoreTarget {
     /// A directory is opened for each call instead, within its time: a share may hang, or come and go.
     s3: Option<(Arc<dyn ObjectStore>, Name)>,
     name: String,
     location: Location,
 }
 
-impl Objects {
+impl ObjectStoreTarget {
     /// The ids of the backups of tables in this target.
-    pub fn table_backups(&self) -> Call<Vec<String>> {
+    pub fn table_backups(&self) -> CallFuture<Vec<String>> {
         let location = self.location.clone();
         self.call("listing", ("tables", false), |store, tables| async move {
             if let Location::Directory(path) = location {
@@ -242,7 +242,7 @@ impl Objects {
         doing: &str,
         (name, writes): (&str, bool),
         call: impl FnOnce(Arc<dyn ObjectStore>, Name) -> F + Send + 'static,
-    ) -> Call<T>
+    ) -> CallFuture<T>
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
@@ -263,12 +263,12 @@ impl Objects {
     }
 }
 
-impl Target for Objects {
+impl ArchiveStorage for ObjectStoreTarget {
     fn name(&self) -> &str {
         &self.name
     }
 
-    fn create(&self, name: &str, bytes: Bytes) -> Call<bool> {
+    fn create(&self, name: &str, bytes: Bytes) -> CallFuture<bool> {
         let doing = format!("writing object {name} to");
         self.call(&doing, (name, true), |store, name| async move {
             match store
@@ -281,9 +281,9 @@ impl Target for Objects {
         })
     }
 
-    fn get(&self, name: &str) -> Call<Option<Bytes>> {
+    fn get(&self, name: &str) -> CallFuture<Option<Bytes>> {
         let doing = format!("reading object {name} of");
-        let chunks: Call<Option<Vec<Bytes>>> =
+        let chunks: CallFuture<Option<Vec<Bytes>>> =
             self.call(&doing, (name, false), |store, name| async move {
                 match store.get(&name).await {
                     Err(object_store::Error::NotFound { .. }) => Ok(None),
@@ -294,7 +294,7 @@ impl Target for Objects {
         Box::pin(async { Ok(chunks.await?.map(|all| all.concat().into())) })
     }
 
-    fn list(&self, after: &str) -> Call<Vec<(String, u64)>> {
+    fn list(&self, after: &str) -> CallFuture<Vec<(String, u64)>> {
         let location = self.location.clone();
         self.call("listing", (after, false), |store, after| async move {
             if let Location::Directory(path) = location {
@@ -315,7 +315,7 @@ impl Target for Objects {
         })
     }
 
-    fn delete(&self, name: &str) -> Call<()> {
+    fn delete(&self, name: &str) -> CallFuture<()> {
         let doing = format!("removing object {name} of");
         self.call(&doing, (name, false), |store, name| async move {
             match store.delete(&name).await {

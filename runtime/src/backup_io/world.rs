@@ -2,14 +2,14 @@
 
 use crate::clock;
 use futures::future::LocalBoxFuture;
-use rangekv_backup::environment::{Call, World};
+use rangekv_backup::environment::{BackupEnvironment, CallFuture};
 use std::future::Future;
 use std::time::Duration;
 
 /// It needs a runtime of tokio.
-pub struct Process;
+pub struct TokioEnvironment;
 
-impl World for Process {
+impl BackupEnvironment for TokioEnvironment {
     fn now_us(&self) -> u64 {
         clock::mono_ns() / 1_000
     }
@@ -28,7 +28,7 @@ pub fn begin<T: Send + 'static>(
     within: Duration,
     late: impl FnOnce() -> String + Send + 'static,
     call: impl Future<Output = Result<T, String>> + Send + 'static,
-) -> Call<T> {
+) -> CallFuture<T> {
     let call = async move {
         tokio::time::timeout(within, call)
             .await

@@ -6,8 +6,8 @@
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
 use parking_lot::RwLock;
-use rangekv_net::audit::Outcome;
-use rangekv_net::acceptor::Visitor;
+use rangekv_net::acceptor::PeerInfo;
+use rangekv_net::audit::AuditOutcome;
 use rangekv_net::tls::{Principal, Role, Tls};
 use ring::digest::{digest, SHA256};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// An endpoint that `--open` can serve to everybody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Public {
+pub enum PublicEndpoint {
     /// /health, /ready and gRPC's health service
     Health,
     /// /metrics
@@ -52,11 +52,11 @@ impl Tokens {
 
 /// Authenticates callers, and checks their roles. The default is that of a node without `--secure`.
 #[derive(Default)]
-pub struct Access {
+pub struct AccessControl {
     /// `None` = the node has no TLS, and knows no tokens.
     pub tls: Option<Arc<Tls>>,
     /// What needs neither TLS nor a role.
-    pub public: Vec<Public>,
+    pub public: Vec<PublicEndpoint>,
     /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
     pub certificate_ends_ms: RwLock<Option<u64>>,
     pub(super) tokens: RwLock<Tokens>,
@@ -64,7 +64,7 @@ pub struct Access {
 
 /// The reason why a caller is not served. The text is for the caller.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum AccessRefusal {
     /// No credentials help on this connection. So a browser must not ask for a token, and send it unencrypted.
     Connection(String),
     /// The credentials are missing or wrong.
@@ -73,11 +73,13 @@ pub enum Refusal {
     Denied(String),
 }
 
-impl From<Refusal> for tonic::Status {
-    fn from(refusal: Refusal) -> Self {
+impl From<AccessRefusal> for tonic::Status {
+    fn from(refusal: AccessRefusal) -> Self {
         match refusal {
-            Refusal::Connection(why) | Refusal::Unknown(why) => Self::unauthenticated(why),
-            Refusal::Denied(why) => Self::permission_denied(why),
+            AccessRefusal::Connection(why) | AccessRefusal::Unknown(why) => {
+                Self::unauthenticated(why)
+            }
+            AccessRefusal::Denied(why) => Self::permission_denied(why),
         }
     }
 }
@@ -85,12 +87,12 @@ impl From<Refusal> for tonic::Status {
 /// Who makes a request.
 #[derive(Clone)]
 pub struct Caller {
-    visitor: Arc<Visitor>,
+    visitor: Arc<PeerInfo>,
     /// `None` = anybody, on a node that is open.
     pub principal: Option<Principal>,
 }
 
-impl Access {
+impl AccessControl {
     /// How the URLs of this node begin.
     pub fn scheme(&self) -> &'static str {
         if self.tls.is_some() {
@@ -103,20 +105,20 @@ impl Access {
     /// The caller of `action`, if it has the role `needed`. `authorization` is the request's header of that name.
     pub fn admit(
         &self,
-        visitor: &Arc<Visitor>,
+        visitor: &Arc<PeerInfo>,
         authorization: Option<&[u8]>,
         action: &str,
         needed: Role,
-    ) -> Result<Caller, Refusal> {
-        let refuse = |kind: fn(String) -> Refusal, why: String| {
-            visitor.audit(None, action, "", Outcome::Refused(&why));
+    ) -> Result<Caller, AccessRefusal> {
+        let refuse = |kind: fn(String) -> AccessRefusal, why: String| {
+            visitor.audit(None, action, "", AuditOutcome::Refused(&why));
             kind(why)
         };
         visitor
             .check()
-            .map_err(|why| refuse(Refusal::Connection, why))?;
+            .map_err(|why| refuse(AccessRefusal::Connection, why))?;
         let principal = self.identify(visitor, authorization);
-        let principal = principal.map_err(|why| refuse(Refusal::Unknown, why))?;
+        let principal = principal.map_err(|why| refuse(AccessRefusal::Unknown, why))?;
         if principal
             .as_ref()
             .is_none_or(|who| who.role != Role::Client)
@@ -133,7 +135,7 @@ impl Access {
 
     fn identify(
         &self,
-        visitor: &Visitor,
+        visitor: &PeerInfo,
         authorization: Option<&[u8]>,
     ) -> Result<Option<Principal>, String> {
         match (&self.tls, authorization) {
@@ -158,7 +160,7 @@ impl Caller {
     }
 
     /// Refuses `action` unless the caller has the role `needed`.
-    pub fn require(&self, needed: Role, action: &str) -> Result<(), Refusal> {
+    pub fn require(&self, needed: Role, action: &str) -> Result<(), AccessRefusal> {
         match &self.principal {
             Some(principal) if !principal.role.includes(needed) => {
                 let why = format!(
@@ -172,7 +174,7 @@ impl Caller {
     }
 
     /// Refuses `action` unless the caller is the store `name`.
-    pub fn require_store(&self, name: &str, action: &str) -> Result<(), Refusal> {
+    pub fn require_store(&self, name: &str, action: &str) -> Result<(), AccessRefusal> {
         self.require(Role::Store, action)?;
         match &self.principal {
             Some(principal) if principal.name != name => Err(self.deny(
@@ -186,10 +188,14 @@ impl Caller {
     }
 
     /// Writes a refusal to the audit log, and returns it.
-    pub fn deny(&self, action: &str, why: String) -> Refusal {
-        self.visitor
-            .audit(self.principal.as_ref(), action, "", Outcome::Refused(&why));
-        Refusal::Denied(why)
+    pub fn deny(&self, action: &str, why: String) -> AccessRefusal {
+        self.visitor.audit(
+            self.principal.as_ref(),
+            action,
+            "",
+            AuditOutcome::Refused(&why),
+        );
+        AccessRefusal::Denied(why)
     }
 
     /// Audits a call that is one of many in a bulk transfer: the first on its connection, and then one in each hour.
@@ -198,13 +204,13 @@ impl Caller {
         let (who, hour) = (self.principal.as_ref(), now.as_secs() / 3_600);
         let kind = format!("{who:?} {action} {object}");
         if self.visitor.audited.lock().insert(kind, hour) != Some(hour) {
-            self.visitor.audit(who, action, object, Outcome::Done);
+            self.visitor.audit(who, action, object, AuditOutcome::Done);
         }
     }
 
     /// Begins a change of the cluster. `object` says what is changed, and holds no secret.
-    pub fn begin(&self, action: &str, object: String) -> Change {
-        Change {
+    pub fn begin(&self, action: &str, object: String) -> AuditedChange {
+        AuditedChange {
             caller: self.clone(),
             action: action.to_owned(),
             object,
@@ -214,27 +220,27 @@ impl Caller {
 }
 
 /// A change that is under way. Dropping it writes the audit log, so a caller can't avoid that by hanging up.
-pub struct Change {
+pub struct AuditedChange {
     caller: Caller,
     action: String,
     object: String,
     failure: Option<String>,
 }
 
-impl Change {
+impl AuditedChange {
     /// Ends the change; `None` = it is done.
     pub fn end(mut self, failure: Option<&str>) {
         self.failure = failure.map(str::to_owned);
     }
 }
 
-impl Drop for Change {
+impl Drop for AuditedChange {
     fn drop(&mut self) {
         let Caller { visitor, principal } = &self.caller;
         let outcome = self
             .failure
             .as_deref()
-            .map_or(Outcome::Done, Outcome::Failed);
+            .map_or(AuditOutcome::Done, AuditOutcome::Failed);
         visitor.audit(principal.as_ref(), &self.action, &self.object, outcome);
     }
 }

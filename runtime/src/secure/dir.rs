@@ -31,14 +31,14 @@ pub struct SecureDir(pub PathBuf);
 
 /// The contents of the files that make up [`Certificates`].
 #[derive(Clone, PartialEq, Eq)]
-pub struct Pem {
+pub struct PemFiles {
     authorities: String,
     own: Option<(String, String)>,
     /// The files, for errors.
     source: String,
 }
 
-impl Pem {
+impl PemFiles {
     /// Fails as [`Certificates::from_pem`] does.
     pub fn parse(&self) -> anyhow::Result<Certificates> {
         let own = self
@@ -129,8 +129,8 @@ impl SecureDir {
     }
 
     /// The authorities, and the certificate and key of `stem`.
-    pub fn pem(&self, stem: Option<&str>) -> anyhow::Result<Pem> {
-        let mut pem = Pem {
+    pub fn pem(&self, stem: Option<&str>) -> anyhow::Result<PemFiles> {
+        let mut pem = PemFiles {
             authorities: self.read(CA)?,
             own: None,
             source: self.path(CA).display().to_string(),

@@ -4,17 +4,17 @@ use rangekv_net::dial::Dialer;
 use tonic::metadata::AsciiMetadataValue;
 
 /// Credentials that were read.
-pub struct Login {
+pub struct ClientCredentials {
     /// Has the certificate.
     pub dialer: Dialer,
     /// The header with the token, if there is one.
     pub authorization: Option<AsciiMetadataValue>,
 }
 
-impl Login {
+impl ClientCredentials {
     /// The credentials of a node.
-    pub fn of_node(dialer: Dialer) -> Login {
-        Login {
+    pub fn of_node(dialer: Dialer) -> ClientCredentials {
+        ClientCredentials {
             dialer,
             authorization: None,
         }

@@ -9,7 +9,7 @@ pub mod issue;
 pub mod login;
 pub mod watch;
 
-use access::Public;
+use access::PublicEndpoint;
 use dir::SecureDir;
 
 /// The options for a node's security.
@@ -20,7 +20,7 @@ pub struct SecureOptions {
     /// The cluster is on its way to TLS: callers without TLS or credentials are still served.
     pub allow_plain: bool,
     /// What is served to everybody.
-    pub public: Vec<Public>,
+    pub public: Vec<PublicEndpoint>,
     /// Redis and DynamoDB clients must show a certificate, besides their password or signature.
     pub client_certificates: bool,
 }

@@ -1,16 +1,16 @@
 //! Certificates of `issue`, on real connections between a dialer and a gate.
 
 use super::dir::{stem, SecureDir, CA, REVOKED};
-use super::watch::Watch;
+use super::watch::CredentialWatcher;
 use super::{issue, SecureOptions};
+use rangekv_net::acceptor::{Acceptor, ConnectionRules, PeerInfo};
 use rangekv_net::dial::Dialer;
-use rangekv_net::acceptor::{Gate, Rules, Visitor};
-use rangekv_net::greeting::Greeting;
+use rangekv_net::greeting::StoreHandshake;
 use rangekv_net::link;
 use rangekv_net::poll::{Events, Poll, Readiness};
 use rangekv_net::relay::{self, Relay};
 use rangekv_net::socket::Socket;
-use rangekv_net::stream::Stream;
+use rangekv_net::stream::MaybeTlsStream;
 use rangekv_net::tls::{Principal, Role, Tls, LINK};
 use rangekv_proto::StoreId;
 use std::io::{self, ErrorKind, Write};
@@ -42,29 +42,29 @@ impl Authority {
         Some(Tls::new(pem.parse().unwrap(), allows_plain))
     }
 
-    fn watch(&self, who: &str) -> anyhow::Result<Watch> {
+    fn watch(&self, who: &str) -> anyhow::Result<CredentialWatcher> {
         let options = SecureOptions {
             dir: self.dir.clone(),
             allow_plain: false,
             public: Vec::new(),
             client_certificates: false,
         };
-        Watch::open(&options, who.parse().unwrap())
+        CredentialWatcher::open(&options, who.parse().unwrap())
     }
 }
 
-async fn gate(rules: Rules) -> Gate {
-    Gate::new(TcpListener::bind("127.0.0.1:0").await.unwrap(), rules)
+async fn gate(rules: ConnectionRules) -> Acceptor {
+    Acceptor::new(TcpListener::bind("127.0.0.1:0").await.unwrap(), rules)
 }
 
 /// Both ends of a connection to a port with `tls`, or the dialer's error.
 async fn connect(
     dialer: &Dialer,
     tls: Option<Arc<Tls>>,
-) -> io::Result<(Stream, Stream, Arc<Visitor>)> {
-    let mut gate = gate(Rules {
+) -> io::Result<(MaybeTlsStream, MaybeTlsStream, Arc<PeerInfo>)> {
+    let mut gate = gate(ConnectionRules {
         tls,
-        ..Rules::default()
+        ..ConnectionRules::default()
     })
     .await;
     let address = gate.local_addr()?.to_string();
@@ -102,10 +102,10 @@ async fn tls_goes_through_a_relay_to_the_store_that_is_meant() {
     const UNREACHABLE: &str = "127.0.0.1:1";
     let ours = Authority::new();
     let gate_of = |who| {
-        gate(Rules {
+        gate(ConnectionRules {
             tls: ours.tls(who, false),
             protocols: &[LINK],
-            ..Rules::default()
+            ..ConnectionRules::default()
         })
     };
     let (mut target, mut between) = (gate_of("store/n2").await, gate_of("store/n3").await);
@@ -123,7 +123,7 @@ async fn tls_goes_through_a_relay_to_the_store_that_is_meant() {
         vec![Relay {
             name: "n3".into(),
             address: to_relay.clone(),
-            greeting: Greeting::from_bytes(&[0; Greeting::BYTES]),
+            greeting: StoreHandshake::from_bytes(&[0; StoreHandshake::BYTES]),
             target: StoreId(2),
         }]
     }));
@@ -151,7 +151,7 @@ async fn tls_goes_through_a_relay_to_the_store_that_is_meant() {
 #[tokio::test]
 async fn only_a_dialer_that_allows_it_goes_on_without_tls() {
     let ours = Authority::new();
-    let mut plain = gate(Rules::default()).await;
+    let mut plain = gate(ConnectionRules::default()).await;
     let address = plain.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         loop {
@@ -246,9 +246,9 @@ async fn sockets_with_tls_lose_nothing_while_threads_read_and_write() {
 #[tokio::test]
 async fn an_unauthenticated_connection_has_few_bytes_and_little_time() {
     let unauthenticated_time_max = Duration::from_millis(100);
-    let mut gate = gate(Rules {
+    let mut gate = gate(ConnectionRules {
         unauthenticated_time_max,
-        ..Rules::default()
+        ..ConnectionRules::default()
     })
     .await;
     let address = gate.local_addr().unwrap();
@@ -269,10 +269,10 @@ async fn an_unauthenticated_connection_has_few_bytes_and_little_time() {
 
 #[tokio::test]
 async fn the_host_with_the_most_unauthenticated_connections_makes_room() {
-    let mut gate = gate(Rules {
+    let mut gate = gate(ConnectionRules {
         unauthenticated_max: 3,
         unauthenticated_time_max: DAY,
-        ..Rules::default()
+        ..ConnectionRules::default()
     })
     .await;
     let mut ends = Vec::new();
@@ -326,7 +326,7 @@ fn a_node_knows_when_its_certificate_or_the_authority_ends() {
     let ours = Authority::new();
     ours.tls("store/n1", false);
     let mut watch = ours.watch("store/n1").unwrap();
-    let days_left = |watch: &Watch| {
+    let days_left = |watch: &CredentialWatcher| {
         let ends_ms = watch.access.certificate_ends_ms.read().unwrap();
         (ends_ms - crate::clock::wall_ms()).div_ceil(DAY.as_millis() as u64)
     };

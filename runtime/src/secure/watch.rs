@@ -3,8 +3,8 @@
 //! At the start, any fault in the files ends the process. Later, a fault is logged and harms nothing else: the node
 //! keeps its certificates until the new ones are whole, and a faulty token does not keep a removed one valid.
 
-use super::access::{Access, Tokens};
-use super::dir::{stem, Pem, SecureDir, REVOKED, TOKEN};
+use super::access::{AccessControl, Tokens};
+use super::dir::{stem, PemFiles, SecureDir, REVOKED, TOKEN};
 use super::SecureOptions;
 use anyhow::{anyhow, bail, ensure, Context, Error};
 use rangekv_net::tls::{Certificates, Principal, Role, Tls};
@@ -20,28 +20,28 @@ const POLLS_PER_HOUR: u64 = 3_600;
 const TOKEN_BYTES_MIN: usize = 20;
 
 /// Reloads a node's certificates, tokens and revocations.
-pub struct Watch {
+pub struct CredentialWatcher {
     /// What the files say.
-    pub access: Arc<Access>,
+    pub access: Arc<AccessControl>,
     tls: Arc<Tls>,
     dir: SecureDir,
     me: Principal,
     /// The files of the certificates in use.
-    pem: Pem,
+    pem: PemFiles,
 }
 
-impl Watch {
+impl CredentialWatcher {
     /// Reads the files of the node `me`.
     pub fn open(options: &SecureOptions, me: Principal) -> anyhow::Result<Self> {
         let pem = options.dir.pem(Some(&stem(&me)))?;
         let tls = Tls::new(certificates_of(&me, &pem)?, options.allow_plain);
-        let access = Arc::new(Access {
+        let access = Arc::new(AccessControl {
             tls: Some(tls.clone()),
             public: options.public.clone(),
             certificate_ends_ms: pem.ends_ms().into(),
-            ..Access::default()
+            ..AccessControl::default()
         });
-        let mut watch = Watch {
+        let mut watch = CredentialWatcher {
             access,
             tls,
             dir: options.dir.clone(),
@@ -171,7 +171,7 @@ impl Watch {
     }
 }
 
-fn certificates_of(me: &Principal, pem: &Pem) -> anyhow::Result<Certificates> {
+fn certificates_of(me: &Principal, pem: &PemFiles) -> anyhow::Result<Certificates> {
     let certificates = pem.parse()?;
     let named = certificates
         .principal()

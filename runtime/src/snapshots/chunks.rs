@@ -49,14 +49,14 @@ pub enum ChunkError {
 /// Makes chunks of records. A chunk that is made again has the same bytes.
 ///
 /// Each chunk has a scan of its own. One scan over a large range would keep all files that compactions replace meanwhile.
-pub struct Encoder<'a> {
+pub struct ChunkEncoder<'a> {
     scan: &'a dyn Fn(&[u8], Visitor<'_>),
     /// Where the latest chunks begin, and last the next one.
-    positions: VecDeque<Position>,
+    positions: VecDeque<ChunkPosition>,
 }
 
 #[derive(Clone, Default)]
-struct Position {
+struct ChunkPosition {
     /// The chunks before it, and the checksum over them.
     chunks: u64,
     total: crc32fast::Hasher,
@@ -64,15 +64,15 @@ struct Position {
     key: Option<Vec<u8>>,
 }
 
-impl<'a> Encoder<'a> {
+impl<'a> ChunkEncoder<'a> {
     /// `scan` visits the records from a key on. They must not change.
     pub fn new(scan: &'a dyn Fn(&[u8], Visitor<'_>)) -> Self {
-        let start = Position {
+        let start = ChunkPosition {
             key: Some(Vec::new()),
-            ..Position::default()
+            ..ChunkPosition::default()
         };
         let positions = [start].into();
-        Encoder { scan, positions }
+        ChunkEncoder { scan, positions }
     }
 
     /// Goes on behind the first so many chunks. Returns false if that position is not known.
@@ -82,7 +82,7 @@ impl<'a> Encoder<'a> {
     }
 }
 
-impl Iterator for Encoder<'_> {
+impl Iterator for ChunkEncoder<'_> {
     type Item = SnapshotChunk;
 
     fn next(&mut self) -> Option<SnapshotChunk> {
@@ -122,14 +122,14 @@ impl Iterator for Encoder<'_> {
 
 /// Checks chunks and hands out their records.
 #[derive(Default)]
-pub struct Decoder {
+pub struct ChunkDecoder {
     total: crc32fast::Hasher,
     chunks: u64,
     last_key: Option<Vec<u8>>,
     complete: bool,
 }
 
-impl Decoder {
+impl ChunkDecoder {
     /// The records of the next chunk, all of them checked before the first is handed out.
     pub fn records<'a>(&mut self, chunk: &'a SnapshotChunk) -> Result<Vec<Record<'a>>, ChunkError> {
         let n = self.chunks;
@@ -200,11 +200,11 @@ pub(super) mod tests {
     }
 
     fn encode(records: &Records) -> Vec<SnapshotChunk> {
-        Encoder::new(&scan(records)).collect()
+        ChunkEncoder::new(&scan(records)).collect()
     }
 
     fn decode(chunks: &[SnapshotChunk]) -> Result<Option<Records>, ChunkError> {
-        let (mut decoder, mut all) = (Decoder::default(), Records::new());
+        let (mut decoder, mut all) = (ChunkDecoder::default(), Records::new());
         for chunk in chunks {
             let records = decoder.records(chunk)?;
             all.extend(records.into_iter().map(|(k, v)| (k.to_vec(), v.to_vec())));
@@ -242,7 +242,7 @@ pub(super) mod tests {
         let (records, whole) = (large(), encode(&large()));
         assert!(whole.len() > 3, "{}", whole.len());
         let scan = scan(&records);
-        let mut encoder = Encoder::new(&scan);
+        let mut encoder = ChunkEncoder::new(&scan);
         for at in 0..=whole.len() {
             assert!(encoder.rewind(at as u64));
             assert!(Vec::from_iter(&mut encoder) == whole[at..], "from {at}");
@@ -292,7 +292,7 @@ pub(super) mod tests {
             ..SnapshotChunk::default()
         };
         assert_eq!(
-            Decoder::default().records(&chunk),
+            ChunkDecoder::default().records(&chunk),
             Err(ChunkError::Records(0))
         );
     }

@@ -4,24 +4,24 @@ use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 
 /// A queue of work for threads: urgent work first, and otherwise in order of arrival.
-pub struct Queue<T> {
+pub struct UrgencyQueue<T> {
     capacity: usize,
-    state: Mutex<Backlog<T>>,
+    state: Mutex<QueueContents<T>>,
     arrived: Condvar,
 }
 
-struct Backlog<T> {
+struct QueueContents<T> {
     urgent: VecDeque<T>,
     usual: VecDeque<T>,
     closed: bool,
 }
 
-impl<T> Queue<T> {
+impl<T> UrgencyQueue<T> {
     /// At most `capacity` items wait.
     pub fn new(capacity: usize) -> Self {
-        Queue {
+        UrgencyQueue {
             capacity,
-            state: Mutex::new(Backlog {
+            state: Mutex::new(QueueContents {
                 urgent: VecDeque::new(),
                 usual: VecDeque::new(),
                 closed: false,
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn urgent_items_come_first_and_the_others_yield() {
-        let queue = Queue::new(3);
+        let queue = UrgencyQueue::new(3);
         let pushed = [
             (1, false),
             (2, false),
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn threads_wait_for_what_comes() {
-        let queue = Queue::new(100);
+        let queue = UrgencyQueue::new(100);
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..3)
                 .map(|_| scope.spawn(|| std::iter::from_fn(|| queue.take()).count()))

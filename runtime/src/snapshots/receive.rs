@@ -7,10 +7,10 @@
 //! A range may hold gigabytes, and its old records stay until the new ones are complete. A store that runs out of disk
 //! must stop. So a snapshot is refused at its first chunk if the disk has no space for it.
 
-use super::chunks::Decoder;
+use super::chunks::ChunkDecoder;
 use super::disk_budget::{DiskBudget, DiskReservation};
 use super::is_large;
-use super::resume::{next_chunk, refused, resume_time, Transfer, STALL_MAX};
+use super::resume::{next_chunk, refused, resume_time, IncomingTransfer, STALL_MAX};
 use crate::options::NodeOptions;
 use crate::rate_limiter::{least_rate, RateLimiter};
 use crate::trace::Tracer;
@@ -26,7 +26,7 @@ use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Direction, Metrics};
-use rangekv_store::wire::{self, Envelope, Payload};
+use rangekv_store::wire::{self, Envelope, EnvelopePayload};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +64,7 @@ pub struct SnapshotReceiver {
     /// Each writes a file: more at once would only slow each other down. For small snapshots, for large ones, and for an urgent large one.
     slots: [Arc<Semaphore>; 3],
     /// The latest snapshot of each range, after the term of its sender.
-    transfers: Mutex<BTreeMap<RangeId, (u64, Arc<Transfer>)>>,
+    transfers: Mutex<BTreeMap<RangeId, (u64, Arc<IncomingTransfer>)>>,
 }
 
 impl SnapshotReceiver {
@@ -110,13 +110,16 @@ impl SnapshotReceiver {
     }
 
     /// Starts the thread for a new snapshot, which replaces an earlier one of its range, unless a later leader sends that.
-    async fn begin(self: &Arc<Self>, first: &SnapshotChunk) -> Result<Arc<Transfer>, String> {
+    async fn begin(
+        self: &Arc<Self>,
+        first: &SnapshotChunk,
+    ) -> Result<Arc<IncomingTransfer>, String> {
         let (envelope, size_bytes) = (one_envelope(first)?, first.size_bytes);
-        let Payload::Raft(message) = &envelope.payload else {
+        let EnvelopePayload::Raft(message) = &envelope.payload else {
             return Err("the first chunk carries a raft message".into());
         };
         let (range, (done, outcome)) = (envelope.range, watch::channel(None));
-        let (transfer, chunks) = Transfer::new(first.transfer, outcome);
+        let (transfer, chunks) = IncomingTransfer::new(first.transfer, outcome);
         let transfer = Arc::new(transfer);
         {
             let mut transfers = self.transfers.lock();
@@ -184,7 +187,7 @@ impl SnapshotReceiver {
     fn stage(
         &self,
         runtime: &Handle,
-        transfer: &Transfer,
+        transfer: &IncomingTransfer,
         mut chunks: mpsc::Receiver<SnapshotChunk>,
         envelope: Envelope,
         size_bytes: u64,
@@ -192,7 +195,7 @@ impl SnapshotReceiver {
     ) -> Result<u64, String> {
         let wait = STALL_MAX + resume_time(size_bytes);
         let received = self.metrics.snapshot_bytes.of(Direction::Received);
-        let mut decoder = Decoder::default();
+        let mut decoder = ChunkDecoder::default();
         let mut stager = self.engine.stage().map_err(|e| e.to_string())?;
         while !decoder.is_complete() {
             let chunk = runtime.block_on(async {

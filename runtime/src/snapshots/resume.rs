@@ -1,11 +1,11 @@
-//! Resumes a snapshot whose stream has broken. Both ends are here: [`deliver`] sends, and a [`Transfer`] receives.
+//! Resumes a snapshot whose stream has broken. Both ends are here: [`deliver`] sends, and a [`IncomingTransfer`] receives.
 //!
 //! Chunks are numbered, and name their transfer. After a break the sender asks how many the receiver has, and opens a new stream
 //! behind them. The question is a stream of one chunk whose number is out of turn.
 //!
 //! Invariant each-chunk-once: the stager gets each chunk once and in order, even while a broken stream still delivers beside its successor.
 
-use super::chunks::Encoder;
+use super::chunks::ChunkEncoder;
 use super::is_large;
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ pub fn resume_time(size_bytes: u64) -> Duration {
 
 /// The reason why a snapshot was not delivered.
 #[derive(Debug, thiserror::Error)]
-pub enum NotSent {
+pub enum DeliveryError {
     /// The receiver does not take it now.
     #[error("refused: {0}")]
     Refused(String),
@@ -35,7 +35,7 @@ pub enum NotSent {
 }
 
 /// The sender's way to the receiver of one snapshot.
-pub trait Link {
+pub trait SnapshotLink {
     /// Sends `chunks` as one stream, until the receiver answers. An error says why the stream broke.
     fn stream(
         &mut self,
@@ -48,7 +48,10 @@ pub trait Link {
 }
 
 /// Sends all chunks, in as many streams as it takes.
-pub fn deliver(mut encoder: Encoder<'_>, link: &mut impl Link) -> Result<(), NotSent> {
+pub fn deliver(
+    mut encoder: ChunkEncoder<'_>,
+    link: &mut impl SnapshotLink,
+) -> Result<(), DeliveryError> {
     let question = SnapshotChunk {
         number: u64::MAX,
         ..SnapshotChunk::default()
@@ -57,13 +60,13 @@ pub fn deliver(mut encoder: Encoder<'_>, link: &mut impl Link) -> Result<(), Not
     loop {
         let error = match link.stream(&mut encoder) {
             Ok(ack) if ack.accepted => return Ok(()),
-            Ok(ack) => return Err(NotSent::Refused(ack.reason)),
+            Ok(ack) => return Err(DeliveryError::Refused(ack.reason)),
             Err(error) => error,
         };
         let broke = Instant::now();
         let ack = loop {
             if !link.pause(broke) {
-                return Err(NotSent::Broken(error));
+                return Err(DeliveryError::Broken(error));
             }
             match link.stream(&mut once(question.clone())) {
                 Ok(ack) => break ack,
@@ -76,10 +79,13 @@ pub fn deliver(mut encoder: Encoder<'_>, link: &mut impl Link) -> Result<(), Not
         if ack.staged_chunks > staged {
             (staged, progressed) = (ack.staged_chunks, Instant::now());
         } else if ack.staged_chunks == 0 || !link.pause(progressed) {
-            return Err(NotSent::Broken(format!("{error}; then {}", ack.reason)));
+            return Err(DeliveryError::Broken(format!(
+                "{error}; then {}",
+                ack.reason
+            )));
         }
         if !encoder.rewind(staged) {
-            return Err(NotSent::Broken(format!(
+            return Err(DeliveryError::Broken(format!(
                 "{error}; then chunk {staged} was unknown"
             )));
         }
@@ -88,7 +94,7 @@ pub fn deliver(mut encoder: Encoder<'_>, link: &mut impl Link) -> Result<(), Not
 }
 
 /// The receiver's end of one snapshot: joins its streams for the thread that stages it.
-pub struct Transfer {
+pub struct IncomingTransfer {
     /// See [`SnapshotChunk::transfer`].
     pub id: u64,
     /// Tells the thread to give the snapshot up.
@@ -96,20 +102,20 @@ pub struct Transfer {
     /// How many chunks the thread has been given, and whether the last one is among them.
     given: Mutex<(u64, bool)>,
     chunks: mpsc::Sender<SnapshotChunk>,
-    outcome: Outcome,
+    outcome: AckReceiver,
 }
 
 /// The thread's answer, once it has ended.
-type Outcome = watch::Receiver<Option<SnapshotAck>>;
+type AckReceiver = watch::Receiver<Option<SnapshotAck>>;
 
-impl Transfer {
+impl IncomingTransfer {
     /// A transfer without chunks yet, and where the thread gets them.
-    pub fn new(id: u64, outcome: Outcome) -> (Self, mpsc::Receiver<SnapshotChunk>) {
+    pub fn new(id: u64, outcome: AckReceiver) -> (Self, mpsc::Receiver<SnapshotChunk>) {
         // One chunk waits while another one is written.
         let (chunks, to_stage) = mpsc::channel(1);
         let (cancel, given) = Default::default();
         (
-            Transfer {
+            IncomingTransfer {
                 id,
                 cancel,
                 given,
@@ -185,7 +191,7 @@ pub fn refused(reason: impl Into<String>) -> SnapshotAck {
 #[cfg(test)]
 mod tests {
     use super::super::chunks::tests::{large, scan, Records};
-    use super::super::chunks::Decoder;
+    use super::super::chunks::ChunkDecoder;
     use super::*;
     use tokio::runtime::{Builder, Runtime};
 
@@ -203,7 +209,7 @@ mod tests {
 
     struct FaultyLink {
         runtime: Runtime,
-        transfer: Transfer,
+        transfer: IncomingTransfer,
         faults: std::vec::IntoIter<Fault>,
         late: Option<SnapshotChunk>,
         pauses: usize,
@@ -223,7 +229,7 @@ mod tests {
         }
     }
 
-    impl Link for FaultyLink {
+    impl SnapshotLink for FaultyLink {
         fn stream(
             &mut self,
             chunks: &mut dyn Iterator<Item = SnapshotChunk>,
@@ -258,9 +264,9 @@ mod tests {
     fn send(records: &Records, faults: &[Fault]) -> Result<usize, String> {
         let runtime = Builder::new_current_thread().enable_time().build().unwrap();
         let (done, outcome) = watch::channel(None);
-        let (transfer, mut chunks) = Transfer::new(7, outcome);
+        let (transfer, mut chunks) = IncomingTransfer::new(7, outcome);
         let staged = runtime.spawn(async move {
-            let (mut decoder, mut staged) = (Decoder::default(), Records::new());
+            let (mut decoder, mut staged) = (ChunkDecoder::default(), Records::new());
             while !decoder.is_complete() {
                 let chunk = chunks.recv().await.unwrap();
                 let records = decoder.records(&chunk).unwrap();
@@ -280,7 +286,7 @@ mod tests {
             pauses: 0,
             arrived: 0,
         };
-        deliver(Encoder::new(&scan(records)), &mut link).map_err(|it| it.to_string())?;
+        deliver(ChunkEncoder::new(&scan(records)), &mut link).map_err(|it| it.to_string())?;
         assert!(
             link.runtime.block_on(staged).unwrap() == *records,
             "{faults:?}"

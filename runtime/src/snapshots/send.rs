@@ -5,13 +5,13 @@
 //!
 //! Every snapshot ends in one `Event::SnapshotSent`, delivered or not, unless its leader has cancelled it.
 
-use super::chunks::Encoder;
+use super::chunks::ChunkEncoder;
 use super::is_large;
-use super::queue::Queue;
-use super::resume::{deliver, resume_time, Link, NotSent, STALL_MAX};
+use super::queue::UrgencyQueue;
+use super::resume::{deliver, resume_time, DeliveryError, SnapshotLink, STALL_MAX};
 use crate::clock;
 use crate::rate_limiter::{least_rate, LogGrowth, RateLimiter};
-use crate::running_node::Running;
+use crate::running_node::RunningNode;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::event::{Event, SnapshotToSend};
@@ -40,9 +40,9 @@ pub struct SnapshotSender(Arc<Shared>);
 
 /// What the threads share.
 struct Shared {
-    node: Arc<Running>,
+    node: Arc<RunningNode>,
     /// Small snapshots, and their sizes in bytes.
-    queue: Queue<(SnapshotToSend, u64)>,
+    queue: UrgencyQueue<(SnapshotToSend, u64)>,
     /// The turns of large ones. The last is kept for an urgent one. None waits for its turn: it would pin its state and the log for hours.
     large_slots: Arc<Semaphore>,
     rate_limiter: Arc<RateLimiter>,
@@ -53,11 +53,11 @@ impl SnapshotSender {
     pub fn spawn(
         threads: usize,
         rate_limiter: Arc<RateLimiter>,
-        node: &Arc<Running>,
+        node: &Arc<RunningNode>,
     ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
             node: node.clone(),
-            queue: Queue::new(threads * WAITING_PER_THREAD),
+            queue: UrgencyQueue::new(threads * WAITING_PER_THREAD),
             large_slots: Arc::new(Semaphore::new(threads + 1)),
             rate_limiter,
         });
@@ -111,7 +111,7 @@ fn outcome(snapshot: &SnapshotToSend, ok: bool) -> Event {
 }
 
 /// Lets a snapshot fail after [`PUT_OFF`].
-fn put_off(snapshot: &SnapshotToSend, node: &Running) {
+fn put_off(snapshot: &SnapshotToSend, node: &RunningNode) {
     let (mailbox, failed) = (node.mailbox.clone(), outcome(snapshot, false));
     let wanted = snapshot.wanted.clone();
     node.process.runtime.spawn(async move {
@@ -146,7 +146,7 @@ impl Shared {
             growth: LogGrowth::default(),
         };
         let sent = deliver(
-            Encoder::new(&|from, visit| snapshot.scan(from, visit)),
+            ChunkEncoder::new(&|from, visit| snapshot.scan(from, visit)),
             &mut link,
         );
         let (bytes, elapsed) = (link.bytes, link.began.elapsed());
@@ -154,7 +154,7 @@ impl Shared {
             work.with("rangekv.range", group as i64)
                 .with("rangekv.to", to.0 as i64)
                 .with("rangekv.bytes", bytes as i64)
-                .end(sent.as_ref().err().map(NotSent::to_string));
+                .end(sent.as_ref().err().map(DeliveryError::to_string));
         }
         match &sent {
             Ok(()) => tracing::info!(group, %to, bytes, ?elapsed, "snapshot sent"),
@@ -166,7 +166,7 @@ impl Shared {
         let snapshots = &node.shared.metrics.snapshots;
         match sent {
             Ok(()) if !snapshot.is_wanted() => snapshots.of(SnapshotEvent::Sent).increment(),
-            Err(NotSent::Refused(_)) => put_off(snapshot, node),
+            Err(DeliveryError::Refused(_)) => put_off(snapshot, node),
             sent => node.mailbox.push(outcome(snapshot, sent.is_ok())),
         }
     }
@@ -214,7 +214,7 @@ impl GrpcLink<'_> {
     }
 }
 
-impl Link for GrpcLink<'_> {
+impl SnapshotLink for GrpcLink<'_> {
     fn stream(
         &mut self,
         chunks: &mut dyn Iterator<Item = SnapshotChunk>,

@@ -28,7 +28,7 @@ const EXPORT_MAX: Duration = Duration::from_secs(3);
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
 
 /// The queue and the thread that builds batches from it.
-pub struct Batches {
+pub struct SpanBatcher {
     processor: BatchSpanProcessor,
     metrics: Arc<SpanCounts>,
 }
@@ -41,7 +41,7 @@ struct SpanCounts {
     dropped: AtomicUsize,
 }
 
-impl Batches {
+impl SpanBatcher {
     /// Starts sending to the collector at the URL `endpoint`, which may not be reachable yet. Must
     /// be called within a runtime.
     pub fn start(endpoint: &str, resource: &Resource) -> anyhow::Result<Self> {
@@ -73,7 +73,7 @@ impl Batches {
         let processor = BatchSpanProcessor::builder(exporter)
             .with_batch_config(config)
             .build();
-        Ok(Batches { processor, metrics })
+        Ok(SpanBatcher { processor, metrics })
     }
 
     /// Queues a span, or drops it. Never blocks.

@@ -8,7 +8,7 @@
 //! through a frontend's own calls.
 //!
 //! Invariants:
-//! - All ids on which two stores must agree are computed from the trace's [`Mark`]. Only the mark
+//! - All ids on which two stores must agree are computed from the trace's [`TraceMark`]. Only the mark
 //!   is sent between stores.
 //! - Nothing here waits for the collector. Spans that it can't take in time are dropped and
 //!   counted.
@@ -17,15 +17,15 @@ pub mod export;
 pub mod spans;
 
 use crate::clock;
-use export::Batches;
+use export::SpanBatcher;
 use opentelemetry::{KeyValue, Value};
 use rand::Rng;
 use rangekv_node::identity::Identity;
-use rangekv_node::trace::Current;
-use rangekv_proto::Mark;
-use rangekv_router::trace::{Answered, Asked};
-use rangekv_store::trace::{Election, Traced};
-use spans::{root, unix, Root};
+use rangekv_node::trace::CurrentTrace;
+use rangekv_proto::TraceMark;
+use rangekv_router::trace::{AnsweredTrace, TracedCalls};
+use rangekv_store::trace::{Election, RequestTimings};
+use spans::{root, unix, RootSpan};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -41,7 +41,7 @@ pub struct TraceOptions {
 
 /// Makes spans and queues them for the collector.
 pub struct Tracer {
-    batches: Batches,
+    batches: SpanBatcher,
     share: f64,
 }
 
@@ -50,7 +50,7 @@ impl Tracer {
     /// a runtime, which does the sending.
     pub fn start(options: &TraceOptions, me: &Identity) -> anyhow::Result<Arc<Self>> {
         Ok(Arc::new(Tracer {
-            batches: Batches::start(&options.endpoint, &spans::resource(me))?,
+            batches: SpanBatcher::start(&options.endpoint, &spans::resource(me))?,
             share: options.share,
         }))
     }
@@ -68,9 +68,9 @@ impl Tracer {
         let Some(tracer) = tracer.filter(drawn) else {
             return work.await;
         };
-        let (current, began_ns) = (Current::new(mark()), unix_ns());
+        let (current, began_ns) = (CurrentTrace::new(mark()), unix_ns());
         let done = Box::pin(current.run(work)).await;
-        let answered = Answered {
+        let answered = AnsweredTrace {
             mark: current.mark,
             name,
             began_ns,
@@ -83,12 +83,12 @@ impl Tracer {
     }
 
     /// Records a traced request that a frontend has answered.
-    pub fn request(&self, frontend: &'static str, answered: Answered) {
+    pub fn request(&self, frontend: &'static str, answered: AnsweredTrace) {
         let name = match frontend {
             "redis" => answered.name.to_ascii_uppercase(),
             _ => answered.name.to_owned(),
         };
-        let Asked {
+        let TracedCalls {
             ranges,
             store,
             questions,
@@ -106,7 +106,7 @@ impl Tracer {
             [range] => attributes.push(KeyValue::new("rangekv.range", range.0 as i64)),
             _ => attributes.push(KeyValue::new("rangekv.ranges", ranges.len() as i64)),
         }
-        self.batches.push(root(Root {
+        self.batches.push(root(RootSpan {
             mark: answered.mark,
             serves: true,
             name: name.into(),
@@ -120,10 +120,10 @@ impl Tracer {
     /// Records the worker's part in traced requests, and the elections that it has won.
     pub fn worker(
         &self,
-        traced: impl Iterator<Item = Traced>,
+        traced: impl Iterator<Item = RequestTimings>,
         elections: impl Iterator<Item = Election>,
     ) {
-        let moments = Moments::now();
+        let moments = WallClockConverter::now();
         for traced in traced {
             for span in spans::stages(&traced, &|ns| moments.of(ns), &mut || rand::rng().random()) {
                 self.batches.push(span);
@@ -134,7 +134,7 @@ impl Tracer {
                 KeyValue::new("rangekv.range", election.range.0 as i64),
                 KeyValue::new("rangekv.term", election.term as i64),
             ];
-            self.batches.push(root(Root {
+            self.batches.push(root(RootSpan {
                 mark: mark(),
                 serves: false,
                 name: "election".into(),
@@ -147,8 +147,8 @@ impl Tracer {
     }
 
     /// Begins background work. All of it is traced, because there is little.
-    pub fn begin(self: &Arc<Self>, name: &'static str) -> Work {
-        Work {
+    pub fn begin(self: &Arc<Self>, name: &'static str) -> TracedWork {
+        TracedWork {
             tracer: self.clone(),
             mark: mark(),
             name,
@@ -187,23 +187,23 @@ impl rangekv_router::trace::Tracer for RedisTracer {
         unix_ns()
     }
 
-    fn answered(&self, request: Answered) {
+    fn answered(&self, request: AnsweredTrace) {
         self.0.request("redis", request);
     }
 }
 
 /// Background work that is being traced until it ends.
-pub struct Work {
+pub struct TracedWork {
     tracer: Arc<Tracer>,
-    mark: Mark,
+    mark: TraceMark,
     name: &'static str,
     began: SystemTime,
     attributes: Vec<KeyValue>,
 }
 
-impl Work {
+impl TracedWork {
     /// The mark for requests that are part of this work.
-    pub fn mark(&self) -> Mark {
+    pub fn mark(&self) -> TraceMark {
         self.mark
     }
 
@@ -215,7 +215,7 @@ impl Work {
 
     /// Ends the work. `error` says why it failed.
     pub fn end(self, error: Option<String>) {
-        self.tracer.batches.push(root(Root {
+        self.tracer.batches.push(root(RootSpan {
             mark: self.mark,
             serves: false,
             name: self.name.into(),
@@ -233,19 +233,19 @@ pub fn unix_ns() -> u64 {
     since.map_or(0, |since| since.as_nanos() as u64)
 }
 
-fn mark() -> Mark {
-    Mark(rand::rng().random::<u64>().max(1))
+fn mark() -> TraceMark {
+    TraceMark(rand::rng().random::<u64>().max(1))
 }
 
 /// Converts monotonic times to wall clock times.
-struct Moments {
+struct WallClockConverter {
     wall: SystemTime,
     mono_ns: u64,
 }
 
-impl Moments {
+impl WallClockConverter {
     fn now() -> Self {
-        Moments {
+        WallClockConverter {
             wall: SystemTime::now(),
             mono_ns: clock::mono_ns(),
         }

@@ -18,9 +18,9 @@ use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_sdk::trace::SpanData;
 use opentelemetry_sdk::Resource;
 use rangekv_node::identity::Identity;
-use rangekv_proto::Mark;
+use rangekv_proto::TraceMark;
 use rangekv_router::trace::mix;
-use rangekv_store::trace::{Lap, Traced};
+use rangekv_store::trace::{RequestTimings, TimeInterval};
 use std::borrow::Cow;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -48,9 +48,9 @@ pub fn unix(ns: u64) -> SystemTime {
 }
 
 /// The fields of a trace's first span.
-pub struct Root {
+pub struct RootSpan {
     /// Identifies the trace.
-    pub mark: Mark,
+    pub mark: TraceMark,
     /// Whether the operation serves a client, rather than being background work.
     pub serves: bool,
     /// Name of the operation.
@@ -64,7 +64,7 @@ pub struct Root {
 }
 
 /// Builds the first span of a trace.
-pub fn root(root: Root) -> SpanData {
+pub fn root(root: RootSpan) -> SpanData {
     let mut attributes = root.attributes;
     let status = match root.error {
         None => {
@@ -98,7 +98,7 @@ pub fn root(root: Root) -> SpanData {
 /// Builds the spans of the worker's part in a traced request: one for the whole, and one per stage.
 /// `time` converts monotonic nanoseconds to wall clock times.
 pub fn stages(
-    traced: &Traced,
+    traced: &RequestTimings,
     time: &dyn Fn(u64) -> SystemTime,
     random: &mut dyn FnMut() -> u64,
 ) -> Vec<SpanData> {
@@ -106,7 +106,7 @@ pub fn stages(
         return Vec::new();
     };
     let (trace, mut id) = (trace_id(traced.mark), || SpanId::from(random().max(1)));
-    let ends = |(began_ns, ended_ns): Lap| (time(began_ns), time(ended_ns));
+    let ends = |(began_ns, ended_ns): TimeInterval| (time(began_ns), time(ended_ns));
     let mut attributes = vec![KeyValue::new("rangekv.range", traced.range.0 as i64)];
     let name = match traced.index {
         Some(index) => {
@@ -146,12 +146,12 @@ pub fn stages(
 }
 
 /// The trace id of a mark: the mark itself, and bits computed from it.
-fn trace_id(mark: Mark) -> TraceId {
+fn trace_id(mark: TraceMark) -> TraceId {
     TraceId::from(u128::from(mix(mark.0)) << 64 | u128::from(mark.0))
 }
 
 /// The id of the first span of a mark's trace.
-fn root_id(mark: Mark) -> SpanId {
+fn root_id(mark: TraceMark) -> SpanId {
     SpanId::from(mix(mark.0 ^ ROOT).max(1))
 }
 
@@ -191,9 +191,9 @@ mod tests {
     use super::*;
     use rangekv_proto::RangeId;
 
-    fn traced() -> Traced {
-        Traced {
-            mark: Mark(77),
+    fn traced() -> RequestTimings {
+        RequestTimings {
+            mark: TraceMark(77),
             range: RangeId(4),
             index: Some(9),
             queue: Some((10, 20)),
@@ -204,7 +204,7 @@ mod tests {
         }
     }
 
-    fn of(traced: &Traced) -> Vec<SpanData> {
+    fn of(traced: &RequestTimings) -> Vec<SpanData> {
         let mut last = 100;
         stages(traced, &unix, &mut || {
             last += 1;
@@ -220,8 +220,8 @@ mod tests {
             names,
             ["write", "queue", "evaluate", "log", "commit", "apply"]
         );
-        let first = root(Root {
-            mark: Mark(77),
+        let first = root(RootSpan {
+            mark: TraceMark(77),
             serves: true,
             name: "SET".into(),
             began: unix(1),
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_read_has_two_stages_and_what_was_never_handled_none() {
-        let read = Traced {
+        let read = RequestTimings {
             index: None,
             log: None,
             commit: None,
@@ -253,7 +253,7 @@ mod tests {
         let spans = of(&read);
         let names: Vec<_> = spans.iter().map(|s| &s.name[..]).collect();
         assert_eq!(names, ["request", "queue", "evaluate"]);
-        let nothing = Traced {
+        let nothing = RequestTimings {
             queue: None,
             evaluate: None,
             ..read
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn every_mark_has_ids_of_its_own() {
         let mut ids = std::collections::BTreeSet::new();
-        for mark in (1..1000).map(Mark) {
+        for mark in (1..1000).map(TraceMark) {
             assert!(root_id(mark) != SpanId::INVALID && trace_id(mark) != TraceId::INVALID);
             ids.insert((trace_id(mark).to_bytes(), root_id(mark).to_bytes()));
         }

@@ -13,7 +13,7 @@ use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::Metrics;
 use rangekv_store::replica::catch_up::LogRead;
-use rangekv_store::replica::install::Installation;
+use rangekv_store::replica::install::InstallJob;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{channel, Sender};
@@ -28,14 +28,14 @@ const RATE_MIN: u64 = 1 << 20;
 const LEAD: u64 = 4;
 
 /// The threads end when this is dropped.
-pub struct CatchUp {
+pub struct CatchUpThreads {
     reads: Sender<LogRead>,
     /// So many of them are urgent.
     urgent: Arc<AtomicUsize>,
-    installations: Sender<Installation>,
+    installations: Sender<InstallJob>,
 }
 
-impl CatchUp {
+impl CatchUpThreads {
     /// Starts the threads. Results go to `mailbox`.
     pub fn start(mailbox: &Arc<Mailbox>, metrics: Arc<Metrics>) -> io::Result<Self> {
         let (reads, to_read) = channel::<LogRead>();
@@ -56,7 +56,7 @@ impl CatchUp {
                 results.push(Event::EntriesRead(read));
             }
         })?;
-        let (installations, to_install) = channel::<Installation>();
+        let (installations, to_install) = channel::<InstallJob>();
         let results = mailbox.clone();
         // At normal priority: RocksDB stops all writes for a part of an installation.
         Builder::new().name("install".into()).spawn(move || {
@@ -64,7 +64,7 @@ impl CatchUp {
                 results.push(Event::Installed(installation.run()));
             }
         })?;
-        Ok(CatchUp {
+        Ok(CatchUpThreads {
             reads,
             urgent,
             installations,
@@ -79,7 +79,7 @@ impl CatchUp {
     }
 
     /// Has a snapshot installed. Never blocks.
-    pub fn install(&self, installation: Installation) {
+    pub fn install(&self, installation: InstallJob) {
         self.installations.send(installation).expect(ALIVE);
     }
 }

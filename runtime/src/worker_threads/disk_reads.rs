@@ -16,7 +16,7 @@ use rangekv_net::frame::request_bytes;
 use rangekv_proto::{RangeId, Request};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::Metrics;
-use rangekv_store::prefetch::Ask;
+use rangekv_store::prefetch::PrefetchRequest;
 use rangekv_store::reader::LocalReader;
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -84,46 +84,46 @@ fn has_read_disk() -> bool {
 }
 
 /// A command whose records are to be read. Only its request keeps it, so the threads' queue holds no commands.
-struct Job {
-    ask: Ask,
+struct PrefetchJob {
+    ask: PrefetchRequest,
     is_done: AtomicBool,
 }
 
-impl Job {
+impl PrefetchJob {
     /// `None` if the request is no command of one range.
-    fn of(request: &Request) -> Option<Job> {
+    fn of(request: &Request) -> Option<PrefetchJob> {
         let (evaluator, _, command) = request.body.command()?;
-        let ask = Ask {
+        let ask = PrefetchRequest {
             range: request.range,
             version: request.version,
             evaluator,
             command: command.clone(),
         };
         let is_done = AtomicBool::new(false);
-        Some(Job { ask, is_done })
+        Some(PrefetchJob { ask, is_done })
     }
 }
 
-type Warm = Arc<Job>;
+type PrefetchHandle = Arc<PrefetchJob>;
 
 /// Has the records of a request read; `None` = they are in memory.
-type Fetch = Box<dyn Fn(&Request) -> Option<Warm> + Send>;
+type PrefetchFn = Box<dyn Fn(&Request) -> Option<PrefetchHandle> + Send>;
 
-struct Held {
+struct HeldRequest {
     event: Event,
     bytes: usize,
     since_ns: u64,
-    warm: Option<Warm>,
+    warm: Option<PrefetchHandle>,
 }
 
 /// The requests that wait for the disk, or behind one that does. The threads end when this is dropped.
-pub struct Warming {
-    fetch: Fetch,
-    held: BTreeMap<RangeId, VecDeque<Held>>,
+pub struct PrefetchQueue {
+    fetch: PrefetchFn,
+    held: BTreeMap<RangeId, VecDeque<HeldRequest>>,
     held_bytes: usize,
 }
 
-impl Warming {
+impl PrefetchQueue {
     /// Starts the threads. They wake the consumer of `mailbox` after each request.
     pub fn start(
         reader: &LocalReader,
@@ -131,7 +131,7 @@ impl Warming {
         mailbox: &Arc<Mailbox>,
         metrics: Arc<Metrics>,
     ) -> io::Result<Self> {
-        let (sender, jobs) = unbounded::<Weak<Job>>();
+        let (sender, jobs) = unbounded::<Weak<PrefetchJob>>();
         for _ in 0..THREADS {
             let (jobs, reader) = (jobs.clone(), reader.clone());
             let (waits, mailbox) = (waits.clone(), mailbox.clone());
@@ -148,16 +148,16 @@ impl Warming {
             crate::spawn_thread("disk-read", run)?;
         }
         let reader = reader.clone();
-        Ok(Warming::by(Box::new(move |request| {
-            let is_cold = |job: &Job| reader.may_need_disk(&job.ask, clock::now());
-            let job = Arc::new(Job::of(request).filter(is_cold)?);
+        Ok(PrefetchQueue::by(Box::new(move |request| {
+            let is_cold = |job: &PrefetchJob| reader.may_need_disk(&job.ask, clock::now());
+            let job = Arc::new(PrefetchJob::of(request).filter(is_cold)?);
             metrics.warmed.increment();
             sender.send(Arc::downgrade(&job)).is_ok().then_some(job)
         })))
     }
 
-    fn by(fetch: Fetch) -> Self {
-        Warming {
+    fn by(fetch: PrefetchFn) -> Self {
+        PrefetchQueue {
             fetch,
             held: BTreeMap::new(),
             held_bytes: 0,
@@ -193,7 +193,7 @@ impl Warming {
             }
             let (range, bytes) = (request.range, request_bytes(request));
             self.held_bytes += bytes;
-            self.held.entry(range).or_default().push_back(Held {
+            self.held.entry(range).or_default().push_back(HeldRequest {
                 event,
                 bytes,
                 since_ns: now_ns,
@@ -204,7 +204,7 @@ impl Warming {
             return self.release_all(events);
         }
         self.release(events, |held| {
-            let is_warm = |job: &Warm| job.is_done.load(Ordering::Acquire);
+            let is_warm = |job: &PrefetchHandle| job.is_done.load(Ordering::Acquire);
             held.warm.as_ref().is_none_or(is_warm) || now_ns >= held.since_ns + HELD_MAX_NS
         });
     }
@@ -214,7 +214,7 @@ impl Warming {
         self.release(events, |_| true);
     }
 
-    fn release(&mut self, events: &mut Vec<Event>, may_go: impl Fn(&Held) -> bool) {
+    fn release(&mut self, events: &mut Vec<Event>, may_go: impl Fn(&HeldRequest) -> bool) {
         self.held.retain(|_, queue| {
             let count = queue.iter().take_while(|held| may_go(held)).count();
             for held in queue.drain(..count) {
@@ -251,18 +251,18 @@ mod tests {
 
     #[test]
     fn only_the_range_of_a_cold_request_waits_and_keeps_its_order() {
-        let ask = Ask {
+        let ask = PrefetchRequest {
             range: RangeId(7),
             version: 2,
             evaluator: rangekv_proto::EvaluatorId::REDIS,
             command: bytes::Bytes::new(),
         };
         let is_done = AtomicBool::new(false);
-        let warm = Arc::new(Job { ask, is_done });
+        let warm = Arc::new(PrefetchJob { ask, is_done });
         let of_cold = warm.clone();
         // Version 2 stands for cold records.
         let fetch = move |request: &Request| (request.version == 2).then(|| of_cold.clone());
-        let mut warming = Warming::by(Box::new(fetch));
+        let mut warming = PrefetchQueue::by(Box::new(fetch));
         // Each request has its number, its range and its version.
         let mut pass = |requests: &[(u64, u64, u64)], passed, is_cold, now_ns| {
             let event = |&(number, range, version)| request(number, range, version);

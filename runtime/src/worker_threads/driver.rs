@@ -4,15 +4,15 @@
 //! Requests may first wait for their records ([`super::disk_reads`]), and may go on to a secondary worker ([`super::pool`]).
 
 use super::batching_delay::BatchingDelay;
-use super::lockstep::Rest;
-use super::mailbox::{Inbox, Taken};
+use super::disk_reads::PrefetchQueue;
+use super::lockstep::DeferredRoundWork;
+use super::mailbox::{Inbox, InboxStatus};
 use super::pool::WorkerPool;
-use super::round::Rounds;
-use super::disk_reads::Warming;
-use super::watchdog::Pulse;
+use super::round::RoundContext;
+use super::watchdog::WorkerStepCounter;
 use crate::clock;
 use parking_lot::Mutex;
-use rangekv_net::poll::ports::Ports;
+use rangekv_net::poll::ports::PolledSockets;
 use rangekv_store::event::{Event, Outbox};
 use rangekv_store::worker::Worker;
 use std::sync::Arc;
@@ -25,11 +25,11 @@ const PARK_MAX: Duration = Duration::from_secs(1);
 const CHECKS_MAX_NS: u64 = 5_000_000;
 
 /// The sources of the worker's events.
-pub struct Sources {
+pub struct EventSources {
     pub inbox: Inbox,
     /// What comes on these links goes through the mailbox as everything else does. The watchdog reads them while the worker is stuck.
-    pub ports: Arc<Mutex<Ports>>,
-    pub warming: Warming,
+    pub ports: Arc<Mutex<PolledSockets>>,
+    pub warming: PrefetchQueue,
 }
 
 /// Runs a worker until its mailbox is closed, and all syncs have ended. It has all its replicas then.
@@ -37,12 +37,12 @@ pub struct Sources {
 #[inline(never)]
 pub fn run(
     worker: &mut Worker,
-    sources: Sources,
-    rounds: &Rounds<'_>,
+    sources: EventSources,
+    rounds: &RoundContext<'_>,
     mut pool: WorkerPool,
-    pulse: &Pulse,
+    pulse: &WorkerStepCounter,
 ) {
-    let Sources {
+    let EventSources {
         inbox,
         ports,
         mut warming,
@@ -73,7 +73,7 @@ pub fn run(
         pulse.begin();
         links.turns(|_, _| {});
         drop(links);
-        let is_closed = inbox.take(&mut events) == Taken::Closed;
+        let is_closed = inbox.take(&mut events) == InboxStatus::Closed;
         arrived = events.len();
         let began_ns = clock::mono_ns();
         let is_cold = rounds.disk_waits.is_cold(began_ns);
@@ -94,7 +94,7 @@ pub fn run(
             return pulse.rest();
         }
         let mode = pool.begin(worker);
-        let mut rest = Rest::default();
+        let mut rest = DeferredRoundWork::default();
         if has_round {
             let left = rounds.handle(worker, &mut events, now);
             late = left.len();
@@ -109,7 +109,7 @@ pub fn run(
     }
 }
 
-fn wait(ports: &mut Ports, timeout: Duration) {
+fn wait(ports: &mut PolledSockets, timeout: Duration) {
     let waited = ports.wait(Some(timeout));
     waited.expect("waiting on an epoll of our own");
 }

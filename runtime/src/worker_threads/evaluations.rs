@@ -5,10 +5,10 @@
 //! enough as long as jobs end. If none ends for a while, as beside scripts that run for seconds, another thread starts.
 //!
 //! Each user has a queue, and a free thread goes to the user with the fewest. A user with less than an equal share of the
-//! threads does not wait for others: the job gets a thread that ends with it. [`Shares`] divides processors and memory.
+//! threads does not wait for others: the job gets a thread that ends with it. [`FairShareScheduler`] divides processors and memory.
 
+use crate::fair_share::{FairShareScheduler, WorkOwner};
 use crate::memory::MemoryWatch;
-use crate::fair_share::{Owner, Shares};
 use crossbeam::channel::{bounded, unbounded, Receiver, RecvTimeoutError, Select, Sender};
 use rangekv_model_redis::script;
 use rangekv_proto::UserTag;
@@ -34,23 +34,23 @@ const TIDY_AFTER: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A job for one of the threads.
-pub type Job = Box<dyn FnOnce() + Send>;
+pub type EvaluationJob = Box<dyn FnOnce() + Send>;
 
 /// A pool of low-priority threads for slow commands. The threads end when all clones are dropped and there is nothing left to do.
 #[derive(Clone)]
-pub struct Evaluations {
-    jobs: Sender<Queued>,
+pub struct EvaluationPool {
+    jobs: Sender<QueuedEvaluation>,
     /// Counts the running jobs, and slow work on other threads.
-    pub shares: Arc<Shares>,
+    pub shares: Arc<FairShareScheduler>,
 }
 
-struct Queued {
-    owner: Owner,
-    job: Job,
+struct QueuedEvaluation {
+    owner: WorkOwner,
+    job: EvaluationJob,
     since: Instant,
 }
 
-impl Evaluations {
+impl EvaluationPool {
     /// Starts the threads. Further ones start only if `memory` has `job_bytes` for each.
     pub fn start(memory: Arc<MemoryWatch>, job_bytes: u64) -> io::Result<Self> {
         let (jobs, submitted) = unbounded();
@@ -58,8 +58,9 @@ impl Evaluations {
         for _ in 0..THREADS_MIN {
             start(&receiver, &memory, true)?;
         }
-        let shares = Shares::new(std::thread::available_parallelism().map_or(1, usize::from));
-        let scheduler = Scheduler {
+        let shares =
+            FairShareScheduler::new(std::thread::available_parallelism().map_or(1, usize::from));
+        let scheduler = EvaluationScheduler {
             queues: BTreeMap::new(),
             shares: shares.clone(),
             memory,
@@ -69,22 +70,22 @@ impl Evaluations {
         };
         let run = move || scheduler.run(&submitted, &hand, &receiver);
         Builder::new().name("evaluations".into()).spawn(run)?;
-        Ok(Evaluations { jobs, shares })
+        Ok(EvaluationPool { jobs, shares })
     }
 
     /// Hands a job over. It is called even if its owner no longer waits, and must then return at once.
-    pub fn submit(&self, owner: Owner, job: Job) {
+    pub fn submit(&self, owner: WorkOwner, job: EvaluationJob) {
         let since = Instant::now();
-        let sent = self.jobs.send(Queued { owner, job, since });
+        let sent = self.jobs.send(QueuedEvaluation { owner, job, since });
         sent.expect("the threads live as long as this");
     }
 }
 
 /// Hands jobs to threads.
-struct Scheduler {
+struct EvaluationScheduler {
     /// None is empty.
-    queues: BTreeMap<UserTag, VecDeque<Queued>>,
-    shares: Arc<Shares>,
+    queues: BTreeMap<UserTag, VecDeque<QueuedEvaluation>>,
+    shares: Arc<FairShareScheduler>,
     memory: Arc<MemoryWatch>,
     job_bytes: u64,
     /// Threads for all users, beyond [`THREADS_MIN`].
@@ -93,8 +94,13 @@ struct Scheduler {
     single_use: Vec<JoinHandle<()>>,
 }
 
-impl Scheduler {
-    fn run(mut self, submitted: &Receiver<Queued>, hand: &Sender<Job>, receiver: &Receiver<Job>) {
+impl EvaluationScheduler {
+    fn run(
+        mut self,
+        submitted: &Receiver<QueuedEvaluation>,
+        hand: &Sender<EvaluationJob>,
+        receiver: &Receiver<EvaluationJob>,
+    ) {
         let mut select = Select::new();
         let (idle, arrival) = (select.send(hand), select.recv(submitted));
         let mut since = Instant::now();
@@ -129,7 +135,7 @@ impl Scheduler {
         }
     }
 
-    fn push(&mut self, queued: Queued) {
+    fn push(&mut self, queued: QueuedEvaluation) {
         let queue = self.queues.entry(queued.owner.user).or_default();
         queue.push_back(queued);
     }
@@ -141,9 +147,9 @@ impl Scheduler {
         *next.expect("a job is queued").0
     }
 
-    fn pop(&mut self, user: UserTag) -> Job {
+    fn pop(&mut self, user: UserTag) -> EvaluationJob {
         let first = self.queues.get_mut(&user).and_then(VecDeque::pop_front);
-        let Queued { owner, job, .. } = first.expect("no queue is empty");
+        let QueuedEvaluation { owner, job, .. } = first.expect("no queue is empty");
         self.queues.retain(|_, queue| !queue.is_empty());
         let registration = self.shares.register(owner);
         Box::new(move || registration.run(job))
@@ -166,7 +172,7 @@ impl Scheduler {
         THREADS_MIN + self.added.len() < THREADS_MAX && self.memory.has_memory_for(bytes)
     }
 
-    fn add_thread(&mut self, jobs: &Receiver<Job>) {
+    fn add_thread(&mut self, jobs: &Receiver<EvaluationJob>) {
         if self.may_add_thread() {
             self.added
                 .extend(start(jobs, &self.memory, false).inspect_err(warn));
@@ -214,7 +220,7 @@ fn warn(error: &io::Error) {
 }
 
 fn start(
-    jobs: &Receiver<Job>,
+    jobs: &Receiver<EvaluationJob>,
     memory: &Arc<MemoryWatch>,
     stays: bool,
 ) -> io::Result<JoinHandle<()>> {
@@ -223,7 +229,7 @@ fn start(
     thread.spawn(move || run(&jobs, &memory, stays))
 }
 
-fn run(jobs: &Receiver<Job>, memory: &MemoryWatch, stays: bool) {
+fn run(jobs: &Receiver<EvaluationJob>, memory: &MemoryWatch, stays: bool) {
     lower_priority(NICENESS);
     let mut idle_since = Instant::now();
     loop {
@@ -245,11 +251,14 @@ mod tests {
     use super::*;
 
     /// Returns when a job of `owner` has run, behind so many jobs of the default user that never end.
-    fn run_behind(count: usize, owner: Owner) {
-        let evaluations = Evaluations::start(MemoryWatch::new(), 0).unwrap();
+    fn run_behind(count: usize, owner: WorkOwner) {
+        let evaluations = EvaluationPool::start(MemoryWatch::new(), 0).unwrap();
         let (_never, endless) = unbounded::<()>();
         for _ in 0..count {
-            let (endless, owner) = (endless.clone(), Owner::uncancellable(UserTag::default()));
+            let (endless, owner) = (
+                endless.clone(),
+                WorkOwner::uncancellable(UserTag::default()),
+            );
             evaluations.submit(owner, Box::new(move || _ = endless.recv()));
         }
         let (done, ended) = unbounded();
@@ -259,17 +268,23 @@ mod tests {
 
     #[test]
     fn a_job_does_not_wait_for_jobs_that_never_end() {
-        run_behind(2 * THREADS_MIN, Owner::uncancellable(UserTag::default()));
+        run_behind(
+            2 * THREADS_MIN,
+            WorkOwner::uncancellable(UserTag::default()),
+        );
     }
 
     #[test]
     fn a_job_does_not_wait_for_the_queue_of_another_user() {
-        run_behind(4 * THREADS_MAX, Owner::uncancellable(UserTag::of(b"other")));
+        run_behind(
+            4 * THREADS_MAX,
+            WorkOwner::uncancellable(UserTag::of(b"other")),
+        );
     }
 
     #[test]
     fn a_cancelled_job_leaves_its_queue() {
         let (user, is_waiting) = (UserTag::default(), Arc::new(|| false));
-        run_behind(4 * THREADS_MAX, Owner { user, is_waiting });
+        run_behind(4 * THREADS_MAX, WorkOwner { user, is_waiting });
     }
 }

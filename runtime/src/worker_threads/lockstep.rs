@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// The sends and the sync that rounds leave for their common end.
 #[derive(Default)]
-pub struct Rest {
+pub struct DeferredRoundWork {
     pub envelopes: Vec<(StoreId, Envelope)>,
     /// The receivers of replies.
     pub to_nudge: Vec<Arc<dyn ReplySink>>,
@@ -36,7 +36,7 @@ pub struct Lockstep {
 struct State {
     /// Workers that have not finished. The last one counts until it has done the rest.
     workers: usize,
-    rest: Rest,
+    rest: DeferredRoundWork,
 }
 
 impl Lockstep {
@@ -47,7 +47,7 @@ impl Lockstep {
     }
 
     /// A worker's round is over. If it was the last one, calls `conclude` with what all rounds have left.
-    pub fn finish(&self, mut rest: Rest, conclude: impl FnOnce(Rest)) {
+    pub fn finish(&self, mut rest: DeferredRoundWork, conclude: impl FnOnce(DeferredRoundWork)) {
         let mut state = self.state.lock();
         state.rest.envelopes.append(&mut rest.envelopes);
         state.rest.to_nudge.append(&mut rest.to_nudge);
@@ -83,9 +83,9 @@ mod tests {
             let work = Box::new(|| Ok(()));
             let sync = Some(SyncJob { sequence, work });
             lockstep.finish(
-                Rest {
+                DeferredRoundWork {
                     sync,
-                    ..Rest::default()
+                    ..DeferredRoundWork::default()
                 },
                 |rest| {
                     std::thread::yield_now();

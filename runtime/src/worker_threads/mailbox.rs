@@ -16,9 +16,9 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rangekv_net::frame::request_bytes;
 use rangekv_net::poll::Waker;
-use rangekv_net::Sent;
-use rangekv_pd::store_latency::{Pacer, STALL_US};
-use rangekv_proto::{Body, RejectedStreams, ReplySink, Request, RequestError, StoreId};
+use rangekv_net::OutgoingRequest;
+use rangekv_pd::store_latency::{LatencyMeter, STALL_US};
+use rangekv_proto::{RejectedStreams, ReplySink, Request, RequestBody, RequestError, StoreId};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Metrics, Refusal};
 use rangekv_store::worker::stall::{is_turned_away, turn_away};
@@ -37,18 +37,18 @@ const AT_WORK_NS: u64 = 500_000_000;
 
 /// The limits on the requests that wait in a mailbox.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct MailboxLimits {
     /// Client requests.
     pub requests_max: usize,
     /// Their bytes.
     pub request_bytes_max: usize,
 }
 
-impl Default for Limits {
+impl Default for MailboxLimits {
     fn default() -> Self {
         // A worker drains some 100,000 requests per second: a full queue is a tenth of a
         // second of work, after which waiting at the gateway is better than waiting here.
-        Limits {
+        MailboxLimits {
             requests_max: 16_384,
             request_bytes_max: 64 << 20,
         }
@@ -57,22 +57,22 @@ impl Default for Limits {
 
 /// The producers' end.
 pub struct Mailbox {
-    queue: Mutex<Mail>,
+    queue: Mutex<MailboxContents>,
     waker: Arc<Waker>,
-    limits: Limits,
+    limits: MailboxLimits,
     /// Requests that wait for the consumer's secondary workers, and their bytes.
     passed_on: [AtomicUsize; 2],
     /// See [`BEHIND_ROUNDS`]. Commands in request streams then wait at their gateways: the limits would let in many seconds of costly ones.
     is_behind: AtomicBool,
     metrics: Arc<Metrics>,
     /// How quick the consumer is, and its disk.
-    pub pacer: Mutex<Pacer>,
+    pub pacer: Mutex<LatencyMeter>,
     /// What part of a core the consumer takes, or its busiest secondary worker.
     pub busy_percent: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
-struct Mail {
+struct MailboxContents {
     events: Vec<Event>,
     requests: usize,
     /// When the oldest of them arrived, monotonic ns.
@@ -104,7 +104,7 @@ pub struct Inbox {
 
 /// The state in which [`Inbox::take`] found the mailbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Taken {
+pub enum InboxStatus {
     /// Perhaps nothing, but more may come.
     Open,
     /// Closed; what was taken is the last.
@@ -112,7 +112,11 @@ pub enum Taken {
 }
 
 /// A mailbox, whose consumer is woken by `waker`, and the consumer's end.
-pub fn mailbox(limits: Limits, metrics: Arc<Metrics>, waker: Arc<Waker>) -> (Arc<Mailbox>, Inbox) {
+pub fn mailbox(
+    limits: MailboxLimits,
+    metrics: Arc<Metrics>,
+    waker: Arc<Waker>,
+) -> (Arc<Mailbox>, Inbox) {
     let mailbox = Arc::new(Mailbox {
         queue: Mutex::default(),
         waker,
@@ -191,7 +195,7 @@ impl Mailbox {
     }
 
     /// Adds requests in order under one lock, and answers at once those that don't fit.
-    pub fn requests(&self, calls: impl Iterator<Item = Sent<Request>>) {
+    pub fn requests(&self, calls: impl Iterator<Item = OutgoingRequest<Request>>) {
         let mut refused: Vec<(Arc<dyn ReplySink>, u64)> = Vec::new();
         let mut queue = self.queue.lock();
         let (closed, mut full) = (queue.closed, false);
@@ -207,7 +211,7 @@ impl Mailbox {
             // Once one does not fit, those behind it are refused: their order survives a retry.
             full |= waiting >= self.limits.requests_max
                 || (waiting > 0 && all_bytes > self.limits.request_bytes_max);
-            let frees_locks = matches!(request.body, Body::Txn(_))
+            let frees_locks = matches!(request.body, RequestBody::Txn(_))
                 && bytes <= SHORT_BYTES
                 && waiting < 2 * self.limits.requests_max;
             if closed
@@ -271,7 +275,7 @@ impl Mailbox {
     }
 
     /// Ends a push: wakes the consumer if it sleeps, or turns away what would wait for a stuck one.
-    fn wake(&self, mut queue: MutexGuard<'_, Mail>) {
+    fn wake(&self, mut queue: MutexGuard<'_, MailboxContents>) {
         let asleep = std::mem::take(&mut queue.asleep);
         if queue.is_stuck {
             (queue.requests, queue.request_bytes) = (0, 0);
@@ -289,7 +293,7 @@ impl Mailbox {
 
 impl Inbox {
     /// Swaps all that is there for the empty `events`.
-    pub fn take(&self, events: &mut Vec<Event>) -> Taken {
+    pub fn take(&self, events: &mut Vec<Event>) -> InboxStatus {
         assert!(
             events.is_empty(),
             "{} events were not handled",
@@ -325,9 +329,9 @@ impl Inbox {
             }
         }
         if closed {
-            Taken::Closed
+            InboxStatus::Closed
         } else {
-            Taken::Open
+            InboxStatus::Open
         }
     }
 
@@ -407,7 +411,7 @@ fn first_of_request_streams(requests: &[Event]) -> Vec<(Arc<dyn ReplySink>, u64)
 mod tests {
     use super::*;
     use rangekv_net::poll::{Events, Poll};
-    use rangekv_proto::{Body, EvaluatorId, RequestStreamTag, Mark, RangeId, Response};
+    use rangekv_proto::{EvaluatorId, RangeId, RequestBody, RequestStreamTag, Response, TraceMark};
     use std::time::{Duration, Instant};
 
     #[derive(Default)]
@@ -425,9 +429,9 @@ mod tests {
             range: RangeId(1),
             version: 1,
             term: 0,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
-            body: Body::Command {
+            body: RequestBody::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,
                 command: Bytes::from(vec![0; bytes]),
@@ -435,13 +439,13 @@ mod tests {
         }
     }
 
-    fn mailbox(limits: Limits) -> (Arc<Mailbox>, Inbox) {
+    fn mailbox(limits: MailboxLimits) -> (Arc<Mailbox>, Inbox) {
         let (_, waker) = Poll::new().unwrap();
         super::mailbox(limits, Arc::default(), waker)
     }
 
-    fn small() -> Limits {
-        Limits {
+    fn small() -> MailboxLimits {
+        MailboxLimits {
             requests_max: 3,
             request_bytes_max: 1000,
         }
@@ -466,7 +470,7 @@ mod tests {
         assert_eq!(answers.iter().map(|a| a.0).collect::<Vec<_>>(), [3, 4]);
         assert!(matches!(answers[0].1, Err(RequestError::Busy { .. })));
         let mut events = Vec::new();
-        assert_eq!(inbox.take(&mut events), Taken::Open);
+        assert_eq!(inbox.take(&mut events), InboxStatus::Open);
         assert_eq!(tokens(&events), [0, 1, 2]);
         mailbox.request(request(1), sink.clone(), 9);
         assert!(sink.0.lock().is_empty());
@@ -474,16 +478,25 @@ mod tests {
 
     #[test]
     fn commands_wait_at_their_gateways_until_a_worker_has_caught_up() {
-        let (mailbox, inbox) = mailbox(Limits::default());
+        let (mailbox, inbox) = mailbox(MailboxLimits::default());
         let sink = Arc::new(Answers::default());
         let request_stream = rangekv_proto::RequestStreamTag::new(std::num::NonZeroU64::MIN, true);
-        let send = |token| mailbox.request(Request { request_stream, ..request(1) }, sink.clone(), token);
+        let send = |token| {
+            mailbox.request(
+                Request {
+                    request_stream,
+                    ..request(1)
+                },
+                sink.clone(),
+                token,
+            )
+        };
         (0..3_000).for_each(send);
         let mut events = Vec::new();
-        assert_eq!(inbox.take(&mut events), Taken::Open);
+        assert_eq!(inbox.take(&mut events), InboxStatus::Open);
         assert_eq!(first_of_request_streams(&events).len(), 1);
         inbox.put_back(events.split_off(10));
-        assert_eq!(inbox.take(&mut Vec::new()), Taken::Open);
+        assert_eq!(inbox.take(&mut Vec::new()), InboxStatus::Open);
         send(3_000);
         inbox.put_back(Vec::new());
         send(3_001);
@@ -498,22 +511,26 @@ mod tests {
     fn no_request_overtakes_a_refused_one_of_its_connection() {
         let (mailbox, inbox) = mailbox(small());
         let send = |token, connection: u64, is_first| {
-            let request_stream = rangekv_proto::RequestStreamTag::new(connection.try_into().unwrap(), is_first);
+            let request_stream =
+                rangekv_proto::RequestStreamTag::new(connection.try_into().unwrap(), is_first);
             mailbox.request(
-                Request { request_stream, ..request(1) },
+                Request {
+                    request_stream,
+                    ..request(1)
+                },
                 Arc::new(Answers::default()),
                 token,
             );
         };
         (0..4).for_each(|token| send(token, 1, token == 0));
-        assert_eq!(inbox.take(&mut Vec::new()), Taken::Open);
+        assert_eq!(inbox.take(&mut Vec::new()), InboxStatus::Open);
         for (token, connection, is_first) in
             [(4, 1, false), (5, 2, false), (6, 1, true), (7, 1, false)]
         {
             send(token, connection, is_first);
         }
         let mut events = Vec::new();
-        assert_eq!(inbox.take(&mut events), Taken::Open);
+        assert_eq!(inbox.take(&mut events), InboxStatus::Open);
         assert_eq!(tokens(&events), [5, 6, 7]);
     }
 
@@ -567,7 +584,7 @@ mod tests {
         mailbox.request(request(1), sink.clone(), 2);
         mailbox.push(Event::Drain);
         let mut events = Vec::new();
-        assert_eq!(inbox.take(&mut events), Taken::Closed);
+        assert_eq!(inbox.take(&mut events), InboxStatus::Closed);
         assert_eq!(events.len(), 1);
         assert!(matches!(
             sink.0.lock()[..],
@@ -599,7 +616,7 @@ mod tests {
     #[test]
     fn a_sleeping_consumer_is_woken_by_each_push_and_no_event_is_lost() {
         let (poll, waker) = Poll::new().unwrap();
-        let (mailbox, inbox) = super::mailbox(Limits::default(), Arc::default(), waker);
+        let (mailbox, inbox) = super::mailbox(MailboxLimits::default(), Arc::default(), waker);
         const EACH: u64 = 20_000;
         let consumer = std::thread::spawn(move || {
             let (mut seen, mut events) = ([0u64; 2], Vec::new());
@@ -613,7 +630,7 @@ mod tests {
                         seen[from.0 as usize] += 1;
                     }
                 }
-                if taken == Taken::Closed {
+                if taken == InboxStatus::Closed {
                     return seen;
                 }
                 if inbox.fall_asleep(false) {

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The mean of about the last `OF` values. It begins at 0.
 #[derive(Default)]
-pub struct Mean<const OF: u64>(AtomicU64);
+pub struct MovingAverage<const OF: u64>(AtomicU64);
 
-impl<const OF: u64> Mean<OF> {
+impl<const OF: u64> MovingAverage<OF> {
     /// The mean so far.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)

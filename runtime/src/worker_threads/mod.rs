@@ -15,13 +15,13 @@ pub mod round;
 
 pub mod batching_delay;
 pub mod catch_up;
+pub mod disk_reads;
 pub mod evaluations;
 pub mod lockstep;
 pub mod mean;
-pub mod store_latency;
 pub mod pool;
+pub mod store_latency;
 pub mod syncers;
-pub mod disk_reads;
 pub mod watchdog;
 
 pub mod ballast;

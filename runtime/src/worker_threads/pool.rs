@@ -7,13 +7,13 @@
 //! While rounds are short, workers go in [lockstep](super::lockstep). That saves processor time, but all wait for the
 //! slowest. If this limits the store, its rounds grow. From [`SLOW_ROUND_NS`] on, each worker goes at its own pace.
 
-use super::lockstep::{Lockstep, Rest};
-use super::mean::Mean;
-use super::round::Rounds;
+use super::lockstep::{DeferredRoundWork, Lockstep};
+use super::mean::MovingAverage;
+use super::round::RoundContext;
 use crate::clock;
 use crossbeam::channel::{bounded, Receiver, Sender};
 use rangekv_store::event::Outbox;
-use rangekv_store::worker::{SecondaryWorker, Turn, Worker};
+use rangekv_store::worker::{AssignedRound, SecondaryWorker, Worker};
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,7 +43,7 @@ pub enum WorkerMode {
 struct Shared {
     lockstep: Lockstep,
     /// The mean processor time of a secondary worker's round, ns.
-    round_ns: Mean<8>,
+    round_ns: MovingAverage<8>,
 }
 
 /// The additional worker threads of a store, and the number of them in use. The threads end when this is dropped.
@@ -66,12 +66,13 @@ impl WorkerPool {
         scope: &'scope Scope<'scope, '_>,
         worker: &mut Worker,
         workers: RangeInclusive<usize>,
-        rounds: &'scope Rounds<'_>,
+        rounds: &'scope RoundContext<'_>,
         busiest_percent: Arc<AtomicU64>,
     ) -> io::Result<Self> {
         let (mut secondaries, shared) = (Vec::new(), Arc::<Shared>::default());
         for number in 2..=*workers.end() {
-            let secondary = worker.add_secondary_worker(|it| it.measure_with(Box::new(clock::mono_ns)));
+            let secondary =
+                worker.add_secondary_worker(|it| it.measure_with(Box::new(clock::mono_ns)));
             let ((wake, calls), used_ns) = (bounded(1), Arc::<AtomicU64>::default());
             secondaries.push((wake, used_ns.clone()));
             let thread = Builder::new().name(format!("worker-{number}"));
@@ -110,7 +111,13 @@ impl WorkerPool {
     }
 
     /// Concludes what the first worker's round has left. In a lockstep round, waits until all have finished.
-    pub fn finish(&self, worker: &mut Worker, mode: WorkerMode, rest: Rest, rounds: &Rounds<'_>) {
+    pub fn finish(
+        &self,
+        worker: &mut Worker,
+        mode: WorkerMode,
+        rest: DeferredRoundWork,
+        rounds: &RoundContext<'_>,
+    ) {
         if mode == WorkerMode::Free {
             return rounds.conclude(rest);
         }
@@ -165,13 +172,13 @@ fn needed(count: usize, percents: &[u64]) -> usize {
 fn run_secondary(
     secondary: &SecondaryWorker,
     calls: &Receiver<WorkerMode>,
-    rounds: &Rounds<'_>,
+    rounds: &RoundContext<'_>,
     shared: &Shared,
     used_ns: &AtomicU64,
 ) {
     // A secondary worker has no watchdog: the first worker waits for one that hangs.
     let mut outbox = Outbox::default();
-    let mut run = |turn: &mut Turn<'_>| {
+    let mut run = |turn: &mut AssignedRound<'_>| {
         let late = rounds.handle(&mut turn.worker, &mut turn.events, turn.now);
         secondary.put_back(turn, late);
         rounds.run(&mut turn.worker, turn.now, &mut outbox)

@@ -6,15 +6,17 @@
 //! A round takes requests for [`REQUESTS_MAX`] at most. Others wait: a leader that answered thousands of large reads in
 //! one round would meanwhile say nothing to its followers, and hold all the replies.
 
-use super::lockstep::Rest;
-use super::syncers::Syncers;
 use super::disk_reads::DiskWaits;
+use super::lockstep::DeferredRoundWork;
+use super::syncers::LogSyncThreads;
 use crate::clock;
 use crate::memory::MemoryWatch;
 use rangekv_proto::StoreId;
-use rangekv_store::event::{is_refusable, Event, Now, Offloaded, Outbox, SnapshotToSend};
-use rangekv_store::replica::txn::Orphan;
-use rangekv_store::trace::{Election, Traced};
+use rangekv_store::event::{
+    is_refusable, ClockReading, Event, OffloadedWork, Outbox, SnapshotToSend,
+};
+use rangekv_store::replica::txn::OrphanedAttempt;
+use rangekv_store::trace::{Election, RequestTimings};
 use rangekv_store::wire::Envelope;
 use rangekv_store::worker::Worker;
 use std::cell::Cell;
@@ -28,33 +30,38 @@ const REQUESTS_MAX: Duration = Duration::from_millis(20);
 const REQUESTS_WITH_SHARED_LOG_MAX: Duration = Duration::from_millis(3);
 
 /// The receiver of a worker's messages. Never blocks.
-pub trait Post: Send + Sync {
+pub trait WorkerOutbox: Send + Sync {
     /// Sends `envelopes` to `store`, in order, or drops them.
     fn envelopes(&self, store: StoreId, envelopes: Vec<Envelope>);
     /// Streams a snapshot, and posts `Event::SnapshotSent` when that has ended, unless it was cancelled.
     fn snapshot(&self, snapshot: SnapshotToSend);
     /// Does the work on another thread, and posts the event that it returns.
-    fn offload(&self, work: Offloaded);
+    fn offload(&self, work: OffloadedWork);
     /// Lets this process end a transaction across ranges.
-    fn orphan(&self, orphan: Orphan);
+    fn orphan(&self, orphan: OrphanedAttempt);
     /// A round has ended, and may have changed routes.
     fn after_round(&self);
     /// Tells who traces of what was done for requests that are traced, and of elections won.
-    fn telemetry(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>);
+    fn telemetry(&self, traced: Drain<'_, RequestTimings>, elections: Drain<'_, Election>);
 }
 
 /// The resources that the rounds of all workers of a store share.
-pub struct Rounds<'a> {
-    pub post: &'a dyn Post,
-    pub syncers: &'a Syncers,
+pub struct RoundContext<'a> {
+    pub post: &'a dyn WorkerOutbox,
+    pub syncers: &'a LogSyncThreads,
     pub memory: &'a MemoryWatch,
     pub disk_waits: &'a DiskWaits,
 }
 
-impl Rounds<'_> {
+impl RoundContext<'_> {
     /// Handles `events`, and returns the requests that there was no time for. Clients' requests are refused while memory
     /// is short.
-    pub fn handle(&self, worker: &mut Worker, events: &mut Vec<Event>, now: Now) -> Vec<Event> {
+    pub fn handle(
+        &self,
+        worker: &mut Worker,
+        events: &mut Vec<Event>,
+        now: ClockReading,
+    ) -> Vec<Event> {
         self.memory.give_back_if_scarce();
         let (began_ns, most) = if worker.shares_log() {
             (clock::mono_ns(), REQUESTS_WITH_SHARED_LOG_MAX)
@@ -87,7 +94,12 @@ impl Rounds<'_> {
 
     /// Runs the round that follows. `outbox` is empty before and afterwards. The caller must [`conclude`](Self::conclude)
     /// what is left.
-    pub fn run(&self, worker: &mut Worker, now: Now, outbox: &mut Outbox) -> Rest {
+    pub fn run(
+        &self,
+        worker: &mut Worker,
+        now: ClockReading,
+        outbox: &mut Outbox,
+    ) -> DeferredRoundWork {
         outbox.to_nudge = worker.shares_log().then(Vec::new);
         let must_sync = worker.begin_round(now, outbox);
         let is_later = must_sync && (worker.shares_log() || self.syncers.are_worth_it());
@@ -105,7 +117,7 @@ impl Rounds<'_> {
         worker.finish_round(clock::now(), outbox);
         hand_over(self.post, outbox);
         self.post.after_round();
-        Rest {
+        DeferredRoundWork {
             envelopes: std::mem::take(&mut outbox.envelopes),
             to_nudge: outbox.to_nudge.take().unwrap_or_default(),
             sync,
@@ -113,7 +125,7 @@ impl Rounds<'_> {
     }
 
     /// Sends the messages and replies of a round, and has the log synced.
-    pub fn conclude(&self, rest: Rest) {
+    pub fn conclude(&self, rest: DeferredRoundWork) {
         if let Some(job) = rest.sync {
             self.syncers.submit(job);
         }
@@ -123,7 +135,7 @@ impl Rounds<'_> {
 
     /// As [`conclude`](Self::conclude), for all workers of a lockstep round. A quick sync runs here, and the next lockstep
     /// round gathers meanwhile.
-    pub fn conclude_lockstep_round(&self, mut rest: Rest) {
+    pub fn conclude_lockstep_round(&self, mut rest: DeferredRoundWork) {
         let quick = rest.sync.take_if(|_| !self.syncers.are_worth_it());
         self.conclude(rest);
         if let Some(job) = quick {
@@ -151,14 +163,14 @@ fn handle_all(
 }
 
 /// Sends one frame to each store. The order for each store is kept.
-fn send(post: &dyn Post, envelopes: impl Iterator<Item = (StoreId, Envelope)>) {
+fn send(post: &dyn WorkerOutbox, envelopes: impl Iterator<Item = (StoreId, Envelope)>) {
     for (store, envelopes) in by_store(envelopes) {
         post.envelopes(store, envelopes);
     }
 }
 
 /// Hands over everything but the envelopes.
-fn hand_over(post: &dyn Post, outbox: &mut Outbox) {
+fn hand_over(post: &dyn WorkerOutbox, outbox: &mut Outbox) {
     for snapshot in outbox.snapshots.drain(..) {
         post.snapshot(snapshot);
     }
@@ -189,11 +201,13 @@ fn by_store<T>(messages: impl Iterator<Item = (StoreId, T)>) -> Vec<(StoreId, Ve
 pub(super) mod tests {
     use super::*;
     use bytes::Bytes;
-    use rangekv_proto::{Body, RequestStreamTag, Mark, RangeId, ReplySink, Request, Response};
+    use rangekv_proto::{
+        RangeId, ReplySink, Request, RequestBody, RequestStreamTag, Response, TraceMark,
+    };
     use std::sync::Arc;
 
-    struct Nobody;
-    impl ReplySink for Nobody {
+    struct NoReplySink;
+    impl ReplySink for NoReplySink {
         fn complete(&self, _: u64, _: Response) {}
 
         fn at_work(&self, _: u64) {}
@@ -212,13 +226,13 @@ pub(super) mod tests {
             range: RangeId(range),
             version,
             term: 0,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
-            body: Body::Admin(Bytes::new()),
+            body: RequestBody::Admin(Bytes::new()),
         };
         Event::Request {
             request,
-            sink: Arc::new(Nobody),
+            sink: Arc::new(NoReplySink),
             token: number,
             arrived_ns: 0,
         }

@@ -1,24 +1,24 @@
 //! Opens a store's data: the state engine, the raft log, and the worker over both.
 
 use crate::clock;
-use crate::memory::Budget;
-use crate::search::Search;
+use crate::memory::MemoryBudgets;
+use crate::search::SearchService;
 use anyhow::Context;
-use rangekv_backup::closed_scopes::{Closed, GuardedRedis};
+use rangekv_backup::closed_scopes::{ClosedScopes, GuardedRedis};
 use rangekv_backup::load::LoadModel;
 use rangekv_model::eval::Evaluator;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
 use rangekv_node::create_initial_ranges;
-use rangekv_node::eviction::Eviction;
+use rangekv_node::eviction::EvictionState;
 use rangekv_node::identity::membership::Membership;
-use rangekv_node::placement::writes::WatchedPlacement;
+use rangekv_node::placement::writes::NotifyingPlacementModel;
 use rangekv_proto::{EvaluatorId, StoreId};
-use rangekv_store::config::{Config, DrawElectionTicks};
-use rangekv_store::engine::record_cache::Cached;
+use rangekv_store::config::{Config, ElectionTimeoutSource};
+use rangekv_store::engine::record_cache::CachedEngine;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
-use rangekv_store::engine::statistics::{RecentWrites, Statistics};
-use rangekv_store::engine::write_buffer::{Bounds, Buffered};
+use rangekv_store::engine::statistics::{RecentWrites, StatisticsEngine};
+use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::journal::StoreJournals;
 use rangekv_store::log::disk::FileDisk;
@@ -32,25 +32,25 @@ use tokio::sync::Notify;
 const RECORDS_BYTES_MAX: u64 = 128 << 20;
 
 /// A store over its data, not yet running.
-pub struct Opened {
+pub struct OpenedStore {
     /// Owns the replicas.
     pub worker: Worker,
     /// Holds the applied state.
     pub engine: Arc<dyn StateEngine>,
     /// The layer of `engine` that counts its records.
-    pub statistics: Arc<Statistics>,
+    pub statistics: Arc<StatisticsEngine>,
     /// What the worker publishes.
     pub shared: Arc<StoreShared>,
     /// The data models.
     pub evaluators: Evaluators,
     /// What they heed of restores. Nothing is closed yet.
-    pub closed: Arc<Closed>,
+    pub closed: Arc<ClosedScopes>,
     /// They tell it which keys are used.
-    pub eviction: Arc<Eviction>,
+    pub eviction: Arc<EvictionState>,
     /// They signal each write to range 1.
     pub placement_writes: Arc<Notify>,
     /// The indexes over what it has applied.
-    pub search: Search,
+    pub search: SearchService,
     /// Identifies this process to other stores.
     pub boot_id: u64,
     /// It has made its first ranges just now.
@@ -60,7 +60,7 @@ pub struct Opened {
 /// Opens the data of a store that is a member of a cluster, and creates its initial ranges if that was
 /// not done yet. Blocks on the disk. A quarter of the caches, up to [`RECORDS_BYTES_MAX`], is for single
 /// records that are read again and again, the rest for blocks of files, with their indexes and filters.
-pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
+pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<OpenedStore> {
     let me = membership
         .identity()
         .context("a store that is no member holds no data")?;
@@ -77,23 +77,24 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     membership.with_data(|data| data.check_state(&*rocks))?;
     let shared = Arc::new(StoreShared::default());
     let recent = RecentWrites::new(usize::try_from(recent_bytes)?, rand::random());
-    let statistics = Arc::new(Statistics::open(rocks, &RedisModel).with_cache(recent));
+    let statistics = Arc::new(StatisticsEngine::open(rocks, &RedisModel).with_cache(recent));
     let engine = with_write_buffer(statistics.clone())?;
-    let engine: Arc<dyn StateEngine> = Arc::new(Cached::new(engine, records_bytes, rand::random()));
+    let engine: Arc<dyn StateEngine> =
+        Arc::new(CachedEngine::new(engine, records_bytes, rand::random()));
     let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;
-    let (closed, placement_writes) = (Arc::<Closed>::default(), Arc::<Notify>::default());
+    let (closed, placement_writes) = (Arc::<ClosedScopes>::default(), Arc::<Notify>::default());
     let journals = StoreJournals {
         shared: shared.clone(),
         engine: engine.clone(),
         clock: Arc::new(clock::mono_ns),
     };
     let directory = membership.with_data(|data| data.search());
-    let search = Search::new(journals, directory, usize::try_from(memory.search)?);
-    let eviction = Eviction::new(memory.cache / 6);
+    let search = SearchService::new(journals, directory, usize::try_from(memory.search)?);
+    let eviction = EvictionState::new(memory.cache / 6);
     let evaluators = Evaluators::new([
         (
             EvaluatorId::PLACEMENT,
-            Arc::new(WatchedPlacement(placement_writes.clone())) as Arc<dyn Evaluator>,
+            Arc::new(NotifyingPlacementModel(placement_writes.clone())) as Arc<dyn Evaluator>,
         ),
         (
             EvaluatorId::REDIS,
@@ -123,7 +124,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         clock::now(),
     )?;
     let is_new = create_initial_ranges(&mut worker, membership, &shared, clock::now)?;
-    Ok(Opened {
+    Ok(OpenedStore {
         worker,
         engine,
         statistics,
@@ -139,12 +140,14 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
 }
 
 /// Puts a write buffer before `engine`, and starts the thread that moves its full memtables. The thread ends with the buffer.
-fn with_write_buffer(engine: Arc<Statistics>) -> std::io::Result<Arc<Buffered<Statistics>>> {
+fn with_write_buffer(
+    engine: Arc<StatisticsEngine>,
+) -> std::io::Result<Arc<BufferedEngine<StatisticsEngine>>> {
     let (full, memtables) = mpsc::sync_channel(1);
     // If the channel is full, the thread has been called already.
     let on_full = move || _ = full.try_send(());
-    let (bounds, seed) = (Bounds::default(), rand::random());
-    let buffer = Arc::new(Buffered::new(engine, bounds, seed, on_full));
+    let (bounds, seed) = (MemtableLimits::default(), rand::random());
+    let buffer = Arc::new(BufferedEngine::new(engine, bounds, seed, on_full));
     let moved = Arc::downgrade(&buffer);
     let run = move || {
         for buffer in memtables.iter().map_while(|()| moved.upgrade()) {
@@ -155,6 +158,6 @@ fn with_write_buffer(engine: Arc<Statistics>) -> std::io::Result<Arc<Buffered<St
     Ok(buffer)
 }
 
-fn draw_election_ticks(least: usize) -> DrawElectionTicks {
+fn draw_election_ticks(least: usize) -> ElectionTimeoutSource {
     Box::new(move |_| rand::random_range(least..2 * least))
 }

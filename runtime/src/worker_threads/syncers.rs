@@ -10,7 +10,7 @@
 //! submitted. After a failed sync the process ends (failed-sync-is-fatal).
 
 use super::mailbox::Mailbox;
-use super::mean::Mean;
+use super::mean::MovingAverage;
 use crate::clock;
 use parking_lot::{Condvar, Mutex};
 use rangekv_store::log::SyncJob;
@@ -25,13 +25,13 @@ const THREADS: usize = 4;
 const WORTH_NS: u64 = 1_000_000;
 
 /// Threads that sync the Raft log for the worker. Dropping it ends the threads when they have nothing to do.
-pub struct Syncers(Arc<Shared>);
+pub struct LogSyncThreads(Arc<Shared>);
 
 struct Shared {
     queue: Mutex<SyncQueue>,
     submitted: Condvar,
     ended: Condvar,
-    mean_ns: Mean<16>,
+    mean_ns: MovingAverage<16>,
     mailbox: Arc<Mailbox>,
 }
 
@@ -44,14 +44,14 @@ struct SyncQueue {
     closed: bool,
 }
 
-impl Syncers {
+impl LogSyncThreads {
     /// Starts the threads, which report to `mailbox`.
     pub fn start(mailbox: Arc<Mailbox>) -> io::Result<Self> {
-        let syncers = Syncers(Arc::new(Shared {
+        let syncers = LogSyncThreads(Arc::new(Shared {
             queue: Mutex::default(),
             submitted: Condvar::new(),
             ended: Condvar::new(),
-            mean_ns: Mean::default(),
+            mean_ns: MovingAverage::default(),
             mailbox,
         }));
         for _ in 0..THREADS {
@@ -111,7 +111,7 @@ impl Syncers {
     }
 }
 
-impl Drop for Syncers {
+impl Drop for LogSyncThreads {
     fn drop(&mut self) {
         self.0.queue.lock().closed = true;
         self.0.submitted.notify_all();
@@ -165,7 +165,7 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::worker_threads::mailbox::{mailbox, Limits};
+    use crate::worker_threads::mailbox::{mailbox, MailboxLimits};
     use rangekv_net::poll::{Events, Poll};
     use rangekv_store::event::Event;
     use std::sync::mpsc::{channel, Receiver};
@@ -182,8 +182,8 @@ mod tests {
     #[test]
     fn jobs_run_side_by_side_and_the_newest_stands_for_those_that_found_no_thread() {
         let (poll, waker) = Poll::new().unwrap();
-        let (mailbox, inbox) = mailbox(Limits::default(), Arc::default(), waker);
-        let syncers = Syncers::start(mailbox).unwrap();
+        let (mailbox, inbox) = mailbox(MailboxLimits::default(), Arc::default(), waker);
+        let syncers = LogSyncThreads::start(mailbox).unwrap();
         assert!(!syncers.are_worth_it() && !syncers.are_busy());
         syncers.observe(1_000 * WORTH_NS);
         let mut ends = Vec::new();
@@ -219,8 +219,8 @@ mod tests {
     #[test]
     fn slow_syncs_are_worth_a_thread_and_fast_ones_are_not() {
         let (_, waker) = Poll::new().unwrap();
-        let (mailbox, _inbox) = mailbox(Limits::default(), Arc::default(), waker);
-        let syncers = Syncers::start(mailbox).unwrap();
+        let (mailbox, _inbox) = mailbox(MailboxLimits::default(), Arc::default(), waker);
+        let syncers = LogSyncThreads::start(mailbox).unwrap();
         let after = |took_ns| {
             (0..64).for_each(|_| syncers.observe(took_ns));
             syncers.are_worth_it()

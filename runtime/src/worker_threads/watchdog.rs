@@ -13,7 +13,7 @@
 use super::mailbox::Mailbox;
 use super::store_latency::try_disk;
 use parking_lot::Mutex;
-use rangekv_net::poll::ports::{Entrance, Ports};
+use rangekv_net::poll::ports::{PollRegistrar, PolledSockets};
 use rangekv_store::worker::stall::STUCK_NS;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,9 +35,9 @@ const FRONTENDS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Counts the worker's steps. The count is odd while the worker is busy.
 #[derive(Default)]
-pub struct Pulse(AtomicU64);
+pub struct WorkerStepCounter(AtomicU64);
 
-impl Pulse {
+impl WorkerStepCounter {
     /// The worker starts something that must end soon.
     pub fn begin(&self) {
         self.0.store((self.step() | 1) + 2, Ordering::Relaxed);
@@ -55,12 +55,12 @@ impl Pulse {
 
 /// Counts looks that found the same busy step.
 #[derive(Default)]
-struct Watch {
+struct StallDetector {
     step: u64,
     polls: u32,
 }
 
-impl Watch {
+impl StallDetector {
     /// For how long the worker has been at `step`, at least; zero if it rests.
     fn poll(&mut self, step: u64) -> Duration {
         let is_same = step % 2 == 1 && step == self.step;
@@ -73,18 +73,20 @@ impl Watch {
 /// Notices that the worker is stuck, and stands in for it until it goes on.
 #[derive(Clone)]
 pub struct Watchdog {
-    pub pulse: Arc<Pulse>,
+    pub pulse: Arc<WorkerStepCounter>,
     pub mailbox: Arc<Mailbox>,
     /// The worker holds them only while it reads them, or sleeps.
-    pub ports: Arc<Mutex<Ports>>,
+    pub ports: Arc<Mutex<PolledSockets>>,
     pub data_dir: PathBuf,
 }
 
 impl Watchdog {
     /// Starts the thread, which runs until the process ends. `frontends` are the threads of the Redis frontend, and `runtime` runs the others.
-    pub fn start(self, frontends: Vec<Arc<Entrance>>, runtime: Handle) -> std::io::Result<()> {
-        let mut watch = Watch::default();
-        crate::spawn_thread("watchdog-api", move || watch_frontends(&frontends, &runtime))?;
+    pub fn start(self, frontends: Vec<Arc<PollRegistrar>>, runtime: Handle) -> std::io::Result<()> {
+        let mut watch = StallDetector::default();
+        crate::spawn_thread("watchdog-api", move || {
+            watch_frontends(&frontends, &runtime)
+        })?;
         crate::spawn_thread("watchdog", move || loop {
             std::thread::sleep(POLL_INTERVAL);
             if watch.poll(self.pulse.step()) >= Duration::from_nanos(STUCK_NS) {
@@ -133,14 +135,18 @@ impl Watchdog {
 }
 
 /// Ends the process if a frontend does nothing for twice [`STUCK_MAX`].
-fn watch_frontends(frontends: &[Arc<Entrance>], runtime: &Handle) {
+fn watch_frontends(frontends: &[Arc<PollRegistrar>], runtime: &Handle) {
     loop {
-        let before = Vec::from_iter(frontends.iter().map(|frontend| (frontend, frontend.polls())));
+        let before = Vec::from_iter(
+            frontends
+                .iter()
+                .map(|frontend| (frontend, frontend.polls())),
+        );
         let task = runtime.spawn(async {});
         let hangs = |_| {
             std::thread::sleep(FRONTENDS_POLL_INTERVAL);
             // A frontend looks at its ports even when idle, unless it has yet to begin or has ended.
-            let is_stuck = |(frontend, polls): &(&Arc<Entrance>, u64)| {
+            let is_stuck = |(frontend, polls): &(&Arc<PollRegistrar>, u64)| {
                 *polls > 0 && frontend.is_polled() && frontend.polls() == *polls
             };
             !task.is_finished() || before.iter().any(is_stuck)
@@ -160,8 +166,10 @@ mod tests {
 
     #[test]
     fn only_looks_at_the_same_busy_step_count() {
-        let (pulse, mut watch) = (Pulse::default(), Watch::default());
-        let mut poll = |pulse: &Pulse| watch.poll(pulse.step()).div_duration_f64(POLL_INTERVAL) as u32;
+        let (pulse, mut watch) = (WorkerStepCounter::default(), StallDetector::default());
+        let mut poll = |pulse: &WorkerStepCounter| {
+            watch.poll(pulse.step()).div_duration_f64(POLL_INTERVAL) as u32
+        };
         assert_eq!([poll(&pulse), poll(&pulse)], [0, 0], "not started");
         pulse.begin();
         assert_eq!([poll(&pulse), poll(&pulse), poll(&pulse)], [0, 1, 2]);

@@ -12,24 +12,24 @@ use super::security;
 use anyhow::Context;
 use rangekv_cli::terminal::output;
 use rangekv_frontend::grpc::port;
-use rangekv_frontend::http::routes::Site;
+use rangekv_frontend::http::routes::StatusSite;
 use rangekv_frontend::redis::joining_port;
 use rangekv_frontend::{dynamo, http};
+use rangekv_net::acceptor::Acceptor;
 use rangekv_net::dial::Dialer;
-use rangekv_net::acceptor::Gate;
+use rangekv_node::admin::history;
 use rangekv_node::health::monitor;
 use rangekv_node::identity;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::{Addresses, Membership};
-use rangekv_node::identity::{is_loopback, DataDir, FirstStart, Identity};
-use rangekv_node::admin::history;
+use rangekv_node::identity::{is_loopback, DataDir, FirstStartMode, Identity};
 use rangekv_proto::StoreId;
 use rangekv_runtime::backup_io::storage::{backup_task, BackupTarget};
 use rangekv_runtime::files::TimedFiles;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::prepare::{forever, prepare, spawn_all};
-use rangekv_runtime::running_node::{Here, Running};
-use rangekv_runtime::secure::access::Access;
+use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
+use rangekv_runtime::secure::access::AccessControl;
 use rangekv_runtime::world::RealWorld;
 use rangekv_store::event::Event;
 use rangekv_store::worker::Worker;
@@ -59,7 +59,7 @@ const SPANS_MAX: Duration = Duration::from_secs(1);
 
 /// The requested way to stop, if any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stop {
+pub enum ShutdownMode {
     /// Run.
     No,
     /// Leaders move away first.
@@ -69,16 +69,19 @@ pub enum Stop {
 }
 
 /// Runs a node until `stop` says so or something fails for good.
-pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> anyhow::Result<()> {
+pub async fn run(
+    mut options: NodeOptions,
+    mut stop: watch::Receiver<ShutdownMode>,
+) -> anyhow::Result<()> {
     let mut hurry = stop.clone();
-    let shutdown = asked(&mut stop, |stop| stop != Stop::No);
+    let shutdown = asked(&mut stop, |stop| stop != ShutdownMode::No);
     tokio::pin!(shutdown);
     let started = Instant::now();
     security::use_secrets(&mut options);
     let running = Arc::default();
     let (data, book) = open_directory(&options, &running)?;
     let mut background: JoinSet<anyhow::Result<()>> = JoinSet::new();
-    let mut access = Arc::<Access>::default();
+    let mut access = Arc::<AccessControl>::default();
     if let Some(watch) = security::open(&options, &data, &book)? {
         access = watch.access.clone();
         background.spawn(watch.run());
@@ -94,7 +97,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     let remote = has_remote_members(&options, &data, &book);
     let mut ports = OpenPorts::open(&options, access.tls.clone(), remote).await?;
     security::warn_if_open(&options, &ports)?;
-    let here = Here {
+    let here = LocalStoreHandle {
         membership: membership(data, &options, &ports, Arc::new(book)),
         access,
         running,
@@ -103,11 +106,11 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     let (health, serving) =
         port::serve(ports.grpc, here.clone(), &membership.addresses().http).await?;
     background.spawn(serving);
-    let site = Site::new(&here, started);
+    let site = StatusSite::new(&here, started);
     if let Some(listener) = ports.http.take() {
         background.spawn(http::server::serve(listener, site.clone()));
     }
-    let verifier = dynamo::Verifier::new(options.dynamo_credentials_file.as_deref())?;
+    let verifier = dynamo::SignatureVerifier::new(options.dynamo_credentials_file.as_deref())?;
     let pages = options.dynamo_pages.clone();
     let dynamo = ports.dynamo.take().map(|gate| (gate, pages, verifier));
     let kv = ports.kv.take().map(|gate| (gate, password.is_some()));
@@ -152,7 +155,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         port::report(&health, ServingStatus::NotServing).await;
         tokio::select! {
             closed = frontends.close(drain(&node)) => closed?,
-            () = asked(&mut hurry, |stop| stop == Stop::AtOnce) => {}
+            () = asked(&mut hurry, |stop| stop == ShutdownMode::AtOnce) => {}
         }
     }
     end(&node, worker).await?;
@@ -161,7 +164,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
 
 /// Starts what a member does besides serving.
 fn start_background_work(
-    (node, site): (&Arc<Running>, &Arc<Site>),
+    (node, site): (&Arc<RunningNode>, &Arc<StatusSite>),
     backup: Option<BackupTarget>,
     background: &mut JoinSet<anyhow::Result<()>>,
 ) {
@@ -181,7 +184,7 @@ fn start_background_work(
 /// Locks the data directory, if it belongs to the node that `options` describe, and reads the address book.
 fn open_directory(
     options: &NodeOptions,
-    running: &Arc<OnceLock<Arc<Running>>>,
+    running: &Arc<OnceLock<Arc<RunningNode>>>,
 ) -> anyhow::Result<(DataDir, AddressBook)> {
     let (mut data, running) = (DataDir::open(&options.data_dir)?, Arc::downgrade(running));
     let is_stuck = move || Some(running.upgrade()?.get()?.machine.is_stuck());
@@ -202,7 +205,7 @@ fn membership(
     book: Arc<AddressBook>,
 ) -> Arc<Membership> {
     let default_name = match options.first_start {
-        FirstStart::Single => SINGLE_NAME.to_string(),
+        FirstStartMode::Single => SINGLE_NAME.to_string(),
         _ => ports.addresses.grpc.clone(),
     };
     let (name, addresses) = (options.name.clone(), ports.addresses.clone());
@@ -210,14 +213,14 @@ fn membership(
 }
 
 /// Waits for a matching request to stop. A process that nobody can ask to stop runs for ever.
-async fn asked(stop: &mut watch::Receiver<Stop>, is_wanted: impl Fn(Stop) -> bool) {
+async fn asked(stop: &mut watch::Receiver<ShutdownMode>, is_wanted: impl Fn(ShutdownMode) -> bool) {
     if stop.wait_for(|stop| is_wanted(*stop)).await.is_err() {
         std::future::pending().await
     }
 }
 
 /// Waits until the store is a member, with answers for those who come too early.
-async fn wait(redis: Option<&mut Gate>, membership: &Arc<Membership>) {
+async fn wait(redis: Option<&mut Acceptor>, membership: &Arc<Membership>) {
     match redis {
         Some(listener) => joining_port::serve(listener, membership).await,
         None => drop(membership.taken().await),
@@ -225,7 +228,7 @@ async fn wait(redis: Option<&mut Gate>, membership: &Arc<Membership>) {
 }
 
 /// Tells the health service whether the worker moves.
-async fn report_health(health: HealthReporter, node: Arc<Running>) -> anyhow::Result<()> {
+async fn report_health(health: HealthReporter, node: Arc<RunningNode>) -> anyhow::Result<()> {
     loop {
         let status = if node.machine.is_stuck() {
             ServingStatus::NotServing
@@ -246,7 +249,7 @@ fn failed(ended: Option<Result<anyhow::Result<()>, JoinError>>) -> anyhow::Error
 }
 
 /// Moves leaders away, as far as there is somebody to take them.
-async fn drain(node: &Running) {
+async fn drain(node: &RunningNode) {
     let began = Instant::now();
     node.mailbox.push(Event::Drain);
     node.heartbeats.announce_stop();
@@ -266,7 +269,7 @@ async fn drain(node: &Running) {
 }
 
 /// Ends the worker and makes everything durable.
-async fn end(node: &Arc<Running>, worker: JoinHandle<Worker>) -> anyhow::Result<()> {
+async fn end(node: &Arc<RunningNode>, worker: JoinHandle<Worker>) -> anyhow::Result<()> {
     node.mailbox.close();
     let mut joining = tokio::task::spawn_blocking(move || worker.join().is_ok());
     let ended = loop {
@@ -293,7 +296,7 @@ async fn end(node: &Arc<Running>, worker: JoinHandle<Worker>) -> anyhow::Result<
     Ok(())
 }
 
-fn announce(node: &Running, access: &Access, kv: Option<&str>) {
+fn announce(node: &RunningNode, access: &AccessControl, kv: Option<&str>) {
     let scheme = access.scheme();
     let tls = access.tls.as_ref().map_or("", |_| " (TLS)");
     let Addresses {

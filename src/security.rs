@@ -5,12 +5,12 @@ use anyhow::{bail, ensure};
 use rangekv_net::tls::{Principal, Role};
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::DataDir;
-use rangekv_node::identity::FirstStart;
+use rangekv_node::identity::FirstStartMode;
 use rangekv_pd::state::StoreRole;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::secure::dir::{stem, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD};
 use rangekv_runtime::secure::issue;
-use rangekv_runtime::secure::watch::Watch;
+use rangekv_runtime::secure::watch::CredentialWatcher;
 
 /// Makes a store ask for the password and the access key in its directory, unless it was given others.
 pub fn use_secrets(options: &mut NodeOptions) {
@@ -37,12 +37,12 @@ pub fn open(
     options: &NodeOptions,
     data: &DataDir,
     book: &AddressBook,
-) -> anyhow::Result<Option<Watch>> {
+) -> anyhow::Result<Option<CredentialWatcher>> {
     let Some(secure) = &options.secure else {
         return Ok(None);
     };
     let (dir, shown) = (&secure.dir, secure.dir.0.display());
-    let is_alone = options.first_start == FirstStart::Single && book.all().len() <= 1;
+    let is_alone = options.first_start == FirstStartMode::Single && book.all().len() <= 1;
     let name = match data.identity().map(|me| &me.name).or(options.name.as_ref()) {
         Some(name) => name,
         None if is_alone => super::process::SINGLE_NAME,
@@ -68,7 +68,7 @@ pub fn open(
         issue::create_certificate(dir, dir, &me, &hosts, issue::DAYS)?;
         tracing::info!(dir = %shown, file, ?hosts, "made this node's certificate");
     }
-    Watch::open(secure, me).map(Some)
+    CredentialWatcher::open(secure, me).map(Some)
 }
 
 /// The hosts at which clients are told to reach this node.

@@ -16,7 +16,7 @@ use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::StateEngine;
-use rangekv_store::event::{Event, Now, Outbox};
+use rangekv_store::event::{ClockReading, Event, Outbox};
 use rangekv_store::log::disk::SimDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::wire::{self, Envelope};
@@ -55,7 +55,7 @@ impl ReplySink for Replies {
 struct Cluster {
     workers: Vec<(Worker, Vec<Event>)>,
     replies: Arc<Replies>,
-    now: Now,
+    now: ClockReading,
 }
 
 fn key(range: u64, word: &str) -> Bytes {
@@ -86,7 +86,7 @@ fn descriptor(range: u64, ranges: u64) -> RangeDescriptor {
 
 impl Cluster {
     fn new(ranges: u64) -> Self {
-        let now = Now {
+        let now = ClockReading {
             mono_ns: 1_000_000_000,
             wall_ms: 1_000_000,
         };
@@ -169,13 +169,13 @@ impl Cluster {
                     number: asked,
                 };
                 let body = if named {
-                    Body::Write {
+                    RequestBody::Write {
                         id,
                         evaluator,
                         command,
                     }
                 } else {
-                    Body::Command {
+                    RequestBody::Command {
                         evaluator,
                         read_only: false,
                         command,
@@ -185,7 +185,7 @@ impl Cluster {
                     range: RangeId(range + 2),
                     version: 1,
                     term: 0,
-                    mark: Mark::NONE,
+                    mark: TraceMark::NONE,
                     request_stream: RequestStreamTag::NONE,
                     body,
                 };

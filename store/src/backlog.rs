@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 /// Entries that raft wants to send.
 #[derive(Debug)]
-pub struct Wanted {
+pub struct BacklogRequest {
     /// Index of the first one.
     pub index: u64,
     /// Tells raft what it wanted them for.
@@ -26,7 +26,7 @@ pub struct Backlog {
     /// Terms of the entries from `after` on, with the first index of each. Without `after` itself, nothing can be sent:
     /// a message names the entry before its first one.
     terms: VecDeque<(u64, u64)>,
-    wanted: RefCell<Vec<Wanted>>,
+    wanted: RefCell<Vec<BacklogRequest>>,
     /// Entries that have been read, while raft sends them.
     provided: Vec<Entry>,
 }
@@ -92,8 +92,14 @@ impl Backlog {
         bytes_max: u64,
         context: GetEntriesContext,
     ) -> Option<Vec<Entry>> {
-        if self.provided.first().is_none_or(|entry| entry.index != index) {
-            self.wanted.borrow_mut().push(Wanted { index, context });
+        if self
+            .provided
+            .first()
+            .is_none_or(|entry| entry.index != index)
+        {
+            self.wanted
+                .borrow_mut()
+                .push(BacklogRequest { index, context });
             return None;
         }
         let mut bytes = 0;
@@ -106,7 +112,7 @@ impl Backlog {
     }
 
     /// What raft wanted since the last call.
-    pub fn take_wanted(&self) -> Vec<Wanted> {
+    pub fn take_wanted(&self) -> Vec<BacklogRequest> {
         std::mem::take(&mut self.wanted.borrow_mut())
     }
 

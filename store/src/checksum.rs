@@ -6,7 +6,7 @@
 //! Invariant: a snapshot is pinned for [`PINNED_NS`] at most, unless it is being read.
 
 use crate::engine::Snapshot;
-use crate::meta::{self, Applied};
+use crate::meta::{self, ApplyState};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::View;
@@ -62,22 +62,22 @@ impl Checksum {
 }
 
 /// The checksum of a span's data and locks, and the key at which the rest of its range begins. Or why a file can't be read.
-pub type Summed = Result<(Checksum, Option<Bytes>), String>;
+pub type SpanChecksumResult = Result<(Checksum, Option<Bytes>), String>;
 
 /// The state of a replica right after a checksum entry.
-pub struct Pinned {
+pub struct PinnedState {
     /// With its bounds at that entry.
     pub range: RangeDescriptor,
-    applied: Applied,
+    applied: ApplyState,
     wanted: admin_command::Checksum,
     since_ns: u64,
     /// `None` once it is being read.
     state: Mutex<Option<Snapshot>>,
-    summed: OnceLock<Summed>,
+    summed: OnceLock<SpanChecksumResult>,
 }
 
-impl Pinned {
-    fn sum(&self, state: &dyn View) -> Summed {
+impl PinnedState {
+    fn sum(&self, state: &dyn View) -> SpanChecksumResult {
         let mut span = RangeDescriptor {
             start: self.wanted.from.clone().max(self.range.start.clone()),
             ..self.range.clone()
@@ -94,23 +94,23 @@ impl Pinned {
 
 /// The pinned states of a store.
 #[derive(Default)]
-pub struct Checksums {
+pub struct ChecksumPins {
     /// Oldest first. Held for a moment.
-    pinned: Mutex<VecDeque<Arc<Pinned>>>,
+    pinned: Mutex<VecDeque<Arc<PinnedState>>>,
     /// Held while records are read. So a slow disk holds up one thread, however often it is asked.
     reading: Mutex<()>,
 }
 
-impl fmt::Debug for Checksums {
+impl fmt::Debug for ChecksumPins {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Checksums").finish_non_exhaustive()
     }
 }
 
-impl Checksums {
+impl ChecksumPins {
     pub(crate) fn pin(
         &self,
-        (range, applied): (RangeDescriptor, Applied),
+        (range, applied): (RangeDescriptor, ApplyState),
         wanted: admin_command::Checksum,
         state: Snapshot,
         now_ns: u64,
@@ -119,7 +119,7 @@ impl Checksums {
         if pinned.len() == PINNED_MAX {
             pinned.pop_front();
         }
-        pinned.push_back(Arc::new(Pinned {
+        pinned.push_back(Arc::new(PinnedState {
             range,
             applied,
             wanted,
@@ -130,13 +130,13 @@ impl Checksums {
     }
 
     /// The state after entry `index`; `None` = the entry is not applied yet, or was too long ago, or a snapshot has replaced it.
-    pub fn find(&self, range: RangeId, index: u64) -> Option<Arc<Pinned>> {
-        let is_it = |it: &&Arc<Pinned>| (it.range.id, it.applied.index) == (range, index);
+    pub fn find(&self, range: RangeId, index: u64) -> Option<Arc<PinnedState>> {
+        let is_it = |it: &&Arc<PinnedState>| (it.range.id, it.applied.index) == (range, index);
         self.pinned.lock().iter().find(is_it).cloned()
     }
 
     /// Reads the records, unless an earlier call has, and tells `read` their bytes. Blocks on the disk. `None` = another thread reads now.
-    pub fn sum(&self, pinned: &Pinned, read: impl FnOnce(u64)) -> Option<Summed> {
+    pub fn sum(&self, pinned: &PinnedState, read: impl FnOnce(u64)) -> Option<SpanChecksumResult> {
         let _alone = self.reading.try_lock()?;
         let state = pinned.state.lock().take();
         if let Some(summed) = state.map(|state| pinned.sum(&*state)) {

@@ -19,7 +19,7 @@
 //! does not come to trust it: every store that joins a cluster begins that way.
 
 use crate::bugs::{self, Bug};
-use crate::event::Now;
+use crate::event::ClockReading;
 use rangekv_proto::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,7 @@ const JUMP_MS: u64 = 2 * OFF_MS;
 
 /// The last reading of another store's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Heard {
+enum PeerClock {
     /// The store has not told its clock yet.
     Nothing,
     /// The store's program is older, and does not tell its clock.
@@ -47,8 +47,8 @@ enum Heard {
 
 /// The clock readings of all stores, whose median is the time of evaluations.
 #[derive(Debug, Default)]
-pub struct Clocks {
-    others: BTreeMap<StoreId, Heard>,
+pub struct ClusterClock {
+    others: BTreeMap<StoreId, PeerClock>,
     /// The time when a majority was last known, ms ahead of the monotonic clock. `None` until a majority has agreed.
     reckoned: Option<i64>,
     /// Until then: the latest time that a write of this store's ranges or a choice between clocks has shown, in the same unit.
@@ -61,18 +61,18 @@ pub struct Clocks {
     is_off: bool,
 }
 
-impl Clocks {
+impl ClusterClock {
     /// The clocks of a process that starts. `latest_ms` is the time of its ranges' latest write; 0 = none.
-    pub fn new(now: Now, latest_ms: u64) -> Self {
-        Clocks {
+    pub fn new(now: ClockReading, latest_ms: u64) -> Self {
+        ClusterClock {
             at_least: ahead(now, latest_ms),
-            ..Clocks::default()
+            ..ClusterClock::default()
         }
     }
 
     /// Notes the times of the latest writes of this store's ranges, ms since the Unix epoch. They are read only until a
     /// majority has agreed.
-    pub fn note_writes(&mut self, now: Now, times_ms: impl Iterator<Item = u64>) {
+    pub fn note_writes(&mut self, now: ClockReading, times_ms: impl Iterator<Item = u64>) {
         if self.reckoned.is_none() {
             let times = times_ms.map(|ms| ahead(now, ms));
             self.at_least = times.fold(self.at_least, i64::max);
@@ -83,34 +83,34 @@ impl Clocks {
     pub fn ask(&mut self, stores: &BTreeSet<StoreId>) {
         self.others.retain(|store, _| stores.contains(store));
         for store in stores {
-            self.others.entry(*store).or_insert(Heard::Nothing);
+            self.others.entry(*store).or_insert(PeerClock::Nothing);
         }
     }
 
     /// Notes that the clock of `store` showed `clock_ms` when it sent a message that has just arrived; 0 = the store
     /// did not tell. `restarted`: the store runs in a new process.
-    pub fn hear(&mut self, now: Now, store: StoreId, clock_ms: u64, restarted: bool) {
+    pub fn hear(&mut self, now: ClockReading, store: StoreId, clock_ms: u64, restarted: bool) {
         let reading = ahead(now, clock_ms);
         let heard = match self.others.get(&store) {
-            _ if clock_ms == 0 => Heard::NoClock,
-            Some(Heard::Clock([_, kept @ ..])) if !restarted => {
+            _ if clock_ms == 0 => PeerClock::NoClock,
+            Some(PeerClock::Clock([_, kept @ ..])) if !restarted => {
                 let mut readings = [reading; READINGS];
                 readings[..kept.len()].copy_from_slice(kept);
-                Heard::Clock(readings)
+                PeerClock::Clock(readings)
             }
-            _ => Heard::Clock([reading; READINGS]),
+            _ => PeerClock::Clock([reading; READINGS]),
         };
         self.others.insert(store, heard);
     }
 
     /// Computes the time again. Returns whether this store's clock has just become off, or right again.
-    pub fn reckon(&mut self, now: Now) -> bool {
+    pub fn reckon(&mut self, now: ClockReading) -> bool {
         let own = ahead(now, now.wall_ms);
         let mut clocks = vec![own];
         let mut stores = 1;
         for heard in self.others.values() {
-            stores += usize::from(*heard != Heard::NoClock);
-            if let Heard::Clock(readings) = heard {
+            stores += usize::from(*heard != PeerClock::NoClock);
+            if let PeerClock::Clock(readings) = heard {
                 clocks.extend(readings.iter().max());
             }
         }
@@ -166,7 +166,7 @@ impl Clocks {
 }
 
 /// The time, ms since the Unix epoch, for a distance of `ahead` ms to the monotonic clock.
-pub fn time_ms(now: Now, ahead: i64) -> u64 {
+pub fn time_ms(now: ClockReading, ahead: i64) -> u64 {
     let time = (now.mono_ms() + ahead).max(0) as u64;
     // If this store's clock counts, return exactly what it shows, not a rounded sum. Otherwise a record with 100 ms to
     // live could show 101 ms.
@@ -178,7 +178,7 @@ pub fn time_ms(now: Now, ahead: i64) -> u64 {
 }
 
 /// How far a clock that shows `clock_ms` is ahead of the monotonic one, ms.
-fn ahead(now: Now, clock_ms: u64) -> i64 {
+fn ahead(now: ClockReading, clock_ms: u64) -> i64 {
     clock_ms as i64 - now.mono_ms()
 }
 
@@ -192,7 +192,7 @@ mod tests {
 
     /// One store. Its own clock and its neighbours' are wrong by given amounts, ms.
     struct Store {
-        clocks: Clocks,
+        clocks: ClusterClock,
         mono_ms: i64,
         own: i64,
     }
@@ -200,17 +200,17 @@ mod tests {
     impl Store {
         fn new(own: i64, latest: i64) -> Store {
             let mut store = Store {
-                clocks: Clocks::default(),
+                clocks: ClusterClock::default(),
                 mono_ms: 5_000,
                 own,
             };
             let latest_ms = if latest == 0 { 0 } else { RIGHT + latest };
-            store.clocks = Clocks::new(store.now(), latest_ms as u64);
+            store.clocks = ClusterClock::new(store.now(), latest_ms as u64);
             store
         }
 
-        fn now(&self) -> Now {
-            Now {
+        fn now(&self) -> ClockReading {
+            ClockReading {
                 mono_ns: self.mono_ms as u64 * 1_000_000,
                 wall_ms: (RIGHT + self.mono_ms - 5_000 + self.own) as u64,
             }

@@ -6,7 +6,7 @@ use rangekv_proto::{RangeId, ReplicaId, StoreId};
 
 /// Draws an election timeout for a group of this store, ticks in `[election_ticks, 2 × election_ticks)`. The worker scales it to the setting.
 /// A replica that has just started waits this long, and later waits are derived from it.
-pub type DrawElectionTicks = Box<dyn FnMut(RangeId) -> usize + Send>;
+pub type ElectionTimeoutSource = Box<dyn FnMut(RangeId) -> usize + Send>;
 
 /// The election timeout of raft-rs, ticks. It can't be changed, so it is above all of ours. A replica sets raft's clock to it when its own
 /// timeout has passed.
@@ -109,7 +109,7 @@ impl Config {
         self.answer_ticks() as u64 * self.tick_ms * 1_000_000
     }
 
-    /// A [drawn](DrawElectionTicks) timeout, in proportion to the present one.
+    /// A [drawn](ElectionTimeoutSource) timeout, in proportion to the present one.
     pub fn scaled(&self, drawn: usize) -> usize {
         drawn * self.timing.timeout / self.election_ticks
     }

@@ -13,7 +13,7 @@
 //! - All records that an evaluation reads belong to one moment (one-moment). If a record does not, the evaluation is
 //!   given up and begins again over a snapshot of the engine. So models need not expect a mixture of two states. (A
 //!   scan shows one moment by itself.)
-//! - Marks and generations change before [`Marks::changes`] does, and that changes before anything is written. So a
+//! - Marks and generations change before [`SeqlockTable::changes`] does, and that changes before anything is written. So a
 //!   reader that finds `changes` as it was when all was right need not check the rest again.
 //! - A lock key that is *held* shows only a part of what one command wrote, or is locked by a transaction across ranges that
 //!   may have been committed (held-before-yes). Only the worker answers for it.
@@ -40,16 +40,16 @@ use std::sync::Arc;
 
 /// In a mark: a batch with writes to its lock keys is being written.
 const WRITING: u64 = 1;
-/// In a mark, and in [`Marks::holds`]: how many times its lock keys are held now.
+/// In a mark, and in [`SeqlockTable::holds`]: how many times its lock keys are held now.
 const HELD: u64 = 1 << 1;
 const HELD_BITS: u64 = BEGUN - HELD;
-/// In a mark, and in [`Marks::holds`]: counts all batches and holds that have begun.
+/// In a mark, and in [`SeqlockTable::holds`]: counts all batches and holds that have begun.
 const BEGUN: u64 = 1 << 32;
 
 /// The marks of all lock keys of a store.
 #[derive(Debug)]
-pub struct Marks {
-    marks: Box<[Mark]>,
+pub struct SeqlockTable {
+    marks: Box<[Seqlock]>,
     /// Grows after any mark has changed, and after the generation of any range. A reading of it is a *stamp*.
     pub(crate) changes: Arc<AtomicU64>,
     /// How many holds there are now, and how many have begun.
@@ -57,23 +57,23 @@ pub struct Marks {
 }
 
 #[derive(Debug, Default)]
-struct Mark {
+struct Seqlock {
     state: AtomicU64,
     /// A stamp that was first reached after the last write to its lock keys had become visible (stamped-when-visible).
     written: AtomicU64,
 }
 
-impl Default for Marks {
+impl Default for SeqlockTable {
     fn default() -> Self {
-        Marks {
-            marks: (0..MARKS).map(|_| Mark::default()).collect(),
+        SeqlockTable {
+            marks: (0..MARKS).map(|_| Seqlock::default()).collect(),
             changes: Arc::default(),
             holds: AtomicU64::new(0),
         }
     }
 }
 
-impl Marks {
+impl SeqlockTable {
     /// The number of a lock key's mark.
     pub fn of(lock_key: &[u8]) -> u16 {
         (FixedState::with_seed(0).hash_one(lock_key) as usize % MARKS) as u16
@@ -116,7 +116,7 @@ impl Marks {
 
     /// Whether a lock key, or another one with its mark, is held.
     pub(crate) fn is_held(&self, lock_key: &[u8]) -> bool {
-        self.load(Marks::of(lock_key)) & HELD_BITS != 0
+        self.load(SeqlockTable::of(lock_key)) & HELD_BITS != 0
     }
 
     pub(crate) fn is_any_held(&self) -> bool {
@@ -129,14 +129,14 @@ impl Marks {
 }
 
 /// While this exists, only the worker answers for the lock keys of its marks.
-pub struct Hold {
-    marks: Arc<Marks>,
+pub struct SeqlockHold {
+    marks: Arc<SeqlockTable>,
     of: Vec<u16>,
 }
 
-impl Hold {
+impl SeqlockHold {
     /// Holds the lock keys of these marks. Each mark must occur once.
-    pub fn new(marks: &Arc<Marks>, of: Vec<u16>) -> Self {
+    pub fn new(marks: &Arc<SeqlockTable>, of: Vec<u16>) -> Self {
         let marks = marks.clone();
         marks.holds.fetch_add(BEGUN | HELD, Ordering::Relaxed);
         for mark in &of {
@@ -145,11 +145,11 @@ impl Hold {
                 .fetch_add(BEGUN | HELD, Ordering::Relaxed);
         }
         marks.changes.fetch_add(1, Ordering::Release);
-        Hold { marks, of }
+        SeqlockHold { marks, of }
     }
 }
 
-impl Drop for Hold {
+impl Drop for SeqlockHold {
     fn drop(&mut self) {
         self.marks.end(&self.of, HELD);
         self.marks.holds.fetch_sub(HELD, Ordering::Release);
@@ -158,43 +158,43 @@ impl Drop for Hold {
 
 /// The marks of the lock keys read so far, and their values then.
 #[derive(Default)]
-struct Noted {
+struct SeqlockReadSet {
     /// Saves an allocation for commands that read one lock key.
     first: Option<(u16, u64)>,
     others: Vec<(u16, u64)>,
 }
 
-impl Noted {
+impl SeqlockReadSet {
     fn all(&self) -> impl Iterator<Item = &(u16, u64)> {
         self.first.iter().chain(&self.others)
     }
 }
 
 /// A view of the engine that shows one moment.
-pub struct Moment<'a> {
+pub struct ConsistentView<'a> {
     engine: &'a dyn StateEngine,
-    marks: &'a Marks,
+    marks: &'a SeqlockTable,
     model: &'a dyn Evaluator,
     /// The range that is read, and its generation when this store led it.
     led: (&'a RangeCell, u64),
-    noted: RefCell<Noted>,
-    /// [`Marks::changes`] when everything was last found unchanged; `None` = not yet.
+    noted: RefCell<SeqlockReadSet>,
+    /// [`SeqlockTable::changes`] when everything was last found unchanged; `None` = not yet.
     changes: Cell<Option<u64>>,
     snapshot: OnceCell<Snapshot>,
     /// The evaluation was given up for a reason that a snapshot avoids.
     needs_snapshot: Cell<bool>,
 }
 
-impl<'a> Moment<'a> {
+impl<'a> ConsistentView<'a> {
     /// A view of `engine` for an evaluation of `model`. `led`: the range that it reads, and the range's generation when
     /// this store was found to lead it.
     pub fn new(
         engine: &'a dyn StateEngine,
-        marks: &'a Marks,
+        marks: &'a SeqlockTable,
         model: &'a dyn Evaluator,
         led: (&'a RangeCell, u64),
     ) -> Self {
-        Moment {
+        ConsistentView {
             engine,
             marks,
             model,
@@ -269,7 +269,7 @@ impl<'a> Moment<'a> {
 
     /// Notes the mark of `lock_key`, before a record of it is read. Returns whether marks were noted before.
     fn note(&self, lock_key: &[u8]) -> bool {
-        let mark = Marks::of(lock_key);
+        let mark = SeqlockTable::of(lock_key);
         let mut noted = self.noted.borrow_mut();
         if noted.all().any(|(known, _)| *known == mark) {
             return true;
@@ -337,7 +337,7 @@ impl<'a> Moment<'a> {
     }
 }
 
-impl View for Moment<'_> {
+impl View for ConsistentView<'_> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         self.snapshot().statistics()
     }

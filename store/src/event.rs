@@ -1,29 +1,29 @@
 //! Events that a worker handles, and the work that it hands out: the table of contents of the store.
 
 use crate::bugs::{self, Bug};
-use crate::engine::{Snapshot, Staged};
+use crate::engine::{Snapshot, StagedSnapshot};
 use crate::meta;
 use crate::replica::catch_up::{EntriesRead, LogRead};
-use crate::replica::install::{Installation, Installed};
-use crate::replica::slow_evaluation::{Evaluated, SlowEvaluation};
-use crate::replica::txn::Orphan;
-use crate::trace::{Election, Traced};
+use crate::replica::install::{InstallJob, InstallResult};
+use crate::replica::slow_evaluation::{SlowEvaluation, SlowEvaluationResult};
+use crate::replica::txn::OrphanedAttempt;
+use crate::trace::{Election, RequestTimings};
 use crate::wire::Envelope;
 use crate::worker::Worker;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::Visitor;
-use rangekv_model::memory::Guard;
+use rangekv_model::memory::MemoryCheck;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::TxnRequest;
 use rangekv_proto::{
-    Body, EvaluatorId, RangeDescriptor, RangeId, ReplicaId, ReplySink, Request, StoreId,
+    EvaluatorId, RangeDescriptor, RangeId, ReplicaId, ReplySink, Request, RequestBody, StoreId,
 };
 use std::sync::{Arc, Weak};
 
 /// The time, as the driver reads it. The core never reads a clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Now {
+pub struct ClockReading {
     /// Monotonic nanoseconds since an arbitrary moment of this process.
     pub mono_ns: u64,
     /// This machine's wall clock, milliseconds since the Unix epoch. It may jump, and may be wrong. Expiry goes by
@@ -31,7 +31,7 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-impl Now {
+impl ClockReading {
     /// [`mono_ns`](Self::mono_ns) in milliseconds.
     pub fn mono_ms(&self) -> i64 {
         (self.mono_ns / 1_000_000) as i64
@@ -72,7 +72,7 @@ pub enum Event {
         /// Carries the MsgSnapshot.
         envelope: Envelope,
         /// Its records.
-        staged: Box<dyn Staged>,
+        staged: Box<dyn StagedSnapshot>,
     },
     /// A snapshot that this worker has sent was delivered, or was not.
     SnapshotSent {
@@ -105,11 +105,11 @@ pub enum Event {
     /// What a secondary worker hears of an [`Event::Synced`]: the job's sequence.
     Durable(u64),
     /// A [`SlowEvaluation`] has ended.
-    Evaluated(Evaluated),
+    Evaluated(SlowEvaluationResult),
     /// A [`LogRead`] has ended.
     EntriesRead(EntriesRead),
-    /// An [`Installation`] has ended.
-    Installed(Installed),
+    /// An [`InstallJob`] has ended.
+    Installed(InstallResult),
     /// How much of the truncated part of the log may stay on disk.
     KeepLog {
         /// For replicas that were away.
@@ -125,27 +125,27 @@ pub enum Event {
 pub type Inspection = Box<dyn FnOnce(&Worker) + Send>;
 
 /// Work of a round for another thread.
-pub enum Offloaded {
+pub enum OffloadedWork {
     /// A slow request.
     Evaluate(Box<SlowEvaluation>),
     /// Entries for a replica that lags.
     Read(LogRead),
     /// A snapshot that a replica has accepted.
-    Install(Installation),
+    Install(InstallJob),
 }
 
-impl Offloaded {
+impl OffloadedWork {
     /// Does the work, however long it takes. Returns what the worker must hear.
     pub fn run(self) -> Event {
-        self.run_while(&(Arc::new(|_| true) as Guard))
+        self.run_while(&(Arc::new(|_| true) as MemoryCheck))
     }
 
     /// As [`run`](Self::run). An evaluation ends when `guard` says no, and its request is refused.
-    pub fn run_while(self, guard: &Guard) -> Event {
+    pub fn run_while(self, guard: &MemoryCheck) -> Event {
         match self {
-            Offloaded::Evaluate(evaluation) => Event::Evaluated(evaluation.run(guard)),
-            Offloaded::Install(installation) => Event::Installed(installation.run()),
-            Offloaded::Read(read) => Event::EntriesRead(read.run()),
+            OffloadedWork::Evaluate(evaluation) => Event::Evaluated(evaluation.run(guard)),
+            OffloadedWork::Install(installation) => Event::Installed(installation.run()),
+            OffloadedWork::Read(read) => Event::EntriesRead(read.run()),
         }
     }
 }
@@ -202,11 +202,11 @@ pub struct Outbox {
     /// Snapshots to stream.
     pub snapshots: Vec<SnapshotToSend>,
     /// Work for other threads. The event that each returns must follow.
-    pub offloaded: Vec<Offloaded>,
+    pub offloaded: Vec<OffloadedWork>,
     /// Transactions across ranges that somebody should end, by asking all of their participants. The same one may come again.
-    pub orphans: Vec<Orphan>,
+    pub orphans: Vec<OrphanedAttempt>,
     /// Timings of traced requests.
-    pub traced: Vec<Traced>,
+    pub traced: Vec<RequestTimings>,
     /// Elections won.
     pub elections: Vec<Election>,
     /// If the driver sets this, the receivers of replies are collected here, and it must [nudge](ReplySink::nudge) them.
@@ -217,10 +217,10 @@ pub struct Outbox {
 /// cluster needs the others. Messages that end a transaction or cancel a read free memory.
 pub fn is_refusable(request: &Request) -> bool {
     match &request.body {
-        Body::Command { evaluator, .. } | Body::Write { evaluator, .. } => {
+        RequestBody::Command { evaluator, .. } | RequestBody::Write { evaluator, .. } => {
             ![EvaluatorId::PLACEMENT, EvaluatorId::NONE].contains(evaluator)
         }
-        Body::Txn(message) => {
+        RequestBody::Txn(message) => {
             let decoded = TxnRequest::decode(message.clone()).ok();
             let kind = decoded.and_then(|request| request.kind);
             matches!(kind, Some(Kind::Step(_) | Kind::Prepare(_)))

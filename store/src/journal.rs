@@ -7,7 +7,9 @@ use crate::meta;
 use crate::shared::StoreShared;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model::journal::{lock_key_bytes, Bounds, Changes, Filter, Journal, Journals};
+use rangekv_model::journal::{
+    lock_key_bytes, Bounds, Journal, JournalChanges, JournalFilter, Journals,
+};
 use rangekv_proto::{RangeDescriptor, RangeId};
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -18,10 +20,10 @@ const BYTES_MAX: usize = 64 << 20;
 
 /// The journals of a store.
 #[derive(Default)]
-pub struct OpenJournals(Mutex<Open>);
+pub struct OpenJournals(Mutex<JournalRegistry>);
 
 #[derive(Default)]
-struct Open {
+struct JournalRegistry {
     /// By their numbers. After a split or a merge, their spans overlap.
     journals: BTreeMap<u64, Entry>,
     /// The last number that a batch or a journal has got.
@@ -30,7 +32,7 @@ struct Open {
 
 struct Entry {
     span: Bounds,
-    filter: Filter,
+    filter: JournalFilter,
     /// Each with the number of its last batch.
     lock_keys: BTreeMap<Bytes, u64>,
     /// The sum of their [`lock_key_bytes`].
@@ -63,7 +65,7 @@ impl OpenJournals {
     }
 }
 
-impl Open {
+impl JournalRegistry {
     fn note(&mut self, batch: &WriteBatch) {
         self.number += 1;
         batch.delete_ranges.iter().for_each(|span| self.lose(span));
@@ -112,7 +114,8 @@ impl Entry {
         if let Some(last) = self.lock_keys.get_mut(lock_key) {
             *last = number;
         } else {
-            self.lock_keys.insert(Bytes::copy_from_slice(lock_key), number);
+            self.lock_keys
+                .insert(Bytes::copy_from_slice(lock_key), number);
             self.bytes += lock_key_bytes(lock_key);
         }
     }
@@ -164,7 +167,7 @@ impl Journals for StoreJournals {
         })
     }
 
-    fn open(&self, bounds: &Bounds, filter: Filter) -> Option<Box<dyn Journal>> {
+    fn open(&self, bounds: &Bounds, filter: JournalFilter) -> Option<Box<dyn Journal>> {
         let range = self.range_with(bounds)?;
         let entry = Entry {
             span: meta::spans(&range).data,
@@ -176,7 +179,7 @@ impl Journals for StoreJournals {
         open.number += 1;
         let id = open.number;
         open.journals.insert(id, entry);
-        Some(Box::new(Handle {
+        Some(Box::new(JournalHandle {
             store: self.clone(),
             id,
             range: range.id,
@@ -185,22 +188,22 @@ impl Journals for StoreJournals {
     }
 }
 
-struct Handle {
+struct JournalHandle {
     store: StoreJournals,
     id: u64,
     range: RangeId,
     bounds: Bounds,
 }
 
-impl Handle {
+impl JournalHandle {
     /// Calls `work` with the journal and the last number; `None` = the journal is lost.
     fn with<T>(&self, work: impl FnOnce(&mut Entry, &mut u64) -> T) -> Option<T> {
-        let Open { journals, number } = &mut *self.store.shared.journals.0.lock();
+        let JournalRegistry { journals, number } = &mut *self.store.shared.journals.0.lock();
         journals.get_mut(&self.id).map(|it| work(it, number))
     }
 }
 
-impl Journal for Handle {
+impl Journal for JournalHandle {
     fn backlog(&self) -> Option<usize> {
         self.with(|journal, _| journal.bytes)
     }
@@ -209,11 +212,14 @@ impl Journal for Handle {
         self.with(|journal, _| journal.lock_keys.keys().cloned().collect())
     }
 
-    fn changes(&self, settled_max: usize) -> Option<Changes> {
+    fn changes(&self, settled_max: usize) -> Option<JournalChanges> {
         let is_held = |lock_key: &Bytes| self.store.shared.marks.is_held(lock_key);
         let (earlier, end, number) = self.with(|journal, number| {
             // Held lock keys don't count, or they could keep all others waiting.
-            let mut free = journal.lock_keys.keys().filter(|lock_key| !is_held(lock_key));
+            let mut free = journal
+                .lock_keys
+                .keys()
+                .filter(|lock_key| !is_held(lock_key));
             let end = free.nth(settled_max).cloned();
             let end = end.map_or(Bound::Unbounded, Bound::Excluded);
             let first = journal
@@ -241,7 +247,7 @@ impl Journal for Handle {
         // After a merge and a split, another range may have the same bounds.
         let is_whole =
             has_bounds(self.range) || has_bounds(self.store.range_with(&self.bounds)?.id);
-        is_whole.then_some(Changes {
+        is_whole.then_some(JournalChanges {
             state,
             settled,
             unsettled,
@@ -250,7 +256,7 @@ impl Journal for Handle {
         })
     }
 
-    fn forget(&self, changes: &Changes) {
+    fn forget(&self, changes: &JournalChanges) {
         self.with(|journal, _| {
             for lock_key in &changes.settled {
                 let last = journal.lock_keys.get(lock_key);
@@ -267,14 +273,15 @@ impl Journal for Handle {
         for some in lock_keys.chunks(1_000) {
             self.with(|journal, number| {
                 *number += 1;
-                some.iter().for_each(|lock_key| journal.note(lock_key, *number));
+                some.iter()
+                    .for_each(|lock_key| journal.note(lock_key, *number));
             });
             self.store.shared.journals.0.lock().shrink();
         }
     }
 }
 
-impl Drop for Handle {
+impl Drop for JournalHandle {
     fn drop(&mut self) {
         // Its lock keys are freed outside of the lock.
         let entry = self
@@ -295,7 +302,7 @@ mod tests {
 
     #[test]
     fn journals_may_overlap_and_the_largest_yields() {
-        let mut open = Open::default();
+        let mut open = JournalRegistry::default();
         for (id, start, end) in [(1, "a", "z"), (2, "a", "m"), (3, "b", "c")] {
             let entry = Entry {
                 span: (start.into(), end.into()),
@@ -309,7 +316,11 @@ mod tests {
             let mut batch = WriteBatch::default();
             batch.puts.push((key.into(), None));
             open.note(&batch);
-            Vec::from_iter(open.journals.iter().map(|(id, it)| (*id, it.lock_keys.len())))
+            Vec::from_iter(
+                open.journals
+                    .iter()
+                    .map(|(id, it)| (*id, it.lock_keys.len())),
+            )
         };
         assert_eq!(write(vec![b'c']), [(1, 1), (2, 1), (3, 0)]);
         assert_eq!(write(vec![b'm'; BYTES_MAX]), [(2, 1), (3, 0)]);

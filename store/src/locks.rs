@@ -15,9 +15,9 @@
 //! A leader puts and deletes these records by ordinary log entries. A replica that applies them does not know what they
 //! mean (nothing-decided-at-apply).
 
-use crate::codec::Corrupt;
+use crate::codec::CorruptBytes;
 use crate::meta::LOCKS_START;
-use crate::payload::{self, Limits, Writes};
+use crate::payload::{self, WriteLimits, Writes};
 use bytes::{BufMut, Bytes};
 use prost::Message as _;
 use rangekv_model::eval::View;
@@ -61,8 +61,8 @@ pub fn parse(key: &[u8]) -> Option<(&[u8], Attempt, u32)> {
 }
 
 /// Decodes a record's value.
-pub fn decode(value: impl bytes::Buf) -> Result<LockRecord, Corrupt> {
-    LockRecord::decode(value).map_err(|_| Corrupt("record of a lock"))
+pub fn decode(value: impl bytes::Buf) -> Result<LockRecord, CorruptBytes> {
+    LockRecord::decode(value).map_err(|_| CorruptBytes("record of a lock"))
 }
 
 /// Encodes a record's value.
@@ -75,7 +75,7 @@ pub fn lock(
     lock_key: &Bytes,
     (attempt, needs): (Attempt, u64),
     writes: &[(&Bytes, &Option<Bytes>)],
-    limits: Limits,
+    limits: WriteLimits,
 ) -> (LockRecord, Writes) {
     let mut chunks = payload::encode_chunks(writes, limits);
     let mut record = LockRecord {
@@ -123,12 +123,12 @@ pub fn unpack(anchor: &Bytes, record: &mut LockRecord) -> Vec<(Bytes, LockRecord
 }
 
 /// All participants of an attempt, if this one knows them: it is the head, or belongs to a group.
-pub fn participants(of: &Participant) -> Result<Vec<ParticipantAddress>, Corrupt> {
+pub fn participants(of: &Participant) -> Result<Vec<ParticipantAddress>, CorruptBytes> {
     if of.group.is_empty() {
         return Ok(of.participants.clone());
     }
     let group =
-        Addresses::decode(of.group.clone()).map_err(|_| Corrupt("participants of a group"))?;
+        Addresses::decode(of.group.clone()).map_err(|_| CorruptBytes("participants of a group"))?;
     Ok(group.all)
 }
 
@@ -204,7 +204,7 @@ mod tests {
         ) {
             let lock_key = Bytes::from_static(b"lock");
             let all: Vec<_> = values.iter().collect();
-            let limits = Limits { records_max, bytes_max };
+            let limits = WriteLimits { records_max, bytes_max };
             let (record, more) = lock(&lock_key, (attempt, 0), &all, limits);
             let record = decode(encode(&record)).unwrap();
             prop_assert_eq!(more.len(), record.more as usize);

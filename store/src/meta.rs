@@ -6,12 +6,12 @@
 //! - `00 | range id, 8 bytes big-endian | 'a'`: the applied state: index, term, clock (3 × u64, big-endian);
 //! - `00 | range id, 8 bytes big-endian | 'm'`: this store's replica id (u64, big-endian), then the descriptor
 //!   (protobuf);
-//! - `00 | range id, 8 bytes big-endian | 'g'`: the range's role in a merge, [`Merging`], if it has one;
-//! - `00 | range id, 8 bytes big-endian | 'x'`: instead of all these: the range that absorbed this one, [`MergedInto`].
+//! - `00 | range id, 8 bytes big-endian | 'g'`: the range's role in a merge, [`MergeRole`], if it has one;
+//! - `00 | range id, 8 bytes big-endian | 'x'`: instead of all these: the range that absorbed this one, [`MergeTombstone`].
 //!
 //! Range 0, which does not exist, stands for the store: its record 'l' names the store's raft log (u64, big-endian).
 
-use crate::codec::{get_varint, put_varint, Corrupt};
+use crate::codec::{get_varint, put_varint, CorruptBytes};
 use crate::engine::WriteBatch;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rangekv_model::eval::View;
@@ -36,7 +36,7 @@ pub fn is_user_key(key: &[u8]) -> bool {
 
 /// The position up to which a range has applied its log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Applied {
+pub struct ApplyState {
     /// Log index.
     pub index: u64,
     /// Term of the entry at `index`.
@@ -47,8 +47,8 @@ pub struct Applied {
     pub timeline: u64,
 }
 
-impl From<Applied> for rangekv_proto::backup::LogPosition {
-    fn from(applied: Applied) -> Self {
+impl From<ApplyState> for rangekv_proto::backup::LogPosition {
+    fn from(applied: ApplyState) -> Self {
         Self {
             index: applied.index,
             term: applied.term,
@@ -57,7 +57,7 @@ impl From<Applied> for rangekv_proto::backup::LogPosition {
     }
 }
 
-impl Applied {
+impl ApplyState {
     /// 24 bytes, or 32 with a timeline hash.
     pub fn encode(&self) -> Bytes {
         let mut b = BytesMut::with_capacity(32);
@@ -74,7 +74,7 @@ impl Applied {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let part = |i: usize| bytes.get(i..i + 8)?.try_into().ok().map(u64::from_be_bytes);
         matches!(bytes.len(), 24 | 32).then_some(())?;
-        Some(Applied {
+        Some(ApplyState {
             index: part(0)?,
             term: part(8)?,
             clock_ms: part(16)?,
@@ -86,7 +86,7 @@ impl Applied {
 /// A range's role in a merge. `begun`, the index at which the absorbing range's log began the
 /// merge, identifies it: no other merge of that range has the same.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Merging {
+pub enum MergeRole {
     /// This range is to absorb its right neighbour, or has aborted that.
     Absorbing {
         /// Index of the entry that began it.
@@ -111,12 +111,12 @@ pub enum Merging {
     },
 }
 
-impl Merging {
+impl MergeRole {
     /// Kind byte and varints.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(32);
         let (kind, numbers) = match self {
-            Merging::Absorbing {
+            MergeRole::Absorbing {
                 begun,
                 source,
                 source_epoch: e,
@@ -133,7 +133,7 @@ impl Merging {
                     own.version,
                 ],
             ),
-            Merging::Frozen {
+            MergeRole::Frozen {
                 target,
                 begun,
                 index,
@@ -145,14 +145,14 @@ impl Merging {
     }
 
     /// The reverse of [`encode`](Self::encode).
-    pub fn decode(mut bytes: Bytes) -> Result<Self, Corrupt> {
+    pub fn decode(mut bytes: Bytes) -> Result<Self, CorruptBytes> {
         if bytes.is_empty() {
-            return Err(Corrupt("merge record: empty"));
+            return Err(CorruptBytes("merge record: empty"));
         }
         let kind = bytes.get_u8();
         let mut next = || get_varint(&mut bytes);
         match kind {
-            0 | 1 => Ok(Merging::Absorbing {
+            0 | 1 => Ok(MergeRole::Absorbing {
                 begun: next()?,
                 source: RangeId(next()?),
                 source_epoch: Epoch {
@@ -165,19 +165,19 @@ impl Merging {
                 },
                 aborted: kind == 1,
             }),
-            2 => Ok(Merging::Frozen {
+            2 => Ok(MergeRole::Frozen {
                 target: RangeId(next()?),
                 begun: next()?,
                 index: next()?,
             }),
-            _ => Err(Corrupt("merge record: unknown kind")),
+            _ => Err(CorruptBytes("merge record: unknown kind")),
         }
     }
 }
 
 /// The record that remains for ever of a range that its left neighbour absorbed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MergedInto {
+pub struct MergeTombstone {
     /// The left neighbour.
     pub target: RangeId,
     /// This store's replica of the absorbed range.
@@ -186,7 +186,7 @@ pub struct MergedInto {
     pub source: RangeDescriptor,
 }
 
-impl MergedInto {
+impl MergeTombstone {
     /// Target, replica (u64, big-endian), descriptor (protobuf).
     pub fn encode(&self) -> Bytes {
         let mut b = BytesMut::new();
@@ -208,7 +208,7 @@ impl MergedInto {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (target, rest) = bytes.split_first_chunk::<8>()?;
         let (replica, source) = decode_descriptor(rest)?;
-        Some(MergedInto {
+        Some(MergeTombstone {
             target: RangeId(u64::from_be_bytes(*target)),
             replica,
             source,
@@ -224,7 +224,7 @@ fn key(range: RangeId, suffix: u8) -> Bytes {
     b.freeze()
 }
 
-/// Key of [`Applied`].
+/// Key of [`ApplyState`].
 pub fn applied_key(range: RangeId) -> Bytes {
     key(range, b'a')
 }
@@ -234,7 +234,7 @@ pub fn descriptor_key(range: RangeId) -> Bytes {
     key(range, b'm')
 }
 
-/// Key of [`Merging`].
+/// Key of [`MergeRole`].
 pub fn merging_key(range: RangeId) -> Bytes {
     key(range, b'g')
 }
@@ -244,7 +244,7 @@ pub fn log_key() -> Bytes {
     key(RangeId(0), b'l')
 }
 
-/// Key of [`MergedInto`].
+/// Key of [`MergeTombstone`].
 pub fn merged_key(range: RangeId) -> Bytes {
     key(range, b'x')
 }
@@ -269,7 +269,9 @@ pub fn decode_descriptor(bytes: &[u8]) -> Option<(ReplicaId, RangeDescriptor)> {
 
 /// All ranges in a state, with this store's replica and the applied state. An error quotes the key
 /// that does not decode.
-pub fn all_ranges(view: &dyn View) -> Result<Vec<(ReplicaId, RangeDescriptor, Applied)>, String> {
+pub fn all_ranges(
+    view: &dyn View,
+) -> Result<Vec<(ReplicaId, RangeDescriptor, ApplyState)>, String> {
     let mut found = Vec::new();
     let mut bad = None;
     view.scan(&[0], DERIVED.0, &mut |key, value| {
@@ -292,7 +294,7 @@ pub fn all_ranges(view: &dyn View) -> Result<Vec<(ReplicaId, RangeDescriptor, Ap
         .map(|(replica, d)| {
             let applied = view
                 .get(&applied_key(d.id))
-                .and_then(|v| Applied::decode(&v))
+                .and_then(|v| ApplyState::decode(&v))
                 .ok_or_else(|| format!("range {} has a descriptor but no applied state", d.id))?;
             Ok((replica, d, applied))
         })
@@ -300,12 +302,12 @@ pub fn all_ranges(view: &dyn View) -> Result<Vec<(ReplicaId, RangeDescriptor, Ap
 }
 
 /// All ranges that were merged into others on this store.
-pub fn all_merged(view: &dyn View) -> Result<Vec<MergedInto>, String> {
+pub fn all_merged(view: &dyn View) -> Result<Vec<MergeTombstone>, String> {
     let mut found = Vec::new();
     let mut bad = None;
     view.scan(&[0], DERIVED.0, &mut |key, value| {
         if key.last() == Some(&b'x') {
-            match MergedInto::decode(value) {
+            match MergeTombstone::decode(value) {
                 Some(m) => found.push(m),
                 None => {
                     bad = Some(format!("record {key:02x?} of a merge does not decode"));
@@ -326,14 +328,14 @@ pub fn user_start(start: &[u8]) -> &[u8] {
 /// The keys of all records that belong to one range, except for the few named above. Each span is `[start, end)`, and
 /// no end is empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Spans {
+pub struct RangeSpans {
     /// The locks of transactions.
     pub locks: (Bytes, Bytes),
     /// User records.
     pub data: (Bytes, Bytes),
 }
 
-impl Spans {
+impl RangeSpans {
     /// Both spans, in key order. Whoever copies, clears or compares a range needs both (locks-travel-with-data).
     pub fn all(self) -> [(Bytes, Bytes); 2] {
         [self.locks, self.data]
@@ -341,7 +343,7 @@ impl Spans {
 }
 
 /// The keys under which a range has its records.
-pub fn spans(d: &RangeDescriptor) -> Spans {
+pub fn spans(d: &RangeDescriptor) -> RangeSpans {
     let lock = |key: &[u8]| Bytes::from([LOCKS_START, key].concat());
     let (no_start, no_end) = (&d.start[..] < USER_START, d.end.is_empty());
     let or = |without: bool, bound: &'static [u8], key: &Bytes| {
@@ -351,7 +353,7 @@ pub fn spans(d: &RangeDescriptor) -> Spans {
             key.clone()
         }
     };
-    Spans {
+    RangeSpans {
         locks: (
             lock(&d.start),
             if no_end {
@@ -378,23 +380,23 @@ mod tests {
             version: 300,
         };
         for aborted in [false, true] {
-            let absorbing = Merging::Absorbing {
+            let absorbing = MergeRole::Absorbing {
                 begun: 1 << 40,
                 source: RangeId(7),
                 source_epoch: epoch,
                 own_epoch: Epoch::default(),
                 aborted,
             };
-            assert_eq!(Merging::decode(absorbing.encode()), Ok(absorbing));
+            assert_eq!(MergeRole::decode(absorbing.encode()), Ok(absorbing));
         }
-        let frozen = Merging::Frozen {
+        let frozen = MergeRole::Frozen {
             target: RangeId(2),
             begun: 9,
             index: 10,
         };
-        assert_eq!(Merging::decode(frozen.encode()), Ok(frozen));
-        assert!(Merging::decode(Bytes::from_static(&[2, 1])).is_err());
-        let merged = MergedInto {
+        assert_eq!(MergeRole::decode(frozen.encode()), Ok(frozen));
+        assert!(MergeRole::decode(Bytes::from_static(&[2, 1])).is_err());
+        let merged = MergeTombstone {
             target: RangeId(2),
             replica: ReplicaId(31),
             source: RangeDescriptor {
@@ -405,7 +407,7 @@ mod tests {
                 replicas: Vec::new(),
             },
         };
-        assert_eq!(MergedInto::decode(&merged.encode()), Some(merged));
+        assert_eq!(MergeTombstone::decode(&merged.encode()), Some(merged));
     }
 
     #[test]

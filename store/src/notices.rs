@@ -25,15 +25,15 @@ pub const WRITTEN: u64 = 1;
 pub const TAKEN_OVER: u64 = 2;
 
 /// The sender of notices about a store's writes, for keyspace events and client-side caches.
-pub struct Notices {
+pub struct WriteNotifier {
     subscriptions: Arc<AtomicU32>,
     sink: Arc<dyn ReplySink>,
 }
 
-impl Notices {
+impl WriteNotifier {
     /// Notices for `sink`, as long as there are subscriptions.
     pub fn new(subscriptions: Arc<AtomicU32>, sink: Arc<dyn ReplySink>) -> Self {
-        Notices {
+        WriteNotifier {
             subscriptions,
             sink,
         }
@@ -55,7 +55,7 @@ impl Notices {
     }
 }
 
-impl fmt::Debug for Notices {
+impl fmt::Debug for WriteNotifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Notices({:#x})", self.subscriptions())
     }
@@ -73,13 +73,13 @@ pub fn bounds(start: &[u8], end: &[u8]) -> Bytes {
 
 /// Written lock keys, as [`WRITTEN`] has them. None follows itself.
 #[derive(Default)]
-pub struct Named {
+pub struct WrittenKeys {
     encoded: Vec<u8>,
     /// Where the last one begins.
     last: usize,
 }
 
-impl Named {
+impl WrittenKeys {
     /// Adds a lock key with its author.
     pub fn add(&mut self, lock_key: &[u8], author: u64) {
         let begin = self.encoded.len();
@@ -106,9 +106,9 @@ impl Named {
 
 /// Who has written the lock keys of entries that are not applied. Only what is known for sure has an effect.
 #[derive(Default)]
-pub struct Authors(BTreeMap<(u64, Bytes), u64>);
+pub struct WriteAuthors(BTreeMap<(u64, Bytes), u64>);
 
-impl Authors {
+impl WriteAuthors {
     /// The entry at `index` will have a write of this author to a lock key.
     pub fn note(&mut self, index: u64, lock_key: Bytes, author: u64) {
         let known = self.0.entry((index, lock_key)).or_insert(author);
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_lock_key_is_named_once_however_many_records_it_has() {
-        let mut named = Named::default();
+        let mut named = WrittenKeys::default();
         for (lock_key, author) in [(&b"a"[..], 0), (b"a", 0), (b"a", 7), (b"bc", 0), (b"a", 0)] {
             named.add(lock_key, author);
         }
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_lock_key_that_several_have_written_has_no_author() {
-        let mut authors = Authors::default();
+        let mut authors = WriteAuthors::default();
         let lock_key = Bytes::from_static;
         authors.note(5, lock_key(b"a"), 7);
         authors.note(5, lock_key(b"a"), 7);

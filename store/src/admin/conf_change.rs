@@ -14,8 +14,8 @@
 
 use super::invalid;
 use crate::meta;
-use crate::replica::ready::Round;
-use crate::replica::{Ctx, Replica, Waiter};
+use crate::replica::ready::RoundOutput;
+use crate::replica::{Replica, ReplicaContext, Waiter};
 use crate::storage::conf_state;
 use bytes::Bytes;
 use prost::Message as _;
@@ -30,7 +30,7 @@ use rangekv_proto::{RangeDescriptor, ReplicaId, ReplicaRole, RequestError, Store
 impl Replica {
     pub(super) fn propose_conf_change(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         change: ChangeReplicas,
     ) {
@@ -83,7 +83,7 @@ impl Replica {
 
     fn check_change(
         &self,
-        ctx: &Ctx<'_>,
+        ctx: &ReplicaContext<'_>,
         d: &RangeDescriptor,
         change: &ChangeReplicas,
     ) -> Result<(), String> {
@@ -170,7 +170,7 @@ impl Replica {
         Ok(())
     }
 
-    pub(crate) fn apply_conf_change(&mut self, entry: &Entry, round: &mut Round<'_>) {
+    pub(crate) fn apply_conf_change(&mut self, entry: &Entry, round: &mut RoundOutput<'_>) {
         let corrupt = |what: &str| -> ! {
             panic!(
                 "range {} entry {}: {what}: the raft log is corrupt",

@@ -1,13 +1,13 @@
 //! Commands that prove leadership, or that everything before them is applied.
 
-use crate::replica::{Ctx, Replica, Waiter};
+use crate::replica::{Replica, ReplicaContext, Waiter};
 use prost::Message as _;
 use rangekv_proto::internal::AdminReply;
 use rangekv_proto::RequestError;
 
 impl Replica {
     /// Proposes an empty entry, answered when it is applied.
-    pub(super) fn propose_barrier(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter) {
+    pub(super) fn propose_barrier(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter) {
         match self.propose(ctx, |raw| raw.propose(Vec::new(), Vec::new())) {
             Some(index) => {
                 let reply = self.admin_reply(index);
@@ -22,7 +22,12 @@ impl Replica {
     }
 
     /// Answers at once under a lease, else after a ReadIndex round.
-    pub(super) fn verify_leader(&mut self, ctx: &Ctx<'_>, waiter: Waiter, confirmed: bool) {
+    pub(super) fn verify_leader(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        waiter: Waiter,
+        confirmed: bool,
+    ) {
         if confirmed || self.lease_valid(ctx.now) {
             waiter.complete(Ok(self.admin_reply(self.applied.index)));
         } else {

@@ -33,11 +33,11 @@
 
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
-use crate::event::Now;
-use crate::meta::{self, MergedInto, Merging};
+use crate::event::ClockReading;
+use crate::meta::{self, MergeRole, MergeTombstone};
 use crate::payload;
-use crate::replica::ready::Round;
-use crate::replica::{Completions, Ctx, Replica, Waiter};
+use crate::replica::ready::RoundOutput;
+use crate::replica::{Completions, Replica, ReplicaContext, Waiter};
 use bytes::Bytes;
 use prost::Message as _;
 use rangekv_proto::internal::{self as pb, merge_entry as step, merge_entry::Step};
@@ -48,7 +48,7 @@ use rangekv_proto::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// State that only the leader of an absorbing range has.
-pub struct Drive {
+pub struct MergeDriver {
     waiter: Option<Waiter>,
     /// Monotonic ns at which the merge is given up.
     pub(crate) until_ns: u64,
@@ -70,30 +70,30 @@ fn done(union: &RangeDescriptor) -> Bytes {
 
 /// A range's role in merges, as one of its replicas knows it.
 #[derive(Default)]
-pub(crate) struct Merges {
+pub(crate) struct MergeState {
     /// The merge that the range takes part in, as applied.
-    pub current: Option<Merging>,
+    pub current: Option<MergeRole>,
     /// The merge in `current` is over for the other range as well.
     pub released: bool,
     /// Requested merges, for the worker to begin.
     pub asked: Vec<(Waiter, pb::admin_command::Merge)>,
     /// Ranges absorbed by the snapshot that raft holds. Installing it removes this store's replicas of them.
-    pub absorbed_by_snapshot: Vec<MergedInto>,
+    pub absorbed_by_snapshot: Vec<MergeTombstone>,
 }
 
 /// Why a merge can't begin now.
-enum Obstacle {
+enum MergeObstacle {
     Refused(RequestError),
     /// Slow commands write in one of the ranges. The merge has its turn when they have ended.
     SlowWrites,
 }
 
-fn invalid(why: String) -> Result<(), Obstacle> {
-    Err(Obstacle::Refused(RequestError::Invalid(why)))
+fn invalid(why: String) -> Result<(), MergeObstacle> {
+    Err(MergeObstacle::Refused(RequestError::Invalid(why)))
 }
 
-fn busy(reason: String) -> Result<(), Obstacle> {
-    Err(Obstacle::Refused(RequestError::busy(reason, 100)))
+fn busy(reason: String) -> Result<(), MergeObstacle> {
+    Err(MergeObstacle::Refused(RequestError::busy(reason, 100)))
 }
 
 fn stores(d: &RangeDescriptor) -> BTreeSet<StoreId> {
@@ -102,20 +102,20 @@ fn stores(d: &RangeDescriptor) -> BTreeSet<StoreId> {
 
 impl Replica {
     /// This range's role in a merge, as applied.
-    pub fn merging(&self) -> Option<&Merging> {
+    pub fn merging(&self) -> Option<&MergeRole> {
         self.merges.current.as_ref()
     }
 
     /// Whether the range is frozen: it serves nothing, since its left neighbour may absorb it at any time.
     pub fn is_frozen(&self) -> bool {
-        matches!(self.merges.current, Some(Merging::Frozen { .. }))
+        matches!(self.merges.current, Some(MergeRole::Frozen { .. }))
     }
 
     /// Whether bounds and members must stay as they are: for a merge, or while a large write is under way.
     pub fn is_pinned(&self) -> bool {
         match &self.merges.current {
             None => self.is_writing_chunks(),
-            Some(Merging::Absorbing { aborted: true, .. }) => {
+            Some(MergeRole::Absorbing { aborted: true, .. }) => {
                 !self.merges.released || self.is_writing_chunks()
             }
             Some(_) => true,
@@ -125,7 +125,7 @@ impl Replica {
     /// Whether bounds or members have changed since an aborted merge began.
     pub(crate) fn has_changed_since_merge(&self) -> bool {
         match self.merges.current {
-            Some(Merging::Absorbing { own_epoch, .. }) => self.epoch() != own_epoch,
+            Some(MergeRole::Absorbing { own_epoch, .. }) => self.epoch() != own_epoch,
             _ => false,
         }
     }
@@ -151,7 +151,7 @@ impl Replica {
     }
 
     /// Whether this range can be part of a merge now.
-    fn check_mergeable(&self, ctx: &Ctx<'_>) -> Result<(), Obstacle> {
+    fn check_mergeable(&self, ctx: &ReplicaContext<'_>) -> Result<(), MergeObstacle> {
         let Some(d) = &self.descriptor else {
             return invalid("a range without bounds can't be merged".into());
         };
@@ -166,7 +166,7 @@ impl Replica {
             ));
         }
         if self.has_slow_writes() {
-            return Err(Obstacle::SlowWrites);
+            return Err(MergeObstacle::SlowWrites);
         }
         if self.is_pinned() {
             return busy(format!("range {range} is part of another merge"));
@@ -188,10 +188,10 @@ impl Replica {
     /// Whether this range can absorb `source` now.
     fn check_merge(
         &self,
-        ctx: &Ctx<'_>,
+        ctx: &ReplicaContext<'_>,
         asked: &pb::admin_command::Merge,
         source: &Replica,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), MergeObstacle> {
         let (Some(t), Some(s)) = (&self.descriptor, &source.descriptor) else {
             return invalid("a range without bounds can't be merged".into());
         };
@@ -201,7 +201,9 @@ impl Replica {
         };
         if s.epoch != wanted && !bugs::active(Bug::StaleEpoch) {
             let current = vec![s.clone(), t.clone()];
-            return Err(Obstacle::Refused(RequestError::EpochNotMatch { current }));
+            return Err(MergeObstacle::Refused(RequestError::EpochNotMatch {
+                current,
+            }));
         }
         if t.end.is_empty() || t.end != s.start {
             return invalid(format!(
@@ -235,15 +237,15 @@ impl Replica {
     /// commands write in one of the two ranges.
     pub(crate) fn propose_begin(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         asked: &pb::admin_command::Merge,
         source: &Replica,
     ) -> Option<Waiter> {
         match self.check_merge(ctx, asked, source) {
             Ok(()) => {}
-            Err(Obstacle::SlowWrites) => return Some(waiter),
-            Err(Obstacle::Refused(error)) => {
+            Err(MergeObstacle::SlowWrites) => return Some(waiter),
+            Err(MergeObstacle::Refused(error)) => {
                 waiter.complete(Err(error));
                 return None;
             }
@@ -267,7 +269,7 @@ impl Replica {
 
     /// Proposes one step. Nothing else is proposed until it is applied (nothing-behind-a-split,
     /// E3). Returns false if raft dropped it.
-    fn propose_step(&mut self, ctx: &mut Ctx<'_>, step: Step) -> bool {
+    fn propose_step(&mut self, ctx: &mut ReplicaContext<'_>, step: Step) -> bool {
         self.propose_batch(ctx);
         if !self.is_leader() {
             return false;
@@ -284,9 +286,9 @@ impl Replica {
     }
 
     /// The leader's state of the merge that this range drives. A new leader starts without any.
-    pub(crate) fn drive(&mut self, now: Now, timeout_ns: u64) -> &mut Drive {
+    pub(crate) fn drive(&mut self, now: ClockReading, timeout_ns: u64) -> &mut MergeDriver {
         let lead = self.lead_mut().expect("only a leader drives a merge");
-        lead.merge.get_or_insert_with(|| Drive {
+        lead.merge.get_or_insert_with(|| MergeDriver {
             waiter: None,
             until_ns: now.mono_ns + timeout_ns,
             frozen: BTreeMap::new(),
@@ -294,7 +296,12 @@ impl Replica {
     }
 
     /// Freezes this range for `target`'s merge.
-    pub(crate) fn propose_freeze(&mut self, ctx: &mut Ctx<'_>, target: RangeId, begun: u64) {
+    pub(crate) fn propose_freeze(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        target: RangeId,
+        begun: u64,
+    ) {
         assert!(!self.is_pinned(), "range {} is in a merge", self.range);
         let target = target.0;
         self.propose_step(ctx, Step::Freeze(step::Freeze { target, begun }));
@@ -302,13 +309,18 @@ impl Replica {
 
     /// Ends the freeze of a merge that `target`'s log has aborted. Also proposed if this range was
     /// never frozen: a lost proposal of `Freeze` can then no longer take effect.
-    pub(crate) fn propose_unfreeze(&mut self, ctx: &mut Ctx<'_>, target: RangeId, begun: u64) {
+    pub(crate) fn propose_unfreeze(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        target: RangeId,
+        begun: u64,
+    ) {
         let target = target.0;
         self.propose_step(ctx, Step::Unfreeze(step::Unfreeze { target, begun }));
     }
 
     /// Aborts the merge that this range began at `begun`.
-    pub(crate) fn propose_abort(&mut self, ctx: &mut Ctx<'_>, begun: u64) {
+    pub(crate) fn propose_abort(&mut self, ctx: &mut ReplicaContext<'_>, begun: u64) {
         self.propose_step(ctx, Step::Abort(step::Abort { begun }));
     }
 
@@ -324,7 +336,7 @@ impl Replica {
     /// them will ever have another one there.
     pub(crate) fn frozen_on_all(&self, target: RangeId, begun: u64) -> Option<u64> {
         let index = match self.merges.current {
-            Some(Merging::Frozen {
+            Some(MergeRole::Frozen {
                 target: t,
                 begun: b,
                 index,
@@ -355,7 +367,7 @@ impl Replica {
         let freezes = |entry: &&raft::eraftpb::Entry| {
             let data = entry.get_entry_type() == raft::eraftpb::EntryType::EntryNormal;
             let step = payload::decode(entry.data.clone()).ok().filter(|_| data);
-            matches!(step, Some(payload::Payload::Merge(Step::Freeze(f))) if f.target == target.0)
+            matches!(step, Some(payload::EntryPayload::Merge(Step::Freeze(f))) if f.target == target.0)
         };
         entries.iter().rev().find(freezes).map(|entry| entry.index)
     }
@@ -363,7 +375,7 @@ impl Replica {
     /// Proposes to absorb `source`, which is frozen on all its stores at `frozen_at`.
     pub(crate) fn propose_commit(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         begun: u64,
         source: &Replica,
         frozen_at: u64,
@@ -389,7 +401,12 @@ impl Replica {
     }
 
     /// Applies all steps but `Commit`.
-    pub(crate) fn apply_merge_step(&mut self, step: &Step, index: u64, round: &mut Round<'_>) {
+    pub(crate) fn apply_merge_step(
+        &mut self,
+        step: &Step,
+        index: u64,
+        round: &mut RoundOutput<'_>,
+    ) {
         tracing::info!(
             group = self.range.0,
             ?step,
@@ -402,13 +419,13 @@ impl Replica {
                 assert!(
                     matches!(
                         self.merges.current,
-                        None | Some(Merging::Absorbing { aborted: true, .. })
+                        None | Some(MergeRole::Absorbing { aborted: true, .. })
                     ),
                     "range {} begins a merge in {:?}",
                     self.range,
                     self.merges.current
                 );
-                let absorbing = Merging::Absorbing {
+                let absorbing = MergeRole::Absorbing {
                     begun: index,
                     source: RangeId(b.source),
                     source_epoch: Epoch {
@@ -425,7 +442,9 @@ impl Replica {
                 assert!(
                     !matches!(
                         self.merges.current,
-                        Some(Merging::Absorbing { aborted: false, .. } | Merging::Frozen { .. })
+                        Some(
+                            MergeRole::Absorbing { aborted: false, .. } | MergeRole::Frozen { .. }
+                        )
                     ),
                     "range {} freezes in {:?}",
                     self.range,
@@ -433,7 +452,7 @@ impl Replica {
                 );
                 // Before any message advertises this commit (lease-ends-first, I8).
                 self.cell().clear_lease();
-                let frozen = Merging::Frozen {
+                let frozen = MergeRole::Frozen {
                     target: RangeId(f.target),
                     begun: f.begun,
                     index,
@@ -448,8 +467,8 @@ impl Replica {
     }
 
     /// Gives up the merge that entry `of` began, and tells the client that asked for it.
-    fn apply_abort(&mut self, of: u64, round: &mut Round<'_>) {
-        let Some(Merging::Absorbing {
+    fn apply_abort(&mut self, of: u64, round: &mut RoundOutput<'_>) {
+        let Some(MergeRole::Absorbing {
             begun,
             source,
             source_epoch,
@@ -460,7 +479,7 @@ impl Replica {
             panic!("range {} aborts in {:?}", self.range, self.merges.current);
         };
         assert_eq!(begun, of, "range {} aborts another merge", self.range);
-        let aborted = Merging::Absorbing {
+        let aborted = MergeRole::Absorbing {
             begun,
             source,
             source_epoch,
@@ -482,8 +501,8 @@ impl Replica {
     }
 
     /// Lets a range serve again whose merge was given up.
-    fn apply_unfreeze(&mut self, u: &step::Unfreeze, round: &mut Round<'_>) {
-        if let Some(Merging::Frozen { target, begun, .. }) = self.merges.current {
+    fn apply_unfreeze(&mut self, u: &step::Unfreeze, round: &mut RoundOutput<'_>) {
+        if let Some(MergeRole::Frozen { target, begun, .. }) = self.merges.current {
             assert!(
                 (target.0, begun) == (u.target, u.begun) || bugs::active(Bug::AbortOfAnotherMerge),
                 "range {}: frozen for {target} {begun}, unfrozen for {u:?}",
@@ -494,7 +513,7 @@ impl Replica {
         let mut d = self.descriptor.clone().expect("entries need a descriptor");
         // This range was never frozen, because it absorbs another range itself. That merge
         // goes on: this new version must not look like its end.
-        if let Some(Merging::Absorbing { own_epoch, .. }) = &mut self.merges.current {
+        if let Some(MergeRole::Absorbing { own_epoch, .. }) = &mut self.merges.current {
             if *own_epoch == d.epoch {
                 own_epoch.version += 1;
                 self.persist_merging(self.merges.current.clone(), round);
@@ -510,13 +529,13 @@ impl Replica {
     }
 
     /// Adopts the role in a merge that the state engine has stored.
-    pub(crate) fn set_merging(&mut self, merging: Option<Merging>) {
+    pub(crate) fn set_merging(&mut self, merging: Option<MergeRole>) {
         self.merges.released = false;
         self.raw.mut_store().set_merging(merging.clone());
         self.merges.current = merging;
     }
 
-    fn persist_merging(&mut self, merging: Option<Merging>, round: &mut Round<'_>) {
+    fn persist_merging(&mut self, merging: Option<MergeRole>, round: &mut RoundOutput<'_>) {
         match &merging {
             Some(m) => round.batch.put(meta::merging_key(self.range), m.encode()),
             None => round.batch.delete(meta::merging_key(self.range)),
@@ -534,7 +553,7 @@ impl Replica {
             return None;
         }
         match payload::decode(entry.data.clone()) {
-            Ok(payload::Payload::MergeCommit(commit)) => Some(commit),
+            Ok(payload::EntryPayload::MergeCommit(commit)) => Some(commit),
             other => panic!(
                 "range {} entry {}: {other:?}: the raft log is corrupt",
                 self.range, entry.index
@@ -546,7 +565,7 @@ impl Replica {
     /// applied its freeze, and has no readers any more.
     pub(crate) fn absorb(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         commit: &step::Commit,
         source: &RangeDescriptor,
         batch: &mut WriteBatch,
@@ -555,7 +574,7 @@ impl Replica {
         let entry = self.begin_next_entry().expect("the commit is next");
         let mut union = self.descriptor.clone().expect("entries need a descriptor");
         assert!(
-            matches!(self.merges.current, Some(Merging::Absorbing { begun, source: s, aborted: false, .. })
+            matches!(self.merges.current, Some(MergeRole::Absorbing { begun, source: s, aborted: false, .. })
                 if begun == commit.begun && s == source.id),
             "range {} commits {commit:?} in {:?}",
             self.range,
@@ -599,7 +618,7 @@ impl Replica {
     }
 }
 
-impl Drive {
+impl MergeDriver {
     /// The leadership is lost. The next leader continues the merge or aborts it.
     pub(crate) fn abandon(self, range: RangeId) {
         if let Some(waiter) = self.waiter {

@@ -7,7 +7,7 @@ mod split;
 mod status;
 mod transfer;
 
-use crate::replica::{Ctx, Replica, Waiter};
+use crate::replica::{Replica, ReplicaContext, Waiter};
 use bytes::Bytes;
 use prost::Message as _;
 use rangekv_proto::internal::{admin_command::Kind, AdminCommand};
@@ -22,7 +22,7 @@ impl Replica {
     /// replica is known to have led after the command arrived.
     pub(crate) fn propose_admin(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         command: &Bytes,
         confirmed: bool,

@@ -13,10 +13,10 @@
 
 use super::invalid;
 use crate::bugs::{self, Bug};
-use crate::meta::{self, Applied};
+use crate::meta::{self, ApplyState};
 use crate::payload;
-use crate::replica::ready::Round;
-use crate::replica::{Ctx, Replica, Waiter};
+use crate::replica::ready::RoundOutput;
+use crate::replica::{Replica, ReplicaContext, Waiter};
 use bytes::Bytes;
 use prost::Message as _;
 use rangekv_proto::internal::admin_command::Split;
@@ -25,7 +25,12 @@ use rangekv_proto::{
 };
 
 impl Replica {
-    pub(super) fn propose_split(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, split: Split) {
+    pub(super) fn propose_split(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        waiter: Waiter,
+        split: Split,
+    ) {
         let d = self
             .descriptor
             .as_ref()
@@ -103,7 +108,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn apply_split(&mut self, split: &Split, round: &mut Round<'_>) {
+    pub(crate) fn apply_split(&mut self, split: &Split, round: &mut RoundOutput<'_>) {
         let parent = self
             .descriptor
             .clone()
@@ -131,7 +136,7 @@ impl Replica {
             .is_some_and(|t| child.is_none_or(|c| t.replica >= c));
         match child {
             Some(child) if !destroyed && !round.merged.contains_key(&right.id) => {
-                let applied = Applied {
+                let applied = ApplyState {
                     index: INITIAL_INDEX,
                     term: INITIAL_TERM,
                     ..self.applied

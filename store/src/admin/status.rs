@@ -1,7 +1,7 @@
 //! A replica's state, for administrators and the placement driver, and other commands that any replica
 //! answers, whether it leads or not.
 
-use crate::replica::{Ctx, Replica};
+use crate::replica::{Replica, ReplicaContext};
 use bytes::Bytes;
 use prost::Message as _;
 use raft::ProgressState;
@@ -9,7 +9,7 @@ use rangekv_proto::internal::{self as pb, admin_command::Kind, AdminCommand};
 
 impl Replica {
     /// The encoded reply, if `command` is one that any replica answers, not only the leader.
-    pub(crate) fn own_reply(&mut self, ctx: &Ctx<'_>, command: &Bytes) -> Option<Bytes> {
+    pub(crate) fn own_reply(&mut self, ctx: &ReplicaContext<'_>, command: &Bytes) -> Option<Bytes> {
         match AdminCommand::decode(command.clone()).ok()?.kind? {
             Kind::Status(_) => {}
             Kind::Compact(_) => self.compact_wanted = true,
@@ -20,7 +20,7 @@ impl Replica {
     }
 
     /// This replica's status.
-    pub fn status(&self, ctx: &Ctx<'_>) -> pb::ReplicaStatus {
+    pub fn status(&self, ctx: &ReplicaContext<'_>) -> pb::ReplicaStatus {
         let raft = &self.raw.raft;
         let lease = if self.lease_valid(ctx.now) {
             self.cell().lease_until_ns() - ctx.now.mono_ns
@@ -65,7 +65,7 @@ impl Replica {
     }
 
     /// Progress of all members, in the order of the descriptor; empty unless this replica leads.
-    fn progress(&self, ctx: &Ctx<'_>) -> Vec<pb::PeerProgress> {
+    fn progress(&self, ctx: &ReplicaContext<'_>) -> Vec<pb::PeerProgress> {
         let (Some(d), true) = (&self.descriptor, self.is_leader()) else {
             return Vec::new();
         };

@@ -5,8 +5,8 @@
 //! replicas' promises.
 
 use super::invalid;
-use crate::event::Now;
-use crate::replica::{Ctx, Replica, Waiter};
+use crate::event::ClockReading;
+use crate::replica::{Replica, ReplicaContext, Waiter};
 use bytes::Bytes;
 use rangekv_proto::internal::admin_command::TransferLeader;
 use rangekv_proto::{RangeDescriptor, ReplicaId, ReplicaRole, RequestError, StoreId};
@@ -14,7 +14,7 @@ use rangekv_proto::{RangeDescriptor, ReplicaId, ReplicaRole, RequestError, Store
 impl Replica {
     pub(super) fn transfer_leader(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         transfer: TransferLeader,
     ) {
@@ -60,7 +60,7 @@ impl Replica {
 
     /// Starts a transfer if the target is near the end of the log, and need not apply a pending
     /// change first (tikv#17363).
-    pub(crate) fn transfer_to(&mut self, ctx: &mut Ctx<'_>, target: ReplicaId) -> bool {
+    pub(crate) fn transfer_to(&mut self, ctx: &mut ReplicaContext<'_>, target: ReplicaId) -> bool {
         if self.is_writing_chunks() {
             // A store that is about to stop tries again every tick.
             self.hold_back_slow_writes(ctx.now, ctx.config);
@@ -96,7 +96,7 @@ impl Replica {
     /// Requests wait meanwhile. Otherwise the successor could be elected before this replica learns
     /// that their entries are committed, and their outcome would be unknown. Reads that are evaluated are answered first,
     /// too: their gateways could not repeat them, if later commands of their connections have taken effect.
-    pub(crate) fn continue_handover(&mut self, now: Now) {
+    pub(crate) fn continue_handover(&mut self, now: ClockReading) {
         let Some((target, until_ns)) = self.handover() else {
             return;
         };

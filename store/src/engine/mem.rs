@@ -8,7 +8,7 @@
 
 mod cow;
 
-use super::{Damage, Snapshot, Staged, Stager, StateEngine, WriteBatch};
+use super::{FileDamage, Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use bytes::Bytes;
 use cow::CowMap;
 use parking_lot::RwLock;
@@ -35,7 +35,7 @@ struct State {
     /// Number of `unflushed` batches that a background flush covers.
     flush_requested: Option<usize>,
     generation: u64,
-    damage: Option<Damage>,
+    damage: Option<FileDamage>,
 }
 
 impl State {
@@ -57,7 +57,7 @@ impl MemEngine {
     }
 
     /// Makes the engine report a damaged file. Its reads still succeed.
-    pub fn set_damage(&self, damage: Damage) {
+    pub fn set_damage(&self, damage: FileDamage) {
         self.state.write().damage = Some(damage);
     }
 
@@ -146,7 +146,7 @@ impl View for MemEngine {
 }
 
 impl StateEngine for MemEngine {
-    fn damage(&self) -> Option<Damage> {
+    fn damage(&self) -> Option<FileDamage> {
         self.state.read().damage.clone()
     }
 
@@ -190,7 +190,7 @@ impl StateEngine for MemEngine {
         Arc::new(self.newest())
     }
 
-    fn stage(&self) -> io::Result<Box<dyn Stager>> {
+    fn stage(&self) -> io::Result<Box<dyn SnapshotStager>> {
         if self.full.load(Ordering::Relaxed) {
             return Err(io::Error::new(
                 io::ErrorKind::StorageFull,
@@ -202,10 +202,15 @@ impl StateEngine for MemEngine {
         }))
     }
 
-    fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn Staged>, puts: &WriteBatch) {
+    fn install(
+        &self,
+        clear: &[(Bytes, Bytes)],
+        staged: Box<dyn StagedSnapshot>,
+        puts: &WriteBatch,
+    ) {
         let staged = staged
             .as_any()
-            .downcast::<MemStaged>()
+            .downcast::<MemStagedSnapshot>()
             .expect("staged by another engine");
         super::assert_installable(clear, staged.span(), puts);
         let mut state = self.state.write();
@@ -231,7 +236,7 @@ struct MemStager {
     records: Vec<(Bytes, Bytes)>,
 }
 
-impl Stager for MemStager {
+impl SnapshotStager for MemStager {
     fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         if let Some((last, _)) = self.records.last() {
             super::check_ascending(last, key)?;
@@ -241,25 +246,25 @@ impl Stager for MemStager {
         Ok(())
     }
 
-    fn finish(self: Box<Self>) -> io::Result<Box<dyn Staged>> {
-        Ok(Box::new(MemStaged {
+    fn finish(self: Box<Self>) -> io::Result<Box<dyn StagedSnapshot>> {
+        Ok(Box::new(MemStagedSnapshot {
             records: self.records,
         }))
     }
 }
 
-struct MemStaged {
+struct MemStagedSnapshot {
     records: Vec<(Bytes, Bytes)>,
 }
 
-impl MemStaged {
+impl MemStagedSnapshot {
     /// First and last key.
     fn span(&self) -> Option<(&[u8], &[u8])> {
         Some((&self.records.first()?.0, &self.records.last()?.0))
     }
 }
 
-impl Staged for MemStaged {
+impl StagedSnapshot for MemStagedSnapshot {
     fn records(&self) -> u64 {
         self.records.len() as u64
     }

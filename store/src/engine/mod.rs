@@ -10,8 +10,8 @@
 //! Reads and writes never return an error. A storage fault concerns this store alone, so it ends
 //! the process with a message, and another replica takes over. Only opening returns errors, and [`View::try_scan`].
 
-pub mod record_cache;
 pub mod mem;
+pub mod record_cache;
 #[cfg(feature = "rocks")]
 pub mod rocks;
 pub mod statistics;
@@ -19,7 +19,7 @@ pub mod tombstone_spans;
 pub mod write_buffer;
 
 use crate::bugs::{self, Bug};
-use crate::metrics::Family;
+use crate::metrics::MetricFamily;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ pub type AppliedState = Arc<dyn Fn(&mut dyn FnMut(&dyn View)) + Send + Sync>;
 pub type Throttle = Box<dyn Fn(u64, u64) + Send + Sync>;
 
 /// A received snapshot of one range, complete and verified, not yet visible. Dropping it discards its files.
-pub trait Staged: Send {
+pub trait StagedSnapshot: Send {
     /// Number of records.
     fn records(&self) -> u64;
     /// Lets the engine that made it get its own type back.
@@ -80,16 +80,16 @@ pub trait Staged: Send {
 }
 
 /// Collects a snapshot's records, in key order, for [`StateEngine::install`].
-pub trait Stager: Send {
+pub trait SnapshotStager: Send {
     /// Adds one record. Keys ascend strictly. An error (full disk) discards the snapshot.
     fn add(&mut self, key: &[u8], value: &[u8]) -> std::io::Result<()>;
     /// Completes the snapshot.
-    fn finish(self: Box<Self>) -> std::io::Result<Box<dyn Staged>>;
+    fn finish(self: Box<Self>) -> std::io::Result<Box<dyn StagedSnapshot>>;
 }
 
 /// A file of the engine can't be read. The engine removes it when the replicas that need it are replaced.
 #[derive(Clone, Debug, Default)]
-pub struct Damage {
+pub struct FileDamage {
     /// It names the file.
     pub error: String,
     /// The keys `[start, end)` whose replicas must be replaced. Empty while the engine looks for them, removes the file, or can't.
@@ -98,7 +98,7 @@ pub struct Damage {
     pub is_permanent: bool,
 }
 
-impl Damage {
+impl FileDamage {
     /// Whether one of `spans` must be replaced.
     pub fn overlaps(&self, spans: &[(Bytes, Bytes)]) -> bool {
         let is_hit =
@@ -163,16 +163,16 @@ pub trait StateEngine: View + Send + Sync {
     fn snapshot(&self) -> Snapshot;
 
     /// Starts collecting a received snapshot.
-    fn stage(&self) -> std::io::Result<Box<dyn Stager>>;
+    fn stage(&self) -> std::io::Result<Box<dyn SnapshotStager>>;
 
     /// In one atomic, durable step: removes each `[start, end)` of `clear` (`end` never empty),
     /// adds the staged records, then `puts`. The keys of `puts` lie outside the staged keys' range.
     /// All earlier writes are durable as well when it returns. Another thread may write other keys meanwhile.
-    fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn Staged>, puts: &WriteBatch);
+    fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn StagedSnapshot>, puts: &WriteBatch);
 
     /// The engine's own metrics; empty if it has none. Cheap enough for a call every
     /// few seconds.
-    fn families(&self) -> Vec<Family> {
+    fn families(&self) -> Vec<MetricFamily> {
         self.below().map_or(Vec::new(), |it| it.families())
     }
 
@@ -212,7 +212,7 @@ pub trait StateEngine: View + Send + Sync {
     }
 
     /// `None` = no file is known to be damaged.
-    fn damage(&self) -> Option<Damage> {
+    fn damage(&self) -> Option<FileDamage> {
         self.below().and_then(|it| it.damage())
     }
 

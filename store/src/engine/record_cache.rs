@@ -11,12 +11,12 @@
 //! - A record that a reader brings from the engine enters the cache only if no write to a record of its stripe was
 //!   under way when the reader began, nor has begun since.
 //! - Values are copies: a small one pins no raft log entry and no frame.
-//! - Whoever clears a span does not look for its records here. They are marked as gone instead ([`Cleared`]), before the
+//! - Whoever clears a span does not look for its records here. They are marked as gone instead ([`ClearedSpans`]), before the
 //!   engine clears the span. [`StateEngine::keep_pace`] removes them later.
 
-use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
+use super::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::bugs::{self, Bug};
-use crate::metrics::{Family, MetricKind, Unit};
+use crate::metrics::{MetricFamily, MetricKind, MetricUnit};
 use crate::sync::{AtomicU64, Mutex};
 use bytes::Bytes;
 use foldhash::fast::FixedState;
@@ -64,61 +64,61 @@ impl Stripe {
 /// A slice of the one allocation that holds a record's key and value. A lookup mostly waits for memory, and so finds the
 /// key, the reference count and the value in one place.
 #[derive(Clone)]
-struct Slice {
+struct RecordSlice {
     record: Arc<[u8]>,
     within: Range<u16>,
 }
 
-impl AsRef<[u8]> for Slice {
+impl AsRef<[u8]> for RecordSlice {
     fn as_ref(&self) -> &[u8] {
         &self.record[self.within.start.into()..self.within.end.into()]
     }
 }
 
-impl Borrow<[u8]> for Slice {
+impl Borrow<[u8]> for RecordSlice {
     fn borrow(&self) -> &[u8] {
         self.as_ref()
     }
 }
 
-impl Hash for Slice {
+impl Hash for RecordSlice {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_ref().hash(state);
     }
 }
 
-impl PartialEq for Slice {
+impl PartialEq for RecordSlice {
     fn eq(&self, other: &Self) -> bool {
         self.as_ref() == other.as_ref()
     }
 }
 
-impl Eq for Slice {}
+impl Eq for RecordSlice {}
 
 /// The cache's entry for a record.
 #[derive(Clone)]
-struct Known {
+struct CacheEntry {
     /// `None`: the engine has no such record.
-    value: Option<Slice>,
+    value: Option<RecordSlice>,
     /// How many times spans had been cleared when the record came.
     since: u64,
 }
 
 /// Weighs a record: bytes of key, value and overhead.
 #[derive(Clone)]
-struct RecordBytes;
+struct RecordWeigher;
 
-impl Weighter<Slice, Known> for RecordBytes {
-    fn weight(&self, key: &Slice, _: &Known) -> u64 {
+impl Weighter<RecordSlice, CacheEntry> for RecordWeigher {
+    fn weight(&self, key: &RecordSlice, _: &CacheEntry) -> u64 {
         key.record.len() as u64 + RECORD_OVERHEAD_BYTES
     }
 }
 
-type Records = Cache<Slice, Known, RecordBytes, FixedState>;
+type Records = Cache<RecordSlice, CacheEntry, RecordWeigher, FixedState>;
 
 /// A span `[start, end)` that was cleared.
 #[derive(Clone)]
-struct Span {
+struct ClearedSpan {
     start: Bytes,
     end: Bytes,
     /// How many times spans have been cleared, this time included.
@@ -127,15 +127,15 @@ struct Span {
 
 /// The spans that were cleared while the cache may still have records of them.
 #[derive(Default)]
-struct Spans {
-    all: Vec<Span>,
+struct ClearedSpanList {
+    all: Vec<ClearedSpan>,
     /// Spans up to this number are forgotten. The cache has no records of them, but a reader may have just taken one.
     forgotten: u64,
 }
 
-impl Spans {
+impl ClearedSpanList {
     fn add(&mut self, ranges: &[(Bytes, Bytes)], number: u64) {
-        let spans = ranges.iter().map(|(start, end)| Span {
+        let spans = ranges.iter().map(|(start, end)| ClearedSpan {
             start: start.clone(),
             end: end.clone(),
             number,
@@ -144,7 +144,7 @@ impl Spans {
         if self.all.len() > SPANS_MAX {
             let all = std::mem::take(&mut self.all).into_iter();
             self.all = all
-                .reduce(|a, b| Span {
+                .reduce(|a, b| ClearedSpan {
                     start: a.start.min(b.start),
                     end: a.end.max(b.end),
                     number,
@@ -156,16 +156,16 @@ impl Spans {
 
     /// Whether a record that came at `since` may be gone.
     fn have(&self, key: &[u8], since: u64) -> bool {
-        let covers = |s: &Span| since < s.number && &s.start[..] <= key && key < &s.end[..];
+        let covers = |s: &ClearedSpan| since < s.number && &s.start[..] <= key && key < &s.end[..];
         self.all.iter().any(covers)
     }
 }
 
 /// The cleared spans, whose records in the cache are no longer valid.
 #[derive(Default)]
-struct Cleared {
+struct ClearedSpans {
     // Only asked for records that came before the newest span.
-    spans: Mutex<Spans>,
+    spans: Mutex<ClearedSpanList>,
     /// How many times spans have been cleared.
     count: AtomicU64,
     /// The number of the newest span in `spans`; 0 = there is none.
@@ -173,15 +173,15 @@ struct Cleared {
 }
 
 /// A state engine with a cache of records in front of it.
-pub struct Cached<E> {
+pub struct CachedEngine<E> {
     engine: Arc<E>,
     records: Records,
-    cleared: Cleared,
+    cleared: ClearedSpans,
     stripes: Box<[Mutex<Stripe>]>,
     hasher: FixedState,
 }
 
-impl<E: StateEngine> Cached<E> {
+impl<E: StateEngine> CachedEngine<E> {
     /// Caches about `bytes` of the records of `engine`. All writes to `engine` must go through this cache. `seed`
     /// should be secret: it decides which keys collide.
     pub fn new(engine: Arc<E>, bytes: u64, seed: u64) -> Self {
@@ -192,10 +192,10 @@ impl<E: StateEngine> Cached<E> {
             .expect("both capacities are given");
         let hasher = FixedState::with_seed(seed);
         let lifecycle = DefaultLifecycle::default();
-        Cached {
+        CachedEngine {
             engine,
-            records: Cache::with_options(options, RecordBytes, hasher.clone(), lifecycle),
-            cleared: Cleared::default(),
+            records: Cache::with_options(options, RecordWeigher, hasher.clone(), lifecycle),
+            cleared: ClearedSpans::default(),
             stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
             hasher,
         }
@@ -232,25 +232,25 @@ impl<E: StateEngine> Cached<E> {
         if key.len() + value.map_or(0, <[u8]>::len) <= RECORD_BYTES_MAX {
             let record: Arc<[u8]> = [key, value.unwrap_or_default()].concat().into();
             let (middle, end) = (key.len() as u16, record.len() as u16);
-            let slice = |within| Slice {
+            let slice = |within| RecordSlice {
                 record: record.clone(),
                 within,
             };
             let value = value.map(|_| slice(middle..end));
             let since = self.cleared.count.load(Ordering::Relaxed);
             self.records
-                .insert(slice(0..middle), Known { value, since });
+                .insert(slice(0..middle), CacheEntry { value, since });
         }
     }
 
     /// What the cache knows of a record.
-    fn known(&self, key: &[u8]) -> Option<Option<Slice>> {
+    fn known(&self, key: &[u8]) -> Option<Option<RecordSlice>> {
         if !is_kept(key) {
             return None;
         }
         // Before the record is taken: its span may be forgotten at any time afterwards.
         let newest = self.cleared.newest.load(Ordering::Acquire);
-        let Known { value, since } = self.records.get(key)?;
+        let CacheEntry { value, since } = self.records.get(key)?;
         if since < newest {
             let spans = self.cleared.spans.lock();
             if since < spans.forgotten || spans.have(key, since) {
@@ -287,7 +287,7 @@ impl<E: StateEngine> Cached<E> {
         let Some(newest) = spans.iter().map(|span| span.number).max() else {
             return;
         };
-        let known = Spans {
+        let known = ClearedSpanList {
             all: spans,
             forgotten: 0,
         };
@@ -326,7 +326,7 @@ fn is_kept(key: &[u8]) -> bool {
     crate::meta::is_user_key(key)
 }
 
-impl<E: StateEngine> View for Cached<E> {
+impl<E: StateEngine> View for CachedEngine<E> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         self.engine.statistics()
     }
@@ -368,7 +368,7 @@ impl<E: StateEngine> View for Cached<E> {
     }
 }
 
-impl<E: StateEngine> StateEngine for Cached<E> {
+impl<E: StateEngine> StateEngine for CachedEngine<E> {
     fn below(&self) -> Option<&dyn StateEngine> {
         Some(&*self.engine)
     }
@@ -410,11 +410,16 @@ impl<E: StateEngine> StateEngine for Cached<E> {
         self.engine.snapshot()
     }
 
-    fn stage(&self) -> std::io::Result<Box<dyn Stager>> {
+    fn stage(&self) -> std::io::Result<Box<dyn SnapshotStager>> {
         self.engine.stage()
     }
 
-    fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn Staged>, puts: &WriteBatch) {
+    fn install(
+        &self,
+        clear: &[(Bytes, Bytes)],
+        staged: Box<dyn StagedSnapshot>,
+        puts: &WriteBatch,
+    ) {
         let ranges = if bugs::active(Bug::CacheOutlivesSnapshot) {
             &[]
         } else {
@@ -423,28 +428,28 @@ impl<E: StateEngine> StateEngine for Cached<E> {
         self.clear_during(ranges, || self.engine.install(clear, staged, puts));
     }
 
-    fn families(&self) -> Vec<Family> {
+    fn families(&self) -> Vec<MetricFamily> {
         let records = &self.records;
-        let number = |kind, unit, name, help, n| Family::number(kind, unit, name, help, n);
+        let number = |kind, unit, name, help, n| MetricFamily::number(kind, unit, name, help, n);
         let mut families = self.engine.families();
         families.extend([
             number(
                 MetricKind::Counter,
-                Unit::Count,
+                MetricUnit::Count,
                 "rangekv_record_cache_hits_total",
                 "Records that were found in the cache in front of the state engine.",
                 records.hits(),
             ),
             number(
                 MetricKind::Counter,
-                Unit::Count,
+                MetricUnit::Count,
                 "rangekv_record_cache_misses_total",
                 "Records that were looked for in the state engine.",
                 records.misses(),
             ),
             number(
                 MetricKind::Gauge,
-                Unit::Bytes,
+                MetricUnit::Bytes,
                 "rangekv_record_cache_bytes",
                 "Memory of the record cache, overhead included.",
                 records.weight(),

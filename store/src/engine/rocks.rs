@@ -24,22 +24,24 @@ pub use metrics::{RocksStats, WritePressure};
 pub use open::{open_files_max, OpenError, RocksConfig};
 
 use super::tombstone_spans::TombstoneSpans;
-use super::{Damage, Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
+use super::{
+    FileDamage, Snapshot, SnapshotStager, StagedSnapshot, StateEngine, Throttle, WriteBatch,
+};
 use crate::fatal;
-use crate::metrics::Family;
+use crate::metrics::MetricFamily;
 use bytes::Bytes;
 use compaction_throttle::CompactionThrottle;
 use rangekv_model::eval::{continue_if, View, Visitor};
-use reclaim::Cleared;
+use reclaim::ReclaimableSpans;
 use rocksdb::{properties, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions, DB};
-use shrink::Shrinker;
+use shrink::FileShrinker;
 use span_cache::SpanCache;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
-use threads::Compactions;
+use threads::CompactionThreads;
 
 /// A key above every key in use. RocksDB can't compute sizes up to the end of the keyspace.
 const KEYSPACE_END: [u8; 32] = [0xff; 32];
@@ -63,7 +65,7 @@ const COMPACTED_FILES: u64 = 4;
 /// A state engine on RocksDB.
 pub struct RocksEngine {
     db: Arc<DB>,
-    compactions: Compactions,
+    compactions: CompactionThreads,
     compaction_throttle: Arc<CompactionThrottle>,
     /// Directory of received snapshots that are not installed yet.
     staging: PathBuf,
@@ -74,13 +76,13 @@ pub struct RocksEngine {
     level0_extra: AtomicU64,
     tombstone_spans: Arc<TombstoneSpans>,
     span_cache: SpanCache,
-    _shrinker: Shrinker,
+    _shrinker: FileShrinker,
     /// Old versions of records that scans have stepped over since the last flush that was asked for.
     old_versions: Arc<AtomicU64>,
-    cleared: Cleared,
+    cleared: ReclaimableSpans,
     /// Held while options are chosen and set.
     tuning: parking_lot::Mutex<tuning::Tuning>,
-    damaged: Arc<damage::Damaged>,
+    damaged: Arc<damage::DamagedFiles>,
     /// With its capacity, bytes.
     block_cache: (rocksdb::Cache, usize),
     write_options: WriteOptions,
@@ -97,7 +99,7 @@ impl RocksEngine {
         let (db, compactions, staging, damaged) =
             open::open(dir, config, &cache, compaction_throttle.clone().logger())?;
         let shrinker =
-            Shrinker::start(db.path().to_owned()).map_err(|error| OpenError::io(dir, error))?;
+            FileShrinker::start(db.path().to_owned()).map_err(|error| OpenError::io(dir, error))?;
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
         let mut durable_options = ReadOptions::default();
@@ -116,7 +118,7 @@ impl RocksEngine {
             span_cache: SpanCache::default(),
             _shrinker: shrinker,
             old_versions: Arc::default(),
-            cleared: Cleared::default(),
+            cleared: ReclaimableSpans::default(),
             tuning: Default::default(),
             damaged: Arc::new(damaged),
             block_cache: (cache, config.block_cache_bytes),
@@ -213,7 +215,9 @@ impl RocksEngine {
     }
 
     fn scan_tables(&self, bounds: (&[u8], &[u8]), reverse: bool, visit: Visitor<'_>) {
-        let (newest, freeze) = (view::Newest(&self.db), || view::Frozen::new(&self.db));
+        let (newest, freeze) = (view::LatestView(&self.db), || {
+            view::ScanSnapshot::new(&self.db)
+        });
         view::count_old_versions(&self.old_versions, reverse, visit, |visit| {
             self.tombstone_spans
                 .scan(&newest, freeze, bounds, reverse, visit)
@@ -344,11 +348,16 @@ impl StateEngine for RocksEngine {
         ))
     }
 
-    fn stage(&self) -> io::Result<Box<dyn Stager>> {
+    fn stage(&self) -> io::Result<Box<dyn SnapshotStager>> {
         Ok(Box::new(self.new_stager()))
     }
 
-    fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn Staged>, puts: &WriteBatch) {
+    fn install(
+        &self,
+        clear: &[(Bytes, Bytes)],
+        staged: Box<dyn StagedSnapshot>,
+        puts: &WriteBatch,
+    ) {
         let staged = staged
             .as_any()
             .downcast()
@@ -356,7 +365,7 @@ impl StateEngine for RocksEngine {
         self.install_staged(clear, *staged, puts);
     }
 
-    fn families(&self) -> Vec<Family> {
+    fn families(&self) -> Vec<MetricFamily> {
         self.stats().families(self.write_pressure())
     }
 
@@ -397,7 +406,7 @@ impl StateEngine for RocksEngine {
         cache.set_capacity(bytes);
     }
 
-    fn damage(&self) -> Option<Damage> {
+    fn damage(&self) -> Option<FileDamage> {
         self.damaged.get()
     }
 

@@ -15,7 +15,7 @@
 //! - S3: a scan looks for tombstone spans after it has fixed its state, and uses those whose `since` is not after its moment.
 //!
 //! So a scan misses nothing: S2 has cut every record of its state out of the tombstone spans before the scan looks. A scan
-//! records a tombstone span only if no write can have put a record there since the scan fixed its state; see [`Known::learn`].
+//! records a tombstone span only if no write can have put a record there since the scan fixed its state; see [`TombstoneSpanState::learn`].
 
 use super::WriteBatch;
 use crate::sync::{AtomicU64, AtomicUsize, Mutex};
@@ -42,12 +42,12 @@ const HINT_WRITES_MAX: u64 = 1024;
 
 /// Called with each record, and with `None` at the end, until it breaks. The number counts the tombstones that the walk
 /// has stepped over since the last call.
-pub type OnRecord<'a> = &'a mut dyn FnMut(Option<(&[u8], &[u8])>, u64) -> ControlFlow<()>;
+pub type RecordCallback<'a> = &'a mut dyn FnMut(Option<(&[u8], &[u8])>, u64) -> ControlFlow<()>;
 
 /// Records of an engine.
-pub trait Records {
+pub trait RecordSource {
     /// Visits the records of `[start, end)` (`end` empty = unbounded, never before `start`), all of one state.
-    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: OnRecord<'_>);
+    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: RecordCallback<'_>);
 }
 
 /// `[from, to)` without a record. `from` is its key in the map. Neither bound is empty.
@@ -76,7 +76,7 @@ struct ScanSegment {
 
 /// Tombstone spans never overlap or touch.
 #[derive(Default)]
-struct Known {
+struct TombstoneSpanState {
     tombstone_spans: BTreeMap<Bytes, TombstoneSpan>,
     bytes: usize,
     /// The tombstone span that was forgotten last. The next one in key order follows.
@@ -91,7 +91,7 @@ struct Known {
 #[derive(Default)]
 pub struct TombstoneSpans {
     // Held for a few lookups, never while the engine works.
-    known: Mutex<Known>,
+    known: Mutex<TombstoneSpanState>,
     /// The moment of a scan that begins now.
     moment: AtomicU64,
     /// Number of tombstone spans. Scans take no lock while it is zero.
@@ -99,9 +99,9 @@ pub struct TombstoneSpans {
 }
 
 /// A write that is under way. It ends when this is dropped.
-pub struct Writing<'a>(&'a TombstoneSpans);
+pub struct WriteInProgress<'a>(&'a TombstoneSpans);
 
-impl Drop for Writing<'_> {
+impl Drop for WriteInProgress<'_> {
     fn drop(&mut self) {
         self.0.end();
     }
@@ -111,9 +111,9 @@ impl TombstoneSpans {
     /// Must be called before the engine applies `batch`, and any records in `span` (both ends inclusive). Drop the
     /// result when the engine shows the write.
     #[must_use]
-    pub fn writing(&self, batch: &WriteBatch, span: Option<(&[u8], &[u8])>) -> Writing<'_> {
+    pub fn writing(&self, batch: &WriteBatch, span: Option<(&[u8], &[u8])>) -> WriteInProgress<'_> {
         self.begin(batch, span);
-        Writing(self)
+        WriteInProgress(self)
     }
 
     fn begin(&self, batch: &WriteBatch, span: Option<(&[u8], &[u8])>) {
@@ -153,9 +153,9 @@ impl TombstoneSpans {
 
     /// Visits the records of `[start, end)`, all of one state. Each walk of `newest` reads the newest state anew. The
     /// result of `freeze` always reads the state at the call.
-    pub fn scan<F: Records>(
+    pub fn scan<F: RecordSource>(
         &self,
-        newest: &dyn Records,
+        newest: &dyn RecordSource,
         freeze: impl FnOnce() -> F,
         (start, end): (&[u8], &[u8]),
         reverse: bool,
@@ -179,7 +179,7 @@ impl TombstoneSpans {
     pub fn scan_at(
         &self,
         moment: u64,
-        frozen: &dyn Records,
+        frozen: &dyn RecordSource,
         (start, end): (&[u8], &[u8]),
         reverse: bool,
         visit: Visitor<'_>,
@@ -248,7 +248,7 @@ impl TombstoneSpans {
 /// Visits the records of one segment of a scan, and remembers where it stepped over many tombstones. `touches`: whether a
 /// tombstone span adjoins the segment's beginning, and its end, in the scan's direction.
 fn walk(
-    records: &dyn Records,
+    records: &dyn RecordSource,
     (tombstone_spans, moment): (&TombstoneSpans, u64),
     (start, end): (&[u8], &[u8]),
     reverse: bool,
@@ -313,7 +313,7 @@ fn share(tombstones: u64, from: &[u8], key: &[u8], to: &[u8]) -> u64 {
     }
 }
 
-impl Known {
+impl TombstoneSpanState {
     /// Tombstone spans that begin at `start` or later, and before `end` (empty = unbounded).
     fn range(&self, start: Bound<&[u8]>, end: &[u8]) -> btree_map::Range<'_, Bytes, TombstoneSpan> {
         let end = if end.is_empty() {

@@ -7,7 +7,7 @@
 //!
 //! The buffer answers for single records. Whatever needs records in order, or durable, first *settles* it: the caller
 //! moves the buffer to the engine, and then asks the engine. So scans are never merged, and a store that scans all the
-//! time does what it would do without the buffer. Nobody moves more than [`Bounds`] allow. A scan moves nothing if its
+//! time does what it would do without the buffer. Nobody moves more than [`MemtableLimits`] allow. A scan moves nothing if its
 //! keyspace has no record here, so that the placement driver's reads don't make the worker wait for users' writes.
 //!
 //! Invariants:
@@ -19,7 +19,7 @@
 //!
 //! One thread at a time writes a key. Any thread may read and settle.
 
-use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
+use super::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::bugs::{self, Bug};
 use crate::sync::{AtomicU64, Mutex};
 use bytes::{Bytes, BytesMut};
@@ -35,24 +35,24 @@ const BLOCK_BYTES: usize = 32 << 10;
 
 /// The limits at which a memtable is full. The writer itself settles a memtable of twice this size.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct MemtableLimits {
     /// Different keys.
     pub records: usize,
     /// Keys and values, overwritten ones included.
     pub bytes: usize,
 }
 
-impl Default for Bounds {
+impl Default for MemtableLimits {
     /// A scan waits a few milliseconds for such a memtable.
     fn default() -> Self {
-        Bounds {
+        MemtableLimits {
             records: 4096,
             bytes: 1 << 20,
         }
     }
 }
 
-impl Bounds {
+impl MemtableLimits {
     /// How many full memtables so many records and bytes are, rounded down.
     fn memtables_in(&self, records: usize, bytes: usize) -> usize {
         (records / self.records).max(bytes / self.bytes)
@@ -97,9 +97,9 @@ impl Memtables {
 }
 
 /// A state engine that collects writes in memory, and passes them on sorted and in bulk.
-pub struct Buffered<E> {
+pub struct BufferedEngine<E> {
     engine: Arc<E>,
-    bounds: Bounds,
+    bounds: MemtableLimits,
     /// Held while a memtable moves. Taken before `memtables`.
     moving: Mutex<()>,
     /// Held for one batch or one lookup, never while the engine works.
@@ -109,19 +109,19 @@ pub struct Buffered<E> {
     on_full: Box<dyn Fn() + Send + Sync>,
 }
 
-impl<E: StateEngine> Buffered<E> {
+impl<E: StateEngine> BufferedEngine<E> {
     /// Puts a write buffer before `engine`. All writes to `engine` must go through it. `seed` should be secret: it decides which
     /// keys collide. The writer calls `on_full` when the active memtable has become full. Another thread should then
     /// [`settle`](Self::settle) it.
     pub fn new(
         engine: Arc<E>,
-        bounds: Bounds,
+        bounds: MemtableLimits,
         seed: u64,
         on_full: impl Fn() + Send + Sync + 'static,
     ) -> Self {
         let memtables = Mutex::<Memtables>::default();
         memtables.lock().active = Memtable::with_hasher(FixedState::with_seed(seed));
-        Buffered {
+        BufferedEngine {
             engine,
             bounds,
             moving: Mutex::default(),
@@ -192,7 +192,7 @@ impl<E: StateEngine> Buffered<E> {
     }
 }
 
-impl<E: StateEngine> View for Buffered<E> {
+impl<E: StateEngine> View for BufferedEngine<E> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         self.settle().statistics()
     }
@@ -215,7 +215,7 @@ impl<E: StateEngine> View for Buffered<E> {
     }
 }
 
-impl<E: StateEngine> StateEngine for Buffered<E> {
+impl<E: StateEngine> StateEngine for BufferedEngine<E> {
     fn below(&self) -> Option<&dyn StateEngine> {
         Some(&*self.engine)
     }
@@ -276,11 +276,16 @@ impl<E: StateEngine> StateEngine for Buffered<E> {
         self.settle().snapshot()
     }
 
-    fn stage(&self) -> std::io::Result<Box<dyn Stager>> {
+    fn stage(&self) -> std::io::Result<Box<dyn SnapshotStager>> {
         self.engine.stage()
     }
 
-    fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn Staged>, puts: &WriteBatch) {
+    fn install(
+        &self,
+        clear: &[(Bytes, Bytes)],
+        staged: Box<dyn StagedSnapshot>,
+        puts: &WriteBatch,
+    ) {
         self.settle().install(clear, staged, puts);
     }
 

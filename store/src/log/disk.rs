@@ -9,7 +9,7 @@ mod segment_cleaner;
 mod sim;
 
 pub use file::FileDisk;
-pub use sim::{Crash, SimDisk, Torn};
+pub use sim::{Crash, SimDisk, TornWrite};
 
 use std::io::{self, Read, Seek};
 

@@ -43,7 +43,7 @@ pub struct Tombstone {
 
 /// Everything that replay found.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Recovered {
+pub struct RecoveredLog {
     /// Live groups.
     pub groups: BTreeMap<RangeId, GroupLog>,
     /// Destroyed replicas by range.

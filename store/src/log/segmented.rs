@@ -19,12 +19,12 @@
 //! - Bytes after the tail of the last segment are erased before anything is appended there.
 
 mod codec;
-mod index;
 mod entry_locations;
+mod index;
 mod replay;
 
 use super::disk::LogDisk;
-use super::{entry_bytes, GroupLog, RaftLog, ReadWork, Recovered, SyncJob, Tombstone};
+use super::{entry_bytes, GroupLog, RaftLog, ReadWork, RecoveredLog, SyncJob, Tombstone};
 use codec::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use index::{GroupIndex, Segments};
 use raft::eraftpb::{Entry, HardState};
@@ -114,7 +114,7 @@ pub enum LogError {
 
 /// The size and the live contents of a segment.
 #[derive(Debug, Default)]
-struct Segment {
+struct SegmentInfo {
     /// Written bytes.
     bytes: u64,
     /// Number of live entries, of all groups.
@@ -123,7 +123,7 @@ struct Segment {
 
 /// Segments up to `through`. They may be removed once all records up to `sequence` are durable and
 /// vouched for.
-struct Doomed {
+struct ObsoleteSegments {
     through: u64,
     sequence: u64,
 }
@@ -150,7 +150,7 @@ pub struct SegmentedLog<D> {
     vouched: u64,
     /// The same of written records that are not yet durable, with their own sequences.
     vouches: VecDeque<(u64, u64)>,
-    doomed: Option<Doomed>,
+    doomed: Option<ObsoleteSegments>,
     /// Retired segments and their sizes, oldest first.
     retired_segments: VecDeque<(u64, u64)>,
     /// Retired segments from this one on stay, as long as they have at most `pinned_bytes_max`.
@@ -166,7 +166,7 @@ fn entry_size(entry: &Entry) -> u32 {
 
 impl<D: LogDisk> SegmentedLog<D> {
     /// Reads the log from the disk, erases a torn tail, and makes the rest durable.
-    pub fn open(mut disk: D, config: LogConfig) -> Result<(Self, Recovered), LogError> {
+    pub fn open(mut disk: D, config: LogConfig) -> Result<(Self, RecoveredLog), LogError> {
         assert!(
             config.segment_bytes > 0 && config.target_bytes > 0,
             "sizes are positive: {config:?}"
@@ -357,7 +357,7 @@ impl<D: LogDisk> SegmentedLog<D> {
             } else {
                 self.written
             };
-            self.doomed = Some(Doomed { through, sequence });
+            self.doomed = Some(ObsoleteSegments { through, sequence });
         }
         let Some(doomed) = self
             .doomed
@@ -393,7 +393,10 @@ impl<D: LogDisk> SegmentedLog<D> {
     fn remove_retired(&mut self, count: usize, useful_bytes: u64) -> io::Result<()> {
         let mut bytes: u64 = self.retired_segments.iter().map(|(_, bytes)| bytes).sum();
         for _ in 0..count.min(self.retired_segments.len()) {
-            let ((id, size), fits) = (self.retired_segments[0], bytes <= self.config.truncated_bytes_max);
+            let ((id, size), fits) = (
+                self.retired_segments[0],
+                bytes <= self.config.truncated_bytes_max,
+            );
             let stays = match self.pinned {
                 Some(pinned) if id >= pinned => fits || bytes <= self.pinned_bytes_max,
                 _ => fits && bytes <= useful_bytes,

@@ -36,7 +36,7 @@ const LOCK_KEY_BYTES_MAX: usize = 512;
 
 /// The kind of a change of a range's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum LeaderChangeKind {
     /// Its leader was lost, and this store has won.
     Election,
     /// This store was told to lead it.
@@ -45,14 +45,14 @@ pub enum Change {
 
 /// The cost of a request, or of a part of one, to its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cost {
+pub struct RequestCost {
     /// Of the request and its reply.
     pub bytes: u64,
     /// Of the evaluation.
     pub ns: u64,
 }
 
-impl Cost {
+impl RequestCost {
     /// How many of 256 such accesses are sampled, if there were no upper bound. At least 1.
     #[inline]
     pub fn chances(self) -> u64 {
@@ -62,7 +62,7 @@ impl Cost {
 
 /// The commands of a request that a leader has evaluated.
 #[derive(Clone, Copy)]
-pub struct Served<'a> {
+pub struct ServedCommands<'a> {
     /// As the model has got them.
     pub commands: &'a [Bytes],
     /// In the same order. Commands without one were not evaluated.
@@ -75,7 +75,7 @@ pub struct Served<'a> {
     pub measured_ns: u64,
 }
 
-impl<'a> Served<'a> {
+impl<'a> ServedCommands<'a> {
     /// A request of one command.
     #[inline]
     pub fn one(
@@ -85,7 +85,7 @@ impl<'a> Served<'a> {
         steps: u64,
         measured_ns: u64,
     ) -> Self {
-        Served {
+        ServedCommands {
             commands: std::slice::from_ref(command),
             replies: std::slice::from_ref(reply),
             writes,
@@ -97,7 +97,7 @@ impl<'a> Served<'a> {
 
 /// One thing that has happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum ActivityEvent {
     /// A sampled use of a lock key.
     Access {
         /// As [`Evaluator::accesses`].
@@ -107,37 +107,37 @@ pub enum Note {
         /// For how many accesses it stands, from 1 to 256.
         weight: u64,
         /// Of this one use.
-        cost: Cost,
+        cost: RequestCost,
     },
     /// A request has waited for a lock key, for so many ns.
     Wait(Bytes, u64),
     /// This store has become the leader.
-    Led(RangeId, Change),
+    Led(RangeId, LeaderChangeKind),
 }
 
 /// The recent events and sampled key accesses of a store's leaders, for the heat map and the lists of hot keys.
 #[derive(Debug, Default)]
-pub struct Activity {
-    notes: Mutex<Vec<Note>>,
+pub struct ActivityLog {
+    notes: Mutex<Vec<ActivityEvent>>,
 }
 
 /// The draw by which a request, or a part of one, was sampled.
 #[derive(Clone, Copy)]
-struct Draw {
+struct SamplingDraw {
     /// The probability of having come so far.
     probability: f64,
     /// Uniform from 0 to 1.
     luck: f64,
 }
 
-impl Draw {
+impl SamplingDraw {
     /// Draws for the part at `index`, so that it is sampled with `probability` in all, or with that of the whole if this is less.
     /// Parts are a golden ratio apart, because requests repeat patterns.
-    fn of_part(self, index: usize, probability: f64) -> Option<Draw> {
+    fn of_part(self, index: usize, probability: f64) -> Option<SamplingDraw> {
         let probability = probability.min(self.probability);
         let offset = fraction((index as u64).wrapping_mul(SEED_STEP));
         let luck = (self.luck + offset).fract() * self.probability / probability;
-        (luck < 1.0).then_some(Draw { probability, luck })
+        (luck < 1.0).then_some(SamplingDraw { probability, luck })
     }
 }
 
@@ -145,7 +145,7 @@ fn fraction(bits: u64) -> f64 {
     bits as f64 / u64::MAX as f64
 }
 
-fn probability(cost: Cost) -> f64 {
+fn probability(cost: RequestCost) -> f64 {
     cost.chances() as f64 / CHANCES_MAX as f64
 }
 
@@ -158,8 +158,8 @@ fn copy_of(lock_key: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&lock_key[..lock_key.len().min(LOCK_KEY_BYTES_MAX)])
 }
 
-impl Activity {
-    fn add(&self, note: Note) {
+impl ActivityLog {
+    fn add(&self, note: ActivityEvent) {
         let mut notes = self.notes.lock();
         if notes.len() < NOTES_MAX {
             notes.push(note);
@@ -168,9 +168,9 @@ impl Activity {
 
     /// Notes some of a request's accesses to keys, or most often none. `seed` is that of its [evaluation](rangekv_model::eval::Context::seed).
     #[inline]
-    pub fn observe(&self, model: &dyn Evaluator, seed: u64, served: Served<'_>) {
+    pub fn observe(&self, model: &dyn Evaluator, seed: u64, served: ServedCommands<'_>) {
         let sizes = zip(served.commands, served.replies).map(|it| size(it.0, it.1));
-        let cost = Cost {
+        let cost = RequestCost {
             bytes: sizes.sum(),
             ns: served.measured_ns.max(served.steps.saturating_mul(STEP_NS)),
         };
@@ -180,11 +180,17 @@ impl Activity {
     }
 
     #[cold]
-    fn sample(&self, model: &dyn Evaluator, seed: u64, served: Served<'_>, cost: Cost) {
+    fn sample(
+        &self,
+        model: &dyn Evaluator,
+        seed: u64,
+        served: ServedCommands<'_>,
+        cost: RequestCost,
+    ) {
         let probability = probability(cost).min(1.0);
         let luck = fraction(seed) / probability;
         let parts = zip(served.commands, served.replies).map(|it| (it.0.clone(), it.1.clone()));
-        let (parts, draw) = (Vec::from_iter(parts), Draw { probability, luck });
+        let (parts, draw) = (Vec::from_iter(parts), SamplingDraw { probability, luck });
         self.sample_parts(model, &parts, served.writes, cost.ns, draw);
     }
 
@@ -195,34 +201,38 @@ impl Activity {
         parts: &[(Bytes, Bytes)],
         writes: bool,
         ns: u64,
-        draw: Draw,
+        draw: SamplingDraw,
     ) {
         let shares = parts.iter().map(|it| size(&it.0, &it.1) + COMMAND_BYTES);
         let ns_per_byte = ns as f64 / shares.sum::<u64>() as f64;
         for (index, (command, reply)) in parts.iter().enumerate() {
             let bytes = size(command, reply);
             let ns = ((bytes + COMMAND_BYTES) as f64 * ns_per_byte).round() as u64;
-            let Some(draw) = draw.of_part(index, probability(Cost { bytes, ns })) else {
+            let Some(draw) = draw.of_part(index, probability(RequestCost { bytes, ns })) else {
                 continue;
             };
             match &model.parts(command, reply)[..] {
-                [] => self.sample_keys(model.accesses(command, writes), Cost { bytes, ns }, draw),
+                [] => self.sample_keys(
+                    model.accesses(command, writes),
+                    RequestCost { bytes, ns },
+                    draw,
+                ),
                 inner => self.sample_parts(model, inner, writes, ns, draw),
             }
         }
     }
 
     /// The keys of one command share its cost equally.
-    fn sample_keys(&self, accesses: Vec<(Bytes, bool)>, of_all: Cost, draw: Draw) {
+    fn sample_keys(&self, accesses: Vec<(Bytes, bool)>, of_all: RequestCost, draw: SamplingDraw) {
         let count = accesses.len().max(1) as u64;
-        let cost = Cost {
+        let cost = RequestCost {
             bytes: of_all.bytes / count,
             ns: of_all.ns / count,
         };
         let weight = (1.0 / probability(cost).min(draw.probability)).ceil();
         for (index, (lock_key, writes)) in accesses.into_iter().enumerate() {
             if draw.of_part(index, 1.0 / weight).is_some() {
-                self.add(Note::Access {
+                self.add(ActivityEvent::Access {
                     lock_key: copy_of(&lock_key),
                     writes,
                     weight: weight as u64,
@@ -235,17 +245,17 @@ impl Activity {
     /// Notes that a request has waited for `lock_key`.
     pub fn waited(&self, lock_key: &[u8], ns: u64) {
         if ns > 0 {
-            self.add(Note::Wait(copy_of(lock_key), ns));
+            self.add(ActivityEvent::Wait(copy_of(lock_key), ns));
         }
     }
 
     /// Notes that this store has become the leader of `range`.
-    pub fn note(&self, range: RangeId, change: Change) {
-        self.add(Note::Led(range, change));
+    pub fn note(&self, range: RangeId, change: LeaderChangeKind) {
+        self.add(ActivityEvent::Led(range, change));
     }
 
     /// The notes since the last call, oldest first.
-    pub fn take(&self) -> Vec<Note> {
+    pub fn take(&self) -> Vec<ActivityEvent> {
         std::mem::take(&mut self.notes.lock())
     }
 }

@@ -37,7 +37,7 @@ const PART_AT_DATABASE: usize = 8;
 
 /// The newest sampled requests of one range.
 #[derive(Debug, Default)]
-pub struct Samples {
+pub struct RequestSamples {
     first_keys: Mutex<VecDeque<Bytes>>,
     footprints: Mutex<VecDeque<Footprint>>,
     /// `first_keys` has [`KEPT`] samples.
@@ -55,7 +55,7 @@ pub struct Cut {
     pub is_database_bound: bool,
 }
 
-impl Samples {
+impl RequestSamples {
     /// Whether the request with this number is sampled. Its place in each run of [`SAMPLED`] moves on. Otherwise a client that takes turns
     /// with two keys would show only one.
     #[inline]
@@ -125,15 +125,15 @@ fn keep<T>(samples: &mut VecDeque<T>, sample: T) {
 }
 
 /// A view that remembers the first key that was read.
-pub struct FirstKey<'a> {
+pub struct FirstKeyView<'a> {
     view: &'a dyn View,
     key: OnceCell<Bytes>,
 }
 
-impl<'a> FirstKey<'a> {
+impl<'a> FirstKeyView<'a> {
     /// Over `view`.
     pub fn of(view: &'a dyn View) -> Self {
-        FirstKey {
+        FirstKeyView {
             view,
             key: OnceCell::new(),
         }
@@ -149,7 +149,7 @@ impl<'a> FirstKey<'a> {
     }
 }
 
-impl View for FirstKey<'_> {
+impl View for FirstKeyView<'_> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         self.view.statistics()
     }
@@ -209,7 +209,7 @@ mod tests {
 
     /// The cut, and the percent of the `pairs` of keys that it divides.
     fn cut_beside(keys: &[(&'static str, usize)], pairs: &[[&str; 2]]) -> Option<(String, u64)> {
-        let samples = Samples::default();
+        let samples = RequestSamples::default();
         for pair in pairs {
             let mut footprint = Footprint::default();
             pair.iter().for_each(|key| footprint.add(key.as_bytes()));
@@ -276,7 +276,7 @@ mod tests {
             ([48, 10, 42], 1, 0),
             ([5, 90, 5], 1, 45),
         ] {
-            let samples = Samples::default();
+            let samples = RequestSamples::default();
             for (db, load) in (0..3).map(Database::new).zip(loads) {
                 (0..load).for_each(|slot| {
                     samples.add([&db.header(slot)[..], b"k\0\x01"].concat().into())
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn only_the_newest_count() {
-        let samples = Samples::default();
+        let samples = RequestSamples::default();
         (0..1_000).for_each(|i: usize| samples.add(i.to_be_bytes().to_vec().into()));
         assert_eq!(samples.first_keys.lock().len(), KEPT);
         samples.clear();

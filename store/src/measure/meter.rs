@@ -4,13 +4,13 @@
 //! Work is counted in [steps](rangekv_model::eval::Txn::with_steps), which need no clock. A request on one key counts as
 //! one step, so nothing more is counted for it.
 
-use crate::measure::load::Samples;
+use crate::measure::load::RequestSamples;
 use crate::shared::RangeCell;
 use bytes::Bytes;
 use rangekv_model::eval::Evaluator;
 use rangekv_model::footprint::Footprint;
 use rangekv_proto::internal::TransactionLoad;
-use rangekv_proto::{RequestStreamTag, RangeDescriptor};
+use rangekv_proto::{RangeDescriptor, RequestStreamTag};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Rates are averaged over at least this long.
@@ -25,10 +25,10 @@ const MESSAGE_STEPS: u64 = 2;
 /// Counters of the requests on several keys that a range has evaluated on this store.
 #[derive(Debug, Default)]
 pub struct TransactionCounters {
-    reads: Tally,
-    writes: Tally,
+    reads: RequestTally,
+    writes: RequestTally,
     /// Counts the prepared participants, and the steps of all messages.
-    parts: Tally,
+    parts: RequestTally,
     /// Transactions across ranges whose first participant was prepared here.
     cross_range: AtomicU64,
     waited_ns: AtomicU64,
@@ -37,7 +37,7 @@ pub struct TransactionCounters {
 }
 
 #[derive(Debug, Default)]
-struct Tally {
+struct RequestTally {
     requests: AtomicU64,
     steps: AtomicU64,
 }
@@ -45,7 +45,13 @@ struct Tally {
 impl TransactionCounters {
     /// Counts a command of this range alone, if it has used several keys. Some of these become `samples`.
     #[inline]
-    pub fn command(&self, footprint: Footprint, steps: u64, writes: bool, samples: &Samples) {
+    pub fn command(
+        &self,
+        footprint: Footprint,
+        steps: u64,
+        writes: bool,
+        samples: &RequestSamples,
+    ) {
         if !footprint.has_several_keys() {
             return;
         }
@@ -85,7 +91,7 @@ impl TransactionCounters {
 
 /// The rates of a range that this store leads. All are 0 until two readings are [`AVERAGE_MS`] apart.
 #[derive(Clone, Debug, Default)]
-pub struct Meter {
+pub struct LoadMeter {
     /// Reads per second.
     pub reads: u64,
     /// Writes per second.
@@ -102,7 +108,7 @@ pub struct Meter {
     last: Option<(u64, [u64; 11])>,
 }
 
-impl Meter {
+impl LoadMeter {
     /// Reads the counters of `cell`, if that is due. `now_ms` is monotonic.
     pub fn read(&mut self, now_ms: u64, cell: &RangeCell) {
         if self.version != cell.version() {
@@ -151,7 +157,7 @@ impl Meter {
         self.reads + self.writes
     }
 
-    /// The [best key](Samples::best_cut) at which to split `range` for its load. With it comes the share of the range's
+    /// The [best key](RequestSamples::best_cut) at which to split `range` for its load. With it comes the share of the range's
     /// work, percent, that would then be for transactions across ranges.
     pub fn load_key(
         &self,
@@ -184,8 +190,8 @@ mod tests {
     use rangekv_proto::RangeId;
 
     /// The rates after two seconds of so many SETs, and of so many scripts of 30 steps on the keys `of_job`.
-    fn measure(sets: u64, jobs: u64, of_job: fn(u64) -> [String; 2]) -> (Meter, u64) {
-        let (cell, mut meter) = (RangeCell::default(), Meter::default());
+    fn measure(sets: u64, jobs: u64, of_job: fn(u64) -> [String; 2]) -> (LoadMeter, u64) {
+        let (cell, mut meter) = (RangeCell::default(), LoadMeter::default());
         meter.read(5_000, &cell);
         cell.writes.fetch_add(sets + jobs, Relaxed);
         for n in 0..128 {

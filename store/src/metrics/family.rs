@@ -9,7 +9,7 @@ const SECOND_NS: f64 = 1e9;
 
 /// A metric with all its series.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Family {
+pub struct MetricFamily {
     /// The metric's name, following Prometheus's rules: it includes the unit, and ends in `_total`
     /// for counters.
     pub name: &'static str,
@@ -18,7 +18,7 @@ pub struct Family {
     /// The type of the metric.
     pub kind: MetricKind,
     /// The unit of its numbers.
-    pub unit: Unit,
+    pub unit: MetricUnit,
     /// If there can be more than one, each has labels.
     pub samples: Vec<Sample>,
 }
@@ -36,7 +36,7 @@ pub enum MetricKind {
 
 /// The unit of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub enum MetricUnit {
     /// A number of things, which the name says.
     Count,
     /// Bytes; the name ends in `_bytes`.
@@ -51,12 +51,12 @@ pub struct Sample {
     /// Label names and values.
     pub labels: Vec<(&'static str, Cow<'static, str>)>,
     /// The current value.
-    pub value: Value,
+    pub value: SampleValue,
 }
 
 /// The value of a series.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value {
+pub enum SampleValue {
     /// A whole number, for a counter or gauge.
     Whole(u64),
     /// A number with fractions, for a counter or gauge.
@@ -72,10 +72,10 @@ pub enum Value {
     },
 }
 
-impl Value {
+impl SampleValue {
     /// The values of `histogram`, which counts nanoseconds if `unit` is seconds.
-    pub(super) fn of(histogram: &Histogram, unit: Unit) -> Self {
-        let scale = if unit == Unit::Seconds {
+    pub(super) fn of(histogram: &Histogram, unit: MetricUnit) -> Self {
+        let scale = if unit == MetricUnit::Seconds {
             SECOND_NS
         } else {
             1.0
@@ -86,7 +86,7 @@ impl Value {
             count,
         } = histogram.read();
         let at_most = at_most.into_iter();
-        Value::Histogram {
+        SampleValue::Histogram {
             at_most: at_most.map(|(b, n)| (b as f64 / scale, n)).collect(),
             count,
             sum: sum as f64 / scale,
@@ -94,10 +94,10 @@ impl Value {
     }
 }
 
-impl Family {
+impl MetricFamily {
     /// A metric without series.
-    pub fn new(name: &'static str, kind: MetricKind, unit: Unit, help: &'static str) -> Self {
-        Family {
+    pub fn new(name: &'static str, kind: MetricKind, unit: MetricUnit, help: &'static str) -> Self {
+        MetricFamily {
             name,
             help,
             kind,
@@ -107,7 +107,7 @@ impl Family {
     }
 
     /// Adds a series without labels, and returns the metric.
-    pub fn with(self, value: Value) -> Self {
+    pub fn with(self, value: SampleValue) -> Self {
         self.with_labels([], value)
     }
 
@@ -115,7 +115,7 @@ impl Family {
     pub fn with_labels<const N: usize>(
         mut self,
         labels: [(&'static str, Cow<'static, str>); N],
-        value: Value,
+        value: SampleValue,
     ) -> Self {
         self.add(labels, value);
         self
@@ -125,7 +125,7 @@ impl Family {
     pub fn add<const N: usize>(
         &mut self,
         labels: [(&'static str, Cow<'static, str>); N],
-        value: Value,
+        value: SampleValue,
     ) {
         let labels = labels.into();
         self.samples.push(Sample { labels, value });
@@ -134,22 +134,22 @@ impl Family {
     /// A metric with a single number.
     pub fn number(
         kind: MetricKind,
-        unit: Unit,
+        unit: MetricUnit,
         name: &'static str,
         help: &'static str,
         number: u64,
     ) -> Self {
-        Family::new(name, kind, unit, help).with(Value::Whole(number))
+        MetricFamily::new(name, kind, unit, help).with(SampleValue::Whole(number))
     }
 
     /// A counter of things.
     pub fn counter(name: &'static str, help: &'static str, number: u64) -> Self {
-        Family::number(MetricKind::Counter, Unit::Count, name, help, number)
+        MetricFamily::number(MetricKind::Counter, MetricUnit::Count, name, help, number)
     }
 
     /// A gauge of things.
     pub fn gauge(name: &'static str, help: &'static str, number: u64) -> Self {
-        Family::number(MetricKind::Gauge, Unit::Count, name, help, number)
+        MetricFamily::number(MetricKind::Gauge, MetricUnit::Count, name, help, number)
     }
 
     /// A counter of things, with a series for each value of `label`.
@@ -159,10 +159,10 @@ impl Family {
         label: &'static str,
         counters: &Counters<L>,
     ) -> Self {
-        let mut family = Family::new(name, MetricKind::Counter, Unit::Count, help);
+        let mut family = MetricFamily::new(name, MetricKind::Counter, MetricUnit::Count, help);
         for value in L::ALL {
             let number = counters.of(*value).get();
-            family.add([(label, value.text().into())], Value::Whole(number));
+            family.add([(label, value.text().into())], SampleValue::Whole(number));
         }
         family
     }
@@ -171,9 +171,10 @@ impl Family {
     pub fn histogram(
         name: &'static str,
         help: &'static str,
-        unit: Unit,
+        unit: MetricUnit,
         histogram: &Histogram,
     ) -> Self {
-        Family::new(name, MetricKind::Histogram, unit, help).with(Value::of(histogram, unit))
+        MetricFamily::new(name, MetricKind::Histogram, unit, help)
+            .with(SampleValue::of(histogram, unit))
     }
 }

@@ -10,11 +10,11 @@
 mod family;
 mod instruments;
 
-pub use family::{Family, MetricKind, Sample, Unit, Value};
+pub use family::{MetricFamily, MetricKind, MetricUnit, Sample, SampleValue};
 pub use instruments::{
     Counter, Counters, Distribution, Gauge, Histogram, Label, COUNTS, DURATIONS_NS,
 };
-use rangekv_model::eval::Lookups;
+use rangekv_model::eval::KeyLookupCounts;
 
 macro_rules! label {
     ($(#[$doc:meta])* $name:ident { $($(#[$value_doc:meta])* $value:ident = $text:literal,)* }) => {
@@ -212,8 +212,8 @@ pub struct LookupCounters {
 
 impl LookupCounters {
     /// Adds the lookups of one evaluation.
-    pub fn count(&self, lookups: Lookups) {
-        let Lookups {
+    pub fn count(&self, lookups: KeyLookupCounts) {
+        let KeyLookupCounts {
             all,
             missed,
             expired,
@@ -237,7 +237,7 @@ impl LookupCounters {
 #[derive(Debug)]
 pub struct Metrics {
     /// Which keys are used, and waited for.
-    pub activity: crate::measure::activity::Activity,
+    pub activity: crate::measure::activity::ActivityLog,
     /// How long writes take, by stage.
     pub write: WriteStages,
     /// Durations of syncs of the raft log.
@@ -377,7 +377,7 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Current values of all metrics, under names that don't change.
-    pub fn families(&self) -> Vec<Family> {
+    pub fn families(&self) -> Vec<MetricFamily> {
         let mut all = vec![self.stages()];
         all.extend(self.rounds());
         all.extend(self.transactions());
@@ -389,12 +389,12 @@ impl Metrics {
     }
 
     /// How long a write takes, by stage.
-    fn stages(&self) -> Family {
+    fn stages(&self) -> MetricFamily {
         let w = &self.write;
-        let mut stages = Family::new(
+        let mut stages = MetricFamily::new(
             "rangekv_write_stage_seconds",
             MetricKind::Histogram,
-            Unit::Seconds,
+            MetricUnit::Seconds,
             "Time per stage of a write, per round (commit: per entry). queue: a round's oldest request waits; \
              evaluate: on the leader; log: from staged to durable here; commit: from durable here to durable on a \
              majority; apply: from committed to visible.",
@@ -406,49 +406,49 @@ impl Metrics {
             ("commit", &w.commit),
             ("apply", &w.apply),
         ] {
-            let value = Value::of(histogram, Unit::Seconds);
+            let value = SampleValue::of(histogram, MetricUnit::Seconds);
             stages.add([("stage", stage.into())], value);
         }
         stages
     }
 
     /// The worker's rounds, and what it does in them.
-    fn rounds(&self) -> Vec<Family> {
+    fn rounds(&self) -> Vec<MetricFamily> {
         vec![
-            Family::histogram(
+            MetricFamily::histogram(
                 "rangekv_log_sync_seconds",
                 "Time of one sync of the raft log.",
-                Unit::Seconds,
+                MetricUnit::Seconds,
                 &self.fsync,
             ),
-            Family::histogram(
+            MetricFamily::histogram(
                 "rangekv_round_events",
                 "Requests and frames that a worker's round began with.",
-                Unit::Count,
+                MetricUnit::Count,
                 &self.round_events,
             ),
-            Family::histogram(
+            MetricFamily::histogram(
                 "rangekv_round_groups",
                 "Raft groups that took part in a worker's round.",
-                Unit::Count,
+                MetricUnit::Count,
                 &self.round_groups,
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_proposals_total",
                 "Raft entries proposed.",
                 self.proposals.get(),
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_slow_evaluations_total",
                 "Slow evaluations, which went to other threads.",
                 self.long_evaluations.get(),
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_cold_requests_total",
                 "Requests whose records other threads have read from disk for the worker.",
                 self.warmed.get(),
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_commands_total",
                 "Commands evaluated by the worker.",
                 self.commands.get(),
@@ -457,42 +457,42 @@ impl Metrics {
     }
 
     /// Transactions across ranges, and requests that wait for them.
-    fn transactions(&self) -> Vec<Family> {
+    fn transactions(&self) -> Vec<MetricFamily> {
         vec![
-            Family::labelled(
+            MetricFamily::labelled(
                 "rangekv_transaction_votes_total",
                 "Answers of leaders to transactions across ranges that want to write here.",
                 "vote",
                 &self.votes,
             ),
-            Family::labelled(
+            MetricFamily::labelled(
                 "rangekv_transaction_participants_ended_total",
                 "Participants of transactions across ranges that have ended here, by how.",
                 "ending",
                 &self.participants_ended,
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_lock_waits_total",
                 "Requests that waited for a key that another command or transaction had to itself.",
                 self.lock_waits.get(),
             ),
-            Family::histogram(
+            MetricFamily::histogram(
                 "rangekv_transaction_wait_seconds",
                 "Time for which a transaction across ranges has waited here for keys that others held. Those that did not wait are not counted.",
-                Unit::Seconds,
+                MetricUnit::Seconds,
                 &self.transaction_waits,
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_transactions_orphaned_total",
                 "Requests of leaders to end a transaction whose gateway is silent, or which holds keys for too long.",
                 self.orphans.get(),
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_transactions_open",
                 "Participants of transactions across ranges in ranges that this store leads, and requests that wait for them.",
                 self.transactions.get(),
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_transactions_old",
                 "Participants of transactions across ranges that have held keys here for more than 10 seconds. They wait for a range that does not answer.",
                 self.old_transactions.get(),
@@ -501,36 +501,36 @@ impl Metrics {
     }
 
     /// The raft log.
-    fn log(&self) -> Vec<Family> {
+    fn log(&self) -> Vec<MetricFamily> {
         vec![
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_entries_applied_total",
                 "Raft entries applied, as leader and as follower.",
                 self.entries_applied.get(),
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_log_syncs_total",
                 "Syncs of the raft log.",
                 self.syncs.get(),
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_log_syncs_beside_total",
                 "Syncs of the raft log that ran beside the worker's rounds, because the disk is slow.",
                 self.syncs_beside.get(),
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_log_entries_total",
                 "Entries written to the raft log.",
                 self.log_entries.get(),
             ),
-            Family::number(
+            MetricFamily::number(
                 MetricKind::Counter,
-                Unit::Bytes,
+                MetricUnit::Bytes,
                 "rangekv_log_bytes_total",
                 "Bytes written to the raft log.",
                 self.log_bytes.get(),
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_log_backlog_reads_total",
                 "Reads of the raft log for replicas that were away, about 1 MiB each.",
                 self.backlog_reads.get(),
@@ -539,43 +539,43 @@ impl Metrics {
     }
 
     /// Reads, and changes of groups: leaders and merges.
-    fn groups(&self) -> Vec<Family> {
+    fn groups(&self) -> Vec<MetricFamily> {
         vec![
-            Family::labelled(
+            MetricFamily::labelled(
                 "rangekv_worker_reads_total",
                 "Reads that the worker answered, by how.",
                 "path",
                 &self.reads,
             ),
-            Family::labelled(
+            MetricFamily::labelled(
                 "rangekv_raft_role_changes_total",
                 "Roles that replicas took in their groups.",
                 "role",
                 &self.roles,
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_elections_started_total",
                 "Elections that replicas of this store began, pre-votes included.",
                 self.elections_started.get(),
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_leaders_elected_total",
                 "Terms in which a replica of this store began to serve as leader.",
                 self.leaders_elected.get(),
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_merges_total",
                 "Ranges that absorbed their right neighbour on this store, as leaders and as followers.",
                 self.merges.get(),
             ),
-            Family::number(
+            MetricFamily::number(
                 MetricKind::Counter,
-                Unit::Bytes,
+                MetricUnit::Bytes,
                 "rangekv_replica_check_bytes_total",
                 "Bytes of keys and values that this store has read to compare its replicas with the others.",
                 self.checked_bytes.get(),
             ),
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_replica_check_findings_total",
                 "Replicas on any store that were found to differ or to be damaged, while this store led range 1.",
                 self.findings.get(),
@@ -584,29 +584,29 @@ impl Metrics {
     }
 
     /// Requests, messages and snapshots that went through, or did not.
-    fn traffic(&self) -> Vec<Family> {
+    fn traffic(&self) -> Vec<MetricFamily> {
         vec![
-            Family::labelled(
+            MetricFamily::labelled(
                 "rangekv_requests_rejected_total",
                 "Requests that were not carried out, by reason.",
                 "reason",
                 &self.refused,
             ),
-            Family::labelled(
+            MetricFamily::labelled(
                 "rangekv_messages_dropped_total",
                 "Raft messages dropped, by reason.",
                 "reason",
                 &self.messages_dropped,
             ),
-            Family::labelled(
+            MetricFamily::labelled(
                 "rangekv_snapshots_total",
                 "Range snapshots, by outcome, and how often one resumed after its stream broke.",
                 "event",
                 &self.snapshots,
             ),
-            Family {
-                unit: Unit::Bytes,
-                ..Family::labelled(
+            MetricFamily {
+                unit: MetricUnit::Bytes,
+                ..MetricFamily::labelled(
                     "rangekv_snapshot_bytes_total",
                     "Bytes of range snapshots, by direction.",
                     "direction",
@@ -617,35 +617,35 @@ impl Metrics {
     }
 
     /// Replicas, and which of them are quiesced.
-    fn replicas(&self) -> Vec<Family> {
+    fn replicas(&self) -> Vec<MetricFamily> {
         vec![
-            Family::counter(
+            MetricFamily::counter(
                 "rangekv_quiesced_groups_total",
                 "Groups without work that their leader here quiesced.",
                 self.quiesced_groups.get(),
             ),
-            Family::labelled(
+            MetricFamily::labelled(
                 "rangekv_replicas_woken_total",
                 "Quiesced replicas that woke, by reason.",
                 "reason",
                 &self.woken,
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_replicas_quiesced",
                 "Replicas on this store that are quiesced: no heartbeats, no ticks.",
                 self.quiesced.get(),
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_replicas",
                 "Replicas on this store.",
                 self.replicas.get(),
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_workers",
                 "Threads that share the work on replicas now.",
                 self.workers.get(),
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_leaders",
                 "Replicas on this store that lead.",
                 self.leaders.get(),
@@ -673,12 +673,12 @@ mod tests {
             );
             assert_eq!(
                 name.contains("_seconds"),
-                family.unit == Unit::Seconds,
+                family.unit == MetricUnit::Seconds,
                 "{name}"
             );
             assert_eq!(
                 name.contains("_bytes"),
-                family.unit == Unit::Bytes,
+                family.unit == MetricUnit::Bytes,
                 "{name}"
             );
             assert!(
@@ -704,7 +704,7 @@ mod tests {
             .expect("it is there");
         for (n, sample) in refused.samples.iter().enumerate() {
             assert_eq!(sample.labels, [("reason", Refusal::ALL[n].text().into())]);
-            assert_eq!(sample.value, Value::Whole(n as u64 + 1));
+            assert_eq!(sample.value, SampleValue::Whole(n as u64 + 1));
         }
     }
 }

@@ -14,7 +14,7 @@
 //!   older snapshot is still read.
 
 use super::{number_after, RocksEngine};
-use crate::engine::Damage;
+use crate::engine::FileDamage;
 use crate::meta;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -34,23 +34,23 @@ const NOTE: &str = "DAMAGED";
 const BLOBS: &str = "blob";
 
 /// `[start, end)`; `end` is never empty.
-type Span = (Bytes, Bytes);
+type DamagedSpan = (Bytes, Bytes);
 
 /// The files that are known to be damaged. Held for a moment.
 #[derive(Default)]
-pub(super) struct Damaged(Mutex<State>);
+pub(super) struct DamagedFiles(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     /// `None` = no file is known to be damaged.
-    damage: Option<Damage>,
+    damage: Option<FileDamage>,
     /// As RocksDB names them, such as `/000012.sst`, or [`BLOBS`].
     files: BTreeSet<String>,
     /// The spans that were cleared since the last of these files was found, and the sequence number after that.
-    replaced: (Vec<Span>, u64),
+    replaced: (Vec<DamagedSpan>, u64),
 }
 
-fn covers(spans: &[Span], (start, end): &Span) -> bool {
+fn covers(spans: &[DamagedSpan], (start, end): &DamagedSpan) -> bool {
     spans.iter().any(|it| it.0 <= *start && *end <= it.1)
 }
 
@@ -99,10 +99,10 @@ fn set_compactions(db: &DB, are_on: bool) {
     }
 }
 
-impl Damaged {
+impl DamagedFiles {
     /// Reads the note in the database's directory.
-    pub fn read(dir: &Path) -> io::Result<Damaged> {
-        let damaged = Damaged::default();
+    pub fn read(dir: &Path) -> io::Result<DamagedFiles> {
+        let damaged = DamagedFiles::default();
         match fs::read(dir.join(NOTE)) {
             Ok(note) => String::from_utf8_lossy(&note)
                 .lines()
@@ -123,15 +123,15 @@ impl Damaged {
                 "a file is damaged; the replicas that need it must be replaced"
             );
             state.replaced = Default::default();
-            state.damage = Some(Damage {
+            state.damage = Some(FileDamage {
                 error: error.into(),
-                ..Damage::default()
+                ..FileDamage::default()
             });
         }
         is_new
     }
 
-    pub fn get(&self) -> Option<Damage> {
+    pub fn get(&self) -> Option<FileDamage> {
         self.0.lock().damage.clone()
     }
 
@@ -145,7 +145,7 @@ impl Damaged {
     }
 
     /// All older records of `spans` are dead from the sequence number of `db` on.
-    pub fn replaced(&self, db: &DB, spans: &[Span]) {
+    pub fn replaced(&self, db: &DB, spans: &[DamagedSpan]) {
         let state = &mut *self.0.lock();
         // A clear that can't matter is not remembered, because damage may last.
         if let Some(damage) = state
@@ -154,7 +154,8 @@ impl Damaged {
             .filter(|it| it.overlaps(spans) || it.spans.is_empty() && !it.is_permanent)
         {
             // If a part of a span is left, the next survey finds it.
-            let is_hit = |(start, end): &Span| spans.iter().any(|it| it.0 < *end && *start < it.1);
+            let is_hit =
+                |(start, end): &DamagedSpan| spans.iter().any(|it| it.0 < *end && *start < it.1);
             damage.spans.retain(|span| !is_hit(span));
             state.replaced.0.extend_from_slice(spans);
             state.replaced.1 = db.latest_sequence_number();
@@ -241,7 +242,10 @@ impl RocksEngine {
 
     /// The spans within the keys of `files` that can't be read: those of replicas, and those between replicas. Fails if the store's own
     /// records are among them, since no other store has these.
-    fn survey(&self, files: &BTreeSet<String>) -> Result<(Vec<Span>, Vec<Span>), String> {
+    fn survey(
+        &self,
+        files: &BTreeSet<String>,
+    ) -> Result<(Vec<DamagedSpan>, Vec<DamagedSpan>), String> {
         let live = self.db.live_files()?;
         let damaged = || {
             live.iter()
@@ -267,7 +271,7 @@ impl RocksEngine {
             let (start, stop) = (start.max(from.clone()), stop.min(end.clone()));
             let gap = (from.clone(), start.clone().min(end.clone()));
             from = from.max(stop.clone());
-            let is_unreadable = |span: &Span| self.read_all(&mut span.clone()).is_err();
+            let is_unreadable = |span: &DamagedSpan| self.read_all(&mut span.clone()).is_err();
             of_nobody.extend(Some(gap).filter(is_unreadable));
             of_replicas.extend(Some((start, stop)).filter(is_unreadable));
         }
@@ -275,7 +279,7 @@ impl RocksEngine {
     }
 
     /// Reads all blocks of `span` as a compaction would, also those under cleared spans. Moves the span's start to the last key read.
-    fn read_all(&self, (start, end): &mut Span) -> Result<(), String> {
+    fn read_all(&self, (start, end): &mut DamagedSpan) -> Result<(), String> {
         if start >= end {
             return Ok(());
         }
@@ -298,7 +302,7 @@ impl RocksEngine {
     }
 
     /// Makes `span` readable. Fails if something else is damaged than the contents of blocks of `files`.
-    fn zero_blocks(&self, span: &Span, files: &BTreeSet<String>) -> Result<(), String> {
+    fn zero_blocks(&self, span: &DamagedSpan, files: &BTreeSet<String>) -> Result<(), String> {
         let (mut rest, mut seen) = (span.clone(), BTreeSet::new());
         while let Err(error) = self.read_all(&mut rest) {
             let file = file_of(&error).filter(|file| files.contains(*file));
@@ -312,7 +316,7 @@ impl RocksEngine {
     }
 
     /// Zeroes the bad blocks in `spans`, and compacts all files with such keys, those of the last level too.
-    fn remove(&self, files: &BTreeSet<String>, spans: &[Span]) -> Result<(), String> {
+    fn remove(&self, files: &BTreeSet<String>, spans: &[DamagedSpan]) -> Result<(), String> {
         // Garbage collection must be off by now.
         if let Err(error) = self.tune(&mut self.tuning.lock()) {
             tracing::warn!(%error, "tuning the state engine");
@@ -371,7 +375,7 @@ mod tests {
     use super::*;
     use crate::engine::rocks::RocksConfig;
     use crate::engine::{StateEngine, WriteBatch};
-    use crate::meta::Applied;
+    use crate::meta::ApplyState;
     use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId};
     use std::path::PathBuf;
 
@@ -406,7 +410,10 @@ mod tests {
         for id in 2..5 {
             let descriptor = meta::encode_descriptor(ReplicaId(1), &range(id));
             batch.put(meta::descriptor_key(range(id).id), descriptor);
-            batch.put(meta::applied_key(range(id).id), Applied::default().encode());
+            batch.put(
+                meta::applied_key(range(id).id),
+                ApplyState::default().encode(),
+            );
             records(id).for_each(|(key, value)| batch.put(key, value));
         }
         engine.write(&batch);

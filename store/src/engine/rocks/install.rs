@@ -14,7 +14,9 @@
 use super::open::{table_options, SLOWDOWN_FILES, STOP_FILES};
 use super::threads::BEHIND_FILES;
 use super::{damage, RocksEngine};
-use crate::engine::{assert_installable, check_ascending, Staged, Stager, StateEngine, WriteBatch};
+use crate::engine::{
+    assert_installable, check_ascending, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch,
+};
 use crate::fatal;
 use crate::meta::{is_user_key, USER_END};
 use bytes::Bytes;
@@ -53,11 +55,11 @@ fn to_io(error: rocksdb::Error) -> io::Error {
 
 /// Files that are removed when this is dropped. Ingested files have been moved away by then.
 #[derive(Default)]
-struct Files {
+struct TempFiles {
     paths: Vec<PathBuf>,
 }
 
-impl Drop for Files {
+impl Drop for TempFiles {
     fn drop(&mut self) {
         for path in &self.paths {
             if let Err(error) = fs::remove_file(path) {
@@ -86,14 +88,14 @@ impl TableFile {
 pub(super) struct RocksStager {
     dir: PathBuf,
     id: u64,
-    files: Files,
+    files: TempFiles,
     current: Option<TableFile>,
     first: Option<Vec<u8>>,
     last: Vec<u8>,
     records: u64,
 }
 
-impl Stager for RocksStager {
+impl SnapshotStager for RocksStager {
     fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         if self.first.is_some() {
             check_ascending(&self.last, key)?;
@@ -120,7 +122,7 @@ impl Stager for RocksStager {
         Ok(())
     }
 
-    fn finish(mut self: Box<Self>) -> io::Result<Box<dyn Staged>> {
+    fn finish(mut self: Box<Self>) -> io::Result<Box<dyn StagedSnapshot>> {
         self.finish_file()?;
         let RocksStager {
             files,
@@ -129,7 +131,7 @@ impl Stager for RocksStager {
             records,
             ..
         } = *self;
-        Ok(Box::new(RocksStaged {
+        Ok(Box::new(RocksStagedSnapshot {
             files,
             span: first.map(|first| (first, last)),
             records,
@@ -147,14 +149,14 @@ impl RocksStager {
     }
 }
 
-pub(super) struct RocksStaged {
-    files: Files,
+pub(super) struct RocksStagedSnapshot {
+    files: TempFiles,
     /// First and last key.
     span: Option<(Vec<u8>, Vec<u8>)>,
     records: u64,
 }
 
-impl Staged for RocksStaged {
+impl StagedSnapshot for RocksStagedSnapshot {
     fn records(&self) -> u64 {
         self.records
     }
@@ -173,7 +175,7 @@ impl RocksEngine {
         RocksStager {
             dir: self.staging.clone(),
             id: self.next_staged(),
-            files: Files::default(),
+            files: TempFiles::default(),
             current: None,
             first: None,
             last: Vec::new(),
@@ -184,7 +186,7 @@ impl RocksEngine {
     /// Writes one file of this installation. `fill` must add at least one record.
     fn write_file(
         &self,
-        files: &mut Files,
+        files: &mut TempFiles,
         fill: impl FnOnce(&mut SstFileWriter<'static>) -> Result<(), rocksdb::Error>,
     ) {
         let path = self
@@ -203,7 +205,7 @@ impl RocksEngine {
     /// To choose a level for each new file, RocksDB reads the files that overlap it, and a damaged one would end the process. It reads
     /// nothing for files that overlap an earlier one of the same call which has gone to level 0. So this adds a first file that
     /// reaches over all keys, and has the next flush put the same two unused keys into the newest file of level 0.
-    fn aim_at_level0(&self, files: &mut Files) {
+    fn aim_at_level0(&self, files: &mut TempFiles) {
         let (ends, mut batch) = ([&[0], USER_END], WriteBatch::default());
         ends.into_iter().for_each(|key| batch.delete(key));
         self.write(&batch);
@@ -254,7 +256,7 @@ impl RocksEngine {
     pub(super) fn install_staged(
         &self,
         clear: &[(Bytes, Bytes)],
-        mut staged: RocksStaged,
+        mut staged: RocksStagedSnapshot,
         puts: &WriteBatch,
     ) {
         let span = staged
@@ -262,7 +264,7 @@ impl RocksEngine {
             .as_ref()
             .map(|(first, last)| (first.as_slice(), last.as_slice()));
         assert_installable(clear, span, puts);
-        let mut files = Files::default();
+        let mut files = TempFiles::default();
         if self.damaged.is_known() {
             self.aim_at_level0(&mut files);
         }

@@ -1,7 +1,7 @@
 //! Metrics that RocksDB reports about itself.
 
 use super::RocksEngine;
-use crate::metrics::{Family, MetricKind, Unit};
+use crate::metrics::{MetricFamily, MetricKind, MetricUnit};
 use rocksdb::properties;
 
 pub(super) const BLOB_BYTES: &str = "rocksdb.live-blob-file-size";
@@ -83,20 +83,22 @@ impl RocksEngine {
 
 impl RocksStats {
     /// All metrics, under their exported names.
-    pub(super) fn families(self, pressure: WritePressure) -> Vec<Family> {
-        let bytes = |name, help, n| Family::number(MetricKind::Gauge, Unit::Bytes, name, help, n);
+    pub(super) fn families(self, pressure: WritePressure) -> Vec<MetricFamily> {
+        let bytes = |name, help, n| {
+            MetricFamily::number(MetricKind::Gauge, MetricUnit::Bytes, name, help, n)
+        };
         vec![
             bytes(
                 "rangekv_rocksdb_memtable_bytes",
                 "Bytes of memtables, those being flushed included.",
                 self.memtable_bytes,
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_rocksdb_immutable_memtables",
                 "Memtables that wait for their flush.",
                 self.immutable_memtables,
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_rocksdb_level0_files",
                 "Files of level 0: many of them slow reads down, and in the end stop writes.",
                 self.level0_files,
@@ -121,12 +123,12 @@ impl RocksStats {
                 "Bytes that compactions have yet to rewrite.",
                 self.pending_compaction_bytes,
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_rocksdb_running_compactions",
                 "Compactions that run.",
                 self.running_compactions,
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_rocksdb_running_flushes",
                 "Flushes that run.",
                 self.running_flushes,
@@ -141,22 +143,22 @@ impl RocksStats {
                 "Bytes of table readers outside the block cache.",
                 self.table_reader_bytes,
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_rocksdb_estimated_records",
                 "Estimated number of records.",
                 self.estimated_records,
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_rocksdb_snapshots",
                 "Snapshots of the state that are held, by readers and senders.",
                 self.snapshots,
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_rocksdb_background_errors",
                 "Errors of flushes and compactions.",
                 self.background_errors,
             ),
-            Family::gauge(
+            MetricFamily::gauge(
                 "rangekv_rocksdb_writes_stopped",
                 "1 while writes wait until a flush or a compaction is done, else 0.",
                 u64::from(pressure.stopped),

@@ -1,7 +1,7 @@
 //! Opens RocksDB. If that fails, the error tells an administrator what to do.
 
-use super::damage::Damaged;
-use super::threads::Compactions;
+use super::damage::DamagedFiles;
+use super::threads::CompactionThreads;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, InfoLogger, LruCacheOptions,
     Options, DB,
@@ -209,7 +209,7 @@ pub(super) fn open(
     config: &RocksConfig,
     cache: &Cache,
     logger: InfoLogger,
-) -> Result<(DB, Compactions, PathBuf, Damaged), OpenError> {
+) -> Result<(DB, CompactionThreads, PathBuf, DamagedFiles), OpenError> {
     let (data, staging) = (dir.join("db"), dir.join("staging"));
     let usable = || {
         fs::create_dir_all(&data)?;
@@ -222,8 +222,8 @@ pub(super) fn open(
         fs::remove_file(&probe)
     };
     usable().map_err(|error| OpenError::io(dir, error))?;
-    let compactions = Compactions::start().map_err(|error| OpenError::io(dir, error))?;
-    let damaged = Damaged::read(&data).map_err(|error| OpenError::io(dir, error))?;
+    let compactions = CompactionThreads::start().map_err(|error| OpenError::io(dir, error))?;
+    let damaged = DamagedFiles::read(&data).map_err(|error| OpenError::io(dir, error))?;
     let db = options(config, cache)
         .and_then(|mut options| {
             options.set_info_logger(logger);

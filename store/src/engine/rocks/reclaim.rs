@@ -30,7 +30,7 @@ const WORTH_BYTES: u64 = 256 << 10;
 /// keep their share small in a large database.
 const SEARCHED_TIMES_FREE: u64 = 8;
 
-struct Span {
+struct ReclaimableSpan {
     start: Bytes,
     end: Bytes,
     /// RocksDB's sequence number after it was cleared.
@@ -39,19 +39,19 @@ struct Span {
 
 /// Spans that were cleared, and may still take space.
 #[derive(Default)]
-pub(super) struct Cleared {
+pub(super) struct ReclaimableSpans {
     // Held for a moment.
-    spans: Mutex<Vec<Span>>,
+    spans: Mutex<Vec<ReclaimableSpan>>,
     /// Whether tombstones of spans may not be in a file yet.
     is_fresh: AtomicBool,
     /// Whether spans that an earlier process has cleared are dealt with: nobody remembers them.
     has_checked_all: AtomicBool,
 }
 
-impl Cleared {
+impl ReclaimableSpans {
     /// Notes spans that have just been cleared. `sequence` is the present sequence number.
     pub fn add(&self, more: &[(Bytes, Bytes)], sequence: u64) {
-        let span = |(start, end)| Span {
+        let span = |(start, end)| ReclaimableSpan {
             start,
             end,
             sequence,
@@ -74,7 +74,7 @@ impl Cleared {
     }
 
     /// Takes the oldest span, unless a snapshot of `oldest` still shows its records. 0 = there is no snapshot.
-    fn take(&self, oldest: u64) -> Option<Span> {
+    fn take(&self, oldest: u64) -> Option<ReclaimableSpan> {
         let mut spans = self.spans.lock();
         let is_shown = (1..spans.first()?.sequence).contains(&oldest);
         (!is_shown).then(|| spans.remove(0))
@@ -100,7 +100,7 @@ impl RocksEngine {
     pub(super) fn compact_cleared_span(&self) {
         // As long as an older snapshot is read, a compaction frees nothing.
         let oldest = self.property("rocksdb.oldest-snapshot-sequence");
-        while let Some(Span { start, end, .. }) = self.cleared.take(oldest) {
+        while let Some(ReclaimableSpan { start, end, .. }) = self.cleared.take(oldest) {
             let (in_tables, in_blobs) = self.file_bytes(&start, &end);
             // `in_blobs` is an average: one block of user keys may refer to far more.
             let may_hide_blobs = in_blobs > 0 && &end[..] > meta::USER_START;

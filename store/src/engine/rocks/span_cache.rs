@@ -35,7 +35,7 @@ struct CachedSpan {
 }
 
 #[derive(Default)]
-struct Known {
+struct SpanCacheState {
     /// By their first keys. They don't overlap.
     span_cache: BTreeMap<Bytes, CachedSpan>,
     bytes: usize,
@@ -49,7 +49,7 @@ struct Known {
 #[derive(Default)]
 pub(super) struct SpanCache {
     // Never held while the engine works.
-    known: Mutex<Known>,
+    known: Mutex<SpanCacheState>,
     /// Until there has been a cached span, scans take no lock.
     is_used: AtomicBool,
 }
@@ -76,7 +76,7 @@ impl SpanCache {
         let is_alone = known.under_way == 0;
         known.begun += 1;
         known.under_way += 1;
-        let (number, mut taken) = (known.begun, Known::default());
+        let (number, mut taken) = (known.begun, SpanCacheState::default());
         let puts = match batch.filter(|batch| batch.delete_ranges.is_empty()) {
             Some(batch) if !known.span_cache.is_empty() => &batch.puts[..],
             _ => {
@@ -149,7 +149,7 @@ impl SpanCache {
     }
 }
 
-impl Known {
+impl SpanCacheState {
     fn around(&self, key: &[u8]) -> Option<(&Bytes, &CachedSpan)> {
         let mut before = self.span_cache.range::<[u8], _>((Unbounded, Included(key)));
         before
@@ -172,7 +172,7 @@ impl Known {
 
     /// Whether the memory budget allows so many bytes. Now and then the neighbours of `key` yield.
     fn evict_to_fit(&mut self, bytes: usize, key: &[u8]) -> bool {
-        let is_full = |known: &Known| known.bytes + bytes > BYTES_MAX;
+        let is_full = |known: &SpanCacheState| known.bytes + bytes > BYTES_MAX;
         self.refused += u64::from(is_full(self));
         while is_full(self) && self.refused.is_multiple_of(REPLACE_EVERY) {
             let mut next = self

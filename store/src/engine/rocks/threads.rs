@@ -10,7 +10,7 @@
 //!
 //! **A thread can lower its priority, but not raise it again.** Where processors are never idle, compactions fall
 //! behind, and RocksDB would slow the worker's writes down. Before that, a second thread of normal priority helps
-//! ([`Compactions::keep_pace`]).
+//! ([`CompactionThreads::keep_pace`]).
 
 use rocksdb::Env;
 use std::io;
@@ -66,12 +66,12 @@ fn yield_at_once(nice: i32) {
 }
 
 /// RocksDB's threads for compactions. All engines of a process share them.
-pub struct Compactions {
+pub struct CompactionThreads {
     env: Env,
     is_helped: AtomicBool,
 }
 
-impl Compactions {
+impl CompactionThreads {
     /// Starts the one thread that always runs. Call it before a database is opened, which would start one of normal
     /// priority.
     pub fn start() -> io::Result<Self> {
@@ -89,7 +89,7 @@ impl Compactions {
         if starter.join().is_err() {
             return Err(io::Error::other("the compaction thread can't be started"));
         }
-        Ok(Compactions {
+        Ok(CompactionThreads {
             env,
             is_helped: AtomicBool::new(false),
         })

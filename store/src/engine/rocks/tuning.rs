@@ -30,7 +30,7 @@ pub(super) struct Tuning {
 
 /// The disk usage of the engine's files. Sizes are in bytes.
 #[derive(Clone, Copy, Default)]
-struct Usage {
+struct FileUsage {
     tables: u64,
     /// Includes `garbage`.
     blobs: u64,
@@ -43,7 +43,7 @@ struct Usage {
     free: u64,
 }
 
-impl Usage {
+impl FileUsage {
     fn total(&self) -> u64 {
         self.tables + self.blobs
     }
@@ -99,11 +99,11 @@ impl RocksEngine {
     }
 
     pub(super) fn tune(&self, tuning: &mut Tuning) -> io::Result<()> {
-        let plan = |usage: Usage| Ok((usage, usage.collection(|| self.blob_sizes())?));
+        let plan = |usage: FileUsage| Ok((usage, usage.collection(|| self.blob_sizes())?));
         let (usage, collection) = self.usage().and_then(plan).unwrap_or_else(|error| {
             // With the last options, a collection might never end.
             tracing::warn!(%error, "the state engine can't be measured, and collects no blobs");
-            (Usage::default(), (0.0, 1.0))
+            (FileUsage::default(), (0.0, 1.0))
         });
         let (ttl, (oldest, garbage_min)) = if self.damaged.is_known() {
             (None, (0.0, 1.0))
@@ -142,7 +142,7 @@ impl RocksEngine {
         self.db.set_options(&options).map_err(io::Error::other)
     }
 
-    fn usage(&self) -> io::Result<Usage> {
+    fn usage(&self) -> io::Result<FileUsage> {
         let files = self.db.live_files().map_err(io::Error::other)?;
         let (last, upper): (Vec<_>, _) = files.iter().partition(|it| it.level == LAST_LEVEL);
         // After a start, RocksDB learns the number of entries file by file.
@@ -153,7 +153,7 @@ impl RocksEngine {
         let [last, upper] = [last, upper].map(|it| it.into_iter().map(entries).sum::<u64>());
         let upper = upper + self.property(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE);
         let (stats, space) = (self.stats(), rustix::fs::statvfs(self.db.path())?);
-        Ok(Usage {
+        Ok(FileUsage {
             tables: stats.table_bytes,
             blobs: stats.blob_bytes,
             garbage: stats.blob_garbage_bytes,
@@ -181,7 +181,7 @@ mod tests {
     use rangekv_model::eval::View;
 
     /// 320 blob files of 32 MiB.
-    const LOADED: Usage = Usage {
+    const LOADED: FileUsage = FileUsage {
         tables: 200 * MIB,
         blobs: 10_240 * MIB,
         garbage: 0,

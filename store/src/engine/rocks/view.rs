@@ -1,7 +1,7 @@
 //! Reads and scans of RocksDB.
 
-use super::damage::{fatal, Damaged};
-use crate::engine::tombstone_spans::{OnRecord, Records, TombstoneSpans};
+use super::damage::{fatal, DamagedFiles};
+use crate::engine::tombstone_spans::{RecordCallback, RecordSource, TombstoneSpans};
 use bytes::Bytes;
 use rangekv_model::eval::{KeyedVisitor, View, Visitor};
 use rocksdb::perf::{PerfContext, PerfMetric};
@@ -36,14 +36,14 @@ pub(super) fn tombstones() -> u64 {
 }
 
 /// Counts of the entries that iterators have stepped over on this thread.
-struct Passed {
+struct IteratorSkips {
     entries: u64,
     tombstones: u64,
 }
 
-impl Passed {
+impl IteratorSkips {
     pub fn now() -> Self {
-        Passed {
+        IteratorSkips {
             entries: COUNTERS.with(|c| c.metric(PerfMetric::InternalKeySkippedCount)),
             tombstones: tombstones(),
         }
@@ -51,7 +51,7 @@ impl Passed {
 
     /// Records that were visited since then, and old versions of records.
     pub fn records_since(&self, reverse: bool) -> u64 {
-        let now = Passed::now();
+        let now = IteratorSkips::now();
         let entries = now.entries - self.entries;
         // Tombstones count as entries only on the way back.
         if reverse {
@@ -69,7 +69,7 @@ pub(super) fn count_old_versions(
     visit: Visitor<'_>,
     scan: impl FnOnce(Visitor<'_>),
 ) {
-    let before = Passed::now();
+    let before = IteratorSkips::now();
     let mut visited = 0;
     scan(&mut |key, value| {
         visited += 1;
@@ -115,7 +115,7 @@ pub(super) fn walk(
     options: ReadOptions,
     bounds: (&[u8], &[u8]),
     reverse: bool,
-    step: OnRecord<'_>,
+    step: RecordCallback<'_>,
 ) {
     let mut before = tombstones();
     let mut iterator = seek(db, options, bounds, reverse);
@@ -138,10 +138,10 @@ pub(super) fn walk(
 }
 
 /// The newest state. Each walk reads it anew.
-pub(super) struct Newest<'a>(pub(super) &'a DB);
+pub(super) struct LatestView<'a>(pub(super) &'a DB);
 
-impl Records for Newest<'_> {
-    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: OnRecord<'_>) {
+impl RecordSource for LatestView<'_> {
+    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: RecordCallback<'_>) {
         walk(self.0, ReadOptions::default(), (start, end), reverse, step);
     }
 }
@@ -158,7 +158,7 @@ pub(super) struct RocksSnapshot {
     old_versions: Arc<AtomicU64>,
     /// Of the records that were read with the block cache.
     cached_bytes: AtomicU64,
-    damaged: Arc<Damaged>,
+    damaged: Arc<DamagedFiles>,
 }
 
 impl RocksSnapshot {
@@ -167,7 +167,7 @@ impl RocksSnapshot {
         db: Arc<DB>,
         tombstone_spans: Arc<TombstoneSpans>,
         old_versions: Arc<AtomicU64>,
-        damaged: Arc<Damaged>,
+        damaged: Arc<DamagedFiles>,
     ) -> Self {
         let moment = tombstone_spans.moment();
         let snapshot = db.snapshot();
@@ -214,8 +214,8 @@ impl RocksSnapshot {
     }
 }
 
-impl Records for RocksSnapshot {
-    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: OnRecord<'_>) {
+impl RecordSource for RocksSnapshot {
+    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: RecordCallback<'_>) {
         if !self.fills_cache() {
             return walk(&self.db, self.options(), (start, end), reverse, step);
         }
@@ -283,22 +283,22 @@ impl View for RocksSnapshot {
 }
 
 /// A fixed state, for one scan of the newest state that needs several iterators.
-pub(super) struct Frozen<'a> {
+pub(super) struct ScanSnapshot<'a> {
     snapshot: rocksdb::Snapshot<'a>,
     db: &'a DB,
 }
 
-impl<'a> Frozen<'a> {
+impl<'a> ScanSnapshot<'a> {
     pub(super) fn new(db: &'a DB) -> Self {
-        Frozen {
+        ScanSnapshot {
             snapshot: db.snapshot(),
             db,
         }
     }
 }
 
-impl Records for Frozen<'_> {
-    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: OnRecord<'_>) {
+impl RecordSource for ScanSnapshot<'_> {
+    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: RecordCallback<'_>) {
         let mut options = ReadOptions::default();
         options.set_snapshot(&self.snapshot);
         walk(self.db, options, (start, end), reverse, step);

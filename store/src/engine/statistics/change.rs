@@ -1,11 +1,11 @@
 //! One step of the statistics: it changes the table, and collects the batch that keeps the disk the same.
 
-use super::indexes::{expiry_key, garbage_key, Owners};
-use super::table::{self, Accuracy, Bucket, Deferred, Table};
-use super::{summaries, State, Statistics};
+use super::indexes::{expiry_key, garbage_key, GarbageDetector};
+use super::table::{self, Accuracy, Bucket, BucketTable, DeferredKey};
+use super::{summaries, State, StatisticsEngine};
 use crate::engine::{Snapshot, WriteBatch};
 use bytes::Bytes;
-use rangekv_model::statistics::{Counts, Summary};
+use rangekv_model::statistics::{RecordCounts, RecordSummary};
 use std::cell::LazyCell;
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,17 +20,17 @@ pub(super) const DEFERRED_BYTES: usize = 384;
 /// their records are in memory: one scan reads them for less than their lookups.
 const DENSE_DELETIONS: (i64, i64) = (8, 64);
 
-pub(super) struct Change<'a> {
+pub(super) struct StatisticsUpdate<'a> {
     pub state: &'a mut State,
     pub batch: WriteBatch,
     /// Buckets for the journal.
     changed: Vec<u64>,
 }
 
-impl Statistics {
+impl StatisticsEngine {
     /// Runs `work` under the lock, and writes its batch together with the journal's record (counted-in-the-batch).
-    pub(super) fn change<T>(&self, work: impl FnOnce(&mut Change<'_>) -> T) -> T {
-        let mut change = Change {
+    pub(super) fn change<T>(&self, work: impl FnOnce(&mut StatisticsUpdate<'_>) -> T) -> T {
+        let mut change = StatisticsUpdate {
             state: &mut self.state.lock(),
             batch: WriteBatch::default(),
             changed: Vec::new(),
@@ -40,7 +40,7 @@ impl Statistics {
             let table = Arc::make_mut(&mut change.state.table);
             for id in &change.changed {
                 if table.get(*id).is_some_and(|it| {
-                    it.counts == Counts::default() && it.is_settled() && it.due_ms == u64::MAX
+                    it.counts == RecordCounts::default() && it.is_settled() && it.due_ms == u64::MAX
                 }) {
                     table.remove(*id);
                 }
@@ -55,7 +55,7 @@ impl Statistics {
     }
 
     /// The summary of the present record of `key`; `None` = a file must be read for it.
-    fn peek_summary(&self, key: &[u8], bucket: &Bucket) -> Option<Summary> {
+    fn peek_summary(&self, key: &[u8], bucket: &Bucket) -> Option<RecordSummary> {
         let mut found = None;
         if self
             .engine
@@ -73,8 +73,8 @@ impl Statistics {
     }
 }
 
-impl Change<'_> {
-    pub fn table(&mut self) -> &mut Table {
+impl StatisticsUpdate<'_> {
+    pub fn table(&mut self) -> &mut BucketTable {
         Arc::make_mut(&mut self.state.table)
     }
 
@@ -141,7 +141,7 @@ impl Change<'_> {
     }
 
     /// Updates the indexes for a record that `new` has replaced.
-    pub fn retire(&mut self, id: u64, key: &[u8], old: &Summary, new: &Summary) {
+    pub fn retire(&mut self, id: u64, key: &[u8], old: &RecordSummary, new: &RecordSummary) {
         if let Some(due_ms) = old.due_ms.filter(|_| old.due_ms != new.due_ms) {
             self.batch.delete(expiry_key(id, due_ms, key));
         }
@@ -151,8 +151,8 @@ impl Change<'_> {
     }
 
     /// Takes in the writes of `batch`, which the engine does not have yet (writes-read-no-file).
-    pub fn write(&mut self, statistics: &Statistics, batch: &WriteBatch) {
-        let Statistics { engine, model, .. } = statistics;
+    pub fn write(&mut self, statistics: &StatisticsEngine, batch: &WriteBatch) {
+        let StatisticsEngine { engine, model, .. } = statistics;
         self.batch = batch.clone();
         batch.delete_ranges.iter().for_each(|span| self.clear(span));
         // The last write of a key counts.
@@ -162,7 +162,10 @@ impl Change<'_> {
         );
         writes.sort_by_key(|&(id, key, _)| (id, key));
         writes.dedup_by(|a, b| a.1 == b.1);
-        let (before, mut owners) = (LazyCell::new(|| engine.snapshot()), Owners::default());
+        let (before, mut owners) = (
+            LazyCell::new(|| engine.snapshot()),
+            GarbageDetector::default(),
+        );
         for of_bucket in writes.chunk_by(|a, b| a.0 == b.0) {
             let (least, most) = DENSE_DELETIONS;
             let deletions = of_bucket.iter().filter(|it| it.2.is_none()).count() as i64;
@@ -171,7 +174,7 @@ impl Change<'_> {
             for &(id, key, record) in of_bucket {
                 let new = record
                     .as_ref()
-                    .map_or_else(Summary::default, |it| model.summarize(key, it));
+                    .map_or_else(RecordSummary::default, |it| model.summarize(key, it));
                 if let Some(owner) = owners.suspect(*model, key, new.extent) {
                     self.index_garbage(owner);
                 }
@@ -219,7 +222,7 @@ impl Change<'_> {
     }
 
     /// Leaves the old record of `key` to a later read, or its bucket to a recount.
-    fn defer(&mut self, id: u64, key: &[u8], before: &Snapshot, latest: Summary) {
+    fn defer(&mut self, id: u64, key: &[u8], before: &Snapshot, latest: RecordSummary) {
         if self.state.deferred_bytes >= DEFERRED_BYTES_MAX {
             let bucket = self.bucket(id);
             // The old record was probably like the new one.
@@ -230,7 +233,7 @@ impl Change<'_> {
         let (key, before) = (Bytes::copy_from_slice(key), before.clone());
         self.bucket(id)
             .deferred
-            .insert(key.clone(), Box::new(Deferred { before, latest }));
+            .insert(key.clone(), Box::new(DeferredKey { before, latest }));
         self.state.deferred_bytes += key.len() + DEFERRED_BYTES;
         self.state.deferred.push_back(key);
     }

@@ -8,10 +8,10 @@
 //! An entry may be stale. So whoever finds one looks at the records, and removes it if it is.
 
 use super::table::{self, Bucket, END};
-use super::{summaries, summary_at, Statistics};
+use super::{summaries, summary_at, StatisticsEngine};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
-use rangekv_model::statistics::{Extent, RecordModel};
+use rangekv_model::statistics::{ElementExtent, RecordModel};
 use std::collections::BTreeMap;
 
 const GARBAGE: [u8; 2] = [0, 0xfd];
@@ -52,23 +52,23 @@ pub(super) fn scan_expiries(
 
 /// Finds dead element records among records that come in key order.
 #[derive(Default)]
-pub(super) struct Owners {
+pub(super) struct GarbageDetector {
     /// The last metadata record that has element records.
     key: Vec<u8>,
     /// `None` = it is reported already.
-    extent: Option<Extent>,
+    extent: Option<ElementExtent>,
 }
 
-impl Owners {
+impl GarbageDetector {
     /// Takes in a record. Returns its owner, once, if no metadata record before it keeps it alive.
     pub fn suspect<'k>(
         &mut self,
         model: &dyn RecordModel,
         key: &'k [u8],
-        extent: Extent,
+        extent: ElementExtent,
     ) -> Option<&'k [u8]> {
         let Some(owner) = model.owner(key) else {
-            if extent != Extent::Empty {
+            if extent != ElementExtent::Empty {
                 key.clone_into(&mut self.key);
                 self.extent = Some(extent);
             }
@@ -84,7 +84,7 @@ impl Owners {
 }
 
 /// A page of an index.
-pub struct Found {
+pub struct IndexPage {
     /// The keys of metadata records, in order.
     pub keys: Vec<Bytes>,
     /// Where the next page begins; `None` = this is the last one.
@@ -93,7 +93,7 @@ pub struct Found {
     pub oldest_ms: Option<u64>,
 }
 
-impl Statistics {
+impl StatisticsEngine {
     /// Keys that are due at `now_ms`, in the buckets from `start` on. It reads up to twice `reads_max` entries, and leaves the rest of a bucket
     /// with more to the next pass. `wants` selects by a key or its prefix. Blocks, and fails at a damaged file; for one thread at a time.
     ///
@@ -105,7 +105,7 @@ impl Statistics {
         now_ms: u64,
         reads_max: usize,
         wants: &dyn Fn(&[u8]) -> bool,
-    ) -> Result<Found, String> {
+    ) -> Result<IndexPage, String> {
         self.state.lock().indexed = Some(BTreeMap::new());
         let snapshot = self.counted_snapshot();
         let (mut entries, mut earliest, mut next) = (Vec::new(), Vec::new(), None);
@@ -165,7 +165,7 @@ impl Statistics {
         });
         let oldest_ms = current.iter().map(|it| it.2).min();
         let keys = current.into_iter().map(|it| it.0).collect();
-        Ok(Found {
+        Ok(IndexPage {
             keys,
             next,
             oldest_ms,
@@ -173,7 +173,7 @@ impl Statistics {
     }
 
     /// Metadata records from `start` on with dead element records, among the next `reads_max` that may have some. Blocks.
-    pub fn garbage(&self, start: &[u8], reads_max: usize) -> Found {
+    pub fn garbage(&self, start: &[u8], reads_max: usize) -> IndexPage {
         let (view, mut entries) = (self.engine.snapshot(), Vec::new());
         view.scan(&garbage_key(start), &EXPIRIES, &mut |entry, stamp| {
             entries
@@ -196,7 +196,7 @@ impl Statistics {
             }
         });
         let keys = found.into_iter().map(|[owner, _]| owner).collect();
-        Found {
+        IndexPage {
             keys,
             next,
             oldest_ms: None,

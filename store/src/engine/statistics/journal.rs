@@ -7,8 +7,8 @@
 //! Record 0 is a checkpoint with all buckets. Each later one has those that a batch has changed. A new checkpoint begins a new generation,
 //! whose records overwrite the old ones. Values are varints.
 
-use super::table::{Bucket, Table, END};
-use crate::codec::{get_varint, put_varint, Corrupt};
+use super::table::{Bucket, BucketTable, END};
+use crate::codec::{get_varint, put_varint, CorruptBytes};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
 
@@ -40,9 +40,9 @@ pub fn key(number: u32) -> Vec<u8> {
 
 impl Journal {
     /// Fails if the records are damaged.
-    pub fn read(view: &dyn View) -> Result<(Journal, Table), String> {
+    pub fn read(view: &dyn View) -> Result<(Journal, BucketTable), String> {
         let (mut journal, mut table, mut goes_on) =
-            (Journal::default(), Table::default(), Ok(true));
+            (Journal::default(), BucketTable::default(), Ok(true));
         view.try_scan(&key(0), &key(u32::MAX), &mut |_, record| {
             goes_on = journal.replay(Bytes::copy_from_slice(record), &mut table);
             continue_if(goes_on == Ok(true))
@@ -53,7 +53,7 @@ impl Journal {
     }
 
     /// Returns false for a record of an earlier generation.
-    fn replay(&mut self, mut record: Bytes, table: &mut Table) -> Result<bool, Corrupt> {
+    fn replay(&mut self, mut record: Bytes, table: &mut BucketTable) -> Result<bool, CorruptBytes> {
         let generation = get_varint(&mut record)?;
         if generation < self.generation {
             return Ok(false);
@@ -94,7 +94,7 @@ impl Journal {
     }
 
     /// The key and the value of the next record, after the buckets `changed` have changed.
-    pub fn append(&mut self, table: &Table, changed: &[u64]) -> (Vec<u8>, Vec<u8>) {
+    pub fn append(&mut self, table: &BucketTable, changed: &[u64]) -> (Vec<u8>, Vec<u8>) {
         let is_checkpoint = self.bytes_left == 0;
         if is_checkpoint {
             (self.generation, self.next) = (self.generation + 1, 0);

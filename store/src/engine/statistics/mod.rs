@@ -19,31 +19,31 @@ mod staging;
 mod summaries;
 mod table;
 
-pub use indexes::Found;
+pub use indexes::IndexPage;
 pub use journal::key as journal_key;
 pub use summaries::RecentWrites;
 
-use super::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
+use super::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::meta;
-use crate::metrics::{Family, MetricKind, Unit};
+use crate::metrics::{MetricFamily, MetricKind, MetricUnit};
 use bytes::Bytes;
 use journal::Journal;
 use parking_lot::Mutex;
 use rangekv_model::eval::{View, Visitor};
-use rangekv_model::statistics::{Counts, RecordModel, StatisticsView, Summary};
+use rangekv_model::statistics::{RecordCounts, RecordModel, RecordSummary, StatisticsView};
 use recount::Recount;
 use snapshot::CountedSnapshot;
 use staging::CountingStager;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
-use table::{Accuracy, Table, END};
+use table::{Accuracy, BucketTable, END};
 
 /// So many bytes may be in memtables, where the engine's estimate of its size misses them.
 const UNFLUSHED_BYTES: u64 = 64 << 20;
 
 /// A state engine that counts its records, and indexes those that expire or may be garbage.
-pub struct Statistics {
+pub struct StatisticsEngine {
     engine: Arc<dyn StateEngine>,
     model: &'static dyn RecordModel,
     /// Held for a whole write.
@@ -58,7 +58,7 @@ pub struct Statistics {
 
 #[derive(Default)]
 struct State {
-    table: Arc<Table>,
+    table: Arc<BucketTable>,
     journal: Journal,
     recent: RecentWrites,
     /// The deferred keys, the oldest first, and their memory.
@@ -70,18 +70,18 @@ struct State {
     indexed: Option<BTreeMap<u64, u64>>,
 }
 
-fn summary_at(model: &dyn RecordModel, view: &dyn View, key: &[u8]) -> Summary {
-    let mut summary = Summary::default();
+fn summary_at(model: &dyn RecordModel, view: &dyn View, key: &[u8]) -> RecordSummary {
+    let mut summary = RecordSummary::default();
     view.peek(key, &mut |record| summary = model.summarize(key, record));
     summary
 }
 
-impl Statistics {
+impl StatisticsEngine {
     /// Reads the statistics of `engine`. All writes to it must go through the result. If they are damaged,
     /// everything is [counted anew](Self::recount).
-    pub fn open(engine: Arc<dyn StateEngine>, model: &'static dyn RecordModel) -> Statistics {
+    pub fn open(engine: Arc<dyn StateEngine>, model: &'static dyn RecordModel) -> StatisticsEngine {
         let read = Journal::read(&*engine.snapshot());
-        let it = Statistics {
+        let it = StatisticsEngine {
             engine,
             model,
             state: Mutex::default(),
@@ -112,7 +112,7 @@ impl Statistics {
     }
 
     /// Adds a cache for keys that are written again and again.
-    pub fn with_cache(self, recent: RecentWrites) -> Statistics {
+    pub fn with_cache(self, recent: RecentWrites) -> StatisticsEngine {
         self.state.lock().recent = recent;
         self
     }
@@ -120,7 +120,7 @@ impl Statistics {
     /// Removes all derived records.
     fn forget(&self) {
         self.change(|change| {
-            *change.table() = Table::default();
+            *change.table() = BucketTable::default();
             change.state.journal.restart();
             change
                 .batch
@@ -183,7 +183,12 @@ impl Statistics {
 
     /// Visits the prefix and the estimated counts of each bucket with records in `[start, end)`; an empty `end` = no bound. It reads no
     /// record. A bucket that a bound cuts is divided by its bytes in files. Without any, it counts where it begins.
-    pub fn each_bucket(&self, start: &Bytes, end: &Bytes, mut visit: impl FnMut(&[u8], Counts)) {
+    pub fn each_bucket(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        mut visit: impl FnMut(&[u8], RecordCounts),
+    ) {
         let table = self.state.lock().table.clone();
         let end = if end.is_empty() {
             table::prefix(END)
@@ -210,7 +215,7 @@ impl Statistics {
         }
     }
 
-    fn compression(&self, table: &Table) -> f64 {
+    fn compression(&self, table: &BucketTable) -> f64 {
         let (generation, known) = (self.engine.durable_generation(), *self.compression.lock());
         if let Some((_, ratio)) = known.filter(|it| it.0 == generation) {
             return ratio;
@@ -226,7 +231,7 @@ impl Statistics {
     }
 }
 
-impl View for Statistics {
+impl View for StatisticsEngine {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         Some(Box::new(self.counted_snapshot()))
     }
@@ -244,7 +249,7 @@ impl View for Statistics {
     }
 }
 
-impl StateEngine for Statistics {
+impl StateEngine for StatisticsEngine {
     fn below(&self) -> Option<&dyn StateEngine> {
         Some(&*self.engine)
     }
@@ -273,23 +278,28 @@ impl StateEngine for Statistics {
         Arc::new(self.counted_snapshot())
     }
 
-    fn stage(&self) -> std::io::Result<Box<dyn Stager>> {
+    fn stage(&self) -> std::io::Result<Box<dyn SnapshotStager>> {
         Ok(Box::new(CountingStager::new(
             self.engine.stage()?,
             self.model,
         )))
     }
 
-    fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn Staged>, puts: &WriteBatch) {
+    fn install(
+        &self,
+        clear: &[(Bytes, Bytes)],
+        staged: Box<dyn StagedSnapshot>,
+        puts: &WriteBatch,
+    ) {
         self.install_counted(clear, staged, puts);
     }
 
-    fn families(&self) -> Vec<Family> {
+    fn families(&self) -> Vec<MetricFamily> {
         let help = "Slots of a database, or parts of a table, that this store has yet to count again. DBSIZE scans them meanwhile.";
         let mut families = self.engine.families();
-        families.push(Family::number(
+        families.push(MetricFamily::number(
             MetricKind::Gauge,
-            Unit::Count,
+            MetricUnit::Count,
             "rangekv_recount_backlog",
             help,
             self.recount_backlog(),

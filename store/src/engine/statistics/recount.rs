@@ -1,14 +1,14 @@
 //! The reads that writes have left undone: the old records of deferred keys, and the buckets whose counts are estimates.
 
 use super::change::DEFERRED_BYTES;
-use super::indexes::Owners;
+use super::indexes::GarbageDetector;
 use super::table::{self, Accuracy, END};
-use super::{summaries, Statistics};
+use super::{summaries, StatisticsEngine};
 use crate::engine::Snapshot;
 use crate::meta;
 use bytes::Bytes;
 use rangekv_model::eval::continue_if;
-use rangekv_model::statistics::{Counts, Summary};
+use rangekv_model::statistics::{RecordCounts, RecordSummary};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
@@ -22,21 +22,21 @@ pub(super) struct Recount {
     snapshot: Snapshot,
     next: Bytes,
     /// What was read so far, less the estimate at the moment of the snapshot.
-    correction: Counts,
-    owners: Owners,
+    correction: RecordCounts,
+    owners: GarbageDetector,
 }
 
 /// The read of a deferred key's old record.
-struct Read {
+struct DeferredRead {
     id: u64,
     key: Bytes,
     before: Snapshot,
     may_be_stored: bool,
     /// `None` = it has failed.
-    old: Option<Summary>,
+    old: Option<RecordSummary>,
 }
 
-impl Statistics {
+impl StatisticsEngine {
     /// Reads the old records of up to `keys_max` deferred keys, and returns how many. Blocks; several threads may call it.
     pub fn read_deferred(&self, keys_max: usize) -> usize {
         let (taken, mut reads) = self.change(|change| {
@@ -47,7 +47,7 @@ impl Statistics {
                 let id = table::bucket_of(&key)?;
                 let bucket = state.table.get(id)?;
                 let before = bucket.deferred.get(&key)?.before.clone();
-                Some(Read {
+                Some(DeferredRead {
                     id,
                     key,
                     before,
@@ -68,7 +68,7 @@ impl Statistics {
             }
         }
         self.change(|change| {
-            for Read {
+            for DeferredRead {
                 id,
                 before,
                 key,
@@ -174,8 +174,10 @@ impl Statistics {
         let (id, _) = { all }
             .find(|(_, it)| it.accuracy != Accuracy::Exact)
             .filter(|_| state.installations == 0)?;
-        let (bucket, mut correction) =
-            (Arc::make_mut(&mut state.table).entry(id), Counts::default());
+        let (bucket, mut correction) = (
+            Arc::make_mut(&mut state.table).entry(id),
+            RecordCounts::default(),
+        );
         bucket.deferred.clear();
         (bucket.accuracy, *last) = (Accuracy::Recounting, id);
         correction -= bucket.counts;
@@ -184,7 +186,7 @@ impl Statistics {
             snapshot: self.engine.snapshot(),
             next: table::prefix(id),
             correction,
-            owners: Owners::default(),
+            owners: GarbageDetector::default(),
         })
     }
 

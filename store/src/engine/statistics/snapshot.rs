@@ -1,12 +1,12 @@
 //! A snapshot of the records, with the statistics of the same moment.
 
 use super::indexes::scan_expiries;
-use super::table::{self, Accuracy, Bucket, Table};
+use super::table::{self, Accuracy, Bucket, BucketTable};
 use super::{summaries, summary_at};
 use crate::engine::Snapshot;
 use bytes::Bytes;
 use rangekv_model::eval::{KeyedVisitor, View, Visitor};
-use rangekv_model::statistics::{Counts, RecordModel, StatisticsView, Sum};
+use rangekv_model::statistics::{RecordCounts, RecordModel, StatisticsView, SumQuery};
 use std::sync::Arc;
 
 /// A bucket with more deferred or due keys is scanned, page by page.
@@ -15,7 +15,7 @@ const READS_MAX: usize = 4_096;
 #[derive(Clone)]
 pub(super) struct CountedSnapshot {
     pub records: Snapshot,
-    pub table: Arc<Table>,
+    pub table: Arc<BucketTable>,
     pub model: &'static dyn RecordModel,
 }
 
@@ -26,7 +26,7 @@ impl CountedSnapshot {
         (id, bucket): (u64, &Bucket),
         now_ms: u64,
         mut on_read: impl FnMut(),
-    ) -> Option<Counts> {
+    ) -> Option<RecordCounts> {
         if bucket.accuracy != Accuracy::Exact || bucket.deferred.len() > READS_MAX {
             return None;
         }
@@ -63,7 +63,7 @@ impl CountedSnapshot {
 }
 
 impl StatisticsView for CountedSnapshot {
-    fn sum(&self, start: &Bytes, end: &Bytes, sum: Sum<'_>) -> (Bytes, Bytes) {
+    fn sum(&self, start: &Bytes, end: &Bytes, sum: SumQuery<'_>) -> (Bytes, Bytes) {
         let listed_end = table::prefix(self.table.listed_until)
             .min(end.clone())
             .max(start.clone());

@@ -1,37 +1,37 @@
 //! Counts a received snapshot while it arrives. Only its buckets that need index entries are read again.
 
-use super::indexes::Owners;
-use super::table::{self, Bucket, Table, END};
-use super::Statistics;
-use crate::engine::{Staged, Stager, WriteBatch};
+use super::indexes::GarbageDetector;
+use super::table::{self, Bucket, BucketTable, END};
+use super::StatisticsEngine;
+use crate::engine::{SnapshotStager, StagedSnapshot, WriteBatch};
 use bytes::Bytes;
 use rangekv_model::statistics::RecordModel;
 use std::any::Any;
 use std::io;
 
 pub(super) struct CountingStager {
-    stager: Box<dyn Stager>,
+    stager: Box<dyn SnapshotStager>,
     model: &'static dyn RecordModel,
-    table: Table,
-    owners: Owners,
+    table: BucketTable,
+    owners: GarbageDetector,
 }
 
-struct CountedStaged(Box<dyn Staged>, Table);
+struct CountedStagedSnapshot(Box<dyn StagedSnapshot>, BucketTable);
 
 impl CountingStager {
-    pub fn new(stager: Box<dyn Stager>, model: &'static dyn RecordModel) -> Self {
-        let mut table = Table::default();
+    pub fn new(stager: Box<dyn SnapshotStager>, model: &'static dyn RecordModel) -> Self {
+        let mut table = BucketTable::default();
         table.listed_until = END;
         CountingStager {
             stager,
             model,
             table,
-            owners: Owners::default(),
+            owners: GarbageDetector::default(),
         }
     }
 }
 
-impl Stager for CountingStager {
+impl SnapshotStager for CountingStager {
     fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         if let Some(id) = table::bucket_of(key) {
             let (bucket, summary) = (self.table.entry(id), self.model.summarize(key, value));
@@ -48,12 +48,15 @@ impl Stager for CountingStager {
         self.stager.add(key, value)
     }
 
-    fn finish(self: Box<Self>) -> io::Result<Box<dyn Staged>> {
-        Ok(Box::new(CountedStaged(self.stager.finish()?, self.table)))
+    fn finish(self: Box<Self>) -> io::Result<Box<dyn StagedSnapshot>> {
+        Ok(Box::new(CountedStagedSnapshot(
+            self.stager.finish()?,
+            self.table,
+        )))
     }
 }
 
-impl Staged for CountedStaged {
+impl StagedSnapshot for CountedStagedSnapshot {
     fn records(&self) -> u64 {
         self.0.records()
     }
@@ -63,15 +66,15 @@ impl Staged for CountedStaged {
     }
 }
 
-impl Statistics {
+impl StatisticsEngine {
     /// Other ranges are written meanwhile, so the counts can't change in the same step. The buckets are estimates until after it.
     pub(super) fn install_counted(
         &self,
         clear: &[(Bytes, Bytes)],
-        staged: Box<dyn Staged>,
+        staged: Box<dyn StagedSnapshot>,
         puts: &WriteBatch,
     ) {
-        let CountedStaged(staged, new) = *staged
+        let CountedStagedSnapshot(staged, new) = *staged
             .as_any()
             .downcast()
             .expect("staged by another engine");

@@ -4,7 +4,7 @@
 //! larger than memory, while their summaries are not.
 //!
 //! ```text
-//! 00 FB | key | 00    two varints, as in `Packed`
+//! 00 FB | key | 00    two varints, as in `PackedSummary`
 //! ```
 //!
 //! Invariant summary-is-current: a stored summary is that of its key's present record, and its bucket is marked. A large record may lack one.
@@ -12,17 +12,17 @@
 use crate::codec::{get_varint, put_varint};
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use rangekv_model::statistics::{Counts, Extent, RecordModel, Summary};
+use rangekv_model::statistics::{ElementExtent, RecordCounts, RecordModel, RecordSummary};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 /// From this size on, a record's summary is stored, bytes.
 pub(super) const LARGE_BYTES: i64 = 1 << 10;
 
 /// The bytes, with a bit each for `keys` and `expiring`; the expiry. Of an element record it keeps only the counts.
-type Packed = [u64; 2];
+type PackedSummary = [u64; 2];
 
 /// With 64 bits of the key's hash. All zeros = unused.
-type Entry = (u64, Packed);
+type Entry = (u64, PackedSummary);
 
 /// A direct-mapped cache of the summaries that were written last. The default holds nothing.
 #[derive(Default)]
@@ -43,7 +43,7 @@ impl RecentWrites {
     }
 
     /// Notes a write, and returns the summary of the one before it, if that is known.
-    pub(super) fn replace(&mut self, key: &[u8], new: &Summary) -> Option<Summary> {
+    pub(super) fn replace(&mut self, key: &[u8], new: &RecordSummary) -> Option<RecordSummary> {
         let hash = xxh3_128_with_seed(key, self.seed);
         let (at, hash) = (
             (hash as usize).checked_rem(self.entries.len())?,
@@ -60,14 +60,14 @@ pub(super) fn stored_key(key: &[u8]) -> Bytes {
 }
 
 /// `None` = such a summary is not stored.
-pub(super) fn encode(summary: &Summary) -> Option<Vec<u8>> {
+pub(super) fn encode(summary: &RecordSummary) -> Option<Vec<u8>> {
     let packed = (summary.counts.bytes >= LARGE_BYTES).then(|| pack(summary))??;
     let mut value = Vec::new();
     packed.into_iter().for_each(|it| put_varint(&mut value, it));
     Some(value)
 }
 
-pub(super) fn decode(value: &[u8]) -> Option<Summary> {
+pub(super) fn decode(value: &[u8]) -> Option<RecordSummary> {
     let mut value = Bytes::copy_from_slice(value);
     Some(unpack([
         get_varint(&mut value).ok()?,
@@ -81,7 +81,7 @@ pub(super) fn read(
     view: &dyn View,
     keys: &[Bytes],
     are_stored: bool,
-) -> Result<Vec<Summary>, String> {
+) -> Result<Vec<RecordSummary>, String> {
     let mut found = vec![None; keys.len()];
     if are_stored {
         let stored = Vec::from_iter(keys.iter().map(|key| stored_key(key)));
@@ -96,16 +96,16 @@ pub(super) fn read(
 }
 
 /// `None` = it does not fit.
-fn pack(summary: &Summary) -> Option<Packed> {
+fn pack(summary: &RecordSummary) -> Option<PackedSummary> {
     let it = summary.counts;
     let packed = [it.bytes << 2 | it.keys << 1 | it.expiring, it.expiry_sum_ms].map(|it| it as u64);
     (it.keys == 0 || unpack(packed) == *summary).then_some(packed)
 }
 
-fn unpack([bits, expiry_ms]: Packed) -> Summary {
+fn unpack([bits, expiry_ms]: PackedSummary) -> RecordSummary {
     let bits = bits as i64;
-    Summary {
-        counts: Counts {
+    RecordSummary {
+        counts: RecordCounts {
             records: (bits != 0).into(),
             bytes: bits >> 2,
             keys: bits >> 1 & 1,
@@ -114,6 +114,6 @@ fn unpack([bits, expiry_ms]: Packed) -> Summary {
             with_expiring_fields: 0,
         },
         due_ms: (bits & 1 == 1).then_some(expiry_ms),
-        extent: Extent::Empty,
+        extent: ElementExtent::Empty,
     }
 }

@@ -8,7 +8,7 @@ use crate::meta;
 use bytes::Bytes;
 use rangekv_model::keyspace::{STREAM_TAG, TABLE_TAG};
 use rangekv_model::slots;
-use rangekv_model::statistics::{Counts, Summary};
+use rangekv_model::statistics::{RecordCounts, RecordSummary};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -92,28 +92,28 @@ pub(super) enum Accuracy {
 
 /// A key that was written while its old record was on disk only. The counts still include that record.
 #[derive(Clone)]
-pub(super) struct Deferred {
+pub(super) struct DeferredKey {
     /// Has the old record.
     pub before: Snapshot,
     /// Of the present record.
-    pub latest: Summary,
+    pub latest: RecordSummary,
 }
 
 #[derive(Clone)]
 pub(super) struct Bucket {
-    pub counts: Counts,
+    pub counts: RecordCounts,
     pub accuracy: Accuracy,
     /// No record is due before this time, ms since the Unix epoch.
     pub due_ms: u64,
     /// Some of its records may have a [stored summary](super::summaries).
     pub has_summaries: bool,
-    pub deferred: BTreeMap<Bytes, Box<Deferred>>,
+    pub deferred: BTreeMap<Bytes, Box<DeferredKey>>,
 }
 
 impl Bucket {
     pub fn new(is_exact: bool) -> Bucket {
         Bucket {
-            counts: Counts::default(),
+            counts: RecordCounts::default(),
             accuracy: if is_exact {
                 Accuracy::Exact
             } else {
@@ -138,14 +138,14 @@ impl Bucket {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Table {
+pub(super) struct BucketTable {
     /// A write beside a snapshot copies only the groups that it changes.
     groups: BTreeMap<u64, Arc<BTreeMap<u64, Bucket>>>,
     /// A bucket below this id has no records unless it is listed.
     pub listed_until: u64,
 }
 
-impl Table {
+impl BucketTable {
     pub fn get(&self, id: u64) -> Option<&Bucket> {
         self.groups.get(&group_of(id))?.get(&id)
     }

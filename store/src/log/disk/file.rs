@@ -13,7 +13,7 @@
     reason = "the shell: owns files and a thread that prepares them"
 )]
 
-use super::segment_cleaner::{BackgroundJob, Janitor};
+use super::segment_cleaner::{BackgroundJob, FileJobThread};
 use super::{LogDisk, SegmentReader, SyncWork};
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, OpenOptions};
@@ -40,7 +40,7 @@ pub struct FileDisk {
     retired: HashSet<u64>,
     /// Files that can become segments, filled and synced, each with the number of the background job that gives it its name.
     spares: Vec<(u64, PathBuf)>,
-    janitor: Janitor,
+    janitor: FileJobThread,
     /// Segments up to this one are retired or removed, though the janitor may not have come to their files yet.
     unlisted_through: u64,
     /// Prepares one spare file, so that a new segment need not wait for it.
@@ -58,7 +58,8 @@ impl FileDisk {
             )
         };
         fs::create_dir_all(dir).map_err(|error| context("cannot make", error))?;
-        let mut janitor = Janitor::start(dir).map_err(|error| context("cannot read", error))?;
+        let mut janitor =
+            FileJobThread::start(dir).map_err(|error| context("cannot read", error))?;
         let mut spares = Vec::new();
         let mut next_spare = 0;
         for item in fs::read_dir(dir).map_err(|error| context("cannot read", error))? {
@@ -148,13 +149,13 @@ impl FileDisk {
         // A full disk may need the space of what is being removed.
         self.janitor.wait()?;
         let path = self.spare_path();
-        fill(path, capacity, Waiting::Yes)
+        fill(path, capacity, FillMode::Yes)
     }
 }
 
 /// Whether the log waits while a file is filled.
 #[derive(Clone, Copy, PartialEq)]
-enum Waiting {
+enum FillMode {
     /// The log waits.
     Yes,
     /// The log goes on. Its own syncs should not wait behind many zeros, so the file is synced
@@ -164,7 +165,7 @@ enum Waiting {
 }
 
 /// Writes a file of zeros, durably except for its name.
-fn fill(path: PathBuf, capacity: u64, waiting: Waiting) -> io::Result<PathBuf> {
+fn fill(path: PathBuf, capacity: u64, waiting: FillMode) -> io::Result<PathBuf> {
     let temporary = path.with_extension("tmp");
     let written = (|| {
         let file = File::create(&temporary)?;
@@ -174,7 +175,7 @@ fn fill(path: PathBuf, capacity: u64, waiting: Waiting) -> io::Result<PathBuf> {
             let n = zeros.len().min((capacity - offset) as usize);
             file.write_all_at(&zeros[..n], offset)?;
             offset += n as u64;
-            if waiting == Waiting::No {
+            if waiting == FillMode::No {
                 file.sync_data()?;
             }
         }
@@ -226,7 +227,7 @@ impl LogDisk for FileDisk {
         if self.spares.is_empty() {
             let spare = self.spare_path();
             let thread = std::thread::Builder::new().name("log-spare".into());
-            match thread.spawn(move || fill(spare, capacity, Waiting::No)) {
+            match thread.spawn(move || fill(spare, capacity, FillMode::No)) {
                 Ok(filling) => self.filling = Some(filling),
                 Err(error) => tracing::warn!(%error, "no thread to prepare a log segment"),
             }

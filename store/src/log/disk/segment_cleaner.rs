@@ -22,7 +22,7 @@ pub(super) enum BackgroundJob {
 }
 
 /// Does background jobs in their order. Dropping it waits for them.
-pub(super) struct Janitor {
+pub(super) struct FileJobThread {
     background_jobs: Option<Sender<BackgroundJob>>,
     /// A message for each background job that is durable. The thread ends at its first error.
     done: Receiver<()>,
@@ -31,7 +31,7 @@ pub(super) struct Janitor {
     ended: u64,
 }
 
-impl Janitor {
+impl FileJobThread {
     /// Starts the thread for the files in `dir`.
     pub fn start(dir: &Path) -> io::Result<Self> {
         let dir = File::open(dir)?;
@@ -48,7 +48,7 @@ impl Janitor {
             Ok(())
         };
         let thread = std::thread::Builder::new().name("log-janitor".into());
-        Ok(Janitor {
+        Ok(FileJobThread {
             background_jobs: Some(background_jobs),
             done,
             thread: Some(thread.spawn(run)?),
@@ -97,7 +97,7 @@ impl Janitor {
     }
 }
 
-impl Drop for Janitor {
+impl Drop for FileJobThread {
     fn drop(&mut self) {
         if let Err(error) = self.end() {
             tracing::warn!(%error, "an old log segment could not be removed");

@@ -20,12 +20,12 @@ pub struct Crash {
     /// Number of unsynced writes that survive, oldest first.
     pub keep: usize,
     /// Damage to the last surviving write.
-    pub torn: Option<Torn>,
+    pub torn: Option<TornWrite>,
 }
 
 /// The shape of a torn write. Offsets count from its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Torn {
+pub enum TornWrite {
     /// Bytes from this offset on were never written.
     Cut(usize),
     /// Bytes from this offset on are zeros: the length reached the disk, the data did not.
@@ -38,7 +38,7 @@ struct DiskContents {
     /// Segments that are no longer listed.
     retired: BTreeMap<u64, Vec<u8>>,
     /// Unsynced writes, oldest first.
-    unsynced: Vec<Write>,
+    unsynced: Vec<UnsyncedWrite>,
     /// Contents of a removed segment, for the next one.
     spare: Option<Vec<u8>>,
     lying: bool,
@@ -50,7 +50,7 @@ struct DiskContents {
 }
 
 /// A write that can be undone.
-struct Write {
+struct UnsyncedWrite {
     /// Its number among all writes.
     number: u64,
     id: u64,
@@ -110,8 +110,8 @@ impl SimDisk {
         let last = unsynced.len().saturating_sub(1);
         for (i, write) in unsynced.iter_mut().enumerate() {
             match crash.torn {
-                Some(Torn::Cut(at)) if i == last => write.new.truncate(at),
-                Some(Torn::Zero(at)) if i == last => {
+                Some(TornWrite::Cut(at)) if i == last => write.new.truncate(at),
+                Some(TornWrite::Zero(at)) if i == last => {
                     write.new.iter_mut().skip(at).for_each(|byte| *byte = 0);
                 }
                 _ => {}
@@ -224,7 +224,7 @@ impl LogDisk for SimDisk {
         put(file, offset, bytes);
         state.writes += 1;
         let number = state.writes;
-        state.unsynced.push(Write {
+        state.unsynced.push(UnsyncedWrite {
             number,
             id,
             offset,

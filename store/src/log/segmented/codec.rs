@@ -140,7 +140,7 @@ const TOMBSTONE: u8 = 6;
 
 /// One operation, as replay sees it.
 #[derive(Debug, PartialEq)]
-pub(super) enum Op {
+pub(super) enum LogOperation {
     /// Consecutive entries, at least one.
     Append(RangeId, Vec<Entry>),
     HardState(RangeId, HardState),
@@ -223,38 +223,41 @@ fn put_state(out: &mut Vec<u8>, hard_state: &HardState) {
 
 /// A payload with a valid checksum that still does not decode.
 #[derive(Debug, PartialEq)]
-pub(super) struct Malformed(pub(super) &'static str);
+pub(super) struct MalformedPayload(pub(super) &'static str);
 
 /// Reads a payload's operations.
-pub(super) struct Ops<'a> {
+pub(super) struct LogOperationReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Ops<'a> {
+impl<'a> LogOperationReader<'a> {
     pub(super) fn new(payload: &'a [u8]) -> Self {
-        Ops { rest: payload }
+        LogOperationReader { rest: payload }
     }
 
     /// The next operation; `None` at the end.
-    pub(super) fn next(&mut self) -> Result<Option<Op>, Malformed> {
+    pub(super) fn next(&mut self) -> Result<Option<LogOperation>, MalformedPayload> {
         let Some((&kind, rest)) = self.rest.split_first() else {
             return Ok(None);
         };
         self.rest = rest;
         let group = RangeId(self.varint()?);
         Ok(Some(match kind {
-            APPEND => Op::Append(group, self.entries()?),
-            HARD_STATE => Op::HardState(group, self.state()?),
-            COMPACT => Op::Compact(group, self.varint()?, self.varint()?),
-            RESET => Op::Reset(group, self.varint()?, self.varint()?, self.state()?),
-            DESTROY => Op::Destroy(group, self.grave()?),
-            TOMBSTONE => Op::Tombstone(group, self.grave()?),
-            _ => return Err(Malformed("unknown operation")),
+            APPEND => LogOperation::Append(group, self.entries()?),
+            HARD_STATE => LogOperation::HardState(group, self.state()?),
+            COMPACT => LogOperation::Compact(group, self.varint()?, self.varint()?),
+            RESET => LogOperation::Reset(group, self.varint()?, self.varint()?, self.state()?),
+            DESTROY => LogOperation::Destroy(group, self.grave()?),
+            TOMBSTONE => LogOperation::Tombstone(group, self.grave()?),
+            _ => return Err(MalformedPayload("unknown operation")),
         }))
     }
 
     /// The entries of the next append to this group; `None` if none follows.
-    pub(super) fn next_entries_of(&mut self, of: RangeId) -> Result<Option<Vec<Entry>>, Malformed> {
+    pub(super) fn next_entries_of(
+        &mut self,
+        of: RangeId,
+    ) -> Result<Option<Vec<Entry>>, MalformedPayload> {
         while let Some((&kind, rest)) = self.rest.split_first() {
             if kind != APPEND {
                 self.next()?;
@@ -269,7 +272,7 @@ impl<'a> Ops<'a> {
         Ok(None)
     }
 
-    fn skip_entries(&mut self) -> Result<(), Malformed> {
+    fn skip_entries(&mut self) -> Result<(), MalformedPayload> {
         let (_first, count) = (self.varint()?, self.varint()?);
         for _ in 0..count {
             self.take(1)?;
@@ -281,20 +284,22 @@ impl<'a> Ops<'a> {
         Ok(())
     }
 
-    fn entries(&mut self) -> Result<Vec<Entry>, Malformed> {
+    fn entries(&mut self) -> Result<Vec<Entry>, MalformedPayload> {
         let first = self.varint()?;
         let count = self.varint()?;
         if count == 0 || first == 0 {
-            return Err(Malformed("append of nothing"));
+            return Err(MalformedPayload("append of nothing"));
         }
         let mut entries = Vec::with_capacity(count.min(4096) as usize);
         for i in 0..count {
-            let index = first.checked_add(i).ok_or(Malformed("index overflow"))?;
+            let index = first
+                .checked_add(i)
+                .ok_or(MalformedPayload("index overflow"))?;
             let entry_type = match self.take(1)?[0] {
                 0 => EntryType::EntryNormal,
                 1 => EntryType::EntryConfChange,
                 2 => EntryType::EntryConfChangeV2,
-                _ => return Err(Malformed("unknown entry type")),
+                _ => return Err(MalformedPayload("unknown entry type")),
             };
             let term = self.varint()?;
             let (context, data) = (self.varint()?, self.varint()?);
@@ -312,7 +317,7 @@ impl<'a> Ops<'a> {
         Ok(entries)
     }
 
-    fn state(&mut self) -> Result<HardState, Malformed> {
+    fn state(&mut self) -> Result<HardState, MalformedPayload> {
         let (term, vote, commit) = (self.varint()?, self.varint()?, self.varint()?);
         Ok(HardState {
             term,
@@ -322,25 +327,26 @@ impl<'a> Ops<'a> {
         })
     }
 
-    fn grave(&mut self) -> Result<Tombstone, Malformed> {
+    fn grave(&mut self) -> Result<Tombstone, MalformedPayload> {
         Ok(Tombstone {
             replica: ReplicaId(self.varint()?),
             conf_version: self.varint()?,
         })
     }
 
-    fn take(&mut self, n: u64) -> Result<&'a [u8], Malformed> {
-        let n = usize::try_from(n).map_err(|_| Malformed("length overflow"))?;
+    fn take(&mut self, n: u64) -> Result<&'a [u8], MalformedPayload> {
+        let n = usize::try_from(n).map_err(|_| MalformedPayload("length overflow"))?;
         let (taken, rest) = self
             .rest
             .split_at_checked(n)
-            .ok_or(Malformed("operation cut short"))?;
+            .ok_or(MalformedPayload("operation cut short"))?;
         self.rest = rest;
         Ok(taken)
     }
 
-    fn varint(&mut self) -> Result<u64, Malformed> {
-        let (value, size) = varint::get(self.rest).map_err(|error| Malformed(error.text()))?;
+    fn varint(&mut self) -> Result<u64, MalformedPayload> {
+        let (value, size) =
+            varint::get(self.rest).map_err(|error| MalformedPayload(error.text()))?;
         self.rest = &self.rest[size..];
         Ok(value)
     }
@@ -385,25 +391,28 @@ mod tests {
         put_destroy(&mut out, group, grave);
         put_tombstone(&mut out, group, grave);
         let expected = [
-            Op::Append(group, vec![entry, next]),
-            Op::HardState(group, hard_state.clone()),
-            Op::Compact(group, 1 << 20, 3),
-            Op::Reset(group, 5, 5, hard_state),
-            Op::Destroy(group, grave),
-            Op::Tombstone(group, grave),
+            LogOperation::Append(group, vec![entry, next]),
+            LogOperation::HardState(group, hard_state.clone()),
+            LogOperation::Compact(group, 1 << 20, 3),
+            LogOperation::Reset(group, 5, 5, hard_state),
+            LogOperation::Destroy(group, grave),
+            LogOperation::Tombstone(group, grave),
         ];
-        let mut ops = Ops::new(&out);
+        let mut ops = LogOperationReader::new(&out);
         for op in expected {
             assert_eq!(ops.next(), Ok(Some(op)));
         }
         assert_eq!(ops.next(), Ok(None));
-        let mut ops = Ops::new(&out);
+        let mut ops = LogOperationReader::new(&out);
         assert_eq!(ops.next_entries_of(group).unwrap().unwrap().len(), 2);
         assert_eq!(ops.next_entries_of(group), Ok(None));
-        assert_eq!(Ops::new(&out).next_entries_of(RangeId(1)), Ok(None));
+        assert_eq!(
+            LogOperationReader::new(&out).next_entries_of(RangeId(1)),
+            Ok(None)
+        );
         // Every shorter prefix either ends between two operations or is refused; none panics.
         for len in 0..out.len() {
-            let mut ops = Ops::new(&out[..len]);
+            let mut ops = LogOperationReader::new(&out[..len]);
             while let Ok(Some(_)) = ops.next() {}
         }
     }

@@ -3,7 +3,7 @@
 //! Invariants: places ascend, without gaps, and the last one ends before `next`. The valid copy of an entry begins at
 //! its place's offset or after it. A later record overwrites earlier copies, so each overwriting append begins a place.
 
-use super::codec::{self, Ops, RECORD_HEADER_BYTES};
+use super::codec::{self, LogOperationReader, RECORD_HEADER_BYTES};
 use crate::log::disk::SegmentReader;
 use crate::log::entry_bytes;
 use raft::eraftpb::Entry;
@@ -16,7 +16,7 @@ const PLACE_BYTES: u64 = 256 << 10;
 
 /// An extent of entries that were written one after another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct EntryLocation {
     first_index: u64,
     segment: u64,
     /// Where the record of its first entry begins, bytes.
@@ -27,22 +27,22 @@ struct Place {
 
 /// The locations of one group's entries in the log's segments.
 #[derive(Debug)]
-pub(super) struct Places {
-    places: VecDeque<Place>,
+pub(super) struct EntryLocations {
+    places: VecDeque<EntryLocation>,
     /// Index of the next entry.
     next: u64,
 }
 
-impl Default for Places {
+impl Default for EntryLocations {
     fn default() -> Self {
-        Places {
+        EntryLocations {
             places: VecDeque::new(),
             next: 1,
         }
     }
 }
 
-impl Places {
+impl EntryLocations {
     /// Entries from `first_index` to `last_index` were written in the record at `offset` of `segment`.
     pub(super) fn append(
         &mut self,
@@ -66,7 +66,7 @@ impl Places {
             Some(last) if follows && last.segment == segment && last.bytes < PLACE_BYTES => {
                 last.bytes += bytes;
             }
-            _ => self.places.push_back(Place {
+            _ => self.places.push_back(EntryLocation {
                 first_index,
                 segment,
                 offset,
@@ -185,7 +185,7 @@ pub(super) fn read(
 /// The group's entries in this record, as it leaves them: a later append overwrites an earlier one.
 fn entries_of(group: RangeId, record: &[u8]) -> io::Result<Vec<Entry>> {
     let mut entries: Vec<Entry> = Vec::new();
-    let mut ops = Ops::new(&record[RECORD_HEADER_BYTES..]);
+    let mut ops = LogOperationReader::new(&record[RECORD_HEADER_BYTES..]);
     while let Some(appended) = ops.next_entries_of(group).map_err(|error| gone(error.0))? {
         let kept = entries.partition_point(|entry| entry.index < appended[0].index);
         entries.truncate(kept);
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn places_follow_what_is_appended_overwritten_and_removed() {
-        let mut places = Places::default();
+        let mut places = EntryLocations::default();
         assert_eq!(places.after(), 0);
         places.reset(10);
         assert_eq!(places.after(), 10);

@@ -1,8 +1,8 @@
 //! The log's index of one group: which segments hold its live data, and how large it is. The
 //! raft storage above keeps the entries themselves.
 
-use super::entry_locations::Places;
-use super::Segment;
+use super::entry_locations::EntryLocations;
+use super::SegmentInfo;
 use raft::eraftpb::HardState;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,20 +21,20 @@ pub(super) struct GroupIndex {
     /// Index of the first of `sizes`: `truncated_index + 1`, except in the middle of a replay.
     first_index: u64,
     sizes: VecDeque<u32>,
-    runs: VecDeque<Run>,
+    runs: VecDeque<EntryRun>,
     bytes: u64,
     /// Where entries lie, also truncated ones.
-    pub(super) places: Places,
+    pub(super) places: EntryLocations,
 }
 
 /// Entries from `first_index` up to the next run lie in `segment`.
 #[derive(Debug)]
-struct Run {
+struct EntryRun {
     segment: u64,
     first_index: u64,
 }
 
-pub(super) type Segments = BTreeMap<u64, Segment>;
+pub(super) type Segments = BTreeMap<u64, SegmentInfo>;
 
 fn release(segments: &mut Segments, segment: u64, entries: u64) {
     let segment = segments
@@ -106,7 +106,7 @@ impl GroupIndex {
             .expect("the segment is being written")
             .live += pushed;
         if self.runs.back().is_none_or(|run| run.segment != segment) {
-            self.runs.push_back(Run {
+            self.runs.push_back(EntryRun {
                 segment,
                 first_index,
             });

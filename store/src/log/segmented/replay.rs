@@ -5,10 +5,13 @@
 //! are gone. Garbage collection has written everything that still mattered again. So every group is
 //! complete at the end, which is checked.
 
-use super::codec::{self, Op, Ops, SegmentHeader, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use super::codec::{
+    self, LogOperation, LogOperationReader, SegmentHeader, RECORD_HEADER_BYTES,
+    SEGMENT_HEADER_BYTES,
+};
 use super::index::{GroupIndex, Segments};
-use super::{entry_size, LogError, Segment};
-use crate::log::{GroupLog, Recovered, Tombstone};
+use super::{entry_size, LogError, SegmentInfo};
+use crate::log::{GroupLog, RecoveredLog, Tombstone};
 use raft::eraftpb::Entry;
 use rangekv_proto::RangeId;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 const SEQUENCES_AHEAD_MAX: u64 = 1 << 20;
 
 /// The valid part of a segment.
-pub(super) struct Scanned {
+pub(super) struct SegmentScan {
     /// End of the valid part, bytes; 0 if not even the header is intact.
     pub(super) end: u64,
     /// Sequence of the next record.
@@ -40,8 +43,8 @@ struct ReplayedGroup {
 }
 
 /// The result of replay, with which the log continues.
-pub(super) struct Replayed {
-    pub(super) recovered: Recovered,
+pub(super) struct ReplayResult {
+    pub(super) recovered: RecoveredLog,
     pub(super) groups: BTreeMap<RangeId, GroupIndex>,
     pub(super) tombstones: BTreeMap<RangeId, (Tombstone, u64)>,
     pub(super) segments: Segments,
@@ -55,8 +58,8 @@ impl Replay {
         bytes: &[u8],
         expected: Option<u64>,
         is_last: bool,
-    ) -> Result<Scanned, LogError> {
-        self.segments.insert(id, Segment::default());
+    ) -> Result<SegmentScan, LogError> {
+        self.segments.insert(id, SegmentInfo::default());
         let corrupt = |offset: u64, detail: String| LogError::Corrupt {
             segment: id,
             offset,
@@ -75,7 +78,7 @@ impl Replay {
                     return Err(corrupt(0, "bad segment header".into()));
                 };
                 refuse_loss(id, bytes, 0, next_sequence)?;
-                return Ok(Scanned {
+                return Ok(SegmentScan {
                     end: 0,
                     next_sequence,
                 });
@@ -97,7 +100,7 @@ impl Replay {
         while let Some(record) =
             codec::decode_record(&bytes[end..], id, &(next_sequence..=next_sequence))
         {
-            let mut ops = Ops::new(record.payload);
+            let mut ops = LogOperationReader::new(record.payload);
             while let Some(op) = ops
                 .next()
                 .map_err(|error| corrupt(end as u64, error.0.into()))?
@@ -112,7 +115,7 @@ impl Replay {
             refuse_loss(id, bytes, end, next_sequence)?;
         }
         self.segments.get_mut(&id).expect("inserted above").bytes = end as u64;
-        Ok(Scanned {
+        Ok(SegmentScan {
             end: end as u64,
             next_sequence,
         })
@@ -127,10 +130,10 @@ impl Replay {
     }
 
     /// Applies an operation of the record at this segment and offset.
-    fn apply(&mut self, op: Op, place: (u64, u64)) -> Result<(), String> {
+    fn apply(&mut self, op: LogOperation, place: (u64, u64)) -> Result<(), String> {
         let segment = place.0;
         match op {
-            Op::Append(id, entries) => {
+            LogOperation::Append(id, entries) => {
                 let (group, segments) = self.group(id, segment);
                 let first = entries[0].index;
                 if first > group.index.last_index() + 1 && !group.index.is_empty() {
@@ -144,12 +147,12 @@ impl Replay {
                 group.index.push(segments, place, sizes);
                 group.entries.extend(entries);
             }
-            Op::HardState(id, hard_state) => {
+            LogOperation::HardState(id, hard_state) => {
                 let (group, _) = self.group(id, segment);
                 group.index.hard_state = hard_state;
                 group.index.hard_state_segment = segment;
             }
-            Op::Compact(id, index, term) => {
+            LogOperation::Compact(id, index, term) => {
                 let (group, segments) = self.group(id, segment);
                 group.index.release_to(segments, index);
                 let live = (group.index.last_index() + 1 - group.index.first_index()) as usize;
@@ -158,7 +161,7 @@ impl Replay {
                 group.index.truncated_term = term;
                 group.index.truncated_segment = segment;
             }
-            Op::Reset(id, index, term, hard_state) => {
+            LogOperation::Reset(id, index, term, hard_state) => {
                 let (group, segments) = self.group(id, segment);
                 group
                     .index
@@ -166,13 +169,13 @@ impl Replay {
                 group.index.places.reset(index);
                 group.entries.clear();
             }
-            Op::Destroy(id, tombstone) => {
+            LogOperation::Destroy(id, tombstone) => {
                 if let Some(mut group) = self.groups.remove(&id) {
                     group.index.release_all(&mut self.segments);
                 }
                 self.tombstones.insert(id, (tombstone, segment));
             }
-            Op::Tombstone(id, tombstone) => {
+            LogOperation::Tombstone(id, tombstone) => {
                 self.tombstones.insert(id, (tombstone, segment));
             }
         }
@@ -180,8 +183,8 @@ impl Replay {
     }
 
     /// Checks that every group is complete, after all segments are read.
-    pub(super) fn finish(self) -> Result<Replayed, LogError> {
-        let mut recovered = Recovered::default();
+    pub(super) fn finish(self) -> Result<ReplayResult, LogError> {
+        let mut recovered = RecoveredLog::default();
         let mut groups = BTreeMap::new();
         for (id, group) in self.groups {
             let index = group.index;
@@ -207,7 +210,7 @@ impl Replay {
             .iter()
             .map(|(&id, &(grave, _))| (id, grave))
             .collect();
-        Ok(Replayed {
+        Ok(ReplayResult {
             recovered,
             groups,
             tombstones: self.tombstones,

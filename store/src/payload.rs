@@ -16,7 +16,7 @@
 //! An empty payload is raft's own: a new leader's first entry. Membership changes travel as raft's configuration
 //! entries, with `AdminCommand.ChangeReplicas` as their context.
 
-use crate::codec::{get_bytes, get_varint, put_bytes, put_varint, Corrupt};
+use crate::codec::{get_bytes, get_varint, put_bytes, put_varint, CorruptBytes};
 use crate::config::Config;
 use bytes::{Buf, Bytes};
 use prost::Message as _;
@@ -29,17 +29,17 @@ pub type Writes = BTreeMap<Bytes, Option<Bytes>>;
 
 /// Limits on the writes in one entry or record.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct WriteLimits {
     /// Number of writes.
     pub records_max: usize,
     /// Bytes of keys and values.
     pub bytes_max: usize,
 }
 
-impl Limits {
+impl WriteLimits {
     /// The configured limits.
     pub fn of(config: &Config) -> Self {
-        Limits {
+        WriteLimits {
             records_max: config.chunk_records_max,
             bytes_max: config.chunk_bytes_max,
         }
@@ -48,7 +48,7 @@ impl Limits {
 
 /// A decoded entry payload.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Payload {
+pub enum EntryPayload {
     /// Blind writes.
     Data {
         /// The range's clock after this entry, ms since the Unix epoch.
@@ -60,11 +60,11 @@ pub enum Payload {
     },
     /// Removes all records of some spans.
     Clear {
-        /// As in [`Payload::Data`].
+        /// As in [`EntryPayload::Data`].
         clock_ms: u64,
         /// `[start, end)`; `end` is never empty.
         spans: Vec<(Bytes, Bytes)>,
-        /// As in [`Payload::Data`].
+        /// As in [`EntryPayload::Data`].
         outcomes: Bytes,
     },
     /// One chunk of a large write. All chunks take effect together.
@@ -82,7 +82,7 @@ pub enum Payload {
 /// One chunk of the writes of a command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WriteChunk {
-    /// As in [`Payload::Data`].
+    /// As in [`EntryPayload::Data`].
     pub clock_ms: u64,
     /// Number of the chunk, from 0.
     pub number: u64,
@@ -127,7 +127,7 @@ pub fn encode_writes(writes: &[(&Bytes, &Option<Bytes>)]) -> Vec<u8> {
 }
 
 /// Cuts writes into chunks, each encoded by [`encode_writes`]. A chunk ends once it has reached a limit.
-pub fn encode_chunks(writes: &[(&Bytes, &Option<Bytes>)], limits: Limits) -> Vec<Vec<u8>> {
+pub fn encode_chunks(writes: &[(&Bytes, &Option<Bytes>)], limits: WriteLimits) -> Vec<Vec<u8>> {
     let mut chunks = Vec::new();
     let (mut from, mut bytes) = (0, 0);
     for (at, write) in writes.iter().enumerate() {
@@ -164,15 +164,15 @@ pub fn encode_clear(clock_ms: u64, spans: &[(Bytes, Bytes)]) -> Vec<u8> {
     out
 }
 
-fn get_spans(bytes: &mut Bytes) -> Result<Vec<(Bytes, Bytes)>, Corrupt> {
+fn get_spans(bytes: &mut Bytes) -> Result<Vec<(Bytes, Bytes)>, CorruptBytes> {
     let n = get_varint(bytes)?;
     if n > bytes.len() as u64 {
-        return Err(Corrupt("entry: more spans than bytes"));
+        return Err(CorruptBytes("entry: more spans than bytes"));
     }
     let spans = (0..n).map(|_| Ok((get_bytes(bytes)?, get_bytes(bytes)?)));
-    let spans = spans.collect::<Result<Vec<_>, Corrupt>>()?;
+    let spans = spans.collect::<Result<Vec<_>, CorruptBytes>>()?;
     if spans.iter().any(|(start, end)| start >= end) {
-        return Err(Corrupt("entry: a span without an inside"));
+        return Err(CorruptBytes("entry: a span without an inside"));
     }
     Ok(spans)
 }
@@ -191,15 +191,15 @@ fn put_writes<'a>(
     }
 }
 
-fn get_writes(bytes: &mut Bytes) -> Result<Vec<(Bytes, Option<Bytes>)>, Corrupt> {
+fn get_writes(bytes: &mut Bytes) -> Result<Vec<(Bytes, Option<Bytes>)>, CorruptBytes> {
     let n = get_varint(bytes)?;
     if n > bytes.len() as u64 {
-        return Err(Corrupt("entry: more writes than bytes"));
+        return Err(CorruptBytes("entry: more writes than bytes"));
     }
     let mut writes = Vec::with_capacity(n as usize);
     for _ in 0..n {
         if bytes.is_empty() {
-            return Err(Corrupt("entry: ends early"));
+            return Err(CorruptBytes("entry: ends early"));
         }
         let put = bytes.get_u8() == 1;
         let key = get_bytes(bytes)?;
@@ -210,7 +210,7 @@ fn get_writes(bytes: &mut Bytes) -> Result<Vec<(Bytes, Option<Bytes>)>, Corrupt>
 }
 
 /// The reverse of [`encode_writes`]. Keys and values share `bytes`.
-pub fn decode_writes(mut bytes: Bytes) -> Result<Vec<(Bytes, Option<Bytes>)>, Corrupt> {
+pub fn decode_writes(mut bytes: Bytes) -> Result<Vec<(Bytes, Option<Bytes>)>, CorruptBytes> {
     get_writes(&mut bytes)
 }
 
@@ -272,15 +272,15 @@ pub fn clock_ms(entry: &Entry) -> Option<u64> {
 }
 
 /// Decodes a payload that is not empty. Keys and values share `bytes`.
-pub fn decode(mut bytes: Bytes) -> Result<Payload, Corrupt> {
+pub fn decode(mut bytes: Bytes) -> Result<EntryPayload, CorruptBytes> {
     if bytes.is_empty() {
-        return Err(Corrupt("entry: empty"));
+        return Err(CorruptBytes("entry: empty"));
     }
     match bytes.get_u8() {
         DATA => {
             let clock_ms = get_varint(&mut bytes)?;
             let writes = get_writes(&mut bytes)?;
-            Ok(Payload::Data {
+            Ok(EntryPayload::Data {
                 clock_ms,
                 writes,
                 outcomes: bytes,
@@ -289,9 +289,9 @@ pub fn decode(mut bytes: Bytes) -> Result<Payload, Corrupt> {
         CHUNK => {
             let (clock_ms, number) = (get_varint(&mut bytes)?, get_varint(&mut bytes)?);
             if bytes.is_empty() {
-                return Err(Corrupt("entry: ends early"));
+                return Err(CorruptBytes("entry: ends early"));
             }
-            Ok(Payload::Chunk(WriteChunk {
+            Ok(EntryPayload::Chunk(WriteChunk {
                 clock_ms,
                 number,
                 is_last: bytes.get_u8() == 1,
@@ -299,25 +299,25 @@ pub fn decode(mut bytes: Bytes) -> Result<Payload, Corrupt> {
                 outcomes: bytes,
             }))
         }
-        CLEAR => Ok(Payload::Clear {
+        CLEAR => Ok(EntryPayload::Clear {
             clock_ms: get_varint(&mut bytes)?,
             spans: get_spans(&mut bytes)?,
             outcomes: bytes,
         }),
         SPLIT => pb::admin_command::Split::decode(bytes)
-            .map(Payload::Split)
-            .map_err(|_| Corrupt("entry: split")),
+            .map(EntryPayload::Split)
+            .map_err(|_| CorruptBytes("entry: split")),
         MERGE => pb::MergeEntry::decode(bytes)
             .ok()
             .and_then(|e| e.step)
-            .map(Payload::Merge)
-            .ok_or(Corrupt("entry: merge")),
+            .map(EntryPayload::Merge)
+            .ok_or(CorruptBytes("entry: merge")),
         MERGE_COMMIT => pb::merge_entry::Commit::decode(bytes)
-            .map(Payload::MergeCommit)
-            .map_err(|_| Corrupt("entry: commit of a merge")),
+            .map(EntryPayload::MergeCommit)
+            .map_err(|_| CorruptBytes("entry: commit of a merge")),
         CHECKSUM => pb::admin_command::Checksum::decode(bytes)
-            .map(Payload::Checksum)
-            .map_err(|_| Corrupt("entry: checksum")),
-        _ => Err(Corrupt("entry: unknown kind")),
+            .map(EntryPayload::Checksum)
+            .map_err(|_| CorruptBytes("entry: checksum")),
+        _ => Err(CorruptBytes("entry: unknown kind")),
     }
 }

@@ -17,7 +17,7 @@ use rangekv_model::statistics::StatisticsView;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
-struct Written {
+struct IndexedWrite {
     index: u64,
     value: Option<Bytes>,
 }
@@ -25,7 +25,7 @@ struct Written {
 /// The writes that a leader has evaluated and not yet applied.
 #[derive(Clone, Debug, Default)]
 pub struct PendingWrites {
-    proposed: BTreeMap<Bytes, Written>,
+    proposed: BTreeMap<Bytes, IndexedWrite>,
     proposed_bytes: usize,
     batch: Writes,
     batch_bytes: usize,
@@ -78,7 +78,10 @@ impl PendingWrites {
     pub fn proposed(&mut self, index: u64) {
         for (key, value) in std::mem::take(&mut self.batch) {
             self.proposed_bytes += record_bytes(&key, &value);
-            if let Some(old) = self.proposed.insert(key.clone(), Written { index, value }) {
+            if let Some(old) = self
+                .proposed
+                .insert(key.clone(), IndexedWrite { index, value })
+            {
                 assert!(
                     old.index < index,
                     "index regression of pending writes {} → {index}",
@@ -125,15 +128,15 @@ impl PendingWrites {
 }
 
 /// Writes over another view.
-pub struct Layer<'a> {
+pub struct LayeredView<'a> {
     writes: &'a Writes,
     below: &'a dyn View,
 }
 
-impl<'a> Layer<'a> {
+impl<'a> LayeredView<'a> {
     /// A view that reads through `writes`, then `below`.
     pub fn new(writes: &'a Writes, below: &'a dyn View) -> Self {
-        Layer { writes, below }
+        LayeredView { writes, below }
     }
 
     fn merge(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
@@ -142,7 +145,7 @@ impl<'a> Layer<'a> {
     }
 }
 
-impl View for Layer<'_> {
+impl View for LayeredView<'_> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         self.below.statistics()
     }
@@ -221,17 +224,20 @@ impl View for PendingWritesView<'_> {
     }
 
     fn peek(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) {
-        if self.pending_writes.batch.contains_key(key) || self.pending_writes.proposed.contains_key(key) {
+        if self.pending_writes.batch.contains_key(key)
+            || self.pending_writes.proposed.contains_key(key)
+        {
             return self.get(key).iter().for_each(|value| visit(value));
         }
         self.below.peek(key, visit);
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        Layer::new(&self.pending_writes.batch, &ProposedView(self)).scan(start, end, visit);
+        LayeredView::new(&self.pending_writes.batch, &ProposedView(self)).scan(start, end, visit);
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        Layer::new(&self.pending_writes.batch, &ProposedView(self)).scan_reverse(start, end, visit);
+        LayeredView::new(&self.pending_writes.batch, &ProposedView(self))
+            .scan_reverse(start, end, visit);
     }
 }

@@ -5,7 +5,7 @@
 //! `redis.log` may repeat its line.
 
 use crate::engine::StateEngine;
-use crate::event::Now;
+use crate::event::ClockReading;
 use crate::reader::LocalReader;
 use bytes::Bytes;
 use rangekv_model::eval::{give_up, Txn, View, Visitor, WriteVisitor};
@@ -23,7 +23,7 @@ const PROBE_STEPS: u64 = 100;
 const STEPS: u64 = 1_000;
 
 /// A command, and the range that is to evaluate it.
-pub struct Ask {
+pub struct PrefetchRequest {
     /// The range.
     pub range: RangeId,
     /// The version of the range's bounds.
@@ -37,11 +37,15 @@ pub struct Ask {
 impl LocalReader {
     /// Whether the evaluation of `ask` would soon read a file. Of a scan only the first record counts, and only its further
     /// ones may be read from a file here. Without a lease, only the named lock keys count.
-    pub fn may_need_disk(&self, ask: &Ask, now: Now) -> bool {
+    pub fn may_need_disk(&self, ask: &PrefetchRequest, now: ClockReading) -> bool {
         let Some(lock_keys) = self.named(ask) else {
             return false;
         };
-        let needs_disk = Cell::new(lock_keys.iter().any(|lock_key| !self.engine.is_in_memory(lock_key)));
+        let needs_disk = Cell::new(
+            lock_keys
+                .iter()
+                .any(|lock_key| !self.engine.is_in_memory(lock_key)),
+        );
         if !needs_disk.get() {
             self.dry_run(ask, now, Some(&needs_disk));
         }
@@ -49,7 +53,7 @@ impl LocalReader {
     }
 
     /// Brings the records of `ask` into the caches, or the first of them if they are many. Waits for the disk.
-    pub fn prefetch(&self, ask: &Ask, now: Now) {
+    pub fn prefetch(&self, ask: &PrefetchRequest, now: ClockReading) {
         for lock_key in self.named(ask).unwrap_or_default() {
             self.engine.get(&lock_key);
         }
@@ -57,7 +61,7 @@ impl LocalReader {
     }
 
     /// `None` if the command is not looked at. The placement driver's commands wait for no other thread.
-    fn named(&self, ask: &Ask) -> Option<Vec<Bytes>> {
+    fn named(&self, ask: &PrefetchRequest) -> Option<Vec<Bytes>> {
         if ask.command.len() > COMMAND_BYTES_MAX || ask.evaluator == EvaluatorId::PLACEMENT {
             return None;
         }
@@ -67,10 +71,10 @@ impl LocalReader {
     }
 
     /// With `needs_disk`, the dry run ends where it would read a file, and sets that flag.
-    fn dry_run(&self, ask: &Ask, now: Now, needs_disk: Option<&Cell<bool>>) {
+    fn dry_run(&self, ask: &PrefetchRequest, now: ClockReading, needs_disk: Option<&Cell<bool>>) {
         let (place, engine) = ((ask.range, ask.version), &*self.engine);
         self.at_a_moment(place, ask.evaluator, now, |context, model, view, _| {
-            let in_memory = needs_disk.map(|needs_disk| InMemory {
+            let in_memory = needs_disk.map(|needs_disk| MemoryOnlyView {
                 view,
                 engine,
                 needs_disk,
@@ -85,13 +89,13 @@ impl LocalReader {
 }
 
 /// A view that gives its evaluation up where it would read a file.
-struct InMemory<'a> {
+struct MemoryOnlyView<'a> {
     view: &'a dyn View,
     engine: &'a dyn StateEngine,
     needs_disk: &'a Cell<bool>,
 }
 
-impl InMemory<'_> {
+impl MemoryOnlyView<'_> {
     fn go_on_if(&self, is_in_memory: bool) {
         if !is_in_memory {
             self.needs_disk.set(true);
@@ -100,7 +104,7 @@ impl InMemory<'_> {
     }
 }
 
-impl View for InMemory<'_> {
+impl View for MemoryOnlyView<'_> {
     /// A dry run would not find out what such an evaluation reads.
     fn bypass(&self, _: &[u8], _: &[u8], _: WriteVisitor<'_>) {
         give_up();

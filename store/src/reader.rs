@@ -6,16 +6,16 @@
 //! [`crate::consistent_read`]. The two halves are two functions, so that a test can pause a thread between them.
 
 use crate::bugs::{self, Bug};
+use crate::consistent_read::ConsistentView;
 use crate::engine::StateEngine;
-use crate::event::Now;
-use crate::measure::activity::Served;
-use crate::measure::load::FirstKey;
-use crate::consistent_read::Moment;
+use crate::event::ClockReading;
+use crate::measure::activity::ServedCommands;
+use crate::measure::load::FirstKeyView;
 use crate::shared::{RangeCell, StoreShared};
 use crate::sync::AtomicU64;
 use crate::worker::Evaluators;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Lookups, Txn};
+use rangekv_model::eval::{Context, Evaluator, KeyLookupCounts, Txn};
 use rangekv_model::memory::briefly;
 use rangekv_model::time_budget::used_ns;
 use rangekv_proto::internal::{Reads, ReadsReply};
@@ -44,8 +44,8 @@ pub struct PendingRead {
     cell: Arc<RangeCell>,
     generation: u64,
     reply: Bytes,
-    lookups: Lookups,
-    /// See [`Moment::true_since`].
+    lookups: KeyLookupCounts,
+    /// See [`ConsistentView::true_since`].
     true_since: u64,
 }
 
@@ -73,7 +73,7 @@ impl LocalReader {
         version: u64,
         evaluator: EvaluatorId,
         command: &Bytes,
-        now: Now,
+        now: ClockReading,
     ) -> Option<PendingRead> {
         let subscriptions = self.shared.subscriptions();
         let (cell, generation, ((reply, read_only, lookups), true_since)) = self.at_a_moment(
@@ -105,7 +105,7 @@ impl LocalReader {
     pub fn read_ranges(
         &self,
         reads: &Reads,
-        now: Now,
+        now: ClockReading,
         mono_ns: impl Fn() -> u64,
     ) -> Option<ReadsReply> {
         let evaluator = EvaluatorId(u8::try_from(reads.evaluator).ok()?);
@@ -125,7 +125,7 @@ impl LocalReader {
             if bytes > READS_BYTES_MAX || mono_ns > now.mono_ns + READS_NS_MAX {
                 return None;
             }
-            replies.push(read.validate(Now { mono_ns, ..now })?);
+            replies.push(read.validate(ClockReading { mono_ns, ..now })?);
         }
         let boot = self.shared.boot_id.load(Ordering::Acquire);
         Some(ReadsReply {
@@ -143,8 +143,8 @@ impl LocalReader {
         &self,
         (range, version): (RangeId, u64),
         evaluator: EvaluatorId,
-        now: Now,
-        read: impl Fn(&Context<'_>, &dyn Evaluator, &Moment<'_>, &RangeCell) -> Option<T>,
+        now: ClockReading,
+        read: impl Fn(&Context<'_>, &dyn Evaluator, &ConsistentView<'_>, &RangeCell) -> Option<T>,
     ) -> Option<(Arc<RangeCell>, u64, T)> {
         let cell = self.shared.cell(range)?;
         let generation = cell.generation();
@@ -171,7 +171,7 @@ impl LocalReader {
             cache: None,
         };
         let led = (&*cell, generation);
-        let moment = Moment::new(&*self.engine, &self.shared.marks, model, led);
+        let moment = ConsistentView::new(&*self.engine, &self.shared.marks, model, led);
         let mut result = read(&context, model, &moment, &cell);
         if result.is_none() && moment.needs_snapshot() {
             result = read(&context, model, &moment.of_snapshot()?, &cell);
@@ -185,10 +185,10 @@ fn evaluate(
     context: &Context<'_>,
     command: &Bytes,
     (model, subscriptions): (&dyn Evaluator, u32),
-    view: &Moment<'_>,
+    view: &ConsistentView<'_>,
     (cell, shared): (&RangeCell, &StoreShared),
-) -> Option<(Bytes, bool, Lookups)> {
-    let first = FirstKey::of(view);
+) -> Option<(Bytes, bool, KeyLookupCounts)> {
+    let first = FirstKeyView::of(view);
     let txn = if cell.is_sampled() {
         Txn::new(&first)
     } else {
@@ -200,7 +200,7 @@ fn evaluate(
     if read_only {
         let steps = STEPS - txn.steps_left();
         cell.count_keys(txn.footprint(), steps, false);
-        let served = Served::one(command, &reply, false, steps, measured_ns);
+        let served = ServedCommands::one(command, &reply, false, steps, measured_ns);
         shared.metrics.activity.observe(model, context.seed, served);
     }
     drop(txn);
@@ -212,7 +212,7 @@ fn evaluate(
 
 impl PendingRead {
     /// The reply, if the lease covered the whole read.
-    pub fn validate(self, now: Now) -> Option<Bytes> {
+    pub fn validate(self, now: ClockReading) -> Option<Bytes> {
         let valid =
             self.cell.generation() == self.generation && now.mono_ns < self.cell.lease_until_ns();
         valid.then(|| {

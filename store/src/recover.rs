@@ -8,7 +8,7 @@
 //! Invariants:
 //! - The log's uncommitted tail is kept. It includes every acknowledged write that reached this log. It may also
 //!   include writes that were answered "outcome unknown", which take effect now.
-//! - Of several survivors, the one with the most advanced log ([`Position`]) holds every committed entry that any of
+//! - Of several survivors, the one with the most advanced log ([`LogEnd`]) holds every committed entry that any of
 //!   them holds, by Raft's log matching and leader completeness.
 //! - The other survivors' replicas get tombstones. If the lost stores came back, they and the other survivors would be
 //!   a majority of the old members.
@@ -17,8 +17,8 @@
 
 use crate::admin::conf_change::{changed, raft_change};
 use crate::log::{GroupLog, RaftLog, Tombstone};
-use crate::meta::Applied;
-use crate::payload::{self, Payload};
+use crate::meta::ApplyState;
+use crate::payload::{self, EntryPayload};
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType};
@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 
 /// The end of a log, ordered as Raft compares logs: by the term of the last entry, then by its index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Position {
+pub struct LogEnd {
     /// Term of the last entry.
     pub term: u64,
     /// Index of the last entry.
@@ -38,13 +38,13 @@ pub struct Position {
 
 /// A replica on the disk of a stopped store.
 #[derive(Clone, Debug)]
-pub struct Survivor {
+pub struct SurvivorState {
     /// Its id, which no other replica of the range has.
     pub id: ReplicaId,
     /// The range's descriptor at the applied index.
     pub descriptor: RangeDescriptor,
     /// The applied state.
-    pub applied: Applied,
+    pub applied: ApplyState,
     /// The replica was part of a merge when its store stopped.
     pub merging: bool,
     log: GroupLog,
@@ -54,7 +54,7 @@ pub struct Survivor {
 
 /// Why a range can't be recovered from a survivor.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum RecoveryRefusal {
     /// The range was being merged.
     #[error("range {0} was being merged with a neighbour, which its log alone can't decide")]
     Merging(RangeId),
@@ -73,12 +73,12 @@ pub enum Refusal {
     NoMember(ReplicaId),
 }
 
-impl Survivor {
+impl SurvivorState {
     /// Creates a survivor from a replica's log and state.
     pub fn new(
         id: ReplicaId,
         descriptor: RangeDescriptor,
-        applied: Applied,
+        applied: ApplyState,
         merging: bool,
         log: Option<GroupLog>,
     ) -> Self {
@@ -98,7 +98,7 @@ impl Survivor {
             log.hard_state.term = log.hard_state.term.max(log.truncated_term);
         }
         log.hard_state.commit = log.hard_state.commit.max(applied.index);
-        Survivor {
+        SurvivorState {
             id,
             descriptor,
             applied,
@@ -109,9 +109,9 @@ impl Survivor {
     }
 
     /// The end of its log.
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> LogEnd {
         let last = self.log.entries.last();
-        Position {
+        LogEnd {
             term: last.map_or(self.log.truncated_term, |e| e.term),
             index: self.log.truncated_index + self.log.entries.len() as u64,
         }
@@ -135,26 +135,26 @@ impl Survivor {
 
     /// Whether an unapplied entry splits the range.
     pub fn splits(&self) -> bool {
-        let split = |e: &Entry| matches!(decode(e), Ok(Some(Payload::Split(_))));
+        let split = |e: &Entry| matches!(decode(e), Ok(Some(EntryPayload::Split(_))));
         self.tail().any(split)
     }
 
     /// The range's descriptor after the whole log is applied.
-    pub fn members(&self) -> Result<RangeDescriptor, Refusal> {
+    pub fn members(&self) -> Result<RangeDescriptor, RecoveryRefusal> {
         self.members_at(u64::MAX)
     }
 
     /// The range's descriptor after the committed entries are applied. The replica votes by these members once it runs,
     /// since it applies committed entries at its start without asking other stores.
-    pub fn committed_members(&self) -> Result<RangeDescriptor, Refusal> {
+    pub fn committed_members(&self) -> Result<RangeDescriptor, RecoveryRefusal> {
         self.members_at(self.commit())
     }
 
-    fn members_at(&self, index: u64) -> Result<RangeDescriptor, Refusal> {
+    fn members_at(&self, index: u64) -> Result<RangeDescriptor, RecoveryRefusal> {
         let range = self.descriptor.id;
         let mut descriptor = self.descriptor.clone();
         for entry in self.tail().take_while(|e| e.index <= index) {
-            let damaged = |why: String| Refusal::Damaged {
+            let damaged = |why: String| RecoveryRefusal::Damaged {
                 range,
                 index: entry.index,
                 why,
@@ -166,15 +166,15 @@ impl Survivor {
                 continue;
             }
             match decode(entry).map_err(damaged)? {
-                Some(Payload::Merge(_) | Payload::MergeCommit(_)) => {
-                    return Err(Refusal::Merging(range))
+                Some(EntryPayload::Merge(_) | EntryPayload::MergeCommit(_)) => {
+                    return Err(RecoveryRefusal::Merging(range))
                 }
                 Some(
-                    Payload::Data { .. }
-                    | Payload::Clear { .. }
-                    | Payload::Chunk(_)
-                    | Payload::Checksum(_)
-                    | Payload::Split(_),
+                    EntryPayload::Data { .. }
+                    | EntryPayload::Clear { .. }
+                    | EntryPayload::Chunk(_)
+                    | EntryPayload::Checksum(_)
+                    | EntryPayload::Split(_),
                 )
                 | None => {}
             }
@@ -188,9 +188,9 @@ impl Survivor {
         &self,
         log: &mut dyn RaftLog,
         writes: Option<Vec<u8>>,
-    ) -> Result<RangeDescriptor, Refusal> {
+    ) -> Result<RangeDescriptor, RecoveryRefusal> {
         if self.merging {
-            return Err(Refusal::Merging(self.descriptor.id));
+            return Err(RecoveryRefusal::Merging(self.descriptor.id));
         }
         let (changes, alone) = departures(&self.members()?, self.id)?;
         let position = self.position();
@@ -257,7 +257,7 @@ pub fn has_quorum(range: &RangeDescriptor, stores: &BTreeSet<StoreId>) -> bool {
 fn departures(
     range: &RangeDescriptor,
     me: ReplicaId,
-) -> Result<(Vec<ChangeReplicas>, RangeDescriptor), Refusal> {
+) -> Result<(Vec<ChangeReplicas>, RangeDescriptor), RecoveryRefusal> {
     let (mut range, mut all) = (range.clone(), Vec::new());
     let mut step = |range: &mut RangeDescriptor, changes: Vec<Change>| {
         let change = ChangeReplicas {
@@ -277,7 +277,7 @@ fn departures(
         step(&mut range, Vec::new());
     }
     let mine = range.replicas.iter().find(|r| r.id == me);
-    let mine = *mine.ok_or(Refusal::NoMember(me))?;
+    let mine = *mine.ok_or(RecoveryRefusal::NoMember(me))?;
     let mut voters = Vec::new();
     if mine.role == ReplicaRole::Learner {
         voters.push(change(ChangeKind::Promote, &mine));
@@ -311,7 +311,7 @@ fn departures(
 }
 
 /// Decodes an entry; `None` if it is empty or changes members.
-fn decode(entry: &Entry) -> Result<Option<Payload>, String> {
+fn decode(entry: &Entry) -> Result<Option<EntryPayload>, String> {
     if entry.data.is_empty() || entry.get_entry_type() != EntryType::EntryNormal {
         return Ok(None);
     }

@@ -6,12 +6,12 @@
 //! Invariant nothing-refused-at-apply (I9): each entry was checked when it was proposed, and every replica carries it
 //! out. A surprise is a bug or corruption, and ends the process.
 
-use super::ready::Round;
-use super::{Completions, Ctx, Replica};
+use super::ready::RoundOutput;
+use super::{Completions, Replica, ReplicaContext};
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
-use crate::meta::{self, Applied};
-use crate::payload::{self, Payload};
+use crate::meta::{self, ApplyState};
+use crate::payload::{self, EntryPayload};
 use crate::trace::Election;
 use raft::eraftpb::{Entry, EntryType};
 
@@ -20,9 +20,9 @@ impl Replica {
     /// whether one was an admin entry.
     pub(super) fn apply(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         entries: Vec<Entry>,
-        round: &mut Round<'_>,
+        round: &mut RoundOutput<'_>,
     ) -> bool {
         self.unapplied.extend(entries);
         let before = self.applied.index;
@@ -86,7 +86,8 @@ impl Replica {
         self.applied.term = entry.term;
         let is_normal = entry.get_entry_type() == EntryType::EntryNormal;
         let data = if is_normal { &entry.data[..] } else { &[] };
-        self.applied.timeline = payload::timeline_hash_after(self.applied.timeline, entry.term, data);
+        self.applied.timeline =
+            payload::timeline_hash_after(self.applied.timeline, entry.term, data);
         Some(entry)
     }
 
@@ -94,7 +95,7 @@ impl Replica {
     /// replies are released.
     pub(crate) fn end_entry(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         entry: &Entry,
         completions: &mut Completions,
     ) {
@@ -135,10 +136,10 @@ impl Replica {
 
     fn apply_entry(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         entry: &Entry,
-        before: Applied,
-        round: &mut Round<'_>,
+        before: ApplyState,
+        round: &mut RoundOutput<'_>,
     ) -> bool {
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => false,
@@ -150,13 +151,13 @@ impl Replica {
                     )
                 });
                 assert!(
-                    !self.is_frozen() || matches!(decoded, Payload::Merge(_)),
+                    !self.is_frozen() || matches!(decoded, EntryPayload::Merge(_)),
                     "range {} entry {}: {decoded:?} in a frozen range",
                     self.range,
                     entry.index
                 );
                 match decoded {
-                    Payload::Data {
+                    EntryPayload::Data {
                         clock_ms,
                         writes,
                         outcomes,
@@ -168,7 +169,9 @@ impl Replica {
                             if let Some(lead) = &mut self.lead {
                                 self.pending_writes.applied(&key, entry.index);
                                 let lock_key = ctx.evaluators.lock_key(&key);
-                                round.marks.push(crate::consistent_read::Marks::of(lock_key));
+                                round
+                                    .marks
+                                    .push(crate::consistent_read::SeqlockTable::of(lock_key));
                                 if names {
                                     let author = lead.authors.of(entry.index, lock_key);
                                     round.written.add(lock_key, author);
@@ -178,7 +181,7 @@ impl Replica {
                         }
                         false
                     }
-                    Payload::Clear {
+                    EntryPayload::Clear {
                         clock_ms,
                         spans,
                         outcomes,
@@ -188,24 +191,24 @@ impl Replica {
                         self.apply_clear(ctx, spans, round);
                         false
                     }
-                    Payload::Chunk(chunk) => {
+                    EntryPayload::Chunk(chunk) => {
                         self.raise_clock(chunk.clock_ms);
                         self.collect_chunk(ctx, entry.term, before, chunk);
                         false
                     }
-                    Payload::Checksum(wanted) => {
+                    EntryPayload::Checksum(wanted) => {
                         self.check.due = Some(wanted);
                         false
                     }
-                    Payload::Split(split) => {
+                    EntryPayload::Split(split) => {
                         self.apply_split(&split, round);
                         true
                     }
-                    Payload::Merge(step) => {
+                    EntryPayload::Merge(step) => {
                         self.apply_merge_step(&step, entry.index, round);
                         true
                     }
-                    Payload::MergeCommit(_) => panic!(
+                    EntryPayload::MergeCommit(_) => panic!(
                         "range {} entry {}: applied by the worker only",
                         self.range, entry.index
                     ),

@@ -3,24 +3,24 @@
 //! The answer says only that something was written. Whoever gets it tries again, like anybody else. So nothing depends on
 //! an answer that is lost, and a leader keeps the requests in memory only. Each write wakes the request whose client has
 //! waited longest for the lock key. If that takes an element and leaves others, its own write wakes the next one. Requests may
-//! stand in several [lines](Line) for a lock key, as consumers of different groups of a stream do. Then one is woken in each.
+//! stand in several [lines](WakeGroup) for a lock key, as consumers of different groups of a stream do. Then one is woken in each.
 //!
 //! A woken client needs a round trip to take its element. Meanwhile the element is *promised*: a new request waits behind it, and is
 //! woken by that client's write. So a client that pushes an element and then waits does not take it from those who were there before.
 //! A command that [takes](LockKeyChange::Takes) without waiting, such as `LPOP`, is suspended until the promise ends. That happens once
 //! to a command, and its [request stream](super::request_streams) keeps later ones behind it. Commands that only add never wait.
 //!
-//! A client may wait in several ranges. When one of them has woken it, its gateway [leaves](Parked::leave) the others. If one of
+//! A client may wait in several ranges. When one of them has woken it, its gateway [leaves](ParkedRequests::leave) the others. If one of
 //! those has just woken it as well, it wakes the next client instead.
 //!
 //! A request waits for a second at most. Then its gateway asks again: the gateway may be gone, and the lock key may have moved to
 //! another range.
 
-use super::{Lead, Waiter};
+use super::{LeaderState, Waiter};
 use crate::payload::Writes;
 use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{Evaluator, Line, Parking, LockKeyChange, View, WOKEN};
+use rangekv_model::eval::{Evaluator, LockKeyChange, View, WaitRequest, WakeGroup, WOKEN};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
@@ -34,22 +34,22 @@ const PROMISES_NS: u64 = 500_000_000;
 pub(super) const PARKED_MAX: usize = 1 << 16;
 
 /// The time at which the client began to wait, in ns, and a number that no other request has.
-type Turn = (u64, u64);
+type WaitOrder = (u64, u64);
 
 /// A wait's name, for how many milliseconds its client has waited before, and its line.
-pub(super) type Wait = (Bytes, u64, Line);
+pub(super) type WaitDescription = (Bytes, u64, WakeGroup);
 
 /// A request that waits.
-struct Sleeper {
+struct ParkedRequest {
     waiter: Waiter,
     name: Bytes,
     lock_keys: Vec<u64>,
-    line: Line,
+    line: WakeGroup,
 }
 
 /// Elements of a lock key are meant for woken clients of one line.
 #[derive(Default)]
-struct Promise {
+struct ElementReservation {
     /// How many writes have woken somebody.
     count: u64,
     since_ns: u64,
@@ -60,42 +60,47 @@ struct Promise {
 }
 
 /// The names of requests that were woken, with the lock key and the line.
-type Woken = BTreeMap<Bytes, (u64, Line)>;
+type WokenRequests = BTreeMap<Bytes, (u64, WakeGroup)>;
 
 /// The requests of blocking commands that wait at a leader for a key to be written.
 #[derive(Default)]
-pub(super) struct Parked {
-    waiters: BTreeMap<Turn, Sleeper>,
+pub(super) struct ParkedRequests {
+    waiters: BTreeMap<WaitOrder, ParkedRequest>,
     /// By the lock key's hash and the line.
-    lock_keys: BTreeMap<(u64, Line), BTreeSet<Turn>>,
-    names: BTreeMap<Bytes, Turn>,
+    lock_keys: BTreeMap<(u64, WakeGroup), BTreeSet<WaitOrder>>,
+    names: BTreeMap<Bytes, WaitOrder>,
     /// When each request began to wait here. Some are answered.
-    since_ns: VecDeque<(u64, Turn)>,
+    since_ns: VecDeque<(u64, WaitOrder)>,
     /// `woken.1` has those of the second before.
-    woken: (Woken, Woken),
+    woken: (WokenRequests, WokenRequests),
     /// By the lock key's hash and the line. A promise ends with a write that wakes nobody and does not keep the elements, with a wait
     /// that finds the lock key empty, or after [`PROMISES_NS`].
-    promises: BTreeMap<(u64, Line), Promise>,
+    promises: BTreeMap<(u64, WakeGroup), ElementReservation>,
     /// The places of suspended commands whose promises have ended.
     to_resume: Vec<u64>,
     turned_ns: u64,
     last: u64,
 }
 
-impl Parked {
+impl ParkedRequests {
     /// Whether nobody waits, and nothing is promised.
     pub fn is_empty(&self) -> bool {
         self.waiters.is_empty() && self.promises.is_empty()
     }
 
     /// Takes in what an evaluation has asked for about these lock keys. Returns the wait, unless the request is to be answered now.
-    fn decide(&mut self, parking: Parking, lock_keys: &[Bytes], now_ns: u64) -> Option<Wait> {
+    fn decide(
+        &mut self,
+        parking: WaitRequest,
+        lock_keys: &[Bytes],
+        now_ns: u64,
+    ) -> Option<WaitDescription> {
         match parking {
-            Parking::Leave(name) => {
+            WaitRequest::Leave(name) => {
                 self.leave(&name, now_ns);
                 None
             }
-            Parking::Wait {
+            WaitRequest::Wait {
                 name,
                 waited_ms,
                 line,
@@ -113,14 +118,14 @@ impl Parked {
         }
     }
 
-    fn end_promise(&mut self, place: (u64, Line)) {
+    fn end_promise(&mut self, place: (u64, WakeGroup)) {
         let ended = self.promises.remove(&place);
         self.to_resume
             .extend(ended.into_iter().flat_map(|it| it.suspended));
     }
 
     /// Whether clients of this line that have come before will take so many elements of these lock keys.
-    fn are_promised(&self, found: &[(Bytes, u64)], line: Line) -> bool {
+    fn are_promised(&self, found: &[(Bytes, u64)], line: WakeGroup) -> bool {
         found.iter().all(|(lock_key, size)| {
             let place = (watch::hash(lock_key), line);
             let promised = self.promises.get(&place);
@@ -137,7 +142,7 @@ impl Parked {
     pub fn wait(
         &mut self,
         waiter: Waiter,
-        (name, waited_ms, line): Wait,
+        (name, waited_ms, line): WaitDescription,
         lock_keys: impl Iterator<Item = u64>,
         now_ns: u64,
     ) {
@@ -146,11 +151,14 @@ impl Parked {
         let turn = (began_ns, self.last);
         let lock_keys: Vec<u64> = lock_keys.collect();
         for lock_key in &lock_keys {
-            self.lock_keys.entry((*lock_key, line)).or_default().insert(turn);
+            self.lock_keys
+                .entry((*lock_key, line))
+                .or_default()
+                .insert(turn);
         }
         self.names.insert(name.clone(), turn);
         self.since_ns.push_back((now_ns, turn));
-        let sleeper = Sleeper {
+        let sleeper = ParkedRequest {
             waiter,
             name,
             lock_keys,
@@ -159,7 +167,7 @@ impl Parked {
         self.waiters.insert(turn, sleeper);
     }
 
-    fn take(&mut self, turn: Turn) -> Option<Sleeper> {
+    fn take(&mut self, turn: WaitOrder) -> Option<ParkedRequest> {
         let sleeper = self.waiters.remove(&turn)?;
         self.names.remove(&sleeper.name);
         for lock_key in &sleeper.lock_keys {
@@ -177,8 +185,14 @@ impl Parked {
     /// These lock keys are written: wakes all who read each, and the first of every other line.
     fn wake(&mut self, lock_keys: impl Iterator<Item = u64>, now_ns: u64) {
         for lock_key in lock_keys {
-            let promised = self.promises.range(lines_of(lock_key)).map(|(line, _)| *line);
-            let waiting = self.lock_keys.range(lines_of(lock_key)).map(|(line, _)| *line);
+            let promised = self
+                .promises
+                .range(lines_of(lock_key))
+                .map(|(line, _)| *line);
+            let waiting = self
+                .lock_keys
+                .range(lines_of(lock_key))
+                .map(|(line, _)| *line);
             let lines: BTreeSet<_> = waiting.chain(promised).collect();
             lines
                 .into_iter()
@@ -199,19 +213,23 @@ impl Parked {
         }
     }
 
-    fn wake_line(&mut self, place: (u64, Line), now_ns: u64) {
+    fn wake_line(&mut self, place: (u64, WakeGroup), now_ns: u64) {
         let (_, line) = place;
-        let most = if line == Line::All { usize::MAX } else { 1 };
+        let most = if line == WakeGroup::All {
+            usize::MAX
+        } else {
+            1
+        };
         let queue = self.lock_keys.get(&place).into_iter().flatten();
-        let turns: Vec<Turn> = queue.take(most).copied().collect();
+        let turns: Vec<WaitOrder> = queue.take(most).copied().collect();
         let promise = self.promises.get_mut(&place);
         let is_kept = promise.is_some_and(|it| std::mem::take(&mut it.is_kept));
         if turns.is_empty() && !is_kept {
             self.end_promise(place);
-        } else if !turns.is_empty() && line != Line::All {
-            let new = || Promise {
+        } else if !turns.is_empty() && line != WakeGroup::All {
+            let new = || ElementReservation {
                 since_ns: now_ns,
-                ..Promise::default()
+                ..ElementReservation::default()
             };
             self.promises.entry(place).or_insert_with(new).count += 1;
         }
@@ -219,7 +237,7 @@ impl Parked {
             let Some(sleeper) = self.take(turn) else {
                 continue;
             };
-            if line != Line::All {
+            if line != WakeGroup::All {
                 self.woken.0.insert(sleeper.name, place);
             }
             sleeper.waiter.complete(Ok(WOKEN));
@@ -270,11 +288,11 @@ impl Parked {
     }
 }
 
-fn lines_of(lock_key: u64) -> RangeInclusive<(u64, Line)> {
-    (lock_key, Line::All)..=(lock_key, Line::One(u64::MAX))
+fn lines_of(lock_key: u64) -> RangeInclusive<(u64, WakeGroup)> {
+    (lock_key, WakeGroup::All)..=(lock_key, WakeGroup::One(u64::MAX))
 }
 
-impl Lead {
+impl LeaderState {
     /// Lock keys of these hashes are written.
     pub(super) fn wake(&mut self, lock_keys: impl Iterator<Item = u64>) {
         // Most often nobody waits.
@@ -290,14 +308,18 @@ impl Lead {
         self.resume();
     }
 
-    /// See [`Parked::decide`].
-    pub(super) fn decide_wait(&mut self, parking: Parking, lock_keys: &[Bytes]) -> Option<Wait> {
+    /// See [`ParkedRequests::decide`].
+    pub(super) fn decide_wait(
+        &mut self,
+        parking: WaitRequest,
+        lock_keys: &[Bytes],
+    ) -> Option<WaitDescription> {
         let wait = self.parked.decide(parking, lock_keys, self.active_ns);
         self.resume();
         wait
     }
 
-    /// See [`Parked::tick`].
+    /// See [`ParkedRequests::tick`].
     pub(super) fn tick_waits(&mut self, now_ns: u64) {
         self.parked.tick(now_ns);
         self.resume();
@@ -337,7 +359,11 @@ impl Lead {
             let (place, _) = promises.range(lines_of(watch::hash(&lock_key))).next()?;
             let before = view.get(&lock_key);
             let after = writes.get(&lock_key).unwrap_or(&before).clone();
-            Some((model.change(command, &lock_key, [before, after]), *place, lock_key))
+            Some((
+                model.change(command, &lock_key, [before, after]),
+                *place,
+                lock_key,
+            ))
         };
         let changes: Vec<_> = lock_keys.into_iter().filter_map(classify).collect();
         // Without a request stream, later commands of its connection would pass it.
@@ -404,7 +430,10 @@ impl Lead {
 mod tests {
     use super::*;
     use parking_lot::Mutex;
-    use rangekv_proto::{Body, EvaluatorId, RequestStreamTag, Mark, RangeId, ReplySink, Request, Response};
+    use rangekv_proto::{
+        EvaluatorId, RangeId, ReplySink, Request, RequestBody, RequestStreamTag, Response,
+        TraceMark,
+    };
     use std::sync::Arc;
 
     /// The tokens of the requests that were answered, each with 1 if it was woken, else 0.
@@ -420,24 +449,31 @@ mod tests {
         fn at_work(&self, _: u64) {}
     }
 
-    const READS: Line = Line::All;
-    const TAKES: Line = Line::One(0);
-    const OTHER: Line = Line::One(1);
+    const READS: WakeGroup = WakeGroup::All;
+    const TAKES: WakeGroup = WakeGroup::One(0);
+    const OTHER: WakeGroup = WakeGroup::One(1);
 
     struct World {
-        parked: Parked,
+        parked: ParkedRequests,
         answers: Arc<Answers>,
     }
 
     impl World {
-        fn wait(&mut self, token: u64, waited_ms: u64, line: Line, lock_keys: &[u64], now_ms: u64) {
+        fn wait(
+            &mut self,
+            token: u64,
+            waited_ms: u64,
+            line: WakeGroup,
+            lock_keys: &[u64],
+            now_ms: u64,
+        ) {
             let request = Request {
                 range: RangeId(2),
                 version: 1,
                 term: 1,
-                mark: Mark::NONE,
+                mark: TraceMark::NONE,
                 request_stream: RequestStreamTag::NONE,
-                body: Body::Command {
+                body: RequestBody::Command {
                     evaluator: EvaluatorId::REDIS,
                     read_only: true,
                     command: Bytes::new(),
@@ -465,7 +501,7 @@ mod tests {
 
     fn world() -> World {
         World {
-            parked: Parked::default(),
+            parked: ParkedRequests::default(),
             answers: Arc::default(),
         }
     }
@@ -510,7 +546,11 @@ mod tests {
     fn a_new_client_waits_behind_those_who_were_woken() {
         let (mut world, lock_key) = (world(), Bytes::from("q"));
         let hash = watch::hash(&lock_key);
-        let waits = |world: &World, size| world.parked.are_promised(&[(lock_key.clone(), size)], TAKES);
+        let waits = |world: &World, size| {
+            world
+                .parked
+                .are_promised(&[(lock_key.clone(), size)], TAKES)
+        };
         assert!(!waits(&world, 1));
         world.wait(1, 0, TAKES, &[hash], 0);
         world.wait(2, 0, TAKES, &[hash], 0);

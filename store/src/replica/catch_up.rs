@@ -12,10 +12,10 @@
 //! A snapshot keeps deleted records on disk. So it is given up when it is futile: the entries behind it are gone, and another one
 //! must follow anyway, or nearly all of the store's data has been deleted.
 
-use super::{Ctx, Replica};
-use crate::backlog::Wanted;
+use super::{Replica, ReplicaContext};
+use crate::backlog::BacklogRequest;
 use crate::engine::StateEngine;
-use crate::event::{Now, Offloaded};
+use crate::event::{ClockReading, OffloadedWork};
 use crate::log::{RaftLog, ReadWork, SharedLog};
 use crate::meta;
 use raft::eraftpb::Entry;
@@ -45,10 +45,10 @@ const FUTILE_NS: u64 = 30_000_000_000;
 
 /// The entries that a leader keeps for the receivers of its snapshots, by their ids in raft.
 #[derive(Default)]
-pub struct Pins(BTreeMap<u64, Pin>);
+pub struct LogPins(BTreeMap<u64, LogPin>);
 
 #[derive(Default)]
-struct Pin {
+struct LogPin {
     /// When its snapshot began, monotonic ns, and the store's bytes of data then.
     began: Option<(u64, u64)>,
     /// The receiver needs the entries after this index.
@@ -67,7 +67,7 @@ pub struct LogRead {
     pub lagging: u64,
     range: RangeId,
     replica: ReplicaId,
-    wanted: Wanted,
+    wanted: BacklogRequest,
     work: ReadWork,
 }
 
@@ -104,7 +104,7 @@ impl LogRead {
 
 /// A leader's reads of its log for other replicas, by the index of the first entry.
 #[derive(Default)]
-pub struct Reads(BTreeMap<u64, ReadProgress>);
+pub struct CatchUpReads(BTreeMap<u64, ReadProgress>);
 
 enum ReadProgress {
     /// Raft has wanted these entries since this time, monotonic ns. Earlier ones are under way.
@@ -117,7 +117,7 @@ impl Replica {
     /// snapshots (log-follows-snapshot). The caller must fail those added to `futile`. To be called whenever the log is truncated.
     pub(crate) fn review_snapshots(
         &mut self,
-        now: Now,
+        now: ClockReading,
         log: &SharedLog,
         store_bytes: u64,
         futile: &mut Vec<(RangeId, ReplicaId)>,
@@ -161,7 +161,7 @@ impl Replica {
     }
 
     /// Has other threads read the entries that raft has wanted in this round.
-    pub fn read_backlog(&mut self, ctx: &mut Ctx<'_>, log: &SharedLog) {
+    pub fn read_backlog(&mut self, ctx: &mut ReplicaContext<'_>, log: &SharedLog) {
         for wanted in self.raw.store().backlog.take_wanted() {
             if !self.is_time_to_read(ctx.now, wanted.index) {
                 continue;
@@ -173,7 +173,7 @@ impl Replica {
                     ctx.metrics.backlog_reads.increment();
                     let others = self.raw.raft.prs().iter().count().saturating_sub(1);
                     let well = self.cell().keeping_up().len();
-                    ctx.offloaded.push(Offloaded::Read(LogRead {
+                    ctx.offloaded.push(OffloadedWork::Read(LogRead {
                         is_urgent: self.range == PLACEMENT_RANGE || self.lacks_majority(),
                         lagging: others.saturating_sub(well).max(1) as u64,
                         range: self.range,
@@ -187,7 +187,7 @@ impl Replica {
         }
     }
 
-    fn is_time_to_read(&mut self, now: Now, index: u64) -> bool {
+    fn is_time_to_read(&mut self, now: ClockReading, index: u64) -> bool {
         let progress = self.raw.raft.prs().iter();
         let has_room = progress.into_iter().any(|(_, p)| {
             p.next_idx == index && (p.state != ProgressState::Replicate || p.ins.count() < WINDOW)
@@ -246,7 +246,7 @@ impl Replica {
     }
 
     /// Sends what another thread has read.
-    pub fn backlog_read(&mut self, now: Now, read: EntriesRead) {
+    pub fn backlog_read(&mut self, now: ClockReading, read: EntriesRead) {
         let Some(lead) = self.lead.as_mut().filter(|_| self.id == read.replica) else {
             return;
         };

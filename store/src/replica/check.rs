@@ -9,9 +9,9 @@
 //!   Its leader then sends it entries again, although a snapshot may be under way.
 //! - damaged-leads-last: a replica that may have keys in a damaged file leads only if no other voter does, because a leader reads its records.
 
-use super::{Ctx, Replica, Waiter};
-use crate::engine::Damage;
-use crate::event::Now;
+use super::{Replica, ReplicaContext, Waiter};
+use crate::engine::FileDamage;
+use crate::event::ClockReading;
 use crate::{meta, payload};
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -29,7 +29,7 @@ const OFFER_AGAIN_NS: u64 = 60_000_000_000;
 
 /// A replica's state in consistency checks: the checksum that is due, and any request to replace its data.
 #[derive(Default)]
-pub(super) struct Check {
+pub(super) struct ConsistencyCheckState {
     /// The last applied entry, if the state after it has yet to be pinned.
     pub due: Option<Checksum>,
     /// The id of the order for which a snapshot is asked, and when that order ends, monotonic ns.
@@ -42,7 +42,7 @@ pub(super) struct Check {
     offered: (Vec<StoreId>, u64),
 }
 
-impl Check {
+impl ConsistencyCheckState {
     /// A snapshot was installed.
     pub fn installed(&mut self) {
         self.rebuilt = self.order.take().map(|(id, _)| id).or(self.rebuilt);
@@ -53,7 +53,7 @@ impl Replica {
     /// Proposes a checksum entry. The reply names its index.
     pub(crate) fn propose_checksum(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         wanted: &Checksum,
     ) {
@@ -71,7 +71,7 @@ impl Replica {
     }
 
     /// Pins the state if the last applied entry asks for that. The round's batch must be written.
-    pub(super) fn pin_state(&mut self, ctx: &Ctx<'_>) {
+    pub(super) fn pin_state(&mut self, ctx: &ReplicaContext<'_>) {
         if let Some(wanted) = self.check.due.take() {
             let range = self.descriptor.clone().expect("it has applied an entry");
             let (at, state) = ((range, self.applied), ctx.engine.snapshot());
@@ -80,7 +80,7 @@ impl Replica {
     }
 
     /// Takes an order to replace this replica's records, or its repetition. Returns whether the order is carried out.
-    pub(crate) fn rebuild(&mut self, ctx: &Ctx<'_>, order: Rebuild) -> bool {
+    pub(crate) fn rebuild(&mut self, ctx: &ReplicaContext<'_>, order: Rebuild) -> bool {
         if self.check.rebuilt == Some(order.id) {
             // The caller also waits while a damaged file is removed.
             let damage = ctx.engine.damage();
@@ -101,7 +101,7 @@ impl Replica {
     }
 
     /// Ends requests for snapshots that `message` shows to be out of date, before raft sees it.
-    pub(super) fn heed_rebuilds(&mut self, now: Now, message: &Message) {
+    pub(super) fn heed_rebuilds(&mut self, now: ClockReading, message: &Message) {
         let kind = message.get_msg_type();
         let raft = &mut self.raw.raft;
         if let Some((_, until_ns)) = self.check.order {
@@ -131,7 +131,7 @@ impl Replica {
     }
 
     /// Notes whether this replica may have keys in the engine's damaged file, and returns that (damaged-leads-last).
-    pub(crate) fn heed_damage(&mut self, damage: Option<&Damage>) -> bool {
+    pub(crate) fn heed_damage(&mut self, damage: Option<&FileDamage>) -> bool {
         let both = damage.zip(self.descriptor.as_ref());
         self.check.is_damaged = both.is_some_and(|(it, d)| it.may_hit(&meta::spans(d).all()));
         if !self.is_leader() {
@@ -148,7 +148,7 @@ impl Replica {
     /// Offers the leadership of a damaged replica to the next voter, unless a transfer is under way.
     pub(crate) fn offer_leadership(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         leaving: &dyn Fn(StoreId) -> bool,
     ) {
         if ctx.now.mono_ns >= self.check.offered.1 {

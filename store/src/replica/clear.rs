@@ -14,18 +14,18 @@
 //!
 //! [`Txn::clear_span`]: rangekv_model::eval::Txn::clear_span
 
-use super::ready::Round;
-use super::{outcomes, Ctx, Replica, Waiter};
+use super::ready::RoundOutput;
+use super::{outcomes, Replica, ReplicaContext, Waiter};
 use crate::bugs::{self, Bug};
+use crate::consistent_read::SeqlockTable;
 use crate::metrics::Refusal;
-use crate::consistent_read::Marks;
 use crate::notices;
 use crate::payload;
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 
 /// `[start, end)`; `end` is never empty.
-type Span = (Bytes, Bytes);
+type SpanToClear = (Bytes, Bytes);
 
 impl Replica {
     /// Whether spans can be cleared now. Commands remove records one by one otherwise.
@@ -41,7 +41,7 @@ impl Replica {
     }
 
     /// Whether spans that were chosen earlier can be cleared now.
-    pub(super) fn may_clear_all(&self, spans: &[Span]) -> bool {
+    pub(super) fn may_clear_all(&self, spans: &[SpanToClear]) -> bool {
         let held = |start| self.lead.as_ref()?.table.first_from(start);
         let mut spans = spans.iter();
         self.may_clear() && spans.all(|(start, end)| held(start).is_none_or(|held| held >= end))
@@ -50,15 +50,15 @@ impl Replica {
     /// Proposes to clear `spans`. The reply leaves when they are cleared.
     pub(super) fn propose_clear(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         reply: Bytes,
-        spans: &[Span],
+        spans: &[SpanToClear],
         latest_ms: u64,
     ) {
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
-        let is_inside = |(start, end): &Span| {
+        let is_inside = |(start, end): &SpanToClear| {
             let ends_inside = descriptor.end.is_empty() || *end <= descriptor.end;
             start < end
                 && descriptor.contains(start)
@@ -95,10 +95,15 @@ impl Replica {
     }
 
     /// Applies an entry that clears spans.
-    pub(super) fn apply_clear(&mut self, ctx: &Ctx<'_>, spans: Vec<Span>, round: &mut Round<'_>) {
+    pub(super) fn apply_clear(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        spans: Vec<SpanToClear>,
+        round: &mut RoundOutput<'_>,
+    ) {
         self.lower_barrier();
         if self.lead.is_some() {
-            round.marks.extend(Marks::all());
+            round.marks.extend(SeqlockTable::all());
             // invalidated-or-taken-over
             let wanted = ctx.notices.filter(|wanted| wanted.wants_lock_keys());
             if let Some((wanted, (start, _))) = wanted.zip(spans.first()) {

@@ -18,8 +18,8 @@
 
 use super::Replica;
 use crate::config::Config;
-use crate::event::Now;
-use crate::measure::activity::Change;
+use crate::event::ClockReading;
+use crate::measure::activity::LeaderChangeKind;
 use raft::StateRole;
 use rangekv_proto::{ReplicaId, ReplicaRole};
 
@@ -29,7 +29,7 @@ const TURN_TICKS: usize = 2;
 
 /// The countdown until this replica campaigns, which differs between replicas to avoid split votes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Turn {
+pub(super) struct CampaignTimer {
     /// Ticks until this replica campaigns; `None` = not yet decided.
     in_ticks: Option<usize>,
     /// Elections that this replica has begun since it last heard a leader.
@@ -40,7 +40,7 @@ pub(super) struct Turn {
 #[derive(Default)]
 pub(super) struct Campaign {
     /// When this replica campaigns next.
-    pub turn: Turn,
+    pub turn: CampaignTimer,
     /// This replica was told to campaign, and has not tried again by itself.
     pub is_first: bool,
     /// When this replica first campaigned since it last followed a leader, monotonic ns; `None` =
@@ -53,18 +53,18 @@ pub(super) struct Campaign {
 
 impl Campaign {
     /// What it is that this replica has become the leader. In a transfer, and in a new range, it does not wait for its turn.
-    pub(super) fn change(&self) -> Change {
+    pub(super) fn change(&self) -> LeaderChangeKind {
         if self.turn.failed > 0 {
-            Change::Election
+            LeaderChangeKind::Election
         } else {
-            Change::Transfer
+            LeaderChangeKind::Transfer
         }
     }
 
     /// That of a process that has just started, and campaigns after `ticks` without a leader.
     pub(super) fn after(ticks: usize) -> Campaign {
         Campaign {
-            turn: Turn {
+            turn: CampaignTimer {
                 in_ticks: Some(ticks),
                 failed: 0,
             },
@@ -73,7 +73,7 @@ impl Campaign {
     }
 }
 
-impl Turn {
+impl CampaignTimer {
     /// Another replica campaigns, in a new term.
     pub(super) fn pass(&mut self) {
         self.in_ticks = None;
@@ -93,7 +93,7 @@ impl Replica {
     /// Handles a tick of a replica that does not lead.
     pub(super) fn tick_follower(
         &mut self,
-        now: Now,
+        now: ClockReading,
         config: &Config,
         timeout: usize,
         draw: &mut dyn FnMut() -> usize,
@@ -103,7 +103,7 @@ impl Replica {
             && raft.leader_id != 0
             && raft.election_elapsed < timeout
         {
-            self.campaign.turn = Turn::default();
+            self.campaign.turn = CampaignTimer::default();
             self.raw.tick();
         } else {
             self.wait_for_turn(now, config, draw);
@@ -116,7 +116,12 @@ impl Replica {
     }
 
     /// Handles a tick without a leader: campaigns if it is this replica's turn.
-    fn wait_for_turn(&mut self, now: Now, config: &Config, draw: &mut dyn FnMut() -> usize) {
+    fn wait_for_turn(
+        &mut self,
+        now: ClockReading,
+        config: &Config,
+        draw: &mut dyn FnMut() -> usize,
+    ) {
         let mut retry_ticks = |failed| {
             retry_ticks(
                 failed,

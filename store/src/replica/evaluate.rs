@@ -13,25 +13,28 @@
 //! needs a lease at evaluation, an entry proposed after it (this round's batch), or a ReadIndex
 //! round.
 
-use super::large_write::Written;
-use super::lock_table::{Access, Who, NEW};
-use super::blocked_requests::{Wait, PARKED_MAX};
-use super::slow_evaluation::Work;
-use super::read_write_set::{self, Touching};
-use super::{outcomes, Completions, Ctx, Held, Lead, Pending, Replica, Sent, Waiter};
+use super::blocked_requests::{WaitDescription, PARKED_MAX};
+use super::large_write::WriteForm;
+use super::lock_table::{LockAccess, LockRequester, NEW};
+use super::read_write_set::{self, AccessTrackingView};
+use super::slow_evaluation::SlowTask;
+use super::{
+    outcomes, Completions, InflightProposal, LeaderState, PendingReply, Replica, ReplicaContext,
+    Waiter, WaitingRead,
+};
 use crate::bugs::{self, Bug};
 use crate::engine::StateEngine;
-use crate::measure::activity::Served;
-use crate::measure::load::FirstKey;
+use crate::measure::activity::ServedCommands;
+use crate::measure::load::FirstKeyView;
 use crate::metrics::{ReadPath, Refusal};
 use crate::notices::NOTES;
-use crate::payload::{self, Limits};
+use crate::payload::{self, WriteLimits};
 use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, View, SEED_STEP};
+use rangekv_model::eval::{ClearPolicy, Context, Evaluator, KeyLookupCounts, Txn, View, SEED_STEP};
 use rangekv_model::memory::briefly;
 use rangekv_model::time_budget::used_ns;
-use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, ReplySink, RequestError, StoreId};
+use rangekv_proto::{EvaluatorId, RangeDescriptor, ReplySink, RequestBody, RequestError, StoreId};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -43,12 +46,12 @@ const BACKLOG_BYTES_MAX: usize = 16 << 20;
 /// The result of an evaluation.
 pub(super) struct Evaluation {
     pub reply: Bytes,
-    pub written: Written,
+    pub written: WriteForm,
     /// Lock keys whose later writes must be remembered, for `WATCH`.
     pub watched: Vec<Bytes>,
     /// The evaluation's [`Context::latest_ms`]. Its writes raise the range's clock to that (clock-covers-writes).
     pub latest_ms: u64,
-    pub lookups: Lookups,
+    pub lookups: KeyLookupCounts,
     /// For others, see [`crate::notices`].
     pub notes: Vec<u8>,
     /// Who must not hear of the written lock keys.
@@ -58,7 +61,7 @@ pub(super) struct Evaluation {
 /// What an evaluation at the leader may depend on besides the state.
 pub(super) fn context<'a>(
     descriptor: &'a RangeDescriptor,
-    ctx: &Ctx<'_>,
+    ctx: &ReplicaContext<'_>,
     latest_ms: u64,
     seed: u64,
 ) -> Context<'a> {
@@ -80,7 +83,7 @@ pub(super) fn context<'a>(
 pub(super) fn is_read_only(waiter: &Waiter) -> bool {
     matches!(
         waiter.request.body,
-        Body::Command {
+        RequestBody::Command {
             read_only: true,
             ..
         }
@@ -89,13 +92,13 @@ pub(super) fn is_read_only(waiter: &Waiter) -> bool {
 
 impl Replica {
     /// Handles a request. Its response goes to the waiter's sink, now or later.
-    pub fn request(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter) {
-        if let Body::Admin(command) = &waiter.request.body {
+    pub fn request(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter) {
+        if let RequestBody::Admin(command) = &waiter.request.body {
             if let Some(reply) = self.own_reply(ctx, command) {
                 return waiter.complete(Ok(reply));
             }
         }
-        if let Body::Outcome { id, term } = waiter.request.body {
+        if let RequestBody::Outcome { id, term } = waiter.request.body {
             return self.tell_outcome(ctx, waiter, id, term);
         }
         if let Some(lead) = &mut self.lead {
@@ -108,9 +111,9 @@ impl Replica {
     }
 
     /// Admits a request that has just arrived, or is [no longer blocked](Self::take_unblocked).
-    pub fn take_up(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter) {
+    pub fn take_up(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter) {
         // A batch's first step follows the `Commit` of the batch before it. Requests that have waited for that one go in between.
-        if matches!(waiter.request.body, Body::Txn(_)) && self.has_turns() {
+        if matches!(waiter.request.body, RequestBody::Txn(_)) && self.has_turns() {
             self.take_turns(ctx);
         }
         self.admit(ctx, waiter, false);
@@ -119,7 +122,7 @@ impl Replica {
     /// Checks leadership, term and epoch. Then evaluates or proposes the request, or lets it wait.
     /// `confirmed`: a ReadIndex round that began after the request arrived has shown that this
     /// replica leads.
-    pub(super) fn admit(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, confirmed: bool) {
+    pub(super) fn admit(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter, confirmed: bool) {
         let Some(descriptor) = &self.descriptor else {
             let error = RequestError::RangeNotFound {
                 range: self.range,
@@ -163,7 +166,7 @@ impl Replica {
     }
 
     /// Keeps a request until it can be admitted again, or refused for good.
-    pub(super) fn wait(&mut self, ctx: &Ctx<'_>, waiter: Waiter) {
+    pub(super) fn wait(&mut self, ctx: &ReplicaContext<'_>, waiter: Waiter) {
         if self.waiting.len() < ctx.config.waiting_max {
             self.waiting.push_back(waiter)
         } else {
@@ -224,9 +227,14 @@ impl Replica {
         }
     }
 
-    pub(super) fn dispatch(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, confirmed: bool) {
+    pub(super) fn dispatch(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        waiter: Waiter,
+        confirmed: bool,
+    ) {
         match &waiter.request.body {
-            Body::Command {
+            RequestBody::Command {
                 evaluator,
                 read_only,
                 command,
@@ -234,18 +242,18 @@ impl Replica {
                 let (evaluator, read_only, command) = (*evaluator, *read_only, command.clone());
                 self.evaluate(ctx, waiter, evaluator, read_only, command, confirmed);
             }
-            Body::Write {
+            RequestBody::Write {
                 evaluator, command, ..
             } => {
                 let (evaluator, command) = (*evaluator, command.clone());
                 self.evaluate(ctx, waiter, evaluator, false, command, confirmed);
             }
-            Body::Outcome { .. } => unreachable!("answered before it is admitted"),
-            Body::Admin(command) => {
+            RequestBody::Outcome { .. } => unreachable!("answered before it is admitted"),
+            RequestBody::Admin(command) => {
                 let command = command.clone();
                 self.propose_admin(ctx, waiter, &command, confirmed);
             }
-            Body::Txn(message) => {
+            RequestBody::Txn(message) => {
                 let message = message.clone();
                 self.transact(ctx, waiter, &message);
             }
@@ -265,7 +273,7 @@ impl Replica {
     /// Memory of evaluated writes that are not applied, or not written yet, bytes, approximately. Those that travel in
     /// chunks, or wait for the rest of their transaction, count by an eighth: one of them must not keep others waiting.
     fn bytes_in_flight(&self) -> usize {
-        let large = |lead: &Lead| (lead.slow.large_bytes() + lead.txns.step_bytes()) / 8;
+        let large = |lead: &LeaderState| (lead.slow.large_bytes() + lead.txns.step_bytes()) / 8;
         self.pending_writes.bytes() + self.lead.as_ref().map_or(0, large)
     }
 
@@ -286,7 +294,7 @@ impl Replica {
     /// Why no further writes are accepted now, if so. `may_grow`: whether they may make the data larger.
     pub(super) fn overload(
         &self,
-        ctx: &Ctx<'_>,
+        ctx: &ReplicaContext<'_>,
         may_grow: impl FnOnce() -> bool,
     ) -> Option<(Refusal, RequestError)> {
         if self.is_short_of_disk_space(ctx.full_stores) && may_grow() {
@@ -307,7 +315,7 @@ impl Replica {
     /// The model that evaluates a command, unless the command is refused before that.
     fn model<'a>(
         &self,
-        ctx: &Ctx<'a>,
+        ctx: &ReplicaContext<'a>,
         evaluator: EvaluatorId,
         read_only: bool,
         command: &Bytes,
@@ -327,7 +335,7 @@ impl Replica {
     /// Evaluates a command. See [`admit`](Self::admit) for `confirmed`.
     fn evaluate(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         evaluator: EvaluatorId,
         read_only: bool,
@@ -358,14 +366,14 @@ impl Replica {
         let view = self.pending_writes.over(applied);
         // free-without-locks
         let heeds = !lead.table.is_empty();
-        let touching = Touching::over(&view, &**model);
+        let touching = AccessTrackingView::over(&view, &**model);
         let below: &dyn View = if heeds { &touching } else { &view };
-        let (first, is_sampled) = (FirstKey::of(below), self.cell.is_sampled());
+        let (first, is_sampled) = (FirstKeyView::of(below), self.cell.is_sampled());
         let txn = Txn::new(if is_sampled { &first } else { below });
         let version = descriptor.epoch.version;
         let remembered = lead.memory.over(self.range, version, lead.term);
         let held = |from: &[u8]| lead.table.first_from(from).cloned();
-        let clearing = may_clear.then_some(Clearing {
+        let clearing = may_clear.then_some(ClearPolicy {
             records_min: ctx.config.clear_records_min,
             held: &held,
         });
@@ -378,7 +386,7 @@ impl Replica {
             .with_subscriptions(subscriptions);
         let run = || (model.evaluate(&context, &command, &mut txn), used_ns());
         let Some((reply, measured_ns)) = briefly(run) else {
-            return self.offload_evaluation(ctx, waiter, Work::Command(command));
+            return self.offload_evaluation(ctx, waiter, SlowTask::Command(command));
         };
         *ctx.counter += u64::from(txn.seeds() - 1);
         let (watched, lookups) = (txn.take_watched(), txn.lookups());
@@ -395,8 +403,10 @@ impl Replica {
         let removes_only = read_only && !writes.is_empty();
         if heeds && !(removes_only && bugs::active(Bug::ExpiryOverLocks)) {
             let mut touched = touching.into_touched(&writes);
-            read_write_set::name(&**model, &command, Access::Read, &mut touched);
-            let obstacle = lead.table.obstacle(Who::Command, &touched, waiter.place);
+            read_write_set::name(&**model, &command, LockAccess::Read, &mut touched);
+            let obstacle = lead
+                .table
+                .obstacle(LockRequester::Command, &touched, waiter.place);
             if obstacle.is_some() {
                 return self.wait_behind(ctx, waiter, touched, false);
             }
@@ -404,7 +414,7 @@ impl Replica {
         if is_handed_back {
             lead.request_streams.reject(waiter.request.request_stream);
         }
-        let served = |writes| Served::one(&command, &reply, writes, steps, measured_ns);
+        let served = |writes| ServedCommands::one(&command, &reply, writes, steps, measured_ns);
         if !cleared.is_empty() {
             ctx.metrics.activity.observe(&**model, seed, served(true));
             return self.propose_clear(ctx, waiter, reply, &cleared, latest_ms);
@@ -416,18 +426,20 @@ impl Replica {
         let Some(waiter) = lead.heed_promises(waiter, (&**model, &command), &view, &writes) else {
             return;
         };
-        let written = Written::new(writes, &**model, Limits::of(ctx.config));
-        if let Written::InChunks(chunks) = &written {
+        let written = WriteForm::new(writes, &**model, WriteLimits::of(ctx.config));
+        if let WriteForm::InChunks(chunks) = &written {
             if !read_only && self.yields(ctx.now) {
                 let mut touched = chunks.touched();
-                read_write_set::name(&**model, &command, Access::Read, &mut touched);
+                read_write_set::name(&**model, &command, LockAccess::Read, &mut touched);
                 return self.wait_behind(ctx, waiter, touched, true);
             }
         }
         let writes = !written.is_empty();
         ctx.metrics.activity.observe(&**model, seed, served(writes));
         self.cell.count_keys(footprint, steps, writes);
-        self.cell.transactions.in_request_stream(waiter.request.request_stream, writes);
+        self.cell
+            .transactions
+            .in_request_stream(waiter.request.request_stream, writes);
         let evaluation = Evaluation {
             reply,
             written,
@@ -441,7 +453,13 @@ impl Replica {
     }
 
     /// Lets a request that has found nothing wait for a write to one of `lock_keys`.
-    fn park(&mut self, ctx: &Ctx<'_>, waiter: Waiter, wait: Wait, lock_keys: &[Bytes]) {
+    fn park(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        waiter: Waiter,
+        wait: WaitDescription,
+        lock_keys: &[Bytes],
+    ) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         if lead.parked.len() >= PARKED_MAX {
             let why = format!("{PARKED_MAX} clients are blocked in range {}", self.range);
@@ -463,7 +481,7 @@ impl Replica {
     /// E6).
     pub(super) fn conclude(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         model: &dyn Evaluator,
         evaluation: Evaluation,
@@ -500,8 +518,8 @@ impl Replica {
             lead.slow.wrote(written.lock_keys(model));
         }
         let writes = match written {
-            Written::Whole(writes) => writes,
-            Written::InChunks(mut chunks) => {
+            WriteForm::Whole(writes) => writes,
+            WriteForm::InChunks(mut chunks) => {
                 self.cell.writes.fetch_add(1, Ordering::Relaxed);
                 self.clock_ms = self.clock_ms.max(latest_ms);
                 chunks.notes = notes;
@@ -520,7 +538,9 @@ impl Replica {
         // The clock never runs back, so no version number is used twice (versions-never-repeat).
         self.clock_ms = self.clock_ms.max(latest_ms);
         if ctx.wants_lock_keys() {
-            let lock_keys = writes.keys().map(|key| key.slice(..model.lock_key(key).len()));
+            let lock_keys = writes
+                .keys()
+                .map(|key| key.slice(..model.lock_key(key).len()));
             self.note_author(lock_keys, author);
         }
         self.pending_writes.add(writes);
@@ -539,7 +559,7 @@ impl Replica {
     }
 
     /// Lets others know what an evaluation has noted, when all that it has seen and written is applied.
-    pub(super) fn tell(&mut self, ctx: &mut Ctx<'_>, notes: Vec<u8>) {
+    pub(super) fn tell(&mut self, ctx: &mut ReplicaContext<'_>, notes: Vec<u8>) {
         let Some(notices) = ctx.notices.filter(|_| !notes.is_empty()) else {
             return;
         };
@@ -548,12 +568,16 @@ impl Replica {
             return ctx.answers.push((sink, NOTES, Ok(notes)));
         }
         let last = self.raw.raft.raft_log.last_index();
-        self.tell_at(last + u64::from(self.pending_writes.has_batch()), sink, notes);
+        self.tell_at(
+            last + u64::from(self.pending_writes.has_batch()),
+            sink,
+            notes,
+        );
     }
 
     /// Lets others know something when the entry at `index` is applied.
     pub(super) fn tell_at(&mut self, index: u64, sink: Arc<dyn ReplySink>, notes: Bytes) {
-        self.pending.push_back(Pending {
+        self.pending.push_back(PendingReply {
             index,
             writes: false,
             write: None,
@@ -567,7 +591,7 @@ impl Replica {
     /// has proved that it led. `leased`: it need not.
     pub(super) fn reply_without_writes(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         reply: Bytes,
         leased: bool,
@@ -579,10 +603,12 @@ impl Replica {
             ctx.answers.push((waiter.sink, waiter.token, Ok(reply)));
         } else if self.pending_writes.has_batch() {
             self.reply_with_batch(ctx, waiter, reply, false);
-        } else if (leased || bugs::active(Bug::ReadBehindOldEntry)) && !self.pending_writes.is_empty() {
+        } else if (leased || bugs::active(Bug::ReadBehindOldEntry))
+            && !self.pending_writes.is_empty()
+        {
             let index = self.raw.raft.raft_log.last_index();
             let Waiter { sink, token, .. } = waiter;
-            self.pending.push_back(Pending {
+            self.pending.push_back(PendingReply {
                 index,
                 writes: false,
                 write: None,
@@ -609,13 +635,13 @@ impl Replica {
 
     pub(super) fn hold(&mut self, waiter: Waiter, answer: Option<(Bytes, u64)>) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
-        lead.reads.push(Held { waiter, answer });
+        lead.reads.push(WaitingRead { waiter, answer });
     }
 
     /// Queues a reply until this round's batch is applied. `writes`: the batch has writes of the request.
     pub(super) fn reply_with_batch(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         reply: Bytes,
         writes: bool,
@@ -633,7 +659,7 @@ impl Replica {
     }
 
     /// Whether a local read at `now` is linearizable.
-    pub fn lease_valid(&self, now: crate::event::Now) -> bool {
+    pub fn lease_valid(&self, now: crate::event::ClockReading) -> bool {
         self.lead
             .as_ref()
             .is_some_and(|l| l.ready && !l.lease_forbidden)
@@ -643,7 +669,7 @@ impl Replica {
 
     /// Proposes this round's writes as one entry. If raft drops it, the pending writes stay as they were,
     /// and the waiting clients get an error (failed-proposal-leaves-nothing, E4).
-    pub fn propose_batch(&mut self, ctx: &mut Ctx<'_>) {
+    pub fn propose_batch(&mut self, ctx: &mut ReplicaContext<'_>) {
         self.remove_marks(ctx.now.mono_ns);
         if !self.pending_writes.has_batch() {
             return;
@@ -682,7 +708,7 @@ impl Replica {
     /// error the split must not be proposed.
     pub(crate) fn prepare_split(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         cut: &Bytes,
     ) -> Result<(), RequestError> {
         self.unpack_locks(ctx)?;
@@ -714,7 +740,7 @@ impl Replica {
     /// changed.
     pub(crate) fn propose(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         raft: impl FnOnce(&mut raft::RawNode<crate::storage::GroupStorage>) -> raft::Result<()>,
     ) -> Option<u64> {
         assert!(
@@ -732,7 +758,7 @@ impl Replica {
         let index = self.raw.raft.raft_log.last_index();
         assert_eq!(index, before + 1, "a proposal appends exactly one entry");
         let lead = self.lead.as_mut().expect("asserted above");
-        lead.sends.push_back(Sent {
+        lead.sends.push_back(InflightProposal {
             index,
             sent_ns: ctx.now.mono_ns,
             durable_ns: None,
@@ -746,7 +772,7 @@ impl Replica {
     /// outcome is unknown.
     pub(crate) fn reply_at(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         index: u64,
         waiter: Waiter,
         reply: Bytes,
@@ -761,7 +787,7 @@ impl Replica {
         } = waiter;
         ctx.traces
             .waits_for(request.mark, self.range, index, ctx.now.mono_ns);
-        self.pending.push_back(Pending {
+        self.pending.push_back(PendingReply {
             index,
             writes,
             write,

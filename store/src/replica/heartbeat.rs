@@ -15,7 +15,7 @@ use raft::ProgressState;
 
 /// The time since a leader's followers last heard from it, and the index that they heard.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Beat {
+pub(super) struct HeartbeatTimer {
     /// Ticks since all followers were last reached.
     silent_ticks: usize,
     /// Last log index at the previous tick.

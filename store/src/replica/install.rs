@@ -12,11 +12,11 @@
 //!
 //! The worker itself installs the snapshot of a range that takes part in a merge: other replicas change with it.
 
-use super::outcomes::Outcomes;
-use super::ready::Round;
-use super::{Ctx, Replica};
-use crate::engine::{Staged, StateEngine, WriteBatch};
-use crate::meta::{self, Applied};
+use super::outcomes::WriteOutcomes;
+use super::ready::RoundOutput;
+use super::{Replica, ReplicaContext};
+use crate::engine::{StagedSnapshot, StateEngine, WriteBatch};
+use crate::meta::{self, ApplyState};
 use crate::metrics::SnapshotEvent;
 use crate::storage::SnapshotData;
 use bytes::Bytes;
@@ -26,32 +26,32 @@ use rangekv_proto::RangeId;
 use std::sync::Arc;
 
 /// The stage of the installation of the snapshot that raft holds.
-pub(super) enum Arrival {
+pub(super) enum InstallStage {
     /// They are complete at this index, and not visible.
-    Staged(u64, Box<dyn Staged>),
+    Staged(u64, Box<dyn StagedSnapshot>),
     Installing,
-    Installed(Applied),
+    Installed(ApplyState),
 }
 
 /// An installation for another thread.
-pub struct Installation {
+pub struct InstallJob {
     engine: Arc<dyn StateEngine>,
     clear: Vec<(Bytes, Bytes)>,
-    staged: Box<dyn Staged>,
+    staged: Box<dyn StagedSnapshot>,
     puts: WriteBatch,
-    result: Installed,
+    result: InstallResult,
 }
 
-/// The result of an [`Installation`].
-pub struct Installed {
+/// The result of an [`InstallJob`].
+pub struct InstallResult {
     /// The range whose state was replaced.
     pub range: RangeId,
-    applied: Applied,
+    applied: ApplyState,
 }
 
-impl Installation {
+impl InstallJob {
     /// Replaces the range's state, durably. Blocks.
-    pub fn run(self) -> Installed {
+    pub fn run(self) -> InstallResult {
         self.engine.install(&self.clear, self.staged, &self.puts);
         self.result
     }
@@ -63,8 +63,8 @@ fn data_of(snapshot: &Snapshot) -> SnapshotData {
 
 impl Replica {
     /// Keeps the records of a snapshot whose message is stepped next.
-    pub fn stage(&mut self, index: u64, staged: Box<dyn Staged>) {
-        self.arrival = Some(Arrival::Staged(index, staged));
+    pub fn stage(&mut self, index: u64, staged: Box<dyn StagedSnapshot>) {
+        self.arrival = Some(InstallStage::Staged(index, staged));
     }
 
     /// Drops staged records if raft did not accept their message.
@@ -76,13 +76,13 @@ impl Replica {
 
     /// Whether another thread installs a snapshot of this replica.
     pub fn is_installing(&self) -> bool {
-        matches!(self.arrival, Some(Arrival::Installing))
+        matches!(self.arrival, Some(InstallStage::Installing))
     }
 
     /// Hands out the installation of an accepted snapshot, unless the worker must do it. The replica then waits for
     /// [`installed`](Self::installed).
-    pub fn offload_install(&mut self, engine: &Arc<dyn StateEngine>) -> Option<Installation> {
-        let is_staged = matches!(self.arrival, Some(Arrival::Staged(..)));
+    pub fn offload_install(&mut self, engine: &Arc<dyn StateEngine>) -> Option<InstallJob> {
+        let is_staged = matches!(self.arrival, Some(InstallStage::Staged(..)));
         if !is_staged || self.merging().is_some() || !self.merges.absorbed_by_snapshot.is_empty() {
             return None;
         }
@@ -91,19 +91,20 @@ impl Replica {
     }
 
     /// Another thread has installed the snapshot.
-    pub fn installed(&mut self, installed: Installed) {
+    pub fn installed(&mut self, installed: InstallResult) {
         assert!(
             self.is_installing(),
             "range {} waits for no installation",
             self.range
         );
-        self.arrival = Some(Arrival::Installed(installed.applied));
+        self.arrival = Some(InstallStage::Installed(installed.applied));
     }
 
-    fn installation(&mut self, engine: &Arc<dyn StateEngine>, snapshot: &Snapshot) -> Installation {
+    fn installation(&mut self, engine: &Arc<dyn StateEngine>, snapshot: &Snapshot) -> InstallJob {
         let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
         let data = data_of(snapshot);
-        let Some(Arrival::Staged(staged_index, staged)) = self.arrival.replace(Arrival::Installing)
+        let Some(InstallStage::Staged(staged_index, staged)) =
+            self.arrival.replace(InstallStage::Installing)
         else {
             panic!(
                 "range {}: a snapshot message without its records",
@@ -127,7 +128,7 @@ impl Replica {
         if let Some(old) = &self.descriptor {
             clear.extend(meta::spans(old).all());
         }
-        let applied = Applied {
+        let applied = ApplyState {
             index,
             term,
             clock_ms: data.clock_ms.max(self.clock_ms),
@@ -149,24 +150,24 @@ impl Replica {
             merged.bury(&mut puts);
         }
         let range = self.range;
-        Installation {
+        InstallJob {
             engine: engine.clone(),
             clear,
             staged,
             puts,
-            result: Installed { range, applied },
+            result: InstallResult { range, applied },
         }
     }
 
     /// Step 2 of a [Ready](super::ready): the replica takes on the state of its snapshot.
     pub(super) fn take_snapshot(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         ready: &Ready,
-        round: &mut Round<'_>,
+        round: &mut RoundOutput<'_>,
     ) {
         let applied = match self.arrival {
-            Some(Arrival::Installed(applied)) => applied,
+            Some(InstallStage::Installed(applied)) => applied,
             _ => {
                 self.installation(ctx.engine, ready.snapshot())
                     .run()
@@ -174,7 +175,7 @@ impl Replica {
             }
         };
         self.arrival = None;
-        let Applied { index, term, .. } = applied;
+        let ApplyState { index, term, .. } = applied;
         let snapshots = &ctx.metrics.snapshots;
         snapshots.of(SnapshotEvent::Installed).increment();
         tracing::info!(
@@ -185,7 +186,7 @@ impl Replica {
         );
         self.check.installed();
         self.applied = applied;
-        self.outcomes = Outcomes::after(term, ctx.now.mono_ns);
+        self.outcomes = WriteOutcomes::after(term, ctx.now.mono_ns);
         self.clock_ms = applied.clock_ms;
         self.durable_applied = index;
         let hs = ready.hs().unwrap_or(self.raw.store().hard_state()).clone();

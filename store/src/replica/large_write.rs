@@ -12,21 +12,21 @@
 //!   or applied meanwhile. A snapshot for another replica carries the same index. It can't wait: it may be what a new
 //!   leader needs to commit an entry, which ends an incomplete write.
 //! - A follower applies nothing else meanwhile. The leader does, since it holds the lock keys that the chunks touch: no
-//!   other entry writes to them. [`Marks`] tell readers on other threads which lock keys are held.
+//!   other entry writes to them. [`SeqlockTable`] tell readers on other threads which lock keys are held.
 //!   Evaluations that read other lock keys as well, such as a keyspace scan over many keys, read through the chunks that the engine
 //!   does not show yet ([`super::pending_chunks`]).
 
-use super::lock_table::{Access, Hold as How, Holder, Touched};
-use super::ready::Round;
-use super::txn::{ParticipantId, Resolving};
-use super::pending_chunks::Unwritten;
-use super::{outcomes, Ctx, Replica, Waiter};
+use super::lock_table::{AccessSet, LockAccess, LockHolder, LockMode as How};
+use super::pending_chunks::UnwrittenChunks;
+use super::ready::RoundOutput;
+use super::txn::{LockResolution, ParticipantId};
+use super::{outcomes, Replica, ReplicaContext, Waiter};
+use crate::consistent_read::{SeqlockHold, SeqlockTable};
 use crate::engine::{AppliedState, Snapshot};
 use crate::locks;
-use crate::meta::Applied;
-use crate::consistent_read::{Hold, Marks};
+use crate::meta::ApplyState;
 use crate::notices::NOTES;
-use crate::payload::{self, Limits, Writes};
+use crate::payload::{self, WriteLimits, Writes};
 use crate::watch;
 use bytes::Bytes;
 use raft::eraftpb::Entry;
@@ -42,16 +42,16 @@ const CHUNKS_PER_ROUND: usize = 4;
     clippy::large_enum_variant,
     reason = "it is passed on, never stored in numbers"
 )]
-pub(super) enum Written {
+pub(super) enum WriteForm {
     /// They go into one entry, perhaps with other commands' writes.
     Whole(Writes),
     /// They need several entries.
-    InChunks(Chunks),
+    InChunks(WriteChunks),
 }
 
 /// A large write, divided into log entries of bounded size.
 #[derive(Default)]
-pub(super) struct Chunks {
+pub(super) struct WriteChunks {
     /// Each is encoded by [`payload::encode_writes`].
     bodies: VecDeque<Vec<u8>>,
     /// Keys of lock records whose new values come after `bodies`. They are read when their turn comes.
@@ -69,66 +69,73 @@ pub(super) struct Chunks {
     pub notes: Vec<u8>,
 }
 
-impl Written {
+impl WriteForm {
     /// Cuts `writes` into chunks if they are too many for one entry.
-    pub fn new(writes: Writes, model: &dyn Evaluator, limits: Limits) -> Written {
+    pub fn new(writes: Writes, model: &dyn Evaluator, limits: WriteLimits) -> WriteForm {
         Self::cut(writes, Some(model), limits)
     }
 
     /// The same for records of the store itself, which belong to no lock key.
-    pub fn of_store(writes: Writes, limits: Limits) -> Written {
+    pub fn of_store(writes: Writes, limits: WriteLimits) -> WriteForm {
         Self::cut(writes, None, limits)
     }
 
-    fn cut(writes: Writes, model: Option<&dyn Evaluator>, limits: Limits) -> Written {
+    fn cut(writes: Writes, model: Option<&dyn Evaluator>, limits: WriteLimits) -> WriteForm {
         let fits = writes.len() <= limits.records_max && payload::size(&writes) <= limits.bytes_max;
         let (Some((first, _)), Some((last, _))) =
             (writes.first_key_value(), writes.last_key_value())
         else {
-            return Written::Whole(writes);
+            return WriteForm::Whole(writes);
         };
         if fits || first == last {
-            return Written::Whole(writes);
+            return WriteForm::Whole(writes);
         }
-        let mut chunks = Chunks {
+        let mut chunks = WriteChunks {
             span: (first.clone(), last.clone()),
-            ..Chunks::default()
+            ..WriteChunks::default()
         };
         for key in writes.keys() {
             let lock_key = model.map(|model| model.lock_key(key));
-            if let Some(lock_key) = lock_key.filter(|lock_key| chunks.lock_keys.last().is_none_or(|l| l != lock_key)) {
+            if let Some(lock_key) =
+                lock_key.filter(|lock_key| chunks.lock_keys.last().is_none_or(|l| l != lock_key))
+            {
                 chunks.lock_keys.push(key.slice(..lock_key.len()));
-                chunks.marks.push(Marks::of(lock_key));
+                chunks.marks.push(SeqlockTable::of(lock_key));
             }
         }
         chunks.marks.sort_unstable();
         chunks.marks.dedup();
         chunks.encode(&writes, limits);
-        Written::InChunks(chunks)
+        WriteForm::InChunks(chunks)
     }
 
     /// Whether nothing is written.
     pub fn is_empty(&self) -> bool {
-        matches!(self, Written::Whole(writes) if writes.is_empty())
+        matches!(self, WriteForm::Whole(writes) if writes.is_empty())
     }
 
     /// The first and the last key.
     pub fn span(&self) -> Option<(&Bytes, &Bytes)> {
         match self {
-            Written::Whole(writes) => {
+            WriteForm::Whole(writes) => {
                 Some((writes.first_key_value()?.0, writes.last_key_value()?.0))
             }
-            Written::InChunks(chunks) => Some((&chunks.span.0, &chunks.span.1)),
+            WriteForm::InChunks(chunks) => Some((&chunks.span.0, &chunks.span.1)),
         }
     }
 
     /// Hashes of the written lock keys, perhaps with repetitions.
     pub fn lock_keys<'a>(&'a self, model: &'a dyn Evaluator) -> Box<dyn Iterator<Item = u64> + 'a> {
         match self {
-            Written::Whole(writes) => Box::new(super::slow_evaluation::lock_keys_of(model, writes)),
-            Written::InChunks(chunks) => {
-                Box::new(chunks.lock_keys.iter().map(|lock_key| watch::hash(lock_key)))
+            WriteForm::Whole(writes) => {
+                Box::new(super::slow_evaluation::lock_keys_of(model, writes))
             }
+            WriteForm::InChunks(chunks) => Box::new(
+                chunks
+                    .lock_keys
+                    .iter()
+                    .map(|lock_key| watch::hash(lock_key)),
+            ),
         }
     }
 
@@ -138,29 +145,29 @@ impl Written {
         model: &'a dyn Evaluator,
     ) -> Box<dyn Iterator<Item = u64> + 'a> {
         match self {
-            Written::Whole(writes) => {
+            WriteForm::Whole(writes) => {
                 let own = writes
                     .keys()
                     .filter(|key| model.lock_key(key).len() == key.len());
                 Box::new(own.map(|key| watch::hash(key)))
             }
-            Written::InChunks(_) => self.lock_keys(model),
+            WriteForm::InChunks(_) => self.lock_keys(model),
         }
     }
 }
 
-impl Chunks {
+impl WriteChunks {
     /// Removes or replaces lock records, then writes the new values that the records at `locks` hold.
-    pub fn of_locks(records: &Writes, locks: Vec<Bytes>, limits: Limits) -> Chunks {
-        let mut chunks = Chunks {
+    pub fn of_locks(records: &Writes, locks: Vec<Bytes>, limits: WriteLimits) -> WriteChunks {
+        let mut chunks = WriteChunks {
             locks: locks.into(),
-            ..Chunks::default()
+            ..WriteChunks::default()
         };
         chunks.encode(records, limits);
         chunks
     }
 
-    fn encode(&mut self, writes: &Writes, limits: Limits) {
+    fn encode(&mut self, writes: &Writes, limits: WriteLimits) {
         let writes: Vec<_> = writes.iter().collect();
         self.bodies = payload::encode_chunks(&writes, limits).into();
         self.bytes = self.bodies.iter().map(Vec::len).sum();
@@ -180,10 +187,12 @@ impl Chunks {
     }
 
     /// The lock keys that are written.
-    pub fn touched(&self) -> Touched {
+    pub fn touched(&self) -> AccessSet {
         let lock_keys = self.lock_keys.iter().cloned();
-        Touched {
-            lock_keys: lock_keys.map(|lock_key| (lock_key, Access::Write)).collect(),
+        AccessSet {
+            lock_keys: lock_keys
+                .map(|lock_key| (lock_key, LockAccess::Write))
+                .collect(),
             spans: Vec::new(),
         }
     }
@@ -193,7 +202,7 @@ impl Chunks {
     }
 
     /// The next chunk, and whether it is the last. `state` has the lock records.
-    fn next(&mut self, state: &dyn View, limits: Limits) -> (&[u8], bool) {
+    fn next(&mut self, state: &dyn View, limits: WriteLimits) -> (&[u8], bool) {
         if self.bodies.is_empty() {
             let (mut writes, mut bytes) = (Vec::new(), 0);
             while let Some(key) = self.locks.front() {
@@ -216,25 +225,25 @@ impl Chunks {
 }
 
 /// The purpose of a write in chunks.
-pub(super) enum Purpose {
-    /// A command of this range alone. The number is that of its [`Holder`].
+pub(super) enum LargeWritePurpose {
+    /// A command of this range alone. The number is that of its [`LockHolder`].
     Command(u64),
     /// A transaction locks its lock keys.
     Prepare(ParticipantId),
     /// The locks of a transaction end.
-    Resolve(Resolving),
+    Resolve(LockResolution),
 }
 
 /// A write that travels in chunks, at the leader.
 pub(super) struct LargeWrite {
     pub waiter: Waiter,
     reply: Bytes,
-    chunks: Chunks,
-    purpose: Purpose,
+    chunks: WriteChunks,
+    purpose: LargeWritePurpose,
     /// How many chunks are proposed.
     proposed: u64,
     /// Held while the chunks are written: keeps readers on other threads away from the lock keys.
-    hold: Option<Hold>,
+    hold: Option<SeqlockHold>,
 }
 
 impl LargeWrite {
@@ -251,33 +260,33 @@ impl LargeWrite {
 
 /// Committed chunks, on any replica.
 #[derive(Default)]
-pub(super) struct Collected {
+pub(super) struct CommittedChunks {
     /// The term of the leader that has logged them.
     term: u64,
     /// The applied state before the first chunk.
-    before: Option<Applied>,
-    chunks: Unwritten,
+    before: Option<ApplyState>,
+    chunks: UnwrittenChunks,
     /// The outcome, once the last chunk is there.
     outcomes: Bytes,
     /// The last chunk is there: the chunks are being written.
     complete: bool,
 }
 
-impl Collected {
+impl CommittedChunks {
     /// Whether the last chunk is there.
     pub fn is_complete(&self) -> bool {
         self.complete
     }
 
     /// The chunks that have taken effect, and that the state engine does not show yet.
-    pub fn unwritten(&self) -> Option<&Unwritten> {
+    pub fn unwritten(&self) -> Option<&UnwrittenChunks> {
         (self.complete && !self.chunks.is_empty()).then_some(&self.chunks)
     }
 }
 
 impl Replica {
     /// The applied state before the first chunk, while chunks are collected or written.
-    pub(super) fn before_chunks(&self) -> Option<Applied> {
+    pub(super) fn before_chunks(&self) -> Option<ApplyState> {
         self.collected.before
     }
 
@@ -291,18 +300,24 @@ impl Replica {
     }
 
     /// Queues the writes of a command that travel in chunks, and holds their lock keys until they are written.
-    pub(super) fn write_command_in_chunks(&mut self, waiter: Waiter, reply: Bytes, chunks: Chunks) {
+    pub(super) fn write_command_in_chunks(
+        &mut self,
+        waiter: Waiter,
+        reply: Bytes,
+        chunks: WriteChunks,
+    ) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         let number = lead.table.next_place();
-        let holder = Holder::Chunks(number);
-        lead.request_streams.stall(waiter.request.request_stream, number);
+        let holder = LockHolder::Chunks(number);
+        lead.request_streams
+            .stall(waiter.request.request_stream, number);
         for guard in &chunks.guards {
             lead.table.hold(guard.clone(), holder, How::Shared);
         }
         for lock_key in &chunks.lock_keys {
             lead.table.hold(lock_key.clone(), holder, How::Exclusive);
         }
-        self.write_in_chunks(waiter, reply, chunks, Purpose::Command(number));
+        self.write_in_chunks(waiter, reply, chunks, LargeWritePurpose::Command(number));
     }
 
     /// Queues a write that travels in chunks, behind earlier ones.
@@ -310,8 +325,8 @@ impl Replica {
         &mut self,
         waiter: Waiter,
         reply: Bytes,
-        chunks: Chunks,
-        purpose: Purpose,
+        chunks: WriteChunks,
+        purpose: LargeWritePurpose,
     ) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         lead.slow.large.push_back(LargeWrite {
@@ -342,7 +357,7 @@ impl Replica {
     }
 
     /// Proposes the next chunks, after this round's batch.
-    pub(crate) fn propose_chunks(&mut self, ctx: &mut Ctx<'_>) {
+    pub(crate) fn propose_chunks(&mut self, ctx: &mut ReplicaContext<'_>) {
         for _ in 0..CHUNKS_PER_ROUND {
             if !self.has_chunks_to_propose() || self.pending_writes.has_batch() {
                 return;
@@ -356,18 +371,18 @@ impl Replica {
                 // refused like a new one.
                 let large = lead.slow.large.pop_front().expect("just seen");
                 match &large.purpose {
-                    Purpose::Command(number) => {
-                        let holder = Holder::Chunks(*number);
+                    LargeWritePurpose::Command(number) => {
+                        let holder = LockHolder::Chunks(*number);
                         lead.table.release(holder, large.chunks.held());
                     }
-                    Purpose::Prepare(id) => lead.drop_participant(id),
-                    Purpose::Resolve(resolving) => lead.txns.is_written(resolving.id()),
+                    LargeWritePurpose::Prepare(id) => lead.drop_participant(id),
+                    LargeWritePurpose::Resolve(resolving) => lead.txns.is_written(resolving.id()),
                 }
                 self.admit(ctx, large.waiter, false);
                 continue;
             }
             let state = self.pending_writes.over(&**ctx.engine);
-            let limits = Limits::of(ctx.config);
+            let limits = WriteLimits::of(ctx.config);
             let (body, is_last) = large.chunks.next(&state, limits);
             let mut data = payload::encode_chunk(clock_ms, large.proposed, is_last, body);
             if let Some(id) = large.waiter.write_id().filter(|_| is_last) {
@@ -389,9 +404,9 @@ impl Replica {
     /// Collects a committed chunk.
     pub(super) fn collect_chunk(
         &mut self,
-        ctx: &Ctx<'_>,
+        ctx: &ReplicaContext<'_>,
         term: u64,
-        before: Applied,
+        before: ApplyState,
         chunk: payload::WriteChunk,
     ) {
         // all-parts-or-none (I18)
@@ -401,10 +416,10 @@ impl Replica {
                 "range {}: a part while others are written",
                 self.range
             );
-            self.collected = Collected {
+            self.collected = CommittedChunks {
                 term,
                 before: Some(before),
-                ..Collected::default()
+                ..CommittedChunks::default()
             };
         }
         let collected = &mut self.collected;
@@ -420,7 +435,7 @@ impl Replica {
         if chunk.is_last {
             if let Some(large) = self.own_large() {
                 let marks = std::mem::take(&mut large.chunks.marks);
-                large.hold = (!marks.is_empty()).then(|| Hold::new(ctx.marks, marks));
+                large.hold = (!marks.is_empty()).then(|| SeqlockHold::new(ctx.marks, marks));
             }
         }
     }
@@ -437,7 +452,7 @@ impl Replica {
     pub(super) fn end_incomplete_chunks(&mut self, term: u64) {
         if self.collected.before.is_some() && !self.collected.complete && term > self.collected.term
         {
-            self.collected = Collected::default();
+            self.collected = CommittedChunks::default();
         }
     }
 
@@ -453,13 +468,17 @@ impl Replica {
 
     /// Whether `entry` may be applied while chunks are written.
     pub(super) fn may_overtake_chunks(&self, entry: &Entry) -> bool {
-        let leads = |lead: &super::Lead| lead.term == self.collected.term;
+        let leads = |lead: &super::LeaderState| lead.term == self.collected.term;
         !self.collected.complete
             || self.lead.as_ref().is_some_and(leads) && payload::is_plain(entry)
     }
 
     /// Writes the next chunk. Returns whether it was the last.
-    pub(super) fn write_chunk(&mut self, ctx: &Ctx<'_>, round: &mut Round<'_>) -> bool {
+    pub(super) fn write_chunk(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        round: &mut RoundOutput<'_>,
+    ) -> bool {
         if !self.collected.complete {
             return false;
         }
@@ -492,12 +511,12 @@ impl Replica {
     }
 
     /// The last chunk is visible: other requests may read and write its lock keys again.
-    pub(super) fn end_chunks(&mut self, ctx: &mut Ctx<'_>) {
+    pub(super) fn end_chunks(&mut self, ctx: &mut ReplicaContext<'_>) {
         if !self.collected.complete || !self.collected.chunks.is_empty() {
             return;
         }
         let is_own = self.own_large().is_some();
-        self.collected = Collected::default();
+        self.collected = CommittedChunks::default();
         let Some(lead) = self.lead.as_mut().filter(|_| is_own) else {
             return;
         };
@@ -506,19 +525,23 @@ impl Replica {
             chunks, purpose, ..
         } = large.expect("it has written parts");
         match purpose {
-            Purpose::Command(number) => {
+            LargeWritePurpose::Command(number) => {
                 // Evaluations that have begun before this moment may not have seen the write.
-                let written = chunks.lock_keys.iter().map(|lock_key| watch::hash(lock_key));
+                let written = chunks
+                    .lock_keys
+                    .iter()
+                    .map(|lock_key| watch::hash(lock_key));
                 lead.slow.wrote(written);
-                lead.table.release(Holder::Chunks(number), chunks.held());
+                lead.table
+                    .release(LockHolder::Chunks(number), chunks.held());
             }
-            Purpose::Prepare(id) => lead.txns.is_written(&id),
-            Purpose::Resolve(resolving) => self.resolved(ctx, resolving, None),
+            LargeWritePurpose::Prepare(id) => lead.txns.is_written(&id),
+            LargeWritePurpose::Resolve(resolving) => self.resolved(ctx, resolving, None),
         }
     }
 
     /// The applied state that the engine stores: replay starts there after a crash (one-batch).
-    pub(crate) fn replayed_from(&self) -> Applied {
+    pub(crate) fn replayed_from(&self) -> ApplyState {
         self.before_chunks().unwrap_or(self.applied)
     }
 }

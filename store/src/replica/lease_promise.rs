@@ -6,11 +6,11 @@
 use super::Replica;
 use crate::bugs::{self, Bug};
 use crate::config::Config;
-use crate::event::Now;
+use crate::event::ClockReading;
 use raft::eraftpb::{Message, MessageType};
 
 /// The promises that a replica has given, and those that it asks for when it leads. All times are ns, and points are monotonic.
-pub(super) struct Promises {
+pub(super) struct LeasePromises {
     given_until_ns: u64,
     longest_ns: u64,
     asked_ns: u64,
@@ -18,9 +18,9 @@ pub(super) struct Promises {
     asked_since_ns: u64,
 }
 
-impl Promises {
-    pub fn new(config: &Config) -> Promises {
-        Promises {
+impl LeasePromises {
+    pub fn new(config: &Config) -> LeasePromises {
+        LeasePromises {
             given_until_ns: 0,
             longest_ns: config.longest_promise_ns(),
             asked_ns: config.promise_ns(),
@@ -40,7 +40,7 @@ impl Promises {
     }
 
     /// Gives the promise that a leader has named in the `priority` of its message.
-    pub fn give(&mut self, now: Now, priority: i64) {
+    pub fn give(&mut self, now: ClockReading, priority: i64) {
         let asked_ns = u64::try_from(priority)
             .ok()
             .filter(|ms| *ms > 0)
@@ -66,19 +66,19 @@ impl Replica {
     /// Whether this replica has promised a leader not to vote for another one yet. It promises that by acknowledging a message that may
     /// renew the leader's lease. raft keeps the promise only while it remembers the leader, and forgets it at any message with a higher
     /// term, even a late refusal of a pre-vote.
-    pub fn has_promised(&self, now: Now) -> bool {
+    pub fn has_promised(&self, now: ClockReading) -> bool {
         now.mono_ns < self.promises.given_until_ns
     }
 
     /// The process has restarted, and may have given the longest promise before. So it does not campaign for that long.
-    pub(crate) fn assume_promise(&mut self, now: Now) {
+    pub(crate) fn assume_promise(&mut self, now: ClockReading) {
         if !self.others().is_empty() {
             self.promises.give(now, 0);
         }
     }
 
     /// Asks for the promise of `config` from now on.
-    pub(crate) fn ask_for_promise(&mut self, now: Now, config: &Config) {
+    pub(crate) fn ask_for_promise(&mut self, now: ClockReading, config: &Config) {
         if self.promises.asked_ns != config.promise_ns() {
             (self.promises.asked_ns, self.promises.asked_since_ns) =
                 (config.promise_ns(), now.mono_ns + 1);

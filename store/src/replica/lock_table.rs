@@ -1,7 +1,7 @@
 //! Which lock keys of a range are held, who holds them, and who waits for them.
 //!
 //! A *lock key* names the records that one lock covers, see [`Evaluator::lock_key`](rangekv_model::eval::Evaluator::lock_key). Three kinds of
-//! [`Holder`] keep lock keys to themselves: a slow command while another thread evaluates it, a write that travels in chunks
+//! [`LockHolder`] keep lock keys to themselves: a slow command while another thread evaluates it, a write that travels in chunks
 //! until it is written, and a transaction across ranges. Whatever meets them waits in the same queues.
 //!
 //! Invariants:
@@ -21,7 +21,7 @@ pub const NEW: u64 = u64::MAX;
 
 /// The holder of a lock on a lock key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Holder {
+pub enum LockHolder {
     /// A command that another thread evaluates, by its number.
     Evaluation(u64),
     /// A write that travels in chunks, by its number.
@@ -32,7 +32,7 @@ pub enum Holder {
 
 /// The mode of a lock, which decides what others may still do.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Hold {
+pub enum LockMode {
     /// Read it.
     Shared,
     /// Read it, but not in a transaction across ranges: its holder is about to write.
@@ -43,7 +43,7 @@ pub enum Hold {
 
 /// The kind of access that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Access {
+pub enum LockAccess {
     /// Reads it, at most.
     Read,
     /// Writes it, and may have read it before.
@@ -52,7 +52,7 @@ pub enum Access {
 
 /// The requester of a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Who {
+pub enum LockRequester {
     /// A command of this range alone.
     Command,
     /// A transaction across ranges. Its own holds are no obstacle to it.
@@ -61,17 +61,17 @@ pub enum Who {
 
 /// The keys and spans that a request has accessed, or will access.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Touched {
+pub struct AccessSet {
     /// Single lock keys.
-    pub lock_keys: BTreeMap<Bytes, Access>,
+    pub lock_keys: BTreeMap<Bytes, LockAccess>,
     /// Spans `[start, end)` over many lock keys that were scanned (an empty end = the end of the keyspace). A keyspace scan
     /// waits only for the locks that were there when it came.
     pub spans: Vec<(Bytes, Bytes)>,
 }
 
-impl Touched {
+impl AccessSet {
     /// Adds a lock key.
-    pub fn add(&mut self, lock_key: Bytes, access: Access) {
+    pub fn add(&mut self, lock_key: Bytes, access: LockAccess) {
         let known = self.lock_keys.entry(lock_key).or_insert(access);
         *known = access.max(*known);
     }
@@ -89,38 +89,38 @@ impl Touched {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
-    by: Holder,
-    how: Hold,
+struct GrantedLock {
+    by: LockHolder,
+    how: LockMode,
     /// Comes after the places of all requests that arrived before.
     since: u64,
 }
 
-impl Held {
+impl GrantedLock {
     /// Whether the holder is the one who asks.
-    fn is_of(&self, who: Who) -> bool {
-        matches!((self.by, who), (Holder::Attempt(by), Who::Attempt(who)) if by == who)
+    fn is_of(&self, who: LockRequester) -> bool {
+        matches!((self.by, who), (LockHolder::Attempt(by), LockRequester::Attempt(who)) if by == who)
     }
 
-    fn lets(&self, who: Who, access: Access) -> bool {
+    fn lets(&self, who: LockRequester, access: LockAccess) -> bool {
         self.is_of(who)
-            || access == Access::Read
+            || access == LockAccess::Read
                 && match self.how {
-                    Hold::Shared => true,
-                    Hold::Reserved => who == Who::Command,
-                    Hold::Exclusive => false,
+                    LockMode::Shared => true,
+                    LockMode::Reserved => who == LockRequester::Command,
+                    LockMode::Exclusive => false,
                 }
     }
 
     /// Whether this is a transaction's lock on new values, which a keyspace scan may not pass by.
     fn is_lock(&self) -> bool {
-        matches!(self.by, Holder::Attempt(_)) && self.how == Hold::Exclusive
+        matches!(self.by, LockHolder::Attempt(_)) && self.how == LockMode::Exclusive
     }
 }
 
 #[derive(Debug, Default)]
 struct LockKeyState {
-    holders: Vec<Held>,
+    holders: Vec<GrantedLock>,
     /// Places of the requests that touch this lock key and wait, for it or for others.
     queue: BTreeSet<u64>,
     /// Places of keyspace scans that wait for the present locks.
@@ -134,15 +134,15 @@ impl LockKeyState {
 }
 
 #[derive(Debug)]
-struct Waiting<W> {
+struct LockWaiter<W> {
     /// `None` while the request has its turn.
     request: Option<W>,
-    who: Who,
+    who: LockRequester,
     /// It will be slow, and write.
     is_slow: bool,
     /// It is or was [suspended](LockTable::suspend).
     was_suspended: bool,
-    touched: Touched,
+    touched: AccessSet,
     since_ns: u64,
     /// The transaction that was last seen in its way.
     holder: Option<Attempt>,
@@ -154,21 +154,21 @@ struct Waiting<W> {
 
 /// A span that a transaction has scanned.
 #[derive(Debug)]
-struct Closed {
+struct SpanLock {
     start: Bytes,
     /// Empty = the end of the keyspace.
     end: Bytes,
     by: Attempt,
 }
 
-impl Closed {
+impl SpanLock {
     fn has(&self, lock_key: &Bytes) -> bool {
         *lock_key >= self.start && (self.end.is_empty() || *lock_key < self.end)
     }
 }
 
 /// Why a request can't go on.
-enum Obstacle<'a> {
+enum LockConflict<'a> {
     /// A lock key is held, or an earlier request waits for it.
     At(&'a Bytes),
     /// A lock in a span.
@@ -177,17 +177,19 @@ enum Obstacle<'a> {
     Closed(&'a Bytes),
 }
 
-impl<'a> Obstacle<'a> {
+impl<'a> LockConflict<'a> {
     fn lock_key(&self) -> &'a Bytes {
         match self {
-            Obstacle::At(lock_key) | Obstacle::Within(lock_key) | Obstacle::Closed(lock_key) => lock_key,
+            LockConflict::At(lock_key)
+            | LockConflict::Within(lock_key)
+            | LockConflict::Closed(lock_key) => lock_key,
         }
     }
 }
 
 /// A request that has its turn. It keeps its place until [`LockTable::end_turn`].
 #[derive(Debug, PartialEq, Eq)]
-pub struct Turn<W> {
+pub struct ReadyRequest<W> {
     pub request: W,
     pub place: u64,
 }
@@ -197,10 +199,10 @@ pub struct Turn<W> {
 pub struct LockTable<W> {
     lock_keys: BTreeMap<Bytes, LockKeyState>,
     /// By place, which is the order of arrival.
-    waiting: BTreeMap<u64, Waiting<W>>,
+    waiting: BTreeMap<u64, LockWaiter<W>>,
     /// Places of requests that may go on.
     ready: BTreeSet<u64>,
-    closed: Vec<Closed>,
+    closed: Vec<SpanLock>,
     /// Places of requests that wait to write where it is closed.
     shut_out: BTreeSet<u64>,
     /// The last number that was given to a place or hold.
@@ -247,7 +249,7 @@ impl<W> LockTable<W> {
     }
 
     /// The lock key that keeps a request at `place` from going on, if any.
-    pub fn obstacle(&self, who: Who, touched: &Touched, place: u64) -> Option<&Bytes> {
+    pub fn obstacle(&self, who: LockRequester, touched: &AccessSet, place: u64) -> Option<&Bytes> {
         self.find_obstacle(who, touched, place)
             .map(|obstacle| obstacle.lock_key())
     }
@@ -255,12 +257,17 @@ impl<W> LockTable<W> {
     /// Whether a transaction has reserved this lock key, to write it.
     pub fn is_reserved(&self, lock_key: &[u8]) -> bool {
         let holders = self.lock_keys.get(lock_key).map(|state| &state.holders);
-        holders.is_some_and(|all| all.iter().any(|held| held.how == Hold::Reserved))
+        holders.is_some_and(|all| all.iter().any(|held| held.how == LockMode::Reserved))
     }
 
-    fn find_obstacle(&self, who: Who, touched: &Touched, place: u64) -> Option<Obstacle<'_>> {
+    fn find_obstacle(
+        &self,
+        who: LockRequester,
+        touched: &AccessSet,
+        place: u64,
+    ) -> Option<LockConflict<'_>> {
         if let Some(closed) = self.closed_to(who, touched) {
-            return Some(Obstacle::Closed(&closed.start));
+            return Some(LockConflict::Closed(&closed.start));
         }
         if self.lock_keys.is_empty() {
             return None;
@@ -273,28 +280,32 @@ impl<W> LockTable<W> {
             let is_behind = state.queue.first().is_some_and(|first| *first < place)
                 && !state.holders.iter().any(|held| held.is_of(who));
             if is_behind || state.holders.iter().any(|held| !held.lets(who, *access)) {
-                return Some(Obstacle::At(lock_key));
+                return Some(LockConflict::At(lock_key));
             }
         }
-        let bars = |held: &Held| match who {
-            Who::Command => held.is_lock() && held.since < place,
+        let bars = |held: &GrantedLock| match who {
+            LockRequester::Command => held.is_lock() && held.since < place,
             // Whoever may write there must come before or after the whole transaction.
-            Who::Attempt(_) => !held.is_of(who) && held.how != Hold::Shared,
+            LockRequester::Attempt(_) => !held.is_of(who) && held.how != LockMode::Shared,
         };
         let mut spans = touched.spans.iter();
         spans.find_map(|(start, end)| {
             let mut inside = self.within(start, end);
             let (lock_key, _) = inside.find(|(_, state)| state.holders.iter().any(bars))?;
-            Some(Obstacle::Within(lock_key))
+            Some(LockConflict::Within(lock_key))
         })
     }
 
     /// The transactions that hold a lock key.
     pub fn attempts_at(&self, lock_key: &[u8]) -> impl Iterator<Item = Attempt> + '_ {
-        let holders = self.lock_keys.get(lock_key).into_iter().flat_map(|it| &it.holders);
+        let holders = self
+            .lock_keys
+            .get(lock_key)
+            .into_iter()
+            .flat_map(|it| &it.holders);
         holders.filter_map(|held| match held.by {
-            Holder::Attempt(attempt) => Some(attempt),
-            Holder::Evaluation(_) | Holder::Chunks(_) => None,
+            LockHolder::Attempt(attempt) => Some(attempt),
+            LockHolder::Evaluation(_) | LockHolder::Chunks(_) => None,
         })
     }
 
@@ -302,10 +313,10 @@ impl<W> LockTable<W> {
     /// lock key that leads there. The search goes on through waiting commands, to what they wait for.
     pub fn find_ahead(
         &self,
-        touched: &Touched,
+        touched: &AccessSet,
         place: u64,
-        is_wanted: impl Fn(Holder) -> bool,
-    ) -> Option<(Bytes, Holder)> {
+        is_wanted: impl Fn(LockHolder) -> bool,
+    ) -> Option<(Bytes, LockHolder)> {
         let (mut seen, mut open) = (BTreeSet::new(), Vec::new());
         for own in touched.lock_keys.keys() {
             open.push((own, place));
@@ -315,7 +326,7 @@ impl<W> LockTable<W> {
                     .closed
                     .iter()
                     .filter(|it| it.has(lock_key))
-                    .map(|it| Holder::Attempt(it.by));
+                    .map(|it| LockHolder::Attempt(it.by));
                 let mut holders = state
                     .iter()
                     .flat_map(|it| &it.holders)
@@ -327,13 +338,19 @@ impl<W> LockTable<W> {
                 for earlier in state.iter().flat_map(|it| it.queue.range(..place)) {
                     let waiting = &self.waiting[earlier];
                     match waiting.who {
-                        Who::Attempt(attempt) if is_wanted(Holder::Attempt(attempt)) => {
-                            return Some((own.clone(), Holder::Attempt(attempt)))
+                        LockRequester::Attempt(attempt)
+                            if is_wanted(LockHolder::Attempt(attempt)) =>
+                        {
+                            return Some((own.clone(), LockHolder::Attempt(attempt)))
                         }
-                        Who::Command if seen.insert(earlier) => {
-                            open.extend(waiting.touched.lock_keys.keys().map(|lock_key| (lock_key, *earlier)))
-                        }
-                        Who::Attempt(_) | Who::Command => {}
+                        LockRequester::Command if seen.insert(earlier) => open.extend(
+                            waiting
+                                .touched
+                                .lock_keys
+                                .keys()
+                                .map(|lock_key| (lock_key, *earlier)),
+                        ),
+                        LockRequester::Attempt(_) | LockRequester::Command => {}
                     }
                 }
             }
@@ -346,8 +363,8 @@ impl<W> LockTable<W> {
         self.waiting
             .values()
             .filter_map(|waiting| match waiting.who {
-                Who::Attempt(attempt) => waiting.request.as_ref().and(Some(attempt)),
-                Who::Command => None,
+                LockRequester::Attempt(attempt) => waiting.request.as_ref().and(Some(attempt)),
+                LockRequester::Command => None,
             })
     }
 
@@ -360,14 +377,15 @@ impl<W> LockTable<W> {
     }
 
     /// What others have closed where this request writes.
-    fn closed_to(&self, who: Who, touched: &Touched) -> Option<&Closed> {
+    fn closed_to(&self, who: LockRequester, touched: &AccessSet) -> Option<&SpanLock> {
         if self.closed.is_empty() {
             return None;
         }
-        let writes = |closed: &&Closed| {
+        let writes = |closed: &&SpanLock| {
             let mut lock_keys = touched.lock_keys.iter();
-            who != Who::Attempt(closed.by)
-                && lock_keys.any(|(lock_key, access)| *access == Access::Write && closed.has(lock_key))
+            who != LockRequester::Attempt(closed.by)
+                && lock_keys
+                    .any(|(lock_key, access)| *access == LockAccess::Write && closed.has(lock_key))
         };
         self.closed.iter().find(writes)
     }
@@ -386,9 +404,9 @@ impl<W> LockTable<W> {
     pub fn wait(
         &mut self,
         request: W,
-        who: Who,
+        who: LockRequester,
         place: u64,
-        touched: Touched,
+        touched: AccessSet,
         is_slow: bool,
         now_ns: u64,
     ) {
@@ -400,12 +418,12 @@ impl<W> LockTable<W> {
             let state = self.lock_keys.entry(lock_key.clone()).or_default();
             state.queue.insert(place);
         }
-        let waiting = self.waiting.entry(place).or_insert_with(|| Waiting {
+        let waiting = self.waiting.entry(place).or_insert_with(|| LockWaiter {
             request: None,
             who,
             is_slow,
             was_suspended: false,
-            touched: Touched::default(),
+            touched: AccessSet::default(),
             since_ns: now_ns,
             holder: None,
             moved_ns: None,
@@ -428,12 +446,12 @@ impl<W> LockTable<W> {
             place => place,
         };
         self.leave(place);
-        let waiting = Waiting {
+        let waiting = LockWaiter {
             request: Some(request),
-            who: Who::Command,
+            who: LockRequester::Command,
             is_slow: false,
             was_suspended: true,
-            touched: Touched::default(),
+            touched: AccessSet::default(),
             since_ns: now_ns,
             holder: None,
             moved_ns: None,
@@ -461,12 +479,12 @@ impl<W> LockTable<W> {
         match self.find_obstacle(waiting.who, &waiting.touched, place) {
             None => drop(self.ready.insert(place)),
             // Found again when the lock key changes.
-            Some(Obstacle::At(lock_key)) => {
+            Some(LockConflict::At(lock_key)) => {
                 let lock_key = lock_key.clone();
                 self.waiting.get_mut(&place).expect("just seen").behind = lock_key;
             }
-            Some(Obstacle::Closed(_)) => drop(self.shut_out.insert(place)),
-            Some(Obstacle::Within(lock_key)) => {
+            Some(LockConflict::Closed(_)) => drop(self.shut_out.insert(place)),
+            Some(LockConflict::Within(lock_key)) => {
                 let lock_key = lock_key.clone();
                 let state = self.lock_keys.get_mut(&lock_key).expect("just seen");
                 state.scans.push(place);
@@ -502,7 +520,7 @@ impl<W> LockTable<W> {
     }
 
     /// The next request that may go on, in the order of arrival. [`end_turn`](Self::end_turn) must follow.
-    pub fn next_turn(&mut self, may_be_slow: bool) -> Option<Turn<W>> {
+    pub fn next_turn(&mut self, may_be_slow: bool) -> Option<ReadyRequest<W>> {
         while let Some(place) = self.first_ready(may_be_slow) {
             self.ready.remove(&place);
             // Since it was found ready, an earlier request may have come to wait for one of its lock keys as well.
@@ -516,13 +534,13 @@ impl<W> LockTable<W> {
             }
             let waiting = self.waiting.get_mut(&place).expect("just seen");
             let request = waiting.request.take().expect("only those are ready");
-            return Some(Turn { request, place });
+            return Some(ReadyRequest { request, place });
         }
         None
     }
 
     /// What the request at `place` has touched so far.
-    pub fn touched(&self, place: u64) -> Option<&Touched> {
+    pub fn touched(&self, place: u64) -> Option<&AccessSet> {
         self.waiting.get(&place).map(|waiting| &waiting.touched)
     }
 
@@ -557,7 +575,7 @@ impl<W> LockTable<W> {
     }
 
     /// `by` holds a lock key from now on, in this way.
-    pub fn hold(&mut self, lock_key: Bytes, by: Holder, how: Hold) {
+    pub fn hold(&mut self, lock_key: Bytes, by: LockHolder, how: LockMode) {
         let since = self.next_place();
         let state = self.lock_keys.entry(lock_key).or_default();
         match state.holders.iter_mut().find(|held| held.by == by) {
@@ -565,14 +583,14 @@ impl<W> LockTable<W> {
                 held.how = how;
                 held.since = since;
             }
-            None => state.holders.push(Held { by, how, since }),
+            None => state.holders.push(GrantedLock { by, how, since }),
         }
     }
 
     /// `by` has scanned `[start, end)`: others may read there, and write when [`open`](Self::open) says so.
     pub fn close(&mut self, (start, end): (Bytes, Bytes), by: Attempt) {
         // The pages of a keyspace scan follow each other.
-        let meets = |closed: &&mut Closed| {
+        let meets = |closed: &&mut SpanLock| {
             closed.by == by
                 && closed.start <= start
                 && (closed.end.is_empty() || start <= closed.end)
@@ -581,7 +599,7 @@ impl<W> LockTable<W> {
             Some(closed) if closed.end.is_empty() => {}
             Some(closed) if end.is_empty() || end > closed.end => closed.end = end,
             Some(_) => {}
-            None => self.closed.push(Closed { start, end, by }),
+            None => self.closed.push(SpanLock { start, end, by }),
         }
     }
 
@@ -608,7 +626,7 @@ impl<W> LockTable<W> {
     }
 
     /// `by` holds these lock keys no longer.
-    pub fn release<'u>(&mut self, by: Holder, lock_keys: impl IntoIterator<Item = &'u Bytes>) {
+    pub fn release<'u>(&mut self, by: LockHolder, lock_keys: impl IntoIterator<Item = &'u Bytes>) {
         for lock_key in lock_keys {
             if let Some(state) = self.lock_keys.get_mut(lock_key) {
                 state.holders.retain(|held| held.by != by);
@@ -623,8 +641,9 @@ impl<W> LockTable<W> {
         self.lock_keys.retain(|_, state| {
             state.queue.clear();
             state.scans.clear();
-            state.holders
-                .retain(|held| !matches!(held.by, Holder::Attempt(_)));
+            state
+                .holders
+                .retain(|held| !matches!(held.by, LockHolder::Attempt(_)));
             !state.holders.is_empty()
         });
         self.ready.clear();
@@ -657,12 +676,12 @@ impl<W> LockTable<W> {
             let waiting = self.waiting.get(&place)?;
             let obstacle = self.find_obstacle(waiting.who, &waiting.touched, place);
             let lock_key = match obstacle? {
-                Obstacle::Closed(start) => return Some(start),
+                LockConflict::Closed(start) => return Some(start),
                 obstacle => obstacle.lock_key(),
             };
             let state = &self.lock_keys[lock_key];
             if !state.holders.is_empty() {
-                let is_attempt = |held: &Held| matches!(held.by, Holder::Attempt(_));
+                let is_attempt = |held: &GrantedLock| matches!(held.by, LockHolder::Attempt(_));
                 return state.holders.iter().any(is_attempt).then_some(lock_key);
             }
             place = *state.queue.first().filter(|first| **first < place)?;
@@ -688,7 +707,7 @@ impl<W> LockTable<W> {
     pub fn take_timed_out(
         &mut self,
         now_ns: u64,
-        limit_ns: impl Fn(Who) -> u64,
+        limit_ns: impl Fn(LockRequester) -> u64,
     ) -> Vec<(W, Bytes)> {
         let mut old = Vec::new();
         for place in Vec::from_iter(self.waiting.keys().copied()) {
@@ -713,14 +732,18 @@ impl<W> LockTable<W> {
     /// Removes the commands that wait for a lock key of `holder`, and for which `reply` has one. Returns them with their replies.
     pub fn take_behind<R>(
         &mut self,
-        holder: Holder,
+        holder: LockHolder,
         reply: impl Fn(&W) -> Option<R>,
     ) -> Vec<(W, R)> {
-        let is_barred = |(lock_key, access): (&Bytes, &Access)| {
-            let mut holders = self.lock_keys.get(lock_key).into_iter().flat_map(|it| &it.holders);
-            holders.any(|held| held.by == holder && !held.lets(Who::Command, *access))
+        let is_barred = |(lock_key, access): (&Bytes, &LockAccess)| {
+            let mut holders = self
+                .lock_keys
+                .get(lock_key)
+                .into_iter()
+                .flat_map(|it| &it.holders);
+            holders.any(|held| held.by == holder && !held.lets(LockRequester::Command, *access))
         };
-        let answered = |(place, waiting): (&u64, &Waiting<W>)| {
+        let answered = |(place, waiting): (&u64, &LockWaiter<W>)| {
             let reply = reply(waiting.request.as_ref()?)?;
             waiting
                 .touched
@@ -738,7 +761,7 @@ impl<W> LockTable<W> {
 
     /// Removes the waiting requests of a transaction.
     pub fn take_requests_of(&mut self, attempt: Attempt) -> Vec<W> {
-        let of = |waiting: &Waiting<W>| waiting.who == Who::Attempt(attempt);
+        let of = |waiting: &LockWaiter<W>| waiting.who == LockRequester::Attempt(attempt);
         let places = self.waiting.iter().filter(|(_, waiting)| of(waiting));
         let places: Vec<u64> = places.map(|(place, _)| *place).collect();
         let taken = places.into_iter().filter_map(|place| self.leave(place));

@@ -16,20 +16,23 @@ fn lock_key(name: &'static str) -> Bytes {
     Bytes::from_static(name.as_bytes())
 }
 
-fn touched(lock_keys: &[(&'static str, Access)]) -> Touched {
-    Touched {
-        lock_keys: lock_keys.iter().map(|(name, how)| (lock_key(name), *how)).collect(),
+fn touched(lock_keys: &[(&'static str, LockAccess)]) -> AccessSet {
+    AccessSet {
+        lock_keys: lock_keys
+            .iter()
+            .map(|(name, how)| (lock_key(name), *how))
+            .collect(),
         spans: Vec::new(),
     }
 }
 
-use Access::{Read, Write};
+use LockAccess::{Read, Write};
 
 struct Table(LockTable<&'static str>);
 
 impl Table {
     /// Whether a new request may go on; otherwise it waits.
-    fn ask(&mut self, name: &'static str, who: Who, touched: Touched) -> bool {
+    fn ask(&mut self, name: &'static str, who: LockRequester, touched: AccessSet) -> bool {
         let is_free = self.0.obstacle(who, &touched, NEW).is_none();
         if !is_free {
             self.0.wait(name, who, NEW, touched, false, 0);
@@ -47,34 +50,35 @@ impl Table {
         names
     }
 
-    fn lock(&mut self, name: &'static str, by: u64, how: Hold) {
-        self.0.hold(lock_key(name), Holder::Attempt(attempt(by)), how);
+    fn lock(&mut self, name: &'static str, by: u64, how: LockMode) {
+        self.0
+            .hold(lock_key(name), LockHolder::Attempt(attempt(by)), how);
     }
 
     fn unlock(&mut self, name: &'static str, by: u64) {
-        let by = Holder::Attempt(attempt(by));
+        let by = LockHolder::Attempt(attempt(by));
         self.0.release(by, [&lock_key(name)]);
     }
 }
 
 #[test]
 fn holds_stop_those_whom_they_concern() {
-    let other = Who::Attempt(attempt(2));
+    let other = LockRequester::Attempt(attempt(2));
     for (how, lets) in [
-        (Hold::Shared, [true, false, true, false]),
-        (Hold::Reserved, [true, false, false, false]),
-        (Hold::Exclusive, [false, false, false, false]),
+        (LockMode::Shared, [true, false, true, false]),
+        (LockMode::Reserved, [true, false, false, false]),
+        (LockMode::Exclusive, [false, false, false, false]),
     ] {
         let mut table = Table(LockTable::default());
         table.lock("a", 1, how);
-        let asked = [Who::Command, other].map(|who| {
+        let asked = [LockRequester::Command, other].map(|who| {
             [Read, Write].map(|access| {
                 let touched = touched(&[("a", access)]);
                 table.0.obstacle(who, &touched, NEW).is_none()
             })
         });
         assert_eq!(asked.concat(), lets, "{how:?}");
-        let own = Who::Attempt(attempt(1));
+        let own = LockRequester::Attempt(attempt(1));
         assert_eq!(table.0.obstacle(own, &touched(&[("a", Write)]), NEW), None);
         table.unlock("a", 1);
         assert!(table.0.is_empty());
@@ -84,16 +88,16 @@ fn holds_stop_those_whom_they_concern() {
 #[test]
 fn turns_come_in_the_order_of_arrival() {
     let mut table = Table(LockTable::default());
-    table.lock("a", 1, Hold::Exclusive);
-    assert!(!table.ask("get a", Who::Command, touched(&[("a", Read)])));
+    table.lock("a", 1, LockMode::Exclusive);
+    assert!(!table.ask("get a", LockRequester::Command, touched(&[("a", Read)])));
     assert!(!table.ask(
         "set a b",
-        Who::Command,
+        LockRequester::Command,
         touched(&[("a", Write), ("b", Write)])
     ));
     // It touches nothing that is held, but comes behind a request that does.
-    assert!(!table.ask("get b", Who::Command, touched(&[("b", Read)])));
-    assert!(table.ask("get c", Who::Command, touched(&[("c", Read)])));
+    assert!(!table.ask("get b", LockRequester::Command, touched(&[("b", Read)])));
+    assert!(table.ask("get c", LockRequester::Command, touched(&[("c", Read)])));
     assert!(!table.0.has_turns(true));
     table.unlock("a", 1);
     assert_eq!(table.turns(), ["get a", "set a b", "get b"]);
@@ -103,30 +107,37 @@ fn turns_come_in_the_order_of_arrival() {
 #[test]
 fn a_request_times_out_only_when_its_queue_stands_still() {
     let mut table = Table(LockTable::default());
-    table.lock("a", 0, Hold::Exclusive);
+    table.lock("a", 0, LockMode::Exclusive);
     for by in 1..=5 {
-        table.ask("ahead", Who::Attempt(attempt(by)), touched(&[("a", Write)]));
+        table.ask(
+            "ahead",
+            LockRequester::Attempt(attempt(by)),
+            touched(&[("a", Write)]),
+        );
     }
-    table.ask("last", Who::Command, touched(&[("a", Write)]));
+    table.ask("last", LockRequester::Command, touched(&[("a", Write)]));
     for by in 0..5 {
         assert!(table.0.take_timed_out(9 * by, |_| 10).is_empty());
         table.unlock("a", by);
         let turn = table.0.next_turn(true).expect("it is free");
-        table.lock("a", by + 1, Hold::Exclusive);
+        table.lock("a", by + 1, LockMode::Exclusive);
         table.0.end_turn(turn.place);
     }
     assert!(table.0.take_timed_out(45, |_| 10).is_empty());
     assert!(table.0.take_timed_out(54, |_| 10).is_empty());
-    assert_eq!(table.0.take_timed_out(55, |_| 10), [("last", lock_key("a"))]);
+    assert_eq!(
+        table.0.take_timed_out(55, |_| 10),
+        [("last", lock_key("a"))]
+    );
 }
 
 #[test]
 fn a_request_that_needs_more_on_its_turn_keeps_its_place() {
     let mut table = Table(LockTable::default());
-    table.lock("a", 1, Hold::Exclusive);
-    table.lock("z", 2, Hold::Exclusive);
-    table.ask("first", Who::Command, touched(&[("a", Write)]));
-    table.ask("second", Who::Command, touched(&[("a", Write)]));
+    table.lock("a", 1, LockMode::Exclusive);
+    table.lock("z", 2, LockMode::Exclusive);
+    table.ask("first", LockRequester::Command, touched(&[("a", Write)]));
+    table.ask("second", LockRequester::Command, touched(&[("a", Write)]));
     table.unlock("a", 1);
     let turn = table.0.next_turn(true).expect("it is free");
     assert_eq!(turn.request, "first");
@@ -134,7 +145,7 @@ fn a_request_that_needs_more_on_its_turn_keeps_its_place() {
     let more = touched(&[("z", Read)]);
     table
         .0
-        .wait("first", Who::Command, turn.place, more, false, 0);
+        .wait("first", LockRequester::Command, turn.place, more, false, 0);
     table.0.end_turn(turn.place);
     assert_eq!(table.turns(), [""; 0]);
     table.unlock("z", 2);
@@ -145,16 +156,16 @@ fn a_request_that_needs_more_on_its_turn_keeps_its_place() {
 #[test]
 fn keyspace_scans_wait_for_the_locks_that_they_find_and_hold_nobody_up() {
     let mut table = Table(LockTable::default());
-    table.lock("b", 1, Hold::Exclusive);
-    table.lock("c", 2, Hold::Reserved);
-    table.lock("x", 3, Hold::Exclusive);
-    let keyspace_scan = Touched {
+    table.lock("b", 1, LockMode::Exclusive);
+    table.lock("c", 2, LockMode::Reserved);
+    table.lock("x", 3, LockMode::Exclusive);
+    let keyspace_scan = AccessSet {
         spans: vec![(lock_key("a"), lock_key("m"))],
-        ..Touched::default()
+        ..AccessSet::default()
     };
-    assert!(!table.ask("scan", Who::Command, keyspace_scan));
-    table.lock("d", 4, Hold::Exclusive);
-    assert!(table.ask("set e", Who::Command, touched(&[("e", Write)])));
+    assert!(!table.ask("scan", LockRequester::Command, keyspace_scan));
+    table.lock("d", 4, LockMode::Exclusive);
+    assert!(table.ask("set e", LockRequester::Command, touched(&[("e", Write)])));
     table.unlock("b", 1);
     assert_eq!(table.turns(), ["scan"]);
 }
@@ -162,16 +173,16 @@ fn keyspace_scans_wait_for_the_locks_that_they_find_and_hold_nobody_up() {
 #[test]
 fn nobody_writes_where_a_transaction_has_scanned() {
     let mut table = Table(LockTable::default());
-    let (scanner, other) = (attempt(1), Who::Attempt(attempt(2)));
+    let (scanner, other) = (attempt(1), LockRequester::Attempt(attempt(2)));
     // Its pages follow each other.
     table.0.close((lock_key("b"), lock_key("d")), scanner);
     table.0.close((lock_key("d"), lock_key("m")), scanner);
     assert_eq!(table.0.closed.len(), 1);
     for (name, who, access, lets) in [
-        ("a", Who::Command, Write, true),
-        ("b", Who::Command, Write, false),
+        ("a", LockRequester::Command, Write, true),
+        ("b", LockRequester::Command, Write, false),
         ("e", other, Write, false),
-        ("e", Who::Attempt(scanner), Write, true),
+        ("e", LockRequester::Attempt(scanner), Write, true),
         ("e", other, Read, true),
         ("m", other, Write, true),
     ] {
@@ -179,8 +190,8 @@ fn nobody_writes_where_a_transaction_has_scanned() {
         let obstacle = table.0.obstacle(who, &touched, NEW);
         assert_eq!(obstacle.is_none(), lets, "{name} {who:?}");
     }
-    assert!(!table.ask("set c", Who::Command, touched(&[("c", Write)])));
-    assert!(!table.ask("get c", Who::Command, touched(&[("c", Read)])));
+    assert!(!table.ask("set c", LockRequester::Command, touched(&[("c", Write)])));
+    assert!(!table.ask("get c", LockRequester::Command, touched(&[("c", Read)])));
     assert_eq!(table.0.shut_out_since(scanner), Some(0));
     let taken = table.0.waits_for_transaction(1).cloned();
     assert_eq!(taken, Some(lock_key("b")));
@@ -194,33 +205,33 @@ fn nobody_writes_where_a_transaction_has_scanned() {
 #[test]
 fn a_scanning_transaction_meets_who_may_write() {
     let mut table = Table(LockTable::default());
-    let keyspace_scan = Touched {
+    let keyspace_scan = AccessSet {
         spans: vec![(lock_key("a"), lock_key("m"))],
-        ..Touched::default()
+        ..AccessSet::default()
     };
     let mut is_free = |how| {
         table.lock("b", 1, how);
         let own = table
             .0
-            .obstacle(Who::Attempt(attempt(1)), &keyspace_scan, NEW);
+            .obstacle(LockRequester::Attempt(attempt(1)), &keyspace_scan, NEW);
         assert_eq!(own, None);
-        let other = Who::Attempt(attempt(2));
+        let other = LockRequester::Attempt(attempt(2));
         table.0.obstacle(other, &keyspace_scan, NEW).is_none()
     };
-    assert!(is_free(Hold::Shared));
-    assert!(!is_free(Hold::Reserved));
-    assert!(!is_free(Hold::Exclusive));
+    assert!(is_free(LockMode::Shared));
+    assert!(!is_free(LockMode::Reserved));
+    assert!(!is_free(LockMode::Exclusive));
 }
 
 #[test]
 fn who_waits_too_long_for_a_transaction_is_found() {
     let mut table = Table(LockTable::default());
-    table.lock("a", 1, Hold::Exclusive);
-    let long = Holder::Evaluation(1);
-    table.0.hold(lock_key("b"), long, Hold::Exclusive);
-    table.ask("a", Who::Command, touched(&[("a", Write)]));
-    table.ask("behind a", Who::Command, touched(&[("a", Read)]));
-    table.ask("b", Who::Command, touched(&[("b", Write)]));
+    table.lock("a", 1, LockMode::Exclusive);
+    let long = LockHolder::Evaluation(1);
+    table.0.hold(lock_key("b"), long, LockMode::Exclusive);
+    table.ask("a", LockRequester::Command, touched(&[("a", Write)]));
+    table.ask("behind a", LockRequester::Command, touched(&[("a", Read)]));
+    table.ask("b", LockRequester::Command, touched(&[("b", Write)]));
     let behind: Vec<_> = table.0.requests().copied().collect();
     assert_eq!(behind, ["a", "behind a", "b"]);
     assert_eq!(table.0.awaited_since(&lock_key("a")), Some(0));
@@ -233,12 +244,17 @@ fn who_waits_too_long_for_a_transaction_is_found() {
 fn who_waits_again_hides_nobody_who_waits_too_long() {
     let mut table = Table(LockTable::default());
     let early = table.0.next_place();
-    table.lock("a", 1, Hold::Exclusive);
-    table.ask("late", Who::Command, touched(&[("a", Write)]));
+    table.lock("a", 1, LockMode::Exclusive);
+    table.ask("late", LockRequester::Command, touched(&[("a", Write)]));
     let again = touched(&[("a", Write)]);
-    table.0.wait("early", Who::Command, early, again, true, 10);
+    table
+        .0
+        .wait("early", LockRequester::Command, early, again, true, 10);
     assert_eq!(table.0.take_timed_out(9, |_| 0), [("late", lock_key("a"))]);
-    assert_eq!(table.0.take_timed_out(10, |_| 0), [("early", lock_key("a"))]);
+    assert_eq!(
+        table.0.take_timed_out(10, |_| 0),
+        [("early", lock_key("a"))]
+    );
 }
 
 /// What happens next in a random run.
@@ -272,8 +288,8 @@ struct Run {
 }
 
 impl Run {
-    fn touched(lock_keys: &[(usize, bool)]) -> Touched {
-        let mut touched = Touched::default();
+    fn touched(lock_keys: &[(usize, bool)]) -> AccessSet {
+        let mut touched = AccessSet::default();
         for (at, writes) in lock_keys {
             touched.add(lock_key(LOCK_KEYS[*at]), if *writes { Write } else { Read });
         }
@@ -292,10 +308,11 @@ impl Run {
         if *holds {
             for (lock_key, access) in Self::touched(lock_keys).lock_keys {
                 let how = match access {
-                    Read => Hold::Shared,
-                    Write => Hold::Exclusive,
+                    Read => LockMode::Shared,
+                    Write => LockMode::Exclusive,
                 };
-                self.table.hold(lock_key, Holder::Evaluation(*number), how);
+                self.table
+                    .hold(lock_key, LockHolder::Evaluation(*number), how);
             }
             self.holding.push(asked);
         }
@@ -311,7 +328,8 @@ impl Run {
     fn end(&mut self, at: usize) {
         let (number, lock_keys, _) = self.holding.remove(at);
         let lock_keys = Self::touched(&lock_keys).lock_keys;
-        self.table.release(Holder::Evaluation(number), lock_keys.keys());
+        self.table
+            .release(LockHolder::Evaluation(number), lock_keys.keys());
         self.turns();
     }
 }
@@ -327,10 +345,10 @@ proptest! {
                     number += 1;
                     let touched = Run::touched(&lock_keys);
                     let asked = (number, lock_keys, holds);
-                    match run.table.obstacle(Who::Command, &touched, NEW) {
+                    match run.table.obstacle(LockRequester::Command, &touched, NEW) {
                         None => run.carry_out(asked),
                         Some(_) => {
-                            run.table.wait(asked, Who::Command, NEW, touched, false, 0)
+                            run.table.wait(asked, LockRequester::Command, NEW, touched, false, 0)
                         }
                     }
                 }

@@ -10,7 +10,7 @@
 //! [`Context::latest_ms`]: rangekv_model::eval::Context::latest_ms
 //! [`Context::seed`]: rangekv_model::eval::Context::seed
 
-use super::{Ctx, Replica};
+use super::{Replica, ReplicaContext};
 use rangekv_model::eval::DISTINCT_SEED_BITS;
 
 /// Seeds that are reserved for an evaluation. A script takes one for itself, and one for each of at most 2^17 calls.
@@ -47,7 +47,7 @@ impl LogicalClock {
 
 impl Replica {
     /// `Context::latest_ms` for the evaluation that takes the next seeds. Only for a leader.
-    pub(super) fn next_latest_ms(&mut self, ctx: &Ctx<'_>) -> u64 {
+    pub(super) fn next_latest_ms(&mut self, ctx: &ReplicaContext<'_>) -> u64 {
         let version = self.epoch().version;
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         lead.logical_clock

@@ -12,60 +12,60 @@
 //! - a pending reply's index lies in (applied, last index + 1].
 
 pub mod apply;
-mod heartbeat;
+mod blocked_requests;
 pub mod catch_up;
 mod check;
 mod clear;
 mod election;
 pub mod evaluate;
+mod heartbeat;
 pub mod install;
-mod request_streams;
 mod large_write;
+mod lease_promise;
 mod lock_table;
 mod logical_clock;
 mod outcomes;
-mod blocked_requests;
+mod pending_chunks;
 mod progress;
-mod lease_promise;
 pub mod quiesce;
+pub mod read_write_set;
 pub mod reads;
 pub mod ready;
+mod request_streams;
 pub mod slow_evaluation;
-pub mod read_write_set;
 pub mod txn;
-mod pending_chunks;
 
-use crate::admin::merge::{Drive, Merges};
+use crate::admin::merge::{MergeDriver, MergeState};
 use crate::config::Config;
+use crate::consistent_read::SeqlockTable;
 use crate::engine::StateEngine;
-use crate::event::{Now, Offloaded};
-use crate::meta::Applied;
+use crate::event::{ClockReading, OffloadedWork};
+use crate::meta::ApplyState;
 use crate::metrics::{MessageDrop, Metrics, Refusal, Role};
-use crate::consistent_read::Marks;
-use crate::notices::{Authors, Notices};
+use crate::notices::{WriteAuthors, WriteNotifier};
 use crate::pending_writes::PendingWrites;
 use crate::shared::RangeCell;
 use crate::storage::GroupStorage;
 use crate::trace::Traces;
-use crate::watch::Memory;
+use crate::watch::WatchTable;
 use crate::worker::Evaluators;
 use crate::write_observer::ObserverSlot;
+use blocked_requests::ParkedRequests;
 use bytes::Bytes;
 use election::Campaign;
-use large_write::Collected;
+use large_write::CommittedChunks;
+use lease_promise::LeasePromises;
 use lock_table::LockTable;
 use logical_clock::LogicalClock;
-use outcomes::{Outcomes, Refused};
-use blocked_requests::Parked;
-use lease_promise::Promises;
-use quiesce::Sleep;
+use outcomes::{FencedWrites, WriteOutcomes};
+use quiesce::QuiesceState;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{RawNode, StateRole};
 use rangekv_proto::{
-    Body, RejectedStreams, ClusterVersion, Epoch, LeaderHint, RangeDescriptor, RangeId, ReplicaId,
-    ReplySink, Request, RequestError, Response, StoreId, WriteId,
+    ClusterVersion, Epoch, LeaderHint, RangeDescriptor, RangeId, RejectedStreams, ReplicaId,
+    ReplySink, Request, RequestBody, RequestError, Response, StoreId, WriteId,
 };
-use ready::{InReady, Syncing};
+use ready::{ReadyInProgress, SyncWaiters};
 use slow_evaluation::SlowWork;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -97,14 +97,14 @@ impl Waiter {
     /// The id of a named write.
     fn write_id(&self) -> Option<WriteId> {
         match self.request.body {
-            Body::Write { id, .. } => Some(id),
+            RequestBody::Write { id, .. } => Some(id),
             _ => None,
         }
     }
 }
 
 /// A reply that waits for an entry to be applied.
-pub struct Pending {
+pub struct PendingReply {
     index: u64,
     /// Whether the entry carries writes of this request, so that losing it leaves the outcome unknown.
     writes: bool,
@@ -127,11 +127,11 @@ pub struct ReadRound {
     late: bool,
     /// The newest entry that its answers saw. It must be applied first.
     seen: u64,
-    reads: Vec<Held>,
+    reads: Vec<WaitingRead>,
 }
 
 /// A read that waits for a ReadIndex round.
-pub(crate) struct Held {
+pub(crate) struct WaitingRead {
     waiter: Waiter,
     /// The reply, evaluated on arrival, and the newest entry that it saw. `None`: the request is
     /// admitted again.
@@ -139,7 +139,7 @@ pub(crate) struct Held {
 }
 
 /// A proposed entry that is not yet applied.
-struct Sent {
+struct InflightProposal {
     index: u64,
     /// When its messages were created, monotonic ns.
     sent_ns: u64,
@@ -149,7 +149,7 @@ struct Sent {
 
 /// State that only a leader has.
 #[derive(Default)]
-pub struct Lead {
+pub struct LeaderState {
     /// The term in which this replica leads.
     pub term: u64,
     /// An entry of this term is applied (own-entry-first, E1).
@@ -167,19 +167,19 @@ pub struct Lead {
     /// Index of the newest entry proposed in this term; 0 = none.
     proposed: u64,
     /// Entries of this term that are not applied.
-    sends: VecDeque<Sent>,
+    sends: VecDeque<InflightProposal>,
     /// Reads that wait for the next ReadIndex round.
-    reads: Vec<Held>,
+    reads: Vec<WaitingRead>,
     rounds: VecDeque<ReadRound>,
     /// Time of the last request, monotonic ns. An idle leader does not renew its lease.
     active_ns: u64,
     /// Decides which ticks need heartbeats.
-    beat: heartbeat::Beat,
+    beat: heartbeat::HeartbeatTimer,
     reads_seen: u64,
     /// The merge in which this range absorbs its neighbour.
-    pub(crate) merge: Option<Drive>,
+    pub(crate) merge: Option<MergeDriver>,
     /// Remembers writes to watched keys.
-    memory: Memory,
+    memory: WatchTable,
     /// Slow evaluations.
     slow: SlowWork,
     /// Which lock keys are held, and who waits for them.
@@ -189,21 +189,21 @@ pub struct Lead {
     /// Transactions that have a participant in this range.
     txns: Transactions,
     /// Requests that wait until a lock key is written.
-    parked: Parked,
+    parked: ParkedRequests,
     /// Who has written what, while somebody wants to know of written lock keys.
-    authors: Authors,
+    authors: WriteAuthors,
     /// Truncated entries that are being read for replicas that lag.
-    backlog_reads: catch_up::Reads,
+    backlog_reads: catch_up::CatchUpReads,
     /// Replicas that get a snapshot, or the entries behind one.
-    log_pins: catch_up::Pins,
+    log_pins: catch_up::LogPins,
     /// Writes that this leader has said to be absent.
-    refused: Refused,
+    refused: FencedWrites,
 }
 
 /// Everything that a replica needs from its worker while it handles an event.
-pub struct Ctx<'a> {
+pub struct ReplicaContext<'a> {
     /// Current time.
-    pub now: Now,
+    pub now: ClockReading,
     /// The time by a majority's clocks, ms since the Unix epoch.
     pub time_ms: u64,
     /// Settings.
@@ -223,29 +223,29 @@ pub struct Ctx<'a> {
     /// Replies that may leave at once.
     pub answers: &'a mut Completions,
     /// Marks of lock keys, for readers on other threads.
-    pub marks: &'a Arc<Marks>,
+    pub marks: &'a Arc<SeqlockTable>,
     /// Sees the writes that replicas apply.
     pub observer: &'a ObserverSlot,
     /// Takes the states that are pinned for checksums.
-    pub checksums: &'a crate::checksum::Checksums,
+    pub checksums: &'a crate::checksum::ChecksumPins,
     /// The spans whose written lock keys somebody follows.
     pub journals: &'a crate::journal::OpenJournals,
     /// Work for other threads.
-    pub offloaded: &'a mut Vec<Offloaded>,
+    pub offloaded: &'a mut Vec<OffloadedWork>,
     /// Traced requests.
     pub traces: &'a mut Traces,
     /// Who wants to know of writes.
-    pub notices: Option<&'a Notices>,
+    pub notices: Option<&'a WriteNotifier>,
 }
 
-impl Ctx<'_> {
+impl ReplicaContext<'_> {
     /// What evaluations have to note.
     fn subscriptions(&self) -> u32 {
-        self.notices.map_or(0, Notices::subscriptions)
+        self.notices.map_or(0, WriteNotifier::subscriptions)
     }
 
     fn wants_lock_keys(&self) -> bool {
-        self.notices.is_some_and(Notices::wants_lock_keys)
+        self.notices.is_some_and(WriteNotifier::wants_lock_keys)
     }
 
     fn next(&mut self) -> u64 {
@@ -266,7 +266,7 @@ pub struct Replica {
     /// `None` while uninitialised: created by a message, waiting for a snapshot or a split.
     pub descriptor: Option<RangeDescriptor>,
     /// Applied state, including entries whose batch this round has yet to write.
-    pub applied: Applied,
+    pub applied: ApplyState,
     /// The applied index that would survive a crash, as last seen.
     pub durable_applied: u64,
     /// An administrator asked for the log to be truncated, however short it is.
@@ -274,11 +274,11 @@ pub struct Replica {
     /// The latest time at which this range has written, ms since the Unix epoch. It numbers versions and the entries
     /// of streams (clock-covers-writes), and expires nothing (time-decided-once, E10).
     clock_ms: u64,
-    in_ready: Option<InReady>,
+    in_ready: Option<ReadyInProgress>,
     cell: Arc<RangeCell>,
     metrics: Arc<Metrics>,
     pending_writes: PendingWrites,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingReply>,
     /// The applied index and the last one, when clients were last [told to wait](Self::tell_at_work).
     told_at: (u64, u64),
     waiting: VecDeque<Waiter>,
@@ -287,33 +287,33 @@ pub struct Replica {
     /// Index of a proposed split or step of a merge. Nothing is proposed until it is applied
     /// (nothing-behind-a-split, E3).
     barrier: Option<u64>,
-    lead: Option<Lead>,
+    lead: Option<LeaderState>,
     /// Stores of replicas, from the descriptor and from messages received.
     peers: BTreeMap<ReplicaId, StoreId>,
     /// What waits for syncs of the raft log.
-    syncing: Syncing,
-    arrival: Option<install::Arrival>,
+    syncing: SyncWaiters,
+    arrival: Option<install::InstallStage>,
     /// Ranges that were split off most recently, for clients that still route by the old bounds.
     split_off: VecDeque<RangeDescriptor>,
     /// Committed entries that wait, because the first of them is the commit of a merge whose other
     /// range must catch up, or because a large write is being written.
     unapplied: VecDeque<Entry>,
     /// Chunks of a large write.
-    collected: Collected,
+    collected: CommittedChunks,
     /// This range's role in merges.
-    pub(crate) merges: Merges,
-    outcomes: Outcomes,
+    pub(crate) merges: MergeState,
+    outcomes: WriteOutcomes,
     /// Role, term and leader, as last seen by [`after_step`](Self::after_step).
     known: (StateRole, u64, u64),
-    contact: Contact,
-    promises: Promises,
+    contact: ContactTimes,
+    promises: LeasePromises,
     campaign: Campaign,
-    sleep: Sleep,
-    check: check::Check,
+    sleep: QuiesceState,
+    check: check::ConsistencyCheckState,
 }
 
 /// The times at which a replica last heard from its leader and the other members.
-struct Contact {
+struct ContactTimes {
     /// When a leader last sent a message, monotonic ns.
     last_ns: u64,
     /// While uninitialised: the newest `conf_version` at which a member sent this replica a message.
@@ -332,7 +332,7 @@ impl Replica {
         metrics: Arc<Metrics>,
         config: &Config,
         election_ticks: usize,
-        now: Now,
+        now: ClockReading,
     ) -> Self {
         let applied = storage.applied;
         let raft_config = config.raft(id, applied.index);
@@ -361,22 +361,22 @@ impl Replica {
             barrier: None,
             lead: None,
             peers: BTreeMap::new(),
-            syncing: Syncing::default(),
+            syncing: SyncWaiters::default(),
             arrival: None,
             split_off: VecDeque::new(),
             unapplied: VecDeque::new(),
-            collected: Collected::default(),
-            merges: Merges::default(),
-            outcomes: Outcomes::after(applied.term, now.mono_ns),
+            collected: CommittedChunks::default(),
+            merges: MergeState::default(),
+            outcomes: WriteOutcomes::after(applied.term, now.mono_ns),
             known,
-            contact: Contact {
+            contact: ContactTimes {
                 last_ns: now.mono_ns,
                 member_at: 0,
             },
-            promises: Promises::new(config),
+            promises: LeasePromises::new(config),
             campaign: Campaign::after(election_ticks),
-            sleep: Sleep::default(),
-            check: check::Check::default(),
+            sleep: QuiesceState::default(),
+            check: check::ConsistencyCheckState::default(),
         };
         if let Some(d) = descriptor {
             replica.set_descriptor(d);
@@ -414,12 +414,12 @@ impl Replica {
     }
 
     /// The leader's state; `None` unless this replica leads.
-    pub fn lead(&self) -> Option<&Lead> {
+    pub fn lead(&self) -> Option<&LeaderState> {
         self.lead.as_ref()
     }
 
     /// Like [`lead`](Self::lead), mutable.
-    pub(crate) fn lead_mut(&mut self) -> Option<&mut Lead> {
+    pub(crate) fn lead_mut(&mut self) -> Option<&mut LeaderState> {
         self.lead.as_mut()
     }
 
@@ -444,7 +444,7 @@ impl Replica {
     pub(crate) fn may_be_assigned(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let stored = self.raw.store().entries_after(self.applied.index);
-        let leads_plainly = |lead: &Lead| {
+        let leads_plainly = |lead: &LeaderState| {
             let mut held = lead.rounds.iter().flat_map(|r| &r.reads).chain(&lead.reads);
             !self.blocked() && !lead.slow.has_changes() && held.all(|held| held.answer.is_some())
         };
@@ -611,7 +611,7 @@ impl Replica {
     }
 
     /// Hands a message to raft. Messages that raft refuses (a response from an unknown peer) are dropped.
-    pub fn step(&mut self, now: Now, message: Message) {
+    pub fn step(&mut self, now: ClockReading, message: Message) {
         let (kind, from, term) = (message.get_msg_type(), message.from, message.term);
         let promise = message.priority;
         if kind == MessageType::MsgRequestVote && message.context[..] == *CAMPAIGN_TRANSFER {
@@ -646,7 +646,7 @@ impl Replica {
     /// (see `election`). A replica does not campaign during its promise to a leader.
     pub fn tick(
         &mut self,
-        now: Now,
+        now: ClockReading,
         config: &Config,
         timeout: usize,
         draw: &mut dyn FnMut() -> usize,
@@ -667,7 +667,7 @@ impl Replica {
     }
 
     /// Begins an election at once. It should succeed, so requests wait for its outcome.
-    pub fn campaign(&mut self, now: Now) {
+    pub fn campaign(&mut self, now: ClockReading) {
         self.campaign.is_first = true;
         if self.raw.campaign().is_ok() {
             self.note_campaign(now);
@@ -676,14 +676,14 @@ impl Replica {
     }
 
     /// Counts an election that this replica has begun.
-    pub fn note_campaign(&mut self, now: Now) {
+    pub fn note_campaign(&mut self, now: ClockReading) {
         self.metrics.elections_started.increment();
         self.campaign.since_ns.get_or_insert(now.mono_ns);
     }
 
     /// Handles a change of role, term or leader. Called after everything that may cause one, before
     /// anything else is evaluated or sent.
-    pub fn after_step(&mut self, now: Now) {
+    pub fn after_step(&mut self, now: ClockReading) {
         let raft = &self.raw.raft;
         let is = (raft.state, raft.term, raft.leader_id);
         if is == self.known {
@@ -731,10 +731,10 @@ impl Replica {
                     self.pending_writes.is_empty() && self.pending.is_empty(),
                     "a new leader starts from nothing"
                 );
-                self.lead = Some(Lead {
+                self.lead = Some(LeaderState {
                     term: is.1,
                     active_ns: now.mono_ns,
-                    ..Lead::default()
+                    ..LeaderState::default()
                 });
             }
             StateRole::PreCandidate if was.0 != StateRole::PreCandidate => {

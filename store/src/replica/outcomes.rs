@@ -8,7 +8,7 @@
 //!   a replica that has the write also has its outcome, and nobody else does.
 //! - absent-is-final: a replica says that a write is absent only if no replica will ever apply it. Either this replica has
 //!   applied an entry of a later term than the write was sent in. Or it leads in that term, has applied all that it
-//!   has proposed, and refuses the write from now on ([`Refused`]).
+//!   has proposed, and refuses the write from now on ([`FencedWrites`]).
 //! - forgotten-is-told: with the answer that a write is absent, a replica says how far back it remembers. The gateway compares
 //!   that with the age of the write, and repeats it only if it would be remembered.
 //!
@@ -16,12 +16,12 @@
 //! nothing of the time before: gateways ask the range to which they sent the write. That one answers whatever its bounds are
 //! now.
 
-use super::{Ctx, Replica, Waiter};
+use super::{Replica, ReplicaContext, Waiter};
 use crate::bugs::{self, Bug};
-use crate::codec::{get_varint, put_varint, Corrupt};
+use crate::codec::{get_varint, put_varint, CorruptBytes};
 use crate::metrics::Refusal;
 use bytes::Bytes;
-use rangekv_proto::{WriteOutcome, RequestError, WriteId};
+use rangekv_proto::{RequestError, WriteId, WriteOutcome};
 use std::collections::{BTreeSet, VecDeque};
 
 /// A longer reply is not remembered, bytes. It would make the log entry much larger.
@@ -51,11 +51,11 @@ pub(super) fn size_max(reply: &[u8]) -> usize {
     24 + reply.len().min(REPLY_BYTES_MAX)
 }
 
-fn take(from: &mut Bytes) -> Result<(WriteId, Option<Bytes>), Corrupt> {
-    let id = WriteId::take(from).ok_or(Corrupt("outcome: id"))?;
+fn take(from: &mut Bytes) -> Result<(WriteId, Option<Bytes>), CorruptBytes> {
+    let id = WriteId::take(from).ok_or(CorruptBytes("outcome: id"))?;
     let reply = match get_varint(from)? {
         0 => None,
-        length if length - 1 > from.len() as u64 => return Err(Corrupt("outcome: cut short")),
+        length if length - 1 > from.len() as u64 => return Err(CorruptBytes("outcome: cut short")),
         length => Some(from.split_to(length as usize - 1)),
     };
     Ok((id, reply))
@@ -63,7 +63,7 @@ fn take(from: &mut Bytes) -> Result<(WriteId, Option<Bytes>), Corrupt> {
 
 /// Outcomes in the order in which they were applied.
 #[derive(Default)]
-struct Chunk {
+struct OutcomeChunk {
     bytes: Vec<u8>,
     /// Ids and replies in the order of the ids, once somebody has asked and no more are added.
     sorted: Option<Vec<(WriteId, Option<Bytes>)>>,
@@ -73,7 +73,7 @@ struct Chunk {
     latest_ns: u64,
 }
 
-impl Chunk {
+impl OutcomeChunk {
     fn all(&self) -> impl Iterator<Item = (WriteId, Option<Bytes>)> {
         let mut rest = Bytes::copy_from_slice(&self.bytes);
         std::iter::from_fn(move || {
@@ -102,7 +102,7 @@ impl Chunk {
 }
 
 /// The point before which outcomes are no longer remembered, or never were.
-struct Forgotten {
+struct OutcomeHorizon {
     /// No entry of a later term is forgotten.
     term: u64,
     /// All forgotten writes were sent before this time, monotonic ns. The driver reads the clock after it has taken the
@@ -111,19 +111,19 @@ struct Forgotten {
 }
 
 /// The outcomes of recent writes that one replica remembers.
-pub(super) struct Outcomes {
-    chunks: VecDeque<Chunk>,
+pub(super) struct WriteOutcomes {
+    chunks: VecDeque<OutcomeChunk>,
     bytes: usize,
-    forgotten: Forgotten,
+    forgotten: OutcomeHorizon,
 }
 
-impl Outcomes {
+impl WriteOutcomes {
     /// Remembers nothing of the entries up to one of `term`.
     pub fn after(term: u64, now_ns: u64) -> Self {
-        Outcomes {
+        WriteOutcomes {
             chunks: VecDeque::new(),
             bytes: 0,
-            forgotten: Forgotten {
+            forgotten: OutcomeHorizon {
                 term,
                 before_ns: now_ns,
             },
@@ -135,9 +135,10 @@ impl Outcomes {
         if outcomes.is_empty() {
             return;
         }
-        let is_full = |chunk: &Chunk| chunk.bytes.len() + outcomes.len() > bytes_max / CHUNKS;
+        let is_full =
+            |chunk: &OutcomeChunk| chunk.bytes.len() + outcomes.len() > bytes_max / CHUNKS;
         if self.chunks.back().is_none_or(is_full) {
-            self.chunks.push_back(Chunk::default());
+            self.chunks.push_back(OutcomeChunk::default());
         }
         let chunk = self.chunks.back_mut().expect("just added");
         chunk.bytes.extend_from_slice(outcomes);
@@ -154,7 +155,7 @@ impl Outcomes {
                 return;
             }
             self.bytes -= oldest.bytes.len();
-            self.forgotten = Forgotten {
+            self.forgotten = OutcomeHorizon {
                 term: oldest.term,
                 before_ns: oldest.latest_ns,
             };
@@ -165,7 +166,7 @@ impl Outcomes {
     /// The range has no work. Most ranges of a store may be idle, so they give back their memory.
     pub fn rest(&mut self) {
         if let Some(newest) = self.chunks.back().filter(|_| self.bytes > IDLE_BYTES_MAX) {
-            *self = Outcomes::after(newest.term, newest.latest_ns);
+            *self = WriteOutcomes::after(newest.term, newest.latest_ns);
         }
     }
 
@@ -187,9 +188,9 @@ impl Outcomes {
 
 /// Writes that a leader refuses as long as it leads, because it has said that they are absent.
 #[derive(Default)]
-pub(super) struct Refused(BTreeSet<WriteId>);
+pub(super) struct FencedWrites(BTreeSet<WriteId>);
 
-impl Refused {
+impl FencedWrites {
     /// Whether this request must not write any more.
     pub fn has(&self, waiter: &Waiter) -> bool {
         !self.0.is_empty() && waiter.write_id().is_some_and(|id| self.0.contains(&id))
@@ -198,7 +199,13 @@ impl Refused {
 
 impl Replica {
     /// Answers what became of a write that was sent in `term`.
-    pub(super) fn tell_outcome(&mut self, ctx: &Ctx<'_>, waiter: Waiter, id: WriteId, term: u64) {
+    pub(super) fn tell_outcome(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        waiter: Waiter,
+        id: WriteId,
+        term: u64,
+    ) {
         let Some(write_outcome) = self.write_outcome(ctx, id, term) else {
             let error = self.not_leader();
             return self.refuse(waiter, Refusal::NotLeader, error);
@@ -207,14 +214,19 @@ impl Replica {
     }
 
     /// Takes in the outcomes that an entry of `term` carries, as it takes effect.
-    pub(super) fn remember(&mut self, ctx: &Ctx<'_>, term: u64, outcomes: &[u8]) {
+    pub(super) fn remember(&mut self, ctx: &ReplicaContext<'_>, term: u64, outcomes: &[u8]) {
         let bytes_max = ctx.config.outcome_bytes_max;
         self.outcomes
             .remember(ctx.now.mono_ns, term, outcomes, bytes_max);
     }
 
     /// What became of a write; `None` if this replica may learn it later than others.
-    fn write_outcome(&mut self, ctx: &Ctx<'_>, id: WriteId, term: u64) -> Option<WriteOutcome> {
+    fn write_outcome(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        id: WriteId,
+        term: u64,
+    ) -> Option<WriteOutcome> {
         if let Some(reply) = self.outcomes.find(id) {
             return Some(WriteOutcome::Done(reply));
         }
@@ -273,7 +285,7 @@ mod tests {
 
     #[test]
     fn outcomes_are_found_by_id() {
-        let mut outcomes = Outcomes::after(5, 0);
+        let mut outcomes = WriteOutcomes::after(5, 0);
         let slow = vec![b'x'; REPLY_BYTES_MAX + 1];
         let first = entry(&[(300, b":1\r\n"), (2, b""), (9, &slow)]);
         outcomes.remember(1, 6, &first, BYTES_MAX);
@@ -289,7 +301,7 @@ mod tests {
 
     #[test]
     fn what_is_forgotten_is_told() {
-        let mut outcomes = Outcomes::after(5, 0);
+        let mut outcomes = WriteOutcomes::after(5, 0);
         assert_eq!(outcomes.remembered_ms(SECOND, 6), u64::MAX, "a later term");
         let reply = [b'r'; 1000];
         let written = 3 * BYTES_MAX as u64 / 1000;
@@ -316,7 +328,7 @@ mod tests {
 
     #[test]
     fn a_range_without_work_gives_back_its_memory() {
-        let mut outcomes = Outcomes::after(5, 0);
+        let mut outcomes = WriteOutcomes::after(5, 0);
         outcomes.remember(SECOND, 6, &entry(&[(1, b":1\r\n")]), BYTES_MAX);
         outcomes.rest();
         assert!(outcomes.find(id(1)).is_some());
@@ -329,7 +341,7 @@ mod tests {
 
     #[test]
     fn old_outcomes_are_forgotten() {
-        let mut outcomes = Outcomes::after(5, 0);
+        let mut outcomes = WriteOutcomes::after(5, 0);
         let reply = [b'r'; 1000];
         for number in 0..40 {
             let outcome = entry(&[(number, &reply)]);

@@ -17,9 +17,9 @@ pub(super) type Record = (Bytes, Option<Bytes>);
 
 /// The chunks of an applied large write that have not yet reached the state engine. A clone shares the records.
 #[derive(Clone, Default)]
-pub(super) struct Unwritten(VecDeque<Arc<Vec<Record>>>);
+pub(super) struct UnwrittenChunks(VecDeque<Arc<Vec<Record>>>);
 
-impl Unwritten {
+impl UnwrittenChunks {
     /// Number of chunks.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -84,9 +84,9 @@ impl Unwritten {
     }
 }
 
-/// See [`Unwritten::over`].
+/// See [`UnwrittenChunks::over`].
 pub(super) struct UnwrittenView<'a> {
-    participants: &'a Unwritten,
+    participants: &'a UnwrittenChunks,
     below: &'a dyn View,
 }
 
@@ -151,7 +151,7 @@ mod tests {
             .map(|n| (key(n), Bytes::from("old")))
             .collect();
         let participants = [vec![2, 3, 4], vec![8], vec![9, 13, 14]];
-        let mut unwritten = Unwritten::default();
+        let mut unwritten = UnwrittenChunks::default();
         let mut expected = below.clone();
         for participant in participants {
             let records: Vec<Record> = participant

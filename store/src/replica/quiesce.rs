@@ -20,18 +20,18 @@
 //! - no lease is renewed while quiesced: the first read after an idle time takes a ReadIndex round;
 //! - no replica campaigns during its promise to a leader, however its clock was set.
 
-use super::{Lead, Replica};
+use super::{LeaderState, Replica};
 use crate::bugs::{self, Bug};
 use crate::config::Config;
-use crate::event::Now;
-use crate::wire::{Envelope, Payload};
+use crate::event::ClockReading;
+use crate::wire::{Envelope, EnvelopePayload};
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
 use rangekv_proto::{ReplicaId, StoreId};
 
 /// The point at which a leader quiesces its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct QuietAt {
+pub struct QuiescePoint {
     /// The leader's term.
     pub term: u64,
     /// Last index of the log, committed and applied by the leader.
@@ -42,7 +42,7 @@ pub struct QuietAt {
 
 /// Whether a replica is quiesced.
 #[derive(Default)]
-pub(super) struct Sleep {
+pub(super) struct QuiesceState {
     /// The replica is not ticked.
     pub quiesced: bool,
     /// Ticks since this replica was last quiesced, or created.
@@ -66,7 +66,7 @@ impl Replica {
     /// Whether this leader may quiesce its group. `is_live`: whether a store is heard.
     pub fn may_quiesce(
         &self,
-        now: Now,
+        now: ClockReading,
         config: &Config,
         is_live: &dyn Fn(StoreId) -> bool,
     ) -> bool {
@@ -143,7 +143,7 @@ impl Replica {
     /// Quiesces the group. Returns the messages for the replicas on live stores.
     pub fn quiesce(&mut self, is_live: &dyn Fn(StoreId) -> bool) -> Vec<(StoreId, Envelope)> {
         let log = &self.raw.raft.raft_log;
-        let at = QuietAt {
+        let at = QuiescePoint {
             term: self.raw.raft.term,
             index: log.last_index(),
             log_term: log.last_term(),
@@ -153,12 +153,17 @@ impl Replica {
         let others = self.others().into_iter();
         others
             .filter(|(_, store)| is_live(*store))
-            .map(|(to, store)| (store, self.say(to, Payload::Quiesce(at))))
+            .map(|(to, store)| (store, self.say(to, EnvelopePayload::Quiesce(at))))
             .collect()
     }
 
     /// The leader `from` has quiesced the group. Returns whether this replica follows.
-    pub fn quiesce_as_told(&mut self, now: Now, from: ReplicaId, at: QuietAt) -> bool {
+    pub fn quiesce_as_told(
+        &mut self,
+        now: ClockReading,
+        from: ReplicaId,
+        at: QuiescePoint,
+    ) -> bool {
         let raft = &mut self.raw.raft;
         let log = &raft.raft_log;
         let follows = raft.state == StateRole::Follower
@@ -189,15 +194,15 @@ impl Replica {
 
     /// Whether this quiesced replica must wake: as a leader it has just had a request or has work,
     /// or it knows no leader any more.
-    pub fn is_disturbed(&self, now: Now) -> bool {
-        let asked = |l: &Lead| l.active_ns == now.mono_ns;
+    pub fn is_disturbed(&self, now: ClockReading) -> bool {
+        let asked = |l: &LeaderState| l.active_ns == now.mono_ns;
         let busy = self.lead.as_ref().is_some_and(asked) || self.has_work();
         self.sleep.quiesced && (self.raw.raft.leader_id == 0 || self.is_leader() && busy)
     }
 
     /// Wakes the replica. A follower's election clock then shows `elapsed_ticks`. A leader sends
     /// heartbeats, and has a whole election timeout to hear a quorum.
-    pub fn wake(&mut self, now: Now, elapsed_ticks: usize) {
+    pub fn wake(&mut self, now: ClockReading, elapsed_ticks: usize) {
         self.sleep.quiesced = false;
         self.sleep.awake_ticks = 0;
         if self.is_leader() {
@@ -218,7 +223,7 @@ impl Replica {
     }
 
     /// Builds an envelope for another replica of the group.
-    pub(crate) fn say(&self, to: ReplicaId, payload: Payload) -> Envelope {
+    pub(crate) fn say(&self, to: ReplicaId, payload: EnvelopePayload) -> Envelope {
         Envelope {
             range: self.range,
             from: self.id,
@@ -231,7 +236,7 @@ impl Replica {
 
     /// A planted bug: acknowledgements between stores, which a leader does not see, count as
     /// promises of its group's replicas.
-    pub fn pretend_lease(&mut self, now: Now) {
+    pub fn pretend_lease(&mut self, now: ClockReading) {
         let ready = self
             .lead
             .as_ref()

@@ -1,6 +1,6 @@
 //! Finds the lock keys that an evaluation reads, writes or names: its read set and write set, for the [lock table](super::lock_table).
 
-use super::lock_table::{Access, Touched};
+use super::lock_table::{AccessSet, LockAccess};
 use crate::payload::Writes;
 use bytes::Bytes;
 use rangekv_model::eval::{Evaluator, View, Visitor, WriteVisitor};
@@ -8,16 +8,16 @@ use rangekv_model::statistics::StatisticsView;
 use std::cell::RefCell;
 
 /// A view that notes what is read: lock keys, by [`Evaluator::lock_key`], and spans over several lock keys.
-pub struct Touching<'a> {
+pub struct AccessTrackingView<'a> {
     view: &'a dyn View,
     model: &'a dyn Evaluator,
-    touched: RefCell<Touched>,
+    touched: RefCell<AccessSet>,
 }
 
-impl<'a> Touching<'a> {
+impl<'a> AccessTrackingView<'a> {
     /// Over `view`.
     pub fn over(view: &'a dyn View, model: &'a dyn Evaluator) -> Self {
-        Touching {
+        AccessTrackingView {
             view,
             model,
             touched: RefCell::default(),
@@ -25,13 +25,13 @@ impl<'a> Touching<'a> {
     }
 
     /// What was read, and the lock keys of `writes`.
-    pub(super) fn into_touched(self, writes: &Writes) -> Touched {
+    pub(super) fn into_touched(self, writes: &Writes) -> AccessSet {
         let mut touched = self.touched.into_inner();
         let mut last: &[u8] = &[];
         for key in writes.keys() {
             let lock_key = self.model.lock_key(key);
             if lock_key != last {
-                touched.add(key.slice(..lock_key.len()), Access::Write);
+                touched.add(key.slice(..lock_key.len()), LockAccess::Write);
                 last = lock_key;
             }
         }
@@ -42,7 +42,7 @@ impl<'a> Touching<'a> {
         let lock_key = self.model.lock_key(key);
         let mut touched = self.touched.borrow_mut();
         if !touched.lock_keys.contains_key(lock_key) {
-            touched.add(Bytes::copy_from_slice(lock_key), Access::Read);
+            touched.add(Bytes::copy_from_slice(lock_key), LockAccess::Read);
         }
     }
 
@@ -77,13 +77,18 @@ impl<'a> Touching<'a> {
 }
 
 /// Lock keys that a command names. A command that is evaluated again may find keys there that do not exist now.
-pub(super) fn name(model: &dyn Evaluator, command: &Bytes, access: Access, touched: &mut Touched) {
+pub(super) fn name(
+    model: &dyn Evaluator,
+    command: &Bytes,
+    access: LockAccess,
+    touched: &mut AccessSet,
+) {
     for lock_key in model.named(command) {
         touched.add(lock_key, access);
     }
 }
 
-impl View for Touching<'_> {
+impl View for AccessTrackingView<'_> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         self.view.statistics()
     }

@@ -10,12 +10,12 @@
 //! A ReadIndex round begins only after the requests that it serves have arrived. Its context is
 //! never used again, in any process (read-context-used-once, I13; etcd#20418).
 
-use super::{Ctx, Held, ReadRound, Replica};
+use super::{ReadRound, Replica, ReplicaContext, WaitingRead};
 use raft::ReadState;
 
 impl Replica {
     /// Starts a ReadIndex round if reads wait for one, or if the lease needs renewal.
-    pub fn start_read_round(&mut self, ctx: &mut Ctx<'_>) {
+    pub fn start_read_round(&mut self, ctx: &mut ReplicaContext<'_>) {
         let now = ctx.now.mono_ns;
         let lease_ns = self.promises.lease_ns(now);
         let frozen = self.is_frozen();
@@ -96,7 +96,7 @@ impl Replica {
 
     /// Answers the reads of confirmed rounds, once the round's index and the entries that the
     /// answers saw are applied.
-    pub(super) fn serve_rounds(&mut self, ctx: &mut Ctx<'_>) {
+    pub(super) fn serve_rounds(&mut self, ctx: &mut ReplicaContext<'_>) {
         loop {
             let applied = self.applied.index;
             let Some(lead) = self.lead.as_mut() else {
@@ -110,7 +110,7 @@ impl Replica {
                 return;
             };
             let round = lead.rounds.remove(i).expect("position is in bounds");
-            for Held { waiter, answer } in round.reads {
+            for WaitingRead { waiter, answer } in round.reads {
                 match answer {
                     Some((reply, _)) => waiter.complete(Ok(reply)),
                     None => self.admit(ctx, waiter, true),
@@ -151,7 +151,8 @@ impl Replica {
 
     /// Whether any read waits for a ReadIndex round.
     pub(crate) fn holds_reads(&self) -> bool {
-        let in_rounds = |lead: &super::Lead| lead.rounds.iter().any(|it| !it.reads.is_empty());
+        let in_rounds =
+            |lead: &super::LeaderState| lead.rounds.iter().any(|it| !it.reads.is_empty());
         self.has_reads() || self.lead.as_ref().is_some_and(in_rounds)
     }
 

@@ -32,23 +32,23 @@
 //! - a Ready that is not plain waits for the disk as above, together with all syncs under way. So
 //!   terms, votes, roles, snapshots and admin entries never overtake a sync.
 
-use super::{Completions, Ctx, Replica, Sent};
+use super::{Completions, InflightProposal, Replica, ReplicaContext};
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
-use crate::event::{Now, Outbox, SnapshotToSend};
+use crate::event::{ClockReading, Outbox, SnapshotToSend};
 use crate::log::{SharedLog, Tombstone};
-use crate::meta::MergedInto;
+use crate::meta::MergeTombstone;
 use crate::metrics::MessageDrop;
-use crate::notices::Named;
+use crate::notices::WrittenKeys;
 use crate::storage::SnapshotData;
-use crate::wire::{Envelope, Payload};
+use crate::wire::{Envelope, EnvelopePayload};
 use raft::eraftpb::{Message, MessageType};
 use raft::{LightReady, Ready};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId};
 use std::collections::{BTreeMap, VecDeque};
 
 /// State that a replica keeps between the halves of a round.
-pub struct InReady {
+pub struct ReadyInProgress {
     ready: Option<Ready>,
     light: Option<LightReady>,
     hold: bool,
@@ -57,7 +57,7 @@ pub struct InReady {
 }
 
 /// A Ready that is handled except for the sync that it waits for.
-pub(super) struct Unsynced {
+pub(super) struct UnsyncedReady {
     /// Sequence of the log's sync job that makes it durable.
     sequence: u64,
     /// Number of the Ready.
@@ -70,11 +70,11 @@ pub(super) struct Unsynced {
 
 /// The messages and Readys that wait for syncs of the raft log, and the messages that syncs have released.
 #[derive(Default)]
-pub(super) struct Syncing {
+pub(super) struct SyncWaiters {
     /// Messages that wait for the next sync.
     pub held: Vec<Message>,
     /// Readys that wait for a sync on another thread, oldest first.
-    pub unsynced: VecDeque<Unsynced>,
+    pub unsynced: VecDeque<UnsyncedReady>,
     /// Messages whose sync has succeeded. They leave in the next round, and are dropped if the
     /// replica is destroyed first.
     pub released: Vec<Message>,
@@ -84,13 +84,13 @@ pub(super) struct Syncing {
 }
 
 /// The writes, replies and messages that one round collects from all groups.
-pub struct Round<'a> {
+pub struct RoundOutput<'a> {
     /// Writes to the state engine, applied indexes included.
     pub batch: WriteBatch,
     /// Marks of the lock keys that the batch writes to, in ranges that this store leads.
     pub marks: Vec<u16>,
     /// These lock keys, if somebody wants to know them.
-    pub written: Named,
+    pub written: WrittenKeys,
     /// Replies to send after the batch is written.
     pub completions: Completions,
     /// The store's raft log.
@@ -106,7 +106,7 @@ pub struct Round<'a> {
     /// Destroyed replicas of this store.
     pub tombstones: &'a BTreeMap<RangeId, Tombstone>,
     /// Ranges that were absorbed on this store. They get their tombstones only when that is durable.
-    pub merged: &'a BTreeMap<RangeId, MergedInto>,
+    pub merged: &'a BTreeMap<RangeId, MergeTombstone>,
 }
 
 impl Replica {
@@ -136,7 +136,7 @@ impl Replica {
     }
 
     /// The worker has applied an admin entry between rounds, and has written its batch.
-    pub(crate) fn applied_between_rounds(&mut self, ctx: &Ctx<'_>) {
+    pub(crate) fn applied_between_rounds(&mut self, ctx: &ReplicaContext<'_>) {
         self.state_written(ctx);
         self.syncing.first = true;
         self.raw.advance_apply_to(self.applied.index);
@@ -146,7 +146,11 @@ impl Replica {
     }
 
     /// Steps 1 to 4. Returns whether this replica takes part in the round.
-    pub fn begin_ready(&mut self, ctx: &mut Ctx<'_>, round: &mut Round<'_>) -> bool {
+    pub fn begin_ready(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        round: &mut RoundOutput<'_>,
+    ) -> bool {
         if self.is_installing() {
             return false;
         }
@@ -178,7 +182,7 @@ impl Replica {
         {
             hold = true;
         }
-        self.in_ready = Some(InReady {
+        self.in_ready = Some(ReadyInProgress {
             light: None,
             hold,
             plain: !hold && ready.ss().is_none(),
@@ -204,8 +208,8 @@ impl Replica {
     /// waits for. Returns whether it must.
     pub fn defer(
         &mut self,
-        ctx: &mut Ctx<'_>,
-        round: &mut Round<'_>,
+        ctx: &mut ReplicaContext<'_>,
+        round: &mut RoundOutput<'_>,
         sequence: Option<u64>,
     ) -> bool {
         let Some(in_ready) = self.in_ready.as_mut() else {
@@ -230,7 +234,7 @@ impl Replica {
         if bugs::active(Bug::AckBeforeSync) {
             self.emit(std::mem::take(&mut messages), round.out);
         }
-        self.syncing.unsynced.push_back(Unsynced {
+        self.syncing.unsynced.push_back(UnsyncedReady {
             sequence,
             number: ready.number(),
             last_index: self.raw.store().last(),
@@ -247,7 +251,7 @@ impl Replica {
 
     /// Step 8 of the Readys that waited for the sync job `sequence`. Their remaining steps come in
     /// the next round.
-    pub fn persisted(&mut self, now: Now, sequence: u64) {
+    pub fn persisted(&mut self, now: ClockReading, sequence: u64) {
         let (number, messages) = self.take_persisted(now, sequence);
         if let Some(number) = number {
             self.raw.on_persist_ready(number);
@@ -257,7 +261,7 @@ impl Replica {
 
     /// Like [`persisted`](Self::persisted), in a round that has waited for the disk. Step 8 of the
     /// round's own Ready follows, and acknowledges all earlier Readys too.
-    pub fn persisted_in_round(&mut self, now: Now) {
+    pub fn persisted_in_round(&mut self, now: ClockReading) {
         if self.in_ready.is_none() {
             return self.persisted(now, u64::MAX);
         }
@@ -273,9 +277,9 @@ impl Replica {
 
     /// The number of the last Ready that is durable once job `sequence` has succeeded, and the
     /// messages that waited for it.
-    fn take_persisted(&mut self, now: Now, sequence: u64) -> (Option<u64>, Vec<Message>) {
+    fn take_persisted(&mut self, now: ClockReading, sequence: u64) -> (Option<u64>, Vec<Message>) {
         let (mut number, mut messages) = (None, Vec::new());
-        let enough = |unsynced: &Unsynced| unsynced.sequence <= sequence;
+        let enough = |unsynced: &UnsyncedReady| unsynced.sequence <= sequence;
         while self.syncing.unsynced.front().is_some_and(enough) {
             let unsynced = self.syncing.unsynced.pop_front().expect("just seen");
             number = Some(unsynced.number);
@@ -290,7 +294,7 @@ impl Replica {
     }
 
     /// Steps 6 and 7, after the worker has written the round's batch.
-    pub fn send_and_log(&mut self, ctx: &mut Ctx<'_>, round: &mut Round<'_>) {
+    pub fn send_and_log(&mut self, ctx: &mut ReplicaContext<'_>, round: &mut RoundOutput<'_>) {
         self.end_chunks(ctx);
         self.state_written(ctx);
         let Some(mut in_ready) = self.in_ready.take() else {
@@ -326,7 +330,7 @@ impl Replica {
     }
 
     /// Steps 8 to 10 up to the batch, after the worker has synced the log.
-    pub fn advance(&mut self, ctx: &mut Ctx<'_>, round: &mut Round<'_>) {
+    pub fn advance(&mut self, ctx: &mut ReplicaContext<'_>, round: &mut RoundOutput<'_>) {
         let Some(in_ready) = self.in_ready.as_mut() else {
             return;
         };
@@ -337,7 +341,7 @@ impl Replica {
         );
         let mut ready = in_ready.ready.take().expect("begin_ready put it there");
         if let Some(lead) = self.lead.as_mut() {
-            let fresh = |sent: &&mut Sent| sent.durable_ns.is_none();
+            let fresh = |sent: &&mut InflightProposal| sent.durable_ns.is_none();
             for sent in lead.sends.iter_mut().rev().take_while(fresh) {
                 sent.durable_ns = Some(ctx.now.mono_ns);
             }
@@ -365,7 +369,7 @@ impl Replica {
     }
 
     /// The rest of step 10, and step 11, after the worker has written the second batch.
-    pub fn finish_ready(&mut self, ctx: &mut Ctx<'_>, round: &mut Round<'_>) {
+    pub fn finish_ready(&mut self, ctx: &mut ReplicaContext<'_>, round: &mut RoundOutput<'_>) {
         self.end_chunks(ctx);
         self.state_written(ctx);
         let Some(mut in_ready) = self.in_ready.take() else {
@@ -386,7 +390,7 @@ impl Replica {
     }
 
     /// The applied state is visible.
-    fn state_written(&mut self, ctx: &Ctx<'_>) {
+    fn state_written(&mut self, ctx: &ReplicaContext<'_>) {
         self.pin_state(ctx);
         let before_chunks = self.before_chunks();
         let store = self.raw.mut_store();
@@ -462,7 +466,7 @@ impl Replica {
             });
             let envelope = Envelope {
                 bounds,
-                ..self.say(to, Payload::Raft(m))
+                ..self.say(to, EnvelopePayload::Raft(m))
             };
             match prepared.zip(range) {
                 Some(((state, wanted), range)) => {

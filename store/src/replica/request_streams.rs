@@ -12,7 +12,7 @@
 //! - A queued request is older than those of its request stream in `Replica::waiting`.
 //! - Nothing waits for a queued request, except later ones of its request stream. So no cycle can form.
 
-use super::{Ctx, Lead, Replica, Waiter};
+use super::{LeaderState, Replica, ReplicaContext, Waiter};
 use crate::bugs::{self, Bug};
 use crate::metrics::Refusal;
 use rangekv_proto::{RejectedStreams, RequestStreamTag};
@@ -22,14 +22,14 @@ use std::num::NonZeroU64;
 /// The requests that a leader queues behind a stalled request of the same connection.
 #[derive(Default)]
 pub(super) struct RequestStreams {
-    stalled: BTreeMap<NonZeroU64, Stalled>,
+    stalled: BTreeMap<NonZeroU64, StalledStream>,
     /// The requests in all queues.
     queued: usize,
     rejected: RejectedStreams,
 }
 
 #[derive(Default)]
-struct Stalled {
+struct StalledStream {
     /// The place in the lock table of the request that stalls the request stream.
     place: u64,
     queue: VecDeque<Waiter>,
@@ -81,7 +81,11 @@ impl RequestStreams {
     /// Whether the gateway has given up the request that stalls this request stream: a first request is queued behind it.
     pub fn is_given_up(&self, tag: RequestStreamTag) -> bool {
         let stalled = tag.connection().and_then(|it| self.stalled.get(&it));
-        stalled.is_some_and(|it| it.queue.iter().any(|next| next.request.request_stream.is_first()))
+        stalled.is_some_and(|it| {
+            it.queue
+                .iter()
+                .any(|next| next.request.request_stream.is_first())
+        })
     }
 
     /// All queued requests.
@@ -95,10 +99,11 @@ impl RequestStreams {
     }
 }
 
-impl Lead {
+impl LeaderState {
     /// Whether the request that has stalled this request stream has ended.
-    fn may_resume(&self, connection: NonZeroU64, stalled: &Stalled) -> bool {
-        let is_its = |waiter: &Waiter| waiter.request.request_stream.connection() == Some(connection);
+    fn may_resume(&self, connection: NonZeroU64, stalled: &StalledStream) -> bool {
+        let is_its =
+            |waiter: &Waiter| waiter.request.request_stream.connection() == Some(connection);
         self.table.touched(stalled.place).is_none() && !self.slow.at_work().any(is_its)
     }
 
@@ -113,8 +118,16 @@ impl Lead {
 impl Replica {
     /// Queues or refuses a new request if its request stream is stalled or rejected. Otherwise returns it.
     #[inline]
-    pub(super) fn enter_request_stream(&mut self, ctx: &Ctx<'_>, waiter: Waiter) -> Option<Waiter> {
-        let request_streams = &self.lead.as_ref().expect("only a leader admits").request_streams;
+    pub(super) fn enter_request_stream(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        waiter: Waiter,
+    ) -> Option<Waiter> {
+        let request_streams = &self
+            .lead
+            .as_ref()
+            .expect("only a leader admits")
+            .request_streams;
         if request_streams.stalled.is_empty() && request_streams.rejected.is_empty() {
             return Some(waiter);
         }
@@ -122,8 +135,16 @@ impl Replica {
     }
 
     #[cold]
-    fn enter_disturbed_stream(&mut self, ctx: &Ctx<'_>, waiter: Waiter) -> Option<Waiter> {
-        let request_streams = &mut self.lead.as_mut().expect("only a leader admits").request_streams;
+    fn enter_disturbed_stream(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        waiter: Waiter,
+    ) -> Option<Waiter> {
+        let request_streams = &mut self
+            .lead
+            .as_mut()
+            .expect("only a leader admits")
+            .request_streams;
         let connection = waiter.request.request_stream.connection();
         match connection.and_then(|it| request_streams.stalled.get_mut(&it)) {
             None => return self.unless_broken(waiter),
@@ -137,8 +158,15 @@ impl Replica {
     }
 
     fn unless_broken(&mut self, waiter: Waiter) -> Option<Waiter> {
-        let request_streams = &mut self.lead.as_mut().expect("only a leader admits").request_streams;
-        let Some(error) = request_streams.rejected.refusal(waiter.request.request_stream) else {
+        let request_streams = &mut self
+            .lead
+            .as_mut()
+            .expect("only a leader admits")
+            .request_streams;
+        let Some(error) = request_streams
+            .rejected
+            .refusal(waiter.request.request_stream)
+        else {
             return Some(waiter);
         };
         self.refuse(waiter, Refusal::Blocked, error);
@@ -146,8 +174,12 @@ impl Replica {
     }
 
     /// Handles the queued requests of the request streams that may go on, until each stalls again or is empty.
-    pub(super) fn resume_request_streams(&mut self, ctx: &mut Ctx<'_>) {
-        let Some(lead) = self.lead.as_ref().filter(|lead| !lead.request_streams.is_idle()) else {
+    pub(super) fn resume_request_streams(&mut self, ctx: &mut ReplicaContext<'_>) {
+        let Some(lead) = self
+            .lead
+            .as_ref()
+            .filter(|lead| !lead.request_streams.is_idle())
+        else {
             return;
         };
         for connection in lead.resumable_request_streams().collect::<Vec<_>>() {
@@ -175,7 +207,12 @@ impl Replica {
         if !lead.may_resume(connection, lead.request_streams.stalled.get(&connection)?) {
             return None;
         }
-        let next = lead.request_streams.stalled.get_mut(&connection)?.queue.pop_front();
+        let next = lead
+            .request_streams
+            .stalled
+            .get_mut(&connection)?
+            .queue
+            .pop_front();
         match next {
             Some(_) => lead.request_streams.queued -= 1,
             None => drop(lead.request_streams.stalled.remove(&connection)),

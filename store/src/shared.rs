@@ -6,16 +6,16 @@
 //! Invariant lease-ends-first (I8): the worker clears a lease *before* any message leaves that may end it.
 
 use crate::clocks;
-use crate::event::Now;
+use crate::consistent_read::SeqlockTable;
+use crate::event::ClockReading;
 use crate::journal::OpenJournals;
-use crate::measure::load::Samples;
+use crate::measure::load::RequestSamples;
 use crate::measure::meter::TransactionCounters;
 use crate::metrics::Metrics;
-use crate::consistent_read::Marks;
-use crate::notices::Notices;
+use crate::notices::WriteNotifier;
 use crate::sync::{AtomicI64, AtomicU32, AtomicU64, RwLock};
 use crate::write_observer::ObserverSlot;
-use rangekv_model::eval::Lookups;
+use rangekv_model::eval::KeyLookupCounts;
 use rangekv_model::footprint::Footprint;
 use rangekv_proto::{
     ClusterVersion, LeaderHint, RangeDescriptor, RangeId, ReplicaId, Route, StoreId,
@@ -31,13 +31,13 @@ pub struct RangeCell {
     generation: AtomicU64,
     /// Monotonic ns until which local reads are linearizable; 0 = no lease.
     lease_until_ns: AtomicU64,
-    /// A stamp of [`Marks::changes`] since which this store has led the range without a break, within the same bounds.
+    /// A stamp of [`SeqlockTable::changes`] since which this store has led the range without a break, within the same bounds.
     leased_since: AtomicU64,
     /// `epoch.version`.
     version: AtomicU64,
     route: RwLock<Option<Arc<Route>>>,
     routes_generation: Arc<AtomicU64>,
-    /// As [`Marks::changes`].
+    /// As [`SeqlockTable::changes`].
     changes: Arc<AtomicU64>,
     /// As [`StoreShared::fenced`].
     pub fenced: Arc<RwLock<Vec<StoreId>>>,
@@ -46,7 +46,7 @@ pub struct RangeCell {
     /// The entries that the other replicas miss, if that is known. Valid only while this store leads.
     missed: RwLock<Vec<(ReplicaId, u64)>>,
     /// Keys of sampled requests.
-    pub samples: Samples,
+    pub samples: RequestSamples,
     /// Counts the requests on several keys.
     pub transactions: TransactionCounters,
     /// Reads served on the callers' own threads since the start.
@@ -69,7 +69,7 @@ struct LocalLookups {
 }
 
 impl LocalLookups {
-    fn count(&self, lookups: Lookups) {
+    fn count(&self, lookups: KeyLookupCounts) {
         if lookups.all != 1 {
             let beyond_one = i64::from(lookups.all) - 1;
             self.beyond_one.fetch_add(beyond_one, Ordering::Relaxed);
@@ -90,7 +90,7 @@ impl LocalLookups {
 
 impl RangeCell {
     /// A read was served on its caller's own thread.
-    pub fn read_locally(&self, lookups: Lookups) {
+    pub fn read_locally(&self, lookups: KeyLookupCounts) {
         self.local_reads.fetch_add(1, Ordering::Relaxed);
         self.lookups.count(lookups);
     }
@@ -214,7 +214,7 @@ impl RangeCell {
 
 /// The liveness of another store, judged by its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Presence {
+pub enum PeerLiveness {
     /// It was heard within an election timeout.
     Heard,
     /// It is heard, and about to stop.
@@ -239,27 +239,27 @@ pub struct StoreShared {
     time: AtomicI64,
     /// How far this store's clock is ahead of the majority's, ms.
     own_clock_ahead: AtomicI64,
-    presence: RwLock<BTreeMap<StoreId, Presence>>,
+    presence: RwLock<BTreeMap<StoreId, PeerLiveness>>,
     /// Stores to which no range but range 1 sends Raft messages. So they get neither data nor votes.
     pub fenced: Arc<RwLock<Vec<StoreId>>>,
     /// Sees the writes that replicas apply.
     pub observer: ObserverSlot,
     /// The states of replicas that are being compared.
-    pub checksums: crate::checksum::Checksums,
+    pub checksums: crate::checksum::ChecksumPins,
     /// The spans whose written lock keys somebody follows.
     pub journals: OpenJournals,
     /// Show readers that the worker has written in between.
-    pub marks: Arc<Marks>,
+    pub marks: Arc<SeqlockTable>,
     /// Counters and measurements of the store.
     pub metrics: Arc<Metrics>,
     /// Who wants to know of writes. Set at the start, if at all.
-    pub notices: OnceLock<Notices>,
+    pub notices: OnceLock<WriteNotifier>,
 }
 
 impl StoreShared {
     /// What evaluations have to note, see [`crate::notices`].
     pub fn subscriptions(&self) -> u32 {
-        self.notices.get().map_or(0, Notices::subscriptions)
+        self.notices.get().map_or(0, WriteNotifier::subscriptions)
     }
 
     /// The cell of `range`, if this store has a replica of it.
@@ -328,19 +328,19 @@ impl StoreShared {
     }
 
     /// Publishes how the other stores are.
-    pub fn set_presence(&self, presence: BTreeMap<StoreId, Presence>) {
+    pub fn set_presence(&self, presence: BTreeMap<StoreId, PeerLiveness>) {
         *self.presence.write() = presence;
     }
 
     /// How `store` is; `None` = it has not spoken, and need not.
-    pub fn presence(&self, store: StoreId) -> Option<Presence> {
+    pub fn presence(&self, store: StoreId) -> Option<PeerLiveness> {
         self.presence.read().get(&store).copied()
     }
 
     /// Whether `store` may be handed a leadership: it was heard within an election timeout, and has
     /// not announced that it is about to stop.
     pub fn may_take_leadership(&self, store: StoreId) -> bool {
-        self.presence(store) == Some(Presence::Heard)
+        self.presence(store) == Some(PeerLiveness::Heard)
     }
 
     /// Publishes the time by a majority's clocks, ms ahead of the monotonic clock, and how far this store's clock is
@@ -352,7 +352,7 @@ impl StoreShared {
     }
 
     /// The time by the clocks of a majority of stores, ms since the Unix epoch; see [`crate::clocks`].
-    pub fn time_ms(&self, now: Now) -> u64 {
+    pub fn time_ms(&self, now: ClockReading) -> u64 {
         clocks::time_ms(now, self.time.load(Ordering::Relaxed))
     }
 

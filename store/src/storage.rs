@@ -10,7 +10,7 @@ use crate::backlog::Backlog;
 use crate::codec::{get_bytes, put_bytes};
 use crate::engine::{Snapshot, StateEngine};
 use crate::log::{entry_bytes, GroupLog};
-use crate::meta::{Applied, Merging};
+use crate::meta::{ApplyState, MergeRole};
 use bytes::{Buf, BufMut, Bytes};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot as RaftSnapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
@@ -46,12 +46,12 @@ pub fn conf_state(d: &RangeDescriptor) -> ConfState {
 /// The data of a raft snapshot message, besides its index, term and configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SnapshotData {
-    /// The range's clock, see [`crate::meta::Applied`], ms.
+    /// The range's clock, see [`crate::meta::ApplyState`], ms.
     pub clock_ms: u64,
     /// Its timeline hash.
     pub timeline: u64,
     /// The range's role in a merge.
-    pub merging: Option<Merging>,
+    pub merging: Option<MergeRole>,
     /// Bounds and members.
     pub descriptor: RangeDescriptor,
 }
@@ -62,7 +62,7 @@ impl SnapshotData {
     pub fn encode(&self) -> Bytes {
         let mut b = Vec::with_capacity(64);
         b.put_u64(self.clock_ms);
-        let merging = self.merging.as_ref().map(Merging::encode);
+        let merging = self.merging.as_ref().map(MergeRole::encode);
         put_bytes(&mut b, &merging.unwrap_or_default());
         if self.timeline != 0 {
             b.put_u8(0);
@@ -88,7 +88,7 @@ impl SnapshotData {
             merging: if merging.is_empty() {
                 None
             } else {
-                Some(Merging::decode(merging).ok()?)
+                Some(MergeRole::decode(merging).ok()?)
             },
             descriptor: RangeDescriptor::decode(&bytes).ok()?,
         })
@@ -115,18 +115,18 @@ pub struct GroupStorage {
     pub backlog: Backlog,
     hard_state: HardState,
     /// The applied state that the state engine shows now, without the current round's batch.
-    pub applied: Applied,
+    pub applied: ApplyState,
     /// `None` while uninitialised.
     descriptor: Option<RangeDescriptor>,
     /// The range's role in a merge.
-    merging: Option<Merging>,
+    merging: Option<MergeRole>,
     engine: Arc<dyn StateEngine>,
     /// False while entries are being applied: the engine does not show `applied` then
     /// (snapshots-without-pending-writes, E12).
     pub snapshots_allowed: bool,
     /// The applied state before the first chunk of a large write, while the engine lacks chunks at or below `applied`. A
     /// snapshot then carries this index, as its receiver has to apply the chunks again.
-    pub before_chunks: Option<Applied>,
+    pub before_chunks: Option<ApplyState>,
     prepared: RefCell<Vec<PreparedSnapshot>>,
     /// Receivers of snapshots that are under way. To drop a value cancels its snapshot.
     in_flight: RefCell<BTreeMap<ReplicaId, Arc<()>>>,
@@ -136,7 +136,7 @@ impl GroupStorage {
     /// Creates the storage of a group from its log and state.
     pub fn new(
         log: GroupLog,
-        applied: Applied,
+        applied: ApplyState,
         descriptor: Option<RangeDescriptor>,
         engine: Arc<dyn StateEngine>,
     ) -> Self {
@@ -192,7 +192,7 @@ impl GroupStorage {
     }
 
     /// Sets the range's role in a merge, which its snapshots include.
-    pub fn set_merging(&mut self, merging: Option<Merging>) {
+    pub fn set_merging(&mut self, merging: Option<MergeRole>) {
         self.merging = merging;
     }
 

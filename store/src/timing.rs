@@ -30,13 +30,13 @@ impl Timing {
 
 /// The setting, and its earlier values that others may still have.
 #[derive(Debug, Default)]
-pub(crate) struct Changes {
+pub(crate) struct TimeoutChanges {
     /// The newest value, ticks; `None` = none was heard of.
     wanted: Option<usize>,
     changed_ns: u64,
 }
 
-impl Changes {
+impl TimeoutChanges {
     /// The setting is `ticks` from now on.
     pub fn hear(&mut self, ticks: usize, now_ns: u64) {
         (self.wanted, self.changed_ns) = (Some(ticks), now_ns);
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn a_store_waits_long_and_sends_often_until_all_have_heard() {
-        let (mut changes, mut timing) = (Changes::default(), Timing::steady(20));
+        let (mut changes, mut timing) = (TimeoutChanges::default(), Timing::steady(20));
         for (now_ns, heard, timeout, shortest) in [
             (0, None, 20, 20),
             (1, Some(3), 20, 3),

@@ -1,12 +1,12 @@
 //! Timings of traced requests and of elections, for the driver.
 //!
-//! A request is traced if it carries a [`Mark`]. The worker measures the stages of writes for all requests
+//! A request is traced if it carries a [`TraceMark`]. The worker measures the stages of writes for all requests
 //! ([`crate::metrics::WriteStages`]). Here the same moments are kept for single requests, and leave with the round's
 //! [`Outbox`]. They decide nothing. If no request is traced, each place that would note a moment only checks an empty
 //! list.
 
 use crate::event::Outbox;
-use rangekv_proto::{Mark, RangeId};
+use rangekv_proto::{RangeId, TraceMark};
 
 /// Traced requests at a time, at most. Further ones are not recorded.
 const OPEN_MAX: usize = 1024;
@@ -14,34 +14,34 @@ const OPEN_MAX: usize = 1024;
 const WAIT_MAX_NS: u64 = 10_000_000_000;
 
 /// Start and end, monotonic ns.
-pub type Lap = (u64, u64);
+pub type TimeInterval = (u64, u64);
 
 /// Timings of a traced request in a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Traced {
+pub struct RequestTimings {
     /// The request's mark.
-    pub mark: Mark,
+    pub mark: TraceMark,
     /// The request's range.
     pub range: RangeId,
     /// Index of the log entry that the reply waited for; `None` = none: the request was a read, or
     /// was refused.
     pub index: Option<u64>,
     /// In the worker's mailbox.
-    pub queue: Option<Lap>,
+    pub queue: Option<TimeInterval>,
     /// Handled with the round's other requests and messages.
-    pub evaluate: Option<Lap>,
+    pub evaluate: Option<TimeInterval>,
     /// From staging its entry to the entry's being durable here.
-    pub log: Option<Lap>,
+    pub log: Option<TimeInterval>,
     /// From then to the entry's commit.
-    pub commit: Option<Lap>,
+    pub commit: Option<TimeInterval>,
     /// From the round's taking committed entries to their being visible. `None` although it has an
     /// entry: the entry was not seen to be applied.
-    pub apply: Option<Lap>,
+    pub apply: Option<TimeInterval>,
 }
 
-impl Traced {
+impl RequestTimings {
     /// The first moment and the last.
-    pub fn lap(&self) -> Option<Lap> {
+    pub fn lap(&self) -> Option<TimeInterval> {
         let laps = [self.queue, self.evaluate, self.log, self.commit, self.apply];
         let began = laps.iter().flatten().map(|lap| lap.0).min()?;
         let ended = laps.iter().flatten().map(|lap| lap.1).max()?;
@@ -58,19 +58,19 @@ pub struct Election {
     pub term: u64,
     /// From its first campaign since it last followed a leader to its first applied entry as
     /// leader, monotonic ns.
-    pub lap: Lap,
+    pub lap: TimeInterval,
 }
 
 /// The traced requests that a worker is handling.
 #[derive(Default)]
 pub struct Traces {
-    open: Vec<Open>,
-    done: Vec<Traced>,
+    open: Vec<TraceInProgress>,
+    done: Vec<RequestTimings>,
     elections: Vec<Election>,
 }
 
-struct Open {
-    traced: Traced,
+struct TraceInProgress {
+    traced: RequestTimings,
     /// When the request reached the worker, monotonic ns.
     taken_ns: u64,
     staged_ns: Option<u64>,
@@ -82,11 +82,17 @@ struct Open {
 impl Traces {
     /// A request has arrived: at the mailbox at `arrived_ns` (0 = not recorded), at the worker at
     /// `taken_ns`.
-    pub(crate) fn begin(&mut self, mark: Mark, range: RangeId, arrived_ns: u64, taken_ns: u64) {
+    pub(crate) fn begin(
+        &mut self,
+        mark: TraceMark,
+        range: RangeId,
+        arrived_ns: u64,
+        taken_ns: u64,
+    ) {
         if self.open.len() >= OPEN_MAX {
             return;
         }
-        let traced = Traced {
+        let traced = RequestTimings {
             mark,
             range,
             index: None,
@@ -96,7 +102,7 @@ impl Traces {
             commit: None,
             apply: None,
         };
-        self.open.push(Open {
+        self.open.push(TraceInProgress {
             traced,
             taken_ns,
             staged_ns: None,
@@ -107,11 +113,11 @@ impl Traces {
 
     /// The request's reply waits for the entry at `index`. The request may have been handled once before without
     /// success.
-    pub(crate) fn waits_for(&mut self, mark: Mark, range: RangeId, index: u64, now_ns: u64) {
+    pub(crate) fn waits_for(&mut self, mark: TraceMark, range: RangeId, index: u64, now_ns: u64) {
         if !mark.is_some() {
             return;
         }
-        let is_new = |open: &&mut Open| {
+        let is_new = |open: &&mut TraceInProgress| {
             let traced = &open.traced;
             (traced.mark, traced.range, traced.index) == (mark, range, None)
         };
@@ -187,7 +193,7 @@ impl Traces {
             return;
         }
         let left = self.open.extract_if(.., |o| o.traced.commit.is_some());
-        self.done.extend(left.map(|open| Traced {
+        self.done.extend(left.map(|open| RequestTimings {
             apply: began_ns.zip(ended_ns),
             ..open.traced
         }));
@@ -226,11 +232,11 @@ impl Traces {
 mod tests {
     use super::*;
 
-    const A: Mark = Mark(7);
-    const B: Mark = Mark(8);
+    const A: TraceMark = TraceMark(7);
+    const B: TraceMark = TraceMark(8);
     const RANGE: RangeId = RangeId(3);
 
-    fn done(traces: &mut Traces) -> Vec<Traced> {
+    fn done(traces: &mut Traces) -> Vec<RequestTimings> {
         let mut out = Outbox::default();
         traces.take_done(&mut out);
         out.traced
@@ -242,7 +248,7 @@ mod tests {
         traces.begin(A, RANGE, 90, 100);
         traces.begin(B, RANGE, 95, 100);
         traces.waits_for(A, RANGE, 11, 100);
-        traces.waits_for(Mark::NONE, RANGE, 11, 100);
+        traces.waits_for(TraceMark::NONE, RANGE, 11, 100);
         traces.evaluated(Some(110));
         let read = done(&mut traces);
         assert_eq!(read.len(), 1);
@@ -256,7 +262,7 @@ mod tests {
         assert!(done(&mut traces).is_empty());
         traces.committed(RANGE, 12, 190);
         traces.visible(Some(191), Some(200));
-        let want = Traced {
+        let want = RequestTimings {
             mark: A,
             range: RANGE,
             index: Some(11),
@@ -307,8 +313,8 @@ mod tests {
             (1, Some(11), None)
         );
         for n in 0..2 * OPEN_MAX as u64 {
-            traces.begin(Mark(n + 1), RANGE, 0, 100);
-            traces.waits_for(Mark(n + 1), RANGE, n, 100);
+            traces.begin(TraceMark(n + 1), RANGE, 0, 100);
+            traces.waits_for(TraceMark(n + 1), RANGE, n, 100);
         }
         assert_eq!(traces.open.len(), OPEN_MAX);
     }

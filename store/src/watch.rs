@@ -1,7 +1,7 @@
 //! A leader's record of writes, for optimistic locks (`WATCH`): which evaluation last wrote
 //! each watched lock key.
 //!
-//! None of this is replicated. A [`Memory`] lives as long as its replica leads in one term. A stamp
+//! None of this is replicated. A [`WatchTable`] lives as long as its replica leads in one term. A stamp
 //! names its range, bounds version and term, and all other stamps are refused. That is enough: a
 //! term has one leader, which has evaluated all writes of the term, and each split or merge raises
 //! the bounds version, so no lock key can have been written elsewhere meanwhile.
@@ -11,7 +11,7 @@
 
 use crate::bugs::{self, Bug};
 use bytes::Bytes;
-use rangekv_model::eval::Watches;
+use rangekv_model::eval::WatchTracker;
 use rangekv_proto::RangeId;
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ const LOCK_KEYS: usize = 1 << 15;
 
 /// A leader's record of the last write to each watched key.
 #[derive(Clone, Debug, Default)]
-pub struct Memory {
+pub struct WatchTable {
     /// Number of the current or last evaluation.
     evaluation: u64,
     /// A time in milliseconds, and the number of the first evaluation that had it.
@@ -31,7 +31,7 @@ pub struct Memory {
     old: BTreeMap<u64, u64>,
 }
 
-impl Memory {
+impl WatchTable {
     /// An evaluation begins.
     pub fn begin(&mut self) {
         self.evaluation += 1;
@@ -46,8 +46,8 @@ impl Memory {
     }
 
     /// A view of this memory for an evaluation, which makes and checks stamps.
-    pub fn over(&self, range: RangeId, version: u64, term: u64) -> Remembered<'_> {
-        Remembered {
+    pub fn over(&self, range: RangeId, version: u64, term: u64) -> RangeWatches<'_> {
+        RangeWatches {
             memory: self,
             of: (range, version, term),
         }
@@ -86,17 +86,20 @@ impl Memory {
     }
 
     fn last(&self, lock_key: u64) -> Option<u64> {
-        self.young.get(&lock_key).or(self.old.get(&lock_key)).copied()
+        self.young
+            .get(&lock_key)
+            .or(self.old.get(&lock_key))
+            .copied()
     }
 }
 
 /// A memory, with its range, bounds version and term.
-pub struct Remembered<'a> {
-    memory: &'a Memory,
+pub struct RangeWatches<'a> {
+    memory: &'a WatchTable,
     of: (RangeId, u64, u64),
 }
 
-impl Remembered<'_> {
+impl RangeWatches<'_> {
     fn stamp_of(&self, evaluation: u64) -> [u8; 32] {
         let (range, version, term) = self.of;
         let mut stamp = [0; 32];
@@ -110,7 +113,7 @@ impl Remembered<'_> {
     }
 }
 
-impl Watches for Remembered<'_> {
+impl WatchTracker for RangeWatches<'_> {
     fn stamp(&self) -> Bytes {
         Bytes::copy_from_slice(&self.stamp_of(self.memory.evaluation))
     }
@@ -143,7 +146,7 @@ mod tests {
     use super::*;
 
     struct Leader {
-        memory: Memory,
+        memory: WatchTable,
         version: u64,
         term: u64,
     }
@@ -155,11 +158,12 @@ mod tests {
             let bytes = |text: &&str| Bytes::copy_from_slice(text.as_bytes());
             // The lock key of a key is its first byte.
             let lock_keys = written.iter().map(|key| hash(&key.as_bytes()[..1]));
-            self.memory.end(lock_keys, watched.iter().map(bytes).collect());
+            self.memory
+                .end(lock_keys, watched.iter().map(bytes).collect());
             stamp
         }
 
-        fn remembered(&self) -> Remembered<'_> {
+        fn remembered(&self) -> RangeWatches<'_> {
             self.memory.over(RangeId(7), self.version, self.term)
         }
 
@@ -170,7 +174,7 @@ mod tests {
 
     fn leader() -> Leader {
         Leader {
-            memory: Memory::default(),
+            memory: WatchTable::default(),
             version: 3,
             term: 6,
         }

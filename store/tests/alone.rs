@@ -3,7 +3,7 @@
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::StateEngine;
-use rangekv_store::event::{Event, Now};
+use rangekv_store::event::{ClockReading, Event};
 use rangekv_store::log::disk::SimDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::shared::StoreShared;
@@ -19,7 +19,7 @@ pub fn worker(
     engine: Arc<dyn StateEngine>,
     shared: Arc<StoreShared>,
     evaluators: Evaluators,
-    now: Now,
+    now: ClockReading,
 ) -> Worker {
     let (log, recovered) = SegmentedLog::open(SimDisk::new(), LogConfig::default()).unwrap();
     let worker = Worker::recover(

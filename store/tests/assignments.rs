@@ -10,7 +10,7 @@ use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::event::{Event, Now, Outbox};
+use rangekv_store::event::{ClockReading, Event, Outbox};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
 use std::sync::{Arc, Mutex};
@@ -28,7 +28,7 @@ impl ReplySink for Replies {
     fn at_work(&self, _: u64) {}
 }
 
-fn round(worker: &mut Worker, now: Now, events: Vec<Event>) {
+fn round(worker: &mut Worker, now: ClockReading, events: Vec<Event>) {
     for event in events {
         worker.handle(now, event);
     }
@@ -44,7 +44,7 @@ fn round(worker: &mut Worker, now: Now, events: Vec<Event>) {
 #[test]
 fn requests_keep_their_order_whoever_handles_them() {
     const REQUESTS: u64 = 2_000;
-    let mut now = Now {
+    let mut now = ClockReading {
         mono_ns: 1_000_000_000,
         wall_ms: 1_000_000,
     };
@@ -66,9 +66,9 @@ fn requests_keep_their_order_whoever_handles_them() {
             range: RANGE,
             version: shared.cell(RANGE).expect("its range").version(),
             term: 0,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
-            body: Body::Command {
+            body: RequestBody::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,
                 command: encode_command(

@@ -12,7 +12,7 @@ use rangekv_model_redis::{exec, RedisModel};
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::StateEngine;
-use rangekv_store::event::{Event, Now, Outbox};
+use rangekv_store::event::{ClockReading, Event, Outbox};
 use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
@@ -99,7 +99,7 @@ impl Store {
             term: 0,
             mark: Default::default(),
             request_stream: RequestStreamTag::NONE,
-            body: Body::Command {
+            body: RequestBody::Command {
                 evaluator: *evaluator,
                 read_only: false,
                 command: command.clone(),
@@ -120,8 +120,8 @@ impl Store {
     }
 }
 
-pub fn now(began: Instant) -> Now {
-    Now {
+pub fn now(began: Instant) -> ClockReading {
+    ClockReading {
         mono_ns: 1_000_000_000 + began.elapsed().as_nanos() as u64,
         wall_ms: 1_000_000,
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
-use rangekv_store::engine::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
+use rangekv_store::engine::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 
 /// An engine that calls a function before or after each operation, so that other threads run between it and the
 /// caller's next step.
@@ -47,10 +47,15 @@ impl<E: StateEngine, F: Fn() + Send + Sync> StateEngine for Halting<E, F> {
         self.1();
         snapshot
     }
-    fn stage(&self) -> std::io::Result<Box<dyn Stager>> {
+    fn stage(&self) -> std::io::Result<Box<dyn SnapshotStager>> {
         self.0.stage()
     }
-    fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn Staged>, puts: &WriteBatch) {
+    fn install(
+        &self,
+        clear: &[(Bytes, Bytes)],
+        staged: Box<dyn StagedSnapshot>,
+        puts: &WriteBatch,
+    ) {
         self.0.install(clear, staged, puts);
     }
     fn approximate_size(&self, start: &[u8], end: &[u8]) -> u64 {

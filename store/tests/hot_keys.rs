@@ -7,14 +7,17 @@ use rangekv_model::eval::SEED_STEP;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::decode;
 use rangekv_model_redis::{exec, reply, RedisModel};
-use rangekv_store::measure::activity::{Activity, Note, Served};
+use rangekv_store::measure::activity::{ActivityEvent, ActivityLog, ServedCommands};
 use std::collections::BTreeMap;
 
 /// Adds the estimated uses, bytes and ns of each key.
-fn add_up(activity: &Activity, sums: &mut BTreeMap<String, [u64; 3]>) {
+fn add_up(activity: &ActivityLog, sums: &mut BTreeMap<String, [u64; 3]>) {
     for note in activity.take() {
-        if let Note::Access {
-            lock_key, weight, cost, ..
+        if let ActivityEvent::Access {
+            lock_key,
+            weight,
+            cost,
+            ..
         } = note
         {
             let key = String::from_utf8(decode(&lock_key).unwrap().2.to_vec()).unwrap();
@@ -89,11 +92,11 @@ fn estimates_are_right_for_keys_that_share_a_request_with_a_large_one() {
         vec![(&optimistic_read[..], &of_read[..])],
     ] {
         const ROUNDS: u64 = 40_000;
-        let (activity, mut sums, mut seed) = (Activity::default(), BTreeMap::new(), 0u64);
+        let (activity, mut sums, mut seed) = (ActivityLog::default(), BTreeMap::new(), 0u64);
         for _ in 0..ROUNDS {
             for &(commands, replies) in &requests {
                 seed = seed.wrapping_add(SEED_STEP);
-                let served = Served {
+                let served = ServedCommands {
                     commands,
                     replies,
                     writes: false,

@@ -13,14 +13,16 @@ use alone::RANGE;
 use bytes::Bytes;
 use driven::{now, redis, Ask, Store};
 use halting::Halting;
-use rangekv_model_dynamo::command::{Command, Expressions, Operation, Page, Table, Verb};
+use rangekv_model_dynamo::command::{
+    DynamoCommand, Expressions, ItemAction, ItemOperation, PageRequest, TableInfo,
+};
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema, KeyType};
-use rangekv_model_dynamo::value::{Item, Value};
+use rangekv_model_dynamo::value::{DynamoValue, Item};
 use rangekv_proto::*;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::write_buffer::{Bounds, Buffered};
+use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -33,7 +35,7 @@ const LASTS_AT_MOST: Duration = Duration::from_secs(4);
 
 fn halting_store() -> Store {
     let engine = Arc::new(Halting(MemEngine::new(), std::thread::yield_now));
-    let engine = Buffered::new(engine, Bounds::default(), 7, || {});
+    let engine = BufferedEngine::new(engine, MemtableLimits::default(), 7, || {});
     Store::over(
         Arc::new(Halting(engine, std::thread::yield_now)),
         ClusterVersion::CURRENT,
@@ -204,11 +206,11 @@ fn replies_to_redis_commands_show_one_moment() {
     }
 }
 
-fn operation(verb: Verb, key: i64, value: Option<i64>) -> Operation {
-    let number = |n: i64| Value::N(Number::parse(&n.to_string()).unwrap());
+fn operation(verb: ItemAction, key: i64, value: Option<i64>) -> ItemOperation {
+    let number = |n: i64| DynamoValue::N(Number::parse(&n.to_string()).unwrap());
     let mut item = Item::from([("k".into(), number(key))]);
     item.extend(value.map(|value| ("v".into(), number(value))));
-    Operation {
+    ItemOperation {
         verb,
         table: table(),
         item,
@@ -219,12 +221,12 @@ fn operation(verb: Verb, key: i64, value: Option<i64>) -> Operation {
     }
 }
 
-fn table() -> Table {
+fn table() -> TableInfo {
     let partition = KeyAttribute {
         name: "k".into(),
         kind: KeyType::N,
     };
-    Table {
+    TableInfo {
         id: 7,
         schema: KeySchema {
             partition,
@@ -235,13 +237,15 @@ fn table() -> Table {
 
 #[test]
 fn replies_to_dynamodb_operations_show_one_moment() {
-    let dynamo = |command: Command| (EvaluatorId::DYNAMO, command.encode());
+    let dynamo = |command: DynamoCommand| (EvaluatorId::DYNAMO, command.encode());
     let put = |value| {
-        let all = (0..16).map(|key| operation(Verb::Put, key, Some(value)));
-        dynamo(Command::All(all.collect()))
+        let all = (0..16).map(|key| operation(ItemAction::Put, key, Some(value)));
+        dynamo(DynamoCommand::All(all.collect()))
     };
-    let get = (0..16).map(|key| operation(Verb::Get, key, None)).collect();
-    let page = Page {
+    let get = (0..16)
+        .map(|key| operation(ItemAction::Get, key, None))
+        .collect();
+    let page = PageRequest {
         table: table(),
         start: keys::table_start(7),
         end: keys::table_end(7),
@@ -251,6 +255,9 @@ fn replies_to_dynamodb_operations_show_one_moment() {
         expressions: Expressions::default(),
         count_only: false,
     };
-    let reads = [dynamo(Command::All(get)), dynamo(Command::Page(page))];
+    let reads = [
+        dynamo(DynamoCommand::All(get)),
+        dynamo(DynamoCommand::Page(page)),
+    ];
     check("items", &[put(1), put(2)], &reads);
 }

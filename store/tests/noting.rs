@@ -8,7 +8,7 @@ use prost::Message as _;
 use rangekv_model::database::Database;
 use rangekv_model::eval::{Evaluator, LOCK_KEYS};
 use rangekv_model_redis::codec::{encode_command, with_author, Protocol};
-use rangekv_model_redis::events::{self, Classes};
+use rangekv_model_redis::events::{self, EventClasses};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::internal::txn_request::{Commands, Commit, Kind, Prepare};
@@ -17,8 +17,8 @@ use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::StateEngine;
-use rangekv_store::event::{Event, Now, Outbox};
-use rangekv_store::notices::{self, Notices};
+use rangekv_store::event::{ClockReading, Event, Outbox};
+use rangekv_store::notices::{self, WriteNotifier};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -60,7 +60,7 @@ struct Store {
     shared: Arc<StoreShared>,
     heard: Arc<Heard>,
     subscriptions: Arc<AtomicU32>,
-    now: Now,
+    now: ClockReading,
 }
 
 impl Store {
@@ -72,11 +72,11 @@ impl Store {
             Arc::new(AtomicU32::new(subscriptions)),
         );
         *heard.engine.lock().unwrap() = Some(engine.clone());
-        let notices = Notices::new(subscriptions.clone(), heard.clone());
+        let notices = WriteNotifier::new(subscriptions.clone(), heard.clone());
         assert!(shared.notices.set(notices).is_ok());
         let redis = Arc::new(RedisModel) as Arc<dyn Evaluator>;
         let evaluators = Evaluators::new([(EvaluatorId::REDIS, redis)]);
-        let now = Now {
+        let now = ClockReading {
             mono_ns: 1_000_000,
             wall_ms: 1_000,
         };
@@ -108,7 +108,7 @@ impl Store {
         }
     }
 
-    fn ask(&mut self, term: u64, body: Body) {
+    fn ask(&mut self, term: u64, body: RequestBody) {
         let request = Request {
             range: RANGE,
             version: 1,
@@ -129,7 +129,7 @@ impl Store {
     /// Runs commands in one round. Returns the notices.
     fn run(&mut self, lines: &[&str]) -> Vec<(u64, Bytes, bool)> {
         for line in lines {
-            let body = Body::Command {
+            let body = RequestBody::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: line.starts_with("GET"),
                 command: encode(line),
@@ -155,7 +155,7 @@ impl Store {
             attempt: Some(attempt.into()),
             kind: Some(kind),
         };
-        self.ask(term, Body::Txn(request.encode_to_vec().into()));
+        self.ask(term, RequestBody::Txn(request.encode_to_vec().into()));
         self.work();
     }
 }
@@ -173,7 +173,9 @@ fn names(notes: &Bytes) -> Vec<Bytes> {
 
 #[test]
 fn written_keys_and_events_are_told_when_they_can_be_read() {
-    let classes = Classes::parse(b"KAm").expect("classes").subscriptions();
+    let classes = EventClasses::parse(b"KAm")
+        .expect("classes")
+        .subscriptions();
     let mut store = Store::new(classes | LOCK_KEYS);
     let first = std::mem::take(&mut *store.heard.all.lock().unwrap());
     // A leader does not know what the one before it has told.
@@ -187,7 +189,7 @@ fn written_keys_and_events_are_told_when_they_can_be_read() {
     assert_eq!(notes, ["set", "set", "keymiss"]);
     let written = heard.iter().filter(|(t, ..)| *t == notices::WRITTEN);
     let written: Vec<&Bytes> = written.map(|(_, lock_keys, _)| lock_keys).collect();
-    let mut named = notices::Named::default();
+    let mut named = notices::WrittenKeys::default();
     let mut lock_keys = [b"k", b"l"].map(|key| keys::record_key(Database::new(0), key));
     lock_keys.sort();
     lock_keys.iter().for_each(|lock_key| named.add(lock_key, 0));
@@ -222,12 +224,16 @@ fn writes_of_a_transaction_have_their_author() {
         ..Prepare::default()
     };
     store.tell(term, Kind::Prepare(prepare));
-    let mut named = notices::Named::default();
+    let mut named = notices::WrittenKeys::default();
     named.add(&anchor, 7);
     let named = named.finish();
     let names = |heard: Vec<(u64, Bytes, bool)>| {
         let mut written = heard.into_iter().filter(|(t, ..)| *t == notices::WRITTEN);
-        written.any(|(_, lock_keys, _)| lock_keys.windows(named.len()).any(|part| part == &named[..]))
+        written.any(|(_, lock_keys, _)| {
+            lock_keys
+                .windows(named.len())
+                .any(|part| part == &named[..])
+        })
     };
     assert!(!names(store.heard()), "nothing is committed yet");
     let lock_keys = Vec::new();

@@ -8,7 +8,7 @@ use driven::{now, redis, Store};
 use rangekv_proto::ClusterVersion;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::StateEngine;
-use rangekv_store::prefetch::Ask;
+use rangekv_store::prefetch::PrefetchRequest;
 use std::sync::Arc;
 
 #[test]
@@ -26,7 +26,7 @@ fn a_prefetch_reads_the_elements_of_its_command_and_writes_nothing() {
     engine.flush();
     let ask = |line: &str| {
         let (evaluator, command) = redis(line);
-        Ask {
+        PrefetchRequest {
             range: alone::RANGE,
             version: 1,
             evaluator,

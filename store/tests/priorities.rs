@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "real threads take real time")]
 
-use rangekv_store::engine::rocks::threads::{Compactions, BACKGROUND};
+use rangekv_store::engine::rocks::threads::{CompactionThreads, BACKGROUND};
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::StateEngine;
 use rangekv_testing::in_own_process;
@@ -49,7 +49,7 @@ fn compactions_yield_until_they_are_behind_and_flushes_never_do() {
         engine.keep_pace();
         assert_eq!(niceness("rocksdb:low"), [yielding], "nothing is behind");
 
-        let compactions = Compactions::start().expect("they run already");
+        let compactions = CompactionThreads::start().expect("they run already");
         compactions.keep_pace(20);
         until_there_are("rocksdb:low", &[own, yielding]);
         compactions.keep_pace(0);

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use rangekv_model::eval::View;
-use rangekv_store::engine::record_cache::Cached;
 use rangekv_store::engine::mem::MemEngine;
+use rangekv_store::engine::record_cache::CachedEngine;
 use rangekv_store::engine::{StateEngine, WriteBatch};
-use rangekv_store::metrics::Value;
+use rangekv_store::metrics::SampleValue;
 use std::sync::Arc;
 
 /// Longer records are not cached, bytes.
@@ -19,22 +19,22 @@ fn put(key: &[u8], value: Option<&[u8]>) -> WriteBatch {
     batch
 }
 
-fn metric(cached: &Cached<MemEngine>, name: &str) -> u64 {
+fn metric(cached: &CachedEngine<MemEngine>, name: &str) -> u64 {
     let families = cached.families();
     let family = families.iter().find(|family| family.name == name);
     match family.expect("a metric of the cache").samples[0].value {
-        Value::Whole(number) => number,
+        SampleValue::Whole(number) => number,
         _ => panic!("{name} is no number"),
     }
 }
 
-fn hits(cached: &Cached<MemEngine>) -> u64 {
+fn hits(cached: &CachedEngine<MemEngine>) -> u64 {
     metric(cached, "rangekv_record_cache_hits_total")
 }
 
 #[test]
 fn what_was_read_is_known_also_after_it_is_written() {
-    let cached = Cached::new(Arc::new(MemEngine::new()), 1 << 16, 7);
+    let cached = CachedEngine::new(Arc::new(MemEngine::new()), 1 << 16, 7);
     assert_eq!(cached.get(b"k"), None);
     cached.write(&put(b"k", Some(b"1")));
     assert_eq!((cached.get(b"k"), hits(&cached)), (Some("1".into()), 1));
@@ -52,7 +52,7 @@ fn what_was_read_is_known_also_after_it_is_written() {
 
 #[test]
 fn it_stays_within_its_bytes() {
-    let cached = Cached::new(Arc::new(MemEngine::new()), 1 << 16, 7);
+    let cached = CachedEngine::new(Arc::new(MemEngine::new()), 1 << 16, 7);
     for i in 0..10_000_u32 {
         let key = [&[1], &i.to_be_bytes()[..]].concat();
         cached.write(&put(&key, Some(&[3; 100])));
@@ -69,7 +69,7 @@ proptest! {
         steps in prop::collection::vec((0..7_u8, 1..9_u8, any::<u8>()), 1..200)
     ) {
         let engine = Arc::new(MemEngine::new());
-        let cached = Cached::new(engine.clone(), 1 << 10, 7);
+        let cached = CachedEngine::new(engine.clone(), 1 << 10, 7);
         for (step, key, value) in steps {
             let bounds = || (Bytes::from(vec![key]), Bytes::from(vec![key + value % 4]));
             match step {

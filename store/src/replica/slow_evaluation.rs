@@ -32,30 +32,34 @@
 //!   has its turn between two writes that travel in chunks.
 
 use super::evaluate::Evaluation;
-use super::large_write::{LargeWrite, Written};
-use super::lock_table::{Access, Hold, Holder, Touched, Turn, Who, NEW};
+use super::large_write::{LargeWrite, WriteForm};
+use super::lock_table::{
+    AccessSet, LockAccess, LockHolder, LockMode, LockRequester, ReadyRequest, NEW,
+};
 use super::logical_clock::{LogicalClock, SEEDS};
-use super::read_write_set::{name, Touching};
-use super::txn::vote::{Outcome, Task};
-use super::pending_chunks::Unwritten;
-use super::{Ctx, Lead, Replica, Waiter};
+use super::pending_chunks::UnwrittenChunks;
+use super::read_write_set::{name, AccessTrackingView};
+use super::txn::vote::{ParticipantOutcome, ParticipantTask};
+use super::{LeaderState, Replica, ReplicaContext, Waiter};
 use crate::config::Config;
 use crate::engine::Snapshot;
-use crate::event::{is_refusable, Now, Offloaded};
+use crate::event::{is_refusable, ClockReading, OffloadedWork};
 use crate::locks::Attempt;
-use crate::measure::activity::Served;
-use crate::meta::Merging;
+use crate::measure::activity::ServedCommands;
+use crate::meta::MergeRole;
 use crate::metrics::{Metrics, Refusal};
 use crate::notices::NOTES;
+use crate::payload::{WriteLimits, Writes};
 use crate::pending_writes::PendingWrites;
-use crate::payload::{Limits, Writes};
-use crate::watch::{self, Memory};
+use crate::watch::{self, WatchTable};
 use bytes::Bytes;
-use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, SEED_STEP};
+use rangekv_model::eval::{ClearPolicy, Context, Evaluator, KeyLookupCounts, Txn, SEED_STEP};
 use rangekv_model::footprint::Footprint;
-use rangekv_model::memory::{guarded, is_safe, Counted, Guard};
+use rangekv_model::memory::{guarded, is_safe, MemoryCheck, MeteredView};
 use rangekv_model::time_budget::now_ns;
-use rangekv_proto::{Body, ClusterVersion, RequestStreamTag, RangeId, RequestError, UserTag, WriteId};
+use rangekv_proto::{
+    ClusterVersion, RangeId, RequestBody, RequestError, RequestStreamTag, UserTag, WriteId,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
@@ -66,11 +70,11 @@ const HELD_BACK_TICKS: u64 = 3;
 const TURNS_MAX: usize = 1_000;
 
 /// A task that another thread evaluates.
-pub(super) enum Work {
+pub(super) enum SlowTask {
     /// A command of this range alone.
     Command(Bytes),
     /// Commands of a transaction across ranges.
-    Participant(Box<Task>),
+    Participant(Box<ParticipantTask>),
 }
 
 /// An evaluation for another thread.
@@ -82,7 +86,7 @@ pub struct SlowEvaluation {
     of: (RangeId, u64, u64),
     bounds_version: u64,
     model: Arc<dyn Evaluator>,
-    work: Work,
+    work: SlowTask,
     now_ms: u64,
     latest_ms: u64,
     seed: u64,
@@ -92,42 +96,42 @@ pub struct SlowEvaluation {
     has_disk_space: bool,
     subscriptions: u32,
     state: Snapshot,
-    unwritten: Unwritten,
+    unwritten: UnwrittenChunks,
     pending_writes: PendingWrites,
-    memory: Memory,
-    limits: Limits,
+    memory: WatchTable,
+    limits: WriteLimits,
     /// See [`Txn::clears_from`].
     clears_from: Option<usize>,
-    /// As [`Running::locks`]. Spans end before them.
+    /// As [`RunningEvaluation::locks`]. Spans end before them.
     locks: Arc<[(Bytes, u64)]>,
     metrics: Arc<Metrics>,
 }
 
 /// The result of a [`SlowEvaluation`].
-pub struct Evaluated {
+pub struct SlowEvaluationResult {
     /// The range that was evaluated for.
     pub range: RangeId,
     term: u64,
     number: u64,
-    result: Done,
+    result: SlowTaskOutput,
 }
 
-enum Done {
-    Command(Box<CommandDone>),
-    Participant(Box<Task>, Box<Outcome>),
+enum SlowTaskOutput {
+    Command(Box<SlowCommandOutput>),
+    Participant(Box<ParticipantTask>, Box<ParticipantOutcome>),
     /// The process has no memory for the result, or the evaluation was cancelled. A participant of a transaction names its attempt.
     NoMemory(Option<Attempt>),
 }
 
-struct CommandDone {
+struct SlowCommandOutput {
     reply: Bytes,
-    written: Written,
+    written: WriteForm,
     cleared: Vec<(Bytes, Bytes)>,
-    lookups: Lookups,
+    lookups: KeyLookupCounts,
     footprint: Footprint,
     steps: u64,
     watched: Vec<Bytes>,
-    touched: Touched,
+    touched: AccessSet,
     notes: Vec<u8>,
     author: u64,
     is_handed_back: bool,
@@ -135,23 +139,23 @@ struct CommandDone {
 
 impl SlowEvaluation {
     /// Runs the evaluation to its end, however long it takes, or until `guard` says no.
-    pub fn run(self, guard: &Guard) -> Evaluated {
+    pub fn run(self, guard: &MemoryCheck) -> SlowEvaluationResult {
         let (range, term, number) = self.of;
         let of = match &self.work {
-            Work::Participant(task) => Some(task.attempt),
-            Work::Command(_) => None,
+            SlowTask::Participant(task) => Some(task.attempt),
+            SlowTask::Command(_) => None,
         };
         let is_wanted = self.wanted.strong_count() > 0;
         let done = is_wanted.then(|| guarded(guard, || self.evaluate()));
-        Evaluated {
+        SlowEvaluationResult {
             range,
             term,
             number,
-            result: done.flatten().unwrap_or(Done::NoMemory(of)),
+            result: done.flatten().unwrap_or(SlowTaskOutput::NoMemory(of)),
         }
     }
 
-    fn evaluate(self) -> Done {
+    fn evaluate(self) -> SlowTaskOutput {
         let (range, term, _) = self.of;
         let context = Context {
             now_ms: self.now_ms,
@@ -165,23 +169,23 @@ impl SlowEvaluation {
         let (model, limits) = (&*self.model, self.limits);
         let applied = self.unwritten.over(&*self.state);
         let view = self.pending_writes.over(&applied);
-        let view = Counted(&view);
+        let view = MeteredView(&view);
         let remembered = self.memory.over(range, self.bounds_version, term);
         let (activity, began_ns) = (&self.metrics.activity, now_ns());
         let took_ns = || now_ns().saturating_sub(began_ns);
         match self.work {
-            Work::Participant(task) => {
+            SlowTask::Participant(task) => {
                 let outcome = task.run(&context, &view, model, &remembered, u64::MAX, limits);
                 activity.observe(model, self.seed, task.served(&outcome, took_ns()));
-                Done::Participant(task, Box::new(outcome))
+                SlowTaskOutput::Participant(task, Box::new(outcome))
             }
-            Work::Command(command) => {
-                let touching = Touching::over(&view, model);
+            SlowTask::Command(command) => {
+                let touching = AccessTrackingView::over(&view, model);
                 let held = |from: &[u8]| {
                     let behind = self.locks.partition_point(|(lock_key, _)| lock_key < from);
                     self.locks.get(behind).map(|(lock_key, _)| lock_key.clone())
                 };
-                let clearing = self.clears_from.map(|records_min| Clearing {
+                let clearing = self.clears_from.map(|records_min| ClearPolicy {
                     records_min,
                     held: &held,
                 });
@@ -197,14 +201,14 @@ impl SlowEvaluation {
                 let (footprint, steps) = (txn.footprint(), u64::MAX - txn.steps_left());
                 let writes = txn.into_writes();
                 let has_written = !writes.is_empty() || !cleared.is_empty();
-                let served = Served::one(&command, &reply, has_written, steps, took_ns());
+                let served = ServedCommands::one(&command, &reply, has_written, steps, took_ns());
                 activity.observe(model, self.seed, served);
-                Done::Command(Box::new(CommandDone {
+                SlowTaskOutput::Command(Box::new(SlowCommandOutput {
                     reply,
                     cleared,
                     watched,
                     touched: touching.into_touched(&writes),
-                    written: Written::new(writes, model, limits),
+                    written: WriteForm::new(writes, model, limits),
                     lookups,
                     footprint,
                     steps,
@@ -227,9 +231,9 @@ pub(super) fn lock_keys_of<'a>(
 /// A leader's slow evaluations and large writes.
 #[derive(Default)]
 pub(super) struct SlowWork {
-    running: Vec<Running>,
+    running: Vec<RunningEvaluation>,
     /// Results that arrived while nothing could be proposed.
-    ended: Vec<Evaluated>,
+    ended: Vec<SlowEvaluationResult>,
     /// Evaluated writes that travel in chunks, oldest first. Each holds its lock keys until it is written.
     pub large: VecDeque<LargeWrite>,
     /// While an evaluation runs: the number of the last write to each lock key, by its hash.
@@ -239,18 +243,18 @@ pub(super) struct SlowWork {
     all_written: u64,
     began: u64,
     /// Requests to change the range that wait for slow commands.
-    changes: Vec<Change>,
+    changes: Vec<DeferredAdminChange>,
     /// Until this time, monotonic ns, no further slow command begins to write.
     held_back_until_ns: u64,
 }
 
 /// See [`Replica::change_after_slow_writes`].
-struct Change {
+struct DeferredAdminChange {
     waiter: Waiter,
     bounds: bool,
 }
 
-struct Running {
+struct RunningEvaluation {
     number: u64,
     waiter: Waiter,
     /// See [`SlowEvaluation::wanted`].
@@ -284,7 +288,9 @@ impl SlowWork {
             return;
         }
         for running in &mut self.running {
-            if running.reads && running.waiter.request.request_stream.connection() == tag.connection() {
+            if running.reads
+                && running.waiter.request.request_stream.connection() == tag.connection()
+            {
                 running.wanted = None;
             }
         }
@@ -292,7 +298,9 @@ impl SlowWork {
 
     /// Whether a request finds no room among `count_max` evaluations. Each user has room for one.
     fn is_full_for(&self, waiter: &Waiter, count_max: usize) -> bool {
-        let is_own = |it: &Running| it.waiter.request.request_stream.user() == waiter.request.request_stream.user();
+        let is_own = |it: &RunningEvaluation| {
+            it.waiter.request.request_stream.user() == waiter.request.request_stream.user()
+        };
         self.running.len() >= count_max && self.running.iter().any(is_own)
     }
 
@@ -316,7 +324,8 @@ impl SlowWork {
         if !self.running.is_empty() {
             self.writes += 1;
             let now = self.writes;
-            self.written.extend(lock_keys.map(|lock_key| (lock_key, now)));
+            self.written
+                .extend(lock_keys.map(|lock_key| (lock_key, now)));
         }
     }
 
@@ -358,12 +367,17 @@ impl SlowWork {
 
 impl Replica {
     /// Starts an evaluation on another thread, because it has taken too long here.
-    pub(super) fn offload_evaluation(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, work: Work) {
+    pub(super) fn offload_evaluation(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        waiter: Waiter,
+        work: SlowTask,
+    ) {
         let lead = self.lead.as_ref().expect("only a leader evaluates");
         // A read that could not remove what had expired begins again as a write.
         let has_written = lead.table.is_slow(waiter.place);
         let (evaluator, reads) = match (&work, waiter.request.body.command()) {
-            (Work::Participant(task), _) => (task.evaluator, false),
+            (SlowTask::Participant(task), _) => (task.evaluator, false),
             (_, Some((evaluator, read_only, _))) => (evaluator, read_only && !has_written),
             _ => unreachable!("only commands are evaluated"),
         };
@@ -377,8 +391,8 @@ impl Replica {
             self.propose_batch(ctx);
         }
         let to_hold = match &work {
-            Work::Participant(task) => self.hold_for_participant(ctx, waiter, &*model, task),
-            Work::Command(command) => self.hold_named(ctx, waiter, &*model, command, reads),
+            SlowTask::Participant(task) => self.hold_for_participant(ctx, waiter, &*model, task),
+            SlowTask::Command(command) => self.hold_named(ctx, waiter, &*model, command, reads),
         };
         if let Some((waiter, lock_keys)) = to_hold {
             self.start_offloaded(ctx, waiter, work, model, reads, lock_keys);
@@ -389,10 +403,10 @@ impl Replica {
     /// lock keys: the transaction holds them, not the evaluation.
     fn hold_for_participant(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         model: &dyn Evaluator,
-        task: &Task,
+        task: &ParticipantTask,
     ) -> Option<(Waiter, Vec<Bytes>)> {
         let yields = self.yields(ctx.now);
         let lead = self.lead.as_mut().expect("only a leader evaluates");
@@ -402,7 +416,9 @@ impl Replica {
         }
         let descriptor = self.descriptor.as_ref();
         let bounds = crate::meta::spans(descriptor.expect("it has evaluated")).data;
-        if let Some(lock_key) = lead.reserve_named(ctx.now.mono_ns, model, task, bounds, waiter.place) {
+        if let Some(lock_key) =
+            lead.reserve_named(ctx.now.mono_ns, model, task, bounds, waiter.place)
+        {
             self.locked(ctx, waiter, task.attempt, lock_key);
             return None;
         }
@@ -413,7 +429,7 @@ impl Replica {
     /// the lock keys that it must hold meanwhile.
     fn hold_named(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         model: &dyn Evaluator,
         command: &Bytes,
@@ -424,19 +440,28 @@ impl Replica {
         // The lock keys that an earlier evaluation has found count as well.
         let known = lead.table.touched(waiter.place).cloned();
         let mut wanted = known.unwrap_or_default();
-        let access = if reads { Access::Read } else { Access::Write };
+        let access = if reads {
+            LockAccess::Read
+        } else {
+            LockAccess::Write
+        };
         name(model, command, access, &mut wanted);
         // A read may have to begin again, and must not see later writes of its connection then. Its request stream keeps those back.
         // Without a request stream it holds the lock keys that it names.
         let holds = !reads || waiter.request.request_stream.connection().is_none();
         if holds {
             // The hold would be in the way of a transaction that has reserved the lock key, at each of its tries.
-            let reserved = wanted.lock_keys.keys().filter(|u| lead.table.is_reserved(u));
+            let reserved = wanted
+                .lock_keys
+                .keys()
+                .filter(|u| lead.table.is_reserved(u));
             for lock_key in reserved.cloned().collect::<Vec<_>>() {
-                wanted.add(lock_key, Access::Write);
+                wanted.add(lock_key, LockAccess::Write);
             }
         }
-        let obstacle = lead.table.obstacle(Who::Command, &wanted, waiter.place);
+        let obstacle = lead
+            .table
+            .obstacle(LockRequester::Command, &wanted, waiter.place);
         if yields || obstacle.is_some() {
             self.wait_behind(ctx, waiter, wanted, !reads);
             return None;
@@ -456,9 +481,9 @@ impl Replica {
     /// Hands an evaluation to another thread. Until it ends, others may not write `lock_keys`, nor read them if it writes.
     fn start_offloaded(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         mut waiter: Waiter,
-        work: Work,
+        work: SlowTask,
         model: Arc<dyn Evaluator>,
         reads: bool,
         lock_keys: Vec<Bytes>,
@@ -477,20 +502,28 @@ impl Replica {
             // If it begins again, it goes before those that have come meanwhile.
             waiter.place = lead.table.next_place();
         }
-        lead.request_streams.stall(waiter.request.request_stream, waiter.place);
+        lead.request_streams
+            .stall(waiter.request.request_stream, waiter.place);
         lead.slow.began += 1;
         let number = lead.slow.began;
-        let how = if reads { Hold::Shared } else { Hold::Exclusive };
+        let how = if reads {
+            LockMode::Shared
+        } else {
+            LockMode::Exclusive
+        };
         for lock_key in &lock_keys {
             lead.table
-                .hold(lock_key.clone(), Holder::Evaluation(number), how);
+                .hold(lock_key.clone(), LockHolder::Evaluation(number), how);
         }
         *ctx.counter += SEEDS;
         let locks: Arc<[_]> = lead.table.locks().into();
-        let is_given_up = reads && lead.request_streams.is_given_up(waiter.request.request_stream);
+        let is_given_up = reads
+            && lead
+                .request_streams
+                .is_given_up(waiter.request.request_stream);
         let wanted = (!is_given_up).then(Arc::<()>::default);
         ctx.offloaded
-            .push(Offloaded::Evaluate(Box::new(SlowEvaluation {
+            .push(OffloadedWork::Evaluate(Box::new(SlowEvaluation {
                 user: waiter.request.request_stream.user(),
                 wanted: wanted.as_ref().map(Arc::downgrade).unwrap_or_default(),
                 of: (self.range, lead.term, number),
@@ -509,13 +542,13 @@ impl Replica {
                 unwritten: self.collected.unwritten().cloned().unwrap_or_default(),
                 pending_writes: self.pending_writes.clone(),
                 memory: lead.memory.clone(),
-                limits: Limits::of(ctx.config),
+                limits: WriteLimits::of(ctx.config),
                 clears_from: may_clear.then_some(ctx.config.clear_records_min),
                 locks: locks.clone(),
                 metrics: self.metrics.clone(),
             })));
         ctx.metrics.long_evaluations.increment();
-        lead.slow.running.push(Running {
+        lead.slow.running.push(RunningEvaluation {
             number,
             reads,
             wanted,
@@ -533,9 +566,9 @@ impl Replica {
     /// write.
     pub(super) fn wait_behind(
         &mut self,
-        ctx: &Ctx<'_>,
+        ctx: &ReplicaContext<'_>,
         waiter: Waiter,
-        touched: Touched,
+        touched: AccessSet,
         is_slow: bool,
     ) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
@@ -551,14 +584,22 @@ impl Replica {
         } else {
             waiter.place
         };
-        lead.request_streams.stall(waiter.request.request_stream, place);
-        table.wait(waiter, Who::Command, place, touched, is_slow, now_ns);
+        lead.request_streams
+            .stall(waiter.request.request_stream, place);
+        table.wait(
+            waiter,
+            LockRequester::Command,
+            place,
+            touched,
+            is_slow,
+            now_ns,
+        );
     }
 
     /// Takes in the result of a slow evaluation.
-    pub fn evaluated(&mut self, ctx: &mut Ctx<'_>, evaluated: Evaluated) {
+    pub fn evaluated(&mut self, ctx: &mut ReplicaContext<'_>, evaluated: SlowEvaluationResult) {
         let blocked = self.blocked();
-        let is_current = |lead: &&mut Lead| lead.term == evaluated.term;
+        let is_current = |lead: &&mut LeaderState| lead.term == evaluated.term;
         let Some(lead) = self.lead.as_mut().filter(is_current) else {
             return;
         };
@@ -571,11 +612,12 @@ impl Replica {
         let at = running.iter().position(|r| r.number == number);
         let running = running.remove(at.expect("it runs until its end is taken in"));
         lead.table
-            .release(Holder::Evaluation(number), &running.lock_keys);
+            .release(LockHolder::Evaluation(number), &running.lock_keys);
         let mut reads = running.reads;
-        if let Done::Command(done) = &evaluated.result {
+        if let SlowTaskOutput::Command(done) = &evaluated.result {
             if done.is_handed_back {
-                lead.request_streams.reject(running.waiter.request.request_stream);
+                lead.request_streams
+                    .reject(running.waiter.request.request_stream);
             }
             let writes = !done.written.is_empty();
             self.cell.count_keys(done.footprint, done.steps, writes);
@@ -588,17 +630,17 @@ impl Replica {
                 // Admitted again, and refused like a new request.
                 self.admit(ctx, running.waiter, false);
             }
-            Done::NoMemory(_) if running.wanted.is_none() => {
+            SlowTaskOutput::NoMemory(_) if running.wanted.is_none() => {
                 // This also refuses what was sent behind it. A gateway that does wait sends it all again.
                 let error = RequestError::backpressure("the read was cancelled", 0);
                 self.refuse_in_turn(running.waiter, Refusal::Blocked, error);
             }
-            Done::NoMemory(of) => self.refuse_for_memory(running.waiter, of),
-            Done::Participant(task, outcome) => {
+            SlowTaskOutput::NoMemory(of) => self.refuse_for_memory(running.waiter, of),
+            SlowTaskOutput::Participant(task, outcome) => {
                 self.take_participant(ctx, running, *task, *outcome)
             }
-            Done::Command(done) if reads => self.take_read(ctx, running, *done),
-            Done::Command(done) => self.take_write(ctx, running, *done),
+            SlowTaskOutput::Command(done) if reads => self.take_read(ctx, running, *done),
+            SlowTaskOutput::Command(done) => self.take_write(ctx, running, *done),
         }
         if let Some(lead) = self.lead.as_mut() {
             if lead.slow.running.is_empty() {
@@ -632,10 +674,10 @@ impl Replica {
 
     fn take_participant(
         &mut self,
-        ctx: &mut Ctx<'_>,
-        running: Running,
-        task: Task,
-        outcome: Outcome,
+        ctx: &mut ReplicaContext<'_>,
+        running: RunningEvaluation,
+        task: ParticipantTask,
+        outcome: ParticipantOutcome,
     ) {
         let lead = self.lead.as_mut().expect("the caller has seen it");
         let lock_keys = outcome.touched.lock_keys.keys();
@@ -651,7 +693,12 @@ impl Replica {
     }
 
     /// Takes in the result of a read that has written nothing.
-    fn take_read(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
+    fn take_read(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        running: RunningEvaluation,
+        done: SlowCommandOutput,
+    ) {
         if done.touched.meets(&running.locks, running.waiter.place) {
             // Their transactions may have been committed before this command came.
             return self.wait_behind(ctx, running.waiter, done.touched, false);
@@ -664,11 +711,16 @@ impl Replica {
         self.conclude_slow(ctx, running, done);
     }
 
-    fn take_write(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
+    fn take_write(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        running: RunningEvaluation,
+        done: SlowCommandOutput,
+    ) {
         let may_take = done.cleared.is_empty() || self.may_clear_all(&done.cleared);
         let lead = self.lead.as_mut().expect("the caller has seen it");
         let (place, touched) = (running.waiter.place, &done.touched);
-        let obstacle = lead.table.obstacle(Who::Command, touched, place);
+        let obstacle = lead.table.obstacle(LockRequester::Command, touched, place);
         let lock_keys = touched.lock_keys.keys();
         // A keyspace scan does not see the keys that a transaction is about to create, and that may have been committed before.
         let has_missed = touched.meets(&running.locks, place);
@@ -680,7 +732,12 @@ impl Replica {
     }
 
     /// Lets a result that is still valid take effect.
-    fn conclude_slow(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
+    fn conclude_slow(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        running: RunningEvaluation,
+        done: SlowCommandOutput,
+    ) {
         let lead = self.lead.as_mut().expect("the caller has seen it");
         lead.memory.begin();
         let (waiter, latest_ms) = (running.waiter, running.latest_ms);
@@ -713,19 +770,19 @@ impl Replica {
     /// refused at its end because the bounds had changed, later requests of its connection, sent to the new bounds,
     /// would overtake it. A frozen range continues when its merge is over.
     pub(crate) fn has_slow_writes(&self) -> bool {
-        let writes = |lead: &Lead| lead.slow.has_writes() || lead.table.has_closed();
+        let writes = |lead: &LeaderState| lead.slow.has_writes() || lead.table.has_closed();
         self.lead.as_ref().is_some_and(writes) && !self.is_frozen()
     }
 
     /// Whether no further slow command may begin to write here: a request to change the bounds waits for its turn, or
     /// the range is to absorb its neighbour, which serves nothing meanwhile (changes-have-their-turn).
-    pub(super) fn yields(&self, now: Now) -> bool {
-        let Some(Lead { slow, .. }) = &self.lead else {
+    pub(super) fn yields(&self, now: ClockReading) -> bool {
+        let Some(LeaderState { slow, .. }) = &self.lead else {
             return false;
         };
         let absorbs = matches!(
             self.merges.current,
-            Some(Merging::Absorbing { aborted: false, .. })
+            Some(MergeRole::Absorbing { aborted: false, .. })
         );
         let is_asked = slow.changes.iter().any(|c| c.bounds) || !self.merges.asked.is_empty();
         absorbs || is_asked || now.mono_ns < slow.held_back_until_ns
@@ -733,7 +790,7 @@ impl Replica {
 
     /// Lets no further slow command begin to write for a few ticks, because something other than a request to this
     /// range waits for those that have begun.
-    pub(crate) fn hold_back_slow_writes(&mut self, now: Now, config: &Config) {
+    pub(crate) fn hold_back_slow_writes(&mut self, now: ClockReading, config: &Config) {
         if let Some(lead) = &mut self.lead {
             let ticks_ns = HELD_BACK_TICKS * config.tick_ms * 1_000_000;
             lead.slow.held_back_until_ns = now.mono_ns + ticks_ns;
@@ -742,15 +799,22 @@ impl Replica {
 
     /// Lets a request to change the range wait for slow commands that write here. `bounds`: it waits for all of them, as
     /// bounds can't change before. Otherwise it waits only for the chunks that are under way.
-    pub(crate) fn change_after_slow_writes(&mut self, ctx: &Ctx<'_>, waiter: Waiter, bounds: bool) {
+    pub(crate) fn change_after_slow_writes(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        waiter: Waiter,
+        bounds: bool,
+    ) {
         let lead = self.lead.as_mut().expect("only a leader changes its range");
         if lead.slow.changes.len() >= ctx.config.waiting_max {
             return self.refuse_crowded(waiter, ctx.config.waiting_max);
         }
-        lead.slow.changes.push(Change { waiter, bounds });
+        lead.slow
+            .changes
+            .push(DeferredAdminChange { waiter, bounds });
     }
 
-    fn is_due(&self, change: &Change) -> bool {
+    fn is_due(&self, change: &DeferredAdminChange) -> bool {
         let waits = if change.bounds {
             self.has_slow_writes()
         } else {
@@ -761,24 +825,25 @@ impl Replica {
 
     /// Whether a request to change the range has waited long enough.
     pub(super) fn may_change(&self) -> bool {
-        let due = |lead: &Lead| lead.slow.changes.iter().any(|c| self.is_due(c));
+        let due = |lead: &LeaderState| lead.slow.changes.iter().any(|c| self.is_due(c));
         self.lead.as_ref().is_some_and(due) && !self.blocked()
     }
 
     /// Whether requests that have waited for others may go on now. Those that will be slow are looked at again at
     /// each tick.
     pub(super) fn has_turns(&self) -> bool {
-        let ready =
-            |lead: &Lead| lead.table.has_turns(false) || lead.resumable_request_streams().next().is_some();
+        let ready = |lead: &LeaderState| {
+            lead.table.has_turns(false) || lead.resumable_request_streams().next().is_some()
+        };
         self.lead.as_ref().is_some_and(ready) && !self.blocked()
     }
 
     /// Admits the requests that have waited for slow commands, and then those that have waited for lock keys.
-    pub(crate) fn take_turns(&mut self, ctx: &mut Ctx<'_>) {
+    pub(crate) fn take_turns(&mut self, ctx: &mut ReplicaContext<'_>) {
         if self.may_change() {
             let lead = self.lead.as_mut().expect("it has requests to change it");
             let all = std::mem::take(&mut lead.slow.changes);
-            let is_due = |change: &Change| self.is_due(change);
+            let is_due = |change: &DeferredAdminChange| self.is_due(change);
             let (due, others): (Vec<_>, Vec<_>) = all.into_iter().partition(is_due);
             self.lead.as_mut().expect("just seen").slow.changes = others;
             for change in due {
@@ -791,14 +856,15 @@ impl Replica {
                 break;
             }
             let lead = self.lead.as_mut().expect("others are blocked");
-            let Some(Turn { request, place }) = lead.table.next_turn(may_be_slow) else {
+            let Some(ReadyRequest { request, place }) = lead.table.next_turn(may_be_slow) else {
                 break;
             };
-            let is_participant = matches!(request.request.body, Body::Txn(_));
+            let is_participant = matches!(request.request.body, RequestBody::Txn(_));
             if let Some(request) = self.unless_out_of_memory(request) {
                 self.admit(ctx, Waiter { place, ..request }, false);
             }
-            if let Some((since_ns, lock_key)) = self.lead.as_mut().and_then(|l| l.table.end_turn(place))
+            if let Some((since_ns, lock_key)) =
+                self.lead.as_mut().and_then(|l| l.table.end_turn(place))
             {
                 let waited_ns = ctx.now.mono_ns.saturating_sub(since_ns);
                 ctx.metrics.activity.waited(&lock_key, waited_ns);
@@ -811,13 +877,13 @@ impl Replica {
     }
 
     /// A transaction across ranges has waited so long for lock keys.
-    pub(super) fn count_wait(&self, ctx: &Ctx<'_>, waited_ns: u64) {
+    pub(super) fn count_wait(&self, ctx: &ReplicaContext<'_>, waited_ns: u64) {
         ctx.metrics.transaction_waits.observe(waited_ns);
         self.cell.transactions.waited(waited_ns);
     }
 
     /// Answers the commands that the model [lets wait no longer](Evaluator::refusal_behind) for a slow command.
-    pub(super) fn refuse_behind_slow(&mut self, ctx: &mut Ctx<'_>) {
+    pub(super) fn refuse_behind_slow(&mut self, ctx: &mut ReplicaContext<'_>) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         for running in &lead.slow.running {
             let Some((evaluator, _, slow)) = running.waiter.request.body.command() else {
@@ -834,7 +900,7 @@ impl Replica {
             };
             for (waiter, reply) in lead
                 .table
-                .take_behind(Holder::Evaluation(running.number), refusal)
+                .take_behind(LockHolder::Evaluation(running.number), refusal)
             {
                 ctx.answers.push((waiter.sink, waiter.token, Ok(reply)));
             }
@@ -863,12 +929,12 @@ impl Replica {
 
     /// Whether results wait that can be taken in now.
     pub(super) fn has_ended(&self) -> bool {
-        let ended = |lead: &Lead| !lead.slow.ended.is_empty();
+        let ended = |lead: &LeaderState| !lead.slow.ended.is_empty();
         self.lead.as_ref().is_some_and(ended) && !self.blocked()
     }
 
     /// Takes in the results that arrived while nothing could be proposed.
-    pub(crate) fn take_in_ended(&mut self, ctx: &mut Ctx<'_>) {
+    pub(crate) fn take_in_ended(&mut self, ctx: &mut ReplicaContext<'_>) {
         while self.has_ended() {
             let lead = self.lead.as_mut().expect("it has some that ended");
             let evaluated = lead.slow.ended.remove(0);
@@ -877,7 +943,7 @@ impl Replica {
     }
 }
 
-fn model_of(ctx: &Ctx<'_>, waiter: &Waiter) -> Arc<dyn Evaluator> {
+fn model_of(ctx: &ReplicaContext<'_>, waiter: &Waiter) -> Arc<dyn Evaluator> {
     let Some((evaluator, ..)) = waiter.request.body.command() else {
         unreachable!("only commands are evaluated");
     };

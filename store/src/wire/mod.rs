@@ -4,8 +4,8 @@
 
 mod nesting;
 
-use crate::codec::{get_bytes, get_varint, put_bytes, put_varint, Corrupt};
-use crate::replica::quiesce::QuietAt;
+use crate::codec::{get_bytes, get_varint, put_bytes, put_varint, CorruptBytes};
+use crate::replica::quiesce::QuiescePoint;
 use bytes::{Buf, Bytes};
 use protobuf::Message as _;
 use raft::eraftpb::Message;
@@ -32,12 +32,12 @@ pub struct Envelope {
     /// The sender's bounds. Set if the receiving replica may not exist yet and this message may create it.
     pub bounds: Option<(Bytes, Bytes)>,
     /// The message itself.
-    pub payload: Payload,
+    pub payload: EnvelopePayload,
 }
 
 /// The contents of an [`Envelope`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Payload {
+pub enum EnvelopePayload {
     /// A raft message. A MsgSnapshot is sent without its records, which travel separately.
     Raft(Message),
     /// "The configuration that I applied, at `epoch`, does not contain you: destroy yourself."
@@ -68,7 +68,7 @@ pub enum Payload {
         member: bool,
     },
     /// "Nothing is going on: this leader sends no more heartbeats. Do not miss them."
-    Quiesce(QuietAt),
+    Quiesce(QuiescePoint),
     /// "Something is going on: lead us again." To a leader that may be quiesced.
     Wake,
     /// From store to store, for no range: "I am here."
@@ -86,7 +86,7 @@ pub enum Payload {
 
 impl Envelope {
     /// Wraps a message from store to store, which concerns no replica.
-    pub fn of_store(payload: Payload) -> Self {
+    pub fn of_store(payload: EnvelopePayload) -> Self {
         Envelope {
             range: RangeId(0),
             from: ReplicaId(0),
@@ -112,12 +112,12 @@ pub fn encode_one(out: &mut Vec<u8>, e: &Envelope) {
     put_varint(out, e.range.0);
     put_varint(out, e.from.0);
     let to = match e.payload {
-        Payload::Keepalive { leaving: true, .. } => LEAVING,
+        EnvelopePayload::Keepalive { leaving: true, .. } => LEAVING,
         _ => e.to,
     };
     put_varint(out, to.0);
     let epoch = match e.payload {
-        Payload::Keepalive {
+        EnvelopePayload::Keepalive {
             clock_ms,
             disk_full,
             ..
@@ -130,15 +130,15 @@ pub fn encode_one(out: &mut Vec<u8>, e: &Envelope) {
     put_varint(out, epoch.conf_version);
     put_varint(out, epoch.version);
     let kind = match e.payload {
-        Payload::Raft(_) => 0,
-        Payload::Gone => 1,
-        Payload::AmIMember => 2,
-        Payload::AskFrozen { .. } => 3,
-        Payload::Frozen { .. } => 4,
-        Payload::Merged { .. } => 5,
-        Payload::Quiesce(_) => 6,
-        Payload::Wake => 7,
-        Payload::Keepalive { .. } => 8,
+        EnvelopePayload::Raft(_) => 0,
+        EnvelopePayload::Gone => 1,
+        EnvelopePayload::AmIMember => 2,
+        EnvelopePayload::AskFrozen { .. } => 3,
+        EnvelopePayload::Frozen { .. } => 4,
+        EnvelopePayload::Merged { .. } => 5,
+        EnvelopePayload::Quiesce(_) => 6,
+        EnvelopePayload::Wake => 7,
+        EnvelopePayload::Keepalive { .. } => 8,
     };
     out.push(kind | if e.bounds.is_some() { 0x80 } else { 0 });
     if let Some((start, end)) = &e.bounds {
@@ -146,7 +146,7 @@ pub fn encode_one(out: &mut Vec<u8>, e: &Envelope) {
         put_bytes(out, end);
     }
     match &e.payload {
-        Payload::Raft(message) => {
+        EnvelopePayload::Raft(message) => {
             // This caches the sizes that the next step writes.
             put_varint(out, u64::from(message.compute_size()));
             let mut stream = protobuf::CodedOutputStream::vec(out);
@@ -154,30 +154,30 @@ pub fn encode_one(out: &mut Vec<u8>, e: &Envelope) {
             let written = written.and_then(|()| stream.flush());
             written.expect("a message always fits in memory");
         }
-        Payload::AskFrozen { source, begun } => {
+        EnvelopePayload::AskFrozen { source, begun } => {
             put_varint(out, source.0);
             put_varint(out, *begun);
         }
-        Payload::Frozen { begun, index } => {
+        EnvelopePayload::Frozen { begun, index } => {
             put_varint(out, *begun);
             put_varint(out, *index);
         }
-        Payload::Merged { target, member } => {
+        EnvelopePayload::Merged { target, member } => {
             put_varint(out, target.0);
             put_varint(out, u64::from(*member));
         }
-        Payload::Quiesce(at) => {
+        EnvelopePayload::Quiesce(at) => {
             put_varint(out, at.term);
             put_varint(out, at.index);
             put_varint(out, at.log_term);
         }
-        Payload::Keepalive { boot_id, .. } => put_varint(out, *boot_id),
-        Payload::Gone | Payload::AmIMember | Payload::Wake => {}
+        EnvelopePayload::Keepalive { boot_id, .. } => put_varint(out, *boot_id),
+        EnvelopePayload::Gone | EnvelopePayload::AmIMember | EnvelopePayload::Wake => {}
     }
 }
 
 /// The reverse of [`encode`].
-pub fn decode(mut bytes: Bytes) -> Result<Vec<Envelope>, Corrupt> {
+pub fn decode(mut bytes: Bytes) -> Result<Vec<Envelope>, CorruptBytes> {
     let mut envelopes = Vec::new();
     while bytes.has_remaining() {
         let range = RangeId(get_varint(&mut bytes)?);
@@ -186,7 +186,7 @@ pub fn decode(mut bytes: Bytes) -> Result<Vec<Envelope>, Corrupt> {
         let conf_version = get_varint(&mut bytes)?;
         let version = get_varint(&mut bytes)?;
         if !bytes.has_remaining() {
-            return Err(Corrupt("envelope: ends early"));
+            return Err(CorruptBytes("envelope: ends early"));
         }
         let kind = bytes.get_u8();
         let bounds = match kind & 0x80 {
@@ -201,44 +201,44 @@ pub fn decode(mut bytes: Bytes) -> Result<Vec<Envelope>, Corrupt> {
                 let mut stream = protobuf::CodedInputStream::from_carllerche_bytes(&raw);
                 message
                     .merge_from(&mut stream)
-                    .map_err(|_| Corrupt("raft message"))?;
+                    .map_err(|_| CorruptBytes("raft message"))?;
                 message.entries.iter().try_for_each(nesting::check_entry)?;
-                Payload::Raft(message)
+                EnvelopePayload::Raft(message)
             }
-            1 => Payload::Gone,
-            2 => Payload::AmIMember,
-            3 => Payload::AskFrozen {
+            1 => EnvelopePayload::Gone,
+            2 => EnvelopePayload::AmIMember,
+            3 => EnvelopePayload::AskFrozen {
                 source: RangeId(get_varint(&mut bytes)?),
                 begun: get_varint(&mut bytes)?,
             },
-            4 => Payload::Frozen {
+            4 => EnvelopePayload::Frozen {
                 begun: get_varint(&mut bytes)?,
                 index: get_varint(&mut bytes)?,
             },
-            5 => Payload::Merged {
+            5 => EnvelopePayload::Merged {
                 target: RangeId(get_varint(&mut bytes)?),
                 member: get_varint(&mut bytes)? == 1,
             },
-            6 => Payload::Quiesce(QuietAt {
+            6 => EnvelopePayload::Quiesce(QuiescePoint {
                 term: get_varint(&mut bytes)?,
                 index: get_varint(&mut bytes)?,
                 log_term: get_varint(&mut bytes)?,
             }),
-            7 => Payload::Wake,
-            8 => Payload::Keepalive {
+            7 => EnvelopePayload::Wake,
+            8 => EnvelopePayload::Keepalive {
                 boot_id: get_varint(&mut bytes)?,
                 leaving: to == LEAVING,
                 clock_ms: conf_version,
                 disk_full: version == 1,
             },
-            _ => return Err(Corrupt("envelope: unknown kind")),
+            _ => return Err(CorruptBytes("envelope: unknown kind")),
         };
         let epoch = Epoch {
             conf_version,
             version,
         };
         let (to, epoch) = match payload {
-            Payload::Keepalive { .. } => (ReplicaId(0), Epoch::default()),
+            EnvelopePayload::Keepalive { .. } => (ReplicaId(0), Epoch::default()),
             _ => (to, epoch),
         };
         envelopes.push(Envelope {
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn keepalives_are_read_by_programs_of_all_ages() {
         let keepalive = |leaving, clock_ms, disk_full| {
-            Envelope::of_store(Payload::Keepalive {
+            Envelope::of_store(EnvelopePayload::Keepalive {
                 boot_id: 7,
                 leaving,
                 clock_ms,

@@ -3,35 +3,37 @@
 //! Raft's messages are not recursive, so only groups could nest without a bound. No store writes a group: a message that
 //! has one is refused. So is a length that points behind the end of its message.
 
-use crate::codec::Corrupt;
+use crate::codec::CorruptBytes;
 use raft::eraftpb::{Entry, EntryType};
 use rangekv_proto::varint;
 
 /// The fields of a message that are messages themselves, by number. See `eraftpb.proto`.
-struct Shape(&'static [(u64, Shape)]);
+struct MessageSchema(&'static [(u64, MessageSchema)]);
 
-const FLAT: Shape = Shape(&[]);
+const FLAT: MessageSchema = MessageSchema(&[]);
 /// A snapshot has metadata, which have a configuration.
-const SNAPSHOT: Shape = Shape(&[(2, Shape(&[(1, FLAT)]))]);
-const MESSAGE: Shape = Shape(&[(7, FLAT), (9, SNAPSHOT)]);
-const CONF_CHANGE_V2: Shape = Shape(&[(2, FLAT)]);
+const SNAPSHOT: MessageSchema = MessageSchema(&[(2, MessageSchema(&[(1, FLAT)]))]);
+const MESSAGE: MessageSchema = MessageSchema(&[(7, FLAT), (9, SNAPSHOT)]);
+const CONF_CHANGE_V2: MessageSchema = MessageSchema(&[(2, FLAT)]);
 
 /// Checks an encoded `Message`. The time does not depend on the size of its entries.
-pub fn check_message(bytes: &[u8]) -> Result<(), Corrupt> {
-    check(bytes, &MESSAGE).ok_or(Corrupt("raft message: a group, or a wrong length"))
+pub fn check_message(bytes: &[u8]) -> Result<(), CorruptBytes> {
+    check(bytes, &MESSAGE).ok_or(CorruptBytes("raft message: a group, or a wrong length"))
 }
 
 /// Checks the data of an entry if they are parsed later, by raft or when the entry is applied.
-pub fn check_entry(entry: &Entry) -> Result<(), Corrupt> {
+pub fn check_entry(entry: &Entry) -> Result<(), CorruptBytes> {
     let shape = match entry.entry_type {
         EntryType::EntryNormal => return Ok(()),
         EntryType::EntryConfChange => &FLAT,
         EntryType::EntryConfChangeV2 => &CONF_CHANGE_V2,
     };
-    check(&entry.data, shape).ok_or(Corrupt("configuration change: a group, or a wrong length"))
+    check(&entry.data, shape).ok_or(CorruptBytes(
+        "configuration change: a group, or a wrong length",
+    ))
 }
 
-fn check(mut bytes: &[u8], shape: &Shape) -> Option<()> {
+fn check(mut bytes: &[u8], shape: &MessageSchema) -> Option<()> {
     while !bytes.is_empty() {
         // The parser would drop the upper bits of a tag, and so see another field.
         let tag = number(&mut bytes).filter(|tag| *tag <= u32::MAX.into())?;

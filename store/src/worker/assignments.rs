@@ -19,13 +19,13 @@
 //!   a secondary worker that hangs silences the store.
 
 use super::{Worker, STALL_NS};
-use crate::event::{Event, Now};
+use crate::event::{ClockReading, Event};
 use crate::payload;
 use crate::replica::Replica;
-use crate::wire::{self, Envelope, Payload};
+use crate::wire::{self, Envelope, EnvelopePayload};
 use parking_lot::{Mutex, MutexGuard};
 use raft::eraftpb::MessageType;
-use rangekv_proto::{Body, RangeId, ReplicaId};
+use rangekv_proto::{RangeId, ReplicaId, RequestBody};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,11 +41,11 @@ const REQUEST_BYTES: usize = 512;
 pub struct SecondaryWorker {
     /// Held for a whole round. Taken before `mail`.
     worker: Mutex<Worker>,
-    mail: Mutex<Mail>,
+    mail: Mutex<EventInbox>,
 }
 
 #[derive(Default)]
-struct Mail {
+struct EventInbox {
     events: Vec<Event>,
     /// Of the commands among them.
     bytes: usize,
@@ -53,11 +53,11 @@ struct Mail {
     until_ns: u64,
 }
 
-impl Mail {
+impl EventInbox {
     fn insert(&mut self, at: usize, events: Vec<Event>) {
         let bytes = |event: &Event| match event {
             Event::Request { request, .. } => match &request.body {
-                Body::Txn(message) => message.len(),
+                RequestBody::Txn(message) => message.len(),
                 body => body.command().map_or(0, |(.., command)| command.len()),
             },
             _ => 0,
@@ -73,18 +73,18 @@ impl Mail {
 }
 
 /// One round of a secondary worker. The owner can't take the secondary worker's replicas back until this is dropped.
-pub struct Turn<'a> {
+pub struct AssignedRound<'a> {
     /// To be driven like any worker: it handles the events, and then runs a round.
     pub worker: MutexGuard<'a, Worker>,
     /// What has come for it.
     pub events: Vec<Event>,
     /// The time after they came.
-    pub now: Now,
+    pub now: ClockReading,
 }
 
 impl SecondaryWorker {
     /// Begins a round; `None` if there is nothing to do. Then [`Worker::take_called`] names this secondary worker when there is.
-    pub fn turn(&self, clock: impl FnOnce() -> Now) -> Option<Turn<'_>> {
+    pub fn turn(&self, clock: impl FnOnce() -> ClockReading) -> Option<AssignedRound<'_>> {
         let worker = self.worker.lock();
         let mut mail = self.mail.lock();
         let now = clock();
@@ -93,7 +93,7 @@ impl SecondaryWorker {
             return None;
         }
         let events = mail.take();
-        Some(Turn {
+        Some(AssignedRound {
             worker,
             events,
             now,
@@ -101,7 +101,7 @@ impl SecondaryWorker {
     }
 
     /// Puts events back that `turn` had no time for.
-    pub fn put_back(&self, _turn: &Turn<'_>, events: Vec<Event>) {
+    pub fn put_back(&self, _turn: &AssignedRound<'_>, events: Vec<Event>) {
         if !events.is_empty() {
             self.mail.lock().insert(0, events);
         }
@@ -169,7 +169,10 @@ impl Assignments {
 impl Worker {
     /// Adds a secondary worker. Secondary workers are numbered from 0. A driver that has some passes all events through
     /// [`sort`](Self::sort), and calls [`assign`](Self::assign) after each round.
-    pub fn add_secondary_worker(&mut self, prepare: impl FnOnce(&mut Worker)) -> Arc<SecondaryWorker> {
+    pub fn add_secondary_worker(
+        &mut self,
+        prepare: impl FnOnce(&mut Worker),
+    ) -> Arc<SecondaryWorker> {
         let mut worker = Worker {
             is_secondary: true,
             next_tick_ns: u64::MAX,
@@ -195,7 +198,10 @@ impl Worker {
     /// Shares the work with the first `count` secondary workers, beginning within two ticks. With 0, the next
     /// [`sort`](Self::sort) takes all assigned replicas back.
     pub fn use_secondary_workers(&mut self, count: usize) {
-        assert!(count <= self.assignments.secondaries.len(), "{count} secondary workers");
+        assert!(
+            count <= self.assignments.secondaries.len(),
+            "{count} secondary workers"
+        );
         self.assignments.wanted = count;
         self.assignments.deal.clear();
         self.assignments.deal_at = self.ticks + 2;
@@ -233,7 +239,7 @@ impl Worker {
     /// assigned replicas come back instead, and their events are added. Waits for the secondary workers' rounds then. Returns the
     /// time for the next round: `now`, or later if a secondary worker has had a round since.
     #[must_use]
-    pub fn sort(&mut self, now: Now, events: &mut Vec<Event>) -> Now {
+    pub fn sort(&mut self, now: ClockReading, events: &mut Vec<Event>) -> ClockReading {
         if self.assignments.wanted == 0 && self.assignments.is_empty() {
             return now;
         }
@@ -263,7 +269,7 @@ impl Worker {
     }
 
     /// Replaces each frame by its messages.
-    fn open_frames(&mut self, now: Now, events: &mut Vec<Event>) {
+    fn open_frames(&mut self, now: ClockReading, events: &mut Vec<Event>) {
         for event in std::mem::replace(events, Vec::with_capacity(events.len())) {
             let opened = match &event {
                 Event::Raft { from, envelopes } => {
@@ -285,7 +291,7 @@ impl Worker {
         let (range, work) = match event {
             Event::Request { request, .. } => (request.range, 1),
             Event::Message { envelope, .. } => match &envelope.payload {
-                Payload::Raft(message) if !message.entries.is_empty() => {
+                EnvelopePayload::Raft(message) if !message.entries.is_empty() => {
                     let bytes: usize = message.entries.iter().map(|e| e.data.len()).sum();
                     (envelope.range, 1 + bytes / REQUEST_BYTES)
                 }
@@ -308,7 +314,8 @@ impl Worker {
     fn is_plain_event(&self, event: &Event) -> bool {
         match event {
             Event::Request { request, .. } => {
-                !matches!(request.body, Body::Admin(_)) && self.replica_and_term(request.range).is_some()
+                !matches!(request.body, RequestBody::Admin(_))
+                    && self.replica_and_term(request.range).is_some()
             }
             Event::Message { envelope, .. } => self.is_plain_message(envelope),
             Event::Synced { .. } | Event::Evaluated(_) | Event::EntriesRead(_) => true,
@@ -319,7 +326,7 @@ impl Worker {
     fn is_plain_message(&self, envelope: &Envelope) -> bool {
         use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse};
         match &envelope.payload {
-            Payload::Raft(message) => {
+            EnvelopePayload::Raft(message) => {
                 let kind = message.get_msg_type();
                 matches!(
                     kind,
@@ -327,7 +334,7 @@ impl Worker {
                 ) && self.replica_and_term(envelope.range) == Some((envelope.to, message.term))
                     && message.entries.iter().all(payload::is_plain)
             }
-            Payload::Quiesce(_) | Payload::Wake => {
+            EnvelopePayload::Quiesce(_) | EnvelopePayload::Wake => {
                 !self.assignments.assigned.contains_key(&envelope.range)
             }
             _ => false,
@@ -344,7 +351,8 @@ impl Worker {
 
     fn pass_on(&mut self, events: &mut Vec<Event>) {
         let assignments = &mut self.assignments;
-        let mut passed: Vec<Vec<Event>> = assignments.secondaries.iter().map(|_| Vec::new()).collect();
+        let mut passed: Vec<Vec<Event>> =
+            assignments.secondaries.iter().map(|_| Vec::new()).collect();
         for event in std::mem::take(events) {
             let range = match &event {
                 Event::Request { request, .. } => Some(request.range),
@@ -448,7 +456,10 @@ impl Worker {
 
     /// Moves an awake replica to another worker, with all that this one has noted of it (one-holder).
     fn hand_over(&mut self, range: RangeId, to: &mut Worker) {
-        assert!(!self.in_round && !to.in_round, "an assignment within a round");
+        assert!(
+            !self.in_round && !to.in_round,
+            "an assignment within a round"
+        );
         let replica = self.replicas.remove(&range).expect("it is here");
         to.replicas.insert(range, replica);
         for (from, to) in [

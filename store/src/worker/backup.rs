@@ -16,7 +16,7 @@ use rangekv_proto::RangeId;
 use std::collections::BTreeMap;
 
 /// Yields the first entries of a log span, or says why it can't. It may wait for the disk.
-type Reading = Box<dyn FnOnce() -> Result<Vec<Entry>, String> + Send>;
+type EntryReadJob = Box<dyn FnOnce() -> Result<Vec<Entry>, String> + Send>;
 
 impl Worker {
     /// The terms of all replicas, and how far the leaders are. The caller adds the time.
@@ -51,17 +51,17 @@ impl Worker {
         let log_spans = wanted.log_spans.iter();
         let readings: Vec<_> = log_spans.map(|s| self.read(s, &mut bytes_left)).collect();
         move || {
-            let of_range = |reading: Result<Reading, String>| match reading.and_then(|read| read())
-            {
-                Ok(entries) => entries::OfRange {
-                    entries: entries.into_iter().map(payload).collect(),
-                    refusal: String::new(),
-                },
-                Err(refusal) => entries::OfRange {
-                    entries: Vec::new(),
-                    refusal,
-                },
-            };
+            let of_range =
+                |reading: Result<EntryReadJob, String>| match reading.and_then(|read| read()) {
+                    Ok(entries) => entries::OfRange {
+                        entries: entries.into_iter().map(payload).collect(),
+                        refusal: String::new(),
+                    },
+                    Err(refusal) => entries::OfRange {
+                        entries: Vec::new(),
+                        refusal,
+                    },
+                };
             Entries {
                 ranges: readings.into_iter().map(of_range).collect(),
             }
@@ -70,7 +70,7 @@ impl Worker {
 
     /// A log that has the end of a log span has the same entries before it as the leader's (Raft's log matching). So
     /// this replica need not know that they are committed. The timeline hash tells the caller whether they follow its own.
-    fn read(&self, log_span: &LogSpan, bytes_left: &mut u64) -> Result<Reading, String> {
+    fn read(&self, log_span: &LogSpan, bytes_left: &mut u64) -> Result<EntryReadJob, String> {
         let replica = self.replicas.get(&RangeId(log_span.range));
         let replica = replica.ok_or("the range is not here")?;
         let storage = replica.raw.store();

@@ -15,14 +15,14 @@
 use super::quiesce::ASK_EVERY_CHECKS;
 use super::{ctx, Worker};
 use crate::bugs::{self, Bug};
-use crate::engine::{Staged, WriteBatch};
-use crate::event::Now;
+use crate::engine::{StagedSnapshot, WriteBatch};
+use crate::event::ClockReading;
 use crate::log::{GroupLog, Tombstone};
-use crate::meta::{self, Applied, Merging};
+use crate::meta::{self, ApplyState, MergeRole};
 use crate::metrics::{MessageDrop, Wake};
-use crate::replica::{Ctx, Replica, CAMPAIGN_TRANSFER};
+use crate::replica::{Replica, ReplicaContext, CAMPAIGN_TRANSFER};
 use crate::storage::{GroupStorage, SnapshotData};
-use crate::wire::{Envelope, Payload};
+use crate::wire::{Envelope, EnvelopePayload};
 use raft::eraftpb::{Message, MessageType};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, StoreId, INITIAL_INDEX, INITIAL_TERM};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,10 +35,10 @@ impl Worker {
     /// Admits a message or drops it. Raft recovers from any loss.
     pub(super) fn envelope(
         &mut self,
-        now: Now,
+        now: ClockReading,
         from_store: StoreId,
         e: Envelope,
-        staged: Option<Box<dyn Staged>>,
+        staged: Option<Box<dyn StagedSnapshot>>,
     ) {
         if self.installing.contains(&e.range)
             && self
@@ -49,22 +49,24 @@ impl Worker {
             return self.drop_message(MessageDrop::NoReplica);
         }
         match &e.payload {
-            Payload::Gone => return self.gone(now, &e),
-            Payload::AskFrozen { .. } | Payload::Frozen { .. } | Payload::Merged { .. } => {
-                return self.merge_message(now, from_store, &e)
+            EnvelopePayload::Gone => return self.gone(now, &e),
+            EnvelopePayload::AskFrozen { .. }
+            | EnvelopePayload::Frozen { .. }
+            | EnvelopePayload::Merged { .. } => return self.merge_message(now, from_store, &e),
+            EnvelopePayload::Quiesce(at) => return self.told_to_quiesce(now, &e, *at),
+            EnvelopePayload::Wake => return self.asked_to_wake(now, &e),
+            EnvelopePayload::Keepalive { .. } => {
+                return self.keepalive_from(now, from_store, &e.payload)
             }
-            Payload::Quiesce(at) => return self.told_to_quiesce(now, &e, *at),
-            Payload::Wake => return self.asked_to_wake(now, &e),
-            Payload::Keepalive { .. } => return self.keepalive_from(now, from_store, &e.payload),
-            Payload::AmIMember | Payload::Raft(_) => {}
+            EnvelopePayload::AmIMember | EnvelopePayload::Raft(_) => {}
         }
         if let Some(merged) = self.merged.get(&e.range).cloned() {
             return self.reply_merged(from_store, &e, &merged);
         }
-        if e.payload == Payload::AmIMember {
+        if e.payload == EnvelopePayload::AmIMember {
             return self.am_i_member(from_store, &e);
         }
-        let Payload::Raft(message) = &e.payload else {
+        let EnvelopePayload::Raft(message) = &e.payload else {
             return;
         };
         if message.from != e.from.0 || message.to != e.to.0 || e.from.0 == 0 || e.to.0 == 0 {
@@ -132,7 +134,7 @@ impl Worker {
             replica.seen_as_member(e.epoch.conf_version);
         }
         replica.learn_peer(e.from, from_store);
-        let Payload::Raft(message) = e.payload else {
+        let EnvelopePayload::Raft(message) = e.payload else {
             return;
         };
         self.wake_for(now, e.range, &message);
@@ -142,7 +144,12 @@ impl Worker {
     }
 
     /// Whether a leader may rely on it that this store does not vote for the sender of `request`.
-    fn has_promised_not_to_vote(&self, now: Now, range: RangeId, request: &Message) -> bool {
+    fn has_promised_not_to_vote(
+        &self,
+        now: ClockReading,
+        range: RangeId,
+        request: &Message,
+    ) -> bool {
         // The promise may have been made before this store's restart.
         if now.mono_ns < self.vote_ban_until_ns {
             return true;
@@ -154,7 +161,7 @@ impl Worker {
     }
 
     /// Creates an uninitialised replica for a message. Returns false if it may not be created (yet).
-    fn create(&mut self, now: Now, from_store: StoreId, e: &Envelope) -> bool {
+    fn create(&mut self, now: ClockReading, from_store: StoreId, e: &Envelope) -> bool {
         let Some((start, end)) = &e.bounds else {
             return false;
         };
@@ -183,17 +190,17 @@ impl Worker {
             "range {}: a log without a descriptor, and nothing overlaps",
             e.range
         );
-        self.insert(now, e.range, e.to, log, Applied::default(), None);
+        self.insert(now, e.range, e.to, log, ApplyState::default(), None);
         true
     }
 
     pub(super) fn insert(
         &mut self,
-        now: Now,
+        now: ClockReading,
         range: RangeId,
         id: ReplicaId,
         log: GroupLog,
-        applied: Applied,
+        applied: ApplyState,
         descriptor: Option<RangeDescriptor>,
     ) {
         let initialised = descriptor.is_some();
@@ -212,7 +219,7 @@ impl Worker {
             now,
         );
         if let (true, Some(record)) = (initialised, self.engine.get(&meta::merging_key(range))) {
-            let merging = Merging::decode(record)
+            let merging = MergeRole::decode(record)
                 .unwrap_or_else(|e| panic!("range {range}: {e}: the state engine is damaged"));
             replica.set_merging(Some(merging));
             self.attending.insert(range);
@@ -252,10 +259,10 @@ impl Worker {
     /// replica, which may have voted (votes-never-forgotten, I7).
     pub(super) fn start_at_initial(
         &mut self,
-        now: Now,
+        now: ClockReading,
         id: ReplicaId,
         descriptor: RangeDescriptor,
-        applied: Applied,
+        applied: ApplyState,
     ) {
         let range = descriptor.id;
         let mut log = match self.replicas.remove(&range) {
@@ -288,7 +295,7 @@ impl Worker {
     }
 
     /// Starts this store's replica of a range that a split in this round created.
-    pub(super) fn start_split_off(&mut self, now: Now, descriptor: RangeDescriptor) {
+    pub(super) fn start_split_off(&mut self, now: ClockReading, descriptor: RangeDescriptor) {
         let range = descriptor.id;
         let store = self.config.store;
         let Some(id) = descriptor.replica_on(store).map(|r| r.id) else {
@@ -303,7 +310,7 @@ impl Worker {
         let applied = self
             .engine
             .get(&meta::applied_key(range))
-            .and_then(|v| Applied::decode(&v))
+            .and_then(|v| ApplyState::decode(&v))
             .expect("the split wrote the new range's applied state");
         let parent_leads = self.replicas.values().any(|r| {
             r.is_leader()
@@ -323,12 +330,12 @@ impl Worker {
 
     /// Creates the ranges of a new cluster. They are durable before this returns, so the caller may
     /// promise them.
-    pub(super) fn initialise(&mut self, now: Now, descriptors: Vec<RangeDescriptor>) {
+    pub(super) fn initialise(&mut self, now: ClockReading, descriptors: Vec<RangeDescriptor>) {
         let mut batch = WriteBatch::default();
-        let applied = Applied {
+        let applied = ApplyState {
             index: INITIAL_INDEX,
             term: INITIAL_TERM,
-            ..Applied::default()
+            ..ApplyState::default()
         };
         let mut new = Vec::new();
         for d in descriptors {
@@ -354,8 +361,8 @@ impl Worker {
         self.engine.flush();
     }
 
-    fn step_snapshot(&mut self, now: Now, e: Envelope, staged: Box<dyn Staged>) {
-        let Payload::Raft(message) = e.payload else {
+    fn step_snapshot(&mut self, now: ClockReading, e: Envelope, staged: Box<dyn StagedSnapshot>) {
+        let EnvelopePayload::Raft(message) = e.payload else {
             return;
         };
         let snapshot = message.get_snapshot();
@@ -401,7 +408,7 @@ impl Worker {
         self.dirty.insert(e.range);
     }
 
-    fn gone(&mut self, now: Now, e: &Envelope) {
+    fn gone(&mut self, now: ClockReading, e: &Envelope) {
         let Some(r) = self.replicas.get(&e.range) else {
             return;
         };
@@ -429,7 +436,7 @@ impl Worker {
 
     /// Has replicas ask whether they are still members if they have heard no leader for long: they
     /// may have been removed while they were away.
-    pub(super) fn ask_whether_members(&mut self, now: Now) {
+    pub(super) fn ask_whether_members(&mut self, now: ClockReading) {
         let mut known: Option<BTreeSet<StoreId>> = None;
         let checks = self.ticks / 20;
         for r in self.replicas.values() {
@@ -445,7 +452,7 @@ impl Worker {
             }
             // A leader asks only those who get its heartbeats. Others may remember a timeline that `ctl recover` has given up.
             if r.is_leader() {
-                let ask = |(id, store)| (store, r.say(id, Payload::AmIMember));
+                let ask = |(id, store)| (store, r.say(id, EnvelopePayload::AmIMember));
                 self.outbox.extend(r.others().into_iter().map(ask));
                 continue;
             }
@@ -462,12 +469,13 @@ impl Worker {
                 .collect();
             for store in known.iter().copied().filter(|s| *s != self.config.store) {
                 let member = members.get(&store).copied().unwrap_or_default();
-                let question = r.say(member, Payload::AmIMember);
+                let question = r.say(member, EnvelopePayload::AmIMember);
                 self.outbox.push((store, question));
                 // A replica without a vote that missed its group's quiescence can't wake the group
                 // by a campaign.
                 if !r.is_quiesced() && member != ReplicaId::default() {
-                    self.outbox.push((store, r.say(member, Payload::Wake)));
+                    self.outbox
+                        .push((store, r.say(member, EnvelopePayload::Wake)));
                 }
             }
         }
@@ -475,7 +483,7 @@ impl Worker {
 
     /// Removes a replica from this store for ever (destroyed-in-order, I12). Does nothing if the
     /// replica has to replay entries first.
-    pub(super) fn destroy(&mut self, now: Now, range: RangeId) {
+    pub(super) fn destroy(&mut self, now: ClockReading, range: RangeId) {
         if self
             .replicas
             .get(&range)
@@ -559,7 +567,7 @@ impl Worker {
     }
 
     /// Bans votes for an election timeout after a restart, unless no replica can have promised anything.
-    pub(super) fn ban_votes(&mut self, now: Now) {
+    pub(super) fn ban_votes(&mut self, now: ClockReading) {
         let promised = self
             .replicas
             .values()
@@ -575,9 +583,9 @@ impl Worker {
     /// Runs `f` on one replica, for tests and drivers.
     pub fn with_replica<T>(
         &mut self,
-        now: Now,
+        now: ClockReading,
         range: RangeId,
-        f: impl FnOnce(&mut Replica, &mut Ctx<'_>) -> T,
+        f: impl FnOnce(&mut Replica, &mut ReplicaContext<'_>) -> T,
     ) -> Option<T> {
         self.wake(now, range, Wake::Admin);
         let mut ctx = ctx!(self, now);
@@ -610,6 +618,6 @@ fn reply_gone(d: &RangeDescriptor, me: ReplicaId, to: &Envelope) -> Envelope {
         to: to.from,
         epoch: d.epoch,
         bounds: None,
-        payload: Payload::Gone,
+        payload: EnvelopePayload::Gone,
     }
 }

@@ -3,13 +3,13 @@
 //! Nothing here decides anything: a worker without a stopwatch behaves the same.
 
 use super::{Stopwatch, Worker};
-use crate::event::Now;
+use crate::event::ClockReading;
 use crate::metrics::{Histogram, MessageDrop, SnapshotEvent};
 use crate::replica::Replica;
 
 impl Worker {
     /// Measures durations by `stopwatch` from now on. It uses the time scale of
-    /// [`Now::mono_ns`](crate::event::Now::mono_ns), and is asked up to six times per round.
+    /// [`ClockReading::mono_ns`](crate::event::ClockReading::mono_ns), and is asked up to six times per round.
     pub fn measure_with(&mut self, stopwatch: Stopwatch) {
         self.stopwatch = Some(stopwatch);
     }
@@ -61,7 +61,7 @@ impl Worker {
     }
 
     /// Records how long the entries have waited that the sync job `sequence` has made durable.
-    pub(super) fn measure_durable(&mut self, now: Now, sequence: u64) {
+    pub(super) fn measure_durable(&mut self, now: ClockReading, sequence: u64) {
         let metrics = &self.shared.metrics;
         while let Some(&(_, staged_ns)) = self
             .staged_before

@@ -16,11 +16,11 @@
 use super::{ctx, Worker};
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
-use crate::event::{Now, Offloaded};
+use crate::event::{ClockReading, OffloadedWork};
 use crate::log::Tombstone;
-use crate::meta::{self, MergedInto, Merging};
-use crate::replica::{Ctx, Waiter};
-use crate::wire::{Envelope, Payload};
+use crate::meta::{self, MergeRole, MergeTombstone};
+use crate::replica::{ReplicaContext, Waiter};
+use crate::wire::{Envelope, EnvelopePayload};
 use rangekv_proto::internal::admin_command::Merge;
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, ReplicaId, RequestError, StoreId};
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 impl Worker {
     /// Takes the next step of each merge in which this store takes part. `tick`: also repeats
     /// questions that may have been lost.
-    pub(super) fn drive_merges(&mut self, now: Now, tick: bool) {
+    pub(super) fn drive_merges(&mut self, now: ClockReading, tick: bool) {
         self.poked = false;
         let attending: Vec<RangeId> = self.attending.iter().copied().collect();
         for target in attending {
@@ -44,7 +44,7 @@ impl Worker {
             }
             let t = &self.replicas[&target];
             match t.merging() {
-                Some(Merging::Absorbing {
+                Some(MergeRole::Absorbing {
                     begun,
                     source,
                     source_epoch,
@@ -58,7 +58,7 @@ impl Worker {
                         self.press_on(now, target, begun, source, epoch, tick);
                     }
                 }
-                Some(Merging::Frozen { begun, .. }) if bugs::active(Bug::MergeDecidedTwice) => {
+                Some(MergeRole::Frozen { begun, .. }) if bugs::active(Bug::MergeDecidedTwice) => {
                     self.thaw_alone(now, target, *begun);
                 }
                 _ if t.unapplied().is_empty() && t.merges.asked.is_empty() => {
@@ -69,7 +69,7 @@ impl Worker {
         }
     }
 
-    fn begin_merge(&mut self, now: Now, target: RangeId, waiter: Waiter, merge: Merge) {
+    fn begin_merge(&mut self, now: ClockReading, target: RangeId, waiter: Waiter, merge: Merge) {
         let source = RangeId(merge.source);
         if source == target {
             let why = format!("range {target} can't absorb itself");
@@ -120,7 +120,14 @@ impl Worker {
     }
 
     /// `target` has aborted its merge with `source`: unfreezes `source`.
-    fn give_up(&mut self, now: Now, target: RangeId, begun: u64, source: RangeId, epoch: Epoch) {
+    fn give_up(
+        &mut self,
+        now: ClockReading,
+        target: RangeId,
+        begun: u64,
+        source: RangeId,
+        epoch: Epoch,
+    ) {
         let careless = bugs::active(Bug::AbortOfAnotherMerge);
         let frozen = self.replicas.get(&source).is_some_and(|s| s.is_frozen());
         // The target's epoch can't change while it is pinned. If it has changed, a leader has seen
@@ -151,7 +158,7 @@ impl Worker {
     /// frozen it, and commits or aborts.
     fn press_on(
         &mut self,
-        now: Now,
+        now: ClockReading,
         target: RangeId,
         begun: u64,
         source: RangeId,
@@ -221,7 +228,7 @@ impl Worker {
                     to,
                     epoch: t_epoch,
                     bounds: None,
-                    payload: Payload::AskFrozen { source, begun },
+                    payload: EnvelopePayload::AskFrozen { source, begun },
                 };
                 self.outbox.push((store, ask));
             }
@@ -229,11 +236,11 @@ impl Worker {
     }
 
     /// A planted bug: the source decides as well.
-    fn thaw_alone(&mut self, now: Now, source: RangeId, begun: u64) {
+    fn thaw_alone(&mut self, now: ClockReading, source: RangeId, begun: u64) {
         let Some(s) = self.replicas.get_mut(&source) else {
             return;
         };
-        if let (true, Some(Merging::Frozen { target, .. })) =
+        if let (true, Some(MergeRole::Frozen { target, .. })) =
             (s.may_propose_admin(), s.merging().cloned())
         {
             let until = s.drive(now, self.config.merge_timeout_ns()).until_ns;
@@ -252,7 +259,7 @@ impl Worker {
             };
             self.poked = true;
             match r.merging().cloned() {
-                Some(Merging::Frozen { target, begun, .. }) => {
+                Some(MergeRole::Frozen { target, begun, .. }) => {
                     if bugs::active(Bug::MergeDecidedTwice) {
                         self.attending.insert(range);
                     }
@@ -285,7 +292,7 @@ impl Worker {
         let Some(s) = self.replicas.get(&source) else {
             return;
         };
-        let Some(Merging::Frozen {
+        let Some(MergeRole::Frozen {
             target: t,
             begun: b,
             index,
@@ -302,7 +309,7 @@ impl Worker {
             to,
             epoch: Epoch::default(),
             bounds: None,
-            payload: Payload::Frozen {
+            payload: EnvelopePayload::Frozen {
                 begun,
                 index: *index,
             },
@@ -311,23 +318,32 @@ impl Worker {
     }
 
     /// Handles messages about merges.
-    pub(super) fn merge_message(&mut self, now: Now, from_store: StoreId, e: &Envelope) {
+    pub(super) fn merge_message(&mut self, now: ClockReading, from_store: StoreId, e: &Envelope) {
         match e.payload {
-            Payload::AskFrozen { source, begun } => {
+            EnvelopePayload::AskFrozen { source, begun } => {
                 self.report_frozen(source, e.range, begun, (from_store, e.from), e.to);
             }
-            Payload::Frozen { begun, index } => self.frozen_at(now, from_store, e, begun, index),
-            Payload::Merged { target, member } => self.was_merged(now, e, target, member),
+            EnvelopePayload::Frozen { begun, index } => {
+                self.frozen_at(now, from_store, e, begun, index)
+            }
+            EnvelopePayload::Merged { target, member } => self.was_merged(now, e, target, member),
             _ => {}
         }
     }
 
-    fn frozen_at(&mut self, now: Now, from: StoreId, e: &Envelope, begun: u64, index: u64) {
+    fn frozen_at(
+        &mut self,
+        now: ClockReading,
+        from: StoreId,
+        e: &Envelope,
+        begun: u64,
+        index: u64,
+    ) {
         let timeout = self.config.merge_timeout_ns();
         let Some(t) = self.replicas.get_mut(&e.range) else {
             return;
         };
-        let current = matches!(t.merging(), Some(Merging::Absorbing { begun: b, aborted: false, .. })
+        let current = matches!(t.merging(), Some(MergeRole::Absorbing { begun: b, aborted: false, .. })
             if *b == begun);
         if current && t.id == e.to && t.is_leader() {
             t.drive(now, timeout).frozen.insert(from, index);
@@ -340,7 +356,7 @@ impl Worker {
     ///
     /// A member has the freeze of that merge in its log, since the merge waited for that. Only this message can tell
     /// the replica that the entry is committed, as the range has no leader any more.
-    fn was_merged(&mut self, now: Now, e: &Envelope, target: RangeId, member: bool) {
+    fn was_merged(&mut self, now: ClockReading, e: &Envelope, target: RangeId, member: bool) {
         let Some(r) = self.replicas.get_mut(&e.range) else {
             return;
         };
@@ -354,7 +370,7 @@ impl Worker {
             return;
         }
         let needless = match r.merging().cloned() {
-            Some(Merging::Frozen {
+            Some(MergeRole::Frozen {
                 target: t, begun, ..
             }) if t == target => !self.will_absorb(target, begun),
             // It may be frozen for an earlier merge, which was given up after this replica was removed.
@@ -370,7 +386,7 @@ impl Worker {
     fn will_absorb(&self, target: RangeId, begun: u64) -> bool {
         match self.replicas.get(&target) {
             Some(t) if t.descriptor.is_some() => {
-                let absorbing = matches!(t.merging(), Some(Merging::Absorbing { begun: b, .. })
+                let absorbing = matches!(t.merging(), Some(MergeRole::Absorbing { begun: b, .. })
                     if *b == begun);
                 absorbing || t.applied.index < begun
             }
@@ -380,8 +396,12 @@ impl Worker {
     }
 
     /// Answers a message for a range that was merged here.
-    pub(super) fn reply_merged(&mut self, to: StoreId, e: &Envelope, merged: &MergedInto) {
-        if !matches!(e.payload, Payload::Raft(_) | Payload::AmIMember) || to == StoreId(0) {
+    pub(super) fn reply_merged(&mut self, to: StoreId, e: &Envelope, merged: &MergeTombstone) {
+        if !matches!(
+            e.payload,
+            EnvelopePayload::Raft(_) | EnvelopePayload::AmIMember
+        ) || to == StoreId(0)
+        {
             return;
         }
         let answer = Envelope {
@@ -390,7 +410,7 @@ impl Worker {
             to: e.from,
             epoch: merged.source.epoch,
             bounds: None,
-            payload: Payload::Merged {
+            payload: EnvelopePayload::Merged {
                 target: merged.target,
                 member: merged.source.replicas.iter().any(|r| r.id == e.from),
             },
@@ -416,7 +436,7 @@ impl Worker {
     }
 
     /// Applies commits of merges whose source has caught up on this store.
-    pub(super) fn absorb_waiting(&mut self, now: Now) {
+    pub(super) fn absorb_waiting(&mut self, now: ClockReading) {
         let attending: Vec<RangeId> = self.attending.iter().copied().collect();
         for target in attending {
             while self.absorb_next(now, target) {}
@@ -424,7 +444,7 @@ impl Worker {
     }
 
     /// Absorbs a range if the next entry of `target` is the commit of a merge. Returns whether it did.
-    fn absorb_next(&mut self, now: Now, target: RangeId) -> bool {
+    fn absorb_next(&mut self, now: ClockReading, target: RangeId) -> bool {
         let Some(commit) = self.replicas.get(&target).and_then(|t| t.next_commit()) else {
             return false;
         };
@@ -448,7 +468,7 @@ impl Worker {
             return false;
         }
         assert!(
-            matches!(s.merging(), Some(Merging::Frozen { target: t, begun, index })
+            matches!(s.merging(), Some(MergeRole::Frozen { target: t, begun, index })
                 if (*t, *begun, *index) == (target, commit.begun, commit.frozen_at)),
             "range {target} absorbs range {source} by {commit:?}, which is {:?}",
             s.merging()
@@ -485,9 +505,9 @@ impl Worker {
     }
 
     /// Cuts off the readers of a replica that is about to be absorbed.
-    fn take_out(&mut self, target: RangeId, source: RangeId) -> MergedInto {
+    fn take_out(&mut self, target: RangeId, source: RangeId) -> MergeTombstone {
         let s = self.replicas.get(&source).expect("the caller has seen it");
-        let merged = MergedInto {
+        let merged = MergeTombstone {
             target,
             replica: s.id,
             source: s.descriptor.clone().expect("a frozen range has bounds"),
@@ -497,7 +517,7 @@ impl Worker {
     }
 
     /// Removes an absorbed replica. Its log is kept until the merge is durable.
-    fn release_merged(&mut self, merged: MergedInto, union: &RangeDescriptor) {
+    fn release_merged(&mut self, merged: MergeTombstone, union: &RangeDescriptor) {
         let source = merged.source.id;
         let mut s = self.replicas.remove(&source).expect("it was taken out");
         s.refuse_waiting(&RequestError::EpochNotMatch {
@@ -521,7 +541,7 @@ impl Worker {
             return true;
         };
         let Some(d) = &r.descriptor else { return true };
-        matches!(r.merging(), Some(Merging::Frozen { target, .. }) if *target == snapshot.id)
+        matches!(r.merging(), Some(MergeRole::Frozen { target, .. }) if *target == snapshot.id)
             && snapshot.contains(&d.start)
             && snapshot.epoch.version > d.epoch.version
     }
@@ -547,7 +567,8 @@ impl Worker {
             }
             let t = self.replicas.get_mut(&target).expect("seen above");
             let installation = t.offload_install(&self.engine);
-            self.offloaded.extend(installation.map(Offloaded::Install));
+            self.offloaded
+                .extend(installation.map(OffloadedWork::Install));
             if t.is_installing() {
                 self.installing.insert(target);
             }
@@ -570,7 +591,7 @@ impl Worker {
     }
 
     /// Restores the merged ranges after a restart. What the state engine has of them then is durable.
-    pub(super) fn recover_merged(&mut self, merged: Vec<MergedInto>) {
+    pub(super) fn recover_merged(&mut self, merged: Vec<MergeTombstone>) {
         for m in merged {
             let range = m.source.id;
             // A tombstone may be that of an earlier replica.

@@ -17,32 +17,32 @@
 
 mod assignments;
 mod backup;
-mod truncate;
 mod lifecycle;
 mod measure;
 mod merge;
 mod quiesce;
 mod recovery;
 pub mod stall;
+mod truncate;
 
-pub use assignments::{SecondaryWorker, Turn};
+pub use assignments::{AssignedRound, SecondaryWorker};
 pub use recovery::StartError;
 
 use self::assignments::Assignments;
 use self::measure::{lap, observe};
-use self::quiesce::Neighbours;
+use self::quiesce::PeerStores;
 use crate::bugs::{self, Bug};
-use crate::clocks::Clocks;
-use crate::config::{Config, DrawElectionTicks};
+use crate::clocks::ClusterClock;
+use crate::config::{Config, ElectionTimeoutSource};
 use crate::engine::{StateEngine, WriteBatch};
-use crate::event::{Event, Now, Offloaded, Outbox};
+use crate::event::{ClockReading, Event, OffloadedWork, Outbox};
 use crate::log::{GroupLog, SharedLog, SyncJob, Tombstone};
-use crate::meta::{MergedInto, Merging};
+use crate::meta::{MergeRole, MergeTombstone};
 use crate::metrics::{MessageDrop, Refusal, SnapshotEvent, Wake};
-use crate::notices::{self, Named};
-use crate::replica::ready::Round;
-use crate::replica::txn::Orphan;
-use crate::replica::{Completions, Ctx, Replica, Waiter, NEW};
+use crate::notices::{self, WrittenKeys};
+use crate::replica::ready::RoundOutput;
+use crate::replica::txn::OrphanedAttempt;
+use crate::replica::{Completions, Replica, ReplicaContext, Waiter, NEW};
 use crate::shared::StoreShared;
 use crate::timing;
 use crate::trace::Traces;
@@ -81,7 +81,9 @@ impl Evaluators {
     /// The lock key of a record of any model, see [`Evaluator::lock_key`]. Each model returns other models' records unchanged.
     pub fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
         let lock_keys = self.0.values().map(|model| model.lock_key(record));
-        lock_keys.min_by_key(|lock_key| lock_key.len()).unwrap_or(record)
+        lock_keys
+            .min_by_key(|lock_key| lock_key.len())
+            .unwrap_or(record)
     }
 }
 
@@ -113,7 +115,7 @@ pub struct GroupView<D = RangeDescriptor> {
     /// The end of the lease as other threads see it, on the monotonic clock; 0 = none.
     pub lease_until_ns: u64,
     /// The range's role in a merge, if it has one.
-    pub merging: Option<Merging>,
+    pub merging: Option<MergeRole>,
     /// Whether bounds and members must stay as they are, for a merge or a large write.
     pub pinned: bool,
     /// Whether it sends no heartbeats and counts no ticks, since there is nothing to do.
@@ -124,7 +126,7 @@ pub struct GroupView<D = RangeDescriptor> {
 
 impl<D> GroupView<D> {
     #[inline]
-    fn new(r: &Replica, descriptor: Option<D>, now: Now) -> Self {
+    fn new(r: &Replica, descriptor: Option<D>, now: ClockReading) -> Self {
         GroupView {
             range: r.range,
             replica: r.id,
@@ -156,15 +158,15 @@ const AT_WORK_NS: u64 = 500_000_000;
 /// The owner of a store's replicas, which handles their events and runs their rounds.
 pub struct Worker {
     config: Config,
-    timeouts: timing::Changes,
-    draw: DrawElectionTicks,
+    timeouts: timing::TimeoutChanges,
+    draw: ElectionTimeoutSource,
     engine: Arc<dyn StateEngine>,
     log: Arc<SharedLog>,
     /// Held while a round's batch is written: marks and the write buffer have one writer at a time.
     applying: Arc<Mutex<()>>,
     assignments: Assignments,
     /// When the last round ended, or that of a worker from which replicas have come.
-    latest: Now,
+    latest: ClockReading,
     /// It has only borrowed its replicas.
     is_secondary: bool,
     shared: Arc<StoreShared>,
@@ -178,8 +180,8 @@ pub struct Worker {
     dirty: BTreeSet<RangeId>,
     /// Replicas that are not quiesced, and so are ticked.
     awake: BTreeSet<RangeId>,
-    neighbours: Neighbours,
-    clocks: Clocks,
+    neighbours: PeerStores,
+    clocks: ClusterClock,
     /// Stores that have asked for votes since the last round.
     candidates: BTreeSet<StoreId>,
     outbox: Vec<(StoreId, Envelope)>,
@@ -198,12 +200,12 @@ pub struct Worker {
     /// The log needs a sync in this round to remove segments.
     wants_sync: bool,
     /// Ranges that were merged into others on this store.
-    merged: BTreeMap<RangeId, MergedInto>,
+    merged: BTreeMap<RangeId, MergeTombstone>,
     /// Merged ranges whose log is kept, since a crash may bring them back.
     unburied: BTreeSet<RangeId>,
     in_round: bool,
     /// How far this round's log is durable.
-    durable: Durable,
+    durable: RoundDurability,
     /// Ranges with Readys that wait for a sync on another thread.
     unsynced: BTreeSet<RangeId>,
     next_tick_ns: u64,
@@ -212,9 +214,9 @@ pub struct Worker {
     /// Stores whose disks are almost full, perhaps including this one.
     full_stores: BTreeSet<StoreId>,
     /// Work for other threads. It leaves with the next outbox.
-    offloaded: Vec<Offloaded>,
+    offloaded: Vec<OffloadedWork>,
     /// Transactions that somebody should end.
-    orphans: Vec<Orphan>,
+    orphans: Vec<OrphanedAttempt>,
     draining: bool,
     durable_generation: Option<u64>,
     /// The size of the store's data, as last measured.
@@ -225,7 +227,7 @@ pub struct Worker {
     /// Measures durations. They decide nothing.
     stopwatch: Option<Stopwatch>,
     /// Events handled since the last round began.
-    taken: Taken,
+    taken: EventCounts,
     /// When the time was last computed by a majority's clocks, monotonic ns.
     reckoned_ns: u64,
     /// When this round's entries were staged, monotonic ns.
@@ -238,7 +240,7 @@ pub struct Worker {
 
 /// The durability of a round's log writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Durable {
+enum RoundDurability {
     /// Everything that must be durable is.
     Yes,
     /// A sync is needed: [`Worker::sync`] or [`Worker::sync_later`] comes next.
@@ -257,7 +259,7 @@ const STALL_NS: u64 = 200_000_000;
 
 /// Events since the last round.
 #[derive(Default)]
-struct Taken {
+struct EventCounts {
     events: u64,
     requests: u64,
     began_ns: u64,
@@ -265,7 +267,7 @@ struct Taken {
 
 macro_rules! ctx {
     ($self:ident, $now:expr) => {
-        Ctx {
+        ReplicaContext {
             now: $now,
             time_ms: $self.shared.time_ms($now),
             config: &$self.config,
@@ -291,7 +293,7 @@ use ctx;
 impl Worker {
     /// Handles one event. May evaluate, step raft and queue messages. Nothing leaves before the
     /// next round, except responses that need no round.
-    pub fn handle(&mut self, now: Now, event: Event) {
+    pub fn handle(&mut self, now: ClockReading, event: Event) {
         assert!(!self.in_round, "no event between the halves of a round");
         if self.taken.events == 0 {
             self.taken.began_ns = now.mono_ns;
@@ -378,7 +380,7 @@ impl Worker {
         }
     }
 
-    fn snapshot_sent(&mut self, now: Now, range: RangeId, to: ReplicaId, ok: bool) {
+    fn snapshot_sent(&mut self, now: ClockReading, range: RangeId, to: ReplicaId, ok: bool) {
         let (event, status) = if ok {
             (SnapshotEvent::Sent, raft::SnapshotStatus::Finish)
         } else {
@@ -410,7 +412,13 @@ impl Worker {
         }
     }
 
-    fn request(&mut self, now: Now, request: Request, sink: Arc<dyn ReplySink>, token: u64) {
+    fn request(
+        &mut self,
+        now: ClockReading,
+        request: Request,
+        sink: Arc<dyn ReplySink>,
+        token: u64,
+    ) {
         let range = request.range;
         self.taken.requests += 1;
         self.note_contact(range);
@@ -441,7 +449,7 @@ impl Worker {
 
     /// The first half of a round, up to the log write. Messages in `out` may leave at once. Returns
     /// whether [`sync`](Self::sync) must come before [`finish_round`](Self::finish_round).
-    pub fn begin_round(&mut self, now: Now, out: &mut Outbox) -> bool {
+    pub fn begin_round(&mut self, now: ClockReading, out: &mut Outbox) -> bool {
         assert!(!self.in_round, "a round within a round");
         self.in_round = true;
         complete(&mut self.answers, out);
@@ -459,10 +467,10 @@ impl Worker {
 
         let dirty: Vec<RangeId> = std::mem::take(&mut self.dirty).into_iter().collect();
         let mut ctx = ctx!(self, now);
-        let mut round = Round {
+        let mut round = RoundOutput {
             batch: WriteBatch::default(),
             marks: Vec::new(),
-            written: Named::default(),
+            written: WrittenKeys::default(),
             completions: Vec::new(),
             log: &self.log,
             out,
@@ -523,9 +531,9 @@ impl Worker {
             must_sync = true;
         }
         self.durable = if must_sync {
-            Durable::Wanted
+            RoundDurability::Wanted
         } else {
-            Durable::Yes
+            RoundDurability::Yes
         };
         if !taking_part.is_empty() {
             let groups = taking_part.len() as u64;
@@ -542,12 +550,12 @@ impl Worker {
     /// Makes the round's log write durable, and everything that other threads have not synced yet.
     /// Blocks. A failure ends the process: the kernel has dropped the pages, and a second sync
     /// would report success (failed-sync-is-fatal).
-    pub fn sync(&mut self, now: Now) {
+    pub fn sync(&mut self, now: ClockReading) {
         assert!(self.in_round, "sync outside a round");
-        if self.durable != Durable::Already && !bugs::active(Bug::ReplyBeforeSync) {
+        if self.durable != RoundDurability::Already && !bugs::active(Bug::ReplyBeforeSync) {
             self.sync_log();
         }
-        self.durable = Durable::Yes;
+        self.durable = RoundDurability::Yes;
         for range in std::mem::take(&mut self.unsynced) {
             if let Some(r) = self.replicas.get_mut(&range) {
                 r.persisted_in_round(now);
@@ -562,7 +570,7 @@ impl Worker {
     pub fn sync_later(&mut self) -> Option<SyncJob> {
         assert_eq!(
             self.durable,
-            Durable::Wanted,
+            RoundDurability::Wanted,
             "a sync that nobody waits for"
         );
         if !self.after_sync.is_empty() || !self.is_plain(&self.dirty) {
@@ -570,10 +578,10 @@ impl Worker {
         }
         let job = self.log.lock().sync_job();
         let Some(job) = job.unwrap_or_else(|e| crate::fatal("syncing the raft log", &e)) else {
-            self.durable = Durable::Already;
+            self.durable = RoundDurability::Already;
             return None;
         };
-        self.durable = Durable::Later(job.sequence);
+        self.durable = RoundDurability::Later(job.sequence);
         let staged_ns = self.staged_ns.take();
         self.staged_before.push_back((job.sequence, staged_ns));
         self.traces.syncs(job.sequence);
@@ -588,7 +596,7 @@ impl Worker {
     }
 
     /// A job of [`sync_later`](Self::sync_later) has succeeded.
-    fn synced(&mut self, now: Now, sequence: u64, took_ns: u64) {
+    fn synced(&mut self, now: ClockReading, sequence: u64, took_ns: u64) {
         let recorded = self.log.lock().synced(sequence);
         recorded.unwrap_or_else(|e| crate::fatal("truncating the raft log", &e));
         self.measure_job(took_ns);
@@ -596,7 +604,7 @@ impl Worker {
     }
 
     /// The log is durable up to `sequence`.
-    fn is_durable(&mut self, now: Now, sequence: u64) {
+    fn is_durable(&mut self, now: ClockReading, sequence: u64) {
         self.measure_durable(now, sequence);
         let replicas = &mut self.replicas;
         let dirty = &mut self.dirty;
@@ -611,22 +619,22 @@ impl Worker {
     }
 
     /// The second half: acknowledges durable entries, and applies what is committed by that.
-    pub fn finish_round(&mut self, now: Now, out: &mut Outbox) {
+    pub fn finish_round(&mut self, now: ClockReading, out: &mut Outbox) {
         assert!(self.in_round, "finish_round without begin_round");
-        let durable = std::mem::replace(&mut self.durable, Durable::Yes);
+        let durable = std::mem::replace(&mut self.durable, RoundDurability::Yes);
         assert!(
-            !matches!(durable, Durable::Wanted | Durable::Already),
+            !matches!(durable, RoundDurability::Wanted | RoundDurability::Already),
             "finish_round without sync"
         );
         let later = match durable {
-            Durable::Later(sequence) => Some(sequence),
+            RoundDurability::Later(sequence) => Some(sequence),
             _ => None,
         };
         let mut ctx = ctx!(self, now);
-        let mut round = Round {
+        let mut round = RoundOutput {
             batch: WriteBatch::default(),
             marks: Vec::new(),
-            written: Named::default(),
+            written: WrittenKeys::default(),
             completions: Vec::new(),
             log: &self.log,
             out,
@@ -688,7 +696,7 @@ impl Worker {
     }
 
     /// Sends the messages that waited for this round's sync.
-    fn send_synced(&mut self, now: Now, out: &mut Outbox) {
+    fn send_synced(&mut self, now: ClockReading, out: &mut Outbox) {
         for (to, envelope) in std::mem::take(&mut self.after_sync) {
             if to == self.config.store {
                 self.envelope(now, to, envelope, None);
@@ -704,7 +712,7 @@ impl Worker {
     }
 
     /// Ticks never come in bursts: after a stall the next tick is a whole interval away.
-    fn tick(&mut self, now: Now) -> bool {
+    fn tick(&mut self, now: ClockReading) -> bool {
         if now.mono_ns < self.next_tick_ns {
             return false;
         }
@@ -765,7 +773,7 @@ impl Worker {
     }
 
     /// Takes the next step towards the cluster's election timeout.
-    fn follow_setting(&mut self, now: Now) {
+    fn follow_setting(&mut self, now: ClockReading) {
         let timing = self.timeouts.next(self.config.timing, now.mono_ns);
         if std::mem::replace(&mut self.config.timing, timing) != timing {
             self.replicas
@@ -785,7 +793,7 @@ impl Worker {
     }
 
     /// All replicas, those assigned to secondary workers included, by range id.
-    pub fn groups(&self, now: Now) -> Vec<GroupView> {
+    pub fn groups(&self, now: ClockReading) -> Vec<GroupView> {
         let mut all = Vec::new();
         self.each_replica(|r| all.push(GroupView::new(r, r.descriptor.clone(), now)));
         all.sort_by_key(|group| group.range);
@@ -793,7 +801,11 @@ impl Worker {
     }
 
     /// Visits the same as [`groups`](Self::groups), but unsorted and without copies of the descriptors.
-    pub fn each_group(&self, now: Now, mut visit: impl FnMut(&GroupView<&RangeDescriptor>)) {
+    pub fn each_group(
+        &self,
+        now: ClockReading,
+        mut visit: impl FnMut(&GroupView<&RangeDescriptor>),
+    ) {
         self.each_replica(|r| visit(&GroupView::new(r, r.descriptor.as_ref(), now)));
     }
 
@@ -818,7 +830,7 @@ impl Worker {
         let d = r.descriptor.as_ref()?;
         let mut hash = crc32fast::Hasher::new();
         hash.update(&d.encode());
-        hash.update(&r.merging().map(Merging::encode).unwrap_or_default());
+        hash.update(&r.merging().map(MergeRole::encode).unwrap_or_default());
         let mut low = 0xcbf2_9ce4_8422_2325u64 ^ r.applied.index;
         for (start, end) in crate::meta::spans(d).all() {
             self.engine.scan(&start, &end, &mut |k, v| {
@@ -888,7 +900,11 @@ impl Worker {
 
 /// Step 5: makes applied state visible, then releases the replies that waited for it
 /// (applied-before-acknowledged, E7). Returns whether there was anything to write.
-fn write_batch(ctx: &mut Ctx<'_>, round: &mut Round<'_>, applying: &Mutex<()>) -> bool {
+fn write_batch(
+    ctx: &mut ReplicaContext<'_>,
+    round: &mut RoundOutput<'_>,
+    applying: &Mutex<()>,
+) -> bool {
     let wrote = !round.batch.is_empty();
     if wrote {
         let alone = applying.lock();

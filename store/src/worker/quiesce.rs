@@ -18,14 +18,14 @@
 use super::Worker;
 use crate::bugs::{self, Bug};
 use crate::config::Config;
-use crate::event::{Now, Outbox};
+use crate::event::{ClockReading, Outbox};
 use crate::locks::Attempt;
 use crate::metrics::Wake;
-use crate::replica::quiesce::QuietAt;
+use crate::replica::quiesce::QuiescePoint;
 use crate::replica::txn::GatewayState;
 use crate::replica::Replica;
-use crate::shared::Presence;
-use crate::wire::{Envelope, Payload};
+use crate::shared::PeerLiveness;
+use crate::wire::{Envelope, EnvelopePayload};
 use raft::eraftpb::{Message, MessageType};
 use rangekv_proto::{RangeId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ pub(super) const ASK_EVERY_CHECKS: u64 = 15;
 
 /// This store's view of another store.
 #[derive(Default)]
-pub(super) struct Neighbour {
+pub(super) struct PeerStore {
     /// Ticks since the store was last heard.
     silent_ticks: usize,
     /// For so many more ticks its process is suspected to be dead.
@@ -55,20 +55,20 @@ pub(super) struct Neighbour {
     leaving: bool,
 }
 
-pub(super) type Neighbours = BTreeMap<StoreId, Neighbour>;
+pub(super) type PeerStores = BTreeMap<StoreId, PeerStore>;
 
 /// Whether the store was heard within an election timeout.
-pub(super) fn is_live(neighbours: &Neighbours, store: StoreId) -> bool {
+pub(super) fn is_live(neighbours: &PeerStores, store: StoreId) -> bool {
     neighbours.get(&store).is_some_and(|n| n.live)
 }
 
 /// For how many ticks a store, or a leader on it, may be silent.
-pub(super) fn timeout(neighbours: &Neighbours, config: &Config, store: Option<StoreId>) -> usize {
+pub(super) fn timeout(neighbours: &PeerStores, config: &Config, store: Option<StoreId>) -> usize {
     let neighbour = store.and_then(|store| neighbours.get(&store));
     neighbour.map_or(config.timing.timeout, |it| it.timeout(config))
 }
 
-impl Neighbour {
+impl PeerStore {
     fn timeout(&self, config: &Config) -> usize {
         match self.suspected_ticks {
             0 => config.timing.timeout,
@@ -78,7 +78,7 @@ impl Neighbour {
 }
 
 /// Whether the store has announced that it is about to stop.
-pub(super) fn is_leaving(neighbours: &Neighbours, store: StoreId) -> bool {
+pub(super) fn is_leaving(neighbours: &PeerStores, store: StoreId) -> bool {
     neighbours.get(&store).is_some_and(|n| n.leaving)
 }
 
@@ -89,7 +89,7 @@ const OVERTAKEN_OFTEN_NS: u64 = 500_000_000;
 
 /// What is known of the process that has begun an attempt, of which this store has known since `since_ns`.
 pub(super) fn gateway(
-    neighbours: &Neighbours,
+    neighbours: &PeerStores,
     config: &Config,
     attempt: Attempt,
     since_ns: u64,
@@ -121,7 +121,7 @@ pub(super) fn gateway(
 
 impl Worker {
     /// Notes that something arrived from `store`.
-    pub(super) fn heard(&mut self, now: Now, store: StoreId) {
+    pub(super) fn heard(&mut self, now: ClockReading, store: StoreId) {
         let neighbour = self.neighbours.entry(store).or_default();
         neighbour.silent_ticks = 0;
         neighbour.heard_ns = now.mono_ns;
@@ -136,8 +136,13 @@ impl Worker {
     /// The sender shares a range with this store. If no such range is known here, a replica is still to be created on
     /// this store. Then only an answer tells that replica's leader, which may be quiesced, that it can be created. The
     /// answer is not a keepalive itself, or two stores that share nothing would answer each other for ever.
-    pub(super) fn keepalive_from(&mut self, now: Now, store: StoreId, keepalive: &Payload) {
-        let Payload::Keepalive {
+    pub(super) fn keepalive_from(
+        &mut self,
+        now: ClockReading,
+        store: StoreId,
+        keepalive: &EnvelopePayload,
+    ) {
+        let EnvelopePayload::Keepalive {
             boot_id,
             leaving,
             clock_ms,
@@ -148,7 +153,8 @@ impl Worker {
         };
         let shares = |r: &Replica| r.others().iter().any(|(_, s)| *s == store);
         if !self.replicas.values().any(shares) {
-            self.outbox.push((store, Envelope::of_store(Payload::Wake)));
+            self.outbox
+                .push((store, Envelope::of_store(EnvelopePayload::Wake)));
         }
         let neighbour = self.neighbours.entry(store).or_default();
         let known = neighbour.boot_id.replace(boot_id);
@@ -172,7 +178,7 @@ impl Worker {
     }
 
     /// The connection to `store` has ended.
-    pub(super) fn suspect(&mut self, now: Now, store: StoreId) {
+    pub(super) fn suspect(&mut self, now: ClockReading, store: StoreId) {
         let neighbour = self.neighbours.entry(store).or_default();
         neighbour.disconnected_ns = Some(now.mono_ns);
         // A connection that ends after a silence was given up, and says nothing new.
@@ -182,7 +188,7 @@ impl Worker {
     }
 
     /// Counts one tick for all stores, and sends keepalives when they are due.
-    pub(super) fn tick_neighbours(&mut self, now: Now) {
+    pub(super) fn tick_neighbours(&mut self, now: ClockReading) {
         let mut silent = Vec::new();
         for (store, n) in &mut self.neighbours {
             n.silent_ticks += 1;
@@ -212,14 +218,14 @@ impl Worker {
             self.count_replicas();
             // A silent store whose replicas have moved away has no reason to speak when it is back.
             let is_silent =
-                |store: &StoreId| self.shared.presence(*store) == Some(Presence::Silent);
+                |store: &StoreId| self.shared.presence(*store) == Some(PeerLiveness::Silent);
             if self.neighbours.keys().any(is_silent) {
                 self.publish_presence();
             }
         }
     }
 
-    fn send_keepalives(&mut self, now: Now) {
+    fn send_keepalives(&mut self, now: ClockReading) {
         let stores = self.sharing();
         self.clocks.ask(&stores);
         for store in stores {
@@ -233,8 +239,8 @@ impl Worker {
         all.map(|(_, store)| store).collect()
     }
 
-    fn keepalive(&self, now: Now) -> Envelope {
-        Envelope::of_store(Payload::Keepalive {
+    fn keepalive(&self, now: ClockReading) -> Envelope {
+        Envelope::of_store(EnvelopePayload::Keepalive {
             boot_id: self.config.boot_id,
             leaving: self.draining,
             clock_ms: now.wall_ms,
@@ -244,14 +250,14 @@ impl Worker {
 
     /// Sends this store's clock to each store that asked for votes, in the same frame as the answer. So a new leader
     /// has heard the clocks of a majority.
-    pub(super) fn tell_candidates(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn tell_candidates(&mut self, now: ClockReading, out: &mut Outbox) {
         for store in std::mem::take(&mut self.candidates) {
             out.envelopes.push((store, self.keepalive(now)));
         }
     }
 
     /// Computes the time by a majority's clocks, and publishes it. A secondary worker hears no clocks.
-    pub(super) fn reckon_time(&mut self, now: Now) {
+    pub(super) fn reckon_time(&mut self, now: ClockReading) {
         if self.is_secondary {
             return;
         }
@@ -273,7 +279,7 @@ impl Worker {
     }
 
     /// This store is about to stop. Tells the other stores, so that they hand it no leadership.
-    pub(super) fn leave(&mut self, now: Now) {
+    pub(super) fn leave(&mut self, now: ClockReading) {
         self.draining = true;
         self.send_keepalives(now);
         self.wake_leaders(now);
@@ -282,20 +288,20 @@ impl Worker {
     /// Publishes how the other stores are.
     fn publish_presence(&self) {
         let sharing = self.sharing();
-        let presence = |(store, n): (&StoreId, &Neighbour)| match (n.live, n.leaving) {
-            (true, false) => Some((*store, Presence::Heard)),
-            (true, true) => Some((*store, Presence::Leaving)),
+        let presence = |(store, n): (&StoreId, &PeerStore)| match (n.live, n.leaving) {
+            (true, false) => Some((*store, PeerLiveness::Heard)),
+            (true, true) => Some((*store, PeerLiveness::Leaving)),
             // The others have no reason to speak.
             (false, _) => sharing
                 .contains(store)
-                .then_some((*store, Presence::Silent)),
+                .then_some((*store, PeerLiveness::Silent)),
         };
         self.shared
             .set_presence(self.neighbours.iter().filter_map(presence).collect());
     }
 
     /// Wakes the followers of leaders on `store`, and the leaders that hear no quorum any more.
-    fn store_is_silent(&mut self, now: Now, store: StoreId) {
+    fn store_is_silent(&mut self, now: ClockReading, store: StoreId) {
         let neighbours = &self.neighbours;
         let concerned = |r: &&Replica| match r.leader_store() {
             Some(leader) => leader == store && !bugs::active(Bug::DeafQuiescence),
@@ -321,7 +327,7 @@ impl Worker {
     }
 
     /// Wakes the leaders that have a replica on `store`: it may lag, or know no leader.
-    fn store_is_back(&mut self, now: Now, store: StoreId) {
+    fn store_is_back(&mut self, now: ClockReading, store: StoreId) {
         let has_replica = |r: &&Replica| r.others().iter().any(|(_, s)| *s == store);
         let wake: Vec<RangeId> = self
             .quiesced()
@@ -335,7 +341,7 @@ impl Worker {
     }
 
     /// Wakes all leaders.
-    pub(super) fn wake_leaders(&mut self, now: Now) {
+    pub(super) fn wake_leaders(&mut self, now: ClockReading) {
         let leaders = self.quiesced().filter(|r| r.is_leader());
         let wake: Vec<RangeId> = leaders.map(|r| r.range).collect();
         for range in wake {
@@ -349,14 +355,14 @@ impl Worker {
 
     /// Wakes a replica if it is quiesced. Its election clock shows how long its leader's store has
     /// been silent.
-    pub(super) fn wake(&mut self, now: Now, range: RangeId, why: Wake) {
+    pub(super) fn wake(&mut self, now: ClockReading, range: RangeId, why: Wake) {
         let leader = self.replicas.get(&range).and_then(Replica::leader_store);
         let neighbour = leader.and_then(|store| self.neighbours.get(&store));
         let silent = neighbour.map_or(0, |n| n.silent_ticks);
         self.wake_after(now, range, why, silent);
     }
 
-    fn wake_after(&mut self, now: Now, range: RangeId, why: Wake, elapsed_ticks: usize) {
+    fn wake_after(&mut self, now: ClockReading, range: RangeId, why: Wake, elapsed_ticks: usize) {
         let Some(r) = self.replicas.get_mut(&range) else {
             return;
         };
@@ -371,7 +377,7 @@ impl Worker {
 
     /// Wakes a replica before a message is stepped into it. If the message is not from its leader,
     /// the replica also wakes its leader.
-    pub(super) fn wake_for(&mut self, now: Now, range: RangeId, message: &Message) {
+    pub(super) fn wake_for(&mut self, now: ClockReading, range: RangeId, message: &Message) {
         let Some(r) = self.replicas.get(&range) else {
             return;
         };
@@ -396,7 +402,7 @@ impl Worker {
     }
 
     /// Has a replica that has handled an event take part in the next round. Wakes it if it is a quiesced leader with work.
-    pub(super) fn after_event(&mut self, now: Now, range: RangeId, why: Wake) {
+    pub(super) fn after_event(&mut self, now: ClockReading, range: RangeId, why: Wake) {
         self.dirty.insert(range);
         let disturbed = |r: &Replica| r.is_disturbed(now);
         if self.replicas.get(&range).is_some_and(disturbed) {
@@ -406,7 +412,7 @@ impl Worker {
 
     /// Wakes such leaders among all replicas of the round that begins. The merge of another range may have
     /// proposed an entry, for instance.
-    pub(super) fn wake_all_disturbed(&mut self, now: Now) {
+    pub(super) fn wake_all_disturbed(&mut self, now: ClockReading) {
         let disturbed = |range: &&RangeId| {
             let replica = self.replicas.get(range);
             replica.is_some_and(|r| r.is_disturbed(now))
@@ -423,12 +429,13 @@ impl Worker {
         };
         if let Some(store) = r.leader_store().filter(|s| is_live(&self.neighbours, *s)) {
             let leader = rangekv_proto::ReplicaId(r.raw.raft.leader_id);
-            self.outbox.push((store, r.say(leader, Payload::Wake)));
+            self.outbox
+                .push((store, r.say(leader, EnvelopePayload::Wake)));
         }
     }
 
     /// Another replica of the group asks this one to wake.
-    pub(super) fn asked_to_wake(&mut self, now: Now, e: &Envelope) {
+    pub(super) fn asked_to_wake(&mut self, now: ClockReading, e: &Envelope) {
         let addressed = |r: &Replica| r.id == e.to && r.is_quiesced();
         if self.replicas.get(&e.range).is_some_and(addressed) {
             self.ask_leader_to_wake(e.range);
@@ -437,7 +444,7 @@ impl Worker {
     }
 
     /// A leader has quiesced its group.
-    pub(super) fn told_to_quiesce(&mut self, now: Now, e: &Envelope, at: QuietAt) {
+    pub(super) fn told_to_quiesce(&mut self, now: ClockReading, e: &Envelope, at: QuiescePoint) {
         let Some(r) = self.replicas.get_mut(&e.range) else {
             return;
         };
@@ -449,7 +456,7 @@ impl Worker {
     }
 
     /// Quiesces all groups that may be quiesced.
-    pub(super) fn quiesce_idle(&mut self, now: Now) {
+    pub(super) fn quiesce_idle(&mut self, now: ClockReading) {
         let neighbours = &self.neighbours;
         let is_live = |store: StoreId| is_live(neighbours, store);
         let mut quiesced = Vec::new();

@@ -15,16 +15,16 @@
 //! - The log has a tombstone of this replica: its destruction is finished.
 //! - The state says that the range was merged into another: its log gets its tombstone.
 
-use super::{Assignments, Durable, Evaluators, Taken, Worker};
-use crate::clocks::Clocks;
-use crate::config::{Config, DrawElectionTicks};
+use super::{Assignments, Evaluators, EventCounts, RoundDurability, Worker};
+use crate::clocks::ClusterClock;
+use crate::config::{Config, ElectionTimeoutSource};
 use crate::engine::{StateEngine, WriteBatch};
-use crate::event::Now;
-use crate::log::{GroupLog, RaftLog, Recovered, SharedLog};
-use crate::meta::{self, Applied};
+use crate::event::ClockReading;
+use crate::log::{GroupLog, RaftLog, RecoveredLog, SharedLog};
+use crate::meta::{self, ApplyState};
 use crate::payload;
 use crate::shared::StoreShared;
-use crate::timing::{Changes, Timing};
+use crate::timing::{TimeoutChanges, Timing};
 use crate::trace::Traces;
 use bytes::Bytes;
 use raft::eraftpb::HardState;
@@ -64,7 +64,7 @@ impl Worker {
     /// A worker without replicas.
     pub(super) fn new(
         config: Config,
-        draw: DrawElectionTicks,
+        draw: ElectionTimeoutSource,
         engine: Arc<dyn StateEngine>,
         log: Arc<SharedLog>,
         shared: Arc<StoreShared>,
@@ -75,13 +75,13 @@ impl Worker {
                 timing: Timing::steady(config.election_ticks),
                 ..config
             },
-            timeouts: Changes::default(),
+            timeouts: TimeoutChanges::default(),
             draw,
             engine,
             log,
             applying: Arc::default(),
             assignments: Assignments::default(),
-            latest: Now::default(),
+            latest: ClockReading::default(),
             is_secondary: false,
             shared,
             evaluators,
@@ -92,7 +92,7 @@ impl Worker {
             dirty: BTreeSet::new(),
             awake: BTreeSet::new(),
             neighbours: BTreeMap::new(),
-            clocks: Clocks::default(),
+            clocks: ClusterClock::default(),
             candidates: BTreeSet::new(),
             outbox: Vec::new(),
             born: Vec::new(),
@@ -105,7 +105,7 @@ impl Worker {
             merged: BTreeMap::new(),
             unburied: BTreeSet::new(),
             in_round: false,
-            durable: Durable::Yes,
+            durable: RoundDurability::Yes,
             unsynced: BTreeSet::new(),
             next_tick_ns: 0,
             ticks: 0,
@@ -118,7 +118,7 @@ impl Worker {
             data_bytes: 0,
             counter: 0,
             stopwatch: None,
-            taken: Taken::default(),
+            taken: EventCounts::default(),
             reckoned_ns: 0,
             staged_ns: None,
             staged_before: VecDeque::new(),
@@ -131,13 +131,13 @@ impl Worker {
     #[allow(clippy::too_many_arguments)]
     pub fn recover(
         config: Config,
-        draw: DrawElectionTicks,
+        draw: ElectionTimeoutSource,
         engine: Arc<dyn StateEngine>,
         log: Box<dyn RaftLog>,
-        mut recovered: Recovered,
+        mut recovered: RecoveredLog,
         shared: Arc<StoreShared>,
         evaluators: Evaluators,
-        now: Now,
+        now: ClockReading,
     ) -> Result<Worker, StartError> {
         let next_tick_ns = now.mono_ns + config.tick_ms * 1_000_000;
         let is_empty = recovered.groups.is_empty() && recovered.tombstones.is_empty();
@@ -165,7 +165,7 @@ impl Worker {
         worker.recover_merged(merged);
         let latest_ms = worker.start_ranges(now, ranges)?;
         worker.ban_votes(now);
-        worker.clocks = Clocks::new(now, latest_ms);
+        worker.clocks = ClusterClock::new(now, latest_ms);
         worker
             .shared
             .boot_id
@@ -178,8 +178,8 @@ impl Worker {
     /// Starts the replicas of `ranges`. Returns the latest time at which one of them has written, ms since the Unix epoch.
     fn start_ranges(
         &mut self,
-        now: Now,
-        ranges: Vec<(ReplicaId, RangeDescriptor, Applied)>,
+        now: ClockReading,
+        ranges: Vec<(ReplicaId, RangeDescriptor, ApplyState)>,
     ) -> Result<u64, StartError> {
         let mut latest_ms = 0;
         // Only ranges with a descriptor start; other logs stay dormant (descriptor-before-start, I6).
@@ -244,7 +244,7 @@ impl Worker {
         self.engine.flush();
     }
 
-    fn repair(&mut self, range: RangeId, mut log: GroupLog, applied: Applied) -> GroupLog {
+    fn repair(&mut self, range: RangeId, mut log: GroupLog, applied: ApplyState) -> GroupLog {
         let last = log.truncated_index + log.entries.len() as u64;
         let term_at_applied = if applied.index == log.truncated_index {
             Some(log.truncated_term)

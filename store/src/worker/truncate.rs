@@ -7,8 +7,8 @@
 //! Invariant durable-before-truncated (I4): no entry above the *durable* applied index is removed.
 
 use super::{quiesce, Worker};
-use crate::event::Now;
-use crate::meta::{self, Applied};
+use crate::event::ClockReading;
+use crate::meta::{self, ApplyState};
 use crate::replica::Replica;
 use rangekv_proto::StoreId;
 
@@ -19,7 +19,7 @@ const IDLE_LOG_MAX: u64 = 64 << 20;
 
 impl Worker {
     /// Compacts logs, and moves small live logs off old segments.
-    pub(super) fn truncate_log(&mut self, now: Now) {
+    pub(super) fn truncate_log(&mut self, now: ClockReading) {
         let generation = self.engine.durable_generation();
         let new_durable = self.durable_generation.replace(generation) != Some(generation);
         let total = self.log.lock().total_bytes();
@@ -45,7 +45,7 @@ impl Worker {
             if new_durable {
                 let durable = self.engine.get_durable(&meta::applied_key(*range));
                 let index = durable
-                    .and_then(|v| Applied::decode(&v))
+                    .and_then(|v| ApplyState::decode(&v))
                     .map_or(0, |a| a.index);
                 r.durable_applied = r.durable_applied.max(index);
             }
@@ -83,7 +83,7 @@ impl Worker {
     }
 
     /// Pins the entries behind snapshots, and removes truncated entries that nobody would read.
-    fn trim_history(&mut self, now: Now) {
+    fn trim_history(&mut self, now: ClockReading) {
         // Seldom, because it moves the write buffer.
         if self.ticks.is_multiple_of(200) {
             let engine = &self.engine;

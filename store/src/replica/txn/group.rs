@@ -7,8 +7,8 @@
 //! nothing, and for commands that wait only for these. So groups form no cycle. A waiting command that finds further lock keys
 //! can close one, which [`GROUP_WAITS_NS`] ends.
 
-use super::super::lock_table::{Access, Holder, Touched, Who, NEW};
-use super::super::{Ctx, Replica, Waiter};
+use super::super::lock_table::{AccessSet, LockAccess, LockHolder, LockRequester, NEW};
+use super::super::{Replica, ReplicaContext, Waiter};
 use super::{Answer, Transactions};
 use crate::locks::Attempt;
 use crate::metrics::Vote;
@@ -21,7 +21,7 @@ pub(super) const GROUP_WAITS_NS: u64 = 2_000_000_000;
 
 /// What a lock key of a group depends on.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Needs {
+pub(super) struct KeyDependencies {
     /// The set of participants of all commands that name it.
     pub participants: u64,
     /// These commands all have the same outcome. Otherwise they may only read it.
@@ -33,11 +33,11 @@ pub(super) fn needs_by_lock_key(
     model: &dyn Evaluator,
     commands: &[Bytes],
     needs: &[u64],
-) -> BTreeMap<Bytes, Needs> {
+) -> BTreeMap<Bytes, KeyDependencies> {
     let mut lock_keys = BTreeMap::new();
     for (command, &participants) in commands.iter().zip(needs) {
         for lock_key in model.named(command) {
-            let known = lock_keys.entry(lock_key).or_insert(Needs {
+            let known = lock_keys.entry(lock_key).or_insert(KeyDependencies {
                 participants,
                 may_write: true,
             });
@@ -54,8 +54,8 @@ fn seniority(group: Attempt) -> (u64, Attempt) {
 }
 
 impl Transactions {
-    fn may_wait_for(&self, group: Attempt, holder: Holder, now_ns: u64) -> bool {
-        let Holder::Attempt(other) = holder else {
+    fn may_wait_for(&self, group: Attempt, holder: LockHolder, now_ns: u64) -> bool {
+        let LockHolder::Attempt(other) = holder else {
             return false;
         };
         let is_young = self
@@ -73,18 +73,20 @@ impl Replica {
     /// Returns the `Prepare` of a group if all these lock keys are free for it. Otherwise the request waits, or is refused.
     pub(super) fn admit_group<'a>(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         group: Attempt,
         lock_keys: impl Iterator<Item = &'a Bytes>,
     ) -> Option<Waiter> {
         let lead = self.lead.as_mut().expect("only a leader votes");
-        let (who, place, now_ns) = (Who::Attempt(group), waiter.place, ctx.now.mono_ns);
+        let (who, place, now_ns) = (LockRequester::Attempt(group), waiter.place, ctx.now.mono_ns);
         if lead.table.is_empty() {
             return Some(waiter);
         }
-        let wanted = Touched {
-            lock_keys: lock_keys.map(|lock_key| (lock_key.clone(), Access::Write)).collect(),
+        let wanted = AccessSet {
+            lock_keys: lock_keys
+                .map(|lock_key| (lock_key.clone(), LockAccess::Write))
+                .collect(),
             spans: Vec::new(),
         };
         if lead.table.obstacle(who, &wanted, place).is_none() {
@@ -100,7 +102,7 @@ impl Replica {
                 ctx.metrics.lock_waits.increment();
                 lead.table.wait(waiter, who, place, wanted, false, now_ns);
             }
-            Some((_, Holder::Attempt(other))) if is_younger(&other) => {
+            Some((_, LockHolder::Attempt(other))) if is_younger(&other) => {
                 let mut younger: Vec<Attempt> =
                     lead.table.waiting_attempts().filter(is_younger).collect();
                 if !younger.contains(&other) {

@@ -7,7 +7,7 @@
 //! - Only the leader of the address accepts the record, and only before a `Probe` has fenced its id.
 //! - The batch's mark stays until the gateways of all its members have their answers, or can no longer trust a refusal.
 
-use super::super::{Ctx, Replica};
+use super::super::{Replica, ReplicaContext};
 use super::{Participant, Transactions};
 use crate::bugs::{self, Bug};
 use crate::locks::{self, Attempt};
@@ -61,7 +61,11 @@ impl Replica {
     }
 
     /// The answer to a `Probe` for `id`, if a batch has that among its members.
-    pub(super) fn state_of_member(&mut self, ctx: &Ctx<'_>, id: Attempt) -> Option<State> {
+    pub(super) fn state_of_member(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        id: Attempt,
+    ) -> Option<State> {
         let txns = &mut self.lead.as_mut().expect("only a leader is asked").txns;
         let batches = txns
             .participants

@@ -2,14 +2,14 @@
 //!
 //! Invariant (locks-travel-with-data): a packed lock lies in the same range as its anchor.
 
-use super::super::large_write::Written;
-use super::super::lock_table::Access;
-use super::super::{Ctx, Replica};
-use super::vote::Task;
-use super::{Locked, ParticipantId};
+use super::super::large_write::WriteForm;
+use super::super::lock_table::LockAccess;
+use super::super::{Replica, ReplicaContext};
+use super::vote::ParticipantTask;
+use super::{ParticipantId, TxnLock};
 use crate::bugs::{self, Bug};
 use crate::locks;
-use crate::payload::{self, Limits, Writes};
+use crate::payload::{self, WriteLimits, Writes};
 use bytes::Bytes;
 use rangekv_model::eval::Evaluator;
 use rangekv_proto::internal::lock_record::{Packed, Participant, Span};
@@ -22,27 +22,27 @@ use std::collections::BTreeMap;
 const LOGGED_REPLIES_BYTES_MAX: usize = 4 << 10;
 
 /// The locks of a participant, before they are logged.
-pub(super) struct Locks {
-    pub lock_keys: BTreeMap<Bytes, Locked>,
+pub(super) struct ParticipantLocks {
+    pub lock_keys: BTreeMap<Bytes, TxnLock>,
     pub closed: Vec<(Bytes, Bytes)>,
-    pub records: Written,
+    pub records: WriteForm,
     pub bytes: usize,
 }
 
-impl Locked {
+impl TxnLock {
     /// The locks in the record at `lock_key`.
     pub(super) fn all_in<'a>(
         lock_key: &Bytes,
         record: &'a LockRecord,
-    ) -> impl Iterator<Item = (Bytes, Locked)> + 'a {
-        let own = Locked {
+    ) -> impl Iterator<Item = (Bytes, TxnLock)> + 'a {
+        let own = TxnLock {
             is_written: record.is_written,
             more: record.more,
             is_packed: false,
             needs: record.needs,
         };
         let packed = record.packed.iter().map(|it| {
-            let locked = Locked {
+            let locked = TxnLock {
                 is_written: !it.writes.is_empty(),
                 more: 0,
                 is_packed: true,
@@ -73,17 +73,17 @@ fn logged(replies: &[Bytes], is_group: bool, bytes_max: usize) -> Vec<Bytes> {
     replies.iter().filter(|_| are_short).map(short).collect()
 }
 
-impl Task {
+impl ParticipantTask {
     /// Makes the records that lock `lock_keys`, with their new values, and what is `closed`.
     pub(super) fn lock(
         &self,
         (prepare, replies): (&Prepare, &[Bytes]),
-        lock_keys: &BTreeMap<Bytes, Access>,
+        lock_keys: &BTreeMap<Bytes, LockAccess>,
         closed: Vec<(Bytes, Bytes)>,
         writes: &Writes,
         model: &dyn Evaluator,
-        limits: Limits,
-    ) -> Locks {
+        limits: WriteLimits,
+    ) -> ParticipantLocks {
         let packs = lock_keys.len().max(writes.len()) < limits.records_max
             && payload::size(writes) + lock_keys.keys().map(Bytes::len).sum::<usize>()
                 < limits.bytes_max;
@@ -128,7 +128,10 @@ impl Task {
             committed: false,
             head: prepare.head.clone(),
             participants: prepare.participants.clone(),
-            lock_keys: others.iter().map(|(lock_key, _)| lock_key.clone()).collect(),
+            lock_keys: others
+                .iter()
+                .map(|(lock_key, _)| lock_key.clone())
+                .collect(),
             closed: closed
                 .iter()
                 .cloned()
@@ -140,15 +143,15 @@ impl Task {
         });
         let (mut locked, mut bytes) = (Vec::with_capacity(lock_keys.len()), 0);
         for (lock_key, record) in std::iter::once((prepare.anchor.clone(), anchor)).chain(others) {
-            locked.extend(Locked::all_in(&lock_key, &record));
+            locked.extend(TxnLock::all_in(&lock_key, &record));
             let record = locks::encode(&record);
             bytes += record.len();
             records.insert(locks::key(&lock_key, self.attempt, 0), Some(record));
         }
-        Locks {
+        ParticipantLocks {
             lock_keys: locked.into_iter().collect(),
             closed,
-            records: Written::of_store(records, limits),
+            records: WriteForm::of_store(records, limits),
             bytes,
         }
     }
@@ -158,7 +161,7 @@ impl Replica {
     /// Proposes a record of its own for each packed lock. After an error the range must not be split.
     pub(in crate::replica) fn unpack_locks(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
     ) -> Result<(), RequestError> {
         let participants = &mut self
             .lead
@@ -187,7 +190,10 @@ impl Replica {
                 .into_iter()
                 .chain([(anchor, record)]);
             let put = |(lock_key, record): (Bytes, LockRecord)| {
-                (locks::key(&lock_key, attempt, 0), Some(locks::encode(&record)))
+                (
+                    locks::key(&lock_key, attempt, 0),
+                    Some(locks::encode(&record)),
+                )
             };
             self.pending_writes.add(all.map(put).collect());
             self.propose_batch(ctx);

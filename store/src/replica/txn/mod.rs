@@ -18,13 +18,13 @@ mod resolve;
 mod speculative_run;
 pub(super) mod vote;
 
-use super::lock_table::{Hold, Holder, NEW};
-use super::{Ctx, Replica, Waiter};
+use super::lock_table::{LockHolder, LockMode, NEW};
+use super::{Replica, ReplicaContext, Waiter};
 use crate::bugs::{self, Bug};
+use crate::consistent_read::{self, SeqlockTable};
 use crate::locks::{self, Attempt};
 use crate::meta;
 use crate::metrics::Refusal;
-use crate::consistent_read::{self, Marks};
 use crate::notices;
 use bytes::Bytes;
 use prost::Message as _;
@@ -39,8 +39,8 @@ use std::ops::ControlFlow;
 use vote::Workspace;
 
 pub use orphans::GatewayState;
-pub use rangekv_proto::Orphan;
-pub(super) use resolve::Resolving;
+pub use rangekv_proto::OrphanedAttempt;
+pub(super) use resolve::LockResolution;
 
 /// Refused attempts that a leader remembers one by one. Beyond this, it refuses all older ones of a process.
 const FENCES_MAX: usize = 1 << 16;
@@ -58,7 +58,7 @@ pub(super) struct Transactions {
     /// Attempts that have taken steps here, and are not prepared.
     workspaces: BTreeMap<Attempt, Workspace>,
     step_bytes: usize,
-    fences: Fences,
+    fences: FencedAttempts,
     /// By process: it asks no more about the transactions that it has forwarded under lower numbers.
     answered_below: BTreeMap<(StoreId, u64), u64>,
     /// Keys of marks that are to be removed, and since when, monotonic ns.
@@ -67,17 +67,17 @@ pub(super) struct Transactions {
     /// How many participants have held lock keys for [`OLD_NS`] at the last tick.
     old: usize,
     /// Readers on other threads are kept away until these entries are visible.
-    ending: VecDeque<(u64, consistent_read::Hold)>,
+    ending: VecDeque<(u64, consistent_read::SeqlockHold)>,
 }
 
 /// The records of one participant that lie in this range.
 #[derive(Default)]
 struct Participant {
-    locked: BTreeMap<Bytes, Locked>,
+    locked: BTreeMap<Bytes, TxnLock>,
     /// What it has scanned.
     closed: Vec<(Bytes, Bytes)>,
     /// `None`: a split has taken the anchor elsewhere.
-    anchor: Option<Anchor>,
+    anchor: Option<AnchorState>,
     /// The replies to the participant's commands, if this leader has evaluated them.
     replies: Option<Vec<Bytes>>,
     /// Bytes of the locks, without further records.
@@ -85,7 +85,7 @@ struct Participant {
     /// The participant is being written in several entries.
     is_busy: bool,
     /// Keeps readers on other threads away from the written lock keys (held-before-yes).
-    hold: Option<consistent_read::Hold>,
+    hold: Option<consistent_read::SeqlockHold>,
     /// When this leader learned of it, monotonic ns.
     since_ns: u64,
     /// When others are next asked to end the transaction, monotonic ns.
@@ -101,17 +101,17 @@ struct Participant {
     /// Of a batch that this leader has prepared.
     sequencer: Option<SequencerHint>,
     /// What the participant's commands have noted for others, if this leader has evaluated them.
-    notes: Notes,
+    notes: CommandNotes,
     /// Who must not hear of the written lock keys, if this leader has evaluated them; 0 = nobody.
     author: u64,
 }
 
-/// The notes that commands have left for others, each with the participants that it [needs](Locked::needs).
-type Notes = Vec<(u64, Vec<u8>)>;
+/// The notes that commands have left for others, each with the participants that it [needs](TxnLock::needs).
+type CommandNotes = Vec<(u64, Vec<u8>)>;
 
 /// A locked key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Locked {
+pub(super) struct TxnLock {
     /// Whether it has new values.
     is_written: bool,
     /// How many further records hold them.
@@ -123,7 +123,7 @@ pub(super) struct Locked {
 }
 
 /// The state of a participant whose anchor lies here.
-struct Anchor {
+struct AnchorState {
     is_committed: bool,
     /// Lock keys that lie in other ranges.
     remote_lock_keys: Vec<Bytes>,
@@ -144,13 +144,13 @@ impl Participant {
 
 /// Attempts that this leader will never prepare.
 #[derive(Default)]
-struct Fences {
+struct FencedAttempts {
     attempts: BTreeSet<Attempt>,
     /// By process, and apart for groups: all attempts up to this number.
     floors: BTreeMap<(StoreId, u64, bool), u64>,
 }
 
-impl Fences {
+impl FencedAttempts {
     fn has(&self, attempt: Attempt) -> bool {
         let floor = self
             .floors
@@ -248,7 +248,12 @@ fn done(remote_lock_keys: Vec<Bytes>) -> Answer {
 
 impl Replica {
     /// Handles a message about a transaction. This replica leads, is ready and not blocked.
-    pub(super) fn transact(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, message: &Bytes) {
+    pub(super) fn transact(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        waiter: Waiter,
+        message: &Bytes,
+    ) {
         let decoded = TxnRequest::decode(message.clone()).ok();
         let decoded = decoded.and_then(|r| Some((Attempt::from(&r.attempt?), r.kind?)));
         let Some((attempt, kind)) = decoded else {
@@ -288,13 +293,13 @@ impl Replica {
     }
 
     /// Answers at once. The answer promises nothing that another leader could contradict.
-    fn answer_now(&self, ctx: &mut Ctx<'_>, waiter: Waiter, answer: Answer) {
+    fn answer_now(&self, ctx: &mut ReplicaContext<'_>, waiter: Waiter, answer: Answer) {
         let reply = Ok(encode(answer));
         ctx.answers.push((waiter.sink, waiter.token, reply));
     }
 
     /// Answers when all that the answer depends on is applied, and this replica has proved that it led.
-    fn answer(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, answer: Answer) {
+    fn answer(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter, answer: Answer) {
         let is_leased = self.lease_valid(ctx.now);
         self.reply_without_writes(ctx, waiter, encode(answer), is_leased);
     }
@@ -320,14 +325,14 @@ impl Replica {
 
     /// Begins to serve as leader, after an entry of this term is applied (own-entry-first) and the range's locks are
     /// known (table-equals-span). Called whenever applied state has become visible.
-    pub(crate) fn begin_to_serve(&mut self, ctx: &Ctx<'_>) {
+    pub(crate) fn begin_to_serve(&mut self, ctx: &ReplicaContext<'_>) {
         self.know_locks(ctx);
         // Afterwards, so that readers stay away from locks that were to end with an entry which was dropped.
         self.end_holds();
     }
 
-    fn know_locks(&mut self, ctx: &Ctx<'_>) {
-        let waits = |lead: &&mut super::Lead| lead.has_own_entry && !lead.ready;
+    fn know_locks(&mut self, ctx: &ReplicaContext<'_>) {
+        let waits = |lead: &&mut super::LeaderState| lead.has_own_entry && !lead.ready;
         let Some(lead) = self.lead.as_mut().filter(waits) else {
             return;
         };
@@ -350,7 +355,7 @@ impl Replica {
 
     /// Learns all participants of transactions from their records. Reservations are gone. Fences stay for the whole term:
     /// what this leader has refused, it refuses for good. The requests that waited are admitted again.
-    fn read_locks(&mut self, ctx: &Ctx<'_>) {
+    fn read_locks(&mut self, ctx: &ReplicaContext<'_>) {
         let Some(d) = &self.descriptor else { return };
         let lead = self.lead.as_mut().expect("only a leader reads locks");
         for waiter in lead.table.forget_transactions().into_iter().rev() {
@@ -376,7 +381,8 @@ impl Replica {
                 // Found through the lock that it belongs to.
                 return ControlFlow::Continue(());
             }
-            let Some(((lock_key, attempt, _), record)) = record.zip(locks::decode(value).ok()) else {
+            let Some(((lock_key, attempt, _), record)) = record.zip(locks::decode(value).ok())
+            else {
                 panic!("range {}: the lock record {key:02x?} does not decode", d.id);
             };
             let lock_key = Bytes::copy_from_slice(lock_key);
@@ -391,7 +397,7 @@ impl Replica {
                 return ControlFlow::Continue(());
             }
             participant.bytes += value.len();
-            let locked = Locked::all_in(&lock_key, &record);
+            let locked = TxnLock::all_in(&lock_key, &record);
             participant
                 .locked
                 .extend(locked.filter(|(lock_key, it)| !it.is_packed || d.contains(lock_key)));
@@ -399,8 +405,11 @@ impl Replica {
                 participant.members = idempotency_records::members(&state.idempotency_records);
                 let closed = state.closed.into_iter();
                 participant.closed = closed.map(|span| (span.start, span.end)).collect();
-                let remote_lock_keys = state.lock_keys.into_iter().filter(|lock_key| !d.contains(lock_key));
-                participant.anchor = Some(Anchor {
+                let remote_lock_keys = state
+                    .lock_keys
+                    .into_iter()
+                    .filter(|lock_key| !d.contains(lock_key));
+                participant.anchor = Some(AnchorState {
                     is_committed: state.committed,
                     remote_lock_keys: remote_lock_keys.collect(),
                 });
@@ -410,7 +419,8 @@ impl Replica {
         for (id, participant) in &mut participants {
             for (lock_key, locked) in &participant.locked {
                 let how = locked.how();
-                lead.table.hold(lock_key.clone(), Holder::Attempt(id.0), how);
+                lead.table
+                    .hold(lock_key.clone(), LockHolder::Attempt(id.0), how);
             }
             for span in &participant.closed {
                 lead.table.close(span.clone(), id.0);
@@ -444,24 +454,29 @@ impl Replica {
     }
 }
 
-impl Locked {
-    fn how(self) -> Hold {
+impl TxnLock {
+    fn how(self) -> LockMode {
         if self.is_written {
-            Hold::Exclusive
+            LockMode::Exclusive
         } else {
-            Hold::Shared
+            LockMode::Shared
         }
     }
 }
 
 /// Keeps readers on other threads away from the lock keys that have new values.
-fn hold_readers(ctx: &Ctx<'_>, locked: &BTreeMap<Bytes, Locked>) -> Option<consistent_read::Hold> {
+fn hold_readers(
+    ctx: &ReplicaContext<'_>,
+    locked: &BTreeMap<Bytes, TxnLock>,
+) -> Option<consistent_read::SeqlockHold> {
     let written = locked.iter().filter(|(_, locked)| locked.is_written);
     let written = written.filter(|_| !bugs::active(Bug::HeldAfterYes));
-    let mut marks: Vec<u16> = written.map(|(lock_key, _)| Marks::of(lock_key)).collect();
+    let mut marks: Vec<u16> = written
+        .map(|(lock_key, _)| SeqlockTable::of(lock_key))
+        .collect();
     marks.sort_unstable();
     marks.dedup();
-    (!marks.is_empty()).then(|| consistent_read::Hold::new(ctx.marks, marks))
+    (!marks.is_empty()).then(|| consistent_read::SeqlockHold::new(ctx.marks, marks))
 }
 
 #[cfg(test)]
@@ -475,7 +490,7 @@ mod tests {
             boot,
             number,
         };
-        let mut fences = Fences::default();
+        let mut fences = FencedAttempts::default();
         for number in 1..=FENCES_MAX as u64 {
             fences.add(attempt(7, 2 * number));
         }

@@ -1,16 +1,16 @@
 //! Finds transactions that nobody seems to end, and requests that have waited too long for one.
 //!
 //! A leader ends no transaction by itself: that takes the answers of all its participants. It names the transaction to its
-//! process ([`Orphan`]), which asks them. Ages are monotonic times since this leader learned of a lock.
+//! process ([`OrphanedAttempt`]), which asks them. Ages are monotonic times since this leader learned of a lock.
 
-use super::super::lock_table::Who;
-use super::super::{Ctx, Replica};
+use super::super::lock_table::LockRequester;
+use super::super::{Replica, ReplicaContext};
 use super::group::GROUP_WAITS_NS;
 use super::{Answer, OLD_NS};
-use crate::event::Now;
+use crate::event::ClockReading;
 use crate::locks::Attempt;
 use crate::metrics::Refusal;
-use rangekv_proto::{Body, BusyReason, Orphan, RequestError};
+use rangekv_proto::{BusyReason, OrphanedAttempt, RequestBody, RequestError};
 
 /// Somebody has waited so long for a lock key of the transaction, ns.
 const AWAITED_NS: u64 = 500_000_000;
@@ -78,7 +78,7 @@ impl Replica {
     }
 
     /// How many lock keys transactions hold here, and for how long the oldest of them has, ns. Nothing unless this replica leads.
-    pub fn locks(&self, now: Now) -> (u64, u64) {
+    pub fn locks(&self, now: ClockReading) -> (u64, u64) {
         let lead = self.lead.as_ref();
         let participants = lead
             .into_iter()
@@ -101,15 +101,17 @@ impl Replica {
     /// Called at each tick. Returns the transactions that somebody should end.
     pub(crate) fn look_after_transactions(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         gateway: &dyn Fn(Attempt, u64) -> GatewayState,
-    ) -> Vec<Orphan> {
+    ) -> Vec<OrphanedAttempt> {
         let now_ns = ctx.now.mono_ns;
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
         // Other stores need not send keepalives to this one.
         let gateway = |attempt: Attempt, since_ns| match gateway(attempt, since_ns) {
-            GatewayState::Silent if descriptor.replica_on(attempt.store).is_none() => GatewayState::Alive,
+            GatewayState::Silent if descriptor.replica_on(attempt.store).is_none() => {
+                GatewayState::Alive
+            }
             gateway => gateway,
         };
         let lead = self.lead.as_mut().expect("only a leader has transactions");
@@ -158,7 +160,7 @@ impl Replica {
                 participant.ask_ns = participant.ask_ns.min(participant.since_ns + FORGOTTEN_NS);
             }
             participant.told_gone = gateway == GatewayState::Gone;
-            orphans.push(Orphan {
+            orphans.push(OrphanedAttempt {
                 id: *attempt,
                 anchor: anchor.clone(),
                 lock_keys: match participant.anchor {
@@ -175,15 +177,15 @@ impl Replica {
         };
         lead.txns.old = lead.txns.participants.values().filter(is_old).count();
         let timed_out = lead.table.take_timed_out(now_ns, |who| match who {
-            Who::Attempt(attempt) if attempt.is_group() => GROUP_WAITS_NS,
-            Who::Attempt(_) | Who::Command => WAITS_NS,
+            LockRequester::Attempt(attempt) if attempt.is_group() => GROUP_WAITS_NS,
+            LockRequester::Attempt(_) | LockRequester::Command => WAITS_NS,
         });
         for attempt in over {
             self.drop_steps(attempt);
         }
         for (waiter, lock_key) in timed_out {
             ctx.metrics.activity.waited(&lock_key, WAITS_NS);
-            if let Body::Txn(_) = waiter.request.body {
+            if let RequestBody::Txn(_) = waiter.request.body {
                 self.count_wait(ctx, WAITS_NS);
                 self.answer_now(ctx, waiter, Answer::Locked(lock_key));
                 continue;
@@ -195,7 +197,9 @@ impl Replica {
             };
             // The commands behind it have waited as long.
             let lead = self.lead.as_mut().expect("a refusal changes no leader");
-            let behind = lead.request_streams.take_queue(waiter.request.request_stream);
+            let behind = lead
+                .request_streams
+                .take_queue(waiter.request.request_stream);
             for waiter in std::iter::once(waiter).chain(behind) {
                 self.refuse(waiter, Refusal::Locked, error.clone());
             }

@@ -10,15 +10,15 @@
 //! - Answers show applied state, and come from a proven leader. While a participant is written in several entries, the answer
 //!   is to ask again.
 
-use super::super::large_write::{Chunks, Purpose};
-use super::super::lock_table::Holder;
-use super::super::{Ctx, Replica, Waiter};
-use super::{done, encode, Answer, Locked, ParticipantId};
+use super::super::large_write::{LargeWritePurpose, WriteChunks};
+use super::super::lock_table::LockHolder;
+use super::super::{Replica, ReplicaContext, Waiter};
+use super::{done, encode, Answer, ParticipantId, TxnLock};
 use crate::bugs::{self, Bug};
 use crate::locks::{self, Attempt};
 use crate::metrics::Ending;
 use crate::notices::NOTES;
-use crate::payload::{Limits, Writes};
+use crate::payload::{WriteLimits, Writes};
 use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -30,10 +30,10 @@ use std::cmp::Ordering;
 
 /// The resolution of a participant's locks.
 #[derive(Clone, Debug)]
-pub(in crate::replica) struct Resolving {
+pub(in crate::replica) struct LockResolution {
     id: ParticipantId,
     /// The lock keys that are unlocked, ascending.
-    locked: Vec<(Bytes, Locked)>,
+    locked: Vec<(Bytes, TxnLock)>,
     /// The anchor's record changes as well, not only locks in other ranges.
     with_anchor: bool,
     /// Those of the `Commit`; `None` for an `Abort`.
@@ -54,7 +54,7 @@ impl Replica {
     /// Answers which lock keys lie in other ranges.
     pub(super) fn resolve(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         id: ParticipantId,
         lock_keys: Vec<Bytes>,
@@ -69,7 +69,9 @@ impl Replica {
             !(with_anchor && votes.is_some()) || participant.anchor.is_some()
         };
         let Some(participant) = lead.txns.participants.get(&id).filter(knows) else {
-            let remote_lock_keys = lock_keys.into_iter().filter(|lock_key| !descriptor.contains(lock_key));
+            let remote_lock_keys = lock_keys
+                .into_iter()
+                .filter(|lock_key| !descriptor.contains(lock_key));
             let remote_lock_keys = done(remote_lock_keys.collect());
             return self.answer(ctx, waiter, remote_lock_keys);
         };
@@ -90,7 +92,8 @@ impl Replica {
             .iter()
             .map(|(lock_key, locked)| (lock_key.clone(), *locked));
         let (locked, kept): (Vec<_>, Vec<_>) = all.partition(|(lock_key, locked)| {
-            (with_anchor || named.contains(lock_key) && !locked.is_packed) && locked.ends_with(votes)
+            (with_anchor || named.contains(lock_key) && !locked.is_packed)
+                && locked.ends_with(votes)
         });
         let is_told = |(needs, _): &(u64, _)| with_anchor && decide(votes, *needs) == Some(true);
         if locked.is_empty() && !participant.notes.iter().any(is_told) {
@@ -103,7 +106,7 @@ impl Replica {
                 || participant.bytes > ctx.config.chunk_bytes_max
                 || locked.iter().any(|(_, locked)| locked.more > 0));
         let author = participant.author;
-        let resolving = Resolving {
+        let resolving = LockResolution {
             id,
             locked,
             with_anchor,
@@ -113,18 +116,25 @@ impl Replica {
         let kept = kept
             .into_iter()
             .filter(|(lock_key, it)| !it.is_packed && *lock_key != resolving.id.1);
-        let left = remote_lock_keys.into_iter().chain(kept.map(|(lock_key, _)| lock_key));
+        let left = remote_lock_keys
+            .into_iter()
+            .chain(kept.map(|(lock_key, _)| lock_key));
         let (mut writes, values) = resolving.changes(&view, left.collect(), is_large);
         if is_large {
-            let limits = Limits::of(ctx.config);
-            let chunks = Chunks::of_locks(&writes, values, limits);
+            let limits = WriteLimits::of(ctx.config);
+            let chunks = WriteChunks::of_locks(&writes, values, limits);
             let participant = lead
                 .txns
                 .participants
                 .get_mut(&resolving.id)
                 .expect("just seen");
             participant.is_busy = true;
-            return self.write_in_chunks(waiter, reply, chunks, Purpose::Resolve(resolving));
+            return self.write_in_chunks(
+                waiter,
+                reply,
+                chunks,
+                LargeWritePurpose::Resolve(resolving),
+            );
         }
         for key in values {
             writes.extend(locks::writes(&locks::read(&view, &key).writes));
@@ -142,8 +152,8 @@ impl Replica {
     /// `None`: it is.
     pub(in crate::replica) fn resolved(
         &mut self,
-        ctx: &Ctx<'_>,
-        resolving: Resolving,
+        ctx: &ReplicaContext<'_>,
+        resolving: LockResolution,
         index: Option<u64>,
     ) {
         let lead = self.lead.as_mut().expect("only a leader resolves");
@@ -155,20 +165,25 @@ impl Replica {
         };
         ctx.metrics.participants_ended.of(ending).increment();
         if commits {
-            let written: Vec<u64> = resolving.written().map(|lock_key| watch::hash(lock_key)).collect();
+            let written: Vec<u64> = resolving
+                .written()
+                .map(|lock_key| watch::hash(lock_key))
+                .collect();
             lead.memory.begin();
             lead.memory.end(written.iter().copied(), Vec::new());
             lead.wake(written.iter().copied());
             lead.slow.wrote(written.into_iter());
         }
-        let Resolving {
+        let LockResolution {
             id,
             locked,
             with_anchor,
             votes,
         } = resolving;
-        lead.table
-            .release(Holder::Attempt(id.0), locked.iter().map(|(lock_key, _)| lock_key));
+        lead.table.release(
+            LockHolder::Attempt(id.0),
+            locked.iter().map(|(lock_key, _)| lock_key),
+        );
         let mut told = None;
         let Some(participant) = lead.txns.participants.get_mut(&id) else {
             return;
@@ -218,7 +233,7 @@ impl Replica {
     /// Handles an `Abort`.
     pub(super) fn abort(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         attempt: Attempt,
         address: ParticipantAddress,
@@ -264,7 +279,7 @@ impl Replica {
     /// Handles a `Probe`.
     pub(super) fn probe(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         attempt: Attempt,
         address: ParticipantAddress,
@@ -313,7 +328,12 @@ impl Replica {
     }
 
     /// Handles a `Forget`: removes a mark, with the next entry that is written anyway.
-    pub(super) fn forget(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, id: ParticipantId) {
+    pub(super) fn forget(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        waiter: Waiter,
+        id: ParticipantId,
+    ) {
         let lead = self.lead.as_mut().expect("only a leader has marks");
         let txns = &mut lead.txns;
         if let Some(participant) = txns.participants.get_mut(&id) {
@@ -338,7 +358,7 @@ impl Replica {
     /// Adds the removal of marks to this round's writes, if there are some, or if the marks have waited long enough.
     pub(in crate::replica) fn remove_marks(&mut self, now_ns: u64) {
         let has_batch = self.pending_writes.has_batch();
-        let due = |lead: &super::super::Lead| {
+        let due = |lead: &super::super::LeaderState| {
             let txns = &lead.txns;
             !txns.forgotten.is_empty() && (has_batch || now_ns >= txns.forgotten_ns + MARKS_WAIT_NS)
         };
@@ -361,7 +381,7 @@ fn decide(votes: Option<Votes>, needs: u64) -> Option<bool> {
     })
 }
 
-impl Locked {
+impl TxnLock {
     /// Whether these votes end the lock. Members with different outcomes may have read its lock key, and each needs it until all its
     /// participants have voted.
     fn ends_with(self, votes: Option<Votes>) -> bool {
@@ -370,7 +390,7 @@ impl Locked {
     }
 }
 
-impl Resolving {
+impl LockResolution {
     /// Which participant of which transaction is to be resolved.
     pub(in crate::replica) fn id(&self) -> &ParticipantId {
         &self.id
@@ -382,7 +402,7 @@ impl Resolving {
         written.map(|(lock_key, _)| lock_key)
     }
 
-    fn writes(&self, locked: &Locked) -> bool {
+    fn writes(&self, locked: &TxnLock) -> bool {
         locked.is_written && decide(self.votes, locked.needs) == Some(true)
     }
 
@@ -405,7 +425,9 @@ impl Resolving {
         let mut record = locks::read(view, &key);
         // Whether the lock of a lock key ends. If it commits, its values are taken.
         let mut ends = |lock_key: &Bytes, encoded: &Bytes| {
-            let at = self.locked.binary_search_by(|(other, _)| other.cmp(lock_key));
+            let at = self
+                .locked
+                .binary_search_by(|(other, _)| other.cmp(lock_key));
             if !is_large && at.is_ok_and(|at| self.writes(&self.locked[at].1)) {
                 writes.extend(locks::writes(encoded));
             }
@@ -425,7 +447,8 @@ impl Resolving {
                 // The head is prepared, and has the same list.
                 state.group.clear();
             }
-            (state.committed, state.lock_keys, state.closed) = (!record.is_locked, left, Vec::new());
+            (state.committed, state.lock_keys, state.closed) =
+                (!record.is_locked, left, Vec::new());
         }
         let mut writes: Writes = writes.into_iter().collect();
         if !bugs::active(Bug::CommitWithoutMark) {

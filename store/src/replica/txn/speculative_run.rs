@@ -8,14 +8,14 @@
 //! - A command that the model refuses writes nothing, and changes no other reply (members-fail-alone).
 //! - A lock key that the attempt has written counts as changed for the `WATCH` of a later command.
 
-use super::super::lock_table::Touched;
-use super::super::read_write_set::Touching;
-use super::vote::{Change, Outcome, Task};
+use super::super::lock_table::AccessSet;
+use super::super::read_write_set::AccessTrackingView;
+use super::vote::{ParticipantChange, ParticipantOutcome, ParticipantTask};
 use crate::bugs::{self, Bug};
-use crate::pending_writes::Layer;
 use crate::payload::Writes;
+use crate::pending_writes::LayeredView;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn, View, Watches, SEED_STEP};
+use rangekv_model::eval::{Context, Evaluator, Txn, View, WatchTracker, SEED_STEP};
 use rangekv_proto::internal::txn_request::SpeculativeRun;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -25,15 +25,15 @@ pub(super) const REPLIES_BYTES_MAX: usize = 16 << 20;
 
 /// The writes and notes of one command.
 #[derive(Debug, Default)]
-pub(super) struct Effect {
+pub(super) struct CommandEffect {
     writes: Writes,
     pub notes: Vec<u8>,
 }
 
 /// The leader's memory of writes, and the attempt's own writes.
-struct WithOwnWrites<'a>(&'a dyn Watches, &'a Writes);
+struct AttemptWatches<'a>(&'a dyn WatchTracker, &'a Writes);
 
-impl Watches for WithOwnWrites<'_> {
+impl WatchTracker for AttemptWatches<'_> {
     fn stamp(&self) -> Bytes {
         self.0.stamp()
     }
@@ -46,30 +46,31 @@ impl Watches for WithOwnWrites<'_> {
     }
 }
 
-impl Task {
+impl ParticipantTask {
     /// As [`run`](Self::run), for a speculative run.
     pub(super) fn run_speculatively(
         &self,
         speculative_run: &SpeculativeRun,
         context: &Context<'_>,
-        (view, watches): (&dyn View, &dyn Watches),
+        (view, watches): (&dyn View, &dyn WatchTracker),
         model: &dyn Evaluator,
         steps_max: u64,
-    ) -> Outcome {
+    ) -> ParticipantOutcome {
         let now_ms = self.before.now_ms.unwrap_or(context.now_ms);
         let Some(kept) = self.before.effects.get(..speculative_run.keep as usize) else {
             let why = "a speculative run keeps commands that were never sent";
-            return Outcome::of(Change::Impossible(why.into()), now_ms);
+            return ParticipantOutcome::of(ParticipantChange::Impossible(why.into()), now_ms);
         };
         let mut effects = kept.to_vec();
-        let mut all =
-            if kept.len() == self.before.effects.len() || bugs::active(Bug::SpeculativeRunKeepsWrites) {
-                (*self.before.writes).clone()
-            } else {
-                kept.iter().flat_map(|it| it.writes.clone()).collect()
-            };
-        let touching = Touching::over(view, model);
-        let mut outcome = Outcome::of(Change::Refused, now_ms);
+        let mut all = if kept.len() == self.before.effects.len()
+            || bugs::active(Bug::SpeculativeRunKeepsWrites)
+        {
+            (*self.before.writes).clone()
+        } else {
+            kept.iter().flat_map(|it| it.writes.clone()).collect()
+        };
+        let touching = AccessTrackingView::over(view, model);
+        let mut outcome = ParticipantOutcome::of(ParticipantChange::Refused, now_ms);
         let (mut refused, mut written, mut reply_bytes) = (Vec::new(), Writes::new(), 0);
         let counted = Txn::new(view);
         for (index, command) in (0..).zip(&self.commands) {
@@ -80,7 +81,10 @@ impl Task {
                     .wrapping_add(SEED_STEP.wrapping_mul(outcome.seeds)),
                 ..*context
             };
-            let (own, watches) = (Layer::new(&all, &touching), WithOwnWrites(watches, &all));
+            let (own, watches) = (
+                LayeredView::new(&all, &touching),
+                AttemptWatches(watches, &all),
+            );
             let mut txn = Txn::new(&own)
                 .with_steps(steps_max - outcome.steps)
                 .with_disk_space(self.has_disk_space)
@@ -90,8 +94,9 @@ impl Task {
             let reply = model.evaluate(&context, command, &mut txn);
             reply_bytes += reply.len();
             if reply_bytes > REPLIES_BYTES_MAX {
-                let why = format!("the replies to a speculative run exceed {REPLIES_BYTES_MAX} bytes");
-                return Outcome::of(Change::Impossible(why), now_ms);
+                let why =
+                    format!("the replies to a speculative run exceed {REPLIES_BYTES_MAX} bytes");
+                return ParticipantOutcome::of(ParticipantChange::Impossible(why), now_ms);
             }
             outcome.replies.push(reply);
             outcome.seeds += u64::from(txn.seeds());
@@ -100,11 +105,11 @@ impl Task {
             counted.count(txn.lookups());
             refused.extend(txn.is_refused().then_some(index));
             let effect = if txn.is_refused() || speculative_run.dry.binary_search(&index).is_ok() {
-                Effect::default()
+                CommandEffect::default()
             } else {
                 let notes = txn.take_notes();
                 let writes = txn.into_writes();
-                Effect { writes, notes }
+                CommandEffect { writes, notes }
             };
             all.extend(effect.writes.clone());
             written.extend(effect.writes.keys().map(|key| (key.clone(), None)));
@@ -112,9 +117,10 @@ impl Task {
         }
         outcome.lookups = counted.lookups();
         outcome.touched = touching.into_touched(&written);
-        outcome.change = match Change::outside(outcome.touched.lock_keys.keys(), context) {
+        outcome.change = match ParticipantChange::outside(outcome.touched.lock_keys.keys(), context)
+        {
             Some(impossible) => impossible,
-            None => Change::SpeculativeRun {
+            None => ParticipantChange::SpeculativeRun {
                 effects,
                 writes: all,
                 refused,
@@ -124,12 +130,12 @@ impl Task {
     }
 }
 
-impl Outcome {
+impl ParticipantOutcome {
     /// Of no commands.
-    pub(super) fn of(change: Change, now_ms: u64) -> Outcome {
-        Outcome {
+    pub(super) fn of(change: ParticipantChange, now_ms: u64) -> ParticipantOutcome {
+        ParticipantOutcome {
             replies: Vec::new(),
-            touched: Touched::default(),
+            touched: AccessSet::default(),
             watched: Vec::new(),
             lookups: Default::default(),
             steps: 0,

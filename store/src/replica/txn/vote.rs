@@ -16,27 +16,28 @@
 //! - The worker never iterates over many writes of earlier steps. Another thread does.
 
 use super::super::evaluate::context;
-use super::super::large_write::{Purpose, Written};
-use super::super::lock_table::{Access, Hold, Holder, Touched, Who};
-use super::super::slow_evaluation::Work;
-use super::super::read_write_set::{self, Touching};
-use super::super::{Ctx, Lead, Replica, Waiter};
-use super::lock_records::Locks;
-use super::speculative_run::{Effect, REPLIES_BYTES_MAX};
+use super::super::large_write::{LargeWritePurpose, WriteForm};
+use super::super::lock_table::{AccessSet, LockAccess, LockHolder, LockMode, LockRequester};
+use super::super::read_write_set::{self, AccessTrackingView};
+use super::super::slow_evaluation::SlowTask;
+use super::super::{LeaderState, Replica, ReplicaContext, Waiter};
+use super::lock_records::ParticipantLocks;
+use super::speculative_run::{CommandEffect, REPLIES_BYTES_MAX};
 use super::{
-    done, encode, group, hold_readers, idempotency_records, Anchor, Answer, Notes, Participant,
-    ParticipantId,
+    done, encode, group, hold_readers, idempotency_records, AnchorState, Answer, CommandNotes,
+    Participant, ParticipantId,
 };
 use crate::bugs::{self, Bug};
 use crate::locks::Attempt;
-use crate::measure::activity::Served;
+use crate::measure::activity::ServedCommands;
 use crate::meta::USER_END;
 use crate::metrics::{Refusal, Vote};
-use crate::pending_writes::Layer;
-use crate::payload::{self, Limits, Writes};
+use crate::payload::{self, WriteLimits, Writes};
+use crate::pending_writes::LayeredView;
 use bytes::Bytes;
 use rangekv_model::eval::{
-    give_up, Context, Evaluator, Lookups, Txn, View, Watches, BYTES_PER_STEP, SEED_STEP,
+    give_up, Context, Evaluator, KeyLookupCounts, Txn, View, WatchTracker, BYTES_PER_STEP,
+    SEED_STEP,
 };
 use rangekv_model::memory::briefly;
 use rangekv_model::time_budget::used_ns;
@@ -56,21 +57,21 @@ const STEP_RECORDS_MAX: usize = 10_000;
 
 /// The steps that an attempt has taken here before it is prepared.
 #[derive(Clone, Debug, Default)]
-pub(in crate::replica) struct Steps {
+pub(in crate::replica) struct AttemptSteps {
     /// How many steps it has taken.
     count: u32,
     /// The lock keys that it has reserved.
-    lock_keys: Arc<BTreeMap<Bytes, Access>>,
+    lock_keys: Arc<BTreeMap<Bytes, LockAccess>>,
     /// The spans that it has scanned.
     closed: Vec<(Bytes, Bytes)>,
     pub(super) writes: Arc<Writes>,
     /// The same writes by command, if its steps are speculative runs.
-    pub(super) effects: Arc<[Arc<Effect>]>,
+    pub(super) effects: Arc<[Arc<CommandEffect>]>,
     /// [`Context::now_ms`] of its first command.
     pub(super) now_ms: Option<u64>,
 }
 
-impl Steps {
+impl AttemptSteps {
     /// Whether it takes more than so many [steps of an evaluation](Txn::with_steps) to lock all this.
     fn exceed(&self, steps_max: u64) -> bool {
         (self.writes.len() + self.lock_keys.len()) as u64 > steps_max
@@ -88,7 +89,7 @@ impl Steps {
 /// The steps of an attempt that is not prepared.
 #[derive(Debug, Default)]
 pub(super) struct Workspace {
-    steps: Steps,
+    steps: AttemptSteps,
     /// Bytes of its writes.
     pub bytes: usize,
     /// When it last asked for something, monotonic ns.
@@ -98,7 +99,7 @@ pub(super) struct Workspace {
     /// Another thread evaluates its commands.
     pub is_evaluated: bool,
     /// What its commands have noted for others.
-    notes: Notes,
+    notes: CommandNotes,
     /// Of a sequencer's batch.
     sequencer: Option<SequencerHint>,
     /// See [`Txn::author`]. A client that has one shares no attempt with others.
@@ -107,15 +108,15 @@ pub(super) struct Workspace {
 
 /// Commands of a transaction, and all that their evaluation depends on besides the state.
 #[derive(Clone, Debug)]
-pub(in crate::replica) struct Task {
+pub(in crate::replica) struct ParticipantTask {
     pub attempt: Attempt,
     pub evaluator: EvaluatorId,
     pub(super) commands: Vec<Bytes>,
-    pub(super) before: Steps,
+    pub(super) before: AttemptSteps,
     /// `None`: a step.
     prepare: Option<Prepare>,
     /// Of a group: the participants that each named lock key needs.
-    pub(super) needs: BTreeMap<Bytes, group::Needs>,
+    pub(super) needs: BTreeMap<Bytes, group::KeyDependencies>,
     /// The step is a speculative run.
     speculative_run: Option<SpeculativeRun>,
     /// Whether the disk has space, see [`Txn::with_disk_space`].
@@ -126,23 +127,23 @@ pub(in crate::replica) struct Task {
     pub(super) earlier: u64,
 }
 
-/// The result of a [`Task`].
-pub(in crate::replica) struct Outcome {
+/// The result of a [`ParticipantTask`].
+pub(in crate::replica) struct ParticipantOutcome {
     pub(super) replies: Vec<Bytes>,
-    pub touched: Touched,
+    pub touched: AccessSet,
     pub watched: Vec<Bytes>,
-    pub(super) lookups: Lookups,
+    pub(super) lookups: KeyLookupCounts,
     /// The [steps](Txn::with_steps) that the evaluation took.
     pub(super) steps: u64,
     /// How many seeds were taken.
     pub seeds: u64,
-    pub(super) notes: Notes,
+    pub(super) notes: CommandNotes,
     pub(super) author: u64,
     pub(super) now_ms: u64,
-    pub(super) change: Change,
+    pub(super) change: ParticipantChange,
 }
 
-pub(super) enum Change {
+pub(super) enum ParticipantChange {
     /// The model refuses the transaction.
     Refused,
     /// The commands can't be part of a transaction, for this reason.
@@ -156,21 +157,21 @@ pub(super) enum Change {
     },
     SpeculativeRun {
         /// Of all commands that the attempt has here now.
-        effects: Vec<Arc<Effect>>,
+        effects: Vec<Arc<CommandEffect>>,
         writes: Writes,
         /// Indexes of this speculative run's commands that the model has refused.
         refused: Vec<u32>,
     },
-    Prepare(Box<Locks>),
+    Prepare(Box<ParticipantLocks>),
 }
 
-impl Change {
+impl ParticipantChange {
     /// The refusal of a transaction if one of these ascending lock keys lies outside the range. A range has no locks of other
     /// ranges' lock keys (locks-travel-with-data).
     pub(super) fn outside<'a>(
         mut lock_keys: impl DoubleEndedIterator<Item = &'a Bytes>,
         context: &Context<'_>,
-    ) -> Option<Change> {
+    ) -> Option<ParticipantChange> {
         let is_outside = |lock_key: &&Bytes| {
             let is_below = context.end.is_empty() || &lock_key[..] < context.end;
             !is_below || &lock_key[..] < context.start || &lock_key[..] >= USER_END
@@ -181,11 +182,11 @@ impl Change {
             .chain(lock_keys.next_back())
             .find(is_outside)?;
         let why = format!("the transaction uses {lock_key:?}, which lies outside its range");
-        Some(Change::Impossible(why))
+        Some(ParticipantChange::Impossible(why))
     }
 }
 
-impl Task {
+impl ParticipantTask {
     /// Evaluates the commands, each on top of the writes of those before it. Gives up after `steps_max`
     /// [steps](Txn::with_steps).
     pub fn run(
@@ -193,10 +194,10 @@ impl Task {
         context: &Context<'_>,
         view: &dyn View,
         model: &dyn Evaluator,
-        watches: &dyn Watches,
+        watches: &dyn WatchTracker,
         steps_max: u64,
-        limits: Limits,
-    ) -> Outcome {
+        limits: WriteLimits,
+    ) -> ParticipantOutcome {
         if (self.prepare.is_some() || self.speculative_run.is_some())
             && self.before.exceed(steps_max)
         {
@@ -212,15 +213,15 @@ impl Task {
             );
         }
         let now_ms = self.before.now_ms.unwrap_or(context.now_ms);
-        let touching = Touching::over(view, model);
-        let own = Layer::new(&self.before.writes, &touching);
+        let touching = AccessTrackingView::over(view, model);
+        let own = LayeredView::new(&self.before.writes, &touching);
         let mut all = Txn::new(&own)
             .with_steps(steps_max)
             .with_disk_space(self.has_disk_space)
             .with_subscriptions(self.subscriptions);
         let mut replies = Vec::with_capacity(self.commands.len());
         let (mut seeds, mut watched, mut author) = (0, Vec::new(), 0u64);
-        let (mut notes, mut reply_bytes) = (Notes::new(), 0);
+        let (mut notes, mut reply_bytes) = (CommandNotes::new(), 0);
         let mut needs = self.prepare.iter().flat_map(|it| &it.needs).copied();
         for (earlier, command) in (self.earlier..).zip(&self.commands) {
             let context = Context {
@@ -233,7 +234,7 @@ impl Task {
             reply_bytes += reply.len();
             if reply_bytes > REPLIES_BYTES_MAX && self.attempt.is_group() {
                 let why = format!("the replies to a group exceed {REPLIES_BYTES_MAX} bytes");
-                return Outcome::of(Change::Impossible(why), now_ms);
+                return ParticipantOutcome::of(ParticipantChange::Impossible(why), now_ms);
             }
             replies.push(reply);
             let noted = (needs.next().unwrap_or(0), txn.take_notes());
@@ -257,14 +258,14 @@ impl Task {
             .filter(|it| !it.idempotency_records.is_empty())
         {
             // It is locked, although no member may have used it.
-            touched.add(prepare.anchor.clone(), Access::Read);
+            touched.add(prepare.anchor.clone(), LockAccess::Read);
         }
         let change = if is_refused {
-            Change::Refused
+            ParticipantChange::Refused
         } else {
             self.change(context, writes, (&touched, &replies), model, limits)
         };
-        Outcome {
+        ParticipantOutcome {
             replies,
             touched,
             watched,
@@ -279,12 +280,16 @@ impl Task {
     }
 
     /// What a [`run`](Self::run) has done, for the lists of hot keys.
-    pub fn served<'a>(&'a self, outcome: &'a Outcome, measured_ns: u64) -> Served<'a> {
+    pub fn served<'a>(
+        &'a self,
+        outcome: &'a ParticipantOutcome,
+        measured_ns: u64,
+    ) -> ServedCommands<'a> {
         let mut accesses = outcome.touched.lock_keys.values();
-        Served {
+        ServedCommands {
             commands: &self.commands,
             replies: &outcome.replies,
-            writes: accesses.any(|access| *access == Access::Write),
+            writes: accesses.any(|access| *access == LockAccess::Write),
             steps: outcome.steps,
             measured_ns,
         }
@@ -294,10 +299,10 @@ impl Task {
         &self,
         context: &Context<'_>,
         writes: Writes,
-        (touched, replies): (&Touched, &[Bytes]),
+        (touched, replies): (&AccessSet, &[Bytes]),
         model: &dyn Evaluator,
-        limits: Limits,
-    ) -> Change {
+        limits: WriteLimits,
+    ) -> ParticipantChange {
         let mut lock_keys = touched.lock_keys.clone();
         for (lock_key, access) in self.prepare.iter().flat_map(|_| &*self.before.lock_keys) {
             let known = lock_keys.entry(lock_key.clone()).or_insert(*access);
@@ -305,18 +310,19 @@ impl Task {
         }
         if let Some(prepare) = &self.prepare {
             let anchor = prepare.anchor.clone();
-            lock_keys.entry(anchor).or_insert(Access::Read);
+            lock_keys.entry(anchor).or_insert(LockAccess::Read);
         }
-        if let Some(impossible) = Change::outside(lock_keys.keys(), context) {
+        if let Some(impossible) = ParticipantChange::outside(lock_keys.keys(), context) {
             return impossible;
         }
-        let is_named = |(lock_key, access): (&Bytes, &Access)| {
+        let is_named = |(lock_key, access): (&Bytes, &LockAccess)| {
             self.needs
                 .get(lock_key)
-                .is_some_and(|it| it.may_write || *access == Access::Read)
+                .is_some_and(|it| it.may_write || *access == LockAccess::Read)
         };
-        if self.attempt.is_group() && !(touched.spans.is_empty() && lock_keys.iter().all(is_named)) {
-            return Change::Impossible(
+        if self.attempt.is_group() && !(touched.spans.is_empty() && lock_keys.iter().all(is_named))
+        {
+            return ParticipantChange::Impossible(
                 "a command of a group uses a key in a way that it has not named".into(),
             );
         }
@@ -327,7 +333,7 @@ impl Task {
             } else {
                 writes
             };
-            return Change::Step {
+            return ParticipantChange::Step {
                 writes,
                 is_all,
                 bytes,
@@ -338,11 +344,11 @@ impl Task {
         if written > WRITTEN_BYTES_MAX {
             let mib = WRITTEN_BYTES_MAX >> 20;
             let why = format!("a transaction may write {mib} MiB in one range, this one wants to write {written} bytes");
-            return Change::Impossible(why);
+            return ParticipantChange::Impossible(why);
         }
         let closed = [&self.before.closed[..], &touched.spans].concat();
         let locks = self.lock((prepare, replies), &lock_keys, closed, &all, model, limits);
-        Change::Prepare(Box::new(locks))
+        ParticipantChange::Prepare(Box::new(locks))
     }
 }
 
@@ -364,7 +370,13 @@ fn as_step(kind: Kind) -> (Step, Option<Prepare>) {
 
 impl Replica {
     /// Handles a `Step` or `Prepare`.
-    pub(super) fn vote(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, attempt: Attempt, kind: Kind) {
+    pub(super) fn vote(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        waiter: Waiter,
+        attempt: Attempt,
+        kind: Kind,
+    ) {
         let (mut step, prepare) = as_step(kind);
         let number = step.number;
         // Without a term, several leaders could accept it.
@@ -426,12 +438,13 @@ impl Replica {
         };
         let lead = self.lead.as_ref().expect("only a leader votes");
         let workspace = lead.txns.workspaces.get(&attempt);
-        let task = Task {
+        let task = ParticipantTask {
             needs,
             attempt,
             evaluator,
             commands: commands.commands,
-            before: workspace.map_or_else(Steps::default, |workspace| workspace.steps.clone()),
+            before: workspace
+                .map_or_else(AttemptSteps::default, |workspace| workspace.steps.clone()),
             prepare,
             speculative_run: step.speculative_run,
             has_disk_space: !self.is_short_of_disk_space(ctx.full_stores),
@@ -444,13 +457,17 @@ impl Replica {
     /// Reserves the lock keys that a step names, and returns its request. Otherwise that waits, or is refused.
     fn reserve_for_step(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         attempt: Attempt,
         step: &mut Step,
     ) -> Option<Waiter> {
         let lead = self.lead.as_mut().expect("only a leader votes");
-        let (who, place, now_ns) = (Who::Attempt(attempt), waiter.place, ctx.now.mono_ns);
+        let (who, place, now_ns) = (
+            LockRequester::Attempt(attempt),
+            waiter.place,
+            ctx.now.mono_ns,
+        );
         if step.reserve.is_empty() {
             if step.wait {
                 lead.table.note_progress(attempt, now_ns);
@@ -483,10 +500,10 @@ impl Replica {
 
     fn evaluate_participant(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         model: &dyn Evaluator,
-        mut task: Task,
+        mut task: ParticipantTask,
     ) {
         let latest_ms = self.next_latest_ms(ctx);
         let seed = ctx.next().wrapping_mul(SEED_STEP);
@@ -500,7 +517,7 @@ impl Replica {
         let context = context(descriptor, ctx, latest_ms, seed);
         let version = descriptor.epoch.version;
         let remembered = lead.memory.over(self.range, version, lead.term);
-        let limits = Limits::of(ctx.config);
+        let limits = WriteLimits::of(ctx.config);
         let steps_max = ctx.config.evaluation_steps_max;
         let outcome = self.with_state(&**ctx.engine, |view| {
             let run = || task.run(&context, view, model, &remembered, steps_max, limits);
@@ -513,23 +530,23 @@ impl Replica {
                 *ctx.counter += outcome.seeds.saturating_sub(1);
                 self.take_outcome(ctx, waiter, task, outcome, latest_ms);
             }
-            None => self.offload_evaluation(ctx, waiter, Work::Participant(Box::new(task))),
+            None => self.offload_evaluation(ctx, waiter, SlowTask::Participant(Box::new(task))),
         }
     }
 
     /// Decides on the result of a `Step` or `Prepare`.
     pub(in crate::replica) fn take_outcome(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
-        task: Task,
-        mut outcome: Outcome,
+        task: ParticipantTask,
+        mut outcome: ParticipantOutcome,
         latest_ms: u64,
     ) {
         ctx.metrics.commands.add(task.commands.len() as u64);
         ctx.metrics.lookups.count(outcome.lookups);
         self.cell.transactions.message(outcome.steps);
-        let Task {
+        let ParticipantTask {
             attempt,
             prepare,
             before,
@@ -547,7 +564,7 @@ impl Replica {
             let why = "this leader has lost its earlier steps";
             return self.gone(ctx, waiter, attempt, why.into());
         }
-        let who = Who::Attempt(attempt);
+        let who = LockRequester::Attempt(attempt);
         let obstacle = lead.table.obstacle(who, &outcome.touched, waiter.place);
         if let Some(lock_key) = obstacle.cloned() {
             return self.locked(ctx, waiter, attempt, lock_key);
@@ -558,7 +575,7 @@ impl Replica {
         }
         for vote in prepare.iter().flat_map(|it| self.vote_on_records(it)) {
             if !vote.is_empty() {
-                outcome.change = Change::Refused;
+                outcome.change = ParticipantChange::Refused;
             }
             outcome.replies.push(vote);
         }
@@ -568,10 +585,10 @@ impl Replica {
     /// Carries out what a `Step` or `Prepare` has found. All its lock keys are free.
     fn take_change(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         (attempt, prepare): (Attempt, Option<Prepare>),
-        outcome: Outcome,
+        outcome: ParticipantOutcome,
         latest_ms: u64,
     ) {
         let lead = self.lead.as_mut().expect("only a leader votes");
@@ -581,17 +598,17 @@ impl Replica {
             waited_for: lead.table.waited_for(waiter.place),
         };
         match outcome.change {
-            Change::Refused => {
+            ParticipantChange::Refused => {
                 self.drop_steps(attempt);
                 ctx.metrics.votes.of(Vote::No).increment();
                 // The client is told, so it must be true.
                 self.answer(ctx, waiter, Answer::No(replies));
             }
-            Change::Impossible(why) => {
+            ParticipantChange::Impossible(why) => {
                 self.drop_steps(attempt);
                 self.refuse(waiter, Refusal::Invalid, RequestError::Invalid(why));
             }
-            Change::Step {
+            ParticipantChange::Step {
                 writes,
                 is_all,
                 bytes,
@@ -613,7 +630,7 @@ impl Replica {
                 // stands, they do.
                 self.answer_now(ctx, waiter, Answer::Yes(replies));
             }
-            Change::SpeculativeRun {
+            ParticipantChange::SpeculativeRun {
                 effects,
                 writes,
                 refused,
@@ -632,7 +649,7 @@ impl Replica {
                 let replies = replies.replies;
                 self.answer_now(ctx, waiter, Answer::Tried(Tried { replies, refused }));
             }
-            Change::Prepare(locks) => {
+            ParticipantChange::Prepare(locks) => {
                 self.clock_ms = self.clock_ms.max(latest_ms);
                 let prepare = prepare.expect("it was asked for");
                 let anchor = prepare.anchor;
@@ -654,30 +671,32 @@ impl Replica {
     /// Logs the locks of a participant.
     fn prepare(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         id: ParticipantId,
         replies: Replies,
-        locks: Locks,
+        locks: ParticipantLocks,
         members: Vec<Attempt>,
     ) {
         ctx.metrics.votes.of(Vote::Yes).increment();
         self.cell.writes.fetch_add(1, AtomicOrdering::Relaxed);
-        let holder = Holder::Attempt(id.0);
+        let holder = LockHolder::Attempt(id.0);
         let lead = self.lead.as_mut().expect("only a leader votes");
         let (mut notes, mut author, mut sequencer) = (Vec::new(), 0, None);
         if let Some(workspace) = lead.txns.take_workspace(id.0) {
             (notes, author, sequencer) = (workspace.notes, workspace.author, workspace.sequencer);
             let lock_keys = workspace.steps.lock_keys.keys();
-            lead.table
-                .release(holder, lock_keys.filter(|u| !locks.lock_keys.contains_key(*u)));
+            lead.table.release(
+                holder,
+                lock_keys.filter(|u| !locks.lock_keys.contains_key(*u)),
+            );
         }
         for (lock_key, locked) in &locks.lock_keys {
             lead.table.hold(lock_key.clone(), holder, locked.how());
         }
         lead.close(id.0, &locks.closed);
         let mut participant = Participant {
-            anchor: Some(Anchor {
+            anchor: Some(AnchorState {
                 is_committed: false,
                 remote_lock_keys: Vec::new(),
             }),
@@ -694,7 +713,7 @@ impl Replica {
         };
         let reply = encode(Answer::Yes(replies));
         match locks.records {
-            Written::Whole(records) => {
+            WriteForm::Whole(records) => {
                 lead.txns.participants.insert(id, participant);
                 self.pending_writes.add(records);
                 if bugs::active(Bug::YesBeforeApplied) {
@@ -702,15 +721,21 @@ impl Replica {
                 }
                 self.reply_with_batch(ctx, waiter, reply, true);
             }
-            Written::InChunks(records) => {
+            WriteForm::InChunks(records) => {
                 participant.is_busy = true;
                 lead.txns.participants.insert(id.clone(), participant);
-                self.write_in_chunks(waiter, reply, records, Purpose::Prepare(id));
+                self.write_in_chunks(waiter, reply, records, LargeWritePurpose::Prepare(id));
             }
         }
     }
 
-    fn gone(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, attempt: Attempt, why: String) {
+    fn gone(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        waiter: Waiter,
+        attempt: Attempt,
+        why: String,
+    ) {
         self.drop_steps(attempt);
         ctx.metrics.votes.of(Vote::Gone).increment();
         self.answer_now(ctx, waiter, Answer::Gone(why));
@@ -719,14 +744,14 @@ impl Replica {
     /// A lock key is not free: the attempt ends here.
     pub(in crate::replica) fn locked(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ReplicaContext<'_>,
         waiter: Waiter,
         attempt: Attempt,
         lock_key: Bytes,
     ) {
         self.drop_steps(attempt);
         ctx.metrics.votes.of(Vote::Locked).increment();
-        let Lead { table, txns, .. } = self.lead.as_ref().expect("only a leader votes");
+        let LeaderState { table, txns, .. } = self.lead.as_ref().expect("only a leader votes");
         let sequencer =
             table
                 .attempts_at(&lock_key)
@@ -735,7 +760,10 @@ impl Replica {
                     None => txns.participant_of(holder)?.sequencer.clone(),
                 });
         let answer = match sequencer {
-            Some(_) => Answer::Sequenced(Sequenced { lock_key, sequencer }),
+            Some(_) => Answer::Sequenced(Sequenced {
+                lock_key,
+                sequencer,
+            }),
             None => Answer::Locked(lock_key),
         };
         self.answer_now(ctx, waiter, answer);
@@ -746,13 +774,13 @@ impl Replica {
         let lead = self.lead.as_mut().expect("only a leader has steps");
         if let Some(workspace) = lead.txns.take_workspace(attempt) {
             let lock_keys = workspace.steps.lock_keys.keys();
-            lead.table.release(Holder::Attempt(attempt), lock_keys);
+            lead.table.release(LockHolder::Attempt(attempt), lock_keys);
             lead.table.open(attempt);
         }
     }
 
     /// Refuses the requests of an attempt that wait for lock keys.
-    pub(super) fn end_waits(&mut self, ctx: &mut Ctx<'_>, attempt: Attempt) {
+    pub(super) fn end_waits(&mut self, ctx: &mut ReplicaContext<'_>, attempt: Attempt) {
         let lead = self.lead.as_mut().expect("only a leader has locks");
         for waiting in lead.table.take_requests_of(attempt) {
             self.answer_now(ctx, waiting, Answer::Gone("it was released".into()));
@@ -760,7 +788,12 @@ impl Replica {
     }
 
     /// Handles a `Release`.
-    pub(super) fn release_steps(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, attempt: Attempt) {
+    pub(super) fn release_steps(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        waiter: Waiter,
+        attempt: Attempt,
+    ) {
         let lead = self.lead.as_mut().expect("only a leader has steps");
         let workspaces = &lead.txns.workspaces;
         if workspaces.get(&attempt).is_some_and(|w| w.is_evaluated) {
@@ -773,11 +806,11 @@ impl Replica {
     }
 }
 
-impl Lead {
+impl LeaderState {
     /// A participant will not be logged.
     pub(in crate::replica) fn drop_participant(&mut self, id: &ParticipantId) {
         if let Some(participant) = self.txns.participants.remove(id) {
-            let holder = Holder::Attempt(id.0);
+            let holder = LockHolder::Attempt(id.0);
             self.table.release(holder, participant.locked.keys());
             self.table.open(id.0);
         }
@@ -799,18 +832,18 @@ impl Lead {
         &mut self,
         now_ns: u64,
         model: &dyn Evaluator,
-        task: &Task,
+        task: &ParticipantTask,
         bounds: (Bytes, Bytes),
         place: u64,
     ) -> Option<Bytes> {
-        let mut named = Touched::default();
+        let mut named = AccessSet::default();
         for command in &task.commands {
-            read_write_set::name(model, command, Access::Write, &mut named);
+            read_write_set::name(model, command, LockAccess::Write, &mut named);
             if model.scans_keyspace(command) {
                 named.spans = vec![bounds.clone()];
             }
         }
-        let who = Who::Attempt(task.attempt);
+        let who = LockRequester::Attempt(task.attempt);
         if let Some(lock_key) = self.table.obstacle(who, &named, place) {
             return Some(lock_key.clone());
         }
@@ -823,9 +856,9 @@ impl Lead {
     fn count_step(
         &mut self,
         attempt: Attempt,
-        touched: &Touched,
+        touched: &AccessSet,
         now_ms: u64,
-        ctx: &Ctx<'_>,
+        ctx: &ReplicaContext<'_>,
     ) -> &mut Workspace {
         self.reserve(attempt, touched, ctx.now.mono_ns);
         let workspace = self.txns.workspace(attempt, ctx.now.mono_ns);
@@ -836,7 +869,7 @@ impl Lead {
     }
 
     /// Keeps lock keys for an attempt. They are free for it.
-    fn reserve(&mut self, attempt: Attempt, wanted: &Touched, now_ns: u64) {
+    fn reserve(&mut self, attempt: Attempt, wanted: &AccessSet, now_ns: u64) {
         self.close(attempt, &wanted.spans);
         let steps = &mut self.txns.workspace(attempt, now_ns).steps;
         steps.closed.extend_from_slice(&wanted.spans);
@@ -845,18 +878,26 @@ impl Lead {
             let known = lock_keys.entry(lock_key.clone()).or_insert(*access);
             *known = (*known).max(*access);
             let how = match known {
-                Access::Read => Hold::Shared,
-                Access::Write => Hold::Reserved,
+                LockAccess::Read => LockMode::Shared,
+                LockAccess::Write => LockMode::Reserved,
             };
-            self.table.hold(lock_key.clone(), Holder::Attempt(attempt), how);
+            self.table
+                .hold(lock_key.clone(), LockHolder::Attempt(attempt), how);
         }
     }
 }
 
-fn wanted(reserve: Vec<Reserve>) -> Touched {
-    let mut wanted = Touched::default();
+fn wanted(reserve: Vec<Reserve>) -> AccessSet {
+    let mut wanted = AccessSet::default();
     for Reserve { lock_key, write } in reserve {
-        wanted.add(lock_key, if write { Access::Write } else { Access::Read });
+        wanted.add(
+            lock_key,
+            if write {
+                LockAccess::Write
+            } else {
+                LockAccess::Read
+            },
+        );
     }
     wanted
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use rangekv_model::database::Database;
 use rangekv_model::eval::Evaluator;
-use rangekv_model::memory::Guard;
+use rangekv_model::memory::MemoryCheck;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_model_redis::RedisModel;
@@ -16,7 +16,7 @@ use rangekv_proto::internal::{AdminCommand, Attempt, ParticipantAddress, TxnRequ
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::event::{Event, Now, Offloaded, Outbox};
+use rangekv_store::event::{ClockReading, Event, OffloadedWork, Outbox};
 use rangekv_store::metrics::Vote;
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
@@ -40,12 +40,12 @@ pub struct Store {
     worker: Worker,
     pub shared: Arc<StoreShared>,
     replies: Arc<Replies>,
-    now: Now,
+    now: ClockReading,
     sent: u64,
     /// Of the next request.
     request_stream: RequestStreamTag,
     /// Evaluations that have not ended, oldest first.
-    evaluations: VecDeque<Offloaded>,
+    evaluations: VecDeque<OffloadedWork>,
 }
 
 impl Store {
@@ -53,7 +53,7 @@ impl Store {
     pub fn new(configure: impl Fn(&mut Config)) -> Store {
         let mut config = Config::new(StoreId(1), 1);
         configure(&mut config);
-        let now = Now {
+        let now = ClockReading {
             mono_ns: 1_000_000_000,
             wall_ms: 1_000_000,
         };
@@ -122,15 +122,15 @@ impl Store {
         route.and_then(|route| route.leader).expect("it leads").term
     }
 
-    pub fn request(&mut self, range: RangeId, body: Body) -> u64 {
+    pub fn request(&mut self, range: RangeId, body: RequestBody) -> u64 {
         self.sent += 1;
         let cell = self.shared.cell(range).expect("a range of the store");
-        let is_participant = matches!(body, Body::Txn(_));
+        let is_participant = matches!(body, RequestBody::Txn(_));
         let request = Request {
             range,
             version: cell.version(),
             term: if is_participant { self.term(range) } else { 0 },
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: std::mem::take(&mut self.request_stream),
             body,
         };
@@ -145,7 +145,7 @@ impl Store {
 
     /// Sends a Redis command. Returns its token.
     pub fn send(&mut self, range: RangeId, line: &str) -> u64 {
-        let body = Body::Command {
+        let body = RequestBody::Command {
             evaluator: EvaluatorId::REDIS,
             read_only: ["\0COUNT", "MGET", "EVAL_RO"]
                 .iter()
@@ -187,7 +187,7 @@ impl Store {
             }),
             kind: Some(kind),
         };
-        self.request(RangeId(2), Body::Txn(request.encode_to_vec().into()))
+        self.request(RangeId(2), RequestBody::Txn(request.encode_to_vec().into()))
     }
 
     /// Sends a message of the only transaction, and waits for the answer. No evaluation ends meanwhile.
@@ -199,7 +199,7 @@ impl Store {
 
     fn change(&mut self, range: RangeId, kind: admin::Kind) -> u64 {
         let command = AdminCommand { kind: Some(kind) };
-        self.request(range, Body::Admin(command.encode_to_vec().into()))
+        self.request(range, RequestBody::Admin(command.encode_to_vec().into()))
     }
 
     pub fn take_reply(&mut self, token: u64) -> Option<Response> {
@@ -266,7 +266,11 @@ fn a_keyspace_scan_sees_all_of_a_large_write_or_nothing() {
                 store.end_evaluation();
             }
             store.round();
-            let count = counted(store.take_reply(count).expect("a keyspace scan does not wait"));
+            let count = counted(
+                store
+                    .take_reply(count)
+                    .expect("a keyspace scan does not wait"),
+            );
             assert!(
                 count == 20 || count == 0 && !is_written,
                 "{count} of 20 keys"
@@ -672,7 +676,7 @@ fn a_command_without_memory_for_its_result_is_refused_and_changes_nothing() {
         let token = store.send(RangeId(2), line);
         store.round();
         let evaluation = store.evaluations.pop_front().expect("it takes long");
-        let guard: Guard = Arc::new(|read| read.scanned_bytes + read.fetched_bytes < 2 << 20);
+        let guard: MemoryCheck = Arc::new(|read| read.scanned_bytes + read.fetched_bytes < 2 << 20);
         store.handle(evaluation.run_while(&guard));
         store.settle();
         match store.take_reply(token) {
@@ -709,7 +713,8 @@ fn no_command_passes_an_earlier_one_of_its_connection() {
 }
 
 #[test]
-fn commands_behind_a_script_that_needs_other_ranges_are_refused_until_the_request_stream_begins_anew() {
+fn commands_behind_a_script_that_needs_other_ranges_are_refused_until_the_request_stream_begins_anew(
+) {
     let mut store = Store::new(|_| {});
     let tokens = store.pipeline(&["EVAL return(redis.call('dbsize')) 0", "SET flag new"]);
     store.settle();

@@ -9,7 +9,7 @@ use crate::storage_support;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::write_buffer::{Bounds, Buffered};
+use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use rangekv_store::engine::{Snapshot, StateEngine, WriteBatch};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -38,15 +38,15 @@ impl Crash for Mem {
 }
 
 /// A crash loses the write buffer.
-struct WithWriteBuffer(Mem, Buffered<MemEngine>);
+struct WithWriteBuffer(Mem, BufferedEngine<MemEngine>);
 
 impl WithWriteBuffer {
     fn new(engine: Arc<MemEngine>, rng: &mut Rng) -> Self {
-        let bounds = Bounds {
+        let bounds = MemtableLimits {
             records: 1 + rng.below(20) as usize,
             bytes: 500,
         };
-        let buffer = Buffered::new(engine.clone(), bounds, 7, || {});
+        let buffer = BufferedEngine::new(engine.clone(), bounds, 7, || {});
         WithWriteBuffer(Mem(engine), buffer)
     }
 }
@@ -276,11 +276,11 @@ fn an_engine_with_a_write_buffer_is_a_map() {
 fn a_write_buffer_calls_for_help_once_and_stays_bounded_without_it() {
     let (engine, calls) = (Arc::new(MemEngine::new()), Arc::new(AtomicU64::new(0)));
     let counted = calls.clone();
-    let bounds = Bounds {
+    let bounds = MemtableLimits {
         records: 10,
         bytes: 1 << 10,
     };
-    let buffer = Buffered::new(engine.clone(), bounds, 7, move || {
+    let buffer = BufferedEngine::new(engine.clone(), bounds, 7, move || {
         counted.fetch_add(1, Ordering::Relaxed);
     });
     let put = |key: u8, bytes: usize| {
@@ -312,7 +312,7 @@ fn a_scan_moves_the_write_buffer_only_for_its_own_keyspace() {
         (0xfe, &[0x41], &[], true),
     ] {
         let (engine, mut batch) = (Arc::new(MemEngine::new()), WriteBatch::default());
-        let buffer = Buffered::new(engine.clone(), Bounds::default(), 7, || {});
+        let buffer = BufferedEngine::new(engine.clone(), MemtableLimits::default(), 7, || {});
         batch.put(vec![written, 5], "value");
         buffer.write(&batch);
         let is_found = buffer.first_key(start, end).is_some();

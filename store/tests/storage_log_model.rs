@@ -7,9 +7,9 @@ use crate::storage_support;
 
 use raft::eraftpb::{Entry, EntryType, HardState};
 use rangekv_proto::{RangeId, ReplicaId};
-use rangekv_store::log::disk::{Crash, LogDisk, SegmentReader, SimDisk, SyncWork, Torn};
+use rangekv_store::log::disk::{Crash, LogDisk, SegmentReader, SimDisk, SyncWork, TornWrite};
 use rangekv_store::log::segmented::{LogConfig, LogError, SegmentedLog};
-use rangekv_store::log::{GroupLog, RaftLog, Recovered, SyncJob, Tombstone};
+use rangekv_store::log::{GroupLog, RaftLog, RecoveredLog, SyncJob, Tombstone};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,9 +29,9 @@ fn config(rng: &mut Rng) -> LogConfig {
 
 /// The model, and its state at each record since the last one that is known to be durable.
 struct Model {
-    now: Recovered,
+    now: RecoveredLog,
     /// The state after each record, oldest first. The first is the durable one.
-    records: Vec<Recovered>,
+    records: Vec<RecoveredLog>,
     /// All entries of each group, truncated ones included, since the log was opened.
     written: BTreeMap<RangeId, BTreeMap<u64, Entry>>,
     next_replica: u64,
@@ -40,8 +40,8 @@ struct Model {
 impl Model {
     fn new() -> Self {
         Model {
-            now: Recovered::default(),
-            records: vec![Recovered::default()],
+            now: RecoveredLog::default(),
+            records: vec![RecoveredLog::default()],
             written: BTreeMap::new(),
             next_replica: 0,
         }
@@ -318,8 +318,8 @@ fn run<D: Faulty>(seed: u64, disk: D) {
                 let keep = rng.below(unsynced + 1) as usize;
                 let torn = match rng.below(3) {
                     0 => None,
-                    1 => Some(Torn::Cut(rng.below(200) as usize)),
-                    _ => Some(Torn::Zero(rng.below(200) as usize)),
+                    1 => Some(TornWrite::Cut(rng.below(200) as usize)),
+                    _ => Some(TornWrite::Zero(rng.below(200) as usize)),
                 };
                 disk.crash(Crash { keep, torn });
                 log = recover(&disk, config, &mut model).unwrap();

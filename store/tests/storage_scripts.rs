@@ -9,9 +9,9 @@ use rangekv_model::eval::View;
 use rangekv_proto::{RangeId, ReplicaId};
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::{Snapshot, StateEngine, WriteBatch};
-use rangekv_store::log::disk::{Crash, SimDisk, Torn};
+use rangekv_store::log::disk::{Crash, SimDisk, TornWrite};
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
-use rangekv_store::log::{GroupLog, RaftLog, Recovered, Tombstone};
+use rangekv_store::log::{GroupLog, RaftLog, RecoveredLog, Tombstone};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::ControlFlow;
@@ -53,7 +53,7 @@ struct Log<D> {
     disk: D,
     config: LogConfig,
     log: Option<SegmentedLog<D>>,
-    owner: Recovered,
+    owner: RecoveredLog,
 }
 
 fn range(word: &str) -> RangeId {
@@ -81,7 +81,7 @@ impl<D: Faulty> Log<D> {
             disk,
             config,
             log: None,
-            owner: Recovered::default(),
+            owner: RecoveredLog::default(),
         };
         new.open();
         new
@@ -191,8 +191,8 @@ impl<D: Faulty> Subject for Log<D> {
             }
             "crash" => {
                 self.log = None;
-                let torn = option(words, "cut").map(|at| Torn::Cut(at as usize));
-                let torn = torn.or(option(words, "zero").map(|at| Torn::Zero(at as usize)));
+                let torn = option(words, "cut").map(|at| TornWrite::Cut(at as usize));
+                let torn = torn.or(option(words, "zero").map(|at| TornWrite::Zero(at as usize)));
                 let keep = option(words, "keep").expect("keep=n") as usize;
                 let out = format!("{} unsynced writes\n", self.disk.unsynced());
                 self.disk.crash(Crash { keep, torn });

@@ -12,7 +12,9 @@ use crate::storage_support;
 
 use bytes::Bytes;
 use rangekv_model::eval::Visitor;
-use rangekv_store::engine::tombstone_spans::{OnRecord, Records, TombstoneSpans, Writing};
+use rangekv_store::engine::tombstone_spans::{
+    RecordCallback, RecordSource, TombstoneSpans, WriteInProgress,
+};
 use rangekv_store::engine::WriteBatch;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -39,16 +41,16 @@ struct Newest<'a>(&'a Engine, Between<'a>);
 
 struct Frozen<'a>(&'a Engine, Rc<Map>, Between<'a>);
 
-impl Records for Newest<'_> {
-    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: OnRecord<'_>) {
+impl RecordSource for Newest<'_> {
+    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: RecordCallback<'_>) {
         (self.1)();
         let newest = self.0.newest.borrow().clone();
         Frozen(self.0, newest, self.1).walk(start, end, reverse, step);
     }
 }
 
-impl Records for Frozen<'_> {
-    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: OnRecord<'_>) {
+impl RecordSource for Frozen<'_> {
+    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: RecordCallback<'_>) {
         let end = if end.is_empty() {
             Unbounded
         } else {
@@ -119,7 +121,7 @@ mod interleaved {
     struct Write<'a> {
         batch: WriteBatch,
         applied: bool,
-        _writing: Writing<'a>,
+        _writing: WriteInProgress<'a>,
     }
 
     struct Run<'a> {

@@ -8,7 +8,7 @@ use rangekv_model_redis::blocking::{await_command, wait_name};
 use rangekv_model_redis::layout::keys::record_key;
 use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::types::stream::blocking_read::follow_command;
-use rangekv_proto::{Body, EvaluatorId, RangeId};
+use rangekv_proto::{EvaluatorId, RangeId, RequestBody};
 use std::iter::once;
 
 /// Lets a client wait for the key `q`. Returns the request's token.
@@ -18,7 +18,7 @@ fn wait(store: &mut Store, kind: ValueKind, id: u8) -> u64 {
         ValueKind::Stream => follow_command(&name, 0, &"+g".into(), once((key, ">".into()))),
         _ => await_command(&name, 0, once(key)),
     };
-    let body = Body::Command {
+    let body = RequestBody::Command {
         evaluator: EvaluatorId::REDIS,
         read_only: true,
         command,

@@ -1,9 +1,9 @@
 //! Bytes on a link between stores: frames, Raft's messages, calls and responses. What is read can be written and read again.
 
 use bytes::{Bytes, BytesMut};
-use rangekv_net::reader::Reader;
+use rangekv_net::reader::FrameReader;
 use rangekv_proto::frame::{get_call, get_response, put_call, put_response};
-use rangekv_router_redis::pubsub::{Answer, Ask};
+use rangekv_router_redis::pubsub::{PeerAnswer, PubSubRequest};
 use rangekv_store::wire;
 
 /// The first byte says which part the rest is. A fuzzer would hardly find lengths that fit around each part.
@@ -36,17 +36,17 @@ pub fn check(input: &[u8]) -> bool {
             assert_eq!(get_response(&mut out.freeze()).unwrap(), (token, response));
             true
         }),
-        4 => Ask::decode(&bytes)
-            .inspect(|ask| assert!(Ask::decode(&ask.encode()).is_some()))
+        4 => PubSubRequest::decode(&bytes)
+            .inspect(|ask| assert!(PubSubRequest::decode(&ask.encode()).is_some()))
             .is_some(),
-        5 => Answer::decode(&bytes).is_some(),
+        5 => PeerAnswer::decode(&bytes).is_some(),
         _ => rangekv_model_redis::codec::decode_command(&bytes).is_ok(),
     }
 }
 
 /// The frames before the first error.
 fn frames(input: &[u8], chunk_bytes: usize) -> Vec<[Bytes; 3]> {
-    let (mut reader, mut all) = (Reader::default(), Vec::new());
+    let (mut reader, mut all) = (FrameReader::default(), Vec::new());
     for chunk in input.chunks(chunk_bytes) {
         reader.push(chunk);
         while let Ok(Some(frame)) = reader.next_frame() {

@@ -1,9 +1,9 @@
 //! Bytes at a port for HTTP/1: requests, and what the frontends read in their heads and bodies. No signature is accepted.
 
+use crate::cors::AllowedOrigins;
 use crate::frontend::dynamo::{body, signature};
 use crate::frontend::http::query::Query;
 use crate::frontend::kv;
-use crate::cors::Pages;
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Request, Response};
@@ -45,8 +45,8 @@ fn look_at(head: &Parts, sent: Vec<u8>) {
     let query = Query::parse(head.uri.query());
     assert!(query.number("limit", 1000).ok().flatten() <= Some(1000));
     drop((kv::request::key(&query), kv::request::pair(&sent)));
-    Pages::default().allow(signature::header(head, "origin").unwrap_or_default());
-    if let Ok(claim) = signature::Claim::of(head, NOW_S) {
+    AllowedOrigins::default().allow(signature::header(head, "origin").unwrap_or_default());
+    if let Ok(claim) = signature::UnverifiedSignature::of(head, NOW_S) {
         // The secret depends on the signature, so the fuzzer can't learn the right one.
         let secret = format!("{:?}", head.headers);
         assert!(claim.verify(&secret, &signature::sha256(&sent)).is_err());

@@ -5,7 +5,7 @@ use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model::memory::briefly;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::layout::value::Value;
+use rangekv_model_redis::layout::value::ValueRecord;
 use rangekv_model_redis::types::json;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
@@ -48,7 +48,7 @@ pub fn check(input: &[u8]) -> bool {
         }
         let written = writes.into_iter().filter_map(|(key, it)| Some((key, it?)));
         let written = BTreeMap::from_iter(written);
-        for record in written.values().map(Value::parse) {
+        for record in written.values().map(ValueRecord::parse) {
             let again = json::parse(record.payload()).expect("a stored document is well-formed");
             assert_eq!(again.to_string().as_bytes(), record.payload(), "{line}");
         }

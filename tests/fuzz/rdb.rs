@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn};
 use rangekv_model_redis::import;
-use rangekv_model_redis::layout::keys::Layout;
+use rangekv_model_redis::layout::keys::DatabaseLayout;
 use rangekv_model_redis::rdb::digest::Digest;
-use rangekv_model_redis::rdb::file::{self, Entry, Fault, Selection};
+use rangekv_model_redis::rdb::file::{self, Entry, ExportSelection, RdbFileError};
 use rangekv_model_redis::rdb::Dialect;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
@@ -14,15 +14,15 @@ use std::io::Read;
 /// The type, expiry and digest of each key, by database and name.
 type Values = BTreeMap<(u64, Bytes), (&'static str, Option<u64>, Option<u128>)>;
 
-fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), Fault> {
+fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), RdbFileError> {
     let (mut records, mut values) = (BTreeMap::new(), Values::new());
     let (mut digest, mut seed) = (Digest::default(), 0);
     file::read(input, &mut |entry| {
         let Entry::Chunk(chunk) = entry else {
             return Ok(());
         };
-        let db = Layout::DEFAULT.database(chunk.name.db);
-        let db = db.ok_or(Fault::Data("no such database".into()))?;
+        let db = DatabaseLayout::DEFAULT.database(chunk.name.db);
+        let db = db.ok_or(RdbFileError::Data("no such database".into()))?;
         digest.add(&chunk, 0);
         if chunk.is_last {
             let value = (
@@ -43,14 +43,14 @@ fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), Fault>
             cache: None,
         };
         let mut txn = Txn::new(&records);
-        import::put(&context, db, chunk, &mut txn).map_err(Fault::Data)?;
+        import::put(&context, db, chunk, &mut txn).map_err(RdbFileError::Data)?;
         for (key, value) in txn.into_writes() {
             match value {
                 Some(value) => records.insert(key, value),
                 None => records.remove(&key),
             };
         }
-        Ok::<_, Fault>(())
+        Ok::<_, RdbFileError>(())
     })?;
     Ok((records, values))
 }
@@ -62,7 +62,7 @@ pub fn check(mut input: &[u8]) -> bool {
     };
     let (mut reader, writer) = std::io::pipe().unwrap();
     let again = std::thread::spawn(move || load(&mut reader).unwrap().1);
-    let selection = Selection {
+    let selection = ExportSelection {
         view: &records,
         dialect: Dialect::Redis8_8,
         now_ms: 0,

@@ -4,8 +4,8 @@ use crate::common::{session, Faults, World};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::table::spec;
-use rangekv_router_redis::resp::{Limits, Parser};
-use rangekv_router_redis::users::{PasswordHash, Records, Users};
+use rangekv_router_redis::resp::{Parser, RequestLimits};
+use rangekv_router_redis::users::{MetadataByName, PasswordHash, Users};
 
 /// Feeds the input to the Redis port's parser, and checks that the commands don't depend on how it is split.
 pub fn check(input: &[u8]) -> bool {
@@ -18,10 +18,10 @@ pub fn check(input: &[u8]) -> bool {
 
 /// The commands before the first error.
 fn commands(input: &[u8], chunk_bytes: usize) -> Vec<Vec<Bytes>> {
-    let mut parser = Parser::new(Limits {
+    let mut parser = Parser::new(RequestLimits {
         large_bytes_min: 16,
         inline_bytes_max: 200,
-        ..Limits::default()
+        ..RequestLimits::default()
     });
     let (mut buffer, mut args, mut all) = (BytesMut::new(), Vec::new(), Vec::new());
     for chunk in input.chunks(chunk_bytes) {
@@ -43,9 +43,9 @@ fn as_unauthenticated(input: &[u8]) {
     let password = PasswordHash::of(&[input, b"+"].concat());
     world
         .frontend
-        .set_users(Users::new(&Records::new(), Some(password), true));
+        .set_users(Users::new(&MetadataByName::new(), Some(password), true));
     world.session = session(&world.frontend, 1);
-    let mut parser = Parser::new(Limits::default());
+    let mut parser = Parser::new(RequestLimits::default());
     world.session.take_in(
         &mut parser,
         &mut input.into(),

@@ -90,8 +90,8 @@ fn answer(cluster: &Cluster, args: &[Bytes]) -> Option<String> {
     reply.filter(|it| !WAS_REFUSED.get() && !is_limit(it))
 }
 
-fn new_guard() -> memory::Guard {
-    Arc::new(|usage: memory::Usage| {
+fn new_guard() -> memory::MemoryCheck {
+    Arc::new(|usage: memory::EvaluationMemory| {
         let fits = usage.made_bytes <= MADE_BYTES_MAX;
         WAS_REFUSED.set(WAS_REFUSED.get() || !fits);
         fits

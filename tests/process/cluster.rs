@@ -132,7 +132,7 @@ impl Cluster {
     }
 
     /// The Redis ports of all nodes.
-    pub fn addresses(&self) -> Vec<SocketAddr> {
+    pub fn redis_addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.redis).collect()
     }
 

@@ -1,8 +1,8 @@
 //! Ranges and transactions: plain SETs split a keyspace, a queue gets it merged again, and then keeps it whole.
 
+use crate::admin::ask;
 use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::{gauge, metric};
-use crate::admin::ask;
 use crate::resp::{RedisClient, Reply};
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -155,7 +155,10 @@ impl Ledger {
             .collect();
         let mut violations = Vec::new();
         for (n, record) in self.records.iter().enumerate() {
-            for through in [n % clients.len(), (n + 1 + n / clients.len()) % clients.len()] {
+            for through in [
+                n % clients.len(),
+                (n + 1 + n / clients.len()) % clients.len(),
+            ] {
                 let value = read_back(&mut clients[through], &record.key);
                 violations.extend(record.check(value.as_deref()).err());
             }

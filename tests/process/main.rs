@@ -46,13 +46,13 @@ mod deployment;
 
 mod diagnostics;
 
+mod admin;
 mod browser;
+mod client_pool;
 mod cluster;
 mod collector;
 mod disk;
-mod client_pool;
 mod ledger;
-mod admin;
 mod process;
 mod resp;
 mod stale;

@@ -1,8 +1,8 @@
 //! The placement driver at work: stores join, fail, are replaced and removed, and the number of
 //! replicas changes, while writers see no errors.
 
-use crate::cluster::{until, Cluster, Node, TIME_BUDGET};
 use crate::admin::{ask, stop_balancing};
+use crate::cluster::{until, Cluster, Node, TIME_BUDGET};
 use crate::resp::{describe, Reply};
 use crate::writers::Writers;
 use serde_json::Value;

@@ -1,8 +1,8 @@
 //! Disaster recovery as described in docs/runbooks/critical/no-majority.md: a majority of the stores is lost for good,
 //! and the survivors serve the data that had reached them.
 
-use crate::cluster::{rangekv, until, Cluster};
 use crate::admin::ask;
+use crate::cluster::{rangekv, until, Cluster};
 use crate::resp::Reply;
 use serde_json::Value;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Ranges split, leaderships move and Raft logs are truncated while nodes are killed.
 
-use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::admin::{ask, command};
+use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::process::Process;
 use crate::resp::{describe, Reply};
 use crate::stale::Probe;

@@ -128,7 +128,12 @@ impl Probe {
                 write(&name, n, &registers[n], &addresses, &stop);
             }));
         }
-        for (n, address) in addresses.iter().cycle().take(addresses.len() * readers).enumerate() {
+        for (n, address) in addresses
+            .iter()
+            .cycle()
+            .take(addresses.len() * readers)
+            .enumerate()
+        {
             let (registers, stop) = (probe.registers.clone(), probe.stop.clone());
             let (reads, violations) = (probe.reads.clone(), probe.violations.clone());
             let address = *address;

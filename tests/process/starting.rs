@@ -1,8 +1,8 @@
 //! Nodes start, wait for their cluster, stop, and restart.
 
+use crate::admin::ask;
 use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
 use crate::interfaces::status::metric;
-use crate::admin::ask;
 use crate::process::{children, Process};
 use crate::resp::{describe, RedisClient, Reply};
 use crate::writers::Writers;

@@ -12,7 +12,7 @@ use rangekv_model_redis::layout::{keys, value};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::statistics::{RecentWrites, Statistics};
+use rangekv_store::engine::statistics::{RecentWrites, StatisticsEngine};
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use rangekv_store::meta;
 use std::sync::Arc;
@@ -131,7 +131,8 @@ fn run(rng: &mut Rng) -> (usize, usize) {
     let (disk, all) = (Arc::new(MemEngine::new()), everything());
     let cache_bytes = 1 << rng.below(16);
     let open = || {
-        Statistics::open(disk.clone(), &RedisModel).with_cache(RecentWrites::new(cache_bytes, 1))
+        StatisticsEngine::open(disk.clone(), &RedisModel)
+            .with_cache(RecentWrites::new(cache_bytes, 1))
     };
     let mut engine = open();
     let (mut earlier, mut garbage, mut deferred) = ((engine.snapshot(), disk.snapshot()), 0, 0);
@@ -166,7 +167,12 @@ fn run(rng: &mut Rng) -> (usize, usize) {
                         &mut txn,
                         &all,
                         now_ms + 3,
-                        &gc::command_for(keys::Layout::DEFAULT, &found.keys, &Bytes::new(), 200),
+                        &gc::command_for(
+                            keys::DatabaseLayout::DEFAULT,
+                            &found.keys,
+                            &Bytes::new(),
+                            200,
+                        ),
                     );
                     write(&engine, txn);
                 }
@@ -226,7 +232,7 @@ fn a_stored_summary_spares_the_read_of_a_large_record() {
         engine.write(&batch);
         engine.flush();
     };
-    let open = || Statistics::open(disk.clone(), &RedisModel);
+    let open = || StatisticsEngine::open(disk.clone(), &RedisModel);
     set(&open(), 2_000);
     // Whoever reads this record counts wrongly.
     set(&*disk, 9_000);
@@ -239,8 +245,8 @@ fn a_stored_summary_spares_the_read_of_a_large_record() {
 fn many_keys_are_counted_in_one_page_and_leave_no_entries() {
     const KEYS: u64 = 60_000;
     let disk = Arc::new(MemEngine::new());
-    let open = || Statistics::open(disk.clone(), &RedisModel);
-    let set = |engine: &Statistics, expiry_ms| {
+    let open = || StatisticsEngine::open(disk.clone(), &RedisModel);
+    let set = |engine: &StatisticsEngine, expiry_ms| {
         let mut batch = WriteBatch::default();
         (0..KEYS).for_each(|n| {
             batch.put(

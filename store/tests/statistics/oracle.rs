@@ -2,19 +2,20 @@
 
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, View};
-use rangekv_model::statistics::{Counts, RecordModel, Sum};
+use rangekv_model::statistics::{RecordCounts, RecordModel, SumQuery};
 use rangekv_model_redis::layout::keys::all_databases;
 use rangekv_model_redis::RedisModel;
-use rangekv_store::engine::statistics::Statistics;
+use rangekv_store::engine::statistics::StatisticsEngine;
 use std::collections::BTreeSet;
 
 /// Lets the background work end, and panics unless all is exact then (exact-or-marked). Returns the keys with garbage.
-pub fn check(engine: &Statistics) -> Vec<Bytes> {
+pub fn check(engine: &StatisticsEngine) -> Vec<Bytes> {
     while engine.read_deferred(100) > 0 {}
     while engine.recount(1 << 20).expect("no damage") {}
     assert_eq!(engine.estimated_buckets(), 0);
     let std::ops::Range { start, end } = all_databases();
-    let (mut difference, mut due, mut owners) = (Counts::default(), Vec::new(), BTreeSet::new());
+    let (mut difference, mut due, mut owners) =
+        (RecordCounts::default(), Vec::new(), BTreeSet::new());
     engine.scan(&start, &end, &mut |key, record| {
         let summary = RedisModel.summarize(key, record);
         difference += summary.counts;
@@ -22,7 +23,7 @@ pub fn check(engine: &Statistics) -> Vec<Bytes> {
         owners.extend(RedisModel.owner(key).map(Bytes::copy_from_slice));
         continue_if(true)
     });
-    let sum = Sum {
+    let sum = SumQuery {
         now_ms: 0,
         wants: &|_| true,
         may_read: &mut || panic!("a read"),
@@ -34,7 +35,7 @@ pub fn check(engine: &Statistics) -> Vec<Bytes> {
         .sum(&start, &end, sum);
     assert_eq!(
         (rest.0, difference),
-        (end, Counts::default()),
+        (end, RecordCounts::default()),
         "the statistics differ from the records"
     );
     assert_eq!(

@@ -2,7 +2,9 @@
 //! can be undone.
 
 use parking_lot::Mutex;
-use rangekv_store::log::disk::{Crash, FileDisk, LogDisk, SegmentReader, SimDisk, SyncWork, Torn};
+use rangekv_store::log::disk::{
+    Crash, FileDisk, LogDisk, SegmentReader, SimDisk, SyncWork, TornWrite,
+};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -211,8 +213,8 @@ impl Faulty for CrashDisk {
         let last = unsynced.len().saturating_sub(1);
         for (i, write) in unsynced.iter_mut().enumerate() {
             match crash.torn {
-                Some(Torn::Cut(at)) if i == last => write.new.truncate(at),
-                Some(Torn::Zero(at)) if i == last => {
+                Some(TornWrite::Cut(at)) if i == last => write.new.truncate(at),
+                Some(TornWrite::Zero(at)) if i == last => {
                     write.new.iter_mut().skip(at).for_each(|byte| *byte = 0);
                 }
                 _ => {}

@@ -12,14 +12,14 @@ use rangekv_proto::internal::{admin_command as admin, AdminCommand, AdminReply, 
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::{Damage, StateEngine};
-use rangekv_store::event::{Event, Now, Outbox, SnapshotToSend};
+use rangekv_store::engine::{FileDamage, StateEngine};
+use rangekv_store::event::{ClockReading, Event, Outbox, SnapshotToSend};
 use rangekv_store::log::disk::SimDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::RaftLog as _;
-use rangekv_store::meta::{self, Merging};
+use rangekv_store::meta::{self, MergeRole};
 use rangekv_store::reader::LocalReader;
-use rangekv_store::recover::{self, Position, Survivor};
+use rangekv_store::recover::{self, LogEnd, SurvivorState};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::wire;
 use rangekv_store::worker::{Evaluators, Worker};
@@ -59,7 +59,7 @@ pub struct Cluster {
     cut: BTreeSet<(StoreId, StoreId)>,
     /// Stores that run no rounds, and lose the messages that they get.
     stuck: BTreeSet<StoreId>,
-    now: Now,
+    now: ClockReading,
     /// How far the clocks of stores are ahead, ms.
     ahead: BTreeMap<StoreId, i64>,
     token: u64,
@@ -107,7 +107,7 @@ impl Cluster {
             replies: Arc::default(),
             cut: BTreeSet::new(),
             stuck: BTreeSet::new(),
-            now: Now {
+            now: ClockReading {
                 mono_ns: 1_000_000_000,
                 wall_ms: 1_000_000,
             },
@@ -228,9 +228,9 @@ impl Cluster {
                     worker.handle(now, Event::ElectionTimeout(number(ms)));
                 }
             }
-            ["damage", s] => self.nodes[&store(s)].engine.set_damage(Damage {
+            ["damage", s] => self.nodes[&store(s)].engine.set_damage(FileDamage {
                 is_permanent: true,
-                ..Damage::default()
+                ..FileDamage::default()
             }),
             ["rebuild", s, r, term] => {
                 let (d, term) = (self.descriptor(store(s), number(r)), number(term));
@@ -299,9 +299,9 @@ impl Cluster {
                     range: RangeId(number(r)),
                     version: number(version),
                     term: 0,
-                    mark: Mark::NONE,
+                    mark: TraceMark::NONE,
                     request_stream: RequestStreamTag::NONE,
-                    body: Body::Command {
+                    body: RequestBody::Command {
                         evaluator: EvaluatorId::REDIS,
                         read_only: command[0] == "get",
                         command: command.join(" ").into(),
@@ -509,7 +509,7 @@ impl Cluster {
 
     /// Recovers the cluster after all other stores are lost for good. `stores` don't run.
     fn recover(&mut self, stores: BTreeSet<StoreId>) {
-        let mut found: BTreeMap<RangeId, Vec<(StoreId, Survivor)>> = BTreeMap::new();
+        let mut found: BTreeMap<RangeId, Vec<(StoreId, SurvivorState)>> = BTreeMap::new();
         let mut logs = BTreeMap::new();
         for id in &stores {
             let node = &self.nodes[id];
@@ -521,7 +521,7 @@ impl Cluster {
                 let merging = node.engine.get(&meta::merging_key(d.id)).is_some();
                 let log = recovered.groups.remove(&d.id);
                 let range = d.id;
-                let survivor = Survivor::new(replica, d, applied, merging, log);
+                let survivor = SurvivorState::new(replica, d, applied, merging, log);
                 found.entry(range).or_default().push((*id, survivor));
             }
         }
@@ -536,7 +536,7 @@ impl Cluster {
             let best = best.expect("found somewhere").0;
             for (id, survivor) in &survivors {
                 let log = logs.get_mut(id).expect("opened");
-                let Position { term, index } = survivor.position();
+                let LogEnd { term, index } = survivor.position();
                 let applied = survivor.applied.index;
                 let done = if *id == best {
                     match survivor.stand_alone(log, None) {
@@ -576,9 +576,9 @@ impl Cluster {
     }
 
     /// The time by the clocks of a store.
-    fn now_of(&self, id: StoreId) -> Now {
+    fn now_of(&self, id: StoreId) -> ClockReading {
         let ahead = self.ahead.get(&id).copied().unwrap_or(0);
-        Now {
+        ClockReading {
             wall_ms: self.now.wall_ms.saturating_add_signed(ahead),
             ..self.now
         }
@@ -776,9 +776,9 @@ impl Cluster {
             range: d.id,
             version: d.epoch.version,
             term: 0,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
-            body: Body::Admin(command),
+            body: RequestBody::Admin(command),
         };
         self.request(s, request, line);
     }
@@ -799,7 +799,7 @@ impl Cluster {
                 .find(|r| r.range.contains(key.as_bytes())),
         };
         let d = d.expect("the store has a replica of the key's range").range;
-        let body = Body::Command {
+        let body = RequestBody::Command {
             evaluator: EvaluatorId::REDIS,
             read_only: command.starts_with("get ") || command.starts_with("keys "),
             command: Bytes::copy_from_slice(command.as_bytes()),
@@ -808,7 +808,7 @@ impl Cluster {
             range: d.id,
             version: version.unwrap_or(d.epoch.version),
             term: 0,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
             body,
         };
@@ -874,9 +874,9 @@ impl Cluster {
                     );
                 }
                 match g.merging {
-                    Some(Merging::Frozen { .. }) => self.out += " frozen",
-                    Some(Merging::Absorbing { aborted: false, .. }) => self.out += " absorbing",
-                    Some(Merging::Absorbing { aborted: true, .. }) if g.pinned => {
+                    Some(MergeRole::Frozen { .. }) => self.out += " frozen",
+                    Some(MergeRole::Absorbing { aborted: false, .. }) => self.out += " absorbing",
+                    Some(MergeRole::Absorbing { aborted: true, .. }) if g.pinned => {
                         self.out += " aborted"
                     }
                     _ => {}

@@ -75,7 +75,9 @@ pub fn show(reply: Bytes) -> String {
         Answer::Overtaken(by) => format!("overtaken by G{by}"),
         Answer::Gone(why) => format!("gone: {why}"),
         Answer::Done(remote_lock_keys) if remote_lock_keys.lock_keys.is_empty() => "done".into(),
-        Answer::Done(remote_lock_keys) => format!("done, remote: {}", list(&remote_lock_keys.lock_keys)),
+        Answer::Done(remote_lock_keys) => {
+            format!("done, remote: {}", list(&remote_lock_keys.lock_keys))
+        }
         Answer::State(state) => show_state(&state),
     }
 }
@@ -99,7 +101,7 @@ fn show_state(state: &State) -> String {
     shown
 }
 
-pub fn show_orphan(orphan: &Orphan) -> String {
+pub fn show_orphan(orphan: &OrphanedAttempt) -> String {
     let mut shown = match orphan.id.timestamp() {
         Some(timestamp) => format!("G{timestamp} at {}", text(&orphan.anchor)),
         None => format!("T{} at {}", orphan.id.number, text(&orphan.anchor)),
@@ -205,7 +207,10 @@ impl Cluster {
             evaluator: EvaluatorId::REDIS.0.into(),
             commands: rest.iter().map(|c| c.replace('?', "").into()).collect(),
         };
-        let lock_keys: Vec<Bytes> = rest.iter().map(|lock_key| lock_key.to_string().into()).collect();
+        let lock_keys: Vec<Bytes> = rest
+            .iter()
+            .map(|lock_key| lock_key.to_string().into())
+            .collect();
         let anchor = address.anchor.clone();
         let number_of_step = *steps;
         *steps += u32::from(matches!(verb, "step" | "speculate" | "reserve" | "queue"));
@@ -278,16 +283,18 @@ impl Cluster {
             range: RangeId(range),
             version,
             term,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
-            body: Body::Txn(request.encode_to_vec().into()),
+            body: RequestBody::Txn(request.encode_to_vec().into()),
         };
         self.request(store, request, line);
     }
 }
 
 fn reserve(lists: &[&str]) -> Vec<txn::Reserve> {
-    let lock_keys = lists.iter().flat_map(|lock_keys| lock_keys.split_whitespace());
+    let lock_keys = lists
+        .iter()
+        .flat_map(|lock_keys| lock_keys.split_whitespace());
     let reserve = |lock_key: &str| txn::Reserve {
         lock_key: lock_key.trim_end_matches('!').to_owned().into(),
         write: lock_key.ends_with('!'),

@@ -45,9 +45,9 @@ impl Cluster {
             range: to.range,
             version: to.version,
             term: to.term,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
-            body: Body::Write {
+            body: RequestBody::Write {
                 id: id(name),
                 evaluator: EvaluatorId::REDIS,
                 command: Bytes::copy_from_slice(command.trim_end_matches(" &").as_bytes()),
@@ -62,9 +62,9 @@ impl Cluster {
             range: to.range,
             version: to.version,
             term: 0,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
-            body: Body::Outcome {
+            body: RequestBody::Outcome {
                 id: id(name),
                 term: to.term,
             },

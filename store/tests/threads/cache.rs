@@ -4,11 +4,11 @@
 mod record_cache;
 
 use crate::engine::mem::MemEngine;
-use crate::engine::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
+use crate::engine::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::halting::Halting;
 use crate::sync::{explore, AtomicU64};
-use record_cache::Cached;
 use rangekv_model::eval::View;
+use record_cache::CachedEngine;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
@@ -17,12 +17,12 @@ const KEY: &[u8] = b"k";
 const OTHERS: [&[u8]; 3] = [b"l", b"m", b"n"];
 
 /// A cache of an engine whose operations loom puts in every order.
-fn cache() -> Arc<Cached<impl StateEngine>> {
+fn cache() -> Arc<CachedEngine<impl StateEngine>> {
     let operations = AtomicU64::new(0);
     let halt = move || {
         operations.fetch_add(1, Ordering::AcqRel);
     };
-    let cached = Cached::new(Arc::new(Halting(MemEngine::new(), halt)), 1 << 10, 7);
+    let cached = CachedEngine::new(Arc::new(Halting(MemEngine::new(), halt)), 1 << 10, 7);
     write(&cached, 0);
     // Uses the atomics that all threads share.
     assert_eq!(cached.get(b"none"), None);
@@ -37,7 +37,7 @@ fn batch(value: u8) -> WriteBatch {
     batch
 }
 
-fn write(cached: &Cached<impl StateEngine>, value: u8) {
+fn write(cached: &CachedEngine<impl StateEngine>, value: u8) {
     cached.write(&batch(value));
 }
 

@@ -1,8 +1,8 @@
 //! Reads on callers' own threads, while the worker writes, and while it loses the lead.
 
-use crate::engine::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
-use crate::event::Now;
-use crate::consistent_read::{Hold, Marks};
+use crate::consistent_read::{SeqlockHold, SeqlockTable};
+use crate::engine::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
+use crate::event::ClockReading;
 use crate::reader::LocalReader;
 use crate::shared::{RangeCell, StoreShared};
 use crate::sync::{explore, AtomicU64};
@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 const RANGE: RangeId = RangeId(2);
-const NOW: Now = Now {
+const NOW: ClockReading = ClockReading {
     mono_ns: 1,
     wall_ms: 1,
 };
@@ -101,10 +101,10 @@ impl StateEngine for Engine {
     fn flush_in_background(&self) {
         unreachable!()
     }
-    fn stage(&self) -> std::io::Result<Box<dyn Stager>> {
+    fn stage(&self) -> std::io::Result<Box<dyn SnapshotStager>> {
         unreachable!()
     }
-    fn install(&self, _: &[(Bytes, Bytes)], _: Box<dyn Staged>, _: &WriteBatch) {
+    fn install(&self, _: &[(Bytes, Bytes)], _: Box<dyn StagedSnapshot>, _: &WriteBatch) {
         unreachable!()
     }
     fn approximate_size(&self, _: &[u8], _: &[u8]) -> u64 {
@@ -197,11 +197,11 @@ impl Store {
     }
 
     fn marks() -> Vec<u16> {
-        vec![Marks::of(b"a"), Marks::of(b"b")]
+        vec![SeqlockTable::of(b"a"), SeqlockTable::of(b"b")]
     }
 
-    fn hold(&self) -> Hold {
-        Hold::new(&self.shared.marks, Self::marks())
+    fn hold(&self) -> SeqlockHold {
+        SeqlockHold::new(&self.shared.marks, Self::marks())
     }
 
     fn write(&self, value: u8) {
@@ -249,7 +249,10 @@ fn a_batch_is_seen_as_a_whole() {
     beside_reads(|store| {
         store.write(1);
         let write = || store.engine.show([1, 1, 2, 2]);
-        store.shared.marks.during(&mut vec![Marks::of(b"b")], write);
+        store
+            .shared
+            .marks
+            .during(&mut vec![SeqlockTable::of(b"b")], write);
     });
 }
 

@@ -8,7 +8,7 @@ use crate::sync::{explore, AtomicU64};
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use tombstone_spans::{OnRecord, Records, TombstoneSpans};
+use tombstone_spans::{RecordCallback, RecordSource, TombstoneSpans};
 
 /// Enough tombstones for a span to be remembered.
 const TOMBSTONES: u64 = 1_000;
@@ -26,14 +26,14 @@ struct Newest<'a>(&'a Engine);
 
 struct Frozen(u8);
 
-impl Records for Newest<'_> {
-    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: OnRecord<'_>) {
+impl RecordSource for Newest<'_> {
+    fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: RecordCallback<'_>) {
         self.0.freeze().walk(start, end, reverse, step);
     }
 }
 
-impl Records for Frozen {
-    fn walk(&self, start: &[u8], end: &[u8], _: bool, step: OnRecord<'_>) {
+impl RecordSource for Frozen {
+    fn walk(&self, start: &[u8], end: &[u8], _: bool, step: RecordCallback<'_>) {
         let key: &[u8] = &[self.0];
         if (start..end).contains(&key) && step(Some((key, b"x")), TOMBSTONES).is_break() {
             return;

@@ -4,10 +4,10 @@
 mod buffered;
 
 use crate::engine::mem::MemEngine;
-use crate::engine::{Snapshot, Staged, Stager, StateEngine, WriteBatch};
+use crate::engine::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::halting::Halting;
 use crate::sync::{explore, AtomicU64};
-use buffered::{Bounds, Buffered};
+use buffered::{BufferedEngine, MemtableLimits};
 use rangekv_model::eval::View;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use std::sync::Arc;
 const KEYS: [&[u8]; 2] = [b"k", b"l"];
 
 /// A write buffer before an engine whose operations loom puts in every order.
-fn buffer() -> Arc<Buffered<impl StateEngine>> {
+fn buffer() -> Arc<BufferedEngine<impl StateEngine>> {
     let operations = AtomicU64::new(0);
     let halt = move || {
         operations.fetch_add(1, Ordering::AcqRel);
     };
     let engine = Arc::new(Halting(MemEngine::new(), halt));
-    let buffer = Buffered::new(engine, Bounds::default(), 7, || {});
+    let buffer = BufferedEngine::new(engine, MemtableLimits::default(), 7, || {});
     // Uses the locks and atomics that all threads share.
     buffer.write(&batch(0));
     buffer.settle();

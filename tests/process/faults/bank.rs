@@ -1,8 +1,8 @@
 //! Money moves between accounts in many ranges, and jobs go through a queue, while nodes are killed and paused and ranges
 //! are split and merged.
 
-use crate::cluster::{Cluster, TIME_BUDGET};
 use crate::admin::{ask, stop_balancing};
+use crate::cluster::{Cluster, TIME_BUDGET};
 use crate::resp::{describe, CallError, RedisClient, Reply};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

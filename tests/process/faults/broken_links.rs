@@ -1,7 +1,7 @@
 //! The connections between stores break, and no process stops.
 
-use crate::cluster::{until, Cluster, Node};
 use crate::admin::{ask, leader_of, stop_balancing};
+use crate::cluster::{until, Cluster, Node};
 use crate::resp::Reply;
 use rustix::process::{pidfd_getfd, pidfd_open, Pid, PidfdFlags, PidfdGetfdFlags};
 use std::net::{Shutdown, TcpStream};
@@ -72,7 +72,9 @@ fn a_transaction_that_loses_its_link_does_not_block_its_keys() {
                     (broken > 0).then_some(()).ok_or_else(String::new)
                 });
                 let began = std::time::Instant::now();
-                let reply = cluster.nodes[leader].client().call(&[b"INCRBY", b"a", b"0"]);
+                let reply = cluster.nodes[leader]
+                    .client()
+                    .call(&[b"INCRBY", b"a", b"0"]);
                 println!("the key was free after {:?}", began.elapsed());
                 failures.extend((!matches!(reply, Ok(Reply::Integer(_)))).then_some(reply));
             }

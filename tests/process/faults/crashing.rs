@@ -1,8 +1,8 @@
 //! Some or all nodes are killed with SIGKILL, and restart.
 
+use crate::admin::{ask, leader_of};
 use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::metric;
-use crate::admin::{ask, leader_of};
 use crate::resp::{describe, Reply};
 use crate::writers::Writers;
 use std::time::{Duration, Instant};

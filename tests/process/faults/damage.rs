@@ -1,7 +1,7 @@
 //! Bytes change on a store's disk. Its replica is reported and replaced, and no client sees them.
 
-use crate::cluster::{until, Cluster, Node};
 use crate::admin::{ask, command, keep_leaders, leader_of};
+use crate::cluster::{until, Cluster, Node};
 use crate::resp::{describe, Reply};
 use rangekv_model::eval::View;
 use rangekv_model_redis::layout::keys::{self, Database};

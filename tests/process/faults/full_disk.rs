@@ -1,8 +1,8 @@
 //! A store on a small disk is filled and emptied, alone and in a cluster.
 
+use crate::admin::ask;
 use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::disk::{own_mounts, SmallDisk};
-use crate::admin::ask;
 use crate::resp::{describe, Reply};
 use crate::writers::Writers;
 
@@ -53,12 +53,13 @@ fn an_emptied_store_gives_its_space_back_and_takes_writes_again() {
     cluster.nodes[0].kill();
     cluster.start_all();
     let mut client = cluster.nodes[0].client();
-    until("only the last key is there after a crash", || {
-        match client.call(&[b"DBSIZE"]) {
+    until(
+        "only the last key is there after a crash",
+        || match client.call(&[b"DBSIZE"]) {
             Ok(Reply::Integer(1)) => Ok(()),
             other => Err(describe(&other)),
-        }
-    });
+        },
+    );
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The syncs of a node never end, and clients go on using that node. The simulation checks how soon they are served
 //! (`tests/sim/src/measures/hung_disk.rs`).
 
-use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::admin::ask;
+use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::resp::describe;
 use crate::writers::Writers;
 

@@ -3,9 +3,9 @@
 //! A store is slow only in comparison with the others, and a busy machine slows them all. So the handicaps here are far
 //! above the thresholds. The simulation checks how soon leaders move (`tests/sim/src/measures/limp.rs`).
 
+use crate::admin::ask;
 use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::metric;
-use crate::admin::ask;
 use crate::process::send;
 use crate::writers::Writers;
 use serde_json::Value;

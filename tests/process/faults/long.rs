@@ -77,7 +77,11 @@ fn slow_commands_succeed_and_leaders_stay() {
         (&["EVAL", SORTS, "1", "{t}text"], 200),
         (&["DEL", "{t}set", "{t}copy", "{t}sorted", "{t}list"], 4),
     ] {
-        assert_eq!(ask(&mut client, words), Reply::Integer(expected), "{words:?}");
+        assert_eq!(
+            ask(&mut client, words),
+            Reply::Integer(expected),
+            "{words:?}"
+        );
     }
     // Each member is looked for in a small set, which lies in one record.
     sadd[1] = "{t}small";

@@ -1,7 +1,7 @@
 //! A command that crashes its store costs the range one replica, however often it is sent.
 
-use crate::cluster::{until, Cluster};
 use crate::admin::{keep_leaders, leader_of};
+use crate::cluster::{until, Cluster};
 use crate::resp::Reply;
 use std::time::Duration;
 
@@ -34,7 +34,9 @@ fn a_command_that_crashes_a_store_crashes_no_other() {
             .take_process()
             .wait(Duration::from_secs(60));
         assert!(ended.is_some_and(|status| !status.success()), "{ended:?}");
-        let written = cluster.nodes[others[0]].client().call(&[b"SET", b"k", b"v"]);
+        let written = cluster.nodes[others[0]]
+            .client()
+            .call(&[b"SET", b"k", b"v"]);
         assert_eq!(written.unwrap(), Reply::Simple("OK".into()));
 
         // The others tell the store when it is back.

@@ -33,7 +33,11 @@ fn run(rounds: u32) {
     cluster.wait_until_serving();
 
     let endpoints: Vec<String> = cluster.nodes.iter().map(|n| n.grpc.to_string()).collect();
-    let addresses: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
+    let addresses: Vec<String> = cluster
+        .redis_addresses()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     let python =
         PathBuf::from(env!("CARGO_BIN_EXE_rangekv")).with_file_name("../applications/bin/python3");
     let scripts = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/redis/applications");

@@ -2,8 +2,8 @@
 //! grpcurl does. The scripts are in tests/grpc; they use `grpcio-reflection`, which `./x setup`
 //! installs.
 
-use crate::cluster::Cluster;
 use crate::admin::keep_leaders;
+use crate::cluster::Cluster;
 use std::path::PathBuf;
 use std::process::Command;
 

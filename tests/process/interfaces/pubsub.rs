@@ -148,7 +148,8 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
                     let sent = Instant::now();
                     for number in first..first + PIPELINE {
                         let payload = format!("{publisher}:{number}");
-                        client.send(&[b"PUBLISH", b"news", payload.as_bytes()])
+                        client
+                            .send(&[b"PUBLISH", b"news", payload.as_bytes()])
                             .unwrap();
                         client.send(&[b"SET", b"k", payload.as_bytes()]).unwrap();
                     }

@@ -3,8 +3,8 @@
 //! line that begins with `DO`, and waits for the answer.
 
 use super::grpc::python;
-use crate::cluster::{rangekv, until, Cluster};
 use crate::admin::keep_leaders_through_stalls;
+use crate::cluster::{rangekv, until, Cluster};
 use crate::resp::Reply;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
@@ -18,7 +18,11 @@ fn redis_clients_and_tools() {
     cluster.nodes[2].flags.push("--redis-cluster".into());
     cluster.start_all();
     cluster.wait_until_serving();
-    let nodes: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
+    let nodes: Vec<String> = cluster
+        .redis_addresses()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     run("client.py", &nodes, &mut cluster);
 }
 
@@ -30,7 +34,11 @@ fn admins_steer_a_cluster_by_redis() {
     let waiting = cluster.add_joining();
     waiting.flags.clear();
     waiting.start();
-    let mut arguments: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
+    let mut arguments: Vec<String> = cluster
+        .redis_addresses()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     arguments.push(cluster.nodes[3].grpc.to_string());
     run("cluster_admin.py", &arguments, &mut cluster);
 }
@@ -39,14 +47,22 @@ fn admins_steer_a_cluster_by_redis() {
 #[test]
 fn keys_move_pauses_hold_and_nodes_end_by_redis() {
     let mut cluster = with_steady_leaders();
-    let nodes: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
+    let nodes: Vec<String> = cluster
+        .redis_addresses()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     run("server_commands.py", &nodes, &mut cluster);
 }
 
 #[test]
 fn migrate_keeps_the_last_copy_of_a_value() {
     let mut cluster = with_steady_leaders();
-    let nodes: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
+    let nodes: Vec<String> = cluster
+        .redis_addresses()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     run("migrate.py", &nodes, &mut cluster);
 }
 
@@ -100,7 +116,11 @@ fn of_many_ranges() -> Cluster {
 #[test]
 fn scripts_and_large_values_over_many_ranges() {
     let mut cluster = of_many_ranges();
-    let nodes: Vec<String> = cluster.redis_addresses().iter().map(ToString::to_string).collect();
+    let nodes: Vec<String> = cluster
+        .redis_addresses()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     run("cross_range.py", &nodes, &mut cluster);
 }
 

@@ -6,8 +6,8 @@ mod redis;
 
 mod http;
 
-use crate::cluster::{until, Cluster};
 use crate::admin::command;
+use crate::cluster::{until, Cluster};
 
 /// Runs `rangekv ctl` with `words` on a thread of its own, repeating it until it succeeds.
 fn operate(cluster: &Cluster, words: &[&str]) -> tokio::task::JoinHandle<()> {

@@ -1,8 +1,8 @@
 //! Status over HTTP from real nodes: metrics, Raft state, a node that dies, and the status page.
 
+use crate::admin::ask;
 use crate::browser::Browser;
 use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
-use crate::admin::ask;
 use crate::resp::describe;
 use serde_json::{json, Value};
 use std::io::{Read, Write};
@@ -154,8 +154,9 @@ fn metrics_move_and_any_node_answers() {
 
     // Every node shows the same leader of range 1, and the range's applied index grows with a
     // change of settings.
-    let state =
-        |address: SocketAddr, group: u64| get(address, &format!("/raft/state?group={group}")).json();
+    let state = |address: SocketAddr, group: u64| {
+        get(address, &format!("/raft/state?group={group}")).json()
+    };
     until("one leader in all answers", || {
         let leaders: Vec<Value> = addresses
             .iter()
@@ -210,7 +211,10 @@ fn metrics_move_and_any_node_answers() {
     let wrong = get(cluster.nodes[0].grpc, "/health");
     let said = wrong.json()["message"].to_string();
     assert_eq!(wrong.status, 421, "{said}");
-    assert!(said.contains(&format!("http://{}/", addresses[0])), "{said}");
+    assert!(
+        said.contains(&format!("http://{}/", addresses[0])),
+        "{said}"
+    );
     let probe = rangekv()
         .args(["probe", &addresses[0].to_string()])
         .output()

@@ -1,9 +1,9 @@
 //! Traces by OTLP: the spans that a cluster sends to a collector, and a node whose collector is
 //! missing.
 
+use crate::admin::{ask, keep_leaders_through_stalls, leader_of};
 use crate::cluster::{rangekv, until, Cluster, Node};
 use crate::collector::{Collector, Received};
-use crate::admin::{ask, keep_leaders_through_stalls, leader_of};
 use crate::resp::{describe, Reply};
 use std::io::{Read, Write};
 use std::net::TcpStream;

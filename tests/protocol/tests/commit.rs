@@ -265,12 +265,19 @@ impl Commit {
                     done.lock_keys[EXTRA].lock = None;
                     done.lock_keys[EXTRA].value = Some(id);
                 }
-                next(format!("{n}: Commit of the lock key that was split off"), done);
+                next(
+                    format!("{n}: Commit of the lock key that was split off"),
+                    done,
+                );
             }
             let awaited = match self.without {
                 Without::ForgetLast => 1,
                 Without::SplitOff => self.all(),
-                _ => self.all_lock_keys().iter().map(|lock_key| 1 << lock_key).sum(),
+                _ => self
+                    .all_lock_keys()
+                    .iter()
+                    .map(|lock_key| 1 << lock_key)
+                    .sum(),
             };
             if a.commit && !a.forget && a.done & awaited == awaited {
                 let mut done = state.clone();
@@ -392,7 +399,9 @@ impl Model for Commit {
 
     fn start(&self) -> State {
         let mut state = State {
-            range_of: std::array::from_fn(|lock_key| if lock_key == EXTRA { 0 } else { lock_key as u8 }),
+            range_of: std::array::from_fn(
+                |lock_key| if lock_key == EXTRA { 0 } else { lock_key as u8 },
+            ),
             ranges: Default::default(),
             lock_keys: Default::default(),
             attempts: Default::default(),
@@ -416,7 +425,9 @@ impl Model for Commit {
         for (n, a) in state.attempts.iter().enumerate().filter(|(_, a)| a.begun) {
             let id = self.id(n);
             let is_written = |lock_key: &usize| state.lock_keys[*lock_key].value == Some(id);
-            let will_be = |lock_key: &usize| is_written(lock_key) || state.lock_keys[*lock_key].lock == Some(id);
+            let will_be = |lock_key: &usize| {
+                is_written(lock_key) || state.lock_keys[*lock_key].lock == Some(id)
+            };
             if a.ok && !lock_keys.iter().all(will_be) {
                 return Some(format!("attempt {n} is lost after OK"));
             }

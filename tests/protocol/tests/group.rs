@@ -276,22 +276,26 @@ impl Model for Group {
 
     fn broken(&self, state: &State) -> Option<String> {
         let is_at_rest = self.is_at_rest(state);
-        self.members.iter().enumerate().find_map(|(member, lock_keys)| {
-            let has_effect = lock_keys & state.written != 0 || state.answered & 1 << member != 0;
-            let rule = if has_effect && lock_keys & !(state.written | state.locked) != 0 {
-                "is not atomic"
-            } else if has_effect && state.retried & 1 << member != 0 {
-                "takes effect twice"
-            } else if is_at_rest
-                && lock_keys & state.locked != 0
-                && self.needs(member) & state.lost == 0
-            {
-                "keeps its locks although it needs no lost range"
-            } else {
-                return None;
-            };
-            Some(format!("member {member} {rule}"))
-        })
+        self.members
+            .iter()
+            .enumerate()
+            .find_map(|(member, lock_keys)| {
+                let has_effect =
+                    lock_keys & state.written != 0 || state.answered & 1 << member != 0;
+                let rule = if has_effect && lock_keys & !(state.written | state.locked) != 0 {
+                    "is not atomic"
+                } else if has_effect && state.retried & 1 << member != 0 {
+                    "takes effect twice"
+                } else if is_at_rest
+                    && lock_keys & state.locked != 0
+                    && self.needs(member) & state.lost == 0
+                {
+                    "keeps its locks although it needs no lost range"
+                } else {
+                    return None;
+                };
+                Some(format!("member {member} {rule}"))
+            })
     }
 }
 

@@ -47,7 +47,9 @@ struct LockTable {
 
 impl LockTable {
     fn holders_of(&self, lock_keys: u8) -> impl Iterator<Item = u8> + '_ {
-        (0..2).filter_map(move |lock_key| self.holders[lock_key].filter(|_| lock_keys & 1 << lock_key != 0))
+        (0..2).filter_map(move |lock_key| {
+            self.holders[lock_key].filter(|_| lock_keys & 1 << lock_key != 0)
+        })
     }
 
     fn is_free(&self, lock_keys: u8, place: usize) -> bool {
@@ -138,7 +140,8 @@ impl Model for Waits {
             };
             for who in 0..=COMMAND {
                 let is_sent = who != ATTEMPT || range == 0 || state.tables[0].has_answered(who);
-                for lock_keys in (1..=LOCK_KEYS[range]).filter(|_| is_sent && table.arrived & 1 << who == 0)
+                for lock_keys in
+                    (1..=LOCK_KEYS[range]).filter(|_| is_sent && table.arrived & 1 << who == 0)
                 {
                     change(
                         who,

@@ -20,8 +20,8 @@ use rangekv_proto::internal::admin_command::{
 };
 use rangekv_proto::internal::AdminCommand;
 use rangekv_proto::{
-    Body, RequestStreamTag, LeaderHint, Mark, RangeDescriptor, RangeId, Replica, ReplicaRole, Request,
-    StoreId, PLACEMENT_RANGE,
+    LeaderHint, RangeDescriptor, RangeId, Replica, ReplicaRole, Request, RequestBody,
+    RequestStreamTag, StoreId, TraceMark, PLACEMENT_RANGE,
 };
 
 /// A range and its leader, as the leader reports them.
@@ -45,9 +45,9 @@ fn request(led: &Led, kind: Kind) -> (StoreId, Request) {
         range: descriptor.id,
         version: descriptor.epoch.version,
         term: 0,
-        mark: Mark::NONE,
+        mark: TraceMark::NONE,
         request_stream: RequestStreamTag::NONE,
-        body: Body::Admin(encode(kind)),
+        body: RequestBody::Admin(encode(kind)),
     };
     (hint.store, request)
 }

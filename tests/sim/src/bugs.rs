@@ -4,11 +4,11 @@ use crate::run::{Clients, RunParameters};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
 use rangekv_model_redis::codec::decode_command;
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::RedisModel;
 pub(crate) use rangekv_node::bugs::is_planted;
-use rangekv_proto::{Body, EvaluatorId, PeerCall};
+use rangekv_proto::{EvaluatorId, PeerCall, RequestBody};
 use rangekv_router::bugs::Bug as RouterBug;
 use rangekv_store::bugs::Bug as StoreBug;
 use std::ops::ControlFlow;
@@ -127,7 +127,7 @@ impl FaultyCollector {
         let PeerCall::Range(request) = call else {
             return;
         };
-        let Body::Command {
+        let RequestBody::Command {
             evaluator,
             read_only,
             command,
@@ -135,12 +135,12 @@ impl FaultyCollector {
         else {
             return;
         };
-        let name = || Internal::parse(decode_command(command).ok()?.args.first()?);
-        if is_planted(GC) && matches!(name(), Some(Internal::Gc)) {
+        let name = || InternalCommand::parse(decode_command(command).ok()?.args.first()?);
+        if is_planted(GC) && matches!(name(), Some(InternalCommand::Gc)) {
             *evaluator = Self::ID;
         }
-        *read_only |=
-            is_planted(EVICTION) && matches!(name(), Some(Internal::Gc | Internal::Evict));
+        *read_only |= is_planted(EVICTION)
+            && matches!(name(), Some(InternalCommand::Gc | InternalCommand::Evict));
     }
 }
 

@@ -18,9 +18,9 @@ use crate::world::schedule::Time;
 use bytes::Bytes;
 use raft::eraftpb::MessageType;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, INITIAL_INDEX, PLACEMENT_RANGE};
-use rangekv_store::event::Now;
-use rangekv_store::meta::Merging;
-use rangekv_store::wire::{Envelope, Payload};
+use rangekv_store::event::ClockReading;
+use rangekv_store::meta::MergeRole;
+use rangekv_store::wire::{Envelope, EnvelopePayload};
 use rangekv_store::worker::{GroupView, Worker};
 use std::collections::BTreeMap;
 
@@ -140,7 +140,7 @@ impl Checks {
                 self.check_lease(node, now, group.range, known)?;
             }
             match group.merging {
-                Some(Merging::Frozen { .. }) if known.lease_until > now => Err(format!(
+                Some(MergeRole::Frozen { .. }) if known.lease_until > now => Err(format!(
                     "node {node} has a lease on range {}, which is frozen",
                     group.range
                 )),
@@ -310,7 +310,7 @@ pub fn check_departure(
     log_copy: &LogCopy,
     applied: Option<u64>,
 ) -> Result<(), String> {
-    let Payload::Raft(message) = &envelope.payload else {
+    let EnvelopePayload::Raft(message) = &envelope.payload else {
         return Ok(());
     };
     let kind = message.get_msg_type();
@@ -368,7 +368,7 @@ pub fn check_departure(
 }
 
 /// Formats a machine's monotonic time for messages.
-pub fn show(now: Now) -> String {
+pub fn show(now: ClockReading) -> String {
     format!(
         "{}.{:03} s",
         now.mono_ns / 1_000_000_000,

@@ -19,13 +19,15 @@ use rand::Rng;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_proto::{
-    Body, EvaluatorId, RequestStreamTag, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
-    INITIAL_TERM,
+    EvaluatorId, Request, RequestBody, RequestError, RequestStreamTag, Response, Route, StoreId,
+    TraceMark, WriteId, INITIAL_TERM,
 };
-use rangekv_router::ambiguous_result::{AmbiguousResult, Finding, WriteNames};
-use rangekv_router::cache::{Routes, SentTo};
-use rangekv_router::dispatch::{Destination, RangeCommand};
-use rangekv_router::retry::{Action, Ask, Attempt, RouterError, Policy};
+use rangekv_router::ambiguous_result::{AmbiguousResult, WriteFinding, WriteIdAllocator};
+use rangekv_router::cache::{RequestTarget, Routes};
+use rangekv_router::dispatch::{RangeCommand, RangeSelector};
+use rangekv_router::retry::{
+    FailedAttempt, RetryAction, RetryDestination, RetryPolicy, RouterError,
+};
 use std::sync::Arc;
 
 /// An operation in progress.
@@ -49,7 +51,7 @@ pub struct InFlight {
     /// Number of consecutive retries without a wait.
     at_once: u32,
     /// The current attempt: its token, its destination, and when it counts as lost.
-    attempt: Option<(u64, SentTo, Time)>,
+    attempt: Option<(u64, RequestTarget, Time)>,
     /// The store to which the previous attempt went.
     asked_before: Option<StoreId>,
     /// The outcome of a write attempt is unknown.
@@ -65,10 +67,16 @@ pub struct InFlight {
 
 impl InFlight {
     /// Begins an attempt through a gateway. If the operation is repeatable, the attempt counts as lost at `try_until`.
-    fn leave(&mut self, request: GatewayRequest, route: &Route, token: u64, try_until: Time) -> Step {
+    fn leave(
+        &mut self,
+        request: GatewayRequest,
+        route: &Route,
+        token: u64,
+        try_until: Time,
+    ) -> Step {
         self.tries += 1;
         self.open |= !self.read_only;
-        let asked = SentTo {
+        let asked = RequestTarget {
             range: route.range.id,
             version: route.range.epoch.version,
             store: StoreId(0),
@@ -139,13 +147,13 @@ pub struct Client {
     pub wake: u64,
     /// The operation in progress.
     pub busy: Option<InFlight>,
-    policy: Policy,
+    policy: RetryPolicy,
     /// Share of reads sent to a random member, as by a client that doesn't know the new leader.
     astray: f64,
     /// Time limit of an operation.
     pub time_budget: Time,
     /// Names its writes, and counts what became of them.
-    pub names: Arc<WriteNames>,
+    pub names: Arc<WriteIdAllocator>,
     rng: SmallRng,
 }
 
@@ -155,9 +163,9 @@ impl Client {
         // The longer a client waits, the older the leader that may still reply.
         let read_try_ms = rng.random_range(150..2_500);
         let astray = rng.random_range(0.0..0.3);
-        let policy = Policy {
+        let policy = RetryPolicy {
             read_try_ms,
-            ..Policy::default()
+            ..RetryPolicy::default()
         };
         Client {
             number,
@@ -167,7 +175,7 @@ impl Client {
             policy,
             astray,
             time_budget: 2_500 * MS,
-            names: Arc::new(WriteNames::new(number.into())),
+            names: Arc::new(WriteIdAllocator::new(number.into())),
             rng,
         }
     }
@@ -242,7 +250,7 @@ impl Client {
             // A command with a token stays with the client, which must see a split between its item and its token.
             None if op.item.is_some() && !self.number.is_multiple_of(3) => {
                 Some(GatewayRequest::Command(RangeCommand {
-                    to: Destination::At(op.record.clone()),
+                    to: RangeSelector::At(op.record.clone()),
                     evaluator: op.evaluator,
                     read_only: op.read_only,
                     command: command.clone(),
@@ -270,7 +278,7 @@ impl Client {
         let term = term * u64::from(self.number.is_multiple_of(2));
         op.tries += 1;
         op.another = false;
-        let asked = SentTo {
+        let asked = RequestTarget {
             range: route.range.id,
             version: route.range.epoch.version,
             store,
@@ -286,12 +294,12 @@ impl Client {
         op.attempt = Some((token, asked, timer));
         op.open |= !op.read_only;
         let body = match op.named {
-            Some((id, _)) => Body::Write {
+            Some((id, _)) => RequestBody::Write {
                 id,
                 evaluator: op.evaluator,
                 command,
             },
-            None => Body::Command {
+            None => RequestBody::Command {
                 evaluator: op.evaluator,
                 read_only: op.read_only,
                 command,
@@ -301,7 +309,7 @@ impl Client {
             range: asked.range,
             version: asked.version,
             term,
-            mark: Mark::NONE,
+            mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
             body,
         };
@@ -351,7 +359,7 @@ impl Client {
     }
 
     /// Processes an answer about a write.
-    fn on_answer(&mut self, now: Time, asked: SentTo, answer: &Response) -> Step {
+    fn on_answer(&mut self, now: Time, asked: RequestTarget, answer: &Response) -> Step {
         let routes_changed = answer
             .as_ref()
             .is_err_and(|error| self.routes.on_error(&asked, error));
@@ -361,25 +369,25 @@ impl Client {
             .expect("an operation has an ambiguous result");
         let ambiguous_result = op.ambiguous_result.as_mut().expect("the client has asked");
         match ambiguous_result.hear(answer, routes_changed, &self.policy, now / MS) {
-            Finding::Done(reply) => {
+            WriteFinding::Done(reply) => {
                 op.ambiguous_result = None;
                 self.on_reply(&reply)
             }
-            Finding::Absent => {
+            WriteFinding::Absent => {
                 op.ambiguous_result = None;
                 op.open = op.ambiguous;
                 let lost = RequestError::Unavailable("the write was lost".into());
                 self.retry(now, asked, &lost)
             }
-            Finding::Unknown(_) | Finding::ReplyLost(_) => self.give_up(),
-            Finding::AskAt(when_ms) => {
+            WriteFinding::Unknown(_) | WriteFinding::ReplyLost(_) => self.give_up(),
+            WriteFinding::AskAt(when_ms) => {
                 op.attempt = None;
                 Step::Wait(now.max(when_ms * MS))
             }
         }
     }
 
-    fn retry(&mut self, now: Time, asked: SentTo, error: &RequestError) -> Step {
+    fn retry(&mut self, now: Time, asked: RequestTarget, error: &RequestError) -> Step {
         let routes_changed = self.routes.on_error(&asked, error);
         let op = self.busy.as_mut().expect("an operation was refused");
         op.attempt = None;
@@ -407,7 +415,7 @@ impl Client {
             }
             error => error,
         };
-        let attempt = Attempt {
+        let attempt = FailedAttempt {
             now_ms: now / MS,
             deadline_ms: op.deadline / MS,
             tries: op.tries,
@@ -416,12 +424,12 @@ impl Client {
             routes_changed,
         };
         match self.policy.next(error, &attempt, &mut op.at_once) {
-            Action::RetryAt { when_ms, ask } => {
-                op.another = ask == Ask::Another;
+            RetryAction::RetryAt { when_ms, ask } => {
+                op.another = ask == RetryDestination::Another;
                 Step::Wait(now.max(when_ms * MS))
             }
-            Action::GiveUp(RouterError::Invalid(why)) => self.end(Ended::Wrong(why)),
-            Action::GiveUp(_) => self.give_up(),
+            RetryAction::GiveUp(RouterError::Invalid(why)) => self.end(Ended::Wrong(why)),
+            RetryAction::GiveUp(_) => self.give_up(),
         }
     }
 

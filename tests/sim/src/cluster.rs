@@ -725,7 +725,7 @@ impl Cluster {
     fn trace_frame(&self, from: usize, to: usize, bytes: &Bytes) {
         for e in wire::decode(bytes.clone()).unwrap_or_default() {
             let what = match &e.payload {
-                wire::Payload::Raft(m) => format!(
+                wire::EnvelopePayload::Raft(m) => format!(
                     "{:?} term {} index {} ({}) entries {} commit {} reject {}",
                     m.get_msg_type(),
                     m.term,

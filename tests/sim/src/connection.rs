@@ -25,7 +25,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::Rng;
 use rangekv_model_redis::blocking;
-use rangekv_model_redis::table::spec::{self, Flags};
+use rangekv_model_redis::table::spec::{self, CommandFlags};
 use rangekv_router_redis::reply;
 use rangekv_router_redis::resp::Parser;
 use rangekv_router_redis::session::Session;
@@ -211,7 +211,7 @@ impl Connection {
 /// For how long a command may wait for an element or entry.
 fn waits_for(args: &[Bytes]) -> Time {
     let spec = spec::lookup(&args[0]);
-    let may_wait = spec.is_some_and(|spec| spec.flags.contains(Flags::BLOCKING));
+    let may_wait = spec.is_some_and(|spec| spec.flags.contains(CommandFlags::BLOCKING));
     let ms = may_wait.then(|| blocking::timeout_ms(args).unwrap_or(0));
     ms.unwrap_or(0) * MS
 }

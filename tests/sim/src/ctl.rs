@@ -6,7 +6,7 @@ use crate::cluster::{trace, Cluster};
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::Rng;
 use rangekv_node::admin::commands::carry_out;
-use rangekv_node::admin::failure::Failure;
+use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::wire::CtlCommand;
 use rangekv_node::Node;
 use rangekv_proto::hex::hex;
@@ -21,7 +21,7 @@ pub(crate) async fn answer(
     node: Arc<Node>,
     passed_on: bool,
     command: CtlCommand,
-) -> Result<String, Failure> {
+) -> Result<String, AdminError> {
     let report = async { unreachable!("nobody asks for a report") };
     let answer = Box::pin(carry_out(&node, passed_on, true, report, command.clone()));
     let answer = node.world.timeout(ANSWERED_WITHIN, answer).await;

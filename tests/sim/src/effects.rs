@@ -11,14 +11,14 @@ use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
 use rangekv_model_redis::codec::decode_command;
-use rangekv_model_redis::internal::Internal;
-use rangekv_node::identity::{join, rejoin};
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_node::admin::{self, commands};
+use rangekv_node::identity::{join, rejoin};
 use rangekv_node::rpc::Rpc;
 use rangekv_node::world::World;
 use rangekv_proto::backup::{order, question, Answer};
 use rangekv_proto::internal::{txn_request, SequencerRequest, TxnReply, TxnRequest};
-use rangekv_proto::{AttemptId, Body, PeerCall, ReplySink, RequestError, Response, StoreId};
+use rangekv_proto::{AttemptId, PeerCall, ReplySink, RequestBody, RequestError, Response, StoreId};
 use rangekv_router::txn::snapshot_read;
 use rangekv_store::event::is_refusable;
 use std::sync::Arc;
@@ -208,15 +208,15 @@ impl Cluster {
         let PeerCall::Range(request) = call else {
             return;
         };
-        self.counts.orders += u64::from(matches!(request.body, Body::Admin(_)));
+        self.counts.orders += u64::from(matches!(request.body, RequestBody::Admin(_)));
         let command = request
             .body
             .command()
             .and_then(|it| decode_command(it.2).ok());
-        match command.and_then(|it| Internal::parse(it.args.first()?)) {
-            Some(Internal::Upload) => self.counts.uploaded_chunks += 1,
-            Some(Internal::Seal) => self.counts.downloads += 1,
-            Some(Internal::Gc) => self.counts.gc_pages += 1,
+        match command.and_then(|it| InternalCommand::parse(it.args.first()?)) {
+            Some(InternalCommand::Upload) => self.counts.uploaded_chunks += 1,
+            Some(InternalCommand::Seal) => self.counts.downloads += 1,
+            Some(InternalCommand::Gc) => self.counts.gc_pages += 1,
             _ => {}
         }
     }
@@ -271,9 +271,10 @@ impl Cluster {
                     .sequencer
                     .request(request, Arc::new(sink), token)
             }
-            PeerCall::PubSub(message) => {
-                sink.complete(token, process.frontends.redis.pubsub.answer_encoded(&message))
-            }
+            PeerCall::PubSub(message) => sink.complete(
+                token,
+                process.frontends.redis.pubsub.answer_encoded(&message),
+            ),
             PeerCall::Quarantine(_) => unreachable!("only the binary handles signals"),
         }
     }
@@ -399,7 +400,7 @@ impl Cluster {
                     .await
                     .map(|it| Answer { kind: Some(it) }.encode_to_vec())
                     .map_err(Status::unavailable),
-                (Order(order), Some(node)) => admin::Cluster::of(&node)
+                (Order(order), Some(node)) => admin::ClusterAdmin::of(&node)
                     .answer_restore(*order)
                     .await
                     .map(|it| it.encode_to_vec())
@@ -432,7 +433,7 @@ fn prepares_group(call: &PeerCall) -> bool {
     let PeerCall::Range(request) = call else {
         return false;
     };
-    let Body::Txn(message) = &request.body else {
+    let RequestBody::Txn(message) = &request.body else {
         return false;
     };
     TxnRequest::decode(message.clone()).is_ok_and(|it| {
@@ -442,13 +443,13 @@ fn prepares_group(call: &PeerCall) -> bool {
 }
 
 /// A message about a transaction or a named write; empty for other requests.
-fn about(body: &Body) -> String {
+fn about(body: &RequestBody) -> String {
     match body {
-        Body::Txn(message) => TxnRequest::decode(message.clone())
+        RequestBody::Txn(message) => TxnRequest::decode(message.clone())
             .map(|request| format!("{:?} {:?}", request.attempt, request.kind))
             .unwrap_or_default(),
-        Body::Write { id, .. } => format!("write {id:?}"),
-        Body::Outcome { id, term } => format!("what became of {id:?} of term {term}"),
+        RequestBody::Write { id, .. } => format!("write {id:?}"),
+        RequestBody::Outcome { id, term } => format!("what became of {id:?} of term {term}"),
         _ => String::new(),
     }
 }

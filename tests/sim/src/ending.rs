@@ -365,7 +365,7 @@ impl Cluster {
                     ));
                 }
                 let spans = group.descriptor.iter().map(meta::spans);
-                bounds.extend(spans.flat_map(meta::Spans::all));
+                bounds.extend(spans.flat_map(meta::RangeSpans::all));
             }
             let engine = self.nodes[n].settled();
             if engine.damage().is_none() {

@@ -16,19 +16,21 @@ use rand::Rng;
 use rangekv_model::database::DatabaseSet;
 use rangekv_node::sentinel;
 use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};
-use rangekv_node::tables::Ranges;
+use rangekv_node::tables::DynamoBackend;
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink, RequestError, Response, StoreId};
-use rangekv_router::ambiguous_result::WriteNames;
+use rangekv_router::ambiguous_result::WriteIdAllocator;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::run::Ended;
-use rangekv_router::txn::work::Work;
-use rangekv_router::txn::Failure;
-use rangekv_router_redis::session::{Config, RedisFrontend, HangUp, Node, Session};
-use rangekv_store::event::Now;
+use rangekv_router::txn::run::TxnResult;
+use rangekv_router::txn::work::TxnWork;
+use rangekv_router::txn::TxnFailure;
+use rangekv_router_redis::session::{
+    Config, ConnectionControl, NodeServices, RedisFrontend, Session,
+};
+use rangekv_store::event::ClockReading;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,14 +45,14 @@ const BUSY_TURNS_MAX: u32 = 2_000;
 pub(crate) const TIME_BUDGET: Duration = Duration::from_millis(2_500);
 
 /// Async work for a node, which it reaches through its backend for DynamoDB.
-pub type NodeWork = Box<dyn FnOnce(Ranges) -> BoxFuture<'static, Response> + Send>;
+pub type NodeWork = Box<dyn FnOnce(DynamoBackend) -> BoxFuture<'static, Response> + Send>;
 
 /// What a client asks of a gateway. If it hears nothing, it may ask another gateway while the first one is still at work.
 pub enum GatewayRequest {
     /// A command of one range.
     Command(RangeCommand),
     /// A transaction across ranges.
-    Transaction(Box<dyn Work>),
+    Transaction(Box<dyn TxnWork>),
     /// Anything else, for this store or for any.
     Work(Option<StoreId>, NodeWork),
 }
@@ -58,7 +60,7 @@ pub enum GatewayRequest {
 /// What the frontend knows of its process. The rest is left out, as no checked reply depends on it.
 struct Process(Arc<rangekv_node::Node>);
 
-impl Node for Process {
+impl NodeServices for Process {
     fn note_deletion(&self, (kind, db): (Kind, u8), user: &[u8], count: u64, began_us: u64) {
         let series = (kind, db.to_string(), String::from_utf8_lossy(user).into());
         self.0
@@ -81,7 +83,7 @@ impl Node for Process {
 #[derive(Default)]
 struct Bell(AtomicBool);
 
-impl HangUp for Bell {
+impl ConnectionControl for Bell {
     fn hang_up(&self) {}
     fn finish(&self) {}
     fn wake(&self) {
@@ -110,7 +112,7 @@ impl ReplySink for SessionSink {
 /// The frontends of one process.
 pub struct Frontends {
     pub(crate) redis: Arc<RedisFrontend>,
-    ranges: Ranges,
+    ranges: DynamoBackend,
     bell: Arc<Bell>,
     sessions: SessionMail,
     pub(crate) sequencer: SequencerMailbox,
@@ -142,7 +144,7 @@ impl Frontends {
         world.spawn(sentinel::watch(node.clone(), redis.clone()));
         Frontends {
             redis,
-            ranges: Ranges::new(node.clone()),
+            ranges: DynamoBackend::new(node.clone()),
             bell: Arc::default(),
             sessions: Arc::default(),
             sequencer: start_sequencer(node.clone(), tuning.group_delay_max),
@@ -151,7 +153,7 @@ impl Frontends {
     }
 
     /// Opens a session for a new connection.
-    pub fn open(&self, now: Now, id: SessionId, seed: u64) -> Session {
+    pub fn open(&self, now: ClockReading, id: SessionId, seed: u64) -> Session {
         let clients = &self.redis.clients;
         let client = clients
             .open(
@@ -272,7 +274,7 @@ impl Cluster {
     }
 
     /// Adds up what became of writes with ambiguous results.
-    pub(crate) fn count_found(&mut self, names: &WriteNames) {
+    pub(crate) fn count_found(&mut self, names: &WriteIdAllocator) {
         let (found, counts) = (&names.metrics, &mut self.counts);
         counts.found_done += found.done.load(Ordering::Relaxed);
         counts.found_absent += found.absent.load(Ordering::Relaxed);
@@ -280,7 +282,11 @@ impl Cluster {
     }
 
     /// Handles a session's timer.
-    pub(crate) fn on_session_timer(&mut self, connection: usize, generation: u64) -> Result<(), String> {
+    pub(crate) fn on_session_timer(
+        &mut self,
+        connection: usize,
+        generation: u64,
+    ) -> Result<(), String> {
         let now = self.schedule.now();
         let c = &mut self.connections[connection];
         if c.generation != generation || c.timer_at.is_none_or(|at| at > now) {
@@ -342,7 +348,7 @@ impl Cluster {
             let client = ranges.node.client.within(TIME_BUDGET);
             let response = match request {
                 GatewayRequest::Command(it) => {
-                    response(client.command(it).await.map_err(Failure::Router))
+                    response(client.command(it).await.map_err(TxnFailure::Router))
                 }
                 GatewayRequest::Transaction(work) => response(client.transact(work).await),
                 GatewayRequest::Work(_, work) => work(ranges).await,
@@ -357,7 +363,8 @@ impl Cluster {
         if self.running(node, incarnation).is_none() {
             return Ok(());
         }
-        self.schedule.after(POLL_INTERVAL, Event::Poll { node, incarnation });
+        self.schedule
+            .after(POLL_INTERVAL, Event::Poll { node, incarnation });
         self.watch_worker(node)?;
         self.check_version(node)?;
         self.check_metadata(node)?;
@@ -391,15 +398,17 @@ impl Cluster {
 }
 
 /// What the client hears.
-pub(crate) fn response(ended: Ended) -> Response {
+pub(crate) fn response(ended: TxnResult) -> Response {
     let why = match ended {
         Ok(reply) => return Ok(reply),
-        Err(Failure::Conflict(lock_key)) => format!("{lock_key:?} was held"),
-        Err(Failure::Router(RouterError::OutcomeUnknown(why) | RouterError::ReplyLost(why))) => {
+        Err(TxnFailure::Conflict(lock_key)) => format!("{lock_key:?} was held"),
+        Err(TxnFailure::Router(RouterError::OutcomeUnknown(why) | RouterError::ReplyLost(why))) => {
             return Err(RequestError::OutcomeUnknown(why));
         }
-        Err(Failure::Router(RouterError::Invalid(why))) => return Err(RequestError::Invalid(why)),
-        Err(Failure::Router(error)) => error.to_string(),
+        Err(TxnFailure::Router(RouterError::Invalid(why))) => {
+            return Err(RequestError::Invalid(why))
+        }
+        Err(TxnFailure::Router(error)) => error.to_string(),
     };
     Err(RequestError::Unavailable(why))
 }

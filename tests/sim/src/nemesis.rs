@@ -7,10 +7,10 @@ use crate::world::schedule::{Time, MS, SEC};
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::Rng;
 use rand::{rngs::SmallRng, SeedableRng};
-use rangekv_node::identity::FirstStart;
+use rangekv_node::identity::FirstStartMode;
 use rangekv_proto::Response;
 use rangekv_store::event::Event as StoreEvent;
-use rangekv_store::meta::Merging;
+use rangekv_store::meta::MergeRole;
 use rangekv_store::worker::GroupView;
 
 /// No clock is far behind before this time. Until stores have agreed or written, nothing tells which of two clocks is
@@ -118,7 +118,9 @@ impl Cluster {
                 self.schedule
                     .after(soon, Event::Nemesis(NemesisEvent::WrongClock));
             }
-            Some(_) => self.schedule.after(1, Event::Nemesis(NemesisEvent::WrongClock)),
+            Some(_) => self
+                .schedule
+                .after(1, Event::Nemesis(NemesisEvent::WrongClock)),
             None => {}
         }
         if self.faults.wipe_at > 0 {
@@ -477,7 +479,9 @@ impl Cluster {
             .collect();
         let Some(&node) = waiting.choose(&mut self.rng) else {
             let soon = self.rng.random_range(MS / 2..5 * MS);
-            return self.schedule.after(soon, Event::Nemesis(NemesisEvent::Deafen));
+            return self
+                .schedule
+                .after(soon, Event::Nemesis(NemesisEvent::Deafen));
         };
         trace!(self, "n{node} is deaf");
         let deaf = self.rng.random_range(MS / 10..20 * MS);
@@ -493,7 +497,8 @@ impl Cluster {
             );
         }
         let every = exponential(&mut self.rng, self.faults.deafen_every) + MS;
-        self.schedule.after(every, Event::Nemesis(NemesisEvent::Deafen));
+        self.schedule
+            .after(every, Event::Nemesis(NemesisEvent::Deafen));
     }
 
     fn amnesia(&mut self) {
@@ -533,7 +538,7 @@ impl Cluster {
     fn estrange(&mut self, tries: u32) {
         let now = self.schedule.now();
         let frozen = |group: &GroupView| {
-            !group.is_leader && matches!(group.merging, Some(Merging::Frozen { .. }))
+            !group.is_leader && matches!(group.merging, Some(MergeRole::Frozen { .. }))
         };
         let nodes: Vec<usize> = (0..self.nodes.len())
             .filter(|n| {
@@ -619,7 +624,7 @@ impl Cluster {
     fn eligible_stores(&self) -> Vec<rangekv_proto::StoreId> {
         let mut stores = self.lasting_stores();
         for node in self.nodes.iter().filter(|it| !it.has_registered) {
-            if matches!(node.first_start, FirstStart::Join(_)) {
+            if matches!(node.first_start, FirstStartMode::Join(_)) {
                 stores.retain(|store| *store != node.store);
             }
         }
@@ -630,7 +635,7 @@ impl Cluster {
         let founder = self
             .nodes
             .iter()
-            .position(|it| matches!(it.first_start, FirstStart::Bootstrap(_)));
+            .position(|it| matches!(it.first_start, FirstStartMode::Bootstrap(_)));
         let node = founder
             .filter(|_| self.rng.random())
             .unwrap_or_else(|| self.any_node());
@@ -638,7 +643,8 @@ impl Cluster {
         // others their memberships.
         let is_founded = founder != Some(node) || self.nodes.iter().all(|it| it.has_registered);
         if self.has_placement() && !(self.nodes[node].has_registered && is_founded) {
-            self.schedule.after(300 * MS, Event::Nemesis(NemesisEvent::Wipe));
+            self.schedule
+                .after(300 * MS, Event::Nemesis(NemesisEvent::Wipe));
             return Ok(());
         }
         trace!(self, "n{node} is lost for ever");

@@ -8,8 +8,8 @@ use crate::backups::storage::BUCKET;
 use crate::backups::Standstills;
 use crate::bugs::FaultyCollector;
 use crate::checker::health::Replies;
-use crate::frontend::Frontends;
 use crate::effects::OpenCall;
+use crate::frontend::Frontends;
 use crate::startup::Program;
 use crate::workloads::items::Items;
 use crate::world::clock::Clock;
@@ -20,30 +20,30 @@ use crate::world::runtime::{Effect, SimFiles};
 use crate::world::schedule::Time;
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_backup::closed_scopes::{Closed, GuardedRedis};
+use rangekv_backup::closed_scopes::{ClosedScopes, GuardedRedis};
 use rangekv_backup::load::LoadModel;
 use rangekv_model::eval::View;
 use rangekv_model_redis::RedisModel;
 use rangekv_model_search::{Indexes, SearchModel};
-use rangekv_node::eviction::Eviction;
-use rangekv_node::identity::{Contacts, FirstStart};
-use rangekv_node::placement::writes::WatchedPlacement;
-use rangekv_node::placement::Placement;
+use rangekv_node::eviction::EvictionState;
+use rangekv_node::identity::{FirstStartMode, SeedAddresses};
+use rangekv_node::placement::writes::NotifyingPlacementModel;
+use rangekv_node::placement::PlacementServer;
 use rangekv_node::world::World;
 use rangekv_node::{create_initial_ranges, NodeParts};
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, RangeId, ReplySink, RequestError, Response, StoreId,
 };
 use rangekv_router_redis::session::Config as FrontendConfig;
-use rangekv_store::config::{Config, DrawElectionTicks};
-use rangekv_store::engine::record_cache::Cached;
+use rangekv_store::config::{Config, ElectionTimeoutSource};
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::statistics::{RecentWrites, Statistics};
-use rangekv_store::engine::write_buffer::{Bounds, Buffered};
+use rangekv_store::engine::record_cache::CachedEngine;
+use rangekv_store::engine::statistics::{RecentWrites, StatisticsEngine};
+use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use rangekv_store::engine::StateEngine;
-use rangekv_store::event::{Event, Now, Offloaded, Outbox};
+use rangekv_store::event::{ClockReading, Event, OffloadedWork, Outbox};
 use rangekv_store::journal::StoreJournals;
-use rangekv_store::log::disk::{Crash, SimDisk, Torn};
+use rangekv_store::log::disk::{Crash, SimDisk, TornWrite};
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::SyncJob;
 use rangekv_store::reader::{LocalReader, PendingRead};
@@ -110,9 +110,9 @@ pub struct Process {
     worker: Worker,
     secondaries: Vec<Arc<SecondaryWorker>>,
     /// The state engine with the writes that have not reached it yet.
-    state: Arc<Buffered<Statistics>>,
+    state: Arc<BufferedEngine<StatisticsEngine>>,
     /// The same, behind the record cache.
-    cached: Arc<Cached<Buffered<Statistics>>>,
+    cached: Arc<CachedEngine<BufferedEngine<StatisticsEngine>>>,
     /// Its shards of search indexes.
     pub indexes: Arc<Indexes>,
     shared: Arc<StoreShared>,
@@ -166,7 +166,7 @@ pub struct Node {
     pub log_copy: SharedLogCopy,
     pub(crate) files: Arc<SimFiles>,
     /// What its command line tells an empty store to do.
-    pub first_start: FirstStart,
+    pub first_start: FirstStartMode,
     /// The running process, if any.
     pub(crate) program: Option<Program>,
     /// The store in that process, once it is a member.
@@ -214,7 +214,13 @@ pub(crate) fn guarded<T>(f: impl FnOnce() -> T) -> Ran<T> {
 
 impl Node {
     /// Creates an empty machine without a running process.
-    pub fn new(seed: u64, clock: Clock, sync_mean: Time, tuning: Tuning, frontend_config: FrontendConfig) -> Node {
+    pub fn new(
+        seed: u64,
+        clock: Clock,
+        sync_mean: Time,
+        tuning: Tuning,
+        frontend_config: FrontendConfig,
+    ) -> Node {
         Node {
             store: StoreId(0),
             clock,
@@ -230,7 +236,7 @@ impl Node {
             flushing: false,
             supports: ClusterVersion::CURRENT,
             files: Arc::default(),
-            first_start: FirstStart::Wait,
+            first_start: FirstStartMode::Wait,
             program: None,
             cluster: ClusterVersion::CURRENT,
 
@@ -285,17 +291,17 @@ impl Node {
         let log = Box::new(ObservedLog::new(log, self.log_copy.clone()));
         let shared = Arc::new(StoreShared::default());
         shared.raise_cluster_version(membership.versions().cluster);
-        let (closed, eviction) = (Arc::<Closed>::default(), Eviction::new(0));
+        let (closed, eviction) = (Arc::<ClosedScopes>::default(), EvictionState::new(0));
         let seed = self.seed ^ self.incarnation;
         let (statistics, state) = self.open_engine(seed);
-        let engine = Arc::new(Cached::new(state.clone(), CACHE_BYTES, seed));
+        let engine = Arc::new(CachedEngine::new(state.clone(), CACHE_BYTES, seed));
         let indexes = self.indexes(shared.clone(), engine.clone());
         let closed_to_search = closed.clone();
         let search = SearchModel {
             indexes: indexes.clone(),
             closed: Box::new(move || closed_to_search.redis()),
         };
-        let placement = Arc::new(WatchedPlacement(Arc::default()));
+        let placement = Arc::new(NotifyingPlacementModel(Arc::default()));
         let evaluators = Evaluators::new([
             (EvaluatorId::PLACEMENT, placement.clone() as _),
             (
@@ -375,8 +381,11 @@ impl Node {
         Ok(())
     }
 
-    fn open_engine(&self, seed: u64) -> (Arc<Statistics>, Arc<Buffered<Statistics>>) {
-        let bounds = Bounds {
+    fn open_engine(
+        &self,
+        seed: u64,
+    ) -> (Arc<StatisticsEngine>, Arc<BufferedEngine<StatisticsEngine>>) {
+        let bounds = MemtableLimits {
             records: MEMTABLE_RECORDS[(self.seed / 3 % 3) as usize],
             bytes: 8 << 10,
         };
@@ -389,14 +398,14 @@ impl Node {
             );
             self.engine.write(&batch);
         }
-        let statistics = Statistics::open(self.engine.clone(), &RedisModel);
+        let statistics = StatisticsEngine::open(self.engine.clone(), &RedisModel);
         let statistics = Arc::new(statistics.with_cache(RecentWrites::new(400, seed)));
         // The nemesis stands for the thread that moves the write buffer's records to the engine.
-        let state = Arc::new(Buffered::new(statistics.clone(), bounds, seed, || {}));
+        let state = Arc::new(BufferedEngine::new(statistics.clone(), bounds, seed, || {}));
         (statistics, state)
     }
 
-    fn draw_election_ticks(&self) -> DrawElectionTicks {
+    fn draw_election_ticks(&self) -> ElectionTimeoutSource {
         let mut draws = stream_of(self.seed, "election", self.store.0 << 32 | self.incarnation);
         let least = self.config().election_ticks;
         Box::new(move |_: RangeId| draws.random_range(least..2 * least))
@@ -406,13 +415,22 @@ impl Node {
     fn start_node(
         &self,
         machine: &Arc<SimMachine>,
-        (engine, statistics): (Arc<dyn StateEngine>, Arc<Statistics>),
-        (closed, eviction, placement): (Arc<Closed>, Arc<Eviction>, &WatchedPlacement),
+        (engine, statistics): (Arc<dyn StateEngine>, Arc<StatisticsEngine>),
+        (closed, eviction, placement): (
+            Arc<ClosedScopes>,
+            Arc<EvictionState>,
+            &NotifyingPlacementModel,
+        ),
         sends_heartbeats: bool,
     ) -> Result<Arc<rangekv_node::Node>, String> {
         let (world, shared) = (Arc::new(machine.world.clone()), machine.shared.clone());
         let parts = NodeParts {
-            placement: Placement::new(self.store, shared.clone(), machine.clone(), world.clone()),
+            placement: PlacementServer::new(
+                self.store,
+                shared.clone(),
+                machine.clone(),
+                world.clone(),
+            ),
             machine: machine.clone(),
             membership: self.program.as_ref().expect("it runs").membership.clone(),
             stores: machine.clone(),
@@ -432,7 +450,7 @@ impl Node {
         let node = rangekv_node::Node::new(parts).map_err(|e| e.to_string())?;
         let mut tasks = node.data_tasks();
         if sends_heartbeats {
-            tasks.extend(node.membership_tasks(Contacts::default()));
+            tasks.extend(node.membership_tasks(SeedAddresses::default()));
         }
         for task in tasks {
             let world = machine.world.clone();
@@ -472,7 +490,7 @@ impl Node {
     }
 
     /// Checks that the log still has everything that was durable.
-    fn check_recovered(&self, found: &rangekv_store::log::Recovered) -> Result<(), String> {
+    fn check_recovered(&self, found: &rangekv_store::log::RecoveredLog) -> Result<(), String> {
         let log_copy = self.log_copy.lock().expect("one thread");
         for (range, durable) in &log_copy.durable {
             let Some(group) = found.groups.get(range) else {
@@ -527,9 +545,9 @@ impl Node {
         let torn = (keep == unsynced && bytes > 0 && rng.random_bool(0.8)).then(|| {
             let at = rng.random_range(0..bytes);
             if rng.random_bool(0.5) {
-                Torn::Cut(at)
+                TornWrite::Cut(at)
             } else {
-                Torn::Zero(at)
+                TornWrite::Zero(at)
             }
         });
         self.disk.crash(Crash { keep, torn });
@@ -546,7 +564,7 @@ impl Node {
     }
 
     /// The time on this machine.
-    pub fn now(&self, now: Time) -> Now {
+    pub fn now(&self, now: Time) -> ClockReading {
         self.clock.read(now)
     }
 
@@ -572,8 +590,8 @@ impl Process {
 
     /// Does work that the worker has handed over. After an installation, checks that the record cache shows what has
     /// changed (cache-never-older, I15). Clients would seldom notice: the cache is small, and the replica does not lead.
-    pub fn run_offloaded(&self, work: Offloaded) -> Result<Event, String> {
-        if !matches!(work, Offloaded::Install(_)) {
+    pub fn run_offloaded(&self, work: OffloadedWork) -> Result<Event, String> {
+        if !matches!(work, OffloadedWork::Install(_)) {
             return Ok(work.run());
         }
         let records = || {
@@ -645,7 +663,7 @@ impl Process {
     }
 
     /// Processes the mailbox, and runs the first half of a round.
-    pub fn begin(&mut self, now: Now, out: &mut Outbox) -> Ran<bool> {
+    pub fn begin(&mut self, now: ClockReading, out: &mut Outbox) -> Ran<bool> {
         let mut inbox = std::mem::take(&mut self.inbox);
         guarded(|| {
             let now = self.worker.sort(now, &mut inbox);
@@ -660,7 +678,7 @@ impl Process {
     }
 
     /// Has the worker take all replicas back from its secondary workers, as it does before an [`Event::Inspect`].
-    pub fn take_back(&mut self, now: Now) -> Ran<()> {
+    pub fn take_back(&mut self, now: ClockReading) -> Ran<()> {
         guarded(|| {
             let mut events = vec![Event::Inspect(Box::new(|_| {}))];
             let now = self.worker.sort(now, &mut events);
@@ -690,7 +708,7 @@ impl Process {
     pub fn run_secondary(
         &mut self,
         secondary: usize,
-        (now, time): (Now, Time),
+        (now, time): (ClockReading, Time),
         events_max: usize,
         out: &mut Outbox,
     ) -> Ran<Option<Option<u64>>> {
@@ -719,7 +737,7 @@ impl Process {
     }
 
     /// Completes the sync of a round.
-    pub fn sync(&mut self, now: Now) -> Ran<()> {
+    pub fn sync(&mut self, now: ClockReading) -> Ran<()> {
         guarded(|| self.worker.sync(now))
     }
 
@@ -734,7 +752,7 @@ impl Process {
     }
 
     /// Completes a sync for which no round waited.
-    pub fn end_job(&mut self, (clock, now): (Now, Time), sequence: u64) -> Ran<()> {
+    pub fn end_job(&mut self, (clock, now): (ClockReading, Time), sequence: u64) -> Ran<()> {
         let Some((job, began)) = self.jobs.remove(&sequence) else {
             return Ran::Done(());
         };
@@ -758,7 +776,7 @@ impl Process {
     }
 
     /// Runs the second half of a round.
-    pub fn finish(&mut self, (now, time): (Now, Time), out: &mut Outbox) -> Ran<()> {
+    pub fn finish(&mut self, (now, time): (ClockReading, Time), out: &mut Outbox) -> Ran<()> {
         self.syncing = false;
         guarded(|| {
             self.worker.finish_round(now, out);
@@ -776,8 +794,13 @@ impl Process {
     }
 
     /// The first step of a local read. Returns whether there is a second step.
-    pub fn begin_read(&mut self, now: Now, token: u64, request: &rangekv_proto::Request) -> bool {
-        let rangekv_proto::Body::Command {
+    pub fn begin_read(
+        &mut self,
+        now: ClockReading,
+        token: u64,
+        request: &rangekv_proto::Request,
+    ) -> bool {
+        let rangekv_proto::RequestBody::Command {
             evaluator,
             read_only: true,
             command,
@@ -796,14 +819,14 @@ impl Process {
     }
 
     /// The second step of a local read. Returns the reply if the read was linearizable.
-    pub fn validate_read(&mut self, now: Now, token: u64) -> Option<bytes::Bytes> {
+    pub fn validate_read(&mut self, now: ClockReading, token: u64) -> Option<bytes::Bytes> {
         self.reads
             .remove(&token)
             .and_then(|read| read.validate(now))
     }
 
     /// The state of the worker's replicas.
-    pub fn groups(&self, now: Now) -> Vec<GroupView> {
+    pub fn groups(&self, now: ClockReading) -> Vec<GroupView> {
         self.worker.groups(now)
     }
 

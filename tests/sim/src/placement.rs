@@ -20,7 +20,7 @@ use prost::Message as _;
 use rand::Rng;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
 use rangekv_node::identity::address_book::StoreEntry;
-use rangekv_pd::leader::Leader;
+use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::state::{encode, PlacementModel};
 use rangekv_proto::internal::placement_command::{Kind, SetConfig, SetStoreState};
 use rangekv_proto::internal::{PlacementCommand, PlacementReply};
@@ -287,7 +287,7 @@ impl Cluster {
     }
 
     /// The soft state of the newest term of range 1 among the running stores.
-    pub(crate) fn placement_leader(&self) -> Option<MutexGuard<'_, Leader>> {
+    pub(crate) fn placement_leader(&self) -> Option<MutexGuard<'_, DriverLeaderState>> {
         let running = self.nodes.iter().filter_map(|n| n.process.as_ref());
         let leaders = running.map(|process| process.node.placement.leader.lock());
         leaders.max_by_key(|leader| leader.term())

@@ -22,7 +22,7 @@ use rand::rngs::SmallRng;
 use rand::Rng;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::{Addresses, Membership};
-use rangekv_node::identity::{self, DataDir, DataDirError, FirstStart, Member};
+use rangekv_node::identity::{self, DataDir, DataDirError, FirstStartMode, InitialMember};
 use rangekv_pd::bootstrap::{self, Bootstrap};
 use rangekv_pd::config::ReplicationFactor;
 use rangekv_pd::state::StoreRole;
@@ -46,8 +46,8 @@ pub(crate) fn address(node: usize) -> String {
     format!("n{node}:1")
 }
 
-pub(crate) fn member(node: usize) -> Member {
-    Member {
+pub(crate) fn member(node: usize) -> InitialMember {
+    InitialMember {
         name: format!("n{node}"),
         address: address(node),
     }
@@ -76,12 +76,14 @@ impl Cluster {
             self.nodes[node].store = StoreId(node as u64 + 1);
             if self.has(Class::Upgrade) {
                 let at = rng.random_range(0..self.faults.duration);
-                self.schedule.at(at, Event::Nemesis(NemesisEvent::Upgrade(node)));
+                self.schedule
+                    .at(at, Event::Nemesis(NemesisEvent::Upgrade(node)));
             }
         }
         if self.has(Class::Bootstrap) {
             let members = all.clone().map(member).collect();
-            self.nodes[rng.random_range(all.clone())].first_start = FirstStart::Bootstrap(members);
+            self.nodes[rng.random_range(all.clone())].first_start =
+                FirstStartMode::Bootstrap(members);
             for node in all {
                 let late = [MS, 200 * MS, 2 * SEC][rng.random_range(0..3)];
                 self.schedule.at(
@@ -91,7 +93,7 @@ impl Cluster {
             }
             return Ok(());
         }
-        let planned = |Member { name, address }| bootstrap::Member {
+        let planned = |InitialMember { name, address }| bootstrap::BootstrapMember {
             name,
             grpc_address: address,
         };
@@ -122,7 +124,7 @@ impl Cluster {
     pub(crate) fn replace_machine(&mut self, node: usize) -> Result<(), String> {
         self.crash_node(node, true);
         (self.nodes[node].wiped, self.nodes[node].files) = (true, Arc::default());
-        if matches!(self.nodes[node].first_start, FirstStart::Bootstrap(_)) {
+        if matches!(self.nodes[node].first_start, FirstStartMode::Bootstrap(_)) {
             self.counts.wiped_founders += 1;
             self.start_node(node)?;
         }
@@ -135,7 +137,7 @@ impl Cluster {
         self.nodes[new].supports = self.newest();
         if self.has_placement() {
             self.counts.joins += 1;
-            self.nodes[new].first_start = FirstStart::Join((0..new).map(address).collect());
+            self.nodes[new].first_start = FirstStartMode::Join((0..new).map(address).collect());
             return self.start_node(new);
         }
         let offer = Initialise {
@@ -169,7 +171,7 @@ impl Cluster {
         let data = DataDir::read(files.clone(), *supports, self.rng.random())?;
         let me = data.identity().map(|it| it.store_id());
         let book = AddressBook::open(files.clone())?.count_start(me)?;
-        let Member { name, address } = member(node);
+        let InitialMember { name, address } = member(node);
         let addresses = Addresses {
             grpc: address,
             redis: format!("{name}:6379"),

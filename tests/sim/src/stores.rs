@@ -10,7 +10,7 @@ use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::Rng;
 use rangekv_proto::{RequestError, StoreId};
-use rangekv_store::event::{Event as StoreEvent, Offloaded, Outbox};
+use rangekv_store::event::{Event as StoreEvent, OffloadedWork, Outbox};
 use rangekv_store::wire;
 use std::collections::BTreeMap;
 
@@ -293,10 +293,10 @@ impl Cluster {
         for work in out.offloaded {
             let mut usual = 5 * MS;
             match work {
-                Offloaded::Evaluate(_) => self.counts.long_evaluations += 1,
-                Offloaded::Read(_) => self.counts.backlog_reads += 1,
+                OffloadedWork::Evaluate(_) => self.counts.long_evaluations += 1,
+                OffloadedWork::Read(_) => self.counts.backlog_reads += 1,
                 // It waits for a flush and for syncs.
-                Offloaded::Install(_) => usual = 100 * MS,
+                OffloadedWork::Install(_) => usual = 100 * MS,
             }
             let done = Event::OffloadedDone {
                 node,

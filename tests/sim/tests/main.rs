@@ -143,7 +143,11 @@ fn fixed_seeds() {
             sum(|r| r.counts.syncs_later),
             50_000,
         ),
-        ("rounds of secondary workers", sum(|r| r.counts.secondary_rounds), 5_000),
+        (
+            "rounds of secondary workers",
+            sum(|r| r.counts.secondary_rounds),
+            5_000,
+        ),
         ("partitions", sum(|r| r.counts.partitions), 100),
         ("pauses", sum(|r| r.counts.pauses), 200),
         ("splits", sum(|r| r.counts.splits), 50),
@@ -166,7 +170,11 @@ fn fixed_seeds() {
             15_000,
         ),
         ("stores that joined", sum(|r| r.counts.joins), 3),
-        ("pages of garbage collection", sum(|r| r.counts.gc_pages), 30),
+        (
+            "pages of garbage collection",
+            sum(|r| r.counts.gc_pages),
+            30,
+        ),
         ("commands of rangekv ctl", sum(|r| r.counts.commands), 200),
         ("its orders", sum(|r| r.counts.orders), 500),
         ("timeouts heard", sum(|r| r.counts.timeouts_heard), 300),
@@ -317,7 +325,11 @@ fn fixed_seeds_of_a_cache() {
     at_least(&[
         ("hashes that were read", sum(|r| r.counts.entries), 1_000),
         ("evicted keys", sum(|r| r.counts.evicted), 200),
-        ("pages of garbage collection", sum(|r| r.counts.gc_pages), 200),
+        (
+            "pages of garbage collection",
+            sum(|r| r.counts.gc_pages),
+            200,
+        ),
         (
             "changes of the metadata",
             sum(|r| r.counts.metadata_changes),

@@ -12,7 +12,9 @@ pub fn finds(bug: &str) -> Option<fn()> {
         "stamps_not_compared" => {
             Some(a_late_read_of_two_stores_sees_no_write_without_an_earlier_one)
         }
-        "forwarded_twice" => Some(a_gateway_that_hears_nothing_from_its_sequencer_runs_nothing_twice),
+        "forwarded_twice" => {
+            Some(a_gateway_that_hears_nothing_from_its_sequencer_runs_nothing_twice)
+        }
         "expiry_over_locks" => Some(a_read_expires_no_key_that_a_transaction_has_replaced),
         "no_vote_ban" => Some(super::a_restarted_store_is_not_elected_under_a_lease),
         _ => None,

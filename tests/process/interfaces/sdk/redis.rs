@@ -1,8 +1,8 @@
 //! The `redis` crate: plain, pipelined, transactional, Pub/Sub, asynchronous and cluster-aware use.
 
 use super::{block_on, operate};
-use crate::cluster::{until, Cluster, Node, TIME_BUDGET};
 use crate::admin::leader_of;
+use crate::cluster::{until, Cluster, Node, TIME_BUDGET};
 use ::redis::aio::ConnectionLike as AsyncConnectionLike;
 use ::redis::cluster::{cluster_pipe, ClusterClient, ClusterConnection};
 use ::redis::{

@@ -12,7 +12,7 @@ use futures::executor::block_on;
 use futures::FutureExt;
 use rangekv_backup::archive::contents::verifications_of;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::replay::{Mapping, Replay};
+use rangekv_backup::replay::{ArchiveReplay, KeyMapping};
 use rangekv_backup::{verify, Error};
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
 use rangekv_model_dynamo::DynamoModel;
@@ -73,7 +73,9 @@ pub(super) fn has_point_after(shared: &Shared, from_ms: u64) -> Result<(), Error
         .next()
         .is_some();
     if !is_verified || !(from_ms..EPOCH_MS + JUMP_MS).contains(&newest.last_ms) {
-        return fail(format!("the last is {newest:?}, and verified: {is_verified}"));
+        return fail(format!(
+            "the last is {newest:?}, and verified: {is_verified}"
+        ));
     }
     block_on(verify::verify(&archive, &|_, _| {}))?;
     let (found, _) = block_on(archive.checked_point(Some(newest.last_ms + 1)))?;
@@ -115,7 +117,8 @@ impl Cluster {
         {
             return Err("objects are removed before their time".into());
         }
-        let judged = block_on(self.judge_points(&archive(&shared.ever, "ab"), &backups.consistent_points));
+        let judged =
+            block_on(self.judge_points(&archive(&shared.ever, "ab"), &backups.consistent_points));
         let flushes = super::deletions::judge(archive(&shared.ever, "ab"), &backups.flushes);
         let judged = judged.and_then(|()| block_on(flushes));
         judged.map_err(|error| error.to_string())
@@ -139,13 +142,15 @@ impl Cluster {
                         point.start
                     }
                 };
-                let mut replay = Replay::of_point(archive, &point, &Mapping::Cluster, from)?;
+                let mut replay =
+                    ArchiveReplay::of_point(archive, &point, &KeyMapping::Cluster, from)?;
                 while let Some(changes) = replay.next().await? {
                     verify::apply(changes, &state);
                 }
                 let earlier = consistent_points.values().filter(|consistent_point| {
                     *consistent_point.log_shipper == stored.object.writer
-                        && consistent_point.time_ms <= EPOCH_MS + (point.time_ms - EPOCH_MS) % JUMP_MS
+                        && consistent_point.time_ms
+                            <= EPOCH_MS + (point.time_ms - EPOCH_MS) % JUMP_MS
                 });
                 let consistent_point = earlier
                     .max_by_key(|consistent_point| consistent_point.time_ms)
@@ -161,7 +166,11 @@ impl Cluster {
         Ok(())
     }
 
-    fn judge_point(&mut self, state: &dyn View, consistent_point: &ConsistentPoint) -> Result<(), String> {
+    fn judge_point(
+        &mut self,
+        state: &dyn View,
+        consistent_point: &ConsistentPoint,
+    ) -> Result<(), String> {
         self.counts.points += 1;
         if state.get(&mischief::ghost()).is_some() {
             return Err("it has a write of another timeline".into());
@@ -178,7 +187,10 @@ impl Cluster {
                 &encode_command(Protocol::Resp2, Database::new(0), args),
             )
         };
-        let (client, (began, ended)) = (FIRST_CLIENT + self.counts.points as u32, consistent_point.positions);
+        let (client, (began, ended)) = (
+            FIRST_CLIENT + self.counts.points as u32,
+            consistent_point.positions,
+        );
         // A restored key has its expiry, and no clock of the history applies to it.
         for key in self
             .workload

@@ -4,9 +4,9 @@
 use super::outside::{Outside, Shared};
 use crate::world::schedule::SEC;
 use bytes::Bytes;
-use rangekv_backup::archive::writer::Writer;
-use rangekv_backup::archive::{Archive, Keys};
-use rangekv_backup::environment::World;
+use rangekv_backup::archive::writer::ArchiveWriter;
+use rangekv_backup::archive::{Archive, EncryptionKeys};
+use rangekv_backup::environment::BackupEnvironment;
 use rangekv_backup::Error;
 use rangekv_model_redis::layout::keys::{record_key, Database};
 use rangekv_proto::backup::checkpoint::Seen;
@@ -38,9 +38,9 @@ impl Mischief {
 }
 
 /// A file with a key for each of these letters. `b` is the one that stays.
-pub(super) fn keys(letters: &str) -> Keys {
+pub(super) fn keys(letters: &str) -> EncryptionKeys {
     let file = String::from_iter(letters.chars().map(|it| it.to_string().repeat(32) + "\n"));
-    Keys::parse(file.as_bytes()).expect("they are long enough")
+    EncryptionKeys::parse(file.as_bytes()).expect("they are long enough")
 }
 
 /// A key that only the other timeline has written.
@@ -88,7 +88,7 @@ pub(super) async fn run(shared: Shared, mischief: Mischief) {
 async fn roll_back(outside: &Rc<Outside>, dice: usize) -> Result<(), Error> {
     let archive = Rc::new(Archive::new(outside.clone(), keys("b")));
     let (mut writer, checkpoint) =
-        Writer::open(archive, outside.clone(), 1, "another timeline".into()).await?;
+        ArchiveWriter::open(archive, outside.clone(), 1, "another timeline".into()).await?;
     let mut checkpoint = checkpoint.unwrap_or_default();
     let holds = |range: &_| RangeDescriptor::from(range).contains(&ghost());
     let Some(led) = checkpoint

@@ -27,10 +27,10 @@ pub(crate) use outside::listing;
 use outside::{Call, Outside, Shared, EPOCH_MS};
 use rand::Rng;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::environment::World;
-use rangekv_backup::log_shipper::{Settings, LogShipper};
+use rangekv_backup::environment::BackupEnvironment;
+use rangekv_backup::log_shipper::{LogShipper, Settings};
 use rangekv_backup::Error;
-use rangekv_node::backups::barriers::Standstill;
+use rangekv_node::backups::barriers::ActiveBarrier;
 use rangekv_node::backups::requests;
 use rangekv_proto::backup::{answer, question};
 use rangekv_proto::internal::TableRecord;
@@ -78,9 +78,9 @@ struct ConsistentPoint {
 /// The barriers of a worker.
 #[derive(Default)]
 pub(crate) struct Standstills {
-    waiting: Vec<Standstill>,
+    waiting: Vec<ActiveBarrier>,
     /// The one in which it stands, and until when.
-    current: Option<(Standstill, Time)>,
+    current: Option<(ActiveBarrier, Time)>,
 }
 
 /// The answer of the product's node. A release wakes its worker.
@@ -294,7 +294,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn stand_still(&mut self, node: usize, standstill: Standstill) {
+    pub(crate) fn stand_still(&mut self, node: usize, standstill: ActiveBarrier) {
         self.nodes[node]
             .process()
             .standstills
@@ -384,7 +384,10 @@ impl Cluster {
                     time
                 }
                 Call::Ask(log_shipper, store, question) => {
-                    trace!(self, "{log_shipper} asks store {store} ({token}) {question:?}");
+                    trace!(
+                        self,
+                        "{log_shipper} asks store {store} ({token}) {question:?}"
+                    );
                     self.note_consistent_point(log_shipper, &question);
                     let node = self.node_of(store).expect("a store of the description");
                     if !(is_barrier && self.hides_new_leader(store)) {
@@ -428,22 +431,32 @@ impl Cluster {
     fn note_consistent_point(&mut self, log_shipper: Rc<str>, question: &question::Kind) {
         self.position += 1;
         let (position, table) = (self.position, || self.tasks.as_ref()?.usable_record());
-        let consistent_points = &mut self.backups.as_mut().expect("a run with a backup").consistent_points;
+        let consistent_points = &mut self
+            .backups
+            .as_mut()
+            .expect("a run with a backup")
+            .consistent_points;
         match question {
             question::Kind::Barrier(barrier) => {
                 let time_ms = EPOCH_MS + self.schedule.now() / MS;
-                consistent_points.entry(barrier.id).or_insert_with(|| ConsistentPoint {
-                    log_shipper,
-                    time_ms,
-                    positions: (position, 0),
-                    table: table(),
-                });
+                consistent_points
+                    .entry(barrier.id)
+                    .or_insert_with(|| ConsistentPoint {
+                        log_shipper,
+                        time_ms,
+                        positions: (position, 0),
+                        table: table(),
+                    });
             }
             question::Kind::Release(id) => {
-                if let Some(consistent_point) = consistent_points.get_mut(id).filter(|consistent_point| consistent_point.positions.1 == 0) {
+                if let Some(consistent_point) = consistent_points
+                    .get_mut(id)
+                    .filter(|consistent_point| consistent_point.positions.1 == 0)
+                {
                     consistent_point.positions.1 = position;
                     let indexes = table().map_or(Vec::new(), |table| table.indexes);
-                    consistent_point.table
+                    consistent_point
+                        .table
                         .iter_mut()
                         .for_each(|table| table.indexes.retain(|it| indexes.contains(it)));
                 }

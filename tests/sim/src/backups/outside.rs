@@ -9,7 +9,7 @@ use futures::channel::oneshot::{channel, Sender};
 use futures::future::{ready, LocalBoxFuture};
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_backup::environment::{self, Source, Target, World};
+use rangekv_backup::environment::{self, ArchiveStorage, BackupEnvironment, SourceCluster};
 use rangekv_proto::backup::{answer, question, Description};
 use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::{ClusterVersion, StoreId};
@@ -105,7 +105,7 @@ impl Outside {
         Box::pin(async { drop(over.await) })
     }
 
-    fn call(&self, call: Call) -> environment::Call<answer::Kind> {
+    fn call(&self, call: Call) -> environment::CallFuture<answer::Kind> {
         let (sender, answer) = channel();
         self.shared.borrow_mut().calls.push((call, sender));
         Box::pin(async { answer.await.expect("each call is answered") })
@@ -115,7 +115,7 @@ impl Outside {
     fn in_target<T>(
         &self,
         work: impl FnOnce(&mut OutsideState) -> T + 'static,
-    ) -> environment::Call<T> {
+    ) -> environment::CallFuture<T> {
         let this = self.clone();
         Box::pin(async move {
             this.rest(20 * MS).await;
@@ -132,7 +132,7 @@ impl Outside {
     }
 }
 
-impl World for Outside {
+impl BackupEnvironment for Outside {
     fn now_us(&self) -> u64 {
         self.shared.borrow().now / 1_000
     }
@@ -147,8 +147,8 @@ impl World for Outside {
     }
 }
 
-impl Source for Outside {
-    fn describe(&self) -> environment::Call<Description> {
+impl SourceCluster for Outside {
+    fn describe(&self) -> environment::CallFuture<Description> {
         let address = |store| StoreAddress {
             store,
             ..StoreAddress::default()
@@ -168,7 +168,11 @@ impl Source for Outside {
         })))
     }
 
-    fn ask(&self, store: StoreId, question: question::Kind) -> environment::Call<answer::Kind> {
+    fn ask(
+        &self,
+        store: StoreId,
+        question: question::Kind,
+    ) -> environment::CallFuture<answer::Kind> {
         self.call(Call::Ask(self.log_shipper.clone(), store, question))
     }
 }
@@ -181,12 +185,12 @@ pub(crate) fn listing(objects: &BTreeMap<String, Bytes>, after: &str) -> Vec<(St
         .collect()
 }
 
-impl Target for Outside {
+impl ArchiveStorage for Outside {
     fn name(&self) -> &str {
         "the target"
     }
 
-    fn create(&self, name: &str, bytes: Bytes) -> environment::Call<bool> {
+    fn create(&self, name: &str, bytes: Bytes) -> environment::CallFuture<bool> {
         let name = name.to_owned();
         self.in_target(move |state| {
             let is_free = !state.objects.contains_key(&name);
@@ -196,17 +200,17 @@ impl Target for Outside {
         })
     }
 
-    fn get(&self, name: &str) -> environment::Call<Option<Bytes>> {
+    fn get(&self, name: &str) -> environment::CallFuture<Option<Bytes>> {
         let name = name.to_owned();
         self.in_target(move |state| state.objects.get(&name).cloned())
     }
 
-    fn list(&self, after: &str) -> environment::Call<Vec<(String, u64)>> {
+    fn list(&self, after: &str) -> environment::CallFuture<Vec<(String, u64)>> {
         let after = after.to_owned();
         self.in_target(move |state| listing(&state.objects, &after))
     }
 
-    fn delete(&self, name: &str) -> environment::Call<()> {
+    fn delete(&self, name: &str) -> environment::CallFuture<()> {
         let name = name.to_owned();
         self.in_target(move |state| drop(state.objects.remove(&name)))
     }
@@ -215,24 +219,24 @@ impl Target for Outside {
 /// Objects that are only read, at once.
 pub(super) struct Frozen(pub BTreeMap<String, Bytes>);
 
-impl Target for Frozen {
+impl ArchiveStorage for Frozen {
     fn name(&self) -> &str {
         "the target"
     }
 
-    fn get(&self, name: &str) -> environment::Call<Option<Bytes>> {
+    fn get(&self, name: &str) -> environment::CallFuture<Option<Bytes>> {
         Box::pin(ready(Ok(self.0.get(name).cloned())))
     }
 
-    fn list(&self, after: &str) -> environment::Call<Vec<(String, u64)>> {
+    fn list(&self, after: &str) -> environment::CallFuture<Vec<(String, u64)>> {
         Box::pin(ready(Ok(listing(&self.0, after))))
     }
 
-    fn create(&self, name: &str, _: Bytes) -> environment::Call<bool> {
+    fn create(&self, name: &str, _: Bytes) -> environment::CallFuture<bool> {
         panic!("a reader creates {name}")
     }
 
-    fn delete(&self, name: &str) -> environment::Call<()> {
+    fn delete(&self, name: &str) -> environment::CallFuture<()> {
         panic!("a reader removes {name}")
     }
 }

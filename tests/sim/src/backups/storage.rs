@@ -9,16 +9,16 @@ use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
 use prost::Message;
-use rangekv_backup::archive::{Archive, Keys};
-use rangekv_backup::environment::{Call, Destination, Source, Target};
-use rangekv_backup::replay::{Changes, Mapping, Replay};
-use rangekv_backup::restore::{everything, table, Loader, Site};
+use rangekv_backup::archive::{Archive, EncryptionKeys};
+use rangekv_backup::environment::{ArchiveStorage, CallFuture, DestinationCluster, SourceCluster};
 use rangekv_backup::log_shipper::Settings;
+use rangekv_backup::replay::{ArchiveReplay, KeyMapping, ReplayedChanges};
+use rangekv_backup::restore::{everything, table, BulkLoader, RestoreSite};
 use rangekv_backup::Error;
 use rangekv_model_dynamo::codec::encode_item;
 use rangekv_model_dynamo::keys;
-use rangekv_node::backups::continuous::Continuous;
-use rangekv_node::backups::storage::{ExternalStorage, Transferred};
+use rangekv_node::backups::continuous::ContinuousBackupTask;
+use rangekv_node::backups::storage::{ExternalStorage, TableTransferResult};
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::jobs::external::ProgressCell;
 use rangekv_node::world::World;
@@ -28,7 +28,7 @@ use rangekv_proto::backup::{
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::StoreId;
 use rangekv_router_dynamo::json;
-use rangekv_router_dynamo::transfers::Input;
+use rangekv_router_dynamo::transfers::ImportInput;
 use serde_json::{json, Value as Json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -88,7 +88,7 @@ impl Cluster {
             archives: archives.clone(),
         });
         let has_target = !archives.lock().is_ended && node as u64 != self.seed % 5;
-        let backup = has_target.then(|| Continuous {
+        let backup = has_target.then(|| ContinuousBackupTask {
             storage: storage.clone(),
             target: "the target".into(),
             settings: Settings {
@@ -113,7 +113,7 @@ impl SimStorage {
         !self.archives.lock().is_healed && self.world.random().is_multiple_of(once_in)
     }
 
-    fn call<M: Message + Default>(&self, address: String, request: RpcRequest) -> Call<M> {
+    fn call<M: Message + Default>(&self, address: String, request: RpcRequest) -> CallFuture<M> {
         let reply = self.world.request(address, request, Duration::from_secs(2));
         Box::pin(async {
             Ok(M::decode(reply.await.map_err(|it| it.message().to_owned())?).expect("a reply"))
@@ -122,13 +122,13 @@ impl SimStorage {
 }
 
 impl ExternalStorage for SimStorage {
-    fn connect(&self) -> Rc<dyn Destination> {
+    fn connect(&self) -> Rc<dyn DestinationCluster> {
         Rc::new(self.clone())
     }
 
     fn archive(&self, id: &str) -> Result<Archive, Error> {
         let target = Rc::new(SimTarget(self.clone(), id.into()));
-        Ok(Archive::new(target, Keys::default()))
+        Ok(Archive::new(target, EncryptionKeys::default()))
     }
 
     fn followed(&self, standby: &Standby) -> Result<Archive, Error> {
@@ -143,11 +143,11 @@ impl ExternalStorage for SimStorage {
 
     fn import<'a>(
         &'a self,
-        site: Site<'a>,
-        (table, loader): (&'a TableRecord, &'a mut Loader<'_>),
-        input: &'a Input,
+        site: RestoreSite<'a>,
+        (table, loader): (&'a TableRecord, &'a mut BulkLoader<'_>),
+        input: &'a ImportInput,
         mut job: TableTransfer,
-    ) -> LocalBoxFuture<'a, Result<Transferred, Error>> {
+    ) -> LocalBoxFuture<'a, Result<TableTransferResult, Error>> {
         Box::pin(async move {
             let scope = loader.record.scope.clone().expect("a table");
             loader.clear(&scope, [everything()]).await?;
@@ -156,7 +156,7 @@ impl ExternalStorage for SimStorage {
                 loader.note().await?;
                 let current = table::current(site, table.id).await?;
                 current.ok_or(Error::Refused("its table was deleted".into()))?;
-                let mut changes = Changes::default();
+                let mut changes = ReplayedChanges::default();
                 for n in job.items..job.items + 5 {
                     let item = json::item(&item(n)).expect("an item");
                     let key = keys::item(table.id, &item["pk"], None);
@@ -179,14 +179,14 @@ impl ExternalStorage for SimStorage {
         _: &'a str,
         _: &'a ProgressCell,
         _: &'a dyn Fn() -> bool,
-    ) -> LocalBoxFuture<'a, Transferred> {
+    ) -> LocalBoxFuture<'a, TableTransferResult> {
         let export = async move {
             let (archive, mut items) = (self.archive("")?, BTreeSet::new());
             let point = archive
                 .point(&archive.list(0).await?, Some(job.export_ms))
                 .await?;
-            let mapping = Mapping::Tables([(job.table_id, job.table_id)].into());
-            let mut replay = Replay::of_point(&archive, &point, &mapping, point.start)?;
+            let mapping = KeyMapping::Tables([(job.table_id, job.table_id)].into());
+            let mut replay = ArchiveReplay::of_point(&archive, &point, &mapping, point.start)?;
             while let Some(changes) = replay.next().await? {
                 items.extend(changes.writes.into_iter().map(|it| it.0));
             }
@@ -197,8 +197,8 @@ impl ExternalStorage for SimStorage {
     }
 }
 
-impl Source for SimStorage {
-    fn describe(&self) -> Call<Description> {
+impl SourceCluster for SimStorage {
+    fn describe(&self) -> CallFuture<Description> {
         let question = RpcRequest::Question(question::Kind::Describe(Describe {}));
         let answer = self.call(self.address.clone(), question);
         Box::pin(answer.map_ok(|it: Answer| match it.kind {
@@ -207,7 +207,7 @@ impl Source for SimStorage {
         }))
     }
 
-    fn ask(&self, store: StoreId, question: question::Kind) -> Call<answer::Kind> {
+    fn ask(&self, store: StoreId, question: question::Kind) -> CallFuture<answer::Kind> {
         let Some(address) = self.book.grpc(store) else {
             return Box::pin(async { Err("its address is not known".into()) });
         };
@@ -216,9 +216,9 @@ impl Source for SimStorage {
     }
 }
 
-impl Destination for SimStorage {
+impl DestinationCluster for SimStorage {
     /// Some orders arrive seconds after their connection has broken.
-    fn order(&self, order: order::Kind) -> Call<Outcome> {
+    fn order(&self, order: order::Kind) -> CallFuture<Outcome> {
         let (this, address, order) = (
             self.clone(),
             self.address.clone(),
@@ -246,7 +246,7 @@ impl SimTarget {
         &self,
         name: &str,
         work: impl FnOnce(&mut BTreeMap<String, Bytes>, String) -> T + 'static,
-    ) -> Call<T> {
+    ) -> CallFuture<T> {
         let id = if self.is_mounted() {
             self.1.as_str()
         } else {
@@ -266,12 +266,12 @@ impl SimTarget {
     }
 }
 
-impl Target for SimTarget {
+impl ArchiveStorage for SimTarget {
     fn name(&self) -> &str {
         "the target"
     }
 
-    fn create(&self, name: &str, bytes: Bytes) -> Call<bool> {
+    fn create(&self, name: &str, bytes: Bytes) -> CallFuture<bool> {
         let is_full = self.0.archives.lock().is_full;
         let is_mounted = self.is_mounted();
         let created = self.later(name, move |all, name| {
@@ -287,15 +287,15 @@ impl Target for SimTarget {
         Box::pin(async { created.await?.map_err(String::from) })
     }
 
-    fn get(&self, name: &str) -> Call<Option<Bytes>> {
+    fn get(&self, name: &str) -> CallFuture<Option<Bytes>> {
         self.later(name, |all, name| all.get(&name).cloned())
     }
 
-    fn list(&self, after: &str) -> Call<Vec<(String, u64)>> {
+    fn list(&self, after: &str) -> CallFuture<Vec<(String, u64)>> {
         self.later(after, |all, after| listing(all, &after))
     }
 
-    fn delete(&self, name: &str) -> Call<()> {
+    fn delete(&self, name: &str) -> CallFuture<()> {
         self.later(name, |all, name| drop(all.remove(&name)))
     }
 }

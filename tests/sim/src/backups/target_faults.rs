@@ -8,7 +8,7 @@ use super::storage::OWN_DISK;
 use crate::cluster::Cluster;
 use crate::startup::address;
 use crate::world::schedule::{MS, SEC};
-use rangekv_node::health::Check;
+use rangekv_node::health::FailingCheck;
 use rangekv_proto::backup::ContinuousBackup;
 use rangekv_proto::StoreId;
 
@@ -78,7 +78,7 @@ impl Cluster {
 
     /// Waits until the check `backup-failing` has these words.
     fn await_failing(&mut self, words: &str) -> Result<(), String> {
-        let mut checks: Vec<Check> = Vec::new();
+        let mut checks: Vec<FailingCheck> = Vec::new();
         for _ in 0..POLLS_MAX {
             self.run_until(self.schedule.now() + 500 * MS)?;
             if let Some(node) = self.nodes.iter().position(|it| it.process.is_some()) {

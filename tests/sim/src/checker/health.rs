@@ -9,9 +9,9 @@ use crate::cluster::{trace, Cluster};
 use crate::node::Process;
 use crate::world::schedule::{Time, MS, SEC};
 use parking_lot::Mutex;
-use rangekv_node::health::monitor::{self, Readings};
-use rangekv_node::health::{Check, Severity};
 use rangekv_node::admin;
+use rangekv_node::health::monitor::{self, ProcessReadings};
+use rangekv_node::health::{FailingCheck, Severity};
 use rangekv_pd::leader::DISK_FREE_BYTES_MIN;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const ANSWER_TIME_MAX: Time = 3 * SEC;
 const PASSED_WITHIN: Time = 30 * SEC;
 
 /// Takes the checks of a status.
-type Answer = Arc<Mutex<Option<Vec<Check>>>>;
+type Answer = Arc<Mutex<Option<Vec<FailingCheck>>>>;
 
 /// What the clients of one process have heard.
 #[derive(Default)]
@@ -80,13 +80,13 @@ impl Process {
         let read = move || {
             let gauges = machine.gauges.lock();
             let disk_free_bytes = gauges.disk_free_bytes.unwrap_or(1 << 40);
-            Readings {
+            ProcessReadings {
                 is_disk_full: disk_free_bytes < DISK_FREE_BYTES_MIN,
                 disk_free_bytes,
                 memory_short: gauges.is_memory_short.then(|| "memory is short".into()),
                 requests: redis.metrics.totals()[0],
                 errors: redis.metrics.errors().into_iter().collect(),
-                ..Readings::default()
+                ..ProcessReadings::default()
             }
         };
         let watch = monitor::watch(self.node.clone(), read);
@@ -97,7 +97,7 @@ impl Process {
         let (answer, node) = (Answer::default(), self.node.clone());
         let slot = answer.clone();
         self.machine.world.spawn(async move {
-            let status = admin::Cluster::of(&node).status().await;
+            let status = admin::ClusterAdmin::of(&node).status().await;
             *slot.lock() = Some(status.expect("a node always has a status").checks);
         });
         answer
@@ -139,7 +139,7 @@ impl Cluster {
     }
 
     /// The checks that fail, as `node` shows them.
-    pub(crate) fn checks_at(&mut self, node: usize) -> Result<Vec<Check>, String> {
+    pub(crate) fn checks_at(&mut self, node: usize) -> Result<Vec<FailingCheck>, String> {
         let answer = self.nodes[node].process().ask_status();
         let deadline = self.schedule.now() + 2 * ANSWER_TIME_MAX;
         while self.schedule.now() < deadline {

@@ -7,7 +7,7 @@ use prost::Message;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::{Attempt, TxnRequest};
-use rangekv_proto::{Body, Request, Response};
+use rangekv_proto::{Request, RequestBody, Response};
 use rangekv_router::txn::wire::{self, Answer};
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub struct Refusals {
 impl Refusals {
     /// A request arrives at a node.
     pub fn asked(&mut self, node: usize, token: u64, request: &Request) {
-        let Body::Txn(message) = &request.body else {
+        let RequestBody::Txn(message) = &request.body else {
             return;
         };
         let TxnRequest { attempt, kind } = TxnRequest::decode(message.clone()).unwrap_or_default();

@@ -9,9 +9,11 @@ use crate::world::schedule::{Time, SEC};
 use bytes::Bytes;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::Rng;
-use rangekv_node::consistency::check;
-use rangekv_node::consistency::record::{Finding, FindingKind, FindingState, ConsistencyCheck};
 use rangekv_node::admin::groups::ask;
+use rangekv_node::consistency::check;
+use rangekv_node::consistency::record::{
+    ConsistencyCheck, FindingKind, FindingState, ReplicaFinding,
+};
 use rangekv_proto::internal::admin_command::{Kind, Rebuild};
 use rangekv_proto::internal::placement_command::{self, SetConfig};
 use rangekv_proto::{RangeDescriptor, RangeId, StoreId, PLACEMENT_RANGE};
@@ -61,8 +63,9 @@ pub fn change_records(seed: u64) -> Result<Time, String> {
     let victims = BTreeSet::from_iter(victims.iter().map(|node| cluster.nodes[*node].store.0));
 
     let began = cluster.schedule.now();
-    let is_mended = |all: &[Finding]| {
-        let is_closed = |it: &Finding| it.kind == FindingKind::Differs && it.closed_ms.is_some();
+    let is_mended = |all: &[ReplicaFinding]| {
+        let is_closed =
+            |it: &ReplicaFinding| it.kind == FindingKind::Differs && it.closed_ms.is_some();
         all.iter().all(is_closed) && BTreeSet::from_iter(all.iter().map(|it| it.store)) == victims
     };
     // A crash between two replacements may leave the second one to a person (suspects-last).
@@ -94,8 +97,10 @@ pub fn change_records(seed: u64) -> Result<Time, String> {
 impl Cluster {
     /// Has replicas compared and replaced until the faults end.
     pub(crate) fn begin_comparing(&mut self) {
-        self.schedule
-            .after(self.faults.calm + SEC, Event::Nemesis(NemesisEvent::Compare));
+        self.schedule.after(
+            self.faults.calm + SEC,
+            Event::Nemesis(NemesisEvent::Compare),
+        );
     }
 
     /// Asks any node for a check, or orders any replica to be replaced. Fails if a check has found something.
@@ -179,7 +184,7 @@ impl Cluster {
     }
 
     /// What the status shows.
-    fn findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<ReplicaFinding> {
         let leader = self
             .led()
             .into_iter()
@@ -220,8 +225,9 @@ impl Cluster {
         all.clone()
             .for_each(|node| self.tamper(node, record, own(node)));
         let check = self.check(Some(range.id), None)?;
-        let is_open =
-            |it: &&Finding| (it.kind, it.state) == (FindingKind::NoMajority, FindingState::Open);
+        let is_open = |it: &&ReplicaFinding| {
+            (it.kind, it.state) == (FindingKind::NoMajority, FindingState::Open)
+        };
         let are_kept = all
             .clone()
             .all(|node| self.record(node, record) == own(node));

@@ -8,7 +8,7 @@ use crate::faults::{Class, Faults};
 use crate::placement::masters;
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
-use rangekv_store::shared::Presence;
+use rangekv_store::shared::PeerLiveness;
 
 const SERVED_WITHIN: Time = 3 * SEC;
 const WATCHED: Time = 4 * SEC;
@@ -84,7 +84,7 @@ impl Cluster {
                 let other = self.nodes[to].store;
                 let presence = self.nodes[from].process().node.shared.presence(other);
                 let silence_max = match presence {
-                    Some(Presence::Silent) => SUSPECTED_SILENCE_MAX,
+                    Some(PeerLiveness::Silent) => SUSPECTED_SILENCE_MAX,
                     _ => SILENCE_MAX,
                 };
                 if now < began + silence_max {

@@ -5,7 +5,7 @@
 //! - At the end all keys are deleted, or `maxmemory` falls to one byte. Soon no record is left, of any key.
 
 use super::clients::Notes;
-use super::gateway::{words, Call, TaskGateway, AtomicCommands};
+use super::gateway::{words, AtomicCommands, Call, TaskGateway};
 use crate::frontend::GatewayRequest;
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use futures::future::join_all;
 use futures::join;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_node::admin::Cluster;
+use rangekv_node::admin::ClusterAdmin;
 use rangekv_proto::{RequestError, Response};
 use rangekv_router::txn::work::SubRequest;
 use rangekv_router_redis::reply;
@@ -84,7 +84,8 @@ pub(super) async fn run(gateway: &TaskGateway, notes: &Notes) {
 }
 
 async fn set(gateway: &TaskGateway, name: &'static str, value: String) {
-    gateway.insist(move |ranges| async move { Cluster::of(&ranges.node).set(name, &value).await })
+    gateway
+        .insist(move |ranges| async move { ClusterAdmin::of(&ranges.node).set(name, &value).await })
         .await;
 }
 
@@ -184,9 +185,9 @@ impl Clients<'_> {
             ),
         });
         self.gateway
-            .call(Call::Ask(GatewayRequest::Transaction(Box::new(AtomicCommands(
-                sub_requests.into(),
-            )))))
+            .call(Call::Ask(GatewayRequest::Transaction(Box::new(
+                AtomicCommands(sub_requests.into()),
+            ))))
             .await
     }
 }

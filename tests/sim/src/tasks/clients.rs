@@ -135,7 +135,12 @@ pub(super) async fn run(gateway: &TaskGateway, notes: &Notes) {
     change(gateway, "CreateTable", &create, |_| true).await;
     set_ttl(gateway, true).await;
     settle(gateway).await;
-    let gateways = [gateway.clone(), gateway.stale(), gateway.of_nodes(), gateway.stale()];
+    let gateways = [
+        gateway.clone(),
+        gateway.stale(),
+        gateway.of_nodes(),
+        gateway.stale(),
+    ];
     let writers = gateways.iter().map(|gateway| writer(gateway, notes));
     let keepers = (0..gateway.draw(3)).map(|_| keeper(gateway, notes));
     let mut consumer = Consumer::default();
@@ -152,7 +157,12 @@ pub(super) async fn run(gateway: &TaskGateway, notes: &Notes) {
     settle(gateway).await;
     let items = scan(gateway, None).await;
     for index in gateway.record().indexes {
-        compare(&items, &index, &scan(gateway, Some(&index.name)).await, notes);
+        compare(
+            &items,
+            &index,
+            &scan(gateway, Some(&index.name)).await,
+            notes,
+        );
     }
     consumer.end(gateway, notes, &items).await;
     let writes = notes.writes.borrow();
@@ -275,7 +285,12 @@ async fn owner(gateway: &TaskGateway, notes: &Notes) {
             // Another change is under way.
             assert_ne!(error.kind, Exception::Validation, "{error:?}");
         }
-        if let Some(index) = gateway.record().indexes.pop().filter(|_| gateway.draw(4) == 0) {
+        if let Some(index) = gateway
+            .record()
+            .indexes
+            .pop()
+            .filter(|_| gateway.draw(4) == 0)
+        {
             cancel_backfill(gateway, index.id).await;
         }
     }
@@ -285,7 +300,8 @@ async fn owner(gateway: &TaskGateway, notes: &Notes) {
 async fn cancel_backfill(gateway: &TaskGateway, id: u32) {
     gateway.rest(SEC).await;
     let is_usable = || {
-        gateway.record()
+        gateway
+            .record()
             .indexes
             .iter()
             .any(|it| it.id == id && it.backfill.is_none() && !it.deleting)
@@ -320,7 +336,9 @@ async fn keep(gateway: &TaskGateway, notes: &Notes) -> Result<(), DynamoError> {
     for index in record.indexes.iter().filter(|index| index.deleting) {
         table_maintenance::drop_index(gateway, &record, index.id).await?;
     }
-    table_maintenance::expire(gateway, &record, 50).await.map(drop)
+    table_maintenance::expire(gateway, &record, 50)
+        .await
+        .map(drop)
 }
 
 /// Waits until the nodes' background jobs have done all table maintenance.
@@ -333,7 +351,10 @@ async fn settle(gateway: &TaskGateway) {
                 .all(|it| it.backfill.is_none() && !it.deleting)
     };
     while !is_settled(gateway.record()) {
-        gateway.trace(format_args!("table maintenance is left: {:?}", gateway.record()));
+        gateway.trace(format_args!(
+            "table maintenance is left: {:?}",
+            gateway.record()
+        ));
         gateway.rest(200 * MS).await;
     }
 }

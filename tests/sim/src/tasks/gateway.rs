@@ -12,12 +12,12 @@ use futures::channel::oneshot::{channel, Sender};
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_backup::restore::{everything, Site};
-use rangekv_model_dynamo::command::{Command, Reply};
+use rangekv_backup::restore::{everything, RestoreSite};
+use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_node::admin::CALL_TIME_MAX;
-use rangekv_node::tables::Ranges;
+use rangekv_node::tables::DynamoBackend;
 use rangekv_proto::backup::{load, Scope};
 use rangekv_proto::internal::placement_command::{AllocateIds, Kind};
 use rangekv_proto::internal::TableRecord;
@@ -27,10 +27,10 @@ use rangekv_router::cache::Routes;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
-use rangekv_router::txn::work::Work;
-use rangekv_router::txn::work::{SubRequest, Next, Vote};
-use rangekv_router::txn::Failure;
-use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, Destination};
+use rangekv_router::txn::work::TxnWork;
+use rangekv_router::txn::work::{SubRequest, TxnNextStep, Vote};
+use rangekv_router::txn::TxnFailure;
+use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, RangeSelector};
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::{answer, target_of, Caller};
 use serde_json::Value as Json;
@@ -165,7 +165,7 @@ impl TaskGateway {
     pub async fn on_node<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         store: Option<StoreId>,
-        work: impl FnOnce(Ranges) -> F + Send + 'static,
+        work: impl FnOnce(DynamoBackend) -> F + Send + 'static,
     ) -> Option<T> {
         let (sender, mut result) = channel();
         let request = GatewayRequest::Work(
@@ -189,7 +189,7 @@ impl TaskGateway {
         F: Future<Output = Result<T, E>> + Send + 'static,
     >(
         &self,
-        work: impl FnOnce(Ranges) -> F + Clone + Send + 'static,
+        work: impl FnOnce(DynamoBackend) -> F + Clone + Send + 'static,
     ) -> T {
         loop {
             if let Some(Ok(done)) = self.on_node(None, work.clone()).await {
@@ -219,7 +219,7 @@ impl TaskGateway {
         let db = Database::new(db);
         let args = words(line);
         let command = RangeCommand {
-            to: Destination::At(keys::record_key(db, &args[1])),
+            to: RangeSelector::At(keys::record_key(db, &args[1])),
             evaluator: EvaluatorId::REDIS,
             read_only: args[0] == "GET" || args[0] == "HKEYS",
             command: encode_command(Protocol::Resp2, db, &args),
@@ -229,7 +229,7 @@ impl TaskGateway {
 
     /// All records of database 0, garbage included.
     pub async fn redis_records(&self) -> BTreeMap<Bytes, Bytes> {
-        let site = Site {
+        let site = RestoreSite {
             destination: self,
             world: self,
         };
@@ -281,17 +281,24 @@ impl ClusterClient for TaskGateway {
         let reply = self.call(Call::Ask(GatewayRequest::Command(sent.clone())));
         let reply = reply.await.map_err(router_error)?;
         if sent.evaluator == EvaluatorId::DYNAMO {
-            if let Reply::Failed(why) = Reply::decode(&reply).expect("a reply of this version") {
-                panic!("{:?} has failed: {why}", Command::decode(&sent.command));
+            if let DynamoReply::Failed(why) =
+                DynamoReply::decode(&reply).expect("a reply of this version")
+            {
+                panic!(
+                    "{:?} has failed: {why}",
+                    DynamoCommand::decode(&sent.command)
+                );
             }
         }
         Ok(reply)
     }
 
-    async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
+    async fn transact(&self, work: Box<dyn TxnWork>) -> Result<Bytes, TxnFailure> {
         self.stumble().await;
-        let reply = self.call(Call::Ask(GatewayRequest::Transaction(work))).await;
-        reply.map_err(|error| Failure::Router(router_error(error)))
+        let reply = self
+            .call(Call::Ask(GatewayRequest::Transaction(work)))
+            .await;
+        reply.map_err(|error| TxnFailure::Router(router_error(error)))
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {
@@ -364,21 +371,21 @@ pub(super) fn words(line: &str) -> Vec<Bytes> {
 /// Commands that take effect together. The reply is their replies in a row.
 pub(super) struct AtomicCommands(pub Vec<SubRequest>);
 
-impl Work for AtomicCommands {
+impl TxnWork for AtomicCommands {
     fn evaluator(&self) -> EvaluatorId {
         EvaluatorId::REDIS
     }
 
     fn begin(&mut self, _: u32) {}
 
-    fn next(&mut self, replies: Vec<Bytes>, _: &Routes) -> Next {
+    fn next(&mut self, replies: Vec<Bytes>, _: &Routes) -> TxnNextStep {
         if replies.is_empty() {
-            return Next::Commit(self.0.clone());
+            return TxnNextStep::Commit(self.0.clone());
         }
-        Next::Reply(replies.concat().into())
+        TxnNextStep::Reply(replies.concat().into())
     }
 
-    fn refused(&mut self, votes: Vec<Vote>) -> Next {
+    fn refused(&mut self, votes: Vec<Vote>) -> TxnNextStep {
         panic!("a transaction is refused: {votes:?}")
     }
 }

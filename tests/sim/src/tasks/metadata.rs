@@ -11,14 +11,14 @@ use crate::cluster::Cluster;
 use crate::run::Clients;
 use crate::world::schedule::SEC;
 use bytes::Buf;
-use rangekv_backup::closed_scopes::Records;
+use rangekv_backup::closed_scopes::MetadataEntries;
 use rangekv_node::{admin, Node};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::PeerCall;
 
 const COUNTER: &str = "counter";
 
-fn count(records: &Records) -> u64 {
+fn count(records: &MetadataEntries) -> u64 {
     records.get(COUNTER).map_or(0, |it| it.clone().get_u64())
 }
 
@@ -33,12 +33,12 @@ pub(super) async fn keep_changing(gateway: &TaskGateway, notes: &Notes) {
         gateway.rest(2 * SEC).await;
         let before = notes.metadata_changes.get();
         let changed = gateway.on_node(None, |ranges| async move {
-            let add = |records: &mut Records| {
+            let add = |records: &mut MetadataEntries| {
                 let new = count(records) + 1;
                 records.insert(COUNTER.into(), new.to_be_bytes().to_vec().into());
                 Ok(new)
             };
-            admin::Cluster::of(&ranges.node)
+            admin::ClusterAdmin::of(&ranges.node)
                 .change_metadata(add)
                 .await
         });

@@ -19,11 +19,11 @@ use crate::run::Clients;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
 use clients::Notes;
-use gateway::{Call, TaskGateway};
 use futures::channel::oneshot::Sender;
 use futures::executor::LocalPool;
 use futures::join;
 use futures::task::LocalSpawnExt;
+use gateway::{Call, TaskGateway};
 use prost::Message;
 use rand::Rng;
 use rangekv_model::eval::{Evaluator, View};
@@ -56,7 +56,10 @@ pub(crate) struct Tasks {
 impl Tasks {
     /// The table's record, once clients can use the table.
     pub(crate) fn usable_record(&self) -> Option<TableRecord> {
-        self.gateway.records().pop().filter(|record| !record.creating)
+        self.gateway
+            .records()
+            .pop()
+            .filter(|record| !record.creating)
     }
 }
 

@@ -16,16 +16,21 @@ use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
 use futures::future::{select, Either, LocalBoxFuture};
 use futures::{join, FutureExt};
-use rangekv_backup::archive::writer::Writer;
-use rangekv_backup::archive::{Archive, Keys};
+use rangekv_backup::archive::writer::ArchiveWriter;
+use rangekv_backup::archive::{Archive, EncryptionKeys};
 use rangekv_backup::closed_scopes::{self, CLUSTER};
-use rangekv_backup::environment::{self, Destination, Source, Target, World};
-use rangekv_backup::restore::{everything, restore, standby, Loader, Observer, Part, Site, When};
+use rangekv_backup::environment::{
+    self, ArchiveStorage, BackupEnvironment, DestinationCluster, SourceCluster,
+};
+use rangekv_backup::restore::{
+    everything, restore, standby, BulkLoader, PointSelector, RestoreObserver, RestoreScope,
+    RestoreSite,
+};
 use rangekv_backup::Error;
 use rangekv_model_redis::layout::{keys, value};
+use rangekv_node::admin::ClusterAdmin;
 use rangekv_node::backups::requests::describe;
-use rangekv_node::admin::Cluster;
-use rangekv_node::tables::Ranges;
+use rangekv_node::tables::DynamoBackend;
 use rangekv_node::Node;
 use rangekv_proto::backup::{
     answer, load, order, question, Catalog, Description, Outcome, Standby,
@@ -61,7 +66,7 @@ fn record(number: u64) -> Bytes {
 struct Scenario<'a> {
     gateway: &'a TaskGateway,
     notes: &'a Notes,
-    part: Part,
+    part: RestoreScope,
     is_standby: bool,
     is_lost: Cell<bool>,
     /// By their numbers.
@@ -74,7 +79,7 @@ struct Scenario<'a> {
 
 /// The source's side of the archive.
 struct History {
-    writer: Writer,
+    writer: ArchiveWriter,
     /// For each object: the number of its point, and its full backup.
     objects: Vec<(usize, u64)>,
 }
@@ -107,8 +112,8 @@ impl FenceCheck {
 /// All tasks, up to their last checks.
 pub(super) async fn run(gateway: &TaskGateway, notes: &Notes) {
     let (cluster, database) = (
-        Part::Cluster { users: false },
-        Part::Database { from: 0, to: 0 },
+        RestoreScope::Cluster { users: false },
+        RestoreScope::Database { from: 0, to: 0 },
     );
     let kind = gateway.draw(4);
     let it = Scenario {
@@ -181,19 +186,22 @@ pub(super) async fn run(gateway: &TaskGateway, notes: &Notes) {
 
 impl Scenario<'_> {
     fn archive(&self) -> Archive {
-        Archive::new(Rc::new(Bucket(self.gateway.clone())), Keys::default())
+        Archive::new(
+            Rc::new(Bucket(self.gateway.clone())),
+            EncryptionKeys::default(),
+        )
     }
 
-    fn site(&self) -> Site<'_> {
-        Site {
+    fn site(&self) -> RestoreSite<'_> {
+        RestoreSite {
             destination: self.gateway,
             world: self.gateway,
         }
     }
 
-    async fn writer(&self) -> Writer {
+    async fn writer(&self) -> ArchiveWriter {
         let (archive, world) = (Rc::new(self.archive()), Rc::new(self.gateway.clone()));
-        let open = Writer::open(archive, world, 1, "the source".into());
+        let open = ArchiveWriter::open(archive, world, 1, "the source".into());
         open.await.expect("the bucket works").0
     }
 
@@ -228,7 +236,7 @@ impl Scenario<'_> {
             self.gateway.rest(20 * MS).await;
             let record = self.site().record(CLUSTER).await.ok().flatten();
             if let Some(record) = record.filter(|it| it.is_staged) {
-                return Loader::take_over(self.site(), CLUSTER, record)
+                return BulkLoader::take_over(self.site(), CLUSTER, record)
                     .await
                     .is_ok();
             }
@@ -282,7 +290,7 @@ impl Scenario<'_> {
 
     /// Runs the command until it succeeds, as an administrator does.
     async fn keep_restoring(&self) {
-        let during_import = (self.part, When::At(1_000));
+        let during_import = (self.part, PointSelector::At(1_000));
         match restore(self.site(), &self.archive(), during_import, self).await {
             Err(Error::Refused(why)) if why.contains("still loading database 0") => {}
             Err(error)
@@ -323,7 +331,7 @@ impl Scenario<'_> {
         let (site, archive) = (self.site(), self.archive());
         let command = async {
             if !self.is_standby {
-                return restore(site, &archive, (self.part, When::Newest), self)
+                return restore(site, &archive, (self.part, PointSelector::Newest), self)
                     .await
                     .map(drop);
             }
@@ -353,7 +361,8 @@ impl Scenario<'_> {
         let Either::Left((ended, _)) = select(restore, killed).await else {
             return false;
         };
-        self.gateway.trace(format_args!("the restore ends: {ended:?}"));
+        self.gateway
+            .trace(format_args!("the restore ends: {ended:?}"));
         match ended {
             Ok(()) => true,
             // An earlier run has finished, and its administrator has not heard so.
@@ -365,7 +374,7 @@ impl Scenario<'_> {
 
     /// Other databases serve while one is restored.
     async fn restore_keys(&self) {
-        if let Part::Database { .. } = self.part {
+        if let RestoreScope::Database { .. } = self.part {
             // The second object is never replaced.
             let point = (2_000, self.points.borrow()[1].clone());
             super::restore_keys::run(self.gateway, &self.archive(), &point).await;
@@ -385,7 +394,7 @@ impl Scenario<'_> {
         }
         while !self.is_restored.get() {
             self.gateway
-                .insist(|ranges| async move { Cluster::of(&ranges.node).promote().await })
+                .insist(|ranges| async move { ClusterAdmin::of(&ranges.node).promote().await })
                 .await;
             self.gateway.rest(SEC).await;
         }
@@ -431,7 +440,7 @@ impl Scenario<'_> {
     }
 }
 
-impl Observer for Scenario<'_> {
+impl RestoreObserver for Scenario<'_> {
     fn chosen(&self, _: u64, resumes: bool) {
         self.notes
             .resumed
@@ -439,7 +448,7 @@ impl Observer for Scenario<'_> {
     }
 }
 
-impl World for TaskGateway {
+impl BackupEnvironment for TaskGateway {
     fn now_us(&self) -> u64 {
         self.world().now / 1_000
     }
@@ -455,7 +464,7 @@ impl World for TaskGateway {
 }
 
 impl TaskGateway {
-    fn description(&self, store: Option<StoreId>) -> environment::Call<Description> {
+    fn description(&self, store: Option<StoreId>) -> environment::CallFuture<Description> {
         let gateway = self.clone();
         Box::pin(async move {
             let asked = gateway.on_node(store, |ranges| async move { describe(&ranges.node) });
@@ -464,12 +473,16 @@ impl TaskGateway {
     }
 }
 
-impl Source for TaskGateway {
-    fn describe(&self) -> environment::Call<Description> {
+impl SourceCluster for TaskGateway {
+    fn describe(&self) -> environment::CallFuture<Description> {
         self.description(None)
     }
 
-    fn ask(&self, store: StoreId, question: question::Kind) -> environment::Call<answer::Kind> {
+    fn ask(
+        &self,
+        store: StoreId,
+        question: question::Kind,
+    ) -> environment::CallFuture<answer::Kind> {
         assert!(
             matches!(question, question::Kind::Describe(_)),
             "a restore asks {question:?}"
@@ -479,8 +492,8 @@ impl Source for TaskGateway {
     }
 }
 
-impl Destination for TaskGateway {
-    fn order(&self, order: order::Kind) -> environment::Call<Outcome> {
+impl DestinationCluster for TaskGateway {
+    fn order(&self, order: order::Kind) -> environment::CallFuture<Outcome> {
         let writes = matches!(&order, order::Kind::Load(it) if matches!(it.kind, Some(load::Kind::Put(_) | load::Kind::Clear(_))));
         let is_healed = self.world().is_healed;
         let late = (writes && !is_healed && self.draw(10) == 0)
@@ -491,12 +504,12 @@ impl Destination for TaskGateway {
         self.world().loads_under_faults += u64::from(writes && !is_healed);
         let is_copied = matches!(order, order::Kind::SetRestore(_)) && !is_healed;
         let copy = is_copied.then(|| Duration::from_nanos(self.draw(COPY_LATE_MAX)));
-        let serve = move |ranges: Ranges| async move {
+        let serve = move |ranges: DynamoBackend| async move {
             let answer = |order, delay| {
                 let node = ranges.node.clone();
                 async move {
                     node.world.sleep(delay).await;
-                    Cluster::of(&node).answer_restore(order).await
+                    ClusterAdmin::of(&node).answer_restore(order).await
                 }
             };
             let world = &ranges.node.world;
@@ -504,7 +517,7 @@ impl Destination for TaskGateway {
                 world.spawn(answer(order, delay).map(drop));
                 return Err("the connection broke".into());
             }
-            let cluster = Cluster::of(&ranges.node);
+            let cluster = ClusterAdmin::of(&ranges.node);
             let answered = cluster.answer_restore(order.clone()).await;
             if let (Some(delay), Ok(_)) = (copy, &answered) {
                 world.spawn(answer(order, delay).map(drop));
@@ -524,7 +537,7 @@ impl Bucket {
         &self,
         name: &str,
         work: impl FnOnce(&mut BTreeMap<String, Bytes>, String) -> T + 'static,
-    ) -> environment::Call<T> {
+    ) -> environment::CallFuture<T> {
         let (gateway, name) = (self.0.clone(), name.to_owned());
         Box::pin(async move {
             gateway.rest(10 * MS).await;
@@ -538,26 +551,26 @@ impl Bucket {
     }
 }
 
-impl Target for Bucket {
+impl ArchiveStorage for Bucket {
     fn name(&self) -> &str {
         "the bucket"
     }
 
-    fn create(&self, name: &str, bytes: Bytes) -> environment::Call<bool> {
+    fn create(&self, name: &str, bytes: Bytes) -> environment::CallFuture<bool> {
         self.later(name, |all, name| {
             !all.contains_key(&name) && all.insert(name, bytes).is_none()
         })
     }
 
-    fn get(&self, name: &str) -> environment::Call<Option<Bytes>> {
+    fn get(&self, name: &str) -> environment::CallFuture<Option<Bytes>> {
         self.later(name, |all, name| all.get(&name).cloned())
     }
 
-    fn list(&self, after: &str) -> environment::Call<Vec<(String, u64)>> {
+    fn list(&self, after: &str) -> environment::CallFuture<Vec<(String, u64)>> {
         self.later(after, |all, after| crate::backups::listing(all, &after))
     }
 
-    fn delete(&self, name: &str) -> environment::Call<()> {
+    fn delete(&self, name: &str) -> environment::CallFuture<()> {
         self.later(name, |all, name| drop(all.remove(&name)))
     }
 }

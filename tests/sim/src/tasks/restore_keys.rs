@@ -7,9 +7,9 @@ use super::gateway::TaskGateway;
 use crate::world::schedule::{MS, SEC};
 use bytes::Bytes;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::environment::{Call, Destination, Source};
+use rangekv_backup::environment::{CallFuture, DestinationCluster, SourceCluster};
 use rangekv_backup::restore::keys::{KeyRestore, KeyState};
-use rangekv_backup::restore::{Observer, Site};
+use rangekv_backup::restore::{RestoreObserver, RestoreSite};
 use rangekv_proto::backup::{answer, order, question, Description, Outcome};
 use rangekv_proto::StoreId;
 use rangekv_router_redis::reply;
@@ -79,7 +79,7 @@ impl Clients {
     async fn restore(&self, archive: &Archive, (at_ms, values): &Point) {
         let (states, overwrites) = (RefCell::new(BTreeMap::new()), self.gateway.draw(3) > 0);
         let keys = KeyRestore {
-            site: Site {
+            site: RestoreSite {
                 destination: self,
                 world: &self.gateway,
             },
@@ -118,22 +118,22 @@ impl Clients {
     }
 }
 
-impl Observer for Clients {
+impl RestoreObserver for Clients {
     fn chosen(&self, _: u64, _: bool) {}
 }
 
-impl Source for Clients {
-    fn describe(&self) -> Call<Description> {
-        Source::describe(&self.gateway)
+impl SourceCluster for Clients {
+    fn describe(&self) -> CallFuture<Description> {
+        SourceCluster::describe(&self.gateway)
     }
 
-    fn ask(&self, store: StoreId, question: question::Kind) -> Call<answer::Kind> {
-        Source::ask(&self.gateway, store, question)
+    fn ask(&self, store: StoreId, question: question::Kind) -> CallFuture<answer::Kind> {
+        SourceCluster::ask(&self.gateway, store, question)
     }
 }
 
-impl Destination for Clients {
-    fn order(&self, order: order::Kind) -> Call<Outcome> {
+impl DestinationCluster for Clients {
+    fn order(&self, order: order::Kind) -> CallFuture<Outcome> {
         let this = self.clone();
         Box::pin(async move {
             let outcome = this.gateway.order(order.clone()).await?;

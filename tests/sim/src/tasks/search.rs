@@ -7,23 +7,23 @@
 //! - No hash is found twice, or half written, or without matching the query.
 
 use super::clients::Notes;
-use super::gateway::{words, Call, TaskGateway, AtomicCommands};
+use super::gateway::{words, AtomicCommands, Call, TaskGateway};
 use crate::frontend::GatewayRequest;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::join;
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_model_redis::search::Command;
-use rangekv_model_redis::table::action::Search;
+use rangekv_model_redis::search::SearchInvocation;
+use rangekv_model_redis::table::action::SearchCommand;
 use rangekv_model_search::coordinator;
 use rangekv_node::search::{announce, indexed_databases};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{EvaluatorId, RangeId, RequestError, StoreId};
 use rangekv_router::client::ClusterClient;
-use rangekv_router::dispatch::{Destination, RangeCommand};
+use rangekv_router::dispatch::{RangeCommand, RangeSelector};
 use rangekv_router::txn::work::SubRequest;
 use rangekv_router_redis::reply;
 use std::cell::{Cell, RefCell};
@@ -100,8 +100,8 @@ impl Clients {
         self.gateway.world().now
     }
 
-    async fn ask(&self, name: Search, line: &str) -> Bytes {
-        let command = Command {
+    async fn ask(&self, name: SearchCommand, line: &str) -> Bytes {
+        let command = SearchInvocation {
             name,
             args: words(line),
             db: DATABASE,
@@ -118,7 +118,7 @@ impl Clients {
         let fields = "first NUMERIC parity TAG last NUMERIC";
         let line = format!("FT.CREATE i PREFIX 1 doc:{option} SCHEMA {fields}");
         loop {
-            let reply = self.ask(Search::Create, &line).await;
+            let reply = self.ask(SearchCommand::Create, &line).await;
             if !reply.starts_with(b"-TRYAGAIN") {
                 let exists = String::from_utf8_lossy(&reply).contains("already exists");
                 assert!(exists || reply == "+OK\r\n", "{reply:?}");
@@ -177,7 +177,8 @@ impl Clients {
                         lock_keys: vec![(record(hash), true)],
                         command: encode_command(Protocol::Resp2, DATABASE, &self.set(hash, number)),
                     });
-                    let request = GatewayRequest::Transaction(Box::new(AtomicCommands(sub_requests.into())));
+                    let request =
+                        GatewayRequest::Transaction(Box::new(AtomicCommands(sub_requests.into())));
                     self.write(&both, Some(number), request, |_| true).await;
                 }
                 _ => {
@@ -203,7 +204,7 @@ impl Clients {
     async fn clear(&self, hash: usize) {
         let (start, end) = (record(hash), keys::after_user_key(&record(hash)));
         let page = vec![
-            Internal::Flush.name().into(),
+            InternalCommand::Flush.name().into(),
             start.clone(),
             "1000".into(),
             "ONE".into(),
@@ -273,7 +274,10 @@ impl Clients {
 
     /// Returns whether there was an answer.
     async fn search(&self) -> bool {
-        let (parity, least) = (self.gateway.draw(2), self.last_number.get().saturating_sub(40));
+        let (parity, least) = (
+            self.gateway.draw(2),
+            self.last_number.get().saturating_sub(40),
+        );
         let (query, matches): (String, &dyn Fn(u64) -> bool) = match self.gateway.draw(3) {
             0 => ("*".into(), &|_| true),
             1 => (format!("@parity:{{p{parity}}}"), &|n| n % 2 == parity),
@@ -281,7 +285,7 @@ impl Clients {
         };
         let line = format!("FT.SEARCH i {query} RETURN 2 first last LIMIT 0 100 DIALECT 2");
         let began = self.now();
-        let answer = self.ask(Search::Search, &line).await;
+        let answer = self.ask(SearchCommand::Search, &line).await;
         if answer.starts_with(b"-TRYAGAIN") {
             return false;
         }
@@ -334,7 +338,7 @@ fn numbers(answer: &Bytes) -> Option<BTreeMap<Bytes, u64>> {
 
 fn command(at: Bytes, evaluator: EvaluatorId, read_only: bool, command: Bytes) -> GatewayRequest {
     GatewayRequest::Command(RangeCommand {
-        to: Destination::At(at),
+        to: RangeSelector::At(at),
         evaluator,
         read_only,
         command,

@@ -12,7 +12,7 @@ use super::gateway::TaskGateway;
 use crate::backups::storage::{item, BUCKET, DAMAGED, FILE_ITEMS};
 use crate::world::schedule::{MS, SEC};
 use futures::join;
-use rangekv_backup::restore::{everything, table, Site};
+use rangekv_backup::restore::{everything, table, RestoreSite};
 use rangekv_node::admin::jobs;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::{load, Scope, TableTransfer};
@@ -143,7 +143,11 @@ impl Scenario<'_> {
             match self.gateway.draw(7) {
                 0..2 => self.back_up_and_restore(&name).await,
                 2..4 => {
-                    let prefix = if self.gateway.draw(5) == 0 { DAMAGED } else { "" };
+                    let prefix = if self.gateway.draw(5) == 0 {
+                        DAMAGED
+                    } else {
+                        ""
+                    };
                     let import = json!({
                         "S3BucketSource": { "S3Bucket": BUCKET, "S3KeyPrefix": prefix },
                         "InputFormat": "DYNAMODB_JSON", "TableCreationParameters": definition(&name),
@@ -303,8 +307,8 @@ impl Scenario<'_> {
                 return (transfers, tables);
             }
             if self.gateway.world().now > until {
-                let list = |it: rangekv_node::tables::Ranges| async move {
-                    jobs::list(&it.node, rangekv_node::admin::Cluster::of(&it.node)).await
+                let list = |it: rangekv_node::tables::DynamoBackend| async move {
+                    jobs::list(&it.node, rangekv_node::admin::ClusterAdmin::of(&it.node)).await
                 };
                 panic!(
                     "a job does not end: {:?}\n{left:?}",
@@ -361,7 +365,7 @@ impl Scenario<'_> {
                 .set(self.notes.changes.get() + u64::from(is_done));
         }
         // The record of a load that was cut off stays for two minutes, and so may its items.
-        let site = Site {
+        let site = RestoreSite {
             destination: &self.gateway,
             world: &self.gateway,
         };

@@ -12,14 +12,16 @@
 use crate::history::{Op, Reply};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
-use rangekv_model_dynamo::command::{self, Command, Ended, Expressions, Operation, Table, Verb};
+use rangekv_model_dynamo::command::{
+    self, DynamoCommand, Expressions, ItemAction, ItemOperation, OperationResult, TableInfo,
+};
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema, KeyType};
-use rangekv_model_dynamo::token::Token;
-use rangekv_model_dynamo::value::{Item, Value};
+use rangekv_model_dynamo::token::IdempotencyToken;
+use rangekv_model_dynamo::value::{DynamoValue, Item};
 use rangekv_model_dynamo::{keys, DynamoModel};
-use rangekv_router::txn::work::Work;
-use rangekv_router_dynamo::Items as Transaction;
+use rangekv_router::txn::work::TxnWork;
+use rangekv_router_dynamo::ItemTransaction as Transaction;
 use std::sync::Arc;
 
 /// The table of all items.
@@ -45,12 +47,12 @@ pub enum ItemOp {
     },
 }
 
-fn table() -> Table {
+fn table() -> TableInfo {
     let partition = KeyAttribute {
         name: "pk".into(),
         kind: KeyType::S,
     };
-    Table {
+    TableInfo {
         id: TABLE,
         schema: KeySchema {
             partition,
@@ -59,12 +61,12 @@ fn table() -> Table {
     }
 }
 
-fn text(name: &Bytes) -> Value {
-    Value::S(String::from_utf8_lossy(name).into_owned())
+fn text(name: &Bytes) -> DynamoValue {
+    DynamoValue::S(String::from_utf8_lossy(name).into_owned())
 }
 
-fn number(n: i64) -> Value {
-    Value::N(Number::parse(&n.to_string()).expect("an integer"))
+fn number(n: i64) -> DynamoValue {
+    DynamoValue::N(Number::parse(&n.to_string()).expect("an integer"))
 }
 
 /// The key of an item's record.
@@ -84,22 +86,22 @@ impl ItemOp {
             return None;
         };
         let operation = self.operation(name);
-        let token = Token::of(token, std::slice::from_ref(&operation));
+        let token = IdempotencyToken::of(token, std::slice::from_ref(&operation));
         Some(Once { operation, token })
     }
 
     /// The encoded command, for the range that holds all that it touches.
     pub fn command(&self, name: &Bytes) -> Bytes {
         let command = match self.once(name) {
-            Some(once) => Command::Claim(vec![once.operation], once.token),
-            None => Command::One(self.operation(name)),
+            Some(once) => DynamoCommand::Claim(vec![once.operation], once.token),
+            None => DynamoCommand::One(self.operation(name)),
         };
         command.encode()
     }
 
-    fn operation(&self, name: &Bytes) -> Operation {
-        let mut operation = Operation {
-            verb: Verb::Get,
+    fn operation(&self, name: &Bytes) -> ItemOperation {
+        let mut operation = ItemOperation {
+            verb: ItemAction::Get,
             table: table(),
             item: Item::from([("pk".into(), text(name))]),
             expressions: Expressions::default(),
@@ -111,12 +113,12 @@ impl ItemOp {
         match self {
             ItemOp::Get => operation.want_new = false,
             ItemOp::Add(by) | ItemOp::Once(by, _) => {
-                operation.verb = Verb::Update;
+                operation.verb = ItemAction::Update;
                 e.update = Some(format!("ADD {COUNT} :by"));
                 e.values.insert(":by".into(), number(*by));
             }
             ItemOp::Swap { from, to } => {
-                operation.verb = Verb::Put;
+                operation.verb = ItemAction::Put;
                 operation.item.insert(COUNT.into(), number(*to));
                 match from {
                     None => e.condition = Some(format!("attribute_not_exists({COUNT})")),
@@ -132,18 +134,18 @@ impl ItemOp {
 
     /// Decodes a reply; `None` if the operation can't have this reply.
     pub fn reply(&self, encoded: &[u8]) -> Option<Reply> {
-        let ended = match command::Reply::decode(encoded)? {
-            command::Reply::Ended(mut ended) if ended.len() == 1 => ended.pop()?,
-            command::Reply::Repeated if matches!(self, ItemOp::Once(..)) => {
+        let ended = match command::DynamoReply::decode(encoded)? {
+            command::DynamoReply::Ended(mut ended) if ended.len() == 1 => ended.pop()?,
+            command::DynamoReply::Repeated if matches!(self, ItemOp::Once(..)) => {
                 return Some(Reply::Any)
             }
             _ => return None,
         };
         match (self, ended) {
-            (ItemOp::Get, Ended::Done(done)) => bulk(done.old),
-            (ItemOp::Swap { .. }, Ended::ConditionFailed(item)) => bulk(item),
-            (ItemOp::Swap { .. }, Ended::Done(_)) => Some(Reply::Ok),
-            (_, Ended::Done(done)) => Some(Reply::Int(count(&done.new?)?)),
+            (ItemOp::Get, OperationResult::Done(done)) => bulk(done.old),
+            (ItemOp::Swap { .. }, OperationResult::ConditionFailed(item)) => bulk(item),
+            (ItemOp::Swap { .. }, OperationResult::Done(_)) => Some(Reply::Ok),
+            (_, OperationResult::Done(done)) => Some(Reply::Int(count(&done.new?)?)),
             _ => None,
         }
     }
@@ -152,8 +154,8 @@ impl ItemOp {
 /// A transaction with a token.
 #[derive(Debug)]
 pub struct Once {
-    operation: Operation,
-    token: Token,
+    operation: ItemOperation,
+    token: IdempotencyToken,
 }
 
 impl Once {
@@ -163,7 +165,7 @@ impl Once {
     }
 
     /// The transaction across ranges.
-    pub fn work(&self) -> Box<dyn Work> {
+    pub fn work(&self) -> Box<dyn TxnWork> {
         let (operations, token) = (vec![self.operation.clone()], self.token.clone());
         Box::new(Transaction::new(operations, Some(token), false))
     }
@@ -171,7 +173,7 @@ impl Once {
 
 fn count(item: &Item) -> Option<i64> {
     match item.get(COUNT)? {
-        Value::N(n) => n.to_string().parse().ok(),
+        DynamoValue::N(n) => n.to_string().parse().ok(),
         _ => None,
     }
 }
@@ -207,8 +209,8 @@ impl<V: View + Send + Sync> Evaluator for Items<V> {
             return reply;
         }
         if crate::bugs::is_planted("token_forgotten") {
-            if let Some(Command::Claim(all, _)) = Command::decode(command) {
-                let command = Command::All(all).encode();
+            if let Some(DynamoCommand::Claim(all, _)) = DynamoCommand::decode(command) {
+                let command = DynamoCommand::All(all).encode();
                 return DynamoModel.evaluate(context, &command, txn);
             }
         }

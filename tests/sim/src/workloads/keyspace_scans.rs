@@ -217,7 +217,9 @@ fn judge(
     let wanted =
         |name: &Bytes| may.contains(name) && (!kept_only || name.starts_with(KEPT.as_bytes()));
     match found.iter().find(|name| !wanted(name)) {
-        Some(unknown) => Err(format!("a keyspace scan found {unknown:?}, which is not there")),
+        Some(unknown) => Err(format!(
+            "a keyspace scan found {unknown:?}, which is not there"
+        )),
         None => Ok(()),
     }
 }

@@ -4,7 +4,7 @@
 //! leases allow for. The wall clock is the true time plus an offset, and may jump.
 
 use super::schedule::{Time, MS};
-use rangekv_store::event::Now;
+use rangekv_store::event::ClockReading;
 
 /// Wall clock at the start of every simulation, in ms since the Unix epoch.
 const EPOCH_MS: i64 = 1_700_000_000_000;
@@ -37,9 +37,9 @@ impl Clock {
     }
 
     /// The machine's clocks at true time `now`.
-    pub fn read(&self, now: Time) -> Now {
+    pub fn read(&self, now: Time) -> ClockReading {
         let wall_ms = EPOCH_MS + (now / MS) as i64 + self.wall_offset_ms;
-        Now {
+        ClockReading {
             mono_ns: self.mono(now),
             wall_ms: wall_ms.max(0) as u64,
         }

@@ -7,8 +7,8 @@
 use super::random::Fnv;
 use raft::eraftpb::{Entry, HardState};
 use rangekv_proto::RangeId;
-use rangekv_store::log::{GroupLog, RaftLog, ReadWork, Recovered, SyncJob, Tombstone};
-use rangekv_store::payload::{self, Payload};
+use rangekv_store::log::{GroupLog, RaftLog, ReadWork, RecoveredLog, SyncJob, Tombstone};
+use rangekv_store::payload::{self, EntryPayload};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -58,8 +58,8 @@ impl GroupLogCopy {
 
 fn count_records(entry: &Entry) -> usize {
     match payload::decode(entry.data.to_vec().into()) {
-        Ok(Payload::Data { writes, .. }) => writes.len(),
-        Ok(Payload::Chunk(chunk)) => chunk.writes.len(),
+        Ok(EntryPayload::Data { writes, .. }) => writes.len(),
+        Ok(EntryPayload::Chunk(chunk)) => chunk.writes.len(),
         _ => 0,
     }
 }
@@ -144,7 +144,7 @@ pub struct LogCopy {
 
 impl LogCopy {
     /// The copy of a log that was just opened. Opening a log makes it durable.
-    pub fn recovered(found: &Recovered) -> LogCopy {
+    pub fn recovered(found: &RecoveredLog) -> LogCopy {
         let groups: Groups = found
             .groups
             .iter()

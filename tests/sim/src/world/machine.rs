@@ -1,22 +1,22 @@
-//! The links and gauges of a simulated store: its [`Machine`], and its way to all [`Stores`].
+//! The links and gauges of a simulated store: its [`LocalMachine`], and its way to all [`Stores`].
 
 use super::runtime::{Effect, SimWorld};
 use super::schedule::SEC;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_node::backups::barriers::Standstill;
+use rangekv_node::backups::barriers::ActiveBarrier;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::placement::heartbeat::HeartbeatTrigger;
-use rangekv_node::trace::Span;
-use rangekv_node::world::{Machine, World};
+use rangekv_node::trace::BackgroundSpan;
+use rangekv_node::world::{LocalMachine, World};
 use rangekv_pd::client::StoreReport;
-use rangekv_pd::store_latency::Pacer;
+use rangekv_pd::store_latency::LatencyMeter;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId};
 use rangekv_router::stores::Stores;
 use rangekv_store::event::Event;
 use rangekv_store::reader::LocalReader;
-use rangekv_store::shared::{Presence, StoreShared};
+use rangekv_store::shared::{PeerLiveness, StoreShared};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub(crate) struct SimMachine {
 #[derive(Default)]
 pub(crate) struct Gauges {
     /// How quick the store is, by its monotonic clock.
-    pub pacer: Pacer,
+    pub pacer: LatencyMeter,
     /// The stores to which its links are up.
     pub connected: Vec<StoreId>,
     pub local_reads: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Gauges {
     pub is_memory_short: bool,
 }
 
-impl Machine for SimMachine {
+impl LocalMachine for SimMachine {
     fn push(&self, event: Event) {
         self.world.emit(Effect::Push(event));
     }
@@ -65,7 +65,7 @@ impl Machine for SimMachine {
     /// A stream opens with its first call.
     fn connect_all(&self) {}
 
-    fn stand_still(&self, standstill: Standstill) {
+    fn stand_still(&self, standstill: ActiveBarrier) {
         self.world.emit(Effect::StandStill(standstill));
     }
 
@@ -99,7 +99,7 @@ impl Machine for SimMachine {
         _: &'static str,
         _: RangeId,
         _: &[(&'static str, String)],
-    ) -> Option<Span> {
+    ) -> Option<BackgroundSpan> {
         None
     }
 }
@@ -117,7 +117,7 @@ impl Stores for SimMachine {
         if self.is_stuck() {
             return store == self.me;
         }
-        self.shared.presence(store) == Some(Presence::Silent)
+        self.shared.presence(store) == Some(PeerLiveness::Silent)
     }
 
     fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {

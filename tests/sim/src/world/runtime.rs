@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::Rng;
-use rangekv_node::backups::barriers::Standstill;
+use rangekv_node::backups::barriers::ActiveBarrier;
 use rangekv_node::rpc::{Peer, Rpc};
-use rangekv_node::world::{Files, LocalTask, World};
+use rangekv_node::world::{DataDirFiles, LocalTask, World};
 use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};
-use rangekv_store::event::{Event, Now};
+use rangekv_store::event::{ClockReading, Event};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
@@ -42,7 +42,7 @@ pub(crate) enum Effect {
     Respond(u64, Response),
     /// An event for the process's worker.
     Push(Event),
-    StandStill(Standstill),
+    StandStill(ActiveBarrier),
     /// The answer to a log shipper outside the cluster, under this token.
     Answer(u64, crate::backups::Answer),
     /// A request to this address.
@@ -68,7 +68,7 @@ struct Shared {
 }
 
 struct State {
-    now: Now,
+    now: ClockReading,
     rng: SmallRng,
     /// How long blocking work takes on average.
     disk_mean: Time,
@@ -88,7 +88,7 @@ pub(crate) struct Runtime {
 }
 
 impl Runtime {
-    pub fn new(now: Now, rng: SmallRng) -> Runtime {
+    pub fn new(now: ClockReading, rng: SmallRng) -> Runtime {
         let state = State {
             now,
             rng,
@@ -116,7 +116,7 @@ impl Runtime {
     }
 
     /// Runs all tasks until they wait. Returns their effects, and the monotonic time of the next timer.
-    pub fn run(&mut self, now: Now, disk_mean: Time) -> (Vec<Effect>, Option<u64>) {
+    pub fn run(&mut self, now: ClockReading, disk_mean: Time) -> (Vec<Effect>, Option<u64>) {
         loop {
             let mut state = self.world.0.state.lock();
             (state.now, state.disk_mean) = (now, disk_mean);
@@ -209,7 +209,7 @@ impl SimWorld {
     }
 
     /// For code of the process that runs outside its tasks.
-    pub fn set_clock(&self, now: Now) {
+    pub fn set_clock(&self, now: ClockReading) {
         self.0.state.lock().now = now;
     }
 
@@ -247,7 +247,7 @@ impl SimWorld {
 }
 
 impl World for SimWorld {
-    fn now(&self) -> Now {
+    fn now(&self) -> ClockReading {
         self.0.state.lock().now
     }
 
@@ -303,7 +303,7 @@ pub(crate) struct SimFiles {
     pub full: Mutex<Option<SmallRng>>,
 }
 
-impl Files for SimFiles {
+impl DataDirFiles for SimFiles {
     fn path(&self) -> &Path {
         Path::new("data")
     }

@@ -742,5 +742,4 @@ pub(super) fn entries(list: &Option<String>) -> impl Iterator<Item = &str> {
 }
 
 #[cfg(test)]
-#[path = "start_tests.rs"]
 mod tests;

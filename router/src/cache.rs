@@ -238,5 +238,4 @@ impl Routes {
 }
 
 #[cfg(test)]
-#[path = "cache_tests.rs"]
 mod tests;

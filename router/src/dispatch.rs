@@ -789,5 +789,4 @@ fn note(traced: &mut [PendingTrace], command: u64, range: RangeId, store: StoreI
 }
 
 #[cfg(test)]
-#[path = "dispatch_tests.rs"]
 mod tests;

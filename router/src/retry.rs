@@ -295,5 +295,4 @@ impl RetryPolicy {
 }
 
 #[cfg(test)]
-#[path = "retry_tests.rs"]
 mod tests;

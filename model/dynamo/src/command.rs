@@ -816,5 +816,4 @@ impl DynamoReply {
 }
 
 #[cfg(test)]
-#[path = "command_tests.rs"]
 mod tests;

@@ -704,5 +704,4 @@ fn removed(doomed: Vec<Bytes>, next: Bytes, txn: &mut Txn<'_>) -> DynamoReply {
 }
 
 #[cfg(test)]
-#[path = "evaluate_tests.rs"]
 mod tests;

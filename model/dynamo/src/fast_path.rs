@@ -244,5 +244,4 @@ pub(super) fn evaluate(
 }
 
 #[cfg(test)]
-#[path = "fast_path_tests.rs"]
 mod tests;

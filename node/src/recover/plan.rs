@@ -416,5 +416,4 @@ fn gaps(surveys: &[StoreSurvey]) -> Vec<String> {
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
 mod tests;

@@ -479,5 +479,4 @@ pub fn integer(text: &[u8]) -> Option<i64> {
 }
 
 #[cfg(test)]
-#[path = "resp_tests.rs"]
 mod tests;

@@ -776,5 +776,4 @@ impl<W> LockTable<W> {
 }
 
 #[cfg(test)]
-#[path = "lock_table_test.rs"]
 mod tests;

@@ -202,10 +202,9 @@ fn with_command(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
 }
 
 #[cfg(test)]
-mod reference_tests;
-
-#[cfg(test)]
 mod tests {
+    mod reference;
+
     use super::*;
 
     #[test]

@@ -1,4 +1,4 @@
-//! The store's own records in the state engine, beside user data.
+//! The store's local records in the state engine, beside user data.
 //!
 //! Keys that begin with byte 0x00 belong to the store, like CockroachDB's local keys. User keys begin with 0x01..=0xFE.
 //! Keys from 0x00 FF on are the locks of transactions ([`crate::locks`]), in the order of the data. So a range has two

@@ -40,7 +40,7 @@ fn what_was_read_is_known_also_after_it_is_written() {
     assert_eq!((cached.get(b"k"), hits(&cached)), (Some("1".into()), 1));
     cached.write(&put(b"k", None));
     assert_eq!((cached.get(b"k"), hits(&cached)), (None, 2));
-    // Records that are too long, and the store's own records.
+    // Records that are too long, and the store's local records.
     cached.write(&put(b"k", Some(&[0; RECORD_BYTES_MAX])));
     cached.write(&put(&[0, 1], Some(b"applied")));
     for _ in 0..2 {

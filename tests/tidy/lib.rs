@@ -599,7 +599,7 @@ fn names(line: &str, word: &str) -> bool {
 
 /// Test files may use files and threads, and need no header comment.
 fn is_test(name: &str) -> bool {
-    name.ends_with("_test.rs") || name.ends_with("_tests.rs") || name.ends_with("/tests.rs")
+    name.ends_with("/tests.rs") || (name.contains("/src/") && name.contains("/tests/"))
 }
 
 fn is_rust(path: &Path) -> bool {

@@ -40,8 +40,6 @@ pub mod import;
 pub mod internal;
 pub mod layout;
 mod long_double;
-#[cfg(test)]
-mod memory_tests;
 pub mod number;
 mod random;
 pub mod rdb;
@@ -291,6 +289,8 @@ fn split_key(start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
+    mod memory;
+
     use super::*;
     use harness::Keyspace;
     use internal::{gc, upload};

@@ -320,7 +320,7 @@ impl<E: StateEngine> CachedEngine<E> {
     }
 }
 
-/// Whether a record may be cached: only users' records. The store writes its own records in each
+/// Whether a record may be cached: only users' records. The store writes its local records in each
 /// round, and hardly ever reads them.
 fn is_kept(key: &[u8]) -> bool {
     crate::meta::is_user_key(key)

@@ -38,7 +38,7 @@ const NUMBER: RangeId = RangeId(0);
 /// Why a store can't start over its data.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The store's own records in the state engine don't decode.
+    /// The store's local records in the state engine don't decode.
     #[error("the state engine is damaged: {0}; replace this store")]
     State(String),
     /// The log is not the one that this store has written.

@@ -1,4 +1,4 @@
-//! The importer's own records. Chunks and commands are evaluated over them, and the writes go to the destination in batches.
+//! The records that the importer keeps locally. Chunks and commands are evaluated over them, and the writes go to the destination in batches.
 //!
 //! An import that follows its source keeps all records in the scratch engine. Otherwise it keeps only those of the value that is being
 //! loaded in chunks.

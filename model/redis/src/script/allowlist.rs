@@ -1,7 +1,7 @@
 //! Lists every function that a script can reach, each with its bound.
 //!
 //! A function that is not here does not exist for scripts. [`apply`] removes it before the first script runs, and
-//! `hostile_tests.rs` walks through all that a script can reach.
+//! `tests/hostile.rs` walks through all that a script can reach.
 //!
 //! The interpreter's functions are written in C, and nothing interrupts them. These are their bounds:
 //! - Time: the [`CallTimeBound`] of each. Work is [counted](work) before it is done, so the script can be given up or killed.

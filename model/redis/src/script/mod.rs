@@ -962,6 +962,4 @@ impl ScriptHost for ReplayHost<'_> {
 }
 
 #[cfg(test)]
-mod hostile_tests;
-#[cfg(test)]
 mod tests;

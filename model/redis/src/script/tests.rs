@@ -1,3 +1,5 @@
+mod hostile;
+
 use super::super::codec::decode_command;
 use super::super::harness::Keyspace;
 use super::*;

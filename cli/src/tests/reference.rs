@@ -1,6 +1,6 @@
 //! Generates the manual's reference of flags and of Redis commands.
 
-use super::Cli;
+use crate::Cli;
 use clap::{Arg, Command, CommandFactory};
 use rangekv_model_redis::table::{spec, subcommands};
 use rangekv_testing::golden_page;

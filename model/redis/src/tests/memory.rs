@@ -1,7 +1,7 @@
 //! Commands that read little and make much ask for their memory first.
 
-use super::error::CommandError;
-use super::harness::Keyspace;
+use crate::error::CommandError;
+use crate::harness::Keyspace;
 use crate::internal::InternalCommand;
 use bytes::Bytes;
 use rangekv_model::memory::{briefly, guarded, EvaluationMemory, MemoryCheck};

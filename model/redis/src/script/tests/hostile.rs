@@ -1,7 +1,7 @@
 //! Scripts that try to end the process, or to leave something behind for the next user. A failure here may be a signal.
 
-use super::super::harness::Keyspace;
-use super::*;
+use crate::harness::Keyspace;
+use crate::script::*;
 use std::collections::BTreeSet;
 
 /// Makes `t`, a small table that stands for 100 GiB.
@@ -112,7 +112,7 @@ fn a_script_that_catches_its_end_is_void_all_the_same() {
         // The key `b` lies in another range.
         let mut keyspace = Keyspace::new();
         let [a, b] = [b"a", b"b"].map(|key| {
-            super::super::record_keys(Database::new(0), &["GET".into(), key[..].into()]).remove(0)
+            crate::record_keys(Database::new(0), &["GET".into(), key[..].into()]).remove(0)
         });
         (keyspace.start, keyspace.end) = if a < b { (a, b) } else { (a, Bytes::new()) };
         let script = format!(

@@ -595,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_records_of_a_store_are_never_zeroed() {
+    fn the_local_records_of_a_store_are_never_zeroed() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = damaged_file(dir.path(), true, (0, 1));
         let (engine, before) = (open(dir.path()), fs::read(&path).expect("the file"));

@@ -183,7 +183,8 @@ fn a_write_to_a_deposed_leader_is_asked_for() {
 
 #[test]
 fn a_release_is_repeated_until_a_broken_link_is_back() {
-    use crate::txn::{lock_resolver::LOCK_RESOLVER_TOKENS, wire::LeaderAddress, SharedTxnState};
+    use crate::cache::RequestTarget;
+    use crate::txn::{lock_resolver::LOCK_RESOLVER_TOKENS, SharedTxnState};
 
     let cache = Arc::new(SharedRouteCache::new());
     let all = SharedTxnState::new(
@@ -199,7 +200,7 @@ fn a_release_is_repeated_until_a_broken_link_is_back() {
         boot: 1,
         number: 1,
     };
-    let place = LeaderAddress {
+    let place = RequestTarget {
         range: RangeId(2),
         version: 1,
         store,

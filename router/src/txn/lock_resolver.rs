@@ -22,7 +22,7 @@
 //!   and do everything again.
 
 use super::run::{candidate, TxnIo};
-use super::wire::{self, Answer, AttemptId, LeaderAddress, ParticipantAddress};
+use super::wire::{self, Answer, AttemptId, ParticipantAddress};
 use crate::cache::{RequestTarget, RouteSnapshot, SharedRouteCache};
 use crate::dispatch::IdHasher;
 use crate::retry::{FailedAttempt, RetryAction, RetryPolicy};
@@ -144,7 +144,7 @@ struct PendingRequest {
     /// Lock keys in another range than their anchor; empty = the message is for the anchor.
     lock_keys: Vec<Bytes>,
     /// It is a `Release`, for the leader that has the reservations.
-    release: Option<LeaderAddress>,
+    release: Option<RequestTarget>,
     /// When a `Release` was first sent.
     first_ms: Option<u64>,
     tries: u32,
@@ -154,7 +154,7 @@ struct PendingRequest {
 }
 
 /// The requests to send once the lock is free.
-type OutgoingRequests = Vec<(LeaderAddress, RequestBody, u64)>;
+type OutgoingRequests = Vec<(RequestTarget, RequestBody, u64)>;
 
 impl LockResolver {
     /// Without attempts. Answers come through `sink`.
@@ -316,7 +316,7 @@ impl LockResolver {
     pub fn release(
         &self,
         id: AttemptId,
-        places: Vec<LeaderAddress>,
+        places: Vec<RequestTarget>,
         now_ms: u64,
         stores: &dyn Stores,
     ) {
@@ -328,7 +328,7 @@ impl LockResolver {
     }
 
     /// The same, for an attempt whose connection has ended. The next [`on_timer`](Self::on_timer) sends the messages.
-    pub fn release_soon(&self, id: AttemptId, places: Vec<LeaderAddress>) {
+    pub fn release_soon(&self, id: AttemptId, places: Vec<RequestTarget>) {
         self.change(|inner| inner.release(id, places));
     }
 
@@ -559,7 +559,7 @@ impl Inner {
         self.requests.insert(token, pending);
     }
 
-    fn release(&mut self, id: AttemptId, places: Vec<LeaderAddress>) {
+    fn release(&mut self, id: AttemptId, places: Vec<RequestTarget>) {
         for place in places {
             self.post(PendingRequest {
                 release: Some(place),
@@ -715,19 +715,15 @@ impl ResolverTurn<'_> {
             Some(route) => {
                 let leader = route.leader.map(|hint| hint.store);
                 let store = leader.unwrap_or_else(|| candidate(route, pending.tries, self.local));
-                let place = LeaderAddress {
+                let place = RequestTarget {
                     range: route.range.id,
                     version: route.range.epoch.version,
                     store,
                     // Whoever leads can answer.
                     term: 0,
                 };
-                pending.asked = Some(RequestTarget {
-                    range: place.range,
-                    version: place.version,
-                    store,
-                    term: route.leader.map_or(0, |hint| hint.term),
-                });
+                let term = route.leader.map_or(0, |hint| hint.term);
+                pending.asked = Some(RequestTarget { term, ..place });
                 self.out.push((place, wire::body(pending.id, body), token));
                 self.lock_resolver.policy.read_try_ms
             }

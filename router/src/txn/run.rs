@@ -260,7 +260,7 @@ impl TxnRun {
         let flow = match &self.stage {
             TxnStage::Computing(_) if is_only_token => self.on_computed(io),
             TxnStage::Forwarded(sent) if is_only_token => {
-                self.sequencer_answered(sent.place.sent_to(), response, io)
+                self.sequencer_answered(sent.place, response, io)
             }
             TxnStage::Inquiring(_) if is_only_token => self.on_answer(response, io),
             _ => self.on_range_response(self.round.find(token)?, response, io),
@@ -644,7 +644,7 @@ impl TxnRun {
     }
 
     fn heard(&mut self, call: usize, response: Response, io: TxnIo<'_>) -> RunFlow {
-        let asked = self.round.calls[call].place.sent_to();
+        let asked = self.round.calls[call].place;
         match &mut self.stage {
             TxnStage::Seeking { routes_changed } => {
                 if let Err(error) = response {

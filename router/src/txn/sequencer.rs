@@ -18,9 +18,9 @@
 use super::batch::{MemberOutcome, TxnBatch};
 use super::expiring_set::ExpiringSet;
 use super::run::{BatchContext, TxnIo, TxnResult};
-use super::wire::LeaderAddress;
 use super::work::{BatchMember, TxnWork};
 use super::{count, sequencer_hints, SharedTxnState, TxnFailure, TxnRun};
+use crate::cache::RequestTarget;
 use crate::dispatch::IdHasher;
 use bytes::Bytes;
 use prost::Message;
@@ -323,7 +323,7 @@ impl Sequencer {
         let is_lost = |lock_key: &Bytes| {
             routes
                 .lookup(lock_key)
-                .and_then(|it| LeaderAddress::of(it))
+                .and_then(|it| RequestTarget::leader_of(it))
                 .is_none()
         };
         let is_anchor_lost = held.is_some() && anchor(&waiters[0].request).is_some_and(is_lost);

@@ -7,8 +7,7 @@ use prost::Message;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::{txn_reply, TxnReply, TxnRequest};
 use rangekv_proto::{
-    RangeId, ReplySink, Request, RequestBody, RequestError, RequestStreamTag, Response, Route,
-    StoreId, TraceMark,
+    ReplySink, Request, RequestBody, RequestError, RequestStreamTag, Response, Route, TraceMark,
 };
 use std::sync::Arc;
 
@@ -32,39 +31,16 @@ pub fn answer(response: Response) -> Result<Answer, RequestError> {
     kind.ok_or_else(|| RequestError::OutcomeUnknown("an answer of another version".into()))
 }
 
-/// The range and store that a request goes to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderAddress {
-    /// The range that holds the keys, as far as the sender knows.
-    pub range: RangeId,
-    /// The version of its bounds.
-    pub version: u64,
-    /// The store of its leader,
-    pub store: StoreId,
-    /// which leads in this term; 0 = any.
-    pub term: u64,
-}
-
-impl LeaderAddress {
+impl RequestTarget {
     /// The leader of a range, if it and its term are known.
-    pub fn of(route: &Route) -> Option<LeaderAddress> {
+    pub fn leader_of(route: &Route) -> Option<RequestTarget> {
         let leader = route.leader.filter(|leader| leader.term > 0)?;
-        Some(LeaderAddress {
+        Some(RequestTarget {
             range: route.range.id,
             version: route.range.epoch.version,
             store: leader.store,
             term: leader.term,
         })
-    }
-
-    /// The same, for the cache of routes.
-    pub fn sent_to(self) -> RequestTarget {
-        RequestTarget {
-            range: self.range,
-            version: self.version,
-            store: self.store,
-            term: self.term,
-        }
     }
 
     /// Sends a request there.

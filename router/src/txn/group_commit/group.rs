@@ -7,14 +7,14 @@
 //! that refuses, is slow or is lost holds up only the members that need it.
 
 use super::{GroupCoordinator, GroupMember, LOCK_KEYS_MAX};
-use crate::cache::Routes;
+use crate::cache::{RequestTarget, Routes};
 use crate::dispatch::IdHasher;
 use crate::retry::RouterError;
 use crate::stores::Stores;
 use crate::txn::expiring_set::hash;
 use crate::txn::lock_resolver::{MARKS_KEPT_MS, POLL_MS};
 use crate::txn::run::TxnIo;
-use crate::txn::wire::{self, Answer, AttemptId, LeaderAddress, ParticipantAddress};
+use crate::txn::wire::{self, Answer, AttemptId, ParticipantAddress};
 use crate::txn::{count, TxnFailure};
 use bytes::Bytes;
 use prost::Message;
@@ -67,7 +67,7 @@ enum GroupStage {
 }
 
 struct Participant {
-    place: LeaderAddress,
+    place: RequestTarget,
     anchor: Bytes,
     commands: Vec<Bytes>,
     replies: Vec<Bytes>,
@@ -183,7 +183,8 @@ impl CommitGroup {
             places.push((known.unwrap_or(self.participants.len()), 0));
             if known.is_none() {
                 self.participants.push(Participant {
-                    place: LeaderAddress::of(route).filter(|it| !stores.is_silent(it.store))?,
+                    place: RequestTarget::leader_of(route)
+                        .filter(|it| !stores.is_silent(it.store))?,
                     anchor: anchor.clone(),
                     commands: Vec::new(),
                     replies: Vec::new(),
@@ -322,7 +323,7 @@ impl CommitGroup {
                 (PrepareRefusal::At(lock_key), &shared.metrics.conflicts)
             }
             Ok(Answer::Gone(_)) => (PrepareRefusal::Passing, &shared.metrics.disturbed),
-            Err(error) if shared.cache.on_error(&participant.place.sent_to(), &error) => {
+            Err(error) if shared.cache.on_error(&participant.place, &error) => {
                 (PrepareRefusal::Passing, &shared.metrics.disturbed)
             }
             Ok(Answer::No(_)) | Err(_) => (PrepareRefusal::Lasting, &shared.metrics.disturbed),

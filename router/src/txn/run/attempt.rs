@@ -4,8 +4,8 @@
 
 use super::speculative_runs::TriedCommand;
 use super::TxnIo;
-use crate::cache::Routes;
-use crate::txn::wire::{AttemptId, LeaderAddress, ParticipantAddress};
+use crate::cache::{RequestTarget, Routes};
+use crate::txn::wire::{AttemptId, ParticipantAddress};
 use crate::txn::SharedTxnState;
 use bytes::Bytes;
 use rangekv_proto::Route;
@@ -23,7 +23,7 @@ pub(super) struct TxnAttempt {
 
 /// What the transaction does in one range.
 pub(super) struct Participant {
-    pub place: LeaderAddress,
+    pub place: RequestTarget,
     /// The first of its lock keys, or the one that has the idempotency records.
     pub anchor: Bytes,
     pub steps: u32,
@@ -71,7 +71,7 @@ impl TxnAttempt {
             return Ok(at);
         }
         self.participants.push(Participant {
-            place: LeaderAddress::of(route).ok_or_else(|| Some(route.clone()))?,
+            place: RequestTarget::leader_of(route).ok_or_else(|| Some(route.clone()))?,
             anchor: lock_key.clone(),
             steps: 0,
             tried: Vec::new(),
@@ -90,7 +90,7 @@ impl TxnAttempt {
     }
 
     /// The leaders that may have reservations, and nothing else.
-    pub fn stepped(&self) -> Vec<LeaderAddress> {
+    pub fn stepped(&self) -> Vec<RequestTarget> {
         let has = |it: &&Participant| {
             matches!(
                 it.state,

@@ -10,7 +10,7 @@ use crate::cache::{RequestTarget, LOST_CHECK_MS};
 use crate::dispatch::PROBE_TERM;
 use crate::retry::RouterError;
 use crate::txn::expiring_set::hash;
-use crate::txn::wire::{Answer, LeaderAddress};
+use crate::txn::wire::Answer;
 use crate::txn::{count, sequencer_hints};
 use bytes::Bytes;
 use rangekv_proto::internal::SequencerHint;
@@ -49,7 +49,7 @@ impl TxnRun {
         self.timer_ms = (io.now_ms + shared.policy.read_try_ms).min(self.retries.deadline_ms);
         self.round.begin(routes.len(), &self.shared);
         for route in &routes {
-            let place = LeaderAddress {
+            let place = RequestTarget {
                 range: route.range.id,
                 version: route.range.epoch.version,
                 store: candidate(route, self.retries.disturbed, io.stores.local()),
@@ -215,7 +215,7 @@ impl TxnRun {
         let is_lost = |call: &ParticipantCall| {
             let participant = self.attempt.participants.get(call.participant);
             // A vote is worth waiting for as long as its store leads, because only it has long replies.
-            participant.is_some_and(|it| call.place.sent_to().is_deposed(&routes, &it.anchor))
+            participant.is_some_and(|it| call.place.is_deposed(&routes, &it.anchor))
                 || !is_voting && io.stores.is_silent(call.place.store)
         };
         let Some(call) = self
@@ -227,10 +227,7 @@ impl TxnRun {
             self.round.check_ms = io.now_ms + LOST_CHECK_MS;
             return None;
         };
-        let (asked, why) = (
-            self.round.calls[call].place.sent_to(),
-            "no answer in time".into(),
-        );
+        let (asked, why) = (self.round.calls[call].place, "no answer in time".into());
         Some(if is_voting {
             // The participant may be prepared.
             self.on_range_response(call, Err(RequestError::OutcomeUnknown(why)), io)
@@ -243,9 +240,9 @@ impl TxnRun {
     pub(super) fn silent(&mut self, io: TxnIo<'_>) -> RunFlow {
         self.send_cancellations(io);
         let mut flow = RunFlow::Wait;
-        for (_, place) in self.round.close_all() {
+        for place in self.round.close_all() {
             let error = RequestError::Unavailable("no answer in time".into());
-            flow = self.failed(place.sent_to(), error, io);
+            flow = self.failed(place, error, io);
         }
         flow
     }

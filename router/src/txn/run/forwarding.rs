@@ -11,7 +11,7 @@ use crate::bugs::{self, Bug};
 use crate::cache::RequestTarget;
 use crate::retry::RouterError;
 use crate::txn::expiring_set::hash;
-use crate::txn::wire::{AttemptId, LeaderAddress};
+use crate::txn::wire::AttemptId;
 use crate::txn::{count, sequencer_hints, SharedTxnState};
 use bytes::Bytes;
 use prost::Message;
@@ -36,7 +36,7 @@ const KEYS_MAX: usize = 128;
 pub(super) struct ForwardingGuard {
     shared: Arc<SharedTxnState>,
     id: AttemptId,
-    pub place: LeaderAddress,
+    pub place: RequestTarget,
     anchor: Bytes,
     /// The hashes under which its hint was looked up.
     keys: Vec<u64>,
@@ -74,7 +74,7 @@ impl TxnRun {
             .routes
             .cache
             .lookup(&hint.lock_key)
-            .and_then(|it| LeaderAddress::of(it));
+            .and_then(|it| RequestTarget::leader_of(it));
         let Some(place) = place.filter(|it| !io.stores.is_silent(it.store)) else {
             io.stores.want_route(&hint.lock_key);
             return None;
@@ -191,7 +191,7 @@ impl TxnRun {
 
     fn suspect_sequencer(&mut self, io: TxnIo<'_>) {
         if let TxnStage::Forwarded(sent) = &self.stage {
-            self.shared.cache.suspect(&sent.place.sent_to());
+            self.shared.cache.suspect(&sent.place);
         }
         self.forward_again(io);
     }

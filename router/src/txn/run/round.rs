@@ -3,9 +3,8 @@
 //! Invariant: each round has tokens of its own, so a late response to an earlier one never counts.
 
 use super::TxnIo;
-use crate::cache::LOST_AFTER_MS;
+use crate::cache::{RequestTarget, LOST_AFTER_MS};
 use crate::trace::TracedCalls;
-use crate::txn::wire::LeaderAddress;
 use crate::txn::work::Vote;
 use crate::txn::SharedTxnState;
 use bytes::Bytes;
@@ -30,7 +29,7 @@ pub(super) struct RequestRound {
 pub(super) struct ParticipantCall {
     /// Index of the participant; none of a question about a leader.
     pub participant: usize,
-    pub place: LeaderAddress,
+    pub place: RequestTarget,
     /// Indexes of the commands.
     pub of: Vec<usize>,
     pub is_open: bool,
@@ -54,7 +53,7 @@ impl RequestRound {
     pub fn call(
         &mut self,
         participant: usize,
-        place: LeaderAddress,
+        place: RequestTarget,
         of: Vec<usize>,
         body: RequestBody,
         io: TxnIo<'_>,
@@ -84,12 +83,11 @@ impl RequestRound {
         self.open -= 1;
     }
 
-    /// Stops waiting. Returns the participant and the place of each call that has no response.
-    pub fn close_all(&mut self) -> Vec<(usize, LeaderAddress)> {
+    /// Stops waiting. Returns the target of each call that has no response.
+    pub fn close_all(&mut self) -> Vec<RequestTarget> {
         self.open = 0;
-        let close = |call: &mut ParticipantCall| {
-            std::mem::take(&mut call.is_open).then_some((call.participant, call.place))
-        };
+        let close =
+            |call: &mut ParticipantCall| std::mem::take(&mut call.is_open).then_some(call.place);
         self.calls.iter_mut().filter_map(close).collect()
     }
 

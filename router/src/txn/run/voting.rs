@@ -74,7 +74,7 @@ impl TxnRun {
                     Ok(_) => ParticipantState::No,
                     Err(_) => ParticipantState::Undelivered,
                 };
-                let asked = participant.place.sent_to();
+                let asked = participant.place;
                 return self.not_taken(asked, answer, io);
             }
         }

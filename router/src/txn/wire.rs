@@ -31,6 +31,12 @@ pub fn answer(response: Response) -> Result<Answer, RequestError> {
     kind.ok_or_else(|| RequestError::OutcomeUnknown("an answer of another version".into()))
 }
 
+/// Whether an error says that the keys of a request lie elsewhere.
+pub fn has_moved(error: &RequestError) -> bool {
+    use RequestError::{EpochNotMatch, RangeNotFound};
+    matches!(error, RangeNotFound { .. } | EpochNotMatch { .. })
+}
+
 impl RequestTarget {
     /// The leader of a range, if it and its term are known.
     pub fn leader_of(route: &Route) -> Option<RequestTarget> {

@@ -110,9 +110,7 @@ impl TxnAttempt {
             let prepared =
                 self.addresses(|it| matches!(it, ParticipantState::Asked | ParticipantState::Yes));
             if !prepared.is_empty() {
-                shared
-                    .lock_resolver
-                    .abort(id, prepared, io.now_ms, io.stores);
+                shared.lock_resolver.abort(id, prepared, io);
             }
             let places = self.stepped();
             if !places.is_empty() {

@@ -10,7 +10,7 @@ use crate::cache::{RequestTarget, LOST_CHECK_MS};
 use crate::dispatch::PROBE_TERM;
 use crate::retry::RouterError;
 use crate::txn::expiring_set::hash;
-use crate::txn::wire::Answer;
+use crate::txn::wire::{self, Answer};
 use crate::txn::{count, sequencer_hints};
 use bytes::Bytes;
 use rangekv_proto::internal::SequencerHint;
@@ -170,10 +170,7 @@ impl TxnRun {
     ) -> RunFlow {
         count(&self.shared.metrics.disturbed);
         let routes_changed = self.shared.cache.on_error(&asked, &error);
-        let is_lost = matches!(
-            error,
-            RequestError::RangeNotFound { .. } | RequestError::EpochNotMatch { .. }
-        );
+        let is_lost = wire::has_moved(&error);
         if is_lost && !routes_changed {
             let participant = self
                 .attempt

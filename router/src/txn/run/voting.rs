@@ -98,9 +98,7 @@ impl TxnRun {
         }
         self.shared
             .note_votes(io.now_ms.saturating_sub(times.asked_ms));
-        self.shared
-            .lock_resolver
-            .commit(id, participants, io.now_ms, io.stores);
+        self.shared.lock_resolver.commit(id, participants, io);
         self.committed(io)
     }
 
@@ -116,9 +114,7 @@ impl TxnRun {
             self.id(),
             self.retries.deadline_ms.max(io.now_ms + VOTES_MS),
         );
-        self.shared
-            .lock_resolver
-            .settle(id, addresses, io.now_ms, io.stores);
+        self.shared.lock_resolver.settle(id, addresses, io);
         self.stage = TxnStage::Settling(VoteTimes { asked_ms, until_ms }, forwarding);
         self.timer_ms = io.now_ms + POLL_MS;
         RunFlow::Wait

@@ -19,7 +19,7 @@ const LOCKED_NS: u64 = 5_000_000_000;
 /// Its mark is so old, ns.
 const MARKED_NS: u64 = 10_000_000_000;
 /// After this time, ns, no gateway asks any more what has become of its transaction: see `MARKS_KEPT_MS` in
-/// `router/src/txn/lock_resolver.rs`. A mark so old has lost its `Forget` to a change of leaders, or its gateway for good.
+/// `router/src/txn/lock_resolver/mod.rs`. A mark so old has lost its `Forget` to a change of leaders, or its gateway for good.
 const FORGOTTEN_NS: u64 = 30_000_000_000;
 /// A request waits so long for one transaction, ns. Its gateway then knows that nothing was written, before it has to give up
 /// the request.

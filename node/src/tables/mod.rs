@@ -82,7 +82,7 @@ impl Backend for DynamoBackend {
     }
 
     async fn transact(&self, work: Box<dyn TxnWork>) -> Result<Bytes, TxnFailure> {
-        let read_only = work.is_read_only();
+        let read_only = work.profile().is_read_only;
         let reply = self.node.client.transact(work).await?;
         let long = Some(&reply).filter(|reply| reply.len() >= request::FREE_BYTES);
         let decoded = long.and_then(|reply| DynamoReply::decode(reply));

@@ -21,7 +21,8 @@ use rangekv_model_dynamo::token::IdempotencyToken;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{
-    BatchMember, ForwardedTxn, SubRequest, TxnNextStep, TxnWork, Vote, OPTIMISTIC_READS_MAX,
+    BatchMember, ForwardedTxn, SubRequest, TxnNextStep, TxnProfile, TxnWork, Vote,
+    OPTIMISTIC_READS_MAX,
 };
 use rangekv_router::txn::TxnFailure;
 use std::collections::BTreeMap;
@@ -106,7 +107,7 @@ impl ItemTransaction {
         }
     }
 
-    /// The [decoder](rangekv_router::txn::sequencer::Decoder) of DynamoDB's transactions.
+    /// The [decoder](rangekv_router::txn::sequencer::MemberDecoder) of DynamoDB's transactions.
     pub fn decode(encoded: &Bytes, _unix_us: u64) -> Option<Box<dyn BatchMember>> {
         let (operations, token, independent) = match DynamoCommand::decode(encoded)? {
             DynamoCommand::Each(operations) => (operations, None, true),
@@ -257,12 +258,12 @@ impl ItemTransaction {
 }
 
 impl TxnWork for ItemTransaction {
-    fn evaluator(&self) -> EvaluatorId {
-        EvaluatorId::DYNAMO
-    }
-
-    fn is_read_only(&self) -> bool {
-        self.read_only
+    fn profile(&self) -> TxnProfile {
+        TxnProfile {
+            is_read_only: self.read_only,
+            wants_all_votes: true,
+            ..TxnProfile::of(EvaluatorId::DYNAMO)
+        }
     }
 
     fn begin(&mut self, repeats: u32) {
@@ -367,10 +368,6 @@ impl TxnWork for ItemTransaction {
     fn only_reads(&self, lock_key: &[u8]) -> bool {
         keys::is_plan(lock_key)
             || StreamShard::of(lock_key).is_some_and(|shard| shard.seal() == lock_key)
-    }
-
-    fn wants_all_votes(&self) -> bool {
-        true
     }
 
     fn for_sequencer(&self) -> Option<ForwardedTxn> {

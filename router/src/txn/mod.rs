@@ -61,7 +61,7 @@ pub struct SharedTxnState {
     votes_ms: AtomicU64,
     cache: Arc<SharedRouteCache>,
     policy: RetryPolicy,
-    /// The lock keys at which transactions have met lately, and the [names](work::Work::name) of those transactions. The next ones
+    /// The lock keys at which transactions have met lately, and the [names](work::WorkName) of those transactions. The next ones
     /// don't try their luck.
     pub conflicts: ExpiringSet,
     /// The names of transactions whose batches have lately not settled. The next ones go step by step.

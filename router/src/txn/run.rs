@@ -34,11 +34,12 @@ use self::reply_memory::ReplyMemory;
 use self::retries::RetryBudget;
 use self::round::RequestRound;
 use self::voting::VoteTimes;
+use super::batch::TxnBatch;
 use super::lock_resolver::LOCK_RESOLVER_TOKENS;
 use super::wire::{self, Answer, AttemptId};
-use super::work::{TxnNextStep, TxnWork, Vote};
+use super::work::{lock_keys_of, TxnNextStep, TxnProfile, TxnWork, Vote};
 use super::{count, SharedTxnState};
-use crate::cache::RouteSnapshot;
+use crate::cache::{RequestTarget, RouteSnapshot};
 use crate::retry::RouterError;
 use crate::stores::{Reservation, Stores};
 use crate::trace;
@@ -66,6 +67,10 @@ const WAIT_BUDGET_MS: u64 = 200;
 const WAIT_BUDGET_VOTES: u64 = 16;
 /// After so many conflicts, a batch reserves all lock keys that its members share. It would meet them one by one, each in a try of its own.
 const CONFLICTS_MAX: u32 = 2;
+
+/// Each round copies, hashes and compares its lock keys dozens of times, also on the leaders' workers, and a lock puts them into the log. With
+/// keys of many megabytes that would cause elections. A wait has only one round, and so no limit.
+const LOCK_KEY_BYTES_MAX: usize = 1 << 20;
 
 /// The answer to a transaction: the client's reply, or why there is none.
 pub type TxnResult = Result<Bytes, TxnFailure>;
@@ -99,9 +104,11 @@ pub struct TxnIo<'a> {
 pub struct TxnRun {
     shared: Arc<SharedTxnState>,
     work: WorkSlot,
+    profile: TxnProfile,
     user: UserTag,
     routes: RouteSnapshot,
-    role: RunRole,
+    /// `None`: it serves a client of this process.
+    sequenced: Option<BatchContext>,
     retries: RetryBudget,
     /// The lock keys that the work has named in any try, and whether it may write them. Of speculative runs only the contended ones count.
     lock_keys: BTreeMap<Bytes, bool>,
@@ -113,15 +120,6 @@ pub struct TxnRun {
     round: RequestRound,
     /// When the current stage has lasted too long, or a pause is over.
     timer_ms: u64,
-}
-
-/// The owner of the transaction that a run serves.
-enum RunRole {
-    /// That of a client of this process.
-    Own {
-        may_forward: bool,
-    },
-    ForOthers(BatchContext),
 }
 
 /// A sequencer's facts about a batch of forwarded transactions.
@@ -176,6 +174,12 @@ enum RunFlow {
     End(TxnResult),
 }
 
+impl RunFlow {
+    fn fail(error: RouterError) -> RunFlow {
+        RunFlow::End(Err(TxnFailure::Router(error)))
+    }
+}
+
 impl TxnRun {
     /// A transaction that has not begun. It is answered soon after `deadline_ms` at the latest, unless it has many steps
     /// and makes progress.
@@ -184,9 +188,10 @@ impl TxnRun {
             routes: shared.cache.snapshot(),
             retries: RetryBudget::new(shared.policy, deadline_ms),
             shared,
+            profile: work.profile(),
             work: WorkSlot(Some(work)),
             user: UserTag::default(),
-            role: RunRole::Own { may_forward: true },
+            sequenced: None,
             lock_keys: BTreeMap::new(),
             keys_reservation: None,
             attempt: TxnAttempt::default(),
@@ -202,25 +207,20 @@ impl TxnRun {
         self.lock_keys
             .extend(batch.waits_for.clone().map(|lock_key| (lock_key, true)));
         self.retries.conflicts = self.lock_keys.len() as u32;
-        self.role = RunRole::ForOthers(batch);
+        (self.sequenced, self.retries.may_forward) = (Some(batch), false);
         self
-    }
-
-    fn sequenced(&self) -> Option<&BatchContext> {
-        match &self.role {
-            RunRole::ForOthers(batch) => Some(batch),
-            RunRole::Own { .. } => None,
-        }
     }
 
     /// Whether others queue behind it at a sequencer. Then it does not wait for long.
     fn holds_up_others(&self) -> bool {
-        self.sequenced().is_some_and(|it| it.waits_for.is_none())
+        self.sequenced
+            .as_ref()
+            .is_some_and(|it| it.waits_for.is_none())
     }
 
     /// See [`BatchContext::hint`].
     pub(super) fn hint(&self) -> Option<&SequencerHint> {
-        self.sequenced()?.hint.as_ref()
+        self.sequenced.as_ref()?.hint.as_ref()
     }
 
     /// Whether a try has ended at a held lock key.
@@ -228,9 +228,19 @@ impl TxnRun {
         self.retries.conflicts > 0
     }
 
-    /// The work, if it is of this type.
-    pub(super) fn work<W: TxnWork>(&self) -> Option<&W> {
+    /// The work, if it is a batch.
+    pub(super) fn batch(&self) -> Option<&TxnBatch> {
         (&*self.work as &dyn Any).downcast_ref()
+    }
+
+    fn batch_mut(&mut self) -> Option<&mut TxnBatch> {
+        (&mut *self.work as &mut dyn Any).downcast_mut()
+    }
+
+    /// Whether to wait for a lock key that another transaction holds. Only a batch may [do without it](TxnBatch::decide_to_wait).
+    fn decide_to_wait(&mut self, lock_key: &Bytes) -> bool {
+        self.batch_mut()
+            .is_none_or(|it| it.decide_to_wait(lock_key))
     }
 
     /// The requests carry this mark from now on.
@@ -366,102 +376,49 @@ impl TxnRun {
             self.shared.cache.refresh(&mut self.routes);
             self.work.begin(self.retries.repeats);
             let is_contended = self
-                .work
-                .name()
+                .profile
+                .name
                 .is_some_and(|it| self.is_contended(&it, io));
             let forwarded = is_contended.then(|| self.forward(io)).flatten();
             flow = forwarded.unwrap_or_else(|| self.compute(Vec::new(), io));
         }
     }
 
-    /// Each round copies, hashes and compares its lock keys dozens of times, also on the leaders' workers, and a lock puts them into the log. With
-    /// keys of many megabytes that would cause elections. A wait has only one round.
-    fn refusal_of_long_lock_key(&self, next: &TxnNextStep) -> Option<RouterError> {
-        const LOCK_KEY_BYTES_MAX: usize = 1 << 20;
-        let (TxnNextStep::OptimisticRead(sub_requests)
-        | TxnNextStep::Step(sub_requests)
-        | TxnNextStep::Commit(sub_requests)
-        | TxnNextStep::SpeculativeRun { sub_requests, .. }) = next
-        else {
-            return None;
-        };
-        let mut lock_keys = sub_requests
-            .iter()
-            .flat_map(|sub_request| &sub_request.lock_keys);
-        let why =
-            "a key whose name has 1 MiB or more can't be used together with keys of other ranges";
-        (lock_keys.any(|(lock_key, _)| lock_key.len() > LOCK_KEY_BYTES_MAX)
-            && self.work.cancellation().is_none())
-        .then(|| RouterError::Invalid(why.into()))
-    }
-
+    /// Notes the lock keys of the work's next step, and takes that step.
     fn carry_out(&mut self, next: TxnNextStep, io: TxnIo<'_>) -> RunFlow {
-        if let Some(error) = self.refusal_of_long_lock_key(&next) {
-            return RunFlow::End(Err(TxnFailure::Router(error)));
-        }
-        // A read that is disturbed would otherwise find its busy lock keys one by one, each in a try of its own.
-        if let TxnNextStep::SpeculativeRun { sub_requests, .. }
-        | TxnNextStep::OptimisticRead(sub_requests) = &next
-        {
-            let may_lock =
-                self.retries.repeats > 0 || matches!(next, TxnNextStep::SpeculativeRun { .. });
-            if may_lock && self.work.is_read_only() {
-                let lock_keys = sub_requests
-                    .iter()
-                    .flat_map(|sub_request| &sub_request.lock_keys);
-                lock_keys.for_each(|(lock_key, _)| {
-                    _ = self.lock_keys.entry(lock_key.clone()).or_default()
-                });
-            }
-        }
-        let holds = match &next {
-            TxnNextStep::Reply(reply) => {
-                debug_assert!(self
-                    .attempt
-                    .participants
-                    .iter()
-                    .all(|participant| participant.steps == 0));
-                return RunFlow::End(Ok(reply.clone()));
-            }
-            TxnNextStep::GiveUp(reply) => return RunFlow::End(Ok(reply.clone())),
-            TxnNextStep::Yield => return RunFlow::End(Err(TxnFailure::YIELDED)),
-            TxnNextStep::Again => {
-                count(&self.shared.metrics.reads_repeated);
-                return self.retries.after_conflict(None);
-            }
-            TxnNextStep::Offload => return self.offload_work(Vec::new(), io),
-            TxnNextStep::Inquire(ask) => return self.inquire(ask.as_ref(), io),
-            TxnNextStep::OptimisticRead(_) => false,
-            TxnNextStep::Step(sub_requests) | TxnNextStep::Commit(sub_requests) => {
-                for (lock_key, write) in sub_requests
-                    .iter()
-                    .flat_map(|sub_request| &sub_request.lock_keys)
-                {
-                    *self.lock_keys.entry(lock_key.clone()).or_default() |= write;
-                }
-                true
-            }
-            // Each range that is reserved first costs a round trip, and most of these lock keys follow from predictions.
-            TxnNextStep::SpeculativeRun { sub_requests, .. } if self.attempt.id.is_none() => {
-                let takes_all =
-                    self.sequenced().is_some() && self.retries.conflicts >= CONFLICTS_MAX;
-                let mut seen = BTreeSet::new();
-                for (lock_key, write) in sub_requests
-                    .iter()
-                    .flat_map(|sub_request| &sub_request.lock_keys)
-                {
-                    if takes_all && !seen.insert(lock_key)
-                        || self.is_contended(lock_key, io) && self.work.decide_to_wait(lock_key)
-                    {
-                        *self.lock_keys.entry(lock_key.clone()).or_default() |= write;
-                    }
-                }
-                true
-            }
-            TxnNextStep::SpeculativeRun { .. } | TxnNextStep::CommitSpeculativeRun(_) => true,
+        let (sub_requests, holds) = match &next {
+            TxnNextStep::OptimisticRead(all) => (&all[..], false),
+            TxnNextStep::Step(all) | TxnNextStep::Commit(all) => (&all[..], true),
+            TxnNextStep::SpeculativeRun { sub_requests, .. } => (&sub_requests[..], true),
+            TxnNextStep::CommitSpeculativeRun(_) => (&[][..], true),
+            _ => return self.ask(next, io),
         };
+        let named = || lock_keys_of(sub_requests);
+        if self.profile.wait.is_none() && named().any(|it| it.0.len() > LOCK_KEY_BYTES_MAX) {
+            let why = "a key whose name has 1 MiB or more can't be used together with keys of other ranges";
+            return RunFlow::fail(RouterError::Invalid(why.into()));
+        }
+        let is_speculative = matches!(next, TxnNextStep::SpeculativeRun { .. });
+        // A read that is disturbed would otherwise find its busy lock keys one by one, each in a try of its own.
+        if self.profile.is_read_only && (is_speculative || !holds && self.retries.repeats > 0) {
+            named().for_each(|(lock_key, _)| self.note_lock_key(lock_key, false));
+        }
+        if holds && !is_speculative {
+            named().for_each(|(lock_key, write)| self.note_lock_key(lock_key, *write));
+        } else if is_speculative && self.attempt.id.is_none() {
+            // Each range that is reserved first costs a round trip, and most of these lock keys follow from predictions.
+            let takes_all = self.sequenced.is_some() && self.retries.conflicts >= CONFLICTS_MAX;
+            let mut seen = BTreeSet::new();
+            for (lock_key, write) in named() {
+                if takes_all && !seen.insert(lock_key)
+                    || self.is_contended(lock_key, io) && self.decide_to_wait(lock_key)
+                {
+                    self.note_lock_key(lock_key, *write);
+                }
+            }
+        }
         let contended = |lock_key: &Bytes| self.is_contended(lock_key, io);
-        let may_wait = holds && self.attempt.id.is_none() && !self.work.yields();
+        let may_wait = holds && self.attempt.id.is_none() && !self.profile.yields;
         if may_wait && (self.retries.conflicts > 0 || self.lock_keys.keys().any(contended)) {
             return self
                 .forward(io)
@@ -470,19 +427,23 @@ impl TxnRun {
         self.ask(next, io)
     }
 
+    fn note_lock_key(&mut self, lock_key: &Bytes, write: bool) {
+        *self.lock_keys.entry(lock_key.clone()).or_default() |= write;
+    }
+
     /// Whether a try that waits for nothing would probably be refused this lock key, or because of this name.
     fn is_contended(&self, lock_key: &[u8], io: TxnIo<'_>) -> bool {
-        self.sequenced().is_none() && self.shared.conflicts.has(lock_key, io.now_ms)
+        self.sequenced.is_none() && self.shared.conflicts.has(lock_key, io.now_ms)
     }
 
     /// Counts a transaction of this process's clients.
     fn count_own(&self, counter: &AtomicU64) {
-        if self.sequenced().is_none() {
+        if self.sequenced.is_none() {
             count(counter);
         }
     }
 
-    /// Sends the commands of the next stage.
+    /// Sends the commands of the next stage, or ends the try.
     fn ask(&mut self, next: TxnNextStep, io: TxnIo<'_>) -> RunFlow {
         let (sub_requests, stage) = match next {
             TxnNextStep::OptimisticRead(sub_requests) => {
@@ -501,25 +462,33 @@ impl TxnRun {
             TxnNextStep::CommitSpeculativeRun(idempotency_records) => {
                 return self.commit_speculative_run(&idempotency_records, io)
             }
-            TxnNextStep::Reply(_)
-            | TxnNextStep::GiveUp(_)
-            | TxnNextStep::Yield
-            | TxnNextStep::Again
-            | TxnNextStep::Offload
-            | TxnNextStep::Inquire(_) => return self.carry_out(next, io),
+            TxnNextStep::Reply(reply) => {
+                debug_assert!(self.attempt.participants.iter().all(|it| it.steps == 0));
+                return RunFlow::End(Ok(reply));
+            }
+            TxnNextStep::GiveUp(reply) => return RunFlow::End(Ok(reply)),
+            TxnNextStep::Yield => return RunFlow::End(Err(TxnFailure::YIELDED)),
+            TxnNextStep::Again => {
+                count(&self.shared.metrics.reads_repeated);
+                return self.retries.after_conflict(None);
+            }
+            TxnNextStep::Offload => return self.offload_work(Vec::new(), io),
+            TxnNextStep::Inquire(ask) => return self.inquire(ask.as_ref(), io),
         };
-        let shares = match self.share(
-            &sub_requests,
-            matches!(stage, TxnStage::ReadingOptimistically),
-        ) {
+        let is_optimistic = matches!(stage, TxnStage::ReadingOptimistically);
+        let shares = match self.share(&sub_requests, is_optimistic) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
         };
-        self.round.replies = vec![Vote::Missing; sub_requests.len()];
-        let sends = match stage {
-            TxnStage::ReadingOptimistically => self.optimistic_reads(&sub_requests, shares),
-            _ => self.steps(&sub_requests, shares),
+        let request = |(participant, of): ParticipantCommands| {
+            let body = if is_optimistic {
+                self.read(sub_requests[of[0]].command.clone())
+            } else {
+                self.step_with(participant, &sub_requests, &of, None)
+            };
+            (participant, of, body)
         };
+        let sends = shares.into_iter().map(request).collect();
         self.enter(stage, sends, self.retries.deadline_ms, io)
     }
 
@@ -547,13 +516,8 @@ impl TxnRun {
     fn send(&mut self, sends: Vec<PendingRequest>, io: TxnIo<'_>) {
         self.round.begin(sends.len(), &self.shared);
         for (participant, of, body) in sends {
-            self.round.call(
-                participant,
-                self.attempt.participants[participant].place,
-                of,
-                body,
-                io,
-            );
+            let place = self.attempt.participants[participant].place;
+            self.round.call(participant, place, of, body, io);
         }
     }
 
@@ -573,11 +537,9 @@ impl TxnRun {
         // All leaders are found before the first lock key is held.
         let mut unknown = Vec::new();
         for (_, group) in &groups {
-            if let Err(route) = self
-                .attempt
-                .participant(&group[0].lock_key, &self.routes.cache)
-            {
-                unknown.push((group[0].lock_key.clone(), route));
+            let first = &group[0].lock_key;
+            if let Err(route) = self.attempt.participant(first, &self.routes.cache) {
+                unknown.push((first.clone(), route));
             }
         }
         if !unknown.is_empty() {
@@ -595,7 +557,7 @@ impl TxnRun {
 
     /// Whether members of a batch wait for this lock key only because others need it.
     fn is_optional(&self, lock_key: &Bytes) -> bool {
-        self.holds_up_others() && self.work.is_optional(lock_key)
+        self.holds_up_others() && self.batch().is_some_and(|it| it.is_optional(lock_key))
     }
 
     /// The lock key that is taken to be held while lock keys are being reserved: an optional one, or else the first.
@@ -631,14 +593,12 @@ impl TxnRun {
             self.timer_ms =
                 io.now_ms + least_ms.max(WAIT_BUDGET_VOTES * self.shared.votes_ms.load(Relaxed));
         }
-        let body = self.step(
-            participant,
-            Step {
-                reserve: group,
-                wait: true,
-                ..Step::default()
-            },
-        );
+        let step = Step {
+            reserve: group,
+            wait: true,
+            ..Step::default()
+        };
+        let body = self.step(participant, step);
         self.send(vec![(participant, Vec::new(), body)], io);
         RunFlow::Wait
     }
@@ -660,15 +620,13 @@ impl TxnRun {
             }
             TxnStage::ReadingOptimistically => match response {
                 Ok(reply) => {
-                    let is_enough = self.work.is_enough(&reply);
+                    let wait = self.profile.wait.as_ref();
+                    let is_enough = wait.is_some_and(|it| (it.is_enough)(&reply));
                     self.round.note(call, vec![reply], Vote::Yes);
                     if is_enough {
                         self.forget_calls(io);
-                        let missing = self
-                            .round
-                            .replies
-                            .iter_mut()
-                            .filter(|v| **v == Vote::Missing);
+                        let votes = self.round.replies.iter_mut();
+                        let missing = votes.filter(|vote| **vote == Vote::Missing);
                         missing.for_each(|vote| *vote = Vote::Yes(Bytes::new()));
                     }
                     self.go_on(io)
@@ -719,9 +677,9 @@ impl TxnRun {
         }
         match self.round.take_replies() {
             Some(replies) => self.compute(replies, io),
-            None => RunFlow::End(Err(TxnFailure::Router(RouterError::Invalid(
+            None => RunFlow::fail(RouterError::Invalid(
                 "a range has answered some of its commands only".into(),
-            )))),
+            )),
         }
     }
 
@@ -734,25 +692,28 @@ impl TxnRun {
     /// Tells the leaders of unanswered optimistic reads that their answers are not needed.
     fn send_cancellations(&self, io: TxnIo<'_>) {
         let is_optimistic = matches!(self.stage, TxnStage::ReadingOptimistically);
-        let cancellation = if is_optimistic {
-            self.work.cancellation()
-        } else {
-            None
+        let Some(wait) = self.profile.wait.as_ref().filter(|_| is_optimistic) else {
+            return;
         };
-        for call in &self.round.calls {
-            let Some(command) = cancellation.clone().filter(|_| call.is_open) else {
-                continue;
-            };
-            let body = RequestBody::Command {
-                evaluator: self.work.evaluator(),
-                read_only: true,
-                command,
-            };
-            // Nobody waits for the response.
-            let token = self.shared.take_tokens(1);
-            call.place
-                .send(body, self.round.mark, io.stores, io.sink, token);
+        for call in self.round.calls.iter().filter(|call| call.is_open) {
+            let body = self.read(wait.cancellation.clone());
+            self.notify(call.place, body, io);
         }
+    }
+
+    /// The body of a read that holds nothing.
+    fn read(&self, command: Bytes) -> RequestBody {
+        RequestBody::Command {
+            evaluator: self.profile.evaluator,
+            read_only: true,
+            command,
+        }
+    }
+
+    /// Sends a request for whose response nobody waits.
+    fn notify(&self, place: RequestTarget, body: RequestBody, io: TxnIo<'_>) {
+        let token = self.shared.take_tokens(1);
+        place.send(body, self.round.mark, io.stores, io.sink, token);
     }
 
     /// Ends without an answer. Whoever keeps a request of the run hears of it.

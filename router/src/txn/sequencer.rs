@@ -18,7 +18,7 @@
 use super::batch::{MemberOutcome, TxnBatch};
 use super::expiring_set::ExpiringSet;
 use super::run::{BatchContext, TxnIo, TxnResult};
-use super::work::{BatchMember, TxnWork};
+use super::work::BatchMember;
 use super::{count, sequencer_hints, SharedTxnState, TxnFailure, TxnRun};
 use crate::cache::RequestTarget;
 use crate::dispatch::IdHasher;
@@ -52,7 +52,7 @@ const CONTENDED_MS: u64 = 100;
 /// A gateway hears of so many contended lock keys of a member.
 const CONTENDED_MAX: usize = 8;
 
-/// Makes a member of what [`TxnWork::for_sequencer`] has encoded; `None` if that is malformed. It gets the
+/// Makes a member of what [`for_sequencer`](super::work::TxnWork::for_sequencer) has encoded; `None` if that is malformed. It gets the
 /// microseconds since the Unix epoch as well.
 pub type MemberDecoder = fn(&Bytes, u64) -> Option<Box<dyn BatchMember>>;
 
@@ -230,11 +230,8 @@ impl Sequencer {
                     && free.len() < self.members_max
                     && bytes + request.member.len() <= BATCH_BYTES_MAX
             });
-            let is_behind = || match &waiter.waits_for {
-                Some(lock_key) => self
-                    .running
-                    .iter()
-                    .any(|it| it.waits_for() == Some(lock_key)),
+            let is_behind = || match waiter.waits_for.as_ref() {
+                awaited @ Some(_) => self.running.iter().any(|it| it.waits_for() == awaited),
                 None => request.keys.iter().any(|key| held.contains(key)),
             };
             if fits && !is_behind() {
@@ -305,7 +302,7 @@ impl Sequencer {
     fn end(&mut self, running: RunningBatch, ended: TxnResult, io: TxnIo<'_>) {
         let (waited_for, now_ms) = (running.waits_for().cloned(), io.now_ms);
         let RunningBatch { run, waiters } = running;
-        let batch: &TxnBatch = run.work().expect("a sequencer runs batches");
+        let batch = run.batch().expect("a sequencer runs batches");
         let kept = (0..waiters.len())
             .filter(|at| batch.member_outcome(*at).0 != MemberOutcome::Postponed)
             .count();
@@ -321,10 +318,8 @@ impl Sequencer {
         };
         let routes = self.shared.cache.snapshot().cache;
         let is_lost = |lock_key: &Bytes| {
-            routes
-                .lookup(lock_key)
-                .and_then(|it| RequestTarget::leader_of(it))
-                .is_none()
+            let route = routes.lookup(lock_key);
+            route.is_none_or(|it| RequestTarget::leader_of(it).is_none())
         };
         let is_anchor_lost = held.is_some() && anchor(&waiters[0].request).is_some_and(is_lost);
         let all_need_it = held.is_some_and(|lock_key| !batch.is_optional(lock_key));
@@ -350,24 +345,16 @@ impl Sequencer {
         for (at, mut waiter) in waiters.into_iter().enumerate() {
             (waiter.hint, waiter.waits_for) = (hint.clone(), None);
             waiter.moved_ms = moved_ms.unwrap_or(waiter.moved_ms);
-            let (member_outcome, reply) = batch.member_outcome(at);
-            match (
-                if is_anchor_lost {
-                    MemberOutcome::Fenced
-                } else {
-                    member_outcome
-                },
-                &ended,
-                held,
-            ) {
+            let (mut outcome, reply) = batch.member_outcome(at);
+            if is_anchor_lost {
+                outcome = MemberOutcome::Fenced;
+            }
+            match (outcome, &ended, held) {
                 (MemberOutcome::Included, Ok(_), _) => {
                     assert!(reply.is_some(), "a member has not settled");
                     let mut contended = self.contended(batch.lock_keys(at), now_ms);
-                    contended.truncate(if have_met || waiter.has_met {
-                        CONTENDED_MAX
-                    } else {
-                        0
-                    });
+                    let has_met = have_met || waiter.has_met;
+                    contended.truncate(if has_met { CONTENDED_MAX } else { 0 });
                     let hint = hint.clone();
                     let reply = SequencerReply {
                         reply,
@@ -442,11 +429,8 @@ impl Sequencer {
         hint: Option<&SequencerHint>,
         moved_ms: Option<u64>,
     ) -> Option<SequencerHint> {
-        let keys: HashSet<u64, Hasher> = batch
-            .iter()
-            .flat_map(|it| &it.request.keys)
-            .copied()
-            .collect();
+        let keys = batch.iter().flat_map(|it| &it.request.keys);
+        let keys: HashSet<u64, Hasher> = keys.copied().collect();
         let behind = self
             .queue
             .iter_mut()
@@ -507,12 +491,6 @@ fn returned() -> Response {
 
 /// The lock key at which a member's gateway looks for its idempotency record.
 fn anchor(request: &SequencerRequest) -> Option<&Bytes> {
-    Some(
-        &request
-            .idempotency_record
-            .as_ref()?
-            .address
-            .as_ref()?
-            .anchor,
-    )
+    let record = request.idempotency_record.as_ref()?;
+    Some(&record.address.as_ref()?.anchor)
 }

@@ -19,10 +19,21 @@ pub struct SubRequest {
 }
 
 impl SubRequest {
+    /// A command that may write all these lock keys, or none of them.
+    pub fn new(lock_keys: impl IntoIterator<Item = Bytes>, write: bool, command: Bytes) -> Self {
+        let lock_keys = lock_keys.into_iter().map(|it| (it, write)).collect();
+        SubRequest { lock_keys, command }
+    }
+
     /// Whether it may write.
     pub fn writes(&self) -> bool {
         self.lock_keys.iter().any(|(_, write)| *write)
     }
+}
+
+/// The lock keys of all these commands, and whether each may be written.
+pub fn lock_keys_of(all: &[SubRequest]) -> impl Iterator<Item = &(Bytes, bool)> + Clone {
+    all.iter().flat_map(|it| &it.lock_keys)
 }
 
 /// The next step of a transaction.
@@ -34,7 +45,7 @@ pub enum TxnNextStep {
     Step(Vec<SubRequest>),
     /// Evaluate these commands as well, and make everything permanent if all ranges agree.
     Commit(Vec<SubRequest>),
-    /// These are all the transaction's commands now, in the place of those of its last speculative run. [`TxnWork::tried`] gets the votes.
+    /// These are all the transaction's commands now, in the place of those of its last speculative run. Only a [batch](super::batch) has it.
     SpeculativeRun {
         /// The commands.
         sub_requests: Vec<SubRequest>,
@@ -69,8 +80,48 @@ pub enum Vote {
     Missing,
 }
 
-/// See [`TxnWork::name`].
+/// A hash of what a transaction shares with others that probably use the same lock keys, for example its script.
 pub type WorkName = [u8; 8];
+
+/// The properties of a transaction that stay the same in all its tries.
+#[derive(Clone, Debug)]
+pub struct TxnProfile {
+    /// The model that evaluates the commands.
+    pub evaluator: EvaluatorId,
+    /// Only a transaction that does not name all its lock keys has one.
+    pub name: Option<WorkName>,
+    /// It is known to write nothing.
+    pub is_read_only: bool,
+    /// It ends at the first lock key that another transaction holds, instead of waiting for it.
+    pub yields: bool,
+    /// [`TxnWork::refused`] needs the votes of all ranges.
+    pub wants_all_votes: bool,
+    /// Its optimistic reads wait at their leaders until a key is written.
+    pub wait: Option<WaitProfile>,
+}
+
+/// The way in which the reads of a blocking command end.
+#[derive(Clone, Debug)]
+pub struct WaitProfile {
+    /// Whether no other reply is needed, now that there is this one. The missing ones are empty.
+    pub is_enough: fn(&Bytes) -> bool,
+    /// The command that tells a leader that its answer is no longer needed.
+    pub cancellation: Bytes,
+}
+
+impl TxnProfile {
+    /// Of a transaction that may write, and waits for its lock keys.
+    pub fn of(evaluator: EvaluatorId) -> Self {
+        TxnProfile {
+            evaluator,
+            name: None,
+            is_read_only: false,
+            yields: false,
+            wants_all_votes: false,
+            wait: None,
+        }
+    }
+}
 
 /// A transaction on its way to a sequencer.
 pub struct ForwardedTxn {
@@ -120,39 +171,21 @@ pub trait BatchMember: TxnWork {
 
 /// The logic of a transaction, apart from routes and retries. All methods are pure functions of the arguments so far.
 pub trait TxnWork: Any + Send {
-    /// The model that evaluates the commands.
-    fn evaluator(&self) -> EvaluatorId;
+    /// Its properties, which never change.
+    fn profile(&self) -> TxnProfile;
 
-    /// A try begins. What earlier tries were told no longer counts. `repeats` is how often the work has asked for
+    /// A try begins. What earlier tries were told no longer counts. The argument is how often the work has asked for
     /// another try.
-    fn begin(&mut self, repeats: u32);
+    fn begin(&mut self, _repeats: u32) {}
 
     /// What comes next. `replies` are those to the commands of the last answer, in their order; empty at the beginning
     /// of a try. `routes` stays the same during a try.
     fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> TxnNextStep;
 
-    /// What the client gets when the model has refused the transaction, or [`TxnNextStep::Again`]. `votes` are those on the
+    /// What the client gets when the model has refused the transaction, or [`TxnNextStep::Again`]. The votes are those on the
     /// commands of the commit or step.
-    fn refused(&mut self, votes: Vec<Vote>) -> TxnNextStep;
-
-    /// Takes in the votes on all commands of a [speculative run](TxnNextStep::SpeculativeRun). [`next`](Self::next) follows, without replies.
-    fn tried(&mut self, _votes: Vec<Vote>) {}
-
-    /// Whether the transaction should wait for a lock key of its last speculative run that another one holds. It should not if only a prediction has
-    /// led there. Then its next try does without that prediction.
-    fn decide_to_wait(&mut self, _lock_key: &Bytes) -> bool {
-        true
-    }
-
-    /// Whether some members of a batch name this lock key, and others don't.
-    fn is_optional(&self, _lock_key: &Bytes) -> bool {
-        false
-    }
-
-    /// What the transaction shares with others that probably use the same lock keys, if it does not name them all: for example its
-    /// script.
-    fn name(&self) -> Option<WorkName> {
-        None
+    fn refused(&mut self, _votes: Vec<Vote>) -> TxnNextStep {
+        TxnNextStep::Again
     }
 
     /// What a [sequencer](super::sequencer) needs to run it; `None` if only this gateway can.
@@ -160,40 +193,10 @@ pub trait TxnWork: Any + Send {
         None
     }
 
-    /// A slower way to do the same, after the transaction has failed without an effect.
-    fn fallback(&mut self) -> Option<Box<dyn TxnWork>> {
-        None
-    }
-
-    /// Whether it is known that the transaction writes nothing.
-    fn is_read_only(&self) -> bool {
-        false
-    }
-
-    /// Whether the transaction ends at the first lock key that another one holds, instead of waiting for it.
-    fn yields(&self) -> bool {
-        false
-    }
-
-    /// Whether [`refused`](Self::refused) needs the votes of all ranges.
-    fn wants_all_votes(&self) -> bool {
-        false
-    }
-
     /// Whether the commands only read `lock_key`, which they have touched without naming it. Then a later try shares the lock key
     /// with other readers.
     fn only_reads(&self, _lock_key: &[u8]) -> bool {
         false
-    }
-
-    /// Whether no other reply to an optimistic read is needed, now that there is this one. The missing ones are empty.
-    fn is_enough(&self, _: &Bytes) -> bool {
-        false
-    }
-
-    /// Tells a leader that the answer to an optimistic read is no longer needed; `None` if it need not know.
-    fn cancellation(&self) -> Option<Bytes> {
-        None
     }
 
     /// The reply if the transaction has committed, and the replies to its last commands are lost with a leader; `None`

@@ -949,7 +949,7 @@ impl CommandExecution {
     }
 }
 
-fn first_error(replies: &[Bytes]) -> Option<Bytes> {
+pub(super) fn first_error(replies: &[Bytes]) -> Option<Bytes> {
     replies.iter().find(|reply| parse::is_error(reply)).cloned()
 }
 

@@ -40,7 +40,7 @@ const SENT_AS: [SubmissionMode; 3] = [
     SubmissionMode::Pipeline(ScriptPlacement::Predicted),
 ];
 
-/// The [name](rangekv_router::txn::work::Work::name) of a command that runs a script: a hash of the script, and of the first key that it declares.
+/// The [name](rangekv_router::txn::work::WorkName) of a command that runs a script: a hash of the script, and of the first key that it declares.
 pub(crate) fn name(spec: &CommandSpec, args: &[Bytes]) -> Option<WorkName> {
     let script = (spec.plan == CrossRangePlan::Script).then(|| hash_of_script(args))?;
     let key = spec::keys(spec, args).next().map(|at| &args[at][..]);
@@ -142,7 +142,7 @@ impl CrossRangeCommands {
     }
 }
 
-/// The [decoder](rangekv_router::txn::sequencer::Decoder) of Redis commands. Their scripts see the sequencer's time, so it grows from member
+/// The [decoder](rangekv_router::txn::sequencer::MemberDecoder) of Redis commands. Their scripts see the sequencer's time, so it grows from member
 /// to member.
 pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn BatchMember>> {
     let whole = decode_command(encoded).ok()?;

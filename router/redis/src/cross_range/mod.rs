@@ -11,16 +11,14 @@
 //! [`member`] has what the commands need to be part of a batch, at their own gateway or at a sequencer.
 
 pub mod execution;
-mod last_ids;
 pub mod member;
+mod positions;
 mod schedule;
 mod streams;
 mod wait;
-mod watch;
 
-pub use last_ids::StreamEndsRead;
+pub use positions::{KeyPosition, PositionsRead};
 pub use wait::CrossRangeWait;
-pub use watch::CrossRangeWatch;
 
 use crate::reply as parse;
 use crate::session::commands::scripting::ScriptNodeQuery;
@@ -40,7 +38,7 @@ use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{
-    ForwardedTxn, SubRequest, TxnNextStep, TxnWork, Vote, WorkName, OPTIMISTIC_READS_MAX,
+    ForwardedTxn, SubRequest, TxnNextStep, TxnProfile, TxnWork, Vote, OPTIMISTIC_READS_MAX,
 };
 use schedule::RoundSchedule;
 use std::collections::BTreeMap;
@@ -113,7 +111,7 @@ enum SubmissionMode {
 /// The place where the scripts of a [pipeline](CrossRangeCommands::pipeline) run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ScriptPlacement {
-    /// There are none. The transaction [yields](TxnWork::yields) to all obstacles.
+    /// There are none. The transaction [yields](TxnProfile::yields) to all obstacles.
     None,
     /// Whole, in the ranges of their declared keys. The transaction yields as well.
     InRanges,
@@ -599,6 +597,19 @@ impl CrossRangeCommands {
         Ok(())
     }
 
+    /// See [`TxnProfile::yields`].
+    fn yields(&self) -> bool {
+        matches!(
+            self.sent_as,
+            SubmissionMode::Pipeline(ScriptPlacement::None | ScriptPlacement::InRanges)
+        )
+    }
+
+    /// Whether no command writes.
+    fn is_read_only(&self) -> bool {
+        self.commands.iter().all(TxnCommand::reads)
+    }
+
     /// What follows if a sub-request has used a key outside its range.
     fn reached_out(&self) -> TxnNextStep {
         if self.yields() {
@@ -696,8 +707,14 @@ impl TxnCommand {
 }
 
 impl TxnWork for CrossRangeCommands {
-    fn evaluator(&self) -> EvaluatorId {
-        EvaluatorId::REDIS
+    fn profile(&self) -> TxnProfile {
+        let name = |one: &TxnCommand| member::name(one.spec?, &one.args);
+        TxnProfile {
+            name: self.commands.iter().find_map(name),
+            is_read_only: self.is_read_only(),
+            yields: self.yields(),
+            ..TxnProfile::of(EvaluatorId::REDIS)
+        }
     }
 
     fn begin(&mut self, repeats: u32) {
@@ -735,19 +752,6 @@ impl TxnWork for CrossRangeCommands {
         }
     }
 
-    fn yields(&self) -> bool {
-        matches!(
-            self.sent_as,
-            SubmissionMode::Pipeline(ScriptPlacement::None | ScriptPlacement::InRanges)
-        )
-    }
-
-    fn name(&self) -> Option<WorkName> {
-        self.commands
-            .iter()
-            .find_map(|one| member::name(one.spec?, &one.args))
-    }
-
     fn for_sequencer(&self) -> Option<ForwardedTxn> {
         self.forwarded()
     }
@@ -765,10 +769,6 @@ impl TxnWork for CrossRangeCommands {
             RangeAnswer::NeedsOtherRanges => TxnNextStep::Again,
             answer => self.refusal(answer.into_reply().1),
         }
-    }
-
-    fn is_read_only(&self) -> bool {
-        self.commands.iter().all(TxnCommand::reads)
     }
 
     fn only_reads(&self, _: &[u8]) -> bool {

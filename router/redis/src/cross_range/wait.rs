@@ -7,7 +7,7 @@ use rangekv_model_redis::layout::value::ValueKind;
 use rangekv_model_redis::types::stream::blocking_read::follow_command;
 use rangekv_proto::{AttemptId, EvaluatorId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{SubRequest, TxnNextStep, TxnWork, Vote};
+use rangekv_router::txn::work::{SubRequest, TxnNextStep, TxnProfile, TxnWork, WaitProfile};
 
 /// A wait for a write to one of several keys. The reply is 1 if a leader has found something to take, else
 /// [`WOKEN`](rangekv_model::eval::WOKEN). The run ends with an error when its time is over.
@@ -55,11 +55,16 @@ fn is_nothing(reply: &Bytes) -> bool {
 }
 
 impl TxnWork for CrossRangeWait {
-    fn evaluator(&self) -> EvaluatorId {
-        EvaluatorId::REDIS
+    fn profile(&self) -> TxnProfile {
+        let wait = Some(WaitProfile {
+            is_enough: |reply| !is_nothing(reply),
+            cancellation: await_command(&self.name, 0, std::iter::empty()),
+        });
+        TxnProfile {
+            wait,
+            ..TxnProfile::of(EvaluatorId::REDIS)
+        }
     }
-
-    fn begin(&mut self, _: u32) {}
 
     fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> TxnNextStep {
         if let Some(reply) = replies.into_iter().find(|reply| !is_nothing(reply)) {
@@ -79,17 +84,5 @@ impl TxnWork for CrossRangeWait {
         };
         let groups = gather::group_all(routes, &self.keys);
         TxnNextStep::OptimisticRead(groups.into_iter().map(|(_, of)| sub_request(of)).collect())
-    }
-
-    fn refused(&mut self, _: Vec<Vote>) -> TxnNextStep {
-        TxnNextStep::Again
-    }
-
-    fn is_enough(&self, reply: &Bytes) -> bool {
-        !is_nothing(reply)
-    }
-
-    fn cancellation(&self) -> Option<Bytes> {
-        Some(await_command(&self.name, 0, std::iter::empty()))
     }
 }

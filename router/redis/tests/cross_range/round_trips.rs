@@ -72,7 +72,7 @@ impl Keyspace {
             let sub_requests: Vec<SubRequest> = match work.next(replies, &routes) {
                 TxnNextStep::OptimisticRead(sub_requests) => sub_requests,
                 TxnNextStep::Step(sub_requests) | TxnNextStep::Commit(sub_requests)
-                    if !work.is_read_only() =>
+                    if !work.profile().is_read_only =>
                 {
                     sub_requests
                 }

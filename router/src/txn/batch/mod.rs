@@ -22,14 +22,13 @@ mod speculation;
 pub use predictions::ReplyPredictions;
 
 use super::work::{
-    BatchMember, ForwardedTxn, TxnNextStep, TxnWork, Vote, WorkName, OPTIMISTIC_READS_MAX,
+    BatchMember, ForwardedTxn, TxnNextStep, TxnProfile, TxnWork, Vote, OPTIMISTIC_READS_MAX,
 };
 use super::SharedTxnState;
 use crate::cache::Routes;
 use bytes::Bytes;
 use predictions::ReplyPredictor;
 use rangekv_proto::internal::IdempotencyRecord;
-use rangekv_proto::EvaluatorId;
 use speculation::{RerunComparison, Speculation};
 use std::sync::Arc;
 
@@ -71,7 +70,7 @@ struct BatchEntry {
 /// Several transactions that run as one, and take effect in the order of their list.
 pub struct TxnBatch {
     shared: Arc<SharedTxnState>,
-    evaluator: EvaluatorId,
+    profile: TxnProfile,
     entries: Vec<BatchEntry>,
     predictor: ReplyPredictor,
     tries: u32,
@@ -81,6 +80,12 @@ pub struct TxnBatch {
     speculative_runs: u32,
     misses: u32,
     is_settled: bool,
+}
+
+impl BatchEntry {
+    fn is_included(&self) -> bool {
+        self.member_outcome == MemberOutcome::Included
+    }
 }
 
 impl TxnBatch {
@@ -99,9 +104,14 @@ impl TxnBatch {
             idempotency_record,
             member_outcome: MemberOutcome::Included,
         };
+        let (first, is_own) = (members[0].0.profile(), members[0].1.is_none());
         TxnBatch {
             shared,
-            evaluator: members[0].0.evaluator(),
+            profile: TxnProfile {
+                name: first.name.filter(|_| is_own),
+                is_read_only: first.is_read_only && is_own,
+                ..TxnProfile::of(first.evaluator)
+            },
             entries: members.into_iter().map(entry).collect(),
             predictor: ReplyPredictor::default(),
             tries: 0,
@@ -114,40 +124,74 @@ impl TxnBatch {
 
     /// The outcome of the member at this place, and its reply if it has settled.
     pub(super) fn member_outcome(&self, at: usize) -> (MemberOutcome, Option<Bytes>) {
-        (
-            self.entries[at].member_outcome,
-            self.entries[at].run.reply.clone(),
-        )
+        let entry = &self.entries[at];
+        (entry.member_outcome, entry.run.reply.clone())
     }
 
     /// The lock keys of the member at this place, and whether it may write them. Some come several times.
     pub(super) fn lock_keys(&self, at: usize) -> impl Iterator<Item = &(Bytes, bool)> {
-        self.entries[at]
-            .run
-            .calls
-            .iter()
-            .flat_map(|it| &it.sub_request.lock_keys)
+        let calls = self.entries[at].run.calls.iter();
+        calls.flat_map(|it| &it.sub_request.lock_keys)
+    }
+
+    /// Takes in the votes on all commands of a [speculative run](TxnNextStep::SpeculativeRun). [`TxnWork::next`] follows, without replies.
+    pub(super) fn tried(&mut self, votes: Vec<Vote>) {
+        let mut votes = votes.into_iter();
+        for entry in self.entries.iter_mut().filter(|it| it.is_included()) {
+            entry.run.is_tried = true;
+            for (call, vote) in entry.run.calls.iter_mut().zip(&mut votes) {
+                if let (Some(fingerprints), Vote::Yes(reply)) = (call.fingerprints, &vote) {
+                    self.predictor.see(fingerprints, reply);
+                }
+                call.real = vote;
+            }
+        }
+    }
+
+    /// Whether the batch should wait for a lock key of its last speculative run that another transaction holds. It should not if only
+    /// a prediction has led there. Then its next try does without that prediction.
+    pub(super) fn decide_to_wait(&mut self, lock_key: &Bytes) -> bool {
+        // A reader that avoided busy lock keys would get one of them further in each try.
+        if self.profile.is_read_only {
+            return true;
+        }
+        let calls = || {
+            self.included()
+                .flat_map(|entry| entry.run.calls_on(lock_key))
+        };
+        let is_predicted = calls().next().is_some() && !calls().any(|call| call.is_certain);
+        if is_predicted {
+            self.predictor.avoided.insert(lock_key.clone());
+        } else {
+            self.predictor.avoided.remove(lock_key);
+        }
+        !is_predicted
+    }
+
+    /// Whether some members name this lock key, and others don't.
+    pub(super) fn is_optional(&self, lock_key: &Bytes) -> bool {
+        let names = |entry: &BatchEntry| entry.run.calls_on(lock_key).next().is_some();
+        self.included().any(names) && !self.included().all(names)
+    }
+
+    /// The member of a batch at its own gateway, to go on step by step after the batch has failed without an effect.
+    pub(super) fn fallback(&mut self) -> Option<Box<dyn TxnWork>> {
+        self.own().filter(|own| own.member.runs_alone())?;
+        Some(self.entries.pop()?.run.member)
     }
 
     fn included(&self) -> impl Iterator<Item = &BatchEntry> {
-        self.entries
-            .iter()
-            .filter(|it| it.member_outcome == MemberOutcome::Included)
+        self.entries.iter().filter(|it| it.is_included())
     }
 
     fn included_mut(&mut self) -> impl Iterator<Item = &mut BatchEntry> {
-        self.entries
-            .iter_mut()
-            .filter(|it| it.member_outcome == MemberOutcome::Included)
+        self.entries.iter_mut().filter(|it| it.is_included())
     }
 
     /// The member of a batch at its own gateway.
     fn own(&self) -> Option<&Speculation> {
-        let entry = self
-            .entries
-            .first()
-            .filter(|it| it.idempotency_record.is_none())?;
-        Some(&entry.run)
+        let first = self.entries.first()?;
+        first.idempotency_record.is_none().then_some(&first.run)
     }
 
     /// Runs the members. Returns whether their commands are those of the last speculative run.
@@ -157,11 +201,7 @@ impl TxnBatch {
             self.speculative_runs >= SPECULATIVE_RUNS_MAX || self.misses >= MISSES_MAX;
         let mut bytes = 0;
         let (mut calls, mut kept, mut is_full, mut worst) = (0, 0, false, RerunComparison::Same);
-        for entry in self
-            .entries
-            .iter_mut()
-            .filter(|it| it.member_outcome == MemberOutcome::Included)
-        {
+        for entry in self.entries.iter_mut().filter(|it| it.is_included()) {
             if is_full || calls > CALLS_MAX || bytes > BYTES_MAX {
                 (entry.member_outcome, worst) =
                     (MemberOutcome::Postponed, worst.max(RerunComparison::Longer));
@@ -180,14 +220,10 @@ impl TxnBatch {
             };
             is_full =
                 is_late && matches!(run, RerunComparison::Longer | RerunComparison::Different);
-            if entry.member_outcome == MemberOutcome::Included {
+            if entry.is_included() {
                 (calls, kept) = (calls + entry.run.calls.len(), kept + 1);
-                bytes += entry
-                    .run
-                    .calls
-                    .iter()
-                    .map(|it| it.sub_request.command.len())
-                    .sum::<usize>();
+                let commands = entry.run.calls.iter().map(|it| &it.sub_request.command);
+                bytes += commands.map(Bytes::len).sum::<usize>();
             }
         }
         self.misses += u32::from(worst >= RerunComparison::Different);
@@ -247,12 +283,12 @@ impl TxnBatch {
 }
 
 impl TxnWork for TxnBatch {
-    fn evaluator(&self) -> EvaluatorId {
-        self.evaluator
+    fn profile(&self) -> TxnProfile {
+        self.profile.clone()
     }
 
     fn begin(&mut self, repeats: u32) {
-        self.holds |= repeats >= OPTIMISTIC_READS_MAX || !self.is_read_only();
+        self.holds |= repeats >= OPTIMISTIC_READS_MAX || !self.profile.is_read_only;
         self.tries += 1;
         self.predictor.is_off = self.tries > PREDICTING_TRIES_MAX + repeats;
         (self.speculative_runs, self.misses, self.is_settled) = (0, 0, false);
@@ -287,23 +323,6 @@ impl TxnWork for TxnBatch {
         }
     }
 
-    fn tried(&mut self, votes: Vec<Vote>) {
-        let mut votes = votes.into_iter();
-        for entry in self
-            .entries
-            .iter_mut()
-            .filter(|it| it.member_outcome == MemberOutcome::Included)
-        {
-            entry.run.is_tried = true;
-            for (call, vote) in entry.run.calls.iter_mut().zip(&mut votes) {
-                if let (Some(fingerprints), Vote::Yes(reply)) = (call.fingerprints, &vote) {
-                    self.predictor.see(fingerprints, reply);
-                }
-                call.real = vote;
-            }
-        }
-    }
-
     /// Only idempotency records are refused. The other members try again.
     fn refused(&mut self, votes: Vec<Vote>) -> TxnNextStep {
         for (entry, vote) in self.included_mut().zip(votes) {
@@ -314,46 +333,9 @@ impl TxnWork for TxnBatch {
         TxnNextStep::Again
     }
 
-    fn decide_to_wait(&mut self, lock_key: &Bytes) -> bool {
-        // A reader that avoided busy lock keys would get one of them further in each try.
-        if self.is_read_only() {
-            return true;
-        }
-        let calls = || {
-            self.included()
-                .flat_map(|entry| entry.run.calls_on(lock_key))
-        };
-        let is_predicted = calls().next().is_some() && !calls().any(|call| call.is_certain);
-        if is_predicted {
-            self.predictor.avoided.insert(lock_key.clone());
-        } else {
-            self.predictor.avoided.remove(lock_key);
-        }
-        !is_predicted
-    }
-
-    fn is_optional(&self, lock_key: &Bytes) -> bool {
-        let names = |entry: &BatchEntry| entry.run.calls_on(lock_key).next().is_some();
-        self.included().any(names) && !self.included().all(names)
-    }
-
-    fn name(&self) -> Option<WorkName> {
-        self.own()?.member.name()
-    }
-
     fn for_sequencer(&self) -> Option<ForwardedTxn> {
-        let writer = self.own().filter(|_| !self.is_read_only())?;
+        let writer = self.own().filter(|_| !self.profile.is_read_only)?;
         writer.member.for_sequencer()
-    }
-
-    fn fallback(&mut self) -> Option<Box<dyn TxnWork>> {
-        self.own().filter(|own| own.member.runs_alone())?;
-        let member: Box<dyn TxnWork> = self.entries.pop()?.run.member;
-        Some(member)
-    }
-
-    fn is_read_only(&self) -> bool {
-        self.own().is_some_and(|own| own.member.is_read_only())
     }
 
     fn only_reads(&self, lock_key: &[u8]) -> bool {

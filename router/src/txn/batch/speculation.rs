@@ -3,7 +3,7 @@
 use super::predictions::{ReplyPredictions, ReplyPredictor};
 use crate::bugs::{self, Bug};
 use crate::cache::Routes;
-use crate::txn::work::{BatchMember, SubRequest, TxnNextStep, Vote};
+use crate::txn::work::{lock_keys_of, BatchMember, SubRequest, TxnNextStep, Vote};
 use bytes::Bytes;
 
 /// The most commands of a member, and the most bytes of these and their replies.
@@ -108,13 +108,8 @@ impl ReplySource<'_> {
         if self.predicted > PREDICTIONS_MAX || self.predictor.is_off {
             return None;
         }
-        let mut ahead = self
-            .old
-            .iter()
-            .enumerate()
-            .skip(self.next_old)
-            .take(LOOKAHEAD);
-        let own = ahead.find_map(|(at, old)| match &old.real {
+        let ahead = self.old.iter().enumerate().skip(self.next_old);
+        let own = ahead.take(LOOKAHEAD).find_map(|(at, old)| match &old.real {
             Vote::Yes(reply) if old.fingerprints == Some(fingerprints) => Some((at, reply.clone())),
             _ => None,
         });
@@ -143,10 +138,8 @@ impl Speculation {
         lock_key: &'a Bytes,
     ) -> impl Iterator<Item = &'a SpeculativeCall> {
         let names = move |call: &&SpeculativeCall| {
-            call.sub_request
-                .lock_keys
-                .iter()
-                .any(|(own, _)| own == lock_key)
+            let mut lock_keys = call.sub_request.lock_keys.iter();
+            lock_keys.any(|(own, _)| own == lock_key)
         };
         self.calls.iter().filter(names)
     }
@@ -203,20 +196,14 @@ impl Speculation {
                 _ => return None,
             };
             let first = self.calls.len();
-            bytes += sub_requests
-                .iter()
-                .map(|sub_request| sub_request.command.len())
-                .sum::<usize>();
+            let sizes = sub_requests.iter().map(|it| it.command.len());
+            bytes += sizes.sum::<usize>();
             if first + sub_requests.len() > CALLS_MAX || bytes > BYTES_MAX {
                 return None;
             }
             let is_certain = source.is_real || first == 0;
-            let mut lock_keys = sub_requests
-                .iter()
-                .flat_map(|sub_request| &sub_request.lock_keys);
-            if !is_certain
-                && lock_keys.any(|(lock_key, _)| source.predictor.avoided.contains(lock_key))
-            {
+            let is_avoided = |it: &(Bytes, bool)| source.predictor.avoided.contains(&it.0);
+            if !is_certain && lock_keys_of(&sub_requests).any(is_avoided) {
                 return None;
             }
             let calls = sub_requests

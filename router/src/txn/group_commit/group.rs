@@ -15,6 +15,7 @@ use crate::txn::expiring_set::hash;
 use crate::txn::lock_resolver::{MARKS_KEPT_MS, POLL_MS};
 use crate::txn::run::TxnIo;
 use crate::txn::wire::{self, Answer, AttemptId, ParticipantAddress};
+use crate::txn::work::lock_keys_of;
 use crate::txn::{count, TxnFailure};
 use bytes::Bytes;
 use prost::Message;
@@ -112,10 +113,8 @@ impl CommitGroup {
             sent_ms: 0,
             asked_ms: None,
         };
-        let (routes, evaluator) = (
-            coordinator.shared.cache.snapshot().cache,
-            coordinator.queue.front()?.transaction.evaluator,
-        );
+        let routes = coordinator.shared.cache.snapshot().cache;
+        let evaluator = coordinator.queue.front()?.transaction.evaluator;
         let (mut lock_keys, mut bytes) = (0, 0);
         while let Some(member) = coordinator.queue.pop_front() {
             let known = group.participants.len();
@@ -141,11 +140,9 @@ impl CommitGroup {
                 places.iter_mut().zip(&member.transaction.sub_requests)
             {
                 let commands = &mut group.participants[*participant].commands;
-                (*at, needs, bytes) = (
-                    commands.len(),
-                    needs | 1 << *participant,
-                    bytes + sub_request.command.len(),
-                );
+                *at = commands.len();
+                needs |= 1 << *participant;
+                bytes += sub_request.command.len();
                 commands.push(sub_request.command.clone());
             }
             lock_keys += member.lock_keys;
@@ -171,11 +168,9 @@ impl CommitGroup {
         let mut places = Vec::with_capacity(member.transaction.sub_requests.len());
         for sub_request in &member.transaction.sub_requests {
             let ((anchor, _), others) = sub_request.lock_keys.split_first()?;
-            let route = routes.lookup(anchor).filter(|it| {
-                others
-                    .iter()
-                    .all(|(lock_key, _)| it.range.contains(lock_key))
-            })?;
+            let route = routes.lookup(anchor);
+            let route =
+                route.filter(|route| others.iter().all(|it| route.range.contains(&it.0)))?;
             let known = self
                 .participants
                 .iter()
@@ -224,21 +219,14 @@ impl CommitGroup {
         let evaluator = self.entries[0].member.transaction.evaluator.0.into();
         let mut marks = self.entries.iter().map(|it| it.member.transaction.mark);
         let mark = marks.find(|it| it.is_some()).unwrap_or(TraceMark::NONE);
-        count(&coordinator.shared.metrics.groups);
-        coordinator
-            .shared
-            .metrics
-            .group_members
-            .fetch_add(self.entries.len() as u64, Relaxed);
+        let (metrics, members) = (&coordinator.shared.metrics, self.entries.len() as u64);
+        count(&metrics.groups);
+        metrics.group_members.fetch_add(members, Relaxed);
         self.first_token = coordinator.shared.take_tokens(needs.len() as u64);
         (self.id, self.open, self.sent_ms) =
             (coordinator.next_id(mono_us()), needs.len(), io.now_ms);
-        for ((participant, needs), token) in self
-            .participants
-            .iter_mut()
-            .zip(needs)
-            .zip(self.first_token..)
-        {
+        let all = self.participants.iter_mut().zip(needs);
+        for ((participant, needs), token) in all.zip(self.first_token..) {
             let prepare = Prepare {
                 commands: Some(Commands {
                     evaluator,
@@ -252,13 +240,11 @@ impl CommitGroup {
                 ..Prepare::default()
             };
             participant.heard_ms = io.now_ms;
-            participant.place.send(
+            let (place, body) = (
+                participant.place,
                 wire::body(self.id, Kind::Prepare(prepare)),
-                mark,
-                io.stores,
-                io.sink,
-                token,
             );
+            place.send(body, mark, io.stores, io.sink, token);
         }
     }
 
@@ -335,10 +321,8 @@ impl CommitGroup {
 
     /// The groups of all gateways take a contended lock key in turn. A sequencer takes all their members at once, so later ones go there.
     fn note_wait(&self, lock_key: &Bytes, coordinator: &GroupCoordinator, now_ms: u64) {
-        let wants = |it: &Entry| {
-            it.member.transaction.may_be_forwarded
-                && it.member.lock_keys().any(|own| own == lock_key)
-        };
+        let wants =
+            |it: &Entry| it.member.transaction.may_be_forwarded && it.member.names(lock_key);
         if !lock_key.is_empty() && self.entries.iter().any(wants) {
             if coordinator.awaited.has(lock_key, now_ms) {
                 coordinator.shared.conflicts.note(lock_key, now_ms);
@@ -378,14 +362,9 @@ impl CommitGroup {
             stage => stage,
         };
         if std::mem::replace(&mut self.stage, stage) != stage {
-            self.asked_ms = (stage == GroupStage::Resolving).then_some(io.now_ms);
-            resolver.end_group(
-                self.id,
-                self.addresses(),
-                self.votes,
-                stage == GroupStage::Resolving,
-                io,
-            );
+            let asks = stage == GroupStage::Resolving;
+            self.asked_ms = asks.then_some(io.now_ms);
+            resolver.end_group(self.id, self.addresses(), self.votes, asks, io);
         } else if stage == GroupStage::Resolving {
             let (votes, replies) = resolver.take_votes(self.id);
             for (at, replies) in replies
@@ -439,11 +418,8 @@ impl Entry {
             Some(true) => {
                 count(&coordinator.shared.metrics.committed);
                 let reply = |(participant, at): (usize, usize)| {
-                    participants[participant]
-                        .replies
-                        .get_mut(at)
-                        .map(std::mem::take)
-                        .unwrap_or_default()
+                    let reply = participants[participant].replies.get_mut(at);
+                    reply.map(std::mem::take).unwrap_or_default()
                 };
                 Ok(places.into_iter().map(reply).collect())
             }
@@ -456,9 +432,7 @@ impl Entry {
                 member.tries += 1;
                 let own = places.iter().find_map(|(participant, _)| {
                     match &participants[*participant].refusal {
-                        PrepareRefusal::At(lock_key)
-                            if member.lock_keys().any(|own| own == lock_key) =>
-                        {
+                        PrepareRefusal::At(lock_key) if member.names(lock_key) => {
                             coordinator.shared.conflicts.note(lock_key, now_ms);
                             Some(TxnFailure::Conflict(lock_key.clone()))
                         }
@@ -493,16 +467,8 @@ fn join_needs(entries: &mut [Entry], lock_keys: usize) {
     // The first pass finds a writer of each lock key, and the second one joins the readers to it.
     for writes in [true, false] {
         for (at, entry) in entries.iter().enumerate() {
-            let lock_keys = entry
-                .member
-                .transaction
-                .sub_requests
-                .iter()
-                .flat_map(|sub_request| &sub_request.lock_keys);
-            for lock_key in lock_keys
-                .filter(|it| it.1 == writes)
-                .map(|it| hash(0, &it.0))
-            {
+            let named = lock_keys_of(&entry.member.transaction.sub_requests);
+            for lock_key in named.filter(|it| it.1 == writes).map(|it| hash(0, &it.0)) {
                 let writer = if writes {
                     writers.insert(lock_key, at)
                 } else {

@@ -13,7 +13,7 @@ mod group;
 use super::expiring_set::ExpiringSet;
 use super::run::TxnIo;
 use super::snapshot_read::SnapshotReplies;
-use super::work::SubRequest;
+use super::work::{lock_keys_of, SubRequest};
 use super::{AttemptId, SharedTxnState};
 use bytes::Bytes;
 use group::CommitGroup;
@@ -73,11 +73,7 @@ impl IndependentTxn {
             token: shared.take_tokens(1),
             answer: Arc::default(),
         };
-        let lock_keys = self
-            .sub_requests
-            .iter()
-            .map(|sub_request| sub_request.lock_keys.len())
-            .sum();
+        let lock_keys = lock_keys_of(&self.sub_requests).count();
         shared.join_group.get()?(GroupMember {
             transaction: self,
             lock_keys,
@@ -92,7 +88,7 @@ impl IndependentTxn {
 
 impl GroupTicket {
     /// The answer, if the response with this token announces it. An empty reply stands for one that is lost. After a
-    /// [conflict](super::Failure::Conflict) the transaction has had no effect.
+    /// [conflict](super::TxnFailure::Conflict) the transaction has had no effect.
     pub fn take(&self, token: u64) -> Option<SnapshotReplies> {
         (token == self.token).then(|| self.answer.lock().take())?
     }
@@ -104,12 +100,8 @@ impl GroupMember {
         Arc::strong_count(&self.ticket.answer) > 1
     }
 
-    fn lock_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.transaction
-            .sub_requests
-            .iter()
-            .flat_map(|sub_request| &sub_request.lock_keys)
-            .map(|(lock_key, _)| lock_key)
+    fn names(&self, lock_key: &Bytes) -> bool {
+        lock_keys_of(&self.transaction.sub_requests).any(|(own, _)| own == lock_key)
     }
 }
 
@@ -202,57 +194,39 @@ impl GroupCommit {
 
     /// Answers the members that are decided, and starts groups. `mono_us` reads a monotonic clock, and `unix_ms` is the wall clock.
     pub fn on_timer(&mut self, io: TxnIo<'_>, mono_us: impl Fn() -> u64, unix_ms: u64) {
+        let coordinator = &mut self.coordinator;
         for group in &mut self.running {
             let was_busy = group.busy_lock_keys() > 0;
-            group.answer(&mut self.coordinator, io);
-            if was_busy
-                && group.busy_lock_keys() == 0
-                && self.coordinator.expected >= DELAY_MEMBERS_MIN
+            group.answer(coordinator, io);
+            if was_busy && group.busy_lock_keys() == 0 && coordinator.expected >= DELAY_MEMBERS_MIN
             {
                 self.delay_until_ms =
                     io.now_ms + ((io.now_ms - group.sent_ms) / DELAY_DIVISOR).min(DELAY_MS_MAX);
             }
         }
-        if self.coordinator.expected == 0
-            || self
-                .coordinator
-                .queue
-                .iter()
-                .map(|it| it.lock_keys)
-                .sum::<usize>()
-                >= LOCK_KEYS_MAX
-        {
+        let queued = coordinator.queue.iter().map(|it| it.lock_keys);
+        if coordinator.expected == 0 || queued.sum::<usize>() >= LOCK_KEYS_MAX {
             self.delay_until_ms = 0;
         }
-        self.running
-            .retain_mut(|group| group.resolve(&self.coordinator, io));
-        self.coordinator.offset_us = self
-            .coordinator
-            .offset_us
-            .max((unix_ms * 1_000).saturating_sub(mono_us()));
-        let mut may_start = self
-            .running
-            .iter()
-            .map(CommitGroup::busy_lock_keys)
-            .sum::<usize>()
-            < BUSY_LOCK_KEYS
-            && io.now_ms >= self.delay_until_ms;
-        while let Some(mut group) = may_start
-            .then(|| CommitGroup::form(&mut self.coordinator, io.stores))
-            .flatten()
-        {
-            group.send(&mut self.coordinator, &mono_us, io);
-            (may_start, self.coordinator.expected) = (group.is_full, 0);
+        self.running.retain_mut(|it| it.resolve(coordinator, io));
+        let offset_us = (unix_ms * 1_000).saturating_sub(mono_us());
+        coordinator.offset_us = coordinator.offset_us.max(offset_us);
+        let busy: usize = self.running.iter().map(CommitGroup::busy_lock_keys).sum();
+        let mut may_start = busy < BUSY_LOCK_KEYS && io.now_ms >= self.delay_until_ms;
+        while may_start {
+            let Some(mut group) = CommitGroup::form(coordinator, io.stores) else {
+                return;
+            };
+            group.send(coordinator, &mono_us, io);
+            (may_start, coordinator.expected) = (group.is_full, 0);
             self.running.push(group);
         }
     }
 
     /// Wakes the gateways of the members that were answered. The driver calls this after it has sent the turn's requests.
     pub fn wake_gateways(&mut self) {
-        self.coordinator
-            .answered
-            .iter()
-            .for_each(|it| it.sink.nudge());
-        self.coordinator.answered.clear();
+        for member in self.coordinator.answered.drain(..) {
+            member.sink.nudge();
+        }
     }
 }

@@ -3,18 +3,17 @@
 use super::forwarding::FORWARDS_MAX;
 use super::offload::WorkSlot;
 use super::round::ParticipantCall;
-use super::{
-    candidate, RunFlow, RunRole, TxnFailure, TxnIo, TxnResult, TxnRun, TxnStage, UnroutedKey,
-};
+use super::{candidate, RunFlow, TxnFailure, TxnIo, TxnResult, TxnRun, TxnStage, UnroutedKey};
 use crate::cache::{RequestTarget, LOST_CHECK_MS};
 use crate::dispatch::PROBE_TERM;
 use crate::retry::RouterError;
+use crate::txn::batch::TxnBatch;
 use crate::txn::expiring_set::hash;
 use crate::txn::wire::{self, Answer};
 use crate::txn::{count, sequencer_hints};
 use bytes::Bytes;
 use rangekv_proto::internal::SequencerHint;
-use rangekv_proto::{RequestBody, RequestError, Route};
+use rangekv_proto::{RequestError, Route};
 use std::sync::Arc;
 
 /// After so many failed tries, a batch goes on without the members that need a range without a leader.
@@ -55,11 +54,7 @@ impl TxnRun {
                 store: candidate(route, self.retries.disturbed, io.stores.local()),
                 term: PROBE_TERM,
             };
-            let body = RequestBody::Command {
-                evaluator: self.work.evaluator(),
-                read_only: true,
-                command: Bytes::new(),
-            };
+            let body = self.read(Bytes::new());
             self.round.call(usize::MAX, place, Vec::new(), body, io);
         }
         RunFlow::Wait
@@ -85,9 +80,9 @@ impl TxnRun {
                 self.shared.cache.on_error(&asked, &error);
                 self.retries.after_loss(&why)
             }
-            Ok(_) => RunFlow::End(Err(TxnFailure::Router(RouterError::Invalid(
+            Ok(_) => RunFlow::fail(RouterError::Invalid(
                 "a leader has given the answer to another question".into(),
-            )))),
+            )),
             Err(error) => self.failed(asked, error, io),
         }
     }
@@ -96,18 +91,18 @@ impl TxnRun {
     fn met(&mut self, lock_key: Bytes, hint: Option<SequencerHint>, io: TxnIo<'_>) -> RunFlow {
         count(&self.shared.metrics.conflicts);
         self.note_conflicts(std::slice::from_ref(&lock_key), hint.as_ref(), io.now_ms);
-        if let RunRole::ForOthers(batch) = &mut self.role {
+        if let Some(batch) = &mut self.sequenced {
             batch.hint = sequencer_hints::oldest(batch.hint.iter().chain(&hint));
         }
         // A leader refuses to let it wait only if the holder is stuck.
         let is_stuck = matches!(self.stage, TxnStage::Reserving { .. });
-        if self.work.yields() || is_stuck && self.sequenced().is_some() {
+        if self.profile.yields || is_stuck && self.sequenced.is_some() {
             return RunFlow::End(Err(TxnFailure::Conflict(lock_key)));
         }
         if is_stuck {
             return self.retries.after_stuck_holder(lock_key, io.now_ms);
         }
-        if self.work.decide_to_wait(&lock_key) {
+        if self.decide_to_wait(&lock_key) {
             let writes = !self.work.only_reads(&lock_key);
             self.lock_keys.entry(lock_key.clone()).or_insert(writes);
         }
@@ -121,21 +116,21 @@ impl TxnRun {
         hint: Option<&SequencerHint>,
         now_ms: u64,
     ) {
-        let name = self.work.name();
+        let name = self.profile.name;
         let all = lock_keys
             .iter()
             .map(|it| &it[..])
             .chain(name.as_ref().map(|it| &it[..]));
         all.clone()
             .for_each(|it| self.shared.conflicts.note(it, now_ms));
-        if let (Some(hint), None) = (hint, self.sequenced()) {
+        if let (Some(hint), None) = (hint, &self.sequenced) {
             self.shared
                 .sequencers
                 .set(all.map(|it| hash(0, it)), hint, now_ms);
         }
     }
 
-    /// Goes on in the work's [slower way](crate::txn::work::Work::fallback), if it has one and has failed without an effect.
+    /// Goes on [step by step](TxnBatch::fallback) if a script on predicted replies has failed without an effect.
     pub(super) fn fall_back(&mut self, ended: &TxnResult, io: TxnIo<'_>) -> bool {
         let failure = match ended {
             Err(TxnFailure::Router(error)) if error.may_have_effect() => return false,
@@ -149,15 +144,15 @@ impl TxnRun {
             Err(failure) if io.now_ms < self.retries.deadline_ms => failure,
             _ => return false,
         };
-        let name = self.work.name();
-        let Some(slower) = self.work.fallback() else {
+        let Some(slower) = self.batch_mut().and_then(TxnBatch::fallback) else {
             return false;
         };
-        if let Some(name) = name {
+        if let Some(name) = self.profile.name {
             self.shared.unpredictable.note(&name, io.now_ms);
         }
-        (self.work, self.retries.forwards) = (WorkSlot(Some(slower)), FORWARDS_MAX);
-        (self.retries.why, self.role) = (failure.clone(), RunRole::Own { may_forward: false });
+        (self.profile, self.work) = (slower.profile(), WorkSlot(Some(slower)));
+        (self.retries.may_forward, self.retries.forwards) = (false, FORWARDS_MAX);
+        self.retries.why = failure.clone();
         true
     }
 
@@ -172,14 +167,10 @@ impl TxnRun {
         let routes_changed = self.shared.cache.on_error(&asked, &error);
         let is_lost = wire::has_moved(&error);
         if is_lost && !routes_changed {
-            let participant = self
-                .attempt
-                .participants
-                .iter()
-                .find(|participant| participant.place.range == asked.range);
-            participant
-                .iter()
-                .for_each(|participant| io.stores.want_route(&participant.anchor));
+            let mut all = self.attempt.participants.iter();
+            if let Some(participant) = all.find(|it| it.place.range == asked.range) {
+                io.stores.want_route(&participant.anchor);
+            }
         }
         // Another connection may have learned it first.
         let routes_changed = routes_changed
@@ -194,8 +185,8 @@ impl TxnRun {
         error: fn(String) -> RouterError,
         why: &str,
     ) -> RunFlow {
-        if !self.work.is_read_only() {
-            return RunFlow::End(Err(TxnFailure::Router(error(why.into()))));
+        if !self.profile.is_read_only {
+            return RunFlow::fail(error(why.into()));
         }
         self.retries.after_loss(why)
     }
@@ -215,12 +206,8 @@ impl TxnRun {
             participant.is_some_and(|it| call.place.is_deposed(&routes, &it.anchor))
                 || !is_voting && io.stores.is_silent(call.place.store)
         };
-        let Some(call) = self
-            .round
-            .calls
-            .iter()
-            .position(|it| it.is_open && is_lost(it))
-        else {
+        let mut calls = self.round.calls.iter();
+        let Some(call) = calls.position(|it| it.is_open && is_lost(it)) else {
             self.round.check_ms = io.now_ms + LOST_CHECK_MS;
             return None;
         };

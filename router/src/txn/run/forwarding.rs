@@ -6,7 +6,7 @@
 //! Invariant (forwarded-once): each id is sent once. A run goes on only if the sequencer has given the transaction back, or
 //! the leader of the address has refused it for good.
 
-use super::{RunFlow, RunRole, TxnFailure, TxnIo, TxnRun, TxnStage};
+use super::{RunFlow, TxnFailure, TxnIo, TxnRun, TxnStage};
 use crate::bugs::{self, Bug};
 use crate::cache::RequestTarget;
 use crate::retry::RouterError;
@@ -52,8 +52,8 @@ impl Drop for ForwardingGuard {
 impl TxnRun {
     /// Sends the transaction to its sequencer, before the try holds anything. `None`: it has to run here.
     pub(super) fn forward(&mut self, io: TxnIo<'_>) -> Option<RunFlow> {
-        let (shared, name) = (self.shared.clone(), self.work.name());
-        let may_forward = matches!(self.role, RunRole::Own { may_forward: true })
+        let (shared, name) = (self.shared.clone(), self.profile.name);
+        let may_forward = self.retries.may_forward
             && io.now_ms + SILENCE_MS < self.retries.deadline_ms
             && io.stores.reaches_nodes()
             && name.is_none_or(|it| !shared.unpredictable.has(&it, io.now_ms));
@@ -70,11 +70,8 @@ impl TxnRun {
         let keys: Vec<u64> = keys.take(KEYS_MAX).collect();
         let hint = shared.sequencers.get(&keys, io.now_ms);
         let hint = hint.or_else(|| Some(sequencer_hints::new(Bytes::clone(lock_keys.first()?))))?;
-        let place = self
-            .routes
-            .cache
-            .lookup(&hint.lock_key)
-            .and_then(|it| RequestTarget::leader_of(it));
+        let route = self.routes.cache.lookup(&hint.lock_key);
+        let place = route.and_then(|it| RequestTarget::leader_of(it));
         let Some(place) = place.filter(|it| !io.stores.is_silent(it.store)) else {
             io.stores.want_route(&hint.lock_key);
             return None;
@@ -90,7 +87,7 @@ impl TxnRun {
         };
         drop(open);
         let request = SequencerRequest {
-            evaluator: self.work.evaluator().0.into(),
+            evaluator: self.profile.evaluator.0.into(),
             member: forwarded.encoded,
             idempotency_record: Some(record),
             // Each batch locks its anchor. So all members with this one share a batch, whichever other lock keys they have.
@@ -102,7 +99,7 @@ impl TxnRun {
         self.work.begin(self.retries.repeats);
         let token = self.round.begin(1, &shared);
         self.round.asked.note(place.range, place.store);
-        self.role = RunRole::Own { may_forward: false };
+        self.retries.may_forward = false;
         self.stage = TxnStage::Forwarded(ForwardingGuard {
             shared,
             id,
@@ -132,7 +129,7 @@ impl TxnRun {
                 return RunFlow::Wait;
             }
             Err(error) if error.is_backpressure() => {
-                self.role = RunRole::Own { may_forward: true };
+                self.retries.may_forward = true;
                 return self.retries.after_error(asked, &error, false, io.now_ms);
             }
             // It was not sent, or its address is out of date.
@@ -151,11 +148,7 @@ impl TxnRun {
             self.forward_again(io);
             return self.forward(io).unwrap_or_else(|| self.returned());
         }
-        if let Some(lock_key) = answer
-            .contended
-            .iter()
-            .min_by_key(|lock_key| hash(0, lock_key))
-        {
+        if let Some(lock_key) = answer.contended.iter().min_by_key(|it| hash(0, it)) {
             let hint = answer
                 .hint
                 .unwrap_or_else(|| sequencer_hints::new(lock_key.clone()));
@@ -181,12 +174,8 @@ impl TxnRun {
         }
         count(&self.shared.metrics.fenced);
         self.attempt.id = Some(sent.id);
-        self.settle(
-            vec![sent.place.address(sent.anchor.clone())],
-            sent.sent_ms,
-            Some(sent),
-            io,
-        )
+        let address = sent.place.address(sent.anchor.clone());
+        self.settle(vec![address], sent.sent_ms, Some(sent), io)
     }
 
     fn suspect_sequencer(&mut self, io: TxnIo<'_>) {
@@ -211,7 +200,7 @@ impl TxnRun {
     fn forward_again(&mut self, io: TxnIo<'_>) {
         self.retries.forwards += 1;
         if self.retries.forwards < FORWARDS_MAX {
-            self.role = RunRole::Own { may_forward: true };
+            self.retries.may_forward = true;
             self.retries.extend(io.now_ms + LEFT_MS);
         }
     }

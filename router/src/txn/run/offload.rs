@@ -70,12 +70,8 @@ impl TxnRun {
 
     pub(super) fn offload_work(&mut self, replies: Vec<Bytes>, io: TxnIo<'_>) -> RunFlow {
         let mut work = self.work.0.take().expect(AWAY);
-        self.round.begin(1, &self.shared);
-        let (token, routes, sink) = (
-            self.round.first_token,
-            self.routes.cache.clone(),
-            io.sink.clone(),
-        );
+        let token = self.round.begin(1, &self.shared);
+        let (routes, sink) = (self.routes.cache.clone(), io.sink.clone());
         let computed = OffloadResult::default();
         self.stage = TxnStage::Computing(computed.clone());
         self.timer_ms = u64::MAX;

@@ -5,14 +5,16 @@ use super::{
     ParticipantCommands, ParticipantState, PendingRequest, TxnIo, TxnRun, TxnStage, UnroutedKey,
 };
 use crate::txn::wire;
-use crate::txn::work::SubRequest;
+use crate::txn::work::{SubRequest, Vote};
 use bytes::Bytes;
-use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, Reserve, Step};
+use rangekv_proto::internal::txn_request::{
+    Commands, Kind, Prepare, Reserve, SpeculativeRun, Step,
+};
 use rangekv_proto::RequestBody;
 use std::collections::BTreeMap;
 
 impl TxnRun {
-    /// The commands of each participant. Commands of an optimistic read are evaluated one by one. `Err`: ranges whose leaders are not
+    /// Begins a round, and returns the commands of each participant. Commands of an optimistic read are evaluated one by one. `Err`: ranges whose leaders are not
     /// known.
     pub(super) fn share(
         &mut self,
@@ -22,87 +24,62 @@ impl TxnRun {
         let mut shares: Vec<ParticipantCommands> = Vec::with_capacity(sub_requests.len());
         let mut unknown = Vec::new();
         for (index, sub_request) in sub_requests.iter().enumerate() {
-            let first = sub_request
-                .lock_keys
-                .iter()
-                .map(|(lock_key, _)| lock_key)
-                .min();
-            match self.attempt.participant(
-                first.expect("a command names a lock key"),
-                &self.routes.cache,
-            ) {
-                Ok(participant) => match shares.iter_mut().find(|(other, _)| *other == participant)
-                {
+            let first = sub_request.lock_keys.iter().map(|it| &it.0).min();
+            let first = first.expect("a command names a lock key");
+            match self.attempt.participant(first, &self.routes.cache) {
+                Ok(participant) => match shares.iter_mut().find(|it| it.0 == participant) {
                     Some((_, of)) if !is_optimistic => of.push(index),
                     _ => shares.push((participant, vec![index])),
                 },
                 Err(route) => unknown.push((sub_request.lock_keys[0].0.clone(), route)),
             }
         }
-        if unknown.is_empty() {
-            Ok(shares)
-        } else {
-            Err(unknown)
+        if !unknown.is_empty() {
+            return Err(unknown);
         }
+        self.round.replies = vec![Vote::Missing; sub_requests.len()];
+        Ok(shares)
     }
 
     pub(super) fn commands(&self, sub_requests: &[SubRequest], of: &[usize]) -> Option<Commands> {
         let commands = of.iter().map(|index| sub_requests[*index].command.clone());
         Some(Commands {
-            evaluator: u32::from(self.work.evaluator().0),
+            evaluator: u32::from(self.profile.evaluator.0),
             commands: commands.collect(),
         })
     }
 
-    pub(super) fn optimistic_reads(
-        &self,
-        sub_requests: &[SubRequest],
-        shares: Vec<ParticipantCommands>,
-    ) -> Vec<PendingRequest> {
-        let optimistic_read = |(participant, of): ParticipantCommands| {
-            let body = RequestBody::Command {
-                evaluator: self.work.evaluator(),
-                read_only: true,
-                command: sub_requests[of[0]].command.clone(),
-            };
-            (participant, of, body)
-        };
-        shares.into_iter().map(optimistic_read).collect()
-    }
-
     /// Makes this the next step of a participant.
-    pub(super) fn step(&mut self, participant: usize, step: Step) -> RequestBody {
-        let (number, sequencer) = (
-            self.attempt.participants[participant].steps,
-            self.hint().cloned(),
-        );
+    pub(super) fn step(&mut self, participant: usize, mut step: Step) -> RequestBody {
+        step.sequencer = self.hint().cloned();
+        step.number = self.attempt.participants[participant].steps;
         self.attempt.participants[participant].steps += 1;
-        wire::body(
-            self.id(),
-            Kind::Step(Step {
-                number,
-                sequencer,
-                ..step
-            }),
-        )
+        wire::body(self.id(), Kind::Step(step))
     }
 
-    pub(super) fn steps(
+    /// The next step of a participant, with the commands `of`. It reserves their lock keys, in key order and each once.
+    pub(super) fn step_with(
         &mut self,
+        participant: usize,
         sub_requests: &[SubRequest],
-        shares: Vec<ParticipantCommands>,
-    ) -> Vec<PendingRequest> {
-        let mut sends = Vec::with_capacity(shares.len());
-        for (participant, of) in shares {
-            let lock_keys = of.iter().flat_map(|index| &sub_requests[*index].lock_keys);
-            let step = Step {
-                commands: self.commands(sub_requests, &of),
-                reserve: reserve(lock_keys.map(|(lock_key, write)| (lock_key, *write))),
-                ..Step::default()
-            };
-            sends.push((participant, of, self.step(participant, step)));
+        of: &[usize],
+        speculative_run: Option<SpeculativeRun>,
+    ) -> RequestBody {
+        let mut lock_keys: BTreeMap<&Bytes, bool> = BTreeMap::new();
+        for (lock_key, write) in of.iter().flat_map(|at| &sub_requests[*at].lock_keys) {
+            *lock_keys.entry(lock_key).or_default() |= write;
         }
-        sends
+        let reserve = |(lock_key, write): (&Bytes, bool)| Reserve {
+            lock_key: lock_key.clone(),
+            write,
+        };
+        let step = Step {
+            commands: self.commands(sub_requests, of),
+            reserve: lock_keys.into_iter().map(reserve).collect(),
+            speculative_run,
+            ..Step::default()
+        };
+        self.step(participant, step)
     }
 
     /// Lets the leaders keep what they have reserved, while the transaction waits for something else. `wait`: that is a lock key.
@@ -118,23 +95,12 @@ impl TxnRun {
             if self.attempt.participants[index].steps > 0 && !self.round.calls.iter().any(is_asked)
             {
                 // Nobody waits for the response: if the reservations are lost, `Prepare` hears of it.
-                let (body, token) = (
-                    self.step(
-                        index,
-                        Step {
-                            wait,
-                            ..Step::default()
-                        },
-                    ),
-                    self.shared.take_tokens(1),
-                );
-                self.attempt.participants[index].place.send(
-                    body,
-                    self.round.mark,
-                    io.stores,
-                    io.sink,
-                    token,
-                );
+                let step = Step {
+                    wait,
+                    ..Step::default()
+                };
+                let body = self.step(index, step);
+                self.notify(self.attempt.participants[index].place, body, io);
             }
         }
     }
@@ -146,7 +112,7 @@ impl TxnRun {
         fill: impl Fn(&TxnRun, &[usize], &mut Prepare),
     ) -> Vec<PendingRequest> {
         let id = self.id();
-        if let (Some(batch), [(participant, _)]) = (self.sequenced(), &shares[..]) {
+        if let (Some(batch), [(participant, _)]) = (&self.sequenced, &shares[..]) {
             // This participant gets the idempotency records.
             self.attempt.participants[*participant].anchor = batch.anchor.clone();
         }
@@ -158,43 +124,22 @@ impl TxnRun {
         for participant in 0..self.attempt.participants.len() {
             let at = shares.iter().position(|(other, _)| *other == participant);
             let of = at.map_or(Vec::new(), |at| shares.swap_remove(at).1);
-            let participant_of = &self.attempt.participants[participant];
-            let is_head = head
-                .as_ref()
-                .is_some_and(|h| h.anchor == participant_of.anchor);
+            let own = &self.attempt.participants[participant];
             let mut prepare = Prepare {
                 commands: self.commands(&[], &[]),
-                anchor: participant_of.anchor.clone(),
+                anchor: own.anchor.clone(),
                 head: head.clone(),
-                participants: if is_head {
-                    addresses.clone()
-                } else {
-                    Vec::new()
-                },
-                steps: participant_of.steps,
-                queued_ms: self
-                    .sequenced()
-                    .filter(|_| is_head)
-                    .map_or(0, |it| it.queued_ms),
+                steps: own.steps,
                 ..Prepare::default()
             };
+            if head.as_ref().is_some_and(|head| head.anchor == own.anchor) {
+                prepare.participants = addresses.clone();
+                prepare.queued_ms = self.sequenced.as_ref().map_or(0, |it| it.queued_ms);
+            }
             fill(self, &of, &mut prepare);
             self.attempt.participants[participant].state = ParticipantState::Asked;
             sends.push((participant, of, wire::body(id, Kind::Prepare(prepare))));
         }
         sends
     }
-}
-
-/// What a step reserves, in key order and each lock key once.
-pub(super) fn reserve<'a>(lock_keys: impl Iterator<Item = (&'a Bytes, bool)>) -> Vec<Reserve> {
-    let mut all: BTreeMap<&Bytes, bool> = BTreeMap::new();
-    for (lock_key, write) in lock_keys {
-        *all.entry(lock_key).or_default() |= write;
-    }
-    let one = |(lock_key, write): (&Bytes, bool)| Reserve {
-        lock_key: lock_key.clone(),
-        write,
-    };
-    all.into_iter().map(one).collect()
 }

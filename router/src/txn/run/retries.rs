@@ -37,6 +37,8 @@ pub(super) struct RetryBudget {
     pub conflicts: u32,
     /// Tries that the work wanted to be repeated.
     pub repeats: u32,
+    /// Its next try may go to a sequencer.
+    pub may_forward: bool,
     /// How often it was allowed to go to a sequencer once more.
     pub forwards: u32,
     /// What the client hears if there is no time for another try.
@@ -61,6 +63,7 @@ impl RetryBudget {
             backpressure: Backpressure::default(),
             conflicts: 0,
             repeats: 0,
+            may_forward: true,
             forwards: 0,
             why,
         }
@@ -150,7 +153,7 @@ impl RetryBudget {
                 self.extend(now_ms + self.policy.at_work_ms);
                 return RunFlow::Again(pause_ms);
             }
-            Some(Err(error)) => return RunFlow::End(Err(TxnFailure::Router(error))),
+            Some(Err(error)) => return RunFlow::fail(error),
             None => {}
         }
         let is_busy = matches!(error, RequestError::Busy { .. });
@@ -166,7 +169,7 @@ impl RetryBudget {
             routes_changed,
         };
         match self.policy.next(error, &attempt, &mut self.at_once) {
-            RetryAction::GiveUp(error) => RunFlow::End(Err(TxnFailure::Router(error))),
+            RetryAction::GiveUp(error) => RunFlow::fail(error),
             RetryAction::RetryAt { when_ms, .. } => {
                 self.why = TxnFailure::Router(RouterError::Unavailable(error.to_string()));
                 RunFlow::Again(when_ms.saturating_sub(now_ms))

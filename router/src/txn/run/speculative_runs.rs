@@ -1,15 +1,14 @@
-//! Sends the [speculative runs](crate::txn::work::Next::SpeculativeRun) of a batch. Each range gets only its commands from the first one that has changed.
+//! Sends the [speculative runs](crate::txn::work::TxnNextStep::SpeculativeRun) of a batch. Each range gets only its commands from the first one that has changed.
 //!
 //! Invariant: when a speculative run is answered, each participant holds exactly its share of that speculative run, also if that is nothing
 //! (prepare-what-was-run).
 
-use super::participants::reserve;
 use super::{PendingRequest, RunFlow, TxnIo, TxnRun, TxnStage};
 use crate::txn::count;
 use crate::txn::work::{SubRequest, Vote};
 use bytes::Bytes;
 use rangekv_proto::internal::txn_reply::Tried;
-use rangekv_proto::internal::txn_request::{SpeculativeRun, Step};
+use rangekv_proto::internal::txn_request::SpeculativeRun;
 use rangekv_proto::internal::IdempotencyRecord;
 
 /// A command that a participant holds.
@@ -35,7 +34,6 @@ impl TxnRun {
         for (participant, of) in shares {
             lists[participant] = of;
         }
-        self.round.replies = vec![Vote::Missing; sub_requests.len()];
         let lists = lists.into_iter().enumerate();
         let sends =
             lists.filter_map(|(participant, of)| self.redo(participant, of, sub_requests, dry));
@@ -78,25 +76,18 @@ impl TxnRun {
             vote: Vote::Missing,
         }));
         let dry = (0..).zip(&of).filter(|(_, at)| dry[**at]);
-        let lock_keys = of.iter().flat_map(|at| &sub_requests[*at].lock_keys);
-        let step = Step {
-            commands: self.commands(sub_requests, &of),
-            reserve: reserve(lock_keys.map(|(lock_key, write)| (lock_key, *write))),
-            speculative_run: Some(SpeculativeRun {
-                keep: keep as u32,
-                dry: dry.map(|(index, _)| index).collect(),
-            }),
-            ..Step::default()
+        let run = SpeculativeRun {
+            keep: keep as u32,
+            dry: dry.map(|(index, _)| index).collect(),
         };
-        Some((participant, of, self.step(participant, step)))
+        let body = self.step_with(participant, sub_requests, &of, Some(run));
+        Some((participant, of, body))
     }
 
     /// Takes in the answer to a call, which has a reply for each of its commands.
     pub(super) fn note_speculative_run(&mut self, call: usize, answer: Tried) {
-        let (participant, of) = (
-            self.round.calls[call].participant,
-            &self.round.calls[call].of,
-        );
+        let call = &self.round.calls[call];
+        let (participant, of) = (call.participant, &call.of);
         let tried = &mut self.attempt.participants[participant].tried;
         let first = tried.len() - of.len();
         for (index, reply) in answer.replies.into_iter().enumerate() {
@@ -116,7 +107,8 @@ impl TxnRun {
         }
         self.retries.note_progress(io.now_ms);
         let votes = std::mem::take(&mut self.round.replies);
-        self.work.tried(votes);
+        let batch = self.batch_mut().expect("only a batch speculates");
+        batch.tried(votes);
         self.compute(Vec::new(), io)
     }
 
@@ -126,7 +118,7 @@ impl TxnRun {
         idempotency_records: &[IdempotencyRecord],
         io: TxnIo<'_>,
     ) -> RunFlow {
-        let anchor = self.sequenced().map(|it| it.anchor.clone());
+        let anchor = self.sequenced.as_ref().map(|it| it.anchor.clone());
         let route = anchor.as_ref().and_then(|it| self.routes.cache.lookup(it));
         // Only wrong predictions have led there. Nothing depends on what was read.
         let idle = self.attempt.participants.extract_if(.., |participant| {
@@ -139,21 +131,14 @@ impl TxnRun {
                 .lock_resolver
                 .release(id, places, io.now_ms, io.stores);
         }
-        let sub_request = |_| SubRequest {
-            lock_keys: vec![(
-                anchor
-                    .clone()
-                    .expect("only a sequencer has idempotency records"),
-                false,
-            )],
-            command: Bytes::new(),
+        let sub_request = |_| {
+            let anchor = anchor.clone().expect("only a sequencer has such records");
+            SubRequest::new([anchor], false, Bytes::new())
         };
         let sub_requests: Vec<SubRequest> = idempotency_records.iter().map(sub_request).collect();
         self.vote(&sub_requests, io, |_, of, prepare| {
-            prepare.idempotency_records = of
-                .iter()
-                .map(|at| idempotency_records[*at].clone())
-                .collect();
+            let own = of.iter().map(|at| idempotency_records[*at].clone());
+            prepare.idempotency_records = own.collect();
         })
     }
 }

@@ -3,9 +3,7 @@
 //! Invariant: the client hears of a commit only if all participants are prepared (committed-means-all). If a vote is missing, the
 //! [lock resolver](crate::txn::lock_resolver) asks for it.
 
-use super::{
-    reply_memory, ForwardingGuard, ParticipantState, RunFlow, TxnFailure, TxnIo, TxnRun, TxnStage,
-};
+use super::{reply_memory, ForwardingGuard, ParticipantState, RunFlow, TxnIo, TxnRun, TxnStage};
 use crate::retry::RouterError;
 use crate::txn::count;
 use crate::txn::lock_resolver::{AttemptOutcome, MARKS_KEPT_MS, POLL_MS};
@@ -39,7 +37,6 @@ impl TxnRun {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
         };
-        self.round.replies = vec![Vote::Missing; sub_requests.len()];
         let times = VoteTimes {
             asked_ms: io.now_ms,
             until_ms: self.retries.deadline_ms.max(io.now_ms + VOTES_MS),
@@ -84,7 +81,7 @@ impl TxnRun {
     /// Decides the try, unless votes may still come.
     pub(super) fn count_votes(&mut self, times: VoteTimes, io: TxnIo<'_>) -> RunFlow {
         let is_refused = self.attempt.has(ParticipantState::has_failed);
-        if self.round.open > 0 && (!is_refused || self.work.wants_all_votes()) {
+        if self.round.open > 0 && (!is_refused || self.profile.wants_all_votes) {
             return RunFlow::Wait;
         }
         if is_refused {
@@ -110,10 +107,8 @@ impl TxnRun {
         forwarding: Option<ForwardingGuard>,
         io: TxnIo<'_>,
     ) -> RunFlow {
-        let (id, until_ms) = (
-            self.id(),
-            self.retries.deadline_ms.max(io.now_ms + VOTES_MS),
-        );
+        let id = self.id();
+        let until_ms = self.retries.deadline_ms.max(io.now_ms + VOTES_MS);
         self.shared.lock_resolver.settle(id, addresses, io);
         self.stage = TxnStage::Settling(VoteTimes { asked_ms, until_ms }, forwarding);
         self.timer_ms = io.now_ms + POLL_MS;
@@ -132,10 +127,10 @@ impl TxnRun {
             None => match self.work.without_replies() {
                 Some(reply) => RunFlow::End(Ok(reply)),
                 None if is_lost => self.without_answer(RouterError::ReplyLost, "a leader was lost"),
-                None if self.work.is_read_only() => RunFlow::End(Err(reply_memory::no_memory())),
+                None if self.profile.is_read_only => RunFlow::End(Err(reply_memory::no_memory())),
                 None => {
                     let why = "this node has too little memory for it";
-                    RunFlow::End(Err(TxnFailure::Router(RouterError::ReplyLost(why.into()))))
+                    RunFlow::fail(RouterError::ReplyLost(why.into()))
                 }
             },
         }
@@ -157,11 +152,8 @@ impl TxnRun {
             Some(AttemptOutcome::Committed(replies))
                 if matches!(self.stage, TxnStage::Settling(_, Some(_))) =>
             {
-                self.done_at_sequencer(
-                    replies
-                        .into_iter()
-                        .find_map(|(_, mut replies)| replies.pop()),
-                )
+                let reply = replies.into_iter().find_map(|(_, mut all)| all.pop());
+                self.done_at_sequencer(reply)
             }
             Some(AttemptOutcome::Committed(replies)) => {
                 for (anchor, replies) in replies {
@@ -175,10 +167,7 @@ impl TxnRun {
                 self.committed(io)
             }
             Some(AttemptOutcome::Aborted) if io.now_ms >= times.asked_ms + MARKS_KEPT_MS => {
-                self.count_unknown();
-                self.attempt.participants.clear();
-                let why = "this process has stood still";
-                self.without_answer(RouterError::OutcomeUnknown, why)
+                self.unknown("this process has stood still")
             }
             Some(AttemptOutcome::Aborted) => {
                 self.attempt.participants.clear();
@@ -186,11 +175,8 @@ impl TxnRun {
             }
             // The ranges that have voted keep their locks until the lock resolver knows the outcome (unknown-is-over).
             None if io.now_ms >= times.until_ms => {
-                self.count_unknown();
                 self.shared.lock_resolver.lose_interest(id);
-                self.attempt.participants.clear();
-                let why = "a range that has a part in the transaction does not answer";
-                self.without_answer(RouterError::OutcomeUnknown, why)
+                self.unknown("a range that has a part in the transaction does not answer")
             }
             None => {
                 self.timer_ms = io.now_ms + POLL_MS;
@@ -199,10 +185,12 @@ impl TxnRun {
         }
     }
 
-    /// Counts a write whose outcome is unknown. A read is tried again instead.
-    pub(super) fn count_unknown(&self) {
-        if !self.work.is_read_only() {
+    /// Ends a write whose outcome is unknown. A read is tried again instead.
+    fn unknown(&mut self, why: &str) -> RunFlow {
+        if !self.profile.is_read_only {
             self.count_own(&self.shared.metrics.unknown);
         }
+        self.attempt.participants.clear();
+        self.without_answer(RouterError::OutcomeUnknown, why)
     }
 }

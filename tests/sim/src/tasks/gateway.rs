@@ -27,8 +27,8 @@ use rangekv_router::cache::Routes;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::RouterError;
-use rangekv_router::txn::work::TxnWork;
 use rangekv_router::txn::work::{SubRequest, TxnNextStep, Vote};
+use rangekv_router::txn::work::{TxnProfile, TxnWork};
 use rangekv_router::txn::TxnFailure;
 use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, RangeSelector};
 use rangekv_router_dynamo::error::DynamoError;
@@ -372,11 +372,9 @@ pub(super) fn words(line: &str) -> Vec<Bytes> {
 pub(super) struct AtomicCommands(pub Vec<SubRequest>);
 
 impl TxnWork for AtomicCommands {
-    fn evaluator(&self) -> EvaluatorId {
-        EvaluatorId::REDIS
+    fn profile(&self) -> TxnProfile {
+        TxnProfile::of(EvaluatorId::REDIS)
     }
-
-    fn begin(&mut self, _: u32) {}
 
     fn next(&mut self, replies: Vec<Bytes>, _: &Routes) -> TxnNextStep {
         if replies.is_empty() {

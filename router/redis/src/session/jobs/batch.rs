@@ -109,7 +109,8 @@ impl PipelineBatch {
             origin,
         );
         let script = work
-            .name()
+            .profile()
+            .name
             .filter(|_| scripts == ScriptPlacement::Predicted);
         let work: Box<dyn TxnWork> = match script {
             Some(_) => Box::new(txn::batch::TxnBatch::of_one(

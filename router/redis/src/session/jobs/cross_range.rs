@@ -6,7 +6,7 @@
 
 use super::independent::SubRequests;
 use super::{blocking_read, CommandJob, JobContext, JobInput, JobStep};
-use crate::cross_range::{member, CrossRangeCommands, CrossRangeWatch, StreamEndsRead, TxnOrigin};
+use crate::cross_range::{member, CrossRangeCommands, KeyPosition, PositionsRead, TxnOrigin};
 use crate::session::pipeline::{
     CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
 };
@@ -139,14 +139,19 @@ fn work(
     let commands = if is_exec(spec) {
         CrossRangeCommands::exec(frontend, protocol, args, origin)?
     } else if spec.action == RouterAction::Multi(TransactionCommand::Watch) {
-        return Some(Box::new(CrossRangeWatch::new(db, keys)));
+        return Some(Box::new(PositionsRead::new(KeyPosition::Stamp, db, keys)));
     } else if blocking_read::has_open_end(spec, args) {
-        return Some(Box::new(StreamEndsRead::new(db, keys)));
+        return Some(Box::new(PositionsRead::new(
+            KeyPosition::StreamEnd,
+            db,
+            keys,
+        )));
     } else {
         CrossRangeCommands::one(frontend, protocol, db, spec, args.clone(), origin)
     };
     let predicts = commands
-        .name()
+        .profile()
+        .name
         .is_some_and(|name| may_predict(session, &name, now_ms));
     Some(if predicts && commands.fit_batch() {
         let transactions = session.frontend.transactions.clone();

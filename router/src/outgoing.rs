@@ -54,10 +54,6 @@ impl Stores for BufferedStores {
         self.stores.others()
     }
 
-    fn reaches_nodes(&self) -> bool {
-        self.stores.reaches_nodes()
-    }
-
     fn is_silent(&self, store: StoreId) -> bool {
         self.stores.is_silent(store)
     }

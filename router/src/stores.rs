@@ -22,11 +22,6 @@ pub trait Stores: Send + Sync {
         Vec::new()
     }
 
-    /// Whether [`call`](Self::call) reaches the nodes, and not only their ranges. Sequencers and snapshot reads need that.
-    fn reaches_nodes(&self) -> bool {
-        false
-    }
-
     /// Whether `store` has stopped working although its connection lasts, as when its disk hangs. Responses may then never come.
     fn is_silent(&self, _store: StoreId) -> bool {
         false

@@ -61,10 +61,6 @@ impl Stores for NodeStores {
         self.transport.others()
     }
 
-    fn reaches_nodes(&self) -> bool {
-        true
-    }
-
     fn is_silent(&self, store: StoreId) -> bool {
         if self.mailbox.is_stuck() {
             return store == self.me;

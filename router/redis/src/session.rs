@@ -31,7 +31,7 @@ mod frontend;
 mod invalidations;
 pub(crate) mod jobs;
 mod layout;
-mod pipeline;
+pub(crate) mod pipeline;
 mod rates;
 mod recent_pushes;
 mod replies;

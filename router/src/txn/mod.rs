@@ -1,6 +1,7 @@
 //! Transactions across ranges: the coordinator of a two-phase commit, as `docs/design/transactions.md` describes it.
 //!
-//! In reading order: [`work`] is what a transaction does, [`run`] tries it until it has an answer, [`lock_resolver`] makes its
+//! In reading order: [`way`] chooses how a request is carried out, [`work`] is what a transaction does,
+//! [`run`] tries it until it has an answer, [`lock_resolver`] makes its
 //! outcome known to all ranges afterwards, also when the connection is gone. Each frontend brings its own work.
 //! Both frontends of a process share one [`SharedTxnState`].
 //!
@@ -26,6 +27,7 @@ pub mod run;
 pub mod sequencer;
 pub mod sequencer_hints;
 pub mod snapshot_read;
+pub mod way;
 pub mod wire;
 pub mod work;
 

@@ -36,6 +36,7 @@ use self::round::RequestRound;
 use self::voting::VoteTimes;
 use super::batch::TxnBatch;
 use super::lock_resolver::LOCK_RESOLVER_TOKENS;
+use super::way::{AttemptCase, TxnFacts, TxnWay};
 use super::wire::{self, Answer, AttemptId};
 use super::work::{lock_keys_of, TxnNextStep, TxnProfile, TxnWork, Vote};
 use super::{count, SharedTxnState};
@@ -375,11 +376,10 @@ impl TxnRun {
             }
             self.shared.cache.refresh(&mut self.routes);
             self.work.begin(self.retries.repeats);
-            let is_contended = self
-                .profile
-                .name
-                .is_some_and(|it| self.is_contended(&it, io));
-            let forwarded = is_contended.then(|| self.forward(io)).flatten();
+            // A script that is contended goes to the sequencer before it runs here.
+            let name = self.profile.name;
+            let is_contended = name.is_some_and(|it| self.is_contended(&it, io));
+            let forwarded = self.forward(self.way(is_contended, io), io);
             flow = forwarded.unwrap_or_else(|| self.compute(Vec::new(), io));
         }
     }
@@ -417,14 +417,27 @@ impl TxnRun {
                 }
             }
         }
-        let contended = |lock_key: &Bytes| self.is_contended(lock_key, io);
-        let may_wait = holds && self.attempt.id.is_none() && !self.profile.yields;
-        if may_wait && (self.retries.conflicts > 0 || self.lock_keys.keys().any(contended)) {
-            return self
-                .forward(io)
-                .unwrap_or_else(|| self.begin_reserving(next, io));
+        if !holds || self.attempt.id.is_some() || self.profile.yields {
+            return self.ask(next, io);
         }
-        self.ask(next, io)
+        let is_contended =
+            self.retries.conflicts > 0 || self.lock_keys.keys().any(|it| self.is_contended(it, io));
+        match self.way(is_contended, io) {
+            TxnWay::OwnAttempt(AttemptCase::Direct) => self.ask(next, io),
+            way => self
+                .forward(way, io)
+                .unwrap_or_else(|| self.begin_reserving(next, io)),
+        }
+    }
+
+    /// The way of a try that holds nothing yet. Its frontend has ruled out the ways of independent commands, and has decided on predictions.
+    fn way(&self, is_contended: bool, io: TxnIo<'_>) -> TxnWay {
+        let facts = TxnFacts {
+            is_contended,
+            may_be_forwarded: self.may_be_forwarded(io),
+            ..TxnFacts::default()
+        };
+        facts.way()
     }
 
     fn note_lock_key(&mut self, lock_key: &Bytes, write: bool) {

@@ -22,6 +22,7 @@ pub use wait::CrossRangeWait;
 
 use crate::reply as parse;
 use crate::session::commands::scripting::ScriptNodeQuery;
+use crate::session::pipeline::{CommandContext, PendingCommand};
 use crate::session::RedisFrontend;
 use bytes::Bytes;
 use execution::{CommandExecution, ExecutionStep};
@@ -110,25 +111,13 @@ enum SubmissionMode {
 
 /// The place where the scripts of a [pipeline](CrossRangeCommands::pipeline) run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ScriptPlacement {
+pub(crate) enum ScriptPlacement {
     /// There are none. The transaction [yields](TxnProfile::yields) to all obstacles.
     None,
     /// Whole, in the ranges of their declared keys. The transaction yields as well.
     InRanges,
     /// At the coordinator, on predicted replies. The commands must be the member of a batch.
     Predicted,
-}
-
-/// A command of a [pipeline](CrossRangeCommands::pipeline).
-pub struct PipelinedCommand {
-    /// The connection's protocol when the command was read.
-    pub protocol: Protocol,
-    /// Its database.
-    pub db: Database,
-    /// Its row.
-    pub spec: &'static CommandSpec,
-    /// Its name and arguments.
-    pub args: Vec<Bytes>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -227,21 +216,17 @@ impl CrossRangeCommands {
     }
 
     /// Pipelined commands, which take effect in their order. The reply is an array of theirs.
-    pub fn pipeline(
+    pub(crate) fn pipeline<'a>(
         frontend: Arc<RedisFrontend>,
-        commands: Vec<PipelinedCommand>,
+        commands: impl Iterator<Item = &'a PendingCommand>,
         scripts: ScriptPlacement,
         origin: TxnOrigin,
     ) -> Self {
-        let one = |(count, it): (u64, PipelinedCommand)| {
+        let one = |(count, it): (u64, &PendingCommand)| {
+            let CommandContext { protocol, db, .. } = it.context;
             let seed = origin.seed.wrapping_add(count.wrapping_mul(SEED_STEP));
-            TxnCommand::new(
-                it.protocol,
-                it.db,
-                Some(it.spec),
-                it.args,
-                TxnOrigin { seed, ..origin },
-            )
+            let origin = TxnOrigin { seed, ..origin };
+            TxnCommand::new(protocol, db, Some(it.spec), it.args.clone(), origin)
         };
         let (commands, sent_as) = (
             (0..).zip(commands).map(one),

@@ -717,6 +717,19 @@ impl Stores for Fake {
         queue.push_back((at, (request, (sink.clone(), token))));
     }
 
+    /// Its nodes decline: a sequencer gives each transaction back, and a snapshot read finds no lease.
+    fn call(&self, store: StoreId, call: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
+        match call {
+            PeerCall::Range(request) => self.send(store, request, sink, token),
+            PeerCall::Sequencer(_) | PeerCall::Reads(_) => {
+                let mut inner = self.0.lock();
+                let at = inner.now;
+                inner.respond(at, (sink.clone(), token), Ok(Bytes::new()));
+            }
+            _ => sink.complete(token, Err(RequestError::Unavailable("no node".into()))),
+        }
+    }
+
     fn read_local(
         &self,
         range: RangeId,

@@ -157,9 +157,6 @@ impl Stores for WithSequencer {
     fn local(&self) -> StoreId {
         self.0.local()
     }
-    fn reaches_nodes(&self) -> bool {
-        true
-    }
     fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
         self.0.send(store, request, sink, token);
     }

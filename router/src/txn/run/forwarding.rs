@@ -11,7 +11,9 @@ use crate::bugs::{self, Bug};
 use crate::cache::RequestTarget;
 use crate::retry::RouterError;
 use crate::txn::expiring_set::hash;
+use crate::txn::way::TxnWay;
 use crate::txn::wire::AttemptId;
+use crate::txn::work::WorkName;
 use crate::txn::{count, sequencer_hints, SharedTxnState};
 use bytes::Bytes;
 use prost::Message;
@@ -50,14 +52,18 @@ impl Drop for ForwardingGuard {
 }
 
 impl TxnRun {
-    /// Sends the transaction to its sequencer, before the try holds anything. `None`: it has to run here.
-    pub(super) fn forward(&mut self, io: TxnIo<'_>) -> Option<RunFlow> {
-        let (shared, name) = (self.shared.clone(), self.profile.name);
-        let may_forward = self.retries.may_forward
+    /// Whether a sequencer may get the transaction, as far as that is known without encoding it.
+    pub(super) fn may_be_forwarded(&self, io: TxnIo<'_>) -> bool {
+        let is_unpredictable = |name: WorkName| self.shared.unpredictable.has(&name, io.now_ms);
+        self.retries.may_forward
             && io.now_ms + SILENCE_MS < self.retries.deadline_ms
-            && io.stores.reaches_nodes()
-            && name.is_none_or(|it| !shared.unpredictable.has(&it, io.now_ms));
-        let forwarded = may_forward.then(|| self.work.for_sequencer())??;
+            && !self.profile.name.is_some_and(is_unpredictable)
+    }
+
+    /// Sends the transaction to its sequencer if that is its way, before the try holds anything. `None`: it has to run here.
+    pub(super) fn forward(&mut self, way: TxnWay, io: TxnIo<'_>) -> Option<RunFlow> {
+        let forwarded = (way == TxnWay::Sequencer).then(|| self.work.for_sequencer())??;
+        let (shared, name) = (self.shared.clone(), self.profile.name);
         let is_calm = |lock_key: &Bytes| !shared.conflicts.has(lock_key, io.now_ms);
         let mut lock_keys: Vec<&Bytes> =
             self.lock_keys.keys().chain(&forwarded.lock_keys).collect();
@@ -146,7 +152,8 @@ impl TxnRun {
                 .sequencers
                 .set(sent.keys.iter().copied(), hint, io.now_ms);
             self.forward_again(io);
-            return self.forward(io).unwrap_or_else(|| self.returned());
+            let way = self.way(true, io);
+            return self.forward(way, io).unwrap_or_else(|| self.returned());
         }
         if let Some(lock_key) = answer.contended.iter().min_by_key(|it| hash(0, it)) {
             let hint = answer
@@ -188,8 +195,7 @@ impl TxnRun {
     /// Leaves the queue of a lock key for the sequencer, if it can. The queue passes only one transaction at a time.
     pub(super) fn rejoin_sequencer(&mut self, lock_key: Bytes, io: TxnIo<'_>) -> Option<RunFlow> {
         let may = matches!(self.stage, TxnStage::Reserving { since_ms, .. } if io.now_ms >= since_ms + ALONE_MS)
-            && self.retries.forwards + 1 < FORWARDS_MAX
-            && io.stores.reaches_nodes();
+            && self.retries.forwards + 1 < FORWARDS_MAX;
         may.then(|| self.work.for_sequencer())??;
         self.forward_again(io);
         self.note_conflicts(std::slice::from_ref(&lock_key), None, io.now_ms);

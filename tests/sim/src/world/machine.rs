@@ -129,10 +129,6 @@ impl Stores for SimMachine {
             .emit(Effect::Call(store, call, sink.clone(), token));
     }
 
-    fn reaches_nodes(&self) -> bool {
-        true
-    }
-
     fn read_local(
         &self,
         range: RangeId,

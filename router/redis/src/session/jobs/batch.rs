@@ -9,7 +9,7 @@
 //!   it. The member that has the key goes alone, and waits at its leader.
 //! - After any other failure without effect, the members go one by one.
 //!
-//! Most batches are [independent](super::independent), and that job runs them. This one is for the others.
+//! Most batches are [independent](super::independent), and that job runs them. The others get an attempt of their own.
 //!
 //! A batch ends before a pop from a key to which the pipeline has pushed. The pop goes alone, so its leader can serve the clients
 //! first that the push has woken.
@@ -17,11 +17,11 @@
 //! Scripts whose keys lie in several ranges would take several round trips each. So a pipeline that begins with one runs [on predicted
 //! replies](rangekv_router::txn::batch), and may be forwarded to a sequencer. It waits for keys as each of its scripts would.
 
-use super::cross_range::{may_predict, origin, reaches_out};
-use super::independent::SubRequests;
-use super::{CommandJob, JobContext, JobInput, JobStep};
-use crate::cross_range::{member, CrossRangeCommands, PipelinedCommand, ScriptPlacement};
-use crate::session::pipeline::{CommandStage, KeysUsed, PendingCommand, PipelineBarrier};
+use super::cross_range::{may_predict, origin, own_work, reaches_out, CrossRangeJob};
+use super::independent::{facts, SubRequests};
+use super::{JobContext, JobStep};
+use crate::cross_range::{member, CrossRangeCommands, ScriptPlacement};
+use crate::session::pipeline::{CommandStage, PendingCommand};
 use crate::session::recent_pushes::PushLocation;
 use crate::session::{LastWrite, Session};
 use bytes::Bytes;
@@ -35,8 +35,8 @@ use rangekv_model_redis::table::spec::{self, CommandFlags};
 use rangekv_proto::RangeId;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::TxnResult;
-use rangekv_router::txn::work::TxnWork;
-use rangekv_router::txn::{self, TxnFailure, TxnRun};
+use rangekv_router::txn::work::{TxnWork, WorkName};
+use rangekv_router::txn::TxnFailure;
 use std::collections::BTreeSet;
 
 /// The most members of a batch, and of one whose scripts run on predictions.
@@ -45,14 +45,13 @@ const PREDICTED_MEMBERS_MAX: usize = 64;
 /// Commands that change their range less often are cheaper one range after the other.
 const RANGE_CHANGES_MIN: usize = 2;
 
-/// The job of pipelined commands that span several ranges and run as one transaction.
+/// Pipelined commands that span several ranges, and run as one transaction in a [`CrossRangeJob`].
 pub(crate) struct PipelineBatch {
-    run: TxnRun,
     members: usize,
     /// The record keys that the members name, if a later batch can do without one of them.
     keys: Vec<Bytes>,
     /// The first member's script, if it runs on predictions.
-    script: Option<txn::work::WorkName>,
+    script: Option<WorkName>,
 }
 
 impl PipelineBatch {
@@ -90,53 +89,28 @@ impl PipelineBatch {
             pushed: PushLocation::Anywhere,
         });
         session.last_write = last_write.or(session.last_write.take());
-        let sub_requests = independent(session, first, keys.get(..members), stores);
+        let sub_requests = independent(session, first, keys.get(..members));
         if let Some(stage) = sub_requests.and_then(|it| it.start(session, first, true, stores)) {
             return Some(stage);
         }
-        let commands = || session.pipeline.waiting_from(first).take(members);
-        let pipelined = |command: &PendingCommand| PipelinedCommand {
-            protocol: command.context.protocol,
-            db: command.context.db,
-            spec: command.spec,
-            args: command.args.clone(),
-        };
-        let (frontend, origin) = (&session.frontend, origin(session, first));
-        let work = CrossRangeCommands::pipeline(
-            frontend.clone(),
-            commands().map(pipelined).collect(),
-            scripts,
-            origin,
-        );
-        let script = work
-            .profile()
-            .name
-            .filter(|_| scripts == ScriptPlacement::Predicted);
-        let work: Box<dyn TxnWork> = match script {
-            Some(_) => Box::new(txn::batch::TxnBatch::of_one(
-                frontend.transactions.clone(),
-                Box::new(work),
-            )),
-            None => Box::new(work),
-        };
-        // If a range does not answer, the members before its first one still have time.
-        let deadline_ms = now_ms + frontend.config.deadline_ms / 2;
-        let mut run = TxnRun::new(frontend.transactions.clone(), work, deadline_ms);
-        run.trace(session.calls.mark(first));
-        run.charge_to(session.login.tag);
-        Some(CommandStage::running(PipelineBatch {
-            run,
+        let commands = session.pipeline.waiting_from(first).take(members);
+        let (frontend, origin) = (session.frontend.clone(), origin(session, first));
+        let work = CrossRangeCommands::pipeline(frontend, commands, scripts, origin);
+        let is_predicted = scripts == ScriptPlacement::Predicted;
+        let batch = PipelineBatch {
             members,
             keys: keys.concat(),
-            script,
-        }))
+            script: work.profile().name.filter(|_| is_predicted),
+        };
+        let work = own_work(session, work, batch.script.is_some());
+        // If a range does not answer, the members before its first one still have time.
+        let deadline_ms = now_ms + session.frontend.config.deadline_ms / 2;
+        let job = CrossRangeJob::new(session, first, work, deadline_ms, Some(batch));
+        Some(CommandStage::running(job))
     }
 
-    fn step(&self, ended: Option<TxnResult>, cx: &mut JobContext<'_>) -> JobStep {
-        let Some(ended) = ended else {
-            return JobStep::Running;
-        };
-        cx.calls.note_asked(cx.command.number, self.run.asked());
+    /// What follows for the members when their transaction has ended.
+    pub(super) fn end(&self, ended: TxnResult, cx: &JobContext<'_>) -> JobStep {
         match ended {
             Ok(replies) => JobStep::Members(self.members, Ok(RangeAnswer::decode(replies))),
             Err(TxnFailure::Router(error)) if error.may_have_effect() => {
@@ -147,10 +121,8 @@ impl PipelineBatch {
             }
             Err(failure) => {
                 if let Some(script) = &self.script {
-                    cx.frontend
-                        .transactions
-                        .unpredictable
-                        .note(script, cx.now_ms);
+                    let unpredictable = &cx.frontend.transactions.unpredictable;
+                    unpredictable.note(script, cx.now_ms);
                     // The wait for one member's key must not use up the time of the others.
                     let has_waited =
                         cx.now_ms + cx.frontend.config.deadline_ms / 2 >= cx.command.deadline_ms;
@@ -164,36 +136,24 @@ impl PipelineBatch {
     }
 }
 
-/// The sub-requests of the members with these record keys, if they are all independent.
-fn independent(
-    session: &Session,
-    first: u64,
-    keys: Option<&[Vec<Bytes>]>,
-    stores: &dyn Stores,
-) -> Option<SubRequests> {
-    let mut sub_requests = SubRequests::new(session, session.pipeline.command(first)?, stores)?;
+/// The sub-requests of the members with these record keys, if they are all independent. No key of theirs is contended.
+fn independent(session: &Session, first: u64, keys: Option<&[Vec<Bytes>]>) -> Option<SubRequests> {
+    let mut all = SubRequests::new(facts(session, session.pipeline.command(first)?))?;
     for (it, keys) in session.pipeline.waiting_from(first).zip(keys?) {
-        sub_requests.add(
-            session,
-            (it.context.protocol, it.context.db),
-            it.spec,
-            &it.args,
-            keys,
-        )?;
+        let context = (it.context.protocol, it.context.db);
+        all.add(session, context, it.spec, &it.args, keys)?;
     }
-    Some(sub_requests)
+    Some(all)
 }
 
 /// The waiting commands from `first` on, as far as they may be members.
 fn candidates(session: &Session, first: u64) -> impl Iterator<Item = &PendingCommand> {
     let mut bytes = 0;
-    session
-        .pipeline
-        .waiting_from(first)
-        .take_while(move |command| {
-            let PendingCommand { spec, args, .. } = command;
-            bytes += args.iter().map(Bytes::len).sum::<usize>();
-            bytes <= member::BYTES_MAX
+    let waiting = session.pipeline.waiting_from(first);
+    waiting.take_while(move |command| {
+        let PendingCommand { spec, args, .. } = command;
+        bytes += args.iter().map(Bytes::len).sum::<usize>();
+        bytes <= member::BYTES_MAX
             && matches!(spec.action, RouterAction::Forward | RouterAction::Get)
             && !spec.flags.contains(CommandFlags::BLOCKING)
             && !spec.is_sort()
@@ -201,7 +161,7 @@ fn candidates(session: &Session, first: u64) -> impl Iterator<Item = &PendingCom
             // Its value was uploaded ahead.
             && !InternalCommand::is_reserved(&args[0])
             && !command.context.is_tracked
-        })
+    })
 }
 
 /// The position of the first of `members` that pops from a key which an earlier command may have pushed to.
@@ -209,11 +169,7 @@ fn pop_behind_push(session: &Session, first: u64, members: usize) -> Option<usiz
     let commands = || session.pipeline.waiting_from(first).take(members);
     commands().find(|command| pops(command.spec))?;
     let mut pushed = BTreeSet::new();
-    if let Some(LastWrite {
-        pushed: PushLocation::At(key),
-        ..
-    }) = &session.last_write
-    {
+    if let Some(PushLocation::At(key)) = session.last_write.as_ref().map(|it| &it.pushed) {
         pushed.insert(key.clone());
     }
     commands().position(|command| {
@@ -294,11 +250,9 @@ fn place(
     command: &PendingCommand,
     now_ms: u64,
 ) -> Option<(RangeId, Vec<Bytes>)> {
-    let keys = command
-        .state
-        .as_ref()
-        .is_none_or(|it| it.needs_own_transaction)
-        .then(|| record_keys(command))?;
+    let state = command.state.as_ref();
+    let may_join = state.is_none_or(|it| it.needs_own_transaction);
+    let keys = may_join.then(|| record_keys(command))?;
     let routes = session.calls.routes();
     let range = &routes.lookup(keys.first()?)?.range;
     let fits = |key: &Bytes| {
@@ -307,31 +261,4 @@ fn place(
         is_placed && !session.frontend.transactions.conflicts.has(key, now_ms)
     };
     keys.iter().all(fits).then_some((range.id, keys))
-}
-
-impl CommandJob for PipelineBatch {
-    fn holds(&self) -> PipelineBarrier {
-        PipelineBarrier::AllCommands
-    }
-
-    fn uses(&self) -> KeysUsed {
-        KeysUsed::AnyKey
-    }
-
-    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
-        let JobInput::Transaction(token, response) = heard else {
-            return JobStep::Running;
-        };
-        let ended = self.run.on_response(token, response, cx.io());
-        self.step(ended, cx)
-    }
-
-    fn next_timer(&self, _is_first: bool) -> Option<u64> {
-        Some(self.run.next_timer())
-    }
-
-    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
-        let ended = self.run.on_timer(cx.io());
-        self.step(ended, cx)
-    }
 }

@@ -4,6 +4,7 @@
 //! [`Dispatcher`](rangekv_router::dispatch::Dispatcher), which would send some of them twice. So no request stream keeps their order,
 //! and the job is a barrier.
 
+use super::batch::PipelineBatch;
 use super::independent::SubRequests;
 use super::{blocking_read, CommandJob, JobContext, JobInput, JobStep};
 use crate::cross_range::{member, CrossRangeCommands, KeyPosition, PositionsRead, TxnOrigin};
@@ -23,15 +24,31 @@ use rangekv_model_redis::{exec, reply};
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::batch::TxnBatch;
 use rangekv_router::txn::run::{TxnIo, TxnResult};
+use rangekv_router::txn::way::{AttemptCase, TxnFacts, TxnWay};
 use rangekv_router::txn::work::{TxnWork, WorkName};
 use rangekv_router::txn::{TxnFailure, TxnRun};
 
-/// The job of a command that runs as a transaction across ranges.
+/// The job of a command, or of pipelined commands, with a transaction across ranges of their own.
 pub(crate) struct CrossRangeJob {
     run: TxnRun,
+    pipeline: Option<PipelineBatch>,
 }
 
 impl CrossRangeJob {
+    /// The job of the command with this number. It begins with its first timer.
+    pub(super) fn new(
+        session: &Session,
+        number: u64,
+        work: Box<dyn TxnWork>,
+        deadline_ms: u64,
+        pipeline: Option<PipelineBatch>,
+    ) -> Self {
+        let mut run = TxnRun::new(session.frontend.transactions.clone(), work, deadline_ms);
+        run.trace(session.calls.mark(number));
+        run.charge_to(session.login.tag);
+        CrossRangeJob { run, pipeline }
+    }
+
     /// Begins the transaction of a command with these record keys.
     pub(crate) fn start(
         session: &mut Session,
@@ -53,7 +70,7 @@ impl CrossRangeJob {
         if !session.may_start(command, waits_for) {
             return CommandStage::Waiting;
         }
-        let sub_requests = SubRequests::of(session, command, &keys, now_ms, stores);
+        let sub_requests = SubRequests::of(session, command, &keys, now_ms);
         if let Some(stage) =
             sub_requests.and_then(|it| it.start(session, command.number, false, stores))
         {
@@ -63,39 +80,36 @@ impl CrossRangeJob {
         let Some(work) = work(session, command, keys, now_ms) else {
             return CommandStage::Done(reply::error("ERR malformed transaction"));
         };
-        let mut run = TxnRun::new(
-            session.frontend.transactions.clone(),
-            work,
-            command.deadline_ms,
-        );
-        if let Err(failure) = run.reserve_for_keys(key_count, stores) {
+        let mut job = CrossRangeJob::new(session, command.number, work, command.deadline_ms, None);
+        if let Err(failure) = job.run.reserve_for_keys(key_count, stores) {
             return CommandStage::Done(reply_of(Err(failure)));
         }
-        run.trace(session.calls.mark(command.number));
-        run.charge_to(session.login.tag);
         let io = TxnIo {
             now_ms,
             stores,
             sink: &session.sink,
         };
-        match run.begin(io) {
+        match job.run.begin(io) {
             Some(ended) => {
                 CommandStage::Done(session.reply_in(RangeAnswer::decode(reply_of(ended))))
             }
-            None => CommandStage::running(CrossRangeJob { run }),
+            None => CommandStage::running(job),
         }
     }
 
     fn step(&self, ended: Option<TxnResult>, cx: &mut JobContext<'_>) -> JobStep {
-        let Some(reply) = ended.map(reply_of) else {
+        let Some(ended) = ended else {
             return JobStep::Running;
         };
         let command = &mut *cx.command;
-        if blocking_read::has_open_end(command.spec, &command.args) {
-            return blocking_read::ends_known(&mut command.args, reply);
+        if self.pipeline.is_none() && blocking_read::has_open_end(command.spec, &command.args) {
+            return blocking_read::ends_known(&mut command.args, reply_of(ended));
         }
         cx.calls.note_asked(command.number, self.run.asked());
-        JobStep::Evaluated(RangeAnswer::decode(reply))
+        match &self.pipeline {
+            Some(pipeline) => pipeline.end(ended, cx),
+            None => JobStep::Evaluated(RangeAnswer::decode(reply_of(ended))),
+        }
     }
 }
 
@@ -149,25 +163,33 @@ fn work(
     } else {
         CrossRangeCommands::one(frontend, protocol, db, spec, args.clone(), origin)
     };
-    let predicts = commands
-        .profile()
-        .name
-        .is_some_and(|name| may_predict(session, &name, now_ms));
-    Some(if predicts && commands.fit_batch() {
-        let transactions = session.frontend.transactions.clone();
-        Box::new(TxnBatch::of_one(transactions, Box::new(commands)))
-    } else {
-        Box::new(commands)
-    })
+    let name = commands.profile().name;
+    let is_predictable =
+        name.is_some_and(|name| may_predict(session, &name, now_ms)) && commands.fit_batch();
+    Some(own_work(session, commands, is_predictable))
+}
+
+/// The work of commands that are not independent. Its run finds out whether their keys are contended.
+pub(super) fn own_work(
+    session: &Session,
+    commands: CrossRangeCommands,
+    is_predictable: bool,
+) -> Box<dyn TxnWork> {
+    let facts = TxnFacts {
+        is_predictable,
+        ..TxnFacts::default()
+    };
+    if facts.way() != TxnWay::OwnAttempt(AttemptCase::Speculative) {
+        return Box::new(commands);
+    }
+    let transactions = session.frontend.transactions.clone();
+    Box::new(TxnBatch::of_one(transactions, Box::new(commands)))
 }
 
 /// Whether a script of this name runs on predicted replies, and not step by step.
 pub(super) fn may_predict(session: &Session, name: &WorkName, now_ms: u64) -> bool {
-    !session
-        .frontend
-        .transactions
-        .unpredictable
-        .has(name, now_ms)
+    let unpredictable = &session.frontend.transactions.unpredictable;
+    !unpredictable.has(name, now_ms)
 }
 
 /// Whether a command is a script that needs a coordinator, although its declared keys may lie in one range: its range has said so,
@@ -192,17 +214,13 @@ fn is_split(session: &Session, db: Database) -> bool {
 
 /// What the transaction of the command with this number is given.
 pub(super) fn origin(session: &Session, number: u64) -> TxnOrigin {
-    let frontend = &session.frontend;
+    let subscriptions = &session.frontend.pubsub.peer_subscriptions;
     TxnOrigin {
-        unix_us: frontend.node.unix_micros(),
+        unix_us: session.frontend.node.unix_micros(),
         seed: session.seed.wrapping_mul(number | 1),
         author: session.tracking.author().unwrap_or(0),
-        is_monitored: frontend.pubsub.peer_subscriptions.is_monitored(),
-        reports_misses: frontend
-            .pubsub
-            .peer_subscriptions
-            .classes()
-            .has(EventClasses::MISS),
+        is_monitored: subscriptions.is_monitored(),
+        reports_misses: subscriptions.classes().has(EventClasses::MISS),
     }
 }
 

@@ -26,6 +26,7 @@ use rangekv_router::stores::Stores;
 use rangekv_router::trace::TracedCalls;
 use rangekv_router::txn::group_commit::{self, GroupTicket, LOCK_KEYS_MAX};
 use rangekv_router::txn::snapshot_read::{SnapshotRead, SnapshotReplies};
+use rangekv_router::txn::way::{TxnFacts, TxnWay};
 use rangekv_router::txn::work::SubRequest;
 use rangekv_router::txn::TxnFailure;
 
@@ -48,9 +49,21 @@ enum CommandDivision {
     SubRequests(Box<CommandExecution>, usize),
 }
 
+/// The facts about a request that begins with this command, before its keys are looked at. It counts as independent until
+/// [`SubRequests::add`] finds a command that is not.
+pub(super) fn facts(session: &Session, first: &PendingCommand) -> TxnFacts {
+    TxnFacts {
+        // A leader knows one author for a whole attempt.
+        is_independent: session.tracking.author().is_none(),
+        has_failed: first.state.is_some(),
+        ..TxnFacts::default()
+    }
+}
+
 /// Commands on their way to becoming a job.
 #[derive(Default)]
 pub(crate) struct SubRequests {
+    facts: TxnFacts,
     sub_requests: Vec<SubRequest>,
     commands: Vec<CommandDivision>,
     lock_keys: usize,
@@ -58,16 +71,13 @@ pub(crate) struct SubRequests {
 }
 
 impl SubRequests {
-    /// `None` if this command can't begin such a job, whatever it is.
-    pub fn new(
-        session: &Session,
-        first: &PendingCommand,
-        stores: &dyn Stores,
-    ) -> Option<SubRequests> {
-        // A leader knows one author for a whole attempt.
-        let may =
-            first.state.is_none() && session.tracking.author().is_none() && stores.reaches_nodes();
-        may.then(SubRequests::default)
+    /// Without commands; `None` if even independent commands take another way with these facts.
+    pub fn new(facts: TxnFacts) -> Option<SubRequests> {
+        let may = matches!(facts.way(), TxnWay::SnapshotRead | TxnWay::GroupCommit);
+        may.then(|| SubRequests {
+            facts,
+            ..SubRequests::default()
+        })
     }
 
     /// The sub-requests of one command with these record keys, which may be an `EXEC`; `None` if they are not independent.
@@ -76,41 +86,28 @@ impl SubRequests {
         command: &PendingCommand,
         keys: &[Bytes],
         now_ms: u64,
-        stores: &dyn Stores,
     ) -> Option<SubRequests> {
-        let PendingCommand {
-            spec,
-            args,
-            context,
-            ..
-        } = command;
-        let mut sub_requests = SubRequests::new(session, command, stores)
-            .filter(|_| keys.len() <= LOCK_KEYS_MAX && args.len() <= 3 * LOCK_KEYS_MAX)?;
-        if !spec.is_readonly()
-            && keys
-                .iter()
-                .any(|key| session.frontend.transactions.conflicts.has(key, now_ms))
-        {
+        let (spec, args, context) = (command.spec, &command.args, command.context);
+        if keys.len() > LOCK_KEYS_MAX || args.len() > 3 * LOCK_KEYS_MAX {
             return None;
         }
+        let is_contended = |key: &Bytes| session.frontend.transactions.conflicts.has(key, now_ms);
+        let mut all = SubRequests::new(TxnFacts {
+            is_contended: !spec.is_readonly() && keys.iter().any(is_contended),
+            ..facts(session, command)
+        })?;
         if !is_exec(spec) {
-            return sub_requests
-                .add(session, (context.protocol, context.db), spec, args, keys)
-                .and(Some(sub_requests));
+            all.add(session, (context.protocol, context.db), spec, args, keys)?;
+            return Some(all);
         }
         exec::watched(args).filter(Vec::is_empty)?;
         for one in exec::commands(args)? {
             let spec =
                 spec::lookup(&one.args[0]).filter(|spec| !exec::is_for_router(spec, &one.args))?;
-            sub_requests.add(
-                session,
-                (one.protocol, one.db),
-                spec,
-                &one.args,
-                &spec::record_keys(spec, one.db, &one.args),
-            )?;
+            let keys = spec::record_keys(spec, one.db, &one.args);
+            all.add(session, (one.protocol, one.db), spec, &one.args, &keys)?;
         }
-        Some(sub_requests)
+        Some(all)
     }
 
     /// Adds a command with these record keys; `None` if it does not fit.
@@ -143,24 +140,15 @@ impl SubRequests {
             | CrossRangePlan::Sort
             | CrossRangePlan::BySession => return None,
             _ if is_whole => {
-                let lock_keys = keys
-                    .iter()
-                    .map(|key| (key.clone(), !spec.is_readonly()))
-                    .collect();
-                self.sub_requests.push(SubRequest {
-                    lock_keys,
-                    command: encode_command(protocol, db, args),
-                });
+                let (write, command) = (!spec.is_readonly(), encode_command(protocol, db, args));
+                let sub_request = SubRequest::new(keys.iter().cloned(), write, command);
+                self.sub_requests.push(sub_request);
                 self.commands.push(CommandDivision::Whole);
             }
             CrossRangePlan::JoinArrays | CrossRangePlan::AddIntegers | CrossRangePlan::SetPairs => {
+                let (args, origin) = (args.to_vec(), origin(session, 0));
                 let mut execution = Box::new(CommandExecution::new(
-                    protocol,
-                    db,
-                    spec,
-                    args.to_vec(),
-                    false,
-                    origin(session, 0),
+                    protocol, db, spec, args, false, origin,
                 ));
                 let ExecutionStep::Last(sub_requests) = execution.next(Vec::new(), routes) else {
                     return None;
@@ -182,46 +170,38 @@ impl SubRequests {
         is_pipeline: bool,
         stores: &dyn Stores,
     ) -> Option<CommandStage> {
-        let (
-            SubRequests {
-                sub_requests,
-                commands,
-                ..
-            },
-            evaluator,
-        ) = (self, EvaluatorId::REDIS);
+        let (mut facts, sub_requests) = (self.facts, self.sub_requests);
         let mark = session.calls.mark(number);
         if mark.is_some() {
             let mut asked = TracedCalls::default();
-            for route in sub_requests
-                .iter()
-                .filter_map(|sub_request| session.calls.lookup(&sub_request.lock_keys[0].0))
-            {
+            let route = |it: &SubRequest| session.calls.lookup(&it.lock_keys[0].0);
+            for route in sub_requests.iter().filter_map(route) {
                 asked.note(route.range.id, route.leader?.store);
             }
             session.calls.note_asked(number, &asked);
         }
         sub_requests.first()?;
-        let access = if sub_requests.iter().any(SubRequest::writes) {
-            let transaction = group_commit::IndependentTxn {
-                evaluator,
-                sub_requests,
-                may_be_forwarded: !is_pipeline,
-                timeout_ms: session.frontend.config.deadline_ms,
-                mark,
-            };
-            IndependentMode::Write(transaction.join(&session.frontend.transactions, &session.sink)?)
-        } else {
-            IndependentMode::Read(SnapshotRead::new(
-                evaluator,
-                sub_requests,
-                session.calls.routes(),
-                stores,
-            )?)
+        facts.is_read_only = !sub_requests.iter().any(SubRequest::writes);
+        let (evaluator, routes) = (EvaluatorId::REDIS, session.calls.routes());
+        let access = match facts.way() {
+            TxnWay::SnapshotRead => {
+                IndependentMode::Read(SnapshotRead::new(evaluator, sub_requests, routes, stores)?)
+            }
+            TxnWay::GroupCommit => {
+                let member = group_commit::IndependentTxn {
+                    evaluator,
+                    sub_requests,
+                    may_be_forwarded: !is_pipeline,
+                    timeout_ms: session.frontend.config.deadline_ms,
+                    mark,
+                };
+                IndependentMode::Write(member.join(&session.frontend.transactions, &session.sink)?)
+            }
+            TxnWay::Sequencer | TxnWay::OwnAttempt(_) => return None,
         };
         Some(CommandStage::running(IndependentJob {
             access,
-            commands,
+            commands: self.commands,
             is_pipeline,
         }))
     }
@@ -282,11 +262,8 @@ impl IndependentJob {
             }
         };
         let lost = || RouterError::ReplyLost("a leader was lost".into());
-        self.commands
-            .drain(..)
-            .map(merge)
-            .map(|it| it.ok_or_else(lost))
-            .collect()
+        let replies = self.commands.drain(..).map(merge);
+        replies.map(|it| it.ok_or_else(lost)).collect()
     }
 }
 

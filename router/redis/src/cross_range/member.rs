@@ -10,12 +10,15 @@
 //! These are the arguments of one command in the model's [encoding](rangekv_model_redis::codec). Each command in it has its own database
 //! and layout.
 
-use super::{CrossRangeCommands, ScriptPlacement, SubmissionMode, TxnCommand, TxnOrigin};
+use super::{
+    are_unchanged, CrossRangeCommands, ScriptPlacement, Submission, SubmissionMode, TryMode,
+    TxnCommand, TxnOrigin,
+};
 use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::{Buf, Bytes};
 use rangekv_model_redis::acl::script_rights;
-use rangekv_model_redis::codec::{self, decode_command, encode_command, Protocol};
+use rangekv_model_redis::codec::{self, decode_command, encode_command};
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::number::parse_int;
@@ -70,45 +73,29 @@ impl CrossRangeCommands {
     pub(crate) fn fit_batch(&self) -> bool {
         let args = self.commands.iter().flat_map(|one| &one.args);
         let fits = |one: &TxnCommand| {
-            !InternalCommand::is_reserved(&one.args[0])
-                && one
-                    .spec
-                    .is_none_or(|spec| spec.scope != CommandScope::Keyspace)
+            let scope = one.spec.map(|spec| spec.scope);
+            !InternalCommand::is_reserved(&one.args[0]) && scope != Some(CommandScope::Keyspace)
         };
-        self.commands.len() + self.watched.len() <= COMMANDS_MAX
+        self.commands.len() + self.request.watched.len() <= COMMANDS_MAX
             && args.map(Bytes::len).sum::<usize>() <= BYTES_MAX
             && self.commands.iter().all(fits)
     }
 
     /// Asks each range whether its watched keys are unchanged.
     pub(super) fn watches(&self, routes: &Routes) -> Vec<SubRequest> {
-        let keys: Vec<Bytes> = self.watched.iter().map(|(key, _)| key.clone()).collect();
-        let sub_request = |of: Vec<u32>| {
-            let watched: Vec<_> = of
-                .iter()
-                .map(|at| self.watched[*at as usize].clone())
-                .collect();
-            SubRequest {
-                command: encode_command(
-                    Protocol::Resp2,
-                    Database::ZERO,
-                    &exec::arguments(&watched, Vec::new()),
-                ),
-                lock_keys: watched.into_iter().map(|(key, _)| (key, false)).collect(),
-            }
-        };
-        gather::group_all(routes, &keys)
-            .into_iter()
-            .map(|(_, of)| sub_request(of))
-            .collect()
+        let watched = &self.request.watched;
+        let keys: Vec<Bytes> = watched.iter().map(|(key, _)| key.clone()).collect();
+        let share = |of: Vec<u32>| Vec::from_iter(of.iter().map(|i| watched[*i as usize].clone()));
+        let groups = gather::group_all(routes, &keys).into_iter();
+        groups.map(|(_, of)| are_unchanged(&share(of))).collect()
     }
 
     /// What a sequencer needs to run the commands; `None` if it can't.
     pub(super) fn forwarded(&self) -> Option<ForwardedTxn> {
-        let sent_as = SENT_AS.iter().position(|it| *it == self.sent_as)?;
+        let sent_as = SENT_AS.iter().position(|it| *it == self.request.sent_as)?;
         let origin = self.commands.first()?.origin;
         // A leader knows one author for a whole attempt.
-        if self.author != 0 || !self.fit_batch() {
+        if self.request.author != 0 || !self.fit_batch() {
             return None;
         }
         let head = [
@@ -122,22 +109,15 @@ impl CrossRangeCommands {
                 .concat()
                 .into()
         };
-        let mut args = exec::arguments(&self.watched, self.commands.iter().map(encode).collect());
+        let commands = self.commands.iter().map(encode).collect();
+        let mut args = exec::arguments(&self.request.watched, commands);
         args[0] = Bytes::copy_from_slice(&head);
-        let named = |one: &TxnCommand| {
-            one.spec
-                .map(|spec| spec::record_keys(spec, one.db, &one.args))
-        };
-        let watched = self.watched.iter().map(|(key, _)| key.clone());
+        let named = |one: &TxnCommand| Some(spec::record_keys(one.spec?, one.db, &one.args));
+        let named = self.commands.iter().filter_map(named).flatten();
+        let watched = self.request.watched.iter().map(|(key, _)| key.clone());
         Some(ForwardedTxn {
-            encoded: encode_command(self.protocol, Database::ZERO, &args),
-            lock_keys: self
-                .commands
-                .iter()
-                .filter_map(named)
-                .flatten()
-                .chain(watched)
-                .collect(),
+            encoded: encode_command(self.request.protocol, Database::ZERO, &args),
+            lock_keys: named.chain(watched).collect(),
         })
     }
 }
@@ -163,34 +143,25 @@ pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn BatchMember>> {
         let spec = spec::lookup(command.args.first()?);
         let spec = spec.filter(|spec| !exec::is_for_router(spec, &command.args));
         let is_whole = spec.is_none_or(|spec| spec.accepts(command.args.len()));
-        is_whole.then(|| {
-            TxnCommand::new(
-                command.protocol,
-                command.db,
-                spec,
-                command.args.to_vec(),
-                origin,
-            )
-        })
+        let args = command.args.to_vec();
+        is_whole.then(|| TxnCommand::new(command.protocol, command.db, spec, args, origin))
     };
     let commands = whole.args[2 + 2 * watched.len()..].iter().map(decode);
     let commands: Vec<TxnCommand> = commands.collect::<Option<_>>()?;
-    let sent_as = *SENT_AS
-        .get(usize::from(sent_as))
-        .filter(|_| !commands.is_empty())?;
-    Some(Box::new(CrossRangeCommands::new(
-        None,
-        whole.protocol,
+    commands.first()?;
+    let request = Submission {
+        frontend: None,
+        protocol: whole.protocol,
         watched,
-        commands,
-        sent_as,
-        0,
-    )))
+        sent_as: *SENT_AS.get(usize::from(sent_as))?,
+        author: 0,
+    };
+    Some(Box::new(CrossRangeCommands::new(request, commands)))
 }
 
 impl BatchMember for CrossRangeCommands {
     fn begin_in_batch(&mut self) {
-        self.reset(false, true);
+        self.reset(TryMode::Member);
     }
 
     /// These sub-requests take the place of the first command's own, and no command runs.
@@ -199,9 +170,9 @@ impl BatchMember for CrossRangeCommands {
             lock_keys: lock_keys.clone(),
             command: command.slice_ref(codec::split_author(command).1),
         };
-        self.watched.is_empty().then(|| {
-            self.reset(true, false);
-            self.at = self.commands.len();
+        self.request.watched.is_empty().then(|| {
+            self.reset(TryMode::Optimistic);
+            self.current.at = self.commands.len();
             self.add(0, sub_requests.iter().map(sub_request).collect(), routes);
             self.send(true, routes)
         })
@@ -215,20 +186,15 @@ impl BatchMember for CrossRangeCommands {
     /// The close likeness is the same script, command and number of arguments, and a like key and field. The loose one is the same
     /// script and command.
     fn fingerprints(&self, sub_request: &SubRequest) -> Option<[u64; 2]> {
-        let command = sub_request
-            .command
-            .slice_ref(codec::split_author(&sub_request.command).1);
-        let command = decode_command(&command).ok()?;
+        let command = &sub_request.command;
+        let command = decode_command(&command.slice_ref(codec::split_author(command).1)).ok()?;
         let name = command.args.first()?;
         // The gateway reads the replies to its other internal commands as records, and trusts them.
         if InternalCommand::parse(name).is_some_and(|it| it != InternalCommand::Exec) {
             return None;
         }
-        let waiting = self.commands.get(self.at);
-        let script = waiting.filter(|one| {
-            one.spec
-                .is_some_and(|spec| spec.plan == CrossRangePlan::Script)
-        });
+        let waiting = self.commands.get(self.current.at);
+        let script = waiting.filter(|one| one.plan() == Some(CrossRangePlan::Script));
         let script = script.map_or(0, |one| hash_of_script(&one.args));
         let loose = hash(script ^ u64::from(command.protocol.version()), name);
         let words = command.args[1..]
@@ -240,10 +206,8 @@ impl BatchMember for CrossRangeCommands {
         let words = (0..)
             .zip(words)
             .filter(|(at, word)| *at == 0 || word.len() <= 32);
-        Some([
-            words.fold(count, |all, (_, word)| hash_without_ids(all, word)),
-            loose,
-        ])
+        let close = words.fold(count, |all, (_, word)| hash_without_ids(all, word));
+        Some([close, loose])
     }
 
     /// A counter goes on. So do the ids that a queue gives out, which are strings.
@@ -262,6 +226,6 @@ impl BatchMember for CrossRangeCommands {
     }
 
     fn runs_alone(&self) -> bool {
-        !matches!(self.sent_as, SubmissionMode::Pipeline(_))
+        !matches!(self.request.sent_as, SubmissionMode::Pipeline(_))
     }
 }

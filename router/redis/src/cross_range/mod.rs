@@ -47,23 +47,32 @@ use std::sync::Arc;
 
 /// One Redis command, or those of an `EXEC` or a pipeline, as the work of a transaction across ranges.
 pub struct CrossRangeCommands {
+    request: Submission,
+    commands: Vec<TxnCommand>,
+    /// It holds nothing while it reads.
+    reads: bool,
+    /// Its moves are [eager](CommandExecution::eager), until one of them gives up.
+    is_eager: bool,
+    current: CurrentTry,
+}
+
+/// The way in which a client has sent its commands. It is the same in all tries.
+struct Submission {
     /// Answers what scripts ask about this node. A sequencer has none.
     frontend: Option<Arc<RedisFrontend>>,
     protocol: Protocol,
     /// Record keys with the stamps of their `WATCH`.
     watched: Vec<(Bytes, Bytes)>,
-    commands: Vec<TxnCommand>,
     sent_as: SubmissionMode,
     /// See [`TxnOrigin::author`].
     author: u64,
-    /// It holds nothing while it reads.
-    reads: bool,
-    /// Its moves are [eager](CommandExecution::eager), until one of them gives up.
-    is_eager: bool,
-    // Of the current try:
-    is_optimistic: bool,
-    /// It runs as a [member] of a batch.
-    is_member: bool,
+}
+
+/// The progress of one try. The next one begins without it.
+#[derive(Default)]
+struct CurrentTry {
+    mode: TryMode,
+    stage: CommandsStage,
     /// The first command that is not scheduled, and has not sent its last sub-requests.
     at: usize,
     schedule: RoundSchedule,
@@ -74,13 +83,19 @@ pub struct CrossRangeCommands {
     seen: BTreeMap<RangeId, Vec<(Bytes, Bytes)>>,
     /// Something was sent in an earlier round.
     has_begun: bool,
-    stage: CommandsStage,
-    /// It goes on where it stopped, on another thread.
-    resumes: bool,
-    /// What a script has asked other nodes.
-    inquiry: Option<ScriptNodeQuery>,
     /// What scripts have published.
     messages: Vec<ScriptMessage>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum TryMode {
+    /// It holds the keys that it uses.
+    #[default]
+    Locking,
+    /// It holds nothing, and confirms at its end what it has read.
+    Optimistic,
+    /// It runs as a [member] of a batch.
+    Member,
 }
 
 /// The time, seed and author that a transaction gets when it begins. It stays the same however often the transaction is tried.
@@ -120,11 +135,18 @@ pub(crate) enum ScriptPlacement {
     Predicted,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// The event with which a try goes on.
+#[derive(Default)]
 enum CommandsStage {
     /// A member asks first whether its watched keys are unchanged.
     Watching,
+    /// The replies to a round, or the beginning.
+    #[default]
     Commands,
+    /// It goes on where it stopped, on another thread.
+    Offloaded,
+    /// A script has asked other nodes.
+    Inquiring(ScriptNodeQuery),
     Confirming,
     Committing,
 }
@@ -147,6 +169,7 @@ struct TxnCommand {
 }
 
 /// The commands for one range in one round.
+#[derive(Default)]
 struct RangeShare {
     range: Option<RangeId>,
     lock_keys: BTreeMap<Bytes, bool>,
@@ -154,6 +177,24 @@ struct RangeShare {
     commands: Vec<Bytes>,
     /// For each of `commands`: the command that it is a sub-request of, and its place among the sub-requests.
     of: Vec<(usize, usize)>,
+}
+
+impl Submission {
+    /// At the client's own gateway, without watched keys.
+    fn at(
+        frontend: Arc<RedisFrontend>,
+        protocol: Protocol,
+        sent_as: SubmissionMode,
+        origin: TxnOrigin,
+    ) -> Self {
+        Submission {
+            frontend: Some(frontend),
+            protocol,
+            watched: Vec::new(),
+            sent_as,
+            author: origin.author,
+        }
+    }
 }
 
 impl CrossRangeCommands {
@@ -167,14 +208,8 @@ impl CrossRangeCommands {
         origin: TxnOrigin,
     ) -> Self {
         let one = TxnCommand::new(protocol, db, Some(spec), args, origin);
-        CrossRangeCommands::new(
-            Some(frontend),
-            protocol,
-            Vec::new(),
-            vec![one],
-            SubmissionMode::Alone,
-            origin.author,
-        )
+        let request = Submission::at(frontend, protocol, SubmissionMode::Alone, origin);
+        CrossRangeCommands::new(request, vec![one])
     }
 
     /// The transaction in [`exec::arguments`]; `None` if they are malformed. The reply has a null in place of each command
@@ -185,34 +220,17 @@ impl CrossRangeCommands {
         args: &[Bytes],
         origin: TxnOrigin,
     ) -> Option<Self> {
-        let watched = exec::watched(args)?;
-        let mut count = 0;
-        let one = |command: DecodedCommand| {
-            count += 1;
-            let origin = TxnOrigin {
-                seed: origin.seed.wrapping_add(count),
-                ..origin
-            };
-            let is_ours = !exec::is_answered_by_router(&command.args);
-            let spec = spec::lookup(&command.args[0]).filter(|_| is_ours);
-            TxnCommand::new(
-                command.protocol,
-                command.db,
-                spec,
-                command.args.to_vec(),
-                origin,
-            )
+        let mut request = Submission::at(frontend, protocol, SubmissionMode::Exec, origin);
+        request.watched = exec::watched(args)?;
+        let one = |(count, it): (u64, DecodedCommand)| {
+            let seed = origin.seed.wrapping_add(count);
+            let is_ours = !exec::is_answered_by_router(&it.args);
+            let spec = spec::lookup(&it.args[0]).filter(|_| is_ours);
+            let origin = TxnOrigin { seed, ..origin };
+            TxnCommand::new(it.protocol, it.db, spec, it.args.to_vec(), origin)
         };
-        let commands = exec::commands(args)?.into_iter().map(one).collect();
-        let author = origin.author;
-        Some(CrossRangeCommands::new(
-            Some(frontend),
-            protocol,
-            watched,
-            commands,
-            SubmissionMode::Exec,
-            author,
-        ))
+        let commands = (1..).zip(exec::commands(args)?).map(one).collect();
+        Some(CrossRangeCommands::new(request, commands))
     }
 
     /// Pipelined commands, which take effect in their order. The reply is an array of theirs.
@@ -228,34 +246,14 @@ impl CrossRangeCommands {
             let origin = TxnOrigin { seed, ..origin };
             TxnCommand::new(protocol, db, Some(it.spec), it.args.clone(), origin)
         };
-        let (commands, sent_as) = (
-            (0..).zip(commands).map(one),
-            SubmissionMode::Pipeline(scripts),
-        );
-        let (frontend, protocol) = (Some(frontend), Protocol::Resp2);
-        CrossRangeCommands::new(
-            frontend,
-            protocol,
-            Vec::new(),
-            commands.collect(),
-            sent_as,
-            origin.author,
-        )
+        let sent_as = SubmissionMode::Pipeline(scripts);
+        let request = Submission::at(frontend, Protocol::Resp2, sent_as, origin);
+        CrossRangeCommands::new(request, (0..).zip(commands).map(one).collect())
     }
 
-    fn new(
-        frontend: Option<Arc<RedisFrontend>>,
-        protocol: Protocol,
-        watched: Vec<(Bytes, Bytes)>,
-        commands: Vec<TxnCommand>,
-        sent_as: SubmissionMode,
-        author: u64,
-    ) -> Self {
+    fn new(request: Submission, commands: Vec<TxnCommand>) -> Self {
         CrossRangeCommands {
-            frontend,
-            protocol,
-            watched,
-            reads: match sent_as {
+            reads: match request.sent_as {
                 // A whole script may read keys that it has not declared, and that get no stamps.
                 SubmissionMode::Pipeline(ScriptPlacement::InRanges) => false,
                 // Consumers find their queues empty most of the time.
@@ -263,33 +261,22 @@ impl CrossRangeCommands {
                 _ => commands.iter().all(TxnCommand::reads),
             },
             is_eager: commands.len() > 1,
+            request,
             commands,
-            sent_as,
-            author,
-            is_optimistic: false,
-            is_member: false,
-            at: 0,
-            schedule: RoundSchedule::new(),
-            asked: Vec::new(),
-            round: Vec::new(),
-            seen: BTreeMap::new(),
-            has_begun: false,
-            stage: CommandsStage::Commands,
-            resumes: false,
-            inquiry: None,
-            messages: Vec::new(),
+            current: CurrentTry::default(),
         }
     }
 
     /// Begins a try.
-    fn reset(&mut self, is_optimistic: bool, is_member: bool) {
+    fn reset(&mut self, mode: TryMode) {
+        let is_member = mode == TryMode::Member;
         for one in &mut self.commands {
             let execution = |spec| {
                 let args = one.args.clone();
-                let is_alone = self.sent_as == SubmissionMode::Alone && !is_member;
+                let is_alone = self.request.sent_as == SubmissionMode::Alone && !is_member;
                 let execution =
                     CommandExecution::new(one.protocol, one.db, spec, args, is_alone, one.origin);
-                match self.sent_as {
+                match self.request.sent_as {
                     SubmissionMode::Pipeline(ScriptPlacement::InRanges)
                         if spec.plan == CrossRangePlan::Script =>
                     {
@@ -300,33 +287,22 @@ impl CrossRangeCommands {
                     _ => execution,
                 }
             };
-            let before = one.execution.take();
-            one.execution = one.spec.map(execution);
-            if let (true, Some(execution), Some(before)) = (
-                bugs::active(Bug::ScriptGoesOn) && !is_member,
-                &mut one.execution,
-                before,
-            ) {
+            let execution = one.spec.map(execution);
+            let before = std::mem::replace(&mut one.execution, execution);
+            let before = before.filter(|_| bugs::active(Bug::ScriptGoesOn) && !is_member);
+            if let Some((execution, before)) = one.execution.as_mut().zip(before) {
                 execution.go_on_as(before);
             }
             one.sub_replies.clear();
             one.reply = None;
         }
-        (self.is_optimistic, self.is_member) = (is_optimistic, is_member);
-        self.at = 0;
-        self.schedule.clear();
-        self.asked.clear();
-        self.round.clear();
-        self.seen.clear();
-        self.has_begun = false;
-        self.stage = if is_member && !self.watched.is_empty() {
-            CommandsStage::Watching
-        } else {
-            CommandsStage::Commands
+        self.current = CurrentTry {
+            mode,
+            ..CurrentTry::default()
         };
-        self.resumes = false;
-        self.inquiry = None;
-        self.messages.clear();
+        if is_member && !self.request.watched.is_empty() {
+            self.current.stage = CommandsStage::Watching;
+        }
     }
 
     /// Adds sub-requests of a command to the round.
@@ -346,29 +322,27 @@ impl CrossRangeCommands {
 
     fn group(&mut self, lock_key: &Bytes, routes: &Routes) -> &mut RangeShare {
         let range = routes.lookup(lock_key).map(|route| route.range.id);
-        let at = match self.sent_as {
+        let round = &mut self.current.round;
+        let at = match self.request.sent_as {
             // The messages of scripts come with the group's reply. So they keep their order if each sub-request is a group.
             SubmissionMode::Pipeline(ScriptPlacement::InRanges) => None,
             // Each sub-request gets its own prediction.
-            _ if self.is_member => None,
-            _ => self.round.iter().position(|group| group.range == range),
+            _ if self.current.mode == TryMode::Member => None,
+            _ => round.iter().position(|group| group.range == range),
         };
         let at = at.unwrap_or_else(|| {
-            self.round.push(RangeShare {
+            round.push(RangeShare {
                 range,
-                lock_keys: BTreeMap::new(),
-                watched: Vec::new(),
-                commands: Vec::new(),
-                of: Vec::new(),
+                ..RangeShare::default()
             });
-            self.round.len() - 1
+            round.len() - 1
         });
-        &mut self.round[at]
+        &mut round[at]
     }
 
     /// Makes the replies to the commands whose last sub-requests are answered.
     fn finish(&mut self, routes: &Routes) {
-        for command in std::mem::take(&mut self.asked) {
+        for command in std::mem::take(&mut self.current.asked) {
             let one = &mut self.commands[command];
             let sub_replies = std::mem::take(&mut one.sub_replies);
             if let Some(execution) = &mut one.execution {
@@ -383,16 +357,17 @@ impl CrossRangeCommands {
     /// Lets commands go on as far as they can without replies. Returns whether all have made their last sub-requests.
     fn fill_round(&mut self, routes: &Routes) -> Result<bool, TxnNextStep> {
         loop {
-            for (at, first) in self.schedule.pop_front().unwrap_or_default() {
+            for (at, first) in self.current.schedule.pop_front().unwrap_or_default() {
                 self.advance(at, first, routes)?;
             }
-            if !self.schedule.is_empty() || self.at == self.commands.len() {
-                return Ok(self.schedule.is_empty());
+            let CurrentTry { at, schedule, .. } = &mut self.current;
+            if !schedule.is_empty() || *at == self.commands.len() {
+                return Ok(schedule.is_empty());
             }
-            if !self.commands[self.at].is_barrier() {
-                self.schedule = schedule::up_to_barrier(&mut self.commands, &mut self.at, routes);
-            } else if self.advance(self.at, None, routes)? {
-                self.at += 1;
+            if !self.commands[*at].is_barrier() {
+                *schedule = schedule::up_to_barrier(&mut self.commands, at, routes);
+            } else if self.advance(self.current.at, None, routes)? {
+                self.current.at += 1;
             } else {
                 return Ok(false);
             }
@@ -406,24 +381,24 @@ impl CrossRangeCommands {
         first: Option<ExecutionStep>,
         routes: &Routes,
     ) -> Result<bool, TxnNextStep> {
-        let one = &mut self.commands[at];
+        let (one, mode) = (&mut self.commands[at], self.current.mode);
         let sub_replies = std::mem::take(&mut one.sub_replies);
         let round = match (&one.killed, &mut one.execution) {
             (Some(reply), _) => ExecutionStep::Reply(reply.clone()),
             (None, Some(execution)) => first.unwrap_or_else(|| execution.next(sub_replies, routes)),
             (None, None) => {
-                self.messages.push(ScriptMessage::Turn);
-                ExecutionStep::Reply(reply::nil(self.protocol))
+                self.current.messages.push(ScriptMessage::Turn);
+                ExecutionStep::Reply(reply::nil(self.request.protocol))
             }
         };
         Err(match round {
             ExecutionStep::Reply(reply) => {
                 let (mut messages, reply) = RangeAnswer::decode(reply).into_reply();
-                self.messages.append(&mut messages);
+                self.current.messages.append(&mut messages);
                 one.reply = Some(reply);
                 return Ok(true);
             }
-            ExecutionStep::Killed(reply) if self.sent_as == SubmissionMode::Exec => {
+            ExecutionStep::Killed(reply) if self.request.sent_as == SubmissionMode::Exec => {
                 one.killed = Some(reply);
                 TxnNextStep::Again
             }
@@ -435,29 +410,37 @@ impl CrossRangeCommands {
                 TxnNextStep::GiveUp(reply)
             }
             ExecutionStep::Offload => {
-                self.resumes = true;
+                self.current.stage = CommandsStage::Offloaded;
                 TxnNextStep::Offload
             }
             ExecutionStep::Inquire(protocol, db, args) => {
-                let frontend = self.frontend.as_ref().filter(|_| !self.is_member);
+                let frontend = self
+                    .request
+                    .frontend
+                    .as_ref()
+                    .filter(|_| mode != TryMode::Member);
                 let inquiry =
                     ScriptNodeQuery::new(frontend.ok_or(TxnNextStep::Yield)?, db, &args, protocol);
-                TxnNextStep::Inquire(self.inquiry.insert(inquiry).question())
+                let question = inquiry.question();
+                self.current.stage = CommandsStage::Inquiring(inquiry);
+                TxnNextStep::Inquire(question)
             }
             ExecutionStep::Last(sub_requests)
-                if self.is_optimistic && sub_requests.iter().any(SubRequest::writes) =>
+                if mode == TryMode::Optimistic && sub_requests.iter().any(SubRequest::writes) =>
             {
                 self.reads = false;
                 TxnNextStep::Again
             }
             ExecutionStep::Last(sub_requests) => {
-                self.asked.push(at);
+                self.current.asked.push(at);
                 self.add(at, sub_requests, routes);
                 return Ok(true);
             }
             // What a scan finds can't be predicted.
-            ExecutionStep::More(_) if self.is_member && one.scans_keyspace() => TxnNextStep::Yield,
-            ExecutionStep::More(_) if self.is_optimistic && one.scans_keyspace() => {
+            ExecutionStep::More(_) if mode == TryMode::Member && one.scans_keyspace() => {
+                TxnNextStep::Yield
+            }
+            ExecutionStep::More(_) if mode == TryMode::Optimistic && one.scans_keyspace() => {
                 self.reads = false;
                 TxnNextStep::Again
             }
@@ -470,56 +453,56 @@ impl CrossRangeCommands {
 
     /// Sends the round. With `all`, nothing follows it.
     fn send(&mut self, all: bool, routes: &Routes) -> TxnNextStep {
-        let checks = if self.is_optimistic {
-            !self.has_begun
-        } else {
-            all
+        let mode = self.current.mode;
+        let checks_watches = match mode {
+            TryMode::Locking => all,
+            TryMode::Optimistic => !self.current.has_begun,
+            TryMode::Member => false,
         };
-        if checks && !self.is_member {
-            for (key, stamp) in self.watched.clone() {
+        if checks_watches {
+            for (key, stamp) in self.request.watched.clone() {
                 let group = self.group(&key, routes);
                 group.lock_keys.entry(key.clone()).or_default();
                 group.watched.push((key, stamp));
             }
         }
-        if self.round.is_empty() && !self.has_begun {
+        if self.current.round.is_empty() && !self.current.has_begun {
             return TxnNextStep::Reply(self.reply());
         }
-        if self.is_optimistic && self.round.is_empty() {
+        if mode == TryMode::Optimistic && self.current.round.is_empty() {
             return self.confirm();
         }
-        self.has_begun = true;
-        let sub_requests = self.round.iter_mut().map(|group| {
+        self.current.has_begun = true;
+        let sub_requests = self.current.round.iter_mut().map(|group| {
             let mut commands = std::mem::take(&mut group.commands);
             let mut watched = std::mem::take(&mut group.watched);
-            let encode = |args: Vec<Bytes>| encode_command(Protocol::Resp2, Database::ZERO, &args);
-            let command = if self.is_member {
-                commands.swap_remove(0)
-            } else if self.is_optimistic {
-                let lock_keys = group.lock_keys.keys();
-                watched.extend(lock_keys.map(|lock_key| (lock_key.clone(), Bytes::new())));
-                encode(exec::optimistic_read_arguments(&watched, commands))
-            } else {
-                encode(exec::arguments(&watched, commands))
+
+            let command = match mode {
+                TryMode::Locking => encode(exec::arguments(&watched, commands)),
+                TryMode::Optimistic => {
+                    let lock_keys = group.lock_keys.keys();
+                    watched.extend(lock_keys.map(|lock_key| (lock_key.clone(), Bytes::new())));
+                    encode(exec::optimistic_read_arguments(&watched, commands))
+                }
+                TryMode::Member => commands.swap_remove(0),
             };
+            let lock_keys = group.lock_keys.iter();
             SubRequest {
-                lock_keys: group
-                    .lock_keys
-                    .iter()
-                    .map(|(u, write)| (u.clone(), *write))
-                    .collect(),
-                command: match self.author {
-                    author if author != 0 && !self.is_optimistic => with_author(author, &command),
+                lock_keys: lock_keys.map(|(it, write)| (it.clone(), *write)).collect(),
+                command: match self.request.author {
+                    author if author != 0 && mode != TryMode::Optimistic => {
+                        with_author(author, &command)
+                    }
                     _ => command,
                 },
             }
         });
         let sub_requests = sub_requests.collect();
-        if self.is_optimistic {
+        if mode == TryMode::Optimistic {
             return TxnNextStep::OptimisticRead(sub_requests);
         }
         if all {
-            self.stage = CommandsStage::Committing;
+            self.current.stage = CommandsStage::Committing;
             return TxnNextStep::Commit(sub_requests);
         }
         TxnNextStep::Step(sub_requests)
@@ -527,47 +510,38 @@ impl CrossRangeCommands {
 
     /// Asks whether everything is still as it was read.
     fn confirm(&mut self) -> TxnNextStep {
-        if self.seen.len() == 1 && self.seen.values().all(|lock_keys| same_stamp(lock_keys)) {
+        let seen = &self.current.seen;
+        if seen.len() == 1 && seen.values().all(|it| same_stamp(it)) {
             return TxnNextStep::Reply(self.reply());
         }
-        self.stage = CommandsStage::Confirming;
-        let sub_requests = self.seen.values().map(|lock_keys| SubRequest {
-            lock_keys: lock_keys
-                .iter()
-                .map(|(lock_key, _)| (lock_key.clone(), false))
-                .collect(),
-            command: encode_command(
-                Protocol::Resp2,
-                Database::ZERO,
-                &exec::arguments(lock_keys, Vec::new()),
-            ),
-        });
-        TxnNextStep::OptimisticRead(sub_requests.collect())
+        self.current.stage = CommandsStage::Confirming;
+        TxnNextStep::OptimisticRead(seen.values().map(|it| are_unchanged(it)).collect())
     }
 
     /// Hands the replies of the ranges to the commands. `Err` ends the try.
     fn take_in(&mut self, replies: Vec<Bytes>) -> Result<(), TxnNextStep> {
-        for (group, whole) in std::mem::take(&mut self.round).into_iter().zip(replies) {
+        for (group, whole) in std::mem::take(&mut self.current.round)
+            .into_iter()
+            .zip(replies)
+        {
             let (mut messages, mut replies) = match RangeAnswer::decode(whole) {
-                RangeAnswer::NeedsOtherRanges => return Err(self.reached_out()),
+                RangeAnswer::NeedsOtherRanges if self.yields() => return Err(TxnNextStep::Yield),
+                RangeAnswer::NeedsOtherRanges => return Err(TxnNextStep::Again),
                 answer => answer.into_reply(),
             };
-            self.messages.append(&mut messages);
-            if self.is_optimistic {
+            self.current.messages.append(&mut messages);
+            if self.current.mode == TryMode::Optimistic {
                 let both = parse::array(&replies);
                 let Some([stamp, inner]) = both.as_deref() else {
                     return Err(self.refusal(replies));
                 };
                 let stamp = parse::bulk(stamp).flatten().unwrap_or_default();
-                let lock_keys = group
-                    .lock_keys
-                    .into_keys()
-                    .map(|lock_key| (lock_key, stamp.clone()));
                 let range = group.range.unwrap_or_default();
-                self.seen.entry(range).or_default().extend(lock_keys);
+                let seen = self.current.seen.entry(range).or_default();
+                seen.extend(group.lock_keys.into_keys().map(|it| (it, stamp.clone())));
                 replies = inner.clone();
             }
-            let each = if self.is_member {
+            let each = if self.current.mode == TryMode::Member {
                 Some(vec![replies.clone()])
             } else {
                 parse::array(&replies).filter(|each| each.len() == group.of.len())
@@ -585,7 +559,7 @@ impl CrossRangeCommands {
     /// See [`TxnProfile::yields`].
     fn yields(&self) -> bool {
         matches!(
-            self.sent_as,
+            self.request.sent_as,
             SubmissionMode::Pipeline(ScriptPlacement::None | ScriptPlacement::InRanges)
         )
     }
@@ -595,48 +569,47 @@ impl CrossRangeCommands {
         self.commands.iter().all(TxnCommand::reads)
     }
 
-    /// What follows if a sub-request has used a key outside its range.
-    fn reached_out(&self) -> TxnNextStep {
-        if self.yields() {
-            TxnNextStep::Yield
-        } else {
-            TxnNextStep::Again
-        }
-    }
-
     /// What the client gets if a range has refused its sub-requests with this reply.
     fn refusal(&self, reply: Bytes) -> TxnNextStep {
         TxnNextStep::Reply(match parse::bulk(&reply) {
             // A watched key has changed.
-            Some(None) => reply::nil_array(self.protocol),
+            Some(None) => reply::nil_array(self.request.protocol),
             _ => reply,
         })
     }
 
     fn reply(&self) -> Bytes {
         // Nothing waits for the last turns.
-        let last = self
-            .messages
-            .iter()
-            .rposition(|it| *it != ScriptMessage::Turn);
-        let messages = &self.messages[..last.map_or(0, |last| last + 1)];
+        let all = &self.current.messages;
+        let last = all.iter().rposition(|it| *it != ScriptMessage::Turn);
+        let messages = &all[..last.map_or(0, |last| last + 1)];
         messages::wrap(messages, self.own_reply())
     }
 
     fn own_reply(&self) -> Bytes {
         let of = |one: &TxnCommand| one.reply.clone().unwrap_or_default();
-        if self.sent_as == SubmissionMode::Alone {
+        if self.request.sent_as == SubmissionMode::Alone {
             return self.commands.first().map(of).unwrap_or_default();
         }
         let replies: Vec<Bytes> = self.commands.iter().map(of).collect();
         let bytes = replies.iter().map(Bytes::len).sum::<usize>();
-        let mut whole = ReplyWriter::with_capacity(self.protocol, bytes + 16);
+        let mut whole = ReplyWriter::with_capacity(self.request.protocol, bytes + 16);
         whole.array(replies.len());
         for reply in &replies {
             whole.raw(reply);
         }
         whole.finish()
     }
+}
+
+fn encode(args: Vec<Bytes>) -> Bytes {
+    encode_command(Protocol::Resp2, Database::ZERO, &args)
+}
+
+/// Asks a range whether these keys are unchanged since their stamps.
+fn are_unchanged(stamped: &[(Bytes, Bytes)]) -> SubRequest {
+    let keys = stamped.iter().map(|(key, _)| key.clone());
+    SubRequest::new(keys, false, encode(exec::arguments(stamped, Vec::new())))
 }
 
 fn same_stamp(lock_keys: &[(Bytes, Bytes)]) -> bool {
@@ -646,11 +619,12 @@ fn same_stamp(lock_keys: &[(Bytes, Bytes)]) -> bool {
 impl TxnCommand {
     /// Whether it takes elements from the first of several keys that has any.
     fn pops(&self) -> bool {
-        let plan = self.spec.map(|spec| spec.plan);
-        matches!(
-            plan,
-            Some(CrossRangePlan::FirstList | CrossRangePlan::FirstSortedSet)
-        )
+        use CrossRangePlan::{FirstList, FirstSortedSet};
+        matches!(self.plan(), Some(FirstList | FirstSortedSet))
+    }
+
+    fn plan(&self) -> Option<CrossRangePlan> {
+        self.spec.map(|spec| spec.plan)
     }
 
     fn is_barrier(&self) -> bool {
@@ -703,37 +677,44 @@ impl TxnWork for CrossRangeCommands {
     }
 
     fn begin(&mut self, repeats: u32) {
-        self.reset(self.reads && repeats < OPTIMISTIC_READS_MAX, false);
+        let is_optimistic = self.reads && repeats < OPTIMISTIC_READS_MAX;
+        self.reset(if is_optimistic {
+            TryMode::Optimistic
+        } else {
+            TryMode::Locking
+        });
     }
 
     fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> TxnNextStep {
-        if self.stage == CommandsStage::Watching {
-            (self.stage, self.has_begun) = (CommandsStage::Commands, true);
-            return TxnNextStep::Step(self.watches(routes));
-        }
-        if self.stage == CommandsStage::Confirming {
-            let is_same =
-                |reply: &Bytes| parse::array(reply).is_some_and(|replies| replies.is_empty());
-            return if replies.iter().all(is_same) {
-                TxnNextStep::Reply(self.reply())
-            } else {
-                TxnNextStep::Again
-            };
-        }
-        if let Some(inquiry) = self.inquiry.take() {
-            self.commands[self.at].sub_replies = vec![inquiry.reply(&replies)];
-        } else if !std::mem::take(&mut self.resumes) {
-            if let Err(next) = self.take_in(replies) {
-                return next;
+        match std::mem::take(&mut self.current.stage) {
+            CommandsStage::Watching => {
+                self.current.has_begun = true;
+                return TxnNextStep::Step(self.watches(routes));
             }
-            self.finish(routes);
+            CommandsStage::Confirming => {
+                let is_same = |reply: &Bytes| parse::array(reply).is_some_and(|it| it.is_empty());
+                if !replies.iter().all(is_same) {
+                    return TxnNextStep::Again;
+                }
+                return TxnNextStep::Reply(self.reply());
+            }
+            CommandsStage::Inquiring(inquiry) => {
+                self.commands[self.current.at].sub_replies = vec![inquiry.reply(&replies)]
+            }
+            CommandsStage::Offloaded => {}
+            stage @ (CommandsStage::Commands | CommandsStage::Committing) => {
+                if let Err(next) = self.take_in(replies) {
+                    return next;
+                }
+                self.finish(routes);
+                if matches!(stage, CommandsStage::Committing) {
+                    return TxnNextStep::Reply(self.reply());
+                }
+            }
         }
-        match self.stage {
-            CommandsStage::Committing => TxnNextStep::Reply(self.reply()),
-            _ => match self.fill_round(routes) {
-                Ok(all) => self.send(all, routes),
-                Err(next) => next,
-            },
+        match self.fill_round(routes) {
+            Ok(all) => self.send(all, routes),
+            Err(next) => next,
         }
     }
 
@@ -742,7 +723,7 @@ impl TxnWork for CrossRangeCommands {
     }
 
     fn refused(&mut self, votes: Vec<Vote>) -> TxnNextStep {
-        if matches!(self.sent_as, SubmissionMode::Pipeline(_)) {
+        if matches!(self.request.sent_as, SubmissionMode::Pipeline(_)) {
             return TxnNextStep::Yield;
         }
         let reply = votes.into_iter().find_map(|vote| match vote {
@@ -761,10 +742,8 @@ impl TxnWork for CrossRangeCommands {
     }
 
     fn without_replies(&self) -> Option<Bytes> {
-        let one = self
-            .commands
-            .first()
-            .filter(|_| self.sent_as == SubmissionMode::Alone)?;
+        let is_alone = self.request.sent_as == SubmissionMode::Alone;
+        let one = self.commands.first().filter(|_| is_alone)?;
         let certain = || one.execution.as_ref().and_then(CommandExecution::certain);
         one.reply.clone().or_else(certain)
     }

@@ -184,12 +184,8 @@ impl CommandExecution {
         has_two_rounds: bool,
     ) -> impl Iterator<Item = (&Bytes, KeyUseTiming)> {
         let plan = self.spec.plan;
-        let moves = [
-            CrossRangePlan::MoveElement,
-            CrossRangePlan::MoveLastElement,
-            CrossRangePlan::MoveMember,
-        ]
-        .contains(&plan);
+        use CrossRangePlan::{MoveElement, MoveLastElement, MoveMember};
+        let moves = matches!(plan, MoveElement | MoveLastElement | MoveMember);
         let access = move |key: usize| match plan {
             _ if !has_two_rounds => KeyUseTiming::FirstRound,
             CrossRangePlan::Transfer(KeyTransfer::Copy) if key == 0 => KeyUseTiming::FirstRound,
@@ -229,10 +225,8 @@ impl CommandExecution {
 
     fn begin(&mut self, _: Vec<Bytes>, routes: &Routes) -> ExecutionStep {
         if self.spec.scope == CommandScope::Keyspace {
-            let (protocol, seed) = (self.protocol, self.origin.seed);
-            return match KeyspaceScan::in_transaction(
-                self.spec, &self.args, self.db, protocol, seed,
-            ) {
+            let (db, protocol, seed) = (self.db, self.protocol, self.origin.seed);
+            return match KeyspaceScan::in_transaction(self.spec, &self.args, db, protocol, seed) {
                 Ok(keyspace_scan) => {
                     self.then = CommandExecution::turn_page;
                     self.ask_for_page(keyspace_scan.into())
@@ -240,8 +234,7 @@ impl CommandExecution {
                 Err(error) => ExecutionStep::Reply(error),
             };
         }
-        let groups = gather::group_all(routes, &self.keys);
-        let groups: Vec<Vec<u32>> = groups.into_iter().map(|(_, of)| of).collect();
+        let groups = self.by_range(routes);
         match self.spec.plan {
             CrossRangePlan::Script => self.begin_script(routes),
             CrossRangePlan::UnknownScript => {
@@ -289,6 +282,18 @@ impl CommandExecution {
 
     // ---- Sub-requests
 
+    /// The indexes of its keys, range by range.
+    pub(super) fn by_range(&self, routes: &Routes) -> Vec<Vec<u32>> {
+        let groups = gather::group_all(routes, &self.keys);
+        groups.into_iter().map(|(_, of)| of).collect()
+    }
+
+    /// The keys with these indexes, as lock keys.
+    pub(super) fn lock_keys(&self, of: &[u32], write: bool) -> Vec<(Bytes, bool)> {
+        let keys = of.iter().map(|i| self.keys[*i as usize].clone());
+        keys.map(|key| (key, write)).collect()
+    }
+
     /// A sub-request that is another command than the client's. It reports the missing keys that the client's command would.
     fn auxiliary_request(
         &mut self,
@@ -309,8 +314,7 @@ impl CommandExecution {
 
     /// A sub-request over some of the command's keys.
     fn sub_request(&mut self, of: &[u32], write: bool, args: &[Bytes]) -> SubRequest {
-        let lock_keys = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
-        self.auxiliary_request(lock_keys.collect(), Protocol::Resp2, self.db, args)
+        self.auxiliary_request(self.lock_keys(of, write), Protocol::Resp2, self.db, args)
     }
 
     /// A sub-request over one key: a command's name, the key, and other arguments.
@@ -333,6 +337,12 @@ impl CommandExecution {
         self.auxiliary_request(lock_keys, Protocol::Resp2, db, &args)
     }
 
+    /// Stores a [serialized_value] at a key.
+    fn put_value(&mut self, key: usize, value: Bytes) -> SubRequest {
+        let command = Bytes::from_static(self.spec.name.as_bytes());
+        self.on(key, true, InternalCommand::Put.name(), &[value, command])
+    }
+
     /// The last sub-requests of a command whose reply is known.
     fn last(&mut self, reply: Bytes, sub_requests: Vec<SubRequest>) -> ExecutionStep {
         self.reply = Some(reply);
@@ -341,7 +351,7 @@ impl CommandExecution {
     }
 
     fn done(&mut self, replies: Vec<Bytes>, _: &Routes) -> ExecutionStep {
-        let error = replies.into_iter().find(|reply| parse::is_error(reply));
+        let error = first_error(&replies);
         debug_assert!(
             error.is_none() || self.is_speculative,
             "in the last round: {error:?}"
@@ -349,11 +359,13 @@ impl CommandExecution {
         ExecutionStep::Reply(error.or(self.reply.take()).unwrap_or_else(unreadable))
     }
 
+    /// The reply to the only sub-request is the command's.
+    fn pass_on(&mut self, replies: Vec<Bytes>, _: &Routes) -> ExecutionStep {
+        ExecutionStep::Reply(replies.into_iter().next().unwrap_or_else(unreadable))
+    }
+
     fn whole(&mut self) -> ExecutionStep {
-        self.then = |_, replies, _| {
-            let reply = replies.into_iter().next();
-            ExecutionStep::Reply(reply.unwrap_or_else(unreadable))
-        };
+        self.then = CommandExecution::pass_on;
         let write = !self.spec.is_readonly();
         let mut lock_keys: Vec<_> = self.keys.iter().map(|key| (key.clone(), write)).collect();
         if lock_keys.is_empty() {
@@ -437,10 +449,8 @@ impl CommandExecution {
 
     /// Asks the range that holds the keyspace scan's position for its next page.
     fn ask_for_page(&mut self, keyspace_scan: Box<KeyspaceScan>) -> ExecutionStep {
-        let sub_request = SubRequest {
-            lock_keys: vec![(keyspace_scan.at().clone(), false)],
-            command: keyspace_scan.page(),
-        };
+        let sub_request =
+            SubRequest::new([keyspace_scan.at().clone()], false, keyspace_scan.page());
         self.keyspace_scan = Some(keyspace_scan);
         ExecutionStep::More(vec![sub_request])
     }
@@ -464,8 +474,7 @@ impl CommandExecution {
         let write = !spec.is_readonly();
         let mut sub_requests = Vec::with_capacity(groups.len());
         for of in groups {
-            let lock_keys = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
-            let lock_keys = lock_keys.collect();
+            let lock_keys = self.lock_keys(&of, write);
             let args = gather.add(of);
             sub_requests.push(match merge {
                 ReplyMerge::Records => self.auxiliary_request(lock_keys, protocol, db, &args),
@@ -515,18 +524,13 @@ impl CommandExecution {
     }
 
     fn set_if_none(&mut self, replies: Vec<Bytes>, routes: &Routes) -> ExecutionStep {
-        if let Some(other) = replies
-            .into_iter()
-            .find(|reply| parse::int(reply) != Some(0))
-        {
-            return ExecutionStep::Reply(if parse::is_error(&other) {
-                other
-            } else {
-                reply::int(0)
-            });
+        match replies.into_iter().find(|it| parse::int(it) != Some(0)) {
+            Some(error) if parse::is_error(&error) => return ExecutionStep::Reply(error),
+            Some(_) => return ExecutionStep::Reply(reply::int(0)),
+            None => {}
         }
-        let groups = gather::group_all(routes, &self.keys);
-        let sub_requests = groups.iter().map(|(_, of)| self.pairs(of)).collect();
+        let groups = self.by_range(routes);
+        let sub_requests = groups.iter().map(|of| self.pairs(of)).collect();
         self.last(reply::int(1), sub_requests)
     }
 
@@ -667,9 +671,7 @@ impl CommandExecution {
         {
             return ExecutionStep::Reply(reply::int(0));
         }
-        let command = Bytes::from_static(self.spec.name.as_bytes());
-        let mut sub_requests =
-            vec![self.on(1, true, InternalCommand::Put.name(), &[value, command])];
+        let mut sub_requests = vec![self.put_value(1, value)];
         if !is(KeyTransfer::Copy) {
             let by = is(KeyTransfer::Move).then(|| Bytes::from_static(b"MOVE"));
             sub_requests.push(self.on(0, true, InternalCommand::Moved.name(), by.as_slice()));
@@ -789,10 +791,7 @@ impl CommandExecution {
             args.extend_from_slice(&this.args[last + 1..]);
             let command = encode_command(this.protocol, this.db, &args);
             let lock_keys = vec![(this.keys[found].clone(), true)];
-            this.then = |_, replies, _| {
-                let reply = replies.into_iter().next();
-                ExecutionStep::Reply(reply.unwrap_or_else(unreadable))
-            };
+            this.then = CommandExecution::pass_on;
             ExecutionStep::Last(vec![SubRequest { lock_keys, command }])
         };
         let each = (0..self.keys.len()).map(|key| self.on(key, false, name, &[]));
@@ -814,14 +813,9 @@ impl CommandExecution {
             args[at] = self.args[self.positions[sources[0] as usize]].clone();
             let at = Bytes::from(at.to_string());
             args.splice(..0, [InternalCommand::Make.arg(), at]);
-            let lock_keys = sources.iter().map(|i| self.keys[*i as usize].clone());
-            let lock_keys = lock_keys.map(|lock_key| (lock_key, false)).collect();
-            return ExecutionStep::More(vec![self.auxiliary_request(
-                lock_keys,
-                self.protocol,
-                self.db,
-                &args,
-            )]);
+            let lock_keys = self.lock_keys(&sources, false);
+            let make = self.auxiliary_request(lock_keys, self.protocol, self.db, &args);
+            return ExecutionStep::More(vec![make]);
         }
         self.then = |this, replies, _| match this.fetch(replies) {
             Ok(()) => this.store(),
@@ -875,15 +869,7 @@ impl CommandExecution {
         let sub_request = match stored {
             StoreEffect::Nothing => return ExecutionStep::Reply(answer),
             StoreEffect::Removed => self.on(destination, true, b"DEL", &[]),
-            StoreEffect::Value(value) => {
-                let command = Bytes::from_static(self.spec.name.as_bytes());
-                self.on(
-                    destination,
-                    true,
-                    InternalCommand::Put.name(),
-                    &[value, command],
-                )
-            }
+            StoreEffect::Value(value) => self.put_value(destination, value),
         };
         self.last(answer, vec![sub_request])
     }
@@ -922,11 +908,9 @@ impl CommandExecution {
         let sub_requests = gather::group_all(routes, &keys).into_iter().map(|(_, of)| {
             let pairs = of.iter().map(|i| &named[*i as usize]);
             let args = records::named_arguments(pairs);
-            let lock_keys = of.iter().map(|i| (keys[*i as usize].clone(), false));
-            SubRequest {
-                lock_keys: lock_keys.collect(),
-                command: encode_command(Protocol::Resp2, self.db, &args),
-            }
+            let lock_keys = of.iter().map(|i| keys[*i as usize].clone());
+            let command = encode_command(Protocol::Resp2, self.db, &args);
+            SubRequest::new(lock_keys, false, command)
         });
         let sub_requests = sub_requests.collect();
         self.then = CommandExecution::sorted;

@@ -21,7 +21,7 @@ pub(super) enum KeyUseTiming {
     Adds(CrossRangePlan),
 }
 
-/// Schedules the commands from `at` on, and advances `at` to the next [barrier](super::Execution::is_barrier).
+/// Schedules the commands from `at` on, and advances `at` to the next [barrier](super::execution::CommandExecution::is_barrier).
 pub(super) fn up_to_barrier(
     commands: &mut [TxnCommand],
     at: &mut usize,

@@ -1,8 +1,7 @@
 //! `XREAD` and `XREADGROUP` over streams in several ranges. See [`execution`](super::execution).
 
-use super::execution::{unreadable, CommandExecution, ExecutionStep};
+use super::execution::{first_error, unreadable, CommandExecution, ExecutionStep};
 use crate::reply as parse;
-use crate::session::jobs::gather;
 use bytes::Bytes;
 use rangekv_model_redis::answer::ReplyCategory;
 use rangekv_model_redis::codec::encode_command;
@@ -39,8 +38,7 @@ impl CommandExecution {
                     return ExecutionStep::Reply(error);
                 }
             }
-            let groups = gather::group_all(routes, &this.keys);
-            this.read_by_range(groups.into_iter().map(|(_, of)| of).collect())
+            this.read_by_range(this.by_range(routes))
         };
         let group = blocking_read::group_of(&self.args);
         let keys = 0..self.keys.len();
@@ -57,9 +55,8 @@ impl CommandExecution {
             let mut args = self.args[..self.positions[0]].to_vec();
             args.extend(of.iter().map(|i| self.args[at(i)].clone()));
             args.extend(of.iter().map(|i| self.args[at(i) + count].clone()));
-            let lock_keys = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
             SubRequest {
-                lock_keys: lock_keys.collect(),
+                lock_keys: self.lock_keys(of, write),
                 command: encode_command(self.protocol, self.db, &args),
             }
         };
@@ -70,8 +67,8 @@ impl CommandExecution {
     }
 
     fn streams_read(&mut self, replies: Vec<Bytes>, _: &Routes) -> ExecutionStep {
-        if let Some(error) = replies.iter().find(|reply| parse::is_error(reply)) {
-            return ExecutionStep::Reply(error.clone());
+        if let Some(error) = first_error(&replies) {
+            return ExecutionStep::Reply(error);
         }
         let parts = replies.iter().map(part);
         let Some(mut parts) = parts.collect::<Option<Vec<StreamEntries>>>() else {

@@ -152,6 +152,23 @@ struct LockWaiter<W> {
     behind: Bytes,
 }
 
+impl<W> LockWaiter<W> {
+    /// Without its request, and without lock keys.
+    fn new(who: LockRequester, now_ns: u64) -> Self {
+        LockWaiter {
+            request: None,
+            who,
+            is_slow: false,
+            was_suspended: false,
+            touched: AccessSet::default(),
+            since_ns: now_ns,
+            holder: None,
+            moved_ns: None,
+            behind: Bytes::new(),
+        }
+    }
+}
+
 /// A span that a transaction has scanned.
 #[derive(Debug)]
 struct SpanLock {
@@ -256,8 +273,8 @@ impl<W> LockTable<W> {
 
     /// Whether a transaction has reserved this lock key, to write it.
     pub fn is_reserved(&self, lock_key: &[u8]) -> bool {
-        let holders = self.lock_keys.get(lock_key).map(|state| &state.holders);
-        holders.is_some_and(|all| all.iter().any(|held| held.how == LockMode::Reserved))
+        let mut holders = self.holders(lock_key);
+        holders.any(|held| held.how == LockMode::Reserved)
     }
 
     fn find_obstacle(
@@ -296,14 +313,14 @@ impl<W> LockTable<W> {
         })
     }
 
+    fn holders(&self, lock_key: &[u8]) -> std::slice::Iter<'_, GrantedLock> {
+        let state = self.lock_keys.get(lock_key);
+        state.map(|it| it.holders.iter()).unwrap_or_default()
+    }
+
     /// The transactions that hold a lock key.
     pub fn attempts_at(&self, lock_key: &[u8]) -> impl Iterator<Item = Attempt> + '_ {
-        let holders = self
-            .lock_keys
-            .get(lock_key)
-            .into_iter()
-            .flat_map(|it| &it.holders);
-        holders.filter_map(|held| match held.by {
+        self.holders(lock_key).filter_map(|held| match held.by {
             LockHolder::Attempt(attempt) => Some(attempt),
             LockHolder::Evaluation(_) | LockHolder::Chunks(_) => None,
         })
@@ -322,16 +339,9 @@ impl<W> LockTable<W> {
             open.push((own, place));
             while let Some((lock_key, place)) = open.pop() {
                 let state = self.lock_keys.get(lock_key);
-                let closed = self
-                    .closed
-                    .iter()
-                    .filter(|it| it.has(lock_key))
-                    .map(|it| LockHolder::Attempt(it.by));
-                let mut holders = state
-                    .iter()
-                    .flat_map(|it| &it.holders)
-                    .map(|it| it.by)
-                    .chain(closed);
+                let closed = self.closed.iter().filter(|it| it.has(lock_key));
+                let closed = closed.map(|it| LockHolder::Attempt(it.by));
+                let mut holders = self.holders(lock_key).map(|it| it.by).chain(closed);
                 if let Some(holder) = holders.find(|it| is_wanted(*it)) {
                     return Some((own.clone(), holder));
                 }
@@ -343,13 +353,9 @@ impl<W> LockTable<W> {
                         {
                             return Some((own.clone(), LockHolder::Attempt(attempt)))
                         }
-                        LockRequester::Command if seen.insert(earlier) => open.extend(
-                            waiting
-                                .touched
-                                .lock_keys
-                                .keys()
-                                .map(|lock_key| (lock_key, *earlier)),
-                        ),
+                        LockRequester::Command if seen.insert(earlier) => {
+                            open.extend(waiting.touched.lock_keys.keys().map(|it| (it, *earlier)))
+                        }
                         LockRequester::Attempt(_) | LockRequester::Command => {}
                     }
                 }
@@ -418,17 +424,8 @@ impl<W> LockTable<W> {
             let state = self.lock_keys.entry(lock_key.clone()).or_default();
             state.queue.insert(place);
         }
-        let waiting = self.waiting.entry(place).or_insert_with(|| LockWaiter {
-            request: None,
-            who,
-            is_slow,
-            was_suspended: false,
-            touched: AccessSet::default(),
-            since_ns: now_ns,
-            holder: None,
-            moved_ns: None,
-            behind: Bytes::new(),
-        });
+        let waiting = self.waiting.entry(place);
+        let waiting = waiting.or_insert_with(|| LockWaiter::new(who, now_ns));
         waiting.request = Some(request);
         waiting.is_slow |= is_slow;
         for (lock_key, access) in touched.lock_keys {
@@ -448,14 +445,9 @@ impl<W> LockTable<W> {
         self.leave(place);
         let waiting = LockWaiter {
             request: Some(request),
-            who: LockRequester::Command,
-            is_slow: false,
             was_suspended: true,
-            touched: AccessSet::default(),
-            since_ns: now_ns,
-            holder: None,
-            moved_ns: None,
             behind: lock_key,
+            ..LockWaiter::new(LockRequester::Command, now_ns)
         };
         self.waiting.insert(place, waiting);
         place
@@ -723,10 +715,13 @@ impl<W> LockTable<W> {
                 old.push((place, lock_key));
             }
         }
-        let taken = old.into_iter();
-        taken
-            .filter_map(|(place, lock_key)| Some((self.leave(place)?, lock_key)))
-            .collect()
+        self.take_all(old)
+    }
+
+    /// Removes the requests at these places. Each keeps what comes with its place.
+    fn take_all<R>(&mut self, places: Vec<(u64, R)>) -> Vec<(W, R)> {
+        let take = |(place, with)| Some((self.leave(place)?, with));
+        places.into_iter().filter_map(take).collect()
     }
 
     /// Removes the commands that wait for a lock key of `holder`, and for which `reply` has one. Returns them with their replies.
@@ -736,27 +731,15 @@ impl<W> LockTable<W> {
         reply: impl Fn(&W) -> Option<R>,
     ) -> Vec<(W, R)> {
         let is_barred = |(lock_key, access): (&Bytes, &LockAccess)| {
-            let mut holders = self
-                .lock_keys
-                .get(lock_key)
-                .into_iter()
-                .flat_map(|it| &it.holders);
+            let mut holders = self.holders(lock_key);
             holders.any(|held| held.by == holder && !held.lets(LockRequester::Command, *access))
         };
         let answered = |(place, waiting): (&u64, &LockWaiter<W>)| {
             let reply = reply(waiting.request.as_ref()?)?;
-            waiting
-                .touched
-                .lock_keys
-                .iter()
-                .any(is_barred)
-                .then_some((*place, reply))
+            let mut lock_keys = waiting.touched.lock_keys.iter();
+            lock_keys.any(is_barred).then_some((*place, reply))
         };
-        let all: Vec<(u64, R)> = self.waiting.iter().filter_map(answered).collect();
-        let taken = all.into_iter();
-        taken
-            .filter_map(|(place, reply)| Some((self.leave(place)?, reply)))
-            .collect()
+        self.take_all(self.waiting.iter().filter_map(answered).collect())
     }
 
     /// Removes the waiting requests of a transaction.

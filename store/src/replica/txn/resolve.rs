@@ -65,26 +65,19 @@ impl Replica {
         let lead = self.lead.as_mut().expect("only a leader resolves");
         let with_anchor = lock_keys.is_empty();
         // A split-off lock key may outlive the record at its anchor, if the transaction is aborted.
-        let knows = |participant: &&super::Participant| {
-            !(with_anchor && votes.is_some()) || participant.anchor.is_some()
-        };
+        let knows =
+            |it: &&super::Participant| !(with_anchor && votes.is_some()) || it.anchor.is_some();
+        let elsewhere = lock_keys.iter().filter(|it| !descriptor.contains(it));
+        let elsewhere: Vec<Bytes> = elsewhere.cloned().collect();
         let Some(participant) = lead.txns.participants.get(&id).filter(knows) else {
-            let remote_lock_keys = lock_keys
-                .into_iter()
-                .filter(|lock_key| !descriptor.contains(lock_key));
-            let remote_lock_keys = done(remote_lock_keys.collect());
-            return self.answer(ctx, waiter, remote_lock_keys);
+            return self.answer(ctx, waiter, done(elsewhere));
         };
         if participant.is_busy {
             return self.answer_now(ctx, waiter, known(Known::Later));
         }
         let remote_lock_keys: Vec<Bytes> = match &participant.anchor {
             Some(anchor) if with_anchor => anchor.remote_lock_keys.clone(),
-            _ => lock_keys
-                .iter()
-                .filter(|lock_key| !descriptor.contains(lock_key))
-                .cloned()
-                .collect(),
+            _ => elsewhere,
         };
         let named = std::collections::BTreeSet::from_iter(&lock_keys);
         let all = participant
@@ -123,18 +116,10 @@ impl Replica {
         if is_large {
             let limits = WriteLimits::of(ctx.config);
             let chunks = WriteChunks::of_locks(&writes, values, limits);
-            let participant = lead
-                .txns
-                .participants
-                .get_mut(&resolving.id)
-                .expect("just seen");
-            participant.is_busy = true;
-            return self.write_in_chunks(
-                waiter,
-                reply,
-                chunks,
-                LargeWritePurpose::Resolve(resolving),
-            );
+            let participant = lead.txns.participants.get_mut(&resolving.id);
+            participant.expect("just seen").is_busy = true;
+            let purpose = LargeWritePurpose::Resolve(resolving);
+            return self.write_in_chunks(waiter, reply, chunks, purpose);
         }
         for key in values {
             writes.extend(locks::writes(&locks::read(&view, &key).writes));
@@ -184,7 +169,6 @@ impl Replica {
             LockHolder::Attempt(id.0),
             locked.iter().map(|(lock_key, _)| lock_key),
         );
-        let mut told = None;
         let Some(participant) = lead.txns.participants.get_mut(&id) else {
             return;
         };
@@ -193,9 +177,7 @@ impl Replica {
             with_anchor && decide(votes, *needs) == Some(true)
         });
         let notes: Vec<u8> = notes.flat_map(|(_, notes)| notes).collect();
-        if let Some(notices) = ctx.notices.filter(|_| !notes.is_empty()) {
-            told = Some((notices.sink(), Bytes::from(notes)));
-        }
+
         let mut ended = locked.iter().peekable();
         participant
             .locked
@@ -223,9 +205,9 @@ impl Replica {
         if participant.anchor.is_none() && participant.locked.is_empty() {
             lead.txns.participants.remove(&id);
         }
-        match (told, index) {
-            (Some((sink, notes)), Some(index)) => self.tell_at(index, sink, notes),
-            (Some((sink, notes)), None) => sink.complete(NOTES, Ok(notes)),
+        match (ctx.notices.filter(|_| !notes.is_empty()), index) {
+            (Some(notices), Some(index)) => self.tell_at(index, notices.sink(), notes.into()),
+            (Some(notices), None) => notices.sink().complete(NOTES, Ok(notes.into())),
             (None, _) => {}
         }
     }

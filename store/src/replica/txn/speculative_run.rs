@@ -74,17 +74,9 @@ impl ParticipantTask {
         let (mut refused, mut written, mut reply_bytes) = (Vec::new(), Writes::new(), 0);
         let counted = Txn::new(view);
         for (index, command) in (0..).zip(&self.commands) {
-            let context = Context {
-                now_ms,
-                seed: context
-                    .seed
-                    .wrapping_add(SEED_STEP.wrapping_mul(outcome.seeds)),
-                ..*context
-            };
-            let (own, watches) = (
-                LayeredView::new(&all, &touching),
-                AttemptWatches(watches, &all),
-            );
+            let context = outcome.next_context(context);
+            let own = LayeredView::new(&all, &touching);
+            let watches = AttemptWatches(watches, &all);
             let mut txn = Txn::new(&own)
                 .with_steps(steps_max - outcome.steps)
                 .with_disk_space(self.has_disk_space)
@@ -98,10 +90,8 @@ impl ParticipantTask {
                     format!("the replies to a speculative run exceed {REPLIES_BYTES_MAX} bytes");
                 return ParticipantOutcome::of(ParticipantChange::Impossible(why), now_ms);
             }
-            outcome.replies.push(reply);
-            outcome.seeds += u64::from(txn.seeds());
+            outcome.add(reply, &txn);
             outcome.steps = steps_max - txn.steps_left();
-            outcome.author = outcome.author.max(txn.author());
             counted.count(txn.lookups());
             refused.extend(txn.is_refused().then_some(index));
             let effect = if txn.is_refused() || speculative_run.dry.binary_search(&index).is_ok() {
@@ -131,6 +121,22 @@ impl ParticipantTask {
 }
 
 impl ParticipantOutcome {
+    /// The context of the next command: the attempt's time, and a seed that no earlier command has taken.
+    pub(super) fn next_context<'a>(&self, first: &Context<'a>) -> Context<'a> {
+        Context {
+            now_ms: self.now_ms,
+            seed: first.seed.wrapping_add(SEED_STEP.wrapping_mul(self.seeds)),
+            ..*first
+        }
+    }
+
+    /// Takes in a command that `txn` has evaluated.
+    pub(super) fn add(&mut self, reply: Bytes, txn: &Txn<'_>) {
+        self.replies.push(reply);
+        self.seeds += u64::from(txn.seeds());
+        self.author = self.author.max(txn.author());
+    }
+
     /// Of no commands.
     pub(super) fn of(change: ParticipantChange, now_ms: u64) -> ParticipantOutcome {
         ParticipantOutcome {

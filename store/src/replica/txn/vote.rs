@@ -219,16 +219,12 @@ impl ParticipantTask {
             .with_steps(steps_max)
             .with_disk_space(self.has_disk_space)
             .with_subscriptions(self.subscriptions);
-        let mut replies = Vec::with_capacity(self.commands.len());
-        let (mut seeds, mut watched, mut author) = (0, Vec::new(), 0u64);
-        let (mut notes, mut reply_bytes) = (CommandNotes::new(), 0);
+        let mut outcome = ParticipantOutcome::of(ParticipantChange::Refused, now_ms);
+        outcome.replies.reserve_exact(self.commands.len());
+        let mut reply_bytes = 0;
         let mut needs = self.prepare.iter().flat_map(|it| &it.needs).copied();
         for (earlier, command) in (self.earlier..).zip(&self.commands) {
-            let context = Context {
-                now_ms,
-                seed: context.seed.wrapping_add(SEED_STEP.wrapping_mul(seeds)),
-                ..*context
-            };
+            let context = outcome.next_context(context);
             let mut txn = all.nested().with_watches(watches).with_micros(earlier);
             let reply = model.evaluate(&context, command, &mut txn);
             reply_bytes += reply.len();
@@ -236,47 +232,31 @@ impl ParticipantTask {
                 let why = format!("the replies to a group exceed {REPLIES_BYTES_MAX} bytes");
                 return ParticipantOutcome::of(ParticipantChange::Impossible(why), now_ms);
             }
-            replies.push(reply);
+            outcome.add(reply, &txn);
             let noted = (needs.next().unwrap_or(0), txn.take_notes());
-            notes.extend(Some(noted).filter(|(_, noted)| !noted.is_empty()));
-            seeds += u64::from(txn.seeds());
-            watched.append(&mut txn.take_watched());
-            author = author.max(txn.author());
+            if !noted.1.is_empty() {
+                outcome.notes.push(noted);
+            }
+            outcome.watched.append(&mut txn.take_watched());
             let done = txn.into_done();
             all.take_over(done);
             if all.is_refused() {
                 break;
             }
         }
-        let (is_refused, lookups) = (all.is_refused(), all.lookups());
-        let steps = steps_max - all.steps_left();
+        let is_refused = all.is_refused();
+        (outcome.lookups, outcome.steps) = (all.lookups(), steps_max - all.steps_left());
         let writes = all.into_writes();
-        let mut touched = touching.into_touched(&writes);
-        if let Some(prepare) = self
-            .prepare
-            .as_ref()
-            .filter(|it| !it.idempotency_records.is_empty())
-        {
+        outcome.touched = touching.into_touched(&writes);
+        let prepare = self.prepare.as_ref();
+        if let Some(batch) = prepare.filter(|it| !it.idempotency_records.is_empty()) {
             // It is locked, although no member may have used it.
-            touched.add(prepare.anchor.clone(), LockAccess::Read);
+            outcome.touched.add(batch.anchor.clone(), LockAccess::Read);
         }
-        let change = if is_refused {
-            ParticipantChange::Refused
-        } else {
-            self.change(context, writes, (&touched, &replies), model, limits)
-        };
-        ParticipantOutcome {
-            replies,
-            touched,
-            watched,
-            lookups,
-            steps,
-            seeds,
-            notes,
-            author,
-            now_ms,
-            change,
+        if !is_refused {
+            outcome.change = self.change(context, writes, &outcome, model, limits);
         }
+        outcome
     }
 
     /// What a [`run`](Self::run) has done, for the lists of hot keys.
@@ -299,10 +279,11 @@ impl ParticipantTask {
         &self,
         context: &Context<'_>,
         writes: Writes,
-        (touched, replies): (&AccessSet, &[Bytes]),
+        outcome: &ParticipantOutcome,
         model: &dyn Evaluator,
         limits: WriteLimits,
     ) -> ParticipantChange {
+        let (touched, replies) = (&outcome.touched, &outcome.replies[..]);
         let mut lock_keys = touched.lock_keys.clone();
         for (lock_key, access) in self.prepare.iter().flat_map(|_| &*self.before.lock_keys) {
             let known = lock_keys.entry(lock_key.clone()).or_insert(*access);
@@ -421,12 +402,7 @@ impl Replica {
             let why = format!("no evaluator {} in this version", evaluator.0);
             return self.refuse(waiter, Refusal::Invalid, RequestError::Invalid(why));
         };
-        let may_grow = || {
-            commands
-                .commands
-                .iter()
-                .any(|command| model.may_grow(command))
-        };
+        let may_grow = || commands.commands.iter().any(|it| model.may_grow(it));
         if let Some((reason, error)) = self.overload(ctx, may_grow) {
             self.drop_steps(attempt);
             return self.refuse(waiter, reason, error);
@@ -463,11 +439,8 @@ impl Replica {
         step: &mut Step,
     ) -> Option<Waiter> {
         let lead = self.lead.as_mut().expect("only a leader votes");
-        let (who, place, now_ns) = (
-            LockRequester::Attempt(attempt),
-            waiter.place,
-            ctx.now.mono_ns,
-        );
+        let (who, place) = (LockRequester::Attempt(attempt), waiter.place);
+        let now_ns = ctx.now.mono_ns;
         if step.reserve.is_empty() {
             if step.wait {
                 lead.table.note_progress(attempt, now_ns);
@@ -546,15 +519,9 @@ impl Replica {
         ctx.metrics.commands.add(task.commands.len() as u64);
         ctx.metrics.lookups.count(outcome.lookups);
         self.cell.transactions.message(outcome.steps);
-        let ParticipantTask {
-            attempt,
-            prepare,
-            before,
-            ..
-        } = task;
-        let count = before.count;
+        let (attempt, prepare, count) = (task.attempt, task.prepare, task.before.count);
         // The workspace has the same writes, and may have to change them.
-        drop(before);
+        drop(task.before);
         let lead = self.lead.as_mut().expect("only a leader votes");
         if lead.txns.fences.has(attempt) {
             return self.gone(ctx, waiter, attempt, "it was refused meanwhile".into());
@@ -890,14 +857,12 @@ impl LeaderState {
 fn wanted(reserve: Vec<Reserve>) -> AccessSet {
     let mut wanted = AccessSet::default();
     for Reserve { lock_key, write } in reserve {
-        wanted.add(
-            lock_key,
-            if write {
-                LockAccess::Write
-            } else {
-                LockAccess::Read
-            },
-        );
+        let access = if write {
+            LockAccess::Write
+        } else {
+            LockAccess::Read
+        };
+        wanted.add(lock_key, access);
     }
     wanted
 }

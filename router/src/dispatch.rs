@@ -59,7 +59,7 @@ pub struct Dispatcher {
     sink: Arc<dyn ReplySink>,
     policy: RetryPolicy,
     routes: RouteSnapshot,
-    request_streams: HashMap<RangeId, RequestStream, BuildHasherDefault<IdHasher>>,
+    streams: HashMap<RangeId, RequestStream, BuildHasherDefault<IdHasher>>,
     /// Request streams with refused calls, or with writes whose outcome is being found out.
     recovering: usize,
     /// Generation of the routes under which all request streams were made, or with which they were found to
@@ -97,7 +97,7 @@ impl Dispatcher {
             policy,
             streams_generation: routes.generation,
             routes,
-            request_streams: HashMap::default(),
+            streams: HashMap::default(),
             recovering: 0,
             unrouted: Vec::new(),
             unrouted_at_ms: 0,
@@ -142,10 +142,7 @@ impl Dispatcher {
 
     /// Ends the trace of a command, and returns what was noted if it was traced.
     pub fn end_trace(&mut self, command: u64) -> Option<PendingTrace> {
-        let at = self
-            .traced
-            .iter()
-            .position(|open| open.command == command)?;
+        let at = self.traced.iter().position(|it| it.command == command)?;
         Some(self.traced.swap_remove(at))
     }
 
@@ -169,7 +166,7 @@ impl Dispatcher {
 
     /// Whether all calls are answered.
     pub fn is_idle(&self) -> bool {
-        self.request_streams.is_empty() && self.unrouted.is_empty()
+        self.streams.is_empty() && self.unrouted.is_empty()
     }
 
     /// Whether a new call over `route` may start now without overtaking an earlier one. `None`
@@ -178,7 +175,7 @@ impl Dispatcher {
         if !self.unrouted.is_empty() {
             return false;
         }
-        if self.request_streams.is_empty() {
+        if self.streams.is_empty() {
             self.streams_generation = self.routes.generation;
             return true;
         }
@@ -189,34 +186,35 @@ impl Dispatcher {
             }
             // The routes have changed. Most often only a leader is new, and all bounds still hold.
             let cache = &self.routes.cache;
-            if self.request_streams.values().all(|request_stream| {
-                request_stream.agrees(cache.lookup(&request_stream.start()[..]))
-            }) {
+            let is_current = |stream: &RequestStream| {
+                let route = cache.lookup(&stream.route.range.start);
+                route.is_some_and(|route| stream.same_bounds(route))
+            };
+            if self.streams.values().all(is_current) {
                 self.streams_generation = self.routes.generation;
                 return true;
             }
         }
         let descriptor = &route.range;
-        self.request_streams.values().all(|request_stream| {
-            !request_stream.route.range.overlaps(descriptor)
-                || (!request_stream.is_recovering() && request_stream.same_bounds(route))
+        self.streams.values().all(|stream| {
+            !stream.route.range.overlaps(descriptor)
+                || (!stream.is_recovering() && stream.same_bounds(route))
         })
     }
 
     /// Whether no call is unanswered that may have a key in this range. `None` stands for a range that is not known.
     pub fn is_clear(&self, range: Option<&RangeDescriptor>) -> bool {
-        let overlaps = |request_stream: &RequestStream| {
-            range.is_none_or(|range| request_stream.route.range.overlaps(range))
-        };
-        self.unrouted.is_empty() && !self.request_streams.values().any(overlaps)
+        let overlaps =
+            |stream: &RequestStream| range.is_none_or(|range| stream.route.range.overlaps(range));
+        self.unrouted.is_empty() && !self.streams.values().any(overlaps)
     }
 
     /// Whether all unanswered calls went over this route.
     pub fn are_all_over(&self, route: Option<&Route>) -> bool {
-        let is_over = |request_stream: &RequestStream| {
-            route.is_some_and(|route| request_stream.route.range.id == route.range.id)
+        let is_over = |stream: &RequestStream| {
+            route.is_some_and(|route| stream.route.range.id == route.range.id)
         };
-        self.unrouted.is_empty() && self.request_streams.values().all(is_over)
+        self.unrouted.is_empty() && self.streams.values().all(is_over)
     }
 
     /// Adds the calls that a traced command has made past the dispatcher.
@@ -249,20 +247,20 @@ impl Dispatcher {
         };
         let range = route.range.id;
         let version = route.range.epoch.version;
-        let request_stream = match self.request_streams.get_mut(&range) {
+        let stream = match self.streams.get_mut(&range) {
             // Only a call that starts over meets such request streams. Its keys may lie outside this one's bounds, where later calls
             // would not see it (streams-cover-their-keys).
-            Some(request_stream) if !request_stream.same_bounds(&route) => {
+            Some(stream) if !stream.same_bounds(&route) => {
                 self.hold_unrouted(call, now_ms, stores);
                 return None;
             }
-            Some(request_stream) if request_stream.is_recovering() => {
+            Some(stream) if stream.is_recovering() => {
                 call.attempts.token = self.first_token + self.in_flight.len() as u64;
                 self.in_flight.push_back(None);
-                request_stream.refused.push(call);
+                stream.refused.push(call);
                 return None;
             }
-            Some(request_stream) => request_stream,
+            Some(stream) => stream,
             None => {
                 let (store, term) = target(&route, &call, stores.local());
                 if call.read_only && store == stores.local() {
@@ -272,7 +270,7 @@ impl Dispatcher {
                         return reply;
                     }
                 }
-                self.request_streams.entry(range).or_insert(RequestStream {
+                self.streams.entry(range).or_insert(RequestStream {
                     route,
                     store,
                     term,
@@ -284,12 +282,12 @@ impl Dispatcher {
                 })
             }
         };
-        let (store, term) = (request_stream.store, request_stream.term);
-        let is_first = request_stream.in_flight == 0;
+        let (store, term) = (stream.store, stream.term);
+        let is_first = stream.in_flight == 0;
         let tag = self
             .connection
             .map(|name| RequestStreamTag::new(name, is_first));
-        request_stream.in_flight += 1;
+        stream.in_flight += 1;
         let mark = note(&mut self.traced, call.id.command, range, store);
         let token = self.first_token + self.in_flight.len() as u64;
         let attempts = &mut call.attempts;
@@ -468,19 +466,14 @@ impl Dispatcher {
     fn give_up_expired(&mut self, now_ms: u64, outcomes: &mut Vec<CallOutcome>) {
         let mut expired = Vec::new();
         let is_due = |call: &mut RangeCall| call.expiry_ms() <= now_ms;
-        for request_stream in self
-            .request_streams
-            .values_mut()
-            .filter(|request_stream| !request_stream.refused.is_empty())
-        {
-            expired.extend(request_stream.refused.extract_if(.., is_due));
-            if !request_stream.is_recovering() {
+        for stream in self.streams.values_mut().filter(|it| it.has_refused()) {
+            expired.extend(stream.refused.extract_if(.., is_due));
+            if !stream.is_recovering() {
                 self.recovering -= 1;
             }
         }
         if !expired.is_empty() {
-            self.request_streams
-                .retain(|_, request_stream| !request_stream.is_empty());
+            self.streams.retain(|_, stream| !stream.is_empty());
         }
         expired.extend(self.unrouted.extract_if(.., is_due));
         // Request streams are in a hash table; the order of the outcomes must not depend on it.
@@ -496,10 +489,7 @@ impl Dispatcher {
         now_ms: u64,
         outcomes: &mut Vec<CallOutcome>,
     ) -> Option<Vec<RangeCall>> {
-        if !self.unrouted.is_empty()
-            && self.request_streams.is_empty()
-            && self.unrouted_at_ms <= now_ms
-        {
+        if !self.unrouted.is_empty() && self.streams.is_empty() && self.unrouted_at_ms <= now_ms {
             // A process that has stood still hears responses before its timers. What has expired would be due for ever.
             self.give_up_expired(now_ms, outcomes);
             self.shared.refresh(&mut self.routes);
@@ -509,25 +499,17 @@ impl Dispatcher {
         if self.recovering == 0 {
             return None;
         }
-        let due = |request_stream: &RequestStream| {
-            request_stream.in_flight == 0
-                && !request_stream.refused.is_empty()
-                && request_stream.retry_at_ms <= now_ms
+        let due = |stream: &RequestStream| {
+            stream.in_flight == 0 && stream.has_refused() && stream.retry_at_ms <= now_ms
         };
-        let range = self
-            .request_streams
-            .iter()
-            .filter(|(_, request_stream)| due(request_stream))
-            .map(|(id, _)| *id)
-            .min()?;
-        let mut request_stream = self.request_streams.remove(&range)?;
+        let due_streams = self.streams.iter().filter(|(_, stream)| due(stream));
+        let range = due_streams.map(|(id, _)| *id).min()?;
+        let mut stream = self.streams.remove(&range)?;
         self.recovering -= 1;
         self.shared.refresh(&mut self.routes);
-        request_stream.refused.sort_by_key(|call| call.id);
-        for call in request_stream
-            .refused
-            .extract_if(.., |call| call.attempts.token < request_stream.accepted)
-        {
+        stream.refused.sort_by_key(|call| call.id);
+        let is_overtaken = |call: &mut RangeCall| call.attempts.token < stream.accepted;
+        for call in stream.refused.extract_if(.., is_overtaken) {
             let error = match &call.attempts.why {
                 Some(RequestError::Busy { reason, .. }) => RouterError::Busy(reason.clone()),
                 why => RouterError::Unavailable(format!(
@@ -537,45 +519,35 @@ impl Dispatcher {
             };
             outcomes.push(CallOutcome::failed(call.id, error));
         }
-        for call in &mut request_stream.refused {
+        for call in &mut stream.refused {
             if std::mem::take(&mut call.attempts.is_held_back) {
                 call.deadline_ms = call.deadline_ms.max(now_ms + self.policy.at_work_ms);
             }
-            if request_stream.accepted > 0 {
+            if stream.accepted > 0 {
                 call.attempts.backpressure = Backpressure::default();
             }
         }
-        Some(request_stream.refused)
+        Some(stream.refused)
     }
 
     /// When [`on_timer`](Self::on_timer) or [`take_due`](Self::take_due) has something to do.
     pub fn next_timer(&self) -> Option<u64> {
         let mut next = self.expiry_ms;
         if self.recovering > 0 {
-            for request_stream in self
-                .request_streams
-                .values()
-                .filter(|request_stream| !request_stream.refused.is_empty())
-            {
-                if request_stream.in_flight == 0 {
-                    next = next.min(request_stream.retry_at_ms);
+            for stream in self.streams.values().filter(|it| it.has_refused()) {
+                if stream.in_flight == 0 {
+                    next = next.min(stream.retry_at_ms);
                 }
-                next = request_stream
-                    .refused
-                    .iter()
-                    .map(RangeCall::expiry_ms)
-                    .fold(next, u64::min);
+                let expiries = stream.refused.iter().map(RangeCall::expiry_ms);
+                next = expiries.fold(next, u64::min);
             }
         }
         if !self.unrouted.is_empty() {
-            if self.request_streams.is_empty() {
+            if self.streams.is_empty() {
                 next = next.min(self.unrouted_at_ms);
             }
-            next = self
-                .unrouted
-                .iter()
-                .map(|call| call.deadline_ms)
-                .fold(next, u64::min);
+            let deadlines = self.unrouted.iter().map(|call| call.deadline_ms);
+            next = deadlines.fold(next, u64::min);
         }
         (next != u64::MAX).then_some(next)
     }
@@ -615,19 +587,13 @@ impl Dispatcher {
         {
             stores.want_route(&call.key);
         }
-        match call
-            .attempts
-            .backpressure
-            .pause_ms(&self.policy, &error, now_ms)
-        {
+        let attempts = &mut call.attempts;
+        match attempts.backpressure.pause_ms(&self.policy, &error, now_ms) {
             Some(Ok(pause_ms)) => {
-                let attempts = &mut call.attempts;
                 (attempts.tries, attempts.another, attempts.is_held_back) =
                     (attempts.tries - 1, false, true);
-                let extra_ms = self
-                    .request_streams
-                    .get(&asked.range)
-                    .map_or(0, RequestStream::extra_pause_ms);
+                let stream = self.streams.get(&asked.range);
+                let extra_ms = stream.map_or(0, RequestStream::extra_pause_ms);
                 return self.start_over(call, error, now_ms + pause_ms + extra_ms);
             }
             Some(Err(error)) => return Some(self.end(call, Err(error))),
@@ -646,10 +612,8 @@ impl Dispatcher {
             asked,
             routes_changed: routes_changed || moved_on,
         };
-        match self
-            .policy
-            .next(&error, &attempt, &mut call.attempts.at_once)
-        {
+        let at_once = &mut call.attempts.at_once;
+        match self.policy.next(&error, &attempt, at_once) {
             RetryAction::GiveUp(error) => Some(self.end(call, Err(error))),
             RetryAction::RetryAt { when_ms, ask } => {
                 call.attempts.another = ask == RetryDestination::Another;
@@ -667,20 +631,19 @@ impl Dispatcher {
     ) -> Option<CallOutcome> {
         call.attempts.why = Some(why);
         let range = call.attempts.last.map(|asked| asked.range);
-        let Some(request_stream) = range.and_then(|range| self.request_streams.get_mut(&range))
-        else {
+        let Some(stream) = range.and_then(|range| self.streams.get_mut(&range)) else {
             return Some(CallOutcome::failed(call.id, call.gave_up()));
         };
-        request_stream.in_flight -= 1;
-        request_stream.retry_at_ms = if request_stream.refused.is_empty() {
+        stream.in_flight -= 1;
+        stream.retry_at_ms = if stream.refused.is_empty() {
             when_ms
         } else {
-            request_stream.retry_at_ms.max(when_ms)
+            stream.retry_at_ms.max(when_ms)
         };
-        if !request_stream.is_recovering() {
+        if !stream.is_recovering() {
             self.recovering += 1;
         }
-        request_stream.refused.push(call);
+        stream.refused.push(call);
         None
     }
 
@@ -688,18 +651,15 @@ impl Dispatcher {
     fn end(&mut self, call: RangeCall, result: Result<Bytes, RouterError>) -> CallOutcome {
         let mut range_end = Bytes::new();
         if let Some(asked) = call.attempts.last {
-            if let Some(request_stream) = self.request_streams.get_mut(&asked.range) {
-                range_end = request_stream.route.range.end.clone();
-                request_stream.in_flight -= 1;
-                if result
-                    .as_ref()
-                    .err()
-                    .is_none_or(RouterError::may_have_effect)
-                {
-                    request_stream.accepted = request_stream.accepted.max(call.attempts.token);
+            if let Some(stream) = self.streams.get_mut(&asked.range) {
+                range_end = stream.route.range.end.clone();
+                stream.in_flight -= 1;
+                let error = result.as_ref().err();
+                if error.is_none_or(RouterError::may_have_effect) {
+                    stream.accepted = stream.accepted.max(call.attempts.token);
                 }
-                if request_stream.is_empty() {
-                    self.request_streams.remove(&asked.range);
+                if stream.is_empty() {
+                    self.streams.remove(&asked.range);
                 }
             }
         }
@@ -747,28 +707,19 @@ impl Dispatcher {
     /// Panics unless request streams, calls and counts agree.
     pub fn check_invariants(&self) {
         let in_flight = self.in_flight.iter().flatten().count();
-        let by_stream: usize = self
-            .request_streams
-            .values()
-            .map(|request_stream| request_stream.in_flight)
-            .sum();
+        let streams = || self.streams.values();
+        let by_stream: usize = streams().map(|stream| stream.in_flight).sum();
         assert_eq!(
             in_flight, by_stream,
             "calls in flight, and in request streams"
         );
-        let recovering = self
-            .request_streams
-            .values()
-            .filter(|request_stream| request_stream.is_recovering())
-            .count();
+        let recovering = streams().filter(|stream| stream.is_recovering()).count();
         assert_eq!(
             recovering, self.recovering,
             "request streams with refused calls"
         );
         assert!(
-            self.request_streams
-                .values()
-                .all(|request_stream| !request_stream.is_empty()),
+            streams().all(|stream| !stream.is_empty()),
             "an empty request stream is left"
         );
     }
@@ -776,9 +727,6 @@ impl Dispatcher {
 
 /// Notes that a call of `command` goes to `store`. Returns the mark that its request carries.
 fn note(traced: &mut [PendingTrace], command: u64, range: RangeId, store: StoreId) -> TraceMark {
-    if traced.is_empty() {
-        return TraceMark::NONE;
-    }
     match traced.iter_mut().find(|open| open.command == command) {
         Some(open) => {
             open.asked.note(range, store);

@@ -40,14 +40,11 @@ impl Dispatcher {
             BTreeSet::from_iter(calls.filter(|call| has(call)).filter_map(range_of))
         };
         let ranges = &ranges_with(is_meant) - &ranges_with(|call| !call.read_only);
-        for (range, request_stream) in ranges
-            .iter()
-            .filter_map(|it| self.request_streams.get_key_value(it))
-        {
+        for stream in ranges.iter().filter_map(|range| self.streams.get(range)) {
             let request = Request {
-                range: *range,
-                version: request_stream.route.range.epoch.version,
-                term: request_stream.term,
+                range: stream.route.range.id,
+                version: stream.route.range.epoch.version,
+                term: stream.term,
                 mark: TraceMark::NONE,
                 request_stream: RequestStreamTag::new(name, true),
                 body: RequestBody::Command {
@@ -56,16 +53,13 @@ impl Dispatcher {
                     command: Bytes::new(),
                 },
             };
-            stores.send(request_stream.store, request, &self.sink, NO_TOKEN);
+            stores.send(stream.store, request, &self.sink, NO_TOKEN);
         }
         let ends = |call: &mut RangeCall| range_of(call).is_some_and(|it| ranges.contains(&it));
         let calls = Vec::from_iter(self.in_flight.iter_mut().filter_map(|it| it.take_if(ends)));
         self.trim();
         let error = RouterError::Invalid("the client has closed its connection".into());
-        Vec::from_iter(
-            calls
-                .into_iter()
-                .map(|call| self.end(call, Err(error.clone()))),
-        )
+        let end = |call| self.end(call, Err(error.clone()));
+        calls.into_iter().map(end).collect()
     }
 }

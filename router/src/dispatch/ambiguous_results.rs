@@ -25,10 +25,8 @@ impl Dispatcher {
         error: RequestError,
         now_ms: u64,
     ) -> Option<(RangeCall, RequestError)> {
-        let (RequestError::OutcomeUnknown(why), false) = (&error, call.read_only) else {
-            return Some((call, error));
-        };
-        let Some(sent) = call.attempts.last else {
+        let sent_write = call.attempts.last.filter(|_| !call.read_only);
+        let (RequestError::OutcomeUnknown(why), Some(sent)) = (&error, sent_write) else {
             return Some((call, error));
         };
         // No store ever leads in that term, so nothing was proposed.
@@ -43,28 +41,23 @@ impl Dispatcher {
             names.all().note_unknown();
             return Some((call, error));
         }
-        let Some(request_stream) = self.request_streams.get_mut(&sent.range) else {
+        let Some(stream) = self.streams.get_mut(&sent.range) else {
             return Some((call, error));
         };
         let ambiguous_result =
-            AmbiguousResult::new(names.all(), id, sent, sent_ms, &request_stream.route, why);
+            AmbiguousResult::new(names.all(), id, sent, sent_ms, &stream.route, why);
         call.attempts.ambiguous_result = Some(Box::new(ambiguous_result));
-        if !request_stream.is_recovering() {
+        if !stream.is_recovering() {
             self.recovering += 1;
         }
-        request_stream.ambiguous_results += 1;
+        stream.ambiguous_results += 1;
         self.ask(call, now_ms);
         None
     }
 
     /// Asks the next replica.
     fn ask(&mut self, mut call: RangeCall, now_ms: u64) {
-        let ambiguous_result = call
-            .attempts
-            .ambiguous_result
-            .as_mut()
-            .expect("its outcome is unknown");
-        let (store, request, until_ms) = ambiguous_result.ask(&self.routes.cache, now_ms);
+        let (store, request, until_ms) = call.ambiguous().ask(&self.routes.cache, now_ms);
         let token = self.keep(call, until_ms);
         self.push(store, request, token);
     }
@@ -79,13 +72,12 @@ impl Dispatcher {
     }
 
     /// A question was not answered, or the next one is due.
-    pub(super) fn ask_again(&mut self, call: RangeCall, now_ms: u64) -> Option<CallOutcome> {
+    pub(super) fn ask_again(&mut self, mut call: RangeCall, now_ms: u64) -> Option<CallOutcome> {
         if now_ms < call.deadline_ms {
             self.ask(call, now_ms);
             return None;
         }
-        let ambiguous_result = call.attempts.ambiguous_result.as_ref();
-        let why = ambiguous_result.expect("its outcome is unknown").end();
+        let why = call.ambiguous().end();
         self.end_ambiguous_result(call, Err(RouterError::OutcomeUnknown(why)))
     }
 
@@ -96,11 +88,7 @@ impl Dispatcher {
         answer: &Response,
         now_ms: u64,
     ) -> Option<CallOutcome> {
-        let ambiguous_result = call
-            .attempts
-            .ambiguous_result
-            .as_mut()
-            .expect("its outcome is unknown");
+        let ambiguous_result = call.ambiguous();
         let routes_changed = match (answer, ambiguous_result.asked()) {
             (Err(error), Some(asked)) => self.shared.on_error(&asked, error),
             _ => false,
@@ -157,9 +145,9 @@ impl Dispatcher {
     fn forget_ambiguous_result(&mut self, call: &mut RangeCall) {
         call.attempts.ambiguous_result = None;
         let range = call.attempts.last.map(|sent| sent.range);
-        if let Some(request_stream) = range.and_then(|range| self.request_streams.get_mut(&range)) {
-            request_stream.ambiguous_results -= 1;
-            if !request_stream.is_recovering() {
+        if let Some(stream) = range.and_then(|range| self.streams.get_mut(&range)) {
+            stream.ambiguous_results -= 1;
+            if !stream.is_recovering() {
                 self.recovering -= 1;
             }
         }

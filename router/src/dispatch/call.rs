@@ -57,7 +57,7 @@ pub(super) struct CallAttempts {
     pub is_extended: bool,
     /// How often leaders have said that they are at work, in all tries.
     pub times_at_work: u8,
-    /// See [`Policy::losses_max`](crate::retry::Policy::losses_max).
+    /// See [`RetryPolicy::losses_max`](crate::retry::RetryPolicy::losses_max).
     pub losses: u32,
     pub backpressure: Backpressure,
     /// It waits for its next try because of that.
@@ -78,7 +78,6 @@ impl RangeCall {
         command: Bytes,
         deadline_ms: u64,
     ) -> Self {
-        let attempts = CallAttempts::default();
         RangeCall {
             id,
             key,
@@ -88,7 +87,7 @@ impl RangeCall {
             deadline_ms,
             waits_if_busy: false,
             is_before_key: false,
-            attempts,
+            attempts: CallAttempts::default(),
         }
     }
 
@@ -114,6 +113,12 @@ impl RangeCall {
         } else {
             self.deadline_ms
         }
+    }
+
+    /// The search for the outcome of this write. Panics unless there is one.
+    pub(super) fn ambiguous(&mut self) -> &mut AmbiguousResult {
+        let ambiguous = self.attempts.ambiguous_result.as_mut();
+        ambiguous.expect("its outcome is unknown")
     }
 
     /// Why the call has no result at its deadline.

@@ -1,7 +1,6 @@
 //! Request streams: the calls to one range, which go to one store in one term.
 
 use super::call::RangeCall;
-use bytes::Bytes;
 use rangekv_proto::{RequestError, Route, StoreId, INITIAL_TERM};
 use std::hash::Hasher;
 use std::sync::Arc;
@@ -45,13 +44,14 @@ impl Hasher for IdHasher {
 }
 
 impl RequestStream {
-    pub fn start(&self) -> &Bytes {
-        &self.route.range.start
+    /// Whether some of its calls wait to start over.
+    pub fn has_refused(&self) -> bool {
+        !self.refused.is_empty()
     }
 
     /// Whether nothing may be sent, because calls that were sent before may have to start over.
     pub fn is_recovering(&self) -> bool {
-        self.ambiguous_results > 0 || !self.refused.is_empty()
+        self.ambiguous_results > 0 || self.has_refused()
     }
 
     /// What a request stream that a full queue has refused adds to its pause, in milliseconds. Otherwise long pipelines would keep the store busy
@@ -73,10 +73,6 @@ impl RequestStream {
     pub fn same_bounds(&self, route: &Route) -> bool {
         let (mine, other) = (&self.route.range, &route.range);
         mine.id == other.id && mine.epoch.version == other.epoch.version
-    }
-
-    pub fn agrees(&self, route: Option<&Arc<Route>>) -> bool {
-        route.is_some_and(|route| self.same_bounds(route))
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) const LOST_AFTER_MS: u64 = 1_000;
 pub(crate) const LOST_CHECK_MS: u64 = 250;
 
 /// The range and store that a request was sent to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestTarget {
     /// The range that the request was for.
     pub range: RangeId,
@@ -119,32 +119,22 @@ impl Routes {
         }
         // A leader hint stays valid when the bounds change, as long as the leader is still a
         // member.
-        let known = overlapped
-            .iter()
-            .filter(|r| r.range.id == descriptor.id)
-            .find_map(|r| r.leader)
-            .filter(|hint| descriptor.replica_on(hint.store).is_some());
+        let is_member = |hint: &LeaderHint| descriptor.replica_on(hint.store).is_some();
+        let mut same = overlapped.iter().filter(|r| r.range.id == descriptor.id);
+        let known = same.find_map(|r| r.leader).filter(is_member);
         // After a split, the right range is most likely first led by the left range's leader.
-        let guess = overlapped
-            .iter()
-            .find_map(|r| r.leader)
-            .filter(|hint| descriptor.replica_on(hint.store).is_some())
-            .map(|hint| LeaderHint {
-                store: hint.store,
-                term: 0,
-            });
+        let left = overlapped.iter().find_map(|r| r.leader).filter(is_member);
+        let guess = left.map(|hint| LeaderHint { term: 0, ..hint });
         let leader = match (leader, known) {
             (Some(new), Some(old)) if old.term > new.term => Some(old),
             (Some(new), _) => Some(new),
             (None, known) => known.or(guess),
         };
-        self.routes.splice(
-            from..from + count,
-            [Arc::new(Route {
-                range: descriptor,
-                leader,
-            })],
-        );
+        let route = Arc::new(Route {
+            range: descriptor,
+            leader,
+        });
+        self.routes.splice(from..from + count, [route]);
         true
     }
 

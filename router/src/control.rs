@@ -13,14 +13,6 @@ use rangekv_proto::{LeaderHint, RangeId, RequestError, StoreId, PLACEMENT_RANGE}
 /// The version of range 1, whose bounds never change.
 pub const PLACEMENT_VERSION: u64 = 1;
 
-/// Stands for "no store was asked" in an [`FailedAttempt`].
-const NOBODY: RequestTarget = RequestTarget {
-    range: RangeId(0),
-    version: 0,
-    store: StoreId(0),
-    term: 0,
-};
-
 /// One call to the leader of a range. Its caller alternates between [`choose`](Self::choose) and
 /// [`on_error`](Self::on_error).
 #[derive(Debug)]
@@ -79,7 +71,7 @@ impl ControlCall {
             deadline_ms: self.deadline_ms,
             tries: self.tries,
             read_only: self.is_repeatable,
-            asked: self.asked.unwrap_or(NOBODY),
+            asked: self.asked.unwrap_or_default(),
             routes_changed: self
                 .asked
                 .is_some_and(|asked| cache.on_error(&asked, error)),

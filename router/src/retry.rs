@@ -9,7 +9,6 @@
 
 use crate::cache::RequestTarget;
 use rangekv_proto::{BusyReason, RequestError};
-use std::fmt;
 
 /// Wait times and bounds of retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,17 +138,22 @@ pub enum RetryDestination {
 }
 
 /// Why a client gets no result. Each frontend has its own error texts for these.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RouterError {
     /// Nothing was proposed, and no leader could be reached in time.
+    #[error("unavailable: {0}")]
     Unavailable(String),
     /// The write may or may not take effect, even later.
+    #[error("outcome unknown: {0}")]
     OutcomeUnknown(String),
     /// The write has taken effect, but its reply can't be had.
+    #[error("the write has taken effect, but its reply is lost: {0}")]
     ReplyLost(String),
     /// Nothing was proposed: the range is busy.
+    #[error("busy: {0}")]
     Busy(BusyReason),
     /// The request is wrong.
+    #[error("invalid: {0}")]
     Invalid(String),
 }
 
@@ -159,23 +163,6 @@ impl RouterError {
         matches!(self, Self::OutcomeUnknown(_) | Self::ReplyLost(_))
     }
 }
-
-impl fmt::Display for RouterError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unavailable(why) => write!(f, "unavailable: {why}"),
-            Self::OutcomeUnknown(why) => write!(f, "outcome unknown: {why}"),
-            Self::ReplyLost(why) => write!(
-                f,
-                "the write has taken effect, but its reply is lost: {why}"
-            ),
-            Self::Busy(why) => write!(f, "busy: {why}"),
-            Self::Invalid(why) => write!(f, "invalid: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for RouterError {}
 
 impl RetryPolicy {
     /// For a call that holds up no other calls. It waits for a busy range until its deadline. It stops waiting for a silent

@@ -57,21 +57,19 @@ impl TracedCalls {
     pub fn note(&mut self, range: RangeId, store: StoreId) {
         self.questions += 1;
         self.store = Some(store);
-        if self.ranges.len() < RANGES_MAX && !self.ranges.contains(&range) {
-            self.ranges.push(range);
-        }
+        self.list(range);
     }
-}
 
-impl TracedCalls {
     /// Adds the calls that were noted elsewhere.
     pub fn add(&mut self, other: &TracedCalls) {
         self.questions += other.questions;
         self.store = other.store.or(self.store);
-        for range in &other.ranges {
-            if self.ranges.len() < RANGES_MAX && !self.ranges.contains(range) {
-                self.ranges.push(*range);
-            }
+        other.ranges.iter().for_each(|range| self.list(*range));
+    }
+
+    fn list(&mut self, range: RangeId) {
+        if self.ranges.len() < RANGES_MAX && !self.ranges.contains(&range) {
+            self.ranges.push(range);
         }
     }
 }
@@ -101,15 +99,6 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    /// Selects no requests.
-    pub fn off() -> Self {
-        Sampler {
-            share: 0.0,
-            state: 0,
-            left: u64::MAX,
-        }
-    }
-
     /// Selects a `share` of all requests, by the random `seed`.
     pub fn new(share: f64, seed: u64) -> Self {
         let mut sampler = Sampler {
@@ -178,7 +167,7 @@ mod tests {
             let drawn = (0..100_000).filter(|_| sampler.mark().is_some()).count();
             assert!((least..=most).contains(&drawn), "{share}: {drawn}");
         }
-        let mut off = Sampler::off();
+        let mut off = Sampler::new(0.0, 0);
         assert!((0..1000).all(|_| !off.mark().is_some()));
     }
 

@@ -4,6 +4,7 @@ use super::error::CommandError;
 
 /// Parses a 64-bit integer in its one canonical form: no leading zeros, plus sign or spaces,
 /// and no `-0`. `None` for anything else, out-of-range numbers included.
+#[inline]
 pub fn parse_int(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),

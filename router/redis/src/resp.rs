@@ -14,8 +14,8 @@
 //! A malformed stream can't be resynchronized: the connection answers the error and closes.
 
 use bytes::{Bytes, BytesMut};
+use rangekv_model_redis::number::parse_int;
 use rangekv_model_redis::script::words;
-use std::fmt;
 
 /// Most arguments of a command, and most bytes of an argument, from a client that must log in. As in Redis.
 const UNAUTHENTICATED_ARGS_MAX: i64 = 10;
@@ -62,66 +62,50 @@ pub enum ParseStep {
 }
 
 /// Why a stream is not RESP. `Display` is Redis's error text, without the leading `-`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// `*<count>` is no number.
+    #[error("ERR Protocol error: invalid multibulk length")]
     MultibulkLength,
     /// `*<count>` exceeds [`RequestLimits::args_max`].
+    #[error("ERR Protocol error: invalid multibulk length: a command has at most {0} arguments")]
     TooManyArguments(usize),
     /// `$<length>` is no number, negative, or exceeds [`RequestLimits::bulk_bytes_max`].
+    #[error("ERR Protocol error: invalid bulk length")]
     BulkLength,
     /// An argument begins with something other than `$`.
+    #[error("ERR Protocol error: expected '$', got '{}'", shown(*.0))]
     ExpectedDollar(u8),
     /// No line end within [`RequestLimits::inline_bytes_max`] of a `*`.
+    #[error("ERR Protocol error: too big mbulk count string")]
     MultibulkLine,
     /// No line end within [`RequestLimits::inline_bytes_max`] of a `$`.
+    #[error("ERR Protocol error: too big bulk count string")]
     BulkLine,
     /// No line end within [`RequestLimits::inline_bytes_max`] of an inline command.
+    #[error("ERR Protocol error: too big inline request")]
     InlineTooBig,
     /// An inline command opens a quote and does not close it.
+    #[error("ERR Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
     /// The command exceeds [`RequestLimits::request_bytes_max`].
+    #[error("ERR Protocol error: request exceeds {0} bytes (client-query-buffer-limit)")]
     RequestTooBig(usize),
     /// A client that must log in has announced too many arguments.
+    #[error("ERR Protocol error: unauthenticated multibulk length")]
     UnauthenticatedMultibulk,
     /// A client that must log in has announced too long an argument.
+    #[error("ERR Protocol error: unauthenticated bulk length")]
     UnauthenticatedBulk,
 }
 
-impl fmt::Display for ProtocolError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ERR Protocol error: ")?;
-        match self {
-            Self::MultibulkLength => f.write_str("invalid multibulk length"),
-            Self::TooManyArguments(limit) => {
-                write!(
-                    f,
-                    "invalid multibulk length: a command has at most {limit} arguments"
-                )
-            }
-            Self::UnauthenticatedMultibulk => f.write_str("unauthenticated multibulk length"),
-            Self::UnauthenticatedBulk => f.write_str("unauthenticated bulk length"),
-            Self::BulkLength => f.write_str("invalid bulk length"),
-            // A control character would break the error's own line.
-            Self::ExpectedDollar(got) if got.is_ascii_control() || !got.is_ascii() => {
-                write!(f, "expected '$', got '\\x{got:02x}'")
-            }
-            Self::ExpectedDollar(got) => write!(f, "expected '$', got '{}'", *got as char),
-            Self::MultibulkLine => f.write_str("too big mbulk count string"),
-            Self::BulkLine => f.write_str("too big bulk count string"),
-            Self::InlineTooBig => f.write_str("too big inline request"),
-            Self::UnbalancedQuotes => f.write_str("unbalanced quotes in request"),
-            Self::RequestTooBig(limit) => {
-                write!(
-                    f,
-                    "request exceeds {limit} bytes (client-query-buffer-limit)"
-                )
-            }
-        }
+/// A byte in the text of an error. A control character would break the error's own line.
+fn shown(byte: u8) -> String {
+    match byte {
+        b' '..=b'~' => char::from(byte).into(),
+        _ => format!("\\x{byte:02x}"),
     }
 }
-
-impl std::error::Error for ProtocolError {}
 
 /// A parser, with its position in the command at the front of the buffer.
 ///
@@ -306,11 +290,8 @@ impl Parser {
             let request = buffer.split_to(self.at).freeze();
             args.append(&mut self.taken);
             self.taken_bytes = 0;
-            args.extend(
-                self.found
-                    .drain(..)
-                    .map(|(a, b)| request.slice(a as usize..b as usize)),
-            );
+            let slices = self.found.drain(..);
+            args.extend(slices.map(|(a, b)| request.slice(a as usize..b as usize)));
             self.at = 0;
             self.searched = 0;
             self.missing = None;
@@ -332,7 +313,7 @@ impl Parser {
                 let Some(line) = self.line(buffer, ProtocolError::MultibulkLine)? else {
                     return Ok(false);
                 };
-                let count = integer(&buffer[line.0 + 1..line.1]);
+                let count = parse_int(&buffer[line.0 + 1..line.1]);
                 let count = count.ok_or(ProtocolError::MultibulkLength)?;
                 if count > self.limits.args_max as i64 {
                     return Err(ProtocolError::TooManyArguments(self.limits.args_max));
@@ -357,7 +338,7 @@ impl Parser {
                     let Some(line) = self.line(buffer, ProtocolError::BulkLine)? else {
                         return Ok(false);
                     };
-                    let length = integer(&buffer[line.0 + 1..line.1])
+                    let length = parse_int(&buffer[line.0 + 1..line.1])
                         .filter(|n| *n >= 0 && *n <= self.limits.bulk_bytes_max as i64)
                         .ok_or(ProtocolError::BulkLength)?
                         as usize;
@@ -398,28 +379,18 @@ impl Parser {
     ) -> Result<Option<(usize, usize)>, ProtocolError> {
         let start = self.at;
         let from = self.searched.max(start);
-        match buffer[from..].iter().position(|b| *b == b'\r') {
-            Some(found) => {
-                let end = from + found;
-                if end - start > self.limits.inline_bytes_max {
-                    return Err(too_long);
-                }
-                if buffer.len() < end + 2 {
-                    self.searched = end;
-                    return Ok(None);
-                }
-                self.at = end + 2;
-                self.searched = self.at;
-                Ok(Some((start, end)))
-            }
-            None => {
-                if buffer.len() - start > self.limits.inline_bytes_max {
-                    return Err(too_long);
-                }
-                self.searched = buffer.len();
-                Ok(None)
-            }
+        let found = buffer[from..].iter().position(|b| *b == b'\r');
+        let end = found.map_or(buffer.len(), |found| from + found);
+        if end - start > self.limits.inline_bytes_max {
+            return Err(too_long);
         }
+        if buffer.len() < end + 2 {
+            self.searched = end;
+            return Ok(None);
+        }
+        self.at = end + 2;
+        self.searched = self.at;
+        Ok(Some((start, end)))
     }
 
     /// Parses an inline command. `Some(false)`: more bytes are needed; `None`: the line was empty,
@@ -429,16 +400,14 @@ impl Parser {
         buffer: &mut BytesMut,
         args: &mut Vec<Bytes>,
     ) -> Result<Option<bool>, ProtocolError> {
-        let Some(found) = buffer[self.searched..].iter().position(|b| *b == b'\n') else {
-            if buffer.len() > self.limits.inline_bytes_max {
-                return Err(ProtocolError::InlineTooBig);
-            }
-            self.searched = buffer.len();
-            return Ok(Some(false));
-        };
-        let end = self.searched + found;
+        let found = buffer[self.searched..].iter().position(|b| *b == b'\n');
+        let end = found.map_or(buffer.len(), |found| self.searched + found);
         if end > self.limits.inline_bytes_max {
             return Err(ProtocolError::InlineTooBig);
+        }
+        if found.is_none() {
+            self.searched = end;
+            return Ok(Some(false));
         }
         self.searched = 0;
         let mut line = buffer.split_to(end + 1).freeze();
@@ -449,33 +418,6 @@ impl Parser {
         words::split(&line, args).map_err(|_| ProtocolError::UnbalancedQuotes)?;
         Ok((!args.is_empty()).then_some(true))
     }
-}
-
-/// A decimal as Redis's `string2ll` takes it: no plus sign, no blanks, no leading zeros.
-pub fn integer(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
-        [b'-', rest @ ..] => (true, rest),
-        _ => (false, text),
-    };
-    match digits {
-        [b'0'] if !negative => return Some(0),
-        [b'1'..=b'9', ..] if digits.len() <= 19 => {}
-        _ => return None,
-    }
-    let mut value: i64 = 0;
-    for digit in digits {
-        if !digit.is_ascii_digit() {
-            return None;
-        }
-        let digit = i64::from(digit - b'0');
-        value = value.checked_mul(10)?;
-        value = if negative {
-            value.checked_sub(digit)?
-        } else {
-            value.checked_add(digit)?
-        };
-    }
-    Some(value)
 }
 
 #[cfg(test)]

@@ -148,7 +148,7 @@ impl Session {
         calls.name_writes(frontend.transactions.names.clone());
         let sampler = match &frontend.tracer {
             Some(tracer) => Sampler::new(tracer.share(), tracer.seed()),
-            None => Sampler::off(),
+            None => Sampler::new(0.0, 0),
         };
         let mut session = Session {
             input: UploadState::default(),

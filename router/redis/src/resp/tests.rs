@@ -163,7 +163,7 @@ fn integers_are_strict() {
         ("-", None),
         ("1 ", None),
     ] {
-        assert_eq!(integer(text.as_bytes()), value, "{text:?}");
+        assert_eq!(parse_int(text.as_bytes()), value, "{text:?}");
     }
 }
 

@@ -1,8 +1,7 @@
 //! `ACL`: shows and changes the [users](crate::users).
 
 use crate::session::commands::cluster::NodeRequest;
-use crate::session::commands::connection::unknown_subcommand;
-use crate::session::jobs::keyspace_scan::integer;
+use crate::session::commands::{help, integer, unknown_subcommand};
 use crate::session::pipeline::PendingCommand;
 use crate::session::Session;
 use crate::users::{AclChange, User};
@@ -15,7 +14,6 @@ use rangekv_model_redis::table::{command_docs, spec, subcommands};
 use std::fmt::Write;
 
 const HELP: &[&str] = &[
-    "ACL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CAT [<category>]",
     "    Answers the categories of commands, or the commands of one.",
     "DELUSER <username> [<username> ...]",
@@ -38,8 +36,6 @@ const HELP: &[&str] = &[
     "    Answers the name of the connection's user.",
     "LOAD, SAVE",
     "    Refused: there is no file of users. Each change is stored at once.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 const NO_FILE: &str =
@@ -97,7 +93,7 @@ impl Session {
                     .reply(count.max(0) as usize, unix_ms, protocol));
             }
             (b"load" | b"save", _) => return Err(reply::error(NO_FILE)),
-            (b"help", _) => return Ok(reply::lines(protocol, HELP)),
+            (b"help", _) => return Ok(help(protocol, "ACL", HELP)),
             (b"cat" | b"genpass" | b"log", _) => return wrong(),
             _ => return Err(unknown_subcommand("ACL", &args[1])),
         };

@@ -3,7 +3,7 @@
 //! Where Redis has an option too, its errors are those of Redis.
 
 use super::clients::{Client, ClientType};
-use crate::session::jobs::keyspace_scan::integer;
+use super::integer;
 use bytes::Bytes;
 use rangekv_model_redis::error::{printable, CommandError};
 use rangekv_model_redis::reply;

@@ -7,11 +7,10 @@
 //! slot map pays one more hop. `READONLY` and `ASKING` change nothing, since reads are linearizable
 //! everywhere and slots do not migrate between nodes.
 
-use super::connection::{arity, unknown_subcommand};
 use super::migrate::{self, Migration};
 use super::slots::SlotMap;
-use super::{debug, functions};
-use crate::session::jobs::keyspace_scan::{integer, KeyspaceScan, KeyspaceScanJob};
+use super::{arity, debug, functions, help, integer, unknown_subcommand};
+use crate::session::jobs::keyspace_scan::{KeyspaceScan, KeyspaceScanJob};
 use crate::session::jobs::node_request::NodeRequestJob;
 use crate::session::jobs::snapshot::SnapshotJob;
 use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand, StartCondition};
@@ -115,7 +114,6 @@ pub enum MetaraftCommand {
 }
 
 const HELP: &[&str] = &[
-    "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "COUNTKEYSINSLOT <slot>",
     "    Answers how many keys of the database a slot has.",
     "FAILOVER [FORCE]",
@@ -148,8 +146,6 @@ const HELP: &[&str] = &[
     "    Answers the slots by owner and replicas.",
     "SLOTS",
     "    Answers ranges of slots with their owners and replicas.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// Subcommands by which administrators of Redis place slots. Here the placement driver does that.
@@ -341,7 +337,7 @@ impl Session {
                 let map = self.slot_map(stores);
                 map.replicas(master, &self.here(), protocol).finish()
             }
-            ("help", []) => reply::lines(protocol, HELP),
+            ("help", []) => help(protocol, "CLUSTER", HELP),
             ("keyslot", [key]) => reply::int(i64::from(keys::slot(key))),
             ("countkeysinslot", [slot]) => {
                 let slot = slot_number(slot)?.ok_or_else(|| reply::error("ERR Invalid slot"))?;

@@ -4,7 +4,7 @@
 //! Errors are those of Redis.
 
 use super::cluster::{NodeCommandAction, NodeRequest};
-use super::connection::{arity, unknown_subcommand};
+use super::{arity, help, unknown_subcommand};
 use crate::session::pipeline::PendingCommand;
 use crate::session::{ClusterMode, Config, RedisFrontend, Session};
 use crate::settings::{self, Setting, SettingScope, SettingValues, SettingsChange};
@@ -24,7 +24,6 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 const BUSY_AFTER_ALIAS: &str = "lua-time-limit";
 
 const HELP: &[&str] = &[
-    "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "GET <pattern> [<pattern> ...]",
     "    Answers the parameters that match, and their values.",
     "SET <parameter> <value> [<parameter> <value> ...]",
@@ -33,8 +32,6 @@ const HELP: &[&str] = &[
     "    Sets the counters of INFO to 0.",
     "REWRITE",
     "    Refused: CONFIG SET stores each change.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// This node's copy of the parameters that `CONFIG SET` changes.
@@ -235,7 +232,7 @@ impl Session {
                 let text = "ERR The server is running without a config file";
                 Err(reply::error(text))
             }
-            ("help", []) => Ok(reply::lines(self.state.protocol, HELP)),
+            ("help", []) => Ok(help(self.state.protocol, "CONFIG", HELP)),
             _ => Err(unknown_subcommand("CONFIG", &args[1])),
         }
     }

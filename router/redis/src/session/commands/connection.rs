@@ -5,7 +5,7 @@
 use super::client_filter::{ClientFilter, FilterCommand};
 use super::clients::ClientState;
 use super::info::REDIS_VERSION;
-use crate::session::jobs::keyspace_scan::integer;
+use super::{arity, help, integer, unknown_subcommand};
 use crate::session::Session;
 use crate::settings::SettingValues;
 use bytes::Bytes;
@@ -17,7 +17,6 @@ use rangekv_model_redis::table::action::LocalCommand;
 use rangekv_model_redis::table::{command_docs, modules};
 
 const CLIENT_HELP: &[&str] = &[
-    "CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CACHING (YES|NO)",
     "    Has the keys of the next command tracked, or not, if tracking is on with OPTIN or OPTOUT.",
     "CAPA <capability> [<capability> ...]",
@@ -58,8 +57,6 @@ const CLIENT_HELP: &[&str] = &[
     "    Ends the blocking command of another connection, on any node.",
     "UNPAUSE",
     "    Ends a PAUSE, on all nodes.",
-    "HELP",
-    "    Prints this help.",
 ];
 const HELLO_FIRST: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
                            <proto> AUTH <user> <pass> option can be used to authenticate the client and select the \
@@ -223,7 +220,7 @@ impl Session {
                 Ok(self.text(&format!("{}\n", self.client.line(now_ms))))
             }
             ("list", filter) => self.client_list(filter, now_ms),
-            ("help", []) => Ok(reply::lines(self.state.protocol, CLIENT_HELP)),
+            ("help", []) => Ok(help(self.state.protocol, "CLIENT", CLIENT_HELP)),
             ("getredir", []) => Ok(self.client_redirect()),
             ("tracking", options @ [_, ..]) => self.client_tracking(options),
             ("trackinginfo", []) => Ok(self.tracking_info()),
@@ -320,12 +317,4 @@ pub(crate) fn on_or_off(switch: &[u8]) -> Result<bool, Bytes> {
     } else {
         Err(CommandError::Syntax.to_reply())
     }
-}
-
-pub(crate) fn arity(name: &str) -> Bytes {
-    CommandError::Arity(name.to_owned()).to_reply()
-}
-
-pub(crate) fn unknown_subcommand(command: &'static str, typed: &[u8]) -> Bytes {
-    CommandError::unknown_subcommand(command, typed).to_reply()
 }

@@ -3,6 +3,7 @@
 //! `DEBUG SLEEP` lets the client wait for its reply. In Redis all clients wait: see `CLIENT PAUSE` for that.
 
 use super::cluster::{NodeCommandAction, NodeRequest};
+use super::help;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
@@ -12,7 +13,6 @@ use rangekv_model_redis::reply::{self, ReplyWriter};
 const SLEEP_MS_MAX: f64 = 3_600_000.0;
 
 const HELP: &[&str] = &[
-    "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ERROR <string>",
     "    Answers an error with this text.",
     "OBJECT <key>",
@@ -24,8 +24,6 @@ const HELP: &[&str] = &[
     "    Changes nothing: no client ever sees an expired key.",
     "SLEEP <seconds>",
     "    Answers after so many seconds. Decimals are allowed.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// How a `DEBUG` command is answered. `Err` is its reply.
@@ -48,7 +46,7 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAct
         }
         (b"protocol", [kind]) => NodeCommandAction::Reply(sample(kind, protocol)?),
         (b"set-active-expire", [_]) => NodeCommandAction::Reply(reply::ok()),
-        (b"help", []) => NodeCommandAction::Reply(reply::lines(protocol, HELP)),
+        (b"help", []) => NodeCommandAction::Reply(help(protocol, "DEBUG", HELP)),
         _ => return Err(wrong()),
     })
 }

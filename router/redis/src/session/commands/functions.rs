@@ -1,7 +1,7 @@
 //! `FUNCTION`, and the functions that `FCALL` runs. This node may have to [read](crate::functions) them first.
 
 use super::cluster::{NodeCommandAction, NodeRequest};
-use super::connection::unknown_subcommand;
+use super::{help, unknown_subcommand};
 use crate::functions::{FunctionCache, LibraryRead};
 use crate::reply as parse;
 use crate::session::jobs::cross_range::{is_exec, is_or_has};
@@ -16,7 +16,6 @@ use rangekv_model_redis::table::spec::CommandSpec;
 use rangekv_model_redis::{exec, reply, script};
 
 const HELP: &[&str] = &[
-    "FUNCTION <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "DELETE <library-name>",
     "    Removes a library.",
     "DUMP",
@@ -34,8 +33,6 @@ const HELP: &[&str] = &[
     "    with the same names.",
     "STATS",
     "    Answers how many libraries and functions there are.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// A read of the functions for a command that waits for it.
@@ -48,7 +45,7 @@ pub(crate) struct PendingLibraryRead {
 pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAction, Bytes> {
     let name = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
     let changes = match &name[..] {
-        "help" => return Ok(NodeCommandAction::Reply(reply::lines(protocol, HELP))),
+        "help" => return Ok(NodeCommandAction::Reply(help(protocol, "FUNCTION", HELP))),
         "load" | "delete" | "flush" | "restore" => true,
         "list" | "stats" | "dump" => false,
         _ => return Err(unknown_subcommand("FUNCTION", &args[1])),

@@ -4,9 +4,9 @@
 
 use super::client_filter::{ClientFilter, FilterCommand};
 use super::clients::{may_own, owners, ClientRegistry};
+use super::integer;
 use super::pubsub::ReplyFormat;
 use crate::pubsub::PubSubRequest;
-use crate::session::jobs::keyspace_scan::integer;
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;

@@ -4,7 +4,7 @@
 //! There are two kinds of events, as in Redis: `fast-command` for commands that take constant or
 //! logarithmic time, and `command` for the others. [`super::slowlog`] says how commands are timed.
 
-use super::connection::unknown_subcommand;
+use super::{help, unknown_subcommand};
 use crate::metrics::LATENCY_BOUNDS_US;
 use crate::session::{counters, Session};
 use bytes::Bytes;
@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, VecDeque};
 const SAMPLES_MAX: usize = 160;
 
 const HELP: &[&str] = &[
-    "LATENCY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "DOCTOR",
     "    Answers in words which commands were slow.",
     "GRAPH <event>",
@@ -30,8 +29,6 @@ const HELP: &[&str] = &[
     "    Answers of each event when it was last, its milliseconds then, and the most ever.",
     "RESET [<event> ...]",
     "    Forgets events; all of them if none is named.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// Slow commands by kind of event.
@@ -110,7 +107,7 @@ impl Session {
                 events.retain(|event, _| !names.is_empty() && !is_named(event));
                 return Ok(reply::int((before - events.len()) as i64));
             }
-            ("help", []) => return Ok(reply::lines(self.state.protocol, HELP)),
+            ("help", []) => return Ok(help(self.state.protocol, "LATENCY", HELP)),
             _ => return Err(unknown_subcommand("LATENCY", &args[1])),
         }
         Ok(reply.finish())

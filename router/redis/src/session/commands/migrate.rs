@@ -1,7 +1,7 @@
 //! `MIGRATE` and `SHUTDOWN`: what they ask of the node.
 
 use super::cluster::NodeRequest;
-use crate::session::jobs::keyspace_scan::integer;
+use super::integer;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::layout::keys::Database;

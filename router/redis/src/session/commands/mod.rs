@@ -22,3 +22,32 @@ pub(crate) mod slots;
 pub(crate) mod slowlog;
 pub(crate) mod tracking;
 pub(crate) mod transaction;
+
+use bytes::Bytes;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::{number, reply};
+
+/// The reply to `command HELP`. As in Redis, a heading and the lines about `HELP` itself stand around `lines`.
+pub(crate) fn help(protocol: Protocol, command: &str, lines: &[&str]) -> Bytes {
+    let heading = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    let all = [
+        &[heading.as_str()],
+        lines,
+        &["HELP", "    Prints this help."],
+    ];
+    reply::lines(protocol, &all.concat())
+}
+
+/// A number among a command's arguments, as Redis reads it. The error is the reply.
+pub(crate) fn integer(arg: &[u8]) -> Result<i64, Bytes> {
+    number::parse_int(arg).ok_or_else(|| CommandError::NotInteger.to_reply())
+}
+
+pub(crate) fn arity(name: &str) -> Bytes {
+    CommandError::Arity(name.to_owned()).to_reply()
+}
+
+pub(crate) fn unknown_subcommand(command: &'static str, typed: &[u8]) -> Bytes {
+    CommandError::unknown_subcommand(command, typed).to_reply()
+}

@@ -13,7 +13,7 @@
 //! - No message is written into a reply that has begun, or before that of a transaction that has taken effect.
 
 use super::kill::{self, KillCount};
-use super::scripting;
+use super::{help, scripting};
 use crate::pubsub::wire::{bulk, header};
 use crate::pubsub::{ChannelKind, Outbox, PeerAnswer, PubSubHub, PubSubRequest};
 use crate::reply as parse;
@@ -39,7 +39,6 @@ use std::sync::Arc;
 /// Messages are moved to the buffer of replies until it holds this many bytes.
 const MOVED_BYTES: usize = 256 << 10;
 const HELP: &[&str] = &[
-    "PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CHANNELS [<pattern>]",
     "    Answers the channels with subscribers, or those that match a pattern.",
     "NUMPAT",
@@ -50,8 +49,6 @@ const HELP: &[&str] = &[
     "    Answers the shard channels with subscribers, or those that match a pattern.",
     "SHARDNUMSUB [<shardchannel> ...]",
     "    Answers how many subscribers shard channels have.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// The subscriptions of a connection. They end with the connection.
@@ -603,7 +600,7 @@ pub(crate) fn introspection(
             Ok((PubSubRequest::Subscribers { shard, channels }, reply_format))
         }
         (b"numpat", _) => Ok((PubSubRequest::Patterns, ReplyFormat::HowManyNames)),
-        _ => Err(reply::lines(protocol, HELP)),
+        _ => Err(help(protocol, "PUBSUB", HELP)),
     }
 }
 

@@ -1,8 +1,7 @@
 //! `EVALSHA`, `SCRIPT`, what scripts ask about nodes, and what others hear of scripts: messages, and for `MONITOR` the commands that they call.
 
-use super::connection::{arity, unknown_subcommand};
-use super::info;
 use super::pubsub::{introspection, ReplyFormat};
+use super::{arity, help, info, unknown_subcommand};
 use crate::pubsub::{PeerAnswer, PubSubHub, PubSubRequest};
 use crate::session::{token, RedisFrontend, Session};
 use bytes::Bytes;
@@ -15,7 +14,6 @@ use rangekv_proto::{PeerCall, StoreId};
 use rangekv_router::stores::Stores;
 
 const HELP: &[&str] = &[
-    "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "EXISTS <sha1> [<sha1> ...]",
     "    Answers which scripts this node knows.",
     "FLUSH [ASYNC|SYNC]",
@@ -26,8 +24,6 @@ const HELP: &[&str] = &[
     "    Makes a script known on all nodes, and answers its SHA-1 hash.",
     "SHOW <sha1>",
     "    Answers the text of a script that this node knows.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// Puts the script's text in the place of its hash, if this node knows it. Remembers the script of an `EVAL`, and
@@ -112,7 +108,7 @@ pub(crate) fn question(
         (b"debug", [_]) => Err(reply::error(
             "ERR there is no debugger for scripts in this version",
         )),
-        (b"help", []) => Err(reply::lines(protocol, HELP)),
+        (b"help", []) => Err(help(protocol, "SCRIPT", HELP)),
         (b"flush", _) => Err(arity("script|flush")),
         _ => Err(unknown_subcommand("SCRIPT", &args[1])),
     }

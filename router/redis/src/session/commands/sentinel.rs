@@ -3,8 +3,8 @@
 //! The *master* of a name is the node that its clients should use, and all others are its replicas. Every node takes writes, so sentinels that disagree
 //! do no harm, and they need no vote. A node that is cut off names no master. Its clients then ask the next sentinel.
 
-use super::connection::unknown_subcommand;
 use super::slots::{ClusterView, StoreView};
+use super::{help, unknown_subcommand};
 use crate::session::{RedisFrontend, Session};
 use crate::settings::MASTER_NAMES;
 use bytes::Bytes;
@@ -12,7 +12,6 @@ use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_proto::StoreId;
 
 const HELP: &[&str] = &[
-    "SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CKQUORUM <name>",
     "    Answers whether this node can name a master.",
     "GET-MASTER-ADDR-BY-NAME <name>",
@@ -27,8 +26,6 @@ const HELP: &[&str] = &[
     "    Describes all nodes but the master. They take writes, too.",
     "SENTINELS <name>",
     "    Describes all nodes but this one.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// The cluster, as a node describes it to the clients of Sentinel.
@@ -202,7 +199,7 @@ impl Session {
             b"failover" => {
                 return Err(reply::error("ERR SENTINEL FAILOVER is not supported. Clients leave a node that is stopped, or after `rangekv ctl store drain`"))
             }
-            b"help" => return Ok(reply::lines(self.state.protocol, HELP)),
+            b"help" => return Ok(help(self.state.protocol, "SENTINEL", HELP)),
             _ => return Err(unknown_subcommand("SENTINEL", &args[1])),
         }
         Ok(reply.finish())

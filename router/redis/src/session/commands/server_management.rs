@@ -4,7 +4,7 @@
 //! - Every node is a master. The cluster places replicas by itself, and no Redis can follow it.
 
 use super::info::REDIS_VERSION;
-use crate::session::jobs::keyspace_scan::integer;
+use super::{help, integer};
 use crate::session::jobs::snapshot::NO_STREAM;
 use crate::session::Session;
 use bytes::Bytes;
@@ -17,13 +17,10 @@ use rangekv_model_redis::table::modules;
 use rangekv_model_redis::table::spec::CommandSpec;
 
 const MODULE_HELP: &[&str] = &[
-    "MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "LIST",
     "    Answers the modules of Redis whose commands are built in.",
     "LOAD, LOADEX, UNLOAD",
     "    Refused: modules are built in.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// Some clients insist that `ROLE` tells sentinels from masters, which share a port here. They log in to sentinels as this user.
@@ -96,7 +93,7 @@ impl Session {
                     modules::list(&mut reply);
                     Ok(reply.finish())
                 }
-                b"help" => Ok(reply::lines(self.state.protocol, MODULE_HELP)),
+                b"help" => Ok(help(self.state.protocol, "MODULE", MODULE_HELP)),
                 _ => refused("can't load or unload anything: search and JSON are built in, and there are no other modules"),
             },
             ServerCommand::Lolwut => self.lolwut(args),

@@ -9,7 +9,7 @@
 //! timed from its reply.
 
 use super::clients::Client;
-use super::connection::unknown_subcommand;
+use super::{help, unknown_subcommand};
 use crate::session::acl::secrets;
 use crate::session::{RedisFrontend, Session};
 use bytes::Bytes;
@@ -29,7 +29,6 @@ const ARG_BYTES_MAX: usize = 128;
 const GET_DEFAULT: i64 = 10;
 
 const HELP: &[&str] = &[
-    "SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "GET [<count>]",
     "    Answers the latest entries, 10 by default; -1 = all. An entry is: id, Unix time,",
     "    microseconds, arguments, client's address, client's name.",
@@ -37,20 +36,15 @@ const HELP: &[&str] = &[
     "    Answers how many entries there are.",
     "RESET",
     "    Removes all entries.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 const COMMANDLOG_HELP: &[&str] = &[
-    "COMMANDLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "GET <count> SLOW",
     "    The same as SLOWLOG GET <count>.",
     "LEN SLOW",
     "    The same as SLOWLOG LEN.",
     "RESET SLOW",
     "    The same as SLOWLOG RESET.",
-    "HELP",
-    "    Prints this help.",
 ];
 
 /// The latest slow commands of all connections of a frontend.
@@ -208,7 +202,7 @@ impl Session {
                 self.frontend.slow.trim(0);
                 Ok(reply::ok())
             }
-            ("help", []) => Ok(reply::lines(self.state.protocol, HELP)),
+            ("help", []) => Ok(help(self.state.protocol, "SLOWLOG", HELP)),
             ("get", [_, _, ..]) => {
                 Err(CommandError::subcommand_syntax("SLOWLOG", &args[1]).to_reply())
             }
@@ -219,7 +213,7 @@ impl Session {
     /// `COMMANDLOG` has the subcommands of `SLOWLOG`, with the type of the log as their last argument.
     pub(crate) fn commandlog_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
         let [_, _, .., kind] = args else {
-            return Ok(reply::lines(self.state.protocol, COMMANDLOG_HELP));
+            return Ok(help(self.state.protocol, "COMMANDLOG", COMMANDLOG_HELP));
         };
         match String::from_utf8_lossy(kind).to_ascii_lowercase().as_str() {
             "slow" => self.slowlog_command(&args[..args.len() - 1]),

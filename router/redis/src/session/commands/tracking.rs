@@ -9,10 +9,10 @@
 //! tracked in the way that the client has asked for.
 
 use super::connection::on_or_off;
+use super::integer;
 use crate::pubsub::caches::TrackingClient;
 use crate::pubsub::PubSubHub;
 use crate::session::jobs::cross_range::is_exec;
-use crate::session::jobs::keyspace_scan::integer;
 use crate::session::pipeline::PendingCommand;
 use crate::session::pipeline::{CommandContext, CommandStage};
 use crate::session::Session;

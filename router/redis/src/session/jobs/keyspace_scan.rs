@@ -28,7 +28,6 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::paging;
 use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
-use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::action::{KeyspaceCommand, RouterAction};
 use rangekv_model_redis::table::spec::{CommandScope, CommandSpec};
@@ -590,9 +589,4 @@ impl CommandJob for KeyspaceScanJob {
 fn next_start(next: &Bytes, range_end: &Bytes, end: &Bytes) -> Option<Bytes> {
     let at = if next.is_empty() { range_end } else { next };
     (!at.is_empty() && at < end).then(|| at.clone())
-}
-
-/// A number among a command's arguments, as Redis reads it.
-pub(crate) fn integer(arg: &[u8]) -> Result<i64, Bytes> {
-    number::parse_int(arg).ok_or_else(|| CommandError::NotInteger.to_reply())
 }

@@ -7,7 +7,7 @@
 //! A connection counts into a [`CounterStripe`], chosen by its number, so that threads seldom write to the
 //! same cache line. A reader adds up all stripes.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Stands for names and kinds that are in no table.
 pub const OTHER: &str = "other";
@@ -50,22 +50,27 @@ pub struct FrontendMetrics {
 
 /// Counters that some of a frontend's connections share. Aligned, so that two stripes never share a
 /// cache line.
+#[derive(Default)]
 #[repr(align(128))]
 pub struct CounterStripe {
-    /// Requests by index of their name; the last one is [`OTHER`].
-    requests: Box<[AtomicU64]>,
-    /// For the requests of each name: microseconds until they were answered, how many were refused before they began,
-    /// how many were answered with an error.
-    times_us: Box<[AtomicU64]>,
-    rejected: Box<[AtomicU64]>,
-    failed: Box<[AtomicU64]>,
+    /// By the index of the requests' name; the last one is [`OTHER`].
+    by_name: Box<[RequestCounters]>,
     /// Errors by index of their kind; the last one is [`OTHER`].
     errors: Box<[AtomicU64]>,
-    /// Answers by name and bucket of [`LATENCY_BOUNDS_US`]: all buckets of a name, then those of the next.
-    latencies: Box<[AtomicU64]>,
     latency_sum_us: AtomicU64,
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
+}
+
+/// Counters for the requests of one name. See [`CommandStats`].
+#[derive(Default)]
+struct RequestCounters {
+    requests: AtomicU64,
+    time_us: AtomicU64,
+    rejected: AtomicU64,
+    failed: AtomicU64,
+    /// Answers in each bucket of [`LATENCY_BOUNDS_US`].
+    latencies: [AtomicU64; BUCKETS],
 }
 
 /// Buckets of a histogram of latencies.
@@ -105,19 +110,10 @@ impl FrontendMetrics {
     /// All counters are 0. `names` and `kinds` are the requests and errors that are counted
     /// separately.
     pub fn new(names: Vec<&'static str>, kinds: &'static [&'static str]) -> Self {
-        let counters = |count: usize| (0..=count).map(|_| AtomicU64::new(0)).collect();
         let stripe = || CounterStripe {
-            requests: counters(names.len()),
-            times_us: counters(names.len()),
-            rejected: counters(names.len()),
-            failed: counters(names.len()),
-            errors: counters(kinds.len()),
-            latencies: (0..(names.len() + 1) * BUCKETS)
-                .map(|_| AtomicU64::new(0))
-                .collect(),
-            latency_sum_us: AtomicU64::new(0),
-            bytes_in: AtomicU64::new(0),
-            bytes_out: AtomicU64::new(0),
+            by_name: (0..=names.len()).map(|_| Default::default()).collect(),
+            errors: (0..=kinds.len()).map(|_| Default::default()).collect(),
+            ..CounterStripe::default()
         };
         FrontendMetrics {
             stripes: (0..STRIPES).map(|_| stripe()).collect(),
@@ -139,28 +135,20 @@ impl FrontendMetrics {
 
     /// Requests, bytes received and bytes sent.
     pub fn totals(&self) -> [u64; 3] {
-        let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        self.stripes
-            .iter()
-            .fold([0; 3], |[requests, bytes_in, bytes_out], s| {
-                [
-                    requests + s.requests.iter().map(now).sum::<u64>(),
-                    bytes_in + now(&s.bytes_in),
-                    bytes_out + now(&s.bytes_out),
-                ]
-            })
+        let requests = (0..=self.names.len()).map(|i| self.sum(|s| &s.by_name[i].requests));
+        let (bytes_in, bytes_out) = (self.sum(|s| &s.bytes_in), self.sum(|s| &s.bytes_out));
+        [requests.sum(), bytes_in, bytes_out]
+    }
+
+    /// The sum of one counter over all stripes.
+    fn sum(&self, counter: impl Fn(&CounterStripe) -> &AtomicU64) -> u64 {
+        let counters = self.stripes.iter().map(counter);
+        counters.map(|it| it.load(Relaxed)).sum()
     }
 
     /// Number of answers to requests of the name with this index, in each bucket of [`LATENCY_BOUNDS_US`]; not cumulative.
-    pub fn latencies(&self, index: usize) -> [u64; LATENCY_BOUNDS_US.len() + 1] {
-        let mut counts = [0; BUCKETS];
-        for stripe in &self.stripes {
-            let buckets = &stripe.latencies[index * BUCKETS..][..BUCKETS];
-            for (count, bucket) in counts.iter_mut().zip(buckets) {
-                *count += bucket.load(Ordering::Relaxed);
-            }
-        }
-        counts
+    pub fn latencies(&self, index: usize) -> [u64; BUCKETS] {
+        std::array::from_fn(|bucket| self.sum(|s| &s.by_name[index].latencies[bucket]))
     }
 
     /// The sums of the [`latencies`](Self::latencies) of all names that `counts` accepts.
@@ -178,31 +166,20 @@ impl FrontendMetrics {
     /// Error replies by kind: all kinds, and [`OTHER`].
     pub fn errors(&self) -> Vec<(&'static str, u64)> {
         let kinds = self.kinds.iter().copied().chain([OTHER]).enumerate();
-        let count = |i: usize| {
-            self.stripes
-                .iter()
-                .map(move |s| s.errors[i].load(Ordering::Relaxed))
-        };
-        kinds.map(|(i, kind)| (kind, count(i).sum())).collect()
+        let count = |i: usize| self.sum(|s| &s.errors[i]);
+        kinds.map(|(i, kind)| (kind, count(i))).collect()
     }
 
     /// The sums over all stripes.
     pub fn snapshot(&self) -> FrontendMetricsSnapshot {
-        let sum = |counter: &dyn Fn(&CounterStripe) -> &AtomicU64| -> u64 {
-            self.stripes
-                .iter()
-                .map(|stripe| counter(stripe).load(Ordering::Relaxed))
-                .sum()
-        };
         let names = self.names.iter().copied().chain([OTHER]).enumerate();
-        let latency_buckets = self.latencies_where(|_| true);
         let outcomes = |i: usize| CommandStats {
-            time_us: sum(&|s| &s.times_us[i]),
-            rejected: sum(&|s| &s.rejected[i]),
-            failed: sum(&|s| &s.failed[i]),
+            time_us: self.sum(|s| &s.by_name[i].time_us),
+            rejected: self.sum(|s| &s.by_name[i].rejected),
+            failed: self.sum(|s| &s.by_name[i].failed),
         };
         let (requests, outcomes) = names
-            .map(|(i, name)| (i, (name, sum(&|s| &s.requests[i]))))
+            .map(|(i, name)| (i, (name, self.sum(|s| &s.by_name[i].requests))))
             .filter(|(_, (name, count))| *count > 0 || *name == OTHER)
             .map(|(i, request)| (request, outcomes(i)))
             .unzip();
@@ -210,61 +187,61 @@ impl FrontendMetrics {
             requests,
             outcomes,
             errors: self.errors(),
-            latency_buckets,
-            latency_sum_us: sum(&|s| &s.latency_sum_us),
-            bytes_in: sum(&|s| &s.bytes_in),
-            bytes_out: sum(&|s| &s.bytes_out),
+            latency_buckets: self.latencies_where(|_| true),
+            latency_sum_us: self.sum(|s| &s.latency_sum_us),
+            bytes_in: self.sum(|s| &s.bytes_in),
+            bytes_out: self.sum(|s| &s.bytes_out),
         }
     }
 }
 
 impl CounterStripe {
-    /// Counts requests of the name with this index. An index beyond the names counts as [`OTHER`].
+    /// An index beyond the names counts as [`OTHER`].
+    fn named(&self, index: usize) -> &RequestCounters {
+        &self.by_name[index.min(self.by_name.len() - 1)]
+    }
+
+    /// Counts requests of the name with this index.
     pub fn requests(&self, index: usize, count: u64) {
-        let index = index.min(self.requests.len() - 1);
-        self.requests[index].fetch_add(count, Ordering::Relaxed);
+        self.named(index).requests.fetch_add(count, Relaxed);
     }
 
     /// Adds the microseconds that requests of the name with this index took.
     pub fn took(&self, index: usize, micros: u64) {
-        let index = index.min(self.times_us.len() - 1);
-        self.times_us[index].fetch_add(micros, Ordering::Relaxed);
+        self.named(index).time_us.fetch_add(micros, Relaxed);
     }
 
     /// Counts a request of the name with this index that was refused before it began.
     pub fn rejected(&self, index: usize) {
-        let index = index.min(self.rejected.len() - 1);
-        self.rejected[index].fetch_add(1, Ordering::Relaxed);
+        self.named(index).rejected.fetch_add(1, Relaxed);
     }
 
     /// Counts a request of the name with this index that was answered with an error.
     pub fn failed(&self, index: usize) {
-        let index = index.min(self.failed.len() - 1);
-        self.failed[index].fetch_add(1, Ordering::Relaxed);
+        self.named(index).failed.fetch_add(1, Relaxed);
     }
 
     /// Counts an error of the kind with this index.
     pub fn error(&self, index: usize) {
-        self.errors[index].fetch_add(1, Ordering::Relaxed);
+        self.errors[index].fetch_add(1, Relaxed);
     }
 
     /// Counts `count` answers to requests of the name with this index, which took `micros` each.
     pub fn answered(&self, index: usize, micros: u64, count: u64) {
-        let index = index.min(self.requests.len() - 1);
         let bucket = LATENCY_BOUNDS_US.partition_point(|bound| *bound < micros);
-        self.latencies[index * BUCKETS + bucket].fetch_add(count, Ordering::Relaxed);
+        self.named(index).latencies[bucket].fetch_add(count, Relaxed);
         let sum = micros.saturating_mul(count);
-        self.latency_sum_us.fetch_add(sum, Ordering::Relaxed);
+        self.latency_sum_us.fetch_add(sum, Relaxed);
     }
 
     /// Counts bytes received.
     pub fn received(&self, bytes: usize) {
-        self.bytes_in.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.bytes_in.fetch_add(bytes as u64, Relaxed);
     }
 
     /// Counts bytes sent.
     pub fn sent(&self, bytes: usize) {
-        self.bytes_out.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.bytes_out.fetch_add(bytes as u64, Relaxed);
     }
 }
 

@@ -3,7 +3,7 @@
 //! All metrics are true. Metrics of Redis that would mean nothing here are absent: `docs/reference/info.md` lists both.
 
 use crate::metrics::{CommandStats, FrontendMetricsSnapshot, OTHER};
-use crate::session::{ClusterView, RedisFrontend, Session};
+use crate::session::{node_id, ClusterMode, ClusterView, RedisFrontend, Session};
 use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
 use rangekv_model_redis::cache::MemoryQuota;
@@ -129,7 +129,7 @@ impl RedisFrontend {
     pub(crate) fn info_text(&self, args: &[Bytes], db: Option<u8>, here: &str) -> String {
         let mut text = String::new();
         for section in SECTIONS.iter().filter(|section| shows(args, section)) {
-            let mut lines = own_lines(self, section, db, here);
+            let InfoLines(mut lines) = own_lines(self, section, db, here);
             self.node.info(section, &mut lines);
             if !text.is_empty() {
                 text.push_str("\r\n");
@@ -183,50 +183,60 @@ pub fn human_bytes(bytes: u64) -> String {
     format!("{size:.2}{}", units[at])
 }
 
-fn own_lines(
-    frontend: &RedisFrontend,
-    section: &str,
-    db: Option<u8>,
-    here: &str,
-) -> Vec<(String, String)> {
+/// The names and values of one section.
+#[derive(Default)]
+struct InfoLines(Vec<(String, String)>);
+
+impl InfoLines {
+    fn add(&mut self, name: &str, value: impl ToString) {
+        self.0.push((name.to_owned(), value.to_string()));
+    }
+
+    /// Adds a number of bytes, and the same for people.
+    fn add_size(&mut self, name: &str, bytes: u64) {
+        self.add(name, bytes);
+        self.add(&format!("{name}_human"), human_bytes(bytes));
+    }
+}
+
+fn own_lines(frontend: &RedisFrontend, section: &str, db: Option<u8>, here: &str) -> InfoLines {
+    let mut lines = InfoLines::default();
     match section {
-        "server" => server(frontend),
-        "clients" => clients(frontend),
-        "memory" => memory(frontend, db),
+        "server" => server(frontend, &mut lines),
+        "clients" => clients(frontend, &mut lines),
+        "memory" => memory(frontend, db, &mut lines),
         "persistence" => {
-            let mut all = lines([
-                ("loading", u8::from(frontend.node.is_loading()).to_string()),
-                // As `LASTSAVE`.
-                (
-                    "rdb_last_save_time",
-                    (frontend.node.restore_point_ms() / 1_000).to_string(),
-                ),
-            ]);
-            all.extend(lines(PERSISTENCE.map(|(name, value)| (name, value.into()))));
-            all
+            let node = &frontend.node;
+            lines.add("loading", u8::from(node.is_loading()));
+            // As `LASTSAVE`.
+            lines.add("rdb_last_save_time", node.restore_point_ms() / 1_000);
+            for (name, value) in PERSISTENCE {
+                lines.add(name, value);
+            }
         }
-        "stats" => stats(frontend),
-        "modules" => lines(MODULES.map(|module| {
-            let (name, version) = (module.name, modules::VERSION);
-            let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
-            ("module", format!("name={name},ver={version},{rest}"))
-        })),
-        "commandstats" => command_stats(frontend),
+        "stats" => stats(frontend, &mut lines),
+        "modules" => {
+            for module in MODULES {
+                let (name, version) = (module.name, modules::VERSION);
+                let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
+                lines.add("module", format!("name={name},ver={version},{rest}"));
+            }
+        }
+        "commandstats" => command_stats(frontend, &mut lines),
         "errorstats" => {
             let (since, snapshot) = (frontend.since.lock(), frontend.metrics.snapshot());
-            errors(&snapshot, &since.snapshot)
-                .filter(|(_, count)| *count > 0)
-                .map(|(kind, count)| (format!("errorstat_{kind}"), format!("count={count}")))
-                .collect()
+            for (kind, count) in errors(&snapshot, &since.snapshot).filter(|it| it.1 > 0) {
+                lines.add(&format!("errorstat_{kind}"), format!("count={count}"));
+            }
         }
-        "replication" => replication(&frontend.node.cluster(), here),
+        "replication" => replication(&frontend.node.cluster(), here, &mut lines),
         "cluster" => {
-            let is_enabled =
-                u8::from(frontend.config.cluster_mode == crate::session::ClusterMode::Announced);
-            lines([("cluster_enabled", is_enabled.to_string())])
+            let is_enabled = frontend.config.cluster_mode == ClusterMode::Announced;
+            lines.add("cluster_enabled", u8::from(is_enabled));
         }
-        _ => Vec::new(),
+        _ => {}
     }
+    lines
 }
 
 /// A write is synced on a majority before it is answered, a failed sync ends
@@ -241,172 +251,120 @@ const PERSISTENCE: [(&str, &str); 7] = [
     ("aof_last_write_status", "ok"),
 ];
 
-fn lines<const N: usize>(lines: [(&str, String); N]) -> Vec<(String, String)> {
-    lines.map(|(name, value)| (name.to_owned(), value)).into()
-}
-
 /// Any node answers as a master does: it takes writes, and reads are linearizable. The other nodes that it reaches are its replicas.
-fn replication(view: &ClusterView, here: &str) -> Vec<(String, String)> {
+fn replication(view: &ClusterView, here: &str, lines: &mut InfoLines) {
     let others = || view.stores.iter().filter(|it| it.is_up && it.id != view.me);
-    let count = others().count().to_string();
-    let mut all = lines([("role", "master".into()), ("connected_slaves", count)]);
-    all.extend(others().enumerate().map(|(n, store)| {
+    lines.add("role", "master");
+    lines.add("connected_slaves", others().count());
+    for (n, store) in others().enumerate() {
         let (host, port) = (store.host(here), store.port);
-        (
-            format!("slave{n}"),
-            format!("ip={host},port={port},state=online,offset=0,lag=0"),
-        )
-    }));
-    all
-}
-
-fn memory(frontend: &RedisFrontend, db: Option<u8>) -> Vec<(String, String)> {
-    let memory = db
-        .and_then(|db| frontend.node.memory(db))
-        .unwrap_or_else(|| MemoryQuota {
-            limit_bytes: frontend
-                .settings
-                .text(&MEMORY_MAX)
-                .parse()
-                .expect("a checked number"),
-            used_bytes: None,
-            policy: frontend.settings.text(&POLICY),
-        });
-    let size = |name: &str, bytes: u64| {
-        [
-            (name.into(), bytes.to_string()),
-            (format!("{name}_human"), human_bytes(bytes)),
-        ]
-    };
-    let mut all = size("maxmemory", memory.limit_bytes).to_vec();
-    all.push(("maxmemory_policy".into(), memory.policy));
-    if let Some(bytes) = memory.used_bytes {
-        all.extend(
-            [
-                size("used_memory", bytes),
-                size("used_memory_dataset", bytes),
-            ]
-            .concat(),
-        );
+        let replica = format!("ip={host},port={port},state=online,offset=0,lag=0");
+        lines.add(&format!("slave{n}"), replica);
     }
-    all
 }
 
-fn server(frontend: &RedisFrontend) -> Vec<(String, String)> {
-    let mut all = lines([
-        ("redis_version", REDIS_VERSION.into()),
-        ("rangekv_version", env!("CARGO_PKG_VERSION").into()),
-        ("redis_mode", "standalone".into()),
-        ("arch_bits", usize::BITS.to_string()),
-        ("multiplexing_api", "epoll".into()),
-        ("process_id", std::process::id().to_string()),
-        ("server_time_usec", frontend.node.unix_micros().to_string()),
-    ]);
+fn memory(frontend: &RedisFrontend, db: Option<u8>, lines: &mut InfoLines) {
+    let (node, settings) = (&frontend.node, &frontend.settings);
+    let of_all = || MemoryQuota {
+        limit_bytes: settings
+            .text(&MEMORY_MAX)
+            .parse()
+            .expect("a checked number"),
+        used_bytes: None,
+        policy: settings.text(&POLICY),
+    };
+    let memory = db.and_then(|db| node.memory(db)).unwrap_or_else(of_all);
+    lines.add_size("maxmemory", memory.limit_bytes);
+    lines.add("maxmemory_policy", memory.policy);
+    if let Some(bytes) = memory.used_bytes {
+        lines.add_size("used_memory", bytes);
+        lines.add_size("used_memory_dataset", bytes);
+    }
+}
+
+fn server(frontend: &RedisFrontend, lines: &mut InfoLines) {
     let (store, boot) = frontend.transactions.process;
-    all.extend(lines([("run_id", crate::session::node_id(boot, store))]));
-    all
+    lines.add("redis_version", REDIS_VERSION);
+    lines.add("rangekv_version", env!("CARGO_PKG_VERSION"));
+    lines.add("redis_mode", "standalone");
+    lines.add("arch_bits", usize::BITS);
+    lines.add("multiplexing_api", "epoll");
+    lines.add("process_id", std::process::id());
+    lines.add("server_time_usec", frontend.node.unix_micros());
+    lines.add("run_id", node_id(boot, store));
 }
 
-fn clients(frontend: &RedisFrontend) -> Vec<(String, String)> {
-    // The frontend itself holds one reference.
-    let blocked = frontend.clients.blocked();
+fn clients(frontend: &RedisFrontend, lines: &mut InfoLines) {
     let (watching, watched_keys) = frontend.clients.watching();
-    lines([
-        ("connected_clients", frontend.clients.count().to_string()),
-        ("maxclients", frontend.settings.clients_max().to_string()),
-        ("blocked_clients", blocked.to_string()),
-        (
-            "tracking_clients",
-            frontend.pubsub.caches.clients().to_string(),
-        ),
-        (
-            "pubsub_clients",
-            frontend.pubsub.metrics().subscribers.to_string(),
-        ),
-        ("watching_clients", watching.to_string()),
-        ("total_watched_keys", watched_keys.to_string()),
-    ])
+    lines.add("connected_clients", frontend.clients.count());
+    lines.add("maxclients", frontend.settings.clients_max());
+    lines.add("blocked_clients", frontend.clients.blocked());
+    lines.add("tracking_clients", frontend.pubsub.caches.clients());
+    lines.add("pubsub_clients", frontend.pubsub.metrics().subscribers);
+    lines.add("watching_clients", watching);
+    lines.add("total_watched_keys", watched_keys);
 }
 
-fn stats(frontend: &RedisFrontend) -> Vec<(String, String)> {
+fn stats(frontend: &RedisFrontend, lines: &mut InfoLines) {
+    let (clients, hub) = (&frontend.clients, &frontend.pubsub);
     let lookups = frontend.node.lookups();
     // The counters are read under the lock. Otherwise a reset in between would make `since` the greater.
     let since = frontend.since.lock();
-    let snapshot = frontend.metrics.snapshot();
-    let cut_off = frontend.cut_off();
-    let bytes_in = snapshot.bytes_in - since.snapshot.bytes_in;
-    let bytes_out = snapshot.bytes_out - since.snapshot.bytes_out;
-    let errors = errors(&snapshot, &since.snapshot).map(|(_, count)| count);
-    let [channels, patterns, shard_channels] = frontend.pubsub.metrics().names;
-    let tracked = frontend.pubsub.caches.metrics();
+    let (now, before) = (frontend.metrics.snapshot(), &since.snapshot);
+    let accepted = clients.accepted() - since.accepted;
+    let commands = frontend.commands() - since.commands;
     let [commands_rate, in_rate, out_rate] = frontend.rates.per_second();
     let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
-    let refusals = |reason| frontend.refusals.count(reason).to_string();
-    let accepted = frontend.clients.accepted() - since.accepted;
-    let refused = frontend.clients.refused() - since.refused;
-    let evicted = frontend.clients.were_evicted() - since.evicted;
-    let evicted_scripts = frontend.pubsub.scripts.evicted() - since.evicted_scripts;
-    let mut all = lines([
-        ("total_connections_received", accepted.to_string()),
-        (
-            "total_commands_processed",
-            (frontend.commands() - since.commands).to_string(),
-        ),
-        ("instantaneous_ops_per_sec", commands_rate.to_string()),
-        ("total_net_input_bytes", bytes_in.to_string()),
-        ("total_net_output_bytes", bytes_out.to_string()),
-        ("instantaneous_input_kbps", kib(in_rate)),
-        ("instantaneous_output_kbps", kib(out_rate)),
-        ("rejected_connections", refused.to_string()),
-        (
-            "evicted_keys",
-            lookups
-                .map_or(0, |it| it.evicted.saturating_sub(since.lookups.evicted))
-                .to_string(),
-        ),
-        ("evicted_clients", evicted.to_string()),
-        ("evicted_scripts", evicted_scripts.to_string()),
-        ("total_error_replies", errors.sum::<u64>().to_string()),
-        (
-            "client_output_buffer_limit_disconnections",
-            (cut_off - since.cut_off).to_string(),
-        ),
-        (
-            "client_query_buffer_limit_disconnections",
-            (frontend.clients.were_too_long() - since.too_long).to_string(),
-        ),
-        ("acl_access_denied_auth", refusals("auth")),
-        ("acl_access_denied_cmd", refusals("command")),
-        ("acl_access_denied_key", refusals("key")),
-        ("acl_access_denied_channel", refusals("channel")),
-        ("acl_access_denied_db", refusals("database")),
-        ("pubsub_channels", channels.to_string()),
-        ("pubsub_patterns", patterns.to_string()),
-        ("pubsubshard_channels", shard_channels.to_string()),
-        ("tracking_total_keys", tracked.keys.to_string()),
-        ("tracking_total_items", tracked.items.to_string()),
-        ("tracking_total_prefixes", tracked.prefixes.to_string()),
-    ]);
+    lines.add("total_connections_received", accepted);
+    lines.add("total_commands_processed", commands);
+    lines.add("instantaneous_ops_per_sec", commands_rate);
+    lines.add("total_net_input_bytes", now.bytes_in - before.bytes_in);
+    lines.add("total_net_output_bytes", now.bytes_out - before.bytes_out);
+    lines.add("instantaneous_input_kbps", kib(in_rate));
+    lines.add("instantaneous_output_kbps", kib(out_rate));
+    lines.add("rejected_connections", clients.refused() - since.refused);
+
+    let evicted_keys = lookups.map_or(0, |it| it.evicted.saturating_sub(since.lookups.evicted));
+    let evicted_scripts = hub.scripts.evicted() - since.evicted_scripts;
+    let errors: u64 = errors(&now, before).map(|(_, count)| count).sum();
+    let cut_off = frontend.cut_off() - since.cut_off;
+    let too_long = clients.were_too_long() - since.too_long;
+    lines.add("evicted_keys", evicted_keys);
+    lines.add("evicted_clients", clients.were_evicted() - since.evicted);
+    lines.add("evicted_scripts", evicted_scripts);
+    lines.add("total_error_replies", errors);
+    lines.add("client_output_buffer_limit_disconnections", cut_off);
+    lines.add("client_query_buffer_limit_disconnections", too_long);
+
+    let refusals = &frontend.refusals;
+    lines.add("acl_access_denied_auth", refusals.count("auth"));
+    lines.add("acl_access_denied_cmd", refusals.count("command"));
+    lines.add("acl_access_denied_key", refusals.count("key"));
+    lines.add("acl_access_denied_channel", refusals.count("channel"));
+    lines.add("acl_access_denied_db", refusals.count("database"));
+
+    let [channels, patterns, shard_channels] = hub.metrics().names;
+    let tracked = hub.caches.metrics();
+    lines.add("pubsub_channels", channels);
+    lines.add("pubsub_patterns", patterns);
+    lines.add("pubsubshard_channels", shard_channels);
+    lines.add("tracking_total_keys", tracked.keys);
+    lines.add("tracking_total_items", tracked.items);
+    lines.add("tracking_total_prefixes", tracked.prefixes);
     if let Some(now) = lookups {
         // The counters may go back for a moment when a range leaves.
-        let more = |now: u64, before: u64| now.saturating_sub(before).to_string();
+        let mut add = |name, now: u64, before: u64| lines.add(name, now.saturating_sub(before));
         let before = since.lookups;
-        all.extend(lines([
-            ("keyspace_hits", more(now.found, before.found)),
-            ("keyspace_misses", more(now.missed, before.missed)),
-            ("expired_keys", more(now.expired, before.expired)),
-            (
-                "expired_subkeys",
-                more(now.expired_fields, before.expired_fields),
-            ),
-        ]));
+        add("keyspace_hits", now.found, before.found);
+        add("keyspace_misses", now.missed, before.missed);
+        add("expired_keys", now.expired, before.expired);
+        add("expired_subkeys", now.expired_fields, before.expired_fields);
     }
-    all
 }
 
 /// Calls, times and errors of each command. The time runs until the answer. There is no processor time of a single
 /// command, which may run on several stores and together with many others.
-fn command_stats(frontend: &RedisFrontend) -> Vec<(String, String)> {
+fn command_stats(frontend: &RedisFrontend, lines: &mut InfoLines) {
     let (since, snapshot) = (frontend.since.lock(), frontend.metrics.snapshot());
     let before = |name: &str| {
         let at = since.snapshot.requests.iter().position(|(n, _)| *n == name);
@@ -414,7 +372,7 @@ fn command_stats(frontend: &RedisFrontend) -> Vec<(String, String)> {
             (since.snapshot.requests[at].1, since.snapshot.outcomes[at])
         })
     };
-    let line = |((name, count), outcomes): (&(&str, u64), &CommandStats)| {
+    for ((name, count), outcomes) in snapshot.requests.iter().zip(&snapshot.outcomes) {
         let (count_before, outcomes_before) = before(name);
         let rejected = outcomes.rejected - outcomes_before.rejected;
         let failed = outcomes.failed - outcomes_before.failed;
@@ -425,17 +383,12 @@ fn command_stats(frontend: &RedisFrontend) -> Vec<(String, String)> {
             0 => 0.0,
             calls => time_us as f64 / calls as f64,
         };
-        (calls + rejected > 0 && *name != OTHER).then(|| {
-            (
-                format!("cmdstat_{name}"),
-                format!(
-                    "calls={calls},usec={time_us},usec_per_call={per_call:.2},rejected_calls={rejected},failed_calls={failed}"
-                ),
-            )
-        })
-    };
-    let all = snapshot.requests.iter().zip(&snapshot.outcomes);
-    all.filter_map(line).collect()
+        if calls + rejected > 0 && *name != OTHER {
+            let times = format!("calls={calls},usec={time_us},usec_per_call={per_call:.2}");
+            let stats = format!("{times},rejected_calls={rejected},failed_calls={failed}");
+            lines.add(&format!("cmdstat_{name}"), stats);
+        }
+    }
 }
 
 /// Error replies by kind, since the last reset.
@@ -497,7 +450,7 @@ mod tests {
         let node = Arc::<Resets>::default();
         let frontend = Arc::new(frontend(node.clone()));
         assert!(node.frontend.set(Arc::downgrade(&frontend)).is_ok());
-        let lines = own_lines(&frontend, "stats", None, "");
+        let InfoLines(lines) = own_lines(&frontend, "stats", None, "");
         let received = ("total_net_input_bytes".to_owned(), "0".to_owned());
         assert!(lines.contains(&received), "{lines:?}");
     }

@@ -193,6 +193,16 @@ impl ReplyWriter {
         self
     }
 
+    /// An array of bulk strings.
+    pub fn bulks<I>(&mut self, payloads: I) -> &mut Self
+    where
+        I: IntoIterator<Item: AsRef<[u8]>, IntoIter: ExactSizeIterator>,
+    {
+        let payloads = payloads.into_iter();
+        self.array(payloads.len());
+        payloads.fold(self, |reply, payload| reply.bulk(payload.as_ref()))
+    }
+
     /// A status; `text` is a single line.
     pub fn simple(&mut self, text: &str) -> &mut Self {
         debug_assert!(!text.contains(['\r', '\n']));

@@ -7,7 +7,6 @@
 //! Invariant: a key is [remembered](ClientCaches::read) before it is read. So a write after the read finds it here.
 //! What a script reads is known only afterwards. Then [`LastWriteStamp`]s say whether a key may have been written meanwhile.
 
-use super::changes::InvalidatedKeys;
 use super::confinement::ConfinedConnections;
 use crate::session::Client;
 use bytes::Bytes;
@@ -92,9 +91,9 @@ impl ClientCaches {
     }
 
     /// The client tracks keys from now on, or in another way.
-    pub fn add(&self, cacher: TrackingClient) {
+    pub fn add(&self, tracker: TrackingClient) {
         let mut table = self.table.lock();
-        table.clients.insert(cacher.client.id, cacher);
+        table.clients.insert(tracker.client.id, tracker);
         self.clients.store(table.clients.len(), Ordering::Relaxed);
     }
 
@@ -155,7 +154,7 @@ impl ClientCaches {
         // First, so that no write falls between the two steps. A script may select any database.
         self.read(id, DatabaseSet::ALL, keys.iter());
         let mut table = self.table.lock();
-        let author = table.clients.get(&id).map_or(0, |cacher| cacher.author);
+        let author = table.clients.get(&id).map_or(0, |tracker| tracker.author);
         for key in keys {
             if table.written_at(key, author) <= since {
                 continue;
@@ -191,8 +190,8 @@ impl ClientCaches {
                 continue;
             };
             let is_author = |id: &u64| {
-                let cacher = table.clients.get(id);
-                *author != 0 && cacher.is_some_and(|cacher| cacher.author == *author)
+                let tracker = table.clients.get(id);
+                *author != 0 && tracker.is_some_and(|tracker| tracker.author == *author)
             };
             let is_untold = |id: &u64| is_author(id) || !sees(*id, *db, key);
             let (untold, readers): (BTreeSet<u64>, _) = readers.into_iter().partition(is_untold);
@@ -201,20 +200,20 @@ impl ClientCaches {
             }
             table.tell(key, readers);
         }
-        for cacher in table.clients.values() {
-            let Some(prefixes) = &cacher.prefixes else {
+        for tracker in table.clients.values() {
+            let Some(prefixes) = &tracker.prefixes else {
                 continue;
             };
             let wanted = all.iter().filter(|(key, author, db)| {
-                let is_own = *author != 0 && cacher.author == *author;
+                let is_own = *author != 0 && tracker.author == *author;
                 !is_own
                     && prefixes.iter().any(|prefix| key.starts_with(prefix))
-                    && sees(cacher.client.id, *db, key)
+                    && sees(tracker.client.id, *db, key)
             });
             let mut wanted: Vec<Bytes> = wanted.map(|(key, ..)| key.clone()).collect();
             wanted.dedup();
             if !wanted.is_empty() {
-                cacher.tell(Some(wanted));
+                tracker.client.leave_change(Some(wanted));
             }
         }
     }
@@ -238,8 +237,8 @@ impl ClientCaches {
             }
         }
         let listeners = table.clients.values();
-        let listeners = listeners.filter(|cacher| cacher.prefixes.is_some());
-        listeners.for_each(|cacher| cacher.tell(None));
+        let listeners = listeners.filter(|tracker| tracker.prefixes.is_some());
+        listeners.for_each(|tracker| tracker.client.leave_change(None));
     }
 
     /// All keys are being removed (`FLUSHALL`): every client hears of it.
@@ -247,7 +246,9 @@ impl ClientCaches {
         let mut table = self.table.lock();
         table.stamp_all();
         table.keys.clear();
-        table.clients.values().for_each(|cacher| cacher.tell(None));
+        for tracker in table.clients.values() {
+            tracker.client.leave_change(None);
+        }
     }
 
     /// Changes may have been missed. Clients that have nothing in their caches need not know.
@@ -258,9 +259,9 @@ impl ClientCaches {
             .into_values()
             .flatten()
             .collect();
-        for (id, cacher) in &table.clients {
-            if cacher.prefixes.is_some() || readers.contains(id) {
-                cacher.tell(None);
+        for (id, tracker) in &table.clients {
+            if tracker.prefixes.is_some() || readers.contains(id) {
+                tracker.client.leave_change(None);
             }
         }
     }
@@ -269,7 +270,7 @@ impl ClientCaches {
     pub fn metrics(&self) -> CacheMetrics {
         let table = self.table.lock();
         let clients = table.clients.values();
-        let prefixes = clients.filter_map(|cacher| cacher.prefixes.as_ref());
+        let prefixes = clients.filter_map(|tracker| tracker.prefixes.as_ref());
         CacheMetrics {
             keys: table.keys.len(),
             items: table.keys.values().map(BTreeSet::len).sum(),
@@ -334,17 +335,10 @@ impl TrackingTable {
     fn tell(&self, key: &Bytes, readers: BTreeSet<u64>) {
         for id in readers {
             // Others have stopped to track keys.
-            if let Some(cacher) = self.clients.get(&id).filter(|c| c.prefixes.is_none()) {
-                cacher.tell(Some(vec![key.clone()]));
+            if let Some(tracker) = self.clients.get(&id).filter(|c| c.prefixes.is_none()) {
+                tracker.client.leave_change(Some(vec![key.clone()]));
             }
         }
-    }
-}
-
-impl TrackingClient {
-    /// Leaves a change with the client's session, which decides when and where it goes.
-    fn tell(&self, change: InvalidatedKeys) {
-        self.client.leave_change(change);
     }
 }
 

@@ -33,7 +33,7 @@ use events::PeerSubscriptions;
 use parking_lot::{Mutex, RwLock};
 use rangekv_model::memory::is_safe;
 use rangekv_model_redis::acl::AllowedDatabases;
-use rangekv_model_redis::events::{self as key_events, EventClasses, KeyspaceEvent};
+use rangekv_model_redis::events::{self as key_events, EventClasses};
 use rangekv_model_redis::glob;
 use rangekv_model_redis::script::{self, ScriptSource};
 use rangekv_proto::{RequestError, Response};
@@ -185,14 +185,9 @@ impl PubSubHub {
     /// Leaves events of keys with the subscribers of this node.
     fn publish_events(&self, mut notes: Bytes) {
         let classes = self.peer_subscriptions.classes();
-        while let Some(KeyspaceEvent {
-            class,
-            name,
-            db,
-            key,
-        }) = key_events::take(&mut notes)
-        {
-            if !classes.has(class) {
+        while let Some(event) = key_events::take(&mut notes) {
+            let (name, db, key) = (event.name, event.db, event.key);
+            if !classes.has(event.class) {
                 continue;
             }
             if classes.has(EventClasses::BY_KEY) {
@@ -208,126 +203,92 @@ impl PubSubHub {
 
     /// Whether a client of this node would hear of a new master.
     pub fn has_switch_master_subscribers(&self) -> bool {
-        let ask = PubSubRequest::Receivers {
-            shard: false,
-            channel: Bytes::from_static(SWITCH_MASTER.as_bytes()),
-        };
-        !matches!(self.answer(&ask), PeerAnswer::Count(0))
+        self.receivers(false, SWITCH_MASTER.as_bytes()) > 0
     }
 
     /// Tells this node's subscribers of a new master.
     pub(crate) fn switch_master(&self, payload: &Bytes) {
-        self.deliver(
-            false,
-            &Bytes::from_static(SWITCH_MASTER.as_bytes()),
-            payload,
-        );
+        self.deliver(false, SWITCH_MASTER.as_bytes(), payload);
     }
 
     /// This node's answer to a question.
     pub fn answer(&self, ask: &PubSubRequest) -> PeerAnswer {
-        let registry = self.registry.read();
         match ask {
             PubSubRequest::Publish {
                 shard,
                 channel,
                 payload,
-            } => {
-                drop(registry);
-                PeerAnswer::Count(self.deliver_from_client(*shard, channel, payload))
-            }
+            } => return PeerAnswer::Count(self.deliver_from_client(*shard, channel, payload)),
             PubSubRequest::Receivers { shard, channel } => {
-                let named = registry.subscribers(channel_space(*shard), channel);
-                let patterns = registry.names(ChannelKind::Pattern);
-                let matching =
-                    patterns.filter(|(pattern, _)| !shard && glob::matches(pattern, channel));
-                let all = matching.map(|(_, subscribers)| subscribers).chain(named);
-                PeerAnswer::Count(all.map(|subscribers| subscribers.len() as u64).sum())
+                return PeerAnswer::Count(self.receivers(*shard, channel))
             }
             PubSubRequest::Channels { shard, pattern } => {
-                let pattern = pattern.as_deref().map(glob::Pattern::new);
-                let asked = |name: &&Bytes| {
-                    let pattern = pattern.as_ref();
-                    pattern.is_none_or(|pattern| pattern.matches(name, &|_| {}))
-                };
-                let names = registry.names(channel_space(*shard)).map(|(name, _)| name);
-                PeerAnswer::Names(names.filter(asked).cloned().collect())
+                return self.names(channel_space(*shard), pattern.as_deref())
             }
-            PubSubRequest::Patterns => {
-                let names = registry.names(ChannelKind::Pattern);
-                PeerAnswer::Names(names.map(|(name, _)| name.clone()).collect())
-            }
+            PubSubRequest::Patterns => return self.names(ChannelKind::Pattern, None),
             PubSubRequest::Subscribers { shard, channels } => {
+                let registry = self.registry.read();
                 let count = |name: &Bytes| {
                     let found = registry.subscribers(channel_space(*shard), name);
                     found.map_or(0, |subscribers| subscribers.len() as u64)
                 };
-                PeerAnswer::Counts(channels.iter().map(count).collect())
+                return PeerAnswer::Counts(channels.iter().map(count).collect());
             }
-            PubSubRequest::LoadScript(text) => {
-                // Its node has checked it.
-                let source = ScriptSource::new(text.clone()).ok();
-                let known = source.map(|source| self.scripts.add(&source, true));
-                PeerAnswer::Count(known.is_some().into())
+            PubSubRequest::KillScripts => return PeerAnswer::Count(script::kill() as u64),
+            PubSubRequest::Kill { asker, filter } => {
+                return PeerAnswer::Count(self.clients.kill(filter, *asker))
             }
-            PubSubRequest::FlushScripts => {
-                self.scripts.clear();
-                PeerAnswer::Count(1)
+            PubSubRequest::Unblock { client, with_error } => {
+                let client = self.clients.get(*client);
+                return PeerAnswer::Count(client.is_some_and(|it| it.unblock(*with_error)).into());
             }
-            PubSubRequest::ForgetFunctions => {
-                self.functions.forget();
-                PeerAnswer::Count(1)
+            PubSubRequest::Greet(greeting) => {
+                return PeerAnswer::Count(self.peer_subscriptions.greeted(greeting).into())
             }
-            PubSubRequest::KillScripts => PeerAnswer::Count(script::kill() as u64),
+            PubSubRequest::Redirect { client, changes } => match self.clients.get(*client) {
+                Some(client) => client.leave_redirected(changes.clone()),
+                None => return PeerAnswer::Count(0),
+            },
+            // Its node has checked it.
+            PubSubRequest::LoadScript(text) => match ScriptSource::new(text.clone()) {
+                Ok(source) => drop(self.scripts.add(&source, true)),
+                Err(_) => return PeerAnswer::Count(0),
+            },
+            PubSubRequest::FlushScripts => self.scripts.clear(),
+            PubSubRequest::ForgetFunctions => self.functions.forget(),
             PubSubRequest::Pause {
                 now_unix_ms,
                 until_unix_ms,
                 all,
-            } => {
-                self.pause.begin(*now_unix_ms, *until_unix_ms, *all);
-                PeerAnswer::Count(1)
-            }
-            PubSubRequest::Unpause => {
-                self.pause.end();
-                PeerAnswer::Count(1)
-            }
-            PubSubRequest::Kill { asker, filter } => {
-                PeerAnswer::Count(self.clients.kill(filter, *asker))
-            }
-            PubSubRequest::Unblock { client, with_error } => {
-                let client = self.clients.get(*client);
-                PeerAnswer::Count(client.is_some_and(|it| it.unblock(*with_error)).into())
-            }
-            PubSubRequest::Redirect { client, changes } => {
-                let client = self.clients.get(*client);
-                let leave = client.map(|it| it.leave_redirected(changes.clone()));
-                PeerAnswer::Count(leave.is_some().into())
-            }
-            PubSubRequest::Greet(greeting) => {
-                PeerAnswer::Count(self.peer_subscriptions.greeted(greeting).into())
-            }
-            PubSubRequest::Events(notes) => {
-                drop(registry);
-                self.publish_events(notes.clone());
-                PeerAnswer::Count(1)
-            }
-            PubSubRequest::Written(lock_keys) => {
-                self.caches.written(lock_keys.clone(), &self.confined);
-                PeerAnswer::Count(1)
-            }
-            PubSubRequest::TakenOver(bounds) => {
-                self.caches.taken_over(bounds.clone());
-                PeerAnswer::Count(1)
-            }
-            PubSubRequest::Flushed => {
-                self.caches.flushed();
-                PeerAnswer::Count(1)
-            }
-            PubSubRequest::Command(line) => {
-                self.show_command(line);
-                PeerAnswer::Count(1)
-            }
+            } => self.pause.begin(*now_unix_ms, *until_unix_ms, *all),
+            PubSubRequest::Unpause => self.pause.end(),
+            PubSubRequest::Events(notes) => self.publish_events(notes.clone()),
+            PubSubRequest::Written(keys) => self.caches.written(keys.clone(), &self.confined),
+            PubSubRequest::TakenOver(bounds) => self.caches.taken_over(bounds.clone()),
+            PubSubRequest::Flushed => self.caches.flushed(),
+            PubSubRequest::Command(line) => self.show_command(line),
         }
+        // The request is carried out.
+        PeerAnswer::Count(1)
+    }
+
+    /// Number of subscriptions that would get a message.
+    fn receivers(&self, shard: bool, channel: &[u8]) -> u64 {
+        let registry = self.registry.read();
+        let named = registry.subscribers(channel_space(shard), channel);
+        let patterns = registry.names(ChannelKind::Pattern);
+        let matching = patterns.filter(|(pattern, _)| !shard && glob::matches(pattern, channel));
+        let all = matching.map(|(_, subscribers)| subscribers).chain(named);
+        all.map(|subscribers| subscribers.len() as u64).sum()
+    }
+
+    /// The names that have subscribers, and match `pattern` if there is one.
+    fn names(&self, space: ChannelKind, pattern: Option<&[u8]>) -> PeerAnswer {
+        let pattern = pattern.map(glob::Pattern::new);
+        let asked = |name: &&Bytes| pattern.as_ref().is_none_or(|it| it.matches(name, &|_| {}));
+        let registry = self.registry.read();
+        let names = registry.names(space).map(|(name, _)| name);
+        PeerAnswer::Names(names.filter(asked).cloned().collect())
     }
 
     /// Leaves a line with the monitors that may see its database.

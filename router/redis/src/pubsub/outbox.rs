@@ -42,7 +42,7 @@ const MESSAGE_WEIGHT: usize = 64;
 /// A bounded queue of the Pub/Sub messages for one connection.
 pub struct Outbox {
     thread: Arc<dyn ConnectionControl>,
-    limit: OutboxLimit,
+    pub(crate) limit: OutboxLimit,
     counters: Arc<Counters>,
     // Held for a push or for taking a few messages.
     waiting: Mutex<UndeliveredMessages>,
@@ -123,16 +123,6 @@ impl Outbox {
     pub fn waiting(&self) -> (usize, usize) {
         let waiting = self.waiting.lock();
         (waiting.messages.len(), waiting.bytes)
-    }
-
-    /// Whether this many bytes are above the soft limit.
-    pub fn is_over_soft(&self, bytes: usize) -> bool {
-        bytes > self.limit.soft_bytes
-    }
-
-    /// How long a connection may stay above the soft limit, in milliseconds.
-    pub fn soft_ms(&self) -> u64 {
-        self.limit.soft_ms
     }
 
     /// Closes a connection that was above the soft limit for too long, or for whose message there is no memory.

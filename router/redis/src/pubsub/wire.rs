@@ -9,6 +9,7 @@
 use super::changes::InvalidatedKeys;
 use super::events::ListenerAnnouncement;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use std::iter::once;
 
 /// A question or a message from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,79 +138,47 @@ const COUNTS: u8 = 2;
 impl PubSubRequest {
     /// Encodes the question for another node.
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        let mut one = |kind: u8, field: &Bytes| {
-            out.reserve(5 + field.len());
-            out.put_u8(kind);
-            put(&mut out, field);
-        };
+        // The lowest bit of the kind is a flag.
+        let with = |kind: u8, flag: &bool| kind + u8::from(*flag);
+        let number = |number: &u64| Bytes::copy_from_slice(&number.to_le_bytes());
         match self {
-            PubSubRequest::Greet(greeting) => one(GREET, &greeting.encode()),
-            PubSubRequest::Events(notes) => one(EVENTS, notes),
-            PubSubRequest::Written(lock_keys) => one(WRITTEN, lock_keys),
-            PubSubRequest::TakenOver(bounds) => one(TAKEN_OVER, bounds),
-            PubSubRequest::Command(line) => one(COMMAND, line),
-            PubSubRequest::Receivers { shard, channel } => {
-                one(RECEIVERS + u8::from(*shard), channel)
-            }
-            PubSubRequest::Flushed => out.put_u8(FLUSHED),
-            PubSubRequest::Publish {
+            Self::Publish {
                 shard,
                 channel,
                 payload,
-            } => {
-                out.reserve(9 + channel.len() + payload.len());
-                out.put_u8(PUBLISH + u8::from(*shard));
-                put(&mut out, channel);
-                put(&mut out, payload);
-            }
-            PubSubRequest::Channels { shard, pattern } => {
-                out.put_u8(CHANNELS + u8::from(*shard));
-                pattern.iter().for_each(|pattern| put(&mut out, pattern));
-            }
-            PubSubRequest::Subscribers { shard, channels } => {
-                out.put_u8(SUBSCRIBERS + u8::from(*shard));
-                channels.iter().for_each(|channel| put(&mut out, channel));
-            }
-            PubSubRequest::Patterns => out.put_u8(PATTERNS),
-            PubSubRequest::LoadScript(text) => {
-                out.put_u8(LOAD_SCRIPT);
-                put(&mut out, text);
-            }
-            PubSubRequest::FlushScripts => out.put_u8(FLUSH_SCRIPTS),
-            PubSubRequest::KillScripts => out.put_u8(KILL_SCRIPTS),
-            PubSubRequest::ForgetFunctions => out.put_u8(FORGET_FUNCTIONS),
-            PubSubRequest::Pause {
+            } => message(with(PUBLISH, shard), [channel, payload]),
+            Self::Receivers { shard, channel } => message(with(RECEIVERS, shard), [channel]),
+            Self::Channels { shard, pattern } => message(with(CHANNELS, shard), pattern.iter()),
+            Self::Subscribers { shard, channels } => message(with(SUBSCRIBERS, shard), channels),
+            Self::Patterns => message(PATTERNS, []),
+            Self::LoadScript(text) => message(LOAD_SCRIPT, [text]),
+            Self::FlushScripts => message(FLUSH_SCRIPTS, []),
+            Self::KillScripts => message(KILL_SCRIPTS, []),
+            Self::ForgetFunctions => message(FORGET_FUNCTIONS, []),
+            Self::Pause {
                 now_unix_ms,
                 until_unix_ms,
                 all,
-            } => {
-                out.put_u8(PAUSE + u8::from(*all));
-                put(&mut out, &now_unix_ms.to_le_bytes());
-                put(&mut out, &until_unix_ms.to_le_bytes());
+            } => message(with(PAUSE, all), &[now_unix_ms, until_unix_ms].map(number)),
+            Self::Unpause => message(UNPAUSE, []),
+            Self::Greet(greeting) => message(GREET, [&greeting.encode()]),
+            Self::Events(notes) => message(EVENTS, [notes]),
+            Self::Written(lock_keys) => message(WRITTEN, [lock_keys]),
+            Self::TakenOver(bounds) => message(TAKEN_OVER, [bounds]),
+            Self::Flushed => message(FLUSHED, []),
+            Self::Command(line) => message(COMMAND, [line]),
+            Self::Kill { asker, filter } => message(KILL, once(&number(asker)).chain(filter)),
+            Self::Unblock { client, with_error } => {
+                message(with(UNBLOCK, with_error), [&number(client)])
             }
-            PubSubRequest::Unpause => out.put_u8(UNPAUSE),
-            PubSubRequest::Kill { asker, filter } => {
-                out.put_u8(KILL);
-                put(&mut out, &asker.to_le_bytes());
-                filter.iter().for_each(|word| put(&mut out, word));
-            }
-            PubSubRequest::Unblock { client, with_error } => {
-                out.put_u8(UNBLOCK + u8::from(*with_error));
-                put(&mut out, &client.to_le_bytes());
-            }
-            PubSubRequest::Redirect { client, changes } => {
-                out.put_u8(REDIRECT);
-                put(&mut out, &client.to_le_bytes());
-                for change in changes {
-                    let mut field = BytesMut::new();
-                    field.put_u8(change.is_some().into());
-                    change.iter().flatten().for_each(|key| put(&mut field, key));
-                    put(&mut out, &field);
-                }
+            Self::Redirect { client, changes } => {
+                let field = |change: &InvalidatedKeys| {
+                    message(change.is_some().into(), change.iter().flatten())
+                };
+                let fields = once(number(client)).chain(changes.iter().map(field));
+                message(REDIRECT, &Vec::from_iter(fields))
             }
         }
-        out.freeze()
     }
 
     /// The reverse of [`encode`](Self::encode); `None` if the bytes are no question.
@@ -220,55 +189,49 @@ impl PubSubRequest {
         let shard = kind % 2 == 1;
         let kind = kind - u8::from(shard);
         Some(match (kind, fields.len()) {
-            (PUBLISH, 2) => {
-                let payload = fields.pop()?;
-                let channel = fields.pop()?;
-                PubSubRequest::Publish {
-                    shard,
-                    channel,
-                    payload,
-                }
-            }
-            (RECEIVERS, 1) => PubSubRequest::Receivers {
+            (PUBLISH, 2) => Self::Publish {
+                shard,
+                payload: fields.pop()?,
+                channel: fields.pop()?,
+            },
+            (RECEIVERS, 1) => Self::Receivers {
                 shard,
                 channel: fields.pop()?,
             },
-            (CHANNELS, 0 | 1) => PubSubRequest::Channels {
+            (CHANNELS, 0 | 1) => Self::Channels {
                 shard,
                 pattern: fields.pop(),
             },
-            (SUBSCRIBERS, _) => PubSubRequest::Subscribers {
+            (SUBSCRIBERS, _) => Self::Subscribers {
                 shard,
                 channels: fields,
             },
-            (PATTERNS, 0) if !shard => PubSubRequest::Patterns,
-            (LOAD_SCRIPT, 1) if !shard => PubSubRequest::LoadScript(fields.pop()?),
-            (FLUSH_SCRIPTS, 0) if !shard => PubSubRequest::FlushScripts,
-            (KILL_SCRIPTS, 0) if !shard => PubSubRequest::KillScripts,
-            (FORGET_FUNCTIONS, 0) if !shard => PubSubRequest::ForgetFunctions,
-            (PAUSE, 2) => PubSubRequest::Pause {
+            (PATTERNS, 0) if !shard => Self::Patterns,
+            (LOAD_SCRIPT, 1) if !shard => Self::LoadScript(fields.pop()?),
+            (FLUSH_SCRIPTS, 0) if !shard => Self::FlushScripts,
+            (KILL_SCRIPTS, 0) if !shard => Self::KillScripts,
+            (FORGET_FUNCTIONS, 0) if !shard => Self::ForgetFunctions,
+            (PAUSE, 2) => Self::Pause {
                 until_unix_ms: number(fields.pop()?)?,
                 now_unix_ms: number(fields.pop()?)?,
                 all: shard,
             },
-            (UNPAUSE, 0) if !shard => PubSubRequest::Unpause,
-            (GREET, 1) if !shard => {
-                PubSubRequest::Greet(ListenerAnnouncement::decode(fields.pop()?)?)
-            }
-            (EVENTS, 1) if !shard => PubSubRequest::Events(fields.pop()?),
-            (WRITTEN, 1) if !shard => PubSubRequest::Written(fields.pop()?),
-            (TAKEN_OVER, 1) if !shard => PubSubRequest::TakenOver(fields.pop()?),
-            (COMMAND, 1) if !shard => PubSubRequest::Command(fields.pop()?),
-            (FLUSHED, 0) if !shard => PubSubRequest::Flushed,
-            (KILL, 3..) if !shard => PubSubRequest::Kill {
+            (UNPAUSE, 0) if !shard => Self::Unpause,
+            (GREET, 1) if !shard => Self::Greet(ListenerAnnouncement::decode(fields.pop()?)?),
+            (EVENTS, 1) if !shard => Self::Events(fields.pop()?),
+            (WRITTEN, 1) if !shard => Self::Written(fields.pop()?),
+            (TAKEN_OVER, 1) if !shard => Self::TakenOver(fields.pop()?),
+            (COMMAND, 1) if !shard => Self::Command(fields.pop()?),
+            (FLUSHED, 0) if !shard => Self::Flushed,
+            (KILL, 3..) if !shard => Self::Kill {
                 asker: number(fields.remove(0))?,
                 filter: fields,
             },
-            (UNBLOCK, 1) => PubSubRequest::Unblock {
+            (UNBLOCK, 1) => Self::Unblock {
                 client: number(fields.pop()?)?,
                 with_error: shard,
             },
-            (REDIRECT, 1..) if !shard => PubSubRequest::Redirect {
+            (REDIRECT, 1..) if !shard => Self::Redirect {
                 client: number(fields.remove(0))?,
                 changes: fields.into_iter().map(change).collect::<Option<_>>()?,
             },
@@ -286,10 +249,7 @@ impl PeerAnswer {
                 out.put_u8(COUNT);
                 out.put_u64_le(*count);
             }
-            PeerAnswer::Names(names) => {
-                out.put_u8(NAMES);
-                names.iter().for_each(|name| put(&mut out, name));
-            }
+            PeerAnswer::Names(names) => return message(NAMES, names),
             PeerAnswer::Counts(counts) => {
                 out.put_u8(COUNTS);
                 counts.iter().for_each(|count| out.put_u64_le(*count));
@@ -305,10 +265,8 @@ impl PeerAnswer {
             COUNT if rest.len() == 8 => Some(PeerAnswer::Count(rest.get_u64_le())),
             NAMES => Some(PeerAnswer::Names(fields(rest)?)),
             COUNTS if rest.len().is_multiple_of(8) => {
-                let count = rest.len() / 8;
-                Some(PeerAnswer::Counts(
-                    (0..count).map(|_| rest.get_u64_le()).collect(),
-                ))
+                let counts = (0..rest.len() / 8).map(|_| rest.get_u64_le());
+                Some(PeerAnswer::Counts(counts.collect()))
             }
             _ => None,
         }
@@ -358,9 +316,17 @@ pub(crate) fn header(out: &mut BytesMut, kind: u8, number: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn put(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_u32_le(bytes.len() as u32);
-    out.extend_from_slice(bytes);
+/// Encodes a kind and its fields, in one allocation.
+fn message<'a>(kind: u8, fields: impl IntoIterator<Item = &'a Bytes, IntoIter: Clone>) -> Bytes {
+    let fields = fields.into_iter();
+    let bytes: usize = fields.clone().map(|field| 4 + field.len()).sum();
+    let mut out = BytesMut::with_capacity(1 + bytes);
+    out.put_u8(kind);
+    for field in fields {
+        out.put_u32_le(field.len() as u32);
+        out.extend_from_slice(field);
+    }
+    out.freeze()
 }
 
 fn number(field: Bytes) -> Option<u64> {

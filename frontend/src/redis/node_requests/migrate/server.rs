@@ -90,10 +90,7 @@ impl TargetConnection {
     /// Sends a command, and reads no reply.
     pub async fn send(&mut self, command: &[Bytes]) -> Result<(), MigrateError> {
         let mut out = ReplyWriter::new(Protocol::Resp2);
-        out.array(command.len());
-        for arg in command {
-            out.bulk(arg);
-        }
+        out.bulks(command);
         for bytes in out.finish().chunks(BYTES_AT_ONCE) {
             let written = within(self.time_max, self.stream.write_all(bytes)).await;
             written.map_err(|_| broken("writing to target instance"))?;

@@ -55,13 +55,13 @@ impl Session {
         let wrong = || Err(CommandError::subcommand_syntax("ACL", &args[1]).to_reply());
         match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
             (b"whoami", _) => reply.bulk(&self.login.user.name),
-            (b"users", _) => list(&mut reply, users.all().map(|user| &user.name)),
-            (b"list", _) => list(&mut reply, users.all().map(|user| user.describe())),
+            (b"users", _) => reply.bulks(users.all().map(|user| &user.name)),
+            (b"list", _) => reply.bulks(users.all().map(|user| user.describe())),
             (b"getuser", [name]) => match users.get(name) {
                 Some(user) => describe(&mut reply, user),
                 None => reply.nil(),
             },
-            (b"cat", []) => list(&mut reply, command_docs::CATEGORIES.iter()),
+            (b"cat", []) => reply.bulks(command_docs::CATEGORIES.iter()),
             (b"cat", [category]) => {
                 let found = command_docs::in_category(category);
                 if found.is_empty() {
@@ -69,7 +69,7 @@ impl Session {
                     let text = format!("ERR Unknown category '{category}'");
                     return Err(reply::error(&text));
                 }
-                list(&mut reply, found.iter())
+                reply.bulks(found.iter())
             }
             (b"genpass", []) => return self.password(256),
             (b"genpass", [bits]) => return self.password(integer(bits)?),
@@ -146,14 +146,6 @@ pub(crate) fn changes_users(row: &spec::CommandSpec, args: &[Bytes]) -> bool {
     }
 }
 
-fn list(
-    reply: &mut ReplyWriter,
-    all: impl ExactSizeIterator<Item = impl AsRef<[u8]>>,
-) -> &mut ReplyWriter {
-    reply.array(all.len());
-    all.fold(reply, |reply, one| reply.bulk(one.as_ref()))
-}
-
 /// `ACL GETUSER`.
 fn describe<'a>(reply: &'a mut ReplyWriter, user: &User) -> &'a mut ReplyWriter {
     // Redis has no such field, so only confined users show it.
@@ -181,10 +173,8 @@ fn describe<'a>(reply: &'a mut ReplyWriter, user: &User) -> &'a mut ReplyWriter 
     for flag in flags {
         reply.bulk(flag.as_bytes());
     }
-    list(
-        reply.bulk(b"passwords"),
-        user.passwords.iter().map(|hash| &hash.0),
-    );
+    let hashes = user.passwords.iter().map(|hash| &hash.0);
+    reply.bulk(b"passwords").bulks(hashes);
     rules(reply, &user.rights.root);
     reply.bulk(b"selectors").array(user.rights.others.len());
     for other in &user.rights.others {

@@ -15,7 +15,7 @@
 use super::kill::{self, KillCount};
 use super::{help, scripting};
 use crate::pubsub::wire::{bulk, header};
-use crate::pubsub::{ChannelKind, Outbox, PeerAnswer, PubSubHub, PubSubRequest};
+use crate::pubsub::{ChannelKind, Outbox, PeerAnswer, PubSubHub, PubSubRequest, SWITCH_MASTER};
 use crate::reply as parse;
 use crate::session::jobs::{CommandJob, JobContext, JobInput, JobStep};
 use crate::session::pipeline::{
@@ -31,7 +31,7 @@ use rangekv_model_redis::table::action::{
     BroadcastCommand, LocalCommand, RouterAction, SubscriptionCommand, TransactionCommand,
 };
 use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
-use rangekv_proto::{PeerCall, Response};
+use rangekv_proto::{PeerCall, Response, StoreId};
 use rangekv_router::stores::Stores;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -246,52 +246,12 @@ impl Session {
         // What earlier scripts have published comes first.
         self.send_messages(stores);
         let protocol = self.state.protocol;
-        let hub = &self.pubsub.hub.clone();
         let mut others = stores.others();
-        let (ask, reply_format) = match action {
-            BroadcastCommand::Publish(_) if args[1] == crate::pubsub::SWITCH_MASTER => {
-                return Ok(reply::error(
-                    "ERR only sentinels publish to '+switch-master'",
-                ));
-            }
-            BroadcastCommand::Publish(space) => {
-                let shard = space == ChannelKind::Shard;
-                let (channel, payload) = (args[1].clone(), args[2].clone());
-                let ask = PubSubRequest::Publish {
-                    shard,
-                    channel,
-                    payload,
-                };
-                (ask, ReplyFormat::Published)
-            }
-            BroadcastCommand::KillFunction => (PubSubRequest::KillScripts, ReplyFormat::Killed),
-            BroadcastCommand::Clients => {
-                let asked = match &args[1].to_ascii_lowercase()[..] {
-                    b"kill" => self.kill_question(args, &mut others, now_ms),
-                    b"unblock" => kill::unblock_question(args, &mut others),
-                    _ => self.pause_question(args),
-                };
-                match asked {
-                    Ok(asked) => asked,
-                    Err(reply) => return Ok(reply),
-                }
-            }
-            BroadcastCommand::Listen(local) => {
-                let reply = self.connection_command(local, args, now_ms);
-                if parse::is_error(&reply) {
-                    return Ok(reply);
-                }
-                (self.frontend.pubsub.greeting(), ReplyFormat::Told(reply))
-            }
-            BroadcastCommand::Scripts => match scripting::question(hub, args, protocol) {
-                Ok(asked) => asked,
-                Err(reply) => return Ok(reply),
-            },
-            BroadcastCommand::Subscribers => match introspection(args, protocol) {
-                Ok(asked) => asked,
-                Err(reply) => return Ok(reply),
-            },
+        let (ask, reply_format) = match self.question(action, args, &mut others, now_ms) {
+            Ok(question) => question,
+            Err(reply) => return Ok(reply),
         };
+        let hub = &self.pubsub.hub;
         let answer = match &ask {
             PubSubRequest::Publish {
                 shard,
@@ -319,16 +279,46 @@ impl Session {
         Err(Box::new(asking))
     }
 
+    /// What a command asks, or its reply if it asks nothing. Leaves in `others` the nodes to ask.
+    fn question(
+        &mut self,
+        action: BroadcastCommand,
+        args: &[Bytes],
+        others: &mut Vec<StoreId>,
+        now_ms: u64,
+    ) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
+        let protocol = self.state.protocol;
+        match action {
+            BroadcastCommand::Publish(_) if args[1] == SWITCH_MASTER => Err(reply::error(
+                "ERR only sentinels publish to '+switch-master'",
+            )),
+            BroadcastCommand::Publish(space) => {
+                let ask = PubSubRequest::Publish {
+                    shard: space == ChannelKind::Shard,
+                    channel: args[1].clone(),
+                    payload: args[2].clone(),
+                };
+                Ok((ask, ReplyFormat::Published))
+            }
+            BroadcastCommand::KillFunction => Ok((PubSubRequest::KillScripts, ReplyFormat::Killed)),
+            BroadcastCommand::Clients => match &args[1].to_ascii_lowercase()[..] {
+                b"kill" => self.kill_question(args, others, now_ms),
+                b"unblock" => kill::unblock_question(args, others),
+                _ => self.pause_question(args),
+            },
+            BroadcastCommand::Listen(local) => match self.connection_command(local, args, now_ms) {
+                reply if parse::is_error(&reply) => Err(reply),
+                reply => Ok((self.frontend.pubsub.greeting(), ReplyFormat::Told(reply))),
+            },
+            BroadcastCommand::Scripts => scripting::question(&self.pubsub.hub, args, protocol),
+            BroadcastCommand::Subscribers => introspection(args, protocol),
+        }
+    }
+
     /// Disconnects a client that was above the soft limit for too long.
     pub(crate) fn pubsub_timer(&mut self, now_ms: u64) {
-        let Some(outbox) = &self.pubsub.outbox else {
-            return;
-        };
-        if self
-            .pubsub
-            .over_since_ms
-            .is_some_and(|since| now_ms - since >= outbox.soft_ms())
-        {
+        let is_due = self.next_pubsub_timer().is_some_and(|at| at <= now_ms);
+        if let Some(outbox) = self.pubsub.outbox.as_ref().filter(|_| is_due) {
             self.pubsub.over_since_ms = None;
             outbox.cut_off();
         }
@@ -336,7 +326,7 @@ impl Session {
 
     /// The latest time for the next call of [`pubsub_timer`](Self::pubsub_timer).
     pub(crate) fn next_pubsub_timer(&self) -> Option<u64> {
-        Some(self.pubsub.over_since_ms? + self.pubsub.outbox.as_ref()?.soft_ms())
+        Some(self.pubsub.over_since_ms? + self.pubsub.outbox.as_ref()?.limit.soft_ms)
     }
 
     /// Moves messages to the buffer of replies until it is full.
@@ -355,7 +345,7 @@ impl Session {
         let pubsub = &mut self.pubsub;
         pubsub.left = left;
         pubsub.outbox.get_or_insert_with(|| outbox.clone());
-        pubsub.over_since_ms = if outbox.is_over_soft(pubsub.left) {
+        pubsub.over_since_ms = if left > outbox.limit.soft_bytes {
             pubsub.over_since_ms.or(Some(now_ms))
         } else {
             None
@@ -541,38 +531,32 @@ impl PeerQuery {
 
 impl ReplyFormat {
     pub(crate) fn reply(&self, answer: &PeerAnswer, protocol: Protocol) -> Bytes {
-        let mut out = ReplyWriter::new(protocol);
         match (self, answer) {
-            (ReplyFormat::Published, PeerAnswer::Count(count)) => return reply::int(*count as i64),
-            (ReplyFormat::Loaded(name), _) => return reply::bulk(name),
-            (ReplyFormat::KillCount(reached), PeerAnswer::Count(count)) => {
-                return reached.reply(*count, true)
+            (Self::Published, PeerAnswer::Count(count)) => reply::int(*count as i64),
+            (Self::Loaded(name), _) => reply::bulk(name),
+            (Self::KillCount(reached), PeerAnswer::Count(count)) => reached.reply(*count, true),
+            (Self::Told(reply), _) => reply.clone(),
+            (Self::Killed, PeerAnswer::Count(0)) => {
+                reply::error("NOTBUSY No scripts in execution right now.")
             }
-            (ReplyFormat::Flushed, _) => return reply::ok(),
-            (ReplyFormat::Told(reply), _) => return reply.clone(),
-            (ReplyFormat::Killed, PeerAnswer::Count(0)) => {
-                return reply::error("NOTBUSY No scripts in execution right now.");
+            (Self::Flushed | Self::Killed, _) => reply::ok(),
+            (Self::HowManyNames, PeerAnswer::Names(names)) => reply::int(names.len() as i64),
+            (Self::Names, PeerAnswer::Names(names)) => {
+                let mut out = ReplyWriter::new(protocol);
+                out.bulks(names);
+                out.finish()
             }
-            (ReplyFormat::Killed, _) => return reply::ok(),
-            (ReplyFormat::HowManyNames, PeerAnswer::Names(names)) => {
-                return reply::int(names.len() as i64)
-            }
-            (ReplyFormat::Names, PeerAnswer::Names(names)) => {
-                out.array(names.len());
-                for name in names {
-                    out.bulk(name);
-                }
-            }
-            (ReplyFormat::Counts(channels), PeerAnswer::Counts(counts)) => {
+            (Self::Counts(channels), PeerAnswer::Counts(counts)) => {
+                let mut out = ReplyWriter::new(protocol);
                 out.array(channels.len() * 2);
                 for (channel, count) in channels.iter().zip(counts) {
                     out.bulk(channel).int(*count as i64);
                 }
+                out.finish()
             }
             // A node's own answer fits its question, and only fitting answers are added to it.
-            _ => return reply::error("ERR a node's answer does not fit its question"),
+            _ => reply::error("ERR a node's answer does not fit its question"),
         }
-        out.finish()
     }
 }
 
@@ -586,10 +570,8 @@ pub(crate) fn introspection(
     match (&lower[..], &args[2..]) {
         (b"channels" | b"shardchannels", [] | [_]) => {
             let pattern = args.get(2).cloned();
-            Ok((
-                PubSubRequest::Channels { shard, pattern },
-                ReplyFormat::Names,
-            ))
+            let ask = PubSubRequest::Channels { shard, pattern };
+            Ok((ask, ReplyFormat::Names))
         }
         (b"channels" | b"shardchannels", _) => {
             Err(CommandError::subcommand_syntax("PUBSUB", &args[1]).to_reply())

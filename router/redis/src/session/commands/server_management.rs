@@ -63,10 +63,7 @@ impl Session {
             ServerCommand::LastSave => Ok(reply::int((self.frontend.node.restore_point_ms() / 1_000) as i64)),
             ServerCommand::Role if self.login.user.name == SENTINEL_USER => {
                 let (names, mut reply) = (self.frontend.master_names(), ReplyWriter::new(self.state.protocol));
-                reply.array(2).bulk(b"sentinel").array(names.len());
-                for name in names {
-                    reply.bulk(name.as_bytes());
-                }
+                reply.array(2).bulk(b"sentinel").bulks(names);
                 Ok(reply.finish())
             }
             ServerCommand::Role => {

@@ -233,10 +233,7 @@ impl Session {
         for entry in entries {
             reply.array(6).int(entry.id).int(entry.unix_s);
             reply.int(i64::try_from(entry.took_us).unwrap_or(i64::MAX));
-            reply.array(entry.args.len());
-            for arg in &entry.args {
-                reply.bulk(arg);
-            }
+            reply.bulks(&entry.args);
             reply.bulk(entry.address.as_bytes());
             reply.bulk(entry.name.as_bytes());
         }

@@ -345,10 +345,7 @@ impl Session {
         }
         let redirect = self.tracking.redirect().map_or(-1, |id| id as i64);
         info.bulk(b"redirect").int(redirect).bulk(b"prefixes");
-        info.array(options.prefixes.len());
-        for prefix in &options.prefixes {
-            info.bulk(prefix);
-        }
+        info.bulks(&options.prefixes);
         info.finish()
     }
 

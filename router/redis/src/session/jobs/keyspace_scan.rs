@@ -448,10 +448,7 @@ impl KeyspaceScan {
             } => reply::int(*count as i64),
             KeyspaceScanKind::Slot { found, .. } => {
                 let mut reply = ReplyWriter::new(self.protocol);
-                reply.array(found.len());
-                for key in found {
-                    reply.bulk(key);
-                }
+                reply.bulks(found);
                 reply.finish()
             }
             KeyspaceScanKind::Random { .. } | KeyspaceScanKind::Scan(_) => return None,

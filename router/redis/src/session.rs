@@ -190,11 +190,7 @@ impl Session {
             && self.pipeline.expected_bytes() < config.window_bytes
             && self.output.buffer.len() < config.replies_bytes
             && self.transaction.admits()
-            && self
-                .input
-                .uploads
-                .as_ref()
-                .is_none_or(|uploads| uploads.admits())
+            && self.input.admits()
             && !self.ending.is_closing
             && self.login.waits_until_ms.is_none()
             && !self.invalidations.looks_up()

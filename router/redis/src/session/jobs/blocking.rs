@@ -146,15 +146,10 @@ impl BlockedWait {
             return None;
         }
         let ranges = gather::group_all(session.calls.routes(), &keys).len();
-        let ticket = session
-            .frontend
-            .wait_queues
-            .join(kind_of(spec), keys, ranges);
-        let skips = command
-            .state()
-            .ticket
-            .insert(ticket)
-            .skip_try(&session.client, now_ms);
+        let queues = &session.frontend.wait_queues;
+        let mut ticket = queues.join(kind_of(spec), keys, ranges);
+        let skips = ticket.skip_try(&session.client, now_ms);
+        command.state().ticket = Some(ticket);
         skips.then(|| BlockedWait::start(command, &session.client, None, now_ms))
     }
 
@@ -169,16 +164,14 @@ impl BlockedWait {
             Ok(0) | Err(_) => FOR_EVER_MS,
             Ok(timeout_ms) => timeout_ms.min(FOR_EVER_MS),
         };
-        let blocking = command
-            .state()
-            .blocking
-            .get_or_insert_with(|| BlockingState {
-                since_ms: now_ms,
-                until_ms: now_ms.saturating_add(timeout_ms),
-                wrong_types: 0,
-                has_tried: false,
-                _waits: client.begin_wait(),
-            });
+        let state = command.state();
+        let blocking = state.blocking.get_or_insert_with(|| BlockingState {
+            since_ms: now_ms,
+            until_ms: now_ms.saturating_add(timeout_ms),
+            wrong_types: 0,
+            has_tried: false,
+            _waits: client.begin_wait(),
+        });
         let (since_ms, until_ms) = (blocking.since_ms, blocking.until_ms);
         if let (Some(ticket), Some(reply)) = (ticket_of(command), reply) {
             let is_empty = ReplyCategory::of(reply) == ReplyCategory::Nothing;

@@ -28,8 +28,6 @@ use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::layout::text::CHUNK_BYTES;
 use rangekv_model_redis::reply;
 use rangekv_proto::reservation::{FixedPool, Reservation};
-use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::{CallId, RangeCall};
 use rangekv_router::retry::RouterError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -134,11 +132,10 @@ impl StringDownload {
         let (key, CommandContext { db, protocol, .. }) = (&get.args[1], get.context);
         let encode = |args: &[&[u8]]| encode_slices(protocol, db, args);
         match self.next {
-            DownloadStep::Page(from) => encode(&[
-                InternalCommand::Page.name(),
-                key,
-                from.to_string().as_bytes(),
-            ]),
+            DownloadStep::Page(from) => {
+                let from = from.to_string();
+                encode(&[InternalCommand::Page.name(), key, from.as_bytes()])
+            }
             DownloadStep::Seal => encode(&[InternalCommand::Seal.name(), key, &self.stamp]),
             DownloadStep::Mend => {
                 let known = download::known(self.chunks.iter());
@@ -167,20 +164,12 @@ impl StringDownload {
         }
         self.due_ms = None;
         let get = &*cx.command;
-        let id = CallId {
-            command: get.number,
-            part: 0,
-        };
         let key = keys::record_key(get.context.db, &get.args[1]);
         let question = self.question(get, &frontend.downloading.whole_max[0]);
-        let mut call = RangeCall::new(id, key, EvaluatorId::REDIS, true, question, deadline_ms);
-        call.waits_if_busy = true;
-        cx.calls.refresh();
-        let route = cx.calls.lookup(&call.key);
-        match cx.calls.start(call, route, now_ms, cx.stores) {
-            Some(answer) => self.answered(RangeAnswer::decode(answer)),
-            None => JobStep::Running,
-        }
+        let outcome = cx.read_page(key, question, deadline_ms);
+        outcome.map_or(JobStep::Running, |it| {
+            self.on_response(JobInput::Call(it), cx)
+        })
     }
 
     /// The string is complete, and is sent as the client reads.
@@ -261,10 +250,8 @@ impl CommandJob for StringDownload {
     /// Requests pages until a request is unanswered, the string is complete, or other connections are due.
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         for _ in 0..PAGES_PER_TURN {
-            if self
-                .next_timer(cx.is_first)
-                .is_none_or(|due_ms| due_ms > cx.now_ms)
-            {
+            let due_ms = self.next_timer(cx.is_first);
+            if due_ms.is_none_or(|due_ms| due_ms > cx.now_ms) {
                 break;
             }
             match self.ask_for_chunk(cx) {
@@ -328,13 +315,8 @@ impl Session {
     ) -> Bytes {
         let whole_max = self.frontend.downloading.whole_max[usize::from(!reads_alone)];
         let fast = self.get_fast_path.request(protocol, db, key, whole_max);
-        fast.unwrap_or_else(|| {
-            encode_slices(
-                protocol,
-                db,
-                &[InternalCommand::Get.name(), key, &whole_max],
-            )
-        })
+        let name = InternalCommand::Get.name();
+        fast.unwrap_or_else(|| encode_slices(protocol, db, &[name, key, &whole_max]))
     }
 
     /// Whether the first command's reply is a large string, more of which fits into the buffer.
@@ -350,10 +332,8 @@ impl Session {
     /// Whether the first command's reply is a large string that is being sent.
     #[inline]
     pub(crate) fn is_streaming(&self) -> bool {
-        matches!(
-            self.pipeline.first_stage(),
-            Some(CommandStage::Streaming(_))
-        )
+        let stage = self.pipeline.first_stage();
+        matches!(stage, Some(CommandStage::Streaming(_)))
     }
 
     /// Whether the client has sent something behind the first command.

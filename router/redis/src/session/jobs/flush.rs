@@ -8,14 +8,13 @@
 //! - The reply waits for all pages that were asked for. So it never precedes a removal, unless it is `UNKNOWN`.
 
 use super::keyspace_scan::{KeyspaceScan, PageOutcome};
-use super::{CommandJob, JobContext, JobInput, JobStep};
+use super::{page_call, CommandJob, JobContext, JobInput, JobStep};
 use crate::reply::is_error;
-use crate::session::pipeline::{KeysUsed, PipelineBarrier};
+use crate::session::pipeline::KeysUsed;
 use crate::session::router_error;
 use bytes::Bytes;
 use rangekv_model_redis::reply;
-use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::{CallId, RangeCall};
+use rangekv_router::dispatch::CallOutcome;
 use rangekv_router::retry::RouterError;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,12 +38,12 @@ pub(crate) struct FlushJob {
 }
 
 impl FlushJob {
-    /// Carries out `keyspace_scan`.
-    pub fn new(keyspace_scan: KeyspaceScan) -> Self {
+    /// Carries out `scan`.
+    pub fn new(scan: KeyspaceScan) -> Self {
         FlushJob {
-            name: keyspace_scan.name(),
+            name: scan.name(),
             may_ask: true,
-            due: [keyspace_scan].into(),
+            due: [scan].into(),
             asked: BTreeMap::new(),
             calls: 0,
             may_have_removed: false,
@@ -59,54 +58,42 @@ impl FlushJob {
         calls.refresh();
         let mut later = VecDeque::new();
         while self.failure.is_none() && self.asked.len() < PAGES_MAX {
-            let Some(mut keyspace_scan) = self.due.pop_front() else {
+            let Some(mut scan) = self.due.pop_front() else {
                 break;
             };
-            let route = calls.lookup(keyspace_scan.at());
+            let route = calls.lookup(scan.at());
             let range = route.as_ref().map(|route| &route.range);
             if !calls.is_clear(range) {
-                later.push_back(keyspace_scan);
+                later.push_back(scan);
                 continue;
             }
             if let Some(range) = range {
-                self.due.extend(keyspace_scan.split_off(&range.end));
+                self.due.extend(scan.split_off(&range.end));
             }
             self.calls = self.calls.wrapping_add(1);
             let part = self.calls;
-            let (id, key) = (CallId { command, part }, keyspace_scan.at().clone());
-            let mut call = RangeCall::new(
-                id,
-                key,
-                EvaluatorId::REDIS,
-                false,
-                keyspace_scan.page(),
-                deadline_ms,
-            );
-            call.waits_if_busy = true;
-            self.asked.insert(part, keyspace_scan);
+            let (key, page) = (scan.at().clone(), scan.page());
+            let call = page_call(command, part, key, false, page, deadline_ms);
+            self.asked.insert(part, scan);
             // Only reads are answered at once.
             calls.start(call, route, cx.now_ms, cx.stores);
         }
         self.due.append(&mut later);
     }
 
-    /// Takes in the result of the call `part`, from a range that ends at `range_end`. Returns the command's reply, if
+    /// Takes in the outcome of a call. Returns the command's reply, if
     /// this was the last one.
-    fn on_page(
-        &mut self,
-        part: u32,
-        page: Result<Bytes, RouterError>,
-        range_end: &Bytes,
-    ) -> Option<Bytes> {
-        let mut keyspace_scan = self.asked.remove(&part)?;
-        match page.map(|page| keyspace_scan.on_page(&page, range_end)) {
+    fn on_page(&mut self, outcome: CallOutcome) -> Option<Bytes> {
+        let mut scan = self.asked.remove(&outcome.id.part)?;
+        let page = outcome.result;
+        match page.map(|page| scan.on_page(&page, &outcome.range_end)) {
             Ok(PageOutcome::Reply(error)) if is_error(&error) => {
                 self.failure.get_or_insert(Ok(error));
             }
             Ok(after) => {
                 self.may_have_removed = true;
                 self.due
-                    .extend(matches!(after, PageOutcome::Again).then_some(keyspace_scan));
+                    .extend(matches!(after, PageOutcome::Again).then_some(scan));
             }
             Err(error) => {
                 self.may_have_removed |= error.may_have_effect();
@@ -129,10 +116,6 @@ impl FlushJob {
 }
 
 impl CommandJob for FlushJob {
-    fn holds(&self) -> PipelineBarrier {
-        PipelineBarrier::AllCommands
-    }
-
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }
@@ -142,7 +125,7 @@ impl CommandJob for FlushJob {
             return JobStep::Running;
         };
         self.may_ask = true;
-        let reply = self.on_page(outcome.id.part, outcome.result, &outcome.range_end);
+        let reply = self.on_page(outcome);
         reply.map_or(JobStep::Running, JobStep::Reply)
     }
 
@@ -168,6 +151,7 @@ mod tests {
     use rangekv_model_redis::codec::Protocol;
     use rangekv_model_redis::layout::keys::Database;
     use rangekv_model_redis::table::spec;
+    use rangekv_router::dispatch::CallId;
 
     /// The first word of the reply after two pages with these results.
     fn reply_after(
@@ -176,20 +160,18 @@ mod tests {
     ) -> String {
         let args = [Bytes::from("FLUSHALL")];
         let spec = spec::lookup(&args[0]).unwrap();
-        let keyspace_scan = || {
+        let scan = || {
             KeyspaceScan::in_transaction(spec, &args, Database::new(0), Protocol::Resp2, 0).unwrap()
         };
-        let mut flush = FlushJob::new(keyspace_scan());
-        flush
-            .asked
-            .extend([(1, keyspace_scan()), (2, keyspace_scan())]);
-        let end = Bytes::new();
-        assert_eq!(
-            flush.on_page(2, second.map(Bytes::from), &end),
-            None,
-            "one is open"
-        );
-        let reply = flush.on_page(1, first.map(Bytes::from), &end).unwrap();
+        let mut flush = FlushJob::new(scan());
+        flush.asked.extend([(1, scan()), (2, scan())]);
+        let outcome = |part, result: Result<&'static str, _>| CallOutcome {
+            id: CallId { command: 0, part },
+            result: result.map(Bytes::from),
+            range_end: Bytes::new(),
+        };
+        assert_eq!(flush.on_page(outcome(2, second)), None, "one is open");
+        let reply = flush.on_page(outcome(1, first)).unwrap();
         let text = String::from_utf8_lossy(&reply);
         text.split(' ').next().unwrap().to_owned()
     }

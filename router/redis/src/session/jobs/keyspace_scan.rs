@@ -19,7 +19,7 @@ use super::{CommandJob, JobContext, JobInput, JobStep};
 use crate::reply as parse;
 use crate::session::commands::info;
 use crate::session::pipeline::{
-    CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
+    CommandContext, CommandStage, KeysUsed, PendingCommand, StartCondition,
 };
 use crate::session::{router_error, Session};
 use bytes::{Bytes, BytesMut};
@@ -31,10 +31,9 @@ use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::action::{KeyspaceCommand, RouterAction};
 use rangekv_model_redis::table::spec::{CommandScope, CommandSpec};
-use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::{CallId, CallOutcome, RangeCall};
+use rangekv_router::dispatch::CallOutcome;
 use rangekv_router::stores::Stores;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 /// Most records that one page visits. Bounds how long the page occupies a worker.
 const PAGE_RECORDS: u32 = 2_000;
@@ -112,10 +111,7 @@ impl KeyspaceScan {
         seed: u64,
         bytes_max: usize,
     ) -> Result<Self, Bytes> {
-        let Range {
-            start: mut at,
-            mut end,
-        } = db.span();
+        let Range { mut start, mut end } = db.span();
         let RouterAction::Keyspace(action) = spec.action else {
             return Err(reply::error(&format!(
                 "ERR '{}' does not scan a keyspace",
@@ -137,7 +133,7 @@ impl KeyspaceScan {
                 }
                 let all = action == KeyspaceCommand::FlushAll;
                 if all {
-                    Range { start: at, end } = keys::all_databases();
+                    Range { start, end } = keys::all_databases();
                 }
                 KeyspaceScanKind::Flush {
                     all,
@@ -145,25 +141,29 @@ impl KeyspaceScan {
                 }
             }
             KeyspaceCommand::RandomKey => {
-                at = db.slot_start((seed % u64::from(keys::SLOTS)) as u16);
+                start = db.slot_start((seed % u64::from(keys::SLOTS)) as u16);
                 KeyspaceScanKind::Random {
-                    origin: at.clone(),
+                    origin: start.clone(),
                     wrapped: false,
                 }
             }
             KeyspaceCommand::Scan => {
                 let scan = ScanCall::new(db, args)?;
-                at = scan.start();
+                start = scan.start();
                 KeyspaceScanKind::Scan(scan)
             }
         };
-        Ok(KeyspaceScan {
+        Ok(Self::over(start..end, kind, db, protocol))
+    }
+
+    fn over(span: Range<Bytes>, kind: KeyspaceScanKind, db: Database, protocol: Protocol) -> Self {
+        KeyspaceScan {
             db,
             protocol,
-            at,
-            end,
+            at: span.start,
+            end: span.end,
             kind,
-        })
+        }
     }
 
     /// As [`new`](Self::new), for use within a cross-range transaction.
@@ -179,19 +179,12 @@ impl KeyspaceScan {
 
     /// An `INFO` command with the section `keyspace`.
     pub fn info(metrics: KeyspaceMetrics, layout: DatabaseLayout, protocol: Protocol) -> Self {
-        let Range { start: at, end } = keys::all_databases();
-        KeyspaceScan {
-            db: layout.first(),
-            protocol,
-            at,
-            end,
-            kind: KeyspaceScanKind::Info(metrics),
-        }
+        let kind = KeyspaceScanKind::Info(metrics);
+        Self::over(keys::all_databases(), kind, layout.first(), protocol)
     }
 
     /// `CLUSTER COUNTKEYSINSLOT slot`, or `CLUSTER GETKEYSINSLOT slot wanted`.
     pub fn slot(slot: u16, wanted: Option<usize>, db: Database, protocol: Protocol) -> Self {
-        let Range { start: at, end } = db.slot_span(slot);
         let kind = KeyspaceScanKind::Slot {
             slot,
             wanted: wanted.unwrap_or(usize::MAX),
@@ -199,13 +192,7 @@ impl KeyspaceScan {
             count: 0,
             found: Vec::new(),
         };
-        KeyspaceScan {
-            db,
-            protocol,
-            at,
-            end,
-            kind,
-        }
+        Self::over(db.slot_span(slot), kind, db, protocol)
     }
 
     /// The command's name.
@@ -250,55 +237,40 @@ impl KeyspaceScan {
 
     /// The next page's command, in the model's encoding.
     pub fn page(&self) -> Bytes {
-        let word = Bytes::from_static;
-        let number = |n: u32| Bytes::from(n.to_string());
-        let start = self.at.clone();
+        let page = |command: InternalCommand, records: u32, rest: &[Bytes]| {
+            let first = [command.arg(), self.at.clone(), records.to_string().into()];
+            [&first[..], rest].concat()
+        };
+        let keys = |records, pattern: &Bytes, kind: &Bytes| {
+            page(
+                InternalCommand::Keys,
+                records,
+                &[pattern.clone(), kind.clone()],
+            )
+        };
+        let any = &Bytes::new();
         let args = match &self.kind {
-            KeyspaceScanKind::Count { .. } => {
-                vec![InternalCommand::Count.arg(), start, number(PAGE_RECORDS)]
+            KeyspaceScanKind::Count { .. } => page(InternalCommand::Count, PAGE_RECORDS, &[]),
+            KeyspaceScanKind::Info(_) => {
+                page(InternalCommand::Metrics, PAGE_RECORDS, &["HASHES".into()])
             }
-            KeyspaceScanKind::Info(_) => vec![
-                InternalCommand::Metrics.arg(),
-                start,
-                number(PAGE_RECORDS),
-                word(b"HASHES"),
-            ],
-            KeyspaceScanKind::Keys { pattern, .. } => vec![
-                InternalCommand::Keys.arg(),
-                start,
-                number(PAGE_RECORDS),
-                pattern.clone(),
-                Bytes::new(),
-            ],
+            KeyspaceScanKind::Keys { pattern, .. } => keys(PAGE_RECORDS, pattern, any),
             KeyspaceScanKind::Flush { all, names_end } => {
-                let mut args = vec![InternalCommand::Flush.arg(), start, number(PAGE_RECORDS)];
+                let mut args = page(InternalCommand::Flush, PAGE_RECORDS, &[]);
                 if *all || *names_end {
-                    args.push(word(if *all { b"ALL" } else { b"ONE" }));
+                    args.push(if *all { "ALL" } else { "ONE" }.into());
                 }
                 args.extend(names_end.then(|| self.end.clone()));
                 args
             }
-            KeyspaceScanKind::Slot { wanted, .. } => vec![
-                InternalCommand::Keys.arg(),
-                start,
+            KeyspaceScanKind::Slot { wanted, .. } => {
                 // Records behind the slot are read in vain.
-                number(
-                    SLOT_PAGE_RECORDS
-                        .min(u32::try_from(*wanted).unwrap_or(u32::MAX))
-                        .max(1),
-                ),
-                Bytes::new(),
-                Bytes::new(),
-            ],
+                let wanted = u32::try_from(*wanted).unwrap_or(u32::MAX);
+                keys(wanted.clamp(1, SLOT_PAGE_RECORDS), any, any)
+            }
             // An empty start lets the range choose by its own seed.
             KeyspaceScanKind::Random { .. } => vec![InternalCommand::Random.arg(), Bytes::new()],
-            KeyspaceScanKind::Scan(scan) => vec![
-                InternalCommand::Keys.arg(),
-                start,
-                number(scan.page_records()),
-                scan.pattern(),
-                scan.kind(),
-            ],
+            KeyspaceScanKind::Scan(scan) => keys(scan.page_records(), &scan.pattern, &scan.kind),
         };
         encode_command(Protocol::Resp2, self.db, &args)
     }
@@ -365,11 +337,10 @@ impl KeyspaceScan {
                 for element in parse::array(found)? {
                     user_keys.push(parse::bulk(&element)??);
                 }
-                let Some(at) = scan.on_page(user_keys, next) else {
-                    return Some(PageOutcome::Reply(scan.reply()));
-                };
-                self.at = at;
-                return Some(PageOutcome::Again);
+                match scan.on_page(user_keys, next) {
+                    ControlFlow::Break(reply) => return Some(PageOutcome::Reply(reply)),
+                    ControlFlow::Continue(at) => next = Some(at),
+                }
             }
             KeyspaceScanKind::Info(metrics) => {
                 let numbers = parse::array(found)?;
@@ -476,14 +447,8 @@ impl KeyspaceScanJob {
         let (args, CommandContext { db, protocol, .. }) = (&command.args, command.context);
         let scan = if command.spec.scope == CommandScope::Keyspace {
             let bytes_max = session.frontend.config.keys_reply_bytes_max;
-            KeyspaceScan::new(
-                command.spec,
-                args,
-                db,
-                protocol,
-                session.next_seed(),
-                bytes_max,
-            )
+            let seed = session.next_seed();
+            KeyspaceScan::new(command.spec, args, db, protocol, seed, bytes_max)
         } else {
             let insists = info::names(args, info::KEYSPACE);
             let mut metrics = KeyspaceMetrics::new(insists, session.info_text(args, db));
@@ -514,10 +479,8 @@ impl KeyspaceScanJob {
     }
 
     fn on_page(&mut self, outcome: CallOutcome) -> JobStep {
-        match outcome
-            .result
-            .map(|page| self.scan.on_page(&page, &outcome.range_end))
-        {
+        let page = outcome.result;
+        match page.map(|page| self.scan.on_page(&page, &outcome.range_end)) {
             Ok(PageOutcome::Again) => {
                 self.is_due = true;
                 JobStep::Running
@@ -529,10 +492,6 @@ impl KeyspaceScanJob {
 }
 
 impl CommandJob for KeyspaceScanJob {
-    fn holds(&self) -> PipelineBarrier {
-        PipelineBarrier::AllCommands
-    }
-
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }
@@ -557,18 +516,7 @@ impl CommandJob for KeyspaceScanJob {
             let most_ms = cx.frontend.config.deadline_ms;
             let deadline_ms =
                 cx.now_ms + self.scan.time_budget_ms().unwrap_or(most_ms).min(most_ms);
-            let id = CallId {
-                command: cx.command.number,
-                part: 0,
-            };
-            let (key, page) = (self.scan.at().clone(), self.scan.page());
-            let mut call = RangeCall::new(id, key, EvaluatorId::REDIS, true, page, deadline_ms);
-            call.waits_if_busy = true;
-            cx.calls.refresh();
-            let route = cx.calls.lookup(&call.key);
-            let outcome = cx
-                .calls
-                .start_for_outcome(call, route, cx.now_ms, cx.stores);
+            let outcome = cx.read_page(self.scan.at().clone(), self.scan.page(), deadline_ms);
             match outcome.map(|outcome| self.on_page(outcome)) {
                 None | Some(JobStep::Running) => {}
                 Some(step) => return step,

@@ -49,8 +49,8 @@ use super::{Client, RedisFrontend};
 use bytes::{Bytes, BytesMut};
 use download::StreamedReply;
 use rangekv_model_redis::answer::RangeAnswer;
-use rangekv_proto::{ReplySink, Response};
-use rangekv_router::dispatch::{CallOutcome, Dispatcher};
+use rangekv_proto::{EvaluatorId, ReplySink, Response};
+use rangekv_router::dispatch::{CallId, CallOutcome, Dispatcher, RangeCall};
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::TxnIo;
@@ -58,8 +58,10 @@ use std::sync::Arc;
 
 /// A command that has started.
 pub(crate) trait CommandJob: Send {
-    /// Which commands may not start meanwhile. This does not change while the job runs.
-    fn holds(&self) -> PipelineBarrier;
+    /// Which commands may not start meanwhile. This does not change while the job runs. Most jobs are barriers.
+    fn holds(&self) -> PipelineBarrier {
+        PipelineBarrier::AllCommands
+    }
 
     /// The keys that the job may read or write, as far as an earlier `GET` can be in flight beside it.
     fn uses(&self) -> KeysUsed;
@@ -136,7 +138,31 @@ pub(crate) struct JobContext<'a> {
     pub stores: &'a dyn Stores,
 }
 
+/// A call for one page or chunk of a command. It waits for a busy range, so that the earlier ones were not in vain.
+fn page_call(
+    command: u64,
+    part: u32,
+    key: Bytes,
+    read_only: bool,
+    page: Bytes,
+    deadline_ms: u64,
+) -> RangeCall {
+    let id = CallId { command, part };
+    let mut call = RangeCall::new(id, key, EvaluatorId::REDIS, read_only, page, deadline_ms);
+    call.waits_if_busy = true;
+    call
+}
+
 impl<'a> JobContext<'a> {
+    /// Asks the range of `key` for the command's next page. Returns the outcome if the page was read on this thread.
+    fn read_page(&mut self, key: Bytes, page: Bytes, deadline_ms: u64) -> Option<CallOutcome> {
+        self.calls.refresh();
+        let route = self.calls.lookup(&key);
+        let call = page_call(self.command.number, 0, key, true, page, deadline_ms);
+        self.calls
+            .start_for_outcome(call, route, self.now_ms, self.stores)
+    }
+
     /// What a transaction across ranges may use.
     fn io(&self) -> TxnIo<'a> {
         TxnIo {

@@ -1,14 +1,12 @@
 //! The job of commands that the process carries out, such as `WAIT`, `CONFIG SET` and `CLUSTER MEET`.
 //!
-//! Two relatives ask other nodes: [`Asking`](crate::session::commands::pubsub::Asking) for `PUBLISH` and its kin, and
-//! [`Executed`](crate::session::commands::transaction::Executed) for such commands in a transaction.
+//! Two relatives ask other nodes: [`PeerQuery`](crate::session::commands::pubsub::PeerQuery) for `PUBLISH` and its kin, and
+//! [`ExecReplyJob`](crate::session::commands::transaction::ExecReplyJob) for such commands in a transaction.
 
 use super::blocking::UNBLOCKED;
 use super::{CommandJob, JobContext, JobInput, JobStep};
 use crate::session::commands::clients::{BlockedGuard, UnblockMode};
-use crate::session::pipeline::{
-    CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
-};
+use crate::session::pipeline::{CommandStage, KeysUsed, PendingCommand, StartCondition};
 use crate::session::{token, NodeRequest, Session};
 use bytes::Bytes;
 use rangekv_model_redis::reply;
@@ -49,10 +47,6 @@ impl NodeRequestJob {
 }
 
 impl CommandJob for NodeRequestJob {
-    fn holds(&self) -> PipelineBarrier {
-        PipelineBarrier::AllCommands
-    }
-
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }

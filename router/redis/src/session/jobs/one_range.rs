@@ -159,12 +159,6 @@ fn call(command: &PendingCommand, key: Bytes, encoded: Bytes) -> RangeCall {
         && matches!(command.spec.name, "blpop" | "bzpopmin")
         || bugs::active(Bug::DeliveriesRepeated) && command.spec.name == "xreadgroup";
     let reads = command.spec.is_readonly() || is_repeated;
-    RangeCall::new(
-        id,
-        key,
-        EvaluatorId::REDIS,
-        reads,
-        encoded,
-        command.deadline_ms,
-    )
+    let deadline_ms = command.deadline_ms;
+    RangeCall::new(id, key, EvaluatorId::REDIS, reads, encoded, deadline_ms)
 }

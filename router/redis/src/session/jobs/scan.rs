@@ -29,6 +29,7 @@ use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_model_redis::types::generic::scan;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 /// Most keys of one slot that are returned at once if `COUNT` is smaller.
 const SLOT_KEYS_MAX: usize = 4096;
@@ -42,15 +43,15 @@ const PAGES_MAX: u32 = 64;
 pub(crate) struct ScanCall {
     db: Database,
     slot: u16,
-    pattern: Bytes,
-    kind: Bytes,
+    /// `MATCH`, as [`paging::pattern`] gives it.
+    pub pattern: Bytes,
+    /// `TYPE`; empty = any.
+    pub kind: Bytes,
     count: usize,
     keys_max: usize,
     page_records: u32,
     pages: u32,
     order: ScanOrder,
-    cursor: u64,
-    result: Vec<Bytes>,
 }
 
 #[derive(Debug)]
@@ -92,8 +93,6 @@ impl ScanCall {
             page_records: (count as u32).clamp(16, PAGE_RECORDS_MAX),
             pages: 0,
             order,
-            cursor: 0,
-            result: Vec::new(),
         })
     }
 
@@ -110,19 +109,13 @@ impl ScanCall {
         }
     }
 
-    /// `MATCH`, as [`paging::pattern`] gives it.
-    pub fn pattern(&self) -> Bytes {
-        self.pattern.clone()
-    }
-
-    /// `TYPE`; empty = any.
-    pub fn kind(&self) -> Bytes {
-        self.kind.clone()
-    }
-
     /// Takes in a page, after which the scan would go on at `next` (`None` = the scan's end).
-    /// Returns where it goes on; `None` = the reply is ready.
-    pub fn on_page(&mut self, user_keys: Vec<Bytes>, next: Option<Bytes>) -> Option<Bytes> {
+    /// Returns where it goes on, or the reply.
+    pub fn on_page(
+        &mut self,
+        user_keys: Vec<Bytes>,
+        next: Option<Bytes>,
+    ) -> ControlFlow<Bytes, Bytes> {
         self.pages += 1;
         let reached = next
             .as_ref()
@@ -135,14 +128,14 @@ impl ScanCall {
                     if enough || next.is_none() {
                         let mut found = std::mem::take(found);
                         found.retain(|key| keys::slot(key) < reached);
-                        return self.finish(found, reached, 0);
+                        return ControlFlow::Break(reply(found, reached, 0));
                     }
                 } else if found.len() > self.keys_max {
                     self.order = ScanOrder::hashes(1);
-                    return Some(self.start());
+                    return ControlFlow::Continue(self.start());
                 }
                 self.page_records = (self.page_records * 2).min(PAGE_RECORDS_MAX);
-                next
+                ControlFlow::Continue(next.expect("the end lies behind every slot"))
             }
             ScanOrder::Hashes {
                 from,
@@ -165,42 +158,31 @@ impl ScanCall {
                     *below = *last.key();
                     *count -= last.remove().len();
                 }
-                if reached == self.slot {
-                    return next;
+                if let Some(next) = next.filter(|_| reached == self.slot) {
+                    return ControlFlow::Continue(next);
                 }
-                let below = *below;
                 let found = std::mem::take(found).into_values().flatten().collect();
-                if below > HASH_MAX {
-                    self.finish(found, self.slot + 1, 0)
+                ControlFlow::Break(if *below > HASH_MAX {
+                    reply(found, self.slot + 1, 0)
                 } else {
-                    self.finish(found, self.slot, below)
-                }
+                    reply(found, self.slot, *below)
+                })
             }
         }
     }
+}
 
-    /// The reply. Called when [`on_page`](Self::on_page) has said that it is ready.
-    pub fn reply(&mut self) -> Bytes {
-        // Bulk strings and arrays are the same in both protocol versions.
-        let mut reply = ReplyWriter::new(Protocol::Resp2);
-        reply
-            .array(2)
-            .bulk(self.cursor.to_string().as_bytes())
-            .array(self.result.len());
-        for key in self.result.drain(..) {
-            reply.bulk(&key);
-        }
-        reply.finish()
-    }
-
-    fn finish(&mut self, found: Vec<Bytes>, slot: u16, hash: u64) -> Option<Bytes> {
-        self.result = found;
-        self.cursor = match slot {
-            keys::SLOTS => 0,
-            slot => cursor::write(ScanPosition { slot, hash }),
-        };
-        None
-    }
+/// The reply with the keys `found`, and the cursor of a place.
+fn reply(found: Vec<Bytes>, slot: u16, hash: u64) -> Bytes {
+    let cursor = match slot {
+        keys::SLOTS => 0,
+        slot => cursor::write(ScanPosition { slot, hash }),
+    };
+    // Bulk strings and arrays are the same in both protocol versions.
+    let mut reply = ReplyWriter::new(Protocol::Resp2);
+    reply.array(2).bulk(cursor.to_string().as_bytes());
+    reply.bulks(found);
+    reply.finish()
 }
 
 impl ScanOrder {
@@ -221,9 +203,7 @@ fn hash(user_key: &[u8]) -> u64 {
     for byte in user_key {
         hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
     }
-    hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
-    hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
-    ((hash ^ (hash >> 33)) & HASH_MAX).max(1)
+    (keys::mix(hash) & HASH_MAX).max(1)
 }
 
 #[cfg(test)]

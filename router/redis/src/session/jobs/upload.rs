@@ -11,6 +11,7 @@
 //! Invariant: while a value arrives, no other command is taken in. So the calls of its chunks carry the number that the
 //! command will have, and all of them have ended when the command is executed.
 
+use super::page_call;
 use crate::reply as parse;
 use crate::resp::{ParseStep, Parser, ProtocolError};
 use crate::session::{router_error, Session};
@@ -20,8 +21,7 @@ use rangekv_model_redis::internal::upload::{self, UploadReference};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::table::spec;
-use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::{CallId, CallOutcome, RangeCall};
+use rangekv_router::dispatch::CallOutcome;
 use rangekv_router::retry::RouterError;
 use rangekv_router::stores::Stores;
 use std::collections::VecDeque;
@@ -52,6 +52,7 @@ pub(crate) struct Uploads {
     refusal: Option<Bytes>,
 }
 
+#[derive(Default)]
 struct PartialUpload {
     position: usize,
     key: Bytes,
@@ -125,16 +126,19 @@ impl PartialUpload {
     }
 }
 
-impl Uploads {
-    /// Whether more of the command can be taken in.
+impl UploadState {
+    /// Whether more bytes can be taken in.
+    #[inline]
     pub(crate) fn admits(&self) -> bool {
-        match &self.arriving {
+        self.uploads.as_ref().is_none_or(|it| match &it.arriving {
             None => true,
             Some(arriving) if arriving.missing == 0 => false,
-            Some(arriving) => self.refusal.is_some() || arriving.chunks.len() < CHUNKS_MAX,
-        }
+            Some(arriving) => it.refusal.is_some() || arriving.chunks.len() < CHUNKS_MAX,
+        })
     }
+}
 
+impl Uploads {
     /// Ends the arriving value if it is complete.
     fn end_complete(&mut self) {
         let refused = self.refusal.is_some();
@@ -159,11 +163,8 @@ impl Session {
     /// Bytes of the arriving value that its range has not confirmed.
     #[inline]
     pub(crate) fn upload_bytes(&self) -> usize {
-        let arriving = self
-            .input
-            .uploads
-            .as_ref()
-            .and_then(|it| it.arriving.as_ref());
+        let uploads = self.input.uploads.as_ref();
+        let arriving = uploads.and_then(|it| it.arriving.as_ref());
         arriving.map_or(0, |it| {
             it.gathered.len() + it.chunks.iter().map(Bytes::len).sum::<usize>()
         })
@@ -269,13 +270,7 @@ impl Session {
             record: keys::record_key(self.state.db, &key),
             key,
             missing: length,
-            gathered: BytesMut::new(),
-            chunks: VecDeque::new(),
-            sent: 0,
-            in_flight: 0,
-            calls: 0,
-            upload: None,
-            failures: 0,
+            ..PartialUpload::default()
         });
         parser.take_in_chunks(buffer);
     }
@@ -301,15 +296,9 @@ impl Session {
         if !self.pipeline.is_next(number) {
             return;
         }
-        let Some(uploads) = self
-            .input
-            .uploads
-            .as_mut()
-            .filter(|uploads| uploads.refusal.is_none())
-        else {
-            return;
-        };
-        let Some(arriving) = &mut uploads.arriving else {
+        let uploads = self.input.uploads.as_mut();
+        let accepted = uploads.filter(|uploads| uploads.refusal.is_none());
+        let Some(arriving) = accepted.and_then(|uploads| uploads.arriving.as_mut()) else {
             return;
         };
         while let Some(part) = arriving.chunks.get(arriving.sent).cloned() {
@@ -327,14 +316,9 @@ impl Session {
             let version = arriving.upload.map(|upload| upload.version);
             let args = upload::part(&arriving.key, version, offset, part);
             let command = encode_command(Protocol::Resp2, self.state.db, &args);
-            let id = CallId {
-                command: number,
-                part: arriving.calls,
-            };
             let deadline_ms = now_ms + self.frontend.config.deadline_ms;
             let key = arriving.record.clone();
-            let mut call = RangeCall::new(id, key, EvaluatorId::REDIS, false, command, deadline_ms);
-            call.waits_if_busy = true;
+            let call = page_call(number, arriving.calls, key, false, command, deadline_ms);
             arriving.calls += 1;
             arriving.sent += 1;
             arriving.in_flight += 1;

@@ -67,7 +67,7 @@ struct State {
     clients: usize,
     watchers: usize,
     /// By their arrival, each with the time in milliseconds since which it waits.
-    standby_clients: BTreeMap<u64, (Arc<Client>, u64)>,
+    standby: BTreeMap<u64, (Arc<Client>, u64)>,
 }
 
 impl State {
@@ -78,18 +78,18 @@ impl State {
 
     /// Calls the client that has waited longest, unless enough others try. Returns whether it did.
     fn call_first(&mut self) -> bool {
-        let trying = self.clients - self.watchers - self.standby_clients.len();
-        let may_call = trying <= self.window && !self.standby_clients.is_empty();
+        let trying = self.clients - self.watchers - self.standby.len();
+        let may_call = trying <= self.window && !self.standby.is_empty();
         if may_call {
-            call(self.standby_clients.pop_first());
+            call(self.standby.pop_first());
         }
         may_call
     }
 }
 
 /// Gives a turn to a client that has stood by. It never blocks.
-fn call(standby_clients: Option<(u64, (Arc<Client>, u64))>) {
-    if let Some((_, (client, _))) = standby_clients {
+fn call(client: Option<(u64, (Arc<Client>, u64))>) {
+    if let Some((_, (client, _))) = client {
         client.thread().wake();
     }
 }
@@ -150,10 +150,8 @@ impl WaitTicket {
     /// Stands by instead of trying, if others stand by before it. Returns whether it does.
     pub fn skip_try(&mut self, client: &Arc<Client>, now_ms: u64) -> bool {
         let mut state = self.queue.state.lock();
-        if !state.standby_clients.is_empty() {
-            state
-                .standby_clients
-                .insert(self.arrived, (client.clone(), now_ms));
+        if !state.standby.is_empty() {
+            state.standby.insert(self.arrived, (client.clone(), now_ms));
             self.role = WaiterRole::StandsBy;
         }
         self.role == WaiterRole::StandsBy
@@ -179,7 +177,7 @@ impl WaitTicket {
             self.role = WaiterRole::Watches;
         } else {
             state
-                .standby_clients
+                .standby
                 .insert(self.arrived, (client.clone(), since_ms));
             self.role = WaiterRole::StandsBy;
         }
@@ -197,13 +195,8 @@ impl WaitTicket {
 
     /// Whether it has stood by, and is to try as soon as there is no pause.
     pub fn is_called(&self) -> bool {
-        self.stands_by()
-            && !self
-                .queue
-                .state
-                .lock()
-                .standby_clients
-                .contains_key(&self.arrived)
+        let is_listed = || self.queue.state.lock().standby.contains_key(&self.arrived);
+        self.stands_by() && !is_listed()
     }
 
     /// Whether the keys were all empty at some moment since its arrival.
@@ -214,17 +207,15 @@ impl WaitTicket {
     /// Since when the first of those who stand by has waited, in milliseconds.
     pub fn others_since_ms(&self) -> Option<u64> {
         let state = self.queue.state.lock();
-        state
-            .standby_clients
-            .first_key_value()
-            .map(|(_, (_, since_ms))| *since_ms)
+        let (_, since_ms) = state.standby.values().next()?;
+        Some(*since_ms)
     }
 
     /// A watcher is woken. `None`: it is its turn. Otherwise a client has waited longer, and the result says whether that was
     /// called. It is not while enough others try.
     pub fn pass_turn(&self) -> Option<bool> {
         let mut state = self.queue.state.lock();
-        let (first, _) = state.standby_clients.first_key_value()?;
+        let (first, _) = state.standby.first_key_value()?;
         (*first < self.arrived).then(|| state.call_first())
     }
 
@@ -232,7 +223,7 @@ impl WaitTicket {
     pub fn try_again(&mut self) {
         let mut state = self.queue.state.lock();
         state.watchers -= usize::from(self.role == WaiterRole::Watches);
-        state.standby_clients.remove(&self.arrived);
+        state.standby.remove(&self.arrived);
         self.role = WaiterRole::Tries(state.tick());
     }
 }
@@ -244,9 +235,9 @@ impl Drop for WaitTicket {
         match self.role {
             WaiterRole::Watches => {
                 state.watchers -= 1;
-                call(state.standby_clients.pop_last());
+                call(state.standby.pop_last());
             }
-            WaiterRole::StandsBy if state.standby_clients.remove(&self.arrived).is_some() => {}
+            WaiterRole::StandsBy if state.standby.remove(&self.arrived).is_some() => {}
             WaiterRole::StandsBy | WaiterRole::Tries(_) => {
                 state.window = usize::min(state.window + 1, state.clients);
                 if state.further_ranges > 0 {

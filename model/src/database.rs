@@ -87,6 +87,12 @@ pub struct Database {
     pub layout: DatabaseLayout,
 }
 
+impl Default for Database {
+    fn default() -> Self {
+        Database::ZERO
+    }
+}
+
 impl Database {
     /// Database 0, for the cluster's own commands that reach no other database.
     pub const ZERO: Database = DatabaseLayout::DEFAULT.first();

@@ -6,7 +6,7 @@
 //! answered. Redis does the same.
 
 use super::Session;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Least time between two log lines about such requests, in milliseconds: pages can try often.
 const LOG_EVERY_MS: u64 = 60_000;
@@ -17,15 +17,10 @@ pub(super) struct LastWarningTime(AtomicU64);
 
 impl LastWarningTime {
     fn is_due(&self, now_ms: u64) -> bool {
-        let last_ms = self.0.load(Ordering::Relaxed);
-        let is_due = last_ms == 0 || now_ms >= last_ms + LOG_EVERY_MS;
-        let now_ms = now_ms.max(1);
+        let is_due = |last_ms| last_ms == 0 || now_ms >= last_ms + LOG_EVERY_MS;
         // Only one of several threads logs it.
-        is_due
-            && self
-                .0
-                .compare_exchange(last_ms, now_ms, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok()
+        let renew = |last_ms| is_due(last_ms).then_some(now_ms.max(1));
+        self.0.fetch_update(Relaxed, Relaxed, renew).is_ok()
     }
 }
 

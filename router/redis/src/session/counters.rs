@@ -73,11 +73,6 @@ impl SessionCounters {
         self.run.1 += 1;
     }
 
-    /// Counts a command that was refused before it began.
-    pub(super) fn rejected(&self, command: usize, metrics: &FrontendMetrics) {
-        metrics.stripe(self.stripe).rejected(command);
-    }
-
     /// Counts the reply to the command at a [`position`] that was taken in at `began_us`.
     pub(super) fn replied(
         &mut self,
@@ -159,10 +154,8 @@ impl SessionCounters {
     /// How many commands were taken in, and in how many batches.
     pub(super) fn pipelines(&self) -> (u64, u64) {
         let (commands, batches) = self.flushed;
-        (
-            commands + self.commands,
-            batches + u64::from(self.commands > 0),
-        )
+        let has_more = self.commands > 0;
+        (commands + self.commands, batches + u64::from(has_more))
     }
 
     fn end_run(&mut self, metrics: &FrontendMetrics) {
@@ -178,9 +171,8 @@ impl Session {
     pub(super) fn answer_instead(&mut self, context: CommandContext, reply: Bytes) {
         let mut command = context.command;
         if reply.first() == Some(&b'-') {
-            self.telemetry
-                .tally
-                .rejected(command, &self.frontend.metrics);
+            let stripe = self.frontend.metrics.stripe(self.client.id);
+            stripe.rejected(command);
             command = position(None);
         }
         self.push_reply(CommandContext { command, ..context }, reply);
@@ -200,10 +192,8 @@ pub(super) fn position(spec: Option<&'static CommandSpec>) -> usize {
 
 /// Position in the table of commands.
 pub(super) fn index(spec: &'static CommandSpec) -> usize {
-    let (table, row) = (
-        spec::all().as_ptr() as usize,
-        std::ptr::from_ref(spec) as usize,
-    );
+    let table = spec::all().as_ptr() as usize;
+    let row = std::ptr::from_ref(spec) as usize;
     (row - table) / size_of::<CommandSpec>()
 }
 

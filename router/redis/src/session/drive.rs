@@ -30,10 +30,7 @@ impl Session {
         if token & (token::NODE_REQUEST | token::QUESTION) != 0 {
             return self.on_other_response(token, response, now_ms, stores);
         }
-        if response
-            .as_ref()
-            .is_err_and(|it| *it == RequestError::AtWork || it.is_backpressure())
-        {
+        if matches!(&response, Err(it) if *it == RequestError::AtWork || it.is_backpressure()) {
             // The commands behind it get more time as well.
             self.pipeline.renew_deadlines(now_ms);
         }
@@ -67,12 +64,8 @@ impl Session {
         } else if place == invalidations::PLACE {
             self.on_redirect(token, Some(response), now_ms, stores);
         } else {
-            self.hear(
-                number,
-                JobInput::OtherNode { place, response },
-                now_ms,
-                stores,
-            );
+            let heard = JobInput::OtherNode { place, response };
+            self.hear(number, heard, now_ms, stores);
         }
     }
 
@@ -150,8 +143,7 @@ impl Session {
             JobStep::Replies(replies) => self.set_replies(number, replies, now_ms),
             JobStep::OneByOne(count) => {
                 self.pipeline.ungroup(number, count);
-                self.pipeline
-                    .set_stage(number, CommandStage::Waiting, now_ms);
+                self.pipeline.wait_again(number, now_ms);
             }
             JobStep::Reply(reply) => self.set_reply(number, reply, now_ms),
             JobStep::NodeReply(reply) => {
@@ -164,12 +156,9 @@ impl Session {
                 self.pipeline
                     .set_stage(number, CommandStage::Streaming(streamed), now_ms);
             }
-            JobStep::StartAgain => self
-                .pipeline
-                .set_stage(number, CommandStage::Waiting, now_ms),
+            JobStep::StartAgain => self.pipeline.wait_again(number, now_ms),
             JobStep::Woken => {
-                self.pipeline
-                    .set_stage(number, CommandStage::Waiting, now_ms);
+                self.pipeline.wait_again(number, now_ms);
                 self.pipeline.renew_deadlines(now_ms);
             }
         }
@@ -218,21 +207,18 @@ impl Session {
                 .filter(|it| it.len() == count)
                 .ok_or_else(unreadable)
         });
-        let replies = replies.map_or_else(
-            |error| vec![Err(error); count],
-            |all| all.into_iter().map(Ok).collect(),
-        );
+        let replies = match replies {
+            Ok(all) => all.into_iter().map(Ok).collect(),
+            Err(error) => vec![Err(error); count],
+        };
         self.set_replies(first, replies, now_ms);
     }
 
     /// Answers the commands from `first` on, which have run together.
     fn set_replies(&mut self, first: u64, replies: Vec<Result<Bytes, RouterError>>, now_ms: u64) {
         for (number, reply) in (first..).zip(replies) {
-            let reads = || {
-                self.pipeline
-                    .command(number)
-                    .is_some_and(|it| it.spec.is_readonly())
-            };
+            let command = self.pipeline.command(number);
+            let reads = || command.is_some_and(|it| it.spec.is_readonly());
             let reply = match reply {
                 Ok(reply) => reply,
                 // It can't be tried again: the commands behind it may have taken effect.
@@ -282,15 +268,12 @@ impl Session {
                 (None, command) => command.iter().flat_map(|it| it.args.clone()).collect(),
             }
         };
-        let took_us = self
-            .telemetry
-            .tally
-            .turn_us()
-            .saturating_sub(entry.began_us);
-        self.note(
+        let now_us = self.telemetry.tally.turn_us();
+        let began_us = if waits { now_us } else { entry.began_us };
+        self.log_time(
             entry.context.db.number,
             args,
-            if waits { 0 } else { took_us },
+            now_us.saturating_sub(began_us),
         );
     }
 }

@@ -238,13 +238,8 @@ impl Session {
     fn release_own(&mut self) {
         if let Some((until, _)) = self.invalidations.held {
             let before = until.saturating_sub(self.pipeline.first()) as usize;
-            if self
-                .pipeline
-                .entries()
-                .iter()
-                .take(before)
-                .any(is_under_way)
-            {
+            let mut earlier = self.pipeline.entries().iter().take(before);
+            if earlier.any(is_under_way) {
                 return;
             }
         }
@@ -378,8 +373,7 @@ impl Session {
 
     /// Through the outbox, whose limits then hold.
     fn leave_message(&self, message: Bytes) {
-        let (hub, limit) = (&self.frontend.pubsub, self.frontend.config.messages_limit);
-        self.client.outbox(hub, limit).push(&message);
+        self.client.outbox(&self.frontend).push(&message);
     }
 }
 

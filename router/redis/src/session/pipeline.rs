@@ -437,10 +437,8 @@ impl Pipeline {
     pub fn set_stage(&mut self, number: u64, stage: CommandStage, now_ms: u64) {
         let at = (number - self.first) as usize;
         let entry = &mut self.entries[at];
-        let (was_waiting, held) = (
-            matches!(entry.stage, CommandStage::Waiting),
-            entry.stage.holds(),
-        );
+        let was_waiting = matches!(entry.stage, CommandStage::Waiting);
+        let held = entry.stage.holds();
         entry.uses = stage.uses().unwrap_or(entry.uses);
         if let (CommandStage::Done(_), Some(command)) = (&stage, &mut entry.command) {
             command.state = None;
@@ -460,6 +458,11 @@ impl Pipeline {
         while self.alarms.front().is_some_and(|(_, n)| !self.runs(*n)) {
             self.alarms.pop_front();
         }
+    }
+
+    /// Lets a command that has had no effect wait for its turn again.
+    pub fn wait_again(&mut self, number: u64, now_ms: u64) {
+        self.set_stage(number, CommandStage::Waiting, now_ms);
     }
 
     /// Enters a command in the lists that its new stage belongs to.
@@ -500,12 +503,8 @@ impl Pipeline {
         let CommandStage::Done(reply) = &mut entry.stage else {
             return None;
         };
-        let done = (
-            self.first,
-            entry.context,
-            entry.began_us,
-            std::mem::take(reply),
-        );
+        let reply = std::mem::take(reply);
+        let done = (self.first, entry.context, entry.began_us, reply);
         self.held_bytes -= entry.bytes;
         self.awaited_bytes -= entry.awaited_bytes;
         if let Some(PendingCommand { args, .. }) = &mut entry.command {
@@ -666,10 +665,8 @@ impl Pipeline {
 
     /// Whether a command before this one waits for the answer of its range.
     pub fn has_call_before(&self, number: u64) -> bool {
-        let mut before = self
-            .entries
-            .iter()
-            .take(number.saturating_sub(self.first) as usize);
+        let count = number.saturating_sub(self.first) as usize;
+        let mut before = self.entries.iter().take(count);
         before.any(|entry| matches!(entry.stage, CommandStage::OneRange(_)))
     }
 

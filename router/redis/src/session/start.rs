@@ -105,10 +105,7 @@ impl Session {
             // `OBJECT HELP` and others have no key. They depend on no range of another database.
             _ => db.slot_start(0),
         };
-        let placed = match record_keys.len() {
-            2.. => place(&self.calls, spec, &record_keys),
-            _ => KeyPlacement::of(&self.calls, &first_key),
-        };
+        let placed = place(&self.calls, spec, &record_keys, &first_key);
         if self.frontend.config.orders_pipelines && !self.keeps_order(command, &placed) {
             return CommandStage::Waiting;
         }
@@ -116,12 +113,10 @@ impl Session {
             if !self.pipeline.may_write(command, &record_keys) {
                 return CommandStage::Waiting;
             }
-            let may_block = spec.flags.contains(CommandFlags::BLOCKING);
-            if let Some(stage) = may_block
-                .then(|| BlockedWait::before_try(self, command, now_ms))
-                .flatten()
-            {
-                return stage;
+            if spec.flags.contains(CommandFlags::BLOCKING) {
+                if let Some(stage) = BlockedWait::before_try(self, command, now_ms) {
+                    return stage;
+                }
             }
             let pushed = self.last_write.take().map(|it| it.pushed);
             self.last_write = Some(LastWrite {
@@ -234,8 +229,7 @@ impl Session {
                     None
                 }
                 Some(KeyPlacement::Several) | None => {
-                    self.pipeline
-                        .set_stage(number, CommandStage::Waiting, now_ms);
+                    self.pipeline.wait_again(number, now_ms);
                     self.take_early_messages();
                     return None;
                 }
@@ -253,11 +247,8 @@ impl Session {
     fn place_again(&self, call: &RangeCall) -> Option<KeyPlacement> {
         let command = self.pipeline.command(call.id.command)?;
         // An earlier command waits again, because its keys lie in several ranges by now.
-        if self
-            .pipeline
-            .next_waiting()
-            .is_some_and(|next| next < command.number)
-        {
+        let next = self.pipeline.next_waiting();
+        if next.is_some_and(|next| next < command.number) {
             return None;
         }
         // The calls that shared its request stream may go to other ranges now. It must follow the earlier ones, and precede the later
@@ -270,10 +261,7 @@ impl Session {
             return None;
         }
         let keys = cross_range::record_keys(command.spec, command.context.db, &command.args);
-        Some(match keys.len() {
-            2.. => place(&self.calls, command.spec, &keys),
-            _ => KeyPlacement::of(&self.calls, &call.key),
-        })
+        Some(place(&self.calls, command.spec, &keys, &call.key))
     }
 }
 
@@ -287,17 +275,13 @@ enum KeyPlacement {
     Several,
 }
 
-impl KeyPlacement {
-    /// Of a command with one key.
-    fn of(calls: &Dispatcher, key: &Bytes) -> KeyPlacement {
-        match calls.lookup(key) {
-            Some(route) => KeyPlacement::One(route),
-            None => KeyPlacement::Unknown(key.clone()),
-        }
+/// `key` stands for the `keys` of a command that has fewer than two.
+#[inline]
+fn place(calls: &Dispatcher, spec: &CommandSpec, keys: &[Bytes], key: &Bytes) -> KeyPlacement {
+    if keys.len() < 2 {
+        let unknown = || KeyPlacement::Unknown(key.clone());
+        return calls.lookup(key).map_or_else(unknown, KeyPlacement::One);
     }
-}
-
-fn place(calls: &Dispatcher, spec: &CommandSpec, keys: &[Bytes]) -> KeyPlacement {
     // Most often the first key's range holds all keys.
     let first = keys.first().and_then(|key| calls.lookup(key));
     if let Some(route) = first {

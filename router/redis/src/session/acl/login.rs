@@ -182,18 +182,12 @@ impl Session {
         password: &[u8],
     ) -> Result<(), Bytes> {
         let password = PasswordHash::of(password);
-        match self
-            .login
-            .users
-            .get(name)
-            .filter(|user| user.accepts(&password))
-        {
-            Some(user) => self.change_user(user.clone(), true),
-            None => {
-                self.note_wrong_password(command, name);
-                return Err(reply::error(WRONG_PASSWORD));
-            }
-        }
+        let user = self.login.users.get(name);
+        let Some(user) = user.filter(|user| user.accepts(&password)) else {
+            self.note_wrong_password(command, name);
+            return Err(reply::error(WRONG_PASSWORD));
+        };
+        self.change_user(user.clone(), true);
         Ok(())
     }
 

@@ -33,12 +33,8 @@ impl Session {
         let db = self.transaction.selected.unwrap_or(self.state.db.number);
         let Some(error) = self.not_allowed(spec, db, args) else {
             let runs_now = self.transaction.queued().is_none();
-            return self
-                .login
-                .user
-                .rights
-                .sort_refusal(spec, db, args)
-                .filter(|_| runs_now);
+            let refusal = self.login.user.rights.sort_refusal(spec, db, args);
+            return refusal.filter(|_| runs_now);
         };
         if spec.action == RouterAction::Multi(TransactionCommand::Exec) {
             self.transaction.reset();
@@ -65,10 +61,8 @@ impl Session {
         let denial = self.login.user.rights.check(spec, db, args).err()?;
         self.state.note_command(spec, args);
         self.note_denial(&denial, self.log_context(), spec.name);
-        Some(reply::error(&format!(
-            "NOPERM {}",
-            denial.text(&self.login.user.name)
-        )))
+        let text = denial.text(&self.login.user.name);
+        Some(reply::error(&format!("NOPERM {text}")))
     }
 
     /// The error that takes the place of a queued command when its transaction is executed.
@@ -101,13 +95,9 @@ impl Session {
     /// Appends the user's rights to a command if it runs a script.
     pub(crate) fn attach_rights(&self, args: &mut Vec<Bytes>) {
         let user = &self.login.user;
-        script_rights::attach(
-            args,
-            &user.name,
-            &user.rights,
-            self.tracking.follows_reads(),
-            self.frontend.node.full_databases(),
-        );
+        let full = self.frontend.node.full_databases();
+        let follows_reads = self.tracking.follows_reads();
+        script_rights::attach(args, &user.name, &user.rights, follows_reads, full);
     }
 
     /// The databases that the reply to a command such as `INFO` may show.
@@ -135,13 +125,8 @@ impl Session {
             // As in Redis, any selector may allow the channel.
             allows(&[command.into()]) && rights.allow_channel(name, space == ChannelKind::Pattern)
         };
-        let monitors = || {
-            self.frontend
-                .pubsub
-                .monitors
-                .lock()
-                .contains_key(&self.client.id)
-        };
+        let hub = &self.frontend.pubsub;
+        let monitors = || hub.monitors.lock().contains_key(&self.client.id);
         self.login.is_free
             || self.pubsub.all().all(subscribes)
                 && (!monitors() || allows(&["monitor".into()]))
@@ -229,11 +214,7 @@ impl Session {
 }
 
 /// The reply to an `EXEC` that is refused with `error`.
-fn aborted(error: &[u8]) -> Bytes {
-    [
-        b"-EXECABORT Transaction discarded because of: ",
-        &error[1..],
-    ]
-    .concat()
-    .into()
+pub(crate) fn aborted(error: &[u8]) -> Bytes {
+    let heading = b"-EXECABORT Transaction discarded because of: ";
+    [heading, &error[1..]].concat().into()
 }

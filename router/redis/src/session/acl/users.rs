@@ -11,7 +11,6 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::action::{NodeCommand, RouterAction};
 use rangekv_model_redis::table::{command_docs, spec, subcommands};
-use std::fmt::Write;
 
 const HELP: &[&str] = &[
     "CAT [<category>]",
@@ -83,14 +82,10 @@ impl Session {
                 reply.simple("OK")
             }
             (b"log", [] | [_]) => {
-                let count = args
-                    .get(2)
-                    .map_or(Ok(LOG_DEFAULT), |count| integer(count))?;
+                let count = args.get(2).map_or(Ok(LOG_DEFAULT), |it| integer(it))?;
                 let unix_ms = self.frontend.node.unix_micros() / 1000;
-                return Ok(self
-                    .frontend
-                    .refusals
-                    .reply(count.max(0) as usize, unix_ms, protocol));
+                let log = &self.frontend.refusals;
+                return Ok(log.reply(count.max(0) as usize, unix_ms, protocol));
             }
             (b"load" | b"save", _) => return Err(reply::error(NO_FILE)),
             (b"help", _) => return Ok(help(protocol, "ACL", HELP)),
@@ -126,11 +121,7 @@ impl Session {
         }
         let random = self.frontend.node.secret();
         let random = random.ok_or_else(|| reply::error("ERR there is no source of randomness"))?;
-        let mut digits = String::new();
-        for byte in random {
-            let written = write!(digits, "{byte:02x}");
-            debug_assert!(written.is_ok(), "a String takes whatever is written to it");
-        }
+        let mut digits = random.map(|byte| format!("{byte:02x}")).concat();
         digits.truncate((bits as usize).div_ceil(4));
         Ok(reply::bulk(digits.as_bytes()))
     }
@@ -151,18 +142,13 @@ fn describe<'a>(reply: &'a mut ReplyWriter, user: &User) -> &'a mut ReplyWriter 
     // Redis has no such field, so only confined users show it.
     let has_databases = user.rights.are_confined();
     let rules = |reply: &mut ReplyWriter, selector: &Selector| {
-        reply
-            .bulk(b"commands")
-            .bulk(&selector.command_rules().join(&b' '));
-        reply.bulk(b"keys").bulk(&selector.key_rules().join(&b' '));
-        reply
-            .bulk(b"channels")
-            .bulk(&selector.channel_rules().join(&b' '));
+        let mut field = |name: &[u8], value: &[u8]| _ = reply.bulk(name).bulk(value);
+        field(b"commands", &selector.command_rules().join(&b' '));
+        field(b"keys", &selector.key_rules().join(&b' '));
+        field(b"channels", &selector.channel_rules().join(&b' '));
         if has_databases {
             let rule = selector.databases.rule();
-            reply
-                .bulk(b"databases")
-                .bulk(rule.as_deref().unwrap_or(b"alldbs"));
+            field(b"databases", rule.as_deref().unwrap_or(b"alldbs"));
         }
     };
     let flags = user.flags();

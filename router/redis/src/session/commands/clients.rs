@@ -5,8 +5,9 @@
 //! restart does not repeat the ids of the process before, unless that accepted more than 10,000 connections a second.
 
 use crate::pubsub::changes::{InvalidatedKeys, InvalidationQueue};
-use crate::pubsub::{Outbox, OutboxLimit, PubSubHub};
+use crate::pubsub::Outbox;
 use crate::session::usage::{ClientOrigin, ClientUsage, ClientUsageTable};
+use crate::session::RedisFrontend;
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -15,8 +16,9 @@ use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{
+    AtomicBool, AtomicI32, AtomicU64, AtomicU8, AtomicUsize, Ordering::Relaxed,
+};
 use std::sync::{Arc, OnceLock};
 
 const COUNTER_BITS: u32 = 33;
@@ -50,7 +52,7 @@ pub trait ConnectionControl: Send + Sync {
 }
 
 /// The state of a connection that commands change.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ClientState {
     pub db: Database,
     pub protocol: Protocol,
@@ -70,26 +72,6 @@ pub(crate) struct ClientState {
     pub last_subcommand: String,
     /// What `SYNC` is to send.
     pub snapshot: crate::session::jobs::snapshot::ReplconfOptions,
-}
-
-impl Default for ClientState {
-    fn default() -> Self {
-        ClientState {
-            db: Database::ZERO,
-            protocol: Protocol::default(),
-            name: String::new(),
-            lib_name: String::new(),
-            lib_version: String::new(),
-            no_evict: false,
-            no_touch: false,
-            follows_redirects: false,
-            muted: false,
-            skip_one: false,
-            last_command: "",
-            last_subcommand: String::new(),
-            snapshot: Default::default(),
-        }
-    }
 }
 
 impl ClientState {
@@ -184,7 +166,7 @@ pub(crate) struct BlockedGuard(Arc<Client>);
 
 impl Drop for BlockedGuard {
     fn drop(&mut self) {
-        self.0.waits.store(RUNS, Ordering::Relaxed);
+        self.0.waits.store(RUNS, Relaxed);
     }
 }
 
@@ -269,7 +251,7 @@ impl ClientRegistry {
 
     /// Takes in the time of the frontend's clock.
     pub(crate) fn note_time(&self, now_ms: u64) {
-        self.now_ms.fetch_max(now_ms, Ordering::Relaxed);
+        self.now_ms.fetch_max(now_ms, Relaxed);
         self.usages.turn(now_ms, || self.collect_usage());
     }
 
@@ -294,7 +276,7 @@ impl ClientRegistry {
 
     /// The frontend's clock, as of the last [`note_time`](Self::note_time).
     pub(crate) fn now_ms(&self) -> u64 {
-        self.now_ms.load(Ordering::Relaxed)
+        self.now_ms.load(Relaxed)
     }
 
     /// The open connection with this id.
@@ -313,13 +295,13 @@ impl ClientRegistry {
     ) -> Option<Arc<Client>> {
         let mut last_id = self.last_id.lock();
         while self.live.len() >= clients_max {
-            self.refused.fetch_add(1, Ordering::Relaxed);
+            self.refused.fetch_add(1, Relaxed);
             let oldest = self.unauthenticated_set.lock().pop_first()?;
             if let Some((_, unauthenticated)) = self.live.remove(&oldest) {
                 unauthenticated.kill();
             }
         }
-        self.accepted.fetch_add(1, Ordering::Relaxed);
+        self.accepted.fetch_add(1, Relaxed);
         let id = self.id_after(*last_id);
         *last_id = id;
         let seen = Mutex::new(ClientSnapshot {
@@ -379,32 +361,32 @@ impl ClientRegistry {
 
     /// Number of connections accepted so far.
     pub fn accepted(&self) -> u64 {
-        self.accepted.load(Ordering::Relaxed)
+        self.accepted.load(Relaxed)
     }
 
     /// Number of connections refused because there were too many.
     pub fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
+        self.refused.load(Relaxed)
     }
 
     /// Counts a connection that is closed because its client does not read the replies.
     pub(crate) fn cut_off(&self) {
-        self.cut_off.fetch_add(1, Ordering::Relaxed);
+        self.cut_off.fetch_add(1, Relaxed);
     }
 
     /// Number of connections closed because their clients did not read the replies.
     pub fn were_cut_off(&self) -> u64 {
-        self.cut_off.load(Ordering::Relaxed)
+        self.cut_off.load(Relaxed)
     }
 
     /// Counts a connection that is closed because its request exceeds `client-query-buffer-limit`.
     pub(crate) fn count_too_long(&self) {
-        self.too_long.fetch_add(1, Ordering::Relaxed);
+        self.too_long.fetch_add(1, Relaxed);
     }
 
     /// Number of connections closed for that reason.
     pub(crate) fn were_too_long(&self) -> u64 {
-        self.too_long.load(Ordering::Relaxed)
+        self.too_long.load(Relaxed)
     }
 
     /// Closes the connections with the largest buffers until the buffers of all have no more than `bytes_max`. Clients
@@ -433,7 +415,7 @@ impl ClientRegistry {
                  largest is closed"
             );
             sum -= bytes;
-            self.evicted.fetch_add(1, Ordering::Relaxed);
+            self.evicted.fetch_add(1, Relaxed);
             client.kill();
             // It still counts as open until its thread has closed it.
             client.buffers(0, 0);
@@ -459,7 +441,7 @@ impl ClientRegistry {
 
     /// Counts and logs a connection that is closed because memory is short.
     pub(crate) fn count_short_of_memory(&self, client: &Client, bytes: usize) {
-        self.evicted.fetch_add(1, Ordering::Relaxed);
+        self.evicted.fetch_add(1, Relaxed);
         tracing::warn!(
             client = %client.address,
             bytes,
@@ -471,7 +453,7 @@ impl ClientRegistry {
     /// stay, as in Redis.
     pub(crate) fn end_idle(&self, now_ms: u64, idle_ms_max: u64) {
         for client in self.all() {
-            let waits = client.is_blocked() || client.is_throttled.load(Ordering::Relaxed);
+            let waits = client.is_blocked() || client.is_throttled.load(Relaxed);
             let last_ms = client.seen.lock().last_ms;
             let idle_ms = now_ms.saturating_sub(last_ms);
             if idle_ms > idle_ms_max && !waits && client.is_a(ClientType::Normal) {
@@ -509,7 +491,7 @@ impl ClientRegistry {
 
     /// Number of connections closed because the buffers of all clients were too large.
     pub fn were_evicted(&self) -> u64 {
-        self.evicted.load(Ordering::Relaxed)
+        self.evicted.load(Relaxed)
     }
 
     /// All open connections, by id.
@@ -522,10 +504,7 @@ impl ClientRegistry {
 
 /// Adds to a counter that has one writer, and so needs no locked instruction.
 fn add(counter: &AtomicU64, count: usize) {
-    counter.store(
-        counter.load(Ordering::Relaxed) + count as u64,
-        Ordering::Relaxed,
-    );
+    counter.store(counter.load(Relaxed) + count as u64, Relaxed);
 }
 
 impl Client {
@@ -550,20 +529,20 @@ impl Client {
 
     /// Shows others how many bytes are unparsed and unsent.
     pub(crate) fn buffers(&self, unread: usize, unsent: usize) {
-        self.unread.store(unread, Ordering::Relaxed);
-        self.unsent.store(unsent, Ordering::Relaxed);
+        self.unread.store(unread, Relaxed);
+        self.unsent.store(unsent, Relaxed);
     }
 
     /// Shows others how many bytes the buffers of input and of replies have room for.
     pub(crate) fn capacities(&self, input: usize, replies: usize) {
-        self.capacities[0].store(input, Ordering::Relaxed);
-        self.capacities[1].store(replies, Ordering::Relaxed);
+        self.capacities[0].store(input, Relaxed);
+        self.capacities[1].store(replies, Relaxed);
     }
 
     /// Shows others the number of the connection's socket, and the index of its thread.
     pub(crate) fn socket(&self, number: i32, io_thread: usize) {
-        self.socket.store(number, Ordering::Relaxed);
-        self.io_thread.store(io_thread, Ordering::Relaxed);
+        self.socket.store(number, Relaxed);
+        self.io_thread.store(io_thread, Relaxed);
     }
 
     /// Counts a read that has brought so many bytes.
@@ -579,45 +558,45 @@ impl Client {
 
     /// Shows others how many commands have been answered.
     pub(crate) fn set_answered(&self, commands: u64) {
-        self.answered.store(commands, Ordering::Relaxed);
+        self.answered.store(commands, Relaxed);
     }
 
     /// The answered commands, the received bytes and the sent bytes since the last call.
     pub(crate) fn take_growth(&self) -> [u64; 3] {
         let mut seen = self.seen.lock();
-        let now = [&self.answered, &self.received, &self.sent].map(|it| it.load(Ordering::Relaxed));
+        let now = [&self.answered, &self.received, &self.sent].map(|it| it.load(Relaxed));
         let before = std::mem::replace(&mut seen.collected, now);
         std::array::from_fn(|i| now[i].saturating_sub(before[i]))
     }
 
     /// Bytes that are unparsed or unsent.
     fn buffered(&self) -> usize {
-        self.unread.load(Ordering::Relaxed) + self.unsent.load(Ordering::Relaxed)
+        self.unread.load(Relaxed) + self.unsent.load(Relaxed)
     }
 
     /// Shows others that a blocking command waits, until the result is dropped.
     pub(crate) fn begin_wait(self: &Arc<Self>) -> BlockedGuard {
-        self.waits.store(WAITS, Ordering::Relaxed);
+        self.waits.store(WAITS, Relaxed);
         BlockedGuard(self.clone())
     }
 
     /// Notes whether `CLIENT PAUSE` holds a command.
     pub(crate) fn set_paused(&self, is_paused: bool) {
-        self.is_paused.store(is_paused, Ordering::Relaxed);
+        self.is_paused.store(is_paused, Relaxed);
     }
 
     /// Notes whether commands wait because of the user's limit. Such a client is not idle.
     pub(crate) fn set_throttled(&self, is_throttled: bool) {
-        self.is_throttled.store(is_throttled, Ordering::Relaxed);
+        self.is_throttled.store(is_throttled, Relaxed);
     }
 
     fn is_blocked(&self) -> bool {
-        self.waits.load(Ordering::Relaxed) != RUNS || self.is_paused.load(Ordering::Relaxed)
+        self.waits.load(Relaxed) != RUNS || self.is_paused.load(Relaxed)
     }
 
     /// What has been said to the blocking command that waits.
     pub(crate) fn interruption(&self) -> Option<UnblockMode> {
-        let said = self.waits.load(Ordering::Relaxed);
+        let said = self.waits.load(Relaxed);
         [UnblockMode::Timeout, UnblockMode::Error]
             .into_iter()
             .find(|how| *how as u8 == said)
@@ -630,9 +609,9 @@ impl Client {
         } else {
             UnblockMode::Timeout
         };
-        let (old, new) = (WAITS, how as u8);
-        let ordering = Ordering::Relaxed;
-        let waits = self.waits.compare_exchange(old, new, ordering, ordering);
+        let waits = self
+            .waits
+            .compare_exchange(WAITS, how as u8, Relaxed, Relaxed);
         if waits.is_ok() {
             self.hang_up.wake();
         }
@@ -640,7 +619,8 @@ impl Client {
     }
 
     /// The outbox in which the connection's messages wait. Creates it if there is none.
-    pub(crate) fn outbox(&self, hub: &PubSubHub, limit: OutboxLimit) -> Arc<Outbox> {
+    pub(crate) fn outbox(&self, frontend: &RedisFrontend) -> Arc<Outbox> {
+        let (hub, limit) = (&frontend.pubsub, frontend.config.messages_limit);
         let new = || hub.outbox(self.thread(), limit);
         self.outbox.get_or_init(new).clone()
     }
@@ -668,12 +648,12 @@ impl Client {
 
     /// The connection that hears of changed keys in the place of this one is gone, or is there again.
     pub(crate) fn lose_redirect(&self, is_lost: bool) {
-        self.lost_redirect.store(is_lost, Ordering::Relaxed);
+        self.lost_redirect.store(is_lost, Relaxed);
     }
 
     /// Whether that connection is gone.
     pub(crate) fn has_lost_redirect(&self) -> bool {
-        self.lost_redirect.load(Ordering::Relaxed)
+        self.lost_redirect.load(Relaxed)
     }
 
     /// Whether the connection is of this kind.
@@ -738,8 +718,7 @@ impl Client {
 
     fn flags_of(&self, seen: &ClientSnapshot) -> String {
         let (state, holdings) = (&seen.state, &seen.holdings);
-        let mut flags = String::new();
-        for (flag, is_set) in [
+        let all = [
             ('P', holdings.subscriptions != [0; 3]),
             ('x', holdings.queued.is_some()),
             ('b', self.is_blocked()),
@@ -748,11 +727,8 @@ impl Client {
             ('B', holdings.broadcasts),
             ('e', state.no_evict),
             ('T', state.no_touch),
-        ] {
-            if is_set {
-                flags.push(flag);
-            }
-        }
+        ];
+        let mut flags: String = all.iter().filter(|it| it.1).map(|it| it.0).collect();
         if flags.is_empty() {
             flags.push('N');
         }
@@ -762,25 +738,10 @@ impl Client {
     /// The connection's line of `CLIENT LIST`, without a line end. The buffer of replies is at its peak.
     pub(crate) fn line(&self, now_ms: u64) -> String {
         let seen = self.seen.lock();
-        let ClientSnapshot {
-            user,
-            state,
-            holdings,
-            last_ms,
-            ..
-        } = &*seen;
-        let mut line = format!(
-            "id={} addr={} laddr={} fd={}",
-            self.id,
-            self.address,
-            self.local_address,
-            self.socket.load(Ordering::Relaxed)
-        );
-        let [input, replies] = [0, 1].map(|i| self.capacities[i].load(Ordering::Relaxed));
-        let (unread, unsent) = (
-            self.unread.load(Ordering::Relaxed),
-            self.unsent.load(Ordering::Relaxed),
-        );
+        let (state, holdings) = (&seen.state, &seen.holdings);
+        let [input, replies] = [0, 1].map(|i| self.capacities[i].load(Relaxed));
+        let unread = self.unread.load(Relaxed);
+        let unsent = self.unsent.load(Relaxed);
         let free = input.saturating_sub(unread);
         let (messages, messages_bytes) = self.outbox.get().map_or((0, 0), |o| o.waiting());
         let [channels, patterns, shards] = holdings.subscriptions;
@@ -792,30 +753,27 @@ impl Client {
         };
         let queued = holdings.queued.map_or(-1, |(count, _)| count as i64);
         let queued_bytes = holdings.queued.map_or(0, |(_, bytes)| bytes);
-        let user = String::from_utf8_lossy(user);
+        let user = String::from_utf8_lossy(&seen.user);
         let events = if unsent > 0 { "rw" } else { "r" };
-        let kept = [
-            unread,
-            holdings.held_bytes,
-            queued_bytes,
-            unsent,
-            messages_bytes,
-        ];
-        let total = size_of::<crate::session::Session>() + kept.iter().sum::<usize>();
+        let kept = unread + holdings.held_bytes + queued_bytes + unsent + messages_bytes;
+        let total = size_of::<crate::session::Session>() + kept;
         let counters = [&self.received, &self.sent, &self.reads, &self.answered];
-        let [received, sent, reads, answered] = counters.map(|it| it.load(Ordering::Relaxed));
+        let [received, sent, reads, answered] = counters.map(|it| it.load(Relaxed));
         let (taken, turns) = holdings.pipelines;
-        let written = write!(
-            line,
-            " name={} age={} idle={} flags={flags} db={} sub={channels} psub={patterns} \
+        let mut line = format!(
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={channels} psub={patterns} \
              ssub={shards} multi={queued} watch={} qbuf={unread} qbuf-free={free} argv-mem={} \
              multi-mem={queued_bytes} rbs={replies} rbp={replies} obl={unsent} oll={messages} omem={messages_bytes} \
              omem-shared={messages_bytes} omem-unshared=0 tot-mem={total} events={events} cmd={command} user={user} redir={} resp={} \
              lib-name={} lib-ver={} io-thread={} tot-net-in={received} tot-net-out={sent} tot-cmds={answered} \
              read-events={reads} avg-pipeline-len-sum={taken} avg-pipeline-len-cnt={turns}",
+            self.id,
+            self.address,
+            self.local_address,
+            self.socket.load(Relaxed),
             state.name,
             self.age_ms(now_ms) / 1000,
-            now_ms.saturating_sub(*last_ms) / 1000,
+            now_ms.saturating_sub(seen.last_ms) / 1000,
             state.db.number,
             holdings.watched,
             holdings.held_bytes,
@@ -823,9 +781,8 @@ impl Client {
             state.protocol.version(),
             state.lib_name,
             state.lib_version,
-            self.io_thread.load(Ordering::Relaxed),
+            self.io_thread.load(Relaxed),
         );
-        debug_assert!(written.is_ok(), "a String takes whatever is written to it");
         // Only if it is set: some libraries refuse a line with a field that Redis does not have.
         if state.follows_redirects {
             line.push_str(" capa=r");

@@ -62,8 +62,7 @@ fn line(micros: u64, db: u8, address: &str, args: &[Bytes]) -> Bytes {
 impl Session {
     /// `MONITOR`. The others hear of it by a greeting.
     pub(crate) fn monitor(&mut self) -> Bytes {
-        let (hub, limit) = (&self.frontend.pubsub, self.frontend.config.messages_limit);
-        let outbox = self.client.outbox(hub, limit);
+        let (hub, outbox) = (&self.frontend.pubsub, self.client.outbox(&self.frontend));
         hub.monitors.lock().insert(self.client.id, outbox);
         reply::ok()
     }
@@ -107,12 +106,8 @@ impl Session {
     pub(crate) fn show_transaction(&self, args: &[Bytes], db: Database, stores: &dyn Stores) {
         for command in exec::commands(args).unwrap_or_default() {
             if let Some(spec) = spec::lookup(&command.args[0]) {
-                self.show(
-                    spec,
-                    script_rights::typed(&command.args),
-                    command.db,
-                    stores,
-                );
+                let typed = script_rights::typed(&command.args);
+                self.show(spec, typed, command.db, stores);
             }
         }
         if let Some(spec) = spec::lookup(b"exec") {

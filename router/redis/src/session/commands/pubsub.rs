@@ -414,8 +414,7 @@ impl Session {
                     pubsub.hub.unsubscribe(space, name, pubsub.id);
                 }
             } else if known.insert(Bytes::copy_from_slice(name)) {
-                let limit = self.frontend.config.messages_limit;
-                let outbox = self.client.outbox(&pubsub.hub, limit);
+                let outbox = self.client.outbox(&self.frontend);
                 pubsub.hub.subscribe(space, name, pubsub.id, &outbox);
                 pubsub.outbox = Some(outbox);
             }

@@ -8,7 +8,6 @@
 //! The wait of a blocking command or of `WAIT` is no work. Such a command counts as taking no time, and the commands behind it are
 //! timed from its reply.
 
-use super::clients::Client;
 use super::{help, unknown_subcommand};
 use crate::session::acl::secrets;
 use crate::session::{RedisFrontend, Session};
@@ -87,25 +86,10 @@ impl RedisFrontend {
 }
 
 impl SlowLog {
-    fn add(
-        &self,
-        db: u8,
-        args: &[Bytes],
-        unix_s: i64,
-        took_us: u64,
-        client: &Client,
-        max_len: usize,
-    ) {
+    /// Gives the entry its id.
+    fn add(&self, mut entry: SlowEntry, max_len: usize) {
         let mut log = self.0.lock();
-        let entry = SlowEntry {
-            id: log.next_id,
-            db,
-            unix_s,
-            took_us,
-            args: shortened(args),
-            address: client.address.clone(),
-            name: client.name_up_to(ARG_BYTES_MAX),
-        };
+        entry.id = log.next_id;
         log.next_id += 1;
         log.entries.push_front(entry);
         log.entries.truncate(max_len);
@@ -148,17 +132,14 @@ impl Session {
     pub(crate) fn end_lap(&mut self, began_us: Option<u64>, args: &[Bytes]) {
         if let Some(began_us) = began_us {
             let now_us = self.frontend.node.unix_micros();
-            self.note(
-                self.state.db.number,
-                || args.to_vec(),
-                now_us.saturating_sub(began_us),
-            );
+            let took_us = now_us.saturating_sub(began_us);
+            self.log_time(self.state.db.number, || args.to_vec(), took_us);
             self.telemetry.lap_us = Some(now_us);
         }
     }
 
     /// Logs a command if it is slow.
-    pub(crate) fn note(&self, db: u8, args: impl FnOnce() -> Vec<Bytes>, took_us: u64) {
+    pub(crate) fn log_time(&self, db: u8, args: impl FnOnce() -> Vec<Bytes>, took_us: u64) {
         let settings = &self.frontend.settings;
         let (is_slow, is_latency) = (settings.is_slow(took_us), settings.is_latency(took_us));
         if !is_slow && !is_latency {
@@ -172,10 +153,16 @@ impl Session {
             .first()
             .is_some_and(|name| name[..] == *InternalCommand::Exec.name());
         if is_slow && !is_exec {
-            let (client, max_len) = (&self.client, settings.slow_max_len());
-            self.frontend
-                .slow
-                .add(db, &args, unix_s, took_us, client, max_len);
+            let entry = SlowEntry {
+                id: 0,
+                db,
+                unix_s,
+                took_us,
+                args: shortened(&args),
+                address: self.client.address.clone(),
+                name: self.client.name_up_to(ARG_BYTES_MAX),
+            };
+            self.frontend.slow.add(entry, settings.slow_max_len());
         }
         if is_latency {
             let name = args.first().map_or(&b""[..], |name| name);

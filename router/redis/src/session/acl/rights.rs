@@ -214,7 +214,7 @@ impl Session {
 }
 
 /// The reply to an `EXEC` that is refused with `error`.
-pub(crate) fn aborted(error: &[u8]) -> Bytes {
+fn aborted(error: &[u8]) -> Bytes {
     let heading = b"-EXECABORT Transaction discarded because of: ";
     [heading, &error[1..]].concat().into()
 }

@@ -9,7 +9,7 @@
 
 use super::migrate::{self, Migration};
 use super::slots::SlotMap;
-use super::{arity, debug, functions, help, integer, unknown_subcommand};
+use super::{arity, debug, functions, help, info, integer, unknown_subcommand};
 use crate::session::jobs::keyspace_scan::{KeyspaceScan, KeyspaceScanJob};
 use crate::session::jobs::node_request::NodeRequestJob;
 use crate::session::jobs::snapshot::SnapshotJob;
@@ -18,9 +18,10 @@ use crate::session::{ClusterMode, Session};
 use crate::users::AclChange;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::error::printable;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::number;
-use rangekv_model_redis::reply::{self, ReplyWriter};
+use rangekv_model_redis::reply;
 use rangekv_model_redis::search;
 use rangekv_model_redis::table::action::{NodeCommand, SearchCommand};
 use rangekv_model_redis::table::spec;
@@ -28,6 +29,7 @@ use rangekv_model_redis::wait::WaitTarget;
 use rangekv_proto::{StoreId, UserTag};
 use rangekv_router::stores::Stores;
 use std::sync::Weak;
+use NodeCommandAction::{Reply, Request, Scan};
 
 /// A task that a connection gives to its process. Stores are named as administrators name them: by name,
 /// number, or node id.
@@ -171,42 +173,30 @@ impl Session {
         command: &PendingCommand,
         stores: &dyn Stores,
     ) -> CommandStage {
-        let (args, context) = (&command.args[..], command.context);
+        let (args, CommandContext { db, protocol, .. }) = (&command.args[..], command.context);
         let start = match action {
-            NodeCommand::Cluster => self.begin_cluster(args, context, stores),
-            NodeCommand::Function => functions::start(args, context.protocol),
+            NodeCommand::Cluster => self.begin_cluster(args, command.context, stores),
+            NodeCommand::Function => functions::start(args, protocol),
             NodeCommand::ConfigSet => self.begin_config_set(command, args),
-            NodeCommand::ChangeUsers => self
-                .change_users(command, args)
-                .map(NodeCommandAction::Request),
-            NodeCommand::Debug => debug::start(args, context.protocol),
-            NodeCommand::Migrate => migrate::parse(args, context.db)
-                .map(|job| NodeCommandAction::Request(NodeRequest::Migrate(job))),
-            NodeCommand::Save => Ok(NodeCommandAction::Request(NodeRequest::Save)),
-            NodeCommand::Search(name) => Ok(NodeCommandAction::Request(self.search(
-                name,
-                args,
-                context.db,
-                context.protocol,
-            ))),
-            NodeCommand::Shutdown => migrate::shutdown(args).map(NodeCommandAction::Request),
+            NodeCommand::ChangeUsers => self.change_users(command, args).map(Request),
+            NodeCommand::Debug => debug::start(args, protocol),
+            NodeCommand::Migrate => {
+                migrate::parse(args, db).map(|job| Request(NodeRequest::Migrate(job)))
+            }
+            NodeCommand::Save => Ok(Request(NodeRequest::Save)),
+            NodeCommand::Search(name) => Ok(Request(self.search(name, args, db, protocol))),
+            NodeCommand::Shutdown => migrate::shutdown(args).map(Request),
             NodeCommand::Sync => return SnapshotJob::start(self, command),
             // Earlier writes must have been answered.
             NodeCommand::Wait if !self.may_start(command, StartCondition::AllCalls) => {
                 return CommandStage::Waiting
             }
-            NodeCommand::Wait => self
-                .wait(args, context.protocol)
-                .map(NodeCommandAction::Request),
+            NodeCommand::Wait => self.wait(args, protocol).map(Request),
         };
         match start {
-            Ok(NodeCommandAction::Reply(reply)) | Err(reply) => CommandStage::Done(reply),
-            Ok(NodeCommandAction::Scan(scan)) => {
-                KeyspaceScanJob::start_with(self, command, scan, stores)
-            }
-            Ok(NodeCommandAction::Request(request)) => {
-                NodeRequestJob::start(self, command, request)
-            }
+            Ok(Reply(reply)) | Err(reply) => CommandStage::Done(reply),
+            Ok(Scan(scan)) => KeyspaceScanJob::start_with(self, command, scan, stores),
+            Ok(Request(request)) => NodeRequestJob::start(self, command, request),
         }
     }
 
@@ -304,23 +294,16 @@ impl Session {
             return Err(reply::error(text));
         }
         let protocol = context.protocol;
-        let text = |text: &str| {
-            let mut reply = ReplyWriter::new(protocol);
-            reply.verbatim(b"txt", text.as_bytes());
-            reply.finish()
-        };
-        Ok(NodeCommandAction::Reply(match (sub.as_str(), &args[2..]) {
+        let text = |text: &str| info::reply(text, protocol);
+        Ok(Reply(match (sub.as_str(), &args[2..]) {
             ("info", []) => text(&self.slot_map(stores).info()),
             ("nodes", []) => text(&self.slot_map(stores).nodes(&self.here())),
             // Its map would name only itself. A client that took it would ask no other node again.
             ("slots" | "shards", []) if self.frontend.node.cluster().is_cut_off => reply::error(
                 "CLUSTERDOWN this node is cut off from the other stores; ask another one",
             ),
-            ("slots", []) => self.slot_map(stores).slots(&self.here(), protocol).finish(),
-            ("shards", []) => self
-                .slot_map(stores)
-                .shards(&self.here(), protocol)
-                .finish(),
+            ("slots", []) => self.slot_map(stores).slots(&self.here(), protocol),
+            ("shards", []) => self.slot_map(stores).shards(&self.here(), protocol),
             ("myid", []) => {
                 let view = self.frontend.node.cluster();
                 reply::bulk(view.node_id(view.me).as_bytes())
@@ -331,19 +314,17 @@ impl Session {
             }
             // Nodes do not vote on failures.
             ("count-failure-reports", [id]) => self.known_node(id).map(|_| reply::int(0))?,
-            ("links", []) => self.frontend.node.cluster().links(protocol).finish(),
+            ("links", []) => self.frontend.node.cluster().links(protocol),
             ("replicas" | "slaves", [id]) => {
                 let master = self.known_node(id)?;
                 let map = self.slot_map(stores);
-                map.replicas(master, &self.here(), protocol).finish()
+                map.replicas(master, &self.here(), protocol)
             }
             ("help", []) => help(protocol, "CLUSTER", HELP),
             ("keyslot", [key]) => reply::int(i64::from(keys::slot(key))),
             ("countkeysinslot", [slot]) => {
                 let slot = slot_number(slot)?.ok_or_else(|| reply::error("ERR Invalid slot"))?;
-                return Ok(NodeCommandAction::Scan(KeyspaceScan::slot(
-                    slot, None, context.db, protocol,
-                )));
+                return Ok(Scan(KeyspaceScan::slot(slot, None, context.db, protocol)));
             }
             ("getkeysinslot", [slot, count]) => {
                 let (slot, count) = (slot_number(slot)?, usize::try_from(integer(count)?));
@@ -351,7 +332,7 @@ impl Session {
                     return Err(reply::error("ERR Invalid slot or number of keys"));
                 };
                 let keyspace_scan = KeyspaceScan::slot(slot, Some(count), context.db, protocol);
-                return Ok(NodeCommandAction::Scan(keyspace_scan));
+                return Ok(Scan(keyspace_scan));
             }
             ("meet", [host, port]) => return meet(host, port, None),
             ("meet", [host, port, bus]) => return meet(host, port, Some(bus)),
@@ -361,12 +342,12 @@ impl Session {
                     let text = "ERR I tried hard but I can't forget myself...";
                     return Err(reply::error(text));
                 }
-                return Ok(NodeCommandAction::Request(NodeRequest::Forget(store)));
+                return Ok(Request(NodeRequest::Forget(store)));
             }
-            ("failover", []) => return Ok(NodeCommandAction::Request(NodeRequest::Failover)),
+            ("failover", []) => return Ok(Request(NodeRequest::Failover)),
             // An election does not need the old leader.
             ("failover", [how]) if how.eq_ignore_ascii_case(b"force") => {
-                return Ok(NodeCommandAction::Request(NodeRequest::Failover));
+                return Ok(Request(NodeRequest::Failover));
             }
             ("failover", [how]) if how.eq_ignore_ascii_case(b"takeover") => {
                 let text = "ERR TAKEOVER would lead without a majority, which no store does";
@@ -375,9 +356,7 @@ impl Session {
             ("failover", _) => return Err(reply::error("ERR syntax error")),
             ("metaraft", [sub, rest @ ..]) => {
                 let metaraft = metaraft(sub, rest)?;
-                return Ok(NodeCommandAction::Request(NodeRequest::Metaraft(
-                    metaraft, protocol,
-                )));
+                return Ok(Request(NodeRequest::Metaraft(metaraft, protocol)));
             }
             ("meet", _) => return Err(arity("cluster|meet")),
             _ => return Err(unknown_subcommand("CLUSTER", &args[1])),
@@ -386,25 +365,18 @@ impl Session {
 
     fn known_node(&self, id: &[u8]) -> Result<StoreId, Bytes> {
         let view = self.frontend.node.cluster();
-        let unknown = || {
-            let id = String::from_utf8_lossy(&id[..id.len().min(128)]);
-            reply::error(&format!("ERR Unknown node {id}"))
-        };
+        let unknown = || reply::error(&format!("ERR Unknown node {}", printable(id)));
         view.find(id).map(|store| store.id).ok_or_else(unknown)
     }
 
     /// `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`.
     fn wait(&mut self, args: &[Bytes], protocol: Protocol) -> Result<NodeRequest, Bytes> {
-        let WaitTarget {
-            local,
-            replicas,
-            timeout_ms,
-        } = WaitTarget::parse(args).map_err(|error| error.to_reply())?;
+        let target = WaitTarget::parse(args).map_err(|error| error.to_reply())?;
         Ok(NodeRequest::Wait {
             key: self.last_write.as_ref().map(|it| it.key.clone()),
-            replicas,
-            local,
-            timeout_ms,
+            replicas: target.replicas,
+            local: target.local,
+            timeout_ms: target.timeout_ms,
             waiter: self.ending.waiter(),
             protocol,
         })
@@ -433,10 +405,7 @@ fn meet(host: &[u8], port: &[u8], bus: Option<&Bytes>) -> Result<NodeCommandActi
             text(arg)
         ))),
     };
-    let bus_port = match bus {
-        Some(bus) => Some(number(bus, "bus port")?),
-        None => None,
-    };
+    let bus_port = bus.map(|bus| number(bus, "bus port")).transpose()?;
     let invalid = || {
         let (host, port) = (text(host), text(port));
         reply::error(&format!(
@@ -444,16 +413,12 @@ fn meet(host: &[u8], port: &[u8], bus: Option<&Bytes>) -> Result<NodeCommandActi
         ))
     };
     let port = number(port, "base port")?.ok_or_else(invalid)?;
-    let bus_port = match bus_port {
-        Some(None) => return Err(invalid()),
-        Some(port) => port,
-        None => None,
-    };
+    let bus_port = bus_port.map(|port| port.ok_or_else(invalid)).transpose()?;
     let host = std::str::from_utf8(host).map_err(|_| invalid())?;
     if host.is_empty() || !host.bytes().all(|b| b.is_ascii_graphic()) {
         return Err(invalid());
     }
-    Ok(NodeCommandAction::Request(NodeRequest::Meet {
+    Ok(Request(NodeRequest::Meet {
         host: host.to_owned(),
         port,
         bus_port,
@@ -466,13 +431,9 @@ fn metaraft(sub: &Bytes, rest: &[Bytes]) -> Result<MetaraftCommand, Bytes> {
     Ok(match (name.as_str(), rest) {
         ("members", []) => MetaraftCommand::Members,
         ("status", []) => MetaraftCommand::Status,
-        ("addlearner", [store]) => MetaraftCommand::AddLearner {
+        ("addlearner", [store] | [store, _]) => MetaraftCommand::AddLearner {
             store: text(store),
-            address: String::new(),
-        },
-        ("addlearner", [store, address]) => MetaraftCommand::AddLearner {
-            store: text(store),
-            address: text(address),
+            address: rest.get(1).map(text).unwrap_or_default(),
         },
         ("promote", [store]) => MetaraftCommand::Promote(text(store)),
         ("remove", [store]) => MetaraftCommand::Remove(text(store)),

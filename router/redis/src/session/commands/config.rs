@@ -188,19 +188,18 @@ impl Session {
         args: &[Bytes],
         pending: &mut SettingValues,
     ) -> Option<Bytes> {
-        let answer = if args[1].eq_ignore_ascii_case(b"set") {
-            match self.config_set(&args[2..], pending) {
-                Ok(values) if values.is_empty() => Ok(reply::ok()),
-                Ok(values) => {
-                    *pending = values;
-                    return None;
-                }
-                Err(error) => Err(error),
+        if !args[1].eq_ignore_ascii_case(b"set") {
+            let (Ok(reply) | Err(reply)) = self.config_command(args, pending);
+            return Some(reply);
+        }
+        match self.config_set(&args[2..], pending) {
+            Ok(values) if values.is_empty() => Some(reply::ok()),
+            Ok(values) => {
+                *pending = values;
+                None
             }
-        } else {
-            self.config_command(args, pending)
-        };
-        Some(answer.unwrap_or_else(|error| error))
+            Err(error) => Some(error),
+        }
     }
 
     /// Stores the changes of transaction `number`. Returns the reply, or `None` if it comes later, for `place`.
@@ -239,8 +238,9 @@ impl Session {
 
     /// All parameters by name, with their values.
     fn parameters(&self, pending: &SettingValues) -> Vec<(&'static str, String)> {
-        let config = &self.frontend.config;
+        let (config, settings) = (&self.frontend.config, &self.frontend.settings);
         let is_cluster = config.cluster_mode == ClusterMode::Announced;
+        let cluster_enabled = if is_cluster { "yes" } else { "no" };
         let bulk_max = config.limits.bulk_bytes_max;
         let messages = config.messages_limit;
         // There are no replicas among the clients.
@@ -263,14 +263,8 @@ impl Session {
                 "client-query-buffer-limit",
                 config.limits.request_bytes_max.to_string(),
             ),
-            (
-                BUSY_AFTER_ALIAS,
-                self.frontend.settings.shown(&BUSY_AFTER, pending),
-            ),
-            (
-                "cluster-enabled",
-                if is_cluster { "yes" } else { "no" }.to_owned(),
-            ),
+            (BUSY_AFTER_ALIAS, settings.shown(&BUSY_AFTER, pending)),
+            ("cluster-enabled", cluster_enabled.to_owned()),
             ("maxmemory-clients", config.clients_bytes_max().to_string()),
             ("port", port.unwrap_or_default().to_owned()),
             ("proto-max-bulk-len", bulk_max.to_string()),
@@ -279,7 +273,7 @@ impl Session {
             ("save", String::new()),
         ];
         all.extend(BOUNDS.map(|(name, bound)| (name, bound.to_string())));
-        let shown = |it: &Setting| (it.name, self.frontend.settings.shown(it, pending));
+        let shown = |it: &Setting| (it.name, settings.shown(it, pending));
         all.extend(SettingScope::Redis.settings().map(shown));
         all.sort_unstable();
         all

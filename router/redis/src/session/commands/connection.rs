@@ -4,7 +4,7 @@
 
 use super::client_filter::{ClientFilter, FilterCommand};
 use super::clients::ClientState;
-use super::info::REDIS_VERSION;
+use super::info::{self, REDIS_VERSION};
 use super::{arity, help, integer, unknown_subcommand};
 use crate::session::Session;
 use crate::settings::SettingValues;
@@ -178,9 +178,7 @@ impl Session {
     fn time(&self) -> Bytes {
         let micros = self.frontend.node.unix_micros();
         let mut reply = ReplyWriter::new(self.state.protocol);
-        reply.array(2);
-        reply.bulk((micros / 1_000_000).to_string().as_bytes());
-        reply.bulk((micros % 1_000_000).to_string().as_bytes());
+        reply.bulks([micros / 1_000_000, micros % 1_000_000].map(|it| it.to_string()));
         reply.finish()
     }
 
@@ -188,13 +186,8 @@ impl Session {
         let sub = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
         match (sub.as_str(), &args[2..]) {
             ("id", []) => Ok(reply::int(self.client.id as i64)),
-            ("getname", []) => {
-                if self.state.name.is_empty() {
-                    Ok(reply::nil(self.state.protocol))
-                } else {
-                    Ok(reply::bulk(self.state.name.as_bytes()))
-                }
-            }
+            ("getname", []) if self.state.name.is_empty() => Ok(reply::nil(self.state.protocol)),
+            ("getname", []) => Ok(reply::bulk(self.state.name.as_bytes())),
             ("setname", [name]) => {
                 self.state.name = client_name(name)?;
                 Ok(reply::ok())
@@ -230,14 +223,9 @@ impl Session {
     }
 
     fn reply_mode(&mut self, mode: &[u8]) -> Result<Bytes, Bytes> {
-        if mode.eq_ignore_ascii_case(b"on") {
-            self.state.muted = false;
-        } else if mode.eq_ignore_ascii_case(b"off") {
-            self.state.muted = true;
-        } else if mode.eq_ignore_ascii_case(b"skip") {
-            self.state.skip_one = !self.state.muted;
-        } else {
-            return Err(CommandError::Syntax.to_reply());
+        match &mode.to_ascii_lowercase()[..] {
+            b"skip" => self.state.skip_one = !self.state.muted,
+            switch => self.state.muted = !on_or_off(switch)?,
         }
         Ok(reply::ok())
     }
@@ -264,12 +252,8 @@ impl Session {
     fn client_list(&self, options: &[Bytes], now_ms: u64) -> Result<Bytes, Bytes> {
         self.client.update(&self.state, self.holdings(), now_ms);
         let is_user = |name: &[u8]| self.login.users.get(name).is_some();
-        let filter = ClientFilter::parse(
-            options,
-            FilterCommand::List,
-            self.state.db.layout.last(),
-            is_user,
-        )?;
+        let last_db = self.state.db.layout.last();
+        let filter = ClientFilter::parse(options, FilterCommand::List, last_db, is_user)?;
         let mut chosen = self.frontend.clients.all();
         let visible = self.visible_databases(&["client".into(), "list".into()]);
         if visible != AllowedDatabases::ALL {
@@ -286,18 +270,12 @@ impl Session {
         }
         chosen.retain(|client| filter.includes_asker || client.id != self.client.id);
         chosen.retain(|client| filter.matches(client, now_ms));
-        let mut text = String::new();
-        for client in chosen {
-            text.push_str(&client.line(now_ms));
-            text.push('\n');
-        }
-        Ok(self.text(&text))
+        let lines = chosen.iter().map(|client| client.line(now_ms) + "\n");
+        Ok(self.text(&String::from_iter(lines)))
     }
 
     pub(crate) fn text(&self, text: &str) -> Bytes {
-        let mut reply = ReplyWriter::new(self.state.protocol);
-        reply.verbatim(b"txt", text.as_bytes());
-        reply.finish()
+        info::reply(text, self.state.protocol)
     }
 }
 

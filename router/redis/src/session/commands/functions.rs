@@ -107,11 +107,8 @@ impl Session {
 
     /// Whether the process reads the functions for this command.
     pub(crate) fn reads_functions(&self, number: u64) -> bool {
-        let state = self
-            .pipeline
-            .command(number)
-            .and_then(|it| it.state.as_ref());
-        let learning = state.and_then(|state| state.learning.as_ref());
+        let command = self.pipeline.command(number);
+        let learning = command.and_then(|it| it.state.as_ref()?.learning.as_ref());
         learning.is_some_and(|learning| !learning.is_done)
     }
 

@@ -66,12 +66,9 @@ impl Session {
         } else {
             args[2..].to_vec()
         };
-        let filter = ClientFilter::parse(
-            &options,
-            FilterCommand::Kill,
-            self.state.db.layout.last(),
-            |name| self.login.users.get(name).is_some(),
-        )?;
+        let is_user = |name: &[u8]| self.login.users.get(name).is_some();
+        let last_db = self.state.db.layout.last();
+        let filter = ClientFilter::parse(&options, FilterCommand::Kill, last_db, is_user)?;
         self.client.update(&self.state, self.holdings(), now_ms);
         self.frontend.clients.note_time(now_ms);
         let is_own = filter.includes_asker && filter.matches(&self.client, now_ms);

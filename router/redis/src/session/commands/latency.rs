@@ -112,9 +112,7 @@ impl Session {
         }
         Ok(reply.finish())
     }
-}
 
-impl Session {
     /// `LATENCY HISTOGRAM`: for each command how many took up to so many microseconds. Bounds at which nothing is added are
     /// left out. There is no distinction of subcommands.
     fn histograms(&self, names: &[Bytes]) -> Bytes {

@@ -77,12 +77,8 @@ impl Session {
     }
 
     fn diagnosis(&self) -> String {
-        let MemoryUse {
-            used,
-            of_machine,
-            clients,
-            ..
-        } = self.memory_metrics();
+        let memory = self.memory_metrics();
+        let (used, of_machine, clients) = (memory.used, memory.of_machine, memory.clients);
         let clients_max = self.frontend.config.clients_bytes_max() as u64;
         let mut text = format!(
             "This node uses {} of the machine's {}. Its clients' buffers have {} of at most {}.\n",

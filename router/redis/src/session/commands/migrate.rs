@@ -5,7 +5,7 @@ use super::integer;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::reply;
+use rangekv_model_redis::{number, reply};
 use std::collections::BTreeSet;
 
 /// A `MIGRATE`: keys that move to another server.
@@ -63,11 +63,8 @@ pub(crate) fn parse(args: &[Bytes], from_db: Database) -> Result<Migration, Byte
                     ));
                 }
                 let mut seen = BTreeSet::new();
-                keys = names
-                    .iter()
-                    .filter(|name| seen.insert(*name))
-                    .cloned()
-                    .collect();
+                keys = names.to_vec();
+                keys.retain(|name| seen.insert(name.clone()));
                 &[]
             }
             _ => return Err(CommandError::Syntax.to_reply()),
@@ -75,19 +72,14 @@ pub(crate) fn parse(args: &[Bytes], from_db: Database) -> Result<Migration, Byte
     }
     let timeout_ms = integer(&args[5])?;
     let to_db = integer(&args[4])?;
-    let port = integer(&args[2]).ok();
+    let port = number::parse_int(&args[2]).and_then(|port| u16::try_from(port).ok());
     Ok(Migration {
         host: String::from_utf8_lossy(&args[1]).into_owned(),
-        port: port
-            .and_then(|port| u16::try_from(port).ok())
-            .ok_or_else(|| reply::error("ERR Invalid port"))?,
+        port: port.ok_or_else(|| reply::error("ERR Invalid port"))?,
         from_db,
         to_db,
         // As in Redis.
-        timeout_ms: u64::try_from(timeout_ms)
-            .ok()
-            .filter(|ms| *ms > 0)
-            .unwrap_or(1000),
+        timeout_ms: if timeout_ms > 0 { timeout_ms } else { 1000 } as u64,
         copies,
         replaces,
         auth,

@@ -73,11 +73,8 @@ pub(crate) fn question(
         (b"load", [text]) => {
             let source = ScriptSource::new(text.clone())?;
             source.check()?;
-            let name = Bytes::from(source.name());
-            Ok((
-                PubSubRequest::LoadScript(text.clone()),
-                ReplyFormat::Loaded(name),
-            ))
+            let loaded = ReplyFormat::Loaded(source.name().into());
+            Ok((PubSubRequest::LoadScript(text.clone()), loaded))
         }
         (b"exists", names @ [_, ..]) => {
             let mut known = ReplyWriter::new(protocol);
@@ -92,16 +89,12 @@ pub(crate) fn question(
             None => reply::error("NOSCRIPT No matching script."),
         }),
         (b"flush", []) => Ok((PubSubRequest::FlushScripts, ReplyFormat::Flushed)),
-        (b"flush", [mode]) => {
-            let is = |word: &str| mode.eq_ignore_ascii_case(word.as_bytes());
-            if is("async") || is("sync") {
-                Ok((PubSubRequest::FlushScripts, ReplyFormat::Flushed))
-            } else {
-                Err(reply::error(
-                    "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
-                ))
-            }
-        }
+        (b"flush", [mode]) => match &mode.to_ascii_lowercase()[..] {
+            b"async" | b"sync" => Ok((PubSubRequest::FlushScripts, ReplyFormat::Flushed)),
+            _ => Err(reply::error(
+                "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
+            )),
+        },
         (b"kill", []) => Ok((PubSubRequest::KillScripts, ReplyFormat::Killed)),
         // There is no debugger to switch off.
         (b"debug", [mode]) if mode.eq_ignore_ascii_case(b"no") => Err(reply::ok()),
@@ -143,10 +136,8 @@ impl ScriptNodeQuery {
             b"pubsub" => introspection(args, protocol),
             publish => {
                 let (shard, channel) = (publish == b"spublish", args[1].clone());
-                Ok((
-                    PubSubRequest::Receivers { shard, channel },
-                    ReplyFormat::Published,
-                ))
+                let ask = PubSubRequest::Receivers { shard, channel };
+                Ok((ask, ReplyFormat::Published))
             }
         };
         asked.map_or_else(ScriptNodeQuery::Answered, |(ask, reply_format)| {

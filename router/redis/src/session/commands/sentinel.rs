@@ -44,7 +44,7 @@ impl SentinelView {
     /// The store that the clients of `name` should use.
     pub fn master(&self, name: &str) -> Option<&StoreView> {
         let (_, master) = self.masters.iter().find(|it| it.0 == name)?;
-        self.cluster.stores.iter().find(|it| it.id == *master)
+        self.cluster.store(*master)
     }
 
     fn all_but(&self, store: Option<StoreId>) -> impl Iterator<Item = &StoreView> {
@@ -56,34 +56,22 @@ impl SentinelView {
 
     /// What masters, replicas and sentinels have in common. `here` is the host under which the client has reached this node.
     fn node(&self, store: &StoreView, here: &str, name: String, flags: &str) -> Fields {
-        let (ip, port, id) = (
-            store.host(here).to_owned(),
-            store.port.to_string(),
-            self.cluster.node_id(store.id),
-        );
         vec![
             ("name", name),
-            ("ip", ip),
-            ("port", port),
-            ("runid", id),
+            ("ip", store.host(here).to_owned()),
+            ("port", store.port.to_string()),
+            ("runid", self.cluster.node_id(store.id)),
             ("flags", flags.into()),
         ]
     }
 
     fn describe_master(&self, here: &str, name: &str) -> Option<Fields> {
-        let me = self
-            .cluster
-            .stores
-            .iter()
-            .find(|it| it.id == self.cluster.me);
-        let (store, flags) = self
-            .master(name)
-            .map(|it| (it, "master"))
-            .or(me.map(|it| (it, "s_down,o_down,master")))?;
-        let (mut fields, others) = (
-            self.node(store, here, name.into(), flags),
-            (self.cluster.stores.len() - 1).to_string(),
-        );
+        let (store, flags) = match self.master(name) {
+            Some(master) => (master, "master"),
+            None => (self.cluster.store(self.cluster.me)?, "s_down,o_down,master"),
+        };
+        let mut fields = self.node(store, here, name.into(), flags);
+        let others = (self.cluster.stores.len() - 1).to_string();
         let quorum = self.cluster.stores.len() / 2 + 1;
         fields.extend([
             ("role-reported", "master".into()),
@@ -100,12 +88,8 @@ impl SentinelView {
         } else {
             ("s_down,slave,disconnected", "err")
         };
-        let mut fields = self.node(
-            store,
-            here,
-            format!("{}:{}", store.host(here), store.port),
-            flags,
-        );
+        let address = format!("{}:{}", store.host(here), store.port);
+        let mut fields = self.node(store, here, address, flags);
         fields.extend([
             ("role-reported", "slave".into()),
             ("master-link-status", link.into()),
@@ -145,11 +129,8 @@ fn put_all(reply: &mut ReplyWriter, all: impl Iterator<Item = Fields>) {
 impl RedisFrontend {
     /// The names in `sentinel-master-name`, in its order.
     pub fn master_names(&self) -> Vec<String> {
-        self.settings
-            .text(&MASTER_NAMES)
-            .split(',')
-            .map(str::to_owned)
-            .collect()
+        let names = self.settings.text(&MASTER_NAMES);
+        names.split(',').map(str::to_owned).collect()
     }
 
     /// Publishes `+switch-master` to this node's subscribers.

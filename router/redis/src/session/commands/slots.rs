@@ -10,6 +10,7 @@
 //!
 //! Shapes of the replies: Redis documentation, `CLUSTER NODES`, `CLUSTER SLOTS`, `CLUSTER SHARDS`.
 
+use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::{self, mix, SLOTS};
 use rangekv_model_redis::reply::ReplyWriter;
@@ -109,7 +110,7 @@ impl ClusterView {
 
     /// `CLUSTER LINKS`: the links that this node has opened and that are up. Redis also shows links
     /// that other nodes have opened, and for each link its age and its waiting bytes.
-    pub fn links(&self, protocol: Protocol) -> ReplyWriter {
+    pub fn links(&self, protocol: Protocol) -> Bytes {
         let others = self.stores.iter().filter(|s| s.id != self.me && s.is_up);
         let linked: Vec<_> = others.collect();
         let mut reply = ReplyWriter::new(protocol);
@@ -118,10 +119,10 @@ impl ClusterView {
             reply.map(2).bulk(b"direction").bulk(b"to");
             reply.bulk(b"node").bulk(self.node_id(store.id).as_bytes());
         }
-        reply
+        reply.finish()
     }
 
-    fn store(&self, id: StoreId) -> Option<&StoreView> {
+    pub(super) fn store(&self, id: StoreId) -> Option<&StoreView> {
         self.stores.iter().find(|store| store.id == id)
     }
 
@@ -191,7 +192,7 @@ impl SlotMap {
     pub fn nodes(&self, here: &str) -> String {
         let mut text = String::new();
         for store in &self.view.stores {
-            self.line(&mut text, store, None, here);
+            text.push_str(&self.line(store, None, here));
             for run in self.runs.iter().filter(|run| run.owner == Some(store.id)) {
                 text.push(' ');
                 text.push_str(&run.slots());
@@ -202,54 +203,36 @@ impl SlotMap {
     }
 
     /// `CLUSTER REPLICAS`: a line for each store that replicates slots of `master`.
-    pub fn replicas(&self, master: StoreId, here: &str, protocol: Protocol) -> ReplyWriter {
+    pub fn replicas(&self, master: StoreId, here: &str, protocol: Protocol) -> Bytes {
         let owned = self.runs.iter().filter(|run| run.owner == Some(master));
         let replicas: BTreeSet<StoreId> = owned.flat_map(|run| run.replicas.clone()).collect();
-        let stores: Vec<_> = replicas
-            .iter()
-            .filter_map(|id| self.view.store(*id))
-            .collect();
+        let stores = replicas.iter().filter_map(|id| self.view.store(*id));
+        let lines = stores.map(|store| self.line(store, Some(master), here));
         let mut reply = ReplyWriter::new(protocol);
-        reply.array(stores.len());
-        for store in stores {
-            let mut text = String::new();
-            self.line(&mut text, store, Some(master), here);
-            reply.bulk(text.as_bytes());
-        }
-        reply
+        reply.bulks(Vec::from_iter(lines));
+        reply.finish()
     }
 
-    /// Appends the line of a node, without its slots.
-    fn line(&self, text: &mut String, store: &StoreView, master: Option<StoreId>, here: &str) {
-        let (port, bus) = (store.port, store.bus_port);
-        let mut flags = Vec::new();
-        if store.id == self.view.me {
-            flags.push("myself");
-        }
-        flags.push(match master {
-            None => "master",
-            Some(_) => "slave",
-        });
-        if !store.is_up {
-            flags.push("fail");
-        }
-        let link = if store.is_up {
-            "connected"
-        } else {
-            "disconnected"
+    /// The line of a node, without its slots.
+    fn line(&self, store: &StoreView, master: Option<StoreId>, here: &str) -> String {
+        let view = &self.view;
+        let (id, epoch) = (view.node_id(store.id), view.epoch);
+        let address = format!("{}:{}@{}", store.host(here), store.port, store.bus_port);
+        let myself = if store.id == view.me { "myself," } else { "" };
+        let (role, master) = match master {
+            None => ("master", "-".to_owned()),
+            Some(master) => ("slave", view.node_id(master)),
         };
-        let master = master.map_or("-".to_owned(), |master| self.view.node_id(master));
-        text.push_str(&format!(
-            "{} {}:{port}@{bus} {} {master} 0 0 {} {link}",
-            self.view.node_id(store.id),
-            store.host(here),
-            flags.join(","),
-            self.view.epoch
-        ));
+        let (fail, link) = if store.is_up {
+            ("", "connected")
+        } else {
+            (",fail", "disconnected")
+        };
+        format!("{id} {address} {myself}{role}{fail} {master} 0 0 {epoch} {link}")
     }
 
     /// `CLUSTER SLOTS`.
-    pub fn slots(&self, here: &str, protocol: Protocol) -> ReplyWriter {
+    pub fn slots(&self, here: &str, protocol: Protocol) -> Bytes {
         let owned: Vec<_> = self
             .runs
             .iter()
@@ -268,11 +251,11 @@ impl SlotMap {
                 reply.bulk(self.view.node_id(store.id).as_bytes()).map(0);
             }
         }
-        reply
+        reply.finish()
     }
 
     /// `CLUSTER SHARDS`: a shard consists of all slots with the same owner and the same replicas.
-    pub fn shards(&self, here: &str, protocol: Protocol) -> ReplyWriter {
+    pub fn shards(&self, here: &str, protocol: Protocol) -> Bytes {
         type Members<'a> = (Option<StoreId>, &'a [StoreId]);
         let mut shards: BTreeMap<Members, Vec<&SlotRun>> = BTreeMap::new();
         for run in self.runs.iter().filter(|run| run.owner.is_some()) {
@@ -313,7 +296,7 @@ impl SlotMap {
                 reply.bulk(b"health").bulk(health.as_bytes());
             }
         }
-        reply
+        reply.finish()
     }
 }
 
@@ -473,7 +456,7 @@ mod tests {
             format!("*4\r\n$8\r\n10.0.0.{n}\r\n:6379\r\n$40\r\n{id}\r\n*0\r\n")
         };
         let expected = format!("*1\r\n*4\r\n:0\r\n:8191\r\n{}{}", node(1), node(2));
-        assert_eq!(slots.finish(), expected.as_bytes());
+        assert_eq!(slots, expected.as_bytes());
     }
 
     #[test]
@@ -484,14 +467,14 @@ mod tests {
             range(4, &keys::slot_start(20), b"", Some(1)),
         ];
         let map = SlotMap::new(view(&[]), &half);
-        let shards = map.shards("", Protocol::Resp3).finish();
+        let shards = map.shards("", Protocol::Resp3);
         let shards = String::from_utf8_lossy(&shards).into_owned();
         assert!(shards.starts_with(
             "*2\r\n%2\r\n$5\r\nslots\r\n*4\r\n:0\r\n:9\r\n:20\r\n:16383\r\n$5\r\nnodes\r\n*3\r\n%6\r\n"
         ));
         assert_eq!(shards.matches("$6\r\nmaster\r\n").count(), 2);
         assert_eq!(shards.matches("$7\r\nreplica\r\n").count(), 4);
-        let replicas = map.replicas(StoreId(2), "", Protocol::Resp2).finish();
+        let replicas = map.replicas(StoreId(2), "", Protocol::Resp2);
         let replicas = String::from_utf8_lossy(&replicas).into_owned();
         let master = node_id(0xab, StoreId(2));
         assert!(replicas.contains(&format!("myself,slave {master} 0 0 7 connected\r\n")));

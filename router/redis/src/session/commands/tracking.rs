@@ -1,6 +1,6 @@
 //! `CLIENT TRACKING`, `CACHING`, `GETREDIR` and `TRACKINGINFO`: clients that keep what they have read.
 //!
-//! The node remembers which keys a client reads ([`Caches`](crate::pubsub::caches::Caches)), and hears of written keys from
+//! The node remembers which keys a client reads ([`ClientCaches`](crate::pubsub::caches::ClientCaches)), and hears of written keys from
 //! the leaders. `CLIENT TRACKING ON` is answered when the leaders know that. Replies and error texts are those of Redis 7.4.
 //!
 //! [`crate::session::invalidations`] tells the client of changes.
@@ -13,8 +13,7 @@ use super::integer;
 use crate::pubsub::caches::TrackingClient;
 use crate::pubsub::PubSubHub;
 use crate::session::jobs::cross_range::is_exec;
-use crate::session::pipeline::PendingCommand;
-use crate::session::pipeline::{CommandContext, CommandStage};
+use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand};
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::codec::DecodedCommand;
@@ -45,7 +44,7 @@ pub(crate) struct TrackingState {
 struct TrackedScript {
     /// The command's number.
     number: u64,
-    /// When it began, by [the node's count of writes](crate::pubsub::caches::Caches::now).
+    /// When it began, by [the node's count of writes](crate::pubsub::caches::ClientCaches::now).
     since: u64,
     /// The keys that it names. They count as read if the reply says nothing.
     named: BTreeSet<Bytes>,
@@ -288,9 +287,7 @@ impl Session {
 
     /// `CLIENT CACHING YES|NO`.
     pub(crate) fn client_caching(&mut self, answer: &[u8]) -> Result<Bytes, Bytes> {
-        let TrackingOptions {
-            opt_in, opt_out, ..
-        } = self.tracking.options;
+        let options = &self.tracking.options;
         let refuse = |text: &str| Err(reply::error(text));
         if !self.tracking.is_on {
             return refuse(
@@ -299,10 +296,10 @@ impl Session {
             );
         }
         match &answer.to_ascii_lowercase()[..] {
-            b"yes" if !opt_in => refuse(
+            b"yes" if !options.opt_in => refuse(
                 "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
             ),
-            b"no" if !opt_out => refuse(
+            b"no" if !options.opt_out => refuse(
                 "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
             ),
             b"yes" | b"no" => {
@@ -320,22 +317,18 @@ impl Session {
 
     /// `CLIENT TRACKINGINFO`.
     pub(crate) fn tracking_info(&self) -> Bytes {
-        let TrackingState {
-            is_on,
-            options,
-            caching,
-            ..
-        } = &self.tracking;
+        let (tracking, options) = (&self.tracking, &self.tracking.options);
+        let (is_on, caching) = (tracking.is_on, tracking.caching);
         let flags = [
             (!is_on, "off"),
-            (*is_on, "on"),
+            (is_on, "on"),
             (options.broadcasts, "bcast"),
             (options.opt_in, "optin"),
-            (options.opt_in && *caching, "caching-yes"),
+            (options.opt_in && caching, "caching-yes"),
             (options.opt_out, "optout"),
-            (options.opt_out && *caching, "caching-no"),
+            (options.opt_out && caching, "caching-no"),
             (options.no_loop, "noloop"),
-            (*is_on && self.client.has_lost_redirect(), "broken_redirect"),
+            (is_on && self.client.has_lost_redirect(), "broken_redirect"),
         ];
         let flags: Vec<&str> = flags.iter().filter(|f| f.0).map(|f| f.1).collect();
         let mut info = ReplyWriter::new(self.state.protocol);
@@ -384,12 +377,8 @@ impl Session {
         let mut is_wanted = command.context.remembered;
         if !is_exec(command.spec) || !tracking.follows_reads() {
             if is_wanted {
-                tracking.remember(
-                    command.number,
-                    command.context.db.number,
-                    command.spec,
-                    args,
-                );
+                let db = command.context.db.number;
+                tracking.remember(command.number, db, command.spec, args);
             }
             return;
         }

@@ -18,7 +18,7 @@
 //! - Queued commands are bounded in number and bytes.
 
 use super::pubsub::PeerQuery;
-use super::scripting;
+use super::{arity, scripting};
 use crate::pubsub::PubSubHub;
 use crate::reply as parse;
 use crate::session::acl::rights::REFUSED;
@@ -80,6 +80,7 @@ pub(crate) enum MultiStep {
 }
 
 /// The job of a transaction that was executed, and whose reply waits for nodes.
+#[derive(Default)]
 pub(crate) struct ExecReplyJob {
     protocol: Protocol,
     /// Replies by place; empty where a reply is missing.
@@ -88,6 +89,8 @@ pub(crate) struct ExecReplyJob {
     asking: Vec<(usize, Box<PeerQuery>)>,
     /// Places of `CONFIG SET`s. Their changes are stored together, so all get the reply of the first.
     configuring: Vec<usize>,
+    /// These changes, until they are stored.
+    settings: SettingValues,
     /// Places without a reply.
     missing: usize,
 }
@@ -118,10 +121,8 @@ impl CommandJob for ExecReplyJob {
     }
 
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
-        if self
-            .next_timer(cx.is_first)
-            .is_none_or(|at_ms| cx.now_ms < at_ms)
-        {
+        let due_ms = self.next_timer(cx.is_first);
+        if due_ms.is_none_or(|at_ms| cx.now_ms < at_ms) {
             return JobStep::Running;
         }
         let reply = self.give_up(&cx.frontend.pubsub);
@@ -132,10 +133,7 @@ impl CommandJob for ExecReplyJob {
 impl ExecReplyJob {
     /// Takes in another node's answer. Returns the whole reply if it was the last answer.
     fn heard(&mut self, place: usize, response: &Response, hub: &PubSubHub) -> Option<Bytes> {
-        let at = self
-            .asking
-            .binary_search_by_key(&place, |(at, _)| *at)
-            .ok()?;
+        let at = self.asking.binary_search_by_key(&place, |it| it.0).ok()?;
         let reply = self.asking[at].1.heard(response, hub, self.protocol)?;
         self.answered(place, reply)
     }
@@ -260,17 +258,11 @@ impl Session {
         }
         let refusal = match found {
             None => Some(CommandError::unknown_command(args).to_reply()),
-            Some(spec) if !spec.accepts(args.len()) => {
-                Some(CommandError::Arity(spec.name.to_owned()).to_reply())
-            }
+            Some(spec) if !spec.accepts(args.len()) => Some(arity(spec.name)),
             Some(spec) if is_never_queued(spec) => return None,
             // Redis checks subcommands before it queues a command, too.
             Some(spec) => match subcommands::check(spec, args) {
-                Ok(()) => refusal(
-                    subcommands::row(spec, args),
-                    args,
-                    self.transaction.has_search,
-                ),
+                Ok(()) => refusal(spec, args, self.transaction.has_search),
                 Err(error) => Some(error.to_reply()),
             },
         };
@@ -324,17 +316,13 @@ impl Session {
                 transaction.unconfirmed += 1;
                 return MultiStep::Send(spec);
             }
-            (TransactionCommand::Unwatch, _) => {
+            (TransactionCommand::Unwatch, _) | (TransactionCommand::Discard, true) => {
                 transaction.reset();
                 reply::ok()
             }
             (TransactionCommand::Discard | TransactionCommand::Exec, false) => {
                 let name = spec.name.to_ascii_uppercase();
                 reply::error(&format!("ERR {name} without MULTI"))
-            }
-            (TransactionCommand::Discard, true) => {
-                transaction.reset();
-                reply::ok()
             }
             (TransactionCommand::Exec, true) => return self.exec(args, context),
         })
@@ -362,11 +350,8 @@ impl Session {
         let mut commands = Vec::with_capacity(transaction.queued.len());
         for (place, (spec, queued)) in transaction.queued.iter_mut().enumerate() {
             if let Some(error) = self.refuse_queued(spec, db.number, queued) {
-                commands.push(encode_command(
-                    context.protocol,
-                    db,
-                    &[REFUSED.into(), error],
-                ));
+                let refused = [REFUSED.into(), error];
+                commands.push(encode_command(context.protocol, db, &refused));
                 to_frontend = true;
                 continue;
             }
@@ -441,15 +426,10 @@ impl Session {
             return;
         };
         let (number, reply) = (self.pipeline.first(), reply.clone());
-        let command = self
-            .pipeline
-            .command_mut(number)
-            .expect("an answered entry has its command");
-        let (spec, context, args) = (
-            command.spec,
-            command.context,
-            std::mem::take(&mut command.args),
-        );
+        let command = self.pipeline.command_mut(number);
+        let command = command.expect("an answered entry has its command");
+        let (spec, context) = (command.spec, command.context);
+        let args = std::mem::take(&mut command.args);
         let stage = match spec.action {
             RouterAction::Multi(TransactionCommand::Watch) => {
                 CommandStage::Done(self.watched(&args, reply, context))
@@ -510,85 +490,19 @@ impl Session {
         let mut executed = ExecReplyJob {
             protocol: context.protocol,
             places,
-            asking: Vec::new(),
-            configuring: Vec::new(),
-            missing: 0,
+            ..ExecReplyJob::default()
         };
         // The transaction is at the front of the pipeline.
         let number = self.pipeline.first();
-        let mut settings = SettingValues::default();
-        for (place, command) in commands
-            .iter()
-            .enumerate()
-            .filter(|(_, c)| is_for_frontend(c))
-        {
-            let args = &command.args;
-            let row = spec::lookup(&args[0]).map(|spec| subcommands::row(spec, args));
-            let reply = match row.map(|row| (row, row.action)) {
-                // Only `UNWATCH` is queued.
-                Some((_, RouterAction::Multi(_))) => Some(reply::ok()),
-                Some((
-                    _,
-                    RouterAction::Subscription(SubscriptionCommand::Start(ChannelKind::Shard)),
-                )) => Some(reply::error(
-                    "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
-                )),
-                // As in Redis, all confirmations stand in the place of one reply.
-                Some((row, RouterAction::Subscription(action))) => {
-                    Some(self.change_subscriptions(action, row, args))
-                }
-                Some((
-                    _,
-                    RouterAction::Local(LocalCommand::Config)
-                    | RouterAction::Node(NodeCommand::ConfigSet),
-                )) => {
-                    let reply = self.queued_config(args, &mut settings);
-                    executed
-                        .configuring
-                        .extend(reply.is_none().then_some(place));
-                    reply
-                }
-                Some((_, RouterAction::Broadcast(action))) => {
-                    let asked = self.ask(number, place, action, args, now_ms, stores);
-                    asked
-                        .map_err(|asking| executed.asking.push((place, asking)))
-                        .ok()
-                }
-                Some((_, RouterAction::Node(NodeCommand::Wait))) => {
-                    self.count_replicas(number, place, args, context.protocol)
-                }
-                Some((_, RouterAction::Node(NodeCommand::Search(name)))) => self.request(
-                    self.search(name, args, command.db, context.protocol),
-                    number,
-                    place,
-                ),
-                // An earlier command of the transaction may have subscribed.
-                Some((row, RouterAction::Local(LocalCommand::Ping))) => {
-                    Some(self.in_subscriber_mode(row, args).unwrap_or_else(|| {
-                        self.connection_command(LocalCommand::Ping, args, now_ms)
-                    }))
-                }
-                Some((_, RouterAction::Local(action))) => {
-                    Some(self.queued_local(action, command, now_ms))
-                }
-                Some((row, RouterAction::Server(action))) => {
-                    Some(self.server_command(action, row, args))
-                }
-                Some((
-                    _,
-                    RouterAction::Node(_)
-                    | RouterAction::Forward
-                    | RouterAction::Get
-                    | RouterAction::Keyspace(_),
-                )) => Some(not_allowed()),
-                None if args[0] == REFUSED => Some(args[1].clone()),
-                None => Some(CommandError::unknown_command(args).to_reply()),
-            };
+        let queued = commands.iter().enumerate();
+        for (place, command) in queued.filter(|(_, it)| is_for_frontend(it)) {
+            let reply = self.answer_queued(command, place, &mut executed, now_ms, stores);
             self.pass_turn(stores);
             executed.missing += usize::from(reply.is_none());
             executed.places[place] = reply.unwrap_or_default();
         }
         if let Some(&place) = executed.configuring.first() {
+            let settings = std::mem::take(&mut executed.settings);
             if let Some(reply) = self.store_settings(number, place, settings) {
                 executed.answered(place, reply);
             }
@@ -606,19 +520,60 @@ impl Session {
         CommandStage::running(executed)
     }
 
-    /// Answers a command about the connection in an executed transaction.
-    fn queued_local(
+    /// Answers the command at `place` of the executed transaction. `None` = the reply comes later, to `job`.
+    fn answer_queued(
         &mut self,
-        action: LocalCommand,
         command: &DecodedCommand,
+        place: usize,
+        job: &mut ExecReplyJob,
         now_ms: u64,
-    ) -> Bytes {
-        let selects = |db: Database| selected(db.layout, &command.args).is_some();
-        // `databases` was raised meanwhile. The commands behind this `SELECT` have run without it.
-        if selects(self.state.db) && !selects(command.db) {
-            return CommandError::DatabaseOutOfRange.to_reply();
+        stores: &dyn Stores,
+    ) -> Option<Bytes> {
+        use RouterAction::{Broadcast, Local, Multi, Node, Server, Subscription};
+        let (args, number) = (&command.args, self.pipeline.first());
+        let row = match spec::lookup(&args[0]) {
+            Some(spec) => subcommands::row(spec, args),
+            None if args[0] == REFUSED => return Some(args[1].clone()),
+            None => return Some(CommandError::unknown_command(args).to_reply()),
+        };
+        let selects = |db: Database| selected(db.layout, args).is_some();
+        match row.action {
+            // Only `UNWATCH` is queued.
+            Multi(_) => Some(reply::ok()),
+            Subscription(SubscriptionCommand::Start(ChannelKind::Shard)) => Some(reply::error(
+                "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
+            )),
+            // As in Redis, all confirmations stand in the place of one reply.
+            Subscription(action) => Some(self.change_subscriptions(action, row, args)),
+            Local(LocalCommand::Config) | Node(NodeCommand::ConfigSet) => {
+                let reply = self.queued_config(args, &mut job.settings);
+                job.configuring.extend(reply.is_none().then_some(place));
+                reply
+            }
+            Broadcast(action) => {
+                let asked = self.ask(number, place, action, args, now_ms, stores);
+                asked.map_err(|query| job.asking.push((place, query))).ok()
+            }
+            Node(NodeCommand::Wait) => self.count_replicas(number, place, args, job.protocol),
+            Node(NodeCommand::Search(name)) => {
+                let search = self.search(name, args, command.db, job.protocol);
+                self.request(search, number, place)
+            }
+            // An earlier command of the transaction may have subscribed.
+            Local(ping @ LocalCommand::Ping) => {
+                let pong = self.in_subscriber_mode(row, args);
+                pong.or_else(|| Some(self.connection_command(ping, args, now_ms)))
+            }
+            // `databases` was raised meanwhile. The commands behind this `SELECT` have run without it.
+            Local(_) if selects(self.state.db) && !selects(command.db) => {
+                Some(CommandError::DatabaseOutOfRange.to_reply())
+            }
+            Local(action) => Some(self.connection_command(action, args, now_ms)),
+            Server(action) => Some(self.server_command(action, row, args)),
+            Node(_) | RouterAction::Forward | RouterAction::Get | RouterAction::Keyspace(_) => {
+                Some(not_allowed())
+            }
         }
-        self.connection_command(action, &command.args, now_ms)
     }
 }
 
@@ -634,7 +589,8 @@ fn is_never_queued(spec: &CommandSpec) -> bool {
 }
 
 /// Why a command that exists cannot be part of a transaction.
-fn refusal(spec: &CommandSpec, args: &[Bytes], follows_search: bool) -> Option<Bytes> {
+fn refusal(spec: &'static CommandSpec, args: &[Bytes], follows_search: bool) -> Option<Bytes> {
+    let spec = subcommands::row(spec, args);
     let replies = |subcommand: &Bytes| subcommand.eq_ignore_ascii_case(b"reply");
     match spec.action {
         // They change how replies are written, the transaction's own reply included.

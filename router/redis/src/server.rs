@@ -96,15 +96,13 @@ pub async fn run(
     for client in frontend.clients.all() {
         client.finish();
     }
-    threads.inboxes.iter().for_each(|inbox| {
-        inbox.send(ThreadMessage::Stop);
-    });
+    threads.tell_all(|| ThreadMessage::Stop);
     if tokio::time::timeout(DRAIN, threads.ended()).await.is_err() {
         tracing::warn!(
             connections = frontend.clients.count(),
             "Redis connections cut off at shutdown"
         );
-        threads.cut_off();
+        threads.tell_all(|| ThreadMessage::CutOff);
         threads.ended().await;
     }
     Ok(())
@@ -171,15 +169,13 @@ impl ServerThreads {
         }
     }
 
-    fn cut_off(&self) {
-        self.inboxes.iter().for_each(|inbox| {
-            inbox.send(ThreadMessage::CutOff);
-        });
+    fn tell_all(&self, message: fn() -> ThreadMessage) {
+        self.inboxes.iter().for_each(|inbox| inbox.send(message()));
     }
 }
 
 impl Drop for ServerThreads {
     fn drop(&mut self) {
-        self.cut_off();
+        self.tell_all(|| ThreadMessage::CutOff);
     }
 }

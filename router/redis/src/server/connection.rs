@@ -46,7 +46,7 @@ pub(super) struct RedisClientConnection {
     pub(super) stream: Socket,
     frontend: Arc<RedisFrontend>,
     client: Arc<Client>,
-    session: Session,
+    pub(super) session: Session,
     parser: Parser,
     /// Bytes received and not yet parsed.
     pub(super) buffer: BytesMut,
@@ -109,10 +109,8 @@ impl RedisClientConnection {
         };
         let (peer, local) = (peer.to_string(), local.to_string());
         let hang_up: Arc<dyn ConnectionControl> = mailbox.clone();
-        let Some(client) = frontend
-            .clients
-            .open(peer, local, hang_up, now_ms, clients_max)
-        else {
+        let clients = &frontend.clients;
+        let Some(client) = clients.open(peer, local, hang_up, now_ms, clients_max) else {
             if let Err(error) = (&stream).write(TOO_MANY) {
                 tracing::debug!(%error, "a refused Redis client was not told why");
             }
@@ -156,10 +154,6 @@ impl RedisClientConnection {
         })
     }
 
-    pub(super) fn socket(&self) -> &Socket {
-        &self.stream
-    }
-
     /// Takes in that the socket has become ready.
     pub(super) fn is_ready(&mut self, ready: Readiness) {
         self.ready.note(ready);
@@ -178,16 +172,6 @@ impl RedisClientConnection {
         let now_ms = now_us / 1000;
         self.session.note_time(now_us);
         self.session.on_response(token, response, now_ms, stores);
-    }
-
-    /// Answers what was read, then ends.
-    pub(super) fn finish(&mut self) {
-        self.session.close(None);
-    }
-
-    /// Cancels the reads of a connection that is about to be dropped.
-    pub(super) fn abandon(&mut self, stores: &dyn Stores) {
-        self.session.abandon(stores);
     }
 
     /// Executes the buffered commands and those that one read brings, starts what can be started,
@@ -241,9 +225,8 @@ impl RedisClientConnection {
             return Ok(self.end_for_memory());
         }
         self.tidy(received.max(to_send), now_ms);
-        let written = self
-            .replies_bytes
-            .saturating_sub(self.session.replies().len());
+        let unsent = self.session.replies().len();
+        let written = self.replies_bytes.saturating_sub(unsent);
         let held = self.buffer.len() + self.session.memory_bytes() + written;
         let has_grown = held > std::mem::replace(&mut self.held_bytes, held);
         if held > Client::LARGE_BYTES && has_grown {
@@ -295,9 +278,7 @@ impl RedisClientConnection {
             self.linger_until_ms,
             self.tidy_at_ms,
             self.reads_end_ms,
-            self.unauthenticated
-                .as_ref()
-                .map(|unauthenticated| unauthenticated.until_ms),
+            self.unauthenticated.as_ref().map(|it| it.until_ms),
         ];
         timers.into_iter().flatten().min()
     }
@@ -305,11 +286,7 @@ impl RedisClientConnection {
     /// Ends the slow reads once in every [`HALF_CLOSED_MS`], since a pipeline may start further ones.
     #[cold]
     fn limit_slow_reads(&mut self, now_ms: u64, stores: &dyn Stores) {
-        if self
-            .reads_end_ms
-            .take_if(|at_ms| *at_ms <= now_ms)
-            .is_some()
-        {
+        if self.reads_end_ms.take_if(|at| *at <= now_ms).is_some() {
             self.session.end_slow_reads(now_ms, stores);
         }
         self.reads_end_ms.get_or_insert(now_ms + HALF_CLOSED_MS);

@@ -101,15 +101,12 @@ impl ServerThread {
                 return;
             }
             let timeout = if self.queue.is_empty() && self.inbox.fall_asleep() {
-                Some(
-                    self.until_timer()
-                        .map_or(POLL_INTERVAL, |timer| timer.min(POLL_INTERVAL)),
-                )
+                self.until_timer().min(POLL_INTERVAL)
             } else {
-                Some(Duration::ZERO)
+                Duration::ZERO
             };
             self.ports
-                .wait(timeout)
+                .wait(Some(timeout))
                 .expect("waiting on an epoll of our own");
             self.inbox.awake();
             let (connections, queue) = (&mut self.connections, &mut self.queue);
@@ -123,43 +120,33 @@ impl ServerThread {
     }
 
     fn on_mail(&mut self, mail: ThreadMessage, now_us: u64) {
-        let id = match &mail {
-            ThreadMessage::Open(connection) => connection.id,
-            ThreadMessage::Response(id, ..)
-            | ThreadMessage::Messages(id)
-            | ThreadMessage::HangUp(id)
-            | ThreadMessage::Finish(id) => *id,
-            ThreadMessage::Stop | ThreadMessage::CutOff => return self.stopping = true,
-        };
-        if let ThreadMessage::Open(connection) = mail {
-            // Its first event says that it is writable, and perhaps that it is readable.
-            match self.ports.watch(connection.socket(), id) {
-                Ok(()) => drop(self.connections.insert(id, connection)),
-                Err(error) => tracing::warn!(%error, "can't watch a Redis connection"),
+        match mail {
+            ThreadMessage::Open(connection) => {
+                // Its first event says that it is writable, and perhaps that it is readable.
+                match self.ports.watch(&connection.stream, connection.id) {
+                    Ok(()) => drop(self.connections.insert(connection.id, connection)),
+                    Err(error) => tracing::warn!(%error, "can't watch a Redis connection"),
+                }
             }
-            return;
+            ThreadMessage::Response(id, token, response) => self.wake(id, |connection, stores| {
+                connection.on_response(token, response, now_us, stores);
+            }),
+            ThreadMessage::Messages(id) => self.wake(id, |_, _| {}),
+            ThreadMessage::HangUp(id) => self.close(id),
+            ThreadMessage::Finish(id) => self.wake(id, |it, _| it.session.close(None)),
+            ThreadMessage::Stop | ThreadMessage::CutOff => self.stopping = true,
         }
+    }
+
+    /// Gives an input to a connection, unless that has ended, and then a turn. A panic ends only this connection.
+    fn wake(&mut self, id: u64, input: impl FnOnce(&mut RedisClientConnection, &dyn Stores)) {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
         };
-        match mail {
-            ThreadMessage::Response(_, token, response) => {
-                let stores: &dyn Stores = &self.outgoing;
-                let panicked = catch_unwind(AssertUnwindSafe(|| {
-                    connection.on_response(token, response, now_us, stores);
-                }));
-                if panicked.is_err() {
-                    return self.broke(id);
-                }
-            }
-            ThreadMessage::HangUp(_) => return self.close(id),
-            ThreadMessage::Finish(_) => connection.finish(),
-            ThreadMessage::Messages(_)
-            | ThreadMessage::Open(_)
-            | ThreadMessage::Stop
-            | ThreadMessage::CutOff => {}
+        match catch_unwind(AssertUnwindSafe(|| input(connection, &self.outgoing))) {
+            Ok(()) => enqueue(connection, &mut self.queue),
+            Err(_) => self.broke(id),
         }
-        enqueue(connection, &mut self.queue);
     }
 
     fn turn(&mut self, id: u64, now_us: u64) {
@@ -200,7 +187,7 @@ impl ServerThread {
 
     fn close(&mut self, id: u64) {
         if let Some(mut connection) = self.connections.remove(&id) {
-            connection.abandon(&self.outgoing);
+            connection.session.abandon(&self.outgoing);
         }
     }
 
@@ -226,10 +213,12 @@ impl ServerThread {
         }
     }
 
-    fn until_timer(&self) -> Option<Duration> {
-        let Reverse((at_ms, _)) = self.timers.peek()?;
-        let at = Duration::from_millis(*at_ms);
-        Some(at.saturating_sub(self.epoch.elapsed()))
+    fn until_timer(&self) -> Duration {
+        let at_ms = self
+            .timers
+            .peek()
+            .map_or(u64::MAX, |Reverse((at_ms, _))| *at_ms);
+        Duration::from_millis(at_ms).saturating_sub(self.epoch.elapsed())
     }
 }
 

@@ -38,11 +38,8 @@ impl PreAuthAccount {
         let before = self.borrowed();
         self.used_bytes += bytes;
         let more = self.borrowed() - before;
-        let all = self
-            .frontend
-            .unauthenticated_bytes
-            .fetch_add(more, Ordering::Relaxed)
-            + more;
+        let shared = &self.frontend.unauthenticated_bytes;
+        let all = shared.fetch_add(more, Ordering::Relaxed) + more;
         now_ms < self.until_ms && self.used_bytes <= BYTES_MAX && (more == 0 || all <= SHARED_BYTES)
     }
 
@@ -53,11 +50,8 @@ impl PreAuthAccount {
 
 impl Drop for PreAuthAccount {
     fn drop(&mut self) {
-        self.frontend
-            .unauthenticated_bytes
-            .fetch_sub(self.borrowed(), Ordering::Relaxed);
-        self.frontend
-            .clients
-            .set_unauthenticated(self.client, false);
+        let (shared, clients) = (&self.frontend.unauthenticated_bytes, &self.frontend.clients);
+        shared.fetch_sub(self.borrowed(), Ordering::Relaxed);
+        clients.set_unauthenticated(self.client, false);
     }
 }

@@ -85,11 +85,8 @@ impl Users {
     pub(crate) fn keep_limiters(&mut self, before: &Users) {
         for (name, limiter) in &mut self.limiters {
             let limit = limiter.lock().limit;
-            if let Some(old) = before
-                .limiters
-                .get(name)
-                .filter(|it| it.lock().limit == limit)
-            {
+            let old = before.limiters.get(name);
+            if let Some(old) = old.filter(|it| it.lock().limit == limit) {
                 *limiter = Arc::clone(old);
             }
         }
@@ -132,10 +129,8 @@ pub fn default_is_unrestricted(records: &MetadataByName) -> bool {
     if !records.contains_key(&record_name(DEFAULT)) {
         return true;
     }
-    let (user, new) = (
-        stored(records, DEFAULT, 0),
-        stored(&MetadataByName::new(), DEFAULT, 0),
-    );
+    let user = stored(records, DEFAULT, 0);
+    let new = stored(&MetadataByName::new(), DEFAULT, 0);
     user.is_on
         && user.takes_any_password
         && user.rights.root.describe() == new.rights.root.describe()

@@ -6,8 +6,9 @@
 use bytes::{Bytes, BytesMut};
 use rangekv_proto::{ReplySink, Response};
 use rangekv_router::stores::Stores;
-use rangekv_router_redis::pubsub::events::{EventForwarder, LeaderNotice};
+use rangekv_router_redis::pubsub::events::EventForwarder;
 use rangekv_router_redis::pubsub::PubSubHub;
+use rangekv_router_redis::pubsub::PubSubRequest;
 use rangekv_store::notices::{WriteNotifier, NOTES, TAKEN_OVER, WRITTEN};
 use rangekv_store::shared::StoreShared;
 use std::io;
@@ -120,9 +121,9 @@ fn take_in(
         let bytes = bytes.freeze();
         load.bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
         match kind {
-            NOTES => forwarder.pass_on(LeaderNotice::Events(bytes)),
-            WRITTEN => forwarder.pass_on(LeaderNotice::Written(bytes)),
-            TAKEN_OVER => forwarder.pass_on(LeaderNotice::TakenOver(bytes)),
+            NOTES => forwarder.pass_on(PubSubRequest::Events(bytes)),
+            WRITTEN => forwarder.pass_on(PubSubRequest::Written(bytes)),
+            TAKEN_OVER => forwarder.pass_on(PubSubRequest::TakenOver(bytes)),
             _ => unreachable!("the worker has three kinds of notices"),
         }
     };

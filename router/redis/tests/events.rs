@@ -10,7 +10,7 @@ use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_router::stores::Stores;
-use rangekv_router_redis::pubsub::events::{EventForwarder, LeaderNotice};
+use rangekv_router_redis::pubsub::events::EventForwarder;
 use rangekv_router_redis::pubsub::{PubSubHub, PubSubRequest};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -140,7 +140,7 @@ impl Node {
         RedisModel.evaluate(&context, &command, &mut txn);
         let notes = txn.take_notes();
         if !notes.is_empty() {
-            self.forwarder.pass_on(LeaderNotice::Events(notes.into()));
+            self.forwarder.pass_on(PubSubRequest::Events(notes.into()));
         }
         if subscriptions & LOCK_KEYS != 0 {
             let mut lock_keys = Vec::new();
@@ -150,7 +150,7 @@ impl Node {
                 lock_keys.push(0);
             }
             self.forwarder
-                .pass_on(LeaderNotice::Written(lock_keys.into()));
+                .pass_on(PubSubRequest::Written(lock_keys.into()));
         }
         self.hear();
     }
@@ -242,7 +242,7 @@ fn a_client_hears_once_of_each_key_that_it_has_read() {
     assert_eq!(b.received(), changed);
     // Another leader does not know what was told before it.
     a.forwarder
-        .pass_on(LeaderNotice::TakenOver(Bytes::from_static(b"\0\0")));
+        .pass_on(PubSubRequest::TakenOver(Bytes::from_static(b"\0\0")));
     assert_eq!(b.received(), ">2 $10 invalidate *1 $1 l ");
     assert!(b.ask("INFO clients").contains("tracking_clients:1 "));
     b.ask("GET k");

@@ -213,17 +213,6 @@ impl PubSubHub {
     }
 }
 
-/// A notice from the leaders of a store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LeaderNotice {
-    /// What evaluations have [noted](rangekv_model_redis::events).
-    Events(Bytes),
-    /// Lock keys that were written.
-    Written(Bytes),
-    /// Bounds of a range in which anything may have been written.
-    TakenOver(Bytes),
-}
-
 /// Passes a store's notices on to this node and the others. Its calls are answered to a sink, which hands the answers to
 /// [`on_response`](Self::on_response).
 pub struct EventForwarder {
@@ -241,22 +230,13 @@ impl EventForwarder {
         EventForwarder { hub, stores, sink }
     }
 
-    /// Passes a notice on.
-    pub fn pass_on(&self, notice: LeaderNotice) {
-        let (ask, listeners) = match notice {
-            // Nobody knows the subscriptions of another node.
-            LeaderNotice::Events(notes) => (PubSubRequest::Events(notes), None),
-            LeaderNotice::Written(lock_keys) => (PubSubRequest::Written(lock_keys), Some(CACHES)),
-            LeaderNotice::TakenOver(bounds) => (PubSubRequest::TakenOver(bounds), Some(CACHES)),
-        };
+    /// Passes on a notice from the store's leaders: `Events`, `Written` or `TakenOver`.
+    pub fn pass_on(&self, ask: PubSubRequest) {
         let me = self.stores.local();
-        let to = match listeners {
-            Some(what) => self.hub.peer_subscriptions.listeners(what),
-            None => {
-                let mut all = self.stores.others();
-                all.push(me);
-                all
-            }
+        let to = match ask {
+            // Nobody knows the subscriptions of another node.
+            PubSubRequest::Events(_) => self.stores.others().into_iter().chain([me]).collect(),
+            _ => self.hub.peer_subscriptions.listeners(CACHES),
         };
         let encoded = ask.encode();
         for store in to.iter().filter(|store| **store != me) {

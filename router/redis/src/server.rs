@@ -46,14 +46,6 @@ pub struct ThreadResources {
     pub ports: PolledSockets,
 }
 
-impl ThreadResources {
-    /// A place without ports.
-    pub fn new(stores: Arc<dyn Stores>) -> io::Result<Self> {
-        let ports = PolledSockets::new()?;
-        Ok(ThreadResources { stores, ports })
-    }
-}
-
 /// Serves Redis clients until `shutdown`, with one thread for each of `places`. Then unanswered
 /// commands have a few seconds to finish. At least one place is needed.
 ///

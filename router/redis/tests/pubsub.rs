@@ -13,6 +13,7 @@ use crate::common;
 use bytes::Bytes;
 use common::{Rng, TestNode};
 use parking_lot::Mutex;
+use rangekv_net::poll::ports::PolledSockets;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::stores::Stores;
@@ -30,7 +31,10 @@ use tokio::net::{TcpListener, TcpStream};
 /// The frontend has two threads.
 fn places(stores: &Arc<dyn Stores>) -> Vec<ThreadResources> {
     (0..2)
-        .map(|_| ThreadResources::new(stores.clone()).unwrap())
+        .map(|_| ThreadResources {
+            stores: stores.clone(),
+            ports: PolledSockets::new().unwrap(),
+        })
         .collect()
 }
 const TIME_BUDGET: Duration = Duration::from_secs(20);

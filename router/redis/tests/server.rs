@@ -7,6 +7,7 @@ use common::{apply, one_range, Map, TestNode};
 use parking_lot::Mutex;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::RedisModel;
+use rangekv_net::poll::ports::PolledSockets;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedRouteCache;
 use rangekv_router::stores::Stores;
@@ -26,7 +27,10 @@ use tokio::sync::oneshot;
 /// The frontend has two threads.
 fn places(stores: &Arc<dyn Stores>) -> Vec<ThreadResources> {
     (0..2)
-        .map(|_| ThreadResources::new(stores.clone()).unwrap())
+        .map(|_| ThreadResources {
+            stores: stores.clone(),
+            ports: PolledSockets::new().unwrap(),
+        })
         .collect()
 }
 

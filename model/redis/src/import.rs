@@ -19,8 +19,7 @@ use crate::table::action::{
 };
 use crate::table::plan::{CrossRangePlan, KeyTransfer};
 use crate::table::spec;
-use crate::types;
-use crate::types::data_type::BAD_CONTENT;
+use crate::types::data_type;
 use crate::types::stream::replication_forms;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
@@ -193,11 +192,10 @@ pub fn put(
 ) -> Result<(), String> {
     evaluate((context, txn), (db, &[]), |call| {
         let key = keys::record_key(call.db, &chunk.name.key);
-        let data_type = types::of(chunk.content.kind()).ok_or(BAD_CONTENT)?;
         if chunk.is_first {
-            data_type.restore(call, &key, chunk.expires_at_ms, chunk.content)?;
+            data_type::restore(call, &key, chunk.expires_at_ms, chunk.content)?;
         } else {
-            data_type.extend(call, &key, chunk.content)?;
+            data_type::extend(call, &key, chunk.content)?;
         }
         Ok(Bytes::new())
     })

@@ -21,8 +21,7 @@ use crate::events::{self, EventClasses};
 use crate::internal::InternalCommand;
 use crate::layout::keys::{self, ClosedDatabases, DatabaseLayout, DatabaseSet};
 use crate::layout::value::{ValueKind, ValueRecord};
-use crate::types;
-use crate::types::data_type::{ElementOwnership, GarbageVerdict};
+use crate::types::data_type::{self, ElementOwnership, GarbageVerdict};
 use crate::types::hash::hash_expiry;
 use crate::RedisModel;
 use bytes::Bytes;
@@ -87,15 +86,6 @@ const FIELDS_MAX: usize = 10_000;
 /// A page ends after so many bytes of records, because garbage may be large.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// What a key's metadata record says about the records under the key.
-fn owner(key: &[u8], value: &ValueRecord<&[u8]>, now_ms: u64) -> ElementOwnership {
-    match types::of(value.kind) {
-        None => ElementOwnership::Unknown(Bytes::copy_from_slice(key)),
-        Some(_) if value.is_expired(now_ms) => ElementOwnership::None,
-        Some(data_type) => data_type.live_records(key, value),
-    }
-}
-
 /// What a page has found so far.
 #[derive(Default)]
 struct GarbageCollector {
@@ -144,7 +134,7 @@ impl GarbageCollector {
     fn visit_metadata(&mut self, key: &[u8], record: &[u8]) -> Option<Bytes> {
         self.live = 0;
         let value = ValueRecord::parse(record);
-        self.owner = owner(key, &value, self.now_ms);
+        self.owner = data_type::live_records(key, &value, self.now_ms);
         if value.kind == ValueKind::Unknown {
             return Some(keys::after_user_key(key));
         }
@@ -200,7 +190,7 @@ impl GarbageCollector {
         if let Some(own) = RedisModel.owner(&cursor) {
             let record = view.get(own);
             self.owner = record.map_or(ElementOwnership::None, |it| {
-                owner(own, &ValueRecord::parse(&it[..]), self.now_ms)
+                data_type::live_records(own, &ValueRecord::parse(&it[..]), self.now_ms)
             });
         }
         while cursor < end {

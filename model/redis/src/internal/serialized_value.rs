@@ -39,7 +39,7 @@ use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
 use crate::table::plan::{CrossRangePlan, KeyTransfer};
 use crate::table::spec;
-use crate::types::{self, data_type::DataType};
+use crate::types::data_type::StoredValue;
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
 use std::collections::BTreeMap;
@@ -121,12 +121,11 @@ fn pack(view: &dyn View, key: &Bytes, record: Bytes) -> Result<Bytes, CommandErr
     let value = ValueRecord::parse(record.clone());
     let mut serialized = Vec::with_capacity(record.len() + 4);
     push(&mut serialized, &record);
-    let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
-    data_type.element_records(view, key, &value, &mut |sub_key, record| {
+    StoredValue::open(key, &value)?.element_records(view, &mut |sub_key, record| {
         push(&mut serialized, sub_key);
         push(&mut serialized, record);
         continue_if(serialized.len() <= BYTES_MAX)
-    })?;
+    });
     if serialized.len() > BYTES_MAX {
         Err(TOO_LARGE)
     } else {
@@ -196,18 +195,18 @@ pub(crate) fn digest(call: &mut CommandCall<'_, '_>) -> CommandResult {
         hash.update(&string(0, value.expires_at_ms, &[&text.all(&*call.txn)]));
         return Ok(reply::bulk(&hash.digest128().to_be_bytes()));
     }
-    let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
-    data_type.element_records(&*call.txn, &key, &value, &mut |sub_key, record| {
+    let stored = StoredValue::open(&key, &value)?;
+    stored.element_records(&*call.txn, &mut |sub_key, record| {
         for part in [sub_key, record] {
             hash.update(&(part.len() as u32).to_be_bytes());
             hash.update(part);
         }
         ControlFlow::Continue(())
-    })?;
+    });
     let mut discarded = call.txn.nested();
-    if data_type.version(&key, &value).is_some() {
+    if stored.has_version() {
         let mut inner = CommandCall::new(call.context, call.protocol, call.db, &[], &mut discarded);
-        data_type.put_with_version(&mut inner, &key, &value, 1)?;
+        stored.put_with_version(&mut inner, 1)?;
     }
     let own = ValueRecord::parse(discarded.get(&key).unwrap_or_default());
     hash.update(&own.without_skip_marks());
@@ -248,8 +247,8 @@ fn unpack(call: &mut CommandCall<'_, '_>, key: Bytes) -> Result<(), CommandError
     let mut serialized = call.args[2].clone();
     let record = next(&mut serialized).ok_or(DAMAGED)?;
     let value = ValueRecord::parse(record);
-    let has_element_records = |data_type: &&dyn DataType| data_type.version(&key, &value).is_some();
-    let Some(data_type) = types::of(value.kind).filter(has_element_records) else {
+    let opened = StoredValue::open(&key, &value).ok();
+    let Some(stored) = opened.filter(StoredValue::has_version) else {
         call.put(key, value.without_skip_marks());
         return Ok(());
     };
@@ -262,7 +261,7 @@ fn unpack(call: &mut CommandCall<'_, '_>, key: Bytes) -> Result<(), CommandError
             .ok_or(DAMAGED)?;
         call.txn.put([&prefix[..], &end].concat(), record);
     }
-    data_type.put_with_version(call, &key, &value, version)
+    stored.put_with_version(call, version)
 }
 
 /// `\0MAKE n command`.

@@ -29,7 +29,7 @@ use crate::number::parse_int;
 use crate::types::hash::hash_expiry;
 use crate::types::zset;
 use bytes::Bytes;
-use rangekv_model::eval::{View, DISTINCT_SEED_BITS};
+use rangekv_model::eval::{View, Visitor, DISTINCT_SEED_BITS};
 use std::ops::ControlFlow;
 
 /// The most elements that may be packed again. This is far below [`packed::ENTRIES_MAX`], so that a
@@ -444,6 +444,17 @@ impl Collection {
         key >= &first[..] && key < &self.live_end()[..]
     }
 
+    /// Visits its element records, without garbage. `visit` gets what follows the version.
+    pub fn records(&self, view: &dyn View, visit: Visitor<'_>) {
+        if self.packed.is_none() {
+            view.scan(&self.prefix, &self.live_end(), &mut |key, record| {
+                continue_if(
+                    !self.is_live(key) || visit(&key[self.prefix.len()..], record).is_continue(),
+                )
+            });
+        }
+    }
+
     /// Writes all its records again under another key, with a version that is new there.
     pub fn copy_to(mut self, call: &mut CommandCall<'_, '_>, key: &Bytes) {
         self.pack(call);
@@ -455,14 +466,11 @@ impl Collection {
         meta.version = call.fresh_version();
         let copy = Collection::new(key.clone(), meta);
         let mut records = Vec::with_capacity(self.len().min(1 << 16));
-        call.txn
-            .scan(&self.prefix, &self.live_end(), &mut |from, record| {
-                if self.is_live(from) {
-                    let to = [&copy.prefix, &from[self.prefix.len()..]].concat();
-                    records.push((to, Bytes::copy_from_slice(record)));
-                }
-                ControlFlow::Continue(())
-            });
+        self.records(&*call.txn, &mut |sub_key, record| {
+            let to = [&copy.prefix, sub_key].concat();
+            records.push((to, Bytes::copy_from_slice(record)));
+            ControlFlow::Continue(())
+        });
         for (key, record) in records {
             call.txn.put(key, record);
         }

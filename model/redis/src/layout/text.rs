@@ -110,10 +110,10 @@ pub(crate) fn trimmed(chunk: &[u8]) -> usize {
 #[derive(Clone, Debug)]
 pub(crate) struct StoredString<'k> {
     /// The record key.
-    key: &'k Bytes,
+    pub key: &'k Bytes,
     value: ValueRecord<Bytes>,
     /// Set if the string is in chunks.
-    large: Option<LargeStringMeta>,
+    pub large: Option<LargeStringMeta>,
 }
 
 impl<'k> StoredString<'k> {

@@ -15,10 +15,11 @@
 use super::write::{version_of, RdbOutput};
 use super::{checksum, kind, module, Dialect, Reader, ValueContent, Writer, BAD, VALKEY_VERSION};
 use crate::error::CommandError;
+use crate::functions;
 use crate::layout::keys;
 use crate::layout::value::ValueRecord;
 use crate::number::parse_int;
-use crate::{functions, types};
+use crate::types::data_type::StoredValue;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -500,9 +501,8 @@ impl FileWriter<'_> {
             db: db.into(),
             key: name.into_owned().into(),
         };
-        let data_type = types::of(value.kind).ok_or_else(|| unreadable(&name))?;
-        let dumped = data_type.dump(self.selection.view, &key, &value, &mut self.out);
-        dumped.map_err(|_| unreadable(&name))?;
+        let stored = StoredValue::open(&key, &value).map_err(|_| unreadable(&name))?;
+        stored.dump(self.selection.view, &mut self.out);
         self.written.keys += 1;
         (self.selection.progress)(self.written.keys, slot);
         let kind = self.output().kind;

@@ -1,154 +1,91 @@
-//! The part of [`DataType`] that is the same for all types whose values are a [`Collection`]: hashes, lists, sets, sorted sets and suggestions.
+//! The parts of [`data_type`](super::data_type) for all types whose values are a [`Collection`]: hashes, lists, sets, sorted sets
+//! and suggestions.
 
-use super::data_type::{sampled_size, DataType, ElementOwnership, GarbageVerdict, TypeResult};
+use super::data_type::{ElementOwnership, GarbageVerdict, TypeResult, BAD_CONTENT};
+use super::{hash, list, set, suggestions, zset};
 use crate::call::CommandCall;
-use crate::error::CommandError::WrongType;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
-use crate::layout::meta::{CollectionMeta, NO_VERSION};
-use crate::layout::value::ValueRecord;
+use crate::layout::meta::{CollectionMeta, Encoding};
+use crate::layout::position::ListEnd;
+use crate::layout::value::{ValueKind, ValueRecord};
 use crate::rdb::{ValueContent, Writer};
 use bytes::Bytes;
-use rangekv_model::eval::{View, Visitor};
-use std::ops::ControlFlow;
+use rangekv_model::eval::View;
 
-/// The operations that differ between the types of collections. It implements [`DataType`].
-pub(super) trait CollectionType {
-    /// Element records for each element, all of about the same size.
-    const RECORDS_PER_ELEMENT: u64;
-
-    /// What `OBJECT ENCODING` answers.
-    fn encoding(meta: &CollectionMeta) -> &'static str;
-
-    /// As [`DataType::dump`].
-    fn dump(view: &dyn View, from: &Collection, out: &mut Writer);
-
-    /// Adds the content of a `RESTORE` to a collection that has none of its elements. The caller saves it.
-    fn fill(
-        call: &mut CommandCall<'_, '_>,
-        to: &mut Collection,
-        content: ValueContent,
-    ) -> TypeResult;
+/// What `OBJECT ENCODING` answers.
+pub(super) fn encoding(meta: &CollectionMeta) -> &'static str {
+    match (meta.kind, meta.encoding) {
+        (ValueKind::Suggestions, _) => "raw",
+        (ValueKind::Hash, Encoding::Small) if meta.next_expiry_ms.is_some() => "listpackex",
+        (_, Encoding::Small) => "listpack",
+        (ValueKind::Set, Encoding::Integers) => "intset",
+        (ValueKind::List, _) => "quicklist",
+        (ValueKind::SortedSet, _) => "skiplist",
+        _ => "hashtable",
+    }
 }
 
-impl<T: CollectionType> DataType for T {
-    fn encoding(&self, value: &ValueRecord<Bytes>) -> Option<&'static str> {
-        CollectionMeta::parse(value).map(|meta| <T as CollectionType>::encoding(&meta))
-    }
+/// The number of element records. A member of a sorted set has a record by name and one by score.
+pub(super) fn count_records(meta: &CollectionMeta) -> u64 {
+    let each = 1 + u64::from(meta.kind == ValueKind::SortedSet);
+    meta.size.saturating_mul(each)
+}
 
-    fn size(&self, view: &dyn View, key: &Bytes, value: &ValueRecord<Bytes>, samples: u64) -> u64 {
-        CollectionMeta::parse(value).map_or(0, |meta| {
-            let records = meta.size.saturating_mul(T::RECORDS_PER_ELEMENT);
-            sampled_size(view, key, meta.version, records, samples)
-        })
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+    match from.meta.kind {
+        ValueKind::Hash => hash::dump(view, from, out),
+        ValueKind::List => list::dump(view, from, out),
+        ValueKind::Set => set::dump(view, from, out),
+        ValueKind::SortedSet => zset::dump(view, from, out),
+        ValueKind::Suggestions => suggestions::dump(view, from, out),
+        other => unreachable!("{other:?} is no collection"),
     }
+}
 
-    fn dump(
-        &self,
-        view: &dyn View,
-        key: &Bytes,
-        value: &ValueRecord<Bytes>,
-        out: &mut Writer,
-    ) -> TypeResult {
-        let from = Collection::parse(key, value).ok_or(WrongType)?;
-        <T as CollectionType>::dump(view, &from, out);
-        Ok(())
-    }
-
-    fn restore(
-        &self,
-        call: &mut CommandCall<'_, '_>,
-        key: &Bytes,
-        expires_at_ms: Option<u64>,
-        content: ValueContent,
-    ) -> TypeResult {
-        let mut to = call.create(key, content.kind());
-        to.meta.expires_at_ms = expires_at_ms;
-        T::fill(call, &mut to, content)?;
-        call.save(&to);
-        Ok(())
-    }
-
-    fn extend(
-        &self,
-        call: &mut CommandCall<'_, '_>,
-        key: &Bytes,
-        chunk: ValueContent,
-    ) -> TypeResult {
-        let mut to = call.open(key, chunk.kind())?.ok_or(WrongType)?;
-        T::fill(call, &mut to, chunk)?;
-        call.save(&to);
-        Ok(())
-    }
-
-    fn version(&self, _: &Bytes, value: &ValueRecord<Bytes>) -> Option<u64> {
-        Some(CollectionMeta::parse(value)?.version).filter(|version| *version != NO_VERSION)
-    }
-
-    fn element_records(
-        &self,
-        view: &dyn View,
-        key: &Bytes,
-        value: &ValueRecord<Bytes>,
-        visit: Visitor<'_>,
-    ) -> TypeResult {
-        let from = Collection::parse(key, value).ok_or(WrongType)?;
-        if from.packed().is_some() {
-            return Ok(());
-        }
-        let start = keys::version_prefix(key, from.meta.version);
-        view.scan(&start, &from.live_end(), &mut |element, record| {
-            if from.is_live(element) {
-                visit(&element[start.len()..], record)
-            } else {
-                ControlFlow::Continue(())
+/// Adds the content of a `RESTORE` to a collection that has none of its elements, and saves it.
+pub(super) fn fill(
+    call: &mut CommandCall<'_, '_>,
+    mut to: Collection,
+    content: ValueContent,
+) -> TypeResult {
+    match content {
+        ValueContent::Hash(fields) => hash::fill(call, &mut to, &fields)?,
+        ValueContent::List(elements) => {
+            for element in &elements {
+                list::add(call, &mut to, ListEnd::Right, element);
             }
-        });
-        Ok(())
-    }
-
-    fn put_with_version(
-        &self,
-        call: &mut CommandCall<'_, '_>,
-        key: &Bytes,
-        value: &ValueRecord<Bytes>,
-        version: u64,
-    ) -> TypeResult {
-        let meta = CollectionMeta::parse(value).ok_or(WrongType)?;
-        call.put(key.clone(), CollectionMeta { version, ..meta }.record());
-        Ok(())
-    }
-
-    fn copy(
-        &self,
-        call: &mut CommandCall<'_, '_>,
-        key: &Bytes,
-        value: &ValueRecord<Bytes>,
-        to: &Bytes,
-    ) -> TypeResult {
-        Collection::parse(key, value)
-            .ok_or(WrongType)?
-            .copy_to(call, to);
-        Ok(())
-    }
-
-    fn live_records(&self, key: &[u8], value: &ValueRecord<&[u8]>) -> ElementOwnership {
-        let Some(meta) = CollectionMeta::parse(value) else {
-            return ElementOwnership::Unknown(Bytes::copy_from_slice(key));
-        };
-        if value.is_packed() {
-            return ElementOwnership::None;
         }
-        let prefix = keys::version_prefix(key, meta.version);
-        let collection = Collection::new(Bytes::copy_from_slice(key), meta);
-        let end = collection.live_end();
-        let judge = Box::new(move |element: &[u8]| {
-            if collection.is_live(element) {
-                GarbageVerdict::FewLiveUntil(end.clone())
-            } else {
-                GarbageVerdict::Garbage
+        ValueContent::Set(members) => {
+            if !members.iter().all(|member| set::add(call, &mut to, member)) {
+                return Err(BAD_CONTENT);
             }
-        });
-        ElementOwnership::ElementRecords { prefix, judge }
+        }
+        ValueContent::SortedSet(members) => zset::fill(call, &mut to, &members)?,
+        ValueContent::Suggestions(all) => suggestions::fill(call, &mut to, &all)?,
+        ValueContent::String(_) | ValueContent::Stream(_) | ValueContent::Json(_) => {
+            return Err(BAD_CONTENT)
+        }
     }
+    call.save(&to);
+    Ok(())
+}
+
+/// `None` if the metadata can't be read.
+pub(super) fn live_records(key: &[u8], value: &ValueRecord<&[u8]>) -> Option<ElementOwnership> {
+    let meta = CollectionMeta::parse(value)?;
+    if value.is_packed() {
+        return Some(ElementOwnership::None);
+    }
+    let prefix = keys::version_prefix(key, meta.version);
+    let collection = Collection::new(Bytes::copy_from_slice(key), meta);
+    let end = collection.live_end();
+    let judge = Box::new(move |element: &[u8]| {
+        if collection.is_live(element) {
+            GarbageVerdict::FewLiveUntil(end.clone())
+        } else {
+            GarbageVerdict::Garbage
+        }
+    });
+    Some(ElementOwnership::ElementRecords { prefix, judge })
 }

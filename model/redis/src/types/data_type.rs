@@ -1,15 +1,22 @@
-//! What commands on keys of any type need from a type. Each type implements [`DataType`], and [`of`](super::of) finds it.
+//! What commands on keys of any type need from a type. Each function here has an arm for each way to store a value, and no
+//! default arm. So a new type does not compile before it has all of them.
 //!
 //! A value has its key's metadata record, and may have *element records*. Their keys begin with the record key and a version that
 //! the metadata record names ([`keys`]). Records of any other version are garbage.
 //!
 //! Invariant: a value that this version can't read is never copied in part, and none of its records is garbage.
 
+use super::stream::{self, RedisStream};
+use super::string::{string_edit, string_type};
+use super::{collection_type, json};
 use crate::call::CommandCall;
 use crate::error::CommandError;
+use crate::layout::collection::Collection;
 use crate::layout::keys;
-use crate::layout::value::ValueRecord;
-use crate::rdb::{ValueContent, Writer};
+use crate::layout::meta::{CollectionMeta, NO_VERSION};
+use crate::layout::text::{self, LargeStringMeta, StoredString};
+use crate::layout::value::{ValueKind, ValueRecord};
+use crate::rdb::{module, ValueContent, Writer};
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 use std::ops::ControlFlow;
@@ -26,86 +33,203 @@ pub(crate) const BAD_CONTENT: CommandError = CommandError::Of("ERR Bad data form
 /// The result of a method that fails with `WRONGTYPE` if it can't read the value.
 pub(crate) type TypeResult<T = ()> = Result<T, CommandError>;
 
-/// The operations that every Redis type provides for commands on keys of any type.
-/// In each method, `key` is a record key and `value` is its metadata record.
-pub(crate) trait DataType {
-    /// What `OBJECT ENCODING` answers; `None` if the value can't be read.
-    fn encoding(&self, value: &ValueRecord<Bytes>) -> Option<&'static str>;
+/// An opened value of any type.
+pub(crate) enum StoredValue<'k> {
+    String(StoredString<'k>),
+    Collection(Collection),
+    /// Its element records are its entries, and the records of its groups and producers.
+    Stream(RedisStream),
+    /// A document has no element records.
+    Json(ValueRecord<Bytes>),
+}
 
-    /// The bytes of the element records, for `MEMORY USAGE`. It reads at most `samples` of them, and estimates the others.
-    fn size(&self, view: &dyn View, key: &Bytes, value: &ValueRecord<Bytes>, samples: u64) -> u64;
-
-    /// Writes the value as `DUMP` and snapshot files have it. It stops when `out` does not [go on](Writer::goes_on).
-    fn dump(
-        &self,
-        view: &dyn View,
-        key: &Bytes,
-        value: &ValueRecord<Bytes>,
-        out: &mut Writer,
-    ) -> TypeResult;
-
-    /// Replaces whatever is at `key` by the content of a `RESTORE`. After an error, the caller clears all writes.
-    fn restore(
-        &self,
-        call: &mut CommandCall<'_, '_>,
-        key: &Bytes,
-        expires_at_ms: Option<u64>,
-        content: ValueContent,
-    ) -> TypeResult;
-
-    /// Adds a later chunk of a value whose first chunk was [restored](Self::restore).
-    fn extend(
-        &self,
-        call: &mut CommandCall<'_, '_>,
-        key: &Bytes,
-        chunk: ValueContent,
-    ) -> TypeResult;
-
-    /// The version of the element records; `None` if the value is one record, or can't be read.
-    fn version(&self, key: &Bytes, value: &ValueRecord<Bytes>) -> Option<u64>;
-
-    /// Visits the element records without garbage. `visit` gets the part of each key behind the version.
-    fn element_records(
-        &self,
-        view: &dyn View,
-        key: &Bytes,
-        value: &ValueRecord<Bytes>,
-        visit: Visitor<'_>,
-    ) -> TypeResult;
-
-    /// Sets `key` to `value`, whose element records the caller has written there under another `version`.
-    fn put_with_version(
-        &self,
-        call: &mut CommandCall<'_, '_>,
-        key: &Bytes,
-        value: &ValueRecord<Bytes>,
-        version: u64,
-    ) -> TypeResult;
-
-    /// Writes the whole value, with its expiry, under the key `to` of the same range. After an error, nothing is written.
-    fn copy(
-        &self,
-        call: &mut CommandCall<'_, '_>,
-        key: &Bytes,
-        value: &ValueRecord<Bytes>,
-        to: &Bytes,
-    ) -> TypeResult {
-        let version = call.fresh_version();
-        let prefix = keys::version_prefix(to, version);
-        let mut records = Vec::new();
-        self.element_records(&*call.txn, key, value, &mut |sub_key, record| {
-            records.push(([&prefix, sub_key].concat(), Bytes::copy_from_slice(record)));
-            ControlFlow::Continue(())
-        })?;
-        call.txn.begin_prefix(prefix);
-        for (key, record) in records {
-            call.txn.put(key, record);
-        }
-        self.put_with_version(call, to, value, version)
+impl<'k> StoredValue<'k> {
+    /// `key` is a record key, and `value` is its metadata record.
+    pub fn open(key: &'k Bytes, value: &ValueRecord<Bytes>) -> TypeResult<Self> {
+        let opened = match value.kind {
+            ValueKind::String | ValueKind::LargeString => {
+                StoredString::new(key, value.clone()).map(Self::String)
+            }
+            ValueKind::Hash
+            | ValueKind::List
+            | ValueKind::Set
+            | ValueKind::SortedSet
+            | ValueKind::Suggestions => Collection::parse(key, value).map(Self::Collection),
+            ValueKind::Stream => RedisStream::parse(key, value).map(Self::Stream),
+            ValueKind::Json => Some(Self::Json(value.clone())),
+            ValueKind::Unknown => None,
+        };
+        opened.ok_or(CommandError::WrongType)
     }
 
-    /// Tells the [garbage collector](crate::internal::gc) which records under `key` are live.
-    fn live_records(&self, key: &[u8], value: &ValueRecord<&[u8]>) -> ElementOwnership;
+    /// The bytes of the element records, for `MEMORY USAGE`. It reads at most `samples` of them, and estimates the others.
+    pub fn size(&self, view: &dyn View, key: &[u8], samples: u64) -> u64 {
+        let (version, records) = match self {
+            Self::String(text) => return string_type::size(view, text, samples),
+            Self::Collection(it) => (it.meta.version, collection_type::count_records(&it.meta)),
+            Self::Stream(stream) => (stream.version, stream.count_records(view)),
+            Self::Json(_) => return 0,
+        };
+        sampled_size(view, key, version, records, samples)
+    }
+
+    /// Writes the value as `DUMP` and snapshot files have it. It stops when `out` does not [go on](Writer::goes_on).
+    pub fn dump(&self, view: &dyn View, out: &mut Writer) {
+        match self {
+            Self::String(text) => string_type::dump(view, text, out),
+            Self::Collection(from) => collection_type::dump(view, from, out),
+            Self::Stream(from) => stream::dump::dump(from, view, out),
+            Self::Json(value) => module::write_document(value.payload(), out),
+        }
+    }
+
+    /// Whether the metadata record names a version, under which element records may lie.
+    pub fn has_version(&self) -> bool {
+        match self {
+            Self::String(text) => text.large.is_some(),
+            Self::Collection(it) => it.meta.version != NO_VERSION,
+            Self::Stream(_) => true,
+            Self::Json(_) => false,
+        }
+    }
+
+    /// Visits the element records without garbage. `visit` gets the part of each key behind the version.
+    pub fn element_records(&self, view: &dyn View, visit: Visitor<'_>) {
+        match self {
+            Self::String(text) => string_type::element_records(view, text, visit),
+            Self::Collection(from) => from.records(view, visit),
+            Self::Stream(stream) => stream.records(view, visit),
+            Self::Json(_) => {}
+        }
+    }
+
+    /// Sets its key to a value that [has a version](Self::has_version). The caller has written its element records there under
+    /// another `version`.
+    pub fn put_with_version(self, call: &mut CommandCall<'_, '_>, version: u64) -> TypeResult {
+        match self {
+            Self::String(it) => {
+                let large = it.large.ok_or(CommandError::WrongType)?;
+                let large = LargeStringMeta { version, ..large };
+                text::put_chunks(call, it.key.clone(), it.expires_at_ms(), large)?;
+            }
+            Self::Collection(it) => {
+                call.put(it.key, CollectionMeta { version, ..it.meta }.record())
+            }
+            Self::Stream(stream) => call.save_stream(&RedisStream { version, ..stream }),
+            Self::Json(_) => return Err(CommandError::WrongType),
+        }
+        Ok(())
+    }
+
+    /// Writes the whole value, with its expiry, under the key `to` of the same range. After an error, nothing is written.
+    pub fn copy(self, call: &mut CommandCall<'_, '_>, to: &Bytes) -> TypeResult {
+        match self {
+            Self::String(text) => text.copy_to(call, to.clone())?,
+            Self::Collection(from) => from.copy_to(call, to),
+            Self::Stream(stream) => stream.copy_to(call, to),
+            Self::Json(value) => call.put(to.clone(), value.with_expiry(value.expires_at_ms)),
+        }
+        Ok(())
+    }
+}
+
+/// What `OBJECT ENCODING` answers.
+pub(crate) fn encoding(value: &ValueRecord<Bytes>) -> &'static str {
+    match value.kind {
+        ValueKind::String => string_type::encoding(value),
+        ValueKind::LargeString | ValueKind::Json => "raw",
+        ValueKind::Stream => "stream",
+        ValueKind::Hash
+        | ValueKind::List
+        | ValueKind::Set
+        | ValueKind::SortedSet
+        | ValueKind::Suggestions
+        | ValueKind::Unknown => {
+            CollectionMeta::parse(value).map_or("unknown", |meta| collection_type::encoding(&meta))
+        }
+    }
+}
+
+/// Replaces whatever is at `key` by the content of a `RESTORE`. After an error, the caller clears all writes.
+pub(crate) fn restore(
+    call: &mut CommandCall<'_, '_>,
+    key: &Bytes,
+    expires_at_ms: Option<u64>,
+    content: ValueContent,
+) -> TypeResult {
+    match content {
+        ValueContent::String(text) => call.put_string(key.clone(), expires_at_ms, &text),
+        ValueContent::Json(text) => json::restore(call, key, expires_at_ms, &text),
+        ValueContent::Stream(saved) => {
+            let mut stream = call.new_stream(key);
+            stream.expires_at_ms = expires_at_ms;
+            saved.store(call, stream)
+        }
+        ValueContent::Hash(_)
+        | ValueContent::List(_)
+        | ValueContent::Set(_)
+        | ValueContent::SortedSet(_)
+        | ValueContent::Suggestions(_) => {
+            let mut to = call.create(key, content.kind());
+            to.meta.expires_at_ms = expires_at_ms;
+            collection_type::fill(call, to, content)
+        }
+    }
+}
+
+/// Adds a later chunk of a value whose first chunk was [restored](restore).
+pub(crate) fn extend(
+    call: &mut CommandCall<'_, '_>,
+    key: &Bytes,
+    chunk: ValueContent,
+) -> TypeResult {
+    match chunk {
+        ValueContent::String(addition) => {
+            let text = call.read_string(key)?.ok_or(BAD_CONTENT)?;
+            string_edit::add(call, key, text, &addition).map(drop)
+        }
+        ValueContent::Json(_) => Err(BAD_CONTENT),
+        ValueContent::Stream(saved) => {
+            let stream = call.stream(key)?.ok_or(BAD_CONTENT)?;
+            saved.store(call, stream)
+        }
+        ValueContent::Hash(_)
+        | ValueContent::List(_)
+        | ValueContent::Set(_)
+        | ValueContent::SortedSet(_)
+        | ValueContent::Suggestions(_) => {
+            let to = call.open(key, chunk.kind())?;
+            collection_type::fill(call, to.ok_or(CommandError::WrongType)?, chunk)
+        }
+    }
+}
+
+/// Tells the [garbage collector](crate::internal::gc) which records under `key` are live at `now_ms`.
+pub(crate) fn live_records(
+    key: &[u8],
+    value: &ValueRecord<&[u8]>,
+    now_ms: u64,
+) -> ElementOwnership {
+    let known = match value.kind {
+        ValueKind::Unknown => None,
+        _ if value.is_expired(now_ms) => Some(ElementOwnership::None),
+        ValueKind::String | ValueKind::Json => Some(ElementOwnership::None),
+        ValueKind::LargeString => string_type::live_records(key, value),
+        ValueKind::Hash
+        | ValueKind::List
+        | ValueKind::Set
+        | ValueKind::SortedSet
+        | ValueKind::Suggestions => collection_type::live_records(key, value),
+        ValueKind::Stream => {
+            RedisStream::parse(&Bytes::copy_from_slice(key), value).map(|stream| {
+                ElementOwnership::ElementRecords {
+                    prefix: stream.prefix(),
+                    judge: Box::new(move |record| stream.judge(record)),
+                }
+            })
+        }
+    };
+    known.unwrap_or_else(|| ElementOwnership::Unknown(Bytes::copy_from_slice(key)))
 }
 
 /// What a key's metadata record says about the records under the key.
@@ -136,14 +260,8 @@ pub(crate) enum GarbageVerdict {
     FewLiveUntil(Bytes),
 }
 
-/// For [`DataType::size`]: the bytes of `records` element records of a version, if they all have about the same size.
-pub(crate) fn sampled_size(
-    view: &dyn View,
-    key: &[u8],
-    version: u64,
-    records: u64,
-    samples: u64,
-) -> u64 {
+/// The bytes of `records` element records of a version, if they all have about the same size.
+fn sampled_size(view: &dyn View, key: &[u8], version: u64, records: u64, samples: u64) -> u64 {
     let start = keys::version_prefix(key, version);
     let end = keys::version_prefix(key, version + 1);
     let (mut read, mut bytes, mut more) = (0u64, 0u64, false);

@@ -4,19 +4,17 @@
 //! Access to both ends costs the same in a list of any length. So does access by index, as long as no element was
 //! removed from or inserted into the middle.
 
-use super::collection_type::CollectionType;
-use super::data_type::{TypeResult, BAD_CONTENT};
 use super::zset::zset_pop::parse_mpop;
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::collection::Collection;
-use crate::layout::meta::{CollectionMeta, Encoding};
+use crate::layout::meta::Encoding;
 use crate::layout::position::{self, ListEnd};
 use crate::layout::value::ValueKind;
 use crate::number::{integer, integer_within, parse_int, positive, range_within};
-use crate::rdb::{kind, ValueContent, Writer};
+use crate::rdb::{kind, Writer};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -418,37 +416,11 @@ pub(crate) fn move_element(
     Ok(reply::bulk(&popped[0]))
 }
 
-pub(super) struct ListType;
-
-impl CollectionType for ListType {
-    const RECORDS_PER_ELEMENT: u64 = 1;
-
-    fn encoding(meta: &CollectionMeta) -> &'static str {
-        match meta.encoding {
-            Encoding::Small => "listpack",
-            _ => "quicklist",
-        }
-    }
-
-    fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
-        out.begin(kind::LIST).length(from.len());
-        position::visit(from, view, false, &mut |_, element| {
-            out.text(element);
-            continue_if(out.goes_on())
-        });
-    }
-
-    fn fill(
-        call: &mut CommandCall<'_, '_>,
-        to: &mut Collection,
-        content: ValueContent,
-    ) -> TypeResult {
-        let ValueContent::List(elements) = content else {
-            return Err(BAD_CONTENT);
-        };
-        for element in &elements {
-            add(call, to, ListEnd::Right, element);
-        }
-        Ok(())
-    }
+/// Writes the value as `DUMP` has it.
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+    out.begin(kind::LIST).length(from.len());
+    position::visit(from, view, false, &mut |_, element| {
+        out.text(element);
+        continue_if(out.goes_on())
+    });
 }

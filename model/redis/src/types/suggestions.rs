@@ -8,16 +8,14 @@
 //!
 //! Invariant: the lower case is valid UTF-8, which has no `FF`. So the completions of a prefix are one span of records.
 
-use super::collection_type::CollectionType;
 use super::data_type::{TypeResult, BAD_CONTENT};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::{printable, CommandError};
 use crate::layout::collection::Collection;
 use crate::layout::keys::SUGGESTIONS;
-use crate::layout::meta::CollectionMeta;
 use crate::layout::value::ValueKind;
 use crate::number::integer_within;
-use crate::rdb::{module, ValueContent, Writer};
+use crate::rdb::{module, Writer};
 use crate::reply::{self, ReplyWriter};
 use crate::{continue_if, float};
 use bytes::Bytes;
@@ -237,41 +235,30 @@ fn put(call: &mut CommandCall<'_, '_>, entry: Vec<u8>, score: f32, payload: &[u8
     Ok(())
 }
 
-pub(super) struct SuggestionDictionaryType;
-
-impl CollectionType for SuggestionDictionaryType {
-    const RECORDS_PER_ELEMENT: u64 = 1;
-
-    fn encoding(_: &CollectionMeta) -> &'static str {
-        "raw"
-    }
-
-    fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
-        let start = from.sub_key(SUGGESTIONS, &[]);
-        module::write_dictionary(from.meta.size, out, |out| {
-            view.scan(&start, &after(&start), &mut |key, record| {
-                let (score, payload) = parse_record(record);
-                module::write_suggestion(parse_key(from, key).1, score, payload, out);
-                continue_if(out.goes_on())
-            });
+/// Writes the value as `DUMP` has it.
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+    let start = from.sub_key(SUGGESTIONS, &[]);
+    module::write_dictionary(from.meta.size, out, |out| {
+        view.scan(&start, &after(&start), &mut |key, record| {
+            let (score, payload) = parse_record(record);
+            module::write_suggestion(parse_key(from, key).1, score, payload, out);
+            continue_if(out.goes_on())
         });
-    }
+    });
+}
 
-    fn fill(
-        call: &mut CommandCall<'_, '_>,
-        to: &mut Collection,
-        content: ValueContent,
-    ) -> TypeResult {
-        let ValueContent::Suggestions(all) = content else {
-            return Err(BAD_CONTENT);
-        };
-        for new in all {
-            let entry = entry_key(to, &new.text).filter(|it| call.txn.get(it).is_none());
-            put(call, entry.ok_or(BAD_CONTENT)?, new.score, &new.payload)?;
-            to.meta.size += 1;
-        }
-        Ok(())
+/// Adds the content of a `RESTORE`.
+pub(super) fn fill(
+    call: &mut CommandCall<'_, '_>,
+    to: &mut Collection,
+    all: &[module::Suggestion],
+) -> TypeResult {
+    for new in all {
+        let entry = entry_key(to, &new.text).filter(|it| call.txn.get(it).is_none());
+        put(call, entry.ok_or(BAD_CONTENT)?, new.score, &new.payload)?;
+        to.meta.size += 1;
     }
+    Ok(())
 }
 
 #[cfg(test)]

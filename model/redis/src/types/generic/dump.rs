@@ -9,8 +9,8 @@ use crate::events::EventClasses;
 use crate::layout::value::ValueRecord;
 use crate::number::integer;
 use crate::rdb::{self, expiries, Dialect, ValueContent, Writer};
-use crate::types::data_type::{BAD_CONTENT, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
-use crate::{reply, types};
+use crate::reply;
+use crate::types::data_type::{self, StoredValue, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
 use bytes::Bytes;
 
 /// For so many bytes, the checksum takes as long as a step.
@@ -42,10 +42,9 @@ fn payload(
     key: &Bytes,
     value: ValueRecord<Bytes>,
 ) -> Result<Writer, CommandError> {
-    let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
     let mut payload = Writer::default();
     payload.now_ms = call.context.now_ms;
-    data_type.dump(&*call.txn, key, &value, &mut payload)?;
+    StoredValue::open(key, &value)?.dump(&*call.txn, &mut payload);
     if payload.len() > DUMP_BYTES_MAX {
         return Err(DUMP_TOO_LARGE);
     }
@@ -83,10 +82,9 @@ pub(crate) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
         }
         return Ok(reply::ok());
     }
-    let data_type = types::of(content.kind()).ok_or(BAD_CONTENT)?;
     let before = call.kind_before_overwrite(&key);
     let put = call.replace(&key, |call| {
-        data_type.restore(call, &key, expires_at_ms, content)
+        data_type::restore(call, &key, expires_at_ms, content)
     });
     if put.is_err() {
         // Some elements may be written already.

@@ -7,7 +7,7 @@ use crate::layout::keys::{self, Database, DatabaseLayout};
 use crate::layout::value::ValueRecord;
 use crate::number;
 use crate::reply;
-use crate::types;
+use crate::types::data_type::StoredValue;
 use bytes::Bytes;
 
 /// `DEL key …`, `UNLINK key …`: returns how many keys existed. Both leave the elements of
@@ -99,8 +99,8 @@ fn write_copy(
     to: &Bytes,
     value: &ValueRecord<Bytes>,
 ) -> Result<(), CommandError> {
-    let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
-    call.replace(to, |call| data_type.copy(call, from, value, to))
+    let stored = StoredValue::open(from, value)?;
+    call.replace(to, |call| stored.copy(call, to))
 }
 
 /// `COPY source destination [DB database] [REPLACE]`: 1 if it was copied.

@@ -7,7 +7,8 @@
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::number::parse_int;
-use crate::{reply, types};
+use crate::reply;
+use crate::types::data_type::StoredValue;
 
 /// Records that are read if `SAMPLES` is not given.
 const SAMPLES_DEFAULT: u64 = 1_000;
@@ -64,9 +65,8 @@ fn usage(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Ok(reply::nil(call.protocol));
     };
     let own = (key.len() + value.record_len()) as u64;
-    let elements = types::of(value.kind).map_or(0, |data_type| {
-        data_type.size(&*call.txn, &key, &value, samples)
-    });
+    let stored = StoredValue::open(&key, &value);
+    let elements = stored.map_or(0, |it| it.size(&*call.txn, &key, samples));
     let bytes = own.saturating_add(elements);
     Ok(reply::int(i64::try_from(bytes).unwrap_or(i64::MAX)))
 }

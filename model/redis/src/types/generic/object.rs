@@ -9,7 +9,8 @@ use crate::error::CommandError;
 use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
-use crate::types::{self, hash, set, zset};
+use crate::types::data_type::encoding;
+use crate::types::{hash, set, zset};
 use bytes::Bytes;
 
 /// Redis shares the integers from 0 up to here, and answers this reference count for them.
@@ -92,11 +93,6 @@ pub(crate) fn debug(call: &mut CommandCall<'_, '_>) -> CommandResult {
         "Value at:0x0 refcount:{references} encoding:{encoding} serializedlength:{length} lru:0 lru_seconds_idle:0"
     ));
     Ok(reply.finish())
-}
-
-fn encoding(value: &ValueRecord<Bytes>) -> &'static str {
-    let encoding = types::of(value.kind).and_then(|data_type| data_type.encoding(value));
-    encoding.unwrap_or("unknown")
 }
 
 fn references(value: &ValueRecord<Bytes>) -> i64 {

@@ -5,18 +5,16 @@
 
 pub(crate) mod hash_expiry;
 
-use super::collection_type::CollectionType;
 use super::data_type::{TypeResult, BAD_CONTENT};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
-use crate::layout::meta::{CollectionMeta, Encoding};
 use crate::layout::value::ValueKind;
 use crate::long_double::LongDouble;
 use crate::number::{integer, integer_within, parse_int};
 use crate::random::{self, Random};
-use crate::rdb::{expiries, kind, Field, ValueContent, Writer};
+use crate::rdb::{expiries, kind, Field, Writer};
 use crate::reply::{self, push_int, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -263,50 +261,35 @@ pub(crate) fn hrandfield(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply.finish())
 }
 
-pub(super) struct HashType;
-
-impl CollectionType for HashType {
-    const RECORDS_PER_ELEMENT: u64 = 1;
-
-    fn encoding(meta: &CollectionMeta) -> &'static str {
-        match meta.encoding {
-            Encoding::Small if meta.next_expiry_ms.is_some() => "listpackex",
-            Encoding::Small => "listpack",
-            _ => "hashtable",
-        }
+/// Writes the value as `DUMP` has it.
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+    // The metadata may name a time even if no expiry time is left.
+    let has_expiries = from.meta.next_expiry_ms;
+    if let Some(earliest_ms) = has_expiries.and_then(|_| hash_expiry::next_expiry(from, view)) {
+        return dump_with_expiries(view, from, earliest_ms, out);
     }
+    out.begin(kind::HASH).length(from.len());
+    from.members(view, 0, &mut |_, field, value| {
+        out.text(field).text(value);
+        continue_if(out.goes_on())
+    });
+}
 
-    fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
-        // The metadata may name a time even if no expiry time is left.
-        let has_expiries = from.meta.next_expiry_ms;
-        if let Some(earliest_ms) = has_expiries.and_then(|_| hash_expiry::next_expiry(from, view)) {
-            return dump_with_expiries(view, from, earliest_ms, out);
-        }
-        out.begin(kind::HASH).length(from.len());
-        from.members(view, 0, &mut |_, field, value| {
-            out.text(field).text(value);
-            continue_if(out.goes_on())
-        });
-    }
-
-    fn fill(
-        call: &mut CommandCall<'_, '_>,
-        to: &mut Collection,
-        content: ValueContent,
-    ) -> TypeResult {
-        let ValueContent::Hash(fields) = content else {
+/// Adds the content of a `RESTORE`.
+pub(super) fn fill(
+    call: &mut CommandCall<'_, '_>,
+    to: &mut Collection,
+    fields: &[Field],
+) -> TypeResult {
+    for field in fields {
+        if !put(call, to, &field.name, &field.value) {
             return Err(BAD_CONTENT);
-        };
-        for field in &fields {
-            if !put(call, to, &field.name, &field.value) {
-                return Err(BAD_CONTENT);
-            }
-            if field.expiry_ms.is_some() {
-                hash_expiry::set_expiry(call, to, &field.name, field.expiry_ms);
-            }
         }
-        Ok(())
+        if field.expiry_ms.is_some() {
+            hash_expiry::set_expiry(call, to, &field.name, field.expiry_ms);
+        }
     }
+    Ok(())
 }
 
 /// Writes a hash that has a record per field. It reads the expiry times between two scans: an engine may hold a lock during a scan.

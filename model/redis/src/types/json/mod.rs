@@ -14,7 +14,6 @@ mod compare;
 pub(crate) mod get;
 mod input;
 pub(crate) mod inspect;
-mod json_type;
 mod output;
 mod path;
 mod precision;
@@ -26,7 +25,6 @@ mod tests;
 mod update;
 mod work_limit;
 
-pub(crate) use json_type::JsonType;
 pub use path::Path;
 pub use serde_json::Value as Json;
 
@@ -58,6 +56,19 @@ const NO_KEY: CommandError =
 /// Parses a document, and [announces](rangekv_model::memory::make) its memory. `None` if it is malformed or beyond the limits.
 pub fn parse(text: &[u8]) -> Option<Json> {
     Some(JsonInput::read(&WorkBudget::default(), text).ok()?.json)
+}
+
+/// Sets `key` to the document of a `RESTORE`.
+pub(super) fn restore(
+    call: &mut CommandCall<'_, '_>,
+    key: &Bytes,
+    expires_at_ms: Option<u64>,
+    text: &[u8],
+) -> TypeResult {
+    let work = WorkBudget::of(call.txn);
+    let text = output::JsonWriter::document(&work, &JsonInput::read(&work, text)?.json)?;
+    call.put_document(key.clone(), expires_at_ms, &text);
+    Ok(())
 }
 
 impl CommandCall<'_, '_> {

@@ -5,17 +5,15 @@
 
 pub(crate) mod set_algebra;
 
-use super::collection_type::CollectionType;
-use super::data_type::{TypeResult, BAD_CONTENT};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
-use crate::layout::meta::{CollectionMeta, Encoding};
+use crate::layout::meta::Encoding;
 use crate::layout::value::ValueKind;
 use crate::number::{integer_within, parse_int, positive};
 use crate::random::{self, Random};
-use crate::rdb::{kind, ValueContent, Writer};
+use crate::rdb::{kind, Writer};
 use crate::reply::{self, ReplyWriter};
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
@@ -215,40 +213,11 @@ pub(crate) fn srandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
 }
 
-pub(super) struct SetType;
-
-impl CollectionType for SetType {
-    const RECORDS_PER_ELEMENT: u64 = 1;
-
-    fn encoding(meta: &CollectionMeta) -> &'static str {
-        match meta.encoding {
-            Encoding::Integers => "intset",
-            Encoding::Small => "listpack",
-            Encoding::Large => "hashtable",
-        }
-    }
-
-    fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
-        out.begin(kind::SET).length(from.len());
-        from.members(view, 0, &mut |_, member, _| {
-            out.text(member);
-            continue_if(out.goes_on())
-        });
-    }
-
-    fn fill(
-        call: &mut CommandCall<'_, '_>,
-        to: &mut Collection,
-        content: ValueContent,
-    ) -> TypeResult {
-        let ValueContent::Set(members) = content else {
-            return Err(BAD_CONTENT);
-        };
-        for member in &members {
-            if !add(call, to, member) {
-                return Err(BAD_CONTENT);
-            }
-        }
-        Ok(())
-    }
+/// Writes the value as `DUMP` has it.
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+    out.begin(kind::SET).length(from.len());
+    from.members(view, 0, &mut |_, member, _| {
+        out.text(member);
+        continue_if(out.goes_on())
+    });
 }

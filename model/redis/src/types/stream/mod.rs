@@ -46,7 +46,6 @@ pub(crate) mod read;
 pub(crate) mod refs;
 pub(crate) mod release;
 pub mod replication_forms;
-mod stream_type;
 #[cfg(test)]
 mod tests;
 pub(crate) mod write;
@@ -65,7 +64,6 @@ use rangekv_model::eval::{View, Visitor};
 use rangekv_proto::varint;
 pub use read::reply_streams;
 use std::ops::{ControlFlow, Range};
-pub(super) use stream_type::StreamType;
 
 /// Called with the id of an entry and its record, until it breaks.
 type EntryVisitor<'a> = &'a mut dyn FnMut(StreamId, &[u8]) -> ControlFlow<()>;
@@ -257,6 +255,26 @@ impl RedisStream {
             let is_live =
                 key[prefix.len()] != keys::GROUP || key.starts_with(&live) && !live.is_empty();
             continue_if(!is_live || visit(&key[prefix.len()..], record).is_continue())
+        });
+    }
+
+    /// Writes all its records again under another key, with a version that is new there.
+    pub fn copy_to(self, call: &mut CommandCall<'_, '_>, to: &Bytes) {
+        let (key, version) = (to.clone(), call.fresh_version());
+        let prefix = keys::version_prefix(to, version);
+        let mut records = Vec::new();
+        self.records(&*call.txn, &mut |sub_key, record| {
+            records.push(([&prefix, sub_key].concat(), Bytes::copy_from_slice(record)));
+            ControlFlow::Continue(())
+        });
+        call.txn.begin_prefix(prefix);
+        for (key, record) in records {
+            call.txn.put(key, record);
+        }
+        call.save_stream(&RedisStream {
+            key,
+            version,
+            ..self
         });
     }
 

@@ -11,7 +11,7 @@ pub mod lcs;
 pub mod msetex;
 pub(crate) mod set_options;
 pub(crate) mod string_edit;
-mod string_type;
+pub(super) mod string_type;
 
 use super::generic::expire::{self, ExpiryUnit, TimeOrigin};
 use crate::call::{CommandCall, CommandResult};
@@ -22,7 +22,6 @@ use crate::layout::value::ValueKind;
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use set_options::{Condition, SetCommandKind, SetOptions};
-pub(super) use string_type::StringType;
 
 /// The longest string, in bytes, as Redis's default for `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;

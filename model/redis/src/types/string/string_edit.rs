@@ -26,7 +26,7 @@ pub(crate) fn append(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Adds to the end of the string `text` at `key`. Returns the new length.
-pub(super) fn add(
+pub(crate) fn add(
     call: &mut CommandCall<'_, '_>,
     key: &Bytes,
     text: StoredString<'_>,

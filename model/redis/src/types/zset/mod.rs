@@ -14,7 +14,6 @@ pub(crate) mod zset_algebra;
 pub(crate) mod zset_pop;
 pub(crate) mod zset_range;
 
-use super::collection_type::CollectionType;
 use super::data_type::{TypeResult, BAD_CONTENT};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
@@ -22,10 +21,10 @@ use crate::error::CommandError;
 use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, SCORES};
-use crate::layout::meta::{CollectionMeta, Encoding};
+use crate::layout::meta::Encoding;
 use crate::layout::rank;
 use crate::layout::value::ValueKind;
-use crate::rdb::{kind, ValueContent, Writer};
+use crate::rdb::{kind, Writer};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -385,49 +384,34 @@ fn rank(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandResult {
     })
 }
 
-pub(super) struct SortedSetType;
+/// Writes the value as `DUMP` has it.
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+    out.begin(kind::SORTED_SET).length(from.len());
+    visit(
+        from,
+        view,
+        (&[], EVERYTHING),
+        false,
+        &mut |member, score| {
+            out.text(member).score(score);
+            continue_if(out.goes_on())
+        },
+    );
+}
 
-impl CollectionType for SortedSetType {
-    /// A member has a record by name and one by score.
-    const RECORDS_PER_ELEMENT: u64 = 2;
-
-    fn encoding(meta: &CollectionMeta) -> &'static str {
-        match meta.encoding {
-            Encoding::Small => "listpack",
-            _ => "skiplist",
-        }
-    }
-
-    fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
-        out.begin(kind::SORTED_SET).length(from.len());
-        visit(
-            from,
-            view,
-            (&[], EVERYTHING),
-            false,
-            &mut |member, score| {
-                out.text(member).score(score);
-                continue_if(out.goes_on())
-            },
-        );
-    }
-
-    fn fill(
-        call: &mut CommandCall<'_, '_>,
-        to: &mut Collection,
-        content: ValueContent,
-    ) -> TypeResult {
-        let ValueContent::SortedSet(members) = content else {
+/// Adds the content of a `RESTORE`.
+pub(super) fn fill(
+    call: &mut CommandCall<'_, '_>,
+    to: &mut Collection,
+    members: &[(Bytes, f64)],
+) -> TypeResult {
+    for (member, given) in members {
+        if score(to, &*call.txn, member).is_some() {
             return Err(BAD_CONTENT);
-        };
-        for (member, given) in &members {
-            if score(to, &*call.txn, member).is_some() {
-                return Err(BAD_CONTENT);
-            }
-            put(call, to, member, None, *given);
         }
-        Ok(())
+        put(call, to, member, None, *given);
     }
+    Ok(())
 }
 
 #[cfg(test)]

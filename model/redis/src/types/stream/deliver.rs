@@ -110,19 +110,14 @@ pub(crate) fn xreadgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Notes that a consumer has asked; returns whether that has to be written.
-pub(super) fn see(
-    call: &mut CommandCall<'_, '_>,
-    stream: &RedisStream,
-    group: &mut ConsumerGroup,
-    name: &Bytes,
-) -> bool {
+pub(super) fn see(call: &mut CommandCall<'_, '_>, group: &mut ConsumerGroup, name: &Bytes) -> bool {
     let now_ms = call.context.now_ms;
-    if group.add_consumer(&*call.txn, stream, name, now_ms) {
+    if group.add_consumer(&*call.txn, name, now_ms) {
         let event = "xgroup-createconsumer";
-        call.notify_key(EventClasses::STREAM, event, &stream.key);
+        call.notify_key(EventClasses::STREAM, event, &group.stream_key);
         return true;
     }
-    let Some(consumer) = group.consumer(&*call.txn, stream, name) else {
+    let Some(consumer) = group.consumer(&*call.txn, name) else {
         return false;
     };
     let is_old = now_ms.abs_diff(consumer.seen_ms) >= SEEN_AGAIN_MS;
@@ -139,14 +134,15 @@ fn deliver(
     reading: &XreadArgs<'_>,
     found: &mut FoundEntries,
 ) {
-    let is_old = see(call, stream, group, name);
+    let is_old = see(call, group, name);
     if let Some(idle_ms) = reading.claim_idle_ms {
         release::claim_idle(call, stream, group, name, (idle_ms, reading.limit), found);
     }
     let claimed = found.count() as u64;
     let mut ids = Vec::new();
     if let Some(from) = group.last.next().filter(|_| claimed < reading.limit) {
-        stream.entries(&*call.txn, from, StreamId::MAX, false, &mut |id, record| {
+        let new = from..=StreamId::MAX;
+        stream.entries(&*call.txn, new, false, &mut |id, record| {
             match reading.claim_idle_ms {
                 Some(_) => found.push_with_history(id, record, 0, 0),
                 None => found.push(id, record),
@@ -157,7 +153,7 @@ fn deliver(
     }
     if found.count() == 0 {
         if is_old {
-            group.save(call, stream);
+            group.save(call);
         }
         return;
     }
@@ -165,22 +161,22 @@ fn deliver(
         group.read = stream.read_after(group, id);
         group.last = id;
         if !reading.without_ack {
-            let before = group.pending_at(&*call.txn, stream, id);
+            let before = group.pending_at(&*call.txn, id);
             let now = PendingEntry {
                 delivered_ms: call.context.now_ms,
                 deliveries: 1,
                 owner: PendingOwner::Consumer(name.clone()),
             };
-            group.give(call, stream, id, before.as_ref(), &now);
+            group.give(call, id, before.as_ref(), &now);
         }
     }
     if !reading.without_ack || claimed > 0 {
         let now_ms = call.context.now_ms;
-        if let Some(consumer) = group.consumer(&*call.txn, stream, name) {
+        if let Some(consumer) = group.consumer(&*call.txn, name) {
             consumer.active_ms = Some(now_ms);
         }
     }
-    group.save(call, stream);
+    group.save(call);
     if group.last < stream.last {
         // Entries are left: this write wakes the next consumer that waits.
         call.save_stream(stream);
@@ -197,9 +193,9 @@ fn repeat(
     limit: u64,
     found: &mut FoundEntries,
 ) {
-    let is_old = see(call, stream, group, name);
+    let is_old = see(call, group, name);
     let ids = match after.next() {
-        Some(from) => group.owned_from(&*call.txn, stream, name, from, StreamId::MAX, limit),
+        Some(from) => group.owned_from(&*call.txn, name, from..=StreamId::MAX, limit),
         None => Vec::new(),
     };
     for id in &ids {
@@ -208,13 +204,13 @@ fn repeat(
             continue;
         };
         found.push(*id, &record);
-        if let Some(before) = group.pending_at(&*call.txn, stream, *id) {
+        if let Some(before) = group.pending_at(&*call.txn, *id) {
             let now = before.delivered_again(name, call.context.now_ms);
-            group.give(call, stream, *id, Some(&before), &now);
+            group.give(call, *id, Some(&before), &now);
         }
     }
     if is_old || !ids.is_empty() {
-        group.save(call, stream);
+        group.save(call);
     }
 }
 
@@ -276,13 +272,13 @@ pub(crate) fn xack(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let ids = call.args[3..].iter().map(|text| StreamId::parse(text, 0));
     let mut count = 0;
     for id in ids.collect::<Result<Vec<StreamId>, CommandError>>()? {
-        if let Some(pending) = group.pending_at(&*call.txn, &stream, id) {
-            group.take(call, &stream, id, &pending);
+        if let Some(pending) = group.pending_at(&*call.txn, id) {
+            group.take(call, id, &pending);
             count += 1;
         }
     }
     if count > 0 {
-        group.save(call, &stream);
+        group.save(call);
     }
     Ok(reply::int(count))
 }

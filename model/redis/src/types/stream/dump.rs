@@ -70,19 +70,13 @@ pub(crate) fn dump(stream: &RedisStream, view: &dyn View, payload: &mut Writer) 
     payload.begin(kind);
     payload.length(stream.length.div_ceil(NODE_ENTRIES) as usize);
     let mut node = ListpackNode::default();
-    stream.entries(
-        view,
-        StreamId::ZERO,
-        StreamId::MAX,
-        false,
-        &mut |id, record| {
-            node.add(id, &fields(record));
-            if node.entries == NODE_ENTRIES {
-                std::mem::take(&mut node).finish(payload);
-            }
-            continue_if(payload.goes_on())
-        },
-    );
+    stream.entries(view, StreamId::ALL, false, &mut |id, record| {
+        node.add(id, &fields(record));
+        if node.entries == NODE_ENTRIES {
+            std::mem::take(&mut node).finish(payload);
+        }
+        continue_if(payload.goes_on())
+    });
     if node.entries > 0 {
         node.finish(payload);
     }
@@ -98,7 +92,7 @@ pub(crate) fn dump(stream: &RedisStream, view: &dyn View, payload: &mut Writer) 
         if !payload.goes_on() {
             break;
         }
-        dump_group(payload, kind, stream, view, &group);
+        dump_group(payload, kind, view, &group);
     }
     if kind >= KIND_8_6 {
         SavedProducers::of(stream, view, payload.now_ms).write(payload);
@@ -107,9 +101,7 @@ pub(crate) fn dump(stream: &RedisStream, view: &dyn View, payload: &mut Writer) 
 
 /// The oldest type that loses nothing of a stream.
 fn oldest_kind(stream: &RedisStream, view: &dyn View, groups: &[ConsumerGroup]) -> u8 {
-    let mut consumers = groups
-        .iter()
-        .flat_map(|group| group.all_consumers(view, stream));
+    let mut consumers = groups.iter().flat_map(|group| group.all_consumers(view));
     let is_whole = stream.added == stream.length && stream.max_deleted == StreamId::ZERO;
     if groups.iter().any(|group| group.released > 0) {
         KIND_8_8
@@ -128,13 +120,7 @@ fn write_id(payload: &mut Writer, id: StreamId) {
     payload.number(id.ms).number(id.seq);
 }
 
-fn dump_group(
-    payload: &mut Writer,
-    kind: u8,
-    stream: &RedisStream,
-    view: &dyn View,
-    group: &ConsumerGroup,
-) {
+fn dump_group(payload: &mut Writer, kind: u8, view: &dyn View, group: &ConsumerGroup) {
     payload.text(&group.name);
     write_id(payload, group.last);
     if kind >= KIND_7_0 {
@@ -142,24 +128,17 @@ fn dump_group(
     }
     payload.number(group.pending);
     let mut owned: BTreeMap<Bytes, Vec<StreamId>> = BTreeMap::new();
-    group.pending_from(
-        view,
-        stream,
-        StreamId::ZERO,
-        StreamId::MAX,
-        false,
-        &mut |id, pending| {
-            payload
-                .raw(&id.to_bytes())
-                .raw(&pending.delivered_ms.to_le_bytes());
-            payload.number(pending.deliveries);
-            if let PendingOwner::Consumer(name) = pending.owner {
-                owned.entry(name).or_default().push(id);
-            }
-            continue_if(payload.goes_on())
-        },
-    );
-    let consumers = group.all_consumers(view, stream);
+    group.pending_from(view, StreamId::ALL, false, &mut |id, pending| {
+        payload
+            .raw(&id.to_bytes())
+            .raw(&pending.delivered_ms.to_le_bytes());
+        payload.number(pending.deliveries);
+        if let PendingOwner::Consumer(name) = pending.owner {
+            owned.entry(name).or_default().push(id);
+        }
+        continue_if(payload.goes_on())
+    });
+    let consumers = group.all_consumers(view);
     payload.length(consumers.len());
     for (name, consumer) in consumers {
         payload.text(&name).raw(&consumer.seen_ms.to_le_bytes());
@@ -173,7 +152,7 @@ fn dump_group(
         }
     }
     if kind >= KIND_8_8 {
-        let ids = released(view, stream, group);
+        let ids = released(view, group);
         payload.length(ids.len());
         for id in ids {
             payload.raw(&id.to_bytes());
@@ -538,8 +517,8 @@ impl SavedGroup {
         };
         for consumer in self.consumers {
             let name = consumer.name;
-            group.add_consumer(&*call.txn, stream, &name, consumer.seen_ms);
-            if let Some(new) = group.consumer(&*call.txn, stream, &name) {
+            group.add_consumer(&*call.txn, &name, consumer.seen_ms);
+            if let Some(new) = group.consumer(&*call.txn, &name) {
                 new.active_ms = consumer.active_ms;
             }
             for (id, delivered_ms, deliveries) in consumer.pending {
@@ -548,13 +527,13 @@ impl SavedGroup {
                     deliveries,
                     owner: PendingOwner::Consumer(name.clone()),
                 };
-                group.give(call, stream, id, None, &now);
+                group.give(call, id, None, &now);
             }
         }
         for (id, deliveries) in self.released {
-            group.release(call, stream, id, None, deliveries);
+            group.release(call, id, None, deliveries);
         }
-        group.save(call, stream);
+        group.save(call);
         Ok(())
     }
 }

@@ -33,7 +33,7 @@ use crate::reply;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 /// Sub-keys behind a group's number.
 const CONSUMERS: u8 = 0x01;
@@ -62,6 +62,10 @@ pub(super) fn after(mark: &[u8]) -> Option<Bytes> {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct ConsumerGroup {
     pub name: Bytes,
+    /// The record key of its stream.
+    pub stream_key: Bytes,
+    /// The version in the sub-keys of its stream.
+    version: u64,
     pub number: u64,
     pub consumers: u64,
     /// Number of pending entries.
@@ -122,16 +126,16 @@ pub(super) enum PendingOwner {
 type PendingVisitor<'a> = &'a mut dyn FnMut(StreamId, PendingEntry) -> ControlFlow<()>;
 
 /// Reads numbers and ids one after another.
-struct FieldReader<'r>(&'r [u8]);
+pub(super) struct FieldReader<'r>(pub &'r [u8]);
 
 impl FieldReader<'_> {
-    fn number(&mut self) -> Option<u64> {
+    pub fn number(&mut self) -> Option<u64> {
         let (number, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(u64::from_be_bytes(*number))
     }
 
-    fn id(&mut self) -> Option<StreamId> {
+    pub fn id(&mut self) -> Option<StreamId> {
         let (id, rest) = self.0.split_first_chunk::<ID_BYTES>()?;
         self.0 = rest;
         Some(StreamId::of_bytes(*id))
@@ -215,10 +219,12 @@ impl PendingEntry {
 }
 
 impl ConsumerGroup {
-    fn parse(name: Bytes, record: &[u8]) -> Option<ConsumerGroup> {
+    fn parse(of: &RedisStream, name: Bytes, record: &[u8]) -> Option<ConsumerGroup> {
         let mut fields = FieldReader(record);
         Some(ConsumerGroup {
             name,
+            stream_key: of.key.clone(),
+            version: of.version,
             number: fields.number()?,
             consumers: fields.number()?,
             pending: fields.number()?,
@@ -261,6 +267,8 @@ impl ConsumerGroup {
         call.txn.put(mark, Bytes::new());
         ConsumerGroup {
             name,
+            stream_key: stream.key.clone(),
+            version: stream.version,
             number,
             read,
             last,
@@ -268,47 +276,45 @@ impl ConsumerGroup {
         }
     }
 
+    /// A sub-key of its stream.
+    fn sub_key(&self, space: u8, tail: &[u8]) -> Vec<u8> {
+        let mut key = keys::version_prefix(&self.stream_key, self.version);
+        key.push(space);
+        key.extend_from_slice(tail);
+        key
+    }
+
     /// A key behind the group's number.
-    fn key(&self, stream: &RedisStream, space: u8, parts: &[&[u8]]) -> Vec<u8> {
-        let mut key = stream.sub_key(keys::GROUP, &[&self.number.to_be_bytes(), &[space]]);
+    fn key(&self, space: u8, parts: &[&[u8]]) -> Vec<u8> {
+        let mut key = self.sub_key(keys::GROUP, &self.number.to_be_bytes());
+        key.push(space);
         parts.iter().for_each(|part| key.extend_from_slice(part));
         key
     }
 
-    fn pending_key(&self, stream: &RedisStream, id: StreamId) -> Vec<u8> {
-        self.key(stream, PENDING, &[&id.to_bytes()])
+    fn pending_key(&self, id: StreamId) -> Vec<u8> {
+        self.key(PENDING, &[&id.to_bytes()])
     }
 
-    fn owned_key(&self, stream: &RedisStream, consumer: &[u8], id: StreamId) -> Vec<u8> {
+    fn owned_key(&self, consumer: &[u8], id: StreamId) -> Vec<u8> {
         let length = (consumer.len() as u32).to_be_bytes();
-        self.key(stream, OWNED, &[&length, consumer, &id.to_bytes()])
+        self.key(OWNED, &[&length, consumer, &id.to_bytes()])
     }
 
     // ---- Consumers
 
     /// A consumer that exists.
-    pub fn consumer(
-        &mut self,
-        view: &dyn View,
-        stream: &RedisStream,
-        name: &Bytes,
-    ) -> Option<&mut Consumer> {
+    pub fn consumer(&mut self, view: &dyn View, name: &Bytes) -> Option<&mut Consumer> {
         if !self.opened.contains_key(name) {
-            let record = view.get(&self.key(stream, CONSUMERS, &[name]))?;
+            let record = view.get(&self.key(CONSUMERS, &[name]))?;
             self.opened.insert(name.clone(), Consumer::parse(&record)?);
         }
         self.opened.get_mut(name)
     }
 
     /// Adds a consumer if there is none of this name; returns whether it is new.
-    pub fn add_consumer(
-        &mut self,
-        view: &dyn View,
-        stream: &RedisStream,
-        name: &Bytes,
-        now_ms: u64,
-    ) -> bool {
-        if self.consumer(view, stream, name).is_some() {
+    pub fn add_consumer(&mut self, view: &dyn View, name: &Bytes, now_ms: u64) -> bool {
+        if self.consumer(view, name).is_some() {
             return false;
         }
         let new = Consumer {
@@ -321,11 +327,9 @@ impl ConsumerGroup {
     }
 
     /// All consumers in the order of their names, as they are stored.
-    pub fn all_consumers(&self, view: &dyn View, stream: &RedisStream) -> Vec<(Bytes, Consumer)> {
-        let (start, end) = (
-            self.key(stream, CONSUMERS, &[]),
-            self.key(stream, PENDING, &[]),
-        );
+    pub fn all_consumers(&self, view: &dyn View) -> Vec<(Bytes, Consumer)> {
+        let start = self.key(CONSUMERS, &[]);
+        let end = self.key(PENDING, &[]);
         let mut all = Vec::new();
         view.scan(&start, &end, &mut |key, record| {
             let name = Bytes::copy_from_slice(&key[start.len()..]);
@@ -337,14 +341,9 @@ impl ConsumerGroup {
 
     // ---- Pending entries
 
-    pub fn pending_at(
-        &self,
-        view: &dyn View,
-        stream: &RedisStream,
-        id: StreamId,
-    ) -> Option<PendingEntry> {
+    pub fn pending_at(&self, view: &dyn View, id: StreamId) -> Option<PendingEntry> {
         let may_be = self.pending > 0 && (self.first..=self.top).contains(&id);
-        let record = may_be.then(|| view.get(&self.pending_key(stream, id)));
+        let record = may_be.then(|| view.get(&self.pending_key(id)));
         PendingEntry::parse(&record.flatten()?)
     }
 
@@ -352,17 +351,15 @@ impl ConsumerGroup {
     pub fn pending_from(
         &self,
         view: &dyn View,
-        stream: &RedisStream,
-        from: StreamId,
-        to: StreamId,
+        ids: RangeInclusive<StreamId>,
         reverse: bool,
         visit: PendingVisitor<'_>,
     ) {
-        let (from, to) = (from.max(self.first), to.min(self.top));
+        let (from, to) = (self.first.max(*ids.start()), self.top.min(*ids.end()));
         if self.pending == 0 || from > to {
             return;
         }
-        let (start, mut end) = (self.pending_key(stream, from), self.pending_key(stream, to));
+        let (start, mut end) = (self.pending_key(from), self.pending_key(to));
         end.push(0);
         let mut left = self.pending;
         let visit = &mut |key: &[u8], record: &[u8]| {
@@ -380,25 +377,20 @@ impl ConsumerGroup {
     pub fn owned_from(
         &mut self,
         view: &dyn View,
-        stream: &RedisStream,
         name: &Bytes,
-        from: StreamId,
-        to: StreamId,
+        ids: RangeInclusive<StreamId>,
         most: u64,
     ) -> Vec<StreamId> {
-        let Some(consumer) = self.consumer(view, stream, name).cloned() else {
+        let Some(consumer) = self.consumer(view, name).cloned() else {
             return Vec::new();
         };
-        let from = from.max(consumer.first);
+        let (from, to) = (consumer.first.max(*ids.start()), *ids.end());
         let most = most.min(consumer.pending);
         let mut ids = Vec::new();
         if most == 0 || from > to {
             return ids;
         }
-        let (start, mut end) = (
-            self.owned_key(stream, name, from),
-            self.owned_key(stream, name, to),
-        );
+        let (start, mut end) = (self.owned_key(name, from), self.owned_key(name, to));
         end.push(0);
         view.scan(&start, &end, &mut |key, _| {
             ids.extend(StreamId::at_end(key));
@@ -411,14 +403,13 @@ impl ConsumerGroup {
     pub fn give(
         &mut self,
         call: &mut CommandCall<'_, '_>,
-        stream: &RedisStream,
         id: StreamId,
         before: Option<&PendingEntry>,
         now: &PendingEntry,
     ) {
         let moves = before.is_none_or(|before| before.owner != now.owner);
         if let Some(before) = before.filter(|_| moves) {
-            self.disown(call, stream, id, &before.owner);
+            self.disown(call, id, &before.owner);
         }
         if before.is_none() {
             let is_first = self.pending == 0 || id < self.first;
@@ -434,8 +425,8 @@ impl ConsumerGroup {
             _ if !moves => {}
             PendingOwner::Released { .. } => self.released += 1,
             PendingOwner::Consumer(name) => {
-                call.txn.put(self.owned_key(stream, name, id), Bytes::new());
-                if let Some(consumer) = self.consumer(&*call.txn, stream, name) {
+                call.txn.put(self.owned_key(name, id), Bytes::new());
+                if let Some(consumer) = self.consumer(&*call.txn, name) {
                     if consumer.pending == 0 || id < consumer.first {
                         consumer.first = id;
                     }
@@ -443,14 +434,13 @@ impl ConsumerGroup {
                 }
             }
         }
-        call.txn.put(self.pending_key(stream, id), now.record());
+        call.txn.put(self.pending_key(id), now.record());
     }
 
     /// Makes an entry the last of the released ones. `before` is as for [`give`](Self::give).
     pub fn release(
         &mut self,
         call: &mut CommandCall<'_, '_>,
-        stream: &RedisStream,
         id: StreamId,
         before: Option<&PendingEntry>,
         deliveries: u64,
@@ -462,90 +452,58 @@ impl ConsumerGroup {
             deliveries,
             owner: PendingOwner::Released { place },
         };
-        self.give(call, stream, id, before, &now);
+        self.give(call, id, before, &now);
     }
 
     /// Removes a pending entry.
-    pub fn take(
-        &mut self,
-        call: &mut CommandCall<'_, '_>,
-        stream: &RedisStream,
-        id: StreamId,
-        before: &PendingEntry,
-    ) {
-        self.disown(call, stream, id, &before.owner);
-        call.txn.delete(self.pending_key(stream, id));
+    pub fn take(&mut self, call: &mut CommandCall<'_, '_>, id: StreamId, before: &PendingEntry) {
+        self.disown(call, id, &before.owner);
+        call.txn.delete(self.pending_key(id));
         self.pending -= 1;
         self.is_first_gone |= id == self.first;
     }
 
-    fn disown(
-        &mut self,
-        call: &mut CommandCall<'_, '_>,
-        stream: &RedisStream,
-        id: StreamId,
-        owner: &PendingOwner,
-    ) {
+    fn disown(&mut self, call: &mut CommandCall<'_, '_>, id: StreamId, owner: &PendingOwner) {
         let PendingOwner::Consumer(consumer) = owner else {
             self.released -= 1;
             return;
         };
-        call.txn.delete(self.owned_key(stream, consumer, id));
-        if let Some(consumer) = self.consumer(&*call.txn, stream, consumer) {
+        call.txn.delete(self.owned_key(consumer, id));
+        if let Some(consumer) = self.consumer(&*call.txn, consumer) {
             consumer.pending -= 1;
             consumer.is_first_gone |= id == consumer.first;
         }
     }
 
     /// Removes a consumer with its pending entries; returns their number.
-    fn remove_consumer(
-        &mut self,
-        call: &mut CommandCall<'_, '_>,
-        stream: &RedisStream,
-        name: &Bytes,
-    ) -> u64 {
-        let ids = self.owned_from(
-            &*call.txn,
-            stream,
-            name,
-            StreamId::ZERO,
-            StreamId::MAX,
-            u64::MAX,
-        );
+    fn remove_consumer(&mut self, call: &mut CommandCall<'_, '_>, name: &Bytes) -> u64 {
+        let ids = self.owned_from(&*call.txn, name, StreamId::ALL, u64::MAX);
         for id in &ids {
-            call.txn.delete(self.owned_key(stream, name, *id));
-            call.txn.delete(self.pending_key(stream, *id));
+            call.txn.delete(self.owned_key(name, *id));
+            call.txn.delete(self.pending_key(*id));
         }
         self.pending -= ids.len() as u64;
         self.is_first_gone |= ids.first() == Some(&self.first);
-        if self.consumer(&*call.txn, stream, name).is_some() {
-            call.txn.delete(self.key(stream, CONSUMERS, &[name]));
+        if self.consumer(&*call.txn, name).is_some() {
+            call.txn.delete(self.key(CONSUMERS, &[name]));
             self.opened.remove(name);
             self.consumers -= 1;
             let event = "xgroup-delconsumer";
-            call.notify_key(EventClasses::STREAM, event, &stream.key);
+            call.notify_key(EventClasses::STREAM, event, &self.stream_key);
         }
         ids.len() as u64
     }
 
     /// Writes the group, and the consumers that the command has used.
-    pub fn save(&mut self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) {
+    pub fn save(&mut self, call: &mut CommandCall<'_, '_>) {
         if self.pending == 0 {
             (self.first, self.top) = (StreamId::ZERO, StreamId::ZERO);
         } else if self.is_first_gone {
             let mut first = self.first;
-            let view = &*call.txn;
-            self.pending_from(
-                view,
-                stream,
-                self.first,
-                StreamId::MAX,
-                false,
-                &mut |id, _| {
-                    first = id;
-                    ControlFlow::Break(())
-                },
-            );
+            self.pending_from(&*call.txn, StreamId::ALL, false, &mut |id, _| {
+                first = id;
+                ControlFlow::Break(())
+            });
             self.first = first;
         }
         let names: Vec<Bytes> = self.opened.keys().cloned().collect();
@@ -553,18 +511,17 @@ impl ConsumerGroup {
             let consumer = &self.opened[&name];
             let (mut first, is_gone) = (consumer.first, consumer.is_first_gone);
             if is_gone || consumer.pending == 0 {
-                let next =
-                    self.owned_from(&*call.txn, stream, &name, StreamId::ZERO, StreamId::MAX, 1);
+                let next = self.owned_from(&*call.txn, &name, StreamId::ALL, 1);
                 first = next.first().copied().unwrap_or(StreamId::ZERO);
             }
-            let key = self.key(stream, CONSUMERS, &[&name]);
+            let key = self.key(CONSUMERS, &[&name]);
             if let Some(consumer) = self.opened.get_mut(&name) {
                 consumer.first = first;
                 call.txn.put(key, consumer.record());
             }
         }
         call.txn
-            .put(stream.sub_key(keys::GROUPS, &[&self.name]), self.record());
+            .put(self.sub_key(keys::GROUPS, &self.name), self.record());
     }
 }
 
@@ -572,19 +529,17 @@ impl RedisStream {
     /// The consumer group of this name.
     pub(super) fn group(&self, view: &dyn View, name: &Bytes) -> Option<ConsumerGroup> {
         let record = view.get(&self.sub_key(keys::GROUPS, &[name]))?;
-        ConsumerGroup::parse(name.clone(), &record)
+        ConsumerGroup::parse(self, name.clone(), &record)
     }
 
     /// All groups in the order of their names.
     pub(super) fn all_groups(&self, view: &dyn View) -> Vec<ConsumerGroup> {
-        let (start, end) = (
-            self.sub_key(keys::GROUPS, &[]),
-            self.sub_key(keys::GROUP, &[]),
-        );
+        let start = self.sub_key(keys::GROUPS, &[]);
+        let end = self.sub_key(keys::GROUP, &[]);
         let mut all = Vec::new();
         view.scan(&start, &end, &mut |key, record| {
             let name = Bytes::copy_from_slice(&key[start.len()..]);
-            all.extend(ConsumerGroup::parse(name, record));
+            all.extend(ConsumerGroup::parse(self, name, record));
             ControlFlow::Continue(())
         });
         all
@@ -726,7 +681,7 @@ fn create(
     }
     let (name, number) = (call.args[3].clone(), call.fresh_version());
     let mut group = ConsumerGroup::begin(call, &stream, name, number, last, read);
-    group.save(call, &stream);
+    group.save(call);
     stream.groups += 1;
     call.save_stream(&stream);
     call.notify(EventClasses::STREAM, "xgroup-create", 2);
@@ -757,7 +712,7 @@ fn change(
         }
         XgroupSubcommand::CreateConsumer => {
             let now_ms = call.context.now_ms;
-            let new = group.add_consumer(&*call.txn, &stream, &call.args[4], now_ms);
+            let new = group.add_consumer(&*call.txn, &call.args[4], now_ms);
             if !new {
                 return Ok(reply::int(0));
             }
@@ -765,11 +720,11 @@ fn change(
             reply::int(1)
         }
         XgroupSubcommand::DeleteConsumer => {
-            let removed = group.remove_consumer(call, &stream, &call.args[4]);
+            let removed = group.remove_consumer(call, &call.args[4]);
             reply::int(removed as i64)
         }
     };
-    group.save(call, &stream);
+    group.save(call);
     if action == XgroupSubcommand::SetId {
         // Whoever waits for entries may get some now.
         call.save_stream(&stream);

@@ -2,6 +2,7 @@
 
 use crate::error::CommandError;
 use std::fmt;
+use std::ops::RangeInclusive;
 
 /// The id of an entry. Ids order by time, then by sequence number.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -27,42 +28,36 @@ impl StreamId {
         seq: u64::MAX,
     };
 
+    /// All ids.
+    pub const ALL: RangeInclusive<StreamId> = StreamId::ZERO..=StreamId::MAX;
+
     /// The id after this one; `None` after the last.
     pub fn next(self) -> Option<StreamId> {
-        let StreamId { ms, seq } = self;
-        match seq.checked_add(1) {
-            Some(seq) => Some(StreamId { ms, seq }),
-            None => Some(StreamId {
-                ms: ms.checked_add(1)?,
-                seq: 0,
-            }),
-        }
+        self.to_number().checked_add(1).map(StreamId::of_number)
     }
 
     /// The id before this one; `None` before the first.
     pub fn previous(self) -> Option<StreamId> {
-        let StreamId { ms, seq } = self;
-        match seq.checked_sub(1) {
-            Some(seq) => Some(StreamId { ms, seq }),
-            None => Some(StreamId {
-                ms: ms.checked_sub(1)?,
-                seq: u64::MAX,
-            }),
-        }
+        self.to_number().checked_sub(1).map(StreamId::of_number)
+    }
+
+    fn to_number(self) -> u128 {
+        (u128::from(self.ms) << 64) | u128::from(self.seq)
+    }
+
+    fn of_number(number: u128) -> StreamId {
+        let (ms, seq) = ((number >> 64) as u64, number as u64);
+        StreamId { ms, seq }
     }
 
     /// Bytes that sort as ids do.
     pub fn to_bytes(self) -> [u8; ID_BYTES] {
-        ((u128::from(self.ms) << 64) | u128::from(self.seq)).to_be_bytes()
+        self.to_number().to_be_bytes()
     }
 
     /// The id of these [bytes](Self::to_bytes).
     pub fn of_bytes(bytes: [u8; ID_BYTES]) -> StreamId {
-        let number = u128::from_be_bytes(bytes);
-        StreamId {
-            ms: (number >> 64) as u64,
-            seq: number as u64,
-        }
+        StreamId::of_number(u128::from_be_bytes(bytes))
     }
 
     /// The id at the end of a record's key; `None` if the key is shorter.

@@ -111,16 +111,10 @@ fn summary(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
         if stream.length == 0 {
             reply.nil();
         }
-        stream.entries(
-            &*call.txn,
-            StreamId::ZERO,
-            StreamId::MAX,
-            reverse,
-            &mut |id, record| {
-                reply_entry(&mut reply, id, record);
-                ControlFlow::Break(())
-            },
-        );
+        stream.entries(&*call.txn, StreamId::ALL, reverse, &mut |id, record| {
+            reply_entry(&mut reply, id, record);
+            ControlFlow::Break(())
+        });
     }
     Ok(reply.finish())
 }
@@ -141,7 +135,7 @@ fn groups(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
 fn consumers(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult {
     let group = stream.group(&*call.txn, &call.args[3]);
     let group = group.ok_or_else(|| no_such_group(call))?;
-    let consumers = group.all_consumers(&*call.txn, stream);
+    let consumers = group.all_consumers(&*call.txn);
     let now_ms = call.context.now_ms;
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(consumers.len());
@@ -162,7 +156,7 @@ fn everything(call: &CommandCall<'_, '_>, stream: &RedisStream, limit: u64) -> C
     let mut reply = ReplyWriter::new(call.protocol);
     begin(&mut reply, call, stream, 9);
     let mut entries = FoundEntries::new(call);
-    entries.take(stream, view, StreamId::ZERO, StreamId::MAX, false, limit);
+    entries.take(stream, view, StreamId::ALL, false, limit);
     reply.bulk(b"entries").raw(&entries.finish());
     let groups = stream.all_groups(view);
     reply.bulk(b"groups").array(groups.len());
@@ -177,17 +171,10 @@ fn everything(call: &CommandCall<'_, '_>, stream: &RedisStream, limit: u64) -> C
             reply.bulk(b"nacked-count").int(group.released as i64);
         }
         let mut pending = Vec::new();
-        group.pending_from(
-            view,
-            stream,
-            StreamId::ZERO,
-            StreamId::MAX,
-            false,
-            &mut |id, entry| {
-                pending.push((id, entry));
-                super::continue_if((pending.len() as u64) < limit)
-            },
-        );
+        group.pending_from(view, StreamId::ALL, false, &mut |id, entry| {
+            pending.push((id, entry));
+            super::continue_if((pending.len() as u64) < limit)
+        });
         reply.bulk(b"pending").array(pending.len());
         for (id, entry) in pending {
             reply
@@ -198,17 +185,10 @@ fn everything(call: &CommandCall<'_, '_>, stream: &RedisStream, limit: u64) -> C
                 .int(entry.delivered_ms as i64)
                 .int(entry.deliveries as i64);
         }
-        let consumers = group.all_consumers(view, stream);
+        let consumers = group.all_consumers(view);
         reply.bulk(b"consumers").array(consumers.len());
         for (name, consumer) in consumers {
-            push_consumer(
-                &mut reply,
-                view,
-                stream,
-                &mut group,
-                (&name, &consumer),
-                limit,
-            );
+            push_consumer(&mut reply, view, &mut group, (&name, &consumer), limit);
         }
     }
     Ok(reply.finish())
@@ -224,7 +204,6 @@ fn push_progress(reply: &mut ReplyWriter, stream: &RedisStream, group: &Consumer
 fn push_consumer(
     reply: &mut ReplyWriter,
     view: &dyn View,
-    stream: &RedisStream,
     group: &mut ConsumerGroup,
     (name, consumer): (&Bytes, &Consumer),
     limit: u64,
@@ -234,10 +213,10 @@ fn push_consumer(
     let active = consumer.active_ms.map_or(-1, |ms| ms as i64);
     reply.bulk(b"active-time").int(active);
     reply.bulk(b"pel-count").int(consumer.pending as i64);
-    let ids = group.owned_from(view, stream, name, StreamId::ZERO, StreamId::MAX, limit);
+    let ids = group.owned_from(view, name, StreamId::ALL, limit);
     reply.bulk(b"pending").array(ids.len());
     for id in ids {
-        let pending = group.pending_at(view, stream, id);
+        let pending = group.pending_at(view, id);
         let (delivered_ms, deliveries) = pending.map_or((0, 0), |p| (p.delivered_ms, p.deliveries));
         reply.array(3).bulk(id.to_string().as_bytes());
         reply.int(delivered_ms as i64).int(deliveries as i64);

@@ -63,7 +63,7 @@ use producers::IdempotenceState;
 use rangekv_model::eval::{View, Visitor};
 use rangekv_proto::varint;
 pub use read::reply_streams;
-use std::ops::{ControlFlow, Range};
+use std::ops::{ControlFlow, Range, RangeInclusive};
 
 /// Called with the id of an entry and its record, until it breaks.
 type EntryVisitor<'a> = &'a mut dyn FnMut(StreamId, &[u8]) -> ControlFlow<()>;
@@ -124,25 +124,18 @@ impl RedisStream {
         if value.kind != ValueKind::Stream {
             return None;
         }
-        let (numbers, ids) = value.payload().split_at_checked(4 * 8)?;
-        let (ids, rest) = ids.split_at_checked(3 * id::ID_BYTES)?;
-        let number = |at: usize| {
-            numbers[8 * at..]
-                .first_chunk()
-                .map(|n| u64::from_be_bytes(*n))
-        };
-        let id = |at: usize| StreamId::at_end(&ids[..(at + 1) * id::ID_BYTES]);
+        let mut fields = group::FieldReader(value.payload());
         Some(RedisStream {
             key: key.clone(),
             expires_at_ms: value.expires_at_ms,
-            version: number(0)?,
-            length: number(1)?,
-            added: number(2)?,
-            groups: number(3)?,
-            last: id(0)?,
-            max_deleted: id(1)?,
-            first: id(2)?,
-            idempotence: IdempotenceState::parse(rest)?,
+            version: fields.number()?,
+            length: fields.number()?,
+            added: fields.number()?,
+            groups: fields.number()?,
+            last: fields.id()?,
+            max_deleted: fields.id()?,
+            first: fields.id()?,
+            idempotence: IdempotenceState::parse(fields.0)?,
         })
     }
 
@@ -187,12 +180,11 @@ impl RedisStream {
     fn entries(
         &self,
         view: &dyn View,
-        from: StreamId,
-        to: StreamId,
+        ids: RangeInclusive<StreamId>,
         reverse: bool,
         visit: EntryVisitor<'_>,
     ) {
-        let (from, to) = (from.max(self.first), to.min(self.last));
+        let (from, to) = (self.first.max(*ids.start()), self.last.min(*ids.end()));
         if self.length == 0 || from > to {
             return;
         }
@@ -208,12 +200,12 @@ impl RedisStream {
     /// The id of the first entry from `from` on; in reverse, of the last entry up to there.
     fn nearest(&self, view: &dyn View, from: StreamId, reverse: bool) -> Option<StreamId> {
         let mut found = None;
-        let (start, end) = if reverse {
-            (StreamId::ZERO, from)
+        let ids = if reverse {
+            StreamId::ZERO..=from
         } else {
-            (from, StreamId::MAX)
+            from..=StreamId::MAX
         };
-        self.entries(view, start, end, reverse, &mut |id, _| {
+        self.entries(view, ids, reverse, &mut |id, _| {
             found = Some(id);
             ControlFlow::Break(())
         });
@@ -231,18 +223,12 @@ impl RedisStream {
     pub fn records(&self, view: &dyn View, visit: Visitor<'_>) {
         let prefix = self.prefix();
         let mut goes_on = true;
-        self.entries(
-            view,
-            StreamId::ZERO,
-            StreamId::MAX,
-            false,
-            &mut |id, record| {
-                let sub_key = [&[keys::ENTRIES], &id.to_bytes()[..]].concat();
-                let flow = visit(&sub_key, record);
-                goes_on = flow.is_continue();
-                flow
-            },
-        );
+        self.entries(view, StreamId::ALL, false, &mut |id, record| {
+            let sub_key = [&[keys::ENTRIES], &id.to_bytes()[..]].concat();
+            let flow = visit(&sub_key, record);
+            goes_on = flow.is_continue();
+            flow
+        });
         let (start, end) = (self.sub_key(keys::GROUPS, &[]), self.after());
         let mut live = Vec::new();
         if !goes_on {

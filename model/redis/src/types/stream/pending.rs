@@ -52,11 +52,9 @@ pub(crate) fn xpending(call: &mut CommandCall<'_, '_>) -> CommandResult {
         at = 5;
     }
     let limit = u64::try_from(integer(&call.args[at + 2])?).unwrap_or(0);
-    let (from, to) = (
-        StreamId::parse_start(&call.args[at])?,
-        StreamId::parse_end(&call.args[at + 1])?,
-    );
-    let (stream, mut group) = open(call)?;
+    let from = StreamId::parse_start(&call.args[at])?;
+    let to = StreamId::parse_end(&call.args[at + 1])?;
+    let (_, mut group) = open(call)?;
     let (view, now_ms) = (&*call.txn, call.context.now_ms);
     // A released entry has no idle time, and passes any `IDLE`.
     let idle_of = |pending: &PendingEntry| match pending.owner {
@@ -66,7 +64,7 @@ pub(crate) fn xpending(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut found = Vec::new();
     match call.args.get(at + 3) {
         _ if limit == 0 => {}
-        None => group.pending_from(view, &stream, from, to, false, &mut |id, pending| {
+        None => group.pending_from(view, from..=to, false, &mut |id, pending| {
             if pending.place().is_some() || idle_of(&pending) >= idle_ms {
                 found.push((id, pending));
             }
@@ -74,8 +72,8 @@ pub(crate) fn xpending(call: &mut CommandCall<'_, '_>) -> CommandResult {
         }),
         Some(consumer) => {
             let most = if idle_ms > 0 { u64::MAX } else { limit };
-            for id in group.owned_from(view, &stream, consumer, from, to, most) {
-                let pending = group.pending_at(view, &stream, id);
+            for id in group.owned_from(view, consumer, from..=to, most) {
+                let pending = group.pending_at(view, id);
                 let idle = pending.filter(|pending| idle_of(pending) >= idle_ms);
                 found.extend(idle.map(|pending| (id, pending)));
                 if found.len() as u64 == limit {
@@ -96,7 +94,7 @@ pub(crate) fn xpending(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `XPENDING key group`: how many entries are pending, the first and last of them, and how many each consumer has.
 fn summary(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let (stream, group) = open(call)?;
+    let (_, group) = open(call)?;
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(4).int(group.pending as i64);
     if group.pending == 0 {
@@ -105,21 +103,14 @@ fn summary(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     let mut last = group.first;
     let from_end = group.pending > FEW;
-    group.pending_from(
-        &*call.txn,
-        &stream,
-        StreamId::ZERO,
-        StreamId::MAX,
-        from_end,
-        &mut |id, _| {
-            last = id;
-            continue_if(!from_end)
-        },
-    );
+    group.pending_from(&*call.txn, StreamId::ALL, from_end, &mut |id, _| {
+        last = id;
+        continue_if(!from_end)
+    });
     for id in [group.first, last] {
         reply.bulk(id.to_string().as_bytes());
     }
-    let consumers = group.all_consumers(&*call.txn, &stream).into_iter();
+    let consumers = group.all_consumers(&*call.txn).into_iter();
     let owners: Vec<_> = consumers
         .filter(|(_, consumer)| consumer.pending > 0)
         .collect();
@@ -159,7 +150,19 @@ enum ClaimOutcome {
     Deleted,
 }
 
-impl ClaimOptions<'_> {
+impl<'a> ClaimOptions<'a> {
+    fn new(consumer: &'a Bytes, idle_ms: u64, now_ms: u64) -> Self {
+        ClaimOptions {
+            consumer,
+            idle_ms,
+            delivered_ms: now_ms,
+            deliveries: None,
+            just_ids: false,
+            force: false,
+            keeps_deleted: false,
+        }
+    }
+
     /// Claims one entry and adds it to the reply.
     fn take(
         &self,
@@ -169,7 +172,7 @@ impl ClaimOptions<'_> {
         id: StreamId,
         found: &mut FoundEntries,
     ) -> ClaimOutcome {
-        let before = group.pending_at(&*call.txn, stream, id);
+        let before = group.pending_at(&*call.txn, id);
         if before.is_none() && !self.force {
             return ClaimOutcome::No;
         }
@@ -178,7 +181,7 @@ impl ClaimOptions<'_> {
             let Some(before) = before else {
                 return ClaimOutcome::No;
             };
-            group.take(call, stream, id, &before);
+            group.take(call, id, &before);
             return ClaimOutcome::Deleted;
         };
         let now_ms = call.context.now_ms;
@@ -197,8 +200,8 @@ impl ClaimOptions<'_> {
                 .unwrap_or(so_far.saturating_add(more).min(DELIVERIES_MAX)),
             owner: PendingOwner::Consumer(self.consumer.clone()),
         };
-        group.give(call, stream, id, before.as_ref(), &now);
-        if let Some(consumer) = group.consumer(&*call.txn, stream, self.consumer) {
+        group.give(call, id, before.as_ref(), &now);
+        if let Some(consumer) = group.consumer(&*call.txn, self.consumer) {
             consumer.active_ms = Some(now_ms);
         }
         if self.just_ids {
@@ -220,15 +223,8 @@ fn min_idle_ms(call: &CommandCall<'_, '_>, error: &'static str) -> Result<u64, C
 pub(crate) fn xclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (stream, mut group) = open(call)?;
     let now_ms = call.context.now_ms;
-    let mut claim = ClaimOptions {
-        consumer: &call.args[3],
-        idle_ms: min_idle_ms(call, "ERR Invalid min-idle-time argument for XCLAIM")?,
-        delivered_ms: now_ms,
-        deliveries: None,
-        just_ids: false,
-        force: false,
-        keeps_deleted: false,
-    };
+    let idle_ms = min_idle_ms(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
+    let mut claim = ClaimOptions::new(&call.args[3], idle_ms, now_ms);
     let ids = call.args[5..]
         .iter()
         .map_while(|text| StreamId::parse(text, 0).ok());
@@ -237,54 +233,39 @@ pub(crate) fn xclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut options = call.args[5 + ids.len()..].iter();
     while let Some(option) = options.next() {
         let name = option.to_ascii_lowercase();
-        let value = options.as_slice().first();
-        let number = |wrong| {
-            let number = value.and_then(|value| parse_int(value));
-            number.ok_or(CommandError::Of(wrong))
-        };
-        match (&name[..], value) {
-            (b"force", _) => {
-                claim.force = true;
-                continue;
-            }
-            (b"justid", _) => {
-                claim.just_ids = true;
-                continue;
-            }
-            (KEEP_DELETED, _) if call.is_imported() => {
-                claim.keeps_deleted = true;
-                continue;
-            }
-            (b"idle", Some(_)) => {
+        let is_last = options.len() == 0;
+        let mut value = || options.next().expect("it is not the last argument");
+        let mut number = |wrong| parse_int(value()).ok_or(CommandError::Of(wrong));
+        match &name[..] {
+            b"force" => claim.force = true,
+            b"justid" => claim.just_ids = true,
+            KEEP_DELETED if call.is_imported() => claim.keeps_deleted = true,
+            b"idle" if !is_last => {
                 let idle = number("ERR Invalid IDLE option argument for XCLAIM")?;
                 claim.delivered_ms = time_within((now_ms as i64).saturating_sub(idle), now_ms);
             }
-            (b"time", Some(_)) => {
+            b"time" if !is_last => {
                 let time = number("ERR Invalid TIME option argument for XCLAIM")?;
                 claim.delivered_ms = time_within(time, now_ms);
             }
-            (b"retrycount", Some(_)) => {
+            b"retrycount" if !is_last => {
                 let count = number("ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
                 claim.deliveries = u64::try_from(count).ok();
             }
-            (b"lastid", Some(id)) => last = StreamId::parse(id, 0)?,
-            _ => {
-                let option = printable(option);
-                return Err(CommandError::UnknownOption("XCLAIM", option));
-            }
+            b"lastid" if !is_last => last = StreamId::parse(value(), 0)?,
+            _ => return Err(CommandError::UnknownOption("XCLAIM", printable(option))),
         }
-        options.next();
     }
     let mut is_changed = last > group.last;
     group.last = group.last.max(last);
-    is_changed |= see(call, &stream, &mut group, claim.consumer);
+    is_changed |= see(call, &mut group, claim.consumer);
     let mut found = FoundEntries::new(call);
     for id in ids {
         let claimed = claim.take(call, &stream, &mut group, id, &mut found);
         is_changed |= !matches!(claimed, ClaimOutcome::No);
     }
     if is_changed {
-        group.save(call, &stream);
+        group.save(call);
     }
     Ok(found.finish())
 }
@@ -315,21 +296,14 @@ pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
         count = number.ok_or(CommandError::Of("ERR COUNT must be > 0"))? as u64;
     }
     let (stream, mut group) = open(call)?;
-    let claim = ClaimOptions {
-        consumer: &call.args[3],
-        idle_ms,
-        delivered_ms: call.context.now_ms,
-        deliveries: None,
-        just_ids,
-        force: false,
-        keeps_deleted: false,
-    };
-    let mut is_changed = see(call, &stream, &mut group, claim.consumer);
+    let mut claim = ClaimOptions::new(&call.args[3], idle_ms, call.context.now_ms);
+    claim.just_ids = just_ids;
+    let mut is_changed = see(call, &mut group, claim.consumer);
     let (mut found, mut deleted) = (FoundEntries::new(call), Vec::new());
     let mut attempts = count.saturating_mul(ATTEMPTS);
     let mut next = Some(from);
     while let Some(from) = next.take_if(|_| count > 0 && attempts > 0) {
-        let page = first_pending(call, &stream, &group, from, count.min(attempts).min(PAGE));
+        let page = first_pending(call, &group, from, count.min(attempts).min(PAGE));
         attempts -= page.len() as u64;
         next = page.last().and_then(|last| last.next());
         for id in page {
@@ -342,9 +316,9 @@ pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
             is_changed = true;
         }
     }
-    let next = next.and_then(|from| first_pending(call, &stream, &group, from, 1).pop());
+    let next = next.and_then(|from| first_pending(call, &group, from, 1).pop());
     if is_changed {
-        group.save(call, &stream);
+        group.save(call);
     }
     let mut reply = ReplyWriter::new(call.protocol);
     let next = next.unwrap_or(StreamId::ZERO);
@@ -358,22 +332,14 @@ pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 fn first_pending(
     call: &CommandCall<'_, '_>,
-    stream: &RedisStream,
     group: &ConsumerGroup,
     from: StreamId,
     most: u64,
 ) -> Vec<StreamId> {
     let mut ids = Vec::new();
-    group.pending_from(
-        &*call.txn,
-        stream,
-        from,
-        StreamId::MAX,
-        false,
-        &mut |id, _| {
-            ids.push(id);
-            continue_if((ids.len() as u64) < most)
-        },
-    );
+    group.pending_from(&*call.txn, from..=StreamId::MAX, false, &mut |id, _| {
+        ids.push(id);
+        continue_if((ids.len() as u64) < most)
+    });
     ids
 }

@@ -9,7 +9,7 @@ use crate::number::{integer, parse_int};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 /// `XLEN key`.
 pub(crate) fn xlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
@@ -22,10 +22,8 @@ pub(crate) fn xlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `XRANGE key start end [COUNT count]`, and `XREVRANGE key end start [COUNT count]`.
 pub(crate) fn xrange(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandResult {
     let (from, to) = if reverse { (3, 2) } else { (2, 3) };
-    let (from, to) = (
-        StreamId::parse_start(&call.args[from])?,
-        StreamId::parse_end(&call.args[to])?,
-    );
+    let from = StreamId::parse_start(&call.args[from])?;
+    let to = StreamId::parse_end(&call.args[to])?;
     let mut limit = u64::MAX;
     for option in call.args[4..].chunks(2) {
         match option {
@@ -43,7 +41,7 @@ pub(crate) fn xrange(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandRe
         return Ok(reply::nil_array(call.protocol));
     }
     let mut found = FoundEntries::new(call);
-    found.take(&stream, &*call.txn, from, to, reverse, limit);
+    found.take(&stream, &*call.txn, from..=to, reverse, limit);
     Ok(found.finish())
 }
 
@@ -103,13 +101,12 @@ impl FoundEntries {
         &mut self,
         stream: &RedisStream,
         view: &dyn View,
-        from: StreamId,
-        to: StreamId,
+        ids: RangeInclusive<StreamId>,
         reverse: bool,
         limit: u64,
     ) {
         let mut left = limit;
-        stream.entries(view, from, to, reverse, &mut |id, record| {
+        stream.entries(view, ids, reverse, &mut |id, record| {
             self.push(id, record);
             left -= 1;
             continue_if(left > 0)
@@ -129,7 +126,7 @@ impl FoundEntries {
 }
 
 /// The arguments of `XREAD` and `XREADGROUP`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct XreadArgs<'a> {
     /// The most entries of each stream.
     pub limit: u64,
@@ -149,43 +146,37 @@ pub(super) struct XreadArgs<'a> {
 
 impl<'a> XreadArgs<'a> {
     pub fn parse(args: &'a [Bytes], name: &'static str) -> Result<XreadArgs<'a>, CommandError> {
-        let mut block_at = 0;
         let in_group = name == "xreadgroup";
-        let (mut limit, mut group, mut without_ack) = (u64::MAX, None, false);
-        let (mut waits_ms, mut claim_idle_ms) = (None, None);
+        let mut parsed = XreadArgs {
+            limit: u64::MAX,
+            ..XreadArgs::default()
+        };
         let mut at = 1;
         while let Some(option) = args.get(at) {
             let more = args.len() - at - 1;
             match &option.to_ascii_lowercase()[..] {
                 b"block" if more > 0 => {
-                    block_at = at;
-                    waits_ms = Some(block_ms(&args[at + 1])?);
+                    parsed.block_at = at;
+                    parsed.block_ms = Some(block_ms(&args[at + 1])?);
                     at += 1;
                 }
                 b"count" if more > 0 => {
-                    limit = limit_of(integer(&args[at + 1])?);
+                    parsed.limit = limit_of(integer(&args[at + 1])?);
                     at += 1;
                 }
                 b"streams" if more > 0 => {
                     if !more.is_multiple_of(2) {
                         return Err(CommandError::Unbalanced(name));
                     }
-                    if in_group && group.is_none() {
+                    if in_group && parsed.group.is_none() {
                         let error = "ERR Missing GROUP option for XREADGROUP";
                         return Err(CommandError::Of(error));
                     }
-                    return Ok(XreadArgs {
-                        limit,
-                        keys: at + 1..at + 1 + more / 2,
-                        group,
-                        without_ack,
-                        block_ms: waits_ms,
-                        block_at,
-                        claim_idle_ms,
-                    });
+                    parsed.keys = at + 1..at + 1 + more / 2;
+                    return Ok(parsed);
                 }
                 b"group" if more > 1 && in_group => {
-                    group = Some((&args[at + 1], &args[at + 2]));
+                    parsed.group = Some((&args[at + 1], &args[at + 2]));
                     at += 2;
                 }
                 b"group" if more > 1 => {
@@ -194,7 +185,7 @@ impl<'a> XreadArgs<'a> {
                     ))
                 }
                 b"claim" if more > 0 && in_group => {
-                    claim_idle_ms = Some(min_idle_ms(&args[at + 1])?);
+                    parsed.claim_idle_ms = Some(min_idle_ms(&args[at + 1])?);
                     at += 1;
                 }
                 b"claim" if more > 0 => {
@@ -202,7 +193,7 @@ impl<'a> XreadArgs<'a> {
                         "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
                     ))
                 }
-                b"noack" if in_group => without_ack = true,
+                b"noack" if in_group => parsed.without_ack = true,
                 b"noack" => {
                     return Err(CommandError::Of(
                         "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
@@ -275,8 +266,7 @@ pub(crate) fn xread(call: &mut CommandCall<'_, '_>) -> CommandResult {
             found.take(
                 &stream,
                 &*call.txn,
-                from,
-                StreamId::MAX,
+                from..=StreamId::MAX,
                 false,
                 reading.limit,
             );

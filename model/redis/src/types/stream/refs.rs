@@ -58,39 +58,33 @@ impl ReferencingGroups {
     }
 
     /// Whether a group has the entry pending, or has still to get it.
-    pub fn need(&self, view: &dyn View, stream: &RedisStream, id: StreamId) -> bool {
+    pub fn need(&self, view: &dyn View, id: StreamId) -> bool {
         let mut groups = self.all.iter();
-        groups.any(|group| id > group.last || group.pending_at(view, stream, id).is_some())
+        groups.any(|group| id > group.last || group.pending_at(view, id).is_some())
     }
 
     /// Removes the entry from all groups.
-    pub fn forget(&mut self, call: &mut CommandCall<'_, '_>, stream: &RedisStream, id: StreamId) {
+    pub fn forget(&mut self, call: &mut CommandCall<'_, '_>, id: StreamId) {
         for index in 0..self.all.len() {
-            self.acknowledge(call, stream, index, id);
+            self.acknowledge(call, index, id);
         }
     }
 
     /// Removes the entry from one group; returns whether it was pending there.
-    fn acknowledge(
-        &mut self,
-        call: &mut CommandCall<'_, '_>,
-        stream: &RedisStream,
-        index: usize,
-        id: StreamId,
-    ) -> bool {
+    fn acknowledge(&mut self, call: &mut CommandCall<'_, '_>, index: usize, id: StreamId) -> bool {
         let group = &mut self.all[index];
-        let Some(pending) = group.pending_at(&*call.txn, stream, id) else {
+        let Some(pending) = group.pending_at(&*call.txn, id) else {
             return false;
         };
-        group.take(call, stream, id, &pending);
+        group.take(call, id, &pending);
         self.changed[index] = true;
         true
     }
 
-    pub fn save(&mut self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) {
+    pub fn save(&mut self, call: &mut CommandCall<'_, '_>) {
         for (group, changed) in self.all.iter_mut().zip(&self.changed) {
             if *changed {
-                group.save(call, stream);
+                group.save(call);
             }
         }
     }
@@ -177,14 +171,14 @@ fn remove(
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(ids.len());
     for id in &ids {
-        let was_pending = index.map(|index| groups.acknowledge(call, &stream, index, *id));
+        let was_pending = index.map(|index| groups.acknowledge(call, index, *id));
         reply.int(if was_pending == Some(false) {
             MISSING
-        } else if refs == ReferencePolicy::Acked && groups.need(&*call.txn, &stream, *id) {
+        } else if refs == ReferencePolicy::Acked && groups.need(&*call.txn, *id) {
             NEEDED
         } else {
             if refs == ReferencePolicy::Delete {
-                groups.forget(call, &stream, *id);
+                groups.forget(call, *id);
             }
             let existed = delete(call, &mut stream, *id);
             if existed || was_pending == Some(true) {
@@ -194,7 +188,7 @@ fn remove(
             }
         });
     }
-    groups.save(call, &stream);
+    groups.save(call);
     if stream.length < length {
         if ids.contains(&first) {
             stream.settle_first(&*call.txn);

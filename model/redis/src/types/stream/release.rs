@@ -31,16 +31,16 @@ pub(crate) fn xnack(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let options = Options::parse(&call.args[4..])?;
     let mut count = 0;
     for id in options.ids {
-        let before = group.pending_at(&*call.txn, &stream, id);
+        let before = group.pending_at(&*call.txn, id);
         if before.is_some() || options.force && stream.entry(&*call.txn, id).is_some() {
             let so_far = before.as_ref().map_or(0, |before| before.deliveries);
             let deliveries = options.deliveries.unwrap_or(counted(so_far));
-            group.release(call, &stream, id, before.as_ref(), deliveries);
+            group.release(call, id, before.as_ref(), deliveries);
             count += 1;
         }
     }
     if count > 0 {
-        group.save(call, &stream);
+        group.save(call);
     }
     Ok(reply::int(count))
 }
@@ -103,19 +103,12 @@ pub(super) fn claim_idle(
     let now_ms = call.context.now_ms;
     let idle_of = |pending: &PendingEntry| now_ms.saturating_sub(pending.delivered_ms);
     let mut idle = Vec::new();
-    group.pending_from(
-        &*call.txn,
-        stream,
-        StreamId::ZERO,
-        StreamId::MAX,
-        false,
-        &mut |id, pending| {
-            if idle_of(&pending) >= idle_ms {
-                idle.push((id, pending));
-            }
-            ControlFlow::Continue(())
-        },
-    );
+    group.pending_from(&*call.txn, StreamId::ALL, false, &mut |id, pending| {
+        if idle_of(&pending) >= idle_ms {
+            idle.push((id, pending));
+        }
+        ControlFlow::Continue(())
+    });
     idle.sort_by_key(|(_, pending)| (pending.place().unwrap_or(u64::MAX), pending.delivered_ms));
     for (id, before) in idle {
         if found.count() as u64 == limit {
@@ -124,30 +117,19 @@ pub(super) fn claim_idle(
         if let Some(record) = stream.entry(&*call.txn, id) {
             found.push_with_history(id, &record, idle_of(&before), before.deliveries);
             let now = before.delivered_again(name, now_ms);
-            group.give(call, stream, id, Some(&before), &now);
+            group.give(call, id, Some(&before), &now);
         }
     }
 }
 
 /// The ids of a group's released entries, in the order of their release.
-pub(super) fn released(
-    view: &dyn View,
-    stream: &RedisStream,
-    group: &ConsumerGroup,
-) -> Vec<StreamId> {
+pub(super) fn released(view: &dyn View, group: &ConsumerGroup) -> Vec<StreamId> {
     let mut all = Vec::new();
     if group.released > 0 {
-        group.pending_from(
-            view,
-            stream,
-            StreamId::ZERO,
-            StreamId::MAX,
-            false,
-            &mut |id, pending| {
-                all.extend(pending.place().map(|place| (place, id)));
-                ControlFlow::Continue(())
-            },
-        );
+        group.pending_from(view, StreamId::ALL, false, &mut |id, pending| {
+            all.extend(pending.place().map(|place| (place, id)));
+            ControlFlow::Continue(())
+        });
     }
     all.sort_unstable();
     all.into_iter().map(|(_, id)| id).collect()

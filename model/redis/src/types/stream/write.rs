@@ -304,11 +304,11 @@ fn remove_each(
     let mut groups = ReferencingGroups::open(&*call.txn, stream);
     let mut doomed = Vec::new();
     let view = &*call.txn;
-    stream.entries(view, StreamId::ZERO, StreamId::MAX, false, &mut |id, _| {
+    stream.entries(view, StreamId::ALL, false, &mut |id, _| {
         if below.is_some_and(|below| id >= below) {
             return ControlFlow::Break(());
         }
-        if trim.refs == ReferencePolicy::Delete || !groups.need(view, stream, id) {
+        if trim.refs == ReferencePolicy::Delete || !groups.need(view, id) {
             doomed.push(id);
         }
         continue_if((doomed.len() as u64) < most)
@@ -320,10 +320,10 @@ fn remove_each(
     for id in &doomed {
         call.txn.delete(stream.entry_key(*id));
         if trim.refs == ReferencePolicy::Delete {
-            groups.forget(call, stream, *id);
+            groups.forget(call, *id);
         }
     }
-    groups.save(call, stream);
+    groups.save(call);
     stream.length -= doomed.len() as u64;
     if doomed.contains(&stream.first) {
         stream.settle_first(&*call.txn);
@@ -335,7 +335,7 @@ fn remove_each(
 fn from_end(view: &dyn View, stream: &RedisStream, kept: u64) -> StreamId {
     let (mut first, mut seen) = (StreamId::ZERO, 0);
     if kept > 0 {
-        stream.entries(view, StreamId::ZERO, StreamId::MAX, true, &mut |id, _| {
+        stream.entries(view, StreamId::ALL, true, &mut |id, _| {
             (first, seen) = (id, seen + 1);
             continue_if(seen < kept)
         });
@@ -365,7 +365,7 @@ impl TrimmedPrefix {
         // Without an entry that stays, all are removed.
         let mut stays = None;
         let mut node = (0, stream.first);
-        stream.entries(view, StreamId::ZERO, StreamId::MAX, false, &mut |id, _| {
+        stream.entries(view, StreamId::ALL, false, &mut |id, _| {
             if seen % NODE_ENTRIES == 0 {
                 node = (seen, id);
             }

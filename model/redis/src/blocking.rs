@@ -165,18 +165,15 @@ pub(crate) fn change(
 /// `BLPOP key … timeout` and `BRPOP`: from the first list that exists.
 pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     timeout_ms(call.args)?;
-    for index in 1..call.args.len() - 1 {
-        let key = call.key(index);
-        let Some(mut list) = call.open(&key, ValueKind::List)? else {
-            continue;
-        };
-        let popped = crate::layout::position::pop(call, &mut list, end, 1);
-        call.save_and_notify(&list, list::pop_event(end));
-        let mut reply = ReplyWriter::new(call.protocol);
-        reply.array(2).bulk(&call.args[index]).bulk(&popped[0]);
-        return Ok(reply.finish());
-    }
-    Ok(reply::nil_array(call.protocol))
+    let keys = 1..call.args.len() - 1;
+    let Some((index, mut list)) = call.open_first(keys, ValueKind::List)? else {
+        return Ok(reply::nil_array(call.protocol));
+    };
+    let popped = crate::layout::position::pop(call, &mut list, end, 1);
+    call.save_and_notify(&list, list::pop_event(end));
+    let mut reply = ReplyWriter::new(call.protocol);
+    reply.array(2).bulk(&call.args[index]).bulk(&popped[0]);
+    Ok(reply.finish())
 }
 
 /// `BLMOVE source destination end end timeout`.
@@ -207,20 +204,17 @@ pub(crate) fn zmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `BZPOPMIN key … timeout` and `BZPOPMAX`: from the first sorted set that exists.
 pub(crate) fn zpop(call: &mut CommandCall<'_, '_>, highest: bool) -> CommandResult {
     timeout_ms(call.args)?;
-    for index in 1..call.args.len() - 1 {
-        let key = call.key(index);
-        let Some(set) = call.open(&key, ValueKind::SortedSet)? else {
-            continue;
-        };
-        let popped = zset_pop::pop(call, set, highest, 1);
-        let mut reply = ReplyWriter::new(call.protocol);
-        reply.array(3).bulk(&call.args[index]);
-        for (member, score) in &popped {
-            reply.bulk(member).double(*score);
-        }
-        return Ok(reply.finish());
+    let keys = 1..call.args.len() - 1;
+    let Some((index, set)) = call.open_first(keys, ValueKind::SortedSet)? else {
+        return Ok(reply::nil_array(call.protocol));
+    };
+    let popped = zset_pop::pop(call, set, highest, 1);
+    let mut reply = ReplyWriter::new(call.protocol);
+    reply.array(3).bulk(&call.args[index]);
+    for (member, score) in &popped {
+        reply.bulk(member).double(*score);
     }
-    Ok(reply::nil_array(call.protocol))
+    Ok(reply.finish())
 }
 
 /// `\0AWAIT name waited-ms record-key …`: 1 if one of the keys has the type that the [name](wait_name) asks for, and more

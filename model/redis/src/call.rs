@@ -70,6 +70,11 @@ impl CommandCall<'_, '_> {
         keys::record_key(self.db, &self.args[index])
     }
 
+    /// The error for a wrong number of arguments.
+    pub fn wrong_arity(&self) -> CommandError {
+        CommandError::Arity(self.name.to_owned())
+    }
+
     /// Whether an [import](crate::import) runs the command. Nobody else does in a database that is loading.
     #[inline]
     pub fn is_imported(&self) -> bool {

@@ -68,6 +68,29 @@ impl CommandCall<'_, '_> {
         found.map(Some).ok_or(CommandError::WrongType)
     }
 
+    /// As [`open`](Self::open), for the key at `index` of the arguments.
+    pub fn open_at(
+        &mut self,
+        index: usize,
+        kind: ValueKind,
+    ) -> Result<Option<Collection>, CommandError> {
+        self.open(&self.key(index), kind)
+    }
+
+    /// The first collection that exists among the keys at these `indexes` of the arguments, with its index.
+    pub fn open_first(
+        &mut self,
+        indexes: std::ops::Range<usize>,
+        kind: ValueKind,
+    ) -> Result<Option<(usize, Collection)>, CommandError> {
+        for index in indexes {
+            if let Some(found) = self.open_at(index, kind)? {
+                return Ok(Some((index, found)));
+            }
+        }
+        Ok(None)
+    }
+
     /// As [`open`](Self::open), or an empty collection.
     pub fn open_or_create(
         &mut self,

@@ -1,15 +1,20 @@
-//! The parts of [`data_type`](super::data_type) for all types whose values are a [`Collection`]: hashes, lists, sets, sorted sets
-//! and suggestions.
+//! The commands that the types of [`Collection`] share, and their parts of [`data_type`](super::data_type). These types are hashes,
+//! lists, sets, sorted sets and suggestions.
 
 use super::data_type::{ElementOwnership, GarbageVerdict, TypeResult, BAD_CONTENT};
 use super::{hash, list, set, suggestions, zset};
-use crate::call::CommandCall;
+use crate::call::{CommandCall, CommandResult};
+use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::meta::{CollectionMeta, Encoding};
 use crate::layout::position::ListEnd;
 use crate::layout::value::{ValueKind, ValueRecord};
+use crate::number::integer_within;
+use crate::random::{self, Random};
 use crate::rdb::{ValueContent, Writer};
+use crate::reply;
+use crate::reply::ReplyWriter;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 
@@ -88,4 +93,61 @@ pub(super) fn live_records(key: &[u8], value: &ValueRecord<&[u8]>) -> Option<Ele
         }
     });
     Some(ElementOwnership::ElementRecords { prefix, judge })
+}
+
+/// `HLEN`, `LLEN`, `SCARD`, `ZCARD`, `FT.SUGLEN`: the number of elements.
+pub(crate) fn len(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> CommandResult {
+    let collection = call.open_at(1, kind)?;
+    Ok(reply::int(collection.map_or(0, |it| it.len() as i64)))
+}
+
+/// `HDEL key field …`, `SREM key member …`: returns how many existed. The event has the name of the command.
+pub(crate) fn remove(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> CommandResult {
+    let Some(mut collection) = call.open_at(1, kind)? else {
+        return Ok(reply::int(0));
+    };
+    let mut removed = 0;
+    for member in &call.args[2..] {
+        removed += i64::from(collection.remove_member(call, member));
+    }
+    if removed > 0 {
+        call.save_and_notify(&collection, call.name);
+    }
+    Ok(reply::int(removed))
+}
+
+/// `HRANDFIELD key [count [WITHVALUES]]`, `ZRANDMEMBER key [count [WITHSCORES]]`: a negative count may answer an element repeatedly.
+pub(crate) fn random_members(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> CommandResult {
+    let mut random = Random::new(call.context.seed);
+    let Some(count) = call.args.get(2) else {
+        let Some(from) = call.open_at(1, kind)? else {
+            return Ok(reply::nil(call.protocol));
+        };
+        return Ok(reply::bulk(&random::one(call, &from, &mut random).0));
+    };
+    let count = integer_within(count, -i64::MAX, i64::MAX)?;
+    let with_values = match (&call.args[3..], kind) {
+        ([], _) => false,
+        ([option], ValueKind::Hash) if option.eq_ignore_ascii_case(b"withvalues") => true,
+        ([option], ValueKind::SortedSet) if option.eq_ignore_ascii_case(b"withscores") => true,
+        _ => return Err(CommandError::Syntax),
+    };
+    if with_values && count.unsigned_abs() > i64::MAX as u64 / 2 {
+        return Err(CommandError::Of("ERR value is out of range"));
+    }
+    let Some(from) = call.open_at(1, kind)? else {
+        return Ok(reply::empty_array());
+    };
+    let chosen = random::choose(call, &from, count, &mut random)?;
+    let mut reply = ReplyWriter::new(call.protocol);
+    reply.pairs(chosen.len(), with_values);
+    for (member, value) in &chosen {
+        reply.pair(with_values).bulk(member);
+        if with_values && kind == ValueKind::Hash {
+            reply.bulk(value);
+        } else if with_values {
+            reply.double(zset::score_from(value));
+        }
+    }
+    Ok(reply.finish())
 }

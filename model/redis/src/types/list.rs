@@ -1,5 +1,6 @@
-//! Lists: `LPUSH RPUSH LPUSHX RPUSHX LPOP RPOP LLEN LRANGE LINDEX LSET LINSERT LREM LTRIM LPOS LMOVE RPOPLPUSH LMPOP`.
+//! Lists: `LPUSH RPUSH LPUSHX RPUSHX LPOP RPOP LRANGE LINDEX LSET LINSERT LREM LTRIM LPOS LMOVE RPOPLPUSH LMPOP`.
 //! [`position`] says where the elements are.
+//! [`collection_type`](super::collection_type) has the commands that other collections share, such as `LLEN`.
 //!
 //! Access to both ends costs the same in a list of any length. So does access by index, as long as no element was
 //! removed from or inserted into the middle.
@@ -26,8 +27,7 @@ const SMALL_ENTRIES_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 60;
 
 fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
-    let key = call.key(1);
-    call.open(&key, ValueKind::List)
+    call.open_at(1, ValueKind::List)
 }
 
 /// Adds an element to an end.
@@ -95,7 +95,7 @@ pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult
     let count = match &call.args[2..] {
         [] => None,
         [count] => Some(positive(count)?),
-        _ => return Err(CommandError::Arity(call.name.to_owned())),
+        _ => return Err(call.wrong_arity()),
     };
     let Some(mut list) = open(call)? else {
         return Ok(match count {
@@ -114,33 +114,20 @@ pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult
     })
 }
 
-/// `LMPOP numkeys key … LEFT | RIGHT [COUNT count]`: from the first list that exists.
-pub(crate) fn lmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop_first(call, 0)
-}
-
-/// `LMPOP` with so many arguments before its own.
+/// `LMPOP numkeys key … LEFT | RIGHT [COUNT count]`, with so many arguments `before` these: from the first list that exists.
 pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> CommandResult {
     let (keys, right, count) = parse_mpop(&call.args[before..], [b"left", b"right"])?;
     let end = if right { ListEnd::Right } else { ListEnd::Left };
-    for index in keys.start + before..keys.end + before {
-        let key = call.key(index);
-        let Some(mut list) = call.open(&key, ValueKind::List)? else {
-            continue;
-        };
-        let popped = position::pop(call, &mut list, end, count);
-        call.save_and_notify(&list, pop_event(end));
-        let mut reply = ReplyWriter::new(call.protocol);
-        reply.array(2).bulk(&call.args[index]);
-        reply.raw(&reply_values(call, &popped));
-        return Ok(reply.finish());
-    }
-    Ok(reply::nil_array(call.protocol))
-}
-
-/// `LLEN key`.
-pub(crate) fn llen(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply::int(open(call)?.map_or(0, |list| list.len() as i64)))
+    let keys = keys.start + before..keys.end + before;
+    let Some((index, mut list)) = call.open_first(keys, ValueKind::List)? else {
+        return Ok(reply::nil_array(call.protocol));
+    };
+    let popped = position::pop(call, &mut list, end, count);
+    call.save_and_notify(&list, pop_event(end));
+    let mut reply = ReplyWriter::new(call.protocol);
+    reply.array(2).bulk(&call.args[index]);
+    reply.raw(&reply_values(call, &popped));
+    Ok(reply.finish())
 }
 
 /// `LRANGE key start stop`.

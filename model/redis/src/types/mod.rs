@@ -1,6 +1,6 @@
 //! The data types, each with its commands.
 
-mod collection_type;
+pub(crate) mod collection_type;
 pub(crate) mod data_type;
 pub mod generic;
 pub(crate) mod geo;

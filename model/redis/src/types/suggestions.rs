@@ -1,4 +1,5 @@
-//! Suggestion dictionaries for auto-completion: `FT.SUGADD FT.SUGGET FT.SUGDEL FT.SUGLEN`.
+//! Suggestion dictionaries for auto-completion: `FT.SUGADD FT.SUGGET FT.SUGDEL`.
+//! [`collection_type`](super::collection_type) has the commands that other collections share, such as `FT.SUGLEN`.
 //!
 //! A dictionary is a [`Collection`] that is never packed. Each suggestion is a record:
 //!
@@ -75,11 +76,6 @@ pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
     dictionary.meta.size -= 1;
     call.save(&dictionary);
     Ok(reply::int(1))
-}
-
-/// `FT.SUGLEN key`.
-pub(crate) fn len(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply::int(open(call)?.map_or(0, |it| it.len() as i64)))
 }
 
 /// `FT.SUGGET key prefix [FUZZY] [MAX count] [WITHSCORES] [WITHPAYLOADS]`: a flat array, the best first.
@@ -195,8 +191,7 @@ fn after(start: &[u8]) -> Vec<u8> {
 }
 
 fn open(call: &mut CommandCall<'_, '_>) -> TypeResult<Option<Collection>> {
-    let key = call.key(1);
-    call.open(&key, ValueKind::Suggestions)
+    call.open_at(1, ValueKind::Suggestions)
 }
 
 /// `None` if the text is too long. Each character is converted alone, so that a prefix stays a prefix.

@@ -38,8 +38,7 @@ pub struct Options<'a> {
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`, and the same of sets and sorted sets.
 pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> CommandResult {
     let from = parse_cursor(&call.args[2])?;
-    let key = call.key(1);
-    let Some(collection) = call.open(&key, kind)? else {
+    let Some(collection) = call.open_at(1, kind)? else {
         return Ok(page(call, 0, None, &[]));
     };
     let options = Options::parse(&call.args[3..], Some(kind))?;

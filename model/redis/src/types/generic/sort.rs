@@ -120,16 +120,8 @@ enum SortWeight {
 }
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE key]`.
-pub(crate) fn sort(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    evaluate(call, false)
-}
-
-/// `SORT_RO`: as `SORT`, without `STORE`.
-pub(crate) fn sort_ro(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    evaluate(call, true)
-}
-
-fn evaluate(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandResult {
+/// `SORT_RO` is the same without `STORE`.
+pub(crate) fn sort(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandResult {
     let mut options = parse(&call.args[2..], readonly)?;
     let key = call.key(1);
     let source = match call.read(&key) {

@@ -522,8 +522,8 @@ fn member(
 
 /// Evaluates a command that searches.
 pub(crate) fn search(call: &mut CommandCall<'_, '_>, form: GeoSearchKind) -> CommandResult {
-    let source = call.key(if form == GeoSearchKind::Stored { 2 } else { 1 });
-    let set = call.open(&source, ValueKind::SortedSet)?;
+    let source_at = if form == GeoSearchKind::Stored { 2 } else { 1 };
+    let set = call.open_at(source_at, ValueKind::SortedSet)?;
     let query = Query::parse(call, form, set.as_ref())?;
     let found = set.map_or(Vec::new(), |set| query.find(&set, call.txn));
     let Some(at) = query.destination_at else {

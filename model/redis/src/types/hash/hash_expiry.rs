@@ -24,7 +24,7 @@ use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
 use crate::types::generic::expire::{moment_ms, ExpireConditions, ExpiryUnit, TimeOrigin};
-use crate::types::hash;
+use crate::types::hash::{self, open};
 use crate::types::string::set_options::expiry_option;
 use bytes::Bytes;
 use rangekv_model::eval::{KeyLookupCounts, View};
@@ -198,11 +198,6 @@ fn is_condition(name: &[u8]) -> bool {
 }
 
 const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
-
-fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
-    let key = call.key(1);
-    call.open(&key, ValueKind::Hash)
-}
 
 /// An array with an integer for each field.
 fn integers(call: &CommandCall<'_, '_>, numbers: &[i64]) -> Bytes {
@@ -454,7 +449,7 @@ impl SetOptions {
                     (options.pairs, rest) = (pairs.to_vec(), behind);
                 }
                 _ if !options.pairs.is_empty() => {
-                    return Err(CommandError::Arity(call.name.to_owned()));
+                    return Err(call.wrong_arity());
                 }
                 _ => {
                     let option = crate::error::printable(option);
@@ -463,7 +458,7 @@ impl SetOptions {
             }
         }
         if options.pairs.is_empty() {
-            return Err(CommandError::Arity(call.name.to_owned()));
+            return Err(call.wrong_arity());
         }
         Ok(options)
     }

@@ -1,5 +1,5 @@
-//! Hashes: `HSET HSETNX HMSET HGET HMGET HGETALL HKEYS HVALS HLEN HEXISTS HSTRLEN HDEL HINCRBY
-//! HINCRBYFLOAT HRANDFIELD`. `HSCAN` is in [`scan`](super::generic::scan).
+//! Hashes: `HSET HSETNX HMSET HGET HMGET HGETALL HKEYS HVALS HEXISTS HSTRLEN HINCRBY HINCRBYFLOAT`.
+//! `HLEN`, `HDEL` and `HRANDFIELD` are in [`collection_type`](super::collection_type). `HSCAN` is in [`scan`](super::generic::scan).
 //!
 //! How fields are stored and ordered is in [`collection`](crate::layout::collection).
 
@@ -12,8 +12,7 @@ use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::value::ValueKind;
 use crate::long_double::LongDouble;
-use crate::number::{integer, integer_within, parse_int};
-use crate::random::{self, Random};
+use crate::number::{integer, parse_int};
 use crate::rdb::{expiries, kind, Field, Writer};
 use crate::reply::{self, push_int, ReplyWriter};
 use bytes::Bytes;
@@ -25,8 +24,7 @@ pub(crate) const SMALL_ENTRIES_MAX: usize = 512;
 pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
 fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
-    let key = call.key(1);
-    call.open(&key, ValueKind::Hash)
+    call.open_at(1, ValueKind::Hash)
 }
 
 fn open_or_create(call: &mut CommandCall<'_, '_>) -> Result<Collection, CommandError> {
@@ -65,7 +63,7 @@ pub(crate) fn hmset(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 fn set_fields(call: &mut CommandCall<'_, '_>) -> Result<i64, CommandError> {
     if !call.args.len().is_multiple_of(2) {
-        return Err(CommandError::Arity(call.name.to_owned()));
+        return Err(call.wrong_arity());
     }
     let mut hash = open_or_create(call)?;
     // Redis goes by the number of pairs, even if fields repeat.
@@ -92,8 +90,7 @@ pub(crate) fn hsetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `HGET key field`.
 pub(crate) fn hget(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let value = open(call)?.and_then(|hash| hash.member(&*call.txn, &call.args[2]));
-    Ok(match value {
+    Ok(match field(call)? {
         Some(value) => reply::bulk(&value),
         None => reply::nil(call.protocol),
     })
@@ -116,22 +113,8 @@ pub(crate) fn hmget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply.finish())
 }
 
-/// `HGETALL key`.
-pub(crate) fn hgetall(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    all(call, true, true)
-}
-
-/// `HKEYS key`.
-pub(crate) fn hkeys(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    all(call, true, false)
-}
-
-/// `HVALS key`.
-pub(crate) fn hvals(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    all(call, false, true)
-}
-
-fn all(call: &mut CommandCall<'_, '_>, fields: bool, values: bool) -> CommandResult {
+/// `HGETALL key`, `HKEYS key`, `HVALS key`.
+pub(crate) fn all(call: &mut CommandCall<'_, '_>, fields: bool, values: bool) -> CommandResult {
     let hash = open(call)?;
     let size = hash.as_ref().map_or(0, Collection::len);
     let mut reply = ReplyWriter::new(call.protocol);
@@ -158,11 +141,6 @@ fn all(call: &mut CommandCall<'_, '_>, fields: bool, values: bool) -> CommandRes
     Ok(reply.finish())
 }
 
-/// `HLEN key`.
-pub(crate) fn hlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply::int(open(call)?.map_or(0, |hash| hash.len() as i64)))
-}
-
 /// `HEXISTS key field`.
 pub(crate) fn hexists(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(i64::from(field(call)?.is_some())))
@@ -173,21 +151,6 @@ pub(crate) fn hstrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(
         field(call)?.map_or(0, |value| value.len() as i64),
     ))
-}
-
-/// `HDEL key field …`: returns how many fields existed.
-pub(crate) fn hdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let Some(mut hash) = open(call)? else {
-        return Ok(reply::int(0));
-    };
-    let mut removed = 0;
-    for field in &call.args[2..] {
-        removed += i64::from(hash.remove_member(call, field));
-    }
-    if removed > 0 {
-        call.save_and_notify(&hash, "hdel");
-    }
-    Ok(reply::int(removed))
 }
 
 /// `HINCRBY key field increment`: a missing field counts as 0.
@@ -225,40 +188,6 @@ pub(crate) fn hincrbyfloat(call: &mut CommandCall<'_, '_>) -> CommandResult {
     put(call, &mut hash, &call.args[2], after.as_bytes());
     call.save_and_notify(&hash, "hincrbyfloat");
     Ok(reply::bulk(after.as_bytes()))
-}
-
-/// `HRANDFIELD key [count [WITHVALUES]]`: a negative count may answer a field repeatedly.
-pub(crate) fn hrandfield(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let mut random = Random::new(call.context.seed);
-    let Some(count) = call.args.get(2) else {
-        let Some(hash) = open(call)? else {
-            return Ok(reply::nil(call.protocol));
-        };
-        return Ok(reply::bulk(&random::one(call, &hash, &mut random).0));
-    };
-    let count = integer_within(count, -i64::MAX, i64::MAX)?;
-    let values = match &call.args[3..] {
-        [] => false,
-        [option] if option.eq_ignore_ascii_case(b"withvalues") => true,
-        _ => return Err(CommandError::Syntax),
-    };
-    if values && count.unsigned_abs() > i64::MAX as u64 / 2 {
-        return Err(CommandError::Of("ERR value is out of range"));
-    }
-    let Some(hash) = open(call)? else {
-        return Ok(reply::empty_array());
-    };
-    let chosen = random::choose(call, &hash, count, &mut random)?;
-    let mut reply = ReplyWriter::new(call.protocol);
-    reply.pairs(chosen.len(), values);
-    for (field, value) in &chosen {
-        reply.pair(values);
-        reply.bulk(field);
-        if values {
-            reply.bulk(value);
-        }
-    }
-    Ok(reply.finish())
 }
 
 /// Writes the value as `DUMP` has it.

@@ -97,7 +97,7 @@ impl CommandCall<'_, '_> {
     /// Refuses more than so many arguments, including the name.
     fn at_most(&self, count: usize) -> TypeResult {
         if self.args.len() > count {
-            return Err(CommandError::Arity(self.name.to_owned()));
+            return Err(self.wrong_arity());
         }
         Ok(())
     }

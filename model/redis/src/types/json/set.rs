@@ -37,9 +37,7 @@ pub(crate) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
             b"nx" if mode == JsonSetMode::Always => mode = JsonSetMode::IfAbsent,
             b"xx" if mode == JsonSetMode::Always => mode = JsonSetMode::IfPresent,
             b"fpha" => {
-                let name = options
-                    .next()
-                    .ok_or(CommandError::Arity(call.name.into()))?;
+                let name = options.next().ok_or(call.wrong_arity())?;
                 precision = Some(Precision::parse(name)?);
             }
             b"format" => return Err(CommandError::UnsupportedOption("FORMAT".into())),
@@ -61,7 +59,7 @@ pub(crate) fn merge(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(crate) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let args = call.args;
     if args.len() % 3 != 1 {
-        return Err(CommandError::Arity(call.name.to_owned()));
+        return Err(call.wrong_arity());
     }
     let positions = (1..args.len()).step_by(3);
     let mut stored = BTreeMap::new();

@@ -1,5 +1,6 @@
-//! Sets: `SADD SREM SISMEMBER SMISMEMBER SCARD SMEMBERS SMOVE SPOP SRANDMEMBER`. `SINTER` and its
+//! Sets: `SADD SISMEMBER SMISMEMBER SMEMBERS SMOVE SPOP SRANDMEMBER`. `SINTER` and its
 //! kin are in [`set_algebra`], `SSCAN` is in [`scan`](super::generic::scan).
+//! [`collection_type`](super::collection_type) has the commands that other collections share, such as `SCARD`.
 //!
 //! How members are stored and ordered is in [`collection`](crate::layout::collection).
 
@@ -24,8 +25,7 @@ pub(crate) const SMALL_ENTRIES_MAX: usize = 128;
 pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
 fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
-    let key = call.key(1);
-    call.open(&key, ValueKind::Set)
+    call.open_at(1, ValueKind::Set)
 }
 
 /// Adds a member; returns whether it is new.
@@ -62,21 +62,6 @@ pub(crate) fn sadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(new))
 }
 
-/// `SREM key member …`: returns how many members existed.
-pub(crate) fn srem(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let Some(mut set) = open(call)? else {
-        return Ok(reply::int(0));
-    };
-    let mut removed = 0;
-    for member in &call.args[2..] {
-        removed += i64::from(set.remove_member(call, member));
-    }
-    if removed > 0 {
-        call.save_and_notify(&set, "srem");
-    }
-    Ok(reply::int(removed))
-}
-
 /// `SISMEMBER key member`.
 pub(crate) fn sismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let set = open(call)?;
@@ -95,11 +80,6 @@ pub(crate) fn smismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
         reply.int(i64::from(found));
     }
     Ok(reply.finish())
-}
-
-/// `SCARD key`.
-pub(crate) fn scard(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply::int(open(call)?.map_or(0, |set| set.len() as i64)))
 }
 
 /// `SMEMBERS key`.

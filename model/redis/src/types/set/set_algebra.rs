@@ -93,10 +93,7 @@ fn open_all(
     indexes: std::ops::Range<usize>,
 ) -> Result<Vec<Option<Collection>>, CommandError> {
     indexes
-        .map(|index| {
-            let key = call.key(index);
-            call.open(&key, ValueKind::Set)
-        })
+        .map(|index| call.open_at(index, ValueKind::Set))
         .collect()
 }
 

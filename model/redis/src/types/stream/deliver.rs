@@ -62,8 +62,7 @@ pub(crate) fn xreadgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let count = reading.keys.len();
     let mut asked = Vec::with_capacity(count);
     for index in reading.keys.clone() {
-        let key = call.key(index);
-        let stream = call.stream(&key)?;
+        let stream = call.stream_at(index)?;
         if stream
             .and_then(|stream| stream.group(&*call.txn, name))
             .is_none()
@@ -76,8 +75,7 @@ pub(crate) fn xreadgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut replies = Vec::new();
     for (index, from) in asked {
         // Opened again, since a stream may be named twice.
-        let key = call.key(index);
-        let Some(stream) = call.stream(&key)? else {
+        let Some(stream) = call.stream_at(index)? else {
             continue;
         };
         let Some(mut group) = stream.group(&*call.txn, name) else {
@@ -262,8 +260,7 @@ impl RedisStream {
 
 /// `XACK key group id …`: how many of the entries were pending.
 pub(crate) fn xack(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = call.key(1);
-    let Some(stream) = call.stream(&key)? else {
+    let Some(stream) = call.stream_at(1)? else {
         return Ok(reply::int(0));
     };
     let Some(mut group) = stream.group(&*call.txn, &call.args[2]) else {

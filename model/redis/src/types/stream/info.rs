@@ -51,8 +51,7 @@ pub(crate) fn xinfo(call: &mut CommandCall<'_, '_>) -> CommandResult {
         b"stream" => full(call)?,
         _ => None,
     };
-    let key = call.key(2);
-    let stream = call.stream(&key)?.ok_or(CommandError::NoSuchKey)?;
+    let stream = call.stream_at(2)?.ok_or(CommandError::NoSuchKey)?;
     match (&name[..], full) {
         (b"groups", _) => groups(call, &stream),
         (b"consumers", _) => consumers(call, &stream),

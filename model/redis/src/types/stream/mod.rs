@@ -101,6 +101,11 @@ impl CommandCall<'_, '_> {
         found.map(Some).ok_or(CommandError::WrongType)
     }
 
+    /// As [`stream`](Self::stream), for the key at `index` of the arguments.
+    pub fn stream_at(&mut self, index: usize) -> Result<Option<RedisStream>, CommandError> {
+        self.stream(&self.key(index))
+    }
+
     /// An empty stream, which is not saved yet.
     pub fn new_stream(&self, key: &Bytes) -> RedisStream {
         let stream = RedisStream {

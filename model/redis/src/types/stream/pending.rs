@@ -25,8 +25,7 @@ const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
 pub(super) fn open(
     call: &mut CommandCall<'_, '_>,
 ) -> Result<(RedisStream, ConsumerGroup), CommandError> {
-    let key = call.key(1);
-    let stream = call.stream(&key)?;
+    let stream = call.stream_at(1)?;
     let found = stream.and_then(|stream| {
         let group = stream.group(&*call.txn, &call.args[2])?;
         Some((stream, group))

@@ -13,9 +13,8 @@ use std::ops::{Range, RangeInclusive};
 
 /// `XLEN key`.
 pub(crate) fn xlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = call.key(1);
     Ok(reply::int(
-        call.stream(&key)?.map_or(0, |stream| stream.length as i64),
+        call.stream_at(1)?.map_or(0, |stream| stream.length as i64),
     ))
 }
 
@@ -33,8 +32,7 @@ pub(crate) fn xrange(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandRe
             _ => return Err(CommandError::Syntax),
         }
     }
-    let key = call.key(1);
-    let Some(stream) = call.stream(&key)? else {
+    let Some(stream) = call.stream_at(1)? else {
         return Ok(reply::empty_array());
     };
     if limit == 0 {
@@ -242,8 +240,7 @@ pub(crate) fn xread(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let count = reading.keys.len();
     let mut streams = Vec::with_capacity(count);
     for index in reading.keys {
-        let key = call.key(index);
-        let stream = call.stream(&key)?;
+        let stream = call.stream_at(index)?;
         let after = match &call.args[index + count][..] {
             b"$" => stream.as_ref().map_or(StreamId::ZERO, |stream| stream.last),
             b"+" => {

@@ -123,8 +123,7 @@ fn options(args: &[Bytes]) -> Result<(ReferencePolicy, &[Bytes]), CommandError> 
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS count id …`: for each id whether the entry was removed.
 pub(crate) fn xdelex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = call.key(1);
-    let stream = call.stream(&key)?;
+    let stream = call.stream_at(1)?;
     let (refs, ids) = options(&call.args[2..])?;
     let Some(stream) = stream else {
         return Ok(all_missing(call, ids.len()));
@@ -135,8 +134,7 @@ pub(crate) fn xdelex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id …`: for each id whether the entry was acknowledged, and
 /// removed.
 pub(crate) fn xackdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = call.key(1);
-    let stream = call.stream(&key)?;
+    let stream = call.stream_at(1)?;
     let (refs, ids) = options(&call.args[3..])?;
     let exists = |stream: &RedisStream| stream.group(&*call.txn, &call.args[2]).is_some();
     let Some(stream) = stream.filter(exists) else {

@@ -171,7 +171,7 @@ pub(crate) fn xadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
         .and_then(|(id, at)| Some((id, call.args.get(at + 1..)?)));
     let pairs = fields.filter(|(_, fields)| !fields.is_empty() && fields.len().is_multiple_of(2));
     let Some((wanted, fields)) = pairs else {
-        return Err(CommandError::Arity(call.name.to_owned()));
+        return Err(call.wrong_arity());
     };
     if wanted == RequestedId::Exactly(StreamId::ZERO) {
         let error = "ERR The ID specified in XADD must be greater than 0-0";
@@ -246,8 +246,7 @@ pub(crate) fn xtrim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let trim = options.trim.ok_or(CommandError::Of(
         "ERR syntax error, XTRIM must be called with a trimming strategy",
     ))?;
-    let key = call.key(1);
-    let Some(mut stream) = call.stream(&key)? else {
+    let Some(mut stream) = call.stream_at(1)? else {
         return Ok(reply::int(0));
     };
     let removed = remove_old(call, &mut stream, trim);
@@ -390,8 +389,7 @@ impl TrimmedPrefix {
 
 /// `XDEL key id …`: how many entries there were.
 pub(crate) fn xdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = call.key(1);
-    let Some(mut stream) = call.stream(&key)? else {
+    let Some(mut stream) = call.stream_at(1)? else {
         return Ok(reply::int(0));
     };
     let ids = call.args[2..].iter().map(|text| StreamId::parse(text, 0));
@@ -448,8 +446,7 @@ pub(crate) fn xsetid(call: &mut CommandCall<'_, '_>) -> CommandResult {
             return Err(CommandError::Syntax);
         }
     }
-    let key = call.key(1);
-    let mut stream = call.stream(&key)?.ok_or(CommandError::NoSuchKey)?;
+    let mut stream = call.stream_at(1)?.ok_or(CommandError::NoSuchKey)?;
     if last < stream.max_deleted {
         return Err(CommandError::Of(
             "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",

@@ -88,7 +88,7 @@ pub(crate) fn delex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (name, other) = match call.args {
         [_, _] => return keyspace::del(call),
         [_, _, name, other] => (name, other),
-        _ => return Err(CommandError::Arity(call.name.to_owned())),
+        _ => return Err(call.wrong_arity()),
     };
     let key = call.key(1);
     let Some(value) = call.read(&key) else {

@@ -265,7 +265,7 @@ pub(crate) fn msetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 fn check_pairs(call: &CommandCall<'_, '_>) -> Result<(), CommandError> {
     if call.args.len().is_multiple_of(2) {
-        return Err(CommandError::Arity(call.name.to_owned()));
+        return Err(call.wrong_arity());
     }
     Ok(())
 }

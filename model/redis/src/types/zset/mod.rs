@@ -1,6 +1,7 @@
-//! Sorted sets, member by member: `ZADD ZINCRBY ZREM ZCARD ZSCORE ZMSCORE ZRANK ZREVRANK`.
+//! Sorted sets, member by member: `ZADD ZINCRBY ZREM ZSCORE ZMSCORE ZRANK ZREVRANK`.
 //! Ranges are in [`zset_range`], several sets at once in
 //! [`zset_algebra`], `ZPOPMIN` and its kin in [`zset_pop`].
+//! [`collection_type`](super::collection_type) has the commands that other collections share, such as `ZCARD`.
 //!
 //! A small sorted set is [`packed`](crate::layout::packed) in the order of scores. In a large one each
 //! member has two records: one to find its score, and one in the order of scores. [`mod@rank`] keeps
@@ -162,8 +163,7 @@ pub(crate) fn visit(
 pub(crate) const EVERYTHING: &[u8] = &[0xFF; 8];
 
 pub(crate) fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
-    let key = call.key(1);
-    call.open(&key, ValueKind::SortedSet)
+    call.open_at(1, ValueKind::SortedSet)
 }
 
 #[derive(Clone, Copy, Default)]
@@ -315,11 +315,6 @@ pub(crate) fn zrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(removed))
 }
 
-/// `ZCARD key`.
-pub(crate) fn zcard(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply::int(open(call)?.map_or(0, |set| set.len() as i64)))
-}
-
 /// `ZSCORE key member`.
 pub(crate) fn zscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let set = open(call)?;
@@ -346,22 +341,13 @@ pub(crate) fn zmscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply.finish())
 }
 
-/// `ZRANK key member [WITHSCORE]`.
-pub(crate) fn zrank(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    rank(call, false)
-}
-
-/// `ZREVRANK key member [WITHSCORE]`: counted from the highest score.
-pub(crate) fn zrevrank(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    rank(call, true)
-}
-
-fn rank(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandResult {
+/// `ZRANK key member [WITHSCORE]`, and `ZREVRANK`, which counts from the highest score.
+pub(crate) fn zrank(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandResult {
     let with_score = match &call.args[3..] {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"withscore") => true,
         [_] => return Err(CommandError::Syntax),
-        _ => return Err(CommandError::Arity(call.name.to_owned())),
+        _ => return Err(call.wrong_arity()),
     };
     let member = &call.args[2];
     let found = open(call)?.and_then(|set| {

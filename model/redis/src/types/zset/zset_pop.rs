@@ -1,5 +1,4 @@
-//! Commands that remove members from the ends of sorted sets, or choose random ones:
-//! `ZPOPMIN ZPOPMAX ZMPOP ZRANDMEMBER`.
+//! Commands that remove members from the ends of sorted sets: `ZPOPMIN ZPOPMAX ZMPOP`.
 
 use super::zset_range::reply_members;
 use super::EVERYTHING;
@@ -8,8 +7,7 @@ use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::value::ValueKind;
-use crate::number::{integer_within, parse_int, positive};
-use crate::random::{self, Random};
+use crate::number::{parse_int, positive};
 use crate::reply::{self, ReplyWriter};
 use crate::types::zset;
 use bytes::Bytes;
@@ -45,17 +43,8 @@ pub(crate) fn pop(
     popped
 }
 
-/// `ZPOPMIN key [count]`.
-pub(crate) fn zpopmin(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop_from(call, false)
-}
-
-/// `ZPOPMAX key [count]`.
-pub(crate) fn zpopmax(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop_from(call, true)
-}
-
-fn pop_from(call: &mut CommandCall<'_, '_>, highest: bool) -> CommandResult {
+/// `ZPOPMIN key [count]`, `ZPOPMAX key [count]`.
+pub(crate) fn zpop(call: &mut CommandCall<'_, '_>, highest: bool) -> CommandResult {
     let count = match &call.args[2..] {
         [] => None,
         [count] => Some(positive(count)?),
@@ -112,54 +101,18 @@ pub(crate) fn parse_mpop(
     Ok((2..at, second, count))
 }
 
-/// `ZMPOP numkeys key … MIN | MAX [COUNT count]`: from the first sorted set that exists.
-pub(crate) fn zmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop_first(call, 0)
-}
-
-/// `ZMPOP` with so many arguments before its own.
+/// `ZMPOP numkeys key … MIN | MAX [COUNT count]`, with so many arguments `before` these: from the first sorted set that exists.
 pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> CommandResult {
     let (keys, highest, count) = parse_mpop(&call.args[before..], [b"min", b"max"])?;
-    for index in keys.start + before..keys.end + before {
-        let key = call.key(index);
-        let Some(set) = call.open(&key, ValueKind::SortedSet)? else {
-            continue;
-        };
-        let popped = pop(call, set, highest, count);
-        let mut reply = ReplyWriter::new(call.protocol);
-        reply.array(2).bulk(&call.args[index]).array(popped.len());
-        for (member, score) in &popped {
-            reply.array(2).bulk(member).double(*score);
-        }
-        return Ok(reply.finish());
+    let keys = keys.start + before..keys.end + before;
+    let Some((index, set)) = call.open_first(keys, ValueKind::SortedSet)? else {
+        return Ok(reply::nil_array(call.protocol));
+    };
+    let popped = pop(call, set, highest, count);
+    let mut reply = ReplyWriter::new(call.protocol);
+    reply.array(2).bulk(&call.args[index]).array(popped.len());
+    for (member, score) in &popped {
+        reply.array(2).bulk(member).double(*score);
     }
-    Ok(reply::nil_array(call.protocol))
-}
-
-/// `ZRANDMEMBER key [count [WITHSCORES]]`: a negative count may answer a member repeatedly.
-pub(crate) fn zrandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let mut random = Random::new(call.context.seed);
-    let Some(count) = call.args.get(2) else {
-        let Some(set) = zset::open(call)? else {
-            return Ok(reply::nil(call.protocol));
-        };
-        return Ok(reply::bulk(&random::one(call, &set, &mut random).0));
-    };
-    let count = integer_within(count, -i64::MAX, i64::MAX)?;
-    let with_scores = match &call.args[3..] {
-        [] => false,
-        [option] if option.eq_ignore_ascii_case(b"withscores") => true,
-        _ => return Err(CommandError::Syntax),
-    };
-    if with_scores && count.unsigned_abs() > i64::MAX as u64 / 2 {
-        return Err(CommandError::Of("ERR value is out of range"));
-    }
-    let Some(set) = zset::open(call)? else {
-        return Ok(reply::empty_array());
-    };
-    let chosen: Vec<(Bytes, f64)> = random::choose(call, &set, count, &mut random)?
-        .into_iter()
-        .map(|(member, record)| (member, zset::score_from(&record)))
-        .collect();
-    Ok(reply_members(call, &chosen, with_scores))
+    Ok(reply.finish())
 }

@@ -375,38 +375,9 @@ pub(crate) fn store(
     reply::int(members.len() as i64)
 }
 
-/// `ZRANGE key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
-pub(crate) fn zrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    members(call, None, None)
-}
-
-/// `ZREVRANGE key start stop [WITHSCORES]`.
-pub(crate) fn zrevrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    members(call, Some(RangeKind::Rank), Some(true))
-}
-
-/// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`.
-pub(crate) fn zrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    members(call, Some(RangeKind::Score), Some(false))
-}
-
-/// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`.
-pub(crate) fn zrevrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    members(call, Some(RangeKind::Score), Some(true))
-}
-
-/// `ZRANGEBYLEX key min max [LIMIT offset count]`.
-pub(crate) fn zrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    members(call, Some(RangeKind::Member), Some(false))
-}
-
-/// `ZREVRANGEBYLEX key max min [LIMIT offset count]`.
-pub(crate) fn zrevrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    members(call, Some(RangeKind::Member), Some(true))
-}
-
-/// Answers the members of a range. `by` and `reverse` are given if the command's name implies them.
-fn members(
+/// `ZRANGE key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`, and its older forms such as `ZREVRANGEBYSCORE`.
+/// `by` and `reverse` are given if the command's name implies them.
+pub(crate) fn zrange(
     call: &mut CommandCall<'_, '_>,
     by: Option<RangeKind>,
     reverse: Option<bool>,
@@ -422,8 +393,7 @@ fn members(
 /// `ZRANGESTORE destination source min max …`: how many members the destination has then.
 pub(crate) fn zrangestore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let query = parse(call.args, 2, None, None, true)?;
-    let source = call.key(2);
-    let found = match call.open(&source, ValueKind::SortedSet)? {
+    let found = match call.open_at(2, ValueKind::SortedSet)? {
         Some(set) => query.find(&set, &*call.txn),
         None => Vec::new(),
     };

@@ -325,8 +325,7 @@ impl RedisStream {
 
 /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`. If a setting changes, the stream forgets all idempotent ids.
 pub(crate) fn xcfgset(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = call.key(1);
-    let mut stream = call.stream(&key)?.ok_or(CommandError::NoSuchKey)?;
+    let mut stream = call.stream_at(1)?.ok_or(CommandError::NoSuchKey)?;
     let (mut duration_s, mut size_max) = (None, None);
     for option in call.args[2..].chunks(2) {
         let (setting, allowed, repeated, wrong) = match &option[0].to_ascii_lowercase()[..] {
@@ -382,8 +381,7 @@ pub(crate) fn xidmprecord(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if id.is_empty() {
         return Err(CommandError::Of("ERR idempotent ID must be non-empty"));
     }
-    let key = call.key(1);
-    let mut stream = call.stream(&key)?.ok_or(CommandError::NoSuchKey)?;
+    let mut stream = call.stream_at(1)?.ok_or(CommandError::NoSuchKey)?;
     if stream.entry(&*call.txn, entry).is_none() {
         return Err(CommandError::Of("ERR No such message in stream"));
     }

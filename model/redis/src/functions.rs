@@ -334,10 +334,7 @@ impl Libraries {
 fn describe(reply: &mut ReplyWriter, function: &RegisteredFunction) {
     reply.map(3).bulk(b"name").bulk(function.name.as_bytes());
     reply.bulk(b"description");
-    match &function.description {
-        Some(description) => reply.bulk(description),
-        None => reply.nil(),
-    };
+    reply.bulk_or_nil(function.description.as_ref());
     let flags = FLAGS.iter().enumerate();
     let flags: Vec<&str> = flags
         .filter(|(at, _)| function.flags >> at & 1 == 1)

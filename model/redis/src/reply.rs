@@ -82,10 +82,32 @@ pub(crate) fn double(protocol: Protocol, value: f64) -> Bytes {
 
 /// An array of statuses, such as the lines of a help text.
 pub fn lines(protocol: Protocol, lines: &[&str]) -> Bytes {
-    let mut reply = ReplyWriter::new(protocol);
-    reply.array(lines.len());
-    for line in lines {
-        reply.simple(line);
+    array_of(protocol, lines, |reply, line| reply.simple(line))
+}
+
+/// An array of bulk strings.
+pub(crate) fn bulks(protocol: Protocol, all: impl ExactSizeIterator<Item: AsRef<[u8]>>) -> Bytes {
+    array_of(protocol, all, |reply, it| reply.bulk(it.as_ref()))
+}
+
+/// An array of bulk strings and nulls.
+pub(crate) fn bulks_or_nils(
+    protocol: Protocol,
+    all: impl ExactSizeIterator<Item = Option<Bytes>>,
+) -> Bytes {
+    array_of(protocol, all, ReplyWriter::bulk_or_nil)
+}
+
+/// An array with an element for each of `all`, which `write` writes.
+pub(crate) fn array_of<T>(
+    protocol: Protocol,
+    all: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+    mut write: impl FnMut(&mut ReplyWriter, T) -> &mut ReplyWriter,
+) -> Bytes {
+    let (mut reply, all) = (ReplyWriter::new(protocol), all.into_iter());
+    reply.array(all.len());
+    for it in all {
+        write(&mut reply, it);
     }
     reply.finish()
 }
@@ -176,6 +198,14 @@ impl ReplyWriter {
         self.reserve(payload.len());
         push_bulk(&mut self.out, payload);
         self
+    }
+
+    /// A bulk string, or a null.
+    pub(crate) fn bulk_or_nil(&mut self, payload: Option<impl AsRef<[u8]>>) -> &mut Self {
+        match payload {
+            Some(payload) => self.bulk(payload.as_ref()),
+            None => self.nil(),
+        }
     }
 
     /// A bulk string of `length` bytes, which `append` writes directly into the reply.

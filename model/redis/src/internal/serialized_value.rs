@@ -287,10 +287,7 @@ pub(crate) fn make(call: &mut CommandCall<'_, '_>) -> CommandResult {
         serialized.as_ref().map_or(0, Bytes::len) + 64,
     );
     whole.array(3).raw(&reply).int(kind);
-    match serialized {
-        Some(serialized) => whole.bulk(&serialized),
-        None => whole.nil(),
-    };
+    whole.bulk_or_nil(serialized);
     Ok(whole.finish())
 }
 

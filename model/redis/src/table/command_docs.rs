@@ -488,12 +488,7 @@ fn list(options: &[Bytes], protocol: Protocol) -> CommandResult {
         }
         _ => return Err(CommandError::Syntax),
     };
-    let mut reply = ReplyWriter::new(protocol);
-    reply.array(names.len());
-    for name in names {
-        reply.bulk(name.as_bytes());
-    }
-    Ok(reply.finish())
+    Ok(reply::bulks(protocol, names.iter()))
 }
 
 #[cfg(test)]

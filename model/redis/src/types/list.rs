@@ -58,15 +58,6 @@ pub(crate) fn pop_event(end: ListEnd) -> &'static str {
     }
 }
 
-fn reply_values(call: &CommandCall<'_, '_>, values: &[Bytes]) -> Bytes {
-    let mut reply = ReplyWriter::new(call.protocol);
-    reply.array(values.len());
-    for value in values {
-        reply.bulk(value);
-    }
-    reply.finish()
-}
-
 /// `LPUSH key element …`, `RPUSH key element …`: returns the new length.
 pub(crate) fn push(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     let key = call.key(1);
@@ -109,7 +100,7 @@ pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult
         call.save_and_notify(&list, pop_event(end));
     }
     Ok(match count {
-        Some(_) => reply_values(call, &popped),
+        Some(_) => reply::bulks(call.protocol, popped.iter()),
         None => reply::bulk(&popped[0]),
     })
 }
@@ -126,7 +117,7 @@ pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> Comman
     call.save_and_notify(&list, pop_event(end));
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(2).bulk(&call.args[index]);
-    reply.raw(&reply_values(call, &popped));
+    reply.raw(&reply::bulks(call.protocol, popped.iter()));
     Ok(reply.finish())
 }
 
@@ -139,13 +130,8 @@ pub(crate) fn lrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
         list.foresee(call, (stop - start) as usize);
         Some(position::range(&list, &*call.txn, start, stop))
     });
-    let mut reply = ReplyWriter::new(call.protocol);
-    let found = found.unwrap_or_default();
-    reply.array(found.len());
-    for (_, value) in &found {
-        reply.bulk(value);
-    }
-    Ok(reply.finish())
+    let values = found.unwrap_or_default().into_iter().map(|it| it.1);
+    Ok(reply::bulks(call.protocol, values))
 }
 
 /// The element at an index as typed. Negative indexes count from the end.
@@ -154,15 +140,7 @@ fn at_index(
     list: &Collection,
     index: i64,
 ) -> Option<position::PositionedElement> {
-    let size = list.meta.size as i64;
-    let index = if index < 0 {
-        index.saturating_add(size)
-    } else {
-        index
-    };
-    let index = u64::try_from(index)
-        .ok()
-        .filter(|index| *index < list.meta.size)?;
+    let (index, _) = range_within(index, index, list.meta.size)?;
     position::range(list, &*call.txn, index, index).pop()
 }
 
@@ -350,12 +328,7 @@ pub(crate) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
             None => reply::nil(call.protocol),
         });
     }
-    let mut reply = ReplyWriter::new(call.protocol);
-    reply.array(found.len());
-    for index in found {
-        reply.int(index);
-    }
-    Ok(reply.finish())
+    Ok(reply::array_of(call.protocol, found, ReplyWriter::int))
 }
 
 /// `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`.

@@ -15,7 +15,7 @@ use crate::layout::keys::{self, Database};
 use crate::layout::position::{self, ListEnd};
 use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::integer;
-use crate::reply::{self, ReplyWriter};
+use crate::reply;
 use crate::types::list;
 use crate::types::zset::{self, EVERYTHING};
 use bytes::Bytes;
@@ -168,17 +168,7 @@ pub(crate) fn sort(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandRes
     }
     match options.store {
         Some(destination) => Ok(store(call, destination, output)),
-        None => {
-            let mut reply = ReplyWriter::new(call.protocol);
-            reply.array(output.len());
-            for value in output {
-                match value {
-                    Some(value) => reply.bulk(&value),
-                    None => reply.nil(),
-                };
-            }
-            Ok(reply.finish())
-        }
+        None => Ok(reply::bulks_or_nils(call.protocol, output.into_iter())),
     }
 }
 
@@ -186,12 +176,8 @@ fn store(call: &mut CommandCall<'_, '_>, destination: &Bytes, output: Vec<Option
     let key = keys::record_key(call.db, destination);
     let mut result = call.create(&key, ValueKind::List);
     for value in &output {
-        list::add(
-            call,
-            &mut result,
-            ListEnd::Right,
-            value.as_deref().unwrap_or_default(),
-        );
+        let element = value.as_deref().unwrap_or_default();
+        list::add(call, &mut result, ListEnd::Right, element);
     }
     call.store_and_notify(&result, "sortstore");
     reply::int(output.len() as i64)

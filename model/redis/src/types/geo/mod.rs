@@ -107,36 +107,26 @@ fn distance_text(distance: f64) -> String {
 /// `GEOHASH key member …`.
 pub(crate) fn geohash(call: &mut CommandCall<'_, '_>) -> CommandResult {
     of_members(call, |reply, place| {
-        match place {
-            Some(place) => reply.bulk(place.geohash().as_bytes()),
-            None => reply.nil(),
-        };
+        reply.bulk_or_nil(place.map(GeoPoint::geohash))
     })
 }
 
 /// `GEOPOS key member …`.
 pub(crate) fn geopos(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    of_members(call, |reply, place| {
-        match place {
-            Some(place) => push_place(reply, place),
-            None => reply.nil_array(),
-        };
+    of_members(call, |reply, place| match place {
+        Some(place) => push_place(reply, place),
+        None => reply.nil_array(),
     })
 }
 
 fn of_members(
     call: &mut CommandCall<'_, '_>,
-    push: fn(&mut ReplyWriter, Option<GeoPoint>),
+    push: fn(&mut ReplyWriter, Option<GeoPoint>) -> &mut ReplyWriter,
 ) -> CommandResult {
     let set = zset::open(call)?;
-    let mut reply = ReplyWriter::new(call.protocol);
-    reply.array(call.args.len() - 2);
-    for member in &call.args[2..] {
-        let set = set.as_ref();
-        let place = set.and_then(|set| place_of(set, &*call.txn, member));
-        push(&mut reply, place);
-    }
-    Ok(reply.finish())
+    let place = |member: &Bytes| place_of(set.as_ref()?, &*call.txn, member);
+    let places = call.args[2..].iter().map(place);
+    Ok(reply::array_of(call.protocol, places, push))
 }
 
 fn push_place(reply: &mut ReplyWriter, place: GeoPoint) -> &mut ReplyWriter {

@@ -199,17 +199,11 @@ fn is_condition(name: &[u8]) -> bool {
 
 const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
-/// An array with an integer for each field.
-fn integers(call: &CommandCall<'_, '_>, numbers: &[i64]) -> Bytes {
-    let mut reply = ReplyWriter::new(call.protocol);
-    reply.array(numbers.len());
-    for number in numbers {
-        reply.int(*number);
-    }
-    reply.finish()
-}
-
 const NO_FIELD: i64 = -2;
+
+fn no_fields(call: &CommandCall<'_, '_>, count: usize) -> Bytes {
+    reply::array_of(call.protocol, 0..count, |reply, _| reply.int(NO_FIELD))
+}
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field …` and its kin. For each field: -2 if there is none, 0 if
 /// the condition does not hold, 1 if the expiry was set, 2 if the field was deleted because the time has passed.
@@ -226,7 +220,7 @@ pub(crate) fn expire(
     let conditions = ExpireConditions::parse(&[before, behind].concat()).map_err(|_| MISPLACED)?;
     let fields = fields(rest, "ERR Parameter `numFields` should be greater than 0")?;
     let Some(mut hash) = hash else {
-        return Ok(integers(call, &vec![NO_FIELD; fields.len()]));
+        return Ok(no_fields(call, fields.len()));
     };
     let mut done = Vec::with_capacity(fields.len());
     for field in &fields {
@@ -255,7 +249,7 @@ pub(crate) fn expire(
         };
         call.save_and_notify(&hash, event);
     }
-    Ok(integers(call, &done))
+    Ok(reply::array_of(call.protocol, done, ReplyWriter::int))
 }
 
 /// `HTTL key FIELDS count field …` and its kin. For each field: -2 if there is none, -1 if it does not expire, else when.
@@ -283,11 +277,8 @@ pub(crate) fn ttl(
             ExpiryUnit::Milliseconds => left_ms as i64,
         })
     };
-    let left: Vec<i64> = fields
-        .iter()
-        .map(|field| left(field).unwrap_or(NO_FIELD))
-        .collect();
-    Ok(integers(call, &left))
+    let left = fields.iter().map(|field| left(field).unwrap_or(NO_FIELD));
+    Ok(reply::array_of(call.protocol, left, ReplyWriter::int))
 }
 
 /// `HPERSIST key FIELDS count field …`. For each field: -2 if there is none, -1 if it does not expire anyway, else 1.
@@ -295,7 +286,7 @@ pub(crate) fn persist(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let hash = open(call)?;
     let fields = fields(&call.args[2..], NOT_POSITIVE)?;
     let Some(mut hash) = hash else {
-        return Ok(integers(call, &vec![NO_FIELD; fields.len()]));
+        return Ok(no_fields(call, fields.len()));
     };
     let mut done = Vec::with_capacity(fields.len());
     for field in &fields {
@@ -311,20 +302,7 @@ pub(crate) fn persist(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if done.contains(&1) {
         call.save_and_notify(&hash, "hpersist");
     }
-    Ok(integers(call, &done))
-}
-
-/// An array with the value of each field, or a null.
-fn values(call: &CommandCall<'_, '_>, values: &[Option<Bytes>]) -> Bytes {
-    let mut reply = ReplyWriter::new(call.protocol);
-    reply.array(values.len());
-    for value in values {
-        match value {
-            Some(value) => reply.bulk(value),
-            None => reply.nil(),
-        };
-    }
-    reply.finish()
+    Ok(reply::array_of(call.protocol, done, ReplyWriter::int))
 }
 
 /// `HGETDEL key FIELDS count field …`: answers fields and removes them.
@@ -332,7 +310,7 @@ pub(crate) fn hgetdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let hash = open(call)?;
     let fields = fields(&call.args[2..], NOT_POSITIVE)?;
     let Some(mut hash) = hash else {
-        return Ok(values(call, &vec![None; fields.len()]));
+        return Ok(reply::array_of(call.protocol, fields, |it, _| it.nil()));
     };
     let mut found = Vec::with_capacity(fields.len());
     for field in &fields {
@@ -345,7 +323,7 @@ pub(crate) fn hgetdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if found.iter().any(Option::is_some) {
         call.save_and_notify(&hash, "hdel");
     }
-    Ok(values(call, &found))
+    Ok(reply::bulks_or_nils(call.protocol, found.into_iter()))
 }
 
 /// `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field …`: answers fields and changes when they
@@ -364,7 +342,7 @@ pub(crate) fn hgetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     };
     let fields = fields(&args[taken..], NOT_POSITIVE)?;
     let Some(mut hash) = hash else {
-        return Ok(values(call, &vec![None; fields.len()]));
+        return Ok(reply::array_of(call.protocol, fields, |it, _| it.nil()));
     };
     let (mut found, mut event) = (Vec::with_capacity(fields.len()), None);
     for field in &fields {
@@ -389,7 +367,7 @@ pub(crate) fn hgetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if let Some(event) = event {
         call.save_and_notify(&hash, event);
     }
-    Ok(values(call, &found))
+    Ok(reply::bulks_or_nils(call.protocol, found.into_iter()))
 }
 
 /// The options of `HSETEX`.

@@ -99,18 +99,9 @@ pub(crate) fn hget(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `HMGET key field …`.
 pub(crate) fn hmget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let hash = open(call)?;
-    let mut reply = ReplyWriter::new(call.protocol);
-    reply.array(call.args.len() - 2);
-    for field in &call.args[2..] {
-        match hash
-            .as_ref()
-            .and_then(|hash| hash.member(&*call.txn, field))
-        {
-            Some(value) => reply.bulk(&value),
-            None => reply.nil(),
-        };
-    }
-    Ok(reply.finish())
+    let value = |field: &Bytes| hash.as_ref()?.member(&*call.txn, field);
+    let values = call.args[2..].iter().map(value);
+    Ok(reply::bulks_or_nils(call.protocol, values))
 }
 
 /// `HGETALL key`, `HKEYS key`, `HVALS key`.

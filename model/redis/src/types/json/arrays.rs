@@ -41,9 +41,8 @@ pub(crate) fn pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
             }
         })
     })?;
-    updated.reply(call.protocol, NO_ARRAY, |reply, popped| match popped {
-        Some(text) => reply.bulk(text),
-        None => reply.nil(),
+    updated.reply(call.protocol, NO_ARRAY, |reply, popped| {
+        reply.bulk_or_nil(popped.as_ref())
     })
 }
 

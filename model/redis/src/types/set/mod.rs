@@ -183,12 +183,7 @@ pub(crate) fn srandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
         (Some(set), None) => Ok(reply::bulk(&random::one(call, &set, &mut random).0)),
         (Some(set), Some(count)) => {
             let chosen = random::choose(call, &set, count, &mut random)?;
-            let mut reply = ReplyWriter::new(call.protocol);
-            reply.array(chosen.len());
-            chosen.iter().for_each(|(member, _)| {
-                reply.bulk(member);
-            });
-            Ok(reply.finish())
+            Ok(reply::bulks(call.protocol, chosen.iter().map(|it| &it.0)))
         }
     }
 }

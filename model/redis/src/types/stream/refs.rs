@@ -11,7 +11,7 @@ use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::number::parse_int;
-use crate::reply::ReplyWriter;
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 
@@ -145,12 +145,7 @@ pub(crate) fn xackdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn all_missing(call: &CommandCall<'_, '_>, count: usize) -> Bytes {
-    let mut reply = ReplyWriter::new(call.protocol);
-    reply.array(count);
-    (0..count).for_each(|_| {
-        reply.int(MISSING);
-    });
-    reply.finish()
+    reply::array_of(call.protocol, 0..count, |reply, _| reply.int(MISSING))
 }
 
 /// Removes entries. If a group is named, only those that are pending there, and it has them no longer.

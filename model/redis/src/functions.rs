@@ -194,10 +194,9 @@ impl Libraries {
             }
             (b"restore", [payload]) => self.restore(payload, b"append"),
             (b"restore", [payload, policy]) => self.restore(payload, policy),
-            (b"flush" | b"restore", [_, _, ..]) => refuse(format!(
-                "unknown subcommand or wrong number of arguments for '{}'. Try FUNCTION HELP.",
-                super::error::printable(&args[0])
-            )),
+            (b"flush" | b"restore", [_, _, ..]) => {
+                Err(CommandError::subcommand_syntax("FUNCTION", &args[0]).to_reply())
+            }
             _ => {
                 let name = format!("function|{}", String::from_utf8_lossy(&name));
                 Err(CommandError::Arity(name).to_reply())

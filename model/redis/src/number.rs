@@ -39,7 +39,9 @@ pub(crate) fn integer(text: &[u8]) -> Result<i64, CommandError> {
 pub(crate) fn integer_within(text: &[u8], min: i64, max: i64) -> Result<i64, CommandError> {
     match integer(text)? {
         number if (min..=max).contains(&number) => Ok(number),
-        _ => Err(CommandError::OutOfRange { min, max }),
+        _ => Err(CommandError::Text(format!(
+            "ERR value is out of range, value must between {min} and {max}"
+        ))),
     }
 }
 

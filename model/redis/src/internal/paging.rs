@@ -316,7 +316,7 @@ pub(super) fn bounds(call: &CommandCall<'_, '_>, all: bool, from: &[u8]) -> (Byt
 
 /// The most records that the command may look at.
 pub(crate) fn limit(call: &CommandCall<'_, '_>) -> Result<usize, CommandError> {
-    let limit = number::parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
+    let limit = number::integer(&call.args[2])?;
     Ok(usize::try_from(limit).unwrap_or(0).max(1))
 }
 

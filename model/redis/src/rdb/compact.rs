@@ -11,27 +11,25 @@
 //! totals are not needed to read the elements, and not compared with them.
 
 use super::read::{ElementBuffer, BAD};
-use crate::error::CommandError;
 use crate::number::parse_int;
+use crate::rdb::RdbResult;
 use bytes::Bytes;
-
-type CompactResult<T> = Result<T, CommandError>;
 
 const END: u8 = 0xFF;
 
-fn take(from: &mut Bytes, count: usize) -> CompactResult<Bytes> {
+fn take(from: &mut Bytes, count: usize) -> RdbResult<Bytes> {
     if count > from.len() {
         return Err(BAD);
     }
     Ok(from.split_to(count))
 }
 
-fn byte(from: &mut Bytes) -> CompactResult<u8> {
+fn byte(from: &mut Bytes) -> RdbResult<u8> {
     Ok(take(from, 1)?[0])
 }
 
 /// A big-endian number.
-fn length(from: &mut Bytes, bytes: usize) -> CompactResult<usize> {
+fn length(from: &mut Bytes, bytes: usize) -> RdbResult<usize> {
     let bytes = take(from, bytes)?;
     Ok(bytes
         .iter()
@@ -39,14 +37,14 @@ fn length(from: &mut Bytes, bytes: usize) -> CompactResult<usize> {
 }
 
 /// A little-endian number without sign.
-fn little(from: &mut Bytes, bytes: usize) -> CompactResult<usize> {
+fn little(from: &mut Bytes, bytes: usize) -> RdbResult<usize> {
     let bytes = take(from, bytes)?;
     let digits = bytes.iter().rev();
     Ok(digits.fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
 }
 
 /// The text of a little-endian integer of so many bytes, with sign.
-fn integer(from: &mut Bytes, bytes: usize) -> CompactResult<Bytes> {
+fn integer(from: &mut Bytes, bytes: usize) -> RdbResult<Bytes> {
     let bytes = take(from, bytes)?;
     let sign = bytes.last().map_or(0, |last| i64::from(*last as i8 >> 7));
     let digits = bytes.iter().rev();
@@ -58,7 +56,7 @@ fn number(number: i64) -> Bytes {
     number.to_string().into()
 }
 
-pub(super) fn listpack(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> CompactResult<()> {
+pub(super) fn listpack(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> RdbResult<()> {
     take(&mut from, 6)?;
     loop {
         let before = from.len();
@@ -177,7 +175,7 @@ fn backwards(length: usize) -> usize {
     }
 }
 
-pub(super) fn ziplist(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> CompactResult<()> {
+pub(super) fn ziplist(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> RdbResult<()> {
     take(&mut from, 10)?;
     loop {
         match byte(&mut from)? {
@@ -209,7 +207,7 @@ pub(super) fn ziplist(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> Comp
     }
 }
 
-pub(super) fn zipmap(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> CompactResult<()> {
+pub(super) fn zipmap(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> RdbResult<()> {
     take(&mut from, 1)?;
     // `None` at the end.
     let length = |from: &mut Bytes| match byte(from)? {
@@ -227,7 +225,7 @@ pub(super) fn zipmap(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> Compa
     Ok(())
 }
 
-pub(super) fn intset(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> CompactResult<()> {
+pub(super) fn intset(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> RdbResult<()> {
     let (width, count) = (little(&mut from, 4)?, little(&mut from, 4)?);
     if !matches!(width, 2 | 4 | 8) || from.len() != count.saturating_mul(width) {
         return Err(BAD);

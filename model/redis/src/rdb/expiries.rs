@@ -11,11 +11,9 @@
 //! Expiry times are milliseconds since the Unix epoch.
 
 use super::{ContentSink, Dialect, Field, Reader, ValueContent, Writer, BAD};
-use crate::error::CommandError;
 use crate::number::parse_int;
+use crate::rdb::RdbResult;
 use bytes::Bytes;
-
-type ExpiriesResult<T> = Result<T, CommandError>;
 
 /// The types that are written.
 pub(crate) const KIND: u8 = 24;
@@ -47,7 +45,7 @@ pub(crate) fn write(out: &mut Writer, field: &Field, earliest_ms: u64) {
 }
 
 /// Reads the fields after Redis's type byte `kind`, 22 to 25.
-pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> ExpiriesResult<()> {
+pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
     let earliest_ms = if kind >= KIND { reader.time()? } else { 1 };
     if matches!(kind, 23 | 25) {
         return ValueContent::Hash(of_listpack(&reader.listpack()?)?).emit_unless_empty(emit);
@@ -61,7 +59,7 @@ pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> 
 }
 
 /// Reads the fields after [`KIND_VALKEY`].
-pub(super) fn read_valkey(reader: &mut Reader<'_>, emit: ContentSink<'_>) -> ExpiriesResult<()> {
+pub(super) fn read_valkey(reader: &mut Reader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
     reader.parts((ValueContent::Hash, emit), |reader, fields| {
         let (name, value) = (reader.element()?, reader.element()?);
         let expiry_ms = Some(reader.time()?).filter(|at| *at != NEVER);
@@ -70,7 +68,7 @@ pub(super) fn read_valkey(reader: &mut Reader<'_>, emit: ContentSink<'_>) -> Exp
     })
 }
 
-fn of_listpack(elements: &[Bytes]) -> ExpiriesResult<Vec<Field>> {
+fn of_listpack(elements: &[Bytes]) -> RdbResult<Vec<Field>> {
     let (triples, []) = elements.as_chunks() else {
         return Err(BAD);
     };
@@ -82,7 +80,7 @@ fn of_listpack(elements: &[Bytes]) -> ExpiriesResult<Vec<Field>> {
 }
 
 /// Refuses an expiry time that is negative as a signed number.
-fn field(name: Bytes, value: Bytes, expiry_ms: Option<u64>) -> ExpiriesResult<Field> {
+fn field(name: Bytes, value: Bytes, expiry_ms: Option<u64>) -> RdbResult<Field> {
     if expiry_ms.is_some_and(|at| i64::try_from(at).is_err()) {
         return Err(BAD);
     }

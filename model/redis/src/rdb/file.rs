@@ -19,6 +19,7 @@ use crate::functions;
 use crate::layout::keys;
 use crate::layout::value::ValueRecord;
 use crate::number::parse_int;
+use crate::rdb::RdbResult;
 use crate::types::data_type::StoredValue;
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -133,8 +134,6 @@ struct Parser<'a, 't, E> {
     last: Option<(DatabaseKey, bool)>,
 }
 
-type FileParseResult<T> = Result<T, CommandError>;
-
 /// Reads a whole file.
 pub fn read<E: From<RdbFileError>>(source: &mut dyn Read, take: EntrySink<'_, E>) -> Result<(), E> {
     let mut parser = Parser::new(source, false, take);
@@ -170,7 +169,7 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
     }
 
     /// Adds the place to an error.
-    fn end(self, parsed: FileParseResult<()>) -> Result<(), E> {
+    fn end(self, parsed: RdbResult<()>) -> Result<(), E> {
         let input = self.reader.input.expect("it reads a file");
         let (_, offset) = input.taken(&self.reader.rest);
         let error = match (self.refusal, input.error, parsed) {
@@ -195,12 +194,12 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
         Err(RdbFileError::Data(format!("{why} (at byte {offset}{place})")).into())
     }
 
-    fn emit(&mut self, entry: Entry) -> FileParseResult<()> {
+    fn emit(&mut self, entry: Entry) -> RdbResult<()> {
         self.refusal = (self.take)(entry).err();
         self.refusal.is_none().then_some(()).ok_or(BAD)
     }
 
-    fn file(&mut self) -> FileParseResult<()> {
+    fn file(&mut self) -> RdbResult<()> {
         const NO_RDB: CommandError =
             CommandError::Of("ERR it is no RDB file: it begins neither with REDIS nor with VALKEY");
         let header = self.reader.take(HEADER_BYTES).map_err(|_| NO_RDB)?;
@@ -229,7 +228,7 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
         ))
     }
 
-    fn checksum(&mut self) -> FileParseResult<()> {
+    fn checksum(&mut self) -> RdbResult<()> {
         let input = self.reader.input.as_ref().expect("it reads a file");
         let (expected, _) = input.taken(&self.reader.rest);
         if ![0, expected].contains(&self.reader.time()?) {
@@ -238,7 +237,7 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
         Ok(())
     }
 
-    fn entries(&mut self) -> FileParseResult<()> {
+    fn entries(&mut self) -> RdbResult<()> {
         let (mut db, mut expires_at_ms) = (0, None);
         loop {
             let reader = &mut self.reader;
@@ -286,12 +285,7 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
         }
     }
 
-    fn value(
-        &mut self,
-        kind: u8,
-        name: DatabaseKey,
-        expires_at_ms: Option<u64>,
-    ) -> FileParseResult<()> {
+    fn value(&mut self, kind: u8, name: DatabaseKey, expires_at_ms: Option<u64>) -> RdbResult<()> {
         self.last = Some((name.clone(), true));
         let chunk = |content, is_first, is_last| {
             let name = name.clone();
@@ -344,7 +338,7 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
     }
 
     /// `count | 0, or 1 and the last index | (index | tag | element) × count`. The tags 1 and 2 are numbers of 8 bytes.
-    fn pass_array(&mut self) -> FileParseResult<()> {
+    fn pass_array(&mut self) -> RdbResult<()> {
         let count = self.reader.number()?;
         if self.reader.number()? == 1 {
             self.reader.number()?;

@@ -32,7 +32,7 @@ mod write;
 use super::error::CommandError;
 use bytes::Bytes;
 pub(crate) use compact::Listpack;
-pub(crate) use read::{ContentSink, Reader, ValueContent, BAD};
+pub(crate) use read::{ContentSink, RdbResult, Reader, ValueContent, BAD};
 pub use write::Dialect;
 pub(crate) use write::Writer;
 

@@ -11,9 +11,8 @@
 
 use super::{kind, ContentSink, Reader, ValueContent, Writer, BAD};
 use crate::error::CommandError;
+use crate::rdb::RdbResult;
 use bytes::Bytes;
-
-type ModuleReadResult<T> = Result<T, CommandError>;
 
 pub(super) const UNSUPPORTED: CommandError = CommandError::Of(
     "ERR Bad data format: RangeKV can't hold values of modules other than suggestions and RedisJSON 2 and later, such as vector sets",
@@ -108,11 +107,7 @@ pub(crate) fn write_suggestion(text: &[u8], score: f32, payload: &[u8], out: &mu
 }
 
 /// Reads a value behind its id.
-pub(super) fn read(
-    id: ModuleId,
-    reader: &mut Reader<'_>,
-    emit: ContentSink<'_>,
-) -> ModuleReadResult<()> {
+pub(super) fn read(id: ModuleId, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
     if !id.is_supported() {
         return Err(UNSUPPORTED);
     }
@@ -136,12 +131,12 @@ pub(super) fn read(
 }
 
 /// The reader behind the next tag, which must be `tag`.
-fn tagged<'r, 'a>(reader: &'r mut Reader<'a>, tag: u64) -> ModuleReadResult<&'r mut Reader<'a>> {
+fn tagged<'r, 'a>(reader: &'r mut Reader<'a>, tag: u64) -> RdbResult<&'r mut Reader<'a>> {
     (reader.number()? == tag).then_some(reader).ok_or(BAD)
 }
 
 /// A string without the zero byte at its end.
-fn terminated(reader: &mut Reader<'_>) -> ModuleReadResult<Bytes> {
+fn terminated(reader: &mut Reader<'_>) -> RdbResult<Bytes> {
     let string = tagged(reader, STRING)?.element()?;
     Ok(string.slice(..string.len().checked_sub(1).ok_or(BAD)?))
 }
@@ -150,7 +145,7 @@ fn terminated(reader: &mut Reader<'_>) -> ModuleReadResult<Bytes> {
 pub(super) fn pass_keyless(
     reader: &mut Reader<'_>,
     chunk_bytes: usize,
-) -> ModuleReadResult<Option<ModuleId>> {
+) -> RdbResult<Option<ModuleId>> {
     let id = ModuleId(reader.number()?);
     // This says whether the data stands before or behind the keys.
     if reader.number()? != UNSIGNED {
@@ -163,7 +158,7 @@ pub(super) fn pass_keyless(
 
 /// Passes over the rest of a module's data. Returns whether it has nothing but zeros. In a file, each string is read in
 /// chunks of `chunk_bytes`.
-pub(super) fn pass(reader: &mut Reader<'_>, chunk_bytes: Option<usize>) -> ModuleReadResult<bool> {
+pub(super) fn pass(reader: &mut Reader<'_>, chunk_bytes: Option<usize>) -> RdbResult<bool> {
     let mut is_empty = true;
     loop {
         if let Some(bytes) = chunk_bytes {

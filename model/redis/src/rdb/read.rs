@@ -68,7 +68,7 @@ impl ValueContent {
     }
 }
 
-type RdbResult<T> = Result<T, CommandError>;
+pub(crate) type RdbResult<T> = Result<T, CommandError>;
 
 pub(crate) const BAD: CommandError = CommandError::Of("ERR Bad data format");
 

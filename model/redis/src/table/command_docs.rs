@@ -404,23 +404,26 @@ fn describe_text(
     reply.bulk(b"group").bulk(group.name().as_bytes());
 }
 
+const GET_KEYS_UNKNOWN: CommandError = CommandError::Of("ERR Invalid command specified");
+const GET_KEYS_NONE: CommandError = CommandError::Of("ERR The command has no key arguments");
 const GET_KEYS_INVALID: CommandError =
     CommandError::Of("ERR Invalid arguments specified for command");
 
 /// `COMMAND GETKEYS command …`, `COMMAND GETKEYSANDFLAGS command …`.
 fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> CommandResult {
-    let spec = spec::lookup(&args[0]).ok_or(CommandError::GetKeysUnknown)?;
+    let spec = spec::lookup(&args[0]).ok_or(GET_KEYS_UNKNOWN)?;
     let sub = subcommands::named(spec, args);
     let has_subcommands = !subcommands::all_of(spec).is_empty();
     if has_subcommands && args.len() > 1 && sub.is_none() {
-        return Err(CommandError::GetKeysUnknown);
+        return Err(GET_KEYS_UNKNOWN);
     }
     let reads_streams = matches!(spec.movable, MovableKeys::AfterStreams(_));
     if !spec.has_keys() || sub.is_some_and(|sub| !sub.has_key()) {
-        return Err(CommandError::GetKeysNone);
+        return Err(GET_KEYS_NONE);
     }
     if !spec.accepts(args.len()) || subcommands::check(spec, args).is_err() {
-        return Err(CommandError::GetKeysArity);
+        let error = "ERR Invalid number of arguments specified for command";
+        return Err(CommandError::Of(error));
     }
     if let Some(count) = args
         .get(usize::from(spec.count_at))
@@ -445,7 +448,7 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> CommandResul
         return Err(GET_KEYS_INVALID);
     }
     if indexes.is_empty() && spec.group != CommandGroup::Scripting {
-        return Err(CommandError::GetKeysNone);
+        return Err(GET_KEYS_NONE);
     }
     let mut reply = ReplyWriter::new(protocol);
     reply.array(indexes.len());

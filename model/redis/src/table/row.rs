@@ -144,7 +144,10 @@ pub(crate) const fn in_router(
             call.outside = true;
             Err(CommandError::OutsideRange)
         },
-        _ => |call| Err(CommandError::NotEvaluated(call.name)),
+        _ => |call| {
+            let text = format!("ERR '{}' is not evaluated within a range", call.name);
+            Err(CommandError::Text(text))
+        },
     };
     let mut spec = in_range(name, arity, flags, keys, evaluate, docs).with_action(action);
     spec.scope = action.scope();

@@ -8,7 +8,7 @@ use crate::call::{CommandCall, CommandResult};
 use crate::error::{printable, CommandError};
 use crate::events::EventClasses;
 use crate::layout::value::ValueRecord;
-use crate::number::parse_int;
+use crate::number::integer;
 use crate::reply;
 use crate::types::string::set_options::Expiry;
 use bytes::Bytes;
@@ -34,7 +34,7 @@ pub(crate) fn expiry_ms(
     call: &CommandCall<'_, '_>,
     expiry: &Expiry<'_>,
 ) -> Result<u64, CommandError> {
-    let number = parse_int(expiry.number).ok_or(CommandError::NotInteger)?;
+    let number = integer(expiry.number)?;
     let moment = (number > 0)
         .then_some(number)
         .and_then(|number| moment_ms(call, number, expiry.unit, expiry.origin))
@@ -88,6 +88,11 @@ pub(crate) struct ExpireConditions {
     earlier: bool,
 }
 
+const NX_WITH_OTHERS: CommandError =
+    CommandError::Of("ERR NX and XX, GT or LT options at the same time are not compatible");
+const GT_WITH_LT: CommandError =
+    CommandError::Of("ERR GT and LT options at the same time are not compatible");
+
 impl ExpireConditions {
     pub fn parse(options: &[Bytes]) -> Result<ExpireConditions, CommandError> {
         let mut conditions = ExpireConditions::default();
@@ -100,17 +105,11 @@ impl ExpireConditions {
                 _ => return Err(CommandError::UnsupportedOption(printable(option))),
             }
         }
-        let ExpireConditions {
-            absent,
-            present,
-            later,
-            earlier,
-        } = conditions;
-        if absent && (present || later || earlier) {
-            return Err(CommandError::ExpireNxWithOthers);
+        if conditions.absent && (conditions.present || conditions.later || conditions.earlier) {
+            return Err(NX_WITH_OTHERS);
         }
-        if later && earlier {
-            return Err(CommandError::ExpireGtWithLt);
+        if conditions.later && conditions.earlier {
+            return Err(GT_WITH_LT);
         }
         Ok(conditions)
     }
@@ -130,7 +129,7 @@ pub(crate) fn expire(
     origin: TimeOrigin,
 ) -> CommandResult {
     let conditions = ExpireConditions::parse(&call.args[3..])?;
-    let number = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
+    let number = integer(&call.args[2])?;
     let at = moment_ms(call, number, unit, origin).ok_or(CommandError::InvalidExpire(call.name))?;
     let key = call.key(1);
     let Some(value) = call.read(&key) else {
@@ -313,9 +312,9 @@ mod tests {
     #[test]
     fn conditions_that_contradict() {
         for line in ["nx xx", "nx gt", "lt nx"] {
-            assert_eq!(parse(line), Err(CommandError::ExpireNxWithOthers), "{line}");
+            assert_eq!(parse(line), Err(NX_WITH_OTHERS), "{line}");
         }
-        assert_eq!(parse("gt lt"), Err(CommandError::ExpireGtWithLt));
+        assert_eq!(parse("gt lt"), Err(GT_WITH_LT));
         assert_eq!(
             parse("gt foo lt"),
             Err(CommandError::UnsupportedOption("foo".to_owned()))

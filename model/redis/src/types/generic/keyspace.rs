@@ -164,14 +164,9 @@ pub(crate) fn parse_database(
     layout: DatabaseLayout,
     text: &[u8],
 ) -> Result<Database, CommandError> {
-    let (min, max) = (i64::from(i32::MIN), i64::from(i32::MAX));
-    let number = number::parse_int(text).ok_or(CommandError::NotInteger)?;
-    if number < min || number > max {
-        return Err(CommandError::OutOfRange { min, max });
-    }
-    layout
-        .database(number)
-        .ok_or(CommandError::DatabaseOutOfRange)
+    let number = number::integer_within(text, i32::MIN.into(), i32::MAX.into())?;
+    let db = layout.database(number);
+    db.ok_or(CommandError::DatabaseOutOfRange)
 }
 
 /// The database that the last `DB` option of a `COPY` names, if it names one that exists.

@@ -6,7 +6,7 @@
 
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::number::parse_int;
+use crate::number::integer;
 use crate::reply;
 use crate::types::data_type::StoredValue;
 
@@ -54,7 +54,7 @@ fn usage(call: &mut CommandCall<'_, '_>) -> CommandResult {
         if !name.eq_ignore_ascii_case(b"samples") {
             return Err(CommandError::Syntax);
         }
-        let count = parse_int(count).ok_or(CommandError::NotInteger)?;
+        let count = integer(count)?;
         samples = match u64::try_from(count).map_err(|_| CommandError::Syntax)? {
             0 => RECORDS_MAX,
             count => count.min(RECORDS_MAX),

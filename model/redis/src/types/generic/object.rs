@@ -33,6 +33,11 @@ pub const BOUNDS: [(&str, usize); 11] = [
     ("zset-max-ziplist-value", zset::SMALL_BYTES_MAX),
 ];
 
+const NO_FREQUENCY: CommandError = CommandError::Of(
+    "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching between policies \
+     at runtime LRU and LFU data will take some time to adjust.",
+);
+
 const HELP: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ENCODING <key>",
@@ -69,9 +74,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     match &subcommand[..] {
         b"encoding" => Ok(reply::bulk(encoding(&value).as_bytes())),
         b"refcount" => Ok(reply::int(references(&value))),
-        b"freq" => Ok(reply::int(
-            cache.ok_or(CommandError::NoFrequency)?.frequency(&key) as i64,
-        )),
+        b"freq" => Ok(reply::int(cache.ok_or(NO_FREQUENCY)?.frequency(&key) as i64)),
         _ => Ok(reply::int(
             cache.map_or(0, |it| it.idle_ms(&key) / 1_000) as i64
         )),

@@ -44,8 +44,8 @@ fn unit(text: &[u8]) -> Result<f64, CommandError> {
 fn place(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, CommandError> {
     let number = |text| float::parse(text).ok_or(CommandError::NotFloat);
     let (longitude, latitude) = (number(longitude)?, number(latitude)?);
-    GeoPoint::new(longitude, latitude)
-        .ok_or_else(|| CommandError::NoSuchPlace(format!("{longitude:.6},{latitude:.6}")))
+    let outside = || format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
+    GeoPoint::new(longitude, latitude).ok_or_else(|| CommandError::Text(outside()))
 }
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member …`.
@@ -391,7 +391,8 @@ impl Query {
         ] {
             if is_missing && form.is_new() && self.polygon.is_none() {
                 let command = crate::error::printable(&call.args[0]);
-                return Err(CommandError::ExactlyOneOf { options, command });
+                let text = format!("ERR exactly one of {options} can be specified for {command}");
+                return Err(CommandError::Text(text));
             }
         }
         if self.any && self.count == 0 {

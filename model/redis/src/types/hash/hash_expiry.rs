@@ -14,14 +14,14 @@
 
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
-use crate::error::CommandError;
+use crate::error::{printable, CommandError};
 use crate::events::EventClasses;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::keys::{DUE, EXPIRIES};
 use crate::layout::meta::CollectionMeta;
 use crate::layout::value::{ValueKind, ValueRecord};
-use crate::number::parse_int;
+use crate::number::{integer, parse_int};
 use crate::reply::{self, ReplyWriter};
 use crate::types::generic::expire::{moment_ms, ExpireConditions, ExpiryUnit, TimeOrigin};
 use crate::types::hash::{self, open};
@@ -146,7 +146,7 @@ fn moment(
     unit: ExpiryUnit,
     origin: TimeOrigin,
 ) -> Result<u64, CommandError> {
-    let number = parse_int(text).ok_or(CommandError::NotInteger)?;
+    let number = integer(text)?;
     if number < 0 {
         return Err(CommandError::Of("ERR invalid expire time, must be >= 0"));
     }
@@ -430,8 +430,8 @@ impl SetOptions {
                     return Err(call.wrong_arity());
                 }
                 _ => {
-                    let option = crate::error::printable(option);
-                    return Err(CommandError::UnknownArgument(option));
+                    let text = format!("ERR unknown argument: {}", printable(option));
+                    return Err(CommandError::Text(text));
                 }
             }
         }

@@ -4,9 +4,10 @@ use super::input::JsonInput;
 use super::output::JsonWriter;
 use super::update::update;
 use super::work_limit::WorkBudget;
-use super::{integer, path_at, Json};
+use super::{path_at, Json};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
+use crate::number::integer;
 use crate::types::data_type::TypeResult;
 
 const NO_ARRAY: &str = " or not an array";

@@ -58,7 +58,7 @@ impl JsonInput {
                 copies: Cell::new(0),
             }),
             Err(_) if values.get() > VALUES_MAX => Err(TOO_LARGE),
-            Err(error) => work.charge(0).and(Err(CommandError::Json(format!(
+            Err(error) => work.charge(0).and(Err(CommandError::Text(format!(
                 "ERR {error}, in '{}'",
                 printable(text)
             )))),

@@ -32,7 +32,6 @@ use crate::call::CommandCall;
 use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::value::{self, ValueKind, ValueRecord};
-use crate::number::parse_int;
 use crate::types::data_type::TypeResult;
 use bytes::Bytes;
 use input::JsonInput;
@@ -108,10 +107,6 @@ fn path_at(args: &[Bytes], index: usize) -> &[u8] {
     args.get(index).map_or(b".", |path| path)
 }
 
-fn integer(typed: &[u8]) -> TypeResult<i64> {
-    parse_int(typed).ok_or(CommandError::NotInteger)
-}
-
 /// What `JSON.TYPE` answers.
 fn type_name(value: &Json) -> &'static str {
     match value {
@@ -126,7 +121,7 @@ fn type_name(value: &Json) -> &'static str {
 }
 
 fn wrong_type(expected: &str, found: &Json) -> CommandError {
-    CommandError::Json(format!(
+    CommandError::Text(format!(
         "WRONGTYPE wrong type of path value - expected {expected} but found {}",
         type_name(found)
     ))

@@ -50,8 +50,8 @@ impl DeliveryStart {
 /// The error for a key that does not exist, or has no such group.
 pub(super) fn no_group_to_read(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (printable(key), printable(group));
-    CommandError::NoGroup(format!(
-        "No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
+    CommandError::Text(format!(
+        "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
     ))
 }
 

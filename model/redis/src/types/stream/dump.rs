@@ -34,10 +34,9 @@ use super::write::NODE_ENTRIES;
 use super::{entry_record, fields, RedisStream, StreamId};
 use crate::call::CommandCall;
 use crate::continue_if;
-use crate::error::CommandError;
 use crate::number::parse_int;
 use crate::rdb::digest::Digest;
-use crate::rdb::{ContentSink, Dialect, Listpack, Reader, ValueContent, Writer, BAD};
+use crate::rdb::{ContentSink, Dialect, Listpack, RdbResult, Reader, ValueContent, Writer, BAD};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,8 +52,6 @@ const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 /// What Redis writes for a number that is not known.
 const UNKNOWN: u64 = u64::MAX;
-
-type StreamReadResult<T> = Result<T, CommandError>;
 
 // ---- Writing
 
@@ -250,11 +247,7 @@ struct SavedConsumer {
 }
 
 /// Reads the stream after the type byte `kind`.
-pub(crate) fn read(
-    kind: u8,
-    reader: &mut Reader<'_>,
-    emit: ContentSink<'_>,
-) -> StreamReadResult<()> {
+pub(crate) fn read(kind: u8, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
     let (mut saved, mut length) = (SavedStream::default(), 0);
     for _ in 0..reader.length()? {
         let first = id_of(&reader.text()?)?;
@@ -300,11 +293,11 @@ pub(crate) fn read(
     emit(ValueContent::Stream(saved))
 }
 
-fn id_of(bytes: &[u8]) -> StreamReadResult<StreamId> {
+fn id_of(bytes: &[u8]) -> RdbResult<StreamId> {
     bytes.try_into().map(StreamId::of_bytes).map_err(|_| BAD)
 }
 
-fn read_id(reader: &mut Reader<'_>) -> StreamReadResult<StreamId> {
+fn read_id(reader: &mut Reader<'_>) -> RdbResult<StreamId> {
     Ok(StreamId {
         ms: reader.number()?,
         seq: reader.number()?,
@@ -315,15 +308,15 @@ fn read_id(reader: &mut Reader<'_>) -> StreamReadResult<StreamId> {
 struct NodeElements<'a>(std::slice::Iter<'a, Bytes>);
 
 impl NodeElements<'_> {
-    fn text(&mut self) -> StreamReadResult<Bytes> {
+    fn text(&mut self) -> RdbResult<Bytes> {
         self.0.next().cloned().ok_or(BAD)
     }
 
-    fn number(&mut self) -> StreamReadResult<i64> {
+    fn number(&mut self) -> RdbResult<i64> {
         parse_int(&self.text()?).ok_or(BAD)
     }
 
-    fn texts(&mut self, count: i64) -> StreamReadResult<Vec<Bytes>> {
+    fn texts(&mut self, count: i64) -> RdbResult<Vec<Bytes>> {
         let count = usize::try_from(count).ok();
         let count = count.filter(|count| *count <= self.0.len()).ok_or(BAD)?;
         Ok(self.0.by_ref().take(count).cloned().collect())
@@ -343,7 +336,7 @@ impl SavedStream {
     }
 
     /// Adds the entries of a node.
-    fn add_node(&mut self, first: StreamId, elements: &[Bytes]) -> StreamReadResult<()> {
+    fn add_node(&mut self, first: StreamId, elements: &[Bytes]) -> RdbResult<()> {
         let mut items = NodeElements(elements.iter());
         let (live, deleted, width) = (items.number()?, items.number()?, items.number()?);
         let names = items.texts(width)?;
@@ -405,11 +398,7 @@ impl SavedStream {
     }
 
     /// Adds it to a stream that has only the entries of earlier chunks, and saves that stream.
-    pub fn store(
-        self,
-        call: &mut CommandCall<'_, '_>,
-        mut stream: RedisStream,
-    ) -> StreamReadResult<()> {
+    pub fn store(self, call: &mut CommandCall<'_, '_>, mut stream: RedisStream) -> RdbResult<()> {
         self.producers.store(call, &mut stream);
         if stream.length == 0 {
             stream.first = self.entries.first().map_or(StreamId::ZERO, |(id, _)| *id);
@@ -433,8 +422,8 @@ impl SavedStream {
 fn read_group(
     kind: u8,
     reader: &mut Reader<'_>,
-    emit: &mut dyn FnMut(SavedGroup) -> StreamReadResult<()>,
-) -> StreamReadResult<SavedGroup> {
+    emit: &mut dyn FnMut(SavedGroup) -> RdbResult<()>,
+) -> RdbResult<SavedGroup> {
     let (name, last) = (reader.text()?, read_id(reader)?);
     let read = match kind {
         KIND_5_0 => None,
@@ -509,7 +498,7 @@ fn read_group(
 
 impl SavedGroup {
     /// A new group gets the number of the stream's groups.
-    fn store(self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) -> StreamReadResult<()> {
+    fn store(self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) -> RdbResult<()> {
         let mut group = if self.is_continued {
             stream.group(&*call.txn, &self.name).ok_or(BAD)?
         } else {

@@ -549,14 +549,16 @@ impl RedisStream {
 /// The error for a group that does not exist. The key and the group are the first arguments.
 pub(super) fn no_group(call: &CommandCall<'_, '_>) -> CommandError {
     let (key, group) = (printable(&call.args[1]), printable(&call.args[2]));
-    CommandError::NoGroup(format!("No such key '{key}' or consumer group '{group}'"))
+    CommandError::Text(format!(
+        "NOGROUP No such key '{key}' or consumer group '{group}'"
+    ))
 }
 
 /// As [`no_group`], for subcommands: the key and the group are their first arguments.
 pub(super) fn no_such_group(call: &CommandCall<'_, '_>) -> CommandError {
     let (key, group) = (printable(&call.args[2]), printable(&call.args[3]));
-    CommandError::NoGroup(format!(
-        "No such consumer group '{group}' for key name '{key}'"
+    CommandError::Text(format!(
+        "NOGROUP No such consumer group '{group}' for key name '{key}'"
     ))
 }
 

@@ -164,7 +164,10 @@ impl<'a> XreadArgs<'a> {
                 }
                 b"streams" if more > 0 => {
                     if !more.is_multiple_of(2) {
-                        return Err(CommandError::Unbalanced(name));
+                        let ids = if in_group { " or '>'" } else { ", '+', or '$'" };
+return Err(CommandError::Text(format!(
+"ERR Unbalanced '{name}' list of streams: for each stream key an ID{ids} must be specified."
+)));
                     }
                     if in_group && parsed.group.is_none() {
                         let error = "ERR Missing GROUP option for XREADGROUP";

@@ -7,7 +7,7 @@ use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::value::{self, TEXT};
 use crate::long_double::LongDouble;
-use crate::number::parse_int;
+use crate::number::{integer, parse_int};
 use crate::reply::{self, push_int};
 
 /// `INCR key` (`by` = 1), `DECR key` (`by` = -1).
@@ -29,14 +29,16 @@ pub(crate) fn incr(call: &mut CommandCall<'_, '_>, by: i64) -> CommandResult {
 
 /// `INCRBY key increment`.
 pub(crate) fn incrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let by = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
+    let by = integer(&call.args[2])?;
     incr(call, by)
 }
 
 /// `DECRBY key decrement`.
 pub(crate) fn decrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let by = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
-    let by = by.checked_neg().ok_or(CommandError::DecrementOverflow)?;
+    let by = integer(&call.args[2])?;
+    let by = by
+        .checked_neg()
+        .ok_or(CommandError::Of("ERR decrement would overflow"))?;
     incr(call, by)
 }
 

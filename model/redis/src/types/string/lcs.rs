@@ -8,7 +8,7 @@ use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
 use crate::error::CommandError;
 use crate::layout::text::StoredString;
-use crate::number::parse_int;
+use crate::number::integer;
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::memory::make;
@@ -84,13 +84,14 @@ fn parse_options(args: &[Bytes]) -> Result<LcsOptions, CommandError> {
             b"withmatchlen" => options.with_match_length = true,
             b"minmatchlen" => {
                 let length = rest.next().ok_or(CommandError::Syntax)?;
-                options.match_length_min = parse_int(length).ok_or(CommandError::NotInteger)?;
+                options.match_length_min = integer(length)?;
             }
             _ => return Err(CommandError::Syntax),
         }
     }
     if options.indexes && options.length_only {
-        return Err(CommandError::LcsLenWithIdx);
+        let error = "ERR If you want both the length and indexes, please just use IDX.";
+        return Err(CommandError::Of(error));
     }
     Ok(options)
 }
@@ -156,7 +157,9 @@ impl LengthTable {
     fn cells(a: u64, b: u64) -> Result<usize, CommandError> {
         let cells = (a + 1) * (b + 1);
         if cells * size_of::<u32>() as u64 > STRING_BYTES_MAX {
-            return Err(CommandError::LcsTooLarge);
+            let error =
+                "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
+            return Err(CommandError::Of(error));
         }
         Ok(cells as usize)
     }

@@ -7,7 +7,7 @@ use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::text::{StoredString, StringEdit};
-use crate::number::parse_int;
+use crate::number::integer;
 use crate::reply;
 use bytes::Bytes;
 
@@ -49,8 +49,8 @@ pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `GETRANGE key start end`, `SUBSTR key start end`: both ends inclusive, negative ones
 /// counted from the end of the string.
 pub(crate) fn getrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let start = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
-    let end = parse_int(&call.args[3]).ok_or(CommandError::NotInteger)?;
+    let start = integer(&call.args[2])?;
+    let end = integer(&call.args[3])?;
     let key = call.key(1);
     let Some(text) = call.read_string(&key)? else {
         return Ok(reply::bulk(b""));
@@ -81,8 +81,9 @@ fn part(length: u64, start: i64, end: i64) -> (u64, u64) {
 /// `SETRANGE key offset value`: the new length. Bytes between the old end and the offset become
 /// zeros; an empty value changes nothing.
 pub(crate) fn setrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let offset = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
-    let offset = u64::try_from(offset).map_err(|_| CommandError::OffsetOutOfRange)?;
+    let offset = integer(&call.args[2])?;
+    let offset =
+        u64::try_from(offset).map_err(|_| CommandError::Of("ERR offset is out of range"))?;
     let patch = &call.args[3];
     let key = call.key(1);
     let text = call.read_string(&key)?;

@@ -112,7 +112,9 @@ fn parse(
     };
     let count = integer(&call.args[at])?;
     if count < 1 {
-        return Err(CommandError::NoInputKey(call.name));
+        let name = call.name;
+        let text = format!("ERR at least 1 input key is needed for '{name}' command");
+        return Err(CommandError::Text(text));
     }
     if count > (call.args.len() - at - 1) as i64 {
         return Err(CommandError::Syntax);

@@ -77,7 +77,7 @@ impl Path {
                 printable(typed)
             )),
         };
-        parsed.map_err(|why| CommandError::Json(format!("ERR {why}")))
+        parsed.map_err(|why| CommandError::Text(format!("ERR {why}")))
     }
 
     /// As the client has typed it.
@@ -129,7 +129,7 @@ impl Path {
     /// The error of a legacy path without a fitting match. `or` continues its sentence.
     pub(super) fn missing(&self, or: &str) -> CommandError {
         let shown = printable(self.text.as_bytes());
-        CommandError::Json(format!("ERR Path '{shown}' does not exist{or}"))
+        CommandError::Text(format!("ERR Path '{shown}' does not exist{or}"))
     }
 
     fn select_by<'a>(
@@ -148,7 +148,7 @@ impl Path {
                 return error;
             }
             let shown = printable(self.text.as_bytes());
-            CommandError::Json(format!("{error}, by the path '{shown}'"))
+            CommandError::Text(format!("{error}, by the path '{shown}'"))
         })
     }
 }

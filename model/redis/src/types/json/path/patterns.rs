@@ -76,5 +76,5 @@ fn compile(
     }
     let shown = printable(pattern.as_bytes());
     let text = format!("ERR the regular expression '{shown}' is too large");
-    Err(CommandError::Json(text))
+    Err(CommandError::Text(text))
 }

@@ -264,45 +264,8 @@ pub(crate) fn boundary(
     found
 }
 
-/// Asserts that counts and members agree.
 #[cfg(test)]
-pub(crate) fn check(set: &Collection, view: &dyn View) {
-    if let Some(elements) = set.packed() {
-        let places = elements
-            .elements()
-            .map(|e| place(zset::score_from(e.value), e.member));
-        assert!(places.is_sorted());
-        assert_eq!(elements.elements().count() as u64, set.meta.size);
-        return;
-    }
-    let mut places = Vec::new();
-    let (start, end) = (set.sub_key(SCORES, &[]), set.sub_key(SCORES + 1, &[]));
-    view.scan(&start, &end, &mut |key, _| {
-        places.push(set.tail(key).to_vec());
-        ControlFlow::Continue(())
-    });
-    assert_eq!(places.len() as u64, set.meta.size);
-    for own in 1..=LEVELS {
-        let mut expected: Vec<(Vec<u8>, u64)> = Vec::new();
-        if own <= set.meta.height {
-            expected.push((Vec::new(), 0));
-        }
-        for place in &places {
-            if level(set, &place[8..]) >= own {
-                expected.push((place.clone(), 0));
-            }
-            if let Some((_, count)) = expected.last_mut() {
-                *count += 1;
-            }
-        }
-        let mut found = Vec::new();
-        intervals(set, view, own, &[], &mut |begin, count| {
-            found.push((begin.to_vec(), count));
-            ControlFlow::Continue(())
-        });
-        assert_eq!(found, expected, "level {own}");
-    }
-}
+pub(crate) use tests::check;
 
 #[cfg(test)]
 mod tests {
@@ -312,6 +275,45 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
     use std::sync::OnceLock;
+
+    /// Asserts that counts and members agree.
+    pub(crate) fn check(set: &Collection, view: &dyn View) {
+        if let Some(elements) = set.packed() {
+            let places = elements
+                .elements()
+                .map(|e| place(zset::score_from(e.value), e.member));
+            assert!(places.is_sorted());
+            assert_eq!(elements.elements().count() as u64, set.meta.size);
+            return;
+        }
+        let mut places = Vec::new();
+        let (start, end) = (set.sub_key(SCORES, &[]), set.sub_key(SCORES + 1, &[]));
+        view.scan(&start, &end, &mut |key, _| {
+            places.push(set.tail(key).to_vec());
+            ControlFlow::Continue(())
+        });
+        assert_eq!(places.len() as u64, set.meta.size);
+        for own in 1..=LEVELS {
+            let mut expected: Vec<(Vec<u8>, u64)> = Vec::new();
+            if own <= set.meta.height {
+                expected.push((Vec::new(), 0));
+            }
+            for place in &places {
+                if level(set, &place[8..]) >= own {
+                    expected.push((place.clone(), 0));
+                }
+                if let Some((_, count)) = expected.last_mut() {
+                    *count += 1;
+                }
+            }
+            let mut found = Vec::new();
+            intervals(set, view, own, &[], &mut |begin, count| {
+                found.push((begin.to_vec(), count));
+                ControlFlow::Continue(())
+            });
+            assert_eq!(found, expected, "level {own}");
+        }
+    }
 
     const SCORES_USED: [f64; 5] = [f64::NEG_INFINITY, -1.5, 0.0, 2.0, f64::INFINITY];
 

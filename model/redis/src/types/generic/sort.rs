@@ -17,7 +17,7 @@ use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::integer;
 use crate::reply;
 use crate::types::list;
-use crate::types::zset::{self, EVERYTHING};
+use crate::types::zset;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_model::memory::{make, RECORD_BYTES};
@@ -193,8 +193,7 @@ fn load(view: &dyn View, source: &Collection) -> Vec<Bytes> {
     match source.meta.kind {
         ValueKind::List => position::visit(source, view, false, &mut |_, element| take(element)),
         ValueKind::SortedSet => {
-            let everything: (&[u8], &[u8]) = (&[], EVERYTHING);
-            zset::visit(source, view, everything, false, &mut |member, _| {
+            zset::visit(source, view, zset::ALL_PLACES, false, &mut |member, _| {
                 take(member)
             });
         }

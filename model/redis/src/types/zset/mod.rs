@@ -159,6 +159,25 @@ pub(crate) fn visit(
     view.scan_directed(&start, &end, reverse, &mut visit);
 }
 
+/// The first `limit` members that [`visit`] meets, with their scores. `limit` is not 0.
+pub(crate) fn members_within(
+    set: &Collection,
+    view: &dyn View,
+    places: (&[u8], &[u8]),
+    reverse: bool,
+    limit: usize,
+) -> Vec<(Bytes, f64)> {
+    let mut found = Vec::new();
+    visit(set, view, places, reverse, &mut |member, score| {
+        found.push((Bytes::copy_from_slice(member), score));
+        continue_if(found.len() < limit)
+    });
+    found
+}
+
+/// The places of all members.
+pub(crate) const ALL_PLACES: (&[u8], &[u8]) = (&[], EVERYTHING);
+
 /// A place after all others.
 pub(crate) const EVERYTHING: &[u8] = &[0xFF; 8];
 
@@ -373,16 +392,10 @@ pub(crate) fn zrank(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandRes
 /// Writes the value as `DUMP` has it.
 pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
     out.begin(kind::SORTED_SET).length(from.len());
-    visit(
-        from,
-        view,
-        (&[], EVERYTHING),
-        false,
-        &mut |member, score| {
-            out.text(member).score(score);
-            continue_if(out.goes_on())
-        },
-    );
+    visit(from, view, ALL_PLACES, false, &mut |member, score| {
+        out.text(member).score(score);
+        continue_if(out.goes_on())
+    });
 }
 
 /// Adds the content of a `RESTORE`.

@@ -1,9 +1,7 @@
 //! Commands that remove members from the ends of sorted sets: `ZPOPMIN ZPOPMAX ZMPOP`.
 
 use super::zset_range::reply_members;
-use super::EVERYTHING;
 use crate::call::{CommandCall, CommandResult};
-use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::value::ValueKind;
@@ -20,18 +18,7 @@ pub(crate) fn pop(
     count: usize,
 ) -> Vec<(Bytes, f64)> {
     let event = if highest { "zpopmax" } else { "zpopmin" };
-    let mut popped = Vec::new();
-    let everything: (&[u8], &[u8]) = (&[], EVERYTHING);
-    zset::visit(
-        &set,
-        &*call.txn,
-        everything,
-        highest,
-        &mut |member, score| {
-            popped.push((Bytes::copy_from_slice(member), score));
-            continue_if(popped.len() < count)
-        },
-    );
+    let popped = zset::members_within(&set, &*call.txn, zset::ALL_PLACES, highest, count);
     if popped.len() == set.len() {
         call.clear_and_notify(set, event);
         return popped;

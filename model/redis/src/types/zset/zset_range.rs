@@ -9,7 +9,6 @@
 
 use super::EVERYTHING;
 use crate::call::{CommandCall, CommandResult};
-use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::float;
@@ -107,7 +106,8 @@ impl MemberRange {
                 (score_edge(*min, *above), score_edge(*max, !*below))
             }
             MemberRange::Member(min, max) => {
-                let (first, last) = (end_of(set, view, false)?, end_of(set, view, true)?);
+                let end = |last| zset::members_within(set, view, zset::ALL_PLACES, last, 1).pop();
+                let (first, last) = (end(false)?, end(true)?);
                 if first.1 != last.1 {
                     return among_scores(set, view, (min, max), (&first.0, &last.0), reverse);
                 }
@@ -119,17 +119,6 @@ impl MemberRange {
         };
         (from < to).then_some((from, to))
     }
-}
-
-/// The first member with its score, or the last one.
-fn end_of(set: &Collection, view: &dyn View, reverse: bool) -> Option<(Bytes, f64)> {
-    let mut found = None;
-    let everything = (&[][..], EVERYTHING);
-    zset::visit(set, view, everything, reverse, &mut |member, score| {
-        found = Some((Bytes::copy_from_slice(member), score));
-        ControlFlow::Break(())
-    });
-    found
 }
 
 /// A range by member where scores differ, as Redis has it. It is empty if the last member lies below the range, or the
@@ -296,46 +285,27 @@ fn parse(
 
 impl RangeQuery {
     fn find(&self, set: &Collection, view: &dyn View) -> Vec<(Bytes, f64)> {
-        let mut found = Vec::new();
-        let (Ok(mut offset), true) = (u64::try_from(self.offset), self.limit != 0) else {
-            return found;
+        let Some((from, to)) = self.interval(set, view) else {
+            return Vec::new();
         };
-        let Some((mut from, mut to)) = self.range.interval(set, view, self.reverse) else {
-            return found;
-        };
-        if offset > 0 {
-            // Skipped members are not visited: ranks lead to the first wanted one.
-            let rank = if self.reverse {
-                rank::rank_of(set, view, &to).checked_sub(offset)
-            } else {
-                Some(rank::rank_of(set, view, &from) + offset)
-            };
-            let Some(place) = rank.map(|rank| rank::place_at(set, view, rank)) else {
-                return found;
-            };
-            match (self.reverse, place) {
-                (false, Some(place)) => from = place,
-                (true, Some(place)) => to = place,
-                (_, None) => return found,
-            }
-            if from >= to {
-                return found;
-            }
-            offset = 0;
-        }
-        debug_assert_eq!(offset, 0);
         let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
-        zset::visit(
-            set,
-            view,
-            (&from, &to),
-            self.reverse,
-            &mut |member, score| {
-                found.push((Bytes::copy_from_slice(member), score));
-                continue_if(found.len() < limit)
-            },
-        );
-        found
+        zset::members_within(set, view, (&from, &to), self.reverse, limit)
+    }
+
+    /// The places of the range behind its offset; `None` if no member is wanted.
+    fn interval(&self, set: &Collection, view: &dyn View) -> Option<Interval> {
+        let offset = u64::try_from(self.offset)
+            .ok()
+            .filter(|_| self.limit != 0)?;
+        let (mut from, mut to) = self.range.interval(set, view, self.reverse)?;
+        // Skipped members are not visited: ranks lead to the first wanted one.
+        if offset > 0 && self.reverse {
+            let rank = rank::rank_of(set, view, &to).checked_sub(offset)?;
+            to = rank::place_at(set, view, rank)?;
+        } else if offset > 0 {
+            from = rank::place_at(set, view, rank::rank_of(set, view, &from) + offset)?;
+        }
+        (from < to).then_some((from, to))
     }
 }
 
@@ -429,16 +399,9 @@ pub(crate) fn zremrange(call: &mut CommandCall<'_, '_>, by: RangeKind) -> Comman
         RangeKind::Score => "zremrangebyscore",
         RangeKind::Member => "zremrangebylex",
     };
-    let mut doomed = Vec::new();
-    let mut find = |most: usize| {
-        doomed.clear();
-        zset::visit(&set, view, (&from, &to), false, &mut |member, score| {
-            doomed.push((Bytes::copy_from_slice(member), score));
-            continue_if(doomed.len() < most)
-        });
-        doomed.len()
-    };
-    let mut count = find(COUNTED_MIN);
+    let find = |most| zset::members_within(&set, view, (&from, &to), false, most);
+    let mut doomed = find(COUNTED_MIN);
+    let mut count = doomed.len();
     if count == COUNTED_MIN {
         // The members are many, so they are visited only after it is known how to remove them.
         count = (rank::rank_of(&set, view, &to) - rank::rank_of(&set, view, &from)) as usize;
@@ -449,7 +412,7 @@ pub(crate) fn zremrange(call: &mut CommandCall<'_, '_>, by: RangeKind) -> Comman
             return Ok(reply::int(count as i64));
         }
         if kept > 0 {
-            find(usize::MAX);
+            doomed = find(usize::MAX);
         }
     }
     if count == set.len() {
@@ -468,17 +431,12 @@ pub(crate) fn zremrange(call: &mut CommandCall<'_, '_>, by: RangeKind) -> Comman
 
 /// Replaces the whole set by a new one that has the members outside an interval. The old records become garbage.
 fn keep_others(call: &mut CommandCall<'_, '_>, set: &Collection, from: &[u8], to: &[u8]) {
-    let mut kept = Vec::new();
-    for interval in [(&[][..], from), (to, EVERYTHING)] {
-        zset::visit(set, &*call.txn, interval, false, &mut |member, score| {
-            kept.push((Bytes::copy_from_slice(member), score));
-            ControlFlow::Continue(())
-        });
-    }
+    let kept = [(&[][..], from), (to, EVERYTHING)]
+        .map(|places| zset::members_within(set, &*call.txn, places, false, usize::MAX));
     let mut others = call.create(&set.key, ValueKind::SortedSet);
     others.meta.encoding = set.meta.encoding;
     others.meta.expires_at_ms = set.meta.expires_at_ms;
-    for (member, score) in &kept {
+    for (member, score) in kept.iter().flatten() {
         zset::put(call, &mut others, member, None, *score);
     }
     call.save(&others);

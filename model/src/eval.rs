@@ -25,7 +25,6 @@ use crate::time_budget;
 use bytes::Bytes;
 use rangekv_proto::ClusterVersion;
 use std::cell::{Cell, RefCell};
-use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 
@@ -136,20 +135,13 @@ impl View for BTreeMap<Bytes, Bytes> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        let visited = within(self, start, end);
-        let _ = visited
-            .into_iter()
-            .flatten()
-            .try_for_each(|(key, value)| visit(key, value));
+        let mut visited = entries_within(self, start, end);
+        let _ = visited.try_for_each(|(key, value)| visit(key, value));
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        let visited = within(self, start, end);
-        let _ = visited
-            .into_iter()
-            .flatten()
-            .rev()
-            .try_for_each(|(key, value)| visit(key, value));
+        let mut visited = entries_within(self, start, end).rev();
+        let _ = visited.try_for_each(|(key, value)| visit(key, value));
     }
 }
 
@@ -158,21 +150,13 @@ pub fn entries_within<'a, T>(
     map: &'a BTreeMap<Bytes, T>,
     start: &[u8],
     end: &[u8],
-) -> impl Iterator<Item = (&'a Bytes, &'a T)> {
-    within(map, start, end).into_iter().flatten()
-}
-
-/// `None` if the bounds are in the wrong order, because a map panics at them.
-fn within<'a, T>(
-    map: &'a BTreeMap<Bytes, T>,
-    start: &[u8],
-    end: &[u8],
-) -> Option<Range<'a, Bytes, T>> {
-    use std::ops::Bound::{Excluded, Included, Unbounded};
-    if end.is_empty() {
-        return Some(map.range::<[u8], _>((Included(start), Unbounded)));
-    }
-    (start < end).then(|| map.range::<[u8], _>((Included(start), Excluded(end))))
+) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a T)> {
+    // A map panics at bounds in the wrong order.
+    let end = match end {
+        [] => Bound::Unbounded,
+        end => Bound::Excluded(end.max(start)),
+    };
+    map.range::<[u8], _>((Bound::Included(start), end))
 }
 
 /// Distance between the [seeds](Context::seed) of the commands in one evaluation. It is odd, so
@@ -743,10 +727,7 @@ impl<'a> Txn<'a> {
     /// Adds writes.
     pub fn extend(&mut self, writes: BTreeMap<Bytes, Option<Bytes>>) {
         for (key, value) in writes {
-            match value {
-                Some(value) => self.put(key, value),
-                None => self.delete(key),
-            }
+            self.write(key, value);
         }
     }
 
@@ -807,6 +788,15 @@ impl<'a> Txn<'a> {
         }
         self.spend_on(0);
         let nothing = BTreeMap::<Bytes, Bytes>::new();
+        let below = if self.are_new(start, end) {
+            &nothing
+        } else {
+            self.view
+        };
+        let mut visit = |key: &[u8], value: &[u8]| {
+            self.spend_on(key.len() + value.len());
+            visit(key, value)
+        };
         merge_scan(
             &self.writes,
             |v| {
@@ -814,18 +804,11 @@ impl<'a> Txn<'a> {
                 self.spend(u64::from(v.is_none()));
                 v.as_ref()
             },
-            if self.are_new(start, end) {
-                &nothing
-            } else {
-                self.view
-            },
+            below,
             start,
             end,
             reverse,
-            &mut |key, value| {
-                self.spend_on(key.len() + value.len());
-                visit(key, value)
-            },
+            &mut visit,
         );
     }
 }

@@ -1,6 +1,6 @@
 //! Merging iterators: scans of a view with newer records on top, as an LSM tree merges its levels.
 
-use super::{View, Visitor};
+use super::{entries_within, View, Visitor};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -16,13 +16,7 @@ pub fn merge_scan<T>(
     reverse: bool,
     visit: Visitor<'_>,
 ) {
-    use std::ops::Bound::{Excluded, Included, Unbounded};
-    let upper = if end.is_empty() {
-        Unbounded
-    } else {
-        Excluded(end)
-    };
-    let range = above.range::<[u8], _>((Included(start), upper));
+    let range = entries_within(above, start, end);
     merge_records(range, value_of, below, start, end, reverse, visit);
 }
 
@@ -37,57 +31,31 @@ pub fn merge_records<'r, T: 'r>(
     reverse: bool,
     visit: Visitor<'_>,
 ) {
-    let mut pending: Box<dyn Iterator<Item = (&Bytes, &T)>> = if reverse {
+    let above: Box<dyn Iterator<Item = (&Bytes, &T)>> = if reverse {
         Box::new(above.rev())
     } else {
         Box::new(above)
     };
-    let mut next = pending.next();
-    let mut stopped = false;
-    let before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
-    {
-        let mut step = |key: &[u8], value: &[u8]| -> ControlFlow<()> {
-            while let Some((k, v)) = next {
-                if before(k, key) {
-                    if let Some(v) = value_of(v) {
-                        if visit(k, v).is_break() {
-                            stopped = true;
-                            return ControlFlow::Break(());
-                        }
-                    }
-                    next = pending.next();
-                } else {
-                    break;
-                }
-            }
-            if let Some((k, v)) = next {
-                if k == key {
-                    next = pending.next();
-                    return match value_of(v) {
-                        Some(v) => {
-                            let flow = visit(key, v);
-                            stopped = flow.is_break();
-                            flow
-                        }
-                        None => ControlFlow::Continue(()),
-                    };
-                }
-            }
-            let flow = visit(key, value);
-            stopped = flow.is_break();
-            flow
-        };
-        below.scan_directed(start, end, reverse, &mut step);
-    }
-    if stopped {
-        return;
-    }
-    while let Some((k, v)) = next {
-        if let Some(v) = value_of(v) {
-            if visit(k, v).is_break() {
-                return;
-            }
+    let mut above = above.peekable();
+    let is_before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
+    let visit_above = |visit: Visitor<'_>, (key, value): (&Bytes, &T)| {
+        value_of(value).map_or(ControlFlow::Continue(()), |value| visit(key, value))
+    };
+    let mut step = |key: &[u8], value: &[u8]| {
+        while let Some(earlier) = above.next_if(|(other, _)| is_before(other, key)) {
+            visit_above(visit, earlier)?;
         }
-        next = pending.next();
+        match above.next_if(|(other, _)| *other == key) {
+            Some(newer) => visit_above(visit, newer),
+            None => visit(key, value),
+        }
+    };
+    let mut flow = ControlFlow::Continue(());
+    below.scan_directed(start, end, reverse, &mut |key, value| {
+        flow = step(key, value);
+        flow
+    });
+    if flow.is_continue() {
+        let _ = above.try_for_each(|rest| visit_above(visit, rest));
     }
 }

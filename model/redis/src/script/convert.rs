@@ -1,8 +1,7 @@
 //! Replies as values of Lua, and values of Lua as replies, in the ways of Redis 7.4.
 
-use super::super::reply::ReplyWriter;
 use super::interpreter::spend;
-use bytes::Bytes;
+use crate::reply::ReplyWriter;
 use mlua::{Lua, Table, Value};
 use rangekv_model::eval::BYTES_PER_STEP;
 
@@ -19,11 +18,6 @@ pub fn to_lua(lua: &Lua, reply: &[u8]) -> mlua::Result<Value> {
     read(lua, &mut rest)
 }
 
-/// Whether a reply is an error.
-pub fn is_error(reply: &[u8]) -> bool {
-    reply.first() == Some(&b'-')
-}
-
 /// Takes a line off `rest`, without its type and its end.
 fn line<'a>(rest: &mut &'a [u8]) -> &'a [u8] {
     let end = memchr::memchr(b'\r', rest).expect("a reply of this crate has whole lines");
@@ -33,7 +27,7 @@ fn line<'a>(rest: &mut &'a [u8]) -> &'a [u8] {
 }
 
 fn number(line: &[u8]) -> i64 {
-    let number = super::super::number::parse_int(line);
+    let number = crate::number::parse_int(line);
     number.expect("a reply of this crate has valid numbers")
 }
 
@@ -176,16 +170,14 @@ fn write_special(table: &Table, reply: &mut ReplyWriter) -> mlua::Result<bool> {
         reply.simple(&text.to_string_lossy().replace(['\r', '\n'], " "));
         return Ok(true);
     }
-    match table.raw_get("double")? {
-        Value::Number(number) => {
-            reply.double(number);
-            return Ok(true);
-        }
-        Value::Integer(number) => {
-            reply.double(number as f64);
-            return Ok(true);
-        }
-        _ => {}
+    let double = match table.raw_get("double")? {
+        Value::Number(number) => Some(number),
+        Value::Integer(number) => Some(number as f64),
+        _ => None,
+    };
+    if let Some(number) = double {
+        reply.double(number);
+        return Ok(true);
     }
     if let Value::String(number) = table.raw_get("big_number")? {
         reply.big_number(&number.to_string_lossy().replace(['\r', '\n'], " "));
@@ -243,9 +235,4 @@ fn write_table(
         write_at(&table.raw_get(at)?, resp3, depth, reply)?;
     }
     Ok(())
-}
-
-/// The text of a number that is an argument of a command.
-pub fn number_text(number: f64) -> Bytes {
-    super::super::float::text(number).to_string().into()
 }

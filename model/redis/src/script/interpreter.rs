@@ -5,13 +5,17 @@
 //! - A script can be ended at any instruction ([`give_up`], [`abandon`]). It ends by unwinding, which Lua may turn into an
 //!   error that the script catches. So the end is also noted. Such a script calls no further command, and its result is void.
 
-use super::super::reply::ReplyWriter;
 use super::allowlist;
+use super::context::ScriptContext;
 use super::convert;
 use super::coroutines::SPARES_MAX;
+use super::cross_range::STEPS_BESIDE_OTHERS;
 use super::json;
 use super::kill::SlowScriptStart;
 use super::ScriptSource;
+use crate::codec::Protocol;
+use crate::layout::keys::DatabaseSet;
+use crate::reply::{self, ReplyWriter};
 use crate::types::generic::sort;
 use bytes::Bytes;
 use mlua::{
@@ -75,18 +79,12 @@ const LOADING_NS: u64 = 5_000_000_000;
 const LATE: &str = "ERR Error registering functions: ERR FUNCTION LOAD timeout";
 
 /// The interface through which a script calls the server.
-pub trait ScriptHost {
+pub(super) trait ScriptHost {
     /// Carries out a command, and returns the reply in the protocol that the script has chosen.
-    fn call(&mut self, args: Vec<Bytes>, resp3: bool) -> Bytes;
+    fn call(&mut self, args: Vec<Bytes>, protocol: Protocol) -> Bytes;
 
-    /// Whether the script's user may run a command; `None` if there is no such command.
-    fn allows(&self, args: &[Bytes]) -> Option<bool>;
-
-    /// Refuses writes from now on.
-    fn forbid_writes(&mut self);
-
-    /// Takes writes beyond `maxmemory` from now on.
-    fn allow_oom(&mut self) {}
+    /// What the script may do.
+    fn context(&mut self) -> &mut ScriptContext;
 }
 
 /// A function that a library has registered.
@@ -265,27 +263,24 @@ pub struct ScriptInput<'a> {
 }
 
 /// Runs a script or function on this thread's interpreter.
-pub fn run(
+pub(super) fn run(
     code: ScriptCode<'_>,
     start: ScriptInput<'_>,
     host: &mut dyn ScriptHost,
 ) -> ScriptOutcome {
-    let known = IDLE.with_borrow_mut(Vec::pop);
-    let interpreter = known.map_or_else(Interpreter::new, Ok);
-    let mut interpreter = match interpreter {
+    let mut interpreter = match Interpreter::take() {
         Ok(interpreter) => interpreter,
-        Err(error) => return ScriptOutcome::Replied(failed(&error)),
+        Err(reply) => return ScriptOutcome::Replied(reply),
     };
     let ran = to_its_end(|| interpreter.run(code, start, host));
     if interpreter.lua.used_memory() < MEMORY_KEPT {
         interpreter.put_back();
     }
     match ran.unwrap_or_else(|payload| resume_unwind(payload)) {
-        Ok(Ok(reply)) => ScriptOutcome::Replied(reply),
-        Ok(Err(error)) => ScriptOutcome::Replied(failed(&error)),
+        Ok(Ok(reply) | Err(ScriptFailure(reply))) => ScriptOutcome::Replied(reply),
         Err(AbortReason::Abandoned) => ScriptOutcome::Abandoned,
         Err(AbortReason::Killed) => ScriptOutcome::Killed,
-        Err(AbortReason::Late) => ScriptOutcome::Replied(super::super::reply::error(LATE)),
+        Err(AbortReason::Late) => ScriptOutcome::Replied(reply::error(LATE)),
     }
 }
 
@@ -304,10 +299,7 @@ fn to_its_end<T>(lua: impl FnOnce() -> T) -> Result<Result<T, AbortReason>, Box<
 
 /// Checks that a script can be compiled. The error is the reply to the client.
 pub fn compile(source: &ScriptSource) -> Result<(), Bytes> {
-    let known = IDLE.with_borrow_mut(Vec::pop);
-    let mut interpreter = known
-        .map_or_else(Interpreter::new, Ok)
-        .map_err(|error| failed(&error))?;
+    let mut interpreter = Interpreter::take()?;
     interpreter.now.begin(u64::MAX, None);
     let compiled = interpreter.compile(source);
     interpreter.put_back();
@@ -317,10 +309,7 @@ pub fn compile(source: &ScriptSource) -> Result<(), Bytes> {
 /// Loads a library; returns the functions that it registers. The error is the reply to the client. `steps` are as in
 /// [`ScriptInput`].
 pub fn load(source: &ScriptSource, steps: u64) -> Result<Vec<RegisteredFunction>, Bytes> {
-    let known = IDLE.with_borrow_mut(Vec::pop);
-    let mut interpreter = known
-        .map_or_else(Interpreter::new, Ok)
-        .map_err(|error| failed(&error))?;
+    let mut interpreter = Interpreter::take()?;
     let loaded = to_its_end(|| {
         interpreter.begin(steps, None)?;
         interpreter.load(source)
@@ -328,10 +317,10 @@ pub fn load(source: &ScriptSource, steps: u64) -> Result<Vec<RegisteredFunction>
     interpreter.now.loading.set(None);
     interpreter.put_back();
     match loaded.unwrap_or_else(|payload| resume_unwind(payload)) {
-        Ok(Ok(loaded)) => Ok(loaded?.into_iter().map(|(function, _)| function).collect()),
-        Ok(Err(error)) => Err(failed(&error)),
+        Ok(Ok(loaded)) => Ok(loaded.into_iter().map(|(function, _)| function).collect()),
+        Ok(Err(ScriptFailure(reply))) => Err(reply),
         // Nothing abandons or kills it.
-        Err(_) => Err(super::super::reply::error(LATE)),
+        Err(_) => Err(reply::error(LATE)),
     }
 }
 
@@ -367,7 +356,7 @@ impl ScriptRunState {
             give_up();
         };
         let passes_mark = self.steps.replace(left) / STEPS_PER_CHECK != left / STEPS_PER_CHECK;
-        if passes_mark && left <= super::STEPS_BESIDE_OTHERS {
+        if passes_mark && left <= STEPS_BESIDE_OTHERS {
             self.stopwatch.set(self.stopwatch.get().check());
         } else if passes_mark {
             rangekv_model::memory::checkpoint();
@@ -386,11 +375,23 @@ impl ScriptRunState {
     }
 }
 
+/// The reply to the client if a script can't be started, or the interpreter fails.
+struct ScriptFailure(Bytes);
+
+impl From<mlua::Error> for ScriptFailure {
+    fn from(error: mlua::Error) -> Self {
+        ScriptFailure(failed(&error))
+    }
+}
+
 /// The reply when the interpreter itself fails, as when memory is used up.
 fn failed(error: &mlua::Error) -> Bytes {
     let text = error.to_string();
-    let first = text.lines().next().unwrap_or_default();
-    super::super::reply::error(&format!("ERR Error running script: {first}"))
+    reply::error(&format!("ERR Error running script: {}", first_line(&text)))
+}
+
+fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
 }
 
 impl Interpreter {
@@ -418,6 +419,12 @@ impl Interpreter {
         })
     }
 
+    /// An idle interpreter of this thread, or a new one. The error is the reply to the client.
+    fn take() -> Result<Interpreter, Bytes> {
+        let idle = IDLE.with_borrow_mut(Vec::pop);
+        idle.map_or_else(|| Interpreter::new().map_err(|error| failed(&error)), Ok)
+    }
+
     /// Keeps the interpreter for the next script. Of those beside the first, only small ones are kept.
     fn put_back(self) {
         let is_small = self.lua.used_memory() < MEMORY_KEPT / SPARES_MAX * 2;
@@ -439,7 +446,7 @@ impl Interpreter {
         self.lua.set_global_hook(hook, move |lua, _| {
             work(WORK_PER_STEP);
             let used = lua.used_memory();
-            if meter.steps.get() <= super::STEPS_BESIDE_OTHERS {
+            if meter.steps.get() <= STEPS_BESIDE_OTHERS {
                 if used > large {
                     give_up();
                 }
@@ -461,10 +468,8 @@ impl Interpreter {
         } else {
             (SCRIPT, "script (new function)")
         };
-        let refuse = |why: &str| {
-            let why = why.lines().next().unwrap_or_default();
-            super::super::reply::error(&format!("ERR Error compiling {what}: {why}"))
-        };
+        let refuse =
+            |why: &str| reply::error(&format!("ERR Error compiling {what}: {}", first_line(why)));
         let steps = spend_compiling(source.code()).map_err(|why| refuse(&why.to_string_lossy()))?;
         let chunk = self.lua.load(source.code()).set_name(name);
         let chunk = chunk.set_mode(mlua::chunk::ChunkMode::Text);
@@ -480,11 +485,8 @@ impl Interpreter {
     }
 
     /// Loads a library: what its functions are, and the functions.
-    fn load(&mut self, source: &ScriptSource) -> mlua::Result<Result<Vec<LoadedFunction>, Bytes>> {
-        let library = match self.compile(source) {
-            Ok(library) => library,
-            Err(reply) => return Ok(Err(reply)),
-        };
+    fn load(&mut self, source: &ScriptSource) -> Result<Vec<LoadedFunction>, ScriptFailure> {
+        let library = self.compile(source).map_err(ScriptFailure)?;
         let until_ns = time_budget::now_ns() + LOADING_NS;
         self.now.loading.set(Some((LOADING_STEPS, until_ns)));
         let (ok, value) = self.load.call::<(bool, Value)>(library)?;
@@ -492,7 +494,7 @@ impl Interpreter {
         let Some(found) = value.as_table().filter(|_| ok) else {
             let why = error_text(&value, None)?;
             let text = format!("ERR Error registering functions: {why}");
-            return Ok(Err(super::super::reply::error(&text)));
+            return Err(ScriptFailure(reply::error(&text)));
         };
         let functions = found.sequence_values::<Table>().map(|function| {
             let function = function?;
@@ -513,7 +515,7 @@ impl Interpreter {
             };
             Ok((registered, function.raw_get("callback")?))
         });
-        Ok(Ok(functions.collect::<mlua::Result<_>>()?))
+        Ok(functions.collect::<mlua::Result<_>>()?)
     }
 
     /// The function that a client calls.
@@ -522,26 +524,22 @@ impl Interpreter {
         code: ScriptCode<'_>,
         name: &str,
         host: &mut dyn ScriptHost,
-    ) -> mlua::Result<Result<Function, Bytes>> {
-        let loaded = match self.load(code.source)? {
-            Ok(loaded) => loaded,
-            Err(reply) => return Ok(Err(reply)),
-        };
+    ) -> Result<Function, ScriptFailure> {
+        let loaded = self.load(code.source)?;
         let is_it = |(function, _): &LoadedFunction| function.name.eq_ignore_ascii_case(name);
         let Some((function, callback)) = loaded.into_iter().find(is_it) else {
-            return Ok(Err(super::super::reply::error("ERR Function not found")));
+            return Err(ScriptFailure(reply::error("ERR Function not found")));
         };
         if function.flags & ALLOW_OOM != 0 {
-            host.allow_oom();
+            host.context().full = DatabaseSet::NONE;
         }
         if function.flags & NO_WRITES != 0 {
-            host.forbid_writes();
+            host.context().is_read_only = true;
         } else if code.is_read_only {
-            return Ok(Err(super::super::reply::error(
-                "ERR Can not execute a script with write flag using *_ro command.",
-            )));
+            let error = "ERR Can not execute a script with write flag using *_ro command.";
+            return Err(ScriptFailure(reply::error(error)));
         }
-        Ok(Ok(callback))
+        Ok(callback)
     }
 
     fn run(
@@ -549,16 +547,12 @@ impl Interpreter {
         code: ScriptCode<'_>,
         start: ScriptInput<'_>,
         host: &mut dyn ScriptHost,
-    ) -> mlua::Result<Bytes> {
+    ) -> Result<Bytes, ScriptFailure> {
         self.begin(start.steps, start.slow)?;
         self.now.is_speculative.set(start.is_speculative);
         let script = match code.function {
-            None => self.compile(code.source),
+            None => self.compile(code.source).map_err(ScriptFailure)?,
             Some(name) => self.function(code, name, host)?,
-        };
-        let script = match script {
-            Ok(script) => script,
-            Err(reply) => return Ok(reply),
         };
         let Interpreter { lua, now, .. } = &*self;
         let strings = |all: &[Bytes]| -> mlua::Result<Table> {
@@ -596,16 +590,18 @@ impl Interpreter {
                 let mut host = host.borrow_mut();
                 let reply = match all_arguments(&args, &self.natives, &bytes_left)? {
                     Ok(args) => call(&mut **host, args, now.resp3.get()),
-                    Err(why) => super::super::reply::error(why),
+                    Err(why) => reply::error(why),
                 };
-                Ok((convert::is_error(&reply), convert::to_lua(lua, &reply)?))
+                let is_error = reply::parse::is_error(&reply);
+                Ok((is_error, convert::to_lua(lua, &reply)?))
             })?;
             self.natives.raw_set("call", call)?;
             let allows = scope.create_function(|_, args: MultiValue| {
                 let unknown = "Invalid command passed to redis.acl_check_cmd()";
                 let args =
                     arguments(&args, &bytes_left).map_err(|why| why.trim_start_matches("ERR "));
-                let allows = args.and_then(|args| host.borrow().allows(&args).ok_or(unknown));
+                let mut host = host.borrow_mut();
+                let allows = args.and_then(|args| host.context().allows(&args).ok_or(unknown));
                 Ok((allows.ok(), allows.err()))
             })?;
             self.natives.raw_set("allows", allows)?;
@@ -626,13 +622,18 @@ impl Interpreter {
 
 /// Carries out a command of a script, which sees no set in a random order.
 fn call(host: &mut dyn ScriptHost, args: Vec<Bytes>, resp3: bool) -> Bytes {
+    let protocol = if resp3 {
+        Protocol::Resp3
+    } else {
+        Protocol::Resp2
+    };
     if let Some(sorted) = sort::of_open_order(&args) {
         let kind = vec![Bytes::from_static(b"TYPE"), args[1].clone()];
-        if &host.call(kind, resp3)[..] == b"+set\r\n" {
-            return host.call(sorted, resp3);
+        if &host.call(kind, protocol)[..] == b"+set\r\n" {
+            return host.call(sorted, protocol);
         }
     }
-    host.call(args, resp3)
+    host.call(args, protocol)
 }
 
 /// As [`arguments`], also if `prelude.lua` has put them into a table because they are many.
@@ -674,7 +675,7 @@ fn arguments(args: &MultiValue, bytes_left: &Cell<usize>) -> Result<Vec<Bytes>, 
     let text = |value: &Value| match value {
         Value::String(text) => Ok(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Ok(number.to_string().into()),
-        Value::Number(number) => Ok(convert::number_text(*number)),
+        Value::Number(number) => Ok(crate::float::text(*number).into()),
         _ => Err("ERR Lua redis lib command arguments must be strings or integers"),
     };
     args.iter().map(text).collect()
@@ -683,8 +684,7 @@ fn arguments(args: &MultiValue, bytes_left: &Cell<usize>) -> Result<Vec<Bytes>, 
 /// The error that ends a script, with the place where it was raised if the script has a title.
 fn error_text(error: &Value, title: Option<&str>) -> mlua::Result<String> {
     let Value::Table(error) = error else {
-        let text = error.to_string()?;
-        return Ok(format!("ERR {}", text.lines().next().unwrap_or_default()));
+        return Ok(format!("ERR {}", first_line(&error.to_string()?)));
     };
     let text = match error.raw_get::<Value>("err")? {
         Value::String(text) => text.to_string_lossy(),
@@ -803,28 +803,18 @@ fn natives(
 
 /// Adds the place of the innermost function of the script to an error.
 fn blame(lua: &Lua, error: Value) -> mlua::Result<Table> {
-    let table = match error {
+    let table = lua.create_table()?;
+    match error {
         // The script's table may be a library, which outlasts the script.
-        Value::Table(raised) => {
-            let table = lua.create_table()?;
-            table.raw_set("err", raised.raw_get::<Value>("err")?)?;
-            table
-        }
+        Value::Table(raised) => table.raw_set("err", raised.raw_get::<Value>("err")?)?,
         other => {
             let text = match lua.coerce_string(other.clone())? {
                 Some(text) => text.to_string_lossy(),
-                None => other
-                    .to_string()?
-                    .lines()
-                    .next()
-                    .unwrap_or_default()
-                    .to_owned(),
+                None => first_line(&other.to_string()?).to_owned(),
             };
-            let table = lua.create_table()?;
             table.raw_set("err", format!("ERR {text}"))?;
-            table
         }
-    };
+    }
     let is_ours = |source: &String| source == SCRIPT || source == LIBRARY;
     for level in 0..100 {
         let place = lua.inspect_stack(level, |debug| {

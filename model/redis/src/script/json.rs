@@ -51,15 +51,13 @@ impl Default for CjsonSettings {
     }
 }
 
+type CjsonFunction =
+    fn(&Lua, &Arguments<'_>, &mut CjsonSettings) -> Result<MultiValue, LuaFunctionError>;
+
 /// Makes the library's functions.
 pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    let add = |name,
-               f: fn(
-        &Lua,
-        &Arguments<'_>,
-        &mut CjsonSettings,
-    ) -> Result<MultiValue, LuaFunctionError>| {
+    let add = |name, f: CjsonFunction| {
         let settings = settings.clone();
         let f = move |lua: &Lua, args: Arguments<'_>| {
             let mut now = settings.get();
@@ -91,13 +89,8 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Ta
         settings.sparse_convert = flag(args, 0, settings.sparse_convert)?;
         settings.sparse_ratio = count(lua, args, 1, 0, settings.sparse_ratio)?;
         settings.sparse_safe = count(lua, args, 2, 0, settings.sparse_safe)?;
-        let CjsonSettings {
-            sparse_convert,
-            sparse_ratio,
-            sparse_safe,
-            ..
-        } = *settings;
-        Ok((sparse_convert, sparse_ratio, sparse_safe).into_lua_multi(lua)?)
+        let now = *settings;
+        Ok((now.sparse_convert, now.sparse_ratio, now.sparse_safe).into_lua_multi(lua)?)
     })?;
     add("encode_max_depth", |lua, args, settings| {
         settings.encode_depth = count(lua, args, 0, 1, settings.encode_depth)?;
@@ -187,8 +180,7 @@ fn encode(
         null if null.is_null() => out.extend_from_slice(b"null"),
         Value::Boolean(true) => out.extend_from_slice(b"true"),
         Value::Boolean(false) => out.extend_from_slice(b"false"),
-        Value::Integer(number) => encode_number(*number as f64, value, settings, out)?,
-        Value::Number(number) => encode_number(*number, value, settings, out)?,
+        Value::Integer(_) | Value::Number(_) => encode_number(value, settings, out)?,
         Value::String(text) => encode_text(&text.as_bytes(), out)?,
         Value::Table(table) => {
             let depth = depth + 1;
@@ -229,14 +221,9 @@ fn encode_object(
             out.push(b',');
         }
         match &key {
-            Value::Integer(number) => {
+            Value::Integer(_) | Value::Number(_) => {
                 out.push(b'"');
-                encode_number(*number as f64, &key, settings, out)?;
-                out.push(b'"');
-            }
-            Value::Number(number) => {
-                out.push(b'"');
-                encode_number(*number, &key, settings, out)?;
+                encode_number(&key, settings, out)?;
                 out.push(b'"');
             }
             Value::String(text) => encode_text(&text.as_bytes(), out)?,
@@ -279,11 +266,14 @@ fn array_length(
 }
 
 fn encode_number(
-    number: f64,
     value: &Value,
     settings: &CjsonSettings,
     out: &mut Vec<u8>,
 ) -> Result<(), LuaFunctionError> {
+    let number = match *value {
+        Value::Integer(number) => number as f64,
+        _ => value.as_number().expect("the value is a number"),
+    };
     if number.is_finite() {
         out.extend_from_slice(general(number, settings.precision).as_bytes());
         return Ok(());
@@ -577,50 +567,35 @@ impl<'a> Reader<'a> {
     fn string(&mut self) -> Token {
         let mut text = Vec::new();
         let mut at = self.at + 1;
-        loop {
-            match self.text.get(at) {
-                None => {
-                    self.began = at;
-                    return Token::Error("unexpected end of string");
+        let why = loop {
+            let (character, length) = match &self.text[at..] {
+                [] => break "unexpected end of string",
+                [b'"', ..] => {
+                    self.at = at + 1;
+                    return Token::Text(text);
                 }
-                Some(b'"') => break,
-                Some(b'\\') => {
-                    let (plain, length) = match self.text.get(at + 1) {
-                        Some(byte @ (b'"' | b'\\' | b'/')) => (*byte, 2),
-                        Some(b'b') => (8, 2),
-                        Some(b'f') => (12, 2),
-                        Some(b'n') => (10, 2),
-                        Some(b'r') => (13, 2),
-                        Some(b't') => (9, 2),
-                        Some(b'u') => match unescape(&self.text[at..]) {
-                            Some((character, length)) => {
-                                let mut buffer = [0; 4];
-                                let utf8 = character.encode_utf8(&mut buffer);
-                                text.extend_from_slice(utf8.as_bytes());
-                                at += length;
-                                continue;
-                            }
-                            None => {
-                                self.began = at;
-                                return Token::Error("invalid unicode escape code");
-                            }
-                        },
-                        _ => {
-                            self.began = at;
-                            return Token::Error("invalid escape code");
-                        }
-                    };
-                    text.push(plain);
-                    at += length;
-                }
-                Some(byte) => {
+                [b'\\', byte @ (b'"' | b'\\' | b'/'), ..] => (char::from(*byte), 2),
+                [b'\\', b'b', ..] => ('\x08', 2),
+                [b'\\', b'f', ..] => ('\x0c', 2),
+                [b'\\', b'n', ..] => ('\n', 2),
+                [b'\\', b'r', ..] => ('\r', 2),
+                [b'\\', b't', ..] => ('\t', 2),
+                escape @ [b'\\', b'u', ..] => match unescape(escape) {
+                    Some(unescaped) => unescaped,
+                    None => break "invalid unicode escape code",
+                },
+                [b'\\', ..] => break "invalid escape code",
+                [byte, ..] => {
                     text.push(*byte);
                     at += 1;
+                    continue;
                 }
-            }
-        }
-        self.at = at + 1;
-        Token::Text(text)
+            };
+            text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+            at += length;
+        };
+        self.began = at;
+        Token::Error(why)
     }
 }
 

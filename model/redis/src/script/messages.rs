@@ -120,10 +120,7 @@ pub(crate) fn unwrap(mut reply: Bytes) -> Option<(Vec<ScriptMessage>, Bytes)> {
     reply.advance(1);
     let mut messages = Vec::new();
     for _ in 0..take_number(&mut reply)? {
-        if reply.is_empty() {
-            return None;
-        }
-        messages.push(match reply.get_u8() {
+        messages.push(match reply.try_get_u8().ok()? {
             kind @ (0 | 1) => ScriptMessage::Published {
                 is_shard: kind == 1,
                 channel: take_text(&mut reply)?,
@@ -164,9 +161,7 @@ fn put_text(out: &mut Vec<u8>, text: &[u8]) {
 }
 
 fn take_number(reply: &mut Bytes) -> Option<u64> {
-    let (number, size) = varint::get(reply).ok()?;
-    reply.advance(size);
-    Some(number)
+    varint::take(reply).ok()
 }
 
 fn take_text(reply: &mut Bytes) -> Option<Bytes> {

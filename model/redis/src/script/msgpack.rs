@@ -53,7 +53,8 @@ fn encode(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), LuaFunct
             let text = text.as_bytes();
             match text.len() {
                 length @ 0..32 => out.push(0xa0 | length as u8),
-                length => encode_length(length, [Some(0xd9), Some(0xda), Some(0xdb)], out),
+                length @ 32..=0xff => encode_tagged(0xd9, length as i64, 1, out),
+                length => encode_length(length, 0xda, out),
             }
             out.extend_from_slice(&text);
         }
@@ -63,52 +64,33 @@ fn encode(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), LuaFunct
     Ok(())
 }
 
-/// Writes a length that needs one, two or four bytes, behind the tag for it.
-fn encode_length(length: usize, tags: [Option<u8>; 3], out: &mut Vec<u8>) {
-    match (length, tags) {
-        (0..=0xff, [Some(tag), ..]) => out.extend_from_slice(&[tag, length as u8]),
-        (0..=0xffff, [_, Some(tag), _]) => {
-            out.push(tag);
-            out.extend_from_slice(&(length as u16).to_be_bytes());
-        }
-        (_, [.., tag]) => {
-            out.push(tag.expect("always given"));
-            out.extend_from_slice(&(length as u32).to_be_bytes());
-        }
+/// Writes a tag, and the lowest bytes of a number.
+fn encode_tagged(tag: u8, number: i64, bytes: usize, out: &mut Vec<u8>) {
+    out.push(tag);
+    out.extend_from_slice(&number.to_be_bytes()[8 - bytes..]);
+}
+
+/// Writes a length in two bytes behind `tag`, or else in four bytes behind the next tag.
+fn encode_length(length: usize, tag: u8, out: &mut Vec<u8>) {
+    match length {
+        0..=0xffff => encode_tagged(tag, length as i64, 2, out),
+        _ => encode_tagged(tag + 1, length as i64, 4, out),
     }
 }
 
 fn encode_integer(number: i64, out: &mut Vec<u8>) {
-    match number {
-        0..=0x7f => out.push(number as u8),
-        0x80..=0xff => out.extend_from_slice(&[0xcc, number as u8]),
-        0x100..=0xffff => {
-            out.push(0xcd);
-            out.extend_from_slice(&(number as u16).to_be_bytes());
-        }
-        0x1_0000..=0xffff_ffff => {
-            out.push(0xce);
-            out.extend_from_slice(&(number as u32).to_be_bytes());
-        }
-        0x1_0000_0000.. => {
-            out.push(0xcf);
-            out.extend_from_slice(&number.to_be_bytes());
-        }
-        -32..0 => out.push(number as u8),
-        -0x80..-32 => out.extend_from_slice(&[0xd0, number as u8]),
-        -0x8000..-0x80 => {
-            out.push(0xd1);
-            out.extend_from_slice(&(number as i16).to_be_bytes());
-        }
-        -0x8000_0000..-0x8000 => {
-            out.push(0xd2);
-            out.extend_from_slice(&(number as i32).to_be_bytes());
-        }
-        _ => {
-            out.push(0xd3);
-            out.extend_from_slice(&number.to_be_bytes());
-        }
-    }
+    let (tag, bytes) = match number {
+        -32..=0x7f => return out.push(number as u8),
+        0x80..=0xff => (0xcc, 1),
+        0x100..=0xffff => (0xcd, 2),
+        0x1_0000..=0xffff_ffff => (0xce, 4),
+        0x1_0000_0000.. => (0xcf, 8),
+        -0x80..-32 => (0xd0, 1),
+        -0x8000..-0x80 => (0xd1, 2),
+        -0x8000_0000..-0x8000 => (0xd2, 4),
+        _ => (0xd3, 8),
+    };
+    encode_tagged(tag, number, bytes, out);
 }
 
 fn encode_number(number: f64, out: &mut Vec<u8>) {
@@ -138,7 +120,7 @@ fn encode_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), Lu
     if is_array && most == count as i64 {
         match count {
             0..16 => out.push(0x90 | count as u8),
-            _ => encode_length(count, [None, Some(0xdc), Some(0xdd)], out),
+            _ => encode_length(count, 0xdc, out),
         }
         for at in 1..=count {
             encode(&table.raw_get(at)?, depth, out)?;
@@ -147,7 +129,7 @@ fn encode_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), Lu
     }
     match count {
         0..16 => out.push(0x80 | count as u8),
-        _ => encode_length(count, [None, Some(0xde), Some(0xdf)], out),
+        _ => encode_length(count, 0xde, out),
     }
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;

@@ -3,6 +3,7 @@ mod hostile;
 use super::super::codec::decode_command;
 use super::super::harness::Keyspace;
 use super::*;
+use crate::layout::keys::Database;
 
 fn eval(keyspace: &mut Keyspace, args: &[&str]) -> Bytes {
     let args: Vec<Bytes> = args

@@ -2,6 +2,7 @@
 
 use crate::harness::Keyspace;
 use crate::script::*;
+use crate::layout::keys::Database;
 use std::collections::BTreeSet;
 
 /// Makes `t`, a small table that stands for 100 GiB.

@@ -107,16 +107,13 @@ impl CollectionMeta {
             rest = after;
             Some(u64::from_be_bytes(*first))
         };
-        let mut meta = if value.is_packed() {
-            CollectionMeta::new(value.kind, NO_VERSION)
+        let mut meta = CollectionMeta::new(value.kind, NO_VERSION);
+        if value.is_packed() {
+            meta.size = u16::from_be_bytes(*value.payload().first_chunk()?).into();
         } else {
-            CollectionMeta::new(value.kind, number()?)
-        };
-        meta.size = if value.is_packed() {
-            u64::from(u16::from_be_bytes(*value.payload().first_chunk()?))
-        } else {
-            number()?
-        };
+            meta = CollectionMeta::new(value.kind, number()?);
+            meta.size = number()?;
+        }
         match value.kind {
             _ if value.is_packed() => rest = &[],
             ValueKind::Hash if value.flags & EXPIRIES != 0 => {
@@ -166,7 +163,8 @@ impl CollectionMeta {
             }
             _ => {}
         }
-        value::collection(self.kind, self.flags(), self.expires_at_ms, &payload)
+        debug_assert!(self.kind.is_collection(), "{:?}", self.kind);
+        value::record(self.kind, self.flags(), self.expires_at_ms, &[&payload])
     }
 
     /// The elements in a record that holds them after the metadata.
@@ -190,14 +188,11 @@ impl CollectionMeta {
     }
 
     fn flags(&self) -> u8 {
-        let fractional = if self.fractional { FRACTIONAL } else { 0 };
-        let long = if self.long { LONG } else { 0 };
-        let expiries = if self.next_expiry_ms.is_some() {
-            EXPIRIES
-        } else {
-            0
-        };
-        (self.encoding as u8) << ENCODING_SHIFT | fractional | long | expiries
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        (self.encoding as u8) << ENCODING_SHIFT
+            | flag(self.fractional, FRACTIONAL)
+            | flag(self.long, LONG)
+            | flag(self.next_expiry_ms.is_some(), EXPIRIES)
     }
 }
 

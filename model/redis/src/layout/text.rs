@@ -74,7 +74,8 @@ impl LargeStringMeta {
 
     fn record(&self, expires_at_ms: Option<u64>) -> Bytes {
         let (version, length) = (self.version.to_be_bytes(), self.length.to_be_bytes());
-        value::large_string(expires_at_ms, &[&version, &length])
+        let parts = [&version[..], &length];
+        value::record(ValueKind::LargeString, 0, expires_at_ms, &parts)
     }
 
     /// The key of a chunk.

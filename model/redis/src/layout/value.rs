@@ -262,30 +262,14 @@ pub fn string(flags: u8, expires_at_ms: Option<u64>, parts: &[&[u8]]) -> Bytes {
     encode(STRING, flags, expires_at_ms, parts)
 }
 
-/// The metadata record of a string in chunks, whose payload is the concatenation of `parts`.
-pub(crate) fn large_string(expires_at_ms: Option<u64>, parts: &[&[u8]]) -> Bytes {
-    encode(LARGE_STRING, 0, expires_at_ms, parts)
-}
-
-/// The metadata record of a stream.
-pub(crate) fn stream(expires_at_ms: Option<u64>, payload: &[u8]) -> Bytes {
-    encode(STREAM, 0, expires_at_ms, &[payload])
-}
-
-/// The record of a JSON document. `text` is compact.
-pub(crate) fn json(expires_at_ms: Option<u64>, text: &[u8]) -> Bytes {
-    encode(JSON, 0, expires_at_ms, &[text])
-}
-
-/// The metadata record of a collection.
-pub(crate) fn collection(
+/// The metadata record of any type, whose payload is the concatenation of `parts`.
+pub(crate) fn record(
     kind: ValueKind,
     flags: u8,
     expires_at_ms: Option<u64>,
-    payload: &[u8],
+    parts: &[&[u8]],
 ) -> Bytes {
-    debug_assert!(kind.is_collection(), "{kind:?}");
-    encode(kind.byte(), flags, expires_at_ms, &[payload])
+    encode(kind.byte(), flags, expires_at_ms, parts)
 }
 
 /// The record of a hash, set or sorted set that holds its elements.
@@ -359,7 +343,7 @@ mod tests {
     proptest! {
         #[test]
         fn skip_marks_round_trip(expiry: Option<u64>, marks: Vec<u64>, payload: Vec<u8>) {
-            let plain = json(expiry, &payload);
+            let plain = record(ValueKind::Json, 0, expiry, &[&payload]);
             prop_assert_eq!(ValueRecord::parse(&plain).skip_marks().count(), 0);
             let record = ValueRecord::parse(&plain).with_skip_marks(&marks);
             let value = ValueRecord::parse(&record);

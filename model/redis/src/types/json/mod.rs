@@ -84,7 +84,10 @@ impl CommandCall<'_, '_> {
 
     /// Writes a text of [`Output::document`](output::Output::document).
     fn put_document(&mut self, key: Bytes, expires_at_ms: Option<u64>, text: &[u8]) {
-        self.put(key, value::json(expires_at_ms, text));
+        self.put(
+            key,
+            value::record(ValueKind::Json, 0, expires_at_ms, &[text]),
+        );
     }
 
     /// Writes the document of the first key, and emits the event that is named after the command.

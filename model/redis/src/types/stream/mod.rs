@@ -154,7 +154,7 @@ impl RedisStream {
             payload.extend_from_slice(&id.to_bytes());
         }
         self.idempotence.append_to(&mut payload);
-        value::stream(self.expires_at_ms, &payload)
+        value::record(ValueKind::Stream, 0, self.expires_at_ms, &[&payload])
     }
 
     /// The beginning of all its sub-keys.

@@ -292,19 +292,11 @@ pub(crate) fn insert(
     if position.len() > WHOLE + FRACTION_BYTES_MAX {
         let left = spread(call, list, left);
         let mut right = None;
-        visit_from(
-            list,
-            &*call.txn,
-            Some(key(list, &left)),
-            false,
-            &mut |at, _| {
-                if at > &left[..] {
-                    right = Some(at.to_vec());
-                    return ControlFlow::Break(());
-                }
-                ControlFlow::Continue(())
-            },
-        );
+        let from = Some(key(list, &left));
+        visit_from(list, &*call.txn, from, false, &mut |at, _| {
+            right = (at > &left[..]).then(|| at.to_vec());
+            continue_if(right.is_none())
+        });
         let right = right.expect("the right neighbour is still there");
         position = between(&left, &right, pivot);
     }
@@ -318,21 +310,16 @@ pub(crate) fn insert(
 fn spread(call: &mut CommandCall<'_, '_>, list: &Collection, left: &[u8]) -> Vec<u8> {
     let base = &left[..WHOLE];
     let mut crowded: Vec<PositionedElement> = Vec::new();
-    visit_from(
-        list,
-        &*call.txn,
-        Some(key(list, base)),
-        false,
-        &mut |at, value| {
-            if !at.starts_with(base) {
-                return ControlFlow::Break(());
-            }
-            if at.len() > WHOLE {
-                crowded.push((at.to_vec(), Bytes::copy_from_slice(value)));
-            }
-            ControlFlow::Continue(())
-        },
-    );
+    let from = Some(key(list, base));
+    visit_from(list, &*call.txn, from, false, &mut |at, value| {
+        if !at.starts_with(base) {
+            return ControlFlow::Break(());
+        }
+        if at.len() > WHOLE {
+            crowded.push((at.to_vec(), Bytes::copy_from_slice(value)));
+        }
+        ControlFlow::Continue(())
+    });
     let step = u64::MAX / (crowded.len() as u64 + 2);
     let mut moved = left.to_vec();
     for (position, _) in &crowded {

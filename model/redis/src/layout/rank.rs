@@ -31,6 +31,7 @@
 use super::collection::Collection;
 use super::keys::{self, COUNTS, LEVELS, SCORES};
 use super::packed::Element;
+use crate::continue_if;
 use crate::types::zset;
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
@@ -215,15 +216,10 @@ pub(crate) fn place_at(set: &Collection, view: &dyn View, rank: u64) -> Option<V
             ControlFlow::Continue(())
         });
     }
-    let (start, end) = (set.sub_key(SCORES, &[&from]), set.sub_key(SCORES + 1, &[]));
-    let mut found = None;
-    view.scan(&start, &end, &mut |key, _| {
-        if left == 0 {
-            found = Some(set.tail(key).to_vec());
-            return ControlFlow::Break(());
-        }
-        left -= 1;
-        ControlFlow::Continue(())
+    let found = first_place(set, view, &from, |_| {
+        let is_it = left == 0;
+        left = left.saturating_sub(1);
+        is_it
     });
     assert!(found.is_some(), "rank {rank} of {} members", set.meta.size);
     found
@@ -251,15 +247,22 @@ pub(crate) fn boundary(
             ControlFlow::Continue(())
         });
     }
-    let (start, end) = (set.sub_key(SCORES, &[&from]), set.sub_key(SCORES + 1, &[]));
+    first_place(set, view, &from, |member| !passed(member))
+}
+
+/// The place of the first member from the place `from` on that `is_wanted`.
+fn first_place(
+    set: &Collection,
+    view: &dyn View,
+    from: &[u8],
+    mut is_wanted: impl FnMut(&[u8]) -> bool,
+) -> Option<Vec<u8>> {
+    let (start, end) = (set.sub_key(SCORES, &[from]), set.sub_key(SCORES + 1, &[]));
     let mut found = None;
     view.scan(&start, &end, &mut |key, _| {
         let place = set.tail(key);
-        if passed(&place[8..]) {
-            return ControlFlow::Continue(());
-        }
-        found = Some(place.to_vec());
-        ControlFlow::Break(())
+        found = is_wanted(&place[8..]).then(|| place.to_vec());
+        continue_if(found.is_none())
     });
     found
 }

@@ -86,11 +86,8 @@ pub(crate) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let put = call.replace(&key, |call| {
         data_type::restore(call, &key, expires_at_ms, content)
     });
-    if put.is_err() {
-        // Some elements may be written already.
-        call.txn.clear();
-    }
-    put?;
+    // Some elements may be written already.
+    put.inspect_err(|_| call.txn.clear())?;
     call.notify(EventClasses::GENERIC, "restore", 1);
     call.notify_overwritten(&key, before);
     Ok(reply::ok())
@@ -104,35 +101,29 @@ struct RestoreOptions {
 
 impl RestoreOptions {
     fn parse(args: &[Bytes]) -> Result<Self, CommandError> {
-        let mut options = RestoreOptions {
-            replace: false,
-            absolute: false,
-        };
+        let (mut replace, mut absolute) = (false, false);
         let (mut idle, mut frequency) = (false, false);
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
-            let more = rest.len() > 0;
+            let mut number = || integer(rest.next().ok_or(CommandError::Syntax)?);
             match &option.to_ascii_lowercase()[..] {
-                b"replace" => options.replace = true,
-                b"absttl" => options.absolute = true,
-                b"idletime" if more && !frequency => {
+                b"replace" => replace = true,
+                b"absttl" => absolute = true,
+                b"idletime" if !frequency => {
                     idle = true;
-                    if integer(rest.next().expect("there is more"))? < 0 {
+                    if number()? < 0 {
                         return Err(CommandError::Of("ERR Invalid IDLETIME value, must be >= 0"));
                     }
                 }
-                b"freq" if more && !idle => {
+                b"freq" if !idle => {
                     frequency = true;
-                    if !(0..=255).contains(&integer(rest.next().expect("there is more"))?) {
-                        return Err(CommandError::Of(
-                            "ERR Invalid FREQ value, must be >= 0 and <= 255",
-                        ));
-                    }
+                    let error = CommandError::Of("ERR Invalid FREQ value, must be >= 0 and <= 255");
+                    u8::try_from(number()?).map_err(|_| error)?;
                 }
                 _ => return Err(CommandError::Syntax),
             }
         }
-        Ok(options)
+        Ok(RestoreOptions { replace, absolute })
     }
 }
 

@@ -254,80 +254,59 @@ impl Query {
         let mut rest = &args[form.options_at().min(args.len())..];
         while let [option, after @ ..] = rest {
             let takes_shape = form.is_new() && query.polygon.is_none();
-            let taken = match (&option.to_ascii_lowercase()[..], after) {
-                (b"withdist", _) => {
-                    query.with_distance = true;
-                    0
-                }
-                (b"withhash", _) => {
-                    query.with_hash = true;
-                    0
-                }
-                (b"withcoord", _) => {
-                    query.with_place = true;
-                    0
-                }
-                (b"any", _) => {
-                    query.any = true;
-                    0
-                }
-                (b"asc", _) => {
-                    query.ascending = Some(true);
-                    0
-                }
-                (b"desc", _) => {
-                    query.ascending = Some(false);
-                    0
-                }
+            rest = after;
+            match (&option.to_ascii_lowercase()[..], after) {
+                (b"withdist", _) => query.with_distance = true,
+                (b"withhash", _) => query.with_hash = true,
+                (b"withcoord", _) => query.with_place = true,
+                (b"any", _) => query.any = true,
+                (b"asc", _) => query.ascending = Some(true),
+                (b"desc", _) => query.ascending = Some(false),
                 (b"count", [count, ..]) => {
                     let count = usize::try_from(integer(count)?).unwrap_or(0);
                     if count == 0 {
                         return Err(CommandError::Of("ERR COUNT must be > 0"));
                     }
                     query.count = count;
-                    1
+                    rest = &after[1..];
                 }
                 (store @ (b"store" | b"storedist"), [_, ..]) if form.may_name_destination() => {
                     query.destination_at = Some(args.len() - after.len());
                     query.stores_distance = store.len() > "store".len();
-                    1
+                    rest = &after[1..];
                 }
-                (b"storedist", _) if form == GeoSearchKind::Stored => {
-                    query.stores_distance = true;
-                    0
-                }
+                (b"storedist", _) if form == GeoSearchKind::Stored => query.stores_distance = true,
                 (b"frommember", [name, ..])
                     if takes_shape && !matches!(query.middle, Some(SearchCenter::Place(_))) =>
                 {
                     query.middle = Some(member(call, set, name)?);
-                    1
+                    rest = &after[1..];
                 }
                 (b"fromlonlat", [longitude, latitude, ..])
                     if takes_shape && !matches!(query.middle, Some(SearchCenter::Member(_))) =>
                 {
                     query.middle = Some(SearchCenter::Place(place(longitude, latitude)?));
-                    2
+                    rest = &after[2..];
                 }
                 (b"byradius", [radius, unit, ..])
                     if takes_shape && !matches!(query.shape, Some(Shape::Box { .. })) =>
                 {
                     query.set_radius(radius, unit)?;
-                    2
+                    rest = &after[2..];
                 }
                 (b"bybox", [width, height, unit, ..])
                     if takes_shape && !matches!(query.shape, Some(Shape::Circle { .. })) =>
                 {
                     query.set_box(width, height, unit)?;
-                    3
+                    rest = &after[3..];
                 }
                 (b"bypolygon", [_, _, ..])
                     if form.is_new() && query.middle.is_none() && query.shape.is_none() =>
                 {
-                    query.set_polygon(after)?
+                    rest = &after[query.set_polygon(after)?..];
                 }
                 _ => return Err(CommandError::Syntax),
-            };
-            rest = &after[taken..];
+            }
         }
         query.check(call, form)?;
         Ok(query)

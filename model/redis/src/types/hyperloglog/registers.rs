@@ -42,15 +42,13 @@ fn murmur(bytes: &[u8]) -> u64 {
     const SEED: u64 = 0xadc8_3b19;
     const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
     let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(FACTOR);
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
-        let mut word = [0; 8];
-        word.copy_from_slice(chunk);
-        let mut word = u64::from_le_bytes(word).wrapping_mul(FACTOR);
+    let (words, rest) = bytes.as_chunks::<8>();
+    for word in words {
+        let mut word = u64::from_le_bytes(*word).wrapping_mul(FACTOR);
         word = (word ^ (word >> 47)).wrapping_mul(FACTOR);
         hash = (hash ^ word).wrapping_mul(FACTOR);
     }
-    let rest = chunks.remainder();
+
     if !rest.is_empty() {
         let mut word = [0; 8];
         word[..rest.len()].copy_from_slice(rest);
@@ -127,22 +125,15 @@ impl SparseRun {
     fn read(bytes: &[u8]) -> Option<SparseRun> {
         let (first, rest) = bytes.split_first()?;
         let low = usize::from(first & 0x3F);
-        Some(match first >> 6 {
-            0 => SparseRun {
-                value: 0,
-                length: low + 1,
-                size: 1,
-            },
-            1 => SparseRun {
-                value: 0,
-                length: (low << 8 | usize::from(*rest.first()?)) + 1,
-                size: 2,
-            },
-            _ => SparseRun {
-                value: (first >> 2 & 0x1F) + 1,
-                length: usize::from(first & 3) + 1,
-                size: 1,
-            },
+        let (value, less_one, size) = match first >> 6 {
+            0 => (0, low, 1),
+            1 => (0, low << 8 | usize::from(*rest.first()?), 2),
+            _ => ((first >> 2 & 0x1F) + 1, usize::from(first & 3), 1),
+        };
+        Some(SparseRun {
+            value,
+            length: less_one + 1,
+            size,
         })
     }
 }
@@ -220,23 +211,21 @@ impl Sketch {
         (registers.len() == COUNT).then_some(registers)
     }
 
-    fn dense(&self, index: usize) -> u8 {
-        let (at, shift) = (
-            HEADER + index * REGISTER_BITS / 8,
-            index * REGISTER_BITS % 8,
-        );
+    /// Where a dense register begins, by how many bits it is shifted, and the two bytes that hold it.
+    fn locate(&self, index: usize) -> (usize, usize, u16) {
+        let bit = index * REGISTER_BITS;
+        let at = HEADER + bit / 8;
         let high = self.0.get(at + 1).copied().unwrap_or(0);
-        let two = u16::from_le_bytes([self.0[at], high]);
+        (at, bit % 8, u16::from_le_bytes([self.0[at], high]))
+    }
+
+    fn dense(&self, index: usize) -> u8 {
+        let (_, shift, two) = self.locate(index);
         (two >> shift) as u8 & 63
     }
 
     fn set_dense(&mut self, index: usize, value: u8) {
-        let (at, shift) = (
-            HEADER + index * REGISTER_BITS / 8,
-            index * REGISTER_BITS % 8,
-        );
-        let high = self.0.get(at + 1).copied().unwrap_or(0);
-        let two = u16::from_le_bytes([self.0[at], high]);
+        let (at, shift, two) = self.locate(index);
         let two = two & !(63 << shift) | u16::from(value) << shift;
         let [low, high] = two.to_le_bytes();
         self.0[at] = low;

@@ -2,7 +2,7 @@
 
 use super::input::JsonInput;
 use super::output::JsonWriter;
-use super::update::update;
+use super::update::{update, update_if};
 use super::work_limit::WorkBudget;
 use super::{path_at, Json};
 use crate::call::{CommandCall, CommandResult};
@@ -31,7 +31,7 @@ pub(crate) fn pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     call.at_most(4)?;
     let index = args.get(3).map_or(Ok(-1), |it| integer(it))?;
-    let updated = update(call, path_at(args, 2), Option::is_some, |work, value| {
+    let updated = update_if(call, path_at(args, 2), Option::is_some, |work, value| {
         Ok(match value.as_array_mut() {
             None => None,
             Some(elements) if elements.is_empty() => Some(None),
@@ -92,19 +92,13 @@ fn resize(
     call: &mut CommandCall<'_, '_>,
     change: impl Fn(&WorkBudget<'_>, &mut Vec<Json>) -> TypeResult,
 ) -> CommandResult {
-    let path = path_at(call.args, 2);
-    let updated = update(
-        call,
-        path,
-        |_| true,
-        |work, value| {
-            let Some(elements) = value.as_array_mut() else {
-                return Ok(None);
-            };
-            work.charge(elements.len())?;
-            change(work, elements)?;
-            Ok(Some(elements.len() as i64))
-        },
-    )?;
+    let updated = update(call, |work, value| {
+        let Some(elements) = value.as_array_mut() else {
+            return Ok(None);
+        };
+        work.charge(elements.len())?;
+        change(work, elements)?;
+        Ok(Some(elements.len() as i64))
+    })?;
     updated.reply(call.protocol, NO_ARRAY, |reply, length| reply.int(*length))
 }

@@ -2,7 +2,7 @@
 
 use super::input::JsonInput;
 use super::inspect::write_resp;
-use super::update::update;
+use super::update::{update, update_if};
 use super::work_limit::WorkBudget;
 use super::{path_at, wrong_type, Json};
 use crate::call::{CommandCall, CommandResult};
@@ -46,24 +46,18 @@ impl Arithmetic {
 /// `JSON.NUMINCRBY key path number` and its kin. RESP2 gets JSON text. RESP3 gets an array of numbers, whatever the path is.
 pub(crate) fn calculate(call: &mut CommandCall<'_, '_>, arithmetic: Arithmetic) -> CommandResult {
     let operand = JsonInput::read(&WorkBudget::of(call.txn), &call.args[3])?.json;
-    let path = path_at(call.args, 2);
-    let updated = update(
-        call,
-        path,
-        |_| true,
-        |work, value| {
-            if !value.is_number() {
-                return Ok(None);
-            }
-            if !operand.is_number() {
-                return Err(CommandError::Of("ERR bad input number"));
-            }
-            // This includes the digits in the reply.
-            work.charge(8)?;
-            *value = arithmetic.apply(value, &operand)?;
-            Ok(Some(value.clone()))
-        },
-    )?;
+    let updated = update(call, |work, value| {
+        if !value.is_number() {
+            return Ok(None);
+        }
+        if !operand.is_number() {
+            return Err(CommandError::Of("ERR bad input number"));
+        }
+        // This includes the digits in the reply.
+        work.charge(8)?;
+        *value = arithmetic.apply(value, &operand)?;
+        Ok(Some(value.clone()))
+    })?;
     if call.protocol == Protocol::Resp2 && updated.path.is_legacy() {
         let last = updated.last(" or does not contains a number")?;
         return Ok(reply::bulk(last.to_string().as_bytes()));
@@ -82,19 +76,13 @@ pub(crate) fn calculate(call: &mut CommandCall<'_, '_>, arithmetic: Arithmetic) 
 
 /// `JSON.TOGGLE key path`. JSONPath gives integers, and a legacy path gives JSON text.
 pub(crate) fn toggle(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let path = path_at(call.args, 2);
-    let updated = update(
-        call,
-        path,
-        |_| true,
-        |_, value| {
-            let Json::Bool(flag) = value else {
-                return Ok(None);
-            };
-            *flag = !*flag;
-            Ok(Some(*flag))
-        },
-    )?;
+    let updated = update(call, |_, value| {
+        let Json::Bool(flag) = value else {
+            return Ok(None);
+        };
+        *flag = !*flag;
+        Ok(Some(*flag))
+    })?;
     updated.reply(call.protocol, " or not a bool", |reply, flag| {
         if updated.path.is_legacy() {
             reply.bulk(flag.to_string().as_bytes())
@@ -109,7 +97,7 @@ pub(crate) fn strappend(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.at_most(4)?;
     let (typed, before) = call.args.split_last().ok_or(CommandError::Syntax)?;
     let addition = JsonInput::read(&WorkBudget::of(call.txn), typed)?;
-    let updated = update(
+    let updated = update_if(
         call,
         path_at(before, 2),
         |_| true,

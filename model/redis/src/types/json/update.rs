@@ -21,8 +21,16 @@ pub(super) struct JsonUpdateResult<T> {
     pub answers: Vec<Option<T>>,
 }
 
-/// Applies `change` to each match in the document of the first key. Saves the document if one of the answers `is_change`.
+/// As [`update_if`], with the path in the second argument, if each answer is a change.
 pub(super) fn update<T>(
+    call: &mut CommandCall<'_, '_>,
+    change: impl FnMut(&WorkBudget<'_>, &mut Json) -> TypeResult<Option<T>>,
+) -> TypeResult<JsonUpdateResult<T>> {
+    update_if(call, super::path_at(call.args, 2), |_| true, change)
+}
+
+/// Applies `change` to each match in the document of the first key. Saves the document if one of the answers `is_change`.
+pub(super) fn update_if<T>(
     call: &mut CommandCall<'_, '_>,
     path: &[u8],
     is_change: fn(&T) -> bool,

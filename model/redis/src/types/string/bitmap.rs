@@ -79,29 +79,16 @@ fn parse_unit(text: &[u8]) -> Result<bool, CommandError> {
 
 /// The bits `[from, to)` of a range that was typed in bytes or bits; `None` if it is empty.
 fn bits_of(start: i64, end: i64, bits: bool, length: u64) -> Option<(u64, u64)> {
-    let total = length as i64 * if bits { 8 } else { 1 };
-    let from_end = |index: i64| match index {
-        index if index < 0 => index.saturating_add(total).max(0),
-        index => index,
-    };
-    let (start, end) = (from_end(start), from_end(end).min(total - 1));
     let unit = if bits { 1 } else { 8 };
-    (start <= end).then(|| (start as u64 * unit, (end as u64 + 1) * unit))
+    let (from, to) = super::span_of(start, end, length * 8 / unit)?;
+    Some((from * unit, to * unit))
 }
 
 /// The bits of byte `at` that lie in `[from, to)`.
 fn mask(at: u64, from: u64, to: u64) -> u8 {
     let (first, last) = (at * 8, at * 8 + 8);
-    let head = if from > first {
-        0xFF >> (from - first).min(7)
-    } else {
-        0xFFu8
-    };
-    let tail = if to < last {
-        0xFFu16 << (last - to)
-    } else {
-        0xFF
-    };
+    let head = 0xFFu8 >> from.saturating_sub(first).min(7);
+    let tail = 0xFFu16 << last.saturating_sub(to);
     head & tail as u8
 }
 
@@ -188,10 +175,12 @@ pub(crate) fn bitpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
         ControlFlow::Continue(())
     });
     found |= !wanted && seen < to;
-    Ok(reply::int(match found.then_some(seen as i64) {
-        Some(position) => position,
-        None if wanted || end.is_some() => -1,
-        None => to as i64,
+    Ok(reply::int(if found {
+        seen as i64
+    } else if wanted || end.is_some() {
+        -1
+    } else {
+        to as i64
     }))
 }
 

@@ -43,21 +43,28 @@ pub(crate) fn check_answer(bytes: u64) -> Result<(), CommandError> {
     }
 }
 
+/// The part `[from, to)` of `length` bytes or bits that `start` and `end` name, both included; `None` if it is empty. Negative
+/// numbers count from the end. As in Redis, an `end` before the beginning names the first one.
+fn span_of(start: i64, end: i64, length: u64) -> Option<(u64, u64)> {
+    let from_end = |index: i64| match index {
+        ..0 => index.saturating_add(length as i64).max(0),
+        _ => index,
+    };
+    let (start, end) = (from_end(start), from_end(end).min(length as i64 - 1));
+    (start <= end).then(|| (start as u64, end as u64 + 1))
+}
+
 /// `GET key`.
 pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
-    get_record(call, &key)
-}
-
-fn get_record(call: &mut CommandCall<'_, '_>, key: &Bytes) -> CommandResult {
-    let Some(value) = call.read(key) else {
+    let Some(value) = call.read(&key) else {
         return Ok(reply::nil(call.protocol));
     };
     // Strings in one record are read most often, and take the fast path.
     if value.kind == ValueKind::String {
         return Ok(reply::bulk(value.payload()));
     }
-    let text = StoredString::new(key, value).ok_or(CommandError::WrongType)?;
+    let text = StoredString::new(&key, value).ok_or(CommandError::WrongType)?;
     Ok(text.reply(call))
 }
 
@@ -83,18 +90,8 @@ pub(crate) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Ok(reply::ok());
     }
     let options = set_options::parse(SetCommandKind::Set, &call.args[3..])?;
-    let expires_at_ms = match options.expiry {
-        Some(expiry) => Some(expire::expiry_ms(call, &expiry)?),
-        None => None,
-    };
-    set_with_options(call, &options, expires_at_ms)
-}
-
-fn set_with_options(
-    call: &mut CommandCall<'_, '_>,
-    options: &SetOptions<'_>,
-    expires_at_ms: Option<u64>,
-) -> CommandResult {
+    let expires_at_ms = options.expiry.map(|it| expire::expiry_ms(call, &it));
+    let expires_at_ms = expires_at_ms.transpose()?;
     let key = call.key(1);
     let mut answer = None;
     if options.get {
@@ -112,7 +109,7 @@ fn set_with_options(
     if !holds {
         return Ok(answer.unwrap_or_else(|| reply::nil(call.protocol)));
     }
-    put_with_options(call, key, 1, options, expires_at_ms)?;
+    put_with_options(call, key, 1, &options, expires_at_ms)?;
     Ok(answer.unwrap_or_else(reply::ok))
 }
 

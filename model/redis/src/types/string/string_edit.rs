@@ -62,20 +62,10 @@ pub(crate) fn getrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// The offsets `[from, to)` of a part of a string of `length` bytes.
 fn part(length: u64, start: i64, end: i64) -> (u64, u64) {
-    let length = length as i64;
     if start < 0 && end < 0 && start > end {
         return (0, 0);
     }
-    let from_end = |index: i64| match index {
-        index if index < 0 => length.saturating_add(index).max(0),
-        index => index,
-    };
-    let (start, end) = (from_end(start), from_end(end).min(length - 1));
-    if start <= end {
-        (start as u64, end as u64 + 1)
-    } else {
-        (0, 0)
-    }
+    super::span_of(start, end, length).unwrap_or((0, 0))
 }
 
 /// `SETRANGE key offset value`: the new length. Bytes between the old end and the offset become

@@ -5,7 +5,7 @@
 //! has been written (`store/src/replica/blocked_requests.rs`). That decides nothing, so a lost answer loses no element.
 
 use super::call::{CommandCall, CommandResult};
-use super::codec::{encode_command, DecodedCommand, Protocol};
+use super::codec::DecodedCommand;
 use super::error::CommandError;
 use super::float;
 use super::number::parse_int;
@@ -40,13 +40,8 @@ const FIRST: &[u8] = b"\xff";
 
 /// The command that [waits](InternalCommand::Await) for a write to one of these record keys.
 pub fn await_command(name: &Bytes, waited_ms: u64, keys: impl Iterator<Item = Bytes>) -> Bytes {
-    let head = [
-        InternalCommand::Await.arg(),
-        name.clone(),
-        waited_ms.to_string().into(),
-    ];
-    let args: Vec<Bytes> = head.into_iter().chain(keys).collect();
-    encode_command(Protocol::Resp2, Database::ZERO, &args)
+    let head = [name.clone(), waited_ms.to_string().into()];
+    InternalCommand::Await.encode(Database::ZERO, head.into_iter().chain(keys))
 }
 
 /// The timeout among the arguments of a blocking command, in milliseconds; 0 = none.
@@ -61,14 +56,13 @@ pub fn timeout_ms(args: &[Bytes]) -> Result<u64, CommandError> {
     let seconds = parse_int(typed).map(|whole| whole as f64);
     let seconds = seconds.or_else(|| float::parse(typed));
     let is_huge = || typed.first().is_some_and(u8::is_ascii_digit) && typed.contains(&b'e');
-    let seconds = match seconds {
-        Some(seconds) => seconds,
-        None if is_huge() => return Err(CommandError::Of("ERR timeout is out of range")),
-        None => {
-            let why = "ERR timeout is not a float or out of range";
-            return Err(CommandError::Of(why));
+    let seconds = seconds.ok_or_else(|| {
+        if is_huge() {
+            CommandError::Of("ERR timeout is out of range")
+        } else {
+            CommandError::Of("ERR timeout is not a float or out of range")
         }
-    };
+    })?;
     let ms = (seconds * 1000.0).ceil();
     if ms < 0.0 {
         return Err(CommandError::Of("ERR timeout is negative"));

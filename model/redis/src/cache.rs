@@ -1,7 +1,6 @@
 //! Redis as a cache: the policies of `maxmemory`, the commands that it refuses, and the removal of the keys that a node has chosen to evict.
 
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::{encode_command, Protocol};
 use crate::error::CommandError;
 use crate::events::{self, EventClasses};
 use crate::internal::InternalCommand;
@@ -109,20 +108,12 @@ pub fn command(
     policy: EvictionPolicy,
     keys: impl Iterator<Item = Bytes>,
 ) -> Bytes {
-    let which = Bytes::from_static(if policy.is_volatile {
-        b"volatile"
+    let which = if policy.is_volatile {
+        "volatile"
     } else {
-        b"allkeys"
-    });
-    encode_command(
-        Protocol::Resp2,
-        layout.first(),
-        &Vec::from_iter(
-            [InternalCommand::Evict.arg(), which]
-                .into_iter()
-                .chain(keys),
-        ),
-    )
+        "allkeys"
+    };
+    InternalCommand::Evict.encode(layout.first(), [which.into()].into_iter().chain(keys))
 }
 
 /// The reply to [`command`]. A store sends that command only to itself, so the encoding needs no cluster version.

@@ -134,15 +134,11 @@ pub enum CodecError {
 ///
 /// `args` begins with the command's name and is not empty.
 pub fn encode_command(protocol: Protocol, db: Database, args: &[Bytes]) -> Bytes {
-    encode(protocol, db, args)
+    encode_slices(protocol, db, args)
 }
 
-/// As [`encode_command`], for arguments that are slices.
-pub fn encode_slices(protocol: Protocol, db: Database, args: &[&[u8]]) -> Bytes {
-    encode(protocol, db, args)
-}
-
-fn encode(protocol: Protocol, db: Database, args: &[impl AsRef<[u8]>]) -> Bytes {
+/// As [`encode_command`], for arguments of any type.
+pub fn encode_slices(protocol: Protocol, db: Database, args: &[impl AsRef<[u8]>]) -> Bytes {
     debug_assert!(!args.is_empty());
     let header = header(protocol, db);
     let args = args.iter().map(AsRef::as_ref);

@@ -69,6 +69,8 @@ pub const COMMANDS_MAX: usize = 1 << 17;
 /// The most bytes of all replies to one transaction.
 const REPLIES_BYTES_MAX: usize = 201 << 20;
 
+const MALFORMED: CommandError = CommandError::Of("ERR malformed transaction");
+
 /// The command that carries a read-only transaction.
 pub static READS: CommandSpec = sent_as(CommandFlags::READONLY);
 
@@ -235,7 +237,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `\0LOOK`: the stamp, and the reply of [`evaluate`].
 pub(crate) fn optimistic_read(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let (lock_keys, _) = parts(call.args).ok_or(CommandError::Of("ERR malformed transaction"))?;
+    let (lock_keys, _) = parts(call.args).ok_or(MALFORMED)?;
     let mut stamp = None;
     for pair in lock_keys.chunks_exact(2).filter(|pair| pair[1].is_empty()) {
         call.read(&pair[0]);
@@ -264,8 +266,7 @@ pub(crate) fn absent(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn execute(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let malformed = CommandError::Of("ERR malformed transaction");
-    let (watched, commands) = parts(call.args).ok_or(malformed.clone())?;
+    let (watched, commands) = parts(call.args).ok_or(MALFORMED)?;
     if commands.len() > COMMANDS_MAX {
         return Err(CommandError::Of("ERR too many commands in a transaction"));
     }
@@ -293,7 +294,7 @@ fn execute(call: &mut CommandCall<'_, '_>) -> CommandResult {
     for command in commands {
         let Ok(command) = codec::decode_command(command) else {
             call.txn.clear();
-            return Err(malformed);
+            return Err(MALFORMED);
         };
         if is_answered_by_router(&command.args) {
             replies.nil();

@@ -132,7 +132,8 @@ fn repeated(
     };
     make(count * size_of::<RandomMember>());
     let mut bytes = 0;
-    let choose = |_| {
+    let mut found = Vec::with_capacity(count);
+    for _ in 0..count {
         let chosen = if all.is_empty() {
             one(call, of, random)
         } else {
@@ -144,13 +145,9 @@ fn repeated(
                 "ERR the reply would have more than 64 MiB of random elements",
             ));
         }
-        Ok(chosen)
-    };
-    let mut chosen = Vec::with_capacity(count);
-    for one in (0..count).map(choose) {
-        chosen.push(one?);
+        found.push(chosen);
     }
-    Ok(chosen)
+    Ok(found)
 }
 
 /// `count` different elements, or, if `count` is negative, so many independent choices.

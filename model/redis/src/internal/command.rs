@@ -4,6 +4,7 @@ use super::{
     download, dry_run, flush, gc, migrate, paging, records, serialized_value, sub_request, upload,
 };
 use crate::call::{CommandCall, CommandResult};
+use crate::codec::{encode_command, Protocol};
 use crate::error::CommandError;
 use crate::layout::keys::{self, Database};
 use crate::types::stream::blocking_read;
@@ -165,6 +166,12 @@ impl InternalCommand {
     /// The name, as the first of a command's arguments.
     pub const fn arg(self) -> Bytes {
         Bytes::from_static(self.name())
+    }
+
+    /// The encoded command, as a router or store sends it by itself, with these arguments behind its name.
+    pub(crate) fn encode(self, db: Database, args: impl IntoIterator<Item = Bytes>) -> Bytes {
+        let args = Vec::from_iter(std::iter::once(self.arg()).chain(args));
+        encode_command(Protocol::Resp2, db, &args)
     }
 
     /// The record keys that the command names. `args` begin with its name, and may be too few.

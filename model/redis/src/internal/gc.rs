@@ -14,7 +14,6 @@
 use super::paging;
 use super::upload;
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::{encode_command, Protocol};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::{self, EventClasses};
@@ -40,12 +39,8 @@ pub fn command_for(
     start: &Bytes,
     records_max: u32,
 ) -> Bytes {
-    let head = [
-        InternalCommand::Gc.arg(),
-        start.clone(),
-        records_max.to_string().into(),
-    ];
-    encode_command(Protocol::Resp2, layout.first(), &[&head, owners].concat())
+    let head = [start.clone(), records_max.to_string().into()];
+    InternalCommand::Gc.encode(layout.first(), [&head, owners].concat())
 }
 
 /// The result of a page.

@@ -322,16 +322,16 @@ fn categories(spec: &CommandSpec, flags: CommandFlags) -> Vec<&'static str> {
     match spec.group {
         _ if is_parent => {}
         _ if spec.is_sort() => categories.extend(["set", "sortedset", "list"]),
-        CommandGroup::String => categories.push("string"),
-        CommandGroup::Hash => categories.push("hash"),
-        CommandGroup::List => categories.push("list"),
-        CommandGroup::Set => categories.push("set"),
         CommandGroup::SortedSet => categories.push("sortedset"),
-        CommandGroup::Geo => categories.push("geo"),
-        CommandGroup::Bitmap => categories.push("bitmap"),
-        CommandGroup::HyperLogLog => categories.push("hyperloglog"),
-        CommandGroup::Stream => categories.push("stream"),
-        CommandGroup::Json => categories.push("json"),
+        CommandGroup::String
+        | CommandGroup::Hash
+        | CommandGroup::List
+        | CommandGroup::Set
+        | CommandGroup::Geo
+        | CommandGroup::Bitmap
+        | CommandGroup::HyperLogLog
+        | CommandGroup::Stream
+        | CommandGroup::Json => categories.push(spec.group.name()),
         CommandGroup::Search | CommandGroup::Suggestion => categories.push("search"),
         _ => {}
     }
@@ -466,24 +466,20 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> CommandResul
 }
 
 fn list(options: &[Bytes], protocol: Protocol) -> CommandResult {
+    let all = DocsEntry::all().map(|named| named.name());
     let names: Vec<&str> = match options {
-        [] => DocsEntry::all().map(|named| named.name()).collect(),
+        [] => all.collect(),
         [filterby, filter, argument] if filterby.eq_ignore_ascii_case(b"filterby") => {
             match &filter.to_ascii_lowercase()[..] {
                 b"module" => {
                     let module = super::modules::named(argument);
                     let is_its = |name: &&str| module.is_some_and(|it| name.starts_with(it.prefix));
-                    DocsEntry::all()
-                        .map(|named| named.name())
-                        .filter(is_its)
-                        .collect()
+                    all.filter(is_its).collect()
                 }
                 b"aclcat" => in_category(argument),
                 b"pattern" => {
                     let pattern = argument.to_ascii_lowercase();
-                    let names = DocsEntry::all().map(|named| named.name());
-                    names
-                        .filter(|name| glob::matches(&pattern, name.as_bytes()))
+                    all.filter(|name| glob::matches(&pattern, name.as_bytes()))
                         .collect()
                 }
                 _ => return Err(CommandError::Syntax),

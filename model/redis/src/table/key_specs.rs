@@ -132,6 +132,12 @@ pub(crate) enum FindKeys {
     Unknown,
 }
 
+impl FindKeys {
+    const fn range(last: i64, step: u8, limit: i64) -> FindKeys {
+        FindKeys::Range { last, step, limit }
+    }
+}
+
 /// A group of keys.
 pub(crate) struct KeySpec {
     pub uses: KeyUseFlags,
@@ -140,11 +146,7 @@ pub(crate) struct KeySpec {
 }
 
 /// The key at the beginning alone.
-pub(crate) const ONE: FindKeys = FindKeys::Range {
-    last: 0,
-    step: 1,
-    limit: 0,
-};
+pub(crate) const ONE: FindKeys = FindKeys::range(0, 1, 0);
 
 /// The groups of a command's keys.
 pub(crate) fn of(spec: &CommandSpec) -> Vec<KeySpec> {
@@ -155,11 +157,7 @@ pub(crate) fn of(spec: &CommandSpec) -> Vec<KeySpec> {
     };
     let mut specs = Vec::new();
     let mut add = |uses, begin, find| specs.push(KeySpec { uses, begin, find });
-    let range = |last: i64| FindKeys::Range {
-        last,
-        step: spec.key_step,
-        limit: 0,
-    };
+    let range = |last: i64| FindKeys::range(last, spec.key_step, 0);
     if spec.first_key > 0 {
         let last = i64::from(spec.last_key);
         let has_more = last < 0 || last > i64::from(spec.first_key);
@@ -190,11 +188,7 @@ pub(crate) fn of(spec: &CommandSpec) -> Vec<KeySpec> {
             add(STORES, BeginSearch::Keyword("STOREDIST", from), ONE);
         }
         MovableKeys::KeysOption => {
-            let all = FindKeys::Range {
-                last: -1,
-                step: 1,
-                limit: 0,
-            };
+            let all = FindKeys::range(-1, 1, 0);
             let uses = "RW access delete incomplete";
             add(uses, BeginSearch::Keyword("KEYS", -2), all);
         }
@@ -205,11 +199,7 @@ pub(crate) fn of(spec: &CommandSpec) -> Vec<KeySpec> {
             }
         }
         MovableKeys::AfterStreams(from) => {
-            let half = FindKeys::Range {
-                last: -1,
-                step: 1,
-                limit: 2,
-            };
+            let half = FindKeys::range(-1, 1, 2);
             add(first, BeginSearch::Keyword("STREAMS", from.into()), half);
         }
         MovableKeys::No

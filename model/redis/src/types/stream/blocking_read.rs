@@ -19,7 +19,6 @@ use super::{RedisStream, StreamId};
 use crate::answer::ReplyCategory;
 use crate::blocking;
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::{encode_command, Protocol};
 use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database};
 use crate::reply::{self, ReplyWriter};
@@ -34,15 +33,9 @@ pub fn follow_command(
     group: &Bytes,
     streams: impl Iterator<Item = (Bytes, Bytes)>,
 ) -> Bytes {
-    let command = InternalCommand::Follow.arg();
-    let mut args = vec![
-        command,
-        name.clone(),
-        waited_ms.to_string().into(),
-        group.clone(),
-    ];
-    args.extend(streams.flat_map(|(key, id)| [key, id]));
-    encode_command(Protocol::Resp2, Database::ZERO, &args)
+    let head = [name.clone(), waited_ms.to_string().into(), group.clone()];
+    let streams = streams.flat_map(|(key, id)| [key, id]);
+    InternalCommand::Follow.encode(Database::ZERO, head.into_iter().chain(streams))
 }
 
 /// The arguments of an `XREAD` or `XREADGROUP` with `BLOCK`, as far as waiting needs them.

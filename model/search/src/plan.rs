@@ -60,12 +60,19 @@ pub(crate) enum Column {
     Stored(FieldLocation),
 }
 
+/// The kind of a plan's results.
 pub(crate) enum QueryOutput {
+    /// Of `FT.SEARCH`.
     Hits(HitListOptions),
-    Rows {
-        steps: Vec<AggregateStep>,
-        cursor: Option<CursorOptions>,
-    },
+    /// Of `FT.AGGREGATE`.
+    Rows(Aggregation),
+}
+
+/// The steps of an `FT.AGGREGATE`, and its cursor.
+pub(crate) struct Aggregation {
+    pub steps: Vec<AggregateStep>,
+    /// `None` = all rows are answered at once.
+    pub cursor: Option<CursorOptions>,
 }
 
 #[derive(Default)]
@@ -209,6 +216,13 @@ pub(crate) fn not_loaded(name: &[u8]) -> String {
 }
 
 impl QueryPlan {
+    /// The coordinator's plan of the command in `args`, for the index with this `definition`.
+    pub fn for_coordinator(args: &[Bytes], definition: &[Bytes]) -> Result<QueryPlan> {
+        let mut plan = crate::range::plan(args, &Schema::parse(definition)?)?;
+        plan.push_limit_down();
+        Ok(plan)
+    }
+
     /// `args` begin with the query.
     pub fn search(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
         let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), CommonQueryOptions::new());
@@ -360,7 +374,7 @@ impl QueryPlan {
             }
         }
         Ok(QueryPlan {
-            output: QueryOutput::Rows { steps, cursor },
+            output: QueryOutput::Rows(Aggregation { steps, cursor }),
             ..plan
         })
     }
@@ -396,10 +410,11 @@ impl QueryPlan {
 
     /// Selects only the rows up to an aggregation's [first limit](AggregateStep::first_limit), if it has one.
     pub fn push_limit_down(&mut self) {
-        let (None, QueryOutput::Rows { steps, .. }) = (&self.query.nearest, &self.output) else {
+        let (None, QueryOutput::Rows(aggregation)) = (&self.query.nearest, &self.output) else {
             return;
         };
-        let limit = AggregateStep::first_limit(steps).filter(|it| it.end() <= RESULTS_MAX);
+        let limit =
+            AggregateStep::first_limit(&aggregation.steps).filter(|it| it.end() <= RESULTS_MAX);
         self.limit = limit.and_then(|limit| match limit.keys.first() {
             Some((name, is_descending)) => {
                 let (_, column) = self.columns.iter().find(|it| it.0 == *name)?;
@@ -409,21 +424,32 @@ impl QueryPlan {
         });
     }
 
+    /// Whether the query asks for nearest neighbours.
+    pub fn is_knn(&self) -> bool {
+        self.query.nearest.is_some()
+    }
+
+    /// Whether it has `HIGHLIGHT` or `SUMMARIZE`.
+    pub fn highlights(&self) -> bool {
+        self.highlighter.is_some()
+    }
+
+    /// The terms that statistics count, in their order. It charges the guard for hashing them.
+    pub fn terms(&self) -> impl Iterator<Item = &impl std::hash::Hash> {
+        self.query
+            .terms
+            .iter()
+            .inspect(|it| guard::read(it.fields.len()))
+    }
+
     /// Whether all hits are wanted, page by page.
     pub fn is_paged(&self) -> bool {
-        let is_limited = self.query.nearest.is_some() || self.limit.is_some();
-        !is_limited && matches!(self.output, QueryOutput::Rows { .. })
+        let is_limited = self.is_knn() || self.limit.is_some();
+        !is_limited && matches!(self.output, QueryOutput::Rows(_))
     }
 
     /// Which hits are wanted: so many, with the first values of a column in a direction. Without a column, in the order of their records.
     pub fn selection(&self) -> (Option<Column>, SortDirection, usize) {
-        let direction = |is_descending| {
-            if is_descending {
-                SortDirection::Descending
-            } else {
-                SortDirection::Ascending
-            }
-        };
         match (&self.query.nearest, &self.output) {
             (Some(nearest), _) => (
                 Some(Column::Distance(nearest.probe)),
@@ -434,7 +460,7 @@ impl QueryPlan {
                 let (column, is_descending) = self.sort.clone().unwrap_or((Column::Score, true));
                 (
                     Some(column),
-                    direction(is_descending),
+                    SortDirection::by_rank(is_descending),
                     if listing.count == 0 {
                         0
                     } else {
@@ -442,9 +468,9 @@ impl QueryPlan {
                     },
                 )
             }
-            (None, QueryOutput::Rows { .. }) => match self.limit.clone() {
+            (None, QueryOutput::Rows(_)) => match self.limit.clone() {
                 Some((Some((column, is_descending)), count)) => {
-                    (Some(column), direction(is_descending), count)
+                    (Some(column), SortDirection::by_rank(is_descending), count)
                 }
                 Some((None, count)) => (None, SortDirection::Stored, count),
                 None => (None, SortDirection::Stored, PAGE_ROWS),

@@ -1,7 +1,10 @@
 //! Keeps the first few of many items, in linear time.
 
+use crate::plan::QueryPlan;
 use crate::value::ResultValue;
+use crate::wire::Hit;
 use bytes::Bytes;
+use prost::Message;
 use std::cmp::Ordering;
 
 /// Record keys begin with so many bytes that are not part of the name.
@@ -33,6 +36,14 @@ pub(crate) struct TopK<T> {
 }
 
 impl SortDirection {
+    pub fn by_rank(is_descending: bool) -> SortDirection {
+        if is_descending {
+            SortDirection::Descending
+        } else {
+            SortDirection::Ascending
+        }
+    }
+
     pub fn compare(
         self,
         (rank, key): (&ResultValue, &[u8]),
@@ -106,15 +117,39 @@ impl<T> TopK<T> {
         }
     }
 
-    /// All that it keeps, which is up to twice its count.
-    pub fn kept(&self) -> impl Iterator<Item = &T> {
-        self.items.iter().map(|it| &it.item)
-    }
-
     pub fn into_sorted(mut self) -> Vec<RankedItem<T>> {
         self.items
             .sort_unstable_by(|a, b| self.direction.compare((&a.rank, &a.key), (&b.rank, &b.key)));
         self.items.truncate(self.count);
         self.items
+    }
+}
+
+/// Selects the first hits of a plan from those that the ranges answer.
+pub(crate) struct FirstHits(TopK<Hit>);
+
+impl FirstHits {
+    /// No hits yet.
+    pub fn new(plan: &QueryPlan) -> FirstHits {
+        let (_, direction, count) = plan.selection();
+        FirstHits(TopK::new(count, direction))
+    }
+
+    /// How many hits the plan wants.
+    pub fn wanted(&self) -> usize {
+        self.0.count
+    }
+
+    /// Returns the bytes of all hits that it keeps, which are up to twice as many as are wanted.
+    pub fn add(&mut self, hits: Vec<Hit>) -> usize {
+        for hit in hits {
+            self.0.offer(hit.rank.value(), &hit.key.clone(), || hit);
+        }
+        self.0.items.iter().map(|it| it.item.encoded_len()).sum()
+    }
+
+    /// The wanted hits, in the plan's order.
+    pub fn into_sorted(self) -> Vec<Hit> {
+        self.0.into_sorted().into_iter().map(|it| it.item).collect()
     }
 }

@@ -207,21 +207,26 @@ pub(crate) fn digits(number: f64) -> String {
     }
 }
 
-#[test]
-fn numbers_have_twelve_digits() {
-    let numbers = [
-        1.0,
-        -0.0,
-        0.1 + 0.2,
-        f64::from(0.02f32),
-        1.5e-7,
-        1e300,
-        1_700_000_000_123.0,
-        f64::NAN,
-        f64::NEG_INFINITY,
-    ];
-    assert_eq!(
-        numbers.map(digits).join(" "),
-        "1 0 0.3 0.019999999553 1.5e-07 1e+300 1700000000123 nan -inf"
-    );
+#[cfg(test)]
+mod tests {
+    use super::digits;
+
+    #[test]
+    fn numbers_have_twelve_digits() {
+        let numbers = [
+            1.0,
+            -0.0,
+            0.1 + 0.2,
+            f64::from(0.02f32),
+            1.5e-7,
+            1e300,
+            1_700_000_000_123.0,
+            f64::NAN,
+            f64::NEG_INFINITY,
+        ];
+        assert_eq!(
+            numbers.map(digits).join(" "),
+            "1 0 0.3 0.019999999553 1.5e-07 1e+300 1700000000123 nan -inf"
+        );
+    }
 }

@@ -4,7 +4,9 @@ use super::reducers::ReducerState;
 use super::{AggregateStep, SortAndLimit};
 use crate::args::Result;
 use crate::guard;
+use crate::plan::Aggregation;
 use crate::value::{ResultValue, Row};
+use crate::wire::Hit;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -25,7 +27,8 @@ struct PipelineStage<'a> {
 }
 
 impl<'a> Pipeline<'a> {
-    pub fn new(steps: &'a [AggregateStep]) -> Self {
+    /// No rows yet.
+    pub fn new(Aggregation { steps, .. }: &'a Aggregation) -> Self {
         guard::allocate(steps.len() * size_of::<PipelineStage<'_>>());
         let stages = steps.iter().map(|step| PipelineStage {
             step,
@@ -40,8 +43,9 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    pub fn push(&mut self, row: Row) -> Result<()> {
-        self.push_at(0, row)
+    /// Takes in the row of a hit.
+    pub fn push(&mut self, hit: &Hit) -> Result<()> {
+        self.push_at(0, hit.copied_row())
     }
 
     /// Counts rows that the ranges have left out, because they lie behind the [first limit](AggregateStep::first_limit).

@@ -1,8 +1,8 @@
 //! The cursors of aggregations. A cursor holds the rows that are left, in the memory of its node.
 
-use super::replies;
 use crate::args::Result;
 use crate::plan::CursorOptions;
+use crate::replies;
 use crate::value::Row;
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -2,9 +2,8 @@
 
 use super::ranges::ask_all;
 use super::{reserve, Result, RunningSearch, SearchNode};
-use crate::schema::Schema;
 use crate::wire::{RangeTask, Response};
-use crate::{guard, query, range};
+use crate::{guard, replies};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model_redis::reply::ReplyWriter;
@@ -14,13 +13,8 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     /// `FT.EXPLAIN index query [options of FT.SEARCH]`.
     pub(super) async fn explain(&self) -> Result<Bytes> {
         let entry = self.entry().await?;
-        self.attempt(|| {
-            let schema = Schema::parse(&entry.definition)?;
-            let plan = range::plan(&self.command.args, &schema)?;
-            let mut reply = ReplyWriter::new(self.command.protocol);
-            reply.bulk(query::explain(&plan.query, &schema).as_bytes());
-            Ok(reply.finish())
-        })
+        let (protocol, args) = (self.command.protocol, &self.command.args);
+        self.attempt(|| replies::explain(protocol, args, &entry.definition))
     }
 
     /// `FT.TAGVALS index field`: its distinct tags, sorted.

@@ -7,21 +7,19 @@ mod catalogs;
 mod changes;
 mod cursors;
 mod definitions;
-mod info;
 mod inspect;
 mod ranges;
-mod replies;
 mod rights;
 mod statistics;
 mod work;
 
 use crate::aggregate::pipeline::Pipeline;
-use crate::aggregate::AggregateStep;
 use crate::args::{quoted, upper, Args};
 use crate::guard::TIME_MAX_MS;
-use crate::plan::{CursorOptions, HitListOptions, QueryOutput, QueryPlan};
-use crate::schema::{DocumentAccess, Schema};
-use crate::top_k::{SortDirection, TopK};
+use crate::plan::{Aggregation, CursorOptions, HitListOptions, QueryOutput, QueryPlan};
+use crate::replies;
+use crate::schema::DocumentAccess;
+use crate::top_k::FirstHits;
 use crate::value::Row;
 use crate::wire::{Entry, Hit, RangeTask, Request, Response, Statistics};
 use bytes::Bytes;
@@ -181,15 +179,8 @@ impl<C: SearchNode> RunningSearch<'_, C> {
                 let statistics = self
                     .statistics(self.request(RangeTask::Describe, &entry.definition, &[]))
                     .await?;
-                self.attempt(|| {
-                    Ok(info::reply(
-                        *protocol,
-                        &entry,
-                        &Schema::parse(&entry.definition)?,
-                        &statistics,
-                        self.cursor_counts(&entry.name),
-                    ))
-                })
+                let cursors = self.cursor_counts(&entry.name);
+                self.attempt(|| replies::info(*protocol, &entry, &statistics, cursors))
             }
             SearchCommand::Explain => self.explain().await,
             SearchCommand::TagVals => self.tag_values().await,
@@ -262,11 +253,10 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     async fn find(&self, definition: &[Bytes]) -> Result<QueryResult> {
         let SearchInvocation { args, db, .. } = self.command;
         let (plan, keys) = self.attempt(|| {
-            let mut plan = crate::range::plan(args, &Schema::parse(definition)?)?;
-            plan.push_limit_down();
+            let plan = QueryPlan::for_coordinator(args, definition)?;
             let keys = plan
                 .needs_statistics()
-                .then(|| CacheKeys::new(db.number, definition, &plan.query));
+                .then(|| CacheKeys::new(db.number, definition, &plan));
             Ok((plan, keys))
         })?;
         self.time_max_ms.store(plan.time_max_ms, Relaxed);
@@ -311,9 +301,8 @@ impl<C: SearchNode> RunningSearch<'_, C> {
                 let found = self.first_hits(plan, request, &memory).await?;
                 self.list(plan, listing, found).map(QueryResult::Reply)
             }
-            QueryOutput::Rows { steps, cursor } => {
-                self.aggregate(plan, (steps, *cursor), request, memory)
-                    .await
+            QueryOutput::Rows(aggregation) => {
+                self.aggregate(plan, aggregation, request, memory).await
             }
         }
     }
@@ -325,27 +314,18 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         request: Request,
         memory: &Reservation,
     ) -> Result<Response> {
-        let (_, direction, count) = plan.selection();
-        let (mut total, mut top, mut statistics) =
-            (0, TopK::new(count, direction), Some(Statistics::default()));
+        let mut top = FirstHits::new(plan);
+        let (count, mut total, mut statistics) = (top.wanted(), 0, Some(Statistics::default()));
         let take = |response: Response| {
             total += response.total;
             match (&mut statistics, response.statistics) {
                 (Some(all), Some(more)) => all.add(more),
                 _ => statistics = None,
             }
-            self.compute_if_many(count, || {
-                response
-                    .hits
-                    .into_iter()
-                    .for_each(|hit| top.offer(hit.rank.value(), &hit.key.clone(), || hit));
-                reserve(memory, top.kept().map(Hit::encoded_len).sum())
-            })
+            self.compute_if_many(count, || reserve(memory, top.add(response.hits)))
         };
         ask_stores(self.cluster, request, take).await?;
-        let hits = self.compute_if_many(count, || {
-            Ok(top.into_sorted().into_iter().map(|it| it.item).collect())
-        })?;
+        let hits = self.compute_if_many(count, || Ok(top.into_sorted()))?;
         Ok(Response {
             total,
             hits,
@@ -354,65 +334,43 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         })
     }
 
-    fn list(
-        &self,
-        plan: &QueryPlan,
-        listing: &HitListOptions,
-        Response {
-            mut total,
-            mut hits,
-            ..
-        }: Response,
-    ) -> Result<Bytes> {
-        let items = match plan.highlighter {
-            Some(_) => usize::MAX,
-            None => hits.iter().map(|it| 1 + it.encoded_len() / 4_096).sum(),
+    fn list(&self, plan: &QueryPlan, listing: &HitListOptions, found: Response) -> Result<Bytes> {
+        let items = if plan.highlights() {
+            usize::MAX
+        } else {
+            found
+                .hits
+                .iter()
+                .map(|it| 1 + it.encoded_len() / 4_096)
+                .sum()
         };
-        self.compute_if_many(items, || {
-            if plan.query.nearest.is_some() {
-                total = hits.len() as u64;
-                if let Some((_, is_descending)) = plan.sort {
-                    let direction = if is_descending {
-                        SortDirection::Descending
-                    } else {
-                        SortDirection::Ascending
-                    };
-                    hits.sort_by(|a, b| {
-                        direction.compare((&a.sort.value(), &a.key), (&b.sort.value(), &b.key))
-                    });
-                }
-            }
-            hits.truncate(listing.offset + listing.count);
-            hits.drain(..listing.offset.min(hits.len()));
-            plan.highlight(&mut hits);
-            Ok(replies::hits(self.command.protocol, listing, total, &hits))
-        })
+        let protocol = self.command.protocol;
+        self.compute_if_many(items, || Ok(replies::hits(protocol, plan, listing, found)))
     }
 
     async fn aggregate(
         &self,
         plan: &QueryPlan,
-        (steps, paging): (&[AggregateStep], Option<CursorOptions>),
+        aggregation: &Aggregation,
         request: Request,
         memory: Reservation,
     ) -> Result<QueryResult> {
         let finish = |mut pipeline: Pipeline<'_>, hits: &[Hit], skipped: usize| {
-            hits.iter()
-                .try_for_each(|hit| pipeline.push(hit.copied_row()))?;
+            hits.iter().try_for_each(|hit| pipeline.push(hit))?;
             pipeline.skip(skipped);
             let (total, rows, bytes) = pipeline.finish()?;
             let kept = self.cluster.reservation();
             memory.release();
             reserve(&kept, bytes)?;
-            Ok::<_, String>(match paging {
+            Ok::<_, String>(match aggregation.cursor {
                 None => QueryResult::Reply(replies::rows(self.command.protocol, total, &rows)),
                 Some(paging) => QueryResult::Rows(paging, (total, rows, kept)),
             })
         };
         let at_once = |hits: &[Hit], skipped: usize| {
-            self.attempt(|| finish(Pipeline::new(steps), hits, skipped))
+            self.attempt(|| finish(Pipeline::new(aggregation), hits, skipped))
         };
-        if plan.query.nearest.is_some() {
+        if plan.is_knn() {
             return at_once(&self.first_hits(plan, request, &memory).await?.hits, 0);
         }
         if !plan.is_paged() {
@@ -436,10 +394,9 @@ impl<C: SearchNode> RunningSearch<'_, C> {
             }
             bytes = 0;
             self.compute(|| {
-                let pipeline: &mut Pipeline<'_> = begun.get_or_insert_with(|| Pipeline::new(steps));
-                waiting
-                    .drain(..)
-                    .try_for_each(|hit| pipeline.push(hit.copied_row()))?;
+                let pipeline: &mut Pipeline<'_> =
+                    begun.get_or_insert_with(|| Pipeline::new(aggregation));
+                waiting.drain(..).try_for_each(|hit| pipeline.push(&hit))?;
                 reserve(&memory, pipeline.bytes)
             })
         };

@@ -1,9 +1,11 @@
-//! Checks a user's rights to an index. Those for a change are checked by the [catalog](crate::catalog).
+//! Checks a user's rights to an index. Those for a change are checked by the catalog's range.
 //!
 //! Invariant: ranges don't filter by key, so a definition is sent to them only after [`RunningSearch::authorize`], also if it is a guess.
 
+use super::cursors::CURSORS_MAX;
 use super::{catalog, Result, RunningSearch, SearchNode};
 use crate::catalog::no_index;
+use crate::replies::CursorCounts;
 use crate::schema::{authorize, DocumentAccess, Options};
 use crate::wire::Entry;
 use bytes::Bytes;
@@ -54,13 +56,14 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     }
 
     /// The cursors of this node and of an index. Whether another index has a cursor left depends on its keys, so not every user is told.
-    pub(super) fn cursor_counts(&self, index: &Bytes) -> (usize, usize) {
+    pub(super) fn cursor_counts(&self, index: &Bytes) -> CursorCounts {
         let (all, own) = self
             .coordinator
             .cursors
             .counts(self.command.db.number, index);
         let rights = self.command.rights.as_ref();
         let sees_all = rights.is_none_or(|it| it.read_all() && !it.are_confined());
-        (if sees_all { all } else { own }, own)
+        let (all, max) = (if sees_all { all } else { own }, CURSORS_MAX);
+        CursorCounts { all, own, max }
     }
 }

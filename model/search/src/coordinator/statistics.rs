@@ -3,8 +3,7 @@
 //! They are guesses, like [definitions](super::definitions): the ranges count the terms again while they search, and their hits count only if
 //! the guess [is close](is_close). So an outdated entry, or two terms with one hash, cost only time.
 
-use crate::guard;
-use crate::query::{Query, Term};
+use crate::plan::QueryPlan;
 use crate::wire::Statistics;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,13 +20,10 @@ const TOLERANCE: u64 = 1_000;
 pub(super) struct CacheKeys(Vec<u64>);
 
 impl CacheKeys {
-    pub fn new(db: u8, definition: &[Bytes], query: &Query) -> CacheKeys {
+    pub fn new(db: u8, definition: &[Bytes], plan: &QueryPlan) -> CacheKeys {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         let index = hasher.hash_one((db, definition));
-        let terms = query.terms.iter().map(|term: &Term| {
-            guard::read(term.fields.len());
-            hasher.hash_one((index, term))
-        });
+        let terms = plan.terms().map(|term| hasher.hash_one((index, term)));
         CacheKeys([index, !index].into_iter().chain(terms).collect())
     }
 

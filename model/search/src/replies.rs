@@ -1,12 +1,27 @@
 //! The replies to searches and aggregations, which differ between RESP2 and RESP3 in their shape.
 
+use crate::args::Result;
 use crate::document::user_key;
-use crate::plan::HitListOptions;
+use crate::plan::{HitListOptions, QueryPlan};
+use crate::schema::Schema;
+use crate::top_k::SortDirection;
 use crate::value::{ResultValue, Row};
-use crate::wire::Hit;
+use crate::wire::Response;
+use crate::{query, range};
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::ReplyWriter;
+
+pub(crate) use crate::info::{info, CursorCounts};
+
+/// The reply to the `FT.EXPLAIN` in `args`, for the index with this `definition`.
+pub(crate) fn explain(protocol: Protocol, args: &[Bytes], definition: &[Bytes]) -> Result<Bytes> {
+    let schema = Schema::parse(definition)?;
+    let plan = range::plan(args, &schema)?;
+    let mut reply = ReplyWriter::new(protocol);
+    reply.bulk(query::explain(&plan.query, &schema).as_bytes());
+    Ok(reply.finish())
+}
 
 /// `write` adds the `count` results. Each takes so many elements in RESP2.
 fn results(
@@ -38,12 +53,27 @@ fn results(
     reply.finish()
 }
 
-pub(super) fn hits(
+/// The reply to an `FT.SEARCH`. `found` has the first hits of all ranges, in their order.
+pub(crate) fn hits(
     protocol: Protocol,
+    plan: &QueryPlan,
     listing: &HitListOptions,
-    total: u64,
-    hits: &[Hit],
+    found: Response,
 ) -> Bytes {
+    let (mut total, mut hits) = (found.total, found.hits);
+    if plan.is_knn() {
+        total = hits.len() as u64;
+        if let Some((_, is_descending)) = plan.sort {
+            let direction = SortDirection::by_rank(is_descending);
+            hits.sort_by(|a, b| {
+                direction.compare((&a.sort.value(), &a.key), (&b.sort.value(), &b.key))
+            });
+        }
+    }
+    hits.truncate(listing.offset + listing.count);
+    hits.drain(..listing.offset.min(hits.len()));
+    plan.highlight(&mut hits);
+
     let is_map = protocol == Protocol::Resp3;
     let parts = [
         ("id", true),
@@ -53,7 +83,7 @@ pub(super) fn hits(
     ];
     let count = parts.iter().filter(|it| it.1).count();
     results(protocol, total, (hits.len(), count), |reply| {
-        for hit in hits {
+        for hit in &hits {
             let writers: [&dyn Fn(&mut ReplyWriter); 4] = [
                 &|reply| _ = reply.bulk(&user_key(&hit.key)),
                 &|reply| _ = reply.double(hit.score),
@@ -89,7 +119,8 @@ fn sort_key(value: ResultValue) -> ResultValue {
     })
 }
 
-pub(super) fn rows(protocol: Protocol, total: usize, rows: &[Row]) -> Bytes {
+/// The reply to an `FT.AGGREGATE`, or a page of its cursor.
+pub(crate) fn rows(protocol: Protocol, total: usize, rows: &[Row]) -> Bytes {
     results(protocol, total as u64, (rows.len(), 1), |reply| {
         for row in rows {
             if protocol == Protocol::Resp2 {

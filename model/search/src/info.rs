@@ -1,5 +1,6 @@
 //! The reply to `FT.INFO`. It has Redis's order, because node-redis 4 reads it by position.
 
+use crate::args::Result;
 use crate::schema::{Field, FieldKind, Schema};
 use crate::text::default_stop_words;
 use crate::vector::METRICS;
@@ -12,6 +13,17 @@ use rangekv_model_redis::reply::ReplyWriter;
 const FOREIGN: &str = "max_doc_id num_terms num_records inverted_sz_mb vector_index_sz_mb total_inverted_index_blocks offset_vectors_sz_mb \
     doc_table_size_mb sortable_values_size_mb key_table_size_mb records_per_doc_avg bytes_per_record_avg offsets_per_term_avg \
     offset_bits_per_record_avg";
+
+/// The cursors of one node.
+#[derive(Clone, Copy)]
+pub(crate) struct CursorCounts {
+    /// Of all indexes.
+    pub all: usize,
+    /// Of the index that is described.
+    pub own: usize,
+    /// The most that one user may have.
+    pub max: usize,
+}
 
 enum InfoValue {
     Null,
@@ -93,13 +105,14 @@ fn attribute(field: &Field) -> InfoValue {
     InfoValue::Flagged(pairs, field.flags.clone())
 }
 
-pub(super) fn reply(
+/// The reply to `FT.INFO`. `statistics` are those of all ranges.
+pub(crate) fn info(
     protocol: Protocol,
     entry: &Entry,
-    schema: &Schema,
     statistics: &Statistics,
-    cursors: (usize, usize),
-) -> Bytes {
+    cursors: CursorCounts,
+) -> Result<Bytes> {
+    let schema = Schema::parse(&entry.definition)?;
     let mut definition = vec![
         (
             "key_type",
@@ -188,15 +201,15 @@ pub(super) fn reply(
     ]);
     let mut reply = ReplyWriter::new(protocol);
     Map(all).write(protocol, &mut reply);
-    reply.finish()
+    Ok(reply.finish())
 }
 
 /// Of this node. A cursor is idle except during the command that reads it. go-redis reads these metrics by their places.
-fn cursor_stats((all, own): (usize, usize)) -> InfoValue {
+fn cursor_stats(CursorCounts { all, own, max }: CursorCounts) -> InfoValue {
     let metrics = [
         ("global_idle", all),
         ("global_total", all),
-        ("index_capacity", super::cursors::CURSORS_MAX),
+        ("index_capacity", max),
         ("index_total", own),
     ];
     InfoValue::Map(

@@ -9,8 +9,8 @@
 #   ./x test --slice NAME one slice of them, at most 30 minutes after the build. ./x slices lists them
 #   ./x test NAME         only tests whose name holds NAME. Also after --quick, --long or -p PART
 #   ./x test -p PART      only one part: proto, model, model-redis, model-dynamo, model-search, store, pd, net, router,
-#                         router-redis, router-dynamo, backup, transfer, node, runtime, frontend, cli, bench, sim, protocol, tidy,
-#                         rangekv (unit tests of src/), fuzz or process (clusters, containers, the package)
+#                         router-redis, router-dynamo, router-search, backup, transfer, node, runtime, frontend, cli, bench, sim,
+#                         protocol, tidy, rangekv (unit tests of src/), fuzz or process (clusters, containers, the package)
 #   ./x sim [FLAGS]       run the simulation (./x sim --help)
 #   ./x soak [FLAGS]      run five stores under load and faults for a long time, and look for leaks (./x soak --help)
 #   ./x acceptance [...]  type rows of the acceptance list (./x acceptance --help)
@@ -312,11 +312,11 @@ part_flags() {
     case $1 in
         rangekv) echo --package rangekv --bins ;;
         fuzz | process) echo --package rangekv --test "$1" ;;
-        proto | model | model-dynamo | net | transfer | node | runtime | frontend | cli | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
-        model-redis | model-search | store | pd | router | router-redis | router-dynamo | backup | sim)
+        proto | model | model-dynamo | model-search | net | transfer | node | runtime | frontend | cli | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
+        model-redis | store | pd | router | router-redis | router-dynamo | backup | sim)
             echo --package rangekv --package "rangekv-$1" --lib --test integration
             ;;
-        protocol) echo --package rangekv --package "rangekv-$1" --test integration ;;
+        router-search | protocol) echo --package rangekv --package "rangekv-$1" --test integration ;;
         *) die "there is no part '$1'; ./x lists them" ;;
     esac
 }

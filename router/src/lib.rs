@@ -1,4 +1,4 @@
-//! The way from a key to the leader of its range, and back. The crates `router/redis` and `router/dynamo` build on it.
+//! The way from a key to the leader of its range, and back. The crates `router/redis`, `router/dynamo` and `router/search` build on it.
 //!
 //! In reading order: [`stores`] is how a request leaves this crate, [`cache`] knows which range holds a key and which
 //! store leads it, [`retry`] decides what an error means, [`ambiguous_result`] finds out what became of a write, [`dispatch`] sends

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use rangekv_backup::closed_scopes::ClosedScopes;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::search::SearchInvocation;
-use rangekv_model_search::coordinator::{SearchCoordinator, SearchNode};
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_node::client::{Client, RouteTarget};
 use rangekv_node::search::{announce, indexed_databases};
@@ -16,6 +15,7 @@ use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{RangeId, StoreId, UserTag};
 use rangekv_router::client::ClusterClient;
 use rangekv_router_redis::session::router_error;
+use rangekv_router_search::{follow_catalogs, SearchCoordinator, SearchNode};
 use rangekv_store::engine::rocks::threads::lower_priority;
 use rangekv_store::journal::StoreJournals;
 use std::collections::BTreeMap;
@@ -132,7 +132,7 @@ pub async fn run(node: Arc<RunningNode>) -> anyhow::Result<()> {
         membership_state.is_indexing.store(is_indexing, Relaxed);
         let searcher = SearchContext::new(&node, WorkOwner::uncancellable(UserTag::default()));
         let indexed = indexed_databases(&node);
-        indexes.follow_catalogs(&searcher, &indexed).await;
+        follow_catalogs(indexes, &searcher, &indexed).await;
         if !has_threads && indexes.is_used() {
             start_threads(indexes)?;
             has_threads = true;

@@ -45,7 +45,7 @@ mod cluster;
 mod common;
 #[path = "../../router/dynamo/tests/leaders.rs"]
 mod leaders;
-#[path = "../../model/search/tests/cluster.rs"]
+#[path = "../../router/search/tests/cluster.rs"]
 mod search_cluster;
 
 #[test]

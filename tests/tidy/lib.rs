@@ -18,8 +18,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("model", &["proto"]),
     ("model/redis", &["proto", "model"]),
     ("model/dynamo", &["proto", "model"]),
-    // It has a frontend of its own.
-    ("model/search", &["proto", "model", "model/redis", "router"]),
+    ("model/search", &["proto", "model", "model/redis"]),
     ("store", &["proto", "model"]),
     ("pd", &["proto", "model"]),
     ("net", &["proto"]),
@@ -31,6 +30,10 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "router/dynamo",
         &["proto", "model", "model/dynamo", "router"],
+    ),
+    (
+        "router/search",
+        &["proto", "model", "model/redis", "model/search", "router"],
     ),
     (
         "backup",
@@ -100,6 +103,7 @@ const PURE: &[(&str, &[&str])] = &[
     ("router/src", &[]),
     ("router/redis/src", &["server"]),
     ("router/dynamo/src", &[]),
+    ("router/search/src", &[]),
     ("backup/src", &[]),
 ];
 

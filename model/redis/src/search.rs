@@ -1,4 +1,4 @@
-//! A command `FT.*` on its way from a session to the crate `model/search`, which carries it out.
+//! A command `FT.*` on its way from a session to the crate `router/search`, which carries it out.
 
 use crate::acl::Rights;
 use crate::codec::Protocol;

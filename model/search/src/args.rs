@@ -4,10 +4,10 @@ use bytes::Bytes;
 use std::str::FromStr;
 
 /// The error is the text of an error reply, with its code.
-pub(crate) type Result<T, E = String> = std::result::Result<T, E>;
+pub type Result<T, E = String> = std::result::Result<T, E>;
 
 /// A user's input as an error shows it.
-pub(crate) fn quoted(typed: impl AsRef<[u8]>) -> String {
+pub fn quoted(typed: impl AsRef<[u8]>) -> String {
     const BYTES_MAX: usize = 200;
     let typed = typed.as_ref();
     let more = if typed.len() > BYTES_MAX { "…" } else { "" };
@@ -58,15 +58,15 @@ pub(crate) fn unknown(argument: &[u8]) -> String {
 }
 
 /// For a comparison with keywords. It copies only the beginning, which is longer than any of them.
-pub(crate) fn upper(word: &[u8]) -> String {
+pub fn upper(word: &[u8]) -> String {
     String::from_utf8_lossy(&word[..word.len().min(256)]).to_ascii_uppercase()
 }
 
 /// The arguments that are left.
-pub(crate) struct Args<'a>(pub &'a [Bytes]);
+pub struct Args<'a>(pub &'a [Bytes]);
 
 impl<'a> Args<'a> {
-    pub fn next(&mut self) -> Option<&'a Bytes> {
+    pub(crate) fn next(&mut self) -> Option<&'a Bytes> {
         self.0.split_off_first()
     }
 
@@ -79,17 +79,18 @@ impl<'a> Args<'a> {
     }
 
     /// The value of the option `of`.
-    pub fn value(&mut self, of: &str) -> Result<&'a Bytes> {
+    pub(crate) fn value(&mut self, of: &str) -> Result<&'a Bytes> {
         self.next()
             .ok_or_else(|| format!("ERR Bad arguments for {of}: a value is missing"))
     }
 
+    /// The value of the option `of`, as a number.
     pub fn number<T: FromStr>(&mut self, of: &str) -> Result<T> {
         number(self.value(of)?, of)
     }
 
     /// A count, and so many values.
-    pub fn list(&mut self, of: &str) -> Result<&'a [Bytes]> {
+    pub(crate) fn list(&mut self, of: &str) -> Result<&'a [Bytes]> {
         let (count, left) = (self.number::<usize>(of)?, self.0.len());
         self.0.split_off(..count).ok_or_else(|| {
             format!("ERR Bad arguments for {of}: '{count}' values are announced, and {left} follow")

@@ -17,8 +17,8 @@ use rangekv_model_redis::table::spec;
 /// Each search reads the record.
 const BYTES_MAX: usize = 1 << 20;
 
-/// Libraries look for different words, as different versions of Redis and Valkey have them.
-pub(crate) fn no_index(name: &[u8]) -> String {
+/// The error for a missing index. Libraries look for different words, as different versions of Redis and Valkey have them.
+pub fn no_index(name: &[u8]) -> String {
     format!(
         "Unknown index name {}: no such index, or its alias is not found",
         quoted(name)

@@ -57,7 +57,8 @@ pub(crate) struct FieldValues {
     pub column: Vec<u8>,
 }
 
-pub(crate) fn user_key(record_key: &[u8]) -> Bytes {
+/// The name of the Redis key that a record belongs to.
+pub fn user_key(record_key: &[u8]) -> Bytes {
     keys::decode(record_key).map_or(Bytes::new(), |(_, _, key)| key.into_owned().into())
 }
 

@@ -1,6 +1,6 @@
 //! The scopes in which all work of search runs: a query, a document, or a piece of background work.
 //!
-//! Within them, code calls [`spend`] before it computes and [`memory::make`] before it allocates. Both stop the work by
+//! Within them, code calls [`meter::spend`] before it computes and [`memory::make`] before it allocates. Both stop the work by
 //! unwinding, see [`meter`]. So no size of a query or of a document needs a bound of its own.
 
 use crate::args::Result;
@@ -11,7 +11,7 @@ use rangekv_model::{memory, meter, time_budget};
 pub(crate) use rangekv_model::meter::spend;
 
 /// The default and the bound of `TIMEOUT`.
-pub(crate) const TIME_MAX_MS: u64 = 60_000;
+pub const TIME_MAX_MS: u64 = 60_000;
 
 /// The quota of a document: so many steps, and more for each stored byte.
 const DOCUMENT_STEPS: u64 = 200_000;
@@ -26,7 +26,7 @@ pub(crate) fn deadline_ns(time_max_ms: u64) -> u64 {
 }
 
 /// Counts the time to parse so many bytes.
-pub(crate) fn read(bytes: usize) {
+pub fn read(bytes: usize) {
     spend(1 + (bytes / BYTES_PER_STEP) as u64);
 }
 
@@ -42,12 +42,12 @@ pub(crate) fn allocate(bytes: usize) {
 }
 
 /// Runs a part of a command, however many steps it takes.
-pub(crate) fn query<T>(deadline_ns: u64, work: impl FnOnce() -> Result<T>) -> Result<T> {
+pub fn query<T>(deadline_ns: u64, work: impl FnOnce() -> Result<T>) -> Result<T> {
     meter::limited(deadline_ns, u64::MAX, work).0?
 }
 
 /// As [`query`], on a thread that others wait for. `None` if the work is too slow or too large for that.
-pub(crate) fn briefly<T>(deadline_ns: u64, work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
+pub fn briefly<T>(deadline_ns: u64, work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
     memory::briefly(|| meter::limited(deadline_ns, BRIEF_STEPS, work).0?)
 }
 

@@ -167,7 +167,7 @@ fn field_names(args: &mut Args<'_>) -> Result<Vec<Option<Bytes>>> {
 
 impl QueryPlan {
     /// Rewrites the texts of `hits` as `HIGHLIGHT` and `SUMMARIZE` say.
-    pub fn highlight(&self, hits: &mut [Hit]) {
+    pub(crate) fn highlight(&self, hits: &mut [Hit]) {
         let Some(highlighter) = &self.highlighter else {
             return;
         };

@@ -16,7 +16,7 @@ const FOREIGN: &str = "max_doc_id num_terms num_records inverted_sz_mb vector_in
 
 /// The cursors of one node.
 #[derive(Clone, Copy)]
-pub(crate) struct CursorCounts {
+pub struct CursorCounts {
     /// Of all indexes.
     pub all: usize,
     /// Of the index that is described.
@@ -106,7 +106,7 @@ fn attribute(field: &Field) -> InfoValue {
 }
 
 /// The reply to `FT.INFO`. `statistics` are those of all ranges.
-pub(crate) fn info(
+pub fn info(
     protocol: Protocol,
     entry: &Entry,
     statistics: &Statistics,

@@ -1,7 +1,7 @@
 //! Search over Redis's hashes and JSON documents: the commands `FT.*`. docs/design/search.md has the reasons.
 //!
 //! - The definitions of a database's indexes are one replicated record (`catalog.rs`).
-//! - The [`coordinator`] reads a definition, sends it with the query to all ranges, and merges their answers.
+//! - The coordinator (the crate `router/search`) reads a definition, sends it with the query to all ranges, and merges their answers.
 //! - A range's leader answers (`range.rs`) from a *shard*: its part of the index, which it derives from its records and keeps in memory
 //!   (`index/`). Without a shard it reads all its keys.
 //!
@@ -11,27 +11,31 @@
 //!   except that an HNSW graph may miss a neighbour.
 
 mod aggregate;
-mod args;
+pub mod args;
 mod catalog;
-pub mod coordinator;
 mod document;
-mod guard;
+pub mod guard;
 mod highlight;
 mod hits;
 mod index;
 mod info;
-mod plan;
+pub mod plan;
 mod query;
 mod range;
-mod replies;
-mod schema;
+pub mod replies;
+pub mod schema;
 mod skip_initial_scan;
 mod source;
 mod text;
 mod top_k;
 mod value;
 mod vector;
-mod wire;
+pub mod wire;
 
+pub use aggregate::pipeline::Pipeline;
+pub use catalog::no_index;
+pub use document::user_key;
 pub use index::Indexes;
 pub use range::SearchModel;
+pub use top_k::FirstHits;
+pub use value::Row;

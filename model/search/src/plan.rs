@@ -25,23 +25,25 @@ const IDLE_MAX_MS: u64 = 300_000;
 
 const SCORE: &[u8] = b"__score";
 
-pub(crate) struct QueryPlan {
-    pub query: Query,
-    pub scorer: Scorer,
+/// A parsed `FT.SEARCH` or `FT.AGGREGATE`.
+pub struct QueryPlan {
+    pub(crate) query: Query,
+    pub(crate) scorer: Scorer,
     /// `INKEYS`.
-    pub keys: Option<BTreeSet<Bytes>>,
+    pub(crate) keys: Option<BTreeSet<Bytes>>,
     /// `TIMEOUT`, for the whole command.
     pub time_max_ms: u64,
     /// What a hit has, under which names.
-    pub columns: Vec<(Bytes, Column)>,
+    pub(crate) columns: Vec<(Bytes, Column)>,
     /// A hit also has all fields of its hash, or its whole JSON document.
-    pub loads_all: bool,
+    pub(crate) loads_all: bool,
     /// Of the [stored](Column::Stored) columns.
-    pub form: ValueForm,
+    pub(crate) form: ValueForm,
     /// `SORTBY` of a search, and whether it descends.
-    pub sort: Option<(Column, bool)>,
+    pub(crate) sort: Option<(Column, bool)>,
+    /// What the coordinator makes of the hits.
     pub output: QueryOutput,
-    pub highlighter: Option<Highlighter>,
+    pub(crate) highlighter: Option<Highlighter>,
     /// See [`push_limit_down`](Self::push_limit_down).
     limit: Option<(Option<(Column, bool)>, usize)>,
 }
@@ -61,7 +63,7 @@ pub(crate) enum Column {
 }
 
 /// The kind of a plan's results.
-pub(crate) enum QueryOutput {
+pub enum QueryOutput {
     /// Of `FT.SEARCH`.
     Hits(HitListOptions),
     /// Of `FT.AGGREGATE`.
@@ -69,24 +71,28 @@ pub(crate) enum QueryOutput {
 }
 
 /// The steps of an `FT.AGGREGATE`, and its cursor.
-pub(crate) struct Aggregation {
-    pub steps: Vec<AggregateStep>,
+pub struct Aggregation {
+    pub(crate) steps: Vec<AggregateStep>,
     /// `None` = all rows are answered at once.
     pub cursor: Option<CursorOptions>,
 }
 
+/// Which hits an `FT.SEARCH` shows, and which parts of each.
 #[derive(Default)]
-pub(crate) struct HitListOptions {
-    pub offset: usize,
-    pub count: usize,
-    pub has_content: bool,
-    pub has_scores: bool,
-    pub has_sort_keys: bool,
+pub struct HitListOptions {
+    pub(crate) offset: usize,
+    pub(crate) count: usize,
+    pub(crate) has_content: bool,
+    pub(crate) has_scores: bool,
+    pub(crate) has_sort_keys: bool,
 }
 
+/// `WITHCURSOR`.
 #[derive(Clone, Copy)]
-pub(crate) struct CursorOptions {
+pub struct CursorOptions {
+    /// The rows of a page.
     pub count: usize,
+    /// A cursor that is not read for so long is freed.
     pub idle_ms: u64,
 }
 
@@ -224,7 +230,7 @@ impl QueryPlan {
     }
 
     /// `args` begin with the query.
-    pub fn search(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
+    pub(crate) fn search(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
         let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), CommonQueryOptions::new());
         let mut listing = HitListOptions {
             count: 10,
@@ -311,7 +317,7 @@ impl QueryPlan {
     }
 
     /// `args` begin with the query.
-    pub fn aggregate(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
+    pub(crate) fn aggregate(args: &[Bytes], schema: &Schema) -> Result<QueryPlan> {
         let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), CommonQueryOptions::new());
         let (mut steps, mut cursor, mut loaded, mut loads_all, mut has_scores) =
             (Vec::new(), None, Vec::new(), false, false);
@@ -409,7 +415,7 @@ impl QueryPlan {
     }
 
     /// Selects only the rows up to an aggregation's [first limit](AggregateStep::first_limit), if it has one.
-    pub fn push_limit_down(&mut self) {
+    pub(crate) fn push_limit_down(&mut self) {
         let (None, QueryOutput::Rows(aggregation)) = (&self.query.nearest, &self.output) else {
             return;
         };
@@ -449,7 +455,7 @@ impl QueryPlan {
     }
 
     /// Which hits are wanted: so many, with the first values of a column in a direction. Without a column, in the order of their records.
-    pub fn selection(&self) -> (Option<Column>, SortDirection, usize) {
+    pub(crate) fn selection(&self) -> (Option<Column>, SortDirection, usize) {
         match (&self.query.nearest, &self.output) {
             (Some(nearest), _) => (
                 Some(Column::Distance(nearest.probe)),
@@ -478,7 +484,7 @@ impl QueryPlan {
         }
     }
 
-    pub fn shows_scores(&self) -> bool {
+    pub(crate) fn shows_scores(&self) -> bool {
         matches!(
             self.output,
             QueryOutput::Hits(HitListOptions {
@@ -489,7 +495,7 @@ impl QueryPlan {
     }
 
     /// Whether a score is shown, or decides the order.
-    pub fn needs_scores(&self) -> bool {
+    pub(crate) fn needs_scores(&self) -> bool {
         let (ranked, _, count) = self.selection();
         let mut columns = self
             .columns

@@ -26,7 +26,7 @@ const ARGUMENT_BYTES: usize = 256;
 /// An evaluation begins no further range after this time. The coordinator asks the rest, which then search in parallel.
 const OTHER_RANGES_NS: u64 = 10_000_000;
 
-/// Evaluates the requests of the [coordinator](crate::coordinator).
+/// Evaluates the requests of the coordinator (`router/search`).
 pub struct SearchModel {
     /// The store's shards.
     pub indexes: Arc<Indexes>,

@@ -1,4 +1,4 @@
-//! The replies to searches and aggregations, which differ between RESP2 and RESP3 in their shape.
+//! The replies to the commands that read. Those of searches and aggregations differ between RESP2 and RESP3 in their shape.
 
 use crate::args::Result;
 use crate::document::user_key;
@@ -12,10 +12,10 @@ use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::ReplyWriter;
 
-pub(crate) use crate::info::{info, CursorCounts};
+pub use crate::info::{info, CursorCounts};
 
 /// The reply to the `FT.EXPLAIN` in `args`, for the index with this `definition`.
-pub(crate) fn explain(protocol: Protocol, args: &[Bytes], definition: &[Bytes]) -> Result<Bytes> {
+pub fn explain(protocol: Protocol, args: &[Bytes], definition: &[Bytes]) -> Result<Bytes> {
     let schema = Schema::parse(definition)?;
     let plan = range::plan(args, &schema)?;
     let mut reply = ReplyWriter::new(protocol);
@@ -54,7 +54,7 @@ fn results(
 }
 
 /// The reply to an `FT.SEARCH`. `found` has the first hits of all ranges, in their order.
-pub(crate) fn hits(
+pub fn hits(
     protocol: Protocol,
     plan: &QueryPlan,
     listing: &HitListOptions,
@@ -120,7 +120,7 @@ fn sort_key(value: ResultValue) -> ResultValue {
 }
 
 /// The reply to an `FT.AGGREGATE`, or a page of its cursor.
-pub(crate) fn rows(protocol: Protocol, total: usize, rows: &[Row]) -> Bytes {
+pub fn rows(protocol: Protocol, total: usize, rows: &[Row]) -> Bytes {
     results(protocol, total as u64, (rows.len(), 1), |reply| {
         for row in rows {
             if protocol == Protocol::Resp2 {

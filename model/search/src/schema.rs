@@ -43,10 +43,10 @@ pub(crate) struct Schema {
 
 /// The arguments of a definition before `SCHEMA`. Its expression and paths are not parsed yet, so rights are cheap to check.
 #[derive(Default)]
-pub(crate) struct Options<'a> {
-    pub is_json: bool,
+pub struct Options<'a> {
+    pub(crate) is_json: bool,
     /// Never empty.
-    pub prefixes: Vec<Bytes>,
+    pub(crate) prefixes: Vec<Bytes>,
     filter: Option<&'a Bytes>,
     language: Language,
     score: Option<f64>,
@@ -56,17 +56,19 @@ pub(crate) struct Options<'a> {
     /// In a stored definition it comes from `FT.ALTER`, and says that the index may have more documents than in Redis.
     pub skips_initial_scan: bool,
     /// What `FT.CREATE` stores in the place of `SKIPINITIALSCAN`.
-    pub skip_mark: Option<u64>,
+    pub(crate) skip_mark: Option<u64>,
     /// The positions of the arguments that set these two, ascending.
-    pub skip_positions: Vec<usize>,
+    pub(crate) skip_positions: Vec<usize>,
     /// The arguments behind `SCHEMA`.
     fields: &'a [Bytes],
 }
 
 /// The kind of access that a command has to the documents of an index.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DocumentAccess {
+pub enum DocumentAccess {
+    /// To search them, or to change their index.
     Read,
+    /// `FT.DROPINDEX DD`.
     Delete,
     /// Skip marks take space, and abort the transactions that watch the keys.
     Mark,
@@ -279,7 +281,7 @@ impl<'a> Options<'a> {
 }
 
 /// Refuses a user who lacks rights to a prefix of the index. `None` = the user may do everything.
-pub(crate) fn authorize(
+pub fn authorize(
     rights: Option<&Rights>,
     definition: &[Bytes],
     access: DocumentAccess,

@@ -126,7 +126,7 @@ impl<T> TopK<T> {
 }
 
 /// Selects the first hits of a plan from those that the ranges answer.
-pub(crate) struct FirstHits(TopK<Hit>);
+pub struct FirstHits(TopK<Hit>);
 
 impl FirstHits {
     /// No hits yet.

@@ -20,7 +20,7 @@ pub(crate) enum ResultValue {
 
 /// Names with their values, in the order of the reply.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Row(pub Vec<(Bytes, ResultValue)>);
+pub struct Row(pub(crate) Vec<(Bytes, ResultValue)>);
 
 impl ResultValue {
     pub fn number(&self) -> Option<f64> {
@@ -147,7 +147,7 @@ impl PartialEq for ResultValue {
 impl Eq for ResultValue {}
 
 impl Row {
-    pub fn get(&self, name: &[u8]) -> Option<&ResultValue> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&ResultValue> {
         guard::look_up(name, self.0.len());
         self.0
             .iter()
@@ -155,11 +155,11 @@ impl Row {
             .map(|(_, value)| value)
     }
 
-    pub fn value(&self, name: &[u8]) -> &ResultValue {
+    pub(crate) fn value(&self, name: &[u8]) -> &ResultValue {
         self.get(name).unwrap_or(&ResultValue::Null)
     }
 
-    pub fn set(&mut self, name: &Bytes, value: ResultValue) {
+    pub(crate) fn set(&mut self, name: &Bytes, value: ResultValue) {
         guard::look_up(name, self.0.len());
         match self.0.iter_mut().find(|(known, _)| known == name) {
             Some((_, known)) => *known = value,
@@ -168,7 +168,7 @@ impl Row {
     }
 
     /// About its memory.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         guard::read(self.0.len());
         size_of::<Row>()
             + self
@@ -178,7 +178,7 @@ impl Row {
                 .sum::<usize>()
     }
 
-    pub fn write(&self, reply: &mut ReplyWriter) {
+    pub(crate) fn write(&self, reply: &mut ReplyWriter) {
         reply.map(self.0.len());
         for (name, value) in &self.0 {
             value.write(reply.bulk(name));

@@ -9,7 +9,7 @@ use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 /// The task that a request gives to a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
-pub(crate) enum RangeTask {
+pub enum RangeTask {
     /// Answer the entry with the name or alias in `args`; without one, all entries.
     Read = 0,
     /// Carry out the command in `args`, which changes the catalog.
@@ -26,16 +26,17 @@ pub(crate) enum RangeTask {
     Tags = 7,
     /// As `Search`, for the rows up to the first limit of an aggregation.
     First = 9,
-    /// Add a [skip mark](crate::skip_initial_scan) to one page of keys.
+    /// Add a skip mark (`skip_initial_scan.rs`) to one page of keys.
     Mark = 12,
 }
 
+/// A coordinator's request to one range.
 #[derive(Clone, Message)]
-pub(crate) struct Request {
+pub struct Request {
     #[prost(enumeration = "RangeTask", tag = "1")]
-    pub task: i32,
+    pub(crate) task: i32,
     #[prost(uint32, tag = "2")]
-    pub db: u32,
+    pub(crate) db: u32,
     /// The client's command.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub args: Vec<Bytes>,
@@ -45,6 +46,7 @@ pub(crate) struct Request {
     /// The record keys `[start, end)` that are asked for. The range holds `start`.
     #[prost(bytes = "bytes", tag = "5")]
     pub start: Bytes,
+    /// The first record key behind them.
     #[prost(bytes = "bytes", tag = "6")]
     pub end: Bytes,
     /// The rules of a user whose rights are limited, which are never none. Only [`RangeTask::Change`] needs them.
@@ -58,7 +60,7 @@ pub(crate) struct Request {
     pub others: Vec<RangeSpan>,
     /// Always set. Without it, release 0.2.0 means the interleaved layout.
     #[prost(bool, tag = "10")]
-    pub is_separate: bool,
+    pub(crate) is_separate: bool,
     /// A change is made only if its index is still this one.
     #[prost(message, optional, tag = "14")]
     pub expected: Option<Entry>,
@@ -82,7 +84,7 @@ impl Request {
         }
     }
 
-    /// A request for the range that holds the [`Catalog`] of `db`.
+    /// A request for the range that holds the catalog of `db`.
     pub fn to_catalog(task: RangeTask, db: Database, args: &[Bytes]) -> Request {
         Request {
             start: keys::indexes(db),
@@ -92,14 +94,14 @@ impl Request {
     }
 
     /// `None` if there is nothing to check.
-    pub fn rights(&self) -> Result<Option<Rights>, &'static str> {
+    pub(crate) fn rights(&self) -> Result<Option<Rights>, &'static str> {
         let mut rights = Rights::default();
         self.rules.iter().try_for_each(|rule| rights.apply(rule))?;
         Ok((!self.rules.is_empty()).then_some(rights))
     }
 
     /// `None` if there is no such database.
-    pub fn database(&self) -> Option<Database> {
+    pub(crate) fn database(&self) -> Option<Database> {
         let db = DatabaseLayout::WIDEST.database(self.db);
         db.filter(|db| self.is_separate || db.number == 0)
     }
@@ -107,23 +109,28 @@ impl Request {
 
 /// The record keys `[start, end)` of a range.
 #[derive(Clone, Message)]
-pub(crate) struct RangeSpan {
+pub struct RangeSpan {
+    /// The range's id.
     #[prost(uint64, tag = "1")]
     pub range: u64,
+    /// Inclusive.
     #[prost(bytes = "bytes", tag = "2")]
     pub start: Bytes,
+    /// Exclusive.
     #[prost(bytes = "bytes", tag = "3")]
     pub end: Bytes,
 }
 
+/// A range's answer to a [`Request`].
 #[derive(Clone, Message)]
-pub(crate) struct Response {
+pub struct Response {
     /// The client's reply, if that is an error.
     #[prost(bytes = "bytes", tag = "1")]
     pub error: Bytes,
     /// The response covers the keys before this one.
     #[prost(bytes = "bytes", tag = "2")]
     pub end: Bytes,
+    /// The indexes that were read, made or altered.
     #[prost(message, repeated, tag = "3")]
     pub entries: Vec<Entry>,
     /// Of the ranges that it covers. Hits come with them if their scores need any.
@@ -132,6 +139,7 @@ pub(crate) struct Response {
     /// How many documents match.
     #[prost(uint64, tag = "5")]
     pub total: u64,
+    /// The first of them, in the order of the plan.
     #[prost(message, repeated, tag = "6")]
     pub hits: Vec<Hit>,
     /// The positions in [`Request::others`] of the spans that it covers, ascending.
@@ -145,14 +153,14 @@ pub(crate) struct Response {
     pub marking: Option<SkipMarkReservation>,
 }
 
-/// A [skip mark](crate::skip_initial_scan) that the catalog has reserved.
+/// A skip mark (`skip_initial_scan.rs`) that the catalog has reserved.
 #[derive(Clone, Message)]
-pub(crate) struct SkipMarkReservation {
+pub struct SkipMarkReservation {
     #[prost(fixed64, tag = "1")]
-    pub mark: u64,
+    pub(crate) mark: u64,
     /// The lower marks that are still in use, ascending.
     #[prost(fixed64, repeated, tag = "2")]
-    pub in_use: Vec<u64>,
+    pub(crate) in_use: Vec<u64>,
 }
 
 /// The record of a database's indexes.
@@ -165,22 +173,26 @@ pub(crate) struct Catalog {
     pub reserved: Vec<u64>,
 }
 
+/// One index in the catalog of a database.
 #[derive(Clone, Message)]
-pub(crate) struct Entry {
+pub struct Entry {
+    /// As `FT.CREATE` has given it.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
     #[prost(bytes = "bytes", repeated, tag = "2")]
-    pub aliases: Vec<Bytes>,
+    pub(crate) aliases: Vec<Bytes>,
     /// The arguments of `FT.CREATE` behind the name, and then the fields of each `FT.ALTER`.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub definition: Vec<Bytes>,
     /// Random: tells the index from an earlier one with the same name.
     #[prost(fixed64, tag = "4")]
-    pub id: u64,
+    pub(crate) id: u64,
 }
 
+/// The counts of an index in some ranges, for scores and for `FT.INFO`.
 #[derive(Clone, Message)]
-pub(crate) struct Statistics {
+pub struct Statistics {
+    /// The documents that a query can find.
     #[prost(uint64, tag = "1")]
     pub documents: u64,
     /// The sum of their lengths.
@@ -191,35 +203,36 @@ pub(crate) struct Statistics {
     pub with_term: Vec<u64>,
     /// Keys with a value that its field can't take; one of them, and why.
     #[prost(uint64, tag = "4")]
-    pub failures: u64,
+    pub(crate) failures: u64,
     #[prost(bytes = "bytes", tag = "5")]
-    pub failed_key: Bytes,
+    pub(crate) failed_key: Bytes,
     #[prost(string, tag = "6")]
-    pub failure: String,
+    pub(crate) failure: String,
     #[prost(uint64, tag = "7")]
-    pub memory_bytes: u64,
+    pub(crate) memory_bytes: u64,
     /// Ranges that have no memory for their shards.
     #[prost(uint64, tag = "8")]
-    pub scanned_ranges: u64,
+    pub(crate) scanned_ranges: u64,
     #[prost(uint64, tag = "9")]
-    pub documents_in_graphs: u64,
+    pub(crate) documents_in_graphs: u64,
 }
 
+/// A document that matches a query.
 #[derive(Clone, Message)]
-pub(crate) struct Hit {
+pub struct Hit {
     /// The record key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
     /// What decides whether it is among the first.
     #[prost(message, required, tag = "2")]
-    pub rank: Cell,
+    pub(crate) rank: Cell,
     /// The value of `SORTBY`.
     #[prost(message, required, tag = "3")]
-    pub sort: Cell,
+    pub(crate) sort: Cell,
     #[prost(double, tag = "4")]
-    pub score: f64,
+    pub(crate) score: f64,
     #[prost(message, repeated, tag = "5")]
-    pub cells: Vec<Cell>,
+    pub(crate) cells: Vec<Cell>,
 }
 
 /// A [`ResultValue`] that is no list, and perhaps its name.
@@ -259,7 +272,7 @@ impl Cell {
 
 impl Hit {
     /// A row that may be kept: it does not hold the whole response in memory, as [`row`](Self::row) does.
-    pub fn copied_row(&self) -> Row {
+    pub(crate) fn copied_row(&self) -> Row {
         let copy = |bytes: &mut Bytes| {
             crate::guard::allocate(bytes.len());
             *bytes = Bytes::copy_from_slice(&bytes[..]);
@@ -274,7 +287,7 @@ impl Hit {
         row
     }
 
-    pub fn row(&self) -> Row {
+    pub(crate) fn row(&self) -> Row {
         Row(self
             .cells
             .iter()
@@ -284,6 +297,7 @@ impl Hit {
 }
 
 impl Statistics {
+    /// Adds the counts of further ranges.
     pub fn add(&mut self, other: Statistics) {
         self.documents += other.documents;
         self.length += other.length;

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-pub(crate) struct Pipeline<'a> {
+/// The steps of one aggregation, and the rows that they keep.
+pub struct Pipeline<'a> {
     stages: Vec<PipelineStage<'a>>,
     results: Vec<Row>,
     /// About the memory of all that is kept.
@@ -48,7 +49,7 @@ impl<'a> Pipeline<'a> {
         self.push_at(0, hit.copied_row())
     }
 
-    /// Counts rows that the ranges have left out, because they lie behind the [first limit](AggregateStep::first_limit).
+    /// Counts rows that the ranges have left out, because they lie behind the first `LIMIT` or `SORTBY`.
     pub fn skip(&mut self, rows: usize) {
         let mut stages = self.stages.iter_mut();
         if let Some(limit) = stages.find(|it| matches!(it.step, AggregateStep::Arrange(_))) {

@@ -37,7 +37,7 @@ const BUILDS_MAX: usize = 32;
 type Definition = Vec<Bytes>;
 
 /// The search indexes of a store, with their shards. Its driver calls [`refresh`](Self::refresh), [`merge`](Self::merge) and
-/// [`build_graphs`](Self::build_graphs) on a thread each, and [`follow_catalogs`](Self::follow_catalogs) now and then. Answers are right
+/// [`build_graphs`](Self::build_graphs) on a thread each, and the coordinator's `follow_catalogs` now and then. Answers are right
 /// without these calls.
 pub struct Indexes {
     journals: Box<dyn Journals>,
@@ -236,7 +236,7 @@ impl Indexes {
     }
 
     /// The databases of which the store has heard of an index.
-    pub(crate) fn databases(&self) -> BTreeSet<Database> {
+    pub fn databases(&self) -> BTreeSet<Database> {
         let mut all = BTreeSet::from_iter(self.known.lock().keys().map(|name| name.0));
         all.extend(self.catalogs.lock().keys());
         all.extend(self.unreadable.lock().keys());
@@ -244,7 +244,7 @@ impl Indexes {
     }
 
     /// From the next round on, the store keeps exactly these indexes of `db`.
-    pub(crate) fn define(&self, db: Database, definitions: BTreeSet<Definition>) {
+    pub fn define(&self, db: Database, definitions: BTreeSet<Definition>) {
         self.catalogs.lock().insert(db, definitions);
     }
 

@@ -18,7 +18,6 @@ use rangekv_model_redis::internal::InternalCommand;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_redis::table::action::SearchCommand;
-use rangekv_model_search::coordinator;
 use rangekv_node::search::{announce, indexed_databases};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{EvaluatorId, RangeId, RequestError, StoreId};
@@ -26,6 +25,7 @@ use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::{RangeCommand, RangeSelector};
 use rangekv_router::txn::work::SubRequest;
 use rangekv_router_redis::reply;
+use rangekv_router_search::{follow_catalogs, SearchCoordinator, SearchNode};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -64,7 +64,7 @@ struct Write {
 
 struct Clients {
     gateway: TaskGateway,
-    search: coordinator::SearchCoordinator,
+    search: SearchCoordinator,
     notes: Rc<Notes>,
     /// All that may have taken effect, by their order of beginning.
     writes: RefCell<BTreeMap<u64, Write>>,
@@ -75,7 +75,7 @@ struct Clients {
 pub(super) async fn run(gateway: TaskGateway, notes: Rc<Notes>) {
     let clients = Clients {
         gateway,
-        search: coordinator::SearchCoordinator::new(0),
+        search: SearchCoordinator::new(0),
         notes,
         writes: RefCell::default(),
         last_number: Cell::new(0),
@@ -154,7 +154,7 @@ impl Clients {
                     Some(indexed_databases(&ranges.node))
                 });
                 if let Some((indexed, indexes)) = heard.await.flatten().zip(indexes.upgrade()) {
-                    indexes.follow_catalogs(&self.gateway, &indexed).await;
+                    follow_catalogs(&indexes, &self.gateway, &indexed).await;
                 }
             }))
             .await;
@@ -351,7 +351,7 @@ fn single(hash: usize, args: Vec<Bytes>) -> GatewayRequest {
     command(record(hash), EvaluatorId::REDIS, false, encoded)
 }
 
-impl coordinator::SearchNode for TaskGateway {
+impl SearchNode for TaskGateway {
     fn client(&self) -> &impl ClusterClient {
         self
     }

@@ -9,11 +9,11 @@ use dashmap::DashMap;
 const KEPT_MS: u64 = 5_000;
 
 /// A database, and the name or alias of an index there.
-pub(super) type QualifiedIndexName = (u8, Bytes);
+pub(crate) type QualifiedIndexName = (u8, Bytes);
 
 /// Each definition has the monotonic time at which it was read, in ms.
 #[derive(Default)]
-pub(super) struct DefinitionCache(DashMap<QualifiedIndexName, (Vec<Bytes>, u64)>);
+pub(crate) struct DefinitionCache(DashMap<QualifiedIndexName, (Vec<Bytes>, u64)>);
 
 impl DefinitionCache {
     pub fn get(&self, name: &QualifiedIndexName) -> Option<Vec<Bytes>> {

@@ -1,17 +1,17 @@
 //! The commands that change indexes, and the deletion of documents by `FT.DROPINDEX DD`.
 
-use super::ranges::{ask, ask_all};
-use super::{reserve, Result, RunningSearch, SearchError, SearchNode};
-use crate::args::Args;
-use crate::document::user_key;
-use crate::schema::{DocumentAccess, Options};
-use crate::wire::{Entry, RangeTask, Request, Response};
+use crate::ranges::{ask, ask_all};
+use crate::{reserve, Result, RunningSearch, SearchError, SearchNode};
 use bytes::Bytes;
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::answer::RangeAnswer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply;
+use rangekv_model_search::args::Args;
+use rangekv_model_search::schema::{DocumentAccess, Options};
+use rangekv_model_search::user_key;
+use rangekv_model_search::wire::{Entry, RangeTask, Request, Response};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
@@ -24,16 +24,11 @@ const MAY_BE_OLDER: &str = "ERR DD is refused: FT.ALTER with SKIPINITIALSCAN has
 
 impl<C: SearchNode> RunningSearch<'_, C> {
     /// Has the catalog's range check and carry out the command in `args`.
-    pub(super) async fn change(&self, args: &[Bytes], expected: Option<Entry>) -> Result<Bytes> {
-        let mut request = Request {
-            rules: self
-                .command
-                .rights
-                .as_ref()
-                .map_or(Vec::new(), Rights::rules),
-            expected,
-            ..Request::to_catalog(RangeTask::Change, self.command.db, args)
-        };
+    pub(crate) async fn change(&self, args: &[Bytes], expected: Option<Entry>) -> Result<Bytes> {
+        let mut request = Request::to_catalog(RangeTask::Change, self.command.db, args);
+        let rights = self.command.rights.as_ref();
+        request.rules = rights.map_or(Vec::new(), Rights::rules);
+        request.expected = expected;
         let mut changed = ask(self.cluster, &request).await?;
         if let Some(marking) = changed.marking.take() {
             let mut pages = self.request(RangeTask::Mark, &args[2..], &[]);
@@ -53,7 +48,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     }
 
     /// `FT.DROPINDEX index [DD]`. The index is dropped last, so that the command can be repeated after a failure.
-    pub(super) async fn drop_index(&self) -> Result<Bytes> {
+    pub(crate) async fn drop_index(&self) -> Result<Bytes> {
         let args = &self.command.args;
         let mut options = Args(&args[2..]);
         let deletes = options.take("DD");

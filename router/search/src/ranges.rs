@@ -1,9 +1,9 @@
 //! Asks all ranges that hold the keys of a request.
 
-use super::{reserve, Result, SearchError, SearchNode};
-use crate::wire::{RangeSpan, RangeTask, Request, Response};
+use crate::{reserve, Result, SearchError, SearchNode};
 use futures::stream::{FuturesOrdered, StreamExt};
 use prost::Message;
+use rangekv_model_search::wire::{RangeSpan, RangeTask, Request, Response};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::client::{each_range, ClusterClient, RangeIterator};
 use rangekv_router::dispatch::RangeCommand;
@@ -16,7 +16,7 @@ const IN_FLIGHT_MAX: usize = 64;
 const FREE_BYTES: usize = 16 << 10;
 
 /// Asks the range that holds the request's start.
-pub(super) async fn ask(cluster: &impl SearchNode, request: &Request) -> Result<Response> {
+pub(crate) async fn ask(cluster: &impl SearchNode, request: &Request) -> Result<Response> {
     let memory = cluster.reservation();
     let bytes = request.encoded_len()
         + size_of_val(&request.args[..])
@@ -41,7 +41,7 @@ pub(super) async fn ask(cluster: &impl SearchNode, request: &Request) -> Result<
 }
 
 /// Gives all responses to `take`, in the order of their keys. So the rows of an aggregation always come in the same order.
-pub(super) async fn ask_all(
+pub(crate) async fn ask_all(
     cluster: &impl SearchNode,
     request: Request,
     take: impl FnMut(Response) -> Result<()>,
@@ -55,7 +55,7 @@ pub(super) async fn ask_all(
 }
 
 /// As [`ask_all`], with one request for each store, and in any order.
-pub(super) async fn ask_stores(
+pub(crate) async fn ask_stores(
     cluster: &impl SearchNode,
     request: Request,
     take: impl FnMut(Response) -> Result<()>,

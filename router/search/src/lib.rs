@@ -1,7 +1,7 @@
 //! Carries out the commands `FT.*` at the node that a client is connected to.
 //!
 //! A search takes one round trip, to all ranges and to the index's definition at once. The first one in a while reads the
-//! [definition](definitions) beforehand. Scores of words take one more, unless their [statistics] are known.
+//! definition beforehand. Scores of words take one more, unless their statistics are known.
 
 mod catalogs;
 mod changes;
@@ -13,15 +13,6 @@ mod rights;
 mod statistics;
 mod work;
 
-use crate::aggregate::pipeline::Pipeline;
-use crate::args::{quoted, upper, Args};
-use crate::guard::TIME_MAX_MS;
-use crate::plan::{Aggregation, CursorOptions, HitListOptions, QueryOutput, QueryPlan};
-use crate::replies;
-use crate::schema::DocumentAccess;
-use crate::top_k::FirstHits;
-use crate::value::Row;
-use crate::wire::{Entry, Hit, RangeTask, Request, Response, Statistics};
 use bytes::Bytes;
 use cursors::Cursors;
 use definitions::DefinitionCache;
@@ -34,6 +25,14 @@ use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::reply;
 use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_redis::table::action::SearchCommand;
+use rangekv_model_search::args::{quoted, upper, Args};
+use rangekv_model_search::guard::TIME_MAX_MS;
+use rangekv_model_search::plan::{
+    Aggregation, CursorOptions, HitListOptions, QueryOutput, QueryPlan,
+};
+use rangekv_model_search::schema::DocumentAccess;
+use rangekv_model_search::wire::{Entry, Hit, RangeTask, Request, Response, Statistics};
+use rangekv_model_search::{replies, FirstHits, Pipeline, Row};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{RangeId, StoreId};
 use rangekv_router::client::ClusterClient;
@@ -42,6 +41,8 @@ use ranges::{ask, ask_all, ask_stores};
 use statistics::{is_close, CacheKeys, StatisticsCache};
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+pub use catalogs::follow_catalogs;
 
 const NO_MEMORY: &str = "OOM this node has too little memory for the search";
 
@@ -139,7 +140,7 @@ async fn catalog(cluster: &impl SearchNode, db: Database, args: &[Bytes]) -> Res
     Ok(ask(cluster, &request).await?.entries)
 }
 
-fn reserve(reservation: &Reservation, bytes: usize) -> crate::args::Result<()> {
+fn reserve(reservation: &Reservation, bytes: usize) -> Result<(), String> {
     // The reply is a second copy.
     reservation
         .raise_to(2 * bytes)
@@ -195,10 +196,9 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     }
 
     fn request(&self, task: RangeTask, definition: &[Bytes], args: &[Bytes]) -> Request {
-        Request {
-            definition: definition.to_vec(),
-            ..Request::new(task, self.command.db, args)
-        }
+        let mut request = Request::new(task, self.command.db, args);
+        request.definition = definition.to_vec();
+        request
     }
 
     async fn statistics(&self, request: Request) -> Result<Statistics> {

@@ -3,17 +3,17 @@
 //! Each piece of work has its own memory guard. What a command keeps between two pieces is in its reservation. So an
 //! aggregation over many pages pays for what it keeps, not for what has passed through it.
 
-use super::{Result, RunningSearch, SearchNode, NO_MEMORY};
-use crate::{args, guard};
+use crate::{Result, RunningSearch, SearchNode, NO_MEMORY};
 use futures::future::{select, Either};
 use rangekv_model::{memory, meter};
+use rangekv_model_search::{args, guard};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl<C: SearchNode> RunningSearch<'_, C> {
     /// Runs `work` at once. If it proves slow or large, it begins again as in [`compute`](Self::compute).
-    pub(super) fn attempt<T>(&self, work: impl Fn() -> args::Result<T>) -> Result<T> {
+    pub(crate) fn attempt<T>(&self, work: impl Fn() -> args::Result<T>) -> Result<T> {
         match guard::briefly(self.deadline_ns(), &work) {
             Some(result) => Ok(result?),
             None => self.compute(work),
@@ -21,7 +21,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     }
 
     /// Runs `work` with the coordinator's thread left to others.
-    pub(super) fn compute<T>(&self, work: impl FnOnce() -> args::Result<T>) -> Result<T> {
+    pub(crate) fn compute<T>(&self, work: impl FnOnce() -> args::Result<T>) -> Result<T> {
         let work = || guard::query(self.deadline_ns(), work);
         let result = self
             .cluster
@@ -30,7 +30,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     }
 
     /// For work that can't begin again, and is known to be brief if it has few `items`.
-    pub(super) fn compute_if_many<T>(
+    pub(crate) fn compute_if_many<T>(
         &self,
         items: usize,
         work: impl FnOnce() -> args::Result<T>,
@@ -42,7 +42,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     }
 
     /// Drops `answer` at the deadline, which cancels its requests.
-    pub(super) async fn in_time<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn in_time<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
         let answer = pin!(answer);
         let late = pin!(self.cluster.sleep_until(self.deadline_ns()));
         match select(answer, late).await {

@@ -13,7 +13,6 @@ use rangekv_model_redis::search::SearchInvocation;
 use rangekv_model_redis::table::action::{NodeCommand, RouterAction};
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::RedisModel;
-use rangekv_model_search::coordinator::{self, SearchCoordinator};
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_proto::reservation::{MemoryPool, Reservation};
 use rangekv_proto::{ClusterVersion, EvaluatorId};
@@ -22,6 +21,7 @@ use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::{RangeCommand, RangeSelector};
 use rangekv_router::retry::RouterError;
 use rangekv_router::txn::{run::TxnResult, work::TxnWork};
+use rangekv_router_search::{SearchCoordinator, SearchNode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -378,7 +378,7 @@ impl ClusterClient for Cluster {
     }
 }
 
-impl coordinator::SearchNode for Cluster {
+impl SearchNode for Cluster {
     fn client(&self) -> &impl ClusterClient {
         self
     }

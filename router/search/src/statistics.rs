@@ -1,12 +1,12 @@
 //! The statistics of the terms that this node's clients have searched for. They spare a ranked search its first round trip.
 //!
-//! They are guesses, like [definitions](super::definitions): the ranges count the terms again while they search, and their hits count only if
+//! They are guesses, like [definitions](crate::definitions): the ranges count the terms again while they search, and their hits count only if
 //! the guess [is close](is_close). So an outdated entry, or two terms with one hash, cost only time.
 
-use crate::plan::QueryPlan;
-use crate::wire::Statistics;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rangekv_model_search::plan::QueryPlan;
+use rangekv_model_search::wire::Statistics;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -17,7 +17,7 @@ const ENTRIES_MAX: usize = 1 << 16;
 const TOLERANCE: u64 = 1_000;
 
 /// The cache's keys for one query: of its index's documents, of their length, and of each term.
-pub(super) struct CacheKeys(Vec<u64>);
+pub(crate) struct CacheKeys(Vec<u64>);
 
 impl CacheKeys {
     pub fn new(db: u8, definition: &[Bytes], plan: &QueryPlan) -> CacheKeys {
@@ -34,19 +34,18 @@ impl CacheKeys {
 }
 
 #[derive(Default)]
-pub(super) struct StatisticsCache(Mutex<BTreeMap<u64, f64>>);
+pub(crate) struct StatisticsCache(Mutex<BTreeMap<u64, f64>>);
 
 impl StatisticsCache {
     /// `None` unless it has all terms.
     pub fn get(&self, keys: &CacheKeys) -> Option<Statistics> {
         let entries = keys.are_few().then(|| self.0.lock())?;
         let mut values = keys.0.iter().map(|key| entries.get(key).copied());
-        Some(Statistics {
-            documents: values.next()?? as u64,
-            length: values.next()??,
-            with_term: values.map(|it| Some(it? as u64)).collect::<Option<_>>()?,
-            ..Statistics::default()
-        })
+        let mut guess = Statistics::default();
+        guess.documents = values.next()?? as u64;
+        guess.length = values.next()??;
+        guess.with_term = values.map(|it| Some(it? as u64)).collect::<Option<_>>()?;
+        Some(guess)
     }
 
     pub fn set(&self, keys: &CacheKeys, counted: &Statistics) {
@@ -65,7 +64,7 @@ impl StatisticsCache {
 }
 
 /// Whether scores from `guess` may stand. Counts below [`TOLERANCE`] must be exact, and so must the length of fewer documents.
-pub(super) fn is_close(guess: &Statistics, counted: &Statistics) -> bool {
+pub(crate) fn is_close(guess: &Statistics, counted: &Statistics) -> bool {
     let is_near = |(guess, count): (&u64, &u64)| guess.abs_diff(*count) <= count / TOLERANCE;
     // The order in which ranges answer changes the last digits of a sum.
     let share = (counted.documents / TOLERANCE) as f64 / counted.documents.max(1) as f64 + 1e-14;

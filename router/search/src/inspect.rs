@@ -1,24 +1,24 @@
 //! `FT.EXPLAIN` and `FT.TAGVALS`.
 
-use super::ranges::ask_all;
-use super::{reserve, Result, RunningSearch, SearchNode};
-use crate::wire::{RangeTask, Response};
-use crate::{guard, replies};
+use crate::ranges::ask_all;
+use crate::{reserve, Result, RunningSearch, SearchNode};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model_redis::reply::ReplyWriter;
+use rangekv_model_search::wire::{RangeTask, Response};
+use rangekv_model_search::{guard, replies};
 use std::collections::BTreeSet;
 
 impl<C: SearchNode> RunningSearch<'_, C> {
     /// `FT.EXPLAIN index query [options of FT.SEARCH]`.
-    pub(super) async fn explain(&self) -> Result<Bytes> {
+    pub(crate) async fn explain(&self) -> Result<Bytes> {
         let entry = self.entry().await?;
         let (protocol, args) = (self.command.protocol, &self.command.args);
         self.attempt(|| replies::explain(protocol, args, &entry.definition))
     }
 
     /// `FT.TAGVALS index field`: its distinct tags, sorted.
-    pub(super) async fn tag_values(&self) -> Result<Bytes> {
+    pub(crate) async fn tag_values(&self) -> Result<Bytes> {
         let entry = self.entry().await?;
         let request = self.request(RangeTask::Tags, &entry.definition, &self.command.args[2..]);
         let (mut tags, memory, mut bytes) = (Vec::<Bytes>::new(), self.cluster.reservation(), 0);

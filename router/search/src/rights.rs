@@ -2,18 +2,18 @@
 //!
 //! Invariant: ranges don't filter by key, so a definition is sent to them only after [`RunningSearch::authorize`], also if it is a guess.
 
-use super::cursors::CURSORS_MAX;
-use super::{catalog, Result, RunningSearch, SearchNode};
-use crate::catalog::no_index;
-use crate::replies::CursorCounts;
-use crate::schema::{authorize, DocumentAccess, Options};
-use crate::wire::Entry;
+use crate::cursors::CURSORS_MAX;
+use crate::{catalog, Result, RunningSearch, SearchNode};
 use bytes::Bytes;
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::reply::ReplyWriter;
+use rangekv_model_search::no_index;
+use rangekv_model_search::replies::CursorCounts;
+use rangekv_model_search::schema::{authorize, DocumentAccess, Options};
+use rangekv_model_search::wire::Entry;
 
 impl<C: SearchNode> RunningSearch<'_, C> {
-    pub(super) fn authorize(&self, definition: &[Bytes], access: DocumentAccess) -> Result<()> {
+    pub(crate) fn authorize(&self, definition: &[Bytes], access: DocumentAccess) -> Result<()> {
         self.attempt(|| authorize(self.command.rights.as_ref(), definition, access))
     }
 
@@ -23,11 +23,11 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     }
 
     /// The index that the command names, if its user may read it.
-    pub(super) async fn entry(&self) -> Result<Entry> {
+    pub(crate) async fn entry(&self) -> Result<Entry> {
         self.entry_named(&self.command.args[1]).await
     }
 
-    pub(super) async fn entry_named(&self, name: &Bytes) -> Result<Entry> {
+    pub(crate) async fn entry_named(&self, name: &Bytes) -> Result<Entry> {
         let mut found = catalog(self.cluster, self.command.db, std::slice::from_ref(name)).await?;
         let entry = found.pop().ok_or_else(|| no_index(name))?;
         self.authorize(&entry.definition, DocumentAccess::Read)?;
@@ -35,7 +35,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     }
 
     /// `FT._LIST`: the indexes that the user may read.
-    pub(super) async fn index_names(&self) -> Result<Bytes> {
+    pub(crate) async fn index_names(&self) -> Result<Bytes> {
         let entries = catalog(self.cluster, self.command.db, &[]).await?;
         self.attempt(|| {
             let mut names = Vec::new();
@@ -56,7 +56,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     }
 
     /// The cursors of this node and of an index. Whether another index has a cursor left depends on its keys, so not every user is told.
-    pub(super) fn cursor_counts(&self, index: &Bytes) -> CursorCounts {
+    pub(crate) fn cursor_counts(&self, index: &Bytes) -> CursorCounts {
         let (all, own) = self
             .coordinator
             .cursors

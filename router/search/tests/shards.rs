@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use rangekv_model_search::Indexes;
+use rangekv_router_search::follow_catalogs;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ fn restart(cluster: &mut Cluster, memory_bytes: usize) -> Arc<Indexes> {
     let journals = Box::new(cluster.store.clone());
     let indexes = Arc::new(Indexes::new(journals, None, memory_bytes));
     cluster.model.indexes = indexes.clone();
-    futures::executor::block_on(indexes.follow_catalogs(&*cluster, &[cluster.db]));
+    futures::executor::block_on(follow_catalogs(&indexes, &*cluster, &[cluster.db]));
     indexes.tick();
     indexes
 }

@@ -1,21 +1,21 @@
 //! The cursors of aggregations. A cursor holds the rows that are left, in the memory of its node.
 
-use crate::args::Result;
-use crate::plan::CursorOptions;
-use crate::replies;
-use crate::value::Row;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::search::SearchInvocation;
+use rangekv_model_search::args::Result;
+use rangekv_model_search::plan::CursorOptions;
+use rangekv_model_search::replies;
+use rangekv_model_search::Row;
 use rangekv_proto::reservation::Reservation;
 use std::collections::{BTreeMap, VecDeque};
 
-pub(super) const CURSORS_MAX: usize = 10_000;
+pub(crate) const CURSORS_MAX: usize = 10_000;
 
 /// The cursors of a node.
-pub(super) struct Cursors(Mutex<OpenCursors>);
+pub(crate) struct Cursors(Mutex<OpenCursors>);
 
 struct OpenCursors {
     last_id: u64,
@@ -57,7 +57,7 @@ impl Cursors {
     }
 
     /// The first page of `rows`.
-    pub(super) fn open(
+    pub(crate) fn open(
         &self,
         command: &SearchInvocation,
         (index, paging): (&[u8], CursorOptions),
@@ -92,7 +92,7 @@ impl Cursors {
         ))
     }
 
-    pub(super) fn read(
+    pub(crate) fn read(
         &self,
         command: &SearchInvocation,
         id: u64,
@@ -107,7 +107,7 @@ impl Cursors {
         Ok(self.page(command, id, cursor))
     }
 
-    pub(super) fn delete(&self, command: &SearchInvocation, id: u64, now_ms: u64) -> Result<Bytes> {
+    pub(crate) fn delete(&self, command: &SearchInvocation, id: u64, now_ms: u64) -> Result<Bytes> {
         self.take(command, id, now_ms).map(|_| reply::ok())
     }
 

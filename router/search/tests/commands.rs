@@ -3,8 +3,8 @@
 use crate::cluster::Cluster;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_search::coordinator::SearchCoordinator;
 use rangekv_proto::RangeId;
+use rangekv_router_search::SearchCoordinator;
 use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -362,7 +362,8 @@ fn tags_and_queries_are_shown() {
 
 fn follow_catalogs(cluster: &Cluster) {
     let indexes = &cluster.model.indexes;
-    futures::executor::block_on(indexes.follow_catalogs(cluster, &[]));
+    let followed = rangekv_router_search::follow_catalogs(indexes, cluster, &[]);
+    futures::executor::block_on(followed);
     indexes.tick();
 }
 

@@ -19,6 +19,8 @@ pub struct DynamoError {
 }
 
 /// The exceptions that we answer with ("Error handling", Amazon DynamoDB API Reference).
+///
+/// Each has its name at the same position of [`SHORT_NAMES`](Self::SHORT_NAMES).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exception {
     /// The request can't be read.
@@ -96,78 +98,24 @@ pub enum Exception {
 }
 
 impl Exception {
-    fn name(self) -> &'static str {
+    /// The part of `__type` before the name.
+    fn namespace(self) -> &'static str {
         match self {
-            Exception::Serialization => "com.amazon.coral.service#SerializationException",
-            Exception::UnknownOperation => "com.amazon.coral.service#UnknownOperationException",
-            Exception::Validation => "com.amazon.coral.validate#ValidationException",
-            Exception::ResourceNotFound => {
-                "com.amazonaws.dynamodb.v20120810#ResourceNotFoundException"
-            }
-            Exception::TableNotFound => "com.amazonaws.dynamodb.v20120810#TableNotFoundException",
-            Exception::TableAlreadyExists => {
-                "com.amazonaws.dynamodb.v20120810#TableAlreadyExistsException"
-            }
-            Exception::TableInUse => "com.amazonaws.dynamodb.v20120810#TableInUseException",
-            Exception::BackupNotFound => "com.amazonaws.dynamodb.v20120810#BackupNotFoundException",
-            Exception::BackupInUse => "com.amazonaws.dynamodb.v20120810#BackupInUseException",
-            Exception::ContinuousBackupsUnavailable => {
-                "com.amazonaws.dynamodb.v20120810#ContinuousBackupsUnavailableException"
-            }
-            Exception::PointInTimeRecoveryUnavailable => {
-                "com.amazonaws.dynamodb.v20120810#PointInTimeRecoveryUnavailableException"
-            }
-            Exception::InvalidRestoreTime => {
-                "com.amazonaws.dynamodb.v20120810#InvalidRestoreTimeException"
-            }
-            Exception::InvalidExportTime => {
-                "com.amazonaws.dynamodb.v20120810#InvalidExportTimeException"
-            }
-            Exception::ExportNotFound => "com.amazonaws.dynamodb.v20120810#ExportNotFoundException",
-            Exception::ExportConflict => "com.amazonaws.dynamodb.v20120810#ExportConflictException",
-            Exception::ImportNotFound => "com.amazonaws.dynamodb.v20120810#ImportNotFoundException",
-            Exception::ImportConflict => "com.amazonaws.dynamodb.v20120810#ImportConflictException",
-            Exception::ResourceInUse => "com.amazonaws.dynamodb.v20120810#ResourceInUseException",
-            Exception::LimitExceeded => "com.amazonaws.dynamodb.v20120810#LimitExceededException",
-            Exception::ExpiredIterator => {
-                "com.amazonaws.dynamodb.v20120810#ExpiredIteratorException"
-            }
-            Exception::TrimmedDataAccess => {
-                "com.amazonaws.dynamodb.v20120810#TrimmedDataAccessException"
-            }
-            Exception::ConditionalCheckFailed => {
-                "com.amazonaws.dynamodb.v20120810#ConditionalCheckFailedException"
-            }
-            Exception::TransactionCanceled => {
-                "com.amazonaws.dynamodb.v20120810#TransactionCanceledException"
-            }
-            Exception::TransactionConflict => {
-                "com.amazonaws.dynamodb.v20120810#TransactionConflictException"
-            }
-            Exception::IdempotentParameterMismatch => {
-                "com.amazonaws.dynamodb.v20120810#IdempotentParameterMismatchException"
-            }
-            Exception::TransactionInProgress => {
-                "com.amazonaws.dynamodb.v20120810#TransactionInProgressException"
-            }
-            Exception::Throttling => "com.amazon.coral.availability#ThrottlingException",
-            Exception::Unavailable => "com.amazon.coral.availability#ServiceUnavailableException",
-            Exception::Internal => "com.amazonaws.dynamodb.v20120810#InternalServerError",
-            Exception::DuplicateItem => "com.amazonaws.dynamodb.v20120810#DuplicateItemException",
-            Exception::MissingAuthenticationToken => {
-                "com.amazon.coral.service#MissingAuthenticationTokenException"
-            }
-            Exception::IncompleteSignature => {
-                "com.amazon.coral.service#IncompleteSignatureException"
-            }
-            Exception::InvalidSignature => "com.amazon.coral.service#InvalidSignatureException",
-            Exception::UnrecognizedClient => "com.amazon.coral.service#UnrecognizedClientException",
-            Exception::AccessDenied => "com.amazon.coral.service#AccessDeniedException",
-            Exception::RequestTooLarge => "com.amazon.coral.service#RequestEntityTooLargeException",
+            Exception::Validation => "com.amazon.coral.validate",
+            Exception::Throttling | Exception::Unavailable => "com.amazon.coral.availability",
+            Exception::Serialization
+            | Exception::UnknownOperation
+            | Exception::MissingAuthenticationToken
+            | Exception::IncompleteSignature
+            | Exception::InvalidSignature
+            | Exception::UnrecognizedClient
+            | Exception::AccessDenied
+            | Exception::RequestTooLarge => "com.amazon.coral.service",
+            _ => "com.amazonaws.dynamodb.v20120810",
         }
     }
 
-    /// All values of [`Exception::short_name`].
+    /// The name of each variant, in their order.
     pub const SHORT_NAMES: &[&str] = &[
         "SerializationException",
         "UnknownOperationException",
@@ -209,8 +157,7 @@ impl Exception {
 
     /// The name without its name space.
     pub fn short_name(self) -> &'static str {
-        let name = self.name();
-        name.rsplit('#').next().unwrap_or(name)
+        Exception::SHORT_NAMES[self as usize]
     }
 
     /// The HTTP status.
@@ -260,7 +207,8 @@ impl DynamoError {
 
     /// The body of the response.
     pub fn to_json(&self) -> Json {
-        let mut body = json!({ "__type": self.kind.name() });
+        let name = format!("{}#{}", self.kind.namespace(), self.kind.short_name());
+        let mut body = json!({ "__type": name });
         // The older services of AWS write it with a capital, and so do transactions.
         let key = match self.kind {
             Exception::Serialization
@@ -347,6 +295,13 @@ mod tests {
             Exception::AccessDenied,
             Exception::RequestTooLarge,
         ];
+        let expected = |kind| match kind {
+            Exception::Unavailable => "ServiceUnavailableException".to_owned(),
+            Exception::Internal => "InternalServerError".to_owned(),
+            Exception::RequestTooLarge => "RequestEntityTooLargeException".to_owned(),
+            kind => format!("{kind:?}Exception"),
+        };
+        assert_eq!(all.map(Exception::short_name), all.map(expected));
         assert_eq!(all.map(Exception::short_name), Exception::SHORT_NAMES);
     }
 }

@@ -16,7 +16,6 @@ use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::settings::ENCRYPTED_VOLUMES;
-use rangekv_proto::ClusterVersion;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::retry::RouterError;
 use rangekv_router::txn::work::TxnWork;
@@ -177,10 +176,6 @@ impl Backend for DynamoBackend {
 
     async fn pause(&self) {
         self.node.world.sleep(PAUSE).await;
-    }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.node.shared.cluster_version()
     }
 
     fn now_ms(&self) -> u64 {

@@ -407,10 +407,6 @@ impl Backend for Cluster {
         (0, 0)
     }
 
-    fn cluster_version(&self) -> ClusterVersion {
-        ClusterVersion::CURRENT
-    }
-
     fn now_ms(&self) -> u64 {
         BEGAN_MS + *self.elapsed_ms.lock()
     }

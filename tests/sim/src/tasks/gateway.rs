@@ -22,7 +22,7 @@ use rangekv_proto::backup::{load, Scope};
 use rangekv_proto::internal::placement_command::{AllocateIds, Kind};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::StoreId;
-use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId, RequestError, Response};
+use rangekv_proto::{EvaluatorId, RangeId, RequestError, Response};
 use rangekv_router::cache::Routes;
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
@@ -349,10 +349,6 @@ impl Backend for TaskGateway {
 
     async fn pause(&self) {
         self.rest(10 * MS).await;
-    }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        ClusterVersion::CURRENT
     }
 
     fn now_ms(&self) -> u64 {

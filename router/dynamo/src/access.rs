@@ -186,8 +186,8 @@ impl RequestPermissions {
             "TransactGetItems" | "TransactWriteItems" => {
                 for entry in request.array("TransactItems")?.into_iter().flatten() {
                     for (member, action) in PARTS {
-                        if let Some(part) = Parameters::of(entry)?.get(member) {
-                            check(action, Parameters::of(part)?.text("TableName")?, None)?;
+                        if let Some(part) = Parameters::of(entry)?.nested(member)? {
+                            check(action, part.text("TableName")?, None)?;
                         }
                     }
                 }
@@ -264,10 +264,7 @@ pub fn table_of(operation: &str, request: &Parameters<'_>) -> Result<Option<Stri
         "DescribeExport" => return Ok(Some(transfers::EXPORT.named(request)?.0.to_owned())),
         "DescribeImport" => return Ok(Some(transfers::IMPORT.named(request)?.0.to_owned())),
         "ImportTable" => {
-            let table = request
-                .get(transfers::CREATION)
-                .map(Parameters::of)
-                .transpose()?;
+            let table = request.nested(transfers::CREATION)?;
             return table.map_or(Ok(None), |table| table_of("CreateTable", &table));
         }
         "DescribeStream" | "GetShardIterator" => {

@@ -41,8 +41,10 @@ pub fn read(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<Parsed
         let checked = text.map_or(Ok(()), |text| check_size(*kind, text));
         checked.map_err(DynamoError::validation)?;
     }
-    let names = request.names("ExpressionAttributeNames")?;
-    let values = request.values("ExpressionAttributeValues")?;
+    let names = request.map("ExpressionAttributeNames", |it| {
+        Ok(json::text(it)?.to_owned())
+    })?;
+    let values = request.map("ExpressionAttributeValues", json::attribute)?;
     check_placeholders(&texts, names.as_ref(), values.as_ref())?;
     let given = Placeholders::new(names.unwrap_or_default(), values.unwrap_or_default());
     let (translated, made) = legacy::translate(request, kinds)?;

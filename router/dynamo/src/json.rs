@@ -11,6 +11,11 @@ use std::collections::BTreeSet;
 
 const INVALID: &str = "One or more parameter values were invalid: ";
 
+/// The errors for an object that must have exactly one of some members.
+pub(crate) const NO_TYPE: &str =
+    "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes";
+pub(crate) const SEVERAL_TYPES: &str = "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the supported datatypes";
+
 /// An item of a request.
 pub fn item(json: &Json) -> Result<Item> {
     let mut item = Item::new();
@@ -72,10 +77,9 @@ fn value(json: &Json, depth: usize) -> Result<DynamoValue> {
         .filter(|(name, value)| TYPES.contains(&name.as_str()) && !value.is_null());
     let first = known.next();
     let Some((name, inner)) = first.filter(|_| known.next().is_none()) else {
-        return Err(DynamoError::validation(match first {
-            None => "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes",
-            _ => "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the supported datatypes",
-        }));
+        return Err(DynamoError::validation(
+            first.map_or(NO_TYPE, |_| SEVERAL_TYPES),
+        ));
     };
     Ok(match name.as_str() {
         "S" => DynamoValue::S(text(inner)?.to_owned()),

@@ -6,7 +6,7 @@
 
 use super::error::{DynamoError, Result};
 use super::json;
-use super::request::{constraint, Parameters};
+use super::request::{empty, Parameters};
 use rangekv_model_dynamo::expr::{ExpressionKind, Placeholders};
 use rangekv_model_dynamo::value::DynamoValue;
 use serde_json::Value as Json;
@@ -54,10 +54,7 @@ pub fn translate(
         let text = match kind {
             ExpressionKind::Projection => match request.texts(parameter)? {
                 None => continue,
-                Some(names) if names.is_empty() => {
-                    let rule = "Member must have length greater than or equal to 1";
-                    return Err(constraint("[]", parameter, rule));
-                }
+                Some(names) if names.is_empty() => return Err(empty("[]", parameter)),
                 Some(names) => {
                     names.iter().try_for_each(|name| json::check_name(name))?;
                     let mut seen = BTreeSet::new();

@@ -51,11 +51,6 @@ impl<'a> Parameters<'a> {
         self.get(name).map_or(Ok(false), json::boolean)
     }
 
-    /// A parameter that must be an integer; `None` if absent.
-    pub fn integer(&self, name: &str) -> Result<Option<i64>> {
-        self.get(name).map(json::integer).transpose()
-    }
-
     /// A parameter that must be an array; `None` if absent.
     pub fn array(&self, name: &str) -> Result<Option<&'a Vec<Json>>> {
         self.get(name).map(json::array).transpose()
@@ -66,20 +61,19 @@ impl<'a> Parameters<'a> {
         self.get(name).map(json::object).transpose()
     }
 
+    /// The parameters within an object; `None` if absent.
+    pub fn nested(&self, name: &str) -> Result<Option<Parameters<'a>>> {
+        Ok(self.object(name)?.map(Parameters))
+    }
+
+    /// As [`nested`](Self::nested), for an object that must be there.
+    pub fn required_nested(&self, name: &str) -> Result<Parameters<'a>> {
+        Parameters::of(self.required(name)?)
+    }
+
     /// A parameter that must be an item; `None` if absent.
     pub fn item(&self, name: &str) -> Result<Option<Item>> {
         self.get(name).map(json::item).transpose()
-    }
-
-    /// An object of attribute values whose keys are placeholders, not names.
-    pub fn values(&self, name: &str) -> Result<Option<Item>> {
-        let Some(object) = self.object(name)? else {
-            return Ok(None);
-        };
-        let values = object
-            .iter()
-            .map(|(k, v)| Ok((k.clone(), json::attribute(v)?)));
-        values.collect::<Result<_>>().map(Some)
     }
 
     /// An array of strings.
@@ -91,15 +85,15 @@ impl<'a> Parameters<'a> {
         texts.collect::<Result<_>>().map(Some)
     }
 
-    /// An object of strings.
-    pub fn names(&self, name: &str) -> Result<Option<BTreeMap<String, String>>> {
-        let Some(object) = self.object(name)? else {
-            return Ok(None);
-        };
-        let names = object
-            .iter()
-            .map(|(k, v)| Ok((k.clone(), json::text(v)?.to_owned())));
-        names.collect::<Result<_>>().map(Some)
+    /// An object, each of whose values is read by `read`; `None` if absent.
+    pub fn map<T>(
+        &self,
+        name: &str,
+        read: impl Fn(&Json) -> Result<T>,
+    ) -> Result<Option<BTreeMap<String, T>>> {
+        let entry = |(key, value): (&String, &Json)| Ok((key.clone(), read(value)?));
+        let object = self.object(name)?;
+        object.map(|it| it.iter().map(entry).collect()).transpose()
     }
 
     /// One of `allowed`; absent = the first of them.
@@ -115,9 +109,20 @@ impl<'a> Parameters<'a> {
         })
     }
 
+    /// One of `allowed`; `None` if absent.
+    pub fn optional_choice(
+        &self,
+        name: &str,
+        allowed: &[&'static str],
+    ) -> Result<Option<&'static str>> {
+        self.has(name)
+            .then(|| self.choice(name, allowed))
+            .transpose()
+    }
+
     /// An integer within bounds.
     pub fn bounded(&self, name: &str, least: i64, most: i64) -> Result<Option<i64>> {
-        let Some(n) = self.integer(name)? else {
+        let Some(n) = self.get(name).map(json::integer).transpose()? else {
             return Ok(None);
         };
         if n < least {
@@ -136,14 +141,20 @@ impl<'a> Parameters<'a> {
         self.table_name_in("TableName")
     }
 
+    /// As [`table_name_in`](Self::table_name_in); `None` if absent.
+    pub fn optional_table_name(&self, name: &str) -> Result<Option<&'a str>> {
+        self.text(name)?
+            .map(|text| check_table_name(table_of_arn(text)))
+            .transpose()
+    }
+
     /// As [`table_name`](Self::table_name), in the parameter `name`.
     pub fn table_name_in(&self, name: &str) -> Result<&'a str> {
-        let text = self.text(name)?.ok_or_else(|| {
+        self.optional_table_name(name)?.ok_or_else(|| {
             DynamoError::validation(format!(
                 "The parameter '{name}' is required but was not present in the request"
             ))
-        })?;
-        check_table_name(table_of_arn(text))
+        })
     }
 }
 
@@ -166,22 +177,48 @@ pub fn check_table_name(name: &str) -> Result<&str> {
     ))
 }
 
+/// Refuses a text or a list that is empty, or longer than `most`. The error has `shown` as its value.
+pub fn check_length(shown: &str, name: &str, length: usize, most: usize) -> Result<()> {
+    if length == 0 {
+        return Err(empty(shown, name));
+    }
+    if length > most {
+        let rule = format!("Member must have length less than or equal to {most}");
+        return Err(constraint(shown, name, &rule));
+    }
+    Ok(())
+}
+
+/// The error for a member that must not be empty.
+pub fn empty(shown: &str, name: &str) -> DynamoError {
+    let rule = "Member must have length greater than or equal to 1";
+    constraint(shown, name, rule)
+}
+
+/// Refuses the `AttributeName` of a key or of a time to live.
+pub fn check_attribute_name(name: &str) -> Result<()> {
+    if (1..=255).contains(&name.len()) {
+        return Ok(());
+    }
+    let rule = "Member must have length between 1 and 255";
+    Err(constraint(name, "AttributeName", rule))
+}
+
 /// The error for a member outside its bounds. `name` is as in the request.
 pub fn constraint(value: &str, name: &str, rule: &str) -> DynamoError {
-    let mut letters = name.chars();
-    let first = letters.next().map(|c| c.to_ascii_lowercase());
-    let member: String = first.into_iter().chain(letters).collect();
-    DynamoError::validation(format!(
-        "1 validation error detected: Value '{value}' at '{member}' failed to satisfy constraint: {rule}"
-    ))
+    violation(&format!("'{value}'"), name, rule)
 }
 
 /// The error for a missing member.
 pub fn missing(name: &str) -> DynamoError {
+    violation("null", name, "Member must not be null")
+}
+
+fn violation(value: &str, name: &str, rule: &str) -> DynamoError {
     let mut letters = name.chars();
     let first = letters.next().map(|c| c.to_ascii_lowercase());
     let member: String = first.into_iter().chain(letters).collect();
     DynamoError::validation(format!(
-        "1 validation error detected: Value null at '{member}' failed to satisfy constraint: Member must not be null"
+        "1 validation error detected: Value {value} at '{member}' failed to satisfy constraint: {rule}"
     ))
 }

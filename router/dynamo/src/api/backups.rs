@@ -247,10 +247,7 @@ pub async fn list<B: Backend>(
     caller: &Caller,
     request: Parameters<'_>,
 ) -> Result<Json> {
-    let table = request
-        .has("TableName")
-        .then(|| request.table_name())
-        .transpose()?;
+    let table = request.optional_table_name("TableName")?;
     let limit = request.bounded("Limit", 1, 100)?.unwrap_or(100) as usize;
     let from_ms = read_time(&request, "TimeRangeLowerBound")?.unwrap_or(0);
     let to_ms = read_time(&request, "TimeRangeUpperBound")?.unwrap_or(u64::MAX);
@@ -357,7 +354,7 @@ pub async fn update_recovery<B: Backend>(backend: &B, request: Parameters<'_>) -
     const SPECIFICATION: &str = "PointInTimeRecoverySpecification";
     const ENABLED: &str = "PointInTimeRecoveryEnabled";
     let name = request.table_name()?;
-    let wanted = Parameters::of(request.required(SPECIFICATION)?)?;
+    let wanted = request.required_nested(SPECIFICATION)?;
     wanted.required(ENABLED)?;
     let days = wanted.bounded("RecoveryPeriodInDays", 1, RECOVERY_DAYS_MAX)?;
     let (record, since_ms) = if wanted.flag(ENABLED)? {

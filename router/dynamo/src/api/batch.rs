@@ -10,7 +10,7 @@ use crate::cross_range;
 use crate::error::{DynamoError, Exception, Result};
 use crate::indexes;
 use crate::json::{self, item_json};
-use crate::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
+use crate::request::{check_table_name, empty, missing, table_of_arn, Parameters};
 use crate::table::{check_key, plan, NOT_THE_SCHEMA};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -64,12 +64,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
         let parsed = crate::expressions::read(&body, &kinds)?;
         let keys = body.required_array("Keys")?;
         if keys.is_empty() {
-            let rule = "Member must have length greater than or equal to 1";
-            return Err(constraint(
-                "[]",
-                &format!("requestItems.{name}.member.keys"),
-                rule,
-            ));
+            return Err(empty("[]", &format!("requestItems.{name}.member.keys")));
         }
         drafts.push((name, body.flag("ConsistentRead")?, parsed.expressions, keys));
     }
@@ -151,20 +146,13 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
         let mut writes = Vec::with_capacity(WRITES_MAX);
         for one in json::array(list)? {
             let one = Parameters::of(one)?;
-            let (put, delete) = (one.object("PutRequest")?, one.object("DeleteRequest")?);
-            let (verb, body, member) = match (put, delete) {
-                (Some(_), None) => (ItemAction::Put, one.get("PutRequest"), "Item"),
-                (None, Some(_)) => (ItemAction::Delete, one.get("DeleteRequest"), "Key"),
-                (Some(_), Some(_)) => {
-                    let why = "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the supported datatypes";
-                    return Err(DynamoError::validation(why));
-                }
-                (None, None) => {
-                    let why = "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes";
-                    return Err(DynamoError::validation(why));
-                }
-            };
-            let body = Parameters::of(body.unwrap_or(&Json::Null))?;
+            let (verb, body, member) =
+                match (one.nested("PutRequest")?, one.nested("DeleteRequest")?) {
+                    (Some(body), None) => (ItemAction::Put, body, "Item"),
+                    (None, Some(body)) => (ItemAction::Delete, body, "Key"),
+                    (Some(_), Some(_)) => return Err(DynamoError::validation(json::SEVERAL_TYPES)),
+                    (None, None) => return Err(DynamoError::validation(json::NO_TYPE)),
+                };
             let item = body.item(member)?.ok_or_else(|| missing(member))?;
             if verb == ItemAction::Put && item_size(&item) > ITEM_BYTES_MAX {
                 let why = "Item size has exceeded the maximum allowed size";
@@ -256,12 +244,9 @@ pub async fn write_all<B: Backend>(
 }
 
 fn tables_of<'a>(request: &Parameters<'a>) -> Result<&'a Map<String, Json>> {
-    let tables = request
-        .object("RequestItems")?
-        .ok_or_else(|| missing("RequestItems"))?;
+    let tables = json::object(request.required("RequestItems")?)?;
     if tables.is_empty() {
-        let rule = "Member must have length greater than or equal to 1";
-        return Err(constraint("{}", "RequestItems", rule));
+        return Err(empty("{}", "RequestItems"));
     }
     for name in tables.keys() {
         check_table_name(table_of_arn(name))?;

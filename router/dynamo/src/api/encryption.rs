@@ -13,10 +13,9 @@ pub(crate) async fn read<B: Backend>(
     backend: &B,
     request: &Parameters<'_>,
 ) -> Result<Option<bool>> {
-    let Some(wanted) = request.get("SSESpecification") else {
+    let Some(wanted) = request.nested("SSESpecification")? else {
         return Ok(None);
     };
-    let wanted = Parameters::of(wanted)?;
     wanted.choice("SSEType", &["AES256", "KMS"])?;
     let why = if wanted.has("KMSMasterKeyId") {
         "can't have a KMSMasterKeyId: RangeKV uses no KMS key, and relies on encrypted volumes"

@@ -31,6 +31,13 @@ pub const PAGE_BYTES_MAX: u32 = 1 << 20;
 /// Most segments of a parallel scan.
 const SEGMENTS_MAX: i64 = 1_000_000;
 
+const SELECT_CHOICES: [&str; 4] = [
+    "ALL_ATTRIBUTES",
+    "ALL_PROJECTED_ATTRIBUTES",
+    "SPECIFIC_ATTRIBUTES",
+    "COUNT",
+];
+
 const INVALID_START: &str = "The provided starting key is invalid";
 
 /// `Query`: a page of the items with one partition key.
@@ -224,19 +231,7 @@ impl PageOptions {
             .map(check_table_name)
             .transpose()?;
         let limit = request.bounded("Limit", 1, i32::MAX.into())?;
-        let select = if request.has("Select") {
-            Some(request.choice(
-                "Select",
-                &[
-                    "ALL_ATTRIBUTES",
-                    "ALL_PROJECTED_ATTRIBUTES",
-                    "SPECIFIC_ATTRIBUTES",
-                    "COUNT",
-                ],
-            )?)
-        } else {
-            None
-        };
+        let select = request.optional_choice("Select", &SELECT_CHOICES)?;
         if select == Some("ALL_PROJECTED_ATTRIBUTES") && index.is_none() {
             return Err(DynamoError::validation(
                 "One or more parameter values were invalid: ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName",

@@ -5,7 +5,7 @@ use crate::backend::Backend;
 use crate::error::{DynamoError, Exception, Result};
 use crate::indexes::define;
 use crate::json;
-use crate::request::{check_table_name, constraint, missing, Parameters};
+use crate::request::{check_attribute_name, check_table_name, missing, Parameters};
 use crate::table::{describe, table_not_found};
 use crate::{streams, table_maintenance, Caller};
 use rangekv_model_dynamo::restore_record::is_loading;
@@ -15,6 +15,7 @@ use serde_json::{json, Value as Json};
 use std::sync::Arc;
 
 pub(crate) const INVALID: &str = "One or more parameter values were invalid: ";
+const TABLE_CLASSES: [&str; 2] = ["STANDARD", "STANDARD_INFREQUENT_ACCESS"];
 /// How often a change is tried while other requests change the table.
 const ATTEMPTS_MAX: usize = 8;
 /// The members of a description that the answer to DeleteTable lacks.
@@ -42,8 +43,7 @@ pub fn define_table(request: &Parameters<'_>, uuid: String, now: u64) -> Result<
     read_billing(request, &mut record, true)?;
     throughput::read(request, &mut record.throughput)?;
     define::check_throughput(&record, true)?;
-    if request.has("TableClass") {
-        let class = request.choice("TableClass", &["STANDARD", "STANDARD_INFREQUENT_ACCESS"])?;
+    if let Some(class) = request.optional_choice("TableClass", &TABLE_CLASSES)? {
         record.table_class = class.to_owned();
     }
     record.tags = tags::read(request)?.into_iter().collect();
@@ -116,18 +116,9 @@ pub(crate) fn read_billing(
     record: &mut TableRecord,
     create: bool,
 ) -> Result<()> {
-    let throughput = request
-        .get("ProvisionedThroughput")
-        .map(Parameters::of)
-        .transpose()?;
-    let mode = if request.has("BillingMode") {
-        request.choice("BillingMode", &["PROVISIONED", "PAY_PER_REQUEST"])?
-    } else if create || !record.on_demand {
-        "PROVISIONED"
-    } else {
-        "PAY_PER_REQUEST"
-    };
-    let on_demand = mode == "PAY_PER_REQUEST";
+    let throughput = request.nested("ProvisionedThroughput")?;
+    let mode = request.optional_choice("BillingMode", &["PROVISIONED", "PAY_PER_REQUEST"])?;
+    let on_demand = mode.map_or(!create && record.on_demand, |it| it == "PAY_PER_REQUEST");
     let Some(throughput) = throughput else {
         if !on_demand && (create || record.on_demand) {
             let what = if create {
@@ -393,8 +384,7 @@ fn edit(request: &Parameters<'_>, record: &mut TableRecord, now_ms: u64) -> Resu
     if request.has("DeletionProtectionEnabled") {
         record.deletion_protection = request.flag("DeletionProtectionEnabled")?;
     }
-    if request.has("TableClass") {
-        let class = request.choice("TableClass", &["STANDARD", "STANDARD_INFREQUENT_ACCESS"])?;
+    if let Some(class) = request.optional_choice("TableClass", &TABLE_CLASSES)? {
         record.table_class = class.to_owned();
     }
     throughput::read(request, &mut record.throughput)?;
@@ -434,13 +424,9 @@ pub(crate) async fn change<B: Backend>(
 /// UpdateTimeToLive.
 pub async fn update_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
     let name = request.table_name()?;
-    let specification = request.required("TimeToLiveSpecification")?;
-    let specification = Parameters::of(specification)?;
+    let specification = request.required_nested("TimeToLiveSpecification")?;
     let attribute = specification.required_text("AttributeName")?;
-    if attribute.is_empty() || attribute.len() > 255 {
-        let rule = "Member must have length between 1 and 255";
-        return Err(constraint(attribute, "AttributeName", rule));
-    }
+    check_attribute_name(attribute)?;
     let enabled = json::boolean(specification.required("Enabled")?)?;
     change(backend, name, || table_not_found(name), |record| {
         check_not_loading(record)?;

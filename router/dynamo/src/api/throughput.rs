@@ -13,45 +13,30 @@ const ON_DEMAND_WARM: (u64, u64) = (12_000, 4_000);
 /// Makes the changes that `request` asks for. Returns whether it asks for any.
 pub fn read(request: &Parameters<'_>, kept: &mut Option<Throughput>) -> Result<bool, DynamoError> {
     let (mut all, mut changes) = (kept.unwrap_or_default(), false);
-    for (parameter, member, least, units) in [
-        (
-            "WarmThroughput",
-            "ReadUnitsPerSecond",
-            1,
-            &mut all.warm_reads,
-        ),
-        (
-            "WarmThroughput",
-            "WriteUnitsPerSecond",
-            1,
-            &mut all.warm_writes,
-        ),
-        (
-            "OnDemandThroughput",
-            "MaxReadRequestUnits",
-            -1,
-            &mut all.most_reads,
-        ),
-        (
-            "OnDemandThroughput",
-            "MaxWriteRequestUnits",
-            -1,
-            &mut all.most_writes,
-        ),
+    let warm = [
+        ("ReadUnitsPerSecond", &mut all.warm_reads),
+        ("WriteUnitsPerSecond", &mut all.warm_writes),
+    ];
+    let on_demand = [
+        ("MaxReadRequestUnits", &mut all.most_reads),
+        ("MaxWriteRequestUnits", &mut all.most_writes),
+    ];
+    for (parameter, least, members) in [
+        ("WarmThroughput", 1, warm),
+        ("OnDemandThroughput", -1, on_demand),
     ] {
-        let Some(given) = request.get(parameter) else {
+        let Some(given) = request.nested(parameter)? else {
             continue;
         };
-        match Parameters::of(given)?.bounded(member, least, i64::MAX)? {
-            None => {}
-            Some(0) => {
-                return Err(constraint(
-                    "0",
-                    member,
-                    "Member must be -1 or greater than 0",
-                ))
+        for (member, units) in members {
+            match given.bounded(member, least, i64::MAX)? {
+                None => {}
+                Some(0) => {
+                    let rule = "Member must be -1 or greater than 0";
+                    return Err(constraint("0", member, rule));
+                }
+                Some(given) => (*units, changes) = (given, true),
             }
-            Some(given) => (*units, changes) = (given, true),
         }
     }
     if changes {

@@ -14,7 +14,7 @@ use crate::cross_range::{self, ItemTransaction};
 use crate::error::{DynamoError, Exception, Result};
 use crate::indexes;
 use crate::json::item_json;
-use crate::request::{constraint, missing, Parameters};
+use crate::request::{check_length, missing, Parameters};
 use crate::table::check_key;
 use rangekv_model_dynamo::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
@@ -41,12 +41,8 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     let wanted = CapacityDetail::of(&request)?;
     let mut drafts = Vec::new();
     for entry in entries(&request)? {
-        let body = Parameters::of(entry)?;
-        let body = body.required("Get")?;
-        drafts.push(UncheckedOperation::read(
-            &Parameters::of(body)?,
-            ItemAction::Get,
-        )?);
+        let body = Parameters::of(entry)?.required_nested("Get")?;
+        drafts.push(UncheckedOperation::read(&body, ItemAction::Get)?);
     }
     let (operations, records) = operations(backend, &drafts).await?;
     let done = match run(backend, &operations, &records, None, true).await? {
@@ -80,7 +76,15 @@ fn read_units(done: &OperationOutput) -> Units {
 pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
     let wanted = CapacityDetail::of(&request)?;
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
-    let token = token(&request)?;
+    let token = request.text("ClientRequestToken")?;
+    if let Some(token) = token {
+        check_length(
+            token,
+            "ClientRequestToken",
+            token.chars().count(),
+            TOKEN_MAX,
+        )?;
+    }
     let mut drafts = Vec::new();
     for (number, entry) in (1..).zip(entries(&request)?) {
         drafts.push(read_write(&Parameters::of(entry)?, number)?);
@@ -161,28 +165,10 @@ fn payload_bytes(draft: &UncheckedOperation) -> usize {
     item_size(&draft.item) + values.map(DynamoValue::size).sum::<usize>()
 }
 
-fn token<'a>(request: &Parameters<'a>) -> Result<Option<&'a str>> {
-    let Some(token) = request.text("ClientRequestToken")? else {
-        return Ok(None);
-    };
-    let rule = match token.chars().count() {
-        0 => "Member must have length greater than or equal to 1".to_string(),
-        1..=TOKEN_MAX => return Ok(Some(token)),
-        _ => format!("Member must have length less than or equal to {TOKEN_MAX}"),
-    };
-    Err(constraint(token, "ClientRequestToken", &rule))
-}
-
 fn entries<'a>(request: &Parameters<'a>) -> Result<&'a Vec<Json>> {
     let entries = request.required_array("TransactItems")?;
-    if entries.is_empty() {
-        let rule = "Member must have length greater than or equal to 1";
-        return Err(constraint("[]", "TransactItems", rule));
-    }
-    if entries.len() > ITEMS_MAX {
-        let rule = format!("Member must have length less than or equal to {ITEMS_MAX}");
-        return Err(constraint("[…]", "TransactItems", &rule));
-    }
+    let shown = if entries.is_empty() { "[]" } else { "[…]" };
+    check_length(shown, "TransactItems", entries.len(), ITEMS_MAX)?;
     Ok(entries)
 }
 

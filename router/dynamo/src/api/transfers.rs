@@ -8,7 +8,7 @@ use super::encryption;
 use super::tables::{add_to_catalog, define_table};
 use crate::backend::Backend;
 use crate::error::{DynamoError, Exception, Result};
-use crate::request::{constraint, missing, table_of_arn, Parameters};
+use crate::request::{constraint, table_of_arn, Parameters};
 use crate::table::{arn_of_name, seconds};
 use crate::{table_maintenance, Caller};
 use rangekv_model_dynamo::restore_record::awaiting_import;
@@ -170,10 +170,6 @@ fn unsupported(what: &str) -> DynamoError {
     ))
 }
 
-fn object<'a>(request: &Parameters<'a>, name: &str) -> Result<Option<Parameters<'a>>> {
-    request.get(name).map(Parameters::of).transpose()
-}
-
 /// A bucket's name, and the beginning of keys in the parameter `prefix`. That can't lead out of a directory.
 fn place(request: &Parameters<'_>, prefix: &str) -> Result<(String, String)> {
     let bucket = request.required_text("S3Bucket")?;
@@ -190,11 +186,11 @@ fn place(request: &Parameters<'_>, prefix: &str) -> Result<(String, String)> {
 impl ImportInput {
     /// The files that the parameters of an ImportTable name.
     pub fn of(request: &Parameters<'_>) -> Result<ImportInput> {
-        let source = object(request, "S3BucketSource")?.ok_or_else(|| missing("S3BucketSource"))?;
+        let source = request.required_nested("S3BucketSource")?;
         let (bucket, prefix) = place(&source, "S3KeyPrefix")?;
         request.required("InputFormat")?;
-        let csv =
-            object(request, "InputFormatOptions")?.map_or(Ok(None), |it| object(&it, "Csv"))?;
+        let options = request.nested("InputFormatOptions")?;
+        let csv = options.map_or(Ok(None), |it| it.nested("Csv"))?;
         let format = match request.choice("InputFormat", &["DYNAMODB_JSON", "ION", "CSV"])? {
             "ION" => return Err(unsupported("the InputFormat ION")),
             "CSV" => Format::Csv {
@@ -258,9 +254,7 @@ impl TransferVocabulary {
     /// The table's name and the id in the ARN that a Describe operation is given.
     pub fn named<'a>(&self, request: &Parameters<'a>) -> Result<(&'a str, &'a str)> {
         let (word, parameter) = (self.word, format!("{}Arn", self.word));
-        let arn = request
-            .text(&parameter)?
-            .ok_or_else(|| missing(&parameter))?;
+        let arn = request.required_text(&parameter)?;
         let parts = table_of_arn(arn).split_once(&format!("/{}/", word.to_lowercase()));
         parts.ok_or_else(|| DynamoError::validation(format!("Invalid {word} ARN: {arn:.1024}")))
     }
@@ -459,10 +453,8 @@ pub(crate) async fn import<B: Backend>(
     caller: &Caller,
     request: Parameters<'_>,
 ) -> Result<Json> {
-    let (input, creation) = (
-        ImportInput::of(&request)?,
-        object(&request, CREATION)?.ok_or_else(|| missing(CREATION))?,
-    );
+    let input = ImportInput::of(&request)?;
+    let creation = request.required_nested(CREATION)?;
     if let Some(name) = [
         "LocalSecondaryIndexes",
         "StreamSpecification",
@@ -526,10 +518,7 @@ pub(crate) async fn list<B: Backend>(
     direction: &TransferVocabulary,
     request: Parameters<'_>,
 ) -> Result<Json> {
-    let table = request
-        .has("TableArn")
-        .then(|| request.table_name_in("TableArn"))
-        .transpose()?;
+    let table = request.optional_table_name("TableArn")?;
     let limit = request.bounded(direction.page_size, 1, 25)?.unwrap_or(25) as usize;
     let before = request
         .text("NextToken")?

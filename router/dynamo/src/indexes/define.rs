@@ -5,7 +5,7 @@
 use crate::api::tables::{in_use, read_units, unchanged, INVALID};
 use crate::api::throughput;
 use crate::error::{DynamoError, Exception, Result};
-use crate::request::{check_table_name, constraint, missing, Parameters};
+use crate::request::{check_attribute_name, check_length, check_table_name, missing, Parameters};
 use crate::unsupported;
 use rangekv_model_dynamo::restore_record::is_defined_as;
 use rangekv_model_dynamo::schema::KeyType;
@@ -289,14 +289,14 @@ fn read_index(
 ) -> Result<IndexRecord> {
     let name = read_name(body)?.to_owned();
     let (partition, sort) = read_keys(body, types, if local { 1 } else { KEY_ATTRIBUTES_MAX })?;
-    let projection = Parameters::of(body.required("Projection")?)?;
+    let projection = body.required_nested("Projection")?;
     if !projection.has("ProjectionType") {
         return Err(invalid("Unknown ProjectionType: null"));
     }
     let kind = projection.choice("ProjectionType", &["ALL", "INCLUDE", "KEYS_ONLY"])?;
     let included = projection.texts("NonKeyAttributes")?;
     if let Some(names) = &included {
-        check_length(names.len(), "NonKeyAttributes", INCLUDED_MAX)?;
+        check_length("[]", "NonKeyAttributes", names.len(), INCLUDED_MAX)?;
         for (at, name) in names.iter().enumerate() {
             check_attribute_name(name)?;
             if names[..at].contains(name) {
@@ -331,14 +331,13 @@ fn read_index(
 
 fn read_throughput(body: &Parameters<'_>) -> Result<Option<(u64, u64)>> {
     unsupported::check_table(body)?;
-    let units = |throughput| read_units(&Parameters::of(throughput)?);
-    body.get("ProvisionedThroughput").map(units).transpose()
+    let units = body.nested("ProvisionedThroughput")?;
+    units.as_ref().map(read_units).transpose()
 }
 
 fn read_types<'a>(request: &Parameters<'a>) -> Result<AttributeTypes<'a>> {
-    let definitions = request.array("AttributeDefinitions")?;
     let mut types = AttributeTypes::new();
-    for definition in definitions.ok_or_else(|| missing("AttributeDefinitions"))? {
+    for definition in request.required_array("AttributeDefinitions")? {
         let definition = Parameters::of(definition)?;
         let name = definition.required_text("AttributeName")?;
         definition.required("AttributeType")?;
@@ -360,7 +359,7 @@ fn read_keys(
 ) -> Result<(Vec<KeyRecord>, Vec<KeyRecord>)> {
     let schema = body.required_array("KeySchema")?;
     let length_max = if max == 1 { 2 } else { usize::MAX };
-    check_length(schema.len(), "KeySchema", length_max)?;
+    check_length("[]", "KeySchema", schema.len(), length_max)?;
     let (mut names, mut hashes) = (Vec::new(), 0);
     for (at, key) in schema.iter().enumerate() {
         let key = Parameters::of(key)?;
@@ -403,25 +402,4 @@ fn read_keys(
     };
     let sort = partition.split_off(hashes);
     Ok((partition, sort))
-}
-
-fn check_attribute_name(name: &str) -> Result<()> {
-    if (1..=255).contains(&name.len()) {
-        return Ok(());
-    }
-    Err(constraint(
-        name,
-        "AttributeName",
-        "Member must have length between 1 and 255",
-    ))
-}
-
-/// Refuses a list that is empty, or longer than `max`.
-fn check_length(length: usize, parameter: &str, max: usize) -> Result<()> {
-    let rule = match length {
-        0 => "Member must have length greater than or equal to 1".into(),
-        _ if length > max => format!("Member must have length less than or equal to {max}"),
-        _ => return Ok(()),
-    };
-    Err(constraint("[]", parameter, &rule))
 }

@@ -23,7 +23,7 @@ pub use multi_statement::{batch, transaction};
 use super::backend::Backend;
 use super::error::{DynamoError, Exception, Result};
 use super::json;
-use super::request::{constraint, Parameters};
+use super::request::{self, Parameters};
 use super::Caller;
 use serde_json::{json, Value as Json};
 use single::SingleItemRequest;
@@ -82,19 +82,12 @@ fn read(caller: &Caller, request: &Parameters<'_>) -> Result<Statement> {
 
 /// Refuses a text or list that is empty, or longer than `most`.
 fn check_length(name: &str, length: usize, most: usize) -> Result<()> {
-    if length == 0 {
-        let shown = if name == "Statement" { "" } else { "[]" };
-        return Err(constraint(
-            shown,
-            name,
-            "Member must have length greater than or equal to 1",
-        ));
-    }
-    if length > most {
-        let rule = format!("Member must have length less than or equal to {most}");
-        return Err(constraint("…", name, &rule));
-    }
-    Ok(())
+    let shown = match (length, name) {
+        (0, "Statement") => "",
+        (0, _) => "[]",
+        _ => "…",
+    };
+    request::check_length(shown, name, length, most)
 }
 
 fn invalid<T>(why: impl Into<String>) -> Result<T> {

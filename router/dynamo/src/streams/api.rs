@@ -88,10 +88,7 @@ pub async fn list<B: Backend>(
     request: Parameters<'_>,
 ) -> Result<Json> {
     let limit = limit(&request)?;
-    let only = request
-        .has("TableName")
-        .then(|| request.table_name())
-        .transpose()?;
+    let only = request.optional_table_name("TableName")?;
     let after = request
         .text("ExclusiveStartStreamArn")?
         .map(parse_arn)
@@ -136,7 +133,7 @@ pub async fn describe<B: Backend>(
     let limit = limit(&request)?;
     let after = request.text("ExclusiveStartShardId")?;
     let mut parent = None;
-    if let Some(filter) = request.get("ShardFilter").map(Parameters::of).transpose()? {
+    if let Some(filter) = request.nested("ShardFilter")? {
         if !filter.has("Type") {
             return Err(missing("ShardFilter.type"));
         }

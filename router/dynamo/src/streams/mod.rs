@@ -38,11 +38,7 @@ pub(super) fn specify(
     now_ms: u64,
     is_new: bool,
 ) -> Result<()> {
-    let Some(wanted) = request
-        .get("StreamSpecification")
-        .map(Parameters::of)
-        .transpose()?
-    else {
+    let Some(wanted) = request.nested("StreamSpecification")? else {
         return Ok(());
     };
     wanted.required("StreamEnabled")?;

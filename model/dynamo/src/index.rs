@@ -154,12 +154,11 @@ impl Index {
         let sort = self.sort.iter().map(|a| (a, SORT_KEY_BYTES_MAX));
         partition.chain(sort).filter_map(move |(key, bytes_max)| {
             let value = value_of(&key.name)?;
-            let invalid_key = match value {
+            let invalid_key = match value.empty_kind() {
                 _ if !key.kind.fits(value) => InvalidKey::Type,
-                DynamoValue::S(text) if text.is_empty() => InvalidKey::Empty("string"),
-                DynamoValue::B(bytes) if bytes.is_empty() => InvalidKey::Empty("binary"),
-                _ if value.size() > bytes_max => InvalidKey::Size(bytes_max),
-                _ => return None,
+                Some(kind) => InvalidKey::Empty(kind),
+                None if value.size() > bytes_max => InvalidKey::Size(bytes_max),
+                None => return None,
             };
             Some((key, value, invalid_key))
         })

@@ -70,6 +70,18 @@ pub struct KeyAttribute {
     pub kind: KeyType,
 }
 
+impl KeyAttribute {
+    /// Refuses an empty string or binary as its value.
+    pub fn check_not_empty(&self, value: &DynamoValue) -> Result<(), InvalidOperation> {
+        value.empty_kind().map_or(Ok(()), |kind| {
+            Err(InvalidOperation::EmptyKey(format!(
+                "One or more parameter values are not valid. {EMPTY_KEY} {kind} value. Key: {}",
+                self.name
+            )))
+        })
+    }
+}
+
 /// The attributes that identify an item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeySchema {

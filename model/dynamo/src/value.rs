@@ -17,6 +17,9 @@ pub const NAME_BYTES_MAX: usize = 65_535;
 /// How deep lists and maps may be nested.
 pub const DEPTH_MAX: usize = 32;
 
+/// The names of all types, in the order in which DynamoDB's errors list them.
+pub const TYPE_NAMES: [&str; 10] = ["S", "SS", "N", "NS", "B", "BS", "BOOL", "NULL", "L", "M"];
+
 /// One attribute's value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DynamoValue {
@@ -56,6 +59,23 @@ impl DynamoValue {
             DynamoValue::Ss(_) => "SS",
             DynamoValue::Ns(_) => "NS",
             DynamoValue::Bs(_) => "BS",
+        }
+    }
+
+    /// Whether it is a set of any type.
+    pub fn is_set(&self) -> bool {
+        matches!(
+            self,
+            DynamoValue::Ss(_) | DynamoValue::Ns(_) | DynamoValue::Bs(_)
+        )
+    }
+
+    /// `string` or `binary`, if it is an empty one. Such a value can't be a key.
+    pub fn empty_kind(&self) -> Option<&'static str> {
+        match self {
+            DynamoValue::S(text) if text.is_empty() => Some("string"),
+            DynamoValue::B(bytes) if bytes.is_empty() => Some("binary"),
+            _ => None,
         }
     }
 

@@ -4,7 +4,7 @@ use super::error::{DynamoError, Exception, Result};
 use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
 use rangekv_model_dynamo::number::Number;
-use rangekv_model_dynamo::value::{DynamoValue, Item, DEPTH_MAX, NAME_BYTES_MAX};
+use rangekv_model_dynamo::value::{DynamoValue, Item, DEPTH_MAX, NAME_BYTES_MAX, TYPE_NAMES};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{json, Map, Value as Json};
 use std::collections::BTreeSet;
@@ -15,6 +15,8 @@ const INVALID: &str = "One or more parameter values were invalid: ";
 pub(crate) const NO_TYPE: &str =
     "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes";
 pub(crate) const SEVERAL_TYPES: &str = "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the supported datatypes";
+
+const UNEXPECTED_MAP: &str = "Start of structure or map found where not expected.";
 
 /// An item of a request.
 pub fn item(json: &Json) -> Result<Item> {
@@ -71,10 +73,9 @@ fn value(json: &Json, depth: usize) -> Result<DynamoValue> {
     if depth > DEPTH_MAX + 1 {
         return Err(nested_too_deep());
     }
-    const TYPES: [&str; 10] = ["S", "N", "B", "BOOL", "NULL", "L", "M", "SS", "NS", "BS"];
     let mut known = object(json)?
         .iter()
-        .filter(|(name, value)| TYPES.contains(&name.as_str()) && !value.is_null());
+        .filter(|(name, value)| TYPE_NAMES.contains(&name.as_str()) && !value.is_null());
     let first = known.next();
     let Some((name, inner)) = first.filter(|_| known.next().is_none()) else {
         return Err(DynamoError::validation(
@@ -86,13 +87,11 @@ fn value(json: &Json, depth: usize) -> Result<DynamoValue> {
         "N" => DynamoValue::N(number(text(inner)?)?),
         "B" => DynamoValue::B(binary(inner)?.into()),
         "BOOL" => DynamoValue::Bool(boolean(inner)?),
+        "NULL" if boolean(inner)? => DynamoValue::Null,
         "NULL" => {
-            if boolean(inner)? {
-                DynamoValue::Null
-            } else {
-                let why = "Null attribute value types must have the value of true";
-                return Err(DynamoError::validation(format!("{INVALID}{why}")));
-            }
+            return Err(DynamoError::validation(format!(
+                "{INVALID}Null attribute value types must have the value of true"
+            )))
         }
         "L" => DynamoValue::L(
             array(inner)?
@@ -126,32 +125,20 @@ fn set<T: Ord>(
     let elements = array(json)?;
     if elements.is_empty() {
         // Two blanks in the number set's message, as DynamoDB has them.
-        let article = if kind == "number" {
-            "An number set  may"
-        } else {
-            "An"
-        };
-        let why = match kind {
-            "number" => format!("{article} not be empty"),
-            _ => format!("{article} {kind} set may not be empty"),
-        };
-        return Err(DynamoError::validation(format!("{INVALID}{why}")));
+        let blank = if kind == "number" { " " } else { "" };
+        return Err(DynamoError::validation(format!(
+            "{INVALID}An {kind} set{blank} may not be empty"
+        )));
     }
     let mut set = BTreeSet::new();
     for json in elements {
         if !set.insert(element(json)?) {
             let shown: Vec<&str> = elements.iter().filter_map(Json::as_str).collect();
-            let why = format!(
-                "Input collection [{}] contains duplicates.",
-                shown.join(", ")
-            );
+            let shown = shown.join(", ");
             return Err(DynamoError::validation(match kind {
                 "number" => "Input collection contains duplicates".to_string(),
-                "string" => format!("{INVALID}{why}"),
-                _ => format!(
-                    "{INVALID}Input collection {}of type BS contains duplicates.",
-                    format_args!("[{}]", shown.join(", "))
-                ),
+                "string" => format!("{INVALID}Input collection [{shown}] contains duplicates."),
+                _ => format!("{INVALID}Input collection [{shown}]of type BS contains duplicates."),
             }));
         }
     }
@@ -160,28 +147,12 @@ fn set<T: Ord>(
 
 /// An item in a response.
 pub fn item_json(item: &Item) -> Json {
-    let entries = item.iter().map(|(name, v)| (name.clone(), value_json(v)));
-    Json::Object(entries.collect::<Map<_, _>>())
+    json!(ItemText(item))
 }
 
 /// An attribute value in a response.
 pub fn value_json(value: &DynamoValue) -> Json {
-    match value {
-        DynamoValue::S(s) => json!({ "S": s }),
-        DynamoValue::N(n) => json!({ "N": n.to_string() }),
-        DynamoValue::B(b) => json!({ "B": BASE64.encode(b) }),
-        DynamoValue::Bool(b) => json!({ "BOOL": b }),
-        DynamoValue::Null => json!({ "NULL": true }),
-        DynamoValue::L(list) => json!({ "L": list.iter().map(value_json).collect::<Vec<_>>() }),
-        DynamoValue::M(map) => json!({ "M": item_json(map) }),
-        DynamoValue::Ss(set) => json!({ "SS": set }),
-        DynamoValue::Ns(set) => {
-            json!({ "NS": set.iter().map(Number::to_string).collect::<Vec<_>>() })
-        }
-        DynamoValue::Bs(set) => {
-            json!({ "BS": set.iter().map(|b| BASE64.encode(b)).collect::<Vec<_>>() })
-        }
-    }
+    json!(ValueText(value))
 }
 
 /// Serializes an item to JSON without building a tree of it.
@@ -232,27 +203,18 @@ pub fn body(members: &impl Serialize) -> Result<String> {
     serde_json::to_string(members).map_err(wrong)
 }
 
-/// What DynamoDB calls the token at which a value begins.
-fn token(json: &Json) -> &'static str {
-    match json {
+/// The error for a value that is not of the `wanted` scalar type.
+fn mismatch(json: &Json, wanted: &str) -> DynamoError {
+    let token = match json {
         Json::Null => "NULL_VALUE",
         Json::Bool(true) => "TRUE_VALUE",
         Json::Bool(false) => "FALSE_VALUE",
         Json::Number(n) if n.is_f64() => "DECIMAL_VALUE",
         Json::Number(_) => "NUMBER_VALUE",
         Json::String(_) => "STRING_VALUE",
-        Json::Array(_) => "START_ARRAY",
-        Json::Object(_) => "START_OBJECT",
-    }
-}
-
-fn mismatch(json: &Json, wanted: &str) -> DynamoError {
-    DynamoError::serialization(match json {
-        Json::Array(_) | Json::Object(_) => {
-            "Start of structure or map found where not expected.".to_string()
-        }
-        _ => format!("{} cannot be converted to {wanted}", token(json)),
-    })
+        Json::Array(_) | Json::Object(_) => return DynamoError::serialization(UNEXPECTED_MAP),
+    };
+    DynamoError::serialization(format!("{token} cannot be converted to {wanted}"))
 }
 
 /// The string, or DynamoDB's error for a value of another type.
@@ -279,9 +241,7 @@ pub fn integer(json: &Json) -> Result<i64> {
 /// As [`text`], for an array.
 pub fn array(json: &Json) -> Result<&Vec<Json>> {
     json.as_array().ok_or_else(|| match json {
-        Json::Object(_) => {
-            DynamoError::serialization("Start of structure or map found where not expected.")
-        }
+        Json::Object(_) => DynamoError::serialization(UNEXPECTED_MAP),
         _ => DynamoError::serialization("Unexpected field type"),
     })
 }

@@ -4,7 +4,7 @@ use super::error::{DynamoError, Result};
 use bytes::Bytes;
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::keys;
-use rangekv_model_dynamo::schema::{check_key_sizes, KeyAttribute, EMPTY_KEY};
+use rangekv_model_dynamo::schema::{check_key_sizes, KeyAttribute};
 use rangekv_model_dynamo::value::DynamoValue;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -67,9 +67,7 @@ pub fn bounds(
         let Condition::Compare(Comparator::Eq, _, value) = part else {
             return Err(unsupported());
         };
-        let value = literal(&value)?;
-        check(key, &value)?;
-        values.push(value);
+        values.push(literal(key, &value)?.clone());
     }
     let (of_partition, of_sort) = values.split_at(partition.len());
     let mut prefix = keys::partition_of(table, of_partition);
@@ -201,43 +199,26 @@ fn oriented(part: &Condition) -> Result<Condition> {
     ))
 }
 
-fn literal(operand: &Operand) -> Result<DynamoValue> {
-    match operand {
-        Operand::Value(value) => Ok(value.clone()),
-        _ => Err(DynamoError::validation(format!(
+/// The value that `key` is compared with.
+fn literal<'a>(key: &KeyAttribute, operand: &'a Operand) -> Result<&'a DynamoValue> {
+    let Operand::Value(value) = operand else {
+        return Err(DynamoError::validation(format!(
             "{INVALID}Invalid condition in KeyConditionExpression: Multiple attribute names used in one condition"
-        ))),
-    }
-}
-
-fn check(key: &KeyAttribute, value: &DynamoValue) -> Result<()> {
+        )));
+    };
     if !key.kind.fits(value) {
         return Err(DynamoError::validation(
             "One or more parameter values were invalid: Condition parameter type does not match schema type",
         ));
     }
-    if matches!(value, DynamoValue::S(s) if s.is_empty())
-        || matches!(value, DynamoValue::B(b) if b.is_empty())
-    {
-        return Err(DynamoError::validation(format!(
-            "One or more parameter values are not valid. {EMPTY_KEY} {} value. Key: {}",
-            if matches!(value, DynamoValue::S(_)) {
-                "string"
-            } else {
-                "binary"
-            },
-            key.name
-        )));
-    }
-    Ok(())
+    key.check_not_empty(value)?;
+    Ok(value)
 }
 
 fn sort_bounds(prefix: &[u8], key: &KeyAttribute, part: &Condition) -> Result<Range<Bytes>> {
     let at = |value: &Operand| -> Result<Vec<u8>> {
-        let value = literal(value)?;
-        check(key, &value)?;
         let mut out = prefix.to_vec();
-        keys::encode(&value, &mut out);
+        keys::encode(literal(key, value)?, &mut out);
         Ok(out)
     };
     let first = || Bytes::copy_from_slice(prefix);
@@ -257,10 +238,8 @@ fn sort_bounds(prefix: &[u8], key: &KeyAttribute, part: &Condition) -> Result<Ra
         }
         Condition::Between(_, low, high) => at(low)?.into()..keys::after_prefix(&at(high)?),
         Condition::BeginsWith(_, value) => {
-            let value = literal(value)?;
-            check(key, &value)?;
             let mut out = prefix.to_vec();
-            match &value {
+            match literal(key, value)? {
                 DynamoValue::S(s) => keys::escape_open(s.as_bytes(), &mut out),
                 DynamoValue::B(b) => keys::escape_open(b, &mut out),
                 _ => return Err(unsupported()),

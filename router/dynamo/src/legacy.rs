@@ -8,8 +8,7 @@ use super::error::{DynamoError, Result};
 use super::json;
 use super::request::{empty, Parameters};
 use rangekv_model_dynamo::expr::{ExpressionKind, Placeholders};
-use rangekv_model_dynamo::value::DynamoValue;
-use serde_json::Value as Json;
+use rangekv_model_dynamo::value::{DynamoValue, TYPE_NAMES};
 use std::collections::{BTreeMap, BTreeSet};
 
 const INVALID: &str = "One or more parameter values were invalid: ";
@@ -17,19 +16,29 @@ const INVALID: &str = "One or more parameter values were invalid: ";
 /// account, and table quotas").
 const CONDITIONS_MAX: usize = 300;
 
+/// The older parameter that stands for an expression of this `kind`, in an operation that allows these `kinds`.
+fn parameter(kind: ExpressionKind, kinds: &[ExpressionKind]) -> &'static str {
+    match kind {
+        ExpressionKind::Condition => "Expected",
+        ExpressionKind::Filter if kinds.contains(&ExpressionKind::KeyCondition) => "QueryFilter",
+        ExpressionKind::Filter => "ScanFilter",
+        ExpressionKind::KeyCondition => "KeyConditions",
+        ExpressionKind::Projection => "AttributesToGet",
+        ExpressionKind::Update => "AttributeUpdates",
+    }
+}
+
+/// Whether `ConditionalOperator` joins the conditions of this kind.
+fn has_operator(kind: &ExpressionKind) -> bool {
+    matches!(kind, ExpressionKind::Condition | ExpressionKind::Filter)
+}
+
 /// Names of the older parameters that stand for expressions of these kinds.
 pub fn parameters(kinds: &[ExpressionKind]) -> Vec<&'static str> {
     let mut names = Vec::new();
-    let query = kinds.contains(&ExpressionKind::KeyCondition);
     for kind in kinds {
-        match kind {
-            ExpressionKind::Condition => names.extend(["Expected", "ConditionalOperator"]),
-            ExpressionKind::Filter if query => names.extend(["QueryFilter", "ConditionalOperator"]),
-            ExpressionKind::Filter => names.extend(["ScanFilter", "ConditionalOperator"]),
-            ExpressionKind::KeyCondition => names.push("KeyConditions"),
-            ExpressionKind::Projection => names.push("AttributesToGet"),
-            ExpressionKind::Update => names.push("AttributeUpdates"),
-        }
+        names.push(parameter(*kind, kinds));
+        names.extend(has_operator(kind).then_some("ConditionalOperator"));
     }
     names
 }
@@ -44,13 +53,7 @@ pub fn translate(
     let joined = request.choice("ConditionalOperator", &["AND", "OR"])?;
     let mut joins = None;
     for kind in kinds {
-        let parameter = parameters(&[*kind])[0];
-        let parameter = match kind {
-            ExpressionKind::Filter if kinds.contains(&ExpressionKind::KeyCondition) => {
-                "QueryFilter"
-            }
-            _ => parameter,
-        };
+        let parameter = parameter(*kind, kinds);
         let text = match kind {
             ExpressionKind::Projection => match request.texts(parameter)? {
                 None => continue,
@@ -89,7 +92,7 @@ pub fn translate(
                         conditions.len()
                     )));
                 }
-                if *kind != ExpressionKind::KeyCondition {
+                if has_operator(kind) {
                     joins = Some(conditions.len());
                 }
                 let mut parts = Vec::new();
@@ -104,24 +107,16 @@ pub fn translate(
                         _ => writer.comparison(name, condition)?,
                     });
                 }
-                if parts.len() > 1 && *kind != ExpressionKind::KeyCondition {
-                    parts.join(&format!(" {joined} "))
-                } else {
-                    parts.join(" AND ")
-                }
+                let operator = if has_operator(kind) { joined } else { "AND" };
+                parts.join(&format!(" {operator} "))
             }
         };
         texts.insert(kind.name(), text);
     }
-    let conditional = kinds
-        .iter()
-        .any(|k| matches!(k, ExpressionKind::Condition | ExpressionKind::Filter));
-    let has_operator = conditional && request.has("ConditionalOperator");
+    let is_given = kinds.iter().any(has_operator) && request.has("ConditionalOperator");
     let why = match joins {
-        None if has_operator => "cannot be used without Filter or Expected",
-        Some(1) if has_operator => {
-            "can only be used when Filter or Expected has two or more elements"
-        }
+        None if is_given => "cannot be used without Filter or Expected",
+        Some(1) if is_given => "can only be used when Filter or Expected has two or more elements",
         _ => return Ok((texts, writer.placeholders)),
     };
     Err(DynamoError::validation(format!(
@@ -202,22 +197,11 @@ impl LegacyTranslator {
                     .set
                     .push(format!("{attribute} = list_append({old}, {list})"));
             }
-            (
-                "ADD",
-                Some(
-                    value @ (DynamoValue::N(_)
-                    | DynamoValue::Ss(_)
-                    | DynamoValue::Ns(_)
-                    | DynamoValue::Bs(_)),
-                ),
-            ) => {
+            ("ADD", Some(value)) if value.is_set() || matches!(value, DynamoValue::N(_)) => {
                 let value = self.value(value);
                 sections.add.push(format!("{attribute} {value}"));
             }
-            (
-                "DELETE",
-                Some(value @ (DynamoValue::Ss(_) | DynamoValue::Ns(_) | DynamoValue::Bs(_))),
-            ) => {
+            ("DELETE", Some(value)) if value.is_set() => {
                 let value = self.value(value);
                 sections.delete.push(format!("{attribute} {value}"));
             }
@@ -231,7 +215,7 @@ impl LegacyTranslator {
         Ok(())
     }
 
-    /// A member of `Expected`: with `DynamoValue` and `Exists`, or a comparison.
+    /// A member of `Expected`: with `Value` and `Exists`, or a comparison.
     fn expected(&mut self, name: &str, condition: Parameters<'_>) -> Result<String> {
         if condition.has("ComparisonOperator") {
             if condition.has("Value") && condition.has("AttributeValueList") {
@@ -246,13 +230,9 @@ impl LegacyTranslator {
             }
             return self.comparison(name, condition);
         }
-        let exists = if condition.has("Exists") {
-            condition.flag("Exists")?
-        } else {
-            true
-        };
+        let exists = condition.get("Exists").map(json::boolean).transpose()?;
         let value = condition.get("Value").map(json::attribute).transpose()?;
-        match (exists, value) {
+        match (exists.unwrap_or(true), value) {
             (true, Some(value)) => {
                 let (attribute, value) = (self.name(name.to_owned()), self.value(value));
                 Ok(format!("{attribute} = {value}"))
@@ -263,11 +243,7 @@ impl LegacyTranslator {
             }
             (true, None) => Err(DynamoError::validation(format!(
                 "{INVALID}Value must be provided when Exists is {} for Attribute: {name}",
-                if condition.has("Exists") {
-                    "true"
-                } else {
-                    "null"
-                }
+                if exists.is_some() { "true" } else { "null" }
             ))),
             (false, Some(_)) => Err(DynamoError::validation(format!(
                 "{INVALID}Value cannot be used when Exists is false for Attribute: {name}"
@@ -294,17 +270,10 @@ impl LegacyTranslator {
         condition.required("ComparisonOperator")?;
         let operator = condition.choice("ComparisonOperator", &OPERATORS)?;
         let values = match condition.array("AttributeValueList")? {
-            Some(list) => list
-                .iter()
-                .map(json::attribute)
-                .collect::<Result<Vec<_>>>()?,
-            None => condition
-                .get("Value")
-                .map(|v: &Json| json::attribute(v))
-                .transpose()?
-                .into_iter()
-                .collect(),
+            Some(list) => &list[..],
+            None => condition.get("Value").map_or(&[][..], std::slice::from_ref),
         };
+        let values: Vec<DynamoValue> = values.iter().map(json::attribute).collect::<Result<_>>()?;
         let count_fits = match operator {
             "NULL" | "NOT_NULL" => values.is_empty(),
             "BETWEEN" => values.len() == 2,
@@ -317,11 +286,10 @@ impl LegacyTranslator {
             )));
         }
         let types: &[&str] = match operator {
-            "LE" | "LT" | "GE" | "GT" | "BETWEEN" => &["S", "N", "B"],
+            "LE" | "LT" | "GE" | "GT" | "BETWEEN" | "IN" => &["S", "N", "B"],
             "BEGINS_WITH" => &["S", "B"],
             "CONTAINS" | "NOT_CONTAINS" => &["S", "N", "B", "BOOL", "NULL"],
-            "IN" => &["S", "N", "B"],
-            _ => &["S", "N", "B", "BOOL", "NULL", "L", "M", "SS", "NS", "BS"],
+            _ => &TYPE_NAMES,
         };
         if let Some(other) = values.iter().find(|v| !types.contains(&v.type_name())) {
             return Err(DynamoError::validation(format!(
@@ -353,10 +321,8 @@ impl LegacyTranslator {
             "CONTAINS" => return Ok(format!("contains({a}, {})", values[0])),
             "NOT_CONTAINS" => {
                 // A missing attribute contains nothing, but it must not match.
-                let (b, value) = (&a, &values[0]);
-                return Ok(format!(
-                    "(attribute_exists({a}) AND NOT contains({b}, {value}))"
-                ));
+                let contains = format!("contains({a}, {})", values[0]);
+                return Ok(format!("(attribute_exists({a}) AND NOT {contains})"));
             }
             _ => return Ok(format!("begins_with({a}, {})", values[0])),
         };

@@ -1,15 +1,15 @@
 //! A table's catalog record, as evaluation sees it and as clients see it.
 
-use super::error::{DynamoError, Exception, Result};
+use super::error::{DynamoError, Exception, Result, INVALID};
 use super::{indexes, streams};
 use crate::api::{backups, throughput};
 use rangekv_model_dynamo::command::TableInfo;
 use rangekv_model_dynamo::index::Index;
 use rangekv_model_dynamo::plan::TableWritePlan;
 use rangekv_model_dynamo::schema::{
-    check_key_sizes, InvalidOperation, KeyAttribute, KeySchema, KeyType, EMPTY_KEY,
+    check_key_sizes, InvalidOperation, KeyAttribute, KeySchema, KeyType,
 };
-use rangekv_model_dynamo::value::{DynamoValue, Item};
+use rangekv_model_dynamo::value::Item;
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 
@@ -181,39 +181,20 @@ pub fn check_key(
         return Err(InvalidOperation::Other(NOT_THE_SCHEMA.into()));
     }
     for key in schema.attributes() {
-        let Some(value) = item.get(&key.name) else {
-            return Err(InvalidOperation::Other(if exact {
-                NOT_THE_SCHEMA.to_string()
-            } else {
-                format!(
-                    "One or more parameter values were invalid: Missing the key {} in the item",
-                    key.name
-                )
-            }));
+        let (name, expected) = (&key.name, key.kind.name());
+        let why = match item.get(name) {
+            Some(value) if key.kind.fits(value) => {
+                key.check_not_empty(value)?;
+                continue;
+            }
+            _ if exact => NOT_THE_SCHEMA.to_owned(),
+            None => format!("{INVALID}Missing the key {name} in the item"),
+            Some(value) => format!(
+                "{INVALID}Type mismatch for key {name} expected: {expected} actual: {}",
+                value.type_name()
+            ),
         };
-        if !key.kind.fits(value) {
-            return Err(InvalidOperation::Other(if exact {
-                NOT_THE_SCHEMA.to_string()
-            } else {
-                format!(
-                    "One or more parameter values were invalid: Type mismatch for key {} expected: {} actual: {}",
-                    key.name,
-                    key.kind.name(),
-                    value.type_name()
-                )
-            }));
-        }
-        let (kind, length) = match value {
-            DynamoValue::S(s) => ("string", s.len()),
-            DynamoValue::B(b) => ("binary", b.len()),
-            _ => continue,
-        };
-        if length == 0 {
-            return Err(InvalidOperation::EmptyKey(format!(
-                "One or more parameter values are not valid. {EMPTY_KEY} {kind} value. Key: {}",
-                key.name
-            )));
-        }
+        return Err(InvalidOperation::Other(why));
     }
     let bytes = |key: &KeyAttribute| item[&key.name].size();
     let sort = schema.sort.as_ref().map(bytes);

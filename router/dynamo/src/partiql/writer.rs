@@ -230,9 +230,7 @@ impl ExpressionWriter {
 fn elements<'a>(section: &str, target: &Path, arguments: &'a [Term]) -> Result<&'a DynamoValue> {
     match arguments {
         [Term::Path(path), second] if path == target => match second {
-            Term::Value(set @ (DynamoValue::Ss(_) | DynamoValue::Ns(_) | DynamoValue::Bs(_))) => {
-                Ok(set)
-            }
+            Term::Value(set) if set.is_set() => Ok(set),
             _ => invalid(format!(
                 "The second argument to SET_{section} must be a value with type SET"
             )),

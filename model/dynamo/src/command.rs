@@ -6,7 +6,7 @@
 use super::codec::{put_bytes, put_length, put_map, DecodeCursor};
 use super::effects::SideEffect;
 use super::encoded_items::EncodedItems;
-use super::keys::TOKENS;
+use super::keys::{self, TOKENS};
 use super::plan::TableWritePlan;
 use super::schema::{InvalidOperation, KeyAttribute, KeySchema, KeyType};
 use super::stream::StreamShard;
@@ -31,6 +31,19 @@ pub struct TableInfo {
     pub id: u32,
     /// What identifies an item.
     pub schema: KeySchema,
+}
+
+impl TableInfo {
+    /// The stored key of an item; `None` if a key attribute is absent or of another type.
+    pub fn key_of(&self, item: &Item) -> Option<Bytes> {
+        let value = |a: &KeyAttribute| item.get(&a.name).filter(|value| a.kind.fits(value));
+        let partition = value(&self.schema.partition)?;
+        let sort = match &self.schema.sort {
+            Some(sort) => Some(value(sort)?),
+            None => None,
+        };
+        Some(keys::item(self.id, partition, sort))
+    }
 }
 
 /// Expressions of one operation, with the placeholders that they share.
@@ -439,6 +452,11 @@ impl ItemOperation {
             want_new: false,
             want_failed: false,
         }
+    }
+
+    /// The [key](TableInfo::key_of) of its item.
+    pub fn key(&self) -> Option<Bytes> {
+        self.table.key_of(&self.item)
     }
 
     /// The encoding, for [`DynamoCommand::encode_each`].

@@ -9,7 +9,7 @@
 
 use super::command::{DynamoReply, ItemOperation};
 use super::effects::SideEffects;
-use super::evaluate::{all_or_none, invalid_key, is_inside, key_of, CommandAbort};
+use super::evaluate::{all_or_none, invalid_key, is_inside, CommandAbort};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View};
 
@@ -21,7 +21,7 @@ pub(super) fn optimistic_read(
 ) -> Result<DynamoReply, CommandAbort> {
     let mut stamp = None;
     for one in operations {
-        stamp = txn.watch(key_of(&one.table, &one.item).ok_or_else(invalid_key)?);
+        stamp = txn.watch(one.key().ok_or_else(invalid_key)?);
     }
     let Some(stamp) = stamp else {
         return Err(CommandAbort::Failed("only a leader can watch items".into()));

@@ -9,7 +9,7 @@
 use super::codec::{decode_item, encode_item};
 use super::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
-    PageRequest, PageResult, TableInfo,
+    PageRequest, PageResult,
 };
 use super::cross_range;
 use super::effects::{self, SideEffect, SideEffects};
@@ -118,15 +118,18 @@ impl Evaluator for DynamoModel {
             Some(DynamoCommand::Seal { shard, .. }) => return vec![shard.seal()],
             _ => Vec::new(),
         };
-        let key = |operation: &ItemOperation| key_of(&operation.table, &operation.item);
-        operations.iter().filter_map(key).chain(token).collect()
+        operations
+            .iter()
+            .filter_map(ItemOperation::key)
+            .chain(token)
+            .collect()
     }
 
     /// A query uses its partition, and a scan a quarter of its table: see [`keys::paged`].
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
         let access = |one: &ItemOperation| {
             let writes = writes && !matches!(one.verb, ItemAction::Get | ItemAction::Check);
-            Some((key_of(&one.table, &one.item)?, writes))
+            Some((one.key()?, writes))
         };
         match DynamoCommand::decode(command).map(DynamoCommand::bare) {
             Some(DynamoCommand::One(one)) => Vec::from_iter(access(&one)),
@@ -278,7 +281,7 @@ pub(super) fn all_or_none(
     effects: &mut SideEffects,
     txn: &mut Txn<'_>,
 ) -> Result<DynamoReply, CommandAbort> {
-    for key in all.iter().filter_map(|one| key_of(&one.table, &one.item)) {
+    for key in all.iter().filter_map(ItemOperation::key) {
         txn.uses(&key);
     }
     // Each operation sees the items as they were, because no two are about the same item.
@@ -345,7 +348,7 @@ fn operate(
     effects: &mut SideEffects,
     txn: &mut Txn<'_>,
 ) -> Result<OperationResult, CommandAbort> {
-    let key = key_of(&one.table, &one.item).ok_or_else(invalid_key)?;
+    let key = one.key().ok_or_else(invalid_key)?;
     if !is_inside(context, &key) {
         return Err(CommandAbort::OutsideRange);
     }
@@ -497,20 +500,6 @@ fn replace(
         new_bytes: new_bytes as u32,
         ..OperationOutput::default()
     }))
-}
-
-/// The key of an item; `None` if a key attribute is absent or of another type.
-pub fn key_of(table: &TableInfo, item: &Item) -> Option<Bytes> {
-    let value = |attribute: &super::schema::KeyAttribute| {
-        item.get(&attribute.name)
-            .filter(|value| attribute.kind.fits(value))
-    };
-    let partition = value(&table.schema.partition)?;
-    let sort = match &table.schema.sort {
-        Some(sort) => Some(value(sort)?),
-        None => None,
-    };
-    Some(keys::item(table.id, partition, sort))
 }
 
 fn read(record: &[u8], key: &[u8]) -> Result<Item, CommandAbort> {

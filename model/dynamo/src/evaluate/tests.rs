@@ -1,5 +1,6 @@
 use super::*;
 use crate::command::Expressions;
+use crate::command::TableInfo;
 use crate::number::Number;
 use crate::schema::{KeyAttribute, KeySchema, KeyType};
 use crate::value::DynamoValue;

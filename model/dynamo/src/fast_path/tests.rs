@@ -3,7 +3,7 @@
 use super::*;
 use crate::codec::tests::{items, values};
 use crate::command::{DynamoCommand, DynamoReply, ItemOperation as General, OperationResult};
-use crate::evaluate::{evaluate_generally, key_of};
+use crate::evaluate::evaluate_generally;
 use crate::schema::KeySchema;
 use crate::value::DynamoValue;
 use proptest::prelude::*;
@@ -69,7 +69,7 @@ proptest! {
         let mut records = BTreeMap::new();
         for one in all {
             let item = EncodedItem::from(&one.item);
-            prop_assert_eq!(item.key(one.verb, &one.table), key_of(&one.table, &one.item));
+            prop_assert_eq!(item.key(one.verb, &one.table), one.key());
             let command = item.command(one.verb, &one.table);
             prop_assert_eq!(&command, &DynamoCommand::One(one).encode());
             let reply = both_ways(&mut records, &command).unwrap();

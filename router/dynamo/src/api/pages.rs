@@ -170,11 +170,10 @@ impl PageSource {
         {
             return None;
         }
-        if let Some(index) = &self.index {
-            return index.key_of(schema, last);
+        match &self.index {
+            Some(index) => index.key_of(schema, last),
+            None => self.table.key_of(last),
         }
-        let sort = schema.sort.as_ref().map(|key| &last[&key.name]);
-        Some(keys::item(self.id(), &last[&schema.partition.name], sort))
     }
 
     /// Refuses the start key of a Query unless it lies within the bounds, and another key can follow it there.

@@ -137,7 +137,7 @@ fn put_number(out: &mut Vec<u8>, n: &Number) {
 
 /// The beginning of an encoded value. So many elements follow that of a list, a map or a set.
 #[derive(Clone, Copy, Debug)]
-#[allow(missing_docs, reason = "named as the variants of `Value`")]
+#[allow(missing_docs, reason = "named as the variants of `DynamoValue`")]
 pub enum ValueHeader<'a> {
     /// Not checked for being UTF-8.
     S(&'a [u8]),

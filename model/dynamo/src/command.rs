@@ -296,20 +296,6 @@ pub(super) fn list<T>(out: &mut Vec<u8>, all: &[T], put: impl Fn(&mut Vec<u8>, &
     all.iter().for_each(|one| put(out, one));
 }
 
-impl IdempotencyToken {
-    fn put(&self, out: &mut Vec<u8>) {
-        text(out, &self.text);
-        out.extend(self.digest.to_be_bytes());
-    }
-
-    fn get(input: &mut DecodeCursor<'_>) -> Option<IdempotencyToken> {
-        Some(IdempotencyToken {
-            text: input.text()?,
-            digest: wide(input)?,
-        })
-    }
-}
-
 impl KeyAttribute {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         text(out, &self.name);
@@ -345,10 +331,10 @@ pub(super) fn maybe<T>(
     input: &mut DecodeCursor<'_>,
     get: impl Fn(&mut DecodeCursor<'_>) -> Option<T>,
 ) -> Option<Option<T>> {
-    match input.byte()? {
-        0 => Some(None),
-        1 => Some(Some(get(input)?)),
-        _ => None,
+    if truth(input)? {
+        get(input).map(Some)
+    } else {
+        Some(None)
     }
 }
 
@@ -362,12 +348,6 @@ pub(super) fn truth(input: &mut DecodeCursor<'_>) -> Option<bool> {
 
 pub(super) fn small(input: &mut DecodeCursor<'_>) -> Option<u32> {
     u32::try_from(input.number()?).ok()
-}
-
-fn wide(input: &mut DecodeCursor<'_>) -> Option<u128> {
-    let (first, rest) = input.0.split_first_chunk()?;
-    input.0 = rest;
-    Some(u128::from_be_bytes(*first))
 }
 
 pub(super) fn many<T>(
@@ -494,28 +474,18 @@ impl ItemOperation {
     }
 }
 
-impl PageRequest {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.table.put(out);
-        put_bytes(out, &self.start);
-        put_bytes(out, &self.end);
-        flag(out, self.reverse);
-        put_length(out, self.items_max.into());
-        put_length(out, self.bytes_max.into());
-        self.expressions.put(out);
-        flag(out, self.count_only);
-    }
-}
-
 fn pair(out: &mut Vec<u8>, (first, second): &(Bytes, Bytes)) {
     put_bytes(out, first);
     put_bytes(out, second);
 }
 
+fn read_pair(input: &mut DecodeCursor<'_>) -> Option<(Bytes, Bytes)> {
+    Some((bytes(input)?, bytes(input)?))
+}
+
 /// Appends the encoding of some operations.
 pub(super) fn encode_operations(out: &mut Vec<u8>, operations: &[ItemOperation]) {
-    put_length(out, operations.len() as u128);
-    operations.iter().for_each(|o| o.put(out));
+    list(out, operations, |out, operation| operation.put(out));
 }
 
 impl DynamoCommand {
@@ -544,7 +514,14 @@ impl DynamoCommand {
             }
             DynamoCommand::Page(page) => {
                 out.push(4);
-                page.put(&mut out);
+                page.table.put(&mut out);
+                put_bytes(&mut out, &page.start);
+                put_bytes(&mut out, &page.end);
+                flag(&mut out, page.reverse);
+                put_length(&mut out, page.items_max.into());
+                put_length(&mut out, page.bytes_max.into());
+                page.expressions.put(&mut out);
+                flag(&mut out, page.count_only);
             }
             DynamoCommand::Drop { table, max } => {
                 out.push(5);
@@ -640,7 +617,7 @@ impl DynamoCommand {
                 max: small(input)?,
             },
             9 => DynamoCommand::OptimisticRead(many(input, ItemOperation::get)?),
-            10 => DynamoCommand::AreUnchanged(many(input, |i| Some((bytes(i)?, bytes(i)?)))?),
+            10 => DynamoCommand::AreUnchanged(many(input, read_pair)?),
             11 => DynamoCommand::Claim(
                 many(input, ItemOperation::get)?,
                 IdempotencyToken::get(input)?,
@@ -725,10 +702,8 @@ impl DynamoReply {
     /// The encoding for the wire.
     pub fn encode(&self) -> Bytes {
         let mut out = begin();
-        let ended = |out: &mut Vec<u8>, all: &[OperationResult]| {
-            put_length(out, all.len() as u128);
-            all.iter().for_each(|e| e.put(out));
-        };
+        let ended =
+            |out: &mut Vec<u8>, all: &[OperationResult]| list(out, all, |out, e| e.put(out));
         match self {
             DynamoReply::Ended(all) => {
                 out.push(ENDED);
@@ -824,10 +799,7 @@ impl DynamoReply {
             ),
             14 => DynamoReply::Published(bytes(input)?),
             15 => DynamoReply::Sealed(input.number()?.try_into().ok()?),
-            16 => DynamoReply::Changes(
-                many(input, |i| Some((bytes(i)?, bytes(i)?)))?,
-                bytes(input)?,
-            ),
+            16 => DynamoReply::Changes(many(input, read_pair)?, bytes(input)?),
             _ => return None,
         })
     }

@@ -1,11 +1,11 @@
 //! Transactions over several ranges.
 //!
-//! One that writes is a `Command::All` in each range. If it has a token, there is a `Command::Claim` in the range where
+//! One that writes is a `DynamoCommand::All` in each range. If it has a token, there is a `DynamoCommand::Claim` in the range where
 //! the token's record belongs. If an operation fails in one of them, or if the token was claimed before, the transaction
 //! is [refused](Txn::refuse) everywhere.
 //!
-//! One that only reads asks each range for its items and a stamp (`Command::OptimisticRead`), then whether the items are unchanged
-//! since (`Command::AreUnchanged`).
+//! One that only reads asks each range for its items and a stamp (`DynamoCommand::OptimisticRead`), then whether the items are unchanged
+//! since (`DynamoCommand::AreUnchanged`).
 
 use super::command::{DynamoReply, ItemOperation};
 use super::effects::SideEffects;

@@ -1,8 +1,8 @@
 //! Effects: what the write of an item writes besides the item, by its table's [`TableWritePlan`].
 //!
 //! Effects in the item's own range are written at once. If some lie elsewhere, the command writes nothing and answers
-//! `Reply::NeedsOtherRanges`. The gateway then repeats it as the first step of a transaction (`Command::WithEffects`), and brings the
-//! effects to their ranges (`Command::Apply`).
+//! `DynamoReply::NeedsOtherRanges`. The gateway then repeats it as the first step of a transaction (`DynamoCommand::WithEffects`), and brings the
+//! effects to their ranges (`DynamoCommand::Apply`).
 //!
 //! Invariant (effects-with-the-item): an item and its effects are written by one evaluation, or by one transaction.
 

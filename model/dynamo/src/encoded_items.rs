@@ -122,7 +122,7 @@ pub(super) fn pass_entries(
     })
 }
 
-/// Returns what [`Value::size`](super::value::Value::size) would.
+/// Returns what [`DynamoValue::size`](super::value::DynamoValue::size) would.
 pub(super) fn pass_value(
     input: &mut DecodeCursor<'_>,
     depth: usize,

@@ -8,14 +8,14 @@
 
 use super::codec::{decode_item, encode_item};
 use super::command::{
-    DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
-    PageRequest, PageResult,
+    DynamoCommand, DynamoReply, Expressions, ItemAction, ItemOperation, OperationOutput,
+    OperationResult, PageRequest, PageResult,
 };
 use super::cross_range;
 use super::effects::{self, SideEffect, SideEffects};
 use super::encoded_items::measure;
-use super::expr::ast::{Condition, Update};
-use super::expr::path::{project, Path};
+use super::expr::ast::Update;
+use super::expr::path::project;
 use super::expr::{condition, parse_condition, parse_projection, parse_update, update};
 use super::expr::{ExpressionKind, Placeholders};
 use super::fast_path;
@@ -26,7 +26,7 @@ use super::stream::{self, StreamShard};
 use super::token::{self, IdempotencyToken};
 use super::value::{item_size, Item, DEPTH_MAX, ITEM_BYTES_MAX};
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View, Visitor};
+use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View};
 use rangekv_model::quarantine;
 use std::ops::{ControlFlow, Range};
 
@@ -175,6 +175,21 @@ impl DynamoCommand {
     }
 }
 
+impl Expressions {
+    fn placeholders(&self) -> Placeholders {
+        Placeholders::new(self.names.clone(), self.values.clone())
+    }
+}
+
+/// Parses an expression, if there is one. The frontend has parsed it before, so an error fails the command.
+fn parsed<T>(
+    text: &Option<String>,
+    parse: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<Option<T>, CommandAbort> {
+    let parsed = text.as_deref().map(parse).transpose();
+    parsed.map_err(CommandAbort::Failed)
+}
+
 impl ItemOperation {
     /// An update that only removes attributes, or elements of sets, does not make an item larger.
     fn may_grow(&self) -> bool {
@@ -183,10 +198,8 @@ impl ItemOperation {
             ItemAction::Put | ItemAction::Fill => true,
             ItemAction::Update => {
                 let e = &self.expressions;
-                let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
-                let update = e.update.as_deref();
-                let update = update.map(|text| parse_update(text, &placeholders));
-                !matches!(update, Some(Ok(update)) if update.set.is_empty() && update.add.is_empty())
+                let update = parsed(&e.update, |text| parse_update(text, &e.placeholders()));
+                !matches!(update, Ok(Some(update)) if !update.gives())
             }
         }
     }
@@ -251,12 +264,9 @@ fn carry_out(
         DynamoCommand::OptimisticRead(all) => cross_range::optimistic_read(context, &all, txn),
         DynamoCommand::AreUnchanged(items) => cross_range::are_unchanged(context, &items, txn),
         DynamoCommand::Page(page) => scan_page(context, &page, txn),
-        DynamoCommand::Drop { table, max } => drop_records(
-            context,
-            keys::table_start(table)..keys::table_end(table),
-            max,
-            txn,
-        ),
+        DynamoCommand::Drop { table, max } => {
+            drop_records(context, keys::table_span(table), max, txn)
+        }
         DynamoCommand::Gc { start, max } => collect_garbage(context, &start, max, txn),
         DynamoCommand::WithEffects(command) => carry_out(context, *command, effects, txn),
         DynamoCommand::Apply(all) => {
@@ -366,15 +376,11 @@ fn operate(
         return replace(key, record.as_deref(), &one.item, txn);
     }
     let old = match &record {
-        Some(record) => Some(read(record, &key)?),
+        Some(record) => Some(decode_item(record).ok_or_else(|| unreadable(&key))?),
         None => None,
     };
-    let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
-    let changes = e
-        .update
-        .as_deref()
-        .map(|text| parse_update(text, &placeholders));
-    let mut changes = changes.transpose().map_err(CommandAbort::Failed)?;
+    let placeholders = e.placeholders();
+    let mut changes = parsed(&e.update, |text| parse_update(text, &placeholders))?;
     if let (Some(changes), None) = (&mut changes, &old) {
         // Nothing can be removed from a missing item. DynamoDB does not ask for the parents of these paths then.
         changes.remove.clear();
@@ -389,11 +395,9 @@ fn operate(
     if let Err(why) = checked {
         return Ok(OperationResult::Invalid(why));
     }
-    if let Some(text) = &e.condition {
-        let wanted = parse_condition(ExpressionKind::Condition, text, &placeholders)
-            .map_err(CommandAbort::Failed)?;
-        let empty = Item::new();
-        if !condition::holds(&wanted, old.as_ref().unwrap_or(&empty)) {
+    let parse = |text: &str| parse_condition(ExpressionKind::Condition, text, &placeholders);
+    if let Some(wanted) = parsed(&e.condition, parse)? {
+        if !condition::holds(&wanted, old.as_ref().unwrap_or(&Item::new())) {
             return Ok(OperationResult::ConditionFailed(
                 old.filter(|_| one.want_failed),
             ));
@@ -402,12 +406,7 @@ fn operate(
     let mut new = None;
     match one.verb {
         ItemAction::Get => {
-            let paths = match &e.projection {
-                Some(text) => {
-                    Some(parse_projection(text, &placeholders).map_err(CommandAbort::Failed)?)
-                }
-                None => None,
-            };
+            let paths = parsed(&e.projection, |text| parse_projection(text, &placeholders))?;
             let old_bytes = old.as_ref().map_or(0, item_size) as u32;
             let shown = |item: Item| match &paths {
                 Some(paths) => project(&item, paths),
@@ -502,24 +501,6 @@ fn replace(
     }))
 }
 
-fn read(record: &[u8], key: &[u8]) -> Result<Item, CommandAbort> {
-    decode_item(record).ok_or_else(|| unreadable(key))
-}
-
-/// Visits the items of `[start, end)`, but not the records of plans among them.
-fn scan_items(txn: &Txn<'_>, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
-    if !end.is_empty() && start >= end {
-        return;
-    }
-    let mut step = |key: &[u8], record: &[u8]| {
-        if plan::is_plan(record) {
-            return ControlFlow::Continue(());
-        }
-        visit(key, record)
-    };
-    txn.scan_directed(start, end, reverse, &mut step);
-}
-
 /// The part of `[start, end)` that lies within the range.
 pub(super) fn clip<'a>(
     context: &Context<'a>,
@@ -550,18 +531,10 @@ fn scan_page(
     }
     let (start, end) = clip(context, &page.start, &page.end);
     let e = &page.expressions;
-    let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
-    let filter: Option<Condition> = match &e.condition {
-        Some(text) => Some(
-            parse_condition(ExpressionKind::Filter, text, &placeholders)
-                .map_err(CommandAbort::Failed)?,
-        ),
-        None => None,
-    };
-    let paths: Option<Vec<Path>> = match &e.projection {
-        Some(text) => Some(parse_projection(text, &placeholders).map_err(CommandAbort::Failed)?),
-        None => None,
-    };
+    let placeholders = e.placeholders();
+    let parse = |text: &str| parse_condition(ExpressionKind::Filter, text, &placeholders);
+    let filter = parsed(&e.condition, parse)?;
+    let paths = parsed(&e.projection, |text| parse_projection(text, &placeholders))?;
     let mut found = PageResult {
         covered_to: Bytes::copy_from_slice(if page.reverse { start } else { end }),
         ..PageResult::default()
@@ -587,6 +560,9 @@ fn scan_page(
         Some(item_size(&item))
     };
     let mut visit = |key: &[u8], record: &[u8]| {
+        if plan::is_plan(record) {
+            return ControlFlow::Continue(());
+        }
         let Some(size) = take(&mut found, record) else {
             stop = Some(unreadable(key));
             return ControlFlow::Break(());
@@ -599,7 +575,9 @@ fn scan_page(
         }
         ControlFlow::Continue(())
     };
-    scan_items(txn, start, end, page.reverse, &mut visit);
+    if end.is_empty() || start < end {
+        txn.scan_directed(start, end, page.reverse, &mut visit);
+    }
     stop.map_or(Ok(DynamoReply::Page(found)), Err)
 }
 
@@ -652,11 +630,8 @@ fn collect_garbage(
     max: u32,
     txn: &mut Txn<'_>,
 ) -> Result<DynamoReply, CommandAbort> {
-    let (first, to) = (
-        keys::table_start(keys::TOKENS),
-        keys::table_end(keys::TOKENS),
-    );
-    let (start, end) = clip(context, from.max(&first), &to);
+    let tokens = keys::table_span(keys::TOKENS);
+    let (start, end) = clip(context, from.max(&tokens.start), &tokens.end);
     let (mut seen, mut doomed) = (0, Vec::new());
     let mut next = Bytes::copy_from_slice(end);
     let mut stop = None;
@@ -680,10 +655,7 @@ fn collect_garbage(
             ControlFlow::Continue(())
         });
     }
-    match stop {
-        Some(why) => Err(why),
-        None => Ok(removed(doomed, next, txn)),
-    }
+    stop.map_or_else(|| Ok(removed(doomed, next, txn)), Err)
 }
 
 fn removed(doomed: Vec<Bytes>, next: Bytes, txn: &mut Txn<'_>) -> DynamoReply {

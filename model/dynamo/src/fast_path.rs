@@ -44,12 +44,12 @@ impl EncodedItem {
         PlainOperation::read(&mut DecodeCursor(&self.0), verb, table).map(|operation| operation.key)
     }
 
-    /// The encoding of a plain operation on this item, for [`Command::encode_each`](super::command::Command::encode_each).
+    /// The encoding of a plain operation on this item, for [`DynamoCommand::encode_each`](super::command::DynamoCommand::encode_each).
     pub fn operation(&self, verb: ItemAction, table: &TableInfo) -> Vec<u8> {
         self.operation_behind(&[], verb, table)
     }
 
-    /// The encoding of a [`Command::One`](super::command::Command::One) with a plain operation on this item.
+    /// The encoding of a [`DynamoCommand::One`](super::command::DynamoCommand::One) with a plain operation on this item.
     pub fn command(&self, verb: ItemAction, table: &TableInfo) -> Bytes {
         self.operation_behind(&[FORMAT, ONE], verb, table).into()
     }

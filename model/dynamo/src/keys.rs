@@ -59,6 +59,11 @@ pub fn table_end(table: u32) -> Bytes {
     }
 }
 
+/// All keys of a table.
+pub fn table_span(table: u32) -> Range<Bytes> {
+    table_start(table)..table_end(table)
+}
+
 /// First key of a table whose hash is `hash` or more. For 0x1_0000, the first key after the table.
 pub fn hash_start(table: u32, hash: u32) -> Bytes {
     match u16::try_from(hash) {

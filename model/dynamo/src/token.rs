@@ -3,8 +3,8 @@
 //!
 //! The place of a token's record follows from the token alone ([`keys::token`]). So it is found
 //! whatever items a repetition names. If some of the items lie in another range, the record is one
-//! more participant of the cross-range transaction (`Command::Claim`). It counts for [`WINDOW_MS`];
-//! `Command::Gc` removes it later.
+//! more participant of the cross-range transaction (`DynamoCommand::Claim`). It counts for [`WINDOW_MS`];
+//! `DynamoCommand::Gc` removes it later.
 //!
 //! A record is the format byte 0x02, then time, token and digest.
 
@@ -41,9 +41,19 @@ impl IdempotencyToken {
     pub fn record(&self, now_ms: u64) -> Vec<u8> {
         let mut out = vec![FORMAT];
         put_length(&mut out, now_ms.into());
-        put_bytes(&mut out, self.text.as_bytes());
-        out.extend(self.digest.to_be_bytes());
+        self.put(&mut out);
         out
+    }
+
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        put_bytes(out, self.text.as_bytes());
+        out.extend(self.digest.to_be_bytes());
+    }
+
+    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<IdempotencyToken> {
+        let text = input.text()?;
+        let digest = u128::from_be_bytes(input.0.split_off(..16)?.try_into().ok()?);
+        Some(IdempotencyToken { text, digest })
     }
 }
 
@@ -51,9 +61,8 @@ impl IdempotencyToken {
 pub fn read(record: &[u8]) -> Option<(u64, IdempotencyToken)> {
     let mut input = DecodeCursor(record.strip_prefix(&[FORMAT])?);
     let at_ms = u64::try_from(input.number()?).ok()?;
-    let text = input.text()?;
-    let digest = u128::from_be_bytes(input.0.try_into().ok()?);
-    Some((at_ms, IdempotencyToken { text, digest }))
+    let token = IdempotencyToken::get(&mut input)?;
+    input.0.is_empty().then_some((at_ms, token))
 }
 
 /// Whether a transaction that was carried out at `at_ms` no longer counts.

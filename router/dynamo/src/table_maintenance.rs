@@ -39,7 +39,7 @@ pub async fn publish<B: Backend>(backend: &B, record: &TableRecord) -> Result<Ta
     }
     let command = DynamoCommand::Publish(record.id, table::plan(record)?);
     // plan-never-goes-back: from left to right.
-    let mut ranges = each_range(keys::table_start(record.id)..keys::table_end(record.id));
+    let mut ranges = each_range(keys::table_span(record.id));
     while ask_next(backend, &mut ranges, false, |_| command.clone())
         .await?
         .is_some()
@@ -219,7 +219,7 @@ pub(super) async fn forget<B: Backend>(backend: &B, record: &TableRecord) -> Res
 
 /// Removes all records under the id of a table or an index. Returns how many it has seen go.
 pub async fn drop_records<B: Backend>(backend: &B, table: u32) -> Result<u64> {
-    let span = keys::table_start(table)..keys::table_end(table);
+    let span = keys::table_span(table);
     remove(backend, span, false, |_| DynamoCommand::Drop {
         table,
         max: DROP_MAX,

@@ -95,7 +95,7 @@ pub async fn scan<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<St
     options.check_projection(parsed.projection.is_some())?;
     let source = options.source(backend, &parsed).await?;
     let bounds = match segment {
-        None => keys::table_start(source.id())..keys::table_end(source.id()),
+        None => keys::table_span(source.id()),
         Some((segment, total)) => keys::segment(source.id(), segment, total),
     };
     let invalid_key = match source.index {

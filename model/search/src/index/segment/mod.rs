@@ -91,7 +91,7 @@ impl IndexSegment {
         self.row(self.failures, id)
     }
 
-    /// See [`Values::column`](crate::document::Values::column).
+    /// See [`FieldValues::column`](crate::document::FieldValues::column).
     pub fn column(&self, field: usize, id: u32) -> &[u8] {
         self.row(self.fields[field].0, id)
     }

@@ -58,8 +58,12 @@ impl Number {
             Some(b'+') => (false, &text[1..]),
             _ => (false, text),
         };
+        // With an exponent beyond 64 bits the text is not a number, as in DynamoDB.
         let (mantissa, power) = match rest.find(['e', 'E']) {
-            Some(at) => (&rest[..at], exponent(&rest[at + 1..]).ok_or_else(syntax)?),
+            Some(at) => (
+                &rest[..at],
+                rest[at + 1..].parse::<i64>().map_err(|_| syntax())?,
+            ),
             None => (rest, 0),
         };
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -174,15 +178,12 @@ impl Number {
         if self.negative == other.negative {
             return Number::normal(self.negative, &sum(&a, &b), i64::from(exponent));
         }
-        match compare_digits(&a, &b) {
-            Ordering::Equal => Ok(Number::ZERO),
-            Ordering::Greater => {
-                Number::normal(self.negative, &difference(&a, &b), i64::from(exponent))
-            }
-            Ordering::Less => {
-                Number::normal(other.negative, &difference(&b, &a), i64::from(exponent))
-            }
-        }
+        let (greater, lesser, negative) = if (a.len(), &a) < (b.len(), &b) {
+            (b, a, other.negative)
+        } else {
+            (a, b, self.negative)
+        };
+        Number::normal(negative, &difference(&greater, &lesser), exponent.into())
     }
 
     /// Appends an encoding that sorts as numbers do, and is never a prefix of another one. It
@@ -282,20 +283,6 @@ impl From<usize> for Number {
     }
 }
 
-/// A signed exponent. If it exceeds 64 bits, the text is not a number, as in DynamoDB.
-fn exponent(text: &str) -> Option<i64> {
-    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if digits.bytes().all(|b| b.is_ascii_digit()) {
-        text.parse().ok()
-    } else {
-        None
-    }
-}
-
-fn compare_digits(a: &[u8], b: &[u8]) -> Ordering {
-    a.len().cmp(&b.len()).then_with(|| a.cmp(b))
-}
-
 fn sum(a: &[u8], b: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(a.len().max(b.len()) + 1);
     let mut carry = 0;
@@ -310,7 +297,7 @@ fn sum(a: &[u8], b: &[u8]) -> Vec<u8> {
     out
 }
 
-/// `a - b`, where `a` is the greater.
+/// `a - b`, where `a` is not the lesser.
 fn difference(a: &[u8], b: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(a.len());
     let mut borrow = 0;

@@ -31,14 +31,13 @@ pub fn holds(condition: &Condition, item: &Item) -> bool {
         Condition::Exists(path) => path.find(item).is_some(),
         Condition::NotExists(path) => path.find(item).is_none(),
         Condition::Type(a, name) => operand(a, item).is_some_and(|v| v.type_name() == name),
-        Condition::BeginsWith(a, b) => match (operand(a, item), operand(b, item)) {
-            (Some(a), Some(b)) => match (&*a, &*b) {
-                (DynamoValue::S(a), DynamoValue::S(b)) => a.starts_with(&**b),
-                (DynamoValue::B(a), DynamoValue::B(b)) => a.starts_with(b),
+        Condition::BeginsWith(a, b) => {
+            match (operand(a, item).as_deref(), operand(b, item).as_deref()) {
+                (Some(DynamoValue::S(a)), Some(DynamoValue::S(b))) => a.starts_with(&**b),
+                (Some(DynamoValue::B(a)), Some(DynamoValue::B(b))) => a.starts_with(b),
                 _ => false,
-            },
-            _ => false,
-        },
+            }
+        }
         Condition::Contains(a, b) => match (operand(a, item), operand(b, item)) {
             (Some(a), Some(b)) => contains(&a, &b),
             _ => false,

@@ -14,6 +14,7 @@ pub mod update;
 
 use super::value::DynamoValue;
 use ast::{Condition, Update};
+use parser::Parser;
 use path::Path;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,25 +122,18 @@ impl Placeholders {
     /// An error if a placeholder was not used by any of the expressions parsed with it.
     pub fn check_used(&self) -> Result<(), String> {
         let used = self.used.borrow();
-        let list = |unused: Vec<&String>| {
-            let unused: Vec<&str> = unused.into_iter().map(String::as_str).collect();
-            unused.join(", ")
+        let check = |parameter: &str, given: &mut dyn Iterator<Item = &String>| {
+            let unused = Vec::from_iter(given.filter(|it| !used.contains(*it)).map(String::as_str));
+            if unused.is_empty() {
+                return Ok(());
+            }
+            Err(format!(
+                "Value provided in {parameter} unused in expressions: keys: {{{}}}",
+                unused.join(", ")
+            ))
         };
-        let names: Vec<_> = self.names.keys().filter(|n| !used.contains(*n)).collect();
-        if !names.is_empty() {
-            return Err(format!(
-                "Value provided in ExpressionAttributeNames unused in expressions: keys: {{{}}}",
-                list(names)
-            ));
-        }
-        let values: Vec<_> = self.values.keys().filter(|n| !used.contains(*n)).collect();
-        if !values.is_empty() {
-            return Err(format!(
-                "Value provided in ExpressionAttributeValues unused in expressions: keys: {{{}}}",
-                list(values)
-            ));
-        }
-        Ok(())
+        check("ExpressionAttributeNames", &mut self.names.keys())?;
+        check("ExpressionAttributeValues", &mut self.values.keys())
     }
 }
 
@@ -149,17 +143,12 @@ pub fn parse_condition(
     text: &str,
     placeholders: &Placeholders,
 ) -> Result<Condition, String> {
-    parser::parse(kind, text, placeholders, parser::Parser::condition)
+    parser::parse(kind, text, placeholders, Parser::condition)
 }
 
 /// Parses an `UpdateExpression`. The error is DynamoDB's message.
 pub fn parse_update(text: &str, placeholders: &Placeholders) -> Result<Update, String> {
-    parser::parse(
-        ExpressionKind::Update,
-        text,
-        placeholders,
-        parser::Parser::update,
-    )
+    parser::parse(ExpressionKind::Update, text, placeholders, Parser::update)
 }
 
 /// Parses a `ProjectionExpression`. The error is DynamoDB's message.
@@ -168,7 +157,7 @@ pub fn parse_projection(text: &str, placeholders: &Placeholders) -> Result<Vec<P
         ExpressionKind::Projection,
         text,
         placeholders,
-        parser::Parser::projection,
+        Parser::projection,
     )
 }
 

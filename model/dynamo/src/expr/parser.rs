@@ -10,7 +10,7 @@ use super::path::{Path, PathConflict, PathStep};
 use super::reserved_words::is_reserved;
 use super::{ExpressionKind, Placeholders, BYTES_MAX, OPERATORS_MAX};
 use crate::number::Number;
-use crate::value::{DynamoValue, DEPTH_MAX};
+use crate::value::{DynamoValue, DEPTH_MAX, TYPE_NAMES};
 use std::cmp::Ordering;
 
 /// How deep parentheses and functions may be nested in an operand. There is a bound because the parser recurses.
@@ -43,8 +43,10 @@ const UPDATE_FUNCTIONS: [&str; 2] = ["if_not_exists", "list_append"];
 /// A part of a condition, before its use is known.
 enum ConditionTerm<'a> {
     Operand(Operand),
-    /// A function and its name.
-    Call(&'a str, FunctionResult),
+    /// The function `size`.
+    Size(Operand),
+    /// Any other function, and its name.
+    Test(&'a str, Condition),
 }
 
 /// The operators within one pair of parentheses that wait for their right side.
@@ -53,12 +55,6 @@ struct ParenthesisGroup {
     before_or: Option<Box<Condition>>,
     before_and: Option<Box<Condition>>,
     nots: usize,
-}
-
-/// The result of a function.
-enum FunctionResult {
-    Truth(Condition),
-    Value(Operand),
 }
 
 /// Why an expression can't be parsed. A syntax error has its whole text here.
@@ -154,18 +150,26 @@ impl<'a> Parser<'a> {
 
     fn accept(&mut self, symbol: &str) -> bool {
         let found = self.is_symbol(symbol);
-        if found {
-            self.take();
-        }
+        self.next += usize::from(found);
         found
     }
 
     fn keyword(&mut self, keyword: &str) -> bool {
         let found = self.is_keyword(keyword);
-        if found {
-            self.take();
-        }
+        self.next += usize::from(found);
         found
+    }
+
+    /// One element or more, with commas between them.
+    fn separated<T>(
+        &mut self,
+        mut element: impl FnMut(&mut Self) -> ExpressionResult<T>,
+    ) -> ExpressionResult<Vec<T>> {
+        let mut all = vec![element(self)?];
+        while self.accept(",") {
+            all.push(element(self)?);
+        }
+        Ok(all)
     }
 
     /// The error at the next token, with its neighbours.
@@ -316,10 +320,6 @@ impl<'a> Parser<'a> {
 
     fn is_call(&self) -> bool {
         self.peek().kind == TokenKind::Word
-            && self
-                .tokens
-                .get(self.next + 1)
-                .is_some_and(|t| t.kind == TokenKind::Symbol)
             && self.text_of(self.next + 1) == "("
             && !self.is_keyword("IN")
     }
@@ -350,9 +350,9 @@ impl<'a> Parser<'a> {
         }
         let Some(comparator) = comparator(self.word()) else {
             return match left {
-                ConditionTerm::Call(_, FunctionResult::Truth(condition)) => Ok(condition),
-                ConditionTerm::Call(name, FunctionResult::Value(_)) => {
-                    self.misused(name);
+                ConditionTerm::Test(_, condition) => Ok(condition),
+                ConditionTerm::Size(_) => {
+                    self.misused("size");
                     Ok(unread())
                 }
                 ConditionTerm::Operand(_) => Err(self.syntax()),
@@ -373,10 +373,7 @@ impl<'a> Parser<'a> {
     /// `(a, b, …)`, at least one.
     fn arguments(&mut self) -> ExpressionResult<Vec<Operand>> {
         self.symbol("(")?;
-        let mut arguments = vec![self.operand()?];
-        while self.accept(",") {
-            arguments.push(self.operand()?);
-        }
+        let arguments = self.separated(Self::operand)?;
         self.symbol(")")?;
         Ok(arguments)
     }
@@ -390,34 +387,21 @@ impl<'a> Parser<'a> {
             "attribute_type" | "begins_with" | "contains" => 2,
             _ => {
                 self.unknown(name, &UPDATE_FUNCTIONS, "a condition");
-                return Ok(ConditionTerm::Call(name, FunctionResult::Truth(unread())));
+                return Ok(ConditionTerm::Test(name, unread()));
             }
         };
         if count != expected {
             self.wrong_count(name, count);
         }
         let mut arguments = arguments.into_iter();
-        let mut next = || {
-            arguments
-                .next()
-                .unwrap_or(Operand::Value(DynamoValue::Null))
-        };
-        let first = next();
+        let absent = || Operand::Value(DynamoValue::Null);
+        let [first, second] = [(); 2].map(|()| arguments.next().unwrap_or_else(absent));
         let condition = match name {
-            "size" => {
-                return Ok(ConditionTerm::Call(
-                    name,
-                    FunctionResult::Value(self.size_of(first)),
-                ))
-            }
+            "size" => return Ok(ConditionTerm::Size(self.size_of(first))),
             "attribute_exists" => Condition::Exists(self.path_argument(name, first)),
             "attribute_not_exists" => Condition::NotExists(self.path_argument(name, first)),
-            "attribute_type" => {
-                let type_name = self.type_name(&next());
-                Condition::Type(first, type_name)
-            }
+            "attribute_type" => Condition::Type(first, self.type_name(&second)),
             "begins_with" => {
-                let second = next();
                 for operand in [&first, &second] {
                     self.check_type(name, operand, &["S", "B"]);
                 }
@@ -425,12 +409,11 @@ impl<'a> Parser<'a> {
                 Condition::BeginsWith(first, second)
             }
             _ => {
-                let second = next();
                 self.distinct(name, &first, &second);
                 Condition::Contains(first, second)
             }
         };
-        Ok(ConditionTerm::Call(name, FunctionResult::Truth(condition)))
+        Ok(ConditionTerm::Test(name, condition))
     }
 
     /// Notes a function that expressions of this kind don't have. `elsewhere` has the functions of the other kind.
@@ -461,22 +444,25 @@ impl<'a> Parser<'a> {
         if let Operand::Path(path) = operand {
             return path;
         }
-        let why =
-            format!("Operator or function requires a document path; operator or function: {name}");
-        self.note(ErrorPriority::Meaning, why);
+        self.needs_path(name);
         Path::of("")
     }
 
+    fn needs_path(&mut self, name: &str) {
+        let why =
+            format!("Operator or function requires a document path; operator or function: {name}");
+        self.note(ErrorPriority::Meaning, why);
+    }
+
     fn type_name(&mut self, operand: &Operand) -> String {
-        const TYPES: [&str; 10] = ["S", "SS", "N", "NS", "B", "BS", "BOOL", "NULL", "L", "M"];
         match operand {
-            Operand::Value(DynamoValue::S(name)) if TYPES.contains(&&**name) => {
+            Operand::Value(DynamoValue::S(name)) if TYPE_NAMES.contains(&&**name) => {
                 return name.clone()
             }
             Operand::Value(DynamoValue::S(name)) => {
                 let why = format!(
                     "Invalid attribute type name found; type: {name}, valid types: {{{}}}",
-                    TYPES.join(",")
+                    TYPE_NAMES.join(",")
                 );
                 self.note(ErrorPriority::Meaning, why);
             }
@@ -552,9 +538,8 @@ impl<'a> Parser<'a> {
 
     fn as_operand(&mut self, term: ConditionTerm<'_>) -> Operand {
         match term {
-            ConditionTerm::Operand(operand)
-            | ConditionTerm::Call(_, FunctionResult::Value(operand)) => operand,
-            ConditionTerm::Call(name, FunctionResult::Truth(_)) => {
+            ConditionTerm::Operand(operand) | ConditionTerm::Size(operand) => operand,
+            ConditionTerm::Test(name, _) => {
                 self.misused(name);
                 Operand::Path(Path::of(""))
             }
@@ -659,10 +644,7 @@ impl<'a> Parser<'a> {
 
     /// `path, path, …`.
     pub fn projection(&mut self) -> ExpressionResult<Vec<Path>> {
-        let mut paths = vec![self.path()?];
-        while self.accept(",") {
-            paths.push(self.path()?);
-        }
+        let paths = self.separated(Self::path)?;
         self.check_clashes(&paths.iter().collect::<Vec<_>>());
         Ok(paths)
     }
@@ -695,12 +677,7 @@ impl<'a> Parser<'a> {
                 return Err(self.syntax());
             }
             self.take();
-            loop {
-                self.clause(&section, &mut update)?;
-                if !self.accept(",") {
-                    break;
-                }
-            }
+            self.separated(|parser| parser.clause(&section, &mut update))?;
             if seen.contains(&section) {
                 let why = format!(
                     "The \"{section}\" section can only be used once in an update expression;"
@@ -728,24 +705,11 @@ impl<'a> Parser<'a> {
             "REMOVE" => update.remove.push(path),
             _ => {
                 let value = self.value()?;
-                let fits = match section {
-                    "ADD" => matches!(
-                        value,
-                        DynamoValue::N(_)
-                            | DynamoValue::Ss(_)
-                            | DynamoValue::Ns(_)
-                            | DynamoValue::Bs(_)
-                    ),
-                    _ => matches!(
-                        value,
-                        DynamoValue::Ss(_) | DynamoValue::Ns(_) | DynamoValue::Bs(_)
-                    ),
-                };
-                if !fits {
+                let is_add = section == "ADD";
+                if !(value.is_set() || is_add && matches!(value, DynamoValue::N(_))) {
                     let why = format!(
-                        "Incorrect operand type for operator or function; operator: {section}, operand type: {}, typeSet: {}",
+                        "Incorrect operand type for operator or function; operator: {section}, operand type: {}, typeSet: ALLOWED_FOR_{section}_OPERAND",
                         long_type(&value),
-                        if section == "ADD" { "ALLOWED_FOR_ADD_OPERAND" } else { "ALLOWED_FOR_DELETE_OPERAND" },
                     );
                     self.note(ErrorPriority::Meaning, why);
                 }
@@ -799,15 +763,11 @@ impl<'a> Parser<'a> {
         }
         let name = self.take();
         self.symbol("(")?;
-        let mut arguments = Vec::new();
-        loop {
-            let argument = self.nested(Self::set_operand)?;
-            self.not_appended(&argument);
-            arguments.push(argument);
-            if !self.accept(",") {
-                break;
-            }
-        }
+        let arguments = self.separated(|parser| {
+            let argument = parser.nested(Self::set_operand)?;
+            parser.not_appended(&argument);
+            Ok(argument)
+        })?;
         self.symbol(")")?;
         if !UPDATE_FUNCTIONS.contains(&name) {
             self.unknown(name, &CONDITION_FUNCTIONS, "an update");
@@ -826,16 +786,11 @@ impl<'a> Parser<'a> {
             }
             return Ok(SetOperand::ListAppend(Box::new(first), Box::new(second)));
         }
-        match first {
-            SetOperand::Path(path) => Ok(SetOperand::IfNotExists(path, Box::new(second))),
-            _ => {
-                let why = format!(
-                    "Operator or function requires a document path; operator or function: {name}"
-                );
-                self.note(ErrorPriority::Meaning, why);
-                Ok(second)
-            }
-        }
+        let SetOperand::Path(path) = first else {
+            self.needs_path(name);
+            return Ok(second);
+        };
+        Ok(SetOperand::IfNotExists(path, Box::new(second)))
     }
 }
 
@@ -851,15 +806,10 @@ fn unread() -> Condition {
 }
 
 fn comparator(symbol: &str) -> Option<Comparator> {
-    Some(match symbol {
-        "=" => Comparator::Eq,
-        "<>" => Comparator::Ne,
-        "<" => Comparator::Lt,
-        "<=" => Comparator::Le,
-        ">" => Comparator::Gt,
-        ">=" => Comparator::Ge,
-        _ => return None,
-    })
+    use Comparator::{Eq, Ge, Gt, Le, Lt, Ne};
+    [Eq, Ne, Lt, Le, Gt, Ge]
+        .into_iter()
+        .find(|it| it.symbol() == symbol)
 }
 
 /// A scalar as errors show it.

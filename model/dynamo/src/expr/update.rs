@@ -98,12 +98,9 @@ fn evaluate(
             }
         }
         SetOperand::Plus(a, b) | SetOperand::Minus(a, b) => {
+            let is_plus = matches!(operand, SetOperand::Plus(..));
             match (evaluate(a, item, budget)?, evaluate(b, item, budget)?) {
-                (DynamoValue::N(a), DynamoValue::N(b))
-                    if matches!(operand, SetOperand::Plus(..)) =>
-                {
-                    DynamoValue::N(a.plus(b)?)
-                }
+                (DynamoValue::N(a), DynamoValue::N(b)) if is_plus => DynamoValue::N(a.plus(b)?),
                 (DynamoValue::N(a), DynamoValue::N(b)) => DynamoValue::N(a.plus(b.negate())?),
                 _ => return Err(UpdateError::Type),
             }
@@ -115,36 +112,22 @@ fn add(old: Option<&DynamoValue>, value: &DynamoValue) -> Result<DynamoValue, Up
     Ok(match (old, value) {
         (None, value) => value.clone(),
         (Some(DynamoValue::N(a)), DynamoValue::N(b)) => DynamoValue::N(a.plus(*b)?),
-        (Some(DynamoValue::Ss(a)), DynamoValue::Ss(b)) => {
-            DynamoValue::Ss(a.union(b).cloned().collect())
-        }
-        (Some(DynamoValue::Ns(a)), DynamoValue::Ns(b)) => {
-            DynamoValue::Ns(a.union(b).copied().collect())
-        }
-        (Some(DynamoValue::Bs(a)), DynamoValue::Bs(b)) => {
-            DynamoValue::Bs(a.union(b).cloned().collect())
-        }
+        (Some(DynamoValue::Ss(a)), DynamoValue::Ss(b)) => DynamoValue::Ss(a | b),
+        (Some(DynamoValue::Ns(a)), DynamoValue::Ns(b)) => DynamoValue::Ns(a | b),
+        (Some(DynamoValue::Bs(a)), DynamoValue::Bs(b)) => DynamoValue::Bs(a | b),
         _ => return Err(UpdateError::Type),
     })
 }
 
 /// `None` if no element is left, because there are no empty sets.
 fn subtract(old: &DynamoValue, value: &DynamoValue) -> Result<Option<DynamoValue>, UpdateError> {
-    Ok(match (old, value) {
-        (DynamoValue::Ss(a), DynamoValue::Ss(b)) => {
-            let rest: std::collections::BTreeSet<_> = a.difference(b).cloned().collect();
-            (!rest.is_empty()).then_some(DynamoValue::Ss(rest))
-        }
-        (DynamoValue::Ns(a), DynamoValue::Ns(b)) => {
-            let rest: std::collections::BTreeSet<_> = a.difference(b).copied().collect();
-            (!rest.is_empty()).then_some(DynamoValue::Ns(rest))
-        }
-        (DynamoValue::Bs(a), DynamoValue::Bs(b)) => {
-            let rest: std::collections::BTreeSet<_> = a.difference(b).cloned().collect();
-            (!rest.is_empty()).then_some(DynamoValue::Bs(rest))
-        }
+    let rest = match (old, value) {
+        (DynamoValue::Ss(a), DynamoValue::Ss(b)) => DynamoValue::Ss(a - b),
+        (DynamoValue::Ns(a), DynamoValue::Ns(b)) => DynamoValue::Ns(a - b),
+        (DynamoValue::Bs(a), DynamoValue::Bs(b)) => DynamoValue::Bs(a - b),
         _ => return Err(UpdateError::Type),
-    })
+    };
+    Ok((rest.length() != Some(0)).then_some(rest))
 }
 
 /// The map or list that the last step of a path leads into.

@@ -135,7 +135,11 @@ async fn respond(
     if let Some(origin) = &origin {
         let site = origin.to_str().unwrap_or_default();
         if !frontend.pages.allow(site) {
-            return refused(site);
+            // The page can't read this answer; the browser shows it to developers.
+            return denied(&format!(
+                "a web page of {site:?} asked: this address answers web pages only if they come from the browser's own \
+                machine, or from a site in --dynamo-pages"
+            ));
         }
     }
     let of_a_page = origin.is_some();
@@ -190,21 +194,9 @@ async fn respond(
     response
 }
 
-/// The answer to a web page of a site that is not allowed. The page can't read it; the browser shows it to developers.
-fn refused(site: &str) -> Response<Body> {
-    let why = format!(
-        "a web page of {site:?} asked: this address answers web pages only if they come from the browser's own \
-         machine, or from a site in --dynamo-pages"
-    );
-    denied(&why)
-}
-
 fn denied(why: &str) -> Response<Body> {
-    let body = serde_json::json!({
-        "__type": "com.amazon.coral.service#AccessDeniedException",
-        "Message": why,
-    });
-    response(StatusCode::FORBIDDEN, body.to_string())
+    let error = DynamoError::new(Exception::AccessDenied, why);
+    response(StatusCode::FORBIDDEN, error.to_json().to_string())
 }
 
 /// What a browser asks before it sends a request of another site.

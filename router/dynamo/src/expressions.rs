@@ -133,19 +133,12 @@ fn check_placeholders(
     let Some(values) = values else {
         return Ok(());
     };
-    let with_values: Vec<(ExpressionKind, Option<&str>)> = texts
-        .iter()
-        .filter(|(kind, _)| *kind != ExpressionKind::Projection)
-        .copied()
-        .collect();
-    if with_values.iter().all(|(_, text)| text.is_none()) {
-        let why = match &with_values[..] {
+    let with_values = || texts.iter().filter(|it| it.0 != ExpressionKind::Projection);
+    if with_values().all(|(_, text)| text.is_none()) {
+        let why = match &Vec::from_iter(with_values().map(|(kind, _)| kind.name()))[..] {
             [] => String::new(),
-            kinds => {
-                let absent: Vec<&str> = kinds.iter().map(|(kind, _)| kind.name()).collect();
-                let verb = if absent.len() == 1 { "is" } else { "are" };
-                format!(": {} {verb} null", absent.join(" and "))
-            }
+            [one] => format!(": {one} is null"),
+            absent => format!(": {} are null", absent.join(" and ")),
         };
         return Err(DynamoError::validation(format!(
             "ExpressionAttributeValues can only be specified when using expressions{why}"

@@ -3,8 +3,8 @@
 //! In reading order: [`backend`] is how the frontend reaches the cluster, [`json`] and [`request`] read
 //! parameters, `expressions` and `legacy` turn both dialects into one, `items`, `pages`, `batch`,
 //! `transact`, `tables`, `tags`, `backups` and [`transfers`] are the operations, and `partiql` translates statements into them. [`access`]
-//! checks permissions, and `refused` names what is missing. The crate `frontend` handles HTTP and signatures.
-//! `plain` is a fast path for the most common requests.
+//! checks permissions, and `unsupported` names what is missing. The crate `frontend` handles HTTP and signatures.
+//! `fast_path` serves the most common requests.
 //! [`indexes`] has secondary indexes, [`streams`] DynamoDB Streams, and [`table_maintenance`] the work that no client waits for.
 //!
 //! Checks come in DynamoDB's order: the request can be read, the values are within bounds, the
@@ -31,13 +31,7 @@ pub mod table;
 pub mod table_maintenance;
 mod unsupported;
 
-use api::backups;
-use api::batch;
-use api::items;
-use api::pages;
-use api::tables;
-use api::tags;
-use api::transact;
+use api::{backups, batch, items, pages, tables, tags, transact};
 use backend::Backend;
 use error::DynamoError;
 use rangekv_model_dynamo::command::ItemAction;

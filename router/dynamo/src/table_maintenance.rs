@@ -138,22 +138,12 @@ async fn visit<B: Backend>(
     condition: &Expressions,
 ) -> Result<(u64, Bytes)> {
     let mut expressions = condition.clone();
-    let names: Vec<_> = ["#p", "#s"]
-        .into_iter()
-        .zip(table.schema.attributes())
-        .collect();
-    expressions.projection = Some(
-        names
-            .iter()
-            .map(|(name, _)| *name)
-            .collect::<Vec<_>>()
-            .join(","),
-    );
-    expressions.names.extend(
-        names
-            .iter()
-            .map(|(name, key)| ((*name).to_owned(), key.name.clone())),
-    );
+    let mut projection = Vec::new();
+    for (name, key) in ["#p", "#s"].into_iter().zip(table.schema.attributes()) {
+        expressions.names.insert(name.to_owned(), key.name.clone());
+        projection.push(name);
+    }
+    expressions.projection = Some(projection.join(","));
     let page = PageRequest {
         table: table.clone(),
         start: keys::table_start(table.id).max(from),

@@ -4,7 +4,7 @@
 //! the work (`node/src/jobs/execute.rs`).
 
 use super::tables::{self, latest, read_billing};
-use super::{encryption, throughput};
+use super::{encryption, throughput, transfers};
 use crate::backend::Backend;
 use crate::error::{DynamoError, Exception, Result};
 use crate::indexes::define;
@@ -214,7 +214,7 @@ pub async fn create<B: Backend>(
     let (table, created_ms) = stored(backend, table).await?;
     let (items, size_bytes) = backend.table_size(&table, table.id);
     let backup = TableBackup {
-        id: format!("{created_ms:014}-{:.8}", backend.uuid()),
+        id: transfers::new_id(created_ms, &backend.uuid()),
         name: name.to_owned(),
         table: Some(table),
         created_ms,
@@ -486,24 +486,17 @@ pub(super) async fn recoverable_time<B: Backend>(
     source: &TableRecord,
     (parameter, wanted_ms, invalid): (&str, Option<u64>, Exception),
 ) -> Result<u64> {
-    let unavailable = || no_continuous_backup(Exception::PointInTimeRecoveryUnavailable);
+    let kind = Exception::PointInTimeRecoveryUnavailable;
+    let unavailable = || no_continuous_backup(kind);
     let stored = backend.stored_points().await?.ok_or_else(unavailable)?;
     if source.recovery_since_ms == 0 {
-        let why = format!(
-            "Point in time recovery is not enabled for table '{}'",
-            source.name
-        );
-        return Err(DynamoError::new(
-            Exception::PointInTimeRecoveryUnavailable,
-            why,
-        ));
+        let name = &source.name;
+        let why = format!("Point in time recovery is not enabled for table '{name}'");
+        return Err(DynamoError::new(kind, why));
     }
     if stored.newest_ms == 0 {
         let why = "The cluster's continuous backup has no restore point yet";
-        return Err(DynamoError::new(
-            Exception::PointInTimeRecoveryUnavailable,
-            why,
-        ));
+        return Err(DynamoError::new(kind, why));
     }
     let now_ms = backend.now_ms();
     let allowed = earliest_ms(source, stored.oldest_ms, now_ms)..=now_ms + 1_000;

@@ -3,14 +3,14 @@
 //! Operations that a range did not carry out in time are returned as unprocessed. If a range has
 //! failed and no operation was carried out, the request fails.
 
-use super::items::{about, key_of, usable};
+use super::items::{about, check_size, key_of, usable};
 use crate::backend::{not_understood, Backend, RangeSelector};
 use crate::capacity::{self, CapacityDetail, Units};
 use crate::cross_range;
 use crate::error::{DynamoError, Exception, Result};
 use crate::indexes;
 use crate::json::{self, item_json};
-use crate::request::{check_table_name, empty, missing, table_of_arn, Parameters};
+use crate::request::{check_table_name, empty, table_of_arn, Parameters};
 use crate::table::{check_key, plan, NOT_THE_SCHEMA};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -18,7 +18,6 @@ use rangekv_model_dynamo::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
 };
 use rangekv_model_dynamo::fast_path::EncodedItem;
-use rangekv_model_dynamo::value::{item_size, ITEM_BYTES_MAX};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::ClusterClient;
 use serde_json::{json, Map, Value as Json};
@@ -121,9 +120,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
         let (name, _, _, _) = &drafts[part.table];
         // As in the request, with the keys that are left.
         let entry = again.entry((*name).clone()).or_insert_with(|| {
-            let mut body = request
-                .get("RequestItems")
-                .map_or(json!({}), |r| r[name.as_str()].clone());
+            let mut body = tables[name.as_str()].clone();
             body["Keys"] = json!([]);
             body
         });
@@ -153,11 +150,8 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
                     (Some(_), Some(_)) => return Err(DynamoError::validation(json::SEVERAL_TYPES)),
                     (None, None) => return Err(DynamoError::validation(json::NO_TYPE)),
                 };
-            let item = body.item(member)?.ok_or_else(|| missing(member))?;
-            if verb == ItemAction::Put && item_size(&item) > ITEM_BYTES_MAX {
-                let why = "Item size has exceeded the maximum allowed size";
-                return Err(DynamoError::validation(why));
-            }
+            let item = json::item(body.required(member)?)?;
+            check_size(verb, &item)?;
             writes.push((verb, EncodedItem::from(&item)));
         }
         if writes.is_empty() {

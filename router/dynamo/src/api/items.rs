@@ -6,8 +6,8 @@ use crate::cross_range;
 use crate::error::{DynamoError, Exception, Result};
 use crate::expressions::{self, check_update_keys, ParsedExpressions};
 use crate::indexes;
-use crate::json::{body, item_json, ItemText};
-use crate::request::{missing, Parameters};
+use crate::json::{self, body, item_json, ItemText};
+use crate::request::Parameters;
 use crate::table::{self, check_key};
 use rangekv_model_dynamo::command::{
     DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationOutput, OperationResult,
@@ -37,44 +37,8 @@ pub struct UncheckedOperation {
     pub want_failed: bool,
 }
 
-/// `ReturnValues`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReturnValuesMode {
-    /// Nothing.
-    None,
-    /// The item as it was.
-    AllOld,
-    /// The updated attributes, as they were.
-    UpdatedOld,
-    /// The item as it is now.
-    AllNew,
-    /// The updated attributes, as they are now.
-    UpdatedNew,
-}
-
-impl ReturnValuesMode {
-    fn of(request: &Parameters<'_>, verb: ItemAction) -> Result<ReturnValuesMode> {
-        let choice = request.choice(
-            "ReturnValues",
-            &["NONE", "ALL_OLD", "UPDATED_OLD", "ALL_NEW", "UPDATED_NEW"],
-        )?;
-        let wanted = match choice {
-            "ALL_OLD" => ReturnValuesMode::AllOld,
-            "UPDATED_OLD" => ReturnValuesMode::UpdatedOld,
-            "ALL_NEW" => ReturnValuesMode::AllNew,
-            "UPDATED_NEW" => ReturnValuesMode::UpdatedNew,
-            _ => ReturnValuesMode::None,
-        };
-        if verb != ItemAction::Update
-            && !matches!(wanted, ReturnValuesMode::None | ReturnValuesMode::AllOld)
-        {
-            return Err(DynamoError::validation(
-                "Return values set to invalid value",
-            ));
-        }
-        Ok(wanted)
-    }
-}
+/// The choices of `ReturnValues`. Each names the item before or after the write: all of it, or its updated attributes.
+const RETURN_VALUES: [&str; 5] = ["NONE", "ALL_OLD", "UPDATED_OLD", "ALL_NEW", "UPDATED_NEW"];
 
 impl UncheckedOperation {
     /// Reads an operation from `request`; `body` is the parameter that has the key or item.
@@ -90,12 +54,9 @@ impl UncheckedOperation {
         };
         let want_failed =
             request.choice("ReturnValuesOnConditionCheckFailure", &["NONE", "ALL_OLD"])?;
-        let item = request.item(body)?.ok_or_else(|| missing(body))?;
+        let item = json::item(request.required(body)?)?;
         let parsed = expressions::read(request, kinds)?;
-        if verb == ItemAction::Put && item_size(&item) > ITEM_BYTES_MAX {
-            let why = "Item size has exceeded the maximum allowed size";
-            return Err(DynamoError::validation(why));
-        }
+        check_size(verb, &item)?;
         Ok(UncheckedOperation {
             table,
             verb,
@@ -105,32 +66,29 @@ impl UncheckedOperation {
         })
     }
 
-    /// Checks the operation against its table.
-    pub fn operation(&self, table: &TableInfo) -> Result<ItemOperation> {
-        self.operation_on(self.item.clone(), table)
-    }
-
-    /// As [`operation`](Self::operation). The draft is left without its item.
+    /// Checks the operation against its table. The draft is left without its item.
     pub fn take_operation(&mut self, table: &TableInfo) -> Result<ItemOperation> {
         let item = std::mem::take(&mut self.item);
-        self.operation_on(item, table)
-    }
-
-    fn operation_on(&self, item: Item, table: &TableInfo) -> Result<ItemOperation> {
         check_key(&table.schema, &item, self.verb != ItemAction::Put)?;
         if let Some(update) = &self.parsed.update {
             check_update_keys(update, &table.schema)?;
         }
         Ok(ItemOperation {
-            verb: self.verb,
-            table: table.clone(),
-            item,
             expressions: self.parsed.expressions.clone(),
-            want_old: false,
-            want_new: false,
             want_failed: self.want_failed,
+            ..ItemOperation::plain(self.verb, table.clone(), item)
         })
     }
+}
+
+/// Refuses to put an item that is too large.
+pub fn check_size(verb: ItemAction, item: &Item) -> Result<()> {
+    if verb == ItemAction::Put && item_size(item) > ITEM_BYTES_MAX {
+        return Err(DynamoError::validation(
+            "Item size has exceeded the maximum allowed size",
+        ));
+    }
+    Ok(())
 }
 
 /// The table called `name`. A table that is being created or deleted counts as missing.
@@ -186,19 +144,18 @@ pub async fn write<B: Backend>(
 ) -> Result<Json> {
     let wanted = CapacityDetail::of(&request)?;
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
-    let returned = ReturnValuesMode::of(&request, verb)?;
+    let returned = request.choice("ReturnValues", &RETURN_VALUES)?;
+    if verb != ItemAction::Update && !matches!(returned, "NONE" | "ALL_OLD") {
+        return Err(DynamoError::validation(
+            "Return values set to invalid value",
+        ));
+    }
     let mut draft = UncheckedOperation::read(&request, verb)?;
     let (record, model) = usable(backend, &draft.table).await?;
     let mut operation = draft.take_operation(&model)?;
     let key = metrics.then(|| model.schema.key_in(&operation.item));
-    operation.want_old = matches!(
-        returned,
-        ReturnValuesMode::AllOld | ReturnValuesMode::UpdatedOld
-    );
-    operation.want_new = matches!(
-        returned,
-        ReturnValuesMode::AllNew | ReturnValuesMode::UpdatedNew
-    );
+    operation.want_old = returned.ends_with("_OLD");
+    operation.want_new = returned.ends_with("_NEW");
     let done = if will_have_remote_effects(backend, &record, &operation)? {
         only(Box::pin(cross_range::each(backend, vec![operation])).await?)?
     } else {
@@ -211,11 +168,11 @@ pub async fn write<B: Backend>(
         None => Vec::new(),
     };
     let attributes = match returned {
-        ReturnValuesMode::None => None,
-        ReturnValuesMode::AllOld => done.old,
-        ReturnValuesMode::AllNew => done.new,
-        ReturnValuesMode::UpdatedOld => done.old.map(|item| project(&item, &targets)),
-        ReturnValuesMode::UpdatedNew => done.new.map(|item| project(&item, &targets)),
+        "ALL_OLD" => done.old,
+        "ALL_NEW" => done.new,
+        "UPDATED_OLD" => done.old.map(|item| project(&item, &targets)),
+        "UPDATED_NEW" => done.new.map(|item| project(&item, &targets)),
+        _ => None,
     };
     if let Some(attributes) = attributes.filter(|a| !a.is_empty()) {
         response["Attributes"] = item_json(&attributes);

@@ -67,17 +67,11 @@ pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<S
         source.check_start(start, &bounds, reverse)?;
     }
     // The key condition is not sent, so its placeholders are not sent either.
-    parsed.expressions.names.retain(|name, _| {
-        uses(
-            &parsed.expressions.condition,
-            &parsed.expressions.projection,
-            name,
-        )
-    });
-    parsed
-        .expressions
-        .values
-        .retain(|name, _| uses(&parsed.expressions.condition, &None, name));
+    let sent = &mut parsed.expressions;
+    let (filter, projection) = (&sent.condition, &sent.projection);
+    sent.names
+        .retain(|name, _| uses(filter, name) || uses(projection, name));
+    sent.values.retain(|name, _| uses(filter, name));
     let bounds = after(bounds.keys, start, reverse);
     options
         .answer(backend, &source, bounds, reverse, parsed)
@@ -114,18 +108,12 @@ pub async fn scan<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<St
         .await
 }
 
-/// Whether one of the expressions has the placeholder.
-fn uses(condition: &Option<String>, projection: &Option<String>, placeholder: &str) -> bool {
-    let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    let within = |text: &String| {
-        text.match_indices(placeholder).any(|(at, _)| {
-            !text
-                .as_bytes()
-                .get(at + placeholder.len())
-                .is_some_and(|b| word(*b))
-        })
-    };
-    condition.iter().chain(projection).any(within)
+/// Whether the expression has the placeholder.
+fn uses(expression: &Option<String>, placeholder: &str) -> bool {
+    let text = expression.as_deref().unwrap_or_default();
+    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    text.match_indices(placeholder)
+        .any(|(at, _)| !text[at + placeholder.len()..].starts_with(is_word))
 }
 
 /// The table or index that a page is read from.
@@ -216,7 +204,6 @@ struct PageOptions {
     index: Option<String>,
     limit: Option<u32>,
     consistent: bool,
-    count_only: bool,
     select: Option<&'static str>,
     start: Option<Item>,
     wanted: CapacityDetail,
@@ -241,7 +228,6 @@ impl PageOptions {
             index: index.map(str::to_owned),
             limit: limit.map(|n| n as u32),
             consistent: request.flag("ConsistentRead")?,
-            count_only: select == Some("COUNT"),
             select,
             start: request.item("ExclusiveStartKey")?,
             wanted: CapacityDetail::of(request)?,
@@ -311,6 +297,7 @@ impl PageOptions {
         reverse: bool,
         parsed: ParsedExpressions,
     ) -> Result<String> {
+        let count_only = self.select == Some("COUNT");
         let page = PageRequest {
             table: source.table.clone(),
             start: bounds.start.clone(),
@@ -319,7 +306,7 @@ impl PageOptions {
             items_max: self.limit.unwrap_or(u32::MAX),
             bytes_max: PAGE_BYTES_MAX,
             expressions: parsed.expressions,
-            count_only: self.count_only,
+            count_only,
         };
         let (found, fetched) = match source.index.as_ref().filter(|_| source.fetches) {
             Some(index) => {
@@ -349,7 +336,7 @@ impl PageOptions {
             last_evaluated_key: last.as_ref().map(ItemText),
             consumed_capacity: self.wanted.json(&source.record, &units),
         })?;
-        if self.count_only {
+        if count_only {
             return Ok(summary);
         }
         let mut text = br#"{"Items":"#.to_vec();

@@ -92,7 +92,9 @@ pub(crate) async fn add_to_catalog<B: Backend>(
     Err(DynamoError::new(Exception::LimitExceeded, why))
 }
 
-pub(crate) fn in_use(why: String) -> DynamoError {
+/// The error for a change of the table or index `name`, which is in this `state`.
+pub(crate) fn in_use(state: &str, name: &str) -> DynamoError {
+    let why = format!("Attempt to change a resource which is still in use: {state}: {name}");
     DynamoError::new(Exception::ResourceInUse, why)
 }
 
@@ -189,11 +191,6 @@ pub(crate) async fn latest<B: Backend>(backend: &B, name: &str) -> Result<Option
     }
 }
 
-/// The record of the table with this id, as the catalog has it now.
-pub(crate) async fn current<B: Backend>(backend: &B, id: u32) -> Result<Option<TableRecord>> {
-    Ok(backend.tables().await?.into_iter().find(|t| t.id == id))
-}
-
 /// ListTables.
 pub async fn list<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
     let limit = request.bounded("Limit", 1, 100)?.unwrap_or(100) as usize;
@@ -250,20 +247,14 @@ fn check_not_deleting(record: &TableRecord) -> Result<()> {
     if !record.deleting {
         return Ok(());
     }
-    Err(in_use(format!(
-        "Attempt to change a resource which is still in use: Table is being deleted: {}",
-        record.name
-    )))
+    Err(in_use("Table is being deleted", &record.name))
 }
 
 fn check_not_loading(record: &TableRecord) -> Result<()> {
     if !is_loading(record) {
         return Ok(());
     }
-    Err(in_use(format!(
-        "Attempt to change a resource which is still in use: Table is being restored or imported: {}",
-        record.name
-    )))
+    Err(in_use("Table is being restored or imported", &record.name))
 }
 
 /// UpdateTable.
@@ -414,9 +405,7 @@ pub(crate) async fn change<B: Backend>(
             return Ok(record);
         }
     }
-    Err(in_use(format!(
-        "Attempt to change a resource which is still in use: Table is being updated: {name}"
-    )))
+    Err(in_use("Table is being updated", name))
 }
 
 // ---- Time to live
@@ -431,16 +420,12 @@ pub async fn update_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> Res
     change(backend, name, || table_not_found(name), |record| {
         check_not_loading(record)?;
         let was = !record.ttl_attribute.is_empty();
-        let why = match (was, enabled) {
-            (true, true) => Some("TimeToLive is already enabled"),
-            (false, false) => Some("TimeToLive is already disabled"),
-            (true, false) if record.ttl_attribute != attribute => {
-                Some("TimeToLive is active on a different AttributeName: current AttributeName is not the one given")
-            }
-            _ => None,
-        };
-        if let Some(why) = why {
-            return Err(DynamoError::validation(why));
+        if was == enabled {
+            let state = if enabled { "enabled" } else { "disabled" };
+            return Err(DynamoError::validation(format!("TimeToLive is already {state}")));
+        }
+        if was && record.ttl_attribute != attribute {
+            return Err(DynamoError::validation("TimeToLive is active on a different AttributeName: current AttributeName is not the one given"));
         }
         record.ttl_attribute = if enabled { attribute.to_owned() } else { String::new() };
         Ok(())

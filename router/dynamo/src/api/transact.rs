@@ -44,11 +44,9 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
         let body = Parameters::of(entry)?.required_nested("Get")?;
         drafts.push(UncheckedOperation::read(&body, ItemAction::Get)?);
     }
-    let (operations, records) = operations(backend, &drafts).await?;
-    let done = match run(backend, &operations, &records, None, true).await? {
-        Some(done) => done,
-        None => return Err(not_understood(&DynamoReply::Repeated)),
-    };
+    let (operations, records) = operations(backend, &mut drafts).await?;
+    let done = run(backend, &operations, &records, None, true).await?;
+    let done = done.ok_or_else(|| not_understood(&DynamoReply::Repeated))?;
     let items = done.iter().filter_map(|done| done.old.as_ref());
     if items.map(item_size).sum::<usize>() > BYTES_MAX {
         return Err(DynamoError::validation("Payload in response is too large."));
@@ -95,19 +93,13 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
             "Transaction payload size cannot exceed 4MB. Payload Size: {bytes}"
         )));
     }
-    let (operations, records) = operations(backend, &drafts).await?;
+    let (operations, records) = operations(backend, &mut drafts).await?;
     let token = token.map(|token| IdempotencyToken::of(token, &operations));
     let mut response = json!({});
     match run(backend, &operations, &records, token, false).await? {
         Some(done) => {
-            let units = |done: &OperationOutput| Units::of_write(done, 2.0);
-            add_capacity(
-                &mut response,
-                wanted,
-                &records,
-                done.iter().map(units),
-                false,
-            );
+            let units = done.iter().map(|done| Units::of_write(done, 2.0));
+            add_capacity(&mut response, wanted, &records, units, false);
         }
         // The transaction was done before, so it costs as much as reading the items.
         None if wanted != CapacityDetail::None => {
@@ -175,20 +167,20 @@ fn entries<'a>(request: &Parameters<'a>) -> Result<&'a Vec<Json>> {
 /// The operations and the records of their tables, in the request's order.
 async fn operations<B: Backend>(
     backend: &B,
-    drafts: &[UncheckedOperation],
+    drafts: &mut [UncheckedOperation],
 ) -> Result<(Vec<ItemOperation>, Vec<Arc<TableRecord>>)> {
     let mut operations = Vec::new();
     let mut records = Vec::new();
     let mut seen = BTreeSet::new();
     let mut invalid_key = None;
-    for (at, draft) in drafts.iter().enumerate() {
+    for (at, draft) in drafts.iter_mut().enumerate() {
         let (record, table) = usable(backend, &draft.table).await?;
         // A key that does not fit is the fault of its operation. DynamoDB reports only the first.
         if let Err(why) = check_key(&table.schema, &draft.item, draft.verb != ItemAction::Put) {
             invalid_key = invalid_key.or(Some((at, why)));
             continue;
         }
-        let operation = draft.operation(&table)?;
+        let operation = draft.take_operation(&table)?;
         if !seen.insert(key_of(&operation)) {
             return Err(DynamoError::validation(
                 "Transaction request cannot include multiple operations on one item",

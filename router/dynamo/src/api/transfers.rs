@@ -159,7 +159,7 @@ pub fn manifest_folder(prefix: &str, id: &str) -> String {
     )
 }
 
-/// The id of an import or export that begins at this time, as DynamoDB's look.
+/// The id of a backup, import or export that begins at this time, in DynamoDB's format.
 pub fn new_id(now_ms: u64, uuid: &str) -> String {
     format!("{now_ms:014}-{uuid:.8}")
 }
@@ -280,30 +280,20 @@ impl TransferVocabulary {
             json["EndTime"] = seconds(transfer.ended_ms);
         }
         if has_failed {
-            (json["FailureCode"], json["FailureMessage"]) = (
-                transfer.failure_code.clone().into(),
-                transfer.failure.clone().into(),
-            );
+            json["FailureCode"] = transfer.failure_code.clone().into();
+            json["FailureMessage"] = transfer.failure.clone().into();
         }
         if !self.is_export {
-            (json["ImportedItemCount"], json["ErrorCount"]) =
-                (transfer.items.into(), transfer.bad_items.into());
-            (json["ProcessedItemCount"], json["ProcessedSizeBytes"]) = (
-                (transfer.items + transfer.bad_items).into(),
-                transfer.bytes.into(),
-            );
+            json["ImportedItemCount"] = transfer.items.into();
+            json["ErrorCount"] = transfer.bad_items.into();
+            json["ProcessedItemCount"] = (transfer.items + transfer.bad_items).into();
+            json["ProcessedSizeBytes"] = transfer.bytes.into();
             return json;
         }
         json["ExportTime"] = seconds(transfer.export_ms);
-        (
-            json["ExportFormat"],
-            json["ExportType"],
-            json["S3SseAlgorithm"],
-        ) = (
-            "DYNAMODB_JSON".into(),
-            "FULL_EXPORT".into(),
-            "AES256".into(),
-        );
+        json["ExportFormat"] = "DYNAMODB_JSON".into();
+        json["ExportType"] = "FULL_EXPORT".into();
+        json["S3SseAlgorithm"] = "AES256".into();
         if has_ended && !has_failed {
             let folder =
                 manifest_folder(json["S3Prefix"].as_str().unwrap_or_default(), &transfer.id);

@@ -220,9 +220,7 @@ fn global<'a>(record: &'a mut TableRecord, name: &str, verb: &str) -> Result<&'a
         Some(index) if index.local => Err(DynamoError::validation(format!(
             "Cannot {verb} an index that is not a GlobalSecondaryIndex: {name}"
         ))),
-        Some(index) if index.deleting => Err(in_use(format!(
-            "Attempt to change a resource which is still in use: Index is being deleted: {name}"
-        ))),
+        Some(index) if index.deleting => Err(in_use("Index is being deleted", name)),
         Some(index) => Ok(index),
         None => {
             let why = format!(

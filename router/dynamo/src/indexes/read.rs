@@ -5,7 +5,7 @@
 
 use crate::api::items;
 use crate::api::pages::{after, damaged, scan_ranges, PAGE_BYTES_MAX};
-use crate::api::tables::{current, INVALID};
+use crate::api::tables::INVALID;
 use crate::backend::{not_understood, Backend};
 use crate::error::{DynamoError, Exception, Result};
 use rangekv_model_dynamo::command::{
@@ -45,7 +45,8 @@ pub async fn find<B: Backend>(
     if let Ok(index) = find_index(record) {
         return Ok(index);
     }
-    if let Some(current) = current(backend, record.id).await? {
+    let mut tables = backend.tables().await?.into_iter();
+    if let Some(current) = tables.find(|it| it.id == record.id) {
         *record = current.into();
     }
     find_index(record)

@@ -4,7 +4,7 @@
 //! see PartiQL, and whatever these operations do for indexes and streams, they do for statements.
 //!
 //! In reading order: `lexer` and `parser` make a `statement`. `writer` turns its parts into expressions. `single` makes
-//! the request for one item. `spans` finds the keys that a `SELECT` must read, and `select` reads them. `many` runs
+//! the request for one item. `spans` finds the keys that a `SELECT` must read, and `select` reads them. `multi_statement` runs
 //! batches and transactions.
 //!
 //! Source: "PartiQL for DynamoDB", Amazon DynamoDB Developer Guide. Errors have DynamoDB's words where these are known.

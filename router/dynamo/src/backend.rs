@@ -1,6 +1,6 @@
 //! What the frontend needs from its node: the client of the cluster, the catalog, and memory.
 
-use super::error::{DynamoError, Exception};
+use super::error::DynamoError;
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply, PageRequest, PageResult};
 use rangekv_model_dynamo::keys;
@@ -205,8 +205,10 @@ pub async fn ask_next<B: Backend>(
         }
         other => return Err(not_understood(other)),
     };
-    let stuck = |why| DynamoError::new(Exception::Internal, why);
-    ranges.advance(to).map(|()| Some(reply)).map_err(stuck)
+    ranges
+        .advance(to)
+        .map(|()| Some(reply))
+        .map_err(DynamoError::internal)
 }
 
 /// As [`ask_next`], for a scan in the direction of `page`. The rest of `ranges` takes the place of its bounds.
@@ -249,7 +251,7 @@ pub(crate) async fn try_in_range<B: Backend>(
 pub fn decode(reply: &[u8]) -> Result<DynamoReply, DynamoError> {
     DynamoReply::decode(reply).ok_or_else(|| {
         let why = "the range's leader is of another version: its answer is not understood";
-        DynamoError::new(Exception::Internal, why)
+        DynamoError::internal(why)
     })
 }
 
@@ -259,5 +261,5 @@ pub fn not_understood(reply: &DynamoReply) -> DynamoError {
         DynamoReply::Failed(why) => why.clone(),
         other => format!("an unexpected answer from a range: {other:?}"),
     };
-    DynamoError::new(Exception::Internal, why)
+    DynamoError::internal(why)
 }

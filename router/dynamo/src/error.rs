@@ -7,6 +7,19 @@ use serde_json::{json, Value as Json};
 
 pub(crate) type Result<T> = std::result::Result<T, DynamoError>;
 
+/// The beginning of many of DynamoDB's messages.
+pub(crate) const INVALID: &str = "One or more parameter values were invalid: ";
+
+/// Refuses a request that contradicts the rules.
+pub(crate) fn invalid<T>(why: impl Into<String>) -> Result<T> {
+    Err(DynamoError::validation(why))
+}
+
+/// As [`invalid`], with [`INVALID`] before the reason.
+pub(crate) fn invalid_parameter<T>(why: impl std::fmt::Display) -> Result<T> {
+    invalid(format!("{INVALID}{why}"))
+}
+
 /// The error of a request, and the HTTP status that goes with it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct DynamoError {
@@ -189,6 +202,11 @@ impl DynamoError {
     /// The request can't be read.
     pub fn serialization(message: impl Into<String>) -> Self {
         Self::new(Exception::Serialization, message)
+    }
+
+    /// The outcome is unknown, or this is our fault.
+    pub fn internal(message: impl Into<String>) -> Self {
+        Self::new(Exception::Internal, message)
     }
 
     /// A transaction had no effect. `reasons` has a `Code` for each of its operations.

@@ -1,6 +1,6 @@
 //! Reads the expressions of a request. The older parameters are translated into expressions first.
 
-use super::error::{DynamoError, Result};
+use super::error::{invalid, invalid_parameter, DynamoError, Result};
 use super::request::Parameters;
 use super::{json, legacy};
 use rangekv_model_dynamo::command::Expressions;
@@ -98,11 +98,11 @@ pub fn check_dialect(has: impl Fn(&str) -> bool, kinds: &[ExpressionKind]) -> Re
     if older.is_empty() || newer.is_empty() {
         return Ok(());
     }
-    Err(DynamoError::validation(format!(
+    invalid(format!(
         "Can not use both expression and non-expression parameters in the same request: Non-expression parameters: {{{}}} Expression parameters: {{{}}}",
         older.join(", "),
         newer.join(", ")
-    )))
+    ))
 }
 
 fn check_placeholders(
@@ -113,12 +113,12 @@ fn check_placeholders(
     let any = texts.iter().any(|(_, text)| text.is_some());
     if let Some(names) = names {
         if !any {
-            let why = "ExpressionAttributeNames can only be specified when using expressions";
-            return Err(DynamoError::validation(why));
+            return invalid(
+                "ExpressionAttributeNames can only be specified when using expressions",
+            );
         }
         if names.is_empty() {
-            let why = "ExpressionAttributeNames must not be empty";
-            return Err(DynamoError::validation(why));
+            return invalid("ExpressionAttributeNames must not be empty");
         }
         for (placeholder, name) in names {
             check_placeholder("ExpressionAttributeNames", '#', placeholder)?;
@@ -140,13 +140,12 @@ fn check_placeholders(
             [one] => format!(": {one} is null"),
             absent => format!(": {} are null", absent.join(" and ")),
         };
-        return Err(DynamoError::validation(format!(
+        return invalid(format!(
             "ExpressionAttributeValues can only be specified when using expressions{why}"
-        )));
+        ));
     }
     if values.is_empty() {
-        let why = "ExpressionAttributeValues must not be empty";
-        return Err(DynamoError::validation(why));
+        return invalid("ExpressionAttributeValues must not be empty");
     }
     let mut placeholders = values.keys();
     placeholders.try_for_each(|one| check_placeholder("ExpressionAttributeValues", ':', one))
@@ -167,19 +166,17 @@ fn check_placeholder(parameter: &str, mark: char, placeholder: &str) -> Result<(
     } else {
         format!("Syntax error; key: \"{placeholder}\"")
     };
-    Err(DynamoError::validation(format!(
-        "{parameter} contains invalid key: {why}"
-    )))
+    invalid(format!("{parameter} contains invalid key: {why}"))
 }
 
 /// Refuses an update that changes the key.
 pub fn check_update_keys(update: &Update, schema: &KeySchema) -> Result<()> {
     for path in update.targets() {
         if let Some(key) = schema.find(&path.attribute) {
-            return Err(DynamoError::validation(format!(
-                "One or more parameter values were invalid: Cannot update attribute {}. This attribute is part of the key",
+            return invalid_parameter(format!(
+                "Cannot update attribute {}. This attribute is part of the key",
                 key.name
-            )));
+            ));
         }
     }
     Ok(())

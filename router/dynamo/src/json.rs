@@ -1,6 +1,6 @@
 //! Attribute values and items in JSON, and DynamoDB's errors for invalid ones.
 
-use super::error::{DynamoError, Exception, Result};
+use super::error::{invalid, invalid_parameter, DynamoError, Result, INVALID};
 use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
 use rangekv_model_dynamo::number::Number;
@@ -8,8 +8,6 @@ use rangekv_model_dynamo::value::{DynamoValue, Item, DEPTH_MAX, NAME_BYTES_MAX, 
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{json, Map, Value as Json};
 use std::collections::BTreeSet;
-
-const INVALID: &str = "One or more parameter values were invalid: ";
 
 /// The errors for an object that must have exactly one of some members.
 pub(crate) const NO_TYPE: &str =
@@ -46,12 +44,12 @@ pub fn attribute(json: &Json) -> Result<DynamoValue> {
 /// Refuses the name of an attribute, or a key of a map, that is empty or has more than [`NAME_BYTES_MAX`] bytes.
 pub fn check_name(name: &str) -> Result<()> {
     match name.len() {
-        0 => Err(DynamoError::validation("Empty attribute name")),
+        0 => invalid("Empty attribute name"),
         1..=NAME_BYTES_MAX => Ok(()),
-        _ => Err(DynamoError::validation(format!(
+        _ => invalid(format!(
             "Attribute name is too large, must be less than {} bytes",
             NAME_BYTES_MAX + 1
-        ))),
+        )),
     }
 }
 
@@ -78,9 +76,7 @@ fn value(json: &Json, depth: usize) -> Result<DynamoValue> {
         .filter(|(name, value)| TYPE_NAMES.contains(&name.as_str()) && !value.is_null());
     let first = known.next();
     let Some((name, inner)) = first.filter(|_| known.next().is_none()) else {
-        return Err(DynamoError::validation(
-            first.map_or(NO_TYPE, |_| SEVERAL_TYPES),
-        ));
+        return invalid(first.map_or(NO_TYPE, |_| SEVERAL_TYPES));
     };
     Ok(match name.as_str() {
         "S" => DynamoValue::S(text(inner)?.to_owned()),
@@ -89,9 +85,7 @@ fn value(json: &Json, depth: usize) -> Result<DynamoValue> {
         "BOOL" => DynamoValue::Bool(boolean(inner)?),
         "NULL" if boolean(inner)? => DynamoValue::Null,
         "NULL" => {
-            return Err(DynamoError::validation(format!(
-                "{INVALID}Null attribute value types must have the value of true"
-            )))
+            return invalid_parameter("Null attribute value types must have the value of true")
         }
         "L" => DynamoValue::L(
             array(inner)?
@@ -126,20 +120,18 @@ fn set<T: Ord>(
     if elements.is_empty() {
         // Two blanks in the number set's message, as DynamoDB has them.
         let blank = if kind == "number" { " " } else { "" };
-        return Err(DynamoError::validation(format!(
-            "{INVALID}An {kind} set{blank} may not be empty"
-        )));
+        return invalid_parameter(format!("An {kind} set{blank} may not be empty"));
     }
     let mut set = BTreeSet::new();
     for json in elements {
         if !set.insert(element(json)?) {
             let shown: Vec<&str> = elements.iter().filter_map(Json::as_str).collect();
             let shown = shown.join(", ");
-            return Err(DynamoError::validation(match kind {
+            return invalid(match kind {
                 "number" => "Input collection contains duplicates".to_string(),
                 "string" => format!("{INVALID}Input collection [{shown}] contains duplicates."),
                 _ => format!("{INVALID}Input collection [{shown}]of type BS contains duplicates."),
-            }));
+            });
         }
     }
     Ok(set)
@@ -199,7 +191,7 @@ impl Serialize for ValueText<'_> {
 /// The body of a response with these members.
 pub fn body(members: &impl Serialize) -> Result<String> {
     // This does not happen: all keys of the maps here are strings.
-    let wrong = |why| DynamoError::new(Exception::Internal, format!("no JSON: {why}"));
+    let wrong = |why| DynamoError::internal(format!("no JSON: {why}"));
     serde_json::to_string(members).map_err(wrong)
 }
 

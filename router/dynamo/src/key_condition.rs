@@ -1,6 +1,6 @@
 //! Translates a key condition into bounds of the keys that match it.
 
-use super::error::{DynamoError, Result};
+use super::error::{invalid, invalid_parameter, DynamoError, Result};
 use bytes::Bytes;
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::keys;
@@ -41,9 +41,9 @@ pub fn bounds(
     let mut left = Clauses::new();
     for part in parts {
         if left.insert(attribute_of(part)?, oriented(part)?).is_some() {
-            return Err(DynamoError::validation(format!(
+            return invalid(format!(
                 "{INVALID}KeyConditionExpressions must only contain one condition per key"
-            )));
+            ));
         }
     }
     if is_multi_attribute {
@@ -112,7 +112,7 @@ fn check_equalities(
     } else {
         return Ok(());
     };
-    Err(DynamoError::validation(why))
+    invalid(why)
 }
 
 /// The bytes of the largest value in a clause.
@@ -174,15 +174,15 @@ fn attribute_of(part: &Condition) -> Result<&str> {
         (Operand::Path(path), _) | (Operand::Value(_), Some(Operand::Path(path))) => path,
         (Operand::Size(_), _) | (_, Some(Operand::Size(_))) => return Err(operator("size")),
         _ => {
-            return Err(DynamoError::validation(format!(
+            return invalid(format!(
                 "{INVALID}Invalid condition in KeyConditionExpression: a key attribute is required"
-            )))
+            ))
         }
     };
     if !path.steps.is_empty() {
-        return Err(DynamoError::validation(format!(
+        return invalid(format!(
             "{INVALID}KeyConditionExpressions cannot have conditions on nested attributes"
-        )));
+        ));
     }
     Ok(&path.attribute)
 }
@@ -202,14 +202,12 @@ fn oriented(part: &Condition) -> Result<Condition> {
 /// The value that `key` is compared with.
 fn literal<'a>(key: &KeyAttribute, operand: &'a Operand) -> Result<&'a DynamoValue> {
     let Operand::Value(value) = operand else {
-        return Err(DynamoError::validation(format!(
+        return invalid(format!(
             "{INVALID}Invalid condition in KeyConditionExpression: Multiple attribute names used in one condition"
-        )));
+        ));
     };
     if !key.kind.fits(value) {
-        return Err(DynamoError::validation(
-            "One or more parameter values were invalid: Condition parameter type does not match schema type",
-        ));
+        return invalid_parameter("Condition parameter type does not match schema type");
     }
     key.check_not_empty(value)?;
     Ok(value)

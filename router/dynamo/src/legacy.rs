@@ -4,14 +4,13 @@
 //!
 //! ("Legacy conditional parameters", Amazon DynamoDB Developer Guide.)
 
-use super::error::{DynamoError, Result};
+use super::error::{invalid_parameter, Result};
 use super::json;
 use super::request::{empty, Parameters};
 use rangekv_model_dynamo::expr::{ExpressionKind, Placeholders};
 use rangekv_model_dynamo::value::{DynamoValue, TYPE_NAMES};
 use std::collections::{BTreeMap, BTreeSet};
 
-const INVALID: &str = "One or more parameter values were invalid: ";
 /// Most conditions of one parameter: as many as an expression may have operators ("Service,
 /// account, and table quotas").
 const CONDITIONS_MAX: usize = 300;
@@ -62,9 +61,9 @@ pub fn translate(
                     names.iter().try_for_each(|name| json::check_name(name))?;
                     let mut seen = BTreeSet::new();
                     if let Some(twice) = names.iter().find(|name| !seen.insert(*name)) {
-                        return Err(DynamoError::validation(format!(
-                            "{INVALID}Duplicate value in attribute name: {twice}"
-                        )));
+                        return invalid_parameter(format!(
+                            "Duplicate value in attribute name: {twice}"
+                        ));
                     }
                     let names: Vec<String> = names.into_iter().map(|n| writer.name(n)).collect();
                     names.join(", ")
@@ -87,10 +86,10 @@ pub fn translate(
                     continue;
                 };
                 if conditions.len() > CONDITIONS_MAX {
-                    return Err(DynamoError::validation(format!(
-                        "{INVALID}{parameter} has {} conditions, more than {CONDITIONS_MAX}",
+                    return invalid_parameter(format!(
+                        "{parameter} has {} conditions, more than {CONDITIONS_MAX}",
                         conditions.len()
-                    )));
+                    ));
                 }
                 if has_operator(kind) {
                     joins = Some(conditions.len());
@@ -119,9 +118,7 @@ pub fn translate(
         Some(1) if is_given => "can only be used when Filter or Expected has two or more elements",
         _ => return Ok((texts, writer.placeholders)),
     };
-    Err(DynamoError::validation(format!(
-        "{INVALID}ConditionalOperator {why}"
-    )))
+    invalid_parameter(format!("ConditionalOperator {why}"))
 }
 
 #[derive(Default)]
@@ -179,9 +176,9 @@ impl LegacyTranslator {
         match (action, value) {
             ("DELETE", None) => sections.remove.push(attribute),
             (_, None) => {
-                return Err(DynamoError::validation(format!(
-                    "{INVALID}Only DELETE action is allowed when no attribute value is specified"
-                )))
+                return invalid_parameter(
+                    "Only DELETE action is allowed when no attribute value is specified",
+                )
             }
             ("PUT", Some(value)) => {
                 let value = self.value(value);
@@ -206,10 +203,10 @@ impl LegacyTranslator {
                 sections.delete.push(format!("{attribute} {value}"));
             }
             (action, Some(value)) => {
-                return Err(DynamoError::validation(format!(
-                    "{INVALID}{action} action is not supported for the type {}",
+                return invalid_parameter(format!(
+                    "{action} action is not supported for the type {}",
                     value.type_name()
-                )))
+                ))
             }
         }
         Ok(())
@@ -219,14 +216,14 @@ impl LegacyTranslator {
     fn expected(&mut self, name: &str, condition: Parameters<'_>) -> Result<String> {
         if condition.has("ComparisonOperator") {
             if condition.has("Value") && condition.has("AttributeValueList") {
-                return Err(DynamoError::validation(format!(
-                    "{INVALID}Value and AttributeValueList cannot be used together for Attribute: {name}"
-                )));
+                return invalid_parameter(format!(
+                    "Value and AttributeValueList cannot be used together for Attribute: {name}"
+                ));
             }
             if condition.has("Exists") {
-                return Err(DynamoError::validation(format!(
-                    "{INVALID}Exists and ComparisonOperator cannot be used together for Attribute: {name}"
-                )));
+                return invalid_parameter(format!(
+                    "Exists and ComparisonOperator cannot be used together for Attribute: {name}"
+                ));
             }
             return self.comparison(name, condition);
         }
@@ -241,13 +238,13 @@ impl LegacyTranslator {
                 let attribute = self.name(name.to_owned());
                 Ok(format!("attribute_not_exists({attribute})"))
             }
-            (true, None) => Err(DynamoError::validation(format!(
-                "{INVALID}Value must be provided when Exists is {} for Attribute: {name}",
+            (true, None) => invalid_parameter(format!(
+                "Value must be provided when Exists is {} for Attribute: {name}",
                 if exists.is_some() { "true" } else { "null" }
-            ))),
-            (false, Some(_)) => Err(DynamoError::validation(format!(
-                "{INVALID}Value cannot be used when Exists is false for Attribute: {name}"
-            ))),
+            )),
+            (false, Some(_)) => invalid_parameter(format!(
+                "Value cannot be used when Exists is false for Attribute: {name}"
+            )),
         }
     }
 
@@ -281,9 +278,9 @@ impl LegacyTranslator {
             _ => values.len() == 1,
         };
         if !count_fits {
-            return Err(DynamoError::validation(format!(
-                "{INVALID}Invalid number of argument(s) for the {operator} ComparisonOperator"
-            )));
+            return invalid_parameter(format!(
+                "Invalid number of argument(s) for the {operator} ComparisonOperator"
+            ));
         }
         let types: &[&str] = match operator {
             "LE" | "LT" | "GE" | "GT" | "BETWEEN" | "IN" => &["S", "N", "B"],
@@ -292,18 +289,18 @@ impl LegacyTranslator {
             _ => &TYPE_NAMES,
         };
         if let Some(other) = values.iter().find(|v| !types.contains(&v.type_name())) {
-            return Err(DynamoError::validation(format!(
-                "{INVALID}ComparisonOperator {operator} is not valid for {} AttributeValue type",
+            return invalid_parameter(format!(
+                "ComparisonOperator {operator} is not valid for {} AttributeValue type",
                 other.type_name()
-            )));
+            ));
         }
         if values
             .iter()
             .any(|v| v.type_name() != values[0].type_name())
         {
-            return Err(DynamoError::validation(format!(
-                "{INVALID}AttributeValues inside AttributeValueList must be of same type"
-            )));
+            return invalid_parameter(
+                "AttributeValues inside AttributeValueList must be of same type",
+            );
         }
         let a = self.name(name.to_owned());
         let values: Vec<String> = values.into_iter().map(|v| self.value(v)).collect();

@@ -1,6 +1,6 @@
 //! Parameters of a request, by name and type.
 
-use super::error::{DynamoError, Result};
+use super::error::{invalid, DynamoError, Result};
 use super::json;
 use rangekv_model_dynamo::value::Item;
 use serde_json::{Map, Value as Json};
@@ -172,9 +172,9 @@ pub fn check_table_name(name: &str) -> Result<&str> {
     if (3..=255).contains(&name.len()) && name.bytes().all(legal) {
         return Ok(name);
     }
-    Err(DynamoError::validation(
+    invalid(
         "Invalid table/index name.  Table/index names must be between 3 and 255 characters long, and may contain only the characters a-z, A-Z, 0-9, '_', '-', and '.'",
-    ))
+    )
 }
 
 /// Refuses a text or a list that is empty, or longer than `most`. The error has `shown` as its value.

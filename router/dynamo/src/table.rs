@@ -36,7 +36,7 @@ pub fn model(record: &TableRecord) -> Result<TableInfo> {
 pub(super) fn attribute(name: &str, kind: &str) -> Result<KeyAttribute> {
     let kind = KeyType::named(kind).ok_or_else(|| {
         let why = format!("the key {name} is of the unknown type {kind:?}");
-        DynamoError::new(Exception::Internal, why)
+        DynamoError::internal(why)
     })?;
     let name = name.to_owned();
     Ok(KeyAttribute { name, kind })

@@ -9,7 +9,7 @@
 //! - published-before-dropped: the entries of an index are removed when no range has a plan with the index.
 
 use super::backend::{ask_next, next_page, not_understood, Backend};
-use super::error::Result;
+use super::error::{DynamoError, Result};
 use super::{streams, table};
 use crate::api::{items, pages, tables};
 use bytes::Bytes;
@@ -203,8 +203,8 @@ pub async fn drop_table<B: Backend>(backend: &B, record: &TableRecord) -> Result
 /// Frees the name of a deleted table. Its record goes too, unless it has streams.
 pub(super) async fn forget<B: Backend>(backend: &B, record: &TableRecord) -> Result<()> {
     let remove = Kind::RemoveTable(RemoveTable { id: record.id });
-    let refused = |why| not_understood(&DynamoReply::Failed(why));
-    backend.change(remove).await?.map(drop).map_err(refused)
+    let removed = backend.change(remove).await?;
+    removed.map(drop).map_err(DynamoError::internal)
 }
 
 /// Removes all records under the id of a table or an index. Returns how many it has seen go.

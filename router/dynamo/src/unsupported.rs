@@ -1,6 +1,6 @@
 //! The parts of DynamoDB's API that RangeKV does not have. Each is refused with an error that names it.
 
-use super::error::{DynamoError, Exception};
+use super::error::{invalid_parameter, DynamoError, Exception};
 use super::request::Parameters;
 
 /// Features, and their operations.
@@ -42,9 +42,7 @@ pub fn operation(name: &str) -> DynamoError {
 pub fn check_table(request: &Parameters<'_>) -> Result<(), DynamoError> {
     for (feature, names) in TABLE_PARAMETERS {
         if let Some(name) = names.split(' ').find(|name| request.has(name)) {
-            return Err(DynamoError::validation(format!(
-                "One or more parameter values were invalid: {name} is not supported: RangeKV has no {feature}"
-            )));
+            return invalid_parameter(format!("{name} is not supported: RangeKV has no {feature}"));
         }
     }
     Ok(())

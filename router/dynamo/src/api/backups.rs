@@ -6,7 +6,7 @@
 use super::tables::{self, latest, read_billing};
 use super::{encryption, throughput, transfers};
 use crate::backend::Backend;
-use crate::error::{DynamoError, Exception, Result};
+use crate::error::{invalid, DynamoError, Exception, Result};
 use crate::indexes::define;
 use crate::request::{check_table_name, constraint, Parameters};
 use crate::table::{self, describe, seconds};
@@ -460,14 +460,10 @@ pub async fn restore_time<B: Backend>(
     let name = request.table_name_in(source_parameter(&request))?;
     let wanted_ms = read_time(&request, "RestoreDateTime")?;
     if request.has("SourceTableArn") && request.has("SourceTableName") {
-        return Err(DynamoError::validation(
-            "Only one of SourceTableArn and SourceTableName may be given",
-        ));
+        return invalid("Only one of SourceTableArn and SourceTableName may be given");
     }
     if wanted_ms.is_some() == request.flag("UseLatestRestorableTime")? {
-        return Err(DynamoError::validation(
-            "Exactly one of RestoreDateTime and UseLatestRestorableTime must be given",
-        ));
+        return invalid("Exactly one of RestoreDateTime and UseLatestRestorableTime must be given");
     }
     let source = usable(backend, name).await?;
     let record = target(backend, &request, &source).await?;

@@ -7,7 +7,7 @@ use super::items::{about, check_size, key_of, usable};
 use crate::backend::{not_understood, Backend, RangeSelector};
 use crate::capacity::{self, CapacityDetail, Units};
 use crate::cross_range;
-use crate::error::{DynamoError, Exception, Result};
+use crate::error::{invalid, DynamoError, Exception, Result};
 use crate::indexes;
 use crate::json::{self, item_json};
 use crate::request::{check_table_name, empty, table_of_arn, Parameters};
@@ -69,9 +69,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     }
     let total: usize = drafts.iter().map(|(.., keys)| keys.len()).sum();
     if total > GETS_MAX {
-        return Err(DynamoError::validation(
-            "Too many items requested for the BatchGetItem call",
-        ));
+        return invalid("Too many items requested for the BatchGetItem call");
     }
     let (mut parts, mut records) = (Vec::with_capacity(total), Vec::new());
     let mut seen = BTreeSet::new();
@@ -147,16 +145,15 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
                 match (one.nested("PutRequest")?, one.nested("DeleteRequest")?) {
                     (Some(body), None) => (ItemAction::Put, body, "Item"),
                     (None, Some(body)) => (ItemAction::Delete, body, "Key"),
-                    (Some(_), Some(_)) => return Err(DynamoError::validation(json::SEVERAL_TYPES)),
-                    (None, None) => return Err(DynamoError::validation(json::NO_TYPE)),
+                    (Some(_), Some(_)) => return invalid(json::SEVERAL_TYPES),
+                    (None, None) => return invalid(json::NO_TYPE),
                 };
             let item = json::item(body.required(member)?)?;
             check_size(verb, &item)?;
             writes.push((verb, EncodedItem::from(&item)));
         }
         if writes.is_empty() {
-            let why = "The batch write request list for a table cannot be null or empty";
-            return Err(DynamoError::validation(why));
+            return invalid("The batch write request list for a table cannot be null or empty");
         }
         drafts.push((name.as_str(), writes));
     }
@@ -173,9 +170,7 @@ pub async fn write_all<B: Backend>(
 ) -> Result<Json> {
     let total: usize = drafts.iter().map(|(_, writes)| writes.len()).sum();
     if total > WRITES_MAX {
-        return Err(DynamoError::validation(
-            "Too many items requested for the BatchWriteItem call",
-        ));
+        return invalid("Too many items requested for the BatchWriteItem call");
     }
     let (mut parts, mut records) = (Vec::with_capacity(total), Vec::new());
     let mut seen = BTreeSet::new();

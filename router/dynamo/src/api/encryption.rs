@@ -3,9 +3,8 @@
 //! A table only records the request, so that tools find it again in `SSEDescription`. A KMS key is refused, because its owner
 //! would expect that disabling the key makes the table unreadable.
 
-use super::tables::INVALID;
 use crate::backend::Backend;
-use crate::error::{DynamoError, Result};
+use crate::error::{invalid_parameter, Result};
 use crate::request::Parameters;
 
 /// Whether the request turns encryption on or off; `None` = it does not say. Fails if the cluster can't give what it asks for.
@@ -26,7 +25,5 @@ pub(crate) async fn read<B: Backend>(
     } else {
         return Ok(Some(true));
     };
-    Err(DynamoError::validation(format!(
-        "{INVALID}SSESpecification {why}"
-    )))
+    invalid_parameter(format!("SSESpecification {why}"))
 }

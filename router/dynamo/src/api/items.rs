@@ -3,7 +3,7 @@
 use crate::backend::{not_understood, try_in_range, Backend, RangeSelector};
 use crate::capacity::{self, CapacityDetail, Units};
 use crate::cross_range;
-use crate::error::{DynamoError, Exception, Result};
+use crate::error::{invalid, DynamoError, Exception, Result};
 use crate::expressions::{self, check_update_keys, ParsedExpressions};
 use crate::indexes;
 use crate::json::{self, body, item_json, ItemText};
@@ -84,9 +84,7 @@ impl UncheckedOperation {
 /// Refuses to put an item that is too large.
 pub fn check_size(verb: ItemAction, item: &Item) -> Result<()> {
     if verb == ItemAction::Put && item_size(item) > ITEM_BYTES_MAX {
-        return Err(DynamoError::validation(
-            "Item size has exceeded the maximum allowed size",
-        ));
+        return invalid("Item size has exceeded the maximum allowed size");
     }
     Ok(())
 }
@@ -146,9 +144,7 @@ pub async fn write<B: Backend>(
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
     let returned = request.choice("ReturnValues", &RETURN_VALUES)?;
     if verb != ItemAction::Update && !matches!(returned, "NONE" | "ALL_OLD") {
-        return Err(DynamoError::validation(
-            "Return values set to invalid value",
-        ));
+        return invalid("Return values set to invalid value");
     }
     let mut draft = UncheckedOperation::read(&request, verb)?;
     let (record, model) = usable(backend, &draft.table).await?;

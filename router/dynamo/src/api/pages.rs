@@ -2,9 +2,9 @@
 
 use super::items::usable;
 use super::items_text;
-use crate::backend::{next_page, not_understood, Backend};
+use crate::backend::{next_page, Backend};
 use crate::capacity::{self, CapacityDetail, Units};
-use crate::error::{DynamoError, Result};
+use crate::error::{invalid, invalid_parameter, DynamoError, Result};
 use crate::expressions::{self, ParsedExpressions};
 use crate::indexes;
 use crate::json::{body, ItemText};
@@ -12,7 +12,7 @@ use crate::key_condition::{self, KeyBounds};
 use crate::request::{check_table_name, Parameters};
 use crate::table::{check_key, NOT_THE_SCHEMA};
 use bytes::Bytes;
-use rangekv_model_dynamo::command::{DynamoReply, PageRequest, PageResult, TableInfo};
+use rangekv_model_dynamo::command::{PageRequest, PageResult, TableInfo};
 use rangekv_model_dynamo::expr::ast::Condition;
 use rangekv_model_dynamo::expr::ExpressionKind;
 use rangekv_model_dynamo::index::Index;
@@ -51,9 +51,9 @@ pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<S
     let mut parsed = expressions::read(&request, &kinds)?;
     options.check_projection(parsed.projection.is_some())?;
     let Some(condition) = &parsed.key_condition else {
-        return Err(DynamoError::validation(
+        return invalid(
             "Either the KeyConditions or KeyConditionExpression parameter must be specified in the request.",
-        ));
+        );
     };
     let source = options.source(backend, &parsed).await?;
     let (partition, sort) = source.keys();
@@ -98,9 +98,9 @@ pub async fn scan<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<St
     };
     let start = options.start_key(&source, &invalid_key)?;
     if start.as_ref().is_some_and(|key| !bounds.contains(key)) {
-        return Err(DynamoError::validation(format!(
+        return invalid(format!(
             "{INVALID_START}: Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct Segment. TotalSegments and Segment do not match the key"
-        )));
+        ));
     }
     let bounds = after(bounds, start, false);
     options
@@ -171,13 +171,13 @@ impl PageSource {
         }
         let is_only = bounds.keys == (start.clone()..keys::after_prefix(start));
         let has_one_item = self.index.is_none() && self.table.schema.sort.is_none();
-        Err(DynamoError::validation(if is_only || has_one_item {
+        invalid(if is_only || has_one_item {
             "The provided exclusive start key is invalid"
         } else if start.starts_with(&bounds.partition) {
             "The provided starting key does not match the range key predicate"
         } else {
             "The provided starting key is outside query boundaries based on provided conditions"
-        }))
+        })
     }
 
     /// Refuses the filter of a Query if it names key attributes. They belong in the key condition.
@@ -189,9 +189,9 @@ impl PageSource {
             wrong = wrong.or(keys.find(|key| key.name == path.attribute));
         });
         match (wrong, &self.index) {
-            (Some(KeyAttribute { name, .. }), _) => Err(DynamoError::validation(format!(
+            (Some(KeyAttribute { name, .. }), _) => invalid(format!(
                 "Filter Expression can only contain non-primary key attributes: Primary key attribute: {name}"
-            ))),
+            )),
             (None, Some(index)) => indexes::read::check_filter(index, &self.table.schema, filter),
             (None, None) => Ok(()),
         }
@@ -219,9 +219,9 @@ impl PageOptions {
         let limit = request.bounded("Limit", 1, i32::MAX.into())?;
         let select = request.optional_choice("Select", &SELECT_CHOICES)?;
         if select == Some("ALL_PROJECTED_ATTRIBUTES") && index.is_none() {
-            return Err(DynamoError::validation(
-                "One or more parameter values were invalid: ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName",
-            ));
+            return invalid_parameter(
+                "ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName",
+            );
         }
         Ok(PageOptions {
             table,
@@ -245,7 +245,7 @@ impl PageOptions {
             }
             _ => return Ok(()),
         };
-        Err(DynamoError::validation(why))
+        invalid(why)
     }
 
     async fn source<B: Backend>(
@@ -265,8 +265,7 @@ impl PageOptions {
         };
         let found = indexes::read::find(backend, &mut source.record, name).await?;
         if self.consistent && !found.local {
-            let why = "Consistent reads are not supported on global secondary indexes";
-            return Err(DynamoError::validation(why));
+            return invalid("Consistent reads are not supported on global secondary indexes");
         }
         let index = source.index.insert(indexes::model(&found)?);
         let (all, paths) = (
@@ -324,7 +323,7 @@ impl PageOptions {
                 indexes: [(index.id, read(found.bytes))].into(),
             },
         };
-        let unreadable = || not_understood(&DynamoReply::Failed("an unreadable key".into()));
+        let unreadable = || DynamoError::internal("an unreadable key");
         let decode = |key: &Bytes| keys::decode(source.stored(), key).ok_or_else(unreadable);
         // A key that nothing can follow would be refused as a start key.
         let last = found.stopped_at.as_ref();
@@ -349,7 +348,7 @@ impl PageOptions {
 
 /// The error for a page with an item that can't be read.
 pub fn damaged() -> DynamoError {
-    not_understood(&DynamoReply::Failed("an unreadable item".into()))
+    DynamoError::internal("an unreadable item")
 }
 
 /// The answer to a Query or Scan, except for its items.
@@ -378,7 +377,7 @@ fn segment(request: &Parameters<'_>) -> Result<Option<(u32, u32)>> {
         (None, _) => "The Segment parameter is required but was not present in the request when parameter TotalSegments is present".into(),
         (_, None) => "The TotalSegments parameter is required but was not present in the request when Segment parameter is present".into(),
     };
-    Err(DynamoError::validation(why))
+    invalid(why)
 }
 
 /// The rest of `bounds` behind the last item of the previous page.

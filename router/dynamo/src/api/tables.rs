@@ -2,7 +2,7 @@
 
 use super::{encryption, tags, throughput};
 use crate::backend::Backend;
-use crate::error::{DynamoError, Exception, Result};
+use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result};
 use crate::indexes::define;
 use crate::json;
 use crate::request::{check_attribute_name, check_table_name, missing, Parameters};
@@ -14,7 +14,6 @@ use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 use std::sync::Arc;
 
-pub(crate) const INVALID: &str = "One or more parameter values were invalid: ";
 const TABLE_CLASSES: [&str; 2] = ["STANDARD", "STANDARD_INFREQUENT_ACCESS"];
 /// How often a change is tried while other requests change the table.
 const ATTEMPTS_MAX: usize = 8;
@@ -128,9 +127,9 @@ pub(crate) fn read_billing(
             } else {
                 "ProvisionedThroughput must"
             };
-            return Err(DynamoError::validation(format!(
-                "{INVALID}{what} be specified when BillingMode is PROVISIONED"
-            )));
+            return invalid_parameter(format!(
+                "{what} be specified when BillingMode is PROVISIONED"
+            ));
         }
         if on_demand {
             (record.read_units, record.write_units) = (0, 0);
@@ -142,9 +141,9 @@ pub(crate) fn read_billing(
         return Ok(());
     };
     if on_demand {
-        return Err(DynamoError::validation(format!(
-            "{INVALID}Neither ReadCapacityUnits nor WriteCapacityUnits can be specified when BillingMode is PAY_PER_REQUEST"
-        )));
+        return invalid_parameter(
+            "Neither ReadCapacityUnits nor WriteCapacityUnits can be specified when BillingMode is PAY_PER_REQUEST",
+        );
     }
     (record.read_units, record.write_units) = read_units(&throughput)?;
     record.on_demand = false;
@@ -225,9 +224,9 @@ pub async fn delete<B: Backend>(
     let record = change(backend, name, || table_not_found(name), |record| {
         check_not_deleting(record)?;
         if record.deletion_protection {
-            return Err(DynamoError::validation(format!(
+            return invalid(format!(
                 "Resource cannot be deleted as it is currently protected against deletion. Disable deletion protection first. Table: {name}"
-            )));
+            ));
         }
         record.deleting = true;
         // If the table has a plan, an empty one takes its place.
@@ -308,9 +307,9 @@ fn check_combination(request: &Parameters<'_>) -> Result<()> {
     };
     let given: Vec<&str> = parameters.into_iter().filter(is_given).collect();
     if given.is_empty() {
-        return Err(DynamoError::validation(
+        return invalid(
             "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates, SSESpecification, ReplicaUpdates, MultiAccountReplicaReady, ReplicaTransitRoleArn, MultiRegionConsistency, DeletionProtectionEnabled, OnDemandThroughput, WarmThroughput or TableClass is required",
-        ));
+        );
     }
     let has_more_than = |name: &str, allowed: &[&str]| {
         given.contains(&name)
@@ -331,7 +330,7 @@ fn check_combination(request: &Parameters<'_>) -> Result<()> {
     } else {
         return Ok(());
     };
-    Err(DynamoError::validation(format!("{INVALID}{why}")))
+    invalid_parameter(why)
 }
 
 /// Refuses the changes that can't go with a change of the table's `ProvisionedThroughput`.
@@ -343,9 +342,7 @@ fn check_beside_throughput(request: &Parameters<'_>) -> Result<()> {
     } else {
         return Ok(());
     };
-    Err(DynamoError::validation(format!(
-        "{INVALID}You cannot {what} while updating table IOPS"
-    )))
+    invalid_parameter(format!("You cannot {what} while updating table IOPS"))
 }
 
 /// The error for a `ProvisionedThroughput` that is the current one. `of` is `table`, or `index` and its name.
@@ -422,10 +419,10 @@ pub async fn update_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> Res
         let was = !record.ttl_attribute.is_empty();
         if was == enabled {
             let state = if enabled { "enabled" } else { "disabled" };
-            return Err(DynamoError::validation(format!("TimeToLive is already {state}")));
+            return invalid(format!("TimeToLive is already {state}"));
         }
         if was && record.ttl_attribute != attribute {
-            return Err(DynamoError::validation("TimeToLive is active on a different AttributeName: current AttributeName is not the one given"));
+            return invalid("TimeToLive is active on a different AttributeName: current AttributeName is not the one given");
         }
         record.ttl_attribute = if enabled { attribute.to_owned() } else { String::new() };
         Ok(())

@@ -4,7 +4,7 @@
 
 use super::tables::{change, latest};
 use crate::backend::Backend;
-use crate::error::{DynamoError, Exception, Result};
+use crate::error::{invalid, DynamoError, Exception, Result};
 use crate::request::{check_table_name, missing, table_of_arn, Parameters};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
@@ -22,16 +22,18 @@ pub fn read(request: &Parameters<'_>) -> Result<BTreeMap<String, String>> {
     let mut tags = BTreeMap::new();
     for tag in request.array("Tags")?.into_iter().flatten() {
         let tag = Parameters::of(tag)?;
-        let key = tag.text("Key")?.ok_or_else(|| invalid("Key", "null"))?;
-        let value = tag.text("Value")?.ok_or_else(|| invalid("Value", "null"))?;
+        let key = tag.text("Key")?.ok_or_else(|| invalid_tag("Key", "null"))?;
+        let value = tag
+            .text("Value")?
+            .ok_or_else(|| invalid_tag("Value", "null"))?;
         check_key(key)?;
         if !is_allowed(value, VALUE_MAX) {
-            return Err(invalid("Value", value));
+            return Err(invalid_tag("Value", value));
         }
         if tags.insert(key.to_owned(), value.to_owned()).is_some() {
-            return Err(DynamoError::validation(format!(
+            return invalid(format!(
                 "Duplicate Tag Keys provided as input: Duplicate Tag Key found {key}"
-            )));
+            ));
         }
     }
     check_count(tags.len())?;
@@ -40,11 +42,11 @@ pub fn read(request: &Parameters<'_>) -> Result<BTreeMap<String, String>> {
 
 fn check_key(key: &str) -> Result<()> {
     if key.is_empty() || !is_allowed(key, KEY_MAX) {
-        return Err(invalid("Key", key));
+        return Err(invalid_tag("Key", key));
     }
     if key.to_ascii_lowercase().starts_with("aws:") {
         let why = format!("Tag Key cannot be prefixed with aws:, Key: {key}");
-        return Err(DynamoError::validation(why));
+        return invalid(why);
     }
     Ok(())
 }
@@ -58,7 +60,7 @@ fn is_allowed(text: &str, max: usize) -> bool {
 }
 
 /// `member` is `Key` or `Value`.
-fn invalid(member: &str, text: &str) -> DynamoError {
+fn invalid_tag(member: &str, text: &str) -> DynamoError {
     DynamoError::validation(format!(
         "The Tag {member} provided is invalid, {member}: {text}"
     ))
@@ -66,8 +68,7 @@ fn invalid(member: &str, text: &str) -> DynamoError {
 
 fn check_count(tags: usize) -> Result<()> {
     if tags > TAGS_MAX {
-        let why = "Number of Tags exceed the current limit for the provided ResourceArn";
-        return Err(DynamoError::validation(why));
+        return invalid("Number of Tags exceed the current limit for the provided ResourceArn");
     }
     Ok(())
 }
@@ -77,7 +78,7 @@ fn tagged<'a>(request: &Parameters<'a>) -> Result<(&'a str, &'a str)> {
     let text = request.required_text("ResourceArn")?;
     let name = table_of_arn(text);
     if !text.starts_with("arn:") || check_table_name(name).is_err() {
-        return Err(DynamoError::validation(format!("Invalid TableArn: {text}")));
+        return invalid(format!("Invalid TableArn: {text}"));
     }
     Ok((text, name))
 }
@@ -101,8 +102,7 @@ async fn change_tags<B: Backend>(
 pub async fn tag<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
     let added = read(&request)?;
     if added.is_empty() {
-        let why = "Atleast one Tag needs to be provided as Input.";
-        return Err(DynamoError::validation(why));
+        return invalid("Atleast one Tag needs to be provided as Input.");
     }
     change_tags(backend, &request, |record| {
         record.tags.extend(added.clone());
@@ -117,8 +117,7 @@ pub async fn untag<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
         .texts("TagKeys")?
         .ok_or_else(|| missing("TagKeys"))?;
     if keys.is_empty() {
-        let why = "Atleast one Tag Key needs to be provided as Input.";
-        return Err(DynamoError::validation(why));
+        return invalid("Atleast one Tag Key needs to be provided as Input.");
     }
     change_tags(backend, &request, |record| {
         // A key that an earlier release has stored can be removed, even if it is invalid.

@@ -11,7 +11,7 @@ use super::items::{self, key_of, usable, UncheckedOperation};
 use crate::backend::{not_understood, try_in_range, Backend};
 use crate::capacity::{self, CapacityDetail, Units};
 use crate::cross_range::{self, ItemTransaction};
-use crate::error::{DynamoError, Exception, Result};
+use crate::error::{invalid, DynamoError, Exception, Result};
 use crate::indexes;
 use crate::json::item_json;
 use crate::request::{check_length, missing, Parameters};
@@ -49,7 +49,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     let done = done.ok_or_else(|| not_understood(&DynamoReply::Repeated))?;
     let items = done.iter().filter_map(|done| done.old.as_ref());
     if items.map(item_size).sum::<usize>() > BYTES_MAX {
-        return Err(DynamoError::validation("Payload in response is too large."));
+        return invalid("Payload in response is too large.");
     }
     let responses: Vec<Json> = done
         .iter()
@@ -89,9 +89,9 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
     }
     let bytes: usize = drafts.iter().map(payload_bytes).sum();
     if bytes > BYTES_MAX {
-        return Err(DynamoError::validation(format!(
+        return invalid(format!(
             "Transaction payload size cannot exceed 4MB. Payload Size: {bytes}"
-        )));
+        ));
     }
     let (operations, records) = operations(backend, &mut drafts).await?;
     let token = token.map(|token| IdempotencyToken::of(token, &operations));
@@ -131,14 +131,12 @@ fn read_write(entry: &Parameters<'_>, number: usize) -> Result<UncheckedOperatio
     let verbs = verbs.into_iter();
     let mut found = verbs.filter_map(|(name, verb)| Some((entry.get(name)?, verb)));
     let Some((body, verb)) = found.next() else {
-        return Err(DynamoError::validation(
+        return invalid(
             "Invalid Request: TransactWriteRequest should contain Delete or Put or Update request",
-        ));
+        );
     };
     if found.next().is_some() {
-        return Err(DynamoError::validation(
-            "TransactItems can only contain one of Check, Put, Update or Delete",
-        ));
+        return invalid("TransactItems can only contain one of Check, Put, Update or Delete");
     }
     let body = Parameters::of(body)?;
     let absent = match verb {
@@ -182,9 +180,7 @@ async fn operations<B: Backend>(
         }
         let operation = draft.take_operation(&table)?;
         if !seen.insert(key_of(&operation)) {
-            return Err(DynamoError::validation(
-                "Transaction request cannot include multiple operations on one item",
-            ));
+            return invalid("Transaction request cannot include multiple operations on one item");
         }
         records.push(record);
         operations.push(operation);

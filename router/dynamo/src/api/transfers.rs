@@ -7,7 +7,7 @@ use super::backups::{members, read_time, recoverable_time, usable};
 use super::encryption;
 use super::tables::{add_to_catalog, define_table};
 use crate::backend::Backend;
-use crate::error::{DynamoError, Exception, Result};
+use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result};
 use crate::request::{constraint, table_of_arn, Parameters};
 use crate::table::{arn_of_name, seconds};
 use crate::{table_maintenance, Caller};
@@ -164,10 +164,8 @@ pub fn new_id(now_ms: u64, uuid: &str) -> String {
     format!("{now_ms:014}-{uuid:.8}")
 }
 
-fn unsupported(what: &str) -> DynamoError {
-    DynamoError::validation(format!(
-        "One or more parameter values were invalid: RangeKV does not support {what}"
-    ))
+fn unsupported<T>(what: &str) -> Result<T> {
+    invalid_parameter(format!("RangeKV does not support {what}"))
 }
 
 /// A bucket's name, and the beginning of keys in the parameter `prefix`. That can't lead out of a directory.
@@ -192,7 +190,7 @@ impl ImportInput {
         let options = request.nested("InputFormatOptions")?;
         let csv = options.map_or(Ok(None), |it| it.nested("Csv"))?;
         let format = match request.choice("InputFormat", &["DYNAMODB_JSON", "ION", "CSV"])? {
-            "ION" => return Err(unsupported("the InputFormat ION")),
+            "ION" => return unsupported("the InputFormat ION"),
             "CSV" => Format::Csv {
                 delimiter: csv
                     .map_or(Ok(","), |it| {
@@ -202,9 +200,7 @@ impl ImportInput {
                 header: csv.map_or(Ok(None), |it| it.texts("HeaderList"))?,
             },
             _ if csv.is_some() => {
-                return Err(DynamoError::validation(
-                    "InputFormatOptions are only for the InputFormat CSV",
-                ))
+                return invalid("InputFormatOptions are only for the InputFormat CSV")
             }
             _ => Format::Json,
         };
@@ -318,7 +314,7 @@ impl TransferVocabulary {
     ) -> Result<TableTransfer> {
         if !backend.has_bucket(bucket) {
             let why = format!("The bucket {bucket:.255} is not open to imports and exports: start the nodes with --dynamo-bucket {bucket:.255}");
-            return Err(DynamoError::validation(why));
+            return invalid(why);
         }
         let given = self
             .repeated
@@ -332,9 +328,9 @@ impl TransferVocabulary {
             backend.now_ms(),
         );
         if text.len() > REQUEST_BYTES_MAX {
-            return Err(DynamoError::validation(format!(
+            return invalid(format!(
                 "The request has more than {REQUEST_BYTES_MAX} bytes"
-            )));
+            ));
         }
         let all = backend.transfers().await?;
         let is_repeated = |it: &&TableTransfer| {
@@ -382,10 +378,8 @@ async fn begin<B: Backend>(
     (transfer.table_name, transfer.table_id, transfer.table_uuid) =
         (table.name.clone(), table.id, table.uuid.clone());
     if !backend.replace_transfer(None, Some(transfer)).await? {
-        return Err(DynamoError::new(
-            Exception::Internal,
-            format!("Another import or export has the id {}", transfer.id),
-        ));
+        let why = format!("Another import or export has the id {}", transfer.id);
+        return Err(DynamoError::internal(why));
     }
     Ok(())
 }
@@ -401,22 +395,20 @@ pub(crate) async fn export<B: Backend>(
         place(&request, "S3Prefix")?,
     );
     if request.choice("ExportFormat", &["DYNAMODB_JSON", "ION"])? == "ION" {
-        return Err(unsupported("the ExportFormat ION"));
+        return unsupported("the ExportFormat ION");
     }
     if request.choice("ExportType", &["FULL_EXPORT", "INCREMENTAL_EXPORT"])? != "FULL_EXPORT"
         || request.has("IncrementalExportSpecification")
     {
-        return Err(unsupported("the ExportType INCREMENTAL_EXPORT"));
+        return unsupported("the ExportType INCREMENTAL_EXPORT");
     }
     if request.has("FilterSpecification") {
-        return Err(unsupported("a FilterSpecification"));
+        return unsupported("a FilterSpecification");
     }
     if request.choice("S3SseAlgorithm", &["AES256", "KMS"])? == "KMS"
         || request.has("S3SseKmsKeyId")
     {
-        return Err(unsupported(
-            "the S3SseAlgorithm KMS; the bucket's own encryption applies",
-        ));
+        return unsupported("the S3SseAlgorithm KMS; the bucket's own encryption applies");
     }
     let wanted = (
         "ExportTime",
@@ -453,9 +445,7 @@ pub(crate) async fn import<B: Backend>(
     .into_iter()
     .find(|it| creation.has(it))
     {
-        return Err(DynamoError::validation(format!(
-            "{CREATION} has no member {name}"
-        )));
+        return invalid(format!("{CREATION} has no member {name}"));
     }
     let mut wanted = define_table(&creation, backend.uuid(), backend.now_ms())?;
     wanted.sse_enabled = encryption::read(backend, &creation).await? == Some(true);

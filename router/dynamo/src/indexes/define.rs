@@ -2,9 +2,9 @@
 //!
 //! The bounds are those of "Quotas in Amazon DynamoDB", Developer Guide.
 
-use crate::api::tables::{in_use, read_units, unchanged, INVALID};
+use crate::api::tables::{in_use, read_units, unchanged};
 use crate::api::throughput;
-use crate::error::{DynamoError, Exception, Result};
+use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result, INVALID};
 use crate::request::{check_attribute_name, check_length, check_table_name, missing, Parameters};
 use crate::unsupported;
 use rangekv_model_dynamo::restore_record::is_defined_as;
@@ -26,10 +26,6 @@ const ALL_INCLUDED_MAX: usize = 100;
 /// `AttributeDefinitions`: types by name.
 type AttributeTypes<'a> = BTreeMap<&'a str, &'static str>;
 
-fn invalid(why: impl std::fmt::Display) -> DynamoError {
-    DynamoError::validation(format!("{INVALID}{why}"))
-}
-
 /// Reads the key and the indexes of a new table.
 pub fn create(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> {
     let types = read_types(request)?;
@@ -45,7 +41,7 @@ pub fn create(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
             continue;
         };
         if all.is_empty() {
-            return Err(invalid(format!("List of {parameter} is empty")));
+            return invalid_parameter(format!("List of {parameter} is empty"));
         }
         if all.len() > max {
             let what = if local {
@@ -53,7 +49,7 @@ pub fn create(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
             } else {
                 "GlobalSecondaryIndex count exceeds the"
             };
-            return Err(invalid(format!("{what} per-table limit of {max}")));
+            return invalid_parameter(format!("{what} per-table limit of {max}"));
         }
         for one in all {
             let index = read_index(&Parameters::of(one)?, &types, local)?;
@@ -65,13 +61,13 @@ pub fn create(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
         return Ok(());
     }
     if record.indexes.is_empty() {
-        return Err(invalid("Number of attributes in KeySchema does not exactly match number of attributes defined in AttributeDefinitions"));
+        return invalid_parameter("Number of attributes in KeySchema does not exactly match number of attributes defined in AttributeDefinitions");
     }
-    Err(invalid(format!(
+    invalid_parameter(format!(
         "Some AttributeDefinitions are not used. AttributeDefinitions: [{}], keys used: [{}]",
         list(types.keys().copied()),
         list(used.keys().copied())
-    )))
+    ))
 }
 
 /// Makes the changes of `GlobalSecondaryIndexUpdates`.
@@ -87,15 +83,15 @@ pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
         let actions = ["Create", "Update", "Delete"].into_iter();
         let mut actions = actions.filter_map(|action| Some((action, update.get(action)?)));
         let Some((action, body)) = actions.next() else {
-            return Err(invalid("One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create, GlobalSecondaryIndexUpdate.Delete must not be null"));
+            return invalid_parameter("One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create, GlobalSecondaryIndexUpdate.Delete must not be null");
         };
         if actions.next().is_some() {
-            return Err(invalid("Only one global secondary index action is allowed per GlobalSecondaryIndexUpdate object"));
+            return invalid_parameter("Only one global secondary index action is allowed per GlobalSecondaryIndexUpdate object");
         }
         let body = Parameters::of(body)?;
         let name = read_name(&body)?;
         if !seen.insert(name) {
-            return Err(invalid(format!("Only one global secondary index update per index is allowed simultaneously. Index: {name}")));
+            return invalid_parameter(format!("Only one global secondary index update per index is allowed simultaneously. Index: {name}"));
         }
         match action {
             "Create" => create_later(request, &body, record)?,
@@ -147,9 +143,9 @@ pub fn choose(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
             let index = read_index(&Parameters::of(one)?, &types, local)?;
             if !source.indexes.iter().any(|old| is_defined_as(&index, old)) {
                 let name = index.name;
-                return Err(invalid(format!(
+                return invalid_parameter(format!(
                     "Index {name} does not match an existing secondary index of the source table"
-                )));
+                ));
             }
             add(record, index)?;
         }
@@ -172,12 +168,12 @@ pub fn check_throughput(record: &TableRecord, is_new: bool) -> Result<()> {
     else {
         return Ok(());
     };
-    Err(invalid(match (is_new, record.on_demand) {
+    invalid_parameter(match (is_new, record.on_demand) {
         (true, true) => format!("ProvisionedThroughput should not be specified for index: {name} when BillingMode is PAY_PER_REQUEST"),
         (true, false) => format!("ProvisionedThroughput is not specified for index: {name}"),
         (false, true) => format!("Neither ReadCapacityUnits nor WriteCapacityUnits can be specified for index: {name} when BillingMode is PAY_PER_REQUEST"),
         (false, false) => format!("ProvisionedThroughput must be specified for index: {name}"),
-    }))
+    })
 }
 
 /// Adds a global index to a table that may have items.
@@ -188,23 +184,23 @@ fn create_later(
 ) -> Result<()> {
     if !request.has("AttributeDefinitions") {
         let name = read_name(body)?;
-        return Err(invalid(format!(
+        return invalid_parameter(format!(
             "AttributeDefinitions is not specified for index: {name}"
-        )));
+        ));
     }
     let mut index = read_index(body, &read_types(request)?, false)?;
     // Definitions that the new index does not use are ignored.
     let used = used_types(record);
     for KeyRecord { name, kind } in index.partition.iter().chain(&index.sort) {
         if let Some(old) = used.get(name.as_str()).filter(|old| *old != kind) {
-            return Err(invalid(format!("Attributes cannot be redefined. Please check that your attribute has the same type as previously defined. Attribute: {name} Existing type: {old} New type: {kind}")));
+            return invalid_parameter(format!("Attributes cannot be redefined. Please check that your attribute has the same type as previously defined. Attribute: {name} Existing type: {old} New type: {kind}"));
         }
     }
     if record.indexes.iter().any(|other| other.name == index.name) {
-        return Err(DynamoError::validation(format!(
+        return invalid(format!(
             "Attempting to create an index which already exists: {}",
             index.name
-        )));
+        ));
     }
     if record.indexes.iter().filter(|other| !other.local).count() >= GLOBAL_MAX {
         let why = format!("Subscriber limit exceeded: Number of global secondary indexes exceeds per-table limit of {GLOBAL_MAX}");
@@ -217,9 +213,9 @@ fn create_later(
 /// The global index of this name, for a change. `verb` is `update` or `delete`.
 fn global<'a>(record: &'a mut TableRecord, name: &str, verb: &str) -> Result<&'a mut IndexRecord> {
     match record.indexes.iter_mut().find(|i| i.name == name) {
-        Some(index) if index.local => Err(DynamoError::validation(format!(
+        Some(index) if index.local => invalid(format!(
             "Cannot {verb} an index that is not a GlobalSecondaryIndex: {name}"
-        ))),
+        )),
         Some(index) if index.deleting => Err(in_use("Index is being deleted", name)),
         Some(index) => Ok(index),
         None => {
@@ -253,7 +249,7 @@ fn add(record: &mut TableRecord, index: IndexRecord) -> Result<()> {
         record.indexes.push(index);
         return Ok(());
     };
-    Err(invalid(why))
+    invalid_parameter(why)
 }
 
 /// The types of all key attributes of a table and its indexes, by name.
@@ -289,7 +285,7 @@ fn read_index(
     let (partition, sort) = read_keys(body, types, if local { 1 } else { KEY_ATTRIBUTES_MAX })?;
     let projection = body.required_nested("Projection")?;
     if !projection.has("ProjectionType") {
-        return Err(invalid("Unknown ProjectionType: null"));
+        return invalid_parameter("Unknown ProjectionType: null");
     }
     let kind = projection.choice("ProjectionType", &["ALL", "INCLUDE", "KEYS_ONLY"])?;
     let included = projection.texts("NonKeyAttributes")?;
@@ -298,17 +294,15 @@ fn read_index(
         for (at, name) in names.iter().enumerate() {
             check_attribute_name(name)?;
             if names[..at].contains(name) {
-                return Err(invalid(format!(
-                    "Duplicate element in NonKeyAttributes: {name}"
-                )));
+                return invalid_parameter(format!("Duplicate element in NonKeyAttributes: {name}"));
             }
         }
     }
     if included.is_some() != (kind == "INCLUDE") {
         let is = if included.is_some() { "is" } else { "is not" };
-        return Err(invalid(format!(
+        return invalid_parameter(format!(
             "ProjectionType is {kind}, but NonKeyAttributes {is} specified"
-        )));
+        ));
     }
     let (read_units, write_units) = read_throughput(body)?.unwrap_or_default();
     let mut throughput = None;
@@ -341,9 +335,9 @@ fn read_types<'a>(request: &Parameters<'a>) -> Result<AttributeTypes<'a>> {
         definition.required("AttributeType")?;
         let kind = definition.choice("AttributeType", &["B", "N", "S"])?;
         if types.insert(name, kind).is_some() {
-            return Err(invalid(format!(
+            return invalid_parameter(format!(
                 "Duplicate AttributeName in AttributeDefinitions: {name}"
-            )));
+            ));
         }
     }
     Ok(types)
@@ -383,7 +377,7 @@ fn read_keys(
             names.push(name);
             continue;
         };
-        return Err(DynamoError::validation(why));
+        return invalid(why);
     }
     let key = |name: &&str| {
         Some(KeyRecord {
@@ -392,11 +386,11 @@ fn read_keys(
         })
     };
     let Some(mut partition) = names.iter().map(key).collect::<Option<Vec<_>>>() else {
-        return Err(invalid(format!(
+        return invalid_parameter(format!(
             "Some index key attributes are not defined in AttributeDefinitions. Keys: [{}], AttributeDefinitions: [{}]",
             names.join(", "),
             list(types.keys().copied())
-        )));
+        ));
     };
     let sort = partition.split_off(hashes);
     Ok((partition, sort))

@@ -5,9 +5,8 @@
 
 use crate::api::items;
 use crate::api::pages::{after, damaged, scan_ranges, PAGE_BYTES_MAX};
-use crate::api::tables::INVALID;
 use crate::backend::{not_understood, Backend};
-use crate::error::{DynamoError, Exception, Result};
+use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result};
 use rangekv_model_dynamo::command::{
     DynamoReply, ItemAction, OperationResult, PageRequest, PageResult,
 };
@@ -36,11 +35,11 @@ pub async fn find<B: Backend>(
             .indexes
             .iter()
             .find(|i| i.name == name && !i.deleting);
-        Err(DynamoError::validation(match found {
+        invalid(match found {
             Some(index) if index.backfill.is_none() => return Ok(index.clone()),
             Some(_) => format!("Cannot read from backfilling global secondary index: {name}"),
             None => format!("The table does not have the specified index: {name}"),
-        }))
+        })
     };
     if let Ok(index) = find_index(record) {
         return Ok(index);
@@ -69,10 +68,10 @@ pub fn check_filter(index: &Index, schema: &KeySchema, filter: &Condition) -> Re
     filter.paths(&mut |path| paths.push(path));
     match unprojected(index, schema, paths) {
         None => Ok(()),
-        Some(names) => Err(DynamoError::validation(format!(
-            "{INVALID}Secondary index {} does not project one or more filter attributes: [{names}]",
+        Some(names) => invalid_parameter(format!(
+            "Secondary index {} does not project one or more filter attributes: [{names}]",
             index.name
-        ))),
+        )),
     }
 }
 
@@ -91,7 +90,7 @@ pub fn check_wanted(
         ),
         None => return Ok(()),
     };
-    Err(DynamoError::validation(format!("{INVALID}{why}")))
+    invalid_parameter(why)
 }
 
 /// Reads a page of an index, with items in place of their entries. Also returns the bytes of each item.

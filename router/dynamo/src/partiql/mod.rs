@@ -21,7 +21,7 @@ mod writer;
 pub use multi_statement::{batch, transaction};
 
 use super::backend::Backend;
-use super::error::{DynamoError, Exception, Result};
+use super::error::{invalid, DynamoError, Result};
 use super::json;
 use super::request::{self, Parameters};
 use super::Caller;
@@ -90,10 +90,6 @@ fn check_length(name: &str, length: usize, most: usize) -> Result<()> {
     request::check_length(shown, name, length, most)
 }
 
-fn invalid<T>(why: impl Into<String>) -> Result<T> {
-    Err(DynamoError::validation(why))
-}
-
 /// Copies the client's parameters of these names into a translated request.
 fn pass_on(from: &Parameters<'_>, names: &[&str], to: &mut Json) {
     for name in names {
@@ -105,7 +101,7 @@ fn pass_on(from: &Parameters<'_>, names: &[&str], to: &mut Json) {
 
 /// Reads the response of an operation that writes its JSON as text.
 fn response_of(body: &str) -> Result<Json> {
-    let unreadable = |why| DynamoError::new(Exception::Internal, format!("no JSON: {why}"));
+    let unreadable = |why| DynamoError::internal(format!("no JSON: {why}"));
     serde_json::from_str(body).map_err(unreadable)
 }
 

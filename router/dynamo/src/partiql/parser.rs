@@ -7,7 +7,7 @@
 use super::lexer::{malformed, tokens, Token};
 use super::statement::{Columns, Statement, StatementAction, Term};
 use super::{invalid, writer, Result};
-use crate::error::DynamoError;
+use crate::error::{invalid_parameter, DynamoError};
 use crate::request::check_table_name;
 use rangekv_model_dynamo::expr::path::{Path, PathStep};
 use rangekv_model_dynamo::expr::{too_many_operators, OPERATORS_MAX};
@@ -643,9 +643,7 @@ fn set(elements: Vec<DynamoValue>) -> Result<DynamoValue> {
             _ => return invalid("Unsupported data type in Bag. DynamoDB only supports either numbers or strings in bags"),
         };
         if !is_new {
-            return invalid(
-                "One or more parameter values were invalid: Input collection contains duplicates",
-            );
+            return invalid_parameter("Input collection contains duplicates");
         }
     }
     Ok(set)

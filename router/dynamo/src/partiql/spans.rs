@@ -7,6 +7,7 @@ use super::single::check_type;
 use super::statement::{is_attribute, Clause};
 use super::writer::ExpressionWriter;
 use super::{invalid, Result};
+use crate::error::invalid_parameter;
 use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model_dynamo::schema::KeySchema;
 use rangekv_model_dynamo::value::{DynamoValue, Item};
@@ -183,7 +184,10 @@ fn comparison(
     };
     check_type(key, value)?;
     if value.size() > VALUE_BYTES_MAX {
-        return invalid(format!("One or more parameter values were invalid: Size of key {} has exceeded the maximum size limit", key.name));
+        return invalid_parameter(format!(
+            "Size of key {} has exceeded the maximum size limit",
+            key.name
+        ));
     }
     if *key == schema.partition {
         let partition = (comparator == Comparator::Eq).then(|| KeyAttributeValue(value.clone()));

@@ -5,7 +5,7 @@
 
 use super::{arn, enabled, is_over, label, seal, Result};
 use crate::backend::{ask_next, not_understood, Backend};
-use crate::error::{DynamoError, Exception};
+use crate::error::{invalid, DynamoError, Exception};
 use crate::json::item_json;
 use crate::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
 use crate::{table, Caller};
@@ -211,9 +211,7 @@ pub async fn iterator<B: Backend>(backend: &B, request: Parameters<'_>) -> Resul
             } else {
                 "takes no"
             };
-            return Err(DynamoError::validation(format!(
-                "ShardIteratorType {kind} {needs} {parameter}"
-            )));
+            return invalid(format!("ShardIteratorType {kind} {needs} {parameter}"));
         }
     }
     let (record, stream) = find(backend, &request).await?;
@@ -283,15 +281,10 @@ pub async fn records<B: Backend>(
     }
     let mut records = Vec::with_capacity(found.len());
     for (key, record) in found {
-        let unreadable = || {
-            not_understood(&DynamoReply::Failed(format!(
-                "the change at {key:02x?} is unreadable"
-            )))
-        };
-        let (change, position) = (
-            ItemChangeRecord::decode(&record).ok_or_else(unreadable)?,
-            position_of(&key),
-        );
+        let unreadable =
+            || DynamoError::internal(format!("the change at {key:02x?} is unreadable"));
+        let change = ItemChangeRecord::decode(&record).ok_or_else(unreadable)?;
+        let position = position_of(&key);
         records.push(record_json(
             &change,
             &generation,

@@ -9,10 +9,9 @@
 pub mod api;
 
 use super::backend::{not_understood, Backend, RangeSelector};
-use super::error::{DynamoError, Result};
+use super::error::{invalid, invalid_parameter, Result};
 use super::request::Parameters;
 use super::{table, table_maintenance};
-use crate::api::tables::INVALID;
 use rangekv_model_dynamo::command::{DynamoCommand, DynamoReply};
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::stream::{self, StreamSettings, StreamShard};
@@ -44,12 +43,7 @@ pub(super) fn specify(
     wanted.required("StreamEnabled")?;
     let views = ["OLD_IMAGE", "KEYS_ONLY", "NEW_AND_OLD_IMAGES", "NEW_IMAGE"];
     let view = wanted.choice("StreamViewType", &views)?.to_owned();
-    let refuse = |why: &str| {
-        Err(DynamoError::validation(format!(
-            "{why}: TableName: {}",
-            record.name
-        )))
-    };
+    let refuse = |why: &str| invalid(format!("{why}: TableName: {}", record.name));
     let is_wanted = wanted.flag("StreamEnabled")?;
     if is_wanted != wanted.has("StreamViewType") {
         let why = match (is_new, is_wanted) {
@@ -58,7 +52,7 @@ pub(super) fn specify(
             (false, true) => "If stream is being enabled then UpdateViewType is required",
             (false, false) => "If stream is being disabled, then UpdateViewType must not be specified",
         };
-        return Err(DynamoError::validation(format!("{INVALID}{why}")));
+        return invalid_parameter(why);
     }
     match (is_wanted, enabled(record).is_some()) {
         (true, true) => return refuse("Table already has an enabled stream"),

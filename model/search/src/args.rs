@@ -89,6 +89,11 @@ impl<'a> Args<'a> {
         number(self.value(of)?, of)
     }
 
+    /// The value of the option `of`, if that comes next.
+    pub(crate) fn option(&mut self, of: &str) -> Result<Option<&'a Bytes>> {
+        self.take(of).then(|| self.value(of)).transpose()
+    }
+
     /// A count, and so many values.
     pub(crate) fn list(&mut self, of: &str) -> Result<&'a [Bytes]> {
         let (count, left) = (self.number::<usize>(of)?, self.0.len());

@@ -42,6 +42,10 @@ fn text(text: impl AsRef<[u8]>) -> InfoValue {
     InfoValue::Text(text.as_ref().to_vec())
 }
 
+fn texts(all: &[impl AsRef<[u8]>]) -> InfoValue {
+    List(all.iter().map(text).collect())
+}
+
 impl InfoValue {
     fn write(&self, protocol: Protocol, reply: &mut ReplyWriter) {
         let write_pairs = |pairs: &[(&str, InfoValue)], reply: &mut ReplyWriter| {
@@ -88,18 +92,12 @@ fn attribute(field: &Field) -> InfoValue {
                 ("data_type", text(vector.element.0)),
                 ("dim", Whole(vector.dimensions as u64)),
             ]);
-            pairs.extend(
-                METRICS
-                    .iter()
-                    .find(|it| it.1 == vector.metric)
-                    .map(|it| ("distance_metric", text(it.0))),
-            );
-            pairs.extend(vector.hnsw.into_iter().flat_map(|it| {
-                [
-                    ("M", Whole(it.m as u64)),
-                    ("ef_construction", Whole(it.ef_construction as u64)),
-                ]
-            }));
+            let metric = METRICS.iter().find(|it| it.1 == vector.metric);
+            pairs.extend(metric.map(|it| ("distance_metric", text(it.0))));
+            if let Some(hnsw) = vector.hnsw {
+                pairs.push(("M", Whole(hnsw.m as u64)));
+                pairs.push(("ef_construction", Whole(hnsw.ef_construction as u64)));
+            }
         }
     }
     InfoValue::Flagged(pairs, field.flags.clone())
@@ -113,55 +111,33 @@ pub fn info(
     cursors: CursorCounts,
 ) -> Result<Bytes> {
     let schema = Schema::parse(&entry.definition)?;
+    let key_type = if schema.is_json { "JSON" } else { "HASH" };
     let mut definition = vec![
-        (
-            "key_type",
-            text(if schema.is_json { "JSON" } else { "HASH" }),
-        ),
-        ("prefixes", List(schema.prefixes.iter().map(text).collect())),
+        ("key_type", text(key_type)),
+        ("prefixes", texts(&schema.prefixes)),
     ];
-    definition.extend(
-        schema
-            .filter
-            .as_ref()
-            .map(|(typed, _)| ("filter", text(typed))),
-    );
-    definition.extend(
-        Some(schema.language.name())
-            .filter(|it| *it != "english")
-            .map(|it| ("default_language", text(it))),
-    );
+    if let Some((typed, _)) = &schema.filter {
+        definition.push(("filter", text(typed)));
+    }
+    if schema.language.name() != "english" {
+        definition.push(("default_language", text(schema.language.name())));
+    }
     definition.push(("default_score", Number(schema.score)));
-    definition.extend(
-        schema
-            .score_field
-            .as_ref()
-            .map(|it| ("score_field", text(&it.text))),
-    );
-    let of_failure = |part: &[u8]| {
-        text(if statistics.failures == 0 {
-            b"N/A"
-        } else {
-            part
-        })
+    if let Some(location) = &schema.score_field {
+        definition.push(("score_field", text(&location.text)));
+    }
+    let (error, key) = match statistics.failures {
+        0 => (text("N/A"), text("N/A")),
+        _ => (text(&statistics.failure), text(&statistics.failed_key)),
     };
     let errors = vec![
         ("indexing failures", Whole(statistics.failures)),
-        (
-            "last indexing error",
-            of_failure(statistics.failure.as_bytes()),
-        ),
-        (
-            "last indexing error key",
-            of_failure(&statistics.failed_key),
-        ),
+        ("last indexing error", error),
+        ("last indexing error key", key),
     ];
     let mut all = vec![
         ("index_name", text(&entry.name)),
-        (
-            "index_options",
-            List(schema.hints.iter().map(text).collect()),
-        ),
+        ("index_options", texts(&schema.hints)),
         ("index_definition", Map(definition)),
         (
             "attributes",
@@ -182,14 +158,11 @@ pub fn info(
         ("gc_stats", Map(Vec::new())),
         ("cursor_stats", cursor_stats(cursors)),
     ]);
-    all.extend((schema.stop_words != default_stop_words()).then(|| {
+    if schema.stop_words != default_stop_words() {
         let mut words = Vec::from_iter(&schema.stop_words);
         words.sort_unstable();
-        (
-            "stopwords_list",
-            List(words.into_iter().map(text).collect()),
-        )
-    }));
+        all.push(("stopwords_list", texts(&words)));
+    }
     all.extend([
         (
             "total_index_memory_sz_mb",
@@ -212,9 +185,7 @@ fn cursor_stats(CursorCounts { all, own, max }: CursorCounts) -> InfoValue {
         ("index_capacity", max),
         ("index_total", own),
     ];
-    InfoValue::Map(
-        metrics
-            .map(|(name, count)| (name, InfoValue::Whole(count as u64)))
-            .into(),
-    )
+    Map(metrics
+        .map(|(name, count)| (name, Whole(count as u64)))
+        .into())
 }

@@ -193,14 +193,8 @@ pub(crate) fn property(typed: &Bytes) -> Bytes {
 fn renamed(list: &[Bytes], of: &str) -> Result<Vec<(Bytes, Bytes)>> {
     let (mut list, mut all) = (Args(list), Vec::new());
     while let Some(name) = list.next().map(property) {
-        all.push((
-            name.clone(),
-            if list.take("AS") {
-                list.value(of)?.clone()
-            } else {
-                name
-            },
-        ));
+        let alias = list.take("AS").then(|| list.value(of)).transpose()?;
+        all.push((name.clone(), alias.cloned().unwrap_or(name)));
     }
     Ok(all)
 }
@@ -485,13 +479,7 @@ impl QueryPlan {
     }
 
     pub(crate) fn shows_scores(&self) -> bool {
-        matches!(
-            self.output,
-            QueryOutput::Hits(HitListOptions {
-                has_scores: true,
-                ..
-            })
-        )
+        matches!(&self.output, QueryOutput::Hits(listing) if listing.has_scores)
     }
 
     /// Whether a score is shown, or decides the order.

@@ -156,11 +156,7 @@ impl Field {
     }
 
     fn parse(text: &Bytes, args: &mut Args<'_>, is_json: bool) -> Result<Field> {
-        let name = if args.take("AS") {
-            args.value("AS")?
-        } else {
-            text
-        };
+        let name = args.option("AS")?.unwrap_or(text);
         let typed = args
             .next()
             .ok_or_else(|| format!("ERR Field {} does not have a type", quoted(name)))?;

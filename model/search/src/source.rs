@@ -65,11 +65,7 @@ pub(crate) enum SourceValue<'a> {
 impl<'a> Reader<'a> {
     /// The value at a record key; `None` unless it exists, has the index's type, and lacks its skip mark.
     pub fn read(&self, key: &Bytes) -> Option<SourceDocument<'a>> {
-        self.parse(key, self.view.get(key)?)
-    }
-
-    /// As [`read`](Self::read), given the key's metadata record.
-    pub fn parse(&self, key: &Bytes, record: Bytes) -> Option<SourceDocument<'a>> {
+        let record = self.view.get(key)?;
         guard::spend(8);
         let record = Some(Record::parse(record)).filter(|it| !it.is_expired(self.now_ms))?;
         let own_mark = self.schema.skip_mark;

@@ -147,16 +147,10 @@ impl PartialEq for ResultValue {
 impl Eq for ResultValue {}
 
 impl Row {
-    pub(crate) fn get(&self, name: &[u8]) -> Option<&ResultValue> {
-        guard::look_up(name, self.0.len());
-        self.0
-            .iter()
-            .find(|(known, _)| known == name)
-            .map(|(_, value)| value)
-    }
-
     pub(crate) fn value(&self, name: &[u8]) -> &ResultValue {
-        self.get(name).unwrap_or(&ResultValue::Null)
+        guard::look_up(name, self.0.len());
+        let found = self.0.iter().find(|(known, _)| known == name);
+        found.map_or(&ResultValue::Null, |(_, value)| value)
     }
 
     pub(crate) fn set(&mut self, name: &Bytes, value: ResultValue) {

@@ -248,18 +248,11 @@ pub(crate) struct Cell {
 
 impl Cell {
     pub fn new(name: Bytes, value: ResultValue) -> Cell {
-        match value {
-            ResultValue::Number(number) => Cell {
-                name,
-                number: Some(number),
-                text: None,
-            },
-            other => Cell {
-                name,
-                number: None,
-                text: other.text(),
-            },
-        }
+        let (number, text) = match value {
+            ResultValue::Number(number) => (Some(number), None),
+            other => (None, other.text()),
+        };
+        Cell { name, number, text }
     }
 
     pub fn value(&self) -> ResultValue {
@@ -308,11 +301,8 @@ impl Statistics {
             .zip(other.with_term)
             .for_each(|(sum, count)| *sum += count);
         if other.failures > 0 {
-            (self.failures, self.failed_key, self.failure) = (
-                self.failures + other.failures,
-                other.failed_key,
-                other.failure,
-            );
+            self.failures += other.failures;
+            (self.failed_key, self.failure) = (other.failed_key, other.failure);
         }
         self.memory_bytes += other.memory_bytes;
         self.scanned_ranges += other.scanned_ranges;

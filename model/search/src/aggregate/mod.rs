@@ -44,15 +44,8 @@ impl AggregateStep {
         let step = match option {
             "APPLY" => {
                 let text = args.value(option)?;
-                AggregateStep::Apply(
-                    Expression::parse(text)?,
-                    if args.take("AS") {
-                        args.value("AS")?
-                    } else {
-                        text
-                    }
-                    .clone(),
-                )
+                let expression = Expression::parse(text)?;
+                AggregateStep::Apply(expression, args.option("AS")?.unwrap_or(text).clone())
             }
             "FILTER" => AggregateStep::Filter(Expression::parse(args.value(option)?)?),
             "GROUPBY" => {

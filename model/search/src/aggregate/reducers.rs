@@ -96,13 +96,9 @@ impl Reducer {
             .concat()
             .to_ascii_lowercase()
         };
-        let name = if args.take("AS") {
-            args.value("AS")?.clone()
-        } else {
-            generated().into()
-        };
+        let name = args.option("AS")?.cloned();
         Ok(Reducer {
-            name,
+            name: name.unwrap_or_else(|| generated().into()),
             input: list.first().map(property),
             function,
         })

@@ -124,17 +124,17 @@ impl Indexes {
 
     /// About the memory of all shards.
     pub fn memory_bytes(&self) -> usize {
-        self.storage.memory_bytes()
+        self.storage.memory_bytes.load(Relaxed)
     }
 
     /// The size of their files.
     pub fn disk_bytes(&self) -> usize {
-        self.storage.disk_bytes()
+        self.storage.disk_bytes.load(Relaxed)
     }
 
     /// Before bytes are written to a file, `has_space` is asked with their number. Only the first call counts.
     pub fn limit_disk(&self, has_space: impl Fn(u64) -> bool + Send + Sync + 'static) {
-        self.storage.limit_disk(Box::new(has_space));
+        self.storage.has_space.get_or_init(|| Box::new(has_space));
     }
 
     /// How many shards are being built. A query would wait for them.

@@ -26,12 +26,13 @@ const FILES_MAX: usize = 30_000;
 pub(crate) type DiskSpaceCheck = Box<dyn Fn(u64) -> bool + Send + Sync>;
 
 /// The memory and the disk of a store's segments.
+#[derive(Default)]
 pub(crate) struct SegmentStorage {
     directory: Option<PathBuf>,
-    has_space: OnceLock<DiskSpaceCheck>,
+    pub(super) has_space: OnceLock<DiskSpaceCheck>,
     memory_bytes_max: usize,
-    memory_bytes: AtomicUsize,
-    disk_bytes: AtomicUsize,
+    pub(super) memory_bytes: AtomicUsize,
+    pub(super) disk_bytes: AtomicUsize,
     files: AtomicUsize,
 }
 
@@ -54,25 +55,9 @@ impl SegmentStorage {
     pub fn new(directory: Option<PathBuf>, memory_bytes: usize) -> Arc<SegmentStorage> {
         Arc::new(SegmentStorage {
             directory,
-            has_space: OnceLock::new(),
             memory_bytes_max: memory_bytes,
-            memory_bytes: AtomicUsize::new(0),
-            disk_bytes: AtomicUsize::new(0),
-            files: AtomicUsize::new(0),
+            ..SegmentStorage::default()
         })
-    }
-
-    /// Only the first call counts.
-    pub fn limit_disk(&self, has_space: DiskSpaceCheck) {
-        self.has_space.get_or_init(|| has_space);
-    }
-
-    pub fn memory_bytes(&self) -> usize {
-        self.memory_bytes.load(Relaxed)
-    }
-
-    pub fn disk_bytes(&self) -> usize {
-        self.disk_bytes.load(Relaxed)
     }
 }
 
@@ -187,7 +172,7 @@ impl SegmentOutput {
         // Half of the memory is left to what can't lie in a file.
         let storage = &self.reservation.storage;
         if self.file.is_some()
-            || storage.memory_bytes() + self.buffer.len() > storage.memory_bytes_max / 2
+            || storage.memory_bytes.load(Relaxed) + self.buffer.len() > storage.memory_bytes_max / 2
         {
             self.flush()?;
         }

@@ -85,15 +85,8 @@ impl<'a> Parser<'a> {
         let values = bounds
             .map(|parts| self.resolved(&parts.concat()))
             .collect::<Result<Vec<_>>>()?;
-        let Some(field) = self.field(
-            name,
-            if values.len() == 4 {
-                &["GEO"]
-            } else {
-                &["NUMERIC"]
-            },
-        )?
-        else {
+        let kind = if values.len() == 4 { "GEO" } else { "NUMERIC" };
+        let Some(field) = self.field(name, Some(kind))? else {
             return Ok(Some(QueryNode::NOTHING));
         };
         match &values[..] {
@@ -115,7 +108,7 @@ impl<'a> Parser<'a> {
         let word = self.rest.split_off(..bytes).expect("it was just measured");
         let value = float(&self.resolved(word)?)
             .ok_or_else(|| self.error(&format!("{} is not a number", quoted(word))))?;
-        let Some(field) = self.field(name, &["NUMERIC"])? else {
+        let Some(field) = self.field(name, Some("NUMERIC"))? else {
             return Ok(QueryNode::NOTHING);
         };
         let between = |least: Bound<f64>, most| QueryNode::Range {
@@ -159,7 +152,7 @@ impl<'a> Parser<'a> {
     }
 
     fn tags(&mut self, name: &[u8]) -> Result<QueryNode> {
-        let number = self.field(name, &["TAG"])?;
+        let number = self.field(name, Some("TAG"))?;
         let has = |flag| number.is_some_and(|it| self.schema.fields[it].has(flag));
         let (is_case_sensitive, takes_empty) = (has("CASESENSITIVE"), has("INDEXEMPTY"));
         let fold = |tag: &[u8]| {

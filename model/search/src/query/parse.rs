@@ -380,7 +380,7 @@ impl<'a> Parser<'a> {
             self.expect("@")?;
             let name = self.word()?;
             let field = self
-                .field(&name, &[])?
+                .field(&name, None)?
                 .filter(|it| self.schema.fields[*it].has("INDEXMISSING"));
             let field = field.ok_or_else(|| {
                 format!(
@@ -391,9 +391,7 @@ impl<'a> Parser<'a> {
             return self.expect(")").map(|()| Some(QueryNode::Missing(field)));
         }
         if let Some(pattern) = self.wildcard()? {
-            return Ok(Some(QueryNode::Term(
-                self.term(Pattern::Glob(lower(pattern)), false),
-            )));
+            return Ok(self.term_node(Pattern::Glob(lower(pattern)), false));
         }
         if let Some(phrase) = self.in_quotes()? {
             return self.phrase(phrase);
@@ -416,20 +414,15 @@ impl<'a> Parser<'a> {
             if has_star_before || !self.take_adjacent(&"%".repeat(distance)) {
                 return Err(self.error("% encloses one word"));
             }
-            return Ok(Some(QueryNode::Term(self.term(
-                Pattern::Fuzzy(String::from_utf8_lossy(&word).into(), distance),
-                false,
-            ))));
+            let pattern = Pattern::Fuzzy(String::from_utf8_lossy(&word).into(), distance);
+            return Ok(self.term_node(pattern, false));
         }
-        Ok(
-            match Pattern::with_stars(word, (has_star_before, self.take_adjacent("*"))) {
-                // As in Redis, no value of a parameter removes its condition from the query.
-                Pattern::Exact(word) if !is_parameter && self.is_stop_word(&word) => None,
-                pattern => Some(QueryNode::Term(
-                    self.term(pattern, !self.options.is_verbatim),
-                )),
-            },
-        )
+        let stars = (has_star_before, self.take_adjacent("*"));
+        Ok(match Pattern::with_stars(word, stars) {
+            // As in Redis, no value of a parameter removes its condition from the query.
+            Pattern::Exact(word) if !is_parameter && self.is_stop_word(&word) => None,
+            pattern => self.term_node(pattern, !self.options.is_verbatim),
+        })
     }
 
     /// The pattern of a `w'…'`, if one comes next.
@@ -457,9 +450,7 @@ impl<'a> Parser<'a> {
             {
                 return Err(self.error("Use `INDEXEMPTY` in field creation in order to index and query for empty strings"));
             }
-            return Ok(Some(QueryNode::Term(
-                self.term(Pattern::Exact(Vec::new()), false),
-            )));
+            return Ok(self.term_node(Pattern::Exact(Vec::new()), false));
         }
         let schema = self.schema;
         let terms = Vec::from_iter(
@@ -473,6 +464,11 @@ impl<'a> Parser<'a> {
             slop: 0,
             in_order: true,
         }))
+    }
+
+    /// A term as a node of its own.
+    fn term_node(&mut self, pattern: Pattern, is_stemmed: bool) -> Option<QueryNode> {
+        Some(QueryNode::Term(self.term(pattern, is_stemmed)))
     }
 
     fn term(&mut self, pattern: Pattern, is_stemmed: bool) -> usize {
@@ -495,27 +491,19 @@ impl<'a> Parser<'a> {
         self.query.terms.len() - 1
     }
 
-    /// The number of a field that must have one of the `kinds`, if any are given. `None` if it matches nothing.
-    pub fn field(&self, name: &[u8], kinds: &[&str]) -> Result<Option<usize>> {
+    /// The number of a field that must be of this `kind`, if one is given. `None` if it matches nothing.
+    pub fn field(&self, name: &[u8], kind: Option<&str>) -> Result<Option<usize>> {
         let Some(number) = self.schema.find(name) else {
-            let error = || {
-                format!(
-                    "Unknown field {} in the query {}",
-                    quoted(name),
-                    quoted(self.whole)
-                )
-            };
-            return if self.options.dialect == 1 {
-                Ok(None)
-            } else {
-                Err(error())
-            };
+            if self.options.dialect == 1 {
+                return Ok(None);
+            }
+            let (name, query) = (quoted(name), quoted(self.whole));
+            return Err(format!("Unknown field {name} in the query {query}"));
         };
         let field = &self.schema.fields[number];
-        if !kinds.is_empty() && !kinds.contains(&field.kind.name()) {
+        if let Some(kind) = kind.filter(|it| *it != field.kind.name()) {
             return Err(self.error(&format!(
-                "Expected a {} field, and {} is a {} field",
-                kinds.join(" or "),
+                "Expected a {kind} field, and {} is a {} field",
                 quoted(name),
                 field.kind.name()
             )));
@@ -539,7 +527,7 @@ impl<'a> Parser<'a> {
         }
         let named = names
             .iter()
-            .map(|name| self.field(name, &["TEXT"]))
+            .map(|name| self.field(name, Some("TEXT")))
             .collect::<Result<Vec<_>>>()?;
         make(size_of_val(&*self.fields));
         let fields = self

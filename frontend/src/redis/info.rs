@@ -155,7 +155,7 @@ impl NodeServices for NodeInfo {
             "stats" => {
                 let metrics = &node.shared.metrics;
                 for (name, count) in [
-                    ("rangekv_rounds", metrics.round_groups.read().count),
+                    ("rangekv_rounds", metrics.rounds.groups.read().count),
                     ("rangekv_log_syncs", metrics.syncs.get()),
                     ("rangekv_proposals", metrics.proposals.get()),
                     ("rangekv_commands_evaluated", metrics.commands.get()),

@@ -16,7 +16,7 @@
 
 use super::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::bugs::{self, Bug};
-use crate::metrics::{MetricFamily, MetricKind, MetricUnit};
+use crate::metrics::MetricFamily;
 use crate::sync::{AtomicU64, Mutex};
 use bytes::Bytes;
 use foldhash::fast::FixedState;
@@ -430,30 +430,24 @@ impl<E: StateEngine> StateEngine for CachedEngine<E> {
 
     fn families(&self) -> Vec<MetricFamily> {
         let records = &self.records;
-        let number = |kind, unit, name, help, n| MetricFamily::number(kind, unit, name, help, n);
         let mut families = self.engine.families();
         families.extend([
-            number(
-                MetricKind::Counter,
-                MetricUnit::Count,
+            MetricFamily::counter(
                 "rangekv_record_cache_hits_total",
                 "Records that were found in the cache in front of the state engine.",
                 records.hits(),
             ),
-            number(
-                MetricKind::Counter,
-                MetricUnit::Count,
+            MetricFamily::counter(
                 "rangekv_record_cache_misses_total",
                 "Records that were looked for in the state engine.",
                 records.misses(),
             ),
-            number(
-                MetricKind::Gauge,
-                MetricUnit::Bytes,
+            MetricFamily::gauge(
                 "rangekv_record_cache_bytes",
                 "Memory of the record cache, overhead included.",
                 records.weight(),
-            ),
+            )
+            .in_bytes(),
         ]);
         families
     }

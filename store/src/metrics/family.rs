@@ -131,25 +131,22 @@ impl MetricFamily {
         self.samples.push(Sample { labels, value });
     }
 
-    /// A metric with a single number.
-    pub fn number(
-        kind: MetricKind,
-        unit: MetricUnit,
-        name: &'static str,
-        help: &'static str,
-        number: u64,
-    ) -> Self {
-        MetricFamily::new(name, kind, unit, help).with(SampleValue::Whole(number))
-    }
-
     /// A counter of things.
     pub fn counter(name: &'static str, help: &'static str, number: u64) -> Self {
-        MetricFamily::number(MetricKind::Counter, MetricUnit::Count, name, help, number)
+        MetricFamily::new(name, MetricKind::Counter, MetricUnit::Count, help)
+            .with(SampleValue::Whole(number))
     }
 
     /// A gauge of things.
     pub fn gauge(name: &'static str, help: &'static str, number: u64) -> Self {
-        MetricFamily::number(MetricKind::Gauge, MetricUnit::Count, name, help, number)
+        MetricFamily::new(name, MetricKind::Gauge, MetricUnit::Count, help)
+            .with(SampleValue::Whole(number))
+    }
+
+    /// The same metric, of bytes instead of things.
+    pub fn in_bytes(mut self) -> Self {
+        self.unit = MetricUnit::Bytes;
+        self
     }
 
     /// A counter of things, with a series for each value of `label`.

@@ -116,6 +116,13 @@ pub struct Histogram {
     sum: AtomicU64,
 }
 
+/// A histogram of durations, with the bounds [`DURATIONS_NS`].
+impl Default for Histogram {
+    fn default() -> Self {
+        Histogram::new(DURATIONS_NS)
+    }
+}
+
 impl Histogram {
     /// Creates a histogram with the given upper bounds, ascending.
     pub fn new(bounds: &'static [u64]) -> Self {

@@ -182,7 +182,7 @@ label! {
 
 /// Durations of the stages of writes. Each stage is observed once per round or entry, not per
 /// command, for all commands that share it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct WriteStages {
     /// From the arrival of a round's oldest request to the beginning of the round.
     pub queue: Histogram,
@@ -194,6 +194,24 @@ pub struct WriteStages {
     pub commit: Histogram,
     /// From taking committed entries to their being visible.
     pub apply: Histogram,
+}
+
+/// How much work the rounds of a worker have had.
+#[derive(Debug)]
+pub struct RoundSizes {
+    /// Events that a round began with.
+    pub events: Histogram,
+    /// Groups that took part in a round.
+    pub groups: Histogram,
+}
+
+impl Default for RoundSizes {
+    fn default() -> Self {
+        RoundSizes {
+            events: Histogram::new(COUNTS),
+            groups: Histogram::new(COUNTS),
+        }
+    }
 }
 
 /// Lookups of the worker's evaluations. Those of local reads are counted per range, see
@@ -234,7 +252,7 @@ impl LookupCounters {
 }
 
 /// Metrics of one store.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Metrics {
     /// Which keys are used, and waited for.
     pub activity: crate::measure::activity::ActivityLog,
@@ -242,10 +260,8 @@ pub struct Metrics {
     pub write: WriteStages,
     /// Durations of syncs of the raft log.
     pub fsync: Histogram,
-    /// Events that a round began with.
-    pub round_events: Histogram,
-    /// Groups that took part in a round.
-    pub round_groups: Histogram,
+    /// The sizes of the workers' rounds.
+    pub rounds: RoundSizes,
     /// Entries proposed.
     pub proposals: Counter,
     /// Commands evaluated.
@@ -320,61 +336,6 @@ pub struct Metrics {
     pub leaders: Gauge,
 }
 
-impl Default for Metrics {
-    fn default() -> Self {
-        let durations = || Histogram::new(DURATIONS_NS);
-        Metrics {
-            activity: Default::default(),
-            write: WriteStages {
-                queue: durations(),
-                evaluate: durations(),
-                log: durations(),
-                commit: durations(),
-                apply: durations(),
-            },
-            fsync: durations(),
-            round_events: Histogram::new(COUNTS),
-            round_groups: Histogram::new(COUNTS),
-            proposals: Counter::default(),
-            commands: Counter::default(),
-            lookups: LookupCounters::default(),
-            long_evaluations: Counter::default(),
-            held_up: Counter::default(),
-            workers: Gauge::default(),
-            warmed: Counter::default(),
-            votes: Counters::default(),
-            participants_ended: Counters::default(),
-            lock_waits: Counter::default(),
-            transaction_waits: durations(),
-            orphans: Counter::default(),
-            transactions: Gauge::default(),
-            old_transactions: Gauge::default(),
-            entries_applied: Counter::default(),
-            syncs: Counter::default(),
-            syncs_beside: Counter::default(),
-            log_entries: Counter::default(),
-            log_bytes: Counter::default(),
-            backlog_reads: Counter::default(),
-            checked_bytes: Counter::default(),
-            findings: Counter::default(),
-            reads: Counters::default(),
-            roles: Counters::default(),
-            elections_started: Counter::default(),
-            leaders_elected: Counter::default(),
-            merges: Counter::default(),
-            refused: Counters::default(),
-            messages_dropped: Counters::default(),
-            snapshots: Counters::default(),
-            snapshot_bytes: Counters::default(),
-            quiesced_groups: Counter::default(),
-            woken: Counters::default(),
-            quiesced: Gauge::default(),
-            replicas: Gauge::default(),
-            leaders: Gauge::default(),
-        }
-    }
-}
-
 impl Metrics {
     /// Current values of all metrics, under names that don't change.
     pub fn families(&self) -> Vec<MetricFamily> {
@@ -425,13 +386,13 @@ impl Metrics {
                 "rangekv_round_events",
                 "Requests and frames that a worker's round began with.",
                 MetricUnit::Count,
-                &self.round_events,
+                &self.rounds.events,
             ),
             MetricFamily::histogram(
                 "rangekv_round_groups",
                 "Raft groups that took part in a worker's round.",
                 MetricUnit::Count,
-                &self.round_groups,
+                &self.rounds.groups,
             ),
             MetricFamily::counter(
                 "rangekv_proposals_total",
@@ -523,13 +484,11 @@ impl Metrics {
                 "Entries written to the raft log.",
                 self.log_entries.get(),
             ),
-            MetricFamily::number(
-                MetricKind::Counter,
-                MetricUnit::Bytes,
+            MetricFamily::counter(
                 "rangekv_log_bytes_total",
                 "Bytes written to the raft log.",
                 self.log_bytes.get(),
-            ),
+            ).in_bytes(),
             MetricFamily::counter(
                 "rangekv_log_backlog_reads_total",
                 "Reads of the raft log for replicas that were away, about 1 MiB each.",
@@ -568,13 +527,11 @@ impl Metrics {
                 "Ranges that absorbed their right neighbour on this store, as leaders and as followers.",
                 self.merges.get(),
             ),
-            MetricFamily::number(
-                MetricKind::Counter,
-                MetricUnit::Bytes,
+            MetricFamily::counter(
                 "rangekv_replica_check_bytes_total",
                 "Bytes of keys and values that this store has read to compare its replicas with the others.",
                 self.checked_bytes.get(),
-            ),
+            ).in_bytes(),
             MetricFamily::counter(
                 "rangekv_replica_check_findings_total",
                 "Replicas on any store that were found to differ or to be damaged, while this store led range 1.",
@@ -604,15 +561,13 @@ impl Metrics {
                 "event",
                 &self.snapshots,
             ),
-            MetricFamily {
-                unit: MetricUnit::Bytes,
-                ..MetricFamily::labelled(
-                    "rangekv_snapshot_bytes_total",
-                    "Bytes of range snapshots, by direction.",
-                    "direction",
-                    &self.snapshot_bytes,
-                )
-            },
+            MetricFamily::labelled(
+                "rangekv_snapshot_bytes_total",
+                "Bytes of range snapshots, by direction.",
+                "direction",
+                &self.snapshot_bytes,
+            )
+            .in_bytes(),
         ]
     }
 

@@ -20,7 +20,7 @@ impl Worker {
         let taken = std::mem::take(&mut self.taken);
         let metrics = &self.shared.metrics;
         if taken.events > 0 {
-            metrics.round_events.observe(taken.events);
+            metrics.rounds.events.observe(taken.events);
         }
         if taken.requests > 0 {
             observe(&metrics.write.evaluate, Some(taken.began_ns), began_ns);

@@ -537,7 +537,7 @@ impl Worker {
         };
         if !taking_part.is_empty() {
             let groups = taking_part.len() as u64;
-            self.shared.metrics.round_groups.observe(groups);
+            self.shared.metrics.rounds.groups.observe(groups);
         }
         // The second half looks at these ranges again: it is cheap, and finds work that is left over.
         self.dirty.extend(taking_part);

@@ -25,7 +25,7 @@ pub use summaries::RecentWrites;
 
 use super::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::meta;
-use crate::metrics::{MetricFamily, MetricKind, MetricUnit};
+use crate::metrics::MetricFamily;
 use bytes::Bytes;
 use journal::Journal;
 use parking_lot::Mutex;
@@ -297,12 +297,11 @@ impl StateEngine for StatisticsEngine {
     fn families(&self) -> Vec<MetricFamily> {
         let help = "Slots of a database, or parts of a table, that this store has yet to count again. DBSIZE scans them meanwhile.";
         let mut families = self.engine.families();
-        families.push(MetricFamily::number(
-            MetricKind::Gauge,
-            MetricUnit::Count,
+        let backlog = self.recount_backlog();
+        families.push(MetricFamily::gauge(
             "rangekv_recount_backlog",
             help,
-            self.recount_backlog(),
+            backlog,
         ));
         families
     }

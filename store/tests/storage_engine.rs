@@ -547,10 +547,16 @@ mod rocks {
             assert_eq!(engine.approximate_size(b"l", b""), 0);
             engine.flush();
         }
-        let stats = engine.stats();
-        assert_eq!(stats.level0_files, 1);
-        assert_eq!(stats.background_errors, 0);
-        assert!(!engine.write_pressure().stopped);
+        let families = engine.families();
+        for (name, value) in [
+            ("rangekv_rocksdb_level0_files", 1),
+            ("rangekv_rocksdb_background_errors", 0),
+            ("rangekv_rocksdb_writes_stopped", 0),
+        ] {
+            let family = families.iter().find(|it| it.name == name).unwrap();
+            let expected = rangekv_store::metrics::SampleValue::Whole(value);
+            assert_eq!(family.samples[0].value, expected, "{name}");
+        }
     }
 
     #[test]

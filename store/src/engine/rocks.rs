@@ -20,7 +20,6 @@ pub mod threads;
 mod tuning;
 mod view;
 
-pub use metrics::{RocksStats, WritePressure};
 pub use open::{open_files_max, OpenError, RocksConfig};
 
 use super::tombstone_spans::TombstoneSpans;
@@ -167,9 +166,7 @@ impl RocksEngine {
         let in_tables = self.db.get_approximate_sizes(&[Range::new(start, end)])[0];
         let tables = self.property(properties::LIVE_SST_FILES_SIZE);
         let share = in_tables as f64 / tables.max(in_tables).max(1) as f64;
-        let blobs = self.property(metrics::BLOB_BYTES);
-        let live = blobs.saturating_sub(self.property(metrics::BLOB_GARBAGE_BYTES));
-        (in_tables, (live as f64 * share) as u64)
+        (in_tables, (self.live_blob_bytes() as f64 * share) as u64)
     }
 
     /// Bytes of a range's records in the memtables. RocksDB counts only its files here, and the
@@ -366,7 +363,7 @@ impl StateEngine for RocksEngine {
     }
 
     fn families(&self) -> Vec<MetricFamily> {
-        self.stats().families(self.write_pressure())
+        self.gauges()
     }
 
     fn keep_pace(&self) {
@@ -386,7 +383,7 @@ impl StateEngine for RocksEngine {
         if self.property(properties::BACKGROUND_ERRORS) > 0 {
             return Some("its RocksDB has failed in a flush or a compaction");
         }
-        let is_stopped = self.write_pressure().stopped;
+        let is_stopped = self.is_write_stopped();
         is_stopped.then_some("its RocksDB takes no writes until a flush or a compaction is done")
     }
 

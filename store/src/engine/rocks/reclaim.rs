@@ -146,8 +146,8 @@ impl RocksEngine {
     /// Compacts all files if that frees a quarter of them, and what is left fits into half of the `free` bytes. Overwritten
     /// records leave no tombstones. Blocks.
     pub(super) fn compact_overwritten(&self, free: u64) {
-        let (tables, stats) = (self.property("rocksdb.live-sst-files-size"), self.stats());
-        let bytes = tables + stats.blob_bytes.saturating_sub(stats.blob_garbage_bytes);
+        let tables = self.property("rocksdb.live-sst-files-size");
+        let bytes = tables + self.live_blob_bytes();
         // Blobs stay where they are.
         let fitting = if tables <= free / 2 { bytes } else { free / 2 };
         if (WORTH_BYTES..=free.saturating_mul(SEARCHED_TIMES_FREE)).contains(&bytes)

@@ -6,6 +6,7 @@
 //! - Garbage collection copies no blob while there is little garbage, or a file is damaged (damage-is-noted).
 //! - It is given no more blobs at a time than fit into half of the free space.
 
+use super::metrics::{BLOB_BYTES, BLOB_GARBAGE_BYTES};
 use super::RocksEngine;
 use crate::engine::StateEngine;
 use rocksdb::{properties, LiveFile};
@@ -152,11 +153,11 @@ impl RocksEngine {
         };
         let [last, upper] = [last, upper].map(|it| it.into_iter().map(entries).sum::<u64>());
         let upper = upper + self.property(properties::NUM_ENTRIES_ACTIVE_MEM_TABLE);
-        let (stats, space) = (self.stats(), rustix::fs::statvfs(self.db.path())?);
+        let space = rustix::fs::statvfs(self.db.path())?;
         Ok(FileUsage {
-            tables: stats.table_bytes,
-            blobs: stats.blob_bytes,
-            garbage: stats.blob_garbage_bytes,
+            tables: self.property(properties::LIVE_SST_FILES_SIZE),
+            blobs: self.property(BLOB_BYTES),
+            garbage: self.property(BLOB_GARBAGE_BYTES),
             blob_files: self.property("rocksdb.num-blob-files"),
             is_top_heavy: upper > last / GARBAGE_ONE_IN,
             free: space.f_bavail * space.f_frsize,
@@ -241,7 +242,7 @@ mod tests {
                 .tune(&mut engine.tuning.lock())
                 .expect("known options");
             engine.db.wait_for_compact(&Default::default()).unwrap();
-            engine.stats().blob_bytes / MIB
+            engine.property(BLOB_BYTES) / MIB
         };
         assert_eq!(tuned_mib(), 0);
         put(0..2048, &value);
@@ -259,7 +260,7 @@ mod tests {
 
         put(1024..2048, b"short");
         assert_eq!(engine.approximate_size(b"", b"") / MIB, 2);
-        assert_eq!((engine.stats().blob_bytes / MIB, tuned_mib()), (4, 2));
+        assert_eq!((engine.property(BLOB_BYTES) / MIB, tuned_mib()), (4, 2));
         let mut batch = WriteBatch::default();
         batch.clear(vec![0, 2].into(), vec![0xff].into());
         engine.write(&batch);

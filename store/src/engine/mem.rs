@@ -13,7 +13,6 @@ use bytes::Bytes;
 use cow::CowMap;
 use parking_lot::RwLock;
 use rangekv_model::eval::{View, Visitor};
-use std::any::Any;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
@@ -197,9 +196,7 @@ impl StateEngine for MemEngine {
                 "no space for a snapshot",
             ));
         }
-        Ok(Box::new(MemStager {
-            records: Vec::new(),
-        }))
+        Ok(Box::<MemStager>::default())
     }
 
     fn install(
@@ -208,10 +205,7 @@ impl StateEngine for MemEngine {
         staged: Box<dyn StagedSnapshot>,
         puts: &WriteBatch,
     ) {
-        let staged = staged
-            .as_any()
-            .downcast::<MemStagedSnapshot>()
-            .expect("staged by another engine");
+        let staged: MemStager = super::downcast_staged(staged);
         super::assert_installable(clear, staged.span(), puts);
         let mut state = self.state.write();
         for (start, end) in clear {
@@ -232,6 +226,8 @@ impl StateEngine for MemEngine {
     }
 }
 
+/// The records of a snapshot, both while they arrive and when they are complete.
+#[derive(Default)]
 struct MemStager {
     records: Vec<(Bytes, Bytes)>,
 }
@@ -247,29 +243,19 @@ impl SnapshotStager for MemStager {
     }
 
     fn finish(self: Box<Self>) -> io::Result<Box<dyn StagedSnapshot>> {
-        Ok(Box::new(MemStagedSnapshot {
-            records: self.records,
-        }))
+        Ok(self)
     }
 }
 
-struct MemStagedSnapshot {
-    records: Vec<(Bytes, Bytes)>,
-}
-
-impl MemStagedSnapshot {
+impl MemStager {
     /// First and last key.
     fn span(&self) -> Option<(&[u8], &[u8])> {
         Some((&self.records.first()?.0, &self.records.last()?.0))
     }
 }
 
-impl StagedSnapshot for MemStagedSnapshot {
+impl StagedSnapshot for MemStager {
     fn records(&self) -> u64 {
         self.records.len() as u64
-    }
-
-    fn as_any(self: Box<Self>) -> Box<dyn Any> {
-        self
     }
 }

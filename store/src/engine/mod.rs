@@ -22,6 +22,7 @@ use crate::bugs::{self, Bug};
 use crate::metrics::MetricFamily;
 use bytes::Bytes;
 use rangekv_model::eval::View;
+use std::any::Any;
 use std::sync::Arc;
 
 /// Writes applied together, in order.
@@ -72,11 +73,15 @@ pub type AppliedState = Arc<dyn Fn(&mut dyn FnMut(&dyn View)) + Send + Sync>;
 pub type Throttle = Box<dyn Fn(u64, u64) + Send + Sync>;
 
 /// A received snapshot of one range, complete and verified, not yet visible. Dropping it discards its files.
-pub trait StagedSnapshot: Send {
+pub trait StagedSnapshot: Any + Send {
     /// Number of records.
     fn records(&self) -> u64;
-    /// Lets the engine that made it get its own type back.
-    fn as_any(self: Box<Self>) -> Box<dyn std::any::Any>;
+}
+
+/// Gives the engine that has staged a snapshot its own type back.
+fn downcast_staged<T: StagedSnapshot>(staged: Box<dyn StagedSnapshot>) -> T {
+    let staged: Box<dyn Any> = staged;
+    *staged.downcast().expect("staged by another engine")
 }
 
 /// Collects a snapshot's records, in key order, for [`StateEngine::install`].

@@ -355,11 +355,7 @@ impl StateEngine for RocksEngine {
         staged: Box<dyn StagedSnapshot>,
         puts: &WriteBatch,
     ) {
-        let staged = staged
-            .as_any()
-            .downcast()
-            .expect("staged by another engine");
-        self.install_staged(clear, *staged, puts);
+        self.install_staged(clear, super::downcast_staged(staged), puts);
     }
 
     fn families(&self) -> Vec<MetricFamily> {

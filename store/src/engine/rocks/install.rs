@@ -22,7 +22,6 @@ use crate::meta::{is_user_key, USER_END};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
-use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
@@ -43,14 +42,10 @@ fn writer_options() -> &'static Options {
 
 fn to_io(error: rocksdb::Error) -> io::Error {
     let full = error.to_string().contains("No space left");
-    io::Error::new(
-        if full {
-            io::ErrorKind::StorageFull
-        } else {
-            io::ErrorKind::Other
-        },
-        error,
-    )
+    if full {
+        return io::Error::new(io::ErrorKind::StorageFull, error);
+    }
+    io::Error::other(error)
 }
 
 /// Files that are removed when this is dropped. Ingested files have been moved away by then.
@@ -72,24 +67,18 @@ impl Drop for TempFiles {
     }
 }
 
-/// One table file that is being written.
-struct TableFile {
-    writer: SstFileWriter<'static>,
-}
-
-impl TableFile {
-    fn create(path: &Path) -> Result<Self, rocksdb::Error> {
-        let writer = SstFileWriter::create(writer_options());
-        writer.open(path)?;
-        Ok(TableFile { writer })
-    }
+/// Begins a table file.
+fn create_table(path: &Path) -> Result<SstFileWriter<'static>, rocksdb::Error> {
+    let writer = SstFileWriter::create(writer_options());
+    writer.open(path)?;
+    Ok(writer)
 }
 
 pub(super) struct RocksStager {
     dir: PathBuf,
     id: u64,
     files: TempFiles,
-    current: Option<TableFile>,
+    current: Option<SstFileWriter<'static>>,
     first: Option<Vec<u8>>,
     last: Vec<u8>,
     records: u64,
@@ -101,7 +90,7 @@ impl SnapshotStager for RocksStager {
             check_ascending(&self.last, key)?;
         }
         let bytes_max = FILE_BYTES_MIN << FILE_DOUBLINGS_MAX.min(self.files.paths.len() / 2);
-        let is_full = |file: &TableFile| file.writer.file_size() >= bytes_max;
+        let is_full = |file: &SstFileWriter<'_>| file.file_size() >= bytes_max;
         if self.current.as_ref().is_some_and(is_full) || is_user_key(&self.last) != is_user_key(key)
         {
             self.finish_file()?;
@@ -111,10 +100,10 @@ impl SnapshotStager for RocksStager {
                 .dir
                 .join(format!("{}-{}.sst", self.id, self.files.paths.len()));
             self.files.paths.push(path.clone());
-            self.current = Some(TableFile::create(&path).map_err(to_io)?);
+            self.current = Some(create_table(&path).map_err(to_io)?);
         }
         let file = self.current.as_mut().expect("made above");
-        file.writer.put(key, value).map_err(to_io)?;
+        file.put(key, value).map_err(to_io)?;
         self.first.get_or_insert_with(|| key.to_vec());
         self.last.clear();
         self.last.extend_from_slice(key);
@@ -124,17 +113,10 @@ impl SnapshotStager for RocksStager {
 
     fn finish(mut self: Box<Self>) -> io::Result<Box<dyn StagedSnapshot>> {
         self.finish_file()?;
-        let RocksStager {
-            files,
-            first,
-            last,
-            records,
-            ..
-        } = *self;
         Ok(Box::new(RocksStagedSnapshot {
-            files,
-            span: first.map(|first| (first, last)),
-            records,
+            files: self.files,
+            span: self.first.zip(Some(self.last)),
+            records: self.records,
         }))
     }
 }
@@ -143,7 +125,7 @@ impl RocksStager {
     /// Completes and syncs the current file.
     fn finish_file(&mut self) -> io::Result<()> {
         match self.current.take() {
-            Some(mut file) => file.writer.finish().map_err(to_io),
+            Some(mut file) => file.finish().map_err(to_io),
             None => Ok(()),
         }
     }
@@ -159,10 +141,6 @@ pub(super) struct RocksStagedSnapshot {
 impl StagedSnapshot for RocksStagedSnapshot {
     fn records(&self) -> u64 {
         self.records
-    }
-
-    fn as_any(self: Box<Self>) -> Box<dyn Any> {
-        self
     }
 }
 
@@ -193,9 +171,9 @@ impl RocksEngine {
             .staging
             .join(format!("{}-install.sst", self.next_staged()));
         files.paths.push(path.clone());
-        let written = TableFile::create(&path).and_then(|mut file| {
-            fill(&mut file.writer)?;
-            file.writer.finish()
+        let written = create_table(&path).and_then(|mut file| {
+            fill(&mut file)?;
+            file.finish()
         });
         if let Err(error) = written {
             fatal("preparing the installation of a snapshot", &error);
@@ -289,10 +267,6 @@ impl RocksEngine {
         if files.paths.is_empty() {
             return;
         }
-        let span = staged
-            .span
-            .as_ref()
-            .map(|(first, last)| (&first[..], &last[..]));
         let _ingesting = self.ingesting.lock();
         self.admit_level0(&files.paths);
         let _writing = self.tombstone_spans.writing(puts, span);

@@ -1,12 +1,11 @@
 //! Counts a received snapshot while it arrives. Only its buckets that need index entries are read again.
 
 use super::indexes::GarbageDetector;
-use super::table::{self, Bucket, BucketTable, END};
+use super::table::{self, BucketTable, END};
 use super::StatisticsEngine;
-use crate::engine::{SnapshotStager, StagedSnapshot, WriteBatch};
+use crate::engine::{downcast_staged, SnapshotStager, StagedSnapshot, WriteBatch};
 use bytes::Bytes;
 use rangekv_model::statistics::RecordModel;
-use std::any::Any;
 use std::io;
 
 pub(super) struct CountingStager {
@@ -60,10 +59,6 @@ impl StagedSnapshot for CountedStagedSnapshot {
     fn records(&self) -> u64 {
         self.0.records()
     }
-
-    fn as_any(self: Box<Self>) -> Box<dyn Any> {
-        self
-    }
 }
 
 impl StatisticsEngine {
@@ -74,10 +69,7 @@ impl StatisticsEngine {
         staged: Box<dyn StagedSnapshot>,
         puts: &WriteBatch,
     ) {
-        let CountedStagedSnapshot(staged, new) = *staged
-            .as_any()
-            .downcast()
-            .expect("staged by another engine");
+        let CountedStagedSnapshot(staged, new) = downcast_staged(staged);
         self.change(|change| {
             change.state.installations += 1;
             clear.iter().for_each(|span| change.clear_summaries(span));
@@ -92,17 +84,11 @@ impl StatisticsEngine {
         self.change(|change| {
             change.state.installations -= 1;
             clear.iter().for_each(|span| change.clear(span));
-            for (
-                id,
-                Bucket {
-                    counts, accuracy, ..
-                },
-            ) in new.range(0..END)
-            {
+            for (id, received) in new.range(0..END) {
                 let bucket = change.bucket(id);
-                bucket.counts += *counts;
+                bucket.counts += received.counts;
                 if bucket.is_settled() {
-                    bucket.accuracy = *accuracy;
+                    bucket.accuracy = received.accuracy;
                 }
             }
         });

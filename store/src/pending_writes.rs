@@ -14,12 +14,19 @@ use crate::payload::Writes;
 use bytes::Bytes;
 use rangekv_model::eval::{entries_within, merge_scan, View, Visitor, WriteVisitor};
 use rangekv_model::statistics::StatisticsView;
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
 struct IndexedWrite {
     index: u64,
     value: Option<Bytes>,
+}
+
+impl Borrow<Option<Bytes>> for IndexedWrite {
+    fn borrow(&self) -> &Option<Bytes> {
+        &self.value
+    }
 }
 
 /// The writes that a leader has evaluated and not yet applied.
@@ -121,43 +128,51 @@ impl PendingWrites {
     /// A view that reads through both layers, then `below` (scans-see-pending-writes, E9).
     pub fn over<'a>(&'a self, below: &'a dyn View) -> PendingWritesView<'a> {
         PendingWritesView {
-            pending_writes: self,
-            below,
+            batch: &self.batch,
+            proposed: LayeredView::new(&self.proposed, below),
         }
     }
 }
 
 /// Writes over another view.
-pub struct LayeredView<'a> {
-    writes: &'a Writes,
+pub struct LayeredView<'a, W = Option<Bytes>> {
+    writes: &'a BTreeMap<Bytes, W>,
     below: &'a dyn View,
 }
 
-impl<'a> LayeredView<'a> {
+impl<'a, W: Borrow<Option<Bytes>>> LayeredView<'a, W> {
     /// A view that reads through `writes`, then `below`.
-    pub fn new(writes: &'a Writes, below: &'a dyn View) -> Self {
+    pub fn new(writes: &'a BTreeMap<Bytes, W>, below: &'a dyn View) -> Self {
         LayeredView { writes, below }
     }
 
     fn merge(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
         let (writes, below) = (self.writes, self.below);
-        merge_scan(writes, |v| v.as_ref(), below, start, end, reverse, visit);
+        merge_scan(
+            writes,
+            |w| w.borrow().as_ref(),
+            below,
+            start,
+            end,
+            reverse,
+            visit,
+        );
     }
 }
 
-impl View for LayeredView<'_> {
+impl<W: Borrow<Option<Bytes>>> View for LayeredView<'_, W> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
         self.below.statistics()
     }
 
     fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
-        entries_within(self.writes, start, end).for_each(|(key, value)| ahead(key, value));
+        entries_within(self.writes, start, end).for_each(|(key, it)| ahead(key, it.borrow()));
         self.below.bypass(start, end, ahead);
     }
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         match self.writes.get(key) {
-            Some(value) => value.clone(),
+            Some(write) => write.borrow().clone(),
             None => self.below.get(key),
         }
     }
@@ -173,71 +188,38 @@ impl View for LayeredView<'_> {
 
 /// The batch over the pending writes over the applied state.
 pub struct PendingWritesView<'a> {
-    pending_writes: &'a PendingWrites,
-    below: &'a dyn View,
-}
-
-/// The pending writes without the batch, over the applied state.
-struct ProposedView<'a>(&'a PendingWritesView<'a>);
-
-impl ProposedView<'_> {
-    fn merge(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
-        let (map, below) = (&self.0.pending_writes.proposed, self.0.below);
-        merge_scan(map, |w| w.value.as_ref(), below, start, end, reverse, visit);
-    }
-}
-
-impl View for ProposedView<'_> {
-    fn get(&self, key: &[u8]) -> Option<Bytes> {
-        match self.0.pending_writes.proposed.get(key) {
-            Some(w) => w.value.clone(),
-            None => self.0.below.get(key),
-        }
-    }
-    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.merge(start, end, false, visit);
-    }
-    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.merge(start, end, true, visit);
-    }
+    batch: &'a Writes,
+    proposed: LayeredView<'a, IndexedWrite>,
 }
 
 impl View for PendingWritesView<'_> {
     fn statistics(&self) -> Option<Box<dyn StatisticsView>> {
-        self.below.statistics()
+        self.proposed.statistics()
     }
 
     fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
-        let PendingWrites {
-            batch, proposed, ..
-        } = self.pending_writes;
-        entries_within(batch, start, end).for_each(|(key, value)| ahead(key, value));
-        entries_within(proposed, start, end).for_each(|(key, it)| ahead(key, &it.value));
-        self.below.bypass(start, end, ahead);
+        LayeredView::new(self.batch, &self.proposed).bypass(start, end, ahead);
     }
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        match self.pending_writes.batch.get(key) {
+        match self.batch.get(key) {
             Some(value) => value.clone(),
-            None => ProposedView(self).get(key),
+            None => self.proposed.get(key),
         }
     }
 
     fn peek(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) {
-        if self.pending_writes.batch.contains_key(key)
-            || self.pending_writes.proposed.contains_key(key)
-        {
+        if self.batch.contains_key(key) || self.proposed.writes.contains_key(key) {
             return self.get(key).iter().for_each(|value| visit(value));
         }
-        self.below.peek(key, visit);
+        self.proposed.below.peek(key, visit);
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        LayeredView::new(&self.pending_writes.batch, &ProposedView(self)).scan(start, end, visit);
+        LayeredView::new(self.batch, &self.proposed).scan(start, end, visit);
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        LayeredView::new(&self.pending_writes.batch, &ProposedView(self))
-            .scan_reverse(start, end, visit);
+        LayeredView::new(self.batch, &self.proposed).scan_reverse(start, end, visit);
     }
 }

@@ -212,9 +212,8 @@ impl RocksEngine {
     }
 
     fn scan_tables(&self, bounds: (&[u8], &[u8]), reverse: bool, visit: Visitor<'_>) {
-        let (newest, freeze) = (view::LatestView(&self.db), || {
-            view::ScanSnapshot::new(&self.db)
-        });
+        let newest = view::LatestView(&self.db);
+        let freeze = || view::ScanSnapshot::new(&self.db);
         view::count_old_versions(&self.old_versions, reverse, visit, |visit| {
             self.tombstone_spans
                 .scan(&newest, freeze, bounds, reverse, visit)
@@ -337,12 +336,7 @@ impl StateEngine for RocksEngine {
     }
 
     fn snapshot(&self) -> Snapshot {
-        Arc::new(view::RocksSnapshot::new(
-            self.db.clone(),
-            self.tombstone_spans.clone(),
-            self.old_versions.clone(),
-            self.damaged.clone(),
-        ))
+        Arc::new(view::RocksSnapshot::new(self))
     }
 
     fn stage(&self) -> io::Result<Box<dyn SnapshotStager>> {

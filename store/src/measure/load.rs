@@ -147,6 +147,17 @@ impl<'a> FirstKeyView<'a> {
     fn note(&self, key: &[u8]) {
         self.key.get_or_init(|| Bytes::copy_from_slice(key));
     }
+
+    /// Shows the records of a scan to `visit`, and notes the first key.
+    fn noting<'v>(
+        &'v self,
+        visit: Visitor<'v>,
+    ) -> impl FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v {
+        move |key, value| {
+            self.note(key);
+            visit(key, value)
+        }
+    }
 }
 
 impl View for FirstKeyView<'_> {
@@ -164,24 +175,11 @@ impl View for FirstKeyView<'_> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        let mut first = true;
-        self.view.scan(start, end, &mut |key, value| {
-            if std::mem::take(&mut first) {
-                self.note(key);
-            }
-            visit(key, value)
-        });
+        self.view.scan(start, end, &mut self.noting(visit));
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        let mut first = true;
-        self.view
-            .scan_reverse(start, end, &mut |key, value| -> ControlFlow<()> {
-                if std::mem::take(&mut first) {
-                    self.note(key);
-                }
-                visit(key, value)
-            });
+        self.view.scan_reverse(start, end, &mut self.noting(visit));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads and scans of RocksDB.
 
 use super::damage::{fatal, DamagedFiles};
+use super::RocksEngine;
 use crate::engine::tombstone_spans::{RecordCallback, RecordSource, TombstoneSpans};
 use bytes::Bytes;
 use rangekv_model::eval::{KeyedVisitor, View, Visitor};
@@ -35,31 +36,12 @@ pub(super) fn tombstones() -> u64 {
     COUNTERS.with(|counters| counters.metric(PerfMetric::InternalDeleteSkippedCount))
 }
 
-/// Counts of the entries that iterators have stepped over on this thread.
-struct IteratorSkips {
-    entries: u64,
-    tombstones: u64,
-}
-
-impl IteratorSkips {
-    pub fn now() -> Self {
-        IteratorSkips {
-            entries: COUNTERS.with(|c| c.metric(PerfMetric::InternalKeySkippedCount)),
-            tombstones: tombstones(),
-        }
-    }
-
-    /// Records that were visited since then, and old versions of records.
-    pub fn records_since(&self, reverse: bool) -> u64 {
-        let now = IteratorSkips::now();
-        let entries = now.entries - self.entries;
-        // Tombstones count as entries only on the way back.
-        if reverse {
-            entries.saturating_sub(now.tombstones - self.tombstones)
-        } else {
-            entries
-        }
-    }
+/// Number of records, and of old versions of records, that iterators in this direction have stepped over on this thread.
+/// Only differences mean something.
+fn skipped_records(reverse: bool) -> i64 {
+    let entries = COUNTERS.with(|counters| counters.metric(PerfMetric::InternalKeySkippedCount));
+    // Tombstones count as entries only on the way back.
+    entries as i64 - if reverse { tombstones() as i64 } else { 0 }
 }
 
 /// Runs `scan`, and adds the old versions of records that it steps over to `old_versions`.
@@ -69,15 +51,15 @@ pub(super) fn count_old_versions(
     visit: Visitor<'_>,
     scan: impl FnOnce(Visitor<'_>),
 ) {
-    let before = IteratorSkips::now();
+    let before = skipped_records(reverse);
     let mut visited = 0;
     scan(&mut |key, value| {
         visited += 1;
         visit(key, value)
     });
-    let old = before.records_since(reverse).saturating_sub(visited);
+    let old = skipped_records(reverse) - before - visited;
     if old > 0 {
-        old_versions.fetch_add(old, Ordering::Relaxed);
+        old_versions.fetch_add(old as u64, Ordering::Relaxed);
     }
 }
 
@@ -163,12 +145,8 @@ pub(super) struct RocksSnapshot {
 
 impl RocksSnapshot {
     #[allow(unsafe_code)]
-    pub(super) fn new(
-        db: Arc<DB>,
-        tombstone_spans: Arc<TombstoneSpans>,
-        old_versions: Arc<AtomicU64>,
-        damaged: Arc<DamagedFiles>,
-    ) -> Self {
+    pub(super) fn new(engine: &RocksEngine) -> Self {
+        let (db, tombstone_spans) = (engine.db.clone(), engine.tombstone_spans.clone());
         let moment = tombstone_spans.moment();
         let snapshot = db.snapshot();
         // SAFETY: the lifetime stands for the borrow of the `DB` inside the `Arc`, which does
@@ -182,9 +160,9 @@ impl RocksSnapshot {
             db,
             tombstone_spans,
             moment,
-            old_versions,
+            old_versions: engine.old_versions.clone(),
             cached_bytes: AtomicU64::new(0),
-            damaged,
+            damaged: engine.damaged.clone(),
         }
     }
 
@@ -230,13 +208,8 @@ impl RecordSource for RocksSnapshot {
             last = Some(key.to_vec());
             ControlFlow::Break(())
         };
-        walk(
-            &self.db,
-            self.options(),
-            (start, end),
-            reverse,
-            &mut counting,
-        );
+        let options = self.options();
+        walk(&self.db, options, (start, end), reverse, &mut counting);
         // Another iterator walks the rest.
         match last {
             Some(last) if reverse => self.walk(start, &last, reverse, step),

@@ -124,7 +124,7 @@ impl Acceptor {
             let (tcp, ticket) =
                 self.pre_auth
                     .enter(tcp, address.ip(), rules.unauthenticated_time_max);
-            let visitor = PeerInfo {
+            let peer = PeerInfo {
                 address,
                 principal: None,
                 is_tls: false,
@@ -134,8 +134,8 @@ impl Acceptor {
                 audited: Mutex::default(),
             };
             match self.rules.tls.clone() {
-                Some(tls) => drop(self.handshakes.spawn(visitor.welcome(tcp, tls))),
-                None => return visitor.arrive(MaybeTlsStream::plain(tcp)),
+                Some(tls) => drop(self.handshakes.spawn(peer.welcome(tcp, tls))),
+                None => return peer.arrive(MaybeTlsStream::plain(tcp)),
             }
         }
     }
@@ -226,9 +226,9 @@ impl PeerInfo {
     }
 
     fn arrive(self, mut stream: MaybeTlsStream) -> (MaybeTlsStream, Arc<PeerInfo>) {
-        let visitor = Arc::new(self);
-        stream.visitor = Some(visitor.clone());
-        (stream, visitor)
+        let peer = Arc::new(self);
+        stream.peer = Some(peer.clone());
+        (stream, peer)
     }
 
     async fn welcome(
@@ -271,7 +271,7 @@ async fn shake_hands(
         Ok(_) => Ok(MaybeTlsStream::plain(tcp)),
         // A client with TLS speaks at once. This one may be an idle connection of a pool.
         Err(error) if error.kind() == ErrorKind::TimedOut && tls.allows_plain() => {
-            Ok(MaybeTlsStream::plain(tcp.pardoned()))
+            Ok(MaybeTlsStream::plain(tcp.without_limits()))
         }
         Err(error) => Err(error),
     }

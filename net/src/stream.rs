@@ -23,7 +23,7 @@ const UNAUTHENTICATED_READ_BYTES: usize = 8 << 10;
 pub struct MaybeTlsStream {
     kind: Kind,
     /// Of a connection that was accepted.
-    pub(crate) visitor: Option<Arc<PeerInfo>>,
+    pub(crate) peer: Option<Arc<PeerInfo>>,
     /// Follows what is read while the visitor is unauthenticated.
     frames: FrameTracker,
     /// The name of the [relay](crate::relay) through which it was opened; `None` = it is direct, or was accepted.
@@ -42,7 +42,7 @@ impl MaybeTlsStream {
     pub(crate) fn plain(tcp: LimitedTcpStream) -> Self {
         MaybeTlsStream {
             kind: Kind::Plain(tcp),
-            visitor: None,
+            peer: None,
             frames: FrameTracker::default(),
             relay: None,
         }
@@ -51,7 +51,7 @@ impl MaybeTlsStream {
     pub(crate) fn tls(tls: impl Into<TlsStream<LimitedTcpStream>>) -> Self {
         MaybeTlsStream {
             kind: Kind::Tls(Box::new(tls.into())),
-            visitor: None,
+            peer: None,
             frames: FrameTracker::default(),
             relay: None,
         }
@@ -122,8 +122,8 @@ impl MaybeTlsStream {
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
         ready!(self.as_mut().io().poll_read(context, &mut part))?;
         let (count, requests) = (part.filled().len(), self.frames.requests_in(part.filled()));
-        let mut visitor = self.visitor.iter();
-        if requests > 0 && !visitor.all(|visitor| visitor.ticket.add_requests(requests)) {
+        let mut peer = self.peer.iter();
+        if requests > 0 && !peer.all(|peer| peer.ticket.add_requests(requests)) {
             let why = "clients that have not authenticated have sent too many requests";
             return Poll::Ready(Err(io::Error::other(why)));
         }
@@ -144,7 +144,7 @@ impl Connected for MaybeTlsStream {
     type ConnectInfo = Option<Arc<PeerInfo>>;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.visitor.clone()
+        self.peer.clone()
     }
 }
 
@@ -154,8 +154,8 @@ impl AsyncRead for MaybeTlsStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match &self.visitor {
-            Some(visitor) if !visitor.is_trusted() => self.poll_unauthenticated(context, buffer),
+        match &self.peer {
+            Some(peer) if !peer.is_trusted() => self.poll_unauthenticated(context, buffer),
             _ => self.io().poll_read(context, buffer),
         }
     }

@@ -108,17 +108,13 @@ fn put_request(out: &mut BytesMut, request: &Request) {
         RequestBody::Admin(bytes) => (ADMIN, None, bytes),
         RequestBody::Txn(bytes) => (TXN, None, bytes),
     };
-    let (is_traced, is_in_request_stream) = (
-        request.mark.is_some(),
-        request.request_stream != RequestStreamTag::NONE,
-    );
-    out.put_u8(
-        kind + TRACED * u8::from(is_traced) + IN_REQUEST_STREAM * u8::from(is_in_request_stream),
-    );
+    let is_traced = request.mark.is_some();
+    let is_in_stream = request.request_stream != RequestStreamTag::NONE;
+    out.put_u8(kind + TRACED * u8::from(is_traced) + IN_REQUEST_STREAM * u8::from(is_in_stream));
     if is_traced {
         out.put_u64_le(request.mark.0);
     }
-    if is_in_request_stream {
+    if is_in_stream {
         out.put_u64_le(request.request_stream.0);
     }
     match &request.body {
@@ -150,10 +146,8 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), MalformedFrame> {
             .try_get_u64_le()
             .map_err(|_| MalformedFrame("ends early")),
     };
-    let (mark, request_stream) = (
-        TraceMark(number_if(TRACED)?),
-        RequestStreamTag(number_if(IN_REQUEST_STREAM)?),
-    );
+    let mark = TraceMark(number_if(TRACED)?);
+    let request_stream = RequestStreamTag(number_if(IN_REQUEST_STREAM)?);
     let kind = kind & !(TRACED | IN_REQUEST_STREAM);
     let id = match kind {
         WRITE | OUTCOME => WriteId::take(from).ok_or(MalformedFrame("id of a write"))?,

@@ -37,8 +37,8 @@ pub struct PrefetchRequest {
 impl LocalReader {
     /// Whether the evaluation of `ask` would soon read a file. Of a scan only the first record counts, and only its further
     /// ones may be read from a file here. Without a lease, only the named lock keys count.
-    pub fn may_need_disk(&self, ask: &PrefetchRequest, now: ClockReading) -> bool {
-        let Some(lock_keys) = self.named(ask) else {
+    pub fn may_need_disk(&self, request: &PrefetchRequest, now: ClockReading) -> bool {
+        let Some(lock_keys) = self.named(request) else {
             return false;
         };
         let needs_disk = Cell::new(
@@ -47,33 +47,42 @@ impl LocalReader {
                 .any(|lock_key| !self.engine.is_in_memory(lock_key)),
         );
         if !needs_disk.get() {
-            self.dry_run(ask, now, Some(&needs_disk));
+            self.dry_run(request, now, Some(&needs_disk));
         }
         needs_disk.get()
     }
 
     /// Brings the records of `ask` into the caches, or the first of them if they are many. Waits for the disk.
-    pub fn prefetch(&self, ask: &PrefetchRequest, now: ClockReading) {
-        for lock_key in self.named(ask).unwrap_or_default() {
+    pub fn prefetch(&self, request: &PrefetchRequest, now: ClockReading) {
+        for lock_key in self.named(request).unwrap_or_default() {
             self.engine.get(&lock_key);
         }
-        self.dry_run(ask, now, None);
+        self.dry_run(request, now, None);
     }
 
     /// `None` if the command is not looked at. The placement driver's commands wait for no other thread.
-    fn named(&self, ask: &PrefetchRequest) -> Option<Vec<Bytes>> {
-        if ask.command.len() > COMMAND_BYTES_MAX || ask.evaluator == EvaluatorId::PLACEMENT {
+    fn named(&self, request: &PrefetchRequest) -> Option<Vec<Bytes>> {
+        if request.command.len() > COMMAND_BYTES_MAX || request.evaluator == EvaluatorId::PLACEMENT
+        {
             return None;
         }
-        let mut lock_keys = self.evaluators.get(ask.evaluator)?.named(&ask.command);
+        let mut lock_keys = self
+            .evaluators
+            .get(request.evaluator)?
+            .named(&request.command);
         lock_keys.truncate(LOCK_KEYS_MAX);
         Some(lock_keys)
     }
 
     /// With `needs_disk`, the dry run ends where it would read a file, and sets that flag.
-    fn dry_run(&self, ask: &PrefetchRequest, now: ClockReading, needs_disk: Option<&Cell<bool>>) {
-        let (place, engine) = ((ask.range, ask.version), &*self.engine);
-        self.at_a_moment(place, ask.evaluator, now, |context, model, view, _| {
+    fn dry_run(
+        &self,
+        request: &PrefetchRequest,
+        now: ClockReading,
+        needs_disk: Option<&Cell<bool>>,
+    ) {
+        let (place, engine) = ((request.range, request.version), &*self.engine);
+        self.at_a_moment(place, request.evaluator, now, |context, model, view, _| {
             let in_memory = needs_disk.map(|needs_disk| MemoryOnlyView {
                 view,
                 engine,
@@ -83,7 +92,7 @@ impl LocalReader {
                 Some(view) => Txn::new(view).with_steps(PROBE_STEPS),
                 None => Txn::new(view).with_steps(STEPS),
             };
-            briefly(|| model.evaluate(context, &ask.command, &mut txn))
+            briefly(|| model.evaluate(context, &request.command, &mut txn))
         });
     }
 }

@@ -56,33 +56,30 @@ struct PreAuthConnection {
 impl UnauthenticatedSet {
     fn remove(&mut self, host: IpAddr, number: u64) -> Option<PreAuthConnection> {
         let of_host = self.by_host.get_mut(&host)?;
-        let unauthenticated = of_host.remove(&number)?;
+        let connection = of_host.remove(&number)?;
         if of_host.is_empty() {
             self.by_host.remove(&host);
         }
         self.count -= 1;
-        self.requests -= unauthenticated.requests.saturating_sub(REQUESTS_OWN);
-        Some(unauthenticated)
+        self.requests -= connection.requests.saturating_sub(REQUESTS_OWN);
+        Some(connection)
     }
 }
 
 impl PreAuthLimit {
     /// Ends a connection if there are more than `count_max`. Returns false if it is too early for that.
     pub fn evict_if_full(&self, count_max: usize) -> bool {
-        let mut unauthenticated_set = self.0.lock();
-        if unauthenticated_set.count <= count_max {
+        let mut set = self.0.lock();
+        if set.count <= count_max {
             return true;
         }
-        let oldest = unauthenticated_set
-            .by_host
-            .iter()
-            .filter_map(|(host, all)| {
-                let (number, unauthenticated) = all.first_key_value()?;
-                Some((all.len(), Reverse(*number), *host, unauthenticated.since))
-            });
+        let oldest = set.by_host.iter().filter_map(|(host, all)| {
+            let (number, connection) = all.first_key_value()?;
+            Some((all.len(), Reverse(*number), *host, connection.since))
+        });
         match oldest.max() {
             Some((_, Reverse(number), host, since)) if since.elapsed() >= STAY_MIN => {
-                unauthenticated_set.remove(host, number).is_some()
+                set.remove(host, number).is_some()
             }
             _ => false,
         }
@@ -98,11 +95,11 @@ impl PreAuthLimit {
         let (trust, trusted) = oneshot::channel();
         let (read_on, reads_on) = oneshot::channel();
         let since = Instant::now();
-        let mut unauthenticated_set = self.0.lock();
-        unauthenticated_set.count += 1;
-        unauthenticated_set.arrivals += 1;
-        let number = unauthenticated_set.arrivals;
-        let of_host = unauthenticated_set.by_host.entry(host).or_default();
+        let mut set = self.0.lock();
+        set.count += 1;
+        set.arrivals += 1;
+        let number = set.arrivals;
+        let of_host = set.by_host.entry(host).or_default();
         of_host.insert(
             number,
             PreAuthConnection {
@@ -139,16 +136,16 @@ pub(crate) struct PreAuthTicket {
 impl PreAuthTicket {
     /// Lifts the connection's limits.
     pub fn trust(&self) {
-        if let Some(unauthenticated) = self.leave() {
+        if let Some(connection) = self.leave() {
             // An error says that the connection has just ended.
-            let _ = unauthenticated.trust.send(());
+            let _ = connection.trust.send(());
         }
     }
 
     /// Lifts the connection's limit of bytes.
     pub fn read_on(&self) {
-        let mut unauthenticated_set = self.pre_auth.0.lock();
-        let of_host = unauthenticated_set.by_host.get_mut(&self.host);
+        let mut set = self.pre_auth.0.lock();
+        let of_host = set.by_host.get_mut(&self.host);
         if let Some(read_on) = of_host.and_then(|all| all.get_mut(&self.number)?.read_on.take()) {
             // An error says that the connection has just ended.
             let _ = read_on.send(());
@@ -161,14 +158,14 @@ impl PreAuthTicket {
             by_host, requests, ..
         } = &mut *self.pre_auth.0.lock();
         let of_host = by_host.get_mut(&self.host);
-        let Some(unauthenticated) = of_host.and_then(|all| all.get_mut(&self.number)) else {
+        let Some(connection) = of_host.and_then(|all| all.get_mut(&self.number)) else {
             return true;
         };
-        let shared = more.saturating_sub(REQUESTS_OWN.saturating_sub(unauthenticated.requests));
+        let shared = more.saturating_sub(REQUESTS_OWN.saturating_sub(connection.requests));
         let fits = *requests + shared <= REQUESTS_SHARED;
         if fits {
             *requests += shared;
-            unauthenticated.requests += more;
+            connection.requests += more;
         }
         fits
     }
@@ -212,7 +209,7 @@ impl LimitedTcpStream {
     }
 
     /// The same connection without limits, even if its time is over.
-    pub fn pardoned(self) -> Self {
+    pub fn without_limits(self) -> Self {
         LimitedTcpStream::trusted(self.tcp)
     }
 

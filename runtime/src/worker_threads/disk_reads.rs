@@ -85,7 +85,7 @@ fn has_read_disk() -> bool {
 
 /// A command whose records are to be read. Only its request keeps it, so the threads' queue holds no commands.
 struct PrefetchJob {
-    ask: PrefetchRequest,
+    request: PrefetchRequest,
     is_done: AtomicBool,
 }
 
@@ -93,14 +93,14 @@ impl PrefetchJob {
     /// `None` if the request is no command of one range.
     fn of(request: &Request) -> Option<PrefetchJob> {
         let (evaluator, _, command) = request.body.command()?;
-        let ask = PrefetchRequest {
+        let request = PrefetchRequest {
             range: request.range,
             version: request.version,
             evaluator,
             command: command.clone(),
         };
         let is_done = AtomicBool::new(false);
-        Some(PrefetchJob { ask, is_done })
+        Some(PrefetchJob { request, is_done })
     }
 }
 
@@ -139,7 +139,7 @@ impl PrefetchQueue {
                 // The request of a job may have gone on without it.
                 for job in jobs.iter().filter_map(|job| job.upgrade()) {
                     let began = clock::now();
-                    reader.prefetch(&job.ask, began);
+                    reader.prefetch(&job.request, began);
                     waits.note(began.mono_ns, clock::mono_ns());
                     job.is_done.store(true, Ordering::Release);
                     mailbox.nudge();
@@ -149,7 +149,7 @@ impl PrefetchQueue {
         }
         let reader = reader.clone();
         Ok(PrefetchQueue::by(Box::new(move |request| {
-            let is_cold = |job: &PrefetchJob| reader.may_need_disk(&job.ask, clock::now());
+            let is_cold = |job: &PrefetchJob| reader.may_need_disk(&job.request, clock::now());
             let job = Arc::new(PrefetchJob::of(request).filter(is_cold)?);
             metrics.warmed.increment();
             sender.send(Arc::downgrade(&job)).is_ok().then_some(job)
@@ -251,14 +251,17 @@ mod tests {
 
     #[test]
     fn only_the_range_of_a_cold_request_waits_and_keeps_its_order() {
-        let ask = PrefetchRequest {
+        let cold = PrefetchRequest {
             range: RangeId(7),
             version: 2,
             evaluator: rangekv_proto::EvaluatorId::REDIS,
             command: bytes::Bytes::new(),
         };
         let is_done = AtomicBool::new(false);
-        let warm = Arc::new(PrefetchJob { ask, is_done });
+        let warm = Arc::new(PrefetchJob {
+            request: cold,
+            is_done,
+        });
         let of_cold = warm.clone();
         // Version 2 stands for cold records.
         let fetch = move |request: &Request| (request.version == 2).then(|| of_cold.clone());

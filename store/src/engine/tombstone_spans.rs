@@ -33,7 +33,7 @@ const TOMBSTONES_MIN: u64 = 64;
 const GROWTH_MIN: u64 = 8;
 /// Memory of all tombstone spans, keys and overhead, bytes.
 const BYTES_MAX: usize = 1 << 20;
-const TOMBSTONE_SPAN_OVERHEAD_BYTES: usize = 160;
+const SPAN_OVERHEAD_BYTES: usize = 160;
 /// How many tombstone spans that are too new a scan passes while it looks for one that it can use.
 const NEWER_MAX: usize = 16;
 const HINTS_MAX: usize = 8;
@@ -77,7 +77,7 @@ struct ScanSegment {
 /// Tombstone spans never overlap or touch.
 #[derive(Default)]
 struct TombstoneSpanState {
-    tombstone_spans: BTreeMap<Bytes, TombstoneSpan>,
+    spans: BTreeMap<Bytes, TombstoneSpan>,
     bytes: usize,
     /// The tombstone span that was forgotten last. The next one in key order follows.
     hand: Bytes,
@@ -120,7 +120,7 @@ impl TombstoneSpans {
         let mut known = self.known.lock();
         known.begun += 1;
         known.under_way += 1;
-        if known.tombstone_spans.is_empty() && known.hints.is_empty() {
+        if known.spans.is_empty() && known.hints.is_empty() {
             return;
         }
         for (key, value) in &batch.puts {
@@ -131,8 +131,7 @@ impl TombstoneSpans {
         if let Some((first, last)) = span {
             known.forget_between(first, last);
         }
-        self.count
-            .store(known.tombstone_spans.len(), Ordering::Relaxed);
+        self.count.store(known.spans.len(), Ordering::Relaxed);
     }
 
     fn end(&self) {
@@ -227,7 +226,7 @@ impl TombstoneSpans {
         }
         let known = self.known.lock();
         let last = known.range(Unbounded, end).next_back();
-        last.is_some_and(|(_, tombstone_span)| &tombstone_span.to[..] > start)
+        last.is_some_and(|(_, span)| &span.to[..] > start)
     }
 
     fn part(&self, start: &[u8], end: &[u8], reverse: bool, moment: u64) -> ScanSegment {
@@ -240,8 +239,7 @@ impl TombstoneSpans {
     fn learn(&self, from: &[u8], to: &[u8], tombstones: u64, moment: u64) {
         let mut known = self.known.lock();
         known.learn(from, to, tombstones, moment);
-        self.count
-            .store(known.tombstone_spans.len(), Ordering::Relaxed);
+        self.count.store(known.spans.len(), Ordering::Relaxed);
     }
 }
 
@@ -249,7 +247,7 @@ impl TombstoneSpans {
 /// tombstone span adjoins the segment's beginning, and its end, in the scan's direction.
 fn walk(
     records: &dyn RecordSource,
-    (tombstone_spans, moment): (&TombstoneSpans, u64),
+    (spans, moment): (&TombstoneSpans, u64),
     (start, end): (&[u8], &[u8]),
     reverse: bool,
     touches: [bool; 2],
@@ -268,12 +266,10 @@ fn walk(
         };
         if tombstones >= least {
             match (record, reverse) {
-                (Some((key, _)), false) => tombstone_spans.learn(&edge, key, tombstones, moment),
-                (Some((key, _)), true) => {
-                    tombstone_spans.learn(&after(key), &edge, tombstones, moment)
-                }
-                (None, false) => tombstone_spans.learn(&edge, end, tombstones, moment),
-                (None, true) => tombstone_spans.learn(start, &edge, tombstones, moment),
+                (Some((key, _)), false) => spans.learn(&edge, key, tombstones, moment),
+                (Some((key, _)), true) => spans.learn(&after(key), &edge, tombstones, moment),
+                (None, false) => spans.learn(&edge, end, tombstones, moment),
+                (None, true) => spans.learn(start, &edge, tombstones, moment),
             }
         }
         let Some((key, value)) = record else {
@@ -321,30 +317,29 @@ impl TombstoneSpanState {
         } else {
             Excluded(end)
         };
-        self.tombstone_spans.range::<[u8], _>((start, end))
+        self.spans.range::<[u8], _>((start, end))
     }
 
     /// The last tombstone span that begins at or before `key`.
     fn last(&self, key: &[u8]) -> Option<(&Bytes, &TombstoneSpan)> {
-        self.tombstone_spans
+        self.spans
             .range::<[u8], _>((Unbounded, Included(key)))
             .next_back()
     }
 
     /// The next segment of a scan of `[start, end)`, which is not empty.
     fn part(&mut self, start: &[u8], end: &[u8], reverse: bool, moment: u64) -> ScanSegment {
-        let usable = |tombstone_span: &TombstoneSpan| tombstone_span.since <= moment;
+        let usable = |span: &TombstoneSpan| span.since <= moment;
         if reverse {
             let found = self.range(Unbounded, end).rev().take(NEWER_MAX);
             let mut found = found
-                .take_while(|(_, tombstone_span)| &tombstone_span.to[..] > start)
-                .filter(|(_, tombstone_span)| usable(tombstone_span))
+                .take_while(|(_, span)| &span.to[..] > start)
+                .filter(|(_, span)| usable(span))
                 .peekable();
-            let begin = found
-                .next_if(|(_, tombstone_span)| !end.is_empty() && &tombstone_span.to[..] >= end);
+            let begin = found.next_if(|(_, span)| !end.is_empty() && &span.to[..] >= end);
             let begin = begin.map(|(from, _)| from.clone());
             let stop = found.next();
-            let stop = stop.map(|(from, tombstone_span)| (tombstone_span.to.clone(), from.clone()));
+            let stop = stop.map(|(from, span)| (span.to.clone(), from.clone()));
             if let Some((_, from)) = stop.as_ref().filter(|(_, from)| &from[..] > start) {
                 self.wear(from);
             }
@@ -352,15 +347,15 @@ impl TombstoneSpanState {
         }
         let around = self
             .last(start)
-            .filter(|(_, tombstone_span)| usable(tombstone_span) && &tombstone_span.to[..] > start);
-        let begin = around.map(|(_, tombstone_span)| tombstone_span.to.clone());
+            .filter(|(_, span)| usable(span) && &span.to[..] > start);
+        let begin = around.map(|(_, span)| span.to.clone());
         let at = begin.as_deref().unwrap_or(start);
         if !end.is_empty() && at >= end {
             return ScanSegment { begin, stop: None };
         }
         let mut found = self.range(Excluded(at), end).take(NEWER_MAX);
-        let stop = found.find(|(_, tombstone_span)| usable(tombstone_span));
-        let stop = stop.map(|(from, tombstone_span)| (from.clone(), tombstone_span.to.clone()));
+        let stop = found.find(|(_, span)| usable(span));
+        let stop = stop.map(|(from, span)| (from.clone(), span.to.clone()));
         if let Some((from, _)) = stop
             .as_ref()
             .filter(|(_, to)| end.is_empty() || &to[..] < end)
@@ -373,12 +368,12 @@ impl TombstoneSpanState {
     /// A scan skips the tombstone span at `from`, whose tombstones may be gone by now. So a tombstone span is forgotten
     /// after as many scans as it had tombstones, and learned again if they are still there.
     fn wear(&mut self, from: &Bytes) {
-        let tombstone_span = self
-            .tombstone_spans
+        let span = self
+            .spans
             .get_mut(from)
             .expect("a tombstone span that was found");
-        tombstone_span.tombstones -= 1;
-        if tombstone_span.tombstones < TOMBSTONES_MIN {
+        span.tombstones -= 1;
+        if span.tombstones < TOMBSTONES_MIN {
             self.take(from);
         }
     }
@@ -415,9 +410,9 @@ impl TombstoneSpanState {
         let mut sum = tombstones;
         while let Some((near, _)) = self.touching(&from, &to) {
             let near = near.clone();
-            let tombstone_span = self.take(&near);
-            (from, to) = (from.min(near), to.max(tombstone_span.to));
-            sum += tombstone_span.tombstones;
+            let span = self.take(&near);
+            (from, to) = (from.min(near), to.max(span.to));
+            sum += span.tombstones;
         }
         self.keep(from, to, self.begun, sum);
         while self.bytes > BYTES_MAX {
@@ -427,8 +422,7 @@ impl TombstoneSpanState {
 
     /// A tombstone span that overlaps `[from, to)` or touches it.
     fn touching(&self, from: &[u8], to: &[u8]) -> Option<(&Bytes, &TombstoneSpan)> {
-        self.last(to)
-            .filter(|(_, tombstone_span)| &tombstone_span.to[..] >= from)
+        self.last(to).filter(|(_, span)| &span.to[..] >= from)
     }
 
     /// A write puts `key`.
@@ -438,9 +432,7 @@ impl TombstoneSpanState {
             self.hints.retain(|seen| !inside(&seen.from, &seen.to));
         }
         let last = self.last(key);
-        let Some((from, _)) =
-            last.filter(|(from, tombstone_span)| inside(from, &tombstone_span.to))
-        else {
+        let Some((from, _)) = last.filter(|(from, span)| inside(from, &span.to)) else {
             return;
         };
         let from = from.clone();
@@ -457,29 +449,29 @@ impl TombstoneSpanState {
 
     fn keep(&mut self, from: Bytes, to: Bytes, since: u64, tombstones: u64) {
         if from < to && tombstones >= TOMBSTONES_MIN {
-            self.bytes += from.len() + to.len() + TOMBSTONE_SPAN_OVERHEAD_BYTES;
-            let tombstone_span = TombstoneSpan {
+            self.bytes += from.len() + to.len() + SPAN_OVERHEAD_BYTES;
+            let span = TombstoneSpan {
                 to,
                 since,
                 tombstones,
             };
-            self.tombstone_spans.insert(from, tombstone_span);
+            self.spans.insert(from, span);
         }
     }
 
     fn take(&mut self, from: &[u8]) -> TombstoneSpan {
-        let tombstone_span = self
-            .tombstone_spans
+        let span = self
+            .spans
             .remove(from)
             .expect("a tombstone span that was found");
-        self.bytes -= from.len() + tombstone_span.to.len() + TOMBSTONE_SPAN_OVERHEAD_BYTES;
-        tombstone_span
+        self.bytes -= from.len() + span.to.len() + SPAN_OVERHEAD_BYTES;
+        span
     }
 
     /// Forgets a tombstone span: each time the next one in key order.
     fn forget_one(&mut self) {
         let next = self.range(Excluded(&self.hand), &[]).next();
-        let next = next.or_else(|| self.tombstone_spans.iter().next());
+        let next = next.or_else(|| self.spans.iter().next());
         self.hand = next.expect("there are too many").0.clone();
         self.take(&self.hand.clone());
     }

@@ -158,20 +158,20 @@ impl ParkedRequests {
         }
         self.names.insert(name.clone(), turn);
         self.since_ns.push_back((now_ns, turn));
-        let sleeper = ParkedRequest {
+        let parked = ParkedRequest {
             waiter,
             name,
             lock_keys,
             line,
         };
-        self.waiters.insert(turn, sleeper);
+        self.waiters.insert(turn, parked);
     }
 
     fn take(&mut self, turn: WaitOrder) -> Option<ParkedRequest> {
-        let sleeper = self.waiters.remove(&turn)?;
-        self.names.remove(&sleeper.name);
-        for lock_key in &sleeper.lock_keys {
-            let place = (*lock_key, sleeper.line);
+        let parked = self.waiters.remove(&turn)?;
+        self.names.remove(&parked.name);
+        for lock_key in &parked.lock_keys {
+            let place = (*lock_key, parked.line);
             if let Some(queue) = self.lock_keys.get_mut(&place) {
                 queue.remove(&turn);
                 if queue.is_empty() {
@@ -179,7 +179,7 @@ impl ParkedRequests {
                 }
             }
         }
-        Some(sleeper)
+        Some(parked)
     }
 
     /// These lock keys are written: wakes all who read each, and the first of every other line.
@@ -208,8 +208,8 @@ impl ParkedRequests {
         let all = std::mem::take(self);
         self.to_resume
             .extend(all.promises.into_values().flat_map(|it| it.suspended));
-        for sleeper in all.waiters.into_values() {
-            sleeper.waiter.complete(Ok(WOKEN));
+        for parked in all.waiters.into_values() {
+            parked.waiter.complete(Ok(WOKEN));
         }
     }
 
@@ -234,20 +234,20 @@ impl ParkedRequests {
             self.promises.entry(place).or_insert_with(new).count += 1;
         }
         for turn in turns {
-            let Some(sleeper) = self.take(turn) else {
+            let Some(parked) = self.take(turn) else {
                 continue;
             };
             if line != WakeGroup::All {
-                self.woken.0.insert(sleeper.name, place);
+                self.woken.0.insert(parked.name, place);
             }
-            sleeper.waiter.complete(Ok(WOKEN));
+            parked.waiter.complete(Ok(WOKEN));
         }
     }
 
     /// The client of this wait no longer needs an answer.
     fn leave(&mut self, name: &Bytes, now_ns: u64) {
-        if let Some(sleeper) = self.names.get(name).copied().and_then(|at| self.take(at)) {
-            sleeper.waiter.complete(Ok(Bytes::from_static(b":0\r\n")));
+        if let Some(parked) = self.names.get(name).copied().and_then(|at| self.take(at)) {
+            parked.waiter.complete(Ok(Bytes::from_static(b":0\r\n")));
             return;
         }
         let woken = self.woken.0.remove(name);
@@ -263,8 +263,8 @@ impl ParkedRequests {
                 break;
             }
             self.since_ns.pop_front();
-            if let Some(sleeper) = self.take(turn) {
-                sleeper.waiter.complete(Ok(Bytes::from_static(b":0\r\n")));
+            if let Some(parked) = self.take(turn) {
+                parked.waiter.complete(Ok(Bytes::from_static(b":0\r\n")));
             }
         }
         let old = self
@@ -284,7 +284,7 @@ impl ParkedRequests {
 
     /// All requests.
     pub fn into_waiters(self) -> impl Iterator<Item = Waiter> {
-        self.waiters.into_values().map(|sleeper| sleeper.waiter)
+        self.waiters.into_values().map(|parked| parked.waiter)
     }
 }
 

@@ -31,8 +31,8 @@ impl UnwrittenChunks {
     }
 
     /// Adds a chunk at the end.
-    pub fn push(&mut self, participant: Vec<Record>) {
-        self.0.push_back(Arc::new(participant));
+    pub fn push(&mut self, chunk: Vec<Record>) {
+        self.0.push_back(Arc::new(chunk));
     }
 
     /// Removes the first chunk.
@@ -43,19 +43,19 @@ impl UnwrittenChunks {
     /// A view that reads through the chunks, then `below`.
     pub fn over<'a>(&'a self, below: &'a dyn View) -> UnwrittenView<'a> {
         UnwrittenView {
-            participants: self,
+            chunks: self,
             below,
         }
     }
 
     fn find(&self, key: &[u8]) -> Option<&Record> {
         let ends_before =
-            |participant: &Arc<Vec<Record>>| participant.last().is_none_or(|(last, _)| last < key);
-        let participant = self.0.get(self.0.partition_point(ends_before))?;
-        let at = participant
+            |chunk: &Arc<Vec<Record>>| chunk.last().is_none_or(|(last, _)| last < key);
+        let chunk = self.0.get(self.0.partition_point(ends_before))?;
+        let at = chunk
             .binary_search_by(|(other, _)| other[..].cmp(key))
             .ok()?;
-        participant.get(at)
+        chunk.get(at)
     }
 
     /// The records of `[start, end)`; `end` empty = unbounded.
@@ -67,32 +67,28 @@ impl UnwrittenChunks {
         let is_before_end = move |key: &Bytes| end.is_empty() || key < end;
         let from = self
             .0
-            .partition_point(|participant| participant.last().is_none_or(|(last, _)| last < start));
-        let to = self.0.partition_point(|participant| {
-            participant
-                .first()
-                .is_none_or(|(first, _)| is_before_end(first))
-        });
-        self.0
-            .range(from..to.max(from))
-            .flat_map(move |participant| {
-                let from = participant.partition_point(|(key, _)| key < start);
-                let to = participant.partition_point(|(key, _)| is_before_end(key));
-                let records = participant.get(from..to).unwrap_or_default();
-                records.iter().map(|(key, value)| (key, value))
-            })
+            .partition_point(|chunk| chunk.last().is_none_or(|(last, _)| last < start));
+        let to = self
+            .0
+            .partition_point(|chunk| chunk.first().is_none_or(|(first, _)| is_before_end(first)));
+        self.0.range(from..to.max(from)).flat_map(move |chunk| {
+            let from = chunk.partition_point(|(key, _)| key < start);
+            let to = chunk.partition_point(|(key, _)| is_before_end(key));
+            let records = chunk.get(from..to).unwrap_or_default();
+            records.iter().map(|(key, value)| (key, value))
+        })
     }
 }
 
 /// See [`UnwrittenChunks::over`].
 pub(super) struct UnwrittenView<'a> {
-    participants: &'a UnwrittenChunks,
+    chunks: &'a UnwrittenChunks,
     below: &'a dyn View,
 }
 
 impl UnwrittenView<'_> {
     fn merge(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
-        let above = self.participants.between(start, end);
+        let above = self.chunks.between(start, end);
         merge_records(
             above,
             Option::as_ref,
@@ -111,14 +107,14 @@ impl View for UnwrittenView<'_> {
     }
 
     fn bypass(&self, start: &[u8], end: &[u8], ahead: WriteVisitor<'_>) {
-        self.participants
+        self.chunks
             .between(start, end)
             .for_each(|(key, value)| ahead(key, value));
         self.below.bypass(start, end, ahead);
     }
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        match self.participants.find(key) {
+        match self.chunks.find(key) {
             Some((_, value)) => value.clone(),
             None => self.below.get(key),
         }
@@ -150,11 +146,11 @@ mod tests {
             .step_by(2)
             .map(|n| (key(n), Bytes::from("old")))
             .collect();
-        let participants = [vec![2, 3, 4], vec![8], vec![9, 13, 14]];
+        let chunks = [vec![2, 3, 4], vec![8], vec![9, 13, 14]];
         let mut unwritten = UnwrittenChunks::default();
         let mut expected = below.clone();
-        for participant in participants {
-            let records: Vec<Record> = participant
+        for chunk in chunks {
+            let records: Vec<Record> = chunk
                 .into_iter()
                 .map(|n| (key(n), (n % 4 != 0).then(|| Bytes::from("new"))))
                 .collect();

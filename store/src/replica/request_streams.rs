@@ -123,12 +123,12 @@ impl Replica {
         ctx: &ReplicaContext<'_>,
         waiter: Waiter,
     ) -> Option<Waiter> {
-        let request_streams = &self
+        let streams = &self
             .lead
             .as_ref()
             .expect("only a leader admits")
             .request_streams;
-        if request_streams.stalled.is_empty() && request_streams.rejected.is_empty() {
+        if streams.stalled.is_empty() && streams.rejected.is_empty() {
             return Some(waiter);
         }
         self.enter_disturbed_stream(ctx, waiter)
@@ -140,33 +140,30 @@ impl Replica {
         ctx: &ReplicaContext<'_>,
         waiter: Waiter,
     ) -> Option<Waiter> {
-        let request_streams = &mut self
+        let streams = &mut self
             .lead
             .as_mut()
             .expect("only a leader admits")
             .request_streams;
         let connection = waiter.request.request_stream.connection();
-        match connection.and_then(|it| request_streams.stalled.get_mut(&it)) {
-            None => return self.unless_broken(waiter),
-            Some(stalled) if request_streams.queued < ctx.config.waiting_max => {
+        match connection.and_then(|it| streams.stalled.get_mut(&it)) {
+            None => return self.unless_rejected(waiter),
+            Some(stalled) if streams.queued < ctx.config.waiting_max => {
                 stalled.queue.push_back(waiter);
-                request_streams.queued += 1;
+                streams.queued += 1;
             }
             Some(_) => self.refuse_at_arrival(waiter, ctx.config.waiting_max),
         }
         None
     }
 
-    fn unless_broken(&mut self, waiter: Waiter) -> Option<Waiter> {
-        let request_streams = &mut self
+    fn unless_rejected(&mut self, waiter: Waiter) -> Option<Waiter> {
+        let streams = &mut self
             .lead
             .as_mut()
             .expect("only a leader admits")
             .request_streams;
-        let Some(error) = request_streams
-            .rejected
-            .refusal(waiter.request.request_stream)
-        else {
+        let Some(error) = streams.rejected.refusal(waiter.request.request_stream) else {
             return Some(waiter);
         };
         self.refuse(waiter, Refusal::Blocked, error);
@@ -189,7 +186,7 @@ impl Replica {
                     let error = self.epoch_error(descriptor);
                     self.refuse(waiter, Refusal::Epoch, error);
                 } else if let Some(waiter) = self
-                    .unless_broken(waiter)
+                    .unless_rejected(waiter)
                     .and_then(|it| self.unless_out_of_memory(it))
                 {
                     self.dispatch(ctx, waiter, false);

@@ -37,7 +37,7 @@ struct CachedSpan {
 #[derive(Default)]
 struct SpanCacheState {
     /// By their first keys. They don't overlap.
-    span_cache: BTreeMap<Bytes, CachedSpan>,
+    spans: BTreeMap<Bytes, CachedSpan>,
     bytes: usize,
     /// Writes that have begun, and those that have not ended.
     begun: u64,
@@ -66,8 +66,8 @@ impl SpanCache {
             return None;
         }
         let known = self.known.lock();
-        let (_, cached_span) = known.around(start)?;
-        (end <= &cached_span.end[..]).then(|| cached_span.records.clone())
+        let (_, span) = known.around(start)?;
+        (end <= &span.end[..]).then(|| span.records.clone())
     }
 
     /// Runs `write`, which applies `batch`; `None` = it may change any record.
@@ -78,15 +78,15 @@ impl SpanCache {
         known.under_way += 1;
         let (number, mut taken) = (known.begun, SpanCacheState::default());
         let puts = match batch.filter(|batch| batch.delete_ranges.is_empty()) {
-            Some(batch) if !known.span_cache.is_empty() => &batch.puts[..],
+            Some(batch) if !known.spans.is_empty() => &batch.puts[..],
             _ => {
-                (known.span_cache, known.bytes) = Default::default();
+                (known.spans, known.bytes) = Default::default();
                 &[]
             }
         };
         for (key, _) in puts {
             if let Some(start) = known.around(key).map(|(start, _)| start.clone()) {
-                taken.span_cache.extend(known.take(&start));
+                taken.spans.extend(known.take(&start));
             }
         }
         drop(known);
@@ -97,8 +97,8 @@ impl SpanCache {
         let mut known = self.known.lock();
         known.under_way -= 1;
         if is_alone && known.begun == number {
-            for (start, cached_span) in taken.span_cache {
-                known.keep(start, cached_span);
+            for (start, span) in taken.spans {
+                known.keep(start, span);
             }
         }
     }
@@ -127,9 +127,9 @@ impl SpanCache {
             return;
         }
         let overlapping = known
-            .span_cache
+            .spans
             .iter()
-            .filter(|(first, cached_span)| first[..] < *end && *start < cached_span.end[..]);
+            .filter(|(first, span)| first[..] < *end && *start < span.end[..]);
         for first in overlapping
             .map(|(first, _)| first.clone())
             .collect::<Vec<_>>()
@@ -151,22 +151,20 @@ impl SpanCache {
 
 impl SpanCacheState {
     fn around(&self, key: &[u8]) -> Option<(&Bytes, &CachedSpan)> {
-        let mut before = self.span_cache.range::<[u8], _>((Unbounded, Included(key)));
-        before
-            .next_back()
-            .filter(|(_, cached_span)| key < &cached_span.end[..])
+        let mut before = self.spans.range::<[u8], _>((Unbounded, Included(key)));
+        before.next_back().filter(|(_, span)| key < &span.end[..])
     }
 
     fn take(&mut self, start: &[u8]) -> Option<(Bytes, CachedSpan)> {
-        let taken = self.span_cache.remove_entry(start)?;
+        let taken = self.spans.remove_entry(start)?;
         self.bytes -= taken.1.bytes;
         Some(taken)
     }
 
-    fn keep(&mut self, start: Bytes, cached_span: CachedSpan) {
-        if cached_span.bytes <= SPAN_BYTES_MAX && self.bytes + cached_span.bytes <= BYTES_MAX {
-            self.bytes += cached_span.bytes;
-            self.span_cache.insert(start, cached_span);
+    fn keep(&mut self, start: Bytes, span: CachedSpan) {
+        if span.bytes <= SPAN_BYTES_MAX && self.bytes + span.bytes <= BYTES_MAX {
+            self.bytes += span.bytes;
+            self.spans.insert(start, span);
         }
     }
 
@@ -176,9 +174,9 @@ impl SpanCacheState {
         self.refused += u64::from(is_full(self));
         while is_full(self) && self.refused.is_multiple_of(REPLACE_EVERY) {
             let mut next = self
-                .span_cache
+                .spans
                 .range::<[u8], _>((Included(key), Unbounded))
-                .chain(&self.span_cache);
+                .chain(&self.spans);
             let (start, _) = next.next().expect("only cached spans take memory");
             self.take(&start.clone());
         }
@@ -186,19 +184,14 @@ impl SpanCacheState {
     }
 
     fn apply(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let mut before = self
-            .span_cache
-            .range_mut::<[u8], _>((Unbounded, Included(key)));
-        let Some((_, cached_span)) = before
-            .next_back()
-            .filter(|(_, cached_span)| key < &cached_span.end[..])
-        else {
+        let mut before = self.spans.range_mut::<[u8], _>((Unbounded, Included(key)));
+        let Some((_, span)) = before.next_back().filter(|(_, span)| key < &span.end[..]) else {
             return;
         };
-        let records = Arc::make_mut(&mut cached_span.records);
-        cached_span.bytes -= records.remove(key).map_or(0, |old| bytes_of(key, &old));
+        let records = Arc::make_mut(&mut span.records);
+        span.bytes -= records.remove(key).map_or(0, |old| bytes_of(key, &old));
         if let Some(value) = value {
-            cached_span.bytes += bytes_of(key, value);
+            span.bytes += bytes_of(key, value);
             records.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         }
     }

@@ -13,7 +13,7 @@
     reason = "the shell: owns files and a thread that prepares them"
 )]
 
-use super::segment_cleaner::{BackgroundJob, FileJobThread};
+use super::segment_cleaner::{FileJob, FileJobThread};
 use super::{LogDisk, SegmentReader, SyncWork};
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, OpenOptions};
@@ -40,7 +40,7 @@ pub struct FileDisk {
     retired: HashSet<u64>,
     /// Files that can become segments, filled and synced, each with the number of the background job that gives it its name.
     spares: Vec<(u64, PathBuf)>,
-    janitor: FileJobThread,
+    file_jobs: FileJobThread,
     /// Segments up to this one are retired or removed, though the janitor may not have come to their files yet.
     unlisted_through: u64,
     /// Prepares one spare file, so that a new segment need not wait for it.
@@ -58,7 +58,7 @@ impl FileDisk {
             )
         };
         fs::create_dir_all(dir).map_err(|error| context("cannot make", error))?;
-        let mut janitor =
+        let mut file_jobs =
             FileJobThread::start(dir).map_err(|error| context("cannot read", error))?;
         let mut spares = Vec::new();
         let mut next_spare = 0;
@@ -70,7 +70,7 @@ impl FileDisk {
                 .unwrap_or_default();
             if name.ends_with(RETIRED) {
                 // There may be gigabytes of them.
-                janitor.give(BackgroundJob::Remove(path))?;
+                file_jobs.give(FileJob::Remove(path))?;
             } else if name.ends_with(".tmp") {
                 fs::remove_file(&path).map_err(|error| context("cannot write in", error))?;
             } else if let Some(n) = name
@@ -87,7 +87,7 @@ impl FileDisk {
             open: HashMap::new(),
             retired: HashSet::new(),
             spares,
-            janitor,
+            file_jobs,
             unlisted_through: 0,
             filling: None,
             next_spare,
@@ -139,17 +139,17 @@ impl FileDisk {
     fn take_spare(&mut self, capacity: u64) -> io::Result<PathBuf> {
         self.finish_filling();
         while !self.spares.is_empty() {
-            let (background_job, path) = self.spares.remove(0);
-            self.janitor.wait_for(background_job)?;
+            let (job, path) = self.spares.remove(0);
+            self.file_jobs.wait_for(job)?;
             if fs::metadata(&path)?.len() >= capacity {
                 return Ok(path);
             }
             fs::remove_file(&path)?;
         }
         // A full disk may need the space of what is being removed.
-        self.janitor.wait()?;
+        self.file_jobs.wait()?;
         let path = self.spare_path();
-        fill(path, capacity, FillMode::Yes)
+        fill(path, capacity, FillMode::Foreground)
     }
 }
 
@@ -157,15 +157,15 @@ impl FileDisk {
 #[derive(Clone, Copy, PartialEq)]
 enum FillMode {
     /// The log waits.
-    Yes,
+    Foreground,
     /// The log goes on. Its own syncs should not wait behind many zeros, so the file is synced
     /// chunk by chunk. Measured: the 99.9th percentile of syncs while a new segment begins falls
     /// from 5–17 ms to 3–11 ms.
-    No,
+    Background,
 }
 
 /// Writes a file of zeros, durably except for its name.
-fn fill(path: PathBuf, capacity: u64, waiting: FillMode) -> io::Result<PathBuf> {
+fn fill(path: PathBuf, capacity: u64, mode: FillMode) -> io::Result<PathBuf> {
     let temporary = path.with_extension("tmp");
     let written = (|| {
         let file = File::create(&temporary)?;
@@ -175,7 +175,7 @@ fn fill(path: PathBuf, capacity: u64, waiting: FillMode) -> io::Result<PathBuf> 
             let n = zeros.len().min((capacity - offset) as usize);
             file.write_all_at(&zeros[..n], offset)?;
             offset += n as u64;
-            if waiting == FillMode::No {
+            if mode == FillMode::Background {
                 file.sync_data()?;
             }
         }
@@ -227,7 +227,7 @@ impl LogDisk for FileDisk {
         if self.spares.is_empty() {
             let spare = self.spare_path();
             let thread = std::thread::Builder::new().name("log-spare".into());
-            match thread.spawn(move || fill(spare, capacity, FillMode::No)) {
+            match thread.spawn(move || fill(spare, capacity, FillMode::Background)) {
                 Ok(filling) => self.filling = Some(filling),
                 Err(error) => tracing::warn!(%error, "no thread to prepare a log segment"),
             }
@@ -282,8 +282,8 @@ impl LogDisk for FileDisk {
         self.unlisted_through = self.unlisted_through.max(id);
         let path = self.path(id);
         self.retired.insert(id);
-        self.janitor
-            .give(BackgroundJob::Rename(path, self.path(id)))
+        self.file_jobs
+            .give(FileJob::Rename(path, self.path(id)))
             .map(drop)
     }
 
@@ -294,12 +294,10 @@ impl LogDisk for FileDisk {
         self.retired.remove(&id);
         if self.spares.len() < SPARES_MAX {
             let spare = self.spare_path();
-            let background_job = self
-                .janitor
-                .give(BackgroundJob::Rename(path, spare.clone()))?;
-            self.spares.push((background_job, spare));
+            let job = self.file_jobs.give(FileJob::Rename(path, spare.clone()))?;
+            self.spares.push((job, spare));
         } else {
-            self.janitor.give(BackgroundJob::Remove(path))?;
+            self.file_jobs.give(FileJob::Remove(path))?;
         }
         Ok(())
     }
@@ -309,7 +307,7 @@ impl LogDisk for FileDisk {
             self.finish_filling();
         }
         for (_, path) in self.spares.split_off(self.spares.len().min(1)) {
-            self.janitor.give(BackgroundJob::Remove(path))?;
+            self.file_jobs.give(FileJob::Remove(path))?;
         }
         Ok(())
     }

@@ -16,14 +16,14 @@ use std::sync::mpsc::{channel, Receiver, Sender};
 use std::thread::JoinHandle;
 
 /// An operation on a file.
-pub(super) enum BackgroundJob {
+pub(super) enum FileJob {
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
 }
 
 /// Does background jobs in their order. Dropping it waits for them.
 pub(super) struct FileJobThread {
-    background_jobs: Option<Sender<BackgroundJob>>,
+    jobs: Option<Sender<FileJob>>,
     /// A message for each background job that is durable. The thread ends at its first error.
     done: Receiver<()>,
     thread: Option<JoinHandle<io::Result<()>>>,
@@ -35,12 +35,12 @@ impl FileJobThread {
     /// Starts the thread for the files in `dir`.
     pub fn start(dir: &Path) -> io::Result<Self> {
         let dir = File::open(dir)?;
-        let ((background_jobs, to_do), (report, done)) = (channel(), channel());
+        let ((jobs, to_do), (report, done)) = (channel(), channel());
         let run = move || {
-            for background_job in to_do {
-                match background_job {
-                    BackgroundJob::Rename(from, to) => fs::rename(from, to)?,
-                    BackgroundJob::Remove(path) => fs::remove_file(path)?,
+            for job in to_do {
+                match job {
+                    FileJob::Rename(from, to) => fs::rename(from, to)?,
+                    FileJob::Remove(path) => fs::remove_file(path)?,
                 }
                 dir.sync_all()?;
                 report.send(()).map_err(io::Error::other)?;
@@ -49,7 +49,7 @@ impl FileJobThread {
         };
         let thread = std::thread::Builder::new().name("log-janitor".into());
         Ok(FileJobThread {
-            background_jobs: Some(background_jobs),
+            jobs: Some(jobs),
             done,
             thread: Some(thread.spawn(run)?),
             given: 0,
@@ -58,14 +58,10 @@ impl FileJobThread {
     }
 
     /// Hands a background job over, and returns its number. The error is that of an earlier background job.
-    pub fn give(&mut self, background_job: BackgroundJob) -> io::Result<u64> {
+    pub fn give(&mut self, job: FileJob) -> io::Result<u64> {
         self.ended += self.done.try_iter().count() as u64;
         self.given += 1;
-        match self
-            .background_jobs
-            .as_ref()
-            .map(|background_jobs| background_jobs.send(background_job))
-        {
+        match self.jobs.as_ref().map(|jobs| jobs.send(job)) {
             Some(Ok(())) => Ok(self.given),
             _ => Err(self.failure()),
         }
@@ -86,7 +82,7 @@ impl FileJobThread {
     }
 
     fn end(&mut self) -> io::Result<()> {
-        self.background_jobs = None;
+        self.jobs = None;
         let ended = self.thread.take().map(JoinHandle::join);
         ended.map_or(Ok(()), |ended| ended.expect("background jobs do not panic"))
     }

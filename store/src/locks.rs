@@ -18,7 +18,7 @@
 use crate::codec::CorruptBytes;
 use crate::meta::LOCKS_START;
 use crate::payload::{self, WriteLimits, Writes};
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use prost::Message as _;
 use rangekv_model::eval::View;
 use rangekv_proto::internal::lock_record::Participant;
@@ -46,22 +46,17 @@ pub fn key(lock_key: &[u8], attempt: Attempt, n: u32) -> Bytes {
 /// The lock key, the attempt and the number in a record's key; `None` if it is none.
 pub fn parse(key: &[u8]) -> Option<(&[u8], Attempt, u32)> {
     let key = key.strip_prefix(LOCKS_START)?;
-    let (lock_key, suffix) = key.split_at_checked(key.len().checked_sub(SUFFIX)?)?;
-    let number = |at: usize| {
-        let bytes = suffix[at..at + 8].try_into().expect("8 bytes");
-        u64::from_be_bytes(bytes)
-    };
+    let (lock_key, mut suffix) = key.split_at_checked(key.len().checked_sub(SUFFIX)?)?;
     let attempt = Attempt {
-        store: StoreId(number(0)),
-        boot: number(8),
-        number: number(16),
+        store: StoreId(suffix.get_u64()),
+        boot: suffix.get_u64(),
+        number: suffix.get_u64(),
     };
-    let n = suffix[24..].try_into().expect("4 bytes");
-    Some((lock_key, attempt, u32::from_be_bytes(n)))
+    Some((lock_key, attempt, suffix.get_u32()))
 }
 
 /// Decodes a record's value.
-pub fn decode(value: impl bytes::Buf) -> Result<LockRecord, CorruptBytes> {
+pub fn decode(value: impl Buf) -> Result<LockRecord, CorruptBytes> {
     LockRecord::decode(value).map_err(|_| CorruptBytes("record of a lock"))
 }
 

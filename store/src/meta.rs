@@ -11,9 +11,9 @@
 //!
 //! Range 0, which does not exist, stands for the store: its record 'l' names the store's raft log (u64, big-endian).
 
-use crate::codec::{get_varint, put_varint, CorruptBytes};
+use crate::codec::{get_byte, get_varint, put_varints, CorruptBytes};
 use crate::engine::WriteBatch;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use rangekv_model::eval::View;
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, ReplicaId};
 use std::ops::ControlFlow;
@@ -115,41 +115,35 @@ impl MergeRole {
     /// Kind byte and varints.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(32);
-        let (kind, numbers) = match self {
+        match self {
             MergeRole::Absorbing {
                 begun,
                 source,
-                source_epoch: e,
-                own_epoch: own,
+                source_epoch,
+                own_epoch,
                 aborted,
-            } => (
-                u8::from(*aborted),
-                vec![
-                    *begun,
-                    source.0,
-                    e.conf_version,
-                    e.version,
-                    own.conf_version,
-                    own.version,
-                ],
-            ),
+            } => {
+                out.push(u8::from(*aborted));
+                put_varints(&mut out, &[*begun, source.0]);
+                for epoch in [source_epoch, own_epoch] {
+                    put_varints(&mut out, &[epoch.conf_version, epoch.version]);
+                }
+            }
             MergeRole::Frozen {
                 target,
                 begun,
                 index,
-            } => (2, vec![target.0, *begun, *index]),
-        };
-        out.push(kind);
-        numbers.into_iter().for_each(|n| put_varint(&mut out, n));
+            } => {
+                out.push(2);
+                put_varints(&mut out, &[target.0, *begun, *index]);
+            }
+        }
         out.into()
     }
 
     /// The reverse of [`encode`](Self::encode).
     pub fn decode(mut bytes: Bytes) -> Result<Self, CorruptBytes> {
-        if bytes.is_empty() {
-            return Err(CorruptBytes("merge record: empty"));
-        }
-        let kind = bytes.get_u8();
+        let kind = get_byte(&mut bytes, "merge record: empty")?;
         let mut next = || get_varint(&mut bytes);
         match kind {
             0 | 1 => Ok(MergeRole::Absorbing {
@@ -272,23 +266,8 @@ pub fn decode_descriptor(bytes: &[u8]) -> Option<(ReplicaId, RangeDescriptor)> {
 pub fn all_ranges(
     view: &dyn View,
 ) -> Result<Vec<(ReplicaId, RangeDescriptor, ApplyState)>, String> {
-    let mut found = Vec::new();
-    let mut bad = None;
-    view.scan(&[0], DERIVED.0, &mut |key, value| {
-        if key.last() == Some(&b'm') {
-            match decode_descriptor(value) {
-                Some(d) => found.push(d),
-                None => {
-                    bad = Some(format!("descriptor record {key:02x?} does not decode"));
-                    return ControlFlow::Break(());
-                }
-            }
-        }
-        ControlFlow::Continue(())
-    });
-    if let Some(bad) = bad {
-        return Err(bad);
-    }
+    let found = decode_all(view, b'm', decode_descriptor)
+        .map_err(|key| format!("descriptor record {key:02x?} does not decode"))?;
     found
         .into_iter()
         .map(|(replica, d)| {
@@ -303,21 +282,27 @@ pub fn all_ranges(
 
 /// All ranges that were merged into others on this store.
 pub fn all_merged(view: &dyn View) -> Result<Vec<MergeTombstone>, String> {
+    decode_all(view, b'x', MergeTombstone::decode)
+        .map_err(|key| format!("record {key:02x?} of a merge does not decode"))
+}
+
+/// Decodes every range's record with this key suffix. The error is the first key whose record does not decode.
+fn decode_all<T>(
+    view: &dyn View,
+    suffix: u8,
+    decode: fn(&[u8]) -> Option<T>,
+) -> Result<Vec<T>, Vec<u8>> {
     let mut found = Vec::new();
-    let mut bad = None;
     view.scan(&[0], DERIVED.0, &mut |key, value| {
-        if key.last() == Some(&b'x') {
-            match MergeTombstone::decode(value) {
-                Some(m) => found.push(m),
-                None => {
-                    bad = Some(format!("record {key:02x?} of a merge does not decode"));
-                    return ControlFlow::Break(());
-                }
-            }
+        if key.last() == Some(&suffix) {
+            found.push(decode(value).ok_or_else(|| key.to_vec()));
+        }
+        if matches!(found.last(), Some(Err(_))) {
+            return ControlFlow::Break(());
         }
         ControlFlow::Continue(())
     });
-    bad.map_or(Ok(found), Err)
+    found.into_iter().collect()
 }
 
 /// The first key that a model may see of a range that starts at `start`.

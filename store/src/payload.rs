@@ -16,7 +16,7 @@
 //! An empty payload is raft's own: a new leader's first entry. Membership changes travel as raft's configuration
 //! entries, with `AdminCommand.ChangeReplicas` as their context.
 
-use crate::codec::{get_bytes, get_varint, put_bytes, put_varint, CorruptBytes};
+use crate::codec::{get_byte, get_bytes, get_varint, put_bytes, put_varint, CorruptBytes};
 use crate::config::Config;
 use bytes::{Buf, Bytes};
 use prost::Message as _;
@@ -198,10 +198,7 @@ fn get_writes(bytes: &mut Bytes) -> Result<Vec<(Bytes, Option<Bytes>)>, CorruptB
     }
     let mut writes = Vec::with_capacity(n as usize);
     for _ in 0..n {
-        if bytes.is_empty() {
-            return Err(CorruptBytes("entry: ends early"));
-        }
-        let put = bytes.get_u8() == 1;
+        let put = get_byte(bytes, "entry: ends early")? == 1;
         let key = get_bytes(bytes)?;
         let value = if put { Some(get_bytes(bytes)?) } else { None };
         writes.push((key, value));
@@ -216,9 +213,7 @@ pub fn decode_writes(mut bytes: Bytes) -> Result<Vec<(Bytes, Option<Bytes>)>, Co
 
 /// Encodes a split, which is an entry of its own.
 pub fn encode_split(split: &pb::admin_command::Split) -> Vec<u8> {
-    let mut out = vec![SPLIT];
-    split.encode(&mut out).expect("a Vec grows");
-    out
+    [vec![SPLIT], split.encode_to_vec()].concat()
 }
 
 /// Encodes an entry that asks for a checksum.
@@ -240,14 +235,10 @@ pub fn timeline_hash_after(before: u64, term: u64, payload: &[u8]) -> u64 {
 /// Encodes a step of a merge.
 pub fn encode_merge(step: pb::merge_entry::Step) -> Vec<u8> {
     if let pb::merge_entry::Step::Commit(commit) = &step {
-        let mut out = vec![MERGE_COMMIT];
-        commit.encode(&mut out).expect("a Vec grows");
-        return out;
+        return [vec![MERGE_COMMIT], commit.encode_to_vec()].concat();
     }
-    let mut out = vec![MERGE];
     let entry = pb::MergeEntry { step: Some(step) };
-    entry.encode(&mut out).expect("a Vec grows");
-    out
+    [vec![MERGE], entry.encode_to_vec()].concat()
 }
 
 /// Whether an entry is the commit of a merge. The absorbed range must have reached the index that the entry names
@@ -273,32 +264,19 @@ pub fn clock_ms(entry: &Entry) -> Option<u64> {
 
 /// Decodes a payload that is not empty. Keys and values share `bytes`.
 pub fn decode(mut bytes: Bytes) -> Result<EntryPayload, CorruptBytes> {
-    if bytes.is_empty() {
-        return Err(CorruptBytes("entry: empty"));
-    }
-    match bytes.get_u8() {
-        DATA => {
-            let clock_ms = get_varint(&mut bytes)?;
-            let writes = get_writes(&mut bytes)?;
-            Ok(EntryPayload::Data {
-                clock_ms,
-                writes,
-                outcomes: bytes,
-            })
-        }
-        CHUNK => {
-            let (clock_ms, number) = (get_varint(&mut bytes)?, get_varint(&mut bytes)?);
-            if bytes.is_empty() {
-                return Err(CorruptBytes("entry: ends early"));
-            }
-            Ok(EntryPayload::Chunk(WriteChunk {
-                clock_ms,
-                number,
-                is_last: bytes.get_u8() == 1,
-                writes: get_writes(&mut bytes)?,
-                outcomes: bytes,
-            }))
-        }
+    match get_byte(&mut bytes, "entry: empty")? {
+        DATA => Ok(EntryPayload::Data {
+            clock_ms: get_varint(&mut bytes)?,
+            writes: get_writes(&mut bytes)?,
+            outcomes: bytes,
+        }),
+        CHUNK => Ok(EntryPayload::Chunk(WriteChunk {
+            clock_ms: get_varint(&mut bytes)?,
+            number: get_varint(&mut bytes)?,
+            is_last: get_byte(&mut bytes, "entry: ends early")? == 1,
+            writes: get_writes(&mut bytes)?,
+            outcomes: bytes,
+        })),
         CLEAR => Ok(EntryPayload::Clear {
             clock_ms: get_varint(&mut bytes)?,
             spans: get_spans(&mut bytes)?,

@@ -75,10 +75,7 @@ impl SnapshotData {
     /// The reverse of [`encode`](Self::encode).
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         let mut bytes = bytes.clone();
-        if bytes.len() < 8 {
-            return None;
-        }
-        let clock_ms = bytes.get_u64();
+        let clock_ms = bytes.try_get_u64().ok()?;
         let merging = get_bytes(&mut bytes).ok()?;
         let has_timeline = bytes.len() > 8 && bytes[0] == 0;
         let timeline = has_timeline.then(|| bytes.split_to(9).slice(1..).get_u64());

@@ -122,15 +122,12 @@ impl WatchTracker for RangeWatches<'_> {
         if bugs::active(Bug::WatchNotCompared) {
             return true;
         }
-        let Some((of, Ok(number))) = stamp
-            .split_last_chunk::<8>()
-            .map(|(of, number)| (of, <[u8; 8]>::try_from(&number[..])))
-        else {
+        let Some((of, number)) = stamp.split_last_chunk::<8>() else {
             return false;
         };
         let same = of == &self.stamp_of(0)[..24];
         let last = self.memory.last(hash(lock_key));
-        same && last.is_some_and(|last| last <= u64::from_be_bytes(number))
+        same && last.is_some_and(|last| last <= u64::from_be_bytes(*number))
     }
 }
 

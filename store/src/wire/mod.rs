@@ -4,7 +4,9 @@
 
 mod nesting;
 
-use crate::codec::{get_bytes, get_varint, put_bytes, put_varint, CorruptBytes};
+use crate::codec::{
+    get_byte, get_bytes, get_varint, put_bytes, put_varint, put_varints, CorruptBytes,
+};
 use crate::replica::quiesce::QuiescePoint;
 use bytes::{Buf, Bytes};
 use protobuf::Message as _;
@@ -109,26 +111,19 @@ pub fn encode<'a>(envelopes: impl IntoIterator<Item = &'a Envelope>) -> Bytes {
 
 /// Appends one envelope.
 pub fn encode_one(out: &mut Vec<u8>, e: &Envelope) {
-    put_varint(out, e.range.0);
-    put_varint(out, e.from.0);
-    let to = match e.payload {
-        EnvelopePayload::Keepalive { leaving: true, .. } => LEAVING,
-        _ => e.to,
-    };
-    put_varint(out, to.0);
-    let epoch = match e.payload {
-        EnvelopePayload::Keepalive {
-            clock_ms,
-            disk_full,
-            ..
-        } => Epoch {
-            conf_version: clock_ms,
-            version: disk_full.into(),
-        },
-        _ => e.epoch,
-    };
-    put_varint(out, epoch.conf_version);
-    put_varint(out, epoch.version);
+    let (mut to, mut epoch) = (e.to, e.epoch);
+    if let EnvelopePayload::Keepalive {
+        leaving,
+        clock_ms,
+        disk_full,
+        ..
+    } = e.payload
+    {
+        to = if leaving { LEAVING } else { to };
+        (epoch.conf_version, epoch.version) = (clock_ms, disk_full.into());
+    }
+    put_varints(out, &[e.range.0, e.from.0, to.0]);
+    put_varints(out, &[epoch.conf_version, epoch.version]);
     let kind = match e.payload {
         EnvelopePayload::Raft(_) => 0,
         EnvelopePayload::Gone => 1,
@@ -154,23 +149,12 @@ pub fn encode_one(out: &mut Vec<u8>, e: &Envelope) {
             let written = written.and_then(|()| stream.flush());
             written.expect("a message always fits in memory");
         }
-        EnvelopePayload::AskFrozen { source, begun } => {
-            put_varint(out, source.0);
-            put_varint(out, *begun);
-        }
-        EnvelopePayload::Frozen { begun, index } => {
-            put_varint(out, *begun);
-            put_varint(out, *index);
-        }
+        EnvelopePayload::AskFrozen { source, begun } => put_varints(out, &[source.0, *begun]),
+        EnvelopePayload::Frozen { begun, index } => put_varints(out, &[*begun, *index]),
         EnvelopePayload::Merged { target, member } => {
-            put_varint(out, target.0);
-            put_varint(out, u64::from(*member));
+            put_varints(out, &[target.0, u64::from(*member)])
         }
-        EnvelopePayload::Quiesce(at) => {
-            put_varint(out, at.term);
-            put_varint(out, at.index);
-            put_varint(out, at.log_term);
-        }
+        EnvelopePayload::Quiesce(at) => put_varints(out, &[at.term, at.index, at.log_term]),
         EnvelopePayload::Keepalive { boot_id, .. } => put_varint(out, *boot_id),
         EnvelopePayload::Gone | EnvelopePayload::AmIMember | EnvelopePayload::Wake => {}
     }
@@ -185,10 +169,7 @@ pub fn decode(mut bytes: Bytes) -> Result<Vec<Envelope>, CorruptBytes> {
         let to = ReplicaId(get_varint(&mut bytes)?);
         let conf_version = get_varint(&mut bytes)?;
         let version = get_varint(&mut bytes)?;
-        if !bytes.has_remaining() {
-            return Err(CorruptBytes("envelope: ends early"));
-        }
-        let kind = bytes.get_u8();
+        let kind = get_byte(&mut bytes, "envelope: ends early")?;
         let bounds = match kind & 0x80 {
             0 => None,
             _ => Some((get_bytes(&mut bytes)?, get_bytes(&mut bytes)?)),

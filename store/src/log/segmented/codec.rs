@@ -12,6 +12,7 @@
 //! that was known to be durable when the record was written; it lets replay tell a torn tail
 //! (harmless) from the loss of something that had been synced (fatal).
 
+use crate::codec::{put_varints, CorruptBytes};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use rangekv_proto::varint::{self, put};
@@ -155,18 +156,15 @@ pub(super) enum LogOperation {
 
 pub(super) fn put_append(out: &mut Vec<u8>, group: RangeId, entries: &[Entry]) {
     out.push(APPEND);
-    put(out, group.0);
-    put(out, entries[0].index);
-    put(out, entries.len() as u64);
+    put_varints(out, &[group.0, entries[0].index, entries.len() as u64]);
     for entry in entries {
         out.push(match entry.entry_type {
             EntryType::EntryNormal => 0,
             EntryType::EntryConfChange => 1,
             EntryType::EntryConfChangeV2 => 2,
         });
-        put(out, entry.term);
-        put(out, entry.context.len() as u64);
-        put(out, entry.data.len() as u64);
+        let (context, data) = (entry.context.len() as u64, entry.data.len() as u64);
+        put_varints(out, &[entry.term, context, data]);
         out.extend_from_slice(&entry.context);
         out.extend_from_slice(&entry.data);
     }
@@ -180,9 +178,7 @@ pub(super) fn put_hard_state(out: &mut Vec<u8>, group: RangeId, hard_state: &Har
 
 pub(super) fn put_compact(out: &mut Vec<u8>, group: RangeId, index: u64, term: u64) {
     out.push(COMPACT);
-    put(out, group.0);
-    put(out, index);
-    put(out, term);
+    put_varints(out, &[group.0, index, term]);
 }
 
 pub(super) fn put_reset(
@@ -193,37 +189,27 @@ pub(super) fn put_reset(
     hard_state: &HardState,
 ) {
     out.push(RESET);
-    put(out, group.0);
-    put(out, index);
-    put(out, term);
+    put_varints(out, &[group.0, index, term]);
     put_state(out, hard_state);
 }
 
 pub(super) fn put_destroy(out: &mut Vec<u8>, group: RangeId, tombstone: Tombstone) {
     out.push(DESTROY);
-    put_grave(out, group, tombstone);
+    put_tombstone_fields(out, group, tombstone);
 }
 
 pub(super) fn put_tombstone(out: &mut Vec<u8>, group: RangeId, tombstone: Tombstone) {
     out.push(TOMBSTONE);
-    put_grave(out, group, tombstone);
+    put_tombstone_fields(out, group, tombstone);
 }
 
-fn put_grave(out: &mut Vec<u8>, group: RangeId, tombstone: Tombstone) {
-    put(out, group.0);
-    put(out, tombstone.replica.0);
-    put(out, tombstone.conf_version);
+fn put_tombstone_fields(out: &mut Vec<u8>, group: RangeId, tombstone: Tombstone) {
+    put_varints(out, &[group.0, tombstone.replica.0, tombstone.conf_version]);
 }
 
 fn put_state(out: &mut Vec<u8>, hard_state: &HardState) {
-    put(out, hard_state.term);
-    put(out, hard_state.vote);
-    put(out, hard_state.commit);
+    put_varints(out, &[hard_state.term, hard_state.vote, hard_state.commit]);
 }
-
-/// A payload with a valid checksum that still does not decode.
-#[derive(Debug, PartialEq)]
-pub(super) struct MalformedPayload(pub(super) &'static str);
 
 /// Reads a payload's operations.
 pub(super) struct LogOperationReader<'a> {
@@ -236,7 +222,7 @@ impl<'a> LogOperationReader<'a> {
     }
 
     /// The next operation; `None` at the end.
-    pub(super) fn next(&mut self) -> Result<Option<LogOperation>, MalformedPayload> {
+    pub(super) fn next(&mut self) -> Result<Option<LogOperation>, CorruptBytes> {
         let Some((&kind, rest)) = self.rest.split_first() else {
             return Ok(None);
         };
@@ -247,9 +233,9 @@ impl<'a> LogOperationReader<'a> {
             HARD_STATE => LogOperation::HardState(group, self.state()?),
             COMPACT => LogOperation::Compact(group, self.varint()?, self.varint()?),
             RESET => LogOperation::Reset(group, self.varint()?, self.varint()?, self.state()?),
-            DESTROY => LogOperation::Destroy(group, self.grave()?),
-            TOMBSTONE => LogOperation::Tombstone(group, self.grave()?),
-            _ => return Err(MalformedPayload("unknown operation")),
+            DESTROY => LogOperation::Destroy(group, self.tombstone()?),
+            TOMBSTONE => LogOperation::Tombstone(group, self.tombstone()?),
+            _ => return Err(CorruptBytes("unknown operation")),
         }))
     }
 
@@ -257,7 +243,7 @@ impl<'a> LogOperationReader<'a> {
     pub(super) fn next_entries_of(
         &mut self,
         of: RangeId,
-    ) -> Result<Option<Vec<Entry>>, MalformedPayload> {
+    ) -> Result<Option<Vec<Entry>>, CorruptBytes> {
         while let Some((&kind, rest)) = self.rest.split_first() {
             if kind != APPEND {
                 self.next()?;
@@ -272,7 +258,7 @@ impl<'a> LogOperationReader<'a> {
         Ok(None)
     }
 
-    fn skip_entries(&mut self) -> Result<(), MalformedPayload> {
+    fn skip_entries(&mut self) -> Result<(), CorruptBytes> {
         let (_first, count) = (self.varint()?, self.varint()?);
         for _ in 0..count {
             self.take(1)?;
@@ -284,22 +270,20 @@ impl<'a> LogOperationReader<'a> {
         Ok(())
     }
 
-    fn entries(&mut self) -> Result<Vec<Entry>, MalformedPayload> {
+    fn entries(&mut self) -> Result<Vec<Entry>, CorruptBytes> {
         let first = self.varint()?;
         let count = self.varint()?;
         if count == 0 || first == 0 {
-            return Err(MalformedPayload("append of nothing"));
+            return Err(CorruptBytes("append of nothing"));
         }
         let mut entries = Vec::with_capacity(count.min(4096) as usize);
         for i in 0..count {
-            let index = first
-                .checked_add(i)
-                .ok_or(MalformedPayload("index overflow"))?;
+            let index = first.checked_add(i).ok_or(CorruptBytes("index overflow"))?;
             let entry_type = match self.take(1)?[0] {
                 0 => EntryType::EntryNormal,
                 1 => EntryType::EntryConfChange,
                 2 => EntryType::EntryConfChangeV2,
-                _ => return Err(MalformedPayload("unknown entry type")),
+                _ => return Err(CorruptBytes("unknown entry type")),
             };
             let term = self.varint()?;
             let (context, data) = (self.varint()?, self.varint()?);
@@ -317,7 +301,7 @@ impl<'a> LogOperationReader<'a> {
         Ok(entries)
     }
 
-    fn state(&mut self) -> Result<HardState, MalformedPayload> {
+    fn state(&mut self) -> Result<HardState, CorruptBytes> {
         let (term, vote, commit) = (self.varint()?, self.varint()?, self.varint()?);
         Ok(HardState {
             term,
@@ -327,26 +311,25 @@ impl<'a> LogOperationReader<'a> {
         })
     }
 
-    fn grave(&mut self) -> Result<Tombstone, MalformedPayload> {
+    fn tombstone(&mut self) -> Result<Tombstone, CorruptBytes> {
         Ok(Tombstone {
             replica: ReplicaId(self.varint()?),
             conf_version: self.varint()?,
         })
     }
 
-    fn take(&mut self, n: u64) -> Result<&'a [u8], MalformedPayload> {
-        let n = usize::try_from(n).map_err(|_| MalformedPayload("length overflow"))?;
+    fn take(&mut self, n: u64) -> Result<&'a [u8], CorruptBytes> {
+        let n = usize::try_from(n).map_err(|_| CorruptBytes("length overflow"))?;
         let (taken, rest) = self
             .rest
             .split_at_checked(n)
-            .ok_or(MalformedPayload("operation cut short"))?;
+            .ok_or(CorruptBytes("operation cut short"))?;
         self.rest = rest;
         Ok(taken)
     }
 
-    fn varint(&mut self) -> Result<u64, MalformedPayload> {
-        let (value, size) =
-            varint::get(self.rest).map_err(|error| MalformedPayload(error.text()))?;
+    fn varint(&mut self) -> Result<u64, CorruptBytes> {
+        let (value, size) = varint::get(self.rest).map_err(|error| CorruptBytes(error.text()))?;
         self.rest = &self.rest[size..];
         Ok(value)
     }

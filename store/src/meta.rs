@@ -243,6 +243,12 @@ pub fn merged_key(range: RangeId) -> Bytes {
     key(range, b'x')
 }
 
+/// Adds the record of a replica's id and descriptor to `batch`.
+pub fn put_descriptor(batch: &mut WriteBatch, replica: ReplicaId, descriptor: &RangeDescriptor) {
+    let record = encode_descriptor(replica, descriptor);
+    batch.put(descriptor_key(descriptor.id), record);
+}
+
 /// The record at [`descriptor_key`].
 pub fn encode_descriptor(replica: ReplicaId, descriptor: &RangeDescriptor) -> Bytes {
     let encoded = descriptor.encode();

@@ -34,18 +34,11 @@ impl Replica {
         waiter: Waiter,
         change: ChangeReplicas,
     ) {
-        let d = self
-            .descriptor
-            .clone()
-            .expect("only an initialised replica leads");
+        let d = self.expect_descriptor().clone();
         if change.conf_version != d.epoch.conf_version {
-            return invalid(
-                waiter,
-                format!(
-                    "conf_version {} given, range {} is at {}",
-                    change.conf_version, d.id, d.epoch.conf_version
-                ),
-            );
+            let (given, is) = (change.conf_version, d.epoch.conf_version);
+            let why = format!("conf_version {given} given, range {} is at {is}", d.id);
+            return invalid(waiter, why);
         }
         if self.raw.raft.has_pending_conf() {
             let why = format!("range {} is changing its members", d.id);
@@ -74,10 +67,7 @@ impl Replica {
                 );
                 self.reply_at(ctx, index, waiter, after.encode(), true);
             }
-            None => waiter.complete(Err(RequestError::NotLeader {
-                range: self.range,
-                leader: None,
-            })),
+            None => waiter.complete(Err(self.no_leader())),
         }
     }
 
@@ -184,10 +174,7 @@ impl Replica {
         let Ok(change) = ChangeReplicas::decode(Bytes::clone(&entry.context)) else {
             corrupt("change context")
         };
-        let before = self
-            .descriptor
-            .clone()
-            .expect("an uninitialised replica has no entries");
+        let before = self.expect_descriptor().clone();
         let after = changed(&before, &change);
         let now = self
             .raw
@@ -199,10 +186,7 @@ impl Replica {
             conf_state(&after)
         );
         tracing::info!(group = self.range.0, members = ?after.replicas, "membership changed");
-        round.batch.put(
-            meta::descriptor_key(self.range),
-            meta::encode_descriptor(self.id, &after),
-        );
+        meta::put_descriptor(&mut round.batch, self.id, &after);
         self.set_descriptor(after);
     }
 }
@@ -221,12 +205,9 @@ fn same(a: &ConfState, b: &ConfState) -> bool {
 
 /// Whether a change enters a joint configuration, because it changes more than one voter.
 fn enters_joint(change: &ChangeReplicas) -> bool {
-    let voters = |c: &&_| matches!(kind_of(c), ChangeKind::Promote | ChangeKind::Demote);
-    change.changes.iter().filter(voters).count() > 1
-}
-
-fn kind_of(c: &rangekv_proto::internal::admin_command::Change) -> ChangeKind {
-    c.kind()
+    let kinds = change.changes.iter().map(|c| c.kind());
+    let of_voters = kinds.filter(|kind| matches!(kind, ChangeKind::Promote | ChangeKind::Demote));
+    of_voters.count() > 1
 }
 
 pub(crate) fn raft_change(change: &ChangeReplicas) -> ConfChangeV2 {

@@ -3,7 +3,6 @@
 use crate::replica::{Replica, ReplicaContext, Waiter};
 use prost::Message as _;
 use rangekv_proto::internal::AdminReply;
-use rangekv_proto::RequestError;
 
 impl Replica {
     /// Proposes an empty entry, answered when it is applied.
@@ -14,10 +13,7 @@ impl Replica {
                 // If the entry is lost, the client can simply ask again.
                 self.reply_at(ctx, index, waiter, reply, false);
             }
-            None => waiter.complete(Err(RequestError::NotLeader {
-                range: self.range,
-                leader: None,
-            })),
+            None => waiter.complete(Err(self.no_leader())),
         }
     }
 

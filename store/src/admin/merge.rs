@@ -31,6 +31,7 @@
 //!
 //! The placement driver brings replicas and leaders together beforehand; this module does not.
 
+use super::ranges_reply;
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
 use crate::event::ClockReading;
@@ -38,8 +39,6 @@ use crate::meta::{self, MergeRole, MergeTombstone};
 use crate::payload;
 use crate::replica::ready::RoundOutput;
 use crate::replica::{Completions, Replica, ReplicaContext, Waiter};
-use bytes::Bytes;
-use prost::Message as _;
 use rangekv_proto::internal::{self as pb, merge_entry as step, merge_entry::Step};
 use rangekv_proto::{
     Epoch, RangeDescriptor, RangeId, ReplicaRole, RequestError, StoreId, INITIAL_INDEX,
@@ -54,18 +53,6 @@ pub struct MergeDriver {
     pub(crate) until_ns: u64,
     /// Stores whose replica of the source is frozen, and the index of its `Freeze`.
     pub(crate) frozen: BTreeMap<StoreId, u64>,
-}
-
-/// The reply to a finished merge.
-fn done(union: &RangeDescriptor) -> Bytes {
-    let reply = pb::HeartbeatReply {
-        routes: vec![pb::Route {
-            range: Some(union.into()),
-            leader: None,
-        }],
-        ..Default::default()
-    };
-    reply.encode_to_vec().into()
 }
 
 /// A range's role in merges, as one of its replicas knows it.
@@ -259,10 +246,7 @@ impl Replica {
         if self.propose_step(ctx, begin) {
             self.drive(ctx.now, ctx.config.merge_timeout_ns()).waiter = Some(waiter);
         } else {
-            waiter.complete(Err(RequestError::NotLeader {
-                range: self.range,
-                leader: None,
-            }));
+            waiter.complete(Err(self.no_leader()));
         }
         None
     }
@@ -276,13 +260,8 @@ impl Replica {
         }
         tracing::info!(group = self.range.0, ?step, "merge: proposing");
         let data = payload::encode_merge(step);
-        match self.propose(ctx, |raw| raw.propose(Vec::new(), data)) {
-            Some(index) => {
-                self.raise_barrier(index);
-                true
-            }
-            None => false,
-        }
+        let index = self.propose(ctx, |raw| raw.propose(Vec::new(), data));
+        index.inspect(|index| self.raise_barrier(*index)).is_some()
     }
 
     /// The leader's state of the merge that this range drives. A new leader starts without any.
@@ -331,18 +310,23 @@ impl Replica {
         progress.all(|(_, p)| p.matched >= begun)
     }
 
+    /// The index at which this replica froze, if it is frozen for the merge that `target` began at `begun`.
+    pub(crate) fn frozen_at(&self, target: RangeId, begun: u64) -> Option<u64> {
+        match *self.merging()? {
+            MergeRole::Frozen {
+                target: t,
+                begun: b,
+                index,
+            } if (t, b) == (target, begun) => Some(index),
+            _ => None,
+        }
+    }
+
     /// The index at which this range froze for the merge `begun` of `target`, if this replica leads
     /// it and knows that all replicas have that entry durably. The entry is committed, so none of
     /// them will ever have another one there.
     pub(crate) fn frozen_on_all(&self, target: RangeId, begun: u64) -> Option<u64> {
-        let index = match self.merges.current {
-            Some(MergeRole::Frozen {
-                target: t,
-                begun: b,
-                index,
-            }) if (t, b) == (target, begun) && self.is_leader() => index,
-            _ => return None,
-        };
+        let index = self.frozen_at(target, begun).filter(|_| self.is_leader())?;
         let raft = &self.raw.raft;
         let mut replicas = self.descriptor.as_ref()?.replicas.iter();
         let has = |id: u64| {
@@ -468,25 +452,20 @@ impl Replica {
 
     /// Gives up the merge that entry `of` began, and tells the client that asked for it.
     fn apply_abort(&mut self, of: u64, round: &mut RoundOutput<'_>) {
+        let mut merging = self.merges.current.clone();
         let Some(MergeRole::Absorbing {
             begun,
             source,
-            source_epoch,
-            own_epoch,
-            aborted: false,
-        }) = self.merges.current
+            aborted: aborted @ false,
+            ..
+        }) = &mut merging
         else {
             panic!("range {} aborts in {:?}", self.range, self.merges.current);
         };
-        assert_eq!(begun, of, "range {} aborts another merge", self.range);
-        let aborted = MergeRole::Absorbing {
-            begun,
-            source,
-            source_epoch,
-            own_epoch,
-            aborted: true,
-        };
-        self.persist_merging(Some(aborted), round);
+        assert_eq!(*begun, of, "range {} aborts another merge", self.range);
+        *aborted = true;
+        let source = *source;
+        self.persist_merging(merging, round);
         if let Some(waiter) = self.take_merge_waiter() {
             let why = format!(
                 "the merge of range {source} into range {} was given up: a replica, or \
@@ -510,7 +489,7 @@ impl Replica {
             );
             self.persist_merging(None, round);
         }
-        let mut d = self.descriptor.clone().expect("entries need a descriptor");
+        let mut d = self.expect_descriptor().clone();
         // This range was never frozen, because it absorbs another range itself. That merge
         // goes on: this new version must not look like its end.
         if let Some(MergeRole::Absorbing { own_epoch, .. }) = &mut self.merges.current {
@@ -520,10 +499,7 @@ impl Replica {
             }
         }
         d.epoch.version += 1;
-        round.batch.put(
-            meta::descriptor_key(d.id),
-            meta::encode_descriptor(self.id, &d),
-        );
+        meta::put_descriptor(&mut round.batch, self.id, &d);
         self.set_descriptor(d);
         self.read_locks_again();
     }
@@ -548,7 +524,7 @@ impl Replica {
         let entry = self
             .unapplied()
             .front()
-            .filter(|_| self.can_apply_admin())?;
+            .filter(|_| !self.has_chunks_to_write())?;
         if !payload::is_merge_commit(entry) {
             return None;
         }
@@ -572,7 +548,7 @@ impl Replica {
         completions: &mut Completions,
     ) {
         let entry = self.begin_next_entry().expect("the commit is next");
-        let mut union = self.descriptor.clone().expect("entries need a descriptor");
+        let mut union = self.expect_descriptor().clone();
         assert!(
             matches!(self.merges.current, Some(MergeRole::Absorbing { begun, source: s, aborted: false, .. })
                 if begun == commit.begun && s == source.id),
@@ -593,13 +569,10 @@ impl Replica {
         self.raise_clock(commit.clock_ms);
         self.set_merging(None);
         batch.delete(meta::merging_key(self.range));
-        batch.put(
-            meta::descriptor_key(self.range),
-            meta::encode_descriptor(self.id, &union),
-        );
+        meta::put_descriptor(batch, self.id, &union);
         batch.put(meta::applied_key(self.range), self.applied.encode());
         if let Some(waiter) = self.take_merge_waiter() {
-            completions.push((waiter.sink, waiter.token, Ok(done(&union))));
+            completions.push((waiter.sink, waiter.token, Ok(ranges_reply(&[&union]))));
         }
         self.lower_barrier();
         self.set_descriptor(union);
@@ -609,8 +582,8 @@ impl Replica {
 
     /// Answers a repeated request for a finished merge.
     pub(crate) fn merged_already(&self, waiter: Waiter) {
-        let d = self.descriptor.as_ref().expect("a leader is initialised");
-        waiter.complete(Ok(done(d)));
+        let d = self.expect_descriptor();
+        waiter.complete(Ok(ranges_reply(&[d])));
     }
 
     fn take_merge_waiter(&mut self) -> Option<Waiter> {

@@ -11,10 +11,23 @@ use crate::replica::{Replica, ReplicaContext, Waiter};
 use bytes::Bytes;
 use prost::Message as _;
 use rangekv_proto::internal::{admin_command::Kind, AdminCommand};
-use rangekv_proto::RequestError;
+use rangekv_proto::{internal as pb, RangeDescriptor, RequestError};
 
 pub(crate) fn invalid(waiter: Waiter, why: impl Into<String>) {
     waiter.complete(Err(RequestError::Invalid(why.into())));
+}
+
+/// The reply to a split or a merge: the ranges that have resulted.
+fn ranges_reply(ranges: &[&RangeDescriptor]) -> Bytes {
+    let route = |range: &&RangeDescriptor| pb::Route {
+        range: Some((*range).into()),
+        leader: None,
+    };
+    let reply = pb::HeartbeatReply {
+        routes: ranges.iter().map(route).collect(),
+        ..Default::default()
+    };
+    reply.encode_to_vec().into()
 }
 
 impl Replica {

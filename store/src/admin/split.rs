@@ -11,14 +11,13 @@
 //!
 //! Invariant: left.end == right.start; together they cover the parent exactly.
 
-use super::invalid;
+use super::{invalid, ranges_reply};
 use crate::bugs::{self, Bug};
 use crate::meta::{self, ApplyState};
 use crate::payload;
 use crate::replica::ready::RoundOutput;
 use crate::replica::{Replica, ReplicaContext, Waiter};
 use bytes::Bytes;
-use prost::Message as _;
 use rangekv_proto::internal::admin_command::Split;
 use rangekv_proto::{
     RangeDescriptor, RangeId, ReplicaId, RequestError, INITIAL_INDEX, INITIAL_TERM,
@@ -31,45 +30,9 @@ impl Replica {
         waiter: Waiter,
         split: Split,
     ) {
-        let d = self
-            .descriptor
-            .as_ref()
-            .expect("only an initialised replica leads");
-        if d.id == rangekv_proto::PLACEMENT_RANGE {
-            return invalid(
-                waiter,
-                "range 1 is the placement driver's own and is never split",
-            );
-        }
-        if !d.contains(&split.key) || split.key == d.start {
-            return invalid(
-                waiter,
-                format!(
-                    "split key {:?} does not lie strictly inside range {} [{:?}, {:?})",
-                    split.key, d.id, d.start, d.end
-                ),
-            );
-        }
-        let lock_key = ctx.evaluators.lock_key(&split.key);
-        if lock_key.len() < split.key.len() {
-            return invalid(
-                waiter,
-                format!(
-                    "a split at {:?} would part the records of {:?}, which belong together",
-                    split.key,
-                    Bytes::copy_from_slice(lock_key)
-                ),
-            );
-        }
-        if split.new_replicas.len() != d.replicas.len() || split.new_range == 0 {
-            return invalid(
-                waiter,
-                format!(
-                    "split of {} replicas names {} new ids",
-                    d.replicas.len(),
-                    split.new_replicas.len()
-                ),
-            );
+        let d = self.expect_descriptor();
+        if let Err(why) = check_split(ctx, d, &split) {
+            return invalid(waiter, why);
         }
         if d.is_joint() || self.raw.raft.has_pending_conf() {
             let why = format!("range {} is changing its members", d.id);
@@ -84,35 +47,21 @@ impl Replica {
         }
         let data = payload::encode_split(&split);
         let (left, right) = divide(d, &split);
-        let reply = rangekv_proto::internal::HeartbeatReply {
-            routes: [&left, &right]
-                .map(|d| rangekv_proto::internal::Route {
-                    range: Some(d.into()),
-                    leader: None,
-                })
-                .into(),
-            ..Default::default()
-        };
+        let reply = ranges_reply(&[&left, &right]);
         if let Err(error) = self.prepare_split(ctx, &split.key) {
             return waiter.complete(Err(error));
         }
         match self.propose(ctx, |raw| raw.propose(Vec::new(), data)) {
             Some(index) => {
                 self.raise_barrier(index);
-                self.reply_at(ctx, index, waiter, reply.encode_to_vec().into(), true);
+                self.reply_at(ctx, index, waiter, reply, true);
             }
-            None => waiter.complete(Err(RequestError::NotLeader {
-                range: self.range,
-                leader: None,
-            })),
+            None => waiter.complete(Err(self.no_leader())),
         }
     }
 
     pub(crate) fn apply_split(&mut self, split: &Split, round: &mut RoundOutput<'_>) {
-        let parent = self
-            .descriptor
-            .clone()
-            .expect("an uninitialised replica has no entries");
+        let parent = self.expect_descriptor().clone();
         let (left, right) = divide(&parent, split);
         assert!(
             left.start == parent.start && left.end == right.start && right.end == parent.end,
@@ -122,10 +71,7 @@ impl Replica {
         // A reader that saw the old bounds must not validate (lease-ends-first, I8). The right
         // range gets no lease from the left one: its leader earns its own.
         self.cell().clear_lease();
-        round.batch.put(
-            meta::descriptor_key(left.id),
-            meta::encode_descriptor(self.id, &left),
-        );
+        meta::put_descriptor(&mut round.batch, self.id, &left);
 
         // The replica ids of the right range are in the order of the parent's replicas.
         let place = parent.replicas.iter().position(|r| r.id == self.id);
@@ -141,10 +87,7 @@ impl Replica {
                     term: INITIAL_TERM,
                     ..self.applied
                 };
-                round.batch.put(
-                    meta::descriptor_key(right.id),
-                    meta::encode_descriptor(child, &right),
-                );
+                meta::put_descriptor(&mut round.batch, child, &right);
                 round
                     .batch
                     .put(meta::applied_key(right.id), applied.encode());
@@ -162,6 +105,35 @@ impl Replica {
         self.set_descriptor(left);
         self.read_locks_again();
     }
+}
+
+/// Says why `split` can never be carried out on the range `d`.
+fn check_split(ctx: &ReplicaContext<'_>, d: &RangeDescriptor, split: &Split) -> Result<(), String> {
+    if d.id == rangekv_proto::PLACEMENT_RANGE {
+        return Err("range 1 is the placement driver's own and is never split".into());
+    }
+    if !d.contains(&split.key) || split.key == d.start {
+        return Err(format!(
+            "split key {:?} does not lie strictly inside range {} [{:?}, {:?})",
+            split.key, d.id, d.start, d.end
+        ));
+    }
+    let lock_key = ctx.evaluators.lock_key(&split.key);
+    if lock_key.len() < split.key.len() {
+        return Err(format!(
+            "a split at {:?} would part the records of {:?}, which belong together",
+            split.key,
+            Bytes::copy_from_slice(lock_key)
+        ));
+    }
+    if split.new_replicas.len() != d.replicas.len() || split.new_range == 0 {
+        return Err(format!(
+            "split of {} replicas names {} new ids",
+            d.replicas.len(),
+            split.new_replicas.len()
+        ));
+    }
+    Ok(())
 }
 
 /// The two ranges of a split, left and right.

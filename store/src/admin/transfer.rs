@@ -19,42 +19,27 @@ impl Replica {
         transfer: TransferLeader,
     ) {
         let store = StoreId(transfer.store);
-        let d = self
-            .descriptor
-            .as_ref()
-            .expect("only an initialised replica leads");
-        let Some(target) = d.replica_on(store).copied() else {
-            return invalid(
-                waiter,
-                format!("store {store} has no replica of range {}", d.id),
-            );
+        let d = self.expect_descriptor();
+        let Some(&rangekv_proto::Replica { id, role, .. }) = d.replica_on(store) else {
+            let why = format!("store {store} has no replica of range {}", d.id);
+            return invalid(waiter, why);
         };
-        if target.id == self.id {
+        if id == self.id {
             return waiter.complete(Ok(Bytes::new()));
         }
-        if target.role != ReplicaRole::Voter {
-            return invalid(
-                waiter,
-                format!(
-                    "replica {} on store {store} is a {:?}",
-                    target.id, target.role
-                ),
-            );
+        if role != ReplicaRole::Voter {
+            let why = format!("replica {id} on store {store} is a {role:?}");
+            return invalid(waiter, why);
         }
         if self.is_writing_chunks() {
             return self.change_after_slow_writes(ctx, waiter, false);
         }
-        if self.transfer_to(ctx, target.id) {
+        if self.transfer_to(ctx, id) {
             waiter.complete(Ok(Bytes::new()));
         } else {
-            waiter.complete(Err(RequestError::Busy {
-                reason: format!(
-                    "replica {} on store {store} lags, or range {} is changing",
-                    target.id, self.range
-                )
-                .into(),
-                retry_after_ms: 100,
-            }));
+            let range = self.range;
+            let why = format!("replica {id} on store {store} lags, or range {range} is changing");
+            waiter.complete(Err(RequestError::busy(why, 100)));
         }
     }
 

@@ -56,8 +56,7 @@ impl Replica {
         spans: &[SpanToClear],
         latest_ms: u64,
     ) {
-        let descriptor = self.descriptor.as_ref();
-        let descriptor = descriptor.expect("only an initialised replica leads");
+        let descriptor = self.expect_descriptor();
         let is_inside = |(start, end): &SpanToClear| {
             let ends_inside = descriptor.end.is_empty() || *end <= descriptor.end;
             start < end

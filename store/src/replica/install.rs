@@ -136,10 +136,7 @@ impl Replica {
         };
         let mut puts = WriteBatch::default();
         puts.put(meta::applied_key(self.range), applied.encode());
-        puts.put(
-            meta::descriptor_key(self.range),
-            meta::encode_descriptor(self.id, &data.descriptor),
-        );
+        meta::put_descriptor(&mut puts, self.id, &data.descriptor);
         match &data.merging {
             Some(m) => puts.put(meta::merging_key(self.range), m.encode()),
             None => puts.delete(meta::merging_key(self.range)),

@@ -456,13 +456,8 @@ impl Replica {
         }
     }
 
-    /// Whether an admin entry may be applied.
-    pub(crate) fn can_apply_admin(&self) -> bool {
-        !self.collected.complete
-    }
-
     /// Whether complete chunks wait to be written.
-    pub(super) fn has_chunks_to_write(&self) -> bool {
+    pub(crate) fn has_chunks_to_write(&self) -> bool {
         self.collected.complete
     }
 

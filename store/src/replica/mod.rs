@@ -403,6 +403,11 @@ impl Replica {
         self.publish_route();
     }
 
+    /// The descriptor of a replica that leads or applies entries. Only an initialised one does either.
+    pub(crate) fn expect_descriptor(&self) -> &RangeDescriptor {
+        self.descriptor.as_ref().expect("it is initialised")
+    }
+
     /// The published cell.
     pub fn cell(&self) -> &Arc<RangeCell> {
         &self.cell
@@ -565,6 +570,14 @@ impl Replica {
     fn refuse(&self, waiter: Waiter, reason: Refusal, error: RequestError) {
         self.metrics.refused.of(reason).increment();
         waiter.complete(Err(error));
+    }
+
+    /// The error for a request that Raft has not taken, without a hint to a leader.
+    pub(crate) fn no_leader(&self) -> RequestError {
+        RequestError::NotLeader {
+            range: self.range,
+            leader: None,
+        }
     }
 
     fn not_leader(&self) -> RequestError {
@@ -814,13 +827,7 @@ impl Replica {
         if self.lead.is_some() {
             self.step_down();
         }
-        let range = self.range;
-        for w in self.waiting.drain(..) {
-            w.complete(Err(RequestError::NotLeader {
-                range,
-                leader: None,
-            }));
-        }
+        self.refuse_waiting(&self.no_leader());
     }
 
     /// Monotonic ns of the last message from a leader.

@@ -48,12 +48,18 @@ impl Worker {
         {
             return self.drop_message(MessageDrop::NoReplica);
         }
-        match &e.payload {
+        match e.payload {
             EnvelopePayload::Gone => return self.gone(now, &e),
-            EnvelopePayload::AskFrozen { .. }
-            | EnvelopePayload::Frozen { .. }
-            | EnvelopePayload::Merged { .. } => return self.merge_message(now, from_store, &e),
-            EnvelopePayload::Quiesce(at) => return self.told_to_quiesce(now, &e, *at),
+            EnvelopePayload::AskFrozen { source, begun } => {
+                return self.report_frozen(source, e.range, begun, (from_store, e.from), e.to)
+            }
+            EnvelopePayload::Frozen { begun, index } => {
+                return self.heard_frozen(now, from_store, &e, begun, index)
+            }
+            EnvelopePayload::Merged { target, member } => {
+                return self.was_merged(now, &e, target, member)
+            }
+            EnvelopePayload::Quiesce(at) => return self.told_to_quiesce(now, &e, at),
             EnvelopePayload::Wake => return self.asked_to_wake(now, &e),
             EnvelopePayload::Keepalive { .. } => {
                 return self.keepalive_from(now, from_store, &e.payload)
@@ -126,7 +132,7 @@ impl Worker {
             // The sender was a member at its `conf_version`, and ids are never reused: it has been removed.
             let known = e.epoch.conf_version > 0;
             if !member && known && e.epoch.conf_version < d.epoch.conf_version {
-                let gone = reply_gone(d, replica.id, &e);
+                let gone = replica.say(e.from, EnvelopePayload::Gone);
                 self.outbox.push((from_store, gone));
                 return self.drop_message(MessageDrop::Stale);
             }
@@ -349,7 +355,7 @@ impl Worker {
             {
                 continue;
             }
-            batch.put(meta::descriptor_key(d.id), meta::encode_descriptor(id, &d));
+            meta::put_descriptor(&mut batch, id, &d);
             batch.put(meta::applied_key(d.id), applied.encode());
             new.push((id, d));
         }
@@ -429,7 +435,7 @@ impl Worker {
         let Some(d) = &r.descriptor else { return };
         if d.epoch.conf_version >= e.epoch.conf_version && d.replicas.iter().all(|m| m.id != e.from)
         {
-            let gone = reply_gone(d, r.id, e);
+            let gone = r.say(e.from, EnvelopePayload::Gone);
             self.outbox.push((from_store, gone));
         }
     }
@@ -458,10 +464,7 @@ impl Worker {
             }
             // The members that the replica knows may have been removed as well, so every known
             // store is asked.
-            let known = known.get_or_insert_with(|| {
-                let others = self.replicas.values().flat_map(Replica::others);
-                others.map(|(_, store)| store).collect()
-            });
+            let known = known.get_or_insert_with(|| self.sharing());
             let members: BTreeMap<StoreId, ReplicaId> = r
                 .others()
                 .into_iter()
@@ -516,13 +519,11 @@ impl Worker {
         {
             self.engine.flush();
         }
-        self.bury(
-            range,
-            Tombstone {
-                replica: replica.id,
-                conf_version,
-            },
-        );
+        let tombstone = Tombstone {
+            replica: replica.id,
+            conf_version,
+        };
+        self.bury(range, tombstone);
         self.write_and_sync();
         if let Some(d) = &replica.descriptor {
             self.delete_state(d);
@@ -608,16 +609,5 @@ fn is_sent_by_stores(kind: MessageType, with_records: bool) -> bool {
         | MessageType::MsgHeartbeatResponse
         | MessageType::MsgTimeoutNow => !with_records,
         _ => false,
-    }
-}
-
-fn reply_gone(d: &RangeDescriptor, me: ReplicaId, to: &Envelope) -> Envelope {
-    Envelope {
-        range: d.id,
-        from: me,
-        to: to.from,
-        epoch: d.epoch,
-        bounds: None,
-        payload: EnvelopePayload::Gone,
     }
 }

@@ -177,7 +177,7 @@ impl Worker {
         });
         let everyone_knows = t.all_know(begun);
         let others = t.others();
-        let (me, t_epoch) = (t.id, t.epoch());
+        let me = t.id;
         let drive = t.drive(now, self.config.merge_timeout_ns());
         let late = now.mono_ns >= drive.until_ns;
         let frozen = drive.frozen.clone();
@@ -222,15 +222,9 @@ impl Worker {
         }
         for (to, store) in others {
             if !frozen.contains_key(&store) {
-                let ask = Envelope {
-                    range: target,
-                    from: me,
-                    to,
-                    epoch: t_epoch,
-                    bounds: None,
-                    payload: EnvelopePayload::AskFrozen { source, begun },
-                };
-                self.outbox.push((store, ask));
+                let ask = EnvelopePayload::AskFrozen { source, begun };
+                self.outbox
+                    .push((store, self.replicas[&target].say(to, ask)));
             }
         }
     }
@@ -281,7 +275,7 @@ impl Worker {
 
     /// Tells the leader of `target` that `source` is frozen here, if it is. The message leaves
     /// after the next sync, so that a restarted store finds the freeze committed.
-    fn report_frozen(
+    pub(super) fn report_frozen(
         &mut self,
         source: RangeId,
         target: RangeId,
@@ -289,49 +283,22 @@ impl Worker {
         (store, to): (StoreId, ReplicaId),
         from: ReplicaId,
     ) {
-        let Some(s) = self.replicas.get(&source) else {
+        let s = self.replicas.get(&source);
+        let Some(index) = s.and_then(|s| s.frozen_at(target, begun)) else {
             return;
         };
-        let Some(MergeRole::Frozen {
-            target: t,
-            begun: b,
-            index,
-        }) = s.merging()
-        else {
-            return;
-        };
-        if (*t, *b) != (target, begun) {
-            return;
-        }
         let report = Envelope {
             range: target,
             from,
             to,
             epoch: Epoch::default(),
             bounds: None,
-            payload: EnvelopePayload::Frozen {
-                begun,
-                index: *index,
-            },
+            payload: EnvelopePayload::Frozen { begun, index },
         };
         self.after_sync.push((store, report));
     }
 
-    /// Handles messages about merges.
-    pub(super) fn merge_message(&mut self, now: ClockReading, from_store: StoreId, e: &Envelope) {
-        match e.payload {
-            EnvelopePayload::AskFrozen { source, begun } => {
-                self.report_frozen(source, e.range, begun, (from_store, e.from), e.to);
-            }
-            EnvelopePayload::Frozen { begun, index } => {
-                self.frozen_at(now, from_store, e, begun, index)
-            }
-            EnvelopePayload::Merged { target, member } => self.was_merged(now, e, target, member),
-            _ => {}
-        }
-    }
-
-    fn frozen_at(
+    pub(super) fn heard_frozen(
         &mut self,
         now: ClockReading,
         from: StoreId,
@@ -356,7 +323,13 @@ impl Worker {
     ///
     /// A member has the freeze of that merge in its log, since the merge waited for that. Only this message can tell
     /// the replica that the entry is committed, as the range has no leader any more.
-    fn was_merged(&mut self, now: ClockReading, e: &Envelope, target: RangeId, member: bool) {
+    pub(super) fn was_merged(
+        &mut self,
+        now: ClockReading,
+        e: &Envelope,
+        target: RangeId,
+        member: bool,
+    ) {
         let Some(r) = self.replicas.get_mut(&e.range) else {
             return;
         };
@@ -468,8 +441,7 @@ impl Worker {
             return false;
         }
         assert!(
-            matches!(s.merging(), Some(MergeRole::Frozen { target: t, begun, index })
-                if (*t, *begun, *index) == (target, commit.begun, commit.frozen_at)),
+            s.frozen_at(target, commit.begun) == Some(commit.frozen_at),
             "range {target} absorbs range {source} by {commit:?}, which is {:?}",
             s.merging()
         );

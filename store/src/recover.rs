@@ -83,14 +83,8 @@ impl SurvivorState {
         log: Option<GroupLog>,
     ) -> Self {
         let mut log = log.unwrap_or_default();
-        let at = applied.index.checked_sub(log.truncated_index + 1);
-        let term = if applied.index == log.truncated_index {
-            Some(log.truncated_term)
-        } else {
-            at.and_then(|i| log.entries.get(i as usize)).map(|e| e.term)
-        };
         // The worker does the same when it starts.
-        let anew = term != Some(applied.term);
+        let anew = log.term_at(applied.index) != Some(applied.term);
         if anew {
             log.entries.clear();
             log.truncated_index = applied.index.max(INITIAL_INDEX);
@@ -113,7 +107,7 @@ impl SurvivorState {
         let last = self.log.entries.last();
         LogEnd {
             term: last.map_or(self.log.truncated_term, |e| e.term),
-            index: self.log.truncated_index + self.log.entries.len() as u64,
+            index: self.log.last_index(),
         }
     }
 

@@ -92,16 +92,6 @@ impl SnapshotData {
     }
 }
 
-/// A snapshot that raft has requested, to be attached to its message.
-pub struct PreparedSnapshot {
-    /// The receiving replica.
-    pub to: ReplicaId,
-    /// The applied index that the snapshot shows.
-    pub index: u64,
-    /// The state at that index.
-    pub state: Snapshot,
-}
-
 /// The log, hard state and configuration that raft-rs reads for one group.
 pub struct GroupStorage {
     entries: VecDeque<Entry>,
@@ -124,7 +114,8 @@ pub struct GroupStorage {
     /// The applied state before the first chunk of a large write, while the engine lacks chunks at or below `applied`. A
     /// snapshot then carries this index, as its receiver has to apply the chunks again.
     pub before_chunks: Option<ApplyState>,
-    prepared: RefCell<Vec<PreparedSnapshot>>,
+    /// For each receiver, the index and the state of a snapshot that Raft has asked for and not yet sent.
+    prepared: RefCell<BTreeMap<ReplicaId, (u64, Snapshot)>>,
     /// Receivers of snapshots that are under way. To drop a value cancels its snapshot.
     in_flight: RefCell<BTreeMap<ReplicaId, Arc<()>>>,
 }
@@ -314,12 +305,10 @@ impl GroupStorage {
     /// Takes the state prepared for a MsgSnapshot, and a token that lives while the snapshot is wanted.
     pub fn take_prepared(&self, to: ReplicaId, index: u64) -> Option<(Snapshot, Weak<()>)> {
         let mut prepared = self.prepared.borrow_mut();
-        let i = prepared
-            .iter()
-            .position(|p| p.to == to && p.index == index)?;
-        let taken = prepared.swap_remove(i);
+        prepared.get(&to).filter(|(at, _)| *at == index)?;
+        let (_, state) = prepared.remove(&to)?;
         let wanted = Arc::downgrade(self.in_flight.borrow_mut().entry(to).or_default());
-        Some((taken.state, wanted))
+        Some((state, wanted))
     }
 
     /// Cancels the snapshots under way, except those whose receiver `waits`.
@@ -336,7 +325,7 @@ impl GroupStorage {
     /// A snapshot was delivered or lost.
     pub fn snapshot_done(&self, to: ReplicaId) {
         self.in_flight.borrow_mut().remove(&to);
-        self.prepared.borrow_mut().retain(|p| p.to != to);
+        self.prepared.borrow_mut().remove(&to);
     }
 }
 
@@ -435,13 +424,8 @@ impl Storage for GroupStorage {
         meta.index = index;
         meta.term = term;
         *meta.mut_conf_state() = conf_state(descriptor);
-        let mut prepared = self.prepared.borrow_mut();
-        prepared.retain(|p| p.to != to);
-        prepared.push(PreparedSnapshot {
-            to,
-            index,
-            state: self.engine.snapshot(),
-        });
+        let state = self.engine.snapshot();
+        self.prepared.borrow_mut().insert(to, (index, state));
         Ok(snapshot)
     }
 }

@@ -17,7 +17,7 @@ const WAIT_MAX_NS: u64 = 10_000_000_000;
 pub type TimeInterval = (u64, u64);
 
 /// Timings of a traced request in a store.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestTimings {
     /// The request's mark.
     pub mark: TraceMark,
@@ -69,6 +69,7 @@ pub struct Traces {
     elections: Vec<Election>,
 }
 
+#[derive(Default)]
 struct TraceInProgress {
     traced: RequestTimings,
     /// When the request reached the worker, monotonic ns.
@@ -95,19 +96,13 @@ impl Traces {
         let traced = RequestTimings {
             mark,
             range,
-            index: None,
             queue: (arrived_ns > 0).then_some((arrived_ns, taken_ns)),
-            evaluate: None,
-            log: None,
-            commit: None,
-            apply: None,
+            ..RequestTimings::default()
         };
         self.open.push(TraceInProgress {
             traced,
             taken_ns,
-            staged_ns: None,
-            job: None,
-            durable_ns: None,
+            ..TraceInProgress::default()
         });
     }
 

@@ -32,6 +32,21 @@ pub struct GroupLog {
     pub entries: Vec<Entry>,
 }
 
+impl GroupLog {
+    /// The index of the last entry, or of the truncation if there is none.
+    pub fn last_index(&self) -> u64 {
+        self.truncated_index + self.entries.len() as u64
+    }
+
+    /// The term of the entry at `index`, if the log has it or was truncated there.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        match index.checked_sub(self.truncated_index)? {
+            0 => Some(self.truncated_term),
+            nth => self.entries.get(nth as usize - 1).map(|entry| entry.term),
+        }
+    }
+}
+
 /// The permanent record of a destroyed replica: it may not come back under the same id (ids-never-reused).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tombstone {

@@ -31,7 +31,11 @@ impl Replica {
         while self.can_apply() {
             let applied = self.applied;
             let entry = self.begin_next_entry().expect("can_apply has seen it");
-            admin |= self.apply_entry(ctx, &entry, applied, round);
+            if self.apply_entry(ctx, &entry, applied, round) {
+                admin = true;
+                let (range, at) = (self.range.0, ctx.now.mono_ns);
+                tracing::debug!(range, index = entry.index, at, "admin entry");
+            }
             self.end_entry(ctx, &entry, &mut round.completions);
         }
         if !self.unapplied.is_empty() {
@@ -141,98 +145,80 @@ impl Replica {
         before: ApplyState,
         round: &mut RoundOutput<'_>,
     ) -> bool {
+        let (range, index) = (self.range, entry.index);
         match entry.get_entry_type() {
-            EntryType::EntryNormal if entry.data.is_empty() => false,
-            EntryType::EntryNormal => {
-                let decoded = payload::decode(entry.data.clone()).unwrap_or_else(|e| {
-                    panic!(
-                        "range {} entry {}: {e}: the raft log is corrupt",
-                        self.range, entry.index
-                    )
-                });
-                assert!(
-                    !self.is_frozen() || matches!(decoded, EntryPayload::Merge(_)),
-                    "range {} entry {}: {decoded:?} in a frozen range",
-                    self.range,
-                    entry.index
-                );
-                match decoded {
-                    EntryPayload::Data {
-                        clock_ms,
-                        writes,
-                        outcomes,
-                    } => {
-                        self.raise_clock(clock_ms);
-                        self.remember(ctx, entry.term, &outcomes);
-                        let names = ctx.wants_lock_keys();
-                        for (key, value) in writes {
-                            if let Some(lead) = &mut self.lead {
-                                self.pending_writes.applied(&key, entry.index);
-                                let lock_key = ctx.evaluators.lock_key(&key);
-                                round
-                                    .marks
-                                    .push(crate::consistent_read::SeqlockTable::of(lock_key));
-                                if names {
-                                    let author = lead.authors.of(entry.index, lock_key);
-                                    round.written.add(lock_key, author);
-                                }
-                            }
-                            round.batch.puts.push((key, value));
-                        }
-                        false
-                    }
-                    EntryPayload::Clear {
-                        clock_ms,
-                        spans,
-                        outcomes,
-                    } => {
-                        self.raise_clock(clock_ms);
-                        self.remember(ctx, entry.term, &outcomes);
-                        self.apply_clear(ctx, spans, round);
-                        false
-                    }
-                    EntryPayload::Chunk(chunk) => {
-                        self.raise_clock(chunk.clock_ms);
-                        self.collect_chunk(ctx, entry.term, before, chunk);
-                        false
-                    }
-                    EntryPayload::Checksum(wanted) => {
-                        self.check.due = Some(wanted);
-                        false
-                    }
-                    EntryPayload::Split(split) => {
-                        self.apply_split(&split, round);
-                        true
-                    }
-                    EntryPayload::Merge(step) => {
-                        self.apply_merge_step(&step, entry.index, round);
-                        true
-                    }
-                    EntryPayload::MergeCommit(_) => panic!(
-                        "range {} entry {}: applied by the worker only",
-                        self.range, entry.index
-                    ),
-                }
-            }
+            EntryType::EntryNormal if entry.data.is_empty() => return false,
+            EntryType::EntryNormal => {}
             EntryType::EntryConfChangeV2 => {
                 self.apply_conf_change(entry, round);
-                true
+                return true;
             }
             EntryType::EntryConfChange => {
-                panic!(
-                    "range {} entry {}: a version 1 configuration change",
-                    self.range, entry.index
-                )
+                panic!("range {range} entry {index}: a version 1 configuration change")
             }
         }
-        .then(|| {
-            tracing::debug!(
-                range = self.range.0,
-                index = entry.index,
-                at = ctx.now.mono_ns,
-                "admin entry"
-            )
-        })
-        .is_some()
+        let decoded = payload::decode(entry.data.clone()).unwrap_or_else(|e| {
+            panic!("range {range} entry {index}: {e}: the raft log is corrupt")
+        });
+        assert!(
+            !self.is_frozen() || matches!(decoded, EntryPayload::Merge(_)),
+            "range {range} entry {index}: {decoded:?} in a frozen range"
+        );
+        match decoded {
+            EntryPayload::Data {
+                clock_ms,
+                writes,
+                outcomes,
+            } => {
+                self.raise_clock(clock_ms);
+                self.remember(ctx, entry.term, &outcomes);
+                let names = ctx.wants_lock_keys();
+                for (key, value) in writes {
+                    if let Some(lead) = &mut self.lead {
+                        self.pending_writes.applied(&key, entry.index);
+                        let lock_key = ctx.evaluators.lock_key(&key);
+                        round
+                            .marks
+                            .push(crate::consistent_read::SeqlockTable::of(lock_key));
+                        if names {
+                            let author = lead.authors.of(entry.index, lock_key);
+                            round.written.add(lock_key, author);
+                        }
+                    }
+                    round.batch.puts.push((key, value));
+                }
+                false
+            }
+            EntryPayload::Clear {
+                clock_ms,
+                spans,
+                outcomes,
+            } => {
+                self.raise_clock(clock_ms);
+                self.remember(ctx, entry.term, &outcomes);
+                self.apply_clear(ctx, spans, round);
+                false
+            }
+            EntryPayload::Chunk(chunk) => {
+                self.raise_clock(chunk.clock_ms);
+                self.collect_chunk(ctx, entry.term, before, chunk);
+                false
+            }
+            EntryPayload::Checksum(wanted) => {
+                self.check.due = Some(wanted);
+                false
+            }
+            EntryPayload::Split(split) => {
+                self.apply_split(&split, round);
+                true
+            }
+            EntryPayload::Merge(step) => {
+                self.apply_merge_step(&step, entry.index, round);
+                true
+            }
+            EntryPayload::MergeCommit(_) => {
+                panic!("range {range} entry {index}: applied by the worker only")
+            }
+        }
     }
 }

@@ -81,13 +81,7 @@ pub(super) fn context<'a>(
 }
 
 pub(super) fn is_read_only(waiter: &Waiter) -> bool {
-    matches!(
-        waiter.request.body,
-        RequestBody::Command {
-            read_only: true,
-            ..
-        }
-    )
+    matches!(waiter.request.body.command(), Some((_, true, _)))
 }
 
 impl Replica {
@@ -233,22 +227,11 @@ impl Replica {
         waiter: Waiter,
         confirmed: bool,
     ) {
+        if let Some((evaluator, read_only, command)) = waiter.request.body.command() {
+            let command = command.clone();
+            return self.evaluate(ctx, waiter, evaluator, read_only, command, confirmed);
+        }
         match &waiter.request.body {
-            RequestBody::Command {
-                evaluator,
-                read_only,
-                command,
-            } => {
-                let (evaluator, read_only, command) = (*evaluator, *read_only, command.clone());
-                self.evaluate(ctx, waiter, evaluator, read_only, command, confirmed);
-            }
-            RequestBody::Write {
-                evaluator, command, ..
-            } => {
-                let (evaluator, command) = (*evaluator, command.clone());
-                self.evaluate(ctx, waiter, evaluator, false, command, confirmed);
-            }
-            RequestBody::Outcome { .. } => unreachable!("answered before it is admitted"),
             RequestBody::Admin(command) => {
                 let command = command.clone();
                 self.propose_admin(ctx, waiter, &command, confirmed);
@@ -257,6 +240,7 @@ impl Replica {
                 let message = message.clone();
                 self.transact(ctx, waiter, &message);
             }
+            _ => unreachable!("a question for an outcome is answered before it is admitted"),
         }
     }
 
@@ -779,21 +763,15 @@ impl Replica {
         writes: bool,
     ) {
         let write = waiter.write_id().filter(|_| writes);
-        let Waiter {
-            request,
-            sink,
-            token,
-            ..
-        } = waiter;
         ctx.traces
-            .waits_for(request.mark, self.range, index, ctx.now.mono_ns);
+            .waits_for(waiter.request.mark, self.range, index, ctx.now.mono_ns);
         self.pending.push_back(PendingReply {
             index,
             writes,
             write,
             reply,
-            sink,
-            token,
+            sink: waiter.sink,
+            token: waiter.token,
         });
     }
 

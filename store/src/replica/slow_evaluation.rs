@@ -53,7 +53,7 @@ use crate::payload::{WriteLimits, Writes};
 use crate::pending_writes::PendingWrites;
 use crate::watch::{self, WatchTable};
 use bytes::Bytes;
-use rangekv_model::eval::{ClearPolicy, Context, Evaluator, KeyLookupCounts, Txn, SEED_STEP};
+use rangekv_model::eval::{ClearPolicy, Context, Evaluator, Txn, SEED_STEP};
 use rangekv_model::footprint::Footprint;
 use rangekv_model::memory::{guarded, is_safe, MemoryCheck, MeteredView};
 use rangekv_model::time_budget::now_ns;
@@ -124,16 +124,11 @@ enum SlowTaskOutput {
 }
 
 struct SlowCommandOutput {
-    reply: Bytes,
-    written: WriteForm,
+    evaluation: Evaluation,
     cleared: Vec<(Bytes, Bytes)>,
-    lookups: KeyLookupCounts,
     footprint: Footprint,
     steps: u64,
-    watched: Vec<Bytes>,
     touched: AccessSet,
-    notes: Vec<u8>,
-    author: u64,
     is_handed_back: bool,
 }
 
@@ -203,17 +198,22 @@ impl SlowEvaluation {
                 let has_written = !writes.is_empty() || !cleared.is_empty();
                 let served = ServedCommands::one(&command, &reply, has_written, steps, took_ns());
                 activity.observe(model, self.seed, served);
-                SlowTaskOutput::Command(Box::new(SlowCommandOutput {
+                let touched = touching.into_touched(&writes);
+                let evaluation = Evaluation {
                     reply,
-                    cleared,
-                    watched,
-                    touched: touching.into_touched(&writes),
                     written: WriteForm::new(writes, model, limits),
+                    watched,
+                    latest_ms: self.latest_ms,
                     lookups,
-                    footprint,
-                    steps,
                     notes,
                     author,
+                };
+                SlowTaskOutput::Command(Box::new(SlowCommandOutput {
+                    evaluation,
+                    cleared,
+                    footprint,
+                    steps,
+                    touched,
                     is_handed_back,
                 }))
             }
@@ -619,7 +619,7 @@ impl Replica {
                 lead.request_streams
                     .reject(running.waiter.request.request_stream);
             }
-            let writes = !done.written.is_empty();
+            let writes = !done.evaluation.written.is_empty();
             self.cell.count_keys(done.footprint, done.steps, writes);
             // expired-means-removed
             reads &= !writes;
@@ -703,10 +703,10 @@ impl Replica {
             // Their transactions may have been committed before this command came.
             return self.wait_behind(ctx, running.waiter, done.touched, false);
         }
-        if done.watched.is_empty() {
-            ctx.metrics.lookups.count(done.lookups);
-            self.tell(ctx, done.notes);
-            return self.hold(running.waiter, Some((done.reply, running.seen)));
+        if done.evaluation.watched.is_empty() {
+            ctx.metrics.lookups.count(done.evaluation.lookups);
+            self.tell(ctx, done.evaluation.notes);
+            return self.hold(running.waiter, Some((done.evaluation.reply, running.seen)));
         }
         self.conclude_slow(ctx, running, done);
     }
@@ -740,19 +740,11 @@ impl Replica {
     ) {
         let lead = self.lead.as_mut().expect("the caller has seen it");
         lead.memory.begin();
-        let (waiter, latest_ms) = (running.waiter, running.latest_ms);
+        let (waiter, evaluation) = (running.waiter, done.evaluation);
         if !done.cleared.is_empty() {
-            return self.propose_clear(ctx, waiter, done.reply, &done.cleared, latest_ms);
+            let (reply, latest_ms) = (evaluation.reply, evaluation.latest_ms);
+            return self.propose_clear(ctx, waiter, reply, &done.cleared, latest_ms);
         }
-        let evaluation = Evaluation {
-            reply: done.reply,
-            written: done.written,
-            watched: done.watched,
-            latest_ms,
-            lookups: done.lookups,
-            notes: done.notes,
-            author: done.author,
-        };
         let model = model_of(ctx, &waiter);
         self.conclude(ctx, waiter, &*model, evaluation, false);
     }
@@ -815,12 +807,11 @@ impl Replica {
     }
 
     fn is_due(&self, change: &DeferredAdminChange) -> bool {
-        let waits = if change.bounds {
-            self.has_slow_writes()
+        if change.bounds {
+            !self.has_slow_writes()
         } else {
-            self.is_writing_chunks()
-        };
-        !waits
+            !self.is_writing_chunks()
+        }
     }
 
     /// Whether a request to change the range has waited long enough.

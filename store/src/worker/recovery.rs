@@ -245,17 +245,8 @@ impl Worker {
     }
 
     fn repair(&mut self, range: RangeId, mut log: GroupLog, applied: ApplyState) -> GroupLog {
-        let last = log.truncated_index + log.entries.len() as u64;
-        let term_at_applied = if applied.index == log.truncated_index {
-            Some(log.truncated_term)
-        } else {
-            applied
-                .index
-                .checked_sub(log.truncated_index + 1)
-                .and_then(|i| log.entries.get(i as usize))
-                .map(|e| e.term)
-        };
-        if term_at_applied != Some(applied.term) {
+        let last = log.last_index();
+        if log.term_at(applied.index) != Some(applied.term) {
             tracing::warn!(
                 group = range.0,
                 applied = applied.index,
@@ -271,7 +262,7 @@ impl Worker {
                 .lock()
                 .reset(range, applied.index, applied.term, &log.hard_state);
         }
-        let last = log.truncated_index + log.entries.len() as u64;
+        let last = log.last_index();
         log.hard_state.commit = log.hard_state.commit.max(applied.index);
         assert!(
             log.hard_state.commit <= last,

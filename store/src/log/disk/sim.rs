@@ -236,13 +236,7 @@ impl LogDisk for SimDisk {
     }
 
     fn sync(&mut self, id: u64) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.syncs += 1;
-        state.check()?;
-        if !state.lying {
-            state.unsynced.retain(|write| write.id != id);
-        }
-        Ok(())
+        self.sync_work(id)?()
     }
 
     fn sync_work(&mut self, id: u64) -> io::Result<SyncWork> {

@@ -13,7 +13,6 @@ use rangekv_model::eval::View;
 use rangekv_proto::internal::admin_command;
 use rangekv_proto::{RangeDescriptor, RangeId};
 use std::collections::VecDeque;
-use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 use xxhash_rust::xxh3::{xxh3_128_with_seed, xxh3_64};
@@ -99,12 +98,6 @@ pub struct ChecksumPins {
     pinned: Mutex<VecDeque<Arc<PinnedState>>>,
     /// Held while records are read. So a slow disk holds up one thread, however often it is asked.
     reading: Mutex<()>,
-}
-
-impl fmt::Debug for ChecksumPins {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Checksums").finish_non_exhaustive()
-    }
 }
 
 impl ChecksumPins {

@@ -43,12 +43,6 @@ fn overlap((start, end): &Bounds, (other_start, other_end): &Bounds) -> bool {
     start < other_end && other_start < end
 }
 
-impl std::fmt::Debug for OpenJournals {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("OpenJournals")
-    }
-}
-
 impl OpenJournals {
     /// Calls `write`, which writes `batch` to the engine, and notes its lock keys.
     pub(crate) fn during(&self, batch: &WriteBatch, write: impl FnOnce()) {

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use rangekv_model::eval::LOCK_KEYS;
 use rangekv_proto::{varint, ReplySink};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 
@@ -52,12 +51,6 @@ impl WriteNotifier {
     /// Who gets them.
     pub fn sink(&self) -> Arc<dyn ReplySink> {
         self.sink.clone()
-    }
-}
-
-impl fmt::Debug for WriteNotifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Notices({:#x})", self.subscriptions())
     }
 }
 

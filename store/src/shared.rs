@@ -224,7 +224,7 @@ pub enum PeerLiveness {
 }
 
 /// State that all threads of a store share with its worker.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct StoreShared {
     /// [`Config::boot_id`](crate::config::Config::boot_id), before any range has a lease.
     pub boot_id: AtomicU64,

@@ -21,9 +21,3 @@ impl ObserverSlot {
         }
     }
 }
-
-impl std::fmt::Debug for ObserverSlot {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ObserverSlot")
-    }
-}

@@ -46,33 +46,3 @@ impl Bug {
         Bug::ForwardedTwice,
     ];
 }
-
-#[cfg(feature = "planted-bugs")]
-mod selector {
-    use super::Bug;
-    use std::cell::Cell;
-
-    thread_local! {
-        static ACTIVE: Cell<Option<Bug>> = const { Cell::new(None) };
-    }
-
-    /// Switches one bug on for this thread, or all off.
-    pub fn set(bug: Option<Bug>) {
-        ACTIVE.with(|a| a.set(bug));
-    }
-
-    /// Whether `bug` is on.
-    pub fn active(bug: Bug) -> bool {
-        ACTIVE.with(|a| a.get()) == Some(bug)
-    }
-}
-
-#[cfg(feature = "planted-bugs")]
-pub use selector::{active, set};
-
-/// Always false: this build has no planted bugs.
-#[cfg(not(feature = "planted-bugs"))]
-#[inline(always)]
-pub fn active(_: Bug) -> bool {
-    false
-}

@@ -2,7 +2,6 @@
 
 use super::port_owner::{holder, PortHolder};
 use anyhow::Context;
-use std::fmt;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
@@ -65,21 +64,12 @@ pub struct ListenAddress {
 }
 
 /// An address that others could not use.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "other stores and their clients would be sent to {0:?}, which means their own machine: \
+     set --advertise-address to an address of this machine that they can reach"
+)]
 pub struct UnreachableAddress(String);
-
-impl fmt::Display for UnreachableAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "other stores and their clients would be sent to {:?}, which means their own machine: \
-             set --advertise-address to an address of this machine that they can reach",
-            self.0
-        )
-    }
-}
-
-impl std::error::Error for UnreachableAddress {}
 
 impl ListenAddress {
     /// The address to tell others, once `port` is bound. With `remote` members it must mean

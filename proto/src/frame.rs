@@ -45,16 +45,9 @@ const METADATA: u8 = 0xC0;
 const QUARANTINE: u8 = 0xC7;
 
 /// The frame's bytes were not written by [`put_call`] or [`put_response`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed frame: {0}")]
 pub struct MalformedFrame(pub &'static str);
-
-impl std::fmt::Display for MalformedFrame {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "malformed frame: {}", self.0)
-    }
-}
-
-impl std::error::Error for MalformedFrame {}
 
 /// Appends a call. Its response will carry the same `token`.
 pub fn put_call(out: &mut BytesMut, token: u64, call: &PeerCall) {

@@ -507,9 +507,10 @@ impl fmt::Display for BusyReason {
 /// Why a request has no reply. Each variant says what to do next.
 ///
 /// Every variant except `OutcomeUnknown` and `AtWork` proves that nothing was or will be proposed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// Ask `leader` instead. If it is unknown, try again a little later.
+    #[error("not the leader of range {range}; {}", leader_text(*.leader))]
     NotLeader {
         /// The range of the request.
         range: RangeId,
@@ -517,11 +518,13 @@ pub enum RequestError {
         leader: Option<LeaderHint>,
     },
     /// The bounds of the range have changed since the sender learned them.
+    #[error("range bounds changed; {} current descriptors", .current.len())]
     EpochNotMatch {
         /// Descriptors on this store that cover the range that the sender had in mind.
         current: Vec<RangeDescriptor>,
     },
     /// This store holds no replica of the range.
+    #[error("range {range} has no replica on store {store}")]
     RangeNotFound {
         /// The range of the request.
         range: RangeId,
@@ -529,6 +532,7 @@ pub enum RequestError {
         store: StoreId,
     },
     /// Too many requests are in flight. Nothing was proposed.
+    #[error("busy: {reason}; retry after {retry_after_ms} ms")]
     Busy {
         /// The limit that was reached, or the lock that was met.
         reason: BusyReason,
@@ -536,13 +540,17 @@ pub enum RequestError {
         retry_after_ms: u32,
     },
     /// The command may or may not take effect. RangeKV never retries it.
+    #[error("outcome unknown: {0}")]
     OutcomeUnknown(String),
     /// There was no leader or no connection within the deadline. Nothing was proposed.
+    #[error("unavailable: {0}")]
     Unavailable(String),
     /// The request itself is invalid. Every replica would refuse it.
+    #[error("invalid request: {0}")]
     Invalid(String),
     /// Not an error: the leader is still working on the request, and its response will follow. This is how a
     /// [`ReplySink::at_work`] call travels between stores. No request ends with it.
+    #[error("the answer is still to come")]
     AtWork,
 }
 
@@ -578,39 +586,9 @@ impl RequestError {
     }
 }
 
-impl fmt::Display for RequestError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotLeader { range, leader } => match leader {
-                Some(l) => write!(
-                    f,
-                    "not the leader of range {range}; store {} leads in term {}",
-                    l.store, l.term
-                ),
-                None => write!(f, "not the leader of range {range}; no leader known"),
-            },
-            Self::EpochNotMatch { current } => {
-                write!(
-                    f,
-                    "range bounds changed; {} current descriptors",
-                    current.len()
-                )
-            }
-            Self::RangeNotFound { range, store } => {
-                write!(f, "range {range} has no replica on store {store}")
-            }
-            Self::Busy {
-                reason,
-                retry_after_ms,
-            } => {
-                write!(f, "busy: {reason}; retry after {retry_after_ms} ms")
-            }
-            Self::OutcomeUnknown(why) => write!(f, "outcome unknown: {why}"),
-            Self::Unavailable(why) => write!(f, "unavailable: {why}"),
-            Self::Invalid(why) => write!(f, "invalid request: {why}"),
-            Self::AtWork => write!(f, "the answer is still to come"),
-        }
+fn leader_text(leader: Option<LeaderHint>) -> String {
+    match leader {
+        Some(LeaderHint { store, term }) => format!("store {store} leads in term {term}"),
+        None => "no leader known".into(),
     }
 }
-
-impl std::error::Error for RequestError {}

@@ -59,8 +59,9 @@ pub fn call_bytes(call: &PeerCall) -> usize {
 }
 
 /// Encoded messages that wait to be sent, in buffers of a frame's size and what exceeds it.
-pub struct MessageQueue {
-    frame_bytes: usize,
+/// A buffer is full once it holds `FULL_BYTES`.
+#[derive(Default)]
+pub struct MessageQueue<const FULL_BYTES: usize = FRAME_BYTES> {
     /// Full buffers, and how many messages are in each.
     full: VecDeque<(BytesMut, usize)>,
     last: BytesMut,
@@ -69,32 +70,12 @@ pub struct MessageQueue {
     bytes: usize,
 }
 
-impl Default for MessageQueue {
-    fn default() -> Self {
-        MessageQueue::in_frames_of(FRAME_BYTES)
-    }
-}
-
-impl MessageQueue {
-    /// None yet; a buffer is full once it holds `frame_bytes`.
-    pub fn in_frames_of(frame_bytes: usize) -> Self {
-        MessageQueue {
-            frame_bytes,
-            full: VecDeque::new(),
-            last: BytesMut::new(),
-            count: 0,
-            bytes: 0,
-        }
-    }
-
+impl<const FULL_BYTES: usize> MessageQueue<FULL_BYTES> {
     /// Adds a message, which `encode` appends to a buffer.
     pub fn push(&mut self, encode: impl FnOnce(&mut BytesMut)) {
-        if self.last.len() >= self.frame_bytes {
-            let full = (
-                std::mem::take(&mut self.last),
-                std::mem::take(&mut self.count),
-            );
-            self.full.push_back(full);
+        if self.last.len() >= FULL_BYTES {
+            let count = std::mem::take(&mut self.count);
+            self.full.push_back((std::mem::take(&mut self.last), count));
         }
         let before = self.last.len();
         encode(&mut self.last);
@@ -214,7 +195,7 @@ mod tests {
 
     #[test]
     fn messages_are_cut_into_buffers() {
-        let mut messages = MessageQueue::default();
+        let mut messages: MessageQueue = MessageQueue::default();
         assert!(messages.is_empty());
         for byte in 0..3 {
             let message = vec![byte; FRAME_BYTES / 2 + 1];

@@ -34,18 +34,22 @@ impl StoreHandshake {
     /// Bytes of a greeting on a link.
     pub const BYTES: usize = 6 * 8;
 
+    /// The fields with their names in gRPC's metadata, in their order on a link.
+    fn fields(&self) -> [(&'static str, u64); 6] {
+        [
+            (CLUSTER, self.cluster),
+            (FROM, self.from.0),
+            (INCARNATION, self.incarnation),
+            (TO, self.to.0),
+            (TO_INCARNATION, self.to_incarnation),
+            (SUPPORTS, self.supports.0.into()),
+        ]
+    }
+
     /// As it stands on a link: the fields in their order, little-endian.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
-        let fields = [
-            self.cluster,
-            self.from.0,
-            self.incarnation,
-            self.to.0,
-            self.to_incarnation,
-            self.supports.0.into(),
-        ];
-        for (place, field) in bytes.chunks_exact_mut(8).zip(fields) {
+        for (place, (_, field)) in bytes.chunks_exact_mut(8).zip(self.fields()) {
             place.copy_from_slice(&field.to_le_bytes());
         }
         bytes
@@ -69,14 +73,7 @@ impl StoreHandshake {
 
     /// Writes it into a request's metadata.
     pub fn put(&self, metadata: &mut MetadataMap) {
-        for (name, value) in [
-            (CLUSTER, self.cluster),
-            (FROM, self.from.0),
-            (INCARNATION, self.incarnation),
-            (TO, self.to.0),
-            (TO_INCARNATION, self.to_incarnation),
-            (SUPPORTS, self.supports.0.into()),
-        ] {
+        for (name, value) in self.fields() {
             metadata.insert(name, MetadataValue::from(value));
         }
     }

@@ -21,12 +21,14 @@ pub trait FrameSource {
 }
 
 /// The sending end of a link, which any thread may write frames to.
+#[derive(Default)]
 pub struct FrameSender<S> {
     // Held for a push or for taking out a frame, never while writing.
     state: Mutex<FrameSenderState<S>>,
 }
 
 /// An outlet, locked.
+#[derive(Default)]
 pub struct FrameSenderState<S> {
     source: S,
     link: Option<Arc<Socket>>,
@@ -65,22 +67,6 @@ impl<S: FrameSource> FrameSenderState<S> {
         let heartbeat = std::mem::take(&mut self.heartbeat);
         let next = self.source.take();
         next.or_else(|| heartbeat.then(FrameBuffers::heartbeat))
-    }
-}
-
-impl<S: FrameSource + Default> Default for FrameSender<S> {
-    fn default() -> Self {
-        FrameSender {
-            state: Mutex::new(FrameSenderState {
-                source: S::default(),
-                link: None,
-                session: 0,
-                writing: false,
-                rest: None,
-                writable: 0,
-                heartbeat: false,
-            }),
-        }
     }
 }
 

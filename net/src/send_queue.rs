@@ -45,13 +45,14 @@ const PUBSUB_FRAME_BYTES: usize = 256 << 10;
 pub struct SendQueue(FrameSender<SendQueueState>);
 
 /// The envelopes and requests that wait to be sent.
+#[derive(Default)]
 pub struct SendQueueState {
     raft: VecDeque<Bytes>,
     raft_bytes: usize,
     requests: MessageQueue,
     /// The tokens of `requests`, in order.
     unsent: VecDeque<u64>,
-    pubsub: MessageQueue,
+    pubsub: MessageQueue<PUBSUB_FRAME_BYTES>,
     /// The tokens of `pubsub`, in order.
     pubsub_unsent: VecDeque<u64>,
     /// Pub/Sub messages without an answer.
@@ -62,25 +63,6 @@ pub struct SendQueueState {
     tokens: WaiterSlab,
     rejected: RejectedStreams,
     capabilities: PeerCapabilities,
-}
-
-impl Default for SendQueueState {
-    fn default() -> Self {
-        SendQueueState {
-            raft: VecDeque::new(),
-            raft_bytes: 0,
-            requests: MessageQueue::default(),
-            unsent: VecDeque::new(),
-            pubsub: MessageQueue::in_frames_of(PUBSUB_FRAME_BYTES),
-            pubsub_unsent: VecDeque::new(),
-            pubsub_count: 0,
-            pubsub_bytes: 0,
-            pubsub_turn: false,
-            tokens: WaiterSlab::default(),
-            rejected: RejectedStreams::default(),
-            capabilities: PeerCapabilities::default(),
-        }
-    }
 }
 
 impl SendQueueState {
@@ -103,10 +85,7 @@ impl SendQueueState {
     fn pubsub_refusal(&self, bytes: usize) -> Option<RequestError> {
         let full = self.pubsub_count >= PUBSUB_MESSAGES_MAX
             || (self.pubsub_count > 0 && self.pubsub_bytes + bytes > PUBSUB_BYTES_MAX);
-        full.then(|| RequestError::Busy {
-            reason: "too many Pub/Sub messages in flight to the store".into(),
-            retry_after_ms: 20,
-        })
+        full.then(|| RequestError::busy("too many Pub/Sub messages in flight to the store", 20))
     }
 
     /// Forgets a call that has its response.
@@ -291,23 +270,14 @@ impl SendQueue {
         queue.tokens = tokens;
         let waiting = queue.tokens.drain();
         drop(queue);
-        for ResponseWaiter {
-            sink,
-            token,
-            harmless,
-            sent,
-            ..
-        } in waiting
-        {
+        for waiter in waiting {
             let why = "the connection to the store broke".to_string();
-            sink.complete(
-                token,
-                Err(if sent && !harmless {
-                    RequestError::OutcomeUnknown(why)
-                } else {
-                    RequestError::Unavailable(why)
-                }),
-            );
+            let error = if waiter.sent && !waiter.harmless {
+                RequestError::OutcomeUnknown(why)
+            } else {
+                RequestError::Unavailable(why)
+            };
+            waiter.sink.complete(waiter.token, Err(error));
         }
         was_open
     }

@@ -40,17 +40,16 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
 
 impl MaybeTlsStream {
     pub(crate) fn plain(tcp: LimitedTcpStream) -> Self {
-        MaybeTlsStream {
-            kind: Kind::Plain(tcp),
-            peer: None,
-            frames: FrameTracker::default(),
-            relay: None,
-        }
+        MaybeTlsStream::new(Kind::Plain(tcp))
     }
 
     pub(crate) fn tls(tls: impl Into<TlsStream<LimitedTcpStream>>) -> Self {
+        MaybeTlsStream::new(Kind::Tls(Box::new(tls.into())))
+    }
+
+    fn new(kind: Kind) -> Self {
         MaybeTlsStream {
-            kind: Kind::Tls(Box::new(tls.into())),
+            kind,
             peer: None,
             frames: FrameTracker::default(),
             relay: None,

@@ -27,6 +27,7 @@ pub struct WaiterSlab {
     free: Vec<u32>,
 }
 
+#[derive(Default)]
 struct Slot {
     generation: u32,
     waiting: Option<ResponseWaiter>,
@@ -41,10 +42,7 @@ impl WaiterSlab {
     /// Adds a request; returns its token on the link.
     pub fn insert(&mut self, waiting: ResponseWaiter) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(Slot {
-                generation: 0,
-                waiting: None,
-            });
+            self.slots.push(Slot::default());
             u32::try_from(self.slots.len() - 1).expect("bounded far below 2^32")
         });
         let slot = &mut self.slots[index as usize];

@@ -136,12 +136,6 @@ impl FrameBuffers {
         FrameBuffers::new(Vec::new(), Bytes::new(), Bytes::new())
     }
 
-    /// Bytes not yet written.
-    #[cfg(test)]
-    pub fn bytes(&self) -> usize {
-        self.0.iter().map(Bytes::len).sum()
-    }
-
     /// Writes what the socket takes; whether that was all.
     pub fn write(&mut self, mut link: impl Write) -> io::Result<bool> {
         while !self.0.is_empty() {
@@ -192,6 +186,13 @@ mod tests {
     use crate::reader::FrameReader;
     use std::io::Read;
     use std::net::{TcpListener, TcpStream};
+
+    impl FrameBuffers {
+        /// Bytes not yet written.
+        pub fn bytes(&self) -> usize {
+            self.0.iter().map(Bytes::len).sum()
+        }
+    }
 
     #[test]
     fn messages_are_cut_into_buffers() {

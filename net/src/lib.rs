@@ -42,6 +42,9 @@ pub mod port_owner;
 
 pub mod audit;
 
+#[cfg(test)]
+mod tests;
+
 use rangekv_proto::{PeerCall, ReplySink};
 use std::sync::Arc;
 

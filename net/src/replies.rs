@@ -109,7 +109,7 @@ impl ReplySink for ResponseSender {
 mod tests {
     use super::*;
     use crate::frame::FRAME_BYTES;
-    use crate::link::testing::{opened, FarEnd};
+    use crate::tests::{opened, FarEnd};
     use rangekv_proto::frame::get_response;
 
     fn open(replies: &Arc<ResponseSender>) -> FarEnd {

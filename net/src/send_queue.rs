@@ -333,7 +333,7 @@ impl FrameSource for SendQueueState {
 mod tests {
     use super::*;
     use crate::frame::Frame;
-    use crate::link::testing::{opened, FarEnd};
+    use crate::tests::{opened, FarEnd};
     use bytes::BytesMut;
     use parking_lot::Mutex;
     use rangekv_proto::frame::{get_call, put_response};

@@ -42,22 +42,15 @@ const READER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes of a reason to refuse a link.
 const WHY_BYTES_MAX: u32 = 64 << 10;
 
-/// Said by a store that understands requests that are traced; others say nothing, and get none.
+/// Said by a store that accepts a link. Release 0.2.0 sends traced requests only to a store that says it.
 const TRACES: &str = "traces";
-
-/// The optional features that the other end understands.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PeerCapabilities {
-    /// Requests that are traced.
-    pub traces: bool,
-}
 
 /// Opens a link; an error says why there is none.
 pub async fn open(
     dialer: &Dialer,
     address: &str,
     greeting: &StoreHandshake,
-) -> Result<(MaybeTlsStream, PeerCapabilities), String> {
+) -> Result<MaybeTlsStream, String> {
     let hello = [&MAGIC[..], &greeting.to_bytes()].concat();
     let opened = greet(dialer.open(address, Some(LINK)), &hello).await;
     opened.map_err(|e| format!("{address}: {e}"))?
@@ -67,7 +60,7 @@ pub async fn open(
 pub(crate) async fn greet(
     connecting: impl Future<Output = io::Result<MaybeTlsStream>>,
     hello: &[u8],
-) -> io::Result<Result<(MaybeTlsStream, PeerCapabilities), String>> {
+) -> io::Result<Result<MaybeTlsStream, String>> {
     let opening = async {
         let mut stream = connecting.await?;
         stream.write_all(hello).await?;
@@ -84,7 +77,7 @@ pub(crate) async fn greet(
     let answer = tokio::time::timeout(CONNECT_TIME_MAX, read_answer(&mut stream))
         .await
         .map_err(|_| late("connected, but no answer"))??;
-    Ok(answer.map(|capabilities| (stream, capabilities)))
+    Ok(answer.map(|()| stream))
 }
 
 /// Reads what [`open`] sends, on a connection that [is a link](MaybeTlsStream::is_link). A request to a [relay](crate::relay) also has its target.
@@ -106,8 +99,7 @@ pub async fn read_greeting(
     Ok((StoreHandshake::from_bytes(&greeting), target))
 }
 
-/// Accepts a link, and says what is understood here besides what every store understands, or says
-/// why not.
+/// Accepts a link, or says why not.
 pub async fn answer(
     stream: &mut (impl AsyncWrite + Unpin),
     refusal: Option<&str>,
@@ -120,8 +112,8 @@ pub async fn answer(
     stream.flush().await
 }
 
-/// What the other end understands, or why it refuses the link.
-async fn read_answer(stream: &mut MaybeTlsStream) -> io::Result<Result<PeerCapabilities, String>> {
+/// Reads whether the other end accepts the link, or why it refuses it.
+async fn read_answer(stream: &mut MaybeTlsStream) -> io::Result<Result<(), String>> {
     let refused = stream.read_u8().await? != 0;
     let length = stream.read_u32_le().await?;
     if length > WHY_BYTES_MAX {
@@ -129,15 +121,8 @@ async fn read_answer(stream: &mut MaybeTlsStream) -> io::Result<Result<PeerCapab
     }
     let mut text = vec![0; length as usize];
     stream.read_exact(&mut text).await?;
-    let text = String::from_utf8_lossy(&text);
-    Ok(if refused {
-        Err(text.into_owned())
-    } else {
-        // A newer store may say more.
-        Ok(PeerCapabilities {
-            traces: text.split(',').any(|word| word == TRACES),
-        })
-    })
+    let text = String::from_utf8_lossy(&text).into_owned();
+    Ok(if refused { Err(text) } else { Ok(()) })
 }
 
 /// The sending end of a link: requests and Raft's messages, or responses.
@@ -314,9 +299,6 @@ mod tests {
             let (opened, (greeted, _stream)) =
                 tokio::join!(open(&dialer, &address, &greeting), answering);
             assert_eq!(greeted, greeting);
-            let capabilities = opened.as_ref().ok().map(|(_, capabilities)| *capabilities);
-            let all = PeerCapabilities { traces: true };
-            assert_eq!(capabilities, refusal.is_none().then_some(all));
             assert_eq!(opened.err().as_deref(), refusal);
         }
     }

@@ -116,7 +116,7 @@ async fn open(dialer: Dialer, relay: Relay) -> io::Result<(TcpStream, String)> {
         Ok((tcp(&relay.address).await?, None))
     });
     let greeted = link::greet(connecting, &hello).await?;
-    let (stream, _) = greeted.map_err(io::Error::other)?;
+    let stream = greeted.map_err(io::Error::other)?;
     Ok((stream.into_tcp(), relay.name))
 }
 

@@ -10,7 +10,7 @@
 //!   ready leaves in one frame, up to [`FRAME_BYTES`].
 
 use super::frame::{call_bytes, FrameBuffers, MessageQueue, FRAME_BYTES, MESSAGE_BYTES_MAX};
-use super::link::{LinkSender, PeerCapabilities};
+use super::link::LinkSender;
 use super::link_writer::{FrameSender, FrameSource};
 use super::tokens::{ResponseWaiter, WaiterSlab};
 use crate::socket::Socket;
@@ -18,7 +18,7 @@ use crate::OutgoingCall;
 use bytes::Bytes;
 use rangekv_proto::frame::{get_response, put_call};
 use rangekv_proto::{
-    PeerCall, RejectedStreams, ReplySink, RequestError, RequestStreamTag, Response, TraceMark,
+    PeerCall, RejectedStreams, ReplySink, RequestError, RequestStreamTag, Response,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -62,7 +62,6 @@ pub struct SendQueueState {
     pubsub_turn: bool,
     tokens: WaiterSlab,
     rejected: RejectedStreams,
-    capabilities: PeerCapabilities,
 }
 
 impl SendQueueState {
@@ -98,10 +97,7 @@ impl SendQueueState {
         Some(waiting)
     }
 
-    fn push(&mut self, (mut call, sink, token): OutgoingCall) {
-        if let (PeerCall::Range(request), false) = (&mut call, self.capabilities.traces) {
-            request.mark = TraceMark::NONE;
-        }
+    fn push(&mut self, (call, sink, token): OutgoingCall) {
         let pubsub = call.message().map(Bytes::len);
         let waiting = ResponseWaiter {
             sink,
@@ -249,11 +245,9 @@ impl SendQueue {
         waiting.sink.complete(waiting.token, Err(error));
     }
 
-    /// The connection is up, to a store that understands so much; returns the number of its session.
-    pub fn open(&self, link: Arc<Socket>, capabilities: PeerCapabilities) -> u64 {
-        let session = self.0.open(link);
-        self.0.lock().capabilities = capabilities;
-        session
+    /// The connection is up; returns the number of its session.
+    pub fn open(&self, link: Arc<Socket>) -> u64 {
+        self.0.open(link)
     }
 
     /// Whether the connection is up.
@@ -337,6 +331,7 @@ mod tests {
     use bytes::BytesMut;
     use parking_lot::Mutex;
     use rangekv_proto::frame::{get_call, put_response};
+    use rangekv_proto::TraceMark;
     use rangekv_proto::{EvaluatorId, RangeId, Request, RequestBody};
 
     #[derive(Default)]
@@ -376,31 +371,23 @@ mod tests {
     }
 
     fn open(send_queue: &Arc<SendQueue>) -> FarEnd {
-        open_to(send_queue, PeerCapabilities::default())
-    }
-
-    fn open_to(send_queue: &Arc<SendQueue>, capabilities: PeerCapabilities) -> FarEnd {
-        opened(send_queue.clone(), |link| {
-            send_queue.open(link, capabilities)
-        })
+        opened(send_queue.clone(), |link| send_queue.open(link))
     }
 
     #[test]
-    fn only_a_store_that_understands_it_hears_that_a_request_is_traced() {
-        for traces in [false, true] {
-            let (send_queue, _, sink) = send_queue();
-            let mut far = open_to(&send_queue, PeerCapabilities { traces });
-            let traced = Request {
-                mark: TraceMark(9),
-                ..request(false)
-            };
-            push(&send_queue, traced, &sink, 1);
-            let mut requests = far.next_frame().unwrap().requests;
-            let Ok((_, PeerCall::Range(request))) = get_call(&mut requests) else {
-                panic!("no request");
-            };
-            assert_eq!(request.mark, TraceMark(if traces { 9 } else { 0 }));
-        }
+    fn a_traced_request_keeps_its_mark() {
+        let (send_queue, _, sink) = send_queue();
+        let mut far = open(&send_queue);
+        let traced = Request {
+            mark: TraceMark(9),
+            ..request(false)
+        };
+        push(&send_queue, traced, &sink, 1);
+        let mut requests = far.next_frame().unwrap().requests;
+        let Ok((_, PeerCall::Range(request))) = get_call(&mut requests) else {
+            panic!("no request");
+        };
+        assert_eq!(request.mark, TraceMark(9));
     }
 
     fn tokens(frame: &Frame) -> Vec<u64> {

@@ -313,8 +313,8 @@ impl Transport {
         let greeting = self.me.greeting(peer.store, registered);
         let name = self.book.get(peer.store).unwrap_or_default().name;
         let opened = link::open(&self.process.dialer.expecting(&name), &address, &greeting).await;
-        let (stream, capabilities) = match opened {
-            Ok(opened) => opened,
+        let stream = match opened {
+            Ok(stream) => stream,
             Err(why) => return why,
         };
         let revoked = self.process.dialer.revoked(stream.principal());
@@ -327,7 +327,7 @@ impl Transport {
             Err(error) => return error.to_string(),
         };
         let send_queue = peer.send_queues[way].clone();
-        let session = send_queue.open(stream.clone(), capabilities);
+        let session = send_queue.open(stream.clone());
         self.callers.send_modify(|_| {});
         tracing::info!(store = %peer.store, way, address, relay, tls = stream.is_tls(), "link to store is up");
         let link = OpenLink {

@@ -201,14 +201,14 @@ impl<D: LogDisk> SegmentedLog<D> {
                 disk.sync(id)?;
             }
         }
-        let replayed = replay.finish()?;
+        let recovered = replay.finish()?;
         let sequence = expected.map_or(0, |next| next - 1);
         let log = SegmentedLog {
             disk,
             config,
-            groups: replayed.groups,
-            tombstones: replayed.tombstones,
-            segments: replayed.segments,
+            groups: replay.groups,
+            tombstones: replay.tombstones,
+            segments: replay.segments,
             active: last.unwrap_or(0),
             staged: vec![0; RECORD_HEADER_BYTES],
             staged_segment: 0,
@@ -223,7 +223,7 @@ impl<D: LogDisk> SegmentedLog<D> {
             poisoned: None,
         };
         log.check_invariants();
-        Ok((log, replayed.recovered))
+        Ok((log, recovered))
     }
 
     /// Panics if the log's index is inconsistent. For tests: looks at all groups.
@@ -308,12 +308,7 @@ impl<D: LogDisk> SegmentedLog<D> {
 
     /// Syncs the active segment, then creates the next one.
     fn roll(&mut self) -> io::Result<()> {
-        if self.synced < self.written {
-            self.disk
-                .sync(self.active)
-                .map_err(|error| self.poison("sync", error))?;
-            self.is_durable(self.written);
-        }
+        self.sync_written()?;
         // Room for the record that crosses the boundary.
         let capacity = self.config.segment_bytes + self.config.segment_bytes / 16;
         self.disk
@@ -323,8 +318,18 @@ impl<D: LogDisk> SegmentedLog<D> {
         Ok(())
     }
 
+    /// Makes all records durable that have been written.
+    fn sync_written(&mut self) -> io::Result<()> {
+        if self.synced < self.written {
+            let synced = self.disk.sync(self.active);
+            synced.map_err(|error| self.poison("sync", error))?;
+            self.note_durable(self.written);
+        }
+        Ok(())
+    }
+
     /// Notes that all records up to `sequence` are durable.
-    fn is_durable(&mut self, sequence: u64) {
+    fn note_durable(&mut self, sequence: u64) {
         self.synced = self.synced.max(sequence);
         while let Some(&(_, vouched)) = self
             .vouches
@@ -536,12 +541,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
             "range {group}: truncated term regression {} → {term}",
             index.truncated_term
         );
-        index.release_to(segments, to);
-        (
-            index.truncated_index,
-            index.truncated_term,
-            index.truncated_segment,
-        ) = (to, term, segment);
+        index.compact(segments, segment, (to, term));
         codec::put_compact(&mut self.staged, group, to, term);
     }
 
@@ -603,12 +603,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
 
     fn sync(&mut self) -> io::Result<()> {
         self.check_poisoned()?;
-        if self.synced < self.written {
-            self.disk
-                .sync(self.active)
-                .map_err(|error| self.poison("sync", error))?;
-            self.is_durable(self.written);
-        }
+        self.sync_written()?;
         self.collect_garbage()
     }
 
@@ -632,7 +627,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
             "record {sequence} of {} is durable",
             self.written
         );
-        self.is_durable(sequence);
+        self.note_durable(sequence);
         self.collect_garbage()
     }
 

@@ -12,6 +12,7 @@
 //! that was known to be durable when the record was written; it lets replay tell a torn tail
 //! (harmless) from the loss of something that had been synced (fatal).
 
+use super::LogError;
 use crate::codec::{put_varints, CorruptBytes};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, HardState};
@@ -39,35 +40,23 @@ pub(super) fn encode_segment_header(
     header
 }
 
-/// The result of decoding a segment's header.
-pub(super) enum SegmentHeader {
-    Valid {
-        first_sequence: u64,
-    },
-    /// Intact, but in a format that this program does not know.
-    Unknown {
-        version: u8,
-    },
-    /// Torn, never written, or left from the file's earlier use.
-    Bad,
-}
-
-pub(super) fn decode_segment_header(bytes: &[u8], segment: u64) -> SegmentHeader {
+/// The sequence of a segment's first record. `None` if the header is torn, was never written, or is left from the
+/// file's earlier use. A header that is intact, but in a format that this program does not know, is an error.
+pub(super) fn decode_segment_header(bytes: &[u8], segment: u64) -> Result<Option<u64>, LogError> {
     let Some(header) = bytes.get(..SEGMENT_HEADER_BYTES) else {
-        return SegmentHeader::Bad;
+        return Ok(None);
     };
     if &header[..7] != MAGIC
         || crc32fast::hash(&header[..24]) != u32_at(header, 24)
         || u64_at(header, 8) != segment
     {
-        return SegmentHeader::Bad;
+        return Ok(None);
     }
     if header[7] != FORMAT_VERSION {
-        return SegmentHeader::Unknown { version: header[7] };
+        let version = header[7];
+        return Err(LogError::Format { segment, version });
     }
-    SegmentHeader::Valid {
-        first_sequence: u64_at(header, 16),
-    }
+    Ok(Some(u64_at(header, 16)))
 }
 
 /// Fills in the header of `record`, whose payload is in place.

@@ -139,7 +139,7 @@ impl GroupIndex {
     }
 
     /// Removes entries up to `index`. If none remain, the next one pushed has `index + 1`.
-    pub(super) fn release_to(&mut self, segments: &mut Segments, index: u64) {
+    fn release_to(&mut self, segments: &mut Segments, index: u64) {
         let gone = (index + 1)
             .saturating_sub(self.first_index)
             .min(self.sizes.len() as u64);
@@ -168,6 +168,18 @@ impl GroupIndex {
         }
     }
 
+    /// Truncates the log up to `index`, by an operation in `segment`.
+    pub(super) fn compact(
+        &mut self,
+        segments: &mut Segments,
+        segment: u64,
+        (index, term): (u64, u64),
+    ) {
+        self.release_to(segments, index);
+        (self.truncated_index, self.truncated_term) = (index, term);
+        self.truncated_segment = segment;
+    }
+
     /// Removes all entries.
     pub(super) fn release_all(&mut self, segments: &mut Segments) {
         if !self.is_empty() {
@@ -185,11 +197,8 @@ impl GroupIndex {
     ) {
         self.release_all(segments);
         self.first_index = index + 1;
-        (
-            self.truncated_index,
-            self.truncated_term,
-            self.truncated_segment,
-        ) = (index, term, segment);
+        (self.truncated_index, self.truncated_term) = (index, term);
+        self.truncated_segment = segment;
         self.hard_state = hard_state.clone();
         self.hard_state_segment = segment;
     }

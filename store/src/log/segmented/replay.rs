@@ -6,8 +6,7 @@
 //! complete at the end, which is checked.
 
 use super::codec::{
-    self, LogOperation, LogOperationReader, SegmentHeader, RECORD_HEADER_BYTES,
-    SEGMENT_HEADER_BYTES,
+    self, LogOperation, LogOperationReader, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES,
 };
 use super::index::{GroupIndex, Segments};
 use super::{entry_size, LogError, SegmentInfo};
@@ -28,24 +27,13 @@ pub(super) struct SegmentScan {
     pub(super) next_sequence: u64,
 }
 
+/// What the segments read so far contain. The log continues with it.
 #[derive(Default)]
 pub(super) struct Replay {
-    groups: BTreeMap<RangeId, ReplayedGroup>,
-    /// Tombstones, with the segment that each was last written to.
-    tombstones: BTreeMap<RangeId, (Tombstone, u64)>,
-    segments: Segments,
-}
-
-struct ReplayedGroup {
-    index: GroupIndex,
-    /// The entries that `index` counts.
-    entries: VecDeque<Entry>,
-}
-
-/// The result of replay, with which the log continues.
-pub(super) struct ReplayResult {
-    pub(super) recovered: RecoveredLog,
     pub(super) groups: BTreeMap<RangeId, GroupIndex>,
+    /// The entries that the indexes in `groups` count.
+    entries: BTreeMap<RangeId, VecDeque<Entry>>,
+    /// Tombstones, with the segment that each was last written to.
     pub(super) tombstones: BTreeMap<RangeId, (Tombstone, u64)>,
     pub(super) segments: Segments,
 }
@@ -65,24 +53,15 @@ impl Replay {
             offset,
             detail,
         };
-        let first_sequence = match codec::decode_segment_header(bytes, id) {
-            SegmentHeader::Valid { first_sequence } => first_sequence,
-            SegmentHeader::Unknown { version } => {
-                return Err(LogError::Format {
-                    segment: id,
-                    version,
-                })
-            }
-            SegmentHeader::Bad => {
-                let Some(next_sequence) = expected.filter(|_| is_last) else {
-                    return Err(corrupt(0, "bad segment header".into()));
-                };
-                refuse_loss(id, bytes, 0, next_sequence)?;
-                return Ok(SegmentScan {
-                    end: 0,
-                    next_sequence,
-                });
-            }
+        let Some(first_sequence) = codec::decode_segment_header(bytes, id)? else {
+            let Some(next_sequence) = expected.filter(|_| is_last) else {
+                return Err(corrupt(0, "bad segment header".into()));
+            };
+            refuse_loss(id, bytes, 0, next_sequence)?;
+            return Ok(SegmentScan {
+                end: 0,
+                next_sequence,
+            });
         };
         if let Some(expected) = expected.filter(|&expected| expected != first_sequence) {
             // The segment before this one was synced before this one was made.
@@ -121,12 +100,10 @@ impl Replay {
         })
     }
 
-    fn group(&mut self, group: RangeId, segment: u64) -> (&mut ReplayedGroup, &mut Segments) {
-        let group = self.groups.entry(group).or_insert_with(|| ReplayedGroup {
-            index: GroupIndex::new(segment),
-            entries: VecDeque::new(),
-        });
-        (group, &mut self.segments)
+    fn group(&mut self, group: RangeId, segment: u64) -> (&mut GroupIndex, &mut Segments) {
+        let index = self.groups.entry(group);
+        let index = index.or_insert_with(|| GroupIndex::new(segment));
+        (index, &mut self.segments)
     }
 
     /// Applies an operation of the record at this segment and offset.
@@ -136,43 +113,40 @@ impl Replay {
             LogOperation::Append(id, entries) => {
                 let (group, segments) = self.group(id, segment);
                 let first = entries[0].index;
-                if first > group.index.last_index() + 1 && !group.index.is_empty() {
-                    let last = group.index.last_index();
+                if first > group.last_index() + 1 && !group.is_empty() {
+                    let last = group.last_index();
                     return Err(format!("range {id}: entry {first} follows entry {last}"));
                 }
-                group.index.truncate_from(segments, first);
-                let kept = group.index.last_index() + 1 - group.index.first_index();
-                group.entries.truncate(kept as usize);
-                let sizes = entries.iter().map(entry_size);
-                group.index.push(segments, place, sizes);
-                group.entries.extend(entries);
+                group.truncate_from(segments, first);
+                let kept = group.last_index() + 1 - group.first_index();
+                group.push(segments, place, entries.iter().map(entry_size));
+                let known = self.entries.entry(id).or_default();
+                known.truncate(kept as usize);
+                known.extend(entries);
             }
             LogOperation::HardState(id, hard_state) => {
                 let (group, _) = self.group(id, segment);
-                group.index.hard_state = hard_state;
-                group.index.hard_state_segment = segment;
+                group.hard_state = hard_state;
+                group.hard_state_segment = segment;
             }
             LogOperation::Compact(id, index, term) => {
                 let (group, segments) = self.group(id, segment);
-                group.index.release_to(segments, index);
-                let live = (group.index.last_index() + 1 - group.index.first_index()) as usize;
-                group.entries.drain(..group.entries.len() - live);
-                group.index.truncated_index = index;
-                group.index.truncated_term = term;
-                group.index.truncated_segment = segment;
+                group.compact(segments, segment, (index, term));
+                let live = (group.last_index() + 1 - group.first_index()) as usize;
+                let known = self.entries.entry(id).or_default();
+                known.drain(..known.len() - live);
             }
             LogOperation::Reset(id, index, term, hard_state) => {
                 let (group, segments) = self.group(id, segment);
-                group
-                    .index
-                    .reset(segments, segment, (index, term), &hard_state);
-                group.index.places.reset(index);
-                group.entries.clear();
+                group.reset(segments, segment, (index, term), &hard_state);
+                group.places.reset(index);
+                self.entries.remove(&id);
             }
             LogOperation::Destroy(id, tombstone) => {
                 if let Some(mut group) = self.groups.remove(&id) {
-                    group.index.release_all(&mut self.segments);
+                    group.release_all(&mut self.segments);
                 }
+                self.entries.remove(&id);
                 self.tombstones.insert(id, (tombstone, segment));
             }
             LogOperation::Tombstone(id, tombstone) => {
@@ -183,11 +157,9 @@ impl Replay {
     }
 
     /// Checks that every group is complete, after all segments are read.
-    pub(super) fn finish(self) -> Result<ReplayResult, LogError> {
+    pub(super) fn finish(&mut self) -> Result<RecoveredLog, LogError> {
         let mut recovered = RecoveredLog::default();
-        let mut groups = BTreeMap::new();
-        for (id, group) in self.groups {
-            let index = group.index;
+        for (&id, index) in &self.groups {
             let first = index.first_index();
             if !index.is_empty() && first != index.truncated_index + 1 {
                 return Err(LogError::Gap {
@@ -200,22 +172,16 @@ impl Replay {
                 hard_state: index.hard_state.clone(),
                 truncated_index: index.truncated_index,
                 truncated_term: index.truncated_term,
-                entries: group.entries.into(),
+                entries: self.entries.remove(&id).unwrap_or_default().into(),
             };
             recovered.groups.insert(id, log);
-            groups.insert(id, index);
         }
         recovered.tombstones = self
             .tombstones
             .iter()
-            .map(|(&id, &(grave, _))| (id, grave))
+            .map(|(&id, &(tombstone, _))| (id, tombstone))
             .collect();
-        Ok(ReplayResult {
-            recovered,
-            groups,
-            tombstones: self.tombstones,
-            segments: self.segments,
-        })
+        Ok(recovered)
     }
 }
 

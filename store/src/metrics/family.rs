@@ -1,7 +1,7 @@
 //! A metric with its name, unit, help text and series: what an exporter needs to know. The store and `frontend`
 //! describe all their metrics by these types.
 
-use super::{Counters, Distribution, Histogram, Label};
+use super::{Counter, Counters, Distribution, Gauge, Histogram, Label};
 use std::borrow::Cow;
 
 /// Nanoseconds in a second.
@@ -149,21 +149,6 @@ impl MetricFamily {
         self
     }
 
-    /// A counter of things, with a series for each value of `label`.
-    pub(super) fn labelled<L: Label>(
-        name: &'static str,
-        help: &'static str,
-        label: &'static str,
-        counters: &Counters<L>,
-    ) -> Self {
-        let mut family = MetricFamily::new(name, MetricKind::Counter, MetricUnit::Count, help);
-        for value in L::ALL {
-            let number = counters.of(*value).get();
-            family.add([(label, value.text().into())], SampleValue::Whole(number));
-        }
-        family
-    }
-
     /// A histogram without labels.
     pub fn histogram(
         name: &'static str,
@@ -173,5 +158,36 @@ impl MetricFamily {
     ) -> Self {
         MetricFamily::new(name, MetricKind::Histogram, unit, help)
             .with(SampleValue::of(histogram, unit))
+    }
+}
+
+impl Counter {
+    /// The counter as a metric of things.
+    pub(super) fn family(&self, name: &'static str, help: &'static str) -> MetricFamily {
+        MetricFamily::counter(name, help, self.get())
+    }
+}
+
+impl Gauge {
+    /// The gauge as a metric of things.
+    pub(super) fn family(&self, name: &'static str, help: &'static str) -> MetricFamily {
+        MetricFamily::gauge(name, help, self.get())
+    }
+}
+
+impl<L: Label> Counters<L> {
+    /// The counters as a metric of things, with a series for each value of `label`.
+    pub(super) fn family(
+        &self,
+        name: &'static str,
+        help: &'static str,
+        label: &'static str,
+    ) -> MetricFamily {
+        let mut family = MetricFamily::new(name, MetricKind::Counter, MetricUnit::Count, help);
+        for value in L::ALL {
+            let number = self.of(*value).get();
+            family.add([(label, value.text().into())], SampleValue::Whole(number));
+        }
+        family
     }
 }

@@ -394,25 +394,19 @@ impl Metrics {
                 MetricUnit::Count,
                 &self.rounds.groups,
             ),
-            MetricFamily::counter(
-                "rangekv_proposals_total",
-                "Raft entries proposed.",
-                self.proposals.get(),
-            ),
-            MetricFamily::counter(
+            self.proposals
+                .family("rangekv_proposals_total", "Raft entries proposed."),
+            self.long_evaluations.family(
                 "rangekv_slow_evaluations_total",
                 "Slow evaluations, which went to other threads.",
-                self.long_evaluations.get(),
             ),
-            MetricFamily::counter(
+            self.warmed.family(
                 "rangekv_cold_requests_total",
                 "Requests whose records other threads have read from disk for the worker.",
-                self.warmed.get(),
             ),
-            MetricFamily::counter(
+            self.commands.family(
                 "rangekv_commands_total",
                 "Commands evaluated by the worker.",
-                self.commands.get(),
             ),
         ]
     }
@@ -420,191 +414,140 @@ impl Metrics {
     /// Transactions across ranges, and requests that wait for them.
     fn transactions(&self) -> Vec<MetricFamily> {
         vec![
-            MetricFamily::labelled(
+            self.votes.family(
                 "rangekv_transaction_votes_total",
                 "Answers of leaders to transactions across ranges that want to write here.",
-                "vote",
-                &self.votes,
-            ),
-            MetricFamily::labelled(
+                "vote",),
+            self.participants_ended.family(
                 "rangekv_transaction_participants_ended_total",
                 "Participants of transactions across ranges that have ended here, by how.",
-                "ending",
-                &self.participants_ended,
-            ),
-            MetricFamily::counter(
+                "ending",),
+            self.lock_waits.family(
                 "rangekv_lock_waits_total",
-                "Requests that waited for a key that another command or transaction had to itself.",
-                self.lock_waits.get(),
-            ),
+                "Requests that waited for a key that another command or transaction had to itself.",),
             MetricFamily::histogram(
                 "rangekv_transaction_wait_seconds",
                 "Time for which a transaction across ranges has waited here for keys that others held. Those that did not wait are not counted.",
                 MetricUnit::Seconds,
                 &self.transaction_waits,
             ),
-            MetricFamily::counter(
+            self.orphans.family(
                 "rangekv_transactions_orphaned_total",
-                "Requests of leaders to end a transaction whose gateway is silent, or which holds keys for too long.",
-                self.orphans.get(),
-            ),
-            MetricFamily::gauge(
+                "Requests of leaders to end a transaction whose gateway is silent, or which holds keys for too long.",),
+            self.transactions.family(
                 "rangekv_transactions_open",
-                "Participants of transactions across ranges in ranges that this store leads, and requests that wait for them.",
-                self.transactions.get(),
-            ),
-            MetricFamily::gauge(
+                "Participants of transactions across ranges in ranges that this store leads, and requests that wait for them.",),
+            self.old_transactions.family(
                 "rangekv_transactions_old",
-                "Participants of transactions across ranges that have held keys here for more than 10 seconds. They wait for a range that does not answer.",
-                self.old_transactions.get(),
-            ),
+                "Participants of transactions across ranges that have held keys here for more than 10 seconds. They wait for a range that does not answer.",),
         ]
     }
 
     /// The raft log.
     fn log(&self) -> Vec<MetricFamily> {
         vec![
-            MetricFamily::counter(
+            self.entries_applied.family(
                 "rangekv_entries_applied_total",
-                "Raft entries applied, as leader and as follower.",
-                self.entries_applied.get(),
-            ),
-            MetricFamily::counter(
+                "Raft entries applied, as leader and as follower.",),
+            self.syncs.family(
                 "rangekv_log_syncs_total",
-                "Syncs of the raft log.",
-                self.syncs.get(),
-            ),
-            MetricFamily::counter(
+                "Syncs of the raft log.",),
+            self.syncs_beside.family(
                 "rangekv_log_syncs_beside_total",
-                "Syncs of the raft log that ran beside the worker's rounds, because the disk is slow.",
-                self.syncs_beside.get(),
-            ),
-            MetricFamily::counter(
+                "Syncs of the raft log that ran beside the worker's rounds, because the disk is slow.",),
+            self.log_entries.family(
                 "rangekv_log_entries_total",
-                "Entries written to the raft log.",
-                self.log_entries.get(),
-            ),
-            MetricFamily::counter(
+                "Entries written to the raft log.",),
+            self.log_bytes.family(
                 "rangekv_log_bytes_total",
-                "Bytes written to the raft log.",
-                self.log_bytes.get(),
-            ).in_bytes(),
-            MetricFamily::counter(
+                "Bytes written to the raft log.",).in_bytes(),
+            self.backlog_reads.family(
                 "rangekv_log_backlog_reads_total",
-                "Reads of the raft log for replicas that were away, about 1 MiB each.",
-                self.backlog_reads.get(),
-            ),
+                "Reads of the raft log for replicas that were away, about 1 MiB each.",),
         ]
     }
 
     /// Reads, and changes of groups: leaders and merges.
     fn groups(&self) -> Vec<MetricFamily> {
         vec![
-            MetricFamily::labelled(
+            self.reads.family(
                 "rangekv_worker_reads_total",
                 "Reads that the worker answered, by how.",
-                "path",
-                &self.reads,
-            ),
-            MetricFamily::labelled(
+                "path",),
+            self.roles.family(
                 "rangekv_raft_role_changes_total",
                 "Roles that replicas took in their groups.",
-                "role",
-                &self.roles,
-            ),
-            MetricFamily::counter(
+                "role",),
+            self.elections_started.family(
                 "rangekv_elections_started_total",
-                "Elections that replicas of this store began, pre-votes included.",
-                self.elections_started.get(),
-            ),
-            MetricFamily::counter(
+                "Elections that replicas of this store began, pre-votes included.",),
+            self.leaders_elected.family(
                 "rangekv_leaders_elected_total",
-                "Terms in which a replica of this store began to serve as leader.",
-                self.leaders_elected.get(),
-            ),
-            MetricFamily::counter(
+                "Terms in which a replica of this store began to serve as leader.",),
+            self.merges.family(
                 "rangekv_merges_total",
-                "Ranges that absorbed their right neighbour on this store, as leaders and as followers.",
-                self.merges.get(),
-            ),
-            MetricFamily::counter(
+                "Ranges that absorbed their right neighbour on this store, as leaders and as followers.",),
+            self.checked_bytes.family(
                 "rangekv_replica_check_bytes_total",
-                "Bytes of keys and values that this store has read to compare its replicas with the others.",
-                self.checked_bytes.get(),
-            ).in_bytes(),
-            MetricFamily::counter(
+                "Bytes of keys and values that this store has read to compare its replicas with the others.",).in_bytes(),
+            self.findings.family(
                 "rangekv_replica_check_findings_total",
-                "Replicas on any store that were found to differ or to be damaged, while this store led range 1.",
-                self.findings.get(),
-            ),
+                "Replicas on any store that were found to differ or to be damaged, while this store led range 1.",),
         ]
     }
 
     /// Requests, messages and snapshots that went through, or did not.
     fn traffic(&self) -> Vec<MetricFamily> {
         vec![
-            MetricFamily::labelled(
+            self.refused.family(
                 "rangekv_requests_rejected_total",
                 "Requests that were not carried out, by reason.",
                 "reason",
-                &self.refused,
             ),
-            MetricFamily::labelled(
+            self.messages_dropped.family(
                 "rangekv_messages_dropped_total",
                 "Raft messages dropped, by reason.",
                 "reason",
-                &self.messages_dropped,
             ),
-            MetricFamily::labelled(
+            self.snapshots.family(
                 "rangekv_snapshots_total",
                 "Range snapshots, by outcome, and how often one resumed after its stream broke.",
                 "event",
-                &self.snapshots,
             ),
-            MetricFamily::labelled(
-                "rangekv_snapshot_bytes_total",
-                "Bytes of range snapshots, by direction.",
-                "direction",
-                &self.snapshot_bytes,
-            )
-            .in_bytes(),
+            self.snapshot_bytes
+                .family(
+                    "rangekv_snapshot_bytes_total",
+                    "Bytes of range snapshots, by direction.",
+                    "direction",
+                )
+                .in_bytes(),
         ]
     }
 
     /// Replicas, and which of them are quiesced.
     fn replicas(&self) -> Vec<MetricFamily> {
         vec![
-            MetricFamily::counter(
+            self.quiesced_groups.family(
                 "rangekv_quiesced_groups_total",
                 "Groups without work that their leader here quiesced.",
-                self.quiesced_groups.get(),
             ),
-            MetricFamily::labelled(
+            self.woken.family(
                 "rangekv_replicas_woken_total",
                 "Quiesced replicas that woke, by reason.",
                 "reason",
-                &self.woken,
             ),
-            MetricFamily::gauge(
+            self.quiesced.family(
                 "rangekv_replicas_quiesced",
                 "Replicas on this store that are quiesced: no heartbeats, no ticks.",
-                self.quiesced.get(),
             ),
-            MetricFamily::gauge(
-                "rangekv_replicas",
-                "Replicas on this store.",
-                self.replicas.get(),
-            ),
-            MetricFamily::gauge(
+            self.replicas
+                .family("rangekv_replicas", "Replicas on this store."),
+            self.workers.family(
                 "rangekv_workers",
                 "Threads that share the work on replicas now.",
-                self.workers.get(),
             ),
-            MetricFamily::gauge(
-                "rangekv_leaders",
-                "Replicas on this store that lead.",
-                self.leaders.get(),
-            ),
+            self.leaders
+                .family("rangekv_leaders", "Replicas on this store that lead."),
         ]
     }
 }

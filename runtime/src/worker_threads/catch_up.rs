@@ -18,7 +18,6 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{channel, Sender};
 use std::sync::Arc;
-use std::thread::Builder;
 
 const ALIVE: &str = "the thread lives as long as its sender";
 /// The least rate of the reads, bytes per second.
@@ -43,7 +42,7 @@ impl CatchUpThreads {
         let urgent = Arc::<AtomicUsize>::default();
         let waiting = urgent.clone();
         let (mut growth, results) = (LogGrowth::default(), mailbox.clone());
-        Builder::new().name("catch-up".into()).spawn(move || {
+        crate::spawn_thread("catch-up", move || {
             lower_priority(BACKGROUND);
             for read in to_read {
                 let writes = growth.rate(clock::mono_ns(), metrics.log_bytes.get());
@@ -59,7 +58,7 @@ impl CatchUpThreads {
         let (installations, to_install) = channel::<InstallJob>();
         let results = mailbox.clone();
         // At normal priority: RocksDB stops all writes for a part of an installation.
-        Builder::new().name("install".into()).spawn(move || {
+        crate::spawn_thread("install", move || {
             for installation in to_install {
                 results.push(Event::Installed(installation.run()));
             }

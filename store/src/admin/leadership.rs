@@ -8,10 +8,10 @@ impl Replica {
     /// Proposes an empty entry, answered when it is applied.
     pub(super) fn propose_barrier(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter) {
         match self.propose(ctx, |raw| raw.propose(Vec::new(), Vec::new())) {
-            Some(index) => {
-                let reply = self.admin_reply(index);
-                // If the entry is lost, the client can simply ask again.
-                self.reply_at(ctx, index, waiter, reply, false);
+            Some(index) =>
+            // If the entry is lost, the client can simply ask again.
+            {
+                self.reply_at(ctx, index, waiter, self.admin_reply(index), false)
             }
             None => waiter.complete(Err(self.no_leader())),
         }
@@ -31,7 +31,7 @@ impl Replica {
         }
     }
 
-    fn admin_reply(&self, index: u64) -> bytes::Bytes {
+    pub(crate) fn admin_reply(&self, index: u64) -> bytes::Bytes {
         let term = self.raw.raft.term;
         AdminReply { index, term }.encode_to_vec().into()
     }

@@ -83,7 +83,7 @@ fn busy(reason: String) -> Result<(), MergeObstacle> {
     Err(MergeObstacle::Refused(RequestError::busy(reason, 100)))
 }
 
-fn stores(d: &RangeDescriptor) -> BTreeSet<StoreId> {
+pub(crate) fn stores(d: &RangeDescriptor) -> BTreeSet<StoreId> {
     d.replicas.iter().map(|r| r.store).collect()
 }
 
@@ -115,11 +115,6 @@ impl Replica {
             Some(MergeRole::Absorbing { own_epoch, .. }) => self.epoch() != own_epoch,
             _ => false,
         }
-    }
-
-    /// The source of an aborted merge has moved on: this range need not remember the merge any more.
-    pub(crate) fn release_merge(&mut self) {
-        self.merges.released = true;
     }
 
     /// Whether an admin entry may be proposed now.

@@ -13,11 +13,9 @@ use super::{Replica, ReplicaContext, Waiter};
 use crate::engine::FileDamage;
 use crate::event::ClockReading;
 use crate::{meta, payload};
-use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, INVALID_INDEX};
 use rangekv_proto::internal::admin_command::{Checksum, Rebuild};
-use rangekv_proto::internal::AdminReply;
 use rangekv_proto::StoreId;
 
 /// A replica asks for a snapshot for so long after the last order, ns.
@@ -65,9 +63,7 @@ impl Replica {
         let Some(index) = self.propose(ctx, |raw| raw.propose(Vec::new(), data)) else {
             return waiter.complete(Err(self.not_leader()));
         };
-        let term = self.raw.raft.term;
-        let reply = AdminReply { index, term }.encode_to_vec().into();
-        self.reply_at(ctx, index, waiter, reply, false);
+        self.reply_at(ctx, index, waiter, self.admin_reply(index), false);
     }
 
     /// Pins the state if the last applied entry asks for that. The round's batch must be written.

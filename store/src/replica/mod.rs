@@ -837,56 +837,48 @@ impl Replica {
 
     /// Asserts the invariants that hold between rounds. Cheap enough for every event of a simulation.
     pub fn check_invariants(&self) {
-        let log = &self.raw.raft.raft_log;
+        let (range, log) = (self.range, &self.raw.raft.raft_log);
         let (applied, committed, last) = (self.applied.index, log.committed, log.last_index());
         assert!(
             applied <= committed,
-            "range {}: applied {applied} > committed {committed}",
-            self.range
+            "range {range}: applied {applied} > committed {committed}"
         );
         assert!(
             committed <= last,
-            "range {}: committed {committed} > last {last}",
-            self.range
+            "range {range}: committed {committed} > last {last}"
         );
         // durable-before-truncated (I4)
         assert!(
             self.raw.store().truncated().0 <= applied,
-            "range {}: log compacted to {} beyond applied {applied}",
-            self.range,
+            "range {range}: log compacted to {} beyond applied {applied}",
             self.raw.store().truncated().0
         );
         // pending-until-applied (E5)
         if self.lead.is_none() {
             assert!(
                 self.pending_writes.is_empty(),
-                "range {}: pending writes without leadership",
-                self.range
+                "range {range}: pending writes without leadership"
             );
             assert!(
                 self.pending.is_empty(),
-                "range {}: pending replies without leadership",
-                self.range
+                "range {range}: pending replies without leadership"
             );
             assert!(
                 self.waiting.is_empty() || self.campaigns(),
-                "range {}: requests wait for nothing",
-                self.range
+                "range {range}: requests wait for nothing"
             );
         }
         if let Some(p) = self.pending.front() {
             assert!(
                 p.index > applied,
-                "range {}: reply for applied entry {} kept",
-                self.range,
+                "range {range}: reply for applied entry {} kept",
                 p.index
             );
         }
         if let Some(p) = self.pending.back() {
             assert!(
                 p.index <= last + 1,
-                "range {}: reply waits for entry {} beyond {last}",
-                self.range,
+                "range {range}: reply waits for entry {} beyond {last}",
                 p.index
             );
         }
@@ -894,16 +886,14 @@ impl Replica {
         if let Some(min) = self.pending_writes.min_index() {
             assert!(
                 min > applied,
-                "range {}: pending write of applied entry {min}",
-                self.range
+                "range {range}: pending write of applied entry {min}"
             );
         }
         self.check_quiesced();
         if let Some(d) = &self.descriptor {
             assert!(
                 self.cell.version() == d.epoch.version,
-                "range {}: published version differs",
-                self.range
+                "range {range}: published version differs"
             );
         }
     }

@@ -14,6 +14,7 @@
 //! still sends messages for the range is told that it was merged.
 
 use super::{ctx, Worker};
+use crate::admin::merge::stores;
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
 use crate::event::{ClockReading, OffloadedWork};
@@ -23,7 +24,6 @@ use crate::replica::{ReplicaContext, Waiter};
 use crate::wire::{Envelope, EnvelopePayload};
 use rangekv_proto::internal::admin_command::Merge;
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, ReplicaId, RequestError, StoreId};
-use std::collections::BTreeSet;
 
 impl Worker {
     /// Takes the next step of each merge in which this store takes part. `tick`: also repeats
@@ -138,7 +138,7 @@ impl Worker {
             .is_some_and(|t| t.has_changed_since_merge());
         if (was_released || self.has_moved_on(source, epoch)) && !(careless && frozen) {
             if let Some(t) = self.replicas.get_mut(&target) {
-                t.release_merge();
+                t.merges.released = true;
             }
             if !careless {
                 self.attending.remove(&target);
@@ -172,9 +172,7 @@ impl Worker {
         if !t.may_propose_admin() {
             return;
         }
-        let members: BTreeSet<StoreId> = t.descriptor.as_ref().map_or_else(BTreeSet::new, |d| {
-            d.replicas.iter().map(|r| r.store).collect()
-        });
+        let members = stores(t.expect_descriptor());
         let everyone_knows = t.all_know(begun);
         let others = t.others();
         let me = t.id;

@@ -303,18 +303,17 @@ impl Worker {
     /// Wakes the followers of leaders on `store`, and the leaders that hear no quorum any more.
     fn store_is_silent(&mut self, now: ClockReading, store: StoreId) {
         let neighbours = &self.neighbours;
-        let concerned = |r: &&Replica| match r.leader_store() {
+        let concerned = |r: &Replica| match r.leader_store() {
             Some(leader) => leader == store && !bugs::active(Bug::DeafQuiescence),
             None => !r.has_live_quorum(&|s| is_live(neighbours, s)),
         };
-        let wake: Vec<RangeId> = self.quiesced().filter(concerned).map(|r| r.range).collect();
-        for range in wake {
+        for range in self.quiesced_ranges(concerned) {
             self.wake_after(now, range, Wake::StoreSilent, usize::MAX);
         }
         // Leaders that stay quiesced don't publish by themselves.
         let neighbours = &self.neighbours;
-        for r in self.quiesced().filter(|r| r.is_leader()) {
-            r.publish_progress(&self.config, &|s| is_live(neighbours, s));
+        for range in self.quiesced_ranges(Replica::is_leader) {
+            self.replicas[&range].publish_progress(&self.config, &|s| is_live(neighbours, s));
         }
     }
 
@@ -328,29 +327,22 @@ impl Worker {
 
     /// Wakes the leaders that have a replica on `store`: it may lag, or know no leader.
     fn store_is_back(&mut self, now: ClockReading, store: StoreId) {
-        let has_replica = |r: &&Replica| r.others().iter().any(|(_, s)| *s == store);
-        let wake: Vec<RangeId> = self
-            .quiesced()
-            .filter(|r| r.is_leader())
-            .filter(has_replica)
-            .map(|r| r.range)
-            .collect();
-        for range in wake {
+        let has_replica = |r: &Replica| r.others().iter().any(|(_, s)| *s == store);
+        for range in self.quiesced_ranges(|r| r.is_leader() && has_replica(r)) {
             self.wake(now, range, Wake::StoreBack);
         }
     }
 
     /// Wakes all leaders.
     pub(super) fn wake_leaders(&mut self, now: ClockReading) {
-        let leaders = self.quiesced().filter(|r| r.is_leader());
-        let wake: Vec<RangeId> = leaders.map(|r| r.range).collect();
-        for range in wake {
+        for range in self.quiesced_ranges(Replica::is_leader) {
             self.wake(now, range, Wake::Admin);
         }
     }
 
-    fn quiesced(&self) -> impl Iterator<Item = &Replica> {
-        self.replicas.values().filter(|r| r.is_quiesced())
+    fn quiesced_ranges(&self, wanted: impl Fn(&Replica) -> bool) -> Vec<RangeId> {
+        let quiesced = self.replicas.values().filter(|r| r.is_quiesced());
+        quiesced.filter(|r| wanted(r)).map(|r| r.range).collect()
     }
 
     /// Wakes a replica if it is quiesced. Its election clock shows how long its leader's store has

@@ -735,13 +735,14 @@ impl DriverLeaderState {
     ) -> ClusterView {
         let mut view = self.view(now_ms, state);
         self.reasons.clear();
-        for (scheduler, verdict) in schedule::schedule(&view) {
+        for output in schedule::schedule(&view) {
+            let scheduler = output.scheduler;
             let enabled = scheduler.setting().is_none_or(|s| config.is_on(s));
             let round = self.rounds.entry(scheduler).or_default();
-            round.note(now_ms, enabled, &verdict);
-            self.reasons.extend(verdict.reasons);
-            view.assume(&verdict.proposals);
-            for proposal in verdict.proposals {
+            round.note(now_ms, enabled, &output);
+            self.reasons.extend(output.reasons);
+            view.assume(&output.proposals);
+            for proposal in output.proposals {
                 self.begin(now_ms, proposal);
             }
         }

@@ -61,8 +61,10 @@ pub struct SkipReason {
 }
 
 /// The result of one scheduler's round.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SchedulerOutput {
+    /// The source of the proposals and reasons.
+    pub scheduler: Scheduler,
     /// The operators that the scheduler wants.
     pub proposals: Vec<Proposal>,
     /// Why it wants no more.
@@ -70,86 +72,76 @@ pub struct SchedulerOutput {
 }
 
 /// Runs all schedulers once, in order of urgency.
-pub fn schedule(view: &ClusterView) -> Vec<(Scheduler, SchedulerOutput)> {
+pub fn schedule(view: &ClusterView) -> Vec<SchedulerOutput> {
     let mut view = view.clone();
     for range in &mut view.ranges {
         range.is_copying = range.may_send_large_snapshot(&view.stores);
     }
     let mut round = Vec::new();
     for scheduler in Scheduler::ALL {
-        let verdict = match scheduler.setting() {
-            Some(setting) if !view.config.is_on(setting) => {
-                SchedulerOutput::quiet(scheduler, format!("switched off by {setting}"))
-            }
-            _ => run(scheduler, &view),
+        let mut output = SchedulerOutput {
+            scheduler,
+            proposals: Vec::new(),
+            reasons: Vec::new(),
         };
-        view.assume(&verdict.proposals);
+        match scheduler.setting().filter(|it| !view.config.is_on(it)) {
+            Some(setting) => output.because(format!("switched off by {setting}")),
+            None => run(&view, &mut output),
+        }
+        view.assume(&output.proposals);
         if scheduler == Scheduler::MergeRanges {
             merge_ranges::hold_neighbours(&mut view);
         }
-        round.push((scheduler, verdict));
+        round.push(output);
     }
     round
 }
 
-fn run(scheduler: Scheduler, view: &ClusterView) -> SchedulerOutput {
-    match scheduler {
+fn run(view: &ClusterView, output: &mut SchedulerOutput) {
+    match output.scheduler {
         // Requests from people are handled outside of rounds.
-        Scheduler::Manual => SchedulerOutput::default(),
-        Scheduler::FinishJoint => finish_joint::schedule(view),
-        Scheduler::RelieveFull => relieve_full::schedule(view),
-        Scheduler::ReplaceLost => replace_lost::schedule(view),
-        Scheduler::AddMissing => add_missing::schedule(view),
-        Scheduler::RemoveExtra => remove_extra::schedule(view),
-        Scheduler::RelieveSlow => relieve_slow::schedule(view),
-        Scheduler::EvictLeaders => evict_leaders::schedule(view),
-        Scheduler::DrainReplicas => drain_replicas::schedule(view),
-        Scheduler::SpreadZones => spread_zones::schedule(view),
-        Scheduler::PreferZone => prefer_zone::schedule(view),
-        Scheduler::SplitRanges => split_ranges::schedule(view),
-        Scheduler::MergeRanges => merge_ranges::schedule(view),
-        Scheduler::ColocateRanges => colocate_ranges::schedule(view),
-        Scheduler::BalanceLeaders => balance_leaders::schedule(view),
-        Scheduler::BalanceReplicas => balance_replicas::schedule(view),
-        Scheduler::SpreadHotLeaders => spread_hot_leaders::schedule(view),
+        Scheduler::Manual => {}
+        Scheduler::FinishJoint => finish_joint::schedule(view, output),
+        Scheduler::RelieveFull => relieve_full::schedule(view, output),
+        Scheduler::ReplaceLost => replace_lost::schedule(view, output),
+        Scheduler::AddMissing => add_missing::schedule(view, output),
+        Scheduler::RemoveExtra => remove_extra::schedule(view, output),
+        Scheduler::RelieveSlow => relieve_slow::schedule(view, output),
+        Scheduler::EvictLeaders => evict_leaders::schedule(view, output),
+        Scheduler::DrainReplicas => drain_replicas::schedule(view, output),
+        Scheduler::SpreadZones => spread_zones::schedule(view, output),
+        Scheduler::PreferZone => prefer_zone::schedule(view, output),
+        Scheduler::SplitRanges => split_ranges::schedule(view, output),
+        Scheduler::MergeRanges => merge_ranges::schedule(view, output),
+        Scheduler::ColocateRanges => colocate_ranges::schedule(view, output),
+        Scheduler::BalanceLeaders => balance_leaders::schedule(view, output),
+        Scheduler::BalanceReplicas => balance_replicas::schedule(view, output),
+        Scheduler::SpreadHotLeaders => spread_hot_leaders::schedule(view, output),
     }
 }
 
 impl SchedulerOutput {
-    /// A verdict without proposals. `text` is the reason.
-    pub fn quiet(scheduler: Scheduler, text: impl Into<String>) -> SchedulerOutput {
-        let mut verdict = SchedulerOutput::default();
-        verdict.because(scheduler, text);
-        verdict
-    }
-
-    fn propose(
-        &mut self,
-        scheduler: Scheduler,
-        range: RangeId,
-        goal: OperatorGoal,
-        reason: String,
-    ) {
+    fn propose(&mut self, range: RangeId, goal: OperatorGoal, reason: String) {
         self.proposals.push(Proposal {
             range,
             goal,
-            scheduler,
+            scheduler: self.scheduler,
             reason,
         });
     }
 
-    fn because(&mut self, scheduler: Scheduler, text: impl Into<String>) {
+    fn because(&mut self, text: impl Into<String>) {
         self.reasons.push(SkipReason {
-            scheduler,
+            scheduler: self.scheduler,
             range: None,
             text: text.into(),
         });
     }
 
-    fn because_of(&mut self, scheduler: Scheduler, range: RangeId, text: impl Into<String>) {
+    fn because_of(&mut self, range: RangeId, text: impl Into<String>) {
         if self.reasons.len() < RANGE_REASONS_MAX {
             self.reasons.push(SkipReason {
-                scheduler,
+                scheduler: self.scheduler,
                 range: Some(range),
                 text: text.into(),
             });

@@ -113,7 +113,7 @@ fn range(
 /// proposed or done.
 fn round(view: &mut ClusterView, steps: usize) -> bool {
     let mut moved = false;
-    for (_, verdict) in schedule(view) {
+    for verdict in schedule(view) {
         moved |= !verdict.proposals.is_empty();
         view.assume(&verdict.proposals);
     }

@@ -246,7 +246,8 @@ fn round(script: &mut Script) -> String {
     let mut out = String::new();
     let view = &mut script.view;
     let mut reasons = Vec::new();
-    for (scheduler, verdict) in schedule(view) {
+    for verdict in schedule(view) {
+        let scheduler = verdict.scheduler;
         for p in verdict.proposals {
             let epoch = view.range(p.range).unwrap().range.epoch;
             let at = format!("{}/{}", epoch.conf_version, epoch.version);
@@ -381,8 +382,8 @@ fn transfers(view: &ClusterView) -> Vec<(RangeId, StoreId)> {
     ];
     let verdicts = schedule(view).into_iter();
     let proposals = verdicts
-        .filter(|(s, _)| leading.contains(s))
-        .flat_map(|(_, v)| v.proposals);
+        .filter(|it| leading.contains(&it.scheduler))
+        .flat_map(|v| v.proposals);
     let to = |p: Proposal| match p.goal {
         OperatorGoal::Lead(to) => (p.range, to),
         other => panic!("{other}"),
@@ -395,13 +396,13 @@ proptest! {
     fn every_order_is_allowed_and_useful(view in any_view()) {
         let round = schedule(&view);
         prop_assert_eq!(&round, &schedule(&view));
-        prop_assert!(round.iter().all(|(_, v)| !v.reasons.is_empty() || !v.proposals.is_empty()));
-        let wanted = round.iter().flat_map(|(_, v)| &v.proposals);
+        prop_assert!(round.iter().all(|v| !v.reasons.is_empty() || !v.proposals.is_empty()));
+        let wanted = round.iter().flat_map(|v| &v.proposals);
         let mut seen = BTreeSet::new();
         for proposal in wanted {
             prop_assert!(seen.insert(proposal.range), "two operators for {}", proposal.range);
         }
-        for (_, verdict) in &round {
+        for verdict in &round {
             for proposal in &verdict.proposals {
                 let OperatorGoal::Place { voters, learners } = &proposal.goal else { continue };
                 let range = view.range(proposal.range).unwrap();

@@ -7,19 +7,16 @@
 
 use super::members::{is_free, StoreChooser};
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
-
-const ME: Scheduler = Scheduler::AddMissing;
 
 /// The smallest number of voters that survives the loss of one.
 const SAFE_VOTERS: usize = 3;
 
 /// Proposes as many additions as `store-snapshots-max` allows each store to receive.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
-    let mut verdict = SchedulerOutput::default();
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     let mut chooser = StoreChooser::new(view);
     let mut affected = 0;
     for range in &view.ranges {
@@ -36,7 +33,7 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         // a failure without it.
         if range.held && now.len() >= SAFE_VOTERS {
             let text = format!("{} voters of {target}, as a person wants it", now.len());
-            verdict.because_of(ME, range.range.id, text);
+            output.because_of(range.range.id, text);
             continue;
         }
         let now: BTreeSet<StoreId> = range.voters().map(|r| r.store).collect();
@@ -65,24 +62,18 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
                 now.len(),
                 chooser.explain(&why)
             );
-            verdict.because_of(ME, range.range.id, text);
+            output.because_of(range.range.id, text);
             continue;
         }
         chosen.iter().for_each(|s| chooser.take(range, *s));
         let reason = format!("{} voters of {target}", now.len());
-        verdict.propose(
-            ME,
-            range.range.id,
-            OperatorGoal::only_voters(voters),
-            reason,
-        );
+        output.propose(range.range.id, OperatorGoal::only_voters(voters), reason);
     }
     match affected {
-        0 => verdict.because(ME, "every range has its voters"),
+        0 => output.because("every range has its voters"),
         n => {
-            let begun = verdict.proposals.len();
-            verdict.because(ME, format!("{n} ranges lack voters; {begun} begun now"));
+            let begun = output.proposals.len();
+            output.because(format!("{n} ranges lack voters; {begun} begun now"));
         }
     }
-    verdict
 }

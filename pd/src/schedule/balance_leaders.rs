@@ -12,28 +12,25 @@
 
 use super::fair_share::LeaderLoads;
 use super::{tally, SchedulerOutput, TransferObstacle};
-use crate::operator::{OperatorGoal, Proposal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-const ME: Scheduler = Scheduler::BalanceLeaders;
-
 /// Keeps at most `leader-transfers-max` transfers running.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     let all = view.leaders();
     let mut leaders: BTreeMap<StoreId, u64> = view.can_lead_data().map(|s| (s, all[&s])).collect();
     if leaders.len() < 2 {
         let text = format!("stores that can lead: {}; balance takes two", leaders.len());
-        return SchedulerOutput::quiet(ME, text);
+        return output.because(text);
     }
     let mean = leaders.values().sum::<u64>() / leaders.len() as u64;
     let tolerance = view.config.leader_balance_tolerance.max(mean / 20);
 
     let proposals_max = view.transfers_left();
     let mut view = view.clone();
-    let mut verdict = SchedulerOutput::default();
     let text = loop {
         let counts: Vec<String> = leaders
             .iter()
@@ -44,7 +41,7 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         if leaders[&most] - leaders[&least] <= tolerance {
             break format!("leaders are balanced within {tolerance}: {counts}");
         }
-        if verdict.proposals.len() as u64 >= proposals_max {
+        if output.proposals.len() as u64 >= proposals_max {
             break format!("no more transfers at a time: {counts}");
         }
         let loads = LeaderLoads::of(&view);
@@ -56,25 +53,19 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
                 view.name(least)
             );
         };
-        let proposal = Proposal {
-            range: range.range.id,
-            goal: OperatorGoal::Lead(to),
-            scheduler: ME,
-            reason: format!(
-                "{} leads {} ranges, {} leads {}",
-                view.name(from),
-                leaders[&from],
-                view.name(to),
-                leaders[&to]
-            ),
-        };
+        let reason = format!(
+            "{} leads {} ranges, {} leads {}",
+            view.name(from),
+            leaders[&from],
+            view.name(to),
+            leaders[&to]
+        );
+        output.propose(range.range.id, OperatorGoal::Lead(to), reason);
         *leaders.get_mut(&from).expect("a source") -= 1;
         *leaders.get_mut(&to).expect("a target") += 1;
-        view.assume(std::slice::from_ref(&proposal));
-        verdict.proposals.push(proposal);
+        view.assume(&output.proposals[output.proposals.len() - 1..]);
     };
-    verdict.because(ME, text);
-    verdict
+    output.because(text);
 }
 
 /// The store that leads most, and the store that leads least.

@@ -35,17 +35,17 @@ const REPLICA_BYTES: u64 = 128 << 20;
 const SHORT_OF_DISK: u64 = u64::MAX / 2;
 
 /// Keeps at most `replica-moves-max` moves running. Proposes none while a range needs repair.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     if let Some(range) = view.ranges.iter().find(|r| needs_repair(view, r)) {
         let text = format!("range {} is to be repaired first", range.range.id);
-        return SchedulerOutput::quiet(ME, text);
+        return output.because(text);
     }
     let is_short = |store: StoreId| view.disk(store) != DiskSpace::Enough;
     let is_merged = |r: &RangeView| r.goal_of == Some(Scheduler::MergeRanges);
     if (view.is_partial || view.ranges.iter().any(is_merged))
         && !view.stores.iter().any(|s| is_short(s.id))
     {
-        return SchedulerOutput::quiet(ME, "ranges are being merged, or have not been reported");
+        return output.because("ranges are being merged, or have not been reported");
     }
     let mut held = weights(view);
     if held.len() < 2 {
@@ -53,11 +53,11 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
             "stores that can hold more: {}; balance takes two",
             held.len()
         );
-        return SchedulerOutput::quiet(ME, text);
+        return output.because(text);
     }
     if view.data_stores().count() < 3 && view.config.replication_factor == ReplicationFactor::Auto {
         // Ranges have a single replica here. A third store would undo any move.
-        return SchedulerOutput::quiet(ME, "two stores: nothing moves until there is a third");
+        return output.because("two stores: nothing moves until there is a third");
     }
     let mean = held.values().sum::<u64>() / held.len() as u64;
     let tolerance = (view.config.replica_balance_tolerance * REPLICA_BYTES).max(mean / 20);
@@ -67,18 +67,17 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
     let proposals_max = moves_left(view);
 
     let mut view = view.clone();
-    let mut verdict = SchedulerOutput::default();
     let text = loop {
         let (most, least) = extremes(&held);
         let shown = show(&view);
         if held[&most] - held[&least] <= tolerance {
             break format!("replicas are balanced: {shown}");
         }
-        if verdict.proposals.len() as u64 >= proposals_max {
+        if output.proposals.len() as u64 >= proposals_max {
             break format!("no more moves at a time: {shown}");
         }
         let Some(best) = best_move(&view, &held, tolerance, |r| Some(r.size_bytes)) else {
-            verdict
+            output
                 .proposals
                 .extend(split(&view, &held, tolerance.max(mean / 5)));
             break if view.arriving()[&least] >= view.config.store_snapshots_max {
@@ -90,23 +89,17 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         let ReplicaMove { range, from, to } = best;
         let weight = weight(range.size_bytes);
         let voters = moved(&range.expected_voters(), from, to);
-        let proposal = Proposal {
-            range: range.range.id,
-            goal: OperatorGoal::only_voters(voters),
-            scheduler: ME,
-            reason: if is_short(from) {
-                format!("{} is short of disk space", view.name(from))
-            } else {
-                format!("{} holds more than {}", view.name(from), view.name(to))
-            },
+        let reason = if is_short(from) {
+            format!("{} is short of disk space", view.name(from))
+        } else {
+            format!("{} holds more than {}", view.name(from), view.name(to))
         };
+        output.propose(range.range.id, OperatorGoal::only_voters(voters), reason);
         *held.get_mut(&from).expect("a source") -= weight;
         *held.get_mut(&to).expect("a target") += weight;
-        view.assume(std::slice::from_ref(&proposal));
-        verdict.proposals.push(proposal);
+        view.assume(&output.proposals[output.proposals.len() - 1..]);
     };
-    verdict.because(ME, text);
-    verdict
+    output.because(text);
 }
 
 /// Number of moves that may start to even out, beside the running ones.

@@ -3,14 +3,12 @@
 //! That store is the one that leads most of them, so the choice does not change while they move. A range without a voter there keeps its leader.
 
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use std::cmp::Reverse;
 
-const ME: Scheduler = Scheduler::ColocateRanges;
-
 /// Keeps at most `leader-transfers-max` transfers running.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     let ranges = Vec::from_iter(view.data_ranges().filter(|r| r.is_colocated));
     let best = view.can_lead_data().max_by_key(|&store| {
         let led = ranges.iter().filter(|r| r.expected_leader() == Some(store));
@@ -18,16 +16,12 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         (led.count(), held.count(), Reverse(store))
     });
     let Some(to) = best.filter(|_| ranges.len() > 1) else {
-        return SchedulerOutput::quiet(
-            ME,
+        return output.because(
             "no transactions across ranges wait, or one store could not lead their ranges",
         );
     };
     if !view.config.is_on("leader-balance") {
-        return SchedulerOutput::quiet(
-            ME,
-            "leader-balance is off, so nothing would spread the leaders again",
-        );
+        return output.because("leader-balance is off, so nothing would spread the leaders again");
     }
     let reason = format!(
         "transactions wait for keys in {} ranges, which {} is to lead",
@@ -39,13 +33,12 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
             && r.planned_obstacle(to).is_none()
             && !(r.held || r.led_by_hand || r.is_copying)
     };
-    let mut verdict = SchedulerOutput::quiet(ME, &reason);
+    output.because(&reason);
     for range in ranges
         .into_iter()
         .filter(may_move)
         .take(view.transfers_left() as usize)
     {
-        verdict.propose(ME, range.range.id, OperatorGoal::Lead(to), reason.clone());
+        output.propose(range.range.id, OperatorGoal::Lead(to), reason.clone());
     }
-    verdict
 }

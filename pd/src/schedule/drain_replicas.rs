@@ -7,15 +7,13 @@
 
 use super::members::{is_free, StoreChooser};
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
 
-const ME: Scheduler = Scheduler::DrainReplicas;
-
 /// Proposes as many moves as `store-snapshots-max` allows each store to receive.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     let draining: BTreeSet<StoreId> = view
         .stores
         .iter()
@@ -30,9 +28,8 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         on.filter(|s| !view.belongs(range.range.id, *s)).collect()
     };
     if draining.is_empty() && view.ranges.iter().all(|r| strays(r).is_empty()) {
-        return SchedulerOutput::quiet(ME, "no store is draining");
+        return output.because("no store is draining");
     }
-    let mut verdict = SchedulerOutput::default();
     let mut chooser = StoreChooser::new(view);
     let mut left = 0;
     for range in &view.ranges {
@@ -53,28 +50,25 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
             format!("{names} is draining")
         };
         match chooser.replace(range, &on) {
-            Ok(voters) => {
-                verdict.propose(ME, range.range.id, OperatorGoal::only_voters(voters), why)
-            }
+            Ok(voters) => output.propose(range.range.id, OperatorGoal::only_voters(voters), why),
             Err(refusals) => {
                 let others = chooser.explain(&refusals);
                 let text = format!("{why}, and no store can take its place: {others}");
-                verdict.because_of(ME, range.range.id, text);
+                output.because_of(range.range.id, text);
             }
         }
     }
     match left {
-        0 => verdict.because(ME, "the draining stores are empty"),
+        0 => output.because("the draining stores are empty"),
         n => {
-            let begun = verdict.proposals.len();
+            let begun = output.proposals.len();
             let who = if draining.is_empty() {
                 "stores that are not for them"
             } else {
                 "draining stores"
             };
             let text = format!("{who} hold {n} replicas to be moved; {begun} begun now");
-            verdict.because(ME, text);
+            output.because(text);
         }
     }
-    verdict
 }

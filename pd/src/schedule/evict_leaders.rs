@@ -3,43 +3,40 @@
 //! It runs before the balancing schedulers and shares their limit of transfers. Range 1 moves too.
 
 use super::{tally, SchedulerOutput, TransferObstacle};
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;
 use std::collections::BTreeMap;
 
-const ME: Scheduler = Scheduler::EvictLeaders;
-
 /// Also moves leaders that a person, or another scheduler, moved a moment ago.
 ///
 /// Keeps at most `leader-transfers-max` transfers running.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     // A silent store can't receive orders. The others elect new leaders without it.
     let draining = view.stores.iter().filter(|s| s.draining && s.live);
     let draining = draining.map(|s| (s.id, format!("{} is draining", s.name)));
     let quiet = ["no live store is draining", "draining stores lead nothing"];
     let proposals_max = view.transfers_left();
-    move_off(view, ME, &draining.collect(), proposals_max, quiet)
+    move_off(view, &draining.collect(), proposals_max, quiet, output);
 }
 
 /// Proposes at most `proposals_max` transfers of leaders off the stores in `leaving`, for the reasons given there. `quiet` is
 /// said if there are no such stores, and if they lead nothing.
 pub(super) fn move_off(
     view: &ClusterView,
-    scheduler: Scheduler,
     leaving: &BTreeMap<StoreId, String>,
     proposals_max: u64,
     quiet: [&str; 2],
-) -> SchedulerOutput {
+    output: &mut SchedulerOutput,
+) {
     let mut leaders = view.leaders();
-    let mut verdict = SchedulerOutput::default();
     let mut stuck: Vec<TransferObstacle> = Vec::new();
     let mut waiting = 0;
     for range in &view.ranges {
         let Some(reason) = range.expected_leader().and_then(|s| leaving.get(&s)) else {
             continue;
         };
-        if verdict.proposals.len() as u64 >= proposals_max {
+        if output.proposals.len() as u64 >= proposals_max {
             waiting += 1;
             continue;
         }
@@ -48,12 +45,7 @@ pub(super) fn move_off(
         match free.min_by_key(|s| (range.indexing.contains(s), is_outside(s), leaders[s], *s)) {
             Some(to) => {
                 *leaders.get_mut(&to).expect("a target") += 1;
-                verdict.propose(
-                    scheduler,
-                    range.range.id,
-                    OperatorGoal::Lead(to),
-                    reason.clone(),
-                );
+                output.propose(range.range.id, OperatorGoal::Lead(to), reason.clone());
             }
             // Report the obstacle that may go away soonest: a lagging voter rather than no voter.
             None => stuck.push(
@@ -65,17 +57,16 @@ pub(super) fn move_off(
         }
     }
     if leaving.is_empty() {
-        verdict.because(scheduler, quiet[0]);
-    } else if verdict.proposals.is_empty() && stuck.is_empty() && waiting == 0 {
-        verdict.because(scheduler, quiet[1]);
+        output.because(quiet[0]);
+    } else if output.proposals.is_empty() && stuck.is_empty() && waiting == 0 {
+        output.because(quiet[1]);
     }
     if waiting > 0 {
-        verdict.because(scheduler, format!("{waiting} more leaders have to wait"));
+        output.because(format!("{waiting} more leaders have to wait"));
     }
     if !stuck.is_empty() {
         let obstacles = tally(stuck.iter().copied());
         let text = format!("{} leaders have nowhere to go ({obstacles})", stuck.len());
-        verdict.because(scheduler, text);
+        output.because(text);
     }
-    verdict
 }

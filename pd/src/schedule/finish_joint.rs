@@ -6,24 +6,20 @@
 
 use super::members::is_free;
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
 
-const ME: Scheduler = Scheduler::FinishJoint;
-
 /// Proposes to leave all of them.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
-    let mut verdict = SchedulerOutput::default();
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     for range in view.ranges.iter().filter(|r| r.range.is_joint()) {
         if matches!(range.goal, Some(OperatorGoal::Place { .. })) || !is_free(range) {
             continue;
         }
         let goal = OperatorGoal::only_voters(range.voters().map(|r| r.store).collect());
         let reason = "a membership change was left half done".into();
-        verdict.propose(ME, range.range.id, goal, reason);
+        output.propose(range.range.id, goal, reason);
     }
-    if verdict.proposals.is_empty() {
-        verdict.because(ME, "no range was left in a joint configuration");
+    if output.proposals.is_empty() {
+        output.because("no range was left in a joint configuration");
     }
-    verdict
 }

@@ -24,9 +24,9 @@ const ME: Scheduler = Scheduler::MergeRanges;
 
 /// Proposes the next operators of at most `replica-moves-max` merges. Those that copy the least part of their result come first. So a
 /// large range absorbs its small neighbours one by one, and no byte is copied again and again.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     if view.is_partial {
-        return SchedulerOutput::quiet(ME, "not all ranges have been reported");
+        return output.because("not all ranges have been reported");
     }
     let under_way = view.sum(|r| u64::from(r.goal_of == Some(ME)));
     let mut rules = MergeLimits::of(view);
@@ -45,11 +45,11 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
             it.left.leader != it.right.leader,
         )
     });
-    let (mut verdict, mut chooser) = (SchedulerOutput::default(), StoreChooser::new(view));
+    let mut chooser = StoreChooser::new(view);
     let mut taken = BTreeSet::from_iter(near_merges(view));
     for pair in &pairs {
         let (left, right) = (pair.left.range.id, pair.right.range.id);
-        if under_way + verdict.proposals.len() as u64 >= view.config.replica_moves_max {
+        if under_way + output.proposals.len() as u64 >= view.config.replica_moves_max {
             break;
         }
         let is_free = !taken.contains(&(pair.at - 1)) && !taken.contains(&pair.at);
@@ -58,7 +58,7 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         };
         if !pair.can_meet(view, &chooser) {
             let text = format!("ranges {left} and {right} are not merged yet: one is changing, or a store is not fit for it");
-            verdict.because_of(ME, right, text);
+            output.because_of(right, text);
             continue;
         }
         for store in pair.new_stores() {
@@ -67,18 +67,14 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         taken.extend([pair.at - 1, pair.at]);
         rules.shares.add_ranges(-1);
         let reason = format!("ranges {left} and {right} become one: {why}");
-        verdict
+        output
             .proposals
             .extend(step(pair.stays, pair.moves, ME, reason));
     }
-    match pairs.len() - verdict.proposals.len() {
-        0 => verdict.because(
-            ME,
-            "all other boundaries are recent, or needed for size or load",
-        ),
-        n => verdict.because(ME, format!("{n} more merges have to wait")),
+    match pairs.len() - output.proposals.len() {
+        0 => output.because("all other boundaries are recent, or needed for size or load"),
+        n => output.because(format!("{n} more merges have to wait")),
     }
-    verdict
 }
 
 /// Keeps the balancers away from the ranges that a running merge may need.

@@ -3,25 +3,23 @@
 //! The other schedulers move no leader of data out of that zone while one of its stores can lead ([`ClusterView::can_lead_data`]).
 
 use super::{SchedulerOutput, TransferObstacle};
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
 use rangekv_proto::PLACEMENT_RANGE;
 
-const ME: Scheduler = Scheduler::PreferZone;
-
 /// Keeps at most `leader-transfers-max` transfers running.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     let (zone, stores) = (
         &view.config.leader_zone,
         Vec::from_iter(view.can_lead_in_zone()),
     );
     if zone.is_empty() {
-        return SchedulerOutput::quiet(ME, "leader-zone is not set");
+        return output.because("leader-zone is not set");
     }
     if stores.is_empty() {
-        return SchedulerOutput::quiet(ME, format!("no store of zone {zone} can lead now"));
+        return output.because(format!("no store of zone {zone} can lead now"));
     }
-    let (mut verdict, mut leaders, mut outside) = (SchedulerOutput::default(), view.leaders(), 0);
+    let (mut leaders, mut outside) = (view.leaders(), 0);
     let proposals_max = view.transfers_left() as usize;
     for range in view
         .ranges
@@ -42,33 +40,26 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         });
         let to = *best.expect("there are some");
         match obstacle(to).or(range.is_copying.then_some(TransferObstacle::Copying)) {
-            _ if range.held || range.led_by_hand => verdict.because_of(
-                ME,
-                id,
-                "its leader stays for a while where a person has put it",
-            ),
-            Some(obstacle) => verdict.because_of(
-                ME,
+            _ if range.held || range.led_by_hand => {
+                output.because_of(id, "its leader stays for a while where a person has put it")
+            }
+            Some(obstacle) => output.because_of(
                 id,
                 format!("its leader can't move to zone {zone}: {obstacle}"),
             ),
-            None if verdict.proposals.len() < proposals_max => {
+            None if output.proposals.len() < proposals_max => {
                 *leaders.get_mut(&to).expect("a store") += 1;
                 let reason = format!("leader-zone is {zone}");
-                verdict.propose(ME, id, OperatorGoal::Lead(to), reason);
+                output.propose(id, OperatorGoal::Lead(to), reason);
             }
             None => {}
         }
     }
     match outside {
-        0 => verdict.because(ME, format!("zone {zone} leads all data")),
-        n => verdict.because(
-            ME,
-            format!(
-                "{n} ranges are led outside zone {zone}; {} begun now",
-                verdict.proposals.len()
-            ),
-        ),
+        0 => output.because(format!("zone {zone} leads all data")),
+        n => output.because(format!(
+            "{n} ranges are led outside zone {zone}; {} begun now",
+            output.proposals.len()
+        )),
     }
-    verdict
 }

@@ -9,16 +9,14 @@ use crate::operator::{OperatorGoal, Scheduler};
 use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use rangekv_proto::{ReplicaRole, PLACEMENT_RANGE};
 
-const ME: Scheduler = Scheduler::RelieveFull;
-
 /// Also moves leaders that a person, or another scheduler, moved a moment ago.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     // A silent store can't receive orders. The others elect new leaders without it.
     let is_short = |store: &&StoreView| store.live && store.disk != DiskSpace::Enough;
     if !view.stores.iter().any(|store| is_short(&store)) {
-        return SchedulerOutput::quiet(ME, "no live store is short of disk space");
+        return output.because("no live store is short of disk space");
     }
-    let (mut verdict, mut leaders) = (SchedulerOutput::default(), view.leaders());
+    let mut leaders = view.leaders();
     let (mut led, mut is_data_moving) = (0, false);
     let is_data = |range: &&RangeView| range.range.id != PLACEMENT_RANGE;
     let data = view.ranges.iter().filter(is_data);
@@ -53,18 +51,16 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         if let Some(to) = best {
             *leaders.get_mut(&to.id).expect("a store") += 1;
             is_data_moving = true;
-            verdict.propose(ME, range.range.id, OperatorGoal::Lead(to.id), why);
+            output.propose(range.range.id, OperatorGoal::Lead(to.id), why);
         } else {
             let text = format!("{why}, and no voter with more space can lead now");
-            verdict.because_of(ME, range.range.id, text);
+            output.because_of(range.range.id, text);
         }
     }
-    let begun = verdict.proposals.len();
-    verdict.because(
-        ME,
-        format!("stores that are short of disk space lead {led} ranges; {begun} begun now"),
-    );
-    verdict
+    let begun = output.proposals.len();
+    output.because(format!(
+        "stores that are short of disk space lead {led} ranges; {begun} begun now"
+    ));
 }
 
 /// Whether the leader of `range` may move between these stores now.

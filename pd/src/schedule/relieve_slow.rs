@@ -5,15 +5,13 @@
 //! `leader-transfers-max` is. A store that stops does the same. The balancing schedulers wait for these transfers.
 
 use super::{evict_leaders, SchedulerOutput};
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeMap;
 
-const ME: Scheduler = Scheduler::RelieveSlow;
-
 /// Also moves leaders that a person, or another scheduler, moved a moment ago.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     // A silent store can't receive orders. The others elect new leaders without it.
     let slow = view.stores.iter().filter(|s| s.live);
     let slow =
@@ -23,20 +21,21 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         "no live store is much slower than the others",
         "the slow store leads nothing",
     ];
-    let move_off = |view: &ClusterView| evict_leaders::move_off(view, ME, &slow, u64::MAX, quiet);
+    let move_off = |view: &ClusterView, output: &mut SchedulerOutput| {
+        evict_leaders::move_off(view, &slow, u64::MAX, quiet, output)
+    };
     if slow.is_empty() {
-        return move_off(view);
+        return move_off(view, output);
     }
     let mut data = view.clone();
     data.ranges.retain(|r| r.range.id != PLACEMENT_RANGE);
-    let verdict = move_off(&data);
+    move_off(&data, output);
     let leaves = |r: &RangeView| {
         let leader = r.leader.is_some_and(|store| slow.contains_key(&store));
         leader && matches!(r.goal, Some(OperatorGoal::Lead(_)))
     };
-    if verdict.proposals.is_empty() && !data.ranges.iter().any(leaves) {
-        move_off(view)
-    } else {
-        verdict
+    if output.proposals.is_empty() && !data.ranges.iter().any(leaves) {
+        output.reasons.clear();
+        move_off(view, output);
     }
 }

@@ -7,7 +7,7 @@
 
 use super::members::{is_free, StoreChooser};
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::{OperatorGoal, Proposal, Scheduler};
 use crate::view::ClusterView;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
@@ -19,8 +19,7 @@ const ME: Scheduler = Scheduler::RemoveExtra;
 const AT_ONCE_MAX: usize = 8;
 
 /// Keeps at most `AT_ONCE_MAX` of its operators running.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
-    let mut verdict = SchedulerOutput::default();
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     let mut chooser = StoreChooser::new(view);
     let under_way = view.ranges.iter().filter(|r| r.goal_of == Some(ME));
     let proposals_max = AT_ONCE_MAX.saturating_sub(under_way.count());
@@ -47,7 +46,7 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
             continue;
         }
         affected += 1;
-        if !is_free(range) || verdict.proposals.len() >= proposals_max {
+        if !is_free(range) || output.proposals.len() >= proposals_max {
             continue;
         }
         let is_moving = !shrink
@@ -60,43 +59,33 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         }
         if let Some(voters) = is_moving.then(|| chooser.finish_move(range)).flatten() {
             // As the balancer's operator, it yields to a repair.
-            let (goal, reason) = (
-                OperatorGoal::only_voters(voters),
-                "a move was left half done".into(),
-            );
-            verdict.propose(Scheduler::BalanceReplicas, range.range.id, goal, reason);
+            output.proposals.push(Proposal {
+                range: range.range.id,
+                goal: OperatorGoal::only_voters(voters),
+                scheduler: Scheduler::BalanceReplicas,
+                reason: "a move was left half done".into(),
+            });
             continue;
         }
-        let voters = if shrink {
-            chooser.trim(range, now.clone(), target)
+        let (voters, reason) = if shrink {
+            let reason = format!("{} voters of {target}", now.len());
+            (chooser.trim(range, now, target), reason)
         } else {
-            now.clone()
+            (now, format!("{orphans} learners that nobody needs"))
         };
-        let reason = if shrink {
-            format!("{} voters of {target}", now.len())
-        } else {
-            format!("{orphans} learners that nobody needs")
-        };
-        verdict.propose(
-            ME,
-            range.range.id,
-            OperatorGoal::only_voters(voters),
-            reason,
-        );
+        output.propose(range.range.id, OperatorGoal::only_voters(voters), reason);
     }
     if kept > 0 {
         let text = format!("{kept} ranges keep more voters than two stores need, for a third one");
-        verdict.because(ME, text);
+        output.because(text);
     }
     match affected {
-        0 => verdict.because(ME, "no range has more replicas than it should"),
+        0 => output.because("no range has more replicas than it should"),
         n => {
-            let begun = verdict.proposals.len();
-            verdict.because(
-                ME,
-                format!("{n} ranges have replicas too many; {begun} begun now"),
-            );
+            let begun = output.proposals.len();
+            output.because(format!(
+                "{n} ranges have replicas too many; {begun} begun now"
+            ));
         }
     }
-    verdict
 }

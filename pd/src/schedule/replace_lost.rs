@@ -6,16 +6,13 @@
 
 use super::members::{is_free, StoreChooser};
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
 use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
 
-const ME: Scheduler = Scheduler::ReplaceLost;
-
 /// Proposes as many replacements as `store-snapshots-max` allows each store to receive.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
-    let mut verdict = SchedulerOutput::default();
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     let mut chooser = StoreChooser::new(view);
     let mut affected = 0;
     for range in &view.ranges {
@@ -33,27 +30,21 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         match chooser.replace(range, &lost) {
             Ok(voters) => {
                 let reason = format!("{names} is gone");
-                verdict.propose(
-                    ME,
-                    range.range.id,
-                    OperatorGoal::only_voters(voters),
-                    reason,
-                );
+                output.propose(range.range.id, OperatorGoal::only_voters(voters), reason);
             }
             Err(refusals) => {
                 let others = chooser.explain(&refusals);
                 let text = format!("{names} is gone, and no store can take its place: {others}");
-                verdict.because_of(ME, range.range.id, text);
+                output.because_of(range.range.id, text);
             }
         }
     }
     match affected {
-        0 => verdict.because(ME, "no range has a voter on a store that is gone"),
+        0 => output.because("no range has a voter on a store that is gone"),
         n => {
-            let begun = verdict.proposals.len();
+            let begun = output.proposals.len();
             let text = format!("{n} ranges have voters on stores that are gone; {begun} begun now");
-            verdict.because(ME, text);
+            output.because(text);
         }
     }
-    verdict
 }

@@ -11,14 +11,12 @@
 
 use super::fair_share::FairStoreShares;
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use bytes::Bytes;
 use rangekv_model::database::Database;
 use rangekv_proto::PLACEMENT_RANGE;
 use std::cmp::Reverse;
-
-const ME: Scheduler = Scheduler::SplitRanges;
 
 /// Maximum number of splits running at the same time.
 const AT_ONCE_MAX: usize = 16;
@@ -107,11 +105,11 @@ fn bound_between_loads(range: &RangeView) -> Option<Bytes> {
 }
 
 /// Proposes the busiest ranges first, then the largest.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     if view.is_partial {
-        return SchedulerOutput::quiet(ME, "not all ranges have been reported");
+        return output.because("not all ranges have been reported");
     }
-    let (mut verdict, mut shares) = (SchedulerOutput::default(), FairStoreShares::of(view));
+    let mut shares = FairStoreShares::of(view);
     let mut ranges = Vec::from_iter(view.data_ranges());
     let proposals_max = AT_ONCE_MAX.saturating_sub(shares.ranges - ranges.len());
     ranges.sort_by_key(|r| Reverse((r.hot.then(|| r.qps()), r.size_bytes)));
@@ -144,17 +142,16 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
             )
         } else {
             if let Some(veto) = SplitVeto::of(range) {
-                verdict.because_of(ME, id, veto.text(range));
+                output.because_of(id, veto.text(range));
             }
             continue;
         };
         let free = range.leader.is_some() && range.goal.is_none() && !range.range.is_joint();
         if shares.ranges_left <= kept as isize && !is_over_limit {
             let text = format!("{reason}, and not split: two ranges for each store are the limit");
-            verdict.because_of(ME, id, text);
+            output.because_of(id, text);
         } else if free && range.is_copying {
-            verdict.because_of(
-                ME,
+            output.because_of(
                 id,
                 format!("{reason}, and not split while a replica catches up"),
             );
@@ -163,20 +160,19 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
             || range.backing_off
             || range.is_unsplittable
             || range.held
-            || verdict.proposals.len() >= proposals_max
+            || output.proposals.len() >= proposals_max
         {
             waiting += 1;
         } else {
             shares.add_ranges(1);
-            verdict.propose(ME, id, OperatorGoal::Split(key), reason);
+            output.propose(id, OperatorGoal::Split(key), reason);
         }
     }
-    match (waiting, verdict.proposals.len()) {
-        (0, 0) => verdict.because(ME, "no range is too large, or too busy and divisible"),
+    match (waiting, output.proposals.len()) {
+        (0, 0) => output.because("no range is too large, or too busy and divisible"),
         (0, _) => {}
-        (n, _) => verdict.because(ME, format!("{n} more ranges have to wait")),
+        (n, _) => output.because(format!("{n} more ranges have to wait")),
     }
-    verdict
 }
 
 #[cfg(test)]

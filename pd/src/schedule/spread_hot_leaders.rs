@@ -7,27 +7,25 @@ use super::fair_share::LeaderLoads;
 use super::members::StoreChooser;
 use super::spread_zones::moved;
 use super::{balance_replicas, SchedulerOutput};
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::StoreId;
 use std::cmp::Reverse;
-
-const ME: Scheduler = Scheduler::SpreadHotLeaders;
 
 /// Before a large range is copied, its leader must have been busy for as long as the copy takes at this rate, or for [`LASTING_MS`].
 const COPIED_BYTES_PER_MS: u64 = (64 << 20) / 1_000;
 const LASTING_MS: u64 = 60_000;
 
 /// Proposes at most one operator for each store that leads too much.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     let mut loads = LeaderLoads::of(view);
     let mut sources = Vec::from_iter(loads.qps.clone());
     sources.retain(|(_, qps)| *qps > loads.fair_qps * 11 / 10);
     sources.sort_by_key(|(_, qps)| Reverse(*qps));
     if sources.is_empty() {
-        return SchedulerOutput::quiet(ME, "no store is much busier than others");
+        return output.because("no store is much busier than others");
     }
-    let (mut verdict, mut chooser) = (SchedulerOutput::default(), StoreChooser::new(view));
+    let mut chooser = StoreChooser::new(view);
     let (mut transfers_left, mut moves_left) =
         (view.transfers_left(), balance_replicas::moves_left(view));
     for (from, qps) in sources {
@@ -55,17 +53,15 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
             chooser.take(copy.0, copy.1);
             copy
         } else {
-            verdict.because(
-                ME,
-                format!("no transfer that could be made would spread the load: {shown}"),
-            );
+            output.because(format!(
+                "no transfer that could be made would spread the load: {shown}"
+            ));
             continue;
         };
         let reason = format!("{shown}, {} {}", view.name(to), loads.qps[&to]);
         loads.qps.entry(to).and_modify(|sum| *sum += range.qps());
-        verdict.propose(ME, range.range.id, goal, reason);
+        output.propose(range.range.id, goal, reason);
     }
-    verdict
 }
 
 /// The ranges of `led` and the stores that could lead them in place of `from`, wherever their replicas are. The best comes first.

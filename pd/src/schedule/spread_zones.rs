@@ -5,22 +5,19 @@
 
 use super::members::{is_free, StoreChooser};
 use super::SchedulerOutput;
-use crate::operator::{OperatorGoal, Scheduler};
+use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use crate::zones::ZoneViolations;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-const ME: Scheduler = Scheduler::SpreadZones;
-
 /// Proposes as many moves as `store-snapshots-max` allows each store to receive.
-pub fn schedule(view: &ClusterView) -> SchedulerOutput {
+pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     if !view.has_zones() {
-        return SchedulerOutput::quiet(ME, "no store has a zone");
+        return output.because("no store has a zone");
     }
-    let (mut verdict, mut chooser, mut affected) =
-        (SchedulerOutput::default(), StoreChooser::new(view), 0);
+    let (mut chooser, mut affected) = (StoreChooser::new(view), 0);
     for range in &view.ranges {
         let (id, voters) = (range.range.id, range.expected_voters());
         let violations = view.zone_violations(range, &voters);
@@ -29,7 +26,7 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
         }
         affected += 1;
         if range.held || id == PLACEMENT_RANGE && view.config.placement_replicas.is_none() {
-            verdict.because_of(ME, id, "its voters stay where a person has put them");
+            output.because_of(id, "its voters stay where a person has put them");
             continue;
         }
         if !is_free(range)
@@ -40,8 +37,7 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
             continue;
         }
         let Some((from, to)) = best_move(view, &chooser, range, violations) else {
-            verdict.because_of(
-                ME,
+            output.because_of(
                 id,
                 "no store that can take a replica now would spread it better",
             );
@@ -56,19 +52,15 @@ pub fn schedule(view: &ClusterView) -> SchedulerOutput {
             _ => "too many voters lie in one zone".into(),
         };
         let goal = OperatorGoal::only_voters(moved(&voters, from, to));
-        verdict.propose(ME, id, goal, reason);
+        output.propose(id, goal, reason);
     }
     match affected {
-        0 => verdict.because(ME, "every range is spread over the zones"),
-        n => verdict.because(
-            ME,
-            format!(
-                "{n} ranges are not spread as the zones demand; {} begun now",
-                verdict.proposals.len()
-            ),
-        ),
+        0 => output.because("every range is spread over the zones"),
+        n => output.because(format!(
+            "{n} ranges are not spread as the zones demand; {} begun now",
+            output.proposals.len()
+        )),
     }
-    verdict
 }
 
 /// `voters` with `to` in place of `from`.

@@ -43,6 +43,7 @@ pub mod spread_hot_leaders;
 use crate::operator::{OperatorGoal, Proposal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{RangeId, ReplicaRole, StoreId};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -242,4 +243,13 @@ fn tally<T: Ord + fmt::Display>(obstacles: impl Iterator<Item = T>) -> String {
     obstacles.for_each(|o| *counts.entry(o).or_default() += 1);
     let parts: Vec<String> = counts.iter().map(|(o, n)| format!("{n} {o}")).collect();
     parts.join(", ")
+}
+
+/// The stores by their `amounts`, the greatest first, and the same with the least first. Ties go to the lower id.
+fn ranked(amounts: &BTreeMap<StoreId, u64>) -> (Vec<StoreId>, Vec<StoreId>) {
+    let mut sources = Vec::from_iter(amounts.keys().copied());
+    let mut targets = sources.clone();
+    sources.sort_by_key(|store| Reverse(amounts[store]));
+    targets.sort_by_key(|store| amounts[store]);
+    (sources, targets)
 }

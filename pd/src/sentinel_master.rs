@@ -8,7 +8,7 @@
 //! has announced it to subscribers. These then hear of the same store at the next sentinel, if theirs stops.
 
 use crate::view::ClusterView;
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use rangekv_proto::StoreId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -49,11 +49,7 @@ impl SentinelMasters {
     /// Chooses anew.
     pub fn judge(&mut self, now_ms: u64, view: &ClusterView) {
         let mut weights = BTreeMap::from_iter(view.can_lead_data().map(|store| (store, 0_u64)));
-        for range in view
-            .ranges
-            .iter()
-            .filter(|it| it.range.id != PLACEMENT_RANGE)
-        {
+        for range in view.data_ranges() {
             if let Some(weight) = range.leader.and_then(|store| weights.get_mut(&store)) {
                 *weight += 1 + range.qps();
             }

@@ -69,19 +69,14 @@ impl HarmfulSplitDetector {
             + view.sum(|r| r.transactions.cross_range_per_minute) / 60;
         if self.trial.is_none() && view.ranges.iter().any(is_split_by_load) {
             self.affinity.note_overload(now_ms, qps);
-            self.trial = view
-                .ranges
-                .iter()
-                .map(|r| r.range.id)
-                .max()
-                .map(|newest_before| SplitTrial {
-                    newest_before,
-                    newest: newest_before,
-                    before_qps: qps,
-                    after_qps: 0,
-                    active_ms: now_ms,
-                    failed_ms: None,
-                });
+            self.trial = newest_range(view).map(|newest_before| SplitTrial {
+                newest_before,
+                newest: newest_before,
+                before_qps: qps,
+                after_qps: 0,
+                active_ms: now_ms,
+                failed_ms: None,
+            });
         }
         let is_new = |r: &&RangeView| self.trial.as_ref().is_some_and(|it| it.has_made(r));
         let is_crossing = view
@@ -150,11 +145,7 @@ impl SplitTrial {
                 < (self.active_ms + LOAD_OVER_MS)
                     .min(failed_ms + view.config.range_merge_after_ms);
         }
-        self.newest = view
-            .ranges
-            .iter()
-            .map(|r| r.range.id)
-            .fold(self.newest, Ord::max);
+        self.newest = self.newest.max(newest_range(view).unwrap_or_default());
         if is_moving || view.ranges.iter().any(is_split_by_load) {
             (self.active_ms, self.after_qps) = (now_ms, 0);
         } else if now_ms >= self.active_ms + UNSETTLED_MS {
@@ -173,6 +164,10 @@ impl SplitTrial {
 fn is_split_by_load(range: &RangeView) -> bool {
     matches!(&range.goal, Some(OperatorGoal::Split(key)) if !key.is_empty())
         && range.goal_of == Some(Scheduler::SplitRanges)
+}
+
+fn newest_range(view: &ClusterView) -> Option<RangeId> {
+    view.ranges.iter().map(|r| r.range.id).max()
 }
 
 /// The part of the cluster's work that is for transactions across ranges; 0 if they are few.

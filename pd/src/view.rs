@@ -439,7 +439,7 @@ impl RangeView {
     pub fn expected_voters(&self) -> BTreeSet<StoreId> {
         match &self.goal {
             Some(OperatorGoal::Place { voters, .. }) => voters.clone(),
-            _ => self.voters().map(|r| r.store).collect(),
+            _ => self.voter_stores(),
         }
     }
 
@@ -447,7 +447,7 @@ impl RangeView {
     pub fn expected_replicas(&self) -> BTreeSet<StoreId> {
         match &self.goal {
             Some(OperatorGoal::Place { voters, learners }) => voters | learners,
-            _ => self.range.replicas.iter().map(|r| r.store).collect(),
+            _ => self.stores(),
         }
     }
 
@@ -472,6 +472,16 @@ impl RangeView {
         let votes =
             |r: &&Replica| matches!(r.role, ReplicaRole::Voter | ReplicaRole::IncomingVoter);
         self.range.replicas.iter().filter(votes)
+    }
+
+    /// The stores of the [`voters`](Self::voters).
+    pub fn voter_stores(&self) -> BTreeSet<StoreId> {
+        self.voters().map(|r| r.store).collect()
+    }
+
+    /// The stores of all replicas.
+    pub fn stores(&self) -> BTreeSet<StoreId> {
+        self.range.replicas.iter().map(|r| r.store).collect()
     }
 
     /// Replicas that receive the log and have no vote.

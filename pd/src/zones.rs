@@ -43,11 +43,8 @@ impl ClusterView {
     /// How many of `stores` each zone has.
     fn by_zone(&self, stores: &BTreeSet<StoreId>) -> BTreeMap<&str, usize> {
         let mut counts = BTreeMap::new();
-        for store in stores
-            .iter()
-            .filter_map(|it| self.store(*it))
-            .filter(|it| !it.zone.is_empty())
-        {
+        let known = stores.iter().filter_map(|it| self.store(*it));
+        for store in known.filter(|it| !it.zone.is_empty()) {
             *counts.entry(&store.zone[..]).or_default() += 1;
         }
         counts
@@ -78,7 +75,7 @@ impl ClusterView {
 
     /// The zones whose loss would take the majority of `range`.
     fn vital_zones(&self, range: &RangeView) -> impl Iterator<Item = &str> {
-        let voters = BTreeSet::from_iter(range.voters().map(|it| it.store));
+        let voters = range.voter_stores();
         let counts = self.by_zone(&voters).into_iter();
         counts
             .filter(move |(_, count)| 2 * count >= voters.len())

@@ -156,7 +156,7 @@ fn goal(
     range: &RangeView,
     view: &ClusterView,
 ) -> Result<OperatorGoal, String> {
-    let mut voters: BTreeSet<StoreId> = range.voters().map(|r| r.store).collect();
+    let mut voters = range.voter_stores();
     let mut learners: BTreeSet<StoreId> = range.learners().map(|r| r.store).collect();
     let id = range.range.id;
     if range.range.is_joint() {

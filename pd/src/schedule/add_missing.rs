@@ -9,8 +9,6 @@ use super::members::{is_free, StoreChooser};
 use super::SchedulerOutput;
 use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
-use rangekv_proto::StoreId;
-use std::collections::BTreeSet;
 
 /// The smallest number of voters that survives the loss of one.
 const SAFE_VOTERS: usize = 3;
@@ -36,7 +34,7 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
             output.because_of(range.range.id, text);
             continue;
         }
-        let now: BTreeSet<StoreId> = range.voters().map(|r| r.store).collect();
+        let now = range.voter_stores();
         let mut voters = now.clone();
         let mut chosen = Vec::new();
         let mut refusals = None;

@@ -11,11 +11,10 @@
 //! can't receive orders, and draining stores are handled by evict_leaders.rs.
 
 use super::fair_share::LeaderLoads;
-use super::{tally, SchedulerOutput, TransferObstacle};
+use super::{ranked, tally, SchedulerOutput, TransferObstacle};
 use crate::operator::OperatorGoal;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Keeps at most `leader-transfers-max` transfers running.
@@ -37,7 +36,8 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
             .map(|(s, n)| format!("{} {n}", view.name(*s)))
             .collect();
         let counts = counts.join(", ");
-        let (most, least) = extremes(&leaders);
+        let (sources, targets) = ranked(&leaders);
+        let (most, least) = (sources[0], targets[0]);
         if leaders[&most] - leaders[&least] <= tolerance {
             break format!("leaders are balanced within {tolerance}: {counts}");
         }
@@ -68,19 +68,6 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     output.because(text);
 }
 
-/// The store that leads most, and the store that leads least.
-fn extremes(leaders: &BTreeMap<StoreId, u64>) -> (StoreId, StoreId) {
-    let most = leaders
-        .iter()
-        .min_by_key(|(s, n)| (Reverse(**n), **s))
-        .expect("two stores");
-    let least = leaders
-        .iter()
-        .min_by_key(|(s, n)| (**n, **s))
-        .expect("two stores");
-    (*most.0, *least.0)
-}
-
 /// The next leader to move: from the store with the most leaders to the one with the fewest, if
 /// possible.
 fn best_move<'a>(
@@ -89,10 +76,7 @@ fn best_move<'a>(
     leaders: &BTreeMap<StoreId, u64>,
     tolerance: u64,
 ) -> Option<(&'a RangeView, StoreId, StoreId)> {
-    let mut sources: Vec<StoreId> = leaders.keys().copied().collect();
-    sources.sort_by_key(|s| (Reverse(leaders[s]), *s));
-    let mut targets: Vec<StoreId> = leaders.keys().copied().collect();
-    targets.sort_by_key(|s| (leaders[s], *s));
+    let (sources, targets) = ranked(leaders);
     for &from in &sources {
         let led = Vec::from_iter(led_by(view, from));
         for &to in targets

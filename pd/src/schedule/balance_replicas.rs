@@ -18,12 +18,11 @@
 use super::fair_share::FairStoreShares;
 use super::members::StoreChooser;
 use super::spread_zones::moved;
-use super::SchedulerOutput;
+use super::{ranked, SchedulerOutput};
 use crate::config::ReplicationFactor;
 use crate::operator::{OperatorGoal, Proposal, Scheduler};
 use crate::view::{ClusterView, DiskSpace, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 const ME: Scheduler = Scheduler::BalanceReplicas;
@@ -68,7 +67,8 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
 
     let mut view = view.clone();
     let text = loop {
-        let (most, least) = extremes(&held);
+        let (sources, targets) = ranked(&held);
+        let (most, least) = (sources[0], targets[0]);
         let shown = show(&view);
         if held[&most] - held[&least] <= tolerance {
             break format!("replicas are balanced: {shown}");
@@ -184,13 +184,6 @@ fn show(view: &ClusterView) -> String {
     parts.join(", ")
 }
 
-/// The stores with the greatest and the least weight.
-fn extremes(held: &BTreeMap<StoreId, u64>) -> (StoreId, StoreId) {
-    let most = held.iter().min_by_key(|(s, n)| (Reverse(**n), **s));
-    let least = held.iter().min_by_key(|(s, n)| (**n, **s));
-    (*most.expect("two stores").0, *least.expect("two stores").0)
-}
-
 /// The next replica to move: from the store with the greatest weight to the one with the least, if
 /// possible. Takes the replica that makes the two most equal, and prefers one that isn't the
 /// leader. `moved_bytes` says how much of a range would move; `None` = nothing.
@@ -201,10 +194,7 @@ fn best_move<'a>(
     moved_bytes: impl Fn(&RangeView) -> Option<u64>,
 ) -> Option<ReplicaMove<'a>> {
     let chooser = StoreChooser::new(view);
-    let mut sources: Vec<StoreId> = held.keys().copied().collect();
-    sources.sort_by_key(|s| (Reverse(held[s]), *s));
-    let mut targets: Vec<StoreId> = held.keys().copied().collect();
-    targets.sort_by_key(|s| (held[s], *s));
+    let (sources, targets) = ranked(held);
     for &from in &sources {
         let may_leave = |r: &&RangeView| {
             let leads_load =

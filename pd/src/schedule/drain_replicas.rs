@@ -14,12 +14,8 @@ use std::collections::BTreeSet;
 
 /// Proposes as many moves as `store-snapshots-max` allows each store to receive.
 pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
-    let draining: BTreeSet<StoreId> = view
-        .stores
-        .iter()
-        .filter(|s| s.draining)
-        .map(|s| s.id)
-        .collect();
+    let draining = view.stores.iter().filter(|s| s.draining);
+    let draining = BTreeSet::from_iter(draining.map(|s| s.id));
     let strays = |range: &RangeView| -> BTreeSet<StoreId> {
         if range.range.id == PLACEMENT_RANGE && view.config.placement_replicas.is_none() {
             return BTreeSet::new(); // By hand.

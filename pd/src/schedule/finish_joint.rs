@@ -15,7 +15,7 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
         if matches!(range.goal, Some(OperatorGoal::Place { .. })) || !is_free(range) {
             continue;
         }
-        let goal = OperatorGoal::only_voters(range.voters().map(|r| r.store).collect());
+        let goal = OperatorGoal::only_voters(range.voter_stores());
         let reason = "a membership change was left half done".into();
         output.propose(range.range.id, goal, reason);
     }

@@ -194,10 +194,8 @@ impl<'a> StoreChooser<'a> {
     ) -> impl Ord {
         let lost = self.view.is_lost(store);
         let draining = self.view.is_draining(store);
-        let silent = self
-            .view
-            .store(store)
-            .is_none_or(|s| !s.live || s.has_stop_lease);
+        let known = self.view.store(store);
+        let silent = known.is_none_or(|s| !s.live || s.has_stop_lease);
         let lagging = !range.is_healthy(&self.view.stores, store);
         let leads = range.expected_leader() == Some(store);
         let left = self
@@ -237,9 +235,9 @@ impl<'a> StoreChooser<'a> {
     pub fn finish_move(&mut self, range: &RangeView) -> Option<BTreeSet<StoreId>> {
         let (old, mut voters) = (range.expected_voters(), range.expected_replicas());
         for learner in range.learners() {
-            self.refusal(range, &old, learner.store)
-                .is_none()
-                .then_some(())?;
+            if self.refusal(range, &old, learner.store).is_some() {
+                return None;
+            }
             let from = *old
                 .intersection(&voters)
                 .max_by_key(|s| self.dispensable(range, &voters, **s))?;
@@ -280,7 +278,7 @@ impl<'a> StoreChooser<'a> {
         range: &RangeView,
         leaving: &BTreeSet<StoreId>,
     ) -> Result<BTreeSet<StoreId>, BTreeMap<StoreId, PlacementVeto>> {
-        let now: BTreeSet<StoreId> = range.voters().map(|r| r.store).collect();
+        let now = range.voter_stores();
         let staying: BTreeSet<StoreId> = now.difference(leaving).copied().collect();
         let target = self.view.target(range);
         let mut voters = staying.clone();

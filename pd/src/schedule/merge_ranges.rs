@@ -212,24 +212,16 @@ pub fn step(
     scheduler: Scheduler,
     reason: String,
 ) -> Option<Proposal> {
-    let on = |range: &RangeView| -> BTreeSet<StoreId> {
-        range.range.replicas.iter().map(|r| r.store).collect()
-    };
     let leader = stays.leader.filter(|_| stays.learners().next().is_none())?;
-    let (range, goal) = if on(stays) != on(moves) {
-        (moves, OperatorGoal::only_voters(on(stays)))
+    let absorb = |right: &RangeView| OperatorGoal::Merge(right.range.id, right.range.epoch);
+    let (range, goal) = if stays.stores() != moves.stores() {
+        (moves, OperatorGoal::only_voters(stays.stores()))
     } else if moves.leader? != leader {
         (moves, OperatorGoal::Lead(leader))
     } else if stays.range.start < moves.range.start {
-        (
-            stays,
-            OperatorGoal::Merge(moves.range.id, moves.range.epoch),
-        )
+        (stays, absorb(moves))
     } else {
-        (
-            moves,
-            OperatorGoal::Merge(stays.range.id, stays.range.epoch),
-        )
+        (moves, absorb(stays))
     };
     Some(Proposal {
         range: range.range.id,
@@ -240,7 +232,7 @@ pub fn step(
 }
 
 fn is_ready(view: &ClusterView, range: &RangeView) -> bool {
-    let voters: BTreeSet<StoreId> = range.voters().map(|r| r.store).collect();
+    let voters = range.voter_stores();
     range.leader.is_some()
         && range.goal.is_none()
         && !range.range.is_joint()

@@ -5,7 +5,6 @@
 use super::{SchedulerOutput, TransferObstacle};
 use crate::operator::OperatorGoal;
 use crate::view::ClusterView;
-use rangekv_proto::PLACEMENT_RANGE;
 
 /// Keeps at most `leader-transfers-max` transfers running.
 pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
@@ -21,11 +20,7 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     }
     let (mut leaders, mut outside) = (view.leaders(), 0);
     let proposals_max = view.transfers_left() as usize;
-    for range in view
-        .ranges
-        .iter()
-        .filter(|it| it.range.id != PLACEMENT_RANGE)
-    {
+    for range in view.data_ranges() {
         let leader = range.expected_leader().and_then(|it| view.store(it));
         if leader.is_none_or(|it| view.is_in_leader_zone(it)) {
             continue;

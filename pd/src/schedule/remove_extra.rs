@@ -9,8 +9,7 @@ use super::members::{is_free, StoreChooser};
 use super::SchedulerOutput;
 use crate::operator::{OperatorGoal, Proposal, Scheduler};
 use crate::view::ClusterView;
-use rangekv_proto::{StoreId, PLACEMENT_RANGE};
-use std::collections::BTreeSet;
+use rangekv_proto::PLACEMENT_RANGE;
 
 const ME: Scheduler = Scheduler::RemoveExtra;
 
@@ -29,7 +28,7 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
         if range.goal.is_some() || range.range.is_joint() || range.held || by_hand {
             continue;
         }
-        let now: BTreeSet<StoreId> = range.voters().map(|r| r.store).collect();
+        let now = range.voter_stores();
         let target = view.target(range);
         let extra = now.len().saturating_sub(target);
         let orphans = range.learners().count();

@@ -11,7 +11,7 @@ use crate::trace::BackgroundSpan;
 use bytes::Bytes;
 use futures::channel::oneshot::{channel, Canceled};
 use futures::future::{select, BoxFuture, Either, LocalBoxFuture};
-use rangekv_pd::client::StoreReport;
+use rangekv_proto::internal::Heartbeat;
 use rangekv_proto::{RangeId, ReplySink, Request, Response, StoreId};
 use rangekv_store::event::{ClockReading, Event};
 use std::future::Future;
@@ -100,7 +100,7 @@ pub trait LocalMachine: Send + Sync {
 
     /// The disk space, the pace, the load and the relays of the store; the other fields are empty. A store that `is_slow` tries its
     /// disk first, so this may block.
-    fn store_report(&self, is_slow: bool) -> StoreReport;
+    fn store_report(&self, is_slow: bool) -> Heartbeat;
 
     /// Begins a span of background work on `range`; `None` = nothing is traced.
     fn begin_span(

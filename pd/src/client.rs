@@ -16,10 +16,8 @@
 
 use crate::config::Config;
 use crate::operator::{OperatorId, StepOrder};
-use crate::version::StoreVersions;
 use rangekv_proto::internal::{
-    Heartbeat, HeartbeatReply, OrderOutcome, Pace, RangeReport, ReplicaReport, Slowness,
-    StoreRecord,
+    Heartbeat, HeartbeatReply, OrderOutcome, RangeReport, ReplicaReport, Slowness, StoreRecord,
 };
 use rangekv_proto::{ClusterVersion, Route, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,45 +30,6 @@ pub const RETRY_MS: u64 = 200;
 pub const LOST_MS: u64 = 2_000;
 /// Maximum time between full reports. They repair errors that the rules above don't cover.
 pub const FULL_MS: u64 = 60_000;
-
-/// A store's report about itself, part of each heartbeat.
-#[derive(Clone, Default, Debug)]
-pub struct StoreReport {
-    /// Every range that the store leads, in its present state.
-    pub led: Vec<RangeReport>,
-    /// Every other replica on the store.
-    pub followed: Vec<ReplicaReport>,
-    /// Bytes used in the data directory.
-    pub disk_used_bytes: u64,
-    /// Bytes free on the disk of the data directory.
-    pub disk_free_bytes: u64,
-    /// Time since the process started.
-    pub uptime_ms: u64,
-    /// How far the store's clock is ahead of the majority's clocks.
-    pub clock_ahead_ms: i64,
-    /// What the store's own health checks have found, as `NAME: SENTENCE` each.
-    pub failed_checks: Vec<String>,
-    /// The names of the stores through which this one reaches others.
-    pub relays: Vec<String>,
-    /// The store builds search indexes.
-    pub is_indexing: bool,
-    /// The versions that the store supports, and for which it is sealed.
-    pub versions: StoreVersions,
-    /// The process is about to stop.
-    pub stopping: bool,
-    /// The worker is stuck, so the replicas do nothing.
-    pub stuck: bool,
-    /// How quick the store is.
-    pub pace: Pace,
-    /// As in [`Heartbeat`].
-    pub busy_percent: u64,
-    /// As in [`Heartbeat`].
-    pub is_staging: bool,
-    /// Clients use the nodes as sentinels.
-    pub has_sentinel_clients: bool,
-    /// For each master name, the store that this node's subscribers of `+switch-master` take for the master; 0 = it has none.
-    pub announced_masters: Vec<u64>,
-}
 
 /// The contents of a reply.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
@@ -194,10 +153,11 @@ impl HeartbeatState {
         lost_ms.max(self.sent_ms.map_or(0, |sent_ms| sent_ms + wait))
     }
 
-    /// Builds the next heartbeat. Its ticket identifies it when the outcome is reported.
-    pub fn build(&mut self, now_ms: u64, store_report: StoreReport) -> (u64, Heartbeat) {
-        let led: BTreeMap<u64, RangeReport> = store_report
-            .led
+    /// Builds the next heartbeat of the store's `report` about itself. In that, `ranges` has every range that the store leads, and
+    /// `replicas` all its other replicas. The ticket identifies the heartbeat when the outcome is reported.
+    pub fn build(&mut self, now_ms: u64, report: Heartbeat) -> (u64, Heartbeat) {
+        let led: BTreeMap<u64, RangeReport> = report
+            .ranges
             .into_iter()
             .filter_map(|r| Some((r.range.as_ref()?.id, r)))
             .collect();
@@ -225,33 +185,14 @@ impl HeartbeatState {
             store: self.store.0,
             incarnation: self.incarnation,
             ranges: ranges.values().cloned().collect(),
-            disk_used_bytes: store_report.disk_used_bytes,
-            disk_free_bytes: store_report.disk_free_bytes,
             routes_term: self.placement_term,
             routes_seen: if wants_all { 0 } else { self.routes_seen },
-            uptime_ms: store_report.uptime_ms,
-            clock_ahead_ms: store_report.clock_ahead_ms,
-            failed_checks: store_report.failed_checks,
-            relays: store_report.relays,
-            is_indexing: store_report.is_indexing,
             full,
-            replicas: if full {
-                store_report.followed
-            } else {
-                Vec::new()
-            },
+            replicas: if full { report.replicas } else { Vec::new() },
             // If these outcomes are lost, the placement driver repeats its orders after a while.
             outcomes: std::mem::take(&mut self.outcomes),
-            supports: store_report.versions.supports.0,
-            sealed: store_report.versions.sealed.0,
-            stopping: store_report.stopping,
-            stuck: store_report.stuck,
-            pace: Some(store_report.pace),
             slow: self.slow.clone(),
-            busy_percent: store_report.busy_percent,
-            is_staging: store_report.is_staging,
-            has_sentinel_clients: store_report.has_sentinel_clients,
-            announced_masters: store_report.announced_masters,
+            ..report
         };
         let follows_unanswered = self.failed || self.sent.is_some();
         self.ticket += 1;

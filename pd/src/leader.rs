@@ -47,12 +47,12 @@ use crate::sentinel_master::SentinelMasters;
 use crate::slow_store::SlowStores;
 use crate::split_undo::HarmfulSplitDetector;
 use crate::state::{check_incarnation, StoreRole, StoreState};
-use crate::version::{self, StoreVersions};
+use crate::version::{self};
 use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use bytes::Bytes;
 use rangekv_proto::internal::{
-    Heartbeat, HeartbeatReply, Pace, PlacementState, RangeReport, ReplicaReport, Slowness,
-    StoreRecord, TransactionLoad,
+    Heartbeat, HeartbeatReply, PlacementState, RangeReport, ReplicaReport, Slowness, StoreRecord,
+    TransactionLoad,
 };
 use rangekv_proto::{
     ClusterVersion, LeaderHint, RangeDescriptor, RangeId, ReplicaId, ReplicaRole, Route, StoreId,
@@ -82,32 +82,10 @@ pub struct StoreStatus {
     pub heard_ms: u64,
     /// Since when they have arrived without a gap of three seconds.
     pub heard_since_ms: u64,
-    /// Bytes used in the store's data directory.
-    pub disk_used_bytes: u64,
-    /// Bytes free on the disk of the data directory.
-    pub disk_free_bytes: u64,
-    /// Whether that is enough. It depends on the earlier reports, too.
+    /// The last heartbeat.
+    pub report: Heartbeat,
+    /// Whether its disk has enough free space. That depends on the earlier reports, too.
     pub disk: DiskSpace,
-    /// Time since the store's process started.
-    pub uptime_ms: u64,
-    /// How far the store's clock is ahead of the majority's clocks.
-    pub clock_ahead_ms: i64,
-    /// What the store's own health checks have found.
-    pub failed_checks: Vec<String>,
-    /// The names of the stores through which this one reaches others.
-    pub relays: Vec<String>,
-    /// The store builds search indexes.
-    pub is_indexing: bool,
-    /// The versions that the store supports, and for which it is sealed.
-    pub versions: StoreVersions,
-    /// The store's process is about to stop, or its worker is stuck.
-    pub stopping: bool,
-    /// How quick the store is; `None` = it has not said so.
-    pub pace: Option<Pace>,
-    /// As in [`Heartbeat`].
-    pub busy_percent: u64,
-    /// As in [`Heartbeat`].
-    pub is_staging: bool,
     /// Since when each heartbeat has said that the store is busy.
     pub busy_since_ms: Option<u64>,
 }
@@ -401,7 +379,7 @@ impl DriverLeaderState {
             let status = self.stores.get(&id);
             let heard_ms = self.silent_since_ms(id);
             // A store that says that it stops is gone before it is silent.
-            let stopping = status.is_some_and(|s| s.stopping);
+            let stopping = status.is_some_and(StoreStatus::is_stopping);
             let live = self.is_live(now_ms, id, config) && !stopping;
             StoreView {
                 id,
@@ -414,11 +392,11 @@ impl DriverLeaderState {
                 successor: s.successor.clone(),
                 spare_bytes: status.map_or(u64::MAX, StoreStatus::spare_bytes),
                 disk: status.map_or(DiskSpace::Enough, |s| s.disk),
-                is_busy: status.is_some_and(|s| s.busy_percent >= BUSY_PERCENT),
+                is_busy: status.is_some_and(|s| s.report.busy_percent >= BUSY_PERCENT),
                 busy_ms: status
                     .and_then(|s| s.busy_since_ms)
                     .map_or(0, |ms| heard_ms.saturating_sub(ms)),
-                is_staging: status.is_some_and(|s| s.is_staging),
+                is_staging: status.is_some_and(|s| s.report.is_staging),
                 placement: StoreRole::of(s) == StoreRole::Placement,
                 slow: self.slow.of(id).map(|s| s.why.clone()),
                 is_slow_too: self.slow.of(id).is_none() && self.slow.is_next(id, now_ms),
@@ -456,7 +434,7 @@ impl DriverLeaderState {
     }
 
     fn is_indexing(&self, store: StoreId) -> bool {
-        self.store(store).is_some_and(|it| it.is_indexing)
+        self.store(store).is_some_and(|it| it.report.is_indexing)
     }
 
     fn range_view(&self, now_ms: u64, route: &Route, config: &Config) -> RangeView {
@@ -508,7 +486,10 @@ impl DriverLeaderState {
     }
 
     fn is_loaded(&self, leader: StoreId, qps: u64, config: &Config) -> bool {
-        let busy_percent = self.stores.get(&leader).map_or(0, |s| s.busy_percent);
+        let busy_percent = self
+            .stores
+            .get(&leader)
+            .map_or(0, |s| s.report.busy_percent);
         is_loaded(qps, busy_percent, config.range_split_qps)
     }
 
@@ -523,21 +504,7 @@ impl DriverLeaderState {
             heard_since_ms: steady.map_or(now_ms, |s| s.heard_since_ms),
             disk: disks::judge(heartbeat.disk_used_bytes, heartbeat.disk_free_bytes, before),
             heard_ms: if heartbeat.stuck { heard_ms } else { now_ms },
-            disk_used_bytes: heartbeat.disk_used_bytes,
-            disk_free_bytes: heartbeat.disk_free_bytes,
-            uptime_ms: heartbeat.uptime_ms,
-            clock_ahead_ms: heartbeat.clock_ahead_ms,
-            failed_checks: heartbeat.failed_checks.clone(),
-            relays: heartbeat.relays.clone(),
-            is_indexing: heartbeat.is_indexing,
-            versions: StoreVersions {
-                supports: ClusterVersion(heartbeat.supports),
-                sealed: ClusterVersion(heartbeat.sealed),
-            },
-            stopping: heartbeat.stopping || heartbeat.stuck,
-            pace: heartbeat.pace,
-            busy_percent: heartbeat.busy_percent,
-            is_staging: heartbeat.is_staging,
+            report: heartbeat.clone(),
             busy_since_ms: (heartbeat.busy_percent >= BUSY_PERCENT)
                 .then(|| busy_since_ms.unwrap_or(now_ms)),
         };
@@ -674,11 +641,8 @@ impl DriverLeaderState {
         let mut stores = self.store_views(now_ms, state, config);
         let (reports, overloaded) = (&self.stores, self.overloaded(&stores));
         let pace = |store| {
-            reports
-                .get(&store)
-                .filter(|_| !overloaded.contains(&store))?
-                .pace
-                .as_ref()
+            let status = reports.get(&store).filter(|_| !overloaded.contains(&store));
+            status?.report.pace.as_ref()
         };
         self.slow.judge(now_ms, &stores, config, pace);
         self.keep_leaders_from_slow(now_ms);
@@ -906,12 +870,16 @@ impl RangeStatus {
 impl StoreStatus {
     /// Bytes that the disk can take before it is nearly full. With less free space, even compaction could fail.
     fn spare_bytes(&self) -> u64 {
-        match self.disk_used_bytes + self.disk_free_bytes {
+        let free_bytes = self.report.disk_free_bytes;
+        match self.report.disk_used_bytes + free_bytes {
             0 => u64::MAX,
-            all => self
-                .disk_free_bytes
-                .saturating_sub(DISK_FREE_BYTES_MIN.max(all / 20)),
+            all => free_bytes.saturating_sub(DISK_FREE_BYTES_MIN.max(all / 20)),
         }
+    }
+
+    /// Whether the store's process is about to stop, or its worker is stuck.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.report.stopping || self.report.stuck
     }
 }
 

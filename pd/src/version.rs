@@ -39,18 +39,9 @@ use crate::leader::{present, DriverLeaderState};
 use crate::state::{read_counter, refuse, write_counter, PlacementRefusal};
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::internal::placement_command::{RaiseVersion, RegisterStore};
-use rangekv_proto::internal::{PlacementState, StoreRecord};
+use rangekv_proto::internal::{Heartbeat, PlacementState, StoreRecord};
 use rangekv_proto::settings::AUTO_FINALIZE;
 use rangekv_proto::{ClusterVersion, StoreId};
-
-/// The versions that a store reports in each heartbeat.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StoreVersions {
-    /// The newest version that the store's program supports.
-    pub supports: ClusterVersion,
-    /// The version for which the store's data directory is sealed.
-    pub sealed: ClusterVersion,
-}
 
 /// The cluster's version in this placement state; 0 until the first store has registered.
 pub fn of(state: &PlacementState) -> ClusterVersion {
@@ -160,7 +151,9 @@ impl DriverLeaderState {
 
     /// The highest version for which a store is known to be sealed. It exceeds the cluster's during a finalization.
     pub fn highest_seal(&self, state: &PlacementState) -> ClusterVersion {
-        let seals = self.versions(state).filter_map(|(_, v)| Some(v?.sealed));
+        let seals = self
+            .versions(state)
+            .filter_map(|(_, v)| Some(ClusterVersion(v?.sealed)));
         seals.fold(of(state), Ord::max)
     }
 
@@ -177,7 +170,9 @@ impl DriverLeaderState {
     /// The stores that keep the cluster's version from rising, in the order of their ids.
     pub fn held_back(&self, now_ms: u64, state: &PlacementState) -> Vec<VersionBlocker> {
         let versions: Vec<_> = self.versions(state).collect();
-        let supported = versions.iter().flat_map(|(_, v)| v.map(|v| v.supports));
+        let supported = versions
+            .iter()
+            .flat_map(|(_, v)| v.map(|v| ClusterVersion(v.supports)));
         let newest = supported.fold(ClusterVersion::CURRENT, Ord::max);
         if newest <= of(state) {
             return Vec::new();
@@ -185,17 +180,18 @@ impl DriverLeaderState {
         let config = Config::of(state);
         let is_sealing = self.version_to_seal(state, &config) == newest;
         let is_up = |store: StoreId| {
-            self.is_live(now_ms, store, &config) && self.store(store).is_some_and(|s| !s.stopping)
+            self.is_live(now_ms, store, &config)
+                && self.store(store).is_some_and(|s| !s.is_stopping())
         };
-        let why = |store: StoreId, versions: Option<StoreVersions>| match versions {
+        let why = |store: StoreId, versions: Option<&Heartbeat>| match versions {
             None => Some("it has not been heard".to_owned()),
-            Some(v) if v.supports < newest => Some(format!(
+            Some(v) if v.supports < newest.0 => Some(format!(
                 "its program supports versions up to {}",
                 v.supports
             )),
             // It may come back with the older program.
             Some(_) if !is_up(store) => Some("it is down".to_owned()),
-            Some(v) if is_sealing && v.sealed < newest => {
+            Some(v) if is_sealing && v.sealed < newest.0 => {
                 Some("its data directory is yet to be sealed".to_owned())
             }
             Some(_) => None,
@@ -213,25 +209,25 @@ impl DriverLeaderState {
     fn least(
         &self,
         state: &PlacementState,
-        of_store: impl Fn(StoreVersions) -> ClusterVersion,
+        of_store: impl Fn(&Heartbeat) -> u32,
     ) -> ClusterVersion {
         if !self.routes().cover_all_keys() {
             return of(state);
         }
         let versions = self.versions(state);
-        let all = versions.map(|(_, versions)| versions.map_or(of(state), &of_store));
-        all.min().unwrap_or(of(state)).max(of(state))
+        let all = versions.map(|(_, versions)| versions.map_or(0, &of_store));
+        ClusterVersion(all.min().unwrap_or(0)).max(of(state))
     }
 
-    /// The versions that each store has reported to this leader. Members of a new cluster count
+    /// The last heartbeat of each store to this leader, for its versions. Members of a new cluster count
     /// before they register, because they may hold replicas.
     fn versions<'a>(
         &'a self,
         state: &'a PlacementState,
-    ) -> impl Iterator<Item = (StoreId, Option<StoreVersions>)> + 'a {
+    ) -> impl Iterator<Item = (StoreId, Option<&'a Heartbeat>)> + 'a {
         let registered = present(state).map(|s| StoreId(s.store));
         let stores = registered.chain(self.unregistered(state));
-        stores.map(|id| (id, self.store(id).map(|status| status.versions)))
+        stores.map(|id| (id, self.store(id).map(|status| &status.report)))
     }
 }
 

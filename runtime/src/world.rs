@@ -18,7 +18,7 @@ use rangekv_node::backups::barriers::ActiveBarrier;
 use rangekv_node::rpc::{Peer, Rpc};
 use rangekv_node::trace::BackgroundSpan;
 use rangekv_node::world::{LocalMachine, LocalTask, World};
-use rangekv_pd::client::StoreReport;
+use rangekv_proto::internal::Heartbeat;
 use rangekv_proto::internal::{CtlRequest, ProbeRequest};
 use rangekv_proto::{RangeId, ReplySink, StoreId};
 use rangekv_store::event::{ClockReading, Event};
@@ -212,7 +212,7 @@ impl LocalMachine for RealMachine {
         self.mailbox.pacer.lock().answered(now_us, store, took_us);
     }
 
-    fn store_report(&self, is_slow: bool) -> StoreReport {
+    fn store_report(&self, is_slow: bool) -> Heartbeat {
         if is_slow {
             if let Err(error) = try_disk(&self.mailbox, &self.data_dir) {
                 tracing::warn!(%error, "the disk can't be tried");
@@ -220,14 +220,14 @@ impl LocalMachine for RealMachine {
         }
         let relayed = self.transport.relayed();
         let worker_percent = self.mailbox.busy_percent.load(Ordering::Relaxed);
-        StoreReport {
+        Heartbeat {
             disk_used_bytes: self.disk.used_bytes(),
             disk_free_bytes: self.disk.free_bytes(),
             is_staging: self.disk.is_staging(),
             relays: relayed.into_iter().map(|(_, relay)| relay).collect(),
             busy_percent: worker_percent.max(self.cpu.lock().percent()),
-            pace: self.mailbox.pacer.lock().pace(clock::mono_ns() / 1_000),
-            ..StoreReport::default()
+            pace: Some(self.mailbox.pacer.lock().pace(clock::mono_ns() / 1_000)),
+            ..Heartbeat::default()
         }
     }
 

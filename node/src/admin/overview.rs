@@ -328,7 +328,7 @@ fn store_info(seen: &KnownStore, ranges: &[KnownRange], now: ClockReading) -> St
     };
     let leads = |known: &&KnownRange| known.leader.is_some_and(|hint| hint.store == id);
     let holds = |known: &&KnownRange| known.descriptor.replica_on(id).is_some();
-    let metrics = status.clone().unwrap_or_default();
+    let metrics = status.clone().unwrap_or_default().report;
     StoreInfo {
         id: id.0,
         name: record.name.clone(),

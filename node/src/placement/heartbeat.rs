@@ -16,11 +16,10 @@ use parking_lot::Mutex;
 use prost::Message;
 use rangekv_model_dynamo::DynamoModel;
 use rangekv_model_redis::RedisModel;
-use rangekv_pd::client::{HeartbeatState, HeartbeatUpdate, LaggingVoters, StoreReport, GAP_MS};
+use rangekv_pd::client::{HeartbeatState, HeartbeatUpdate, LaggingVoters, GAP_MS};
 use rangekv_pd::operator::{PlannedStep, StepOrder};
 use rangekv_pd::schedule::split_ranges::{is_burden, BURDEN_QPS_MIN};
 use rangekv_pd::state::StoreState;
-use rangekv_pd::version::StoreVersions;
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, Missed, RangeReport, ReplicaReport, StoreRecord,
 };
@@ -260,7 +259,7 @@ impl Node {
     }
 
     /// Sends a heartbeat, and does not wait for the answer.
-    fn report(self: &Arc<Self>, store_report: StoreReport) {
+    fn report(self: &Arc<Self>, store_report: Heartbeat) {
         let (ticket, heartbeat) = self
             .heartbeats
             .state
@@ -441,7 +440,7 @@ impl Node {
     }
 
     /// A store that is `stuck` leads nothing, and does not touch its disk.
-    fn store_report(&self, metrics: &mut MetricsByRange, stuck: bool) -> StoreReport {
+    fn store_report(&self, metrics: &mut MetricsByRange, stuck: bool) -> Heartbeat {
         let me = self.identity.store_id();
         let (mut led, mut followed) = (Vec::new(), Vec::new());
         for Route { range, leader } in self.shared.routes() {
@@ -496,21 +495,15 @@ impl Node {
             }
         };
         let membership_state = &self.heartbeats.membership_state;
-        StoreReport {
-            led: led.into_iter().map(report).collect(),
-            followed,
-            failed_checks: self
-                .health
-                .findings()
-                .iter()
-                .map(HealthFinding::report)
-                .collect(),
+        let findings = self.health.findings();
+        Heartbeat {
+            ranges: led.into_iter().map(report).collect(),
+            replicas: followed,
+            failed_checks: findings.iter().map(HealthFinding::report).collect(),
             uptime_ms: self.world.uptime().as_millis() as u64,
             clock_ahead_ms: self.shared.own_clock_ahead_ms(),
-            versions: StoreVersions {
-                supports: self.membership.supports,
-                sealed: self.membership.versions().sealed,
-            },
+            supports: self.membership.supports.0,
+            sealed: self.membership.versions().sealed.0,
             // A store with such damage refuses leaderships, and each transfer to it would stall a range.
             stopping: membership_state.stopping.load(Relaxed)
                 || self.engine.damage().is_some_and(|it| it.is_permanent),

@@ -66,7 +66,7 @@ impl Cluster {
         }
     }
 
-    fn store_report(&self, store: StoreId) -> StoreReport {
+    fn store_report(&self, store: StoreId) -> Heartbeat {
         let led = self
             .ranges
             .values()
@@ -77,9 +77,9 @@ impl Cluster {
             term: leader.term,
             ..Default::default()
         };
-        StoreReport {
-            led: led.map(report).collect(),
-            ..StoreReport::default()
+        Heartbeat {
+            ranges: led.map(report).collect(),
+            ..Heartbeat::default()
         }
     }
 
@@ -212,8 +212,8 @@ fn a_change_is_reported_at_once_and_a_small_one_not_at_all() {
         state.reply(now_ms, ticket, &reply).unwrap();
         (heartbeat.full, heartbeat.ranges.len())
     };
-    let store_report = |size_bytes, term| StoreReport {
-        led: vec![RangeReport {
+    let store_report = |size_bytes, term| Heartbeat {
+        ranges: vec![RangeReport {
             range: Some(rangekv_proto::internal::RangeDescriptor {
                 id: 2,
                 ..Default::default()
@@ -245,11 +245,11 @@ fn a_change_is_reported_at_once_and_a_small_one_not_at_all() {
     assert!(!state.due(2_100));
     // The store no longer leads the range. Only a full report can show that.
     assert_eq!(
-        acknowledge(&mut state, 3_100, StoreReport::default()),
+        acknowledge(&mut state, 3_100, Heartbeat::default()),
         (true, 0)
     );
     assert_eq!(
-        acknowledge(&mut state, 4_100, StoreReport::default()),
+        acknowledge(&mut state, 4_100, Heartbeat::default()),
         (false, 0)
     );
 }
@@ -282,22 +282,22 @@ fn a_slow_store_is_well_only_when_a_reply_to_what_it_said_tells_so() {
 #[test]
 fn what_was_not_answered_is_reported_again() {
     let mut state = HeartbeatState::new(StoreId(1), 70);
-    let (lost, _) = state.build(0, StoreReport::default());
+    let (lost, _) = state.build(0, Heartbeat::default());
     assert!(!state.due(1_999) && state.due(2_000));
-    let (ticket, again) = state.build(2_000, StoreReport::default());
+    let (ticket, again) = state.build(2_000, Heartbeat::default());
     assert!(again.full);
     state.failed(lost);
     assert!(!state.due(2_500), "the second one is still under way");
     state.failed(ticket);
     assert!(!state.due(2_199) && state.due(2_200));
-    let (ticket, _) = state.build(2_200, StoreReport::default());
+    let (ticket, _) = state.build(2_200, Heartbeat::default());
     let refusal = HeartbeatReply {
         error: "no".into(),
         routes_term: 9,
         ..Default::default()
     };
     assert_eq!(state.reply(2_200, ticket, &refusal), Err("no".into()));
-    assert!(state.build(3_200, StoreReport::default()).1.full);
+    assert!(state.build(3_200, Heartbeat::default()).1.full);
 }
 
 proptest! {
@@ -332,7 +332,7 @@ fn a_heartbeat_that_was_given_up_leaves_no_stale_report_behind() {
     // Returns the ticket, and the number of reported ranges.
     let build = |state: &mut HeartbeatState, lagging: &[u64]| {
         let mut store_report = cluster.store_report(store);
-        store_report.led[0].lagging = lagging.to_vec();
+        store_report.ranges[0].lagging = lagging.to_vec();
         let (ticket, heartbeat) = state.build(0, store_report);
         (ticket, heartbeat.ranges.len())
     };

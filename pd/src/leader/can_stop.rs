@@ -133,7 +133,10 @@ impl DriverLeaderState {
         }
         // The replicas of these stores may be healthy only because this one passes their messages on.
         let relays_for = |other: &&StoreView| {
-            let mut relays = self.store(other.id).into_iter().flat_map(|it| &it.relays);
+            let mut relays = self
+                .store(other.id)
+                .into_iter()
+                .flat_map(|it| &it.report.relays);
             other.live && relays.any(|name| view.store(store).is_some_and(|it| it.name == *name))
         };
         let relayed = view.stores.iter().filter(relays_for);

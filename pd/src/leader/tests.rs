@@ -5,6 +5,7 @@ use crate::operator::{ManualOperator, OperatorState};
 use crate::state::{encode, tests::Range1};
 use rangekv_proto::internal::placement_command::GrantStopLease;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
+use rangekv_proto::internal::Pace;
 use rangekv_proto::internal::{self as pb, StoreRecord};
 use rangekv_proto::{Epoch, Replica, ReplicaRole};
 

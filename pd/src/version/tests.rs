@@ -2,7 +2,7 @@
 //! and be removed. The invariants of version.rs are checked after each step.
 
 use super::*;
-use crate::client::{HeartbeatState, StoreReport};
+use crate::client::HeartbeatState;
 use crate::state::tests::{set_state, store, Range1};
 use crate::state::StoreState;
 use proptest::prelude::*;
@@ -173,16 +173,14 @@ impl Cluster {
         let (id, sealed) = (self.nodes[node].id, self.nodes[node].sealed);
         let process = self.nodes[node].process.as_mut().expect("it runs");
         let leads = node == self.leader;
-        let store_report = StoreReport {
-            led: leads
+        let store_report = Heartbeat {
+            ranges: leads
                 .then(|| all_keys(self.term, id, &[id]))
                 .into_iter()
                 .collect(),
-            versions: StoreVersions {
-                supports: program,
-                sealed,
-            },
-            ..StoreReport::default()
+            supports: program.0,
+            sealed: sealed.0,
+            ..Heartbeat::default()
         };
         let (ticket, heartbeat) = process.heartbeats.build(now_ms, store_report);
         let Some(reply) = self.answer(&heartbeat).filter(|_| !lost) else {

@@ -9,8 +9,8 @@ use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::placement::heartbeat::HeartbeatTrigger;
 use rangekv_node::trace::BackgroundSpan;
 use rangekv_node::world::{LocalMachine, World};
-use rangekv_pd::client::StoreReport;
 use rangekv_pd::store_latency::LatencyMeter;
+use rangekv_proto::internal::Heartbeat;
 use rangekv_proto::internal::{Reads, ReadsReply};
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId};
 use rangekv_router::stores::Stores;
@@ -80,17 +80,17 @@ impl LocalMachine for SimMachine {
             .answered(now_us, store, took.as_micros() as u64);
     }
 
-    fn store_report(&self, is_slow: bool) -> StoreReport {
+    fn store_report(&self, is_slow: bool) -> Heartbeat {
         let gauges = &mut *self.gauges.lock();
         let (pacer, now_us) = (&mut gauges.pacer, self.world.now().mono_ns / 1_000);
         if is_slow && now_us >= pacer.last_sync_us() + SEC / 1_000 {
             pacer.synced(now_us, self.world.disk_time() / 1_000);
         }
-        StoreReport {
+        Heartbeat {
             disk_used_bytes: 1 << 30,
             disk_free_bytes: gauges.disk_free_bytes.unwrap_or(1 << 40),
-            pace: pacer.pace(now_us),
-            ..StoreReport::default()
+            pace: Some(pacer.pace(now_us)),
+            ..Heartbeat::default()
         }
     }
 

@@ -32,7 +32,7 @@ mod status;
 
 pub use disks::{BALANCE_SPARE_BYTES, DISK_FREE_BYTES_MIN, LOW_BYTES as DISK_LOW_BYTES};
 pub use manual::STOPPED_BY_HAND;
-pub use status::{DrainProgress, SchedulerStatus, UnderReplicatedRange};
+pub use status::{DrainProgress, SchedulerStatus};
 
 use crate::catch_up::{CatchUpProgress, CatchUpTracker};
 use crate::config::Config;
@@ -160,7 +160,7 @@ pub struct DriverLeaderState {
     drains: BTreeMap<StoreId, u64>,
     moves: MoveTracker,
     catching_up: CatchUpTracker,
-    rounds: BTreeMap<Scheduler, status::SchedulerRounds>,
+    rounds: BTreeMap<Scheduler, SchedulerStatus>,
     reasons: Vec<SkipReason>,
     round_ms: Option<u64>,
 }
@@ -250,6 +250,12 @@ impl DriverLeaderState {
     /// The last report of the leader of `range`.
     pub fn range(&self, range: RangeId) -> Option<&RangeStatus> {
         self.ranges.get(&range)
+    }
+
+    /// The leader of `route`, if it still reports that it leads.
+    pub fn leader_of(&self, route: &Route) -> Option<LeaderHint> {
+        let status = self.ranges.get(&route.range.id)?;
+        route.leader.filter(|_| status.led)
     }
 
     /// Why `store` leads no data, if it is much slower than the others.
@@ -701,9 +707,11 @@ impl DriverLeaderState {
         self.reasons.clear();
         for output in schedule::schedule(&view) {
             let scheduler = output.scheduler;
-            let enabled = scheduler.setting().is_none_or(|s| config.is_on(s));
-            let round = self.rounds.entry(scheduler).or_default();
-            round.note(now_ms, enabled, &output);
+            let mut status = self.status_of(scheduler);
+            status.enabled = scheduler.setting().is_none_or(|s| config.is_on(s));
+            status.ran_ms = Some(now_ms);
+            status.proposed_in_all += output.proposals.len() as u64;
+            self.rounds.insert(scheduler, status);
             self.reasons.extend(output.reasons);
             view.assume(&output.proposals);
             for proposal in output.proposals {

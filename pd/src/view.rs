@@ -169,6 +169,16 @@ impl ClusterView {
         crossing as f64 / (self.sum(RangeView::local_qps) * 60 + crossing).max(1) as f64
     }
 
+    /// The number of ranges with fewer healthy voters than their target.
+    pub fn under_replicated(&self) -> usize {
+        let is_short = |range: &&RangeView| {
+            let voters = range.voters().filter(|r| r.role == ReplicaRole::Voter);
+            let healthy = voters.filter(|r| range.is_healthy(&self.stores, r.store));
+            healthy.count() < self.target(range)
+        };
+        self.ranges.iter().filter(is_short).count()
+    }
+
     /// Adds `proposals` to the view as running operators.
     pub fn assume(&mut self, proposals: &[Proposal]) {
         for proposal in proposals {

@@ -170,16 +170,13 @@ fn read_table(
     term: u64,
     state: &PlacementState,
 ) -> Result<(u64, CatalogSnapshot), AdminError> {
-    let entry = |route: &rangekv_proto::Route| {
-        let status = leader.range(route.range.id);
-        CatalogRange {
-            range: route.range.clone(),
-            leader: route.leader.filter(|_| status.is_some_and(|s| s.led)),
-            size_bytes: status.map_or(0, |s| s.size_bytes),
-        }
+    let entry = |route: &rangekv_proto::Route| CatalogRange {
+        range: route.range.clone(),
+        leader: leader.leader_of(route),
+        size_bytes: leader.range(route.range.id).map_or(0, |s| s.size_bytes),
     };
     let entries: Vec<CatalogRange> = leader.routes().iter().map(entry).collect();
-    if !cover(entries.iter().map(|e| &e.range)) {
+    if !leader.routes().cover_all_keys() {
         return Err(AdminError::Unavailable(
             "the placement driver's leader has not heard of all ranges yet".into(),
         ));
@@ -188,52 +185,10 @@ fn read_table(
     Ok((term, CatalogSnapshot { version, entries }))
 }
 
-/// Whether ranges in key order cover the keyspace.
-fn cover<'a>(ranges: impl Iterator<Item = &'a RangeDescriptor>) -> bool {
-    let mut next: Option<&[u8]> = Some(b"");
-    for range in ranges {
-        if next != Some(&range.start) {
-            return false;
-        }
-        next = (!range.end.is_empty()).then_some(&range.end[..]);
-    }
-    next.is_none()
-}
-
 /// The version above `expected`; `None` = somebody else was first.
 async fn raise(node: &Node, expected: u64) -> Result<Option<u64>, AdminError> {
     let bump = Kind::BumpCatalog(BumpCatalog { expected });
     let reply = node.client.placement(bump, CALL_TIME_MAX).await?;
     let state = reply.state.filter(|_| reply.error.is_empty());
     Ok(state.map(|state| state.catalog_version))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use bytes::Bytes;
-    use rangekv_proto::Epoch;
-
-    #[test]
-    fn a_table_has_no_gaps() {
-        let range = |start: &str, end: &str| RangeDescriptor {
-            id: RangeId(2),
-            start: Bytes::copy_from_slice(start.as_bytes()),
-            end: Bytes::copy_from_slice(end.as_bytes()),
-            epoch: Epoch::default(),
-            replicas: Vec::new(),
-        };
-        for (ranges, whole) in [
-            (vec![], false),
-            (vec![("", "")], true),
-            (vec![("", "m"), ("m", "")], true),
-            (vec![("", "m"), ("n", "")], false),
-            (vec![("", "m")], false),
-            (vec![("a", "")], false),
-            (vec![("", ""), ("m", "")], false),
-        ] {
-            let all: Vec<_> = ranges.iter().map(|(a, b)| range(a, b)).collect();
-            assert_eq!(cover(all.iter()), whole, "{ranges:?}");
-        }
-    }
 }

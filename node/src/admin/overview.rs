@@ -219,15 +219,15 @@ pub(super) fn of_leader(
     overview.status.sealed_version = Some(leader.highest_seal(state).0);
     overview.status.catalog_version = state.catalog_version;
     overview.status.findings = node.consistency.findings();
+    let view = leader.view(now, state);
     // The leaders have said which replicas lag.
-    overview.status.ranges_under_replicated = leader.under_replicated(now, state).len() as u64;
+    overview.status.ranges_under_replicated = view.under_replicated() as u64;
     overview.status.placement_leader = Some(node.identity.store);
     overview.status.moves = leader.moves().map(|moves| MovesInfo {
         copied_bytes: moves.copied_bytes,
         left_bytes: moves.left_bytes,
         left_ms: moves.left_ms,
     });
-    let view = leader.view(now, state);
     add_transactions(&mut overview, &view);
     overview.status.zone_warnings = view.zone_warnings();
     facts::judge_as_leader(node, (leader, state), &view, &mut overview.status);

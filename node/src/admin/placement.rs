@@ -151,10 +151,14 @@ fn cancel(
 
 /// What the schedulers said in their last round, in order of urgency.
 pub(super) fn schedulers(leader: &DriverLeaderState) -> Vec<SchedulerInfo> {
-    let info = |status: SchedulerStatus| SchedulerInfo {
-        name: status.scheduler.name().into(),
-        enabled: status.enabled,
-        reasons: status.reasons.into_iter().map(|r| r.text).collect(),
+    let info = |status: SchedulerStatus| {
+        let all = leader.reasons().iter();
+        let own = all.filter(|it| it.scheduler == status.scheduler);
+        SchedulerInfo {
+            name: status.scheduler.name().into(),
+            enabled: status.enabled,
+            reasons: own.map(|it| it.text.clone()).collect(),
+        }
     };
     leader.scheduler_status().into_iter().map(info).collect()
 }

@@ -2,15 +2,14 @@
 
 use super::{present, DriverLeaderState};
 use crate::operator::{OperatorState, Scheduler};
-use crate::schedule::{SchedulerOutput, SkipReason};
+use crate::schedule::SkipReason;
 use crate::state::StoreState;
 use crate::view::RangeView;
 use rangekv_proto::internal::PlacementState;
-use rangekv_proto::{RangeId, ReplicaRole, StoreId};
-use std::collections::BTreeMap;
+use rangekv_proto::{RangeId, Route, StoreId};
 
 /// A scheduler's state after its last round.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SchedulerStatus {
     /// Which scheduler this is about.
     pub scheduler: Scheduler,
@@ -18,33 +17,8 @@ pub struct SchedulerStatus {
     pub enabled: bool,
     /// When it last ran, in ms of the leader's monotonic clock; `None` = not in this term.
     pub ran_ms: Option<u64>,
-    /// Number of proposals in its last round.
-    pub proposed: u64,
     /// Number of proposals in this term.
     pub proposed_in_all: u64,
-    /// Why it made no more proposals.
-    pub reasons: Vec<SkipReason>,
-}
-
-/// The rounds of one scheduler in this term.
-#[derive(Debug, Default)]
-pub(super) struct SchedulerRounds {
-    enabled: bool,
-    ran_ms: u64,
-    proposed: u64,
-    proposed_in_all: u64,
-}
-
-impl SchedulerRounds {
-    pub(super) fn note(&mut self, now_ms: u64, enabled: bool, verdict: &SchedulerOutput) {
-        let proposed = verdict.proposals.len() as u64;
-        *self = SchedulerRounds {
-            enabled,
-            ran_ms: now_ms,
-            proposed,
-            proposed_in_all: self.proposed_in_all + proposed,
-        };
-    }
 }
 
 /// Progress of emptying a draining store.
@@ -62,73 +36,40 @@ pub struct DrainProgress {
     pub done: bool,
 }
 
-/// A range that has fewer healthy voters than its target.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct UnderReplicatedRange {
-    /// Id of the range.
-    pub range: RangeId,
-    /// Number of voters that keep up and are on live stores.
-    pub healthy: u64,
-    /// Number of voters that the range should have.
-    pub target: u64,
-}
-
 impl DriverLeaderState {
     /// Every scheduler, in order of urgency.
     pub fn scheduler_status(&self) -> Vec<SchedulerStatus> {
-        let status = |scheduler: Scheduler| {
-            let round = self.rounds.get(&scheduler);
-            let reasons = self.reasons.iter().filter(|r| r.scheduler == scheduler);
-            SchedulerStatus {
-                scheduler,
-                enabled: round.is_none_or(|r| r.enabled),
-                ran_ms: round.map(|r| r.ran_ms),
-                proposed: round.map_or(0, |r| r.proposed),
-                proposed_in_all: round.map_or(0, |r| r.proposed_in_all),
-                reasons: reasons.cloned().collect(),
-            }
-        };
-        Scheduler::ALL.map(status).into()
+        Scheduler::ALL.map(|it| self.status_of(it)).into()
+    }
+
+    pub(super) fn status_of(&self, scheduler: Scheduler) -> SchedulerStatus {
+        let known = self.rounds.get(&scheduler).copied();
+        known.unwrap_or(SchedulerStatus {
+            scheduler,
+            enabled: true,
+            ran_ms: None,
+            proposed_in_all: 0,
+        })
     }
 
     /// The progress of every draining store.
     pub fn drain_progress(&self, state: &PlacementState) -> Vec<DrainProgress> {
-        let (leaders, replicas) = self.held_by_stores();
         let ready = self.is_ready(state) && self.knows_all_ranges(state);
         let draining = present(state).filter(|s| StoreState::of(s) == StoreState::Draining);
         let progress = |store: StoreId| {
-            let replicas = replicas.get(&store).copied().unwrap_or(0);
+            let holds = |route: &&Route| route.range.replica_on(store).is_some();
+            let leads = |route: &&Route| self.leader_of(route).is_some_and(|it| it.store == store);
+            let replicas = self.routes.iter().filter(holds).count() as u64;
             let at_first = self.drains.get(&store).copied().unwrap_or(0);
             DrainProgress {
                 store,
-                leaders: leaders.get(&store).copied().unwrap_or(0),
+                leaders: self.routes.iter().filter(leads).count() as u64,
                 replicas,
                 replicas_at_first: at_first.max(replicas),
                 done: ready && replicas == 0,
             }
         };
         draining.map(|s| progress(StoreId(s.store))).collect()
-    }
-
-    /// Ranges with fewer healthy voters than their target, in key order.
-    pub fn under_replicated(
-        &self,
-        now_ms: u64,
-        state: &PlacementState,
-    ) -> Vec<UnderReplicatedRange> {
-        let view = self.view(now_ms, state);
-        let status = |range: &RangeView| {
-            let voters = range.range.replicas.iter();
-            let voters = voters.filter(|r| r.role == ReplicaRole::Voter);
-            let healthy = voters.filter(|r| range.is_healthy(&view.stores, r.store));
-            let (healthy, target) = (healthy.count(), view.target(range));
-            (healthy < target).then_some(UnderReplicatedRange {
-                range: range.range.id,
-                healthy: healthy as u64,
-                target: target as u64,
-            })
-        };
-        view.ranges.iter().filter_map(status).collect()
     }
 
     /// Explains the placement of `range`: the running operator, what prevents changes, and the
@@ -139,13 +80,12 @@ impl DriverLeaderState {
             return Vec::new();
         };
         let mut reasons = Vec::new();
-        let mut say = |scheduler, text: String| {
-            reasons.push(SkipReason {
-                scheduler,
-                range: Some(range),
-                text,
-            });
+        let reason = |scheduler, text| SkipReason {
+            scheduler,
+            range: Some(range),
+            text,
         };
+        let mut say = |scheduler, text| reasons.push(reason(scheduler, text));
         if !self.is_ready(state) {
             say(Scheduler::Manual, self.not_ready(state));
         }
@@ -166,21 +106,14 @@ impl DriverLeaderState {
         }
         if view.backing_off {
             let history = self.operators.history().filter(|o| o.range == range);
-            let failed = |o: &&crate::operator::Operator| {
-                matches!(
-                    o.progress,
-                    OperatorState::Failed(_) | OperatorState::TimedOut(_)
-                )
-            };
-            if let Some(o) = history.filter(failed).last() {
-                let what = match &o.progress {
-                    OperatorState::Failed(why) => format!("failed: {why}"),
-                    _ => format!("timed out: {}", o.waits_for()),
-                };
-                say(
-                    o.scheduler,
-                    format!("left alone for a while, since {} {what}", o.goal),
-                );
+            let failures = history.filter_map(|o| match &o.progress {
+                OperatorState::Failed(why) => Some((o, format!("failed: {why}"))),
+                OperatorState::TimedOut(_) => Some((o, format!("timed out: {}", o.waits_for()))),
+                _ => None,
+            });
+            if let Some((o, what)) = failures.last() {
+                let text = format!("left alone for a while, since {} {what}", o.goal);
+                say(o.scheduler, text);
             }
         }
         if view.held {
@@ -194,40 +127,13 @@ impl DriverLeaderState {
         let about = |r: &&SkipReason| r.range == Some(range);
         reasons.extend(self.reasons.iter().filter(about).cloned());
         let has_own = !reasons.is_empty();
-        reasons.extend(transactions(view).map(|text| SkipReason {
-            scheduler: Scheduler::SplitRanges,
-            range: Some(range),
-            text,
-        }));
-        reasons.extend(
-            cluster
-                .explain_zones(view)
-                .into_iter()
-                .map(|text| SkipReason {
-                    scheduler: Scheduler::SpreadZones,
-                    range: Some(range),
-                    text,
-                }),
-        );
+        reasons.extend(transactions(view).map(|text| reason(Scheduler::SplitRanges, text)));
+        let zones = cluster.explain_zones(view).into_iter();
+        reasons.extend(zones.map(|text| reason(Scheduler::SpreadZones, text)));
         if !has_own {
             reasons.extend(self.reasons.iter().filter(|r| r.range.is_none()).cloned());
         }
         reasons
-    }
-
-    /// Numbers of leaders and replicas by store.
-    fn held_by_stores(&self) -> (BTreeMap<StoreId, u64>, BTreeMap<StoreId, u64>) {
-        let (mut leaders, mut replicas) = (BTreeMap::new(), BTreeMap::new());
-        for route in self.routes.iter() {
-            let led = self.ranges.get(&route.range.id).is_some_and(|s| s.led);
-            if let Some(leader) = route.leader.filter(|_| led) {
-                *leaders.entry(leader.store).or_default() += 1;
-            }
-            for replica in &route.range.replicas {
-                *replicas.entry(replica.store).or_default() += 1;
-            }
-        }
-        (leaders, replicas)
     }
 
     /// Records the largest number of replicas on each draining store.

@@ -238,7 +238,7 @@ fn a_member_that_never_registers_is_given_up_in_time_where_another_can_take_its_
         round(&mut leader, now_ms, &two);
         assert_eq!(leader.operators().count(), 0);
     }
-    assert_eq!(leader.under_replicated(599_000, &two).len(), 1);
+    assert_eq!(leader.view(599_000, &two).under_replicated(), 1);
     let (mut leader, mut with_spare) = (DriverLeaderState::default(), state(4));
     with_spare.stores.retain(|s| s.store != 3);
     let down_max = Config::default().max_store_down_ms;
@@ -521,7 +521,7 @@ fn a_store_catches_up_until_the_leaders_say_that_it_has() {
     let first = leader.heartbeat(0, 7, &full(3, 6, &[]), &state);
     assert_eq!(progress(first), (true, 0), "most ranges are unknown");
     leader.heartbeat(10, 7, &with_laggards(&[3]), &state);
-    assert_eq!(leader.under_replicated(10, &state).len(), 1);
+    assert_eq!(leader.view(10, &state).under_replicated(), 1);
     let behind = leader.heartbeat(20, 7, &full(3, 6, &[]), &state);
     assert_eq!(progress(behind), (true, 1));
     leader.heartbeat(30, 7, &with_laggards(&[]), &state);

@@ -62,7 +62,7 @@ impl PlacementGauges {
                 .iter()
                 .map(|s| (s.scheduler.name(), s.proposed_in_all))
                 .collect(),
-            under_replicated: leader.under_replicated(now_ms(), state).len() as u64,
+            under_replicated: view.under_replicated() as u64,
             moves: leader.moves().unwrap_or_default(),
         }
     }

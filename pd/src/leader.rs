@@ -38,7 +38,9 @@ use crate::catch_up::{CatchUpProgress, CatchUpTracker};
 use crate::config::Config;
 use crate::hints;
 use crate::moves::{MoveProgress, MoveTracker};
-use crate::operator::{Operator, OperatorGoal, OperatorId, Proposal, Scheduler, StepOrder};
+use crate::operator::{
+    Operator, OperatorGoal, OperatorId, OperatorState, Proposal, Scheduler, StepOrder,
+};
 use crate::operators::{BackOff, Operators};
 use crate::routes::ReportedRoutes;
 use crate::schedule::split_ranges::{is_loaded, BURDEN_QPS_MIN, BUSY_PERCENT, DIVIDED_PERCENT_MAX};
@@ -738,7 +740,8 @@ impl DriverLeaderState {
         let ranges = self.operators.running().filter(goes_there);
         for range in ranges.map(|o| o.range).collect::<Vec<_>>() {
             let why = "the new leader's store is slow".to_string();
-            self.operators.cancel(now_ms, range, why);
+            self.operators
+                .end(now_ms, range, OperatorState::Cancelled(why));
         }
     }
 

@@ -99,11 +99,8 @@ impl Operators {
     /// Starts an operator for `proposal`. It replaces the range's running operator.
     pub fn begin(&mut self, now_ms: u64, proposal: Proposal, epoch: Epoch) -> OperatorId {
         let by = proposal.scheduler.name();
-        self.end(
-            now_ms,
-            proposal.range,
-            OperatorState::Cancelled(format!("{by} came first")),
-        );
+        let replaced = OperatorState::Cancelled(format!("{by} came first"));
+        self.end(now_ms, proposal.range, replaced);
         self.last_id += 1;
         let id = OperatorId(self.last_id);
         let operator = Operator {
@@ -121,16 +118,6 @@ impl Operators {
         };
         self.running.insert(operator.range, operator);
         id
-    }
-
-    /// Stops the running operator of `range`. `why` is shown to people.
-    pub fn cancel(&mut self, now_ms: u64, range: RangeId, why: String) {
-        self.end(now_ms, range, OperatorState::Cancelled(why));
-    }
-
-    /// Stops the running operator of `range` at a person's request.
-    pub fn stop_by_hand(&mut self, now_ms: u64, range: RangeId) {
-        self.end(now_ms, range, OperatorState::StoppedByHand);
     }
 
     /// Stops the operator of a range that no longer exists, and forgets the range's failures.
@@ -173,22 +160,15 @@ impl Operators {
             next(&operator.goal, range, stores)
         };
         match next {
-            NextStep::Done => {
-                self.end(now_ms, id, OperatorState::Done);
-                None
+            NextStep::Done => self.end(now_ms, id, OperatorState::Done),
+            NextStep::Fail(why) => self.end(now_ms, id, OperatorState::Failed(why)),
+            NextStep::Wait(what) => operator.progress = OperatorState::Running(what),
+            NextStep::Step(step) => {
+                let is_due = operator.order(now_ms, step, range.range.epoch);
+                return is_due.then(|| operator.last_order(range.range.epoch));
             }
-            NextStep::Fail(why) => {
-                self.end(now_ms, id, OperatorState::Failed(why));
-                None
-            }
-            NextStep::Wait(what) => {
-                operator.progress = OperatorState::Running(what);
-                None
-            }
-            NextStep::Step(step) => operator
-                .order(now_ms, step, range.range.epoch)
-                .then(|| operator.last_order(range.range.epoch)),
         }
+        None
     }
 
     /// Ends operators that have made no progress for too long. `size_bytes` gives the size of a range.
@@ -211,7 +191,8 @@ impl Operators {
         }
     }
 
-    fn end(&mut self, now_ms: u64, range: RangeId, progress: OperatorState) {
+    /// Ends the running operator of `range`, if it has one, in the state `progress`.
+    pub fn end(&mut self, now_ms: u64, range: RangeId, progress: OperatorState) {
         let Some(mut operator) = self.running.remove(&range) else {
             return;
         };
@@ -230,16 +211,12 @@ impl Operators {
                 let alike = self.failures.get(&range).filter(|f| f.back_off == back_off);
                 let count = alike.map_or(0, |f| f.count);
                 let wait_ms = (BACKOFF_MS << count.min(16)).min(BACKOFF_MAX_MS);
-                let until_ms = now_ms.saturating_add(wait_ms);
-                let count = count + 1;
-                self.failures.insert(
-                    range,
-                    RangeFailures {
-                        count,
-                        until_ms,
-                        back_off,
-                    },
-                );
+                let failures = RangeFailures {
+                    count: count + 1,
+                    until_ms: now_ms.saturating_add(wait_ms),
+                    back_off,
+                };
+                self.failures.insert(range, failures);
             }
             OperatorState::Cancelled(_)
             | OperatorState::StoppedByHand
@@ -267,6 +244,15 @@ impl Operator {
             (_, Some(step)) => step.step.to_string(),
             (_, None) => "the leader of the range has not asked for it yet".into(),
         }
+    }
+
+    /// Why another operator can't begin while this one runs, as text for people.
+    pub fn under_way(&self) -> String {
+        let Operator {
+            id, goal, range, ..
+        } = self;
+        let waits_for = self.waits_for();
+        format!("operator {id} ({goal}) is under way for range {range}: {waits_for}")
     }
 
     /// Records that the range is now at `epoch`. A step that was ordered at another epoch counts as

@@ -17,16 +17,8 @@ impl From<&StepOrder> for pb::Order {
         use pb::order::Step as Wire;
         let step = match &order.step {
             PlannedStep::TransferLeader(to) => Wire::TransferLeader(to.0),
-            PlannedStep::Change(changes) => Wire::ChangeReplicas(ChangeReplicas {
-                conf_version: order.epoch.conf_version,
-                changes: changes.iter().map(change_to_wire).collect(),
-                leave_joint: false,
-            }),
-            PlannedStep::LeaveJoint => Wire::ChangeReplicas(ChangeReplicas {
-                conf_version: order.epoch.conf_version,
-                changes: Vec::new(),
-                leave_joint: true,
-            }),
+            PlannedStep::Change(changes) => Wire::ChangeReplicas(order.change_replicas(changes)),
+            PlannedStep::LeaveJoint => Wire::ChangeReplicas(order.change_replicas(&[])),
             PlannedStep::Split(key) => Wire::Split(Split {
                 key: key.clone(),
                 ..Split::default()
@@ -143,25 +135,12 @@ impl StepOrder {
         let kind = match &self.step {
             PlannedStep::TransferLeader(to) => Kind::TransferLeader(TransferLeader { store: to.0 }),
             PlannedStep::Change(changes) => {
-                let mut ids = first_id..;
-                let mut change = |c: &MemberChange| {
-                    let mut wire = change_to_wire(c);
-                    if wire.replica == 0 {
-                        wire.replica = ids.next().expect("endless");
-                    }
-                    wire
-                };
-                Kind::ChangeReplicas(ChangeReplicas {
-                    conf_version: self.epoch.conf_version,
-                    changes: changes.iter().map(&mut change).collect(),
-                    leave_joint: false,
-                })
+                let mut command = self.change_replicas(changes);
+                let new = command.changes.iter_mut().filter(|it| it.replica == 0);
+                new.zip(first_id..).for_each(|(it, id)| it.replica = id);
+                Kind::ChangeReplicas(command)
             }
-            PlannedStep::LeaveJoint => Kind::ChangeReplicas(ChangeReplicas {
-                conf_version: self.epoch.conf_version,
-                changes: Vec::new(),
-                leave_joint: true,
-            }),
+            PlannedStep::LeaveJoint => Kind::ChangeReplicas(self.change_replicas(&[])),
             PlannedStep::Split(key) => Kind::Split(Split {
                 key: key.clone(),
                 new_range: first_id,
@@ -177,6 +156,14 @@ impl StepOrder {
             mark: TraceMark::NONE,
             request_stream: RequestStreamTag::NONE,
             body: RequestBody::Admin(command.encode_to_vec().into()),
+        }
+    }
+
+    fn change_replicas(&self, changes: &[MemberChange]) -> ChangeReplicas {
+        ChangeReplicas {
+            conf_version: self.epoch.conf_version,
+            changes: changes.iter().map(change_to_wire).collect(),
+            leave_joint: self.step == PlannedStep::LeaveJoint,
         }
     }
 }

@@ -7,9 +7,7 @@ use super::wire::{
 };
 use super::ClusterAdmin;
 use rangekv_pd::leader::{DriverLeaderState, SchedulerStatus};
-use rangekv_pd::operator::{
-    ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState, Scheduler,
-};
+use rangekv_pd::operator::{ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState};
 use rangekv_pd::schedule::SkipReason;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{RangeId, StoreId};
@@ -98,11 +96,11 @@ fn begin(
     now_ms: u64,
     wanted: ManualOperator,
 ) -> Result<OperatorInfo, AdminError> {
-    if let Some(busy) = by_hand(leader, wanted.range()) {
+    if let Some(busy) = leader.manual_operator(wanted.range()) {
         // A split or a transfer says nothing of this change, and is soon over.
         return match busy.goal {
             OperatorGoal::Place { .. } => Ok(info(busy, now_ms)),
-            _ => Err(AdminError::Unavailable(under_way(busy))),
+            _ => Err(AdminError::Unavailable(busy.under_way())),
         };
     }
     reported(leader, wanted.range())?;
@@ -115,23 +113,6 @@ fn begin(
     let id = leader.submit(now_ms, state, wanted).map_err(failure)?;
     let begun = found(leader, id, now_ms);
     begun.ok_or_else(|| AdminError::Unknown(format!("operator {id} is not known")))
-}
-
-/// The operator that a person has ordered for `range` and that is under way.
-pub(super) fn by_hand(leader: &DriverLeaderState, range: RangeId) -> Option<&Operator> {
-    let mut operators = leader.operators();
-    operators.find(|o| o.range == range && o.scheduler == Scheduler::Manual)
-}
-
-/// Why another operator can't begin.
-pub(super) fn under_way(busy: &Operator) -> String {
-    format!(
-        "operator {} ({}) is under way for range {}: {}",
-        busy.id,
-        busy.goal,
-        busy.range,
-        busy.waits_for()
-    )
 }
 
 fn cancel(

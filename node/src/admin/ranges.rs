@@ -11,7 +11,6 @@ use super::failure::AdminError;
 use super::forward::{inspect, NotPdLeader};
 use super::groups::known_leader;
 use super::overview::{range_info, route_of};
-use super::placement::{self, by_hand};
 use super::stores::store_name;
 use super::wire::{CtlCommand, LeaderTransferSummary, RangeInfo, SplitSummary};
 use super::{direct_orders, ClusterAdmin, CALL_TIME_MAX};
@@ -170,7 +169,7 @@ async fn see_to<T>(
                     }
                 },
                 None => match in_the_way(leader, &wanted) {
-                    Some(busy) => AdminError::Refused(placement::under_way(busy)),
+                    Some(busy) => AdminError::Refused(busy.under_way()),
                     None => {
                         let id = leader.submit(node.world.now_ms(), state, wanted);
                         begun = Some(id.map_err(AdminError::Refused)?);
@@ -218,7 +217,7 @@ fn in_the_way<'a>(leader: &'a DriverLeaderState, wanted: &ManualOperator) -> Opt
             let mut operators = leader.operators();
             operators.find(|o| o.range == *left || o.range == *right)
         }
-        _ => by_hand(leader, wanted.range()),
+        _ => leader.manual_operator(wanted.range()),
     }
 }
 

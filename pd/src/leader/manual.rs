@@ -2,7 +2,9 @@
 
 use super::{DriverLeaderState, HELD_MS};
 use crate::config::Config;
-use crate::operator::{ManualOperator, OperatorGoal, OperatorId, Proposal, Scheduler};
+use crate::operator::{
+    ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState, Proposal, Scheduler,
+};
 use crate::plan::{next, NextStep};
 use crate::schedule::merge_ranges;
 use crate::view::{ClusterView, RangeView};
@@ -10,7 +12,7 @@ use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{RangeId, ReplicaRole, StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
 
-/// How [`StoppedByHand`](crate::operator::Progress::StoppedByHand) is shown to people.
+/// How [`StoppedByHand`](crate::operator::OperatorState::StoppedByHand) is shown to people.
 pub const STOPPED_BY_HAND: &str = "stopped by hand";
 
 impl DriverLeaderState {
@@ -39,17 +41,8 @@ impl DriverLeaderState {
             config,
             ..ClusterView::default()
         };
-        if let Some(busy) = self
-            .operators
-            .of(id)
-            .filter(|o| o.scheduler == Scheduler::Manual)
-        {
-            return Err(format!(
-                "operator {} ({}) is under way for range {id}: {}",
-                busy.id,
-                busy.goal,
-                busy.waits_for()
-            ));
+        if let Some(busy) = self.manual_operator(id) {
+            return Err(busy.under_way());
         }
         let goal = goal(&wanted, &range, &view)?;
         match next(&goal, &range, &view.stores) {
@@ -113,6 +106,12 @@ impl DriverLeaderState {
         self.merge_wanted.map(|(left, right, _)| (left, right))
     }
 
+    /// The running operator of `range`, if a person has requested it.
+    pub fn manual_operator(&self, range: RangeId) -> Option<&Operator> {
+        let running = self.operators.of(range);
+        running.filter(|it| it.scheduler == Scheduler::Manual)
+    }
+
     /// Whether the right neighbour of `range` is being moved to its stores, for a requested merge. The balancer must not move `range` away
     /// meanwhile, or the two chase each other.
     pub(super) fn awaits_neighbour(&self, range: RangeId) -> bool {
@@ -146,7 +145,8 @@ impl DriverLeaderState {
         let range = found.map(|o| o.range);
         let range = range.ok_or_else(|| format!("operator {operator} is not under way"))?;
         self.merge_wanted = None;
-        self.operators.stop_by_hand(now_ms, range);
+        self.operators
+            .end(now_ms, range, OperatorState::StoppedByHand);
         Ok(())
     }
 }

@@ -14,7 +14,7 @@
 
 use crate::bootstrap::{data_ranges_on, DATA_RANGES_DEFAULT, DATA_RANGES_MAX};
 use crate::keys;
-use crate::state::{allocate_ids, read_state, refuse, PlacementRefusal, StoreRole, StoreState};
+use crate::state::{allocate_ids, read_state, refuse, StoreRole, StoreState};
 use prost::Message;
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::internal::{self as pb, DataFounding, PlacementState, StoreRecord};
@@ -30,7 +30,7 @@ pub fn named(by: &StoreRecord, txn: &mut Txn<'_>) {
 
 /// Refuses a number of data ranges that is out of bounds. Runs before anything is written, so that
 /// a refused command changes nothing.
-pub fn check(wanted: u64, view: &dyn View) -> Result<(), PlacementRefusal> {
+pub fn check(wanted: u64, view: &dyn View) -> Result<(), String> {
     read(view)?;
     if wanted <= DATA_RANGES_MAX as u64 {
         Ok(())
@@ -49,7 +49,7 @@ pub fn ranges_of(
     has_joined: bool,
     wanted: u64,
     txn: &mut Txn<'_>,
-) -> Result<Vec<pb::RangeDescriptor>, PlacementRefusal> {
+) -> Result<Vec<pb::RangeDescriptor>, String> {
     let Some(mut founding) = read(txn)? else {
         return Ok(Vec::new());
     };

@@ -16,7 +16,7 @@
 //! - The catalog version and the cluster's version (version.rs) never decrease.
 //!
 //! This module doesn't check whether a store may be removed while it still holds replicas. That
-//! needs the soft state; see [`Leader::check_removal`](crate::leader::Leader::check_removal).
+//! needs the soft state; see [`check_removal`](crate::leader::DriverLeaderState::check_removal).
 
 mod backups;
 mod metadata;
@@ -24,6 +24,7 @@ mod stop_leases;
 mod tables;
 
 use crate::bootstrap::FIRST_ALLOCATED_ID;
+use crate::leader::present;
 use crate::{config, data_bootstrap, hints, keys, version};
 use bytes::Bytes;
 use prost::Message;
@@ -92,6 +93,14 @@ impl StoreRole {
             Self::Placement => "placement node",
         }
     }
+
+    /// The command that starts a process with this role.
+    pub fn command(self) -> &'static str {
+        match self {
+            Self::Store => "rangekv start",
+            Self::Placement => "rangekv pd",
+        }
+    }
 }
 
 /// The placement state as an [`Evaluator`]. Commands are `PlacementCommand`, replies
@@ -107,8 +116,9 @@ impl Evaluator for PlacementModel {
             _ if context.start >= keys::PLACEMENT_END => {
                 refused("placement commands are for range 1 alone")
             }
-            Ok(PlacementCommand { kind: Some(kind) }) => execute(kind, context.now_ms, txn)
-                .unwrap_or_else(|PlacementRefusal(why)| refused(why)),
+            Ok(PlacementCommand { kind: Some(kind) }) => {
+                execute(kind, context.now_ms, txn).unwrap_or_else(refused)
+            }
             Ok(PlacementCommand { kind: None }) => {
                 refused("a placement command that this version doesn't know")
             }
@@ -177,23 +187,12 @@ pub fn read_state(view: &dyn View) -> Result<PlacementState, String> {
 
 /// The store called `name` that is not removed.
 pub fn store_named<'a>(state: &'a PlacementState, name: &str) -> Option<&'a StoreRecord> {
-    state
-        .stores
-        .iter()
-        .find(|s| s.name == name && StoreState::of(s) != StoreState::Removed)
+    present(state).find(|s| s.name == name)
 }
 
-/// Why a command was refused.
-pub(crate) struct PlacementRefusal(pub String);
-
-pub(crate) fn refuse<T>(why: impl Into<String>) -> Result<T, PlacementRefusal> {
-    Err(PlacementRefusal(why.into()))
-}
-
-impl From<String> for PlacementRefusal {
-    fn from(why: String) -> Self {
-        PlacementRefusal(why)
-    }
+/// Refuses a command. The error becomes that of the reply.
+pub(crate) fn refuse<T>(why: impl Into<String>) -> Result<T, String> {
+    Err(why.into())
 }
 
 fn refused(why: impl Into<String>) -> PlacementReply {
@@ -204,7 +203,7 @@ fn refused(why: impl Into<String>) -> PlacementReply {
 }
 
 /// Executes a command. Each arm checks everything before it writes anything.
-fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply, PlacementRefusal> {
+fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply, String> {
     let state = read_state(txn)?;
     let (mut first_id, mut ranges) = (0, Vec::new());
     match kind {
@@ -277,7 +276,7 @@ pub(crate) fn allocate_ids(
     state: &PlacementState,
     count: u64,
     txn: &mut Txn<'_>,
-) -> Result<u64, PlacementRefusal> {
+) -> Result<u64, String> {
     if !(1..=ALLOCATE_IDS_MAX).contains(&count) {
         return refuse(format!(
             "{count} ids at once; expected 1 to {ALLOCATE_IDS_MAX}"
@@ -294,14 +293,13 @@ fn set_config(
     state: &PlacementState,
     c: command::SetConfig,
     txn: &mut Txn<'_>,
-) -> Result<(), PlacementRefusal> {
+) -> Result<(), String> {
     // "default" deletes the record, so that the default of a later version takes effect.
     if c.value == "default" && SettingScope::Placement.find(&c.name).is_some() {
         txn.delete(keys::config(&c.name));
     } else {
         let value = config::check(&c.name, &c.value)?;
-        let stores =
-            crate::leader::present(state).filter(|it| StoreRole::of(it) == StoreRole::Store);
+        let stores = present(state).filter(|it| StoreRole::of(it) == StoreRole::Store);
         let zones = BTreeSet::from_iter(stores.map(|it| &it.zone[..]).filter(|it| !it.is_empty()));
         let is_zone = c.name == settings::LEADER_ZONE.name;
         if is_zone && !value.is_empty() && !zones.contains(&value[..]) {
@@ -317,7 +315,7 @@ fn set_store_state(
     c: command::SetStoreState,
     now_ms: u64,
     txn: &mut Txn<'_>,
-) -> Result<(), PlacementRefusal> {
+) -> Result<(), String> {
     let Some(record) = state.stores.iter().find(|s| s.store == c.store) else {
         return refuse(format!("there is no store {}", c.store));
     };
@@ -349,7 +347,7 @@ fn check_successor(
     state: &PlacementState,
     old: &StoreRecord,
     c: &command::SetStoreState,
-) -> Result<(), PlacementRefusal> {
+) -> Result<(), String> {
     let name = &c.successor;
     if c.state != StoreState::Draining as u32 || name.len() > NAME_BYTES_MAX {
         return refuse(format!(
@@ -378,7 +376,7 @@ fn register_store(
     state: &PlacementState,
     c: command::RegisterStore,
     txn: &mut Txn<'_>,
-) -> Result<(u64, Vec<RangeDescriptor>), PlacementRefusal> {
+) -> Result<(u64, Vec<RangeDescriptor>), String> {
     let Some(mut record) = c.record.clone() else {
         return refuse("a registration without a store");
     };
@@ -392,12 +390,7 @@ fn register_store(
             record.name, c.cluster, state.cluster
         ));
     }
-    let live = || {
-        state
-            .stores
-            .iter()
-            .filter(|s| StoreState::of(s) != StoreState::Removed)
-    };
+    let live = || present(state);
     let known = match record.store {
         0 => live().find(|s| s.name == record.name && s.incarnation == record.incarnation),
         id => state.stores.iter().find(|s| s.store == id),
@@ -430,16 +423,10 @@ fn register_store(
         ));
     }
     // Nothing is refused below this line, unless the ids run out.
-    if let Some(other) = moved_away {
+    if let Some(mut other) = moved_away {
         // The other store registers its new address itself.
-        let grpc_address = String::new();
-        put_store(
-            txn,
-            &StoreRecord {
-                grpc_address,
-                ..other
-            },
-        );
+        other.grpc_address.clear();
+        put_store(txn, &other);
     }
     if record.store == 0 {
         record.store = allocate_ids(state, 1, txn)?;
@@ -456,15 +443,12 @@ fn register_store(
     Ok((record.store, ranges))
 }
 
-fn check_role(known: &StoreRecord, asking: &StoreRecord) -> Result<(), PlacementRefusal> {
+fn check_role(known: &StoreRecord, asking: &StoreRecord) -> Result<(), String> {
     let (role, asked) = (StoreRole::of(known), StoreRole::of(asking));
     if role == asked {
         return Ok(());
     }
-    let command = match role {
-        StoreRole::Store => "rangekv start",
-        StoreRole::Placement => "rangekv pd",
-    };
+    let command = role.command();
     refuse(format!(
         "{} (id {}) is registered as a {}, not as a {}; start it with `{command}`",
         known.name,
@@ -483,7 +467,7 @@ pub(crate) fn check_incarnation(record: &StoreRecord, incarnation: u64) -> Resul
     }
 }
 
-fn check_record(record: &StoreRecord) -> Result<(), PlacementRefusal> {
+fn check_record(record: &StoreRecord) -> Result<(), String> {
     let StoreRecord {
         name, grpc_address, ..
     } = record;

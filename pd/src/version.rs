@@ -36,7 +36,7 @@
 use crate::config::Config;
 use crate::keys;
 use crate::leader::{present, DriverLeaderState};
-use crate::state::{read_counter, refuse, write_counter, PlacementRefusal};
+use crate::state::{read_counter, refuse, write_counter};
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::internal::placement_command::{RaiseVersion, RegisterStore};
 use rangekv_proto::internal::{Heartbeat, PlacementState, StoreRecord};
@@ -58,7 +58,7 @@ pub(crate) fn check(
     state: &PlacementState,
     store: &StoreRecord,
     supports: u32,
-) -> Result<(), PlacementRefusal> {
+) -> Result<(), String> {
     match unsupported(&store.name, ClusterVersion(supports), of(state)) {
         Some(why) => refuse(why),
         None => Ok(()),
@@ -115,7 +115,7 @@ pub(crate) fn raise(
     state: &PlacementState,
     c: &RaiseVersion,
     txn: &mut Txn<'_>,
-) -> Result<(), PlacementRefusal> {
+) -> Result<(), String> {
     let mut stores = present(state);
     if let Some(store) = stores.find(|s| !c.sealed.contains(&s.store)) {
         return refuse(format!(

@@ -60,15 +60,13 @@ pub enum DataDirError {
         asked: String,
     },
     /// Initialised for another role.
-    #[error("{path} belongs to {found}, a {}: start it with `{command}`, or give this process another directory", .role.name())]
+    #[error("{path} belongs to {found}, a {}: start it with `{}`, or give this process another directory", .role.name(), .role.command())]
     OtherRole {
         path: PathBuf,
         /// Its owner.
         found: String,
         /// What it is for.
         role: StoreRole,
-        /// What starts such a one.
-        command: &'static str,
     },
     /// Sealed for a later version of the cluster.
     #[error("{path} is closed to programs that don't support cluster version {sealed}, and this one supports versions up to {supports}; the directory is unchanged. Start it with the program that last ran on it")]
@@ -196,10 +194,6 @@ impl DataDir {
                 path: self.path().into(),
                 found: identity.name.clone(),
                 role: identity.role(),
-                command: match identity.role() {
-                    StoreRole::Store => "rangekv start",
-                    StoreRole::Placement => "rangekv pd",
-                },
             }),
             _ => Ok(()),
         }

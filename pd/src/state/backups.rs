@@ -4,7 +4,7 @@
 //! Invariant: a write replaces the value that its author has read.
 
 use crate::keys;
-use crate::state::{refuse, PlacementRefusal};
+use crate::state::refuse;
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::internal::placement_command::WriteBackupRecord;
@@ -31,10 +31,7 @@ pub(crate) fn read(prefix: &str, view: &dyn View) -> PlacementReply {
 }
 
 /// Replaces the expected value. Answers the record as it is afterwards, also if it is another author's.
-pub(crate) fn write(
-    write: WriteBackupRecord,
-    txn: &mut Txn<'_>,
-) -> Result<PlacementReply, PlacementRefusal> {
+pub(crate) fn write(write: WriteBackupRecord, txn: &mut Txn<'_>) -> Result<PlacementReply, String> {
     let WriteBackupRecord {
         name,
         expected,

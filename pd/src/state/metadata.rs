@@ -3,7 +3,7 @@
 //! Invariant: the revision only grows, and a write replaces the revision that its author has read.
 
 use crate::keys;
-use crate::state::{refuse, PlacementRefusal};
+use crate::state::refuse;
 use prost::Message;
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::internal::placement_command::WriteMetadata;
@@ -12,13 +12,13 @@ use rangekv_proto::internal::{MetadataSet, PlacementReply};
 /// Most bytes of all metadata. Every node keeps them in memory, and gets all of them after each change.
 const BYTES_MAX: usize = 1 << 20;
 
-fn stored(view: &dyn View) -> Result<MetadataSet, PlacementRefusal> {
+fn stored(view: &dyn View) -> Result<MetadataSet, String> {
     let record = view.get(keys::METADATA).unwrap_or_default();
     MetadataSet::decode(record).or_else(|_| refuse("the record of metadata is unreadable"))
 }
 
 /// Answers the revision, and the records if it is above `known`.
-pub(crate) fn read(known: u64, view: &dyn View) -> Result<PlacementReply, PlacementRefusal> {
+pub(crate) fn read(known: u64, view: &dyn View) -> Result<PlacementReply, String> {
     let mut set = stored(view)?;
     if set.revision <= known {
         set.records.clear();
@@ -27,10 +27,7 @@ pub(crate) fn read(known: u64, view: &dyn View) -> Result<PlacementReply, Placem
 }
 
 /// Replaces the expected revision. Answers what is stored afterwards, also if it is another author's.
-pub(crate) fn write(
-    write: WriteMetadata,
-    txn: &mut Txn<'_>,
-) -> Result<PlacementReply, PlacementRefusal> {
+pub(crate) fn write(write: WriteMetadata, txn: &mut Txn<'_>) -> Result<PlacementReply, String> {
     let (old, new) = (stored(txn)?, write.set.unwrap_or_default());
     if old.revision != write.expected || new.revision <= old.revision {
         return Ok(reply(old));

@@ -3,7 +3,7 @@
 //! The leader decides by its soft state (`leader/can_stop.rs`), and by the leases of one revision. A grant is a
 //! compare-and-swap on that revision. So of two grants that were decided without knowing of each other, one is refused.
 
-use super::{refuse, PlacementRefusal};
+use super::refuse;
 use crate::config::Config;
 use crate::keys;
 use prost::Message;
@@ -36,7 +36,7 @@ pub(super) fn grant(
     c: &GrantStopLease,
     now_ms: u64,
     txn: &mut Txn<'_>,
-) -> Result<(), PlacementRefusal> {
+) -> Result<(), String> {
     let Some(record) = state.stores.iter().find(|s| s.store == c.store) else {
         return refuse(format!("there is no store {}", c.store));
     };

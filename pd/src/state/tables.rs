@@ -10,7 +10,7 @@
 //! - Each change increases the catalog version.
 
 use crate::keys;
-use crate::state::{allocate_ids, refuse, write_counter, PlacementRefusal};
+use crate::state::{allocate_ids, refuse, write_counter};
 use prost::Message;
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::internal::placement_command::Kind;
@@ -25,7 +25,7 @@ pub(crate) fn execute(
     state: &PlacementState,
     kind: Kind,
     txn: &mut Txn<'_>,
-) -> Result<Vec<TableRecord>, PlacementRefusal> {
+) -> Result<Vec<TableRecord>, String> {
     let changed = match kind {
         Kind::ReadTables(_) => return read_tables(txn),
         Kind::CreateTable(c) => create(state, c.record.unwrap_or_default(), txn)?,
@@ -65,7 +65,7 @@ fn create(
     state: &PlacementState,
     record: TableRecord,
     txn: &mut Txn<'_>,
-) -> Result<TableRecord, PlacementRefusal> {
+) -> Result<TableRecord, String> {
     if record.name.is_empty() || record.partition_name.is_empty() {
         return refuse("a table has a name and a partition key");
     }
@@ -92,7 +92,7 @@ fn restore(
     record: TableRecord,
     next_id: u64,
     txn: &mut Txn<'_>,
-) -> Result<TableRecord, PlacementRefusal> {
+) -> Result<TableRecord, String> {
     let tables = read_tables(txn)?;
     let is_related = |other: &&TableRecord| other.id == record.id || other.name == record.name;
     let (gone, alive): (Vec<_>, Vec<_>) = tables.iter().filter(is_related).partition(|t| t.gone);
@@ -115,7 +115,7 @@ fn update(
     state: &PlacementState,
     record: TableRecord,
     txn: &mut Txn<'_>,
-) -> Result<TableRecord, PlacementRefusal> {
+) -> Result<TableRecord, String> {
     let current = match txn.get(&keys::table(&record.name)) {
         Some(bytes) => decode(&bytes)?,
         None => return refuse(format!("there is no table {}", record.name)),
@@ -146,7 +146,7 @@ fn put(
     state: &PlacementState,
     mut record: TableRecord,
     txn: &mut Txn<'_>,
-) -> Result<TableRecord, PlacementRefusal> {
+) -> Result<TableRecord, String> {
     let indexes = record.indexes.iter_mut().map(|index| &mut index.id);
     let generations = record.streams.iter_mut().flat_map(|s| &mut s.generations);
     let ids = std::iter::once(&mut record.id)
@@ -163,12 +163,11 @@ fn put(
     Ok(record)
 }
 
-fn decode(bytes: &[u8]) -> Result<TableRecord, PlacementRefusal> {
-    TableRecord::decode(bytes)
-        .map_err(|e| PlacementRefusal(format!("a table's record is unreadable: {e}")))
+fn decode(bytes: &[u8]) -> Result<TableRecord, String> {
+    TableRecord::decode(bytes).map_err(|e| format!("a table's record is unreadable: {e}"))
 }
 
-fn read_tables(view: &dyn View) -> Result<Vec<TableRecord>, PlacementRefusal> {
+fn read_tables(view: &dyn View) -> Result<Vec<TableRecord>, String> {
     let mut tables = Vec::new();
     view.scan(keys::TABLES, keys::TABLES_END, &mut |_, value| {
         tables.push(decode(value));

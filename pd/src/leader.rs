@@ -573,9 +573,9 @@ impl DriverLeaderState {
         let version = |routes: &ReportedRoutes| routes.get(range.id).map(|r| r.range.epoch.version);
         let before = version(&self.routes);
         let led_before = self.routes.get(range.id).and_then(|r| r.leader);
-        let merged = self.routes.merge(&range, Some(hint));
+        let superseded = self.routes.merge(&range, Some(hint));
         let mut absorbed_needed_ms = None;
-        for gone in merged.superseded {
+        for gone in superseded {
             absorbed_needed_ms =
                 absorbed_needed_ms.max(self.ranges.remove(&gone).map(|s| s.needed_ms));
             self.held.remove(&gone);

@@ -20,7 +20,7 @@
 //! until their leaders have reported.
 
 use bytes::Bytes;
-use rangekv_proto::{Epoch, LeaderHint, RangeDescriptor, RangeId, Route};
+use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, Route};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -33,83 +33,40 @@ pub struct ReportedRoutes {
     seq: u64,
 }
 
-/// The result of [`ReportedRoutes::merge`].
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct RouteMergeResult {
-    /// Whether the range's route has changed.
-    pub changed: bool,
-    /// Overlapping ranges that were removed.
-    pub superseded: Vec<RangeId>,
-    /// Why the descriptor was rejected; `None` = it was accepted, or was known already.
-    pub stale: Option<StaleReason>,
-}
-
-/// Why a descriptor is out of date.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum StaleReason {
-    /// The range contains no key.
-    Empty,
-    /// A part of its epoch is less than in this epoch, which is known for the same range.
-    Epoch(Epoch),
-    /// It overlaps this range, which has the same or a greater epoch.
-    Overlap(RangeId),
-}
-
 impl ReportedRoutes {
-    /// Merges `range` and `leader` if they are newer than what is known.
-    pub fn merge(
-        &mut self,
-        range: &RangeDescriptor,
-        leader: Option<LeaderHint>,
-    ) -> RouteMergeResult {
-        let mut merged = RouteMergeResult::default();
+    /// Merges `range` and `leader` if they are newer than what is known. Returns the overlapping ranges that were removed.
+    pub fn merge(&mut self, range: &RangeDescriptor, leader: Option<LeaderHint>) -> Vec<RangeId> {
         let known = self.ranges.get(&range.id).map(|(_, route)| route);
-        let mut route = match (known, self.staleness(range)) {
+        let mut route = match (known, self.is_stale(range)) {
+            (None, true) => return Vec::new(),
             // The leader may be new even if the descriptor is out of date.
-            (Some(known), Some(stale)) => {
-                merged.stale = Some(stale);
-                known.clone()
-            }
-            (None, Some(stale)) => {
-                return RouteMergeResult {
-                    stale: Some(stale),
-                    ..merged
-                }
-            }
+            (Some(known), true) => known.clone(),
             // Equal epochs mean equal descriptors, so there is nothing to compare.
-            (Some(known), None) if known.range.epoch == range.epoch => known.clone(),
-            (Some(known), None) => Route {
+            (Some(known), false) if known.range.epoch == range.epoch => known.clone(),
+            (_, false) => Route {
                 range: range.clone(),
-                leader: known.leader,
-            },
-            (None, None) => Route {
-                range: range.clone(),
-                leader: None,
+                leader: known.and_then(|it| it.leader),
             },
         };
         if leader.map_or(0, |l| l.term) > route.leader.map_or(0, |l| l.term) {
             route.leader = leader;
         }
         if known == Some(&route) {
-            return merged;
+            return Vec::new();
         }
-        for id in self.overlapping(&route.range) {
-            if id != range.id {
-                merged.superseded.push(id);
-            }
-            self.remove(id);
-        }
+        let mut superseded = self.overlapping(&route.range);
+        superseded.retain(|id| *id != range.id);
+        superseded.iter().for_each(|id| self.remove(*id));
         // Remove the old route too if its bounds don't overlap the new ones.
         self.remove(range.id);
         self.seq += 1;
         self.by_seq.insert(self.seq, range.id);
         self.by_start.insert(route.range.start.clone(), range.id);
         self.ranges.insert(range.id, (self.seq, route));
-        merged.changed = true;
         if cfg!(debug_assertions) && self.ranges.len() < 64 {
             self.check_invariants();
         }
-        merged
+        superseded
     }
 
     /// The route of the range that holds `key`.
@@ -141,16 +98,6 @@ impl ReportedRoutes {
     /// Number of changes so far.
     pub fn seq(&self) -> u64 {
         self.seq
-    }
-
-    /// Number of ranges.
-    pub fn len(&self) -> usize {
-        self.ranges.len()
-    }
-
-    /// Whether no range is known.
-    pub fn is_empty(&self) -> bool {
-        self.ranges.is_empty()
     }
 
     /// Whether every key lies in a known range.
@@ -189,24 +136,23 @@ impl ReportedRoutes {
         }
     }
 
-    fn staleness(&self, range: &RangeDescriptor) -> Option<StaleReason> {
+    /// Whether `range` has no key, or is older than a known descriptor of it or of a range that it overlaps.
+    fn is_stale(&self, range: &RangeDescriptor) -> bool {
         if !range.end.is_empty() && range.start >= range.end {
-            return Some(StaleReason::Empty);
+            return true;
         }
         if let Some(known) = self.get(range.id) {
             let (known, new) = (known.range.epoch, range.epoch);
             if new.version < known.version || new.conf_version < known.conf_version {
-                return Some(StaleReason::Epoch(known));
+                return true;
             }
             if new == known {
-                return None;
+                return false;
             }
         }
         let rank = |d: &RangeDescriptor| (d.epoch.version, d.epoch.conf_version);
-        self.overlapping(range)
-            .into_iter()
-            .find(|id| *id != range.id && rank(&self.ranges[id].1.range) >= rank(range))
-            .map(StaleReason::Overlap)
+        let mut others = self.overlapping(range).into_iter();
+        others.any(|id| id != range.id && rank(&self.ranges[&id].1.range) >= rank(range))
     }
 
     fn overlapping(&self, range: &RangeDescriptor) -> Vec<RangeId> {

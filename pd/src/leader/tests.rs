@@ -85,7 +85,7 @@ fn an_unknown_store_is_refused_and_changes_nothing() {
         ..full(3, 6, &[2])
     };
     assert!(refused(wiped).starts_with("store n3 (id 3) is registered with another data directory"));
-    assert!(leader.routes().is_empty() && leader.stores.is_empty());
+    assert!(leader.routes().iter().next().is_none() && leader.stores.is_empty());
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_new_term_begins_with_nothing() {
     assert!(!leader.is_live(10, StoreId(1), &Config::default()));
     let late = leader.heartbeat(20, 7, &full(1, 6, &[2, 3]), &state);
     assert_eq!(late.error, "the placement driver's term is 8, not 7");
-    assert_eq!(leader.routes().len(), 1);
+    assert_eq!(leader.routes().iter().count(), 1);
 }
 
 #[test]
@@ -440,7 +440,7 @@ fn reports_of_others_and_without_a_range_are_ignored() {
     leader.heartbeat(0, 7, &heartbeat, &state);
     // Store 5 holds no replica of range 4.
     leader.heartbeat(0, 7, &full(5, 6, &[4]), &state);
-    assert!(leader.routes().is_empty());
+    assert!(leader.routes().iter().next().is_none());
 }
 
 #[test]

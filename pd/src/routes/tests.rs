@@ -2,7 +2,7 @@
 
 use super::*;
 use proptest::prelude::*;
-use rangekv_proto::{Replica, ReplicaId, ReplicaRole, StoreId};
+use rangekv_proto::{Epoch, Replica, ReplicaId, ReplicaRole, StoreId};
 
 fn range(id: u64, start: &str, end: &str, version: u64, conf_version: u64) -> RangeDescriptor {
     RangeDescriptor {
@@ -32,16 +32,34 @@ fn ids(routes: &ReportedRoutes) -> Vec<u64> {
     routes.iter().map(|r| r.range.id.0).collect()
 }
 
+/// Merges a report, and returns whether a route has changed.
+fn is_changed_by(
+    routes: &mut ReportedRoutes,
+    range: &RangeDescriptor,
+    leader: Option<LeaderHint>,
+) -> bool {
+    let before = routes.seq();
+    routes.merge(range, leader);
+    routes.seq() != before
+}
+
 #[test]
 fn a_split_supersedes_the_parent_until_the_parent_reports_again() {
     let mut routes = ReportedRoutes::default();
     routes.merge(&range(2, "a", "", 1, 1), led(1, 6));
     let right = routes.merge(&range(3, "m", "", 2, 1), led(1, 6));
-    assert_eq!(right.superseded, [RangeId(2)]);
+    assert_eq!(right, [RangeId(2)]);
     assert_eq!(routes.lookup(b"b"), None);
-    let old = routes.merge(&range(2, "a", "", 1, 1), led(1, 6));
-    assert_eq!(old.stale, Some(StaleReason::Overlap(RangeId(3))));
-    assert!(routes.merge(&range(2, "a", "m", 2, 1), led(1, 6)).changed);
+    assert!(!is_changed_by(
+        &mut routes,
+        &range(2, "a", "", 1, 1),
+        led(1, 6)
+    ));
+    assert!(is_changed_by(
+        &mut routes,
+        &range(2, "a", "m", 2, 1),
+        led(1, 6)
+    ));
     assert_eq!(ids(&routes), [2, 3]);
     assert_eq!(routes.lookup(b"lzzz").unwrap().range.id, RangeId(2));
     assert_eq!(routes.lookup(b"m").unwrap().range.id, RangeId(3));
@@ -71,7 +89,7 @@ fn a_merge_removes_what_it_absorbed() {
     routes.merge(&range(3, "m", "t", 2, 9), led(1, 6));
     routes.merge(&range(4, "t", "", 2, 1), led(1, 6));
     let merged = routes.merge(&range(3, "a", "t", 5, 9), led(1, 6));
-    assert_eq!(merged.superseded, [RangeId(2)]);
+    assert_eq!(merged, [RangeId(2)]);
     assert_eq!(ids(&routes), [3, 4]);
 }
 
@@ -81,13 +99,20 @@ fn a_merge_given_up_and_one_done_later_leave_the_union_alone() {
     routes.merge(&range(2, "a", "m", 2, 1), led(1, 6));
     routes.merge(&range(3, "m", "", 2, 1), led(1, 6));
     // The merge was given up: only the version of the right range has increased.
-    assert!(routes.merge(&range(3, "m", "", 3, 1), led(1, 6)).changed);
+    assert!(is_changed_by(
+        &mut routes,
+        &range(3, "m", "", 3, 1),
+        led(1, 6)
+    ));
     assert_eq!(ids(&routes), [2, 3]);
     // The merge succeeded: its version is greater than that of both ranges.
     let union = range(2, "a", "", 4, 1);
-    assert_eq!(routes.merge(&union, led(1, 6)).superseded, [RangeId(3)]);
-    let late = routes.merge(&range(3, "m", "", 3, 1), led(2, 9));
-    assert_eq!(late.stale, Some(StaleReason::Overlap(RangeId(2))));
+    assert_eq!(routes.merge(&union, led(1, 6)), [RangeId(3)]);
+    assert!(!is_changed_by(
+        &mut routes,
+        &range(3, "m", "", 3, 1),
+        led(2, 9)
+    ));
     assert_eq!(ids(&routes), [2]);
     assert_eq!(routes.lookup(b"z").unwrap().range, union);
 }
@@ -97,11 +122,19 @@ fn both_parts_of_the_epoch_must_not_go_back() {
     let mut routes = ReportedRoutes::default();
     routes.merge(&range(2, "a", "", 3, 5), led(1, 6));
     for (version, conf_version) in [(2, 5), (3, 4), (4, 4), (2, 6)] {
-        let merged = routes.merge(&range(2, "a", "", version, conf_version), led(1, 6));
-        assert!(matches!(merged.stale, Some(StaleReason::Epoch(_))) && !merged.changed);
+        let older = range(2, "a", "", version, conf_version);
+        assert!(!is_changed_by(&mut routes, &older, led(1, 6)));
     }
-    assert!(routes.merge(&range(2, "a", "", 3, 6), led(1, 6)).changed);
-    assert!(routes.merge(&range(2, "a", "", 4, 6), led(1, 6)).changed);
+    assert!(is_changed_by(
+        &mut routes,
+        &range(2, "a", "", 3, 6),
+        led(1, 6)
+    ));
+    assert!(is_changed_by(
+        &mut routes,
+        &range(2, "a", "", 4, 6),
+        led(1, 6)
+    ));
 }
 
 #[test]
@@ -109,19 +142,30 @@ fn leader_and_descriptor_are_updated_apart_from_each_other() {
     let mut routes = ReportedRoutes::default();
     routes.merge(&range(2, "a", "", 3, 5), led(1, 7));
     // The replaced leader has applied a change that the new one has not.
-    assert!(routes.merge(&range(2, "a", "", 3, 6), led(2, 6)).changed);
+    assert!(is_changed_by(
+        &mut routes,
+        &range(2, "a", "", 3, 6),
+        led(2, 6)
+    ));
     assert_eq!(routes.get(RangeId(2)).unwrap().leader, led(1, 7));
     // A new leader that has not applied the change yet.
-    let merged = routes.merge(&range(2, "a", "", 3, 5), led(3, 8));
-    assert!(merged.changed && merged.stale.is_some());
+    assert!(is_changed_by(
+        &mut routes,
+        &range(2, "a", "", 3, 5),
+        led(3, 8)
+    ));
     let route = routes.get(RangeId(2)).unwrap();
     assert_eq!(
         (route.range.epoch.conf_version, route.leader),
         (6, led(3, 8))
     );
     // There is only one leader per term: a second one is ignored.
-    assert!(!routes.merge(&range(2, "a", "", 3, 6), led(4, 8)).changed);
-    assert!(!routes.merge(&range(2, "a", "", 3, 6), None).changed);
+    assert!(!is_changed_by(
+        &mut routes,
+        &range(2, "a", "", 3, 6),
+        led(4, 8)
+    ));
+    assert!(!is_changed_by(&mut routes, &range(2, "a", "", 3, 6), None));
 }
 
 #[test]
@@ -141,15 +185,9 @@ fn changes_since_a_sequence_number() {
 #[test]
 fn a_range_without_keys_is_refused() {
     let mut routes = ReportedRoutes::default();
-    assert_eq!(
-        routes.merge(&range(2, "m", "m", 1, 1), None).stale,
-        Some(StaleReason::Empty)
-    );
-    assert_eq!(
-        routes.merge(&range(2, "m", "a", 1, 1), None).stale,
-        Some(StaleReason::Empty)
-    );
-    assert!(routes.is_empty());
+    assert!(!is_changed_by(&mut routes, &range(2, "m", "m", 1, 1), None));
+    assert!(!is_changed_by(&mut routes, &range(2, "m", "a", 1, 1), None));
+    assert!(ids(&routes).is_empty());
 }
 
 /// A change of a random range of a cluster.
@@ -243,7 +281,7 @@ proptest! {
         }
         // Old reports no longer change anything.
         for route in told.iter().chain(told.iter().rev()) {
-            prop_assert!(!routes.merge(&route.range, route.leader).changed, "{:?}", route);
+            prop_assert!(!is_changed_by(&mut routes, &route.range, route.leader), "{:?}", route);
         }
         follow(&mut copy, &routes, &mut seen);
         prop_assert_eq!(routes.iter().cloned().collect::<Vec<_>>(), now.clone());

@@ -25,7 +25,6 @@ use rangekv_proto::{
     PLACEMENT_RANGE,
 };
 use std::collections::BTreeSet;
-use std::fmt;
 
 /// The first id that `AllocateIds` hands out. Lower ids are reserved for bootstrap.
 pub const FIRST_ALLOCATED_ID: u64 = 100_000;
@@ -42,63 +41,43 @@ pub const DATA_RANGES_DEFAULT: usize = 1;
 
 /// A member of a new cluster, written as `name=address`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BootstrapMember {
+pub struct InitialMember {
     /// Unique name, e.g. `n1`.
     pub name: String,
     /// gRPC address, `host:port`, at which other stores reach the member.
-    pub grpc_address: String,
+    pub address: String,
 }
 
 /// The initial layout of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bootstrap {
     /// Members in the given order. Their store ids are 1, 2, …
-    pub stores: Vec<(StoreId, BootstrapMember)>,
+    pub stores: Vec<(StoreId, InitialMember)>,
     /// All ranges, in key order and in the order of their ids.
     pub ranges: Vec<RangeDescriptor>,
 }
 
 /// Why a list of members is refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BootstrapError {
     /// No members, or more than [`MEMBERS_MAX`].
+    #[error("{0} bootstrap members; expected 1 to {MEMBERS_MAX}")]
     MemberCount(usize),
     /// An empty name or address.
-    EmptyMember(BootstrapMember),
+    #[error("bootstrap member \"{}={}\" lacks its name or its address; expected name=host:port", .0.name, .0.address)]
+    EmptyMember(InitialMember),
     /// A name or address that occurs twice.
+    #[error("\"{0}\" stands twice among the bootstrap members")]
     Duplicate(String),
     /// No data ranges, or more than [`DATA_RANGES_MAX`].
+    #[error("{0} initial data ranges; expected 1 to {DATA_RANGES_MAX}")]
     RangeCount(usize),
 }
-
-impl fmt::Display for BootstrapError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::MemberCount(n) => {
-                write!(f, "{n} bootstrap members; expected 1 to {MEMBERS_MAX}")
-            }
-            Self::EmptyMember(m) => write!(
-                f,
-                "bootstrap member \"{}={}\" lacks its name or its address; expected name=host:port",
-                m.name, m.grpc_address
-            ),
-            Self::Duplicate(what) => {
-                write!(f, "\"{what}\" stands twice among the bootstrap members")
-            }
-            Self::RangeCount(n) => write!(
-                f,
-                "{n} initial data ranges; expected 1 to {DATA_RANGES_MAX}"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for BootstrapError {}
 
 impl Bootstrap {
     /// Distributes range 1 and `data_ranges` data ranges over `members`.
     pub fn plan(
-        members: &[BootstrapMember],
+        members: &[InitialMember],
         data_ranges: usize,
         factor: ReplicationFactor,
     ) -> Result<Bootstrap, BootstrapError> {
@@ -110,12 +89,12 @@ impl Bootstrap {
 
     /// Distributes range 1 over placement nodes. The data ranges are created when the first store
     /// joins (data_bootstrap.rs).
-    pub fn plan_placement(members: &[BootstrapMember]) -> Result<Bootstrap, BootstrapError> {
+    pub fn plan_placement(members: &[InitialMember]) -> Result<Bootstrap, BootstrapError> {
         Self::lay_out(members, 0, ReplicationFactor::Auto)
     }
 
     fn lay_out(
-        members: &[BootstrapMember],
+        members: &[InitialMember],
         data_ranges: usize,
         factor: ReplicationFactor,
     ) -> Result<Bootstrap, BootstrapError> {
@@ -124,26 +103,9 @@ impl Bootstrap {
         let factor = factor.replicas(stores.len());
         let mut next_replica = 1;
         let mut describe = |id: RangeId, start: Bytes, end: Bytes, on: &[StoreId]| {
-            let replicas = on.iter().map(|&store| {
-                let id = ReplicaId(next_replica);
-                next_replica += 1;
-                Replica {
-                    id,
-                    store,
-                    role: ReplicaRole::Voter,
-                }
-            });
-            let replicas = replicas.collect();
-            RangeDescriptor {
-                id,
-                start,
-                end,
-                epoch: Epoch {
-                    conf_version: 1,
-                    version: 1,
-                },
-                replicas,
-            }
+            let first_replica = next_replica;
+            next_replica += on.len() as u64;
+            new_range(id, (start, end), on, first_replica)
         };
 
         let placement = &stores[..ReplicationFactor::Auto.replicas(stores.len())];
@@ -185,11 +147,6 @@ impl Bootstrap {
         })
     }
 
-    /// The store that campaigns first for `range`; `None` if there is no such range.
-    pub fn preferred_leader(&self, range: RangeId) -> Option<StoreId> {
-        preferred_leader(self.ranges.iter().find(|r| r.id == range)?)
-    }
-
     /// The message that gives `store` its place in the cluster. `version` is the cluster's version,
     /// and `incarnation` that of the store's data directory.
     pub fn initialise(
@@ -217,7 +174,7 @@ impl Bootstrap {
                 .map(|(id, m)| pb::StoreAddress {
                     store: id.0,
                     name: m.name.clone(),
-                    grpc_address: m.grpc_address.clone(),
+                    grpc_address: m.address.clone(),
                 })
                 .collect(),
             cluster_version: version.0,
@@ -233,6 +190,30 @@ fn data_end(i: usize, data_ranges: usize) -> Bytes {
     }
 }
 
+/// A range in its first epoch, with voters `on` these stores. Their ids begin at `first_replica`.
+fn new_range(
+    id: RangeId,
+    (start, end): (Bytes, Bytes),
+    on: &[StoreId],
+    first_replica: u64,
+) -> RangeDescriptor {
+    let voter = |(&store, id)| Replica {
+        id: ReplicaId(id),
+        store,
+        role: ReplicaRole::Voter,
+    };
+    RangeDescriptor {
+        id,
+        start,
+        end,
+        epoch: Epoch {
+            conf_version: 1,
+            version: 1,
+        },
+        replicas: on.iter().zip(first_replica..).map(voter).collect(),
+    }
+}
+
 /// Creates all data ranges, `data_ranges` of them, with a single replica each, on `store`. Uses
 /// twice as many ids, beginning with `first_id`.
 pub fn data_ranges_on(store: StoreId, data_ranges: usize, first_id: u64) -> Vec<RangeDescriptor> {
@@ -240,20 +221,9 @@ pub fn data_ranges_on(store: StoreId, data_ranges: usize, first_id: u64) -> Vec<
     let mut start = Bytes::from_static(keys::PLACEMENT_END);
     let describe = |i| {
         let end = data_end(i, data_ranges);
-        RangeDescriptor {
-            id: RangeId(first_id + i as u64),
-            start: std::mem::replace(&mut start, end.clone()),
-            end,
-            epoch: Epoch {
-                conf_version: 1,
-                version: 1,
-            },
-            replicas: vec![Replica {
-                id: ReplicaId(first_id + (data_ranges + i) as u64),
-                store,
-                role: ReplicaRole::Voter,
-            }],
-        }
+        let (id, replica) = (first_id + i as u64, first_id + (data_ranges + i) as u64);
+        let start = std::mem::replace(&mut start, end.clone());
+        new_range(RangeId(id), (start, end), &[store], replica)
     };
     (0..data_ranges).map(describe).collect()
 }
@@ -264,21 +234,21 @@ pub fn preferred_leader(range: &RangeDescriptor) -> Option<StoreId> {
     range.replicas.first().map(|r| r.store)
 }
 
-fn check_members(members: &[BootstrapMember]) -> Result<(), BootstrapError> {
+fn check_members(members: &[InitialMember]) -> Result<(), BootstrapError> {
     if !(1..=MEMBERS_MAX).contains(&members.len()) {
         return Err(BootstrapError::MemberCount(members.len()));
     }
     let mut names = BTreeSet::new();
     let mut addresses = BTreeSet::new();
     for m in members {
-        if m.name.is_empty() || m.grpc_address.is_empty() {
+        if m.name.is_empty() || m.address.is_empty() {
             return Err(BootstrapError::EmptyMember(m.clone()));
         }
         if !names.insert(&m.name) {
             return Err(BootstrapError::Duplicate(m.name.clone()));
         }
-        if !addresses.insert(&m.grpc_address) {
-            return Err(BootstrapError::Duplicate(m.grpc_address.clone()));
+        if !addresses.insert(&m.address) {
+            return Err(BootstrapError::Duplicate(m.address.clone()));
         }
     }
     Ok(())
@@ -290,10 +260,10 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    fn members(n: usize) -> Vec<BootstrapMember> {
-        let member = |i| BootstrapMember {
+    fn members(n: usize) -> Vec<InitialMember> {
+        let member = |i| InitialMember {
             name: format!("n{i}"),
-            grpc_address: format!("10.0.0.{i}:50051"),
+            address: format!("10.0.0.{i}:50051"),
         };
         (1..=n).map(member).collect()
     }
@@ -352,10 +322,7 @@ mod tests {
             spread(n, held) <= 1,
             "replicas of {n} stores, {data_ranges} ranges"
         );
-        let led = plan
-            .ranges
-            .iter()
-            .map(|r| plan.preferred_leader(r.id).unwrap());
+        let led = plan.ranges.iter().map(|r| preferred_leader(r).unwrap());
         let most = if data_ranges == n && (3..=5).contains(&n) {
             1
         } else {
@@ -442,7 +409,7 @@ mod tests {
 
     #[test]
     fn refusals_quote_the_entry() {
-        let refused = |m: &[BootstrapMember], ranges| {
+        let refused = |m: &[InitialMember], ranges| {
             Bootstrap::plan(m, ranges, ReplicationFactor::Auto)
                 .unwrap_err()
                 .to_string()

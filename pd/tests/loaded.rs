@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model::slots::{slot_at, slot_start, SLOTS};
-use rangekv_pd::bootstrap::{Bootstrap, BootstrapMember};
+use rangekv_pd::bootstrap::{Bootstrap, InitialMember};
 use rangekv_pd::config::{Config, ReplicationFactor};
 use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::operator::{ManualOperator, PlannedStep, StepOrder};
@@ -139,11 +139,11 @@ impl Cluster {
         machine: Machine,
         factor: ReplicationFactor,
     ) -> Cluster {
-        let member = |n| BootstrapMember {
+        let member = |n| InitialMember {
             name: format!("n{n}"),
-            grpc_address: format!("n{n}:1"),
+            address: format!("n{n}:1"),
         };
-        let members: Vec<BootstrapMember> = (1..=stores).map(member).collect();
+        let members: Vec<InitialMember> = (1..=stores).map(member).collect();
         let plan = Bootstrap::plan(&members, ranges, factor).unwrap();
         let ranges = plan.ranges.into_iter().map(|range| RangeView {
             leader: Some(range.replicas[0].store),

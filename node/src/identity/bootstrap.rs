@@ -23,10 +23,7 @@ use crate::Node;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rangekv_net::dial::Backoff;
-use rangekv_pd::bootstrap::{
-    Bootstrap, BootstrapError, BootstrapMember as Planned, DATA_RANGES_DEFAULT,
-};
-use rangekv_pd::config::ReplicationFactor;
+use rangekv_pd::bootstrap::{Bootstrap, BootstrapError};
 use rangekv_pd::version::unsupported;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal as pb;
@@ -106,33 +103,13 @@ enum ProbeResult {
     Exists(pb::Identity),
 }
 
-/// Makes a cluster of `members`, this store among them, unless one exists. Returns when this
+/// Makes a cluster of `members`, this store among them, by `plan`, unless one exists. Returns when this
 /// store is a member, of its own cluster or of one that another member made at the same time.
 pub async fn found(
     world: &dyn World,
     membership: &Arc<Membership>,
     members: &[InitialMember],
-    data_ranges: Option<usize>,
-) -> Result<(), FoundingError> {
-    let ranges = data_ranges.unwrap_or(DATA_RANGES_DEFAULT);
-    let plan = |planned: &[Planned]| Bootstrap::plan(planned, ranges, ReplicationFactor::Auto);
-    found_by(world, membership, members, plan).await
-}
-
-/// The same of placement nodes, which hold range 1 and no data.
-pub async fn found_placement(
-    world: &dyn World,
-    membership: &Arc<Membership>,
-    members: &[InitialMember],
-) -> Result<(), FoundingError> {
-    found_by(world, membership, members, Bootstrap::plan_placement).await
-}
-
-async fn found_by(
-    world: &dyn World,
-    membership: &Arc<Membership>,
-    members: &[InitialMember],
-    plan: impl FnOnce(&[Planned]) -> Result<Bootstrap, BootstrapError>,
+    plan: impl FnOnce(&[InitialMember]) -> Result<Bootstrap, BootstrapError>,
 ) -> Result<(), FoundingError> {
     let me = membership.name();
     let Some(mine) = members.iter().position(|m| m.name == me) else {
@@ -158,16 +135,12 @@ async fn found_by(
             });
         }
     }
-    let planned = members.iter().map(|m| Planned {
-        name: m.name.clone(),
-        grpc_address: m.address.clone(),
-    });
-    let plan = plan(&Vec::from_iter(planned))?;
+    let plan = plan(members)?;
     let cluster = world.random().max(1);
-    let invited = |(store, member): &(StoreId, Planned)| InvitedStore {
+    let invited = |(store, member): &(StoreId, InitialMember)| InvitedStore {
         store: store.0,
         name: member.name.clone(),
-        address: member.grpc_address.clone(),
+        address: member.address.clone(),
         incarnation: 0,
         has_joined: false,
     };
@@ -390,10 +363,10 @@ impl ClusterFounder {
     }
 }
 
-fn planned(member: &InvitedStore) -> (StoreId, Planned) {
-    let planned = Planned {
+fn planned(member: &InvitedStore) -> (StoreId, InitialMember) {
+    let planned = InitialMember {
         name: member.name.clone(),
-        grpc_address: member.address.clone(),
+        address: member.address.clone(),
     };
     (StoreId(member.store), planned)
 }

@@ -7,6 +7,7 @@ use crate::client::Client;
 use crate::rpc::Peer;
 use crate::world::World;
 use crate::Node;
+use anyhow::Context;
 use rangekv_net::dial::Backoff;
 use rangekv_proto::internal::placement_command::{Kind, RegisterStore};
 use rangekv_proto::internal::{Initialise, JoinReply, JoinRequest, StoreAddress, StoreRecord};
@@ -29,22 +30,22 @@ pub async fn join(
     membership: &Arc<Membership>,
     addresses: &[String],
     data_ranges: Option<usize>,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     let mut last_problem = String::new();
     let mut turn: VecDeque<String> = addresses.iter().cloned().collect();
     loop {
-        let address = turn.pop_front().ok_or("--join names no address")?;
+        let address = turn.pop_front().context("--join names no address")?;
         let request = JoinRequest {
             identity: Some(membership.describe()),
             data_ranges: data_ranges.unwrap_or(0) as u64,
         };
         let problem = match Peer::at(&address).join(world, request).await {
-            Ok(JoinReply { error, .. }) if !error.is_empty() => return Err(error),
+            Ok(JoinReply { error, .. }) if !error.is_empty() => anyhow::bail!(error),
             Ok(JoinReply {
                 initialise: Some(offer),
                 ..
-            }) => return membership.take(&offer),
+            }) => return membership.take(&offer).map_err(anyhow::Error::msg),
             Ok(JoinReply { leader_address, .. }) => {
                 if !leader_address.is_empty() && !turn.contains(&leader_address) {
                     turn.push_front(leader_address);

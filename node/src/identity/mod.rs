@@ -18,10 +18,13 @@ pub mod peers;
 pub mod rejoin;
 
 pub use data_dir::{DataDir, DataDirError, DataDirVersions, FORMAT};
+pub use rangekv_pd::bootstrap::InitialMember;
 pub use store::{wiped, Identity};
 
 use crate::world::World;
 use membership::Membership;
+use rangekv_pd::bootstrap::{Bootstrap, DATA_RANGES_DEFAULT};
+use rangekv_pd::config::ReplicationFactor;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,15 +58,6 @@ pub struct SeedAddresses {
     pub http: Vec<String>,
 }
 
-/// A member of a new cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InitialMember {
-    /// Unique name, such as `n1`.
-    pub name: String,
-    /// gRPC address, `host:port`, as others reach it.
-    pub address: String,
-}
-
 /// Gets this empty store a membership, as it was told to. A new cluster gets `data_ranges` ranges. The error is final.
 pub async fn obtain(
     world: &dyn World,
@@ -93,24 +87,19 @@ pub async fn obtain(
         name: membership.name(),
         address: address.clone(),
     }];
+    let ranges = data_ranges.unwrap_or(DATA_RANGES_DEFAULT);
+    let plan = |members: &_| Bootstrap::plan(members, ranges, ReplicationFactor::Auto);
+    let found = |members| bootstrap::found(world, membership, members, plan);
     match first_start {
-        FirstStartMode::Single => bootstrap::found(world, membership, &alone, data_ranges).await?,
-        FirstStartMode::Bootstrap(members) => {
-            bootstrap::found(world, membership, members, data_ranges).await?;
-        }
+        FirstStartMode::Single => found(&alone[..]).await?,
+        FirstStartMode::Bootstrap(members) => found(members).await?,
         FirstStartMode::BootstrapOrJoin(all)
             if bootstrap::is_founder(world, membership, all).await =>
         {
-            bootstrap::found(world, membership, &alone, data_ranges).await?;
+            found(&alone).await?
         }
-        FirstStartMode::BootstrapOrJoin(addresses) => {
-            let joined = join::join(world, membership, addresses, None).await;
-            joined.map_err(anyhow::Error::msg)?;
-        }
-        FirstStartMode::Join(addresses) => {
-            let joined = join::join(world, membership, addresses, data_ranges).await;
-            joined.map_err(anyhow::Error::msg)?;
-        }
+        FirstStartMode::BootstrapOrJoin(all) => join::join(world, membership, all, None).await?,
+        FirstStartMode::Join(all) => join::join(world, membership, all, data_ranges).await?,
         FirstStartMode::Peers(peers) => peers::meet(world, membership, peers).await?,
         FirstStartMode::Wait => drop(membership.taken().await),
     }

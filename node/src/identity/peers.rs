@@ -7,12 +7,13 @@
 //! 3. If a peer belongs to a cluster that knows this node's name, either a membership is on its way, or this node's
 //!    directory was wiped; the log says so. If the cluster doesn't know the name, this node joins it.
 
-use super::bootstrap::found_placement;
+use super::bootstrap::found;
 use super::join;
 use super::membership::Membership;
 use crate::identity::InitialMember;
 use crate::rpc::Peer;
 use crate::world::World;
+use rangekv_pd::bootstrap::Bootstrap;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -92,11 +93,10 @@ pub async fn meet(
         membership.set_met(met);
         match next(&PeerIntroduction::of(membership), answers)? {
             DiscoveryDecision::Found(members) => {
-                return Ok(found_placement(world, membership, &members).await?)
+                return Ok(found(world, membership, &members, Bootstrap::plan_placement).await?)
             }
             DiscoveryDecision::Join(addresses) => {
-                let joined = join::join(world, membership, &addresses, None).await;
-                return joined.map_err(anyhow::Error::msg);
+                return join::join(world, membership, &addresses, None).await;
             }
             DiscoveryDecision::Wait(problem) => {
                 if problem != last_problem {

@@ -1,7 +1,7 @@
 //! Tests both ends of the heartbeat together, with and without losses.
 
 use super::*;
-use crate::bootstrap::{Bootstrap, BootstrapMember};
+use crate::bootstrap::{Bootstrap, InitialMember};
 use crate::config::ReplicationFactor;
 use crate::leader::DriverLeaderState;
 use crate::operator::PlannedStep;
@@ -24,17 +24,17 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Cluster {
-        let name = |i| BootstrapMember {
+        let name = |i| InitialMember {
             name: format!("n{i}"),
-            grpc_address: format!("h{i}:1"),
+            address: format!("h{i}:1"),
         };
-        let members: Vec<BootstrapMember> = (1..=3).map(name).collect();
+        let members: Vec<InitialMember> = (1..=3).map(name).collect();
         let plan = Bootstrap::plan(&members, 8, ReplicationFactor::Auto).unwrap();
-        let record = |(id, m): &(StoreId, BootstrapMember)| StoreRecord {
+        let record = |(id, m): &(StoreId, InitialMember)| StoreRecord {
             store: id.0,
             name: m.name.clone(),
             incarnation: 70,
-            grpc_address: m.grpc_address.clone(),
+            grpc_address: m.address.clone(),
             ..Default::default()
         };
         // Store 1 started first and leads all ranges.

@@ -23,7 +23,7 @@ use rand::Rng;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::{Addresses, Membership};
 use rangekv_node::identity::{self, DataDir, DataDirError, FirstStartMode, InitialMember};
-use rangekv_pd::bootstrap::{self, Bootstrap};
+use rangekv_pd::bootstrap::Bootstrap;
 use rangekv_pd::config::ReplicationFactor;
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::internal::Initialise;
@@ -93,11 +93,7 @@ impl Cluster {
             }
             return Ok(());
         }
-        let planned = |InitialMember { name, address }| bootstrap::BootstrapMember {
-            name,
-            grpc_address: address,
-        };
-        let members = Vec::from_iter(all.clone().map(member).map(planned));
+        let members = Vec::from_iter(all.clone().map(member));
         let factor = if all.len() == 5 && !has_zones && rng.random_bool(0.4) {
             5
         } else {

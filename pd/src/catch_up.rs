@@ -5,6 +5,7 @@
 //! misses. That is so after an election, until the voter has taken an entry or a snapshot.
 
 use rangekv_proto::StoreId;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// A pace is known after so long, ms. The leaders' reports come at different times.
@@ -12,8 +13,8 @@ const PACE_MIN_MS: u64 = 3_000;
 /// A store that has gained no ground for so long has no estimate, ms.
 const STANDSTILL_MAX_MS: u64 = 30_000;
 
-/// The entries that a store still lacks, and the time that it needs for them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The entries that a store still lacks, and the time that it needs for them. The fields are part of `ctl --json`.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CatchUpProgress {
     /// Log entries, of all its voters whose leaders know.
     pub left_entries: u64,

@@ -7,13 +7,14 @@
 use crate::operator::Scheduler;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{RangeId, StoreId};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Moves with a shorter pause between them count together, ms.
 const PAUSE_MAX_MS: u64 = 10_000;
 
-/// The moves since the cluster was last at rest, as far as this leader has seen them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The moves since the cluster was last at rest, as far as this leader has seen them. The fields are part of `ctl --json`.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MoveProgress {
     /// Size of the replicas that have arrived.
     pub copied_bytes: u64,

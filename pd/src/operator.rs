@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use rangekv_proto::hex::hex;
 use rangekv_proto::{Epoch, RangeId, Replica, StoreId};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -225,14 +226,12 @@ pub struct Proposal {
 /// An operator that a person requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ManualOperator {
-    /// Moves a replica, voter or learner, to another store.
-    MoveReplica {
+    /// Changes the members.
+    Members {
         /// The range to change.
         range: RangeId,
-        /// Must have a replica of the range.
-        from: StoreId,
-        /// Must have no replica of the range.
-        to: StoreId,
+        /// What becomes of which replica.
+        change: ManualChange,
     },
     /// Transfers leadership to another store.
     TransferLeader {
@@ -240,37 +239,6 @@ pub enum ManualOperator {
         range: RangeId,
         /// Must have a voter of the range.
         to: StoreId,
-    },
-    /// Adds a replica.
-    AddReplica {
-        /// The range to change.
-        range: RangeId,
-        /// Must have no replica of the range.
-        store: StoreId,
-        /// Whether the new replica becomes a voter. It starts as a learner and is promoted when it
-        /// has caught up.
-        voter: bool,
-    },
-    /// Removes a replica. A voter is demoted first.
-    RemoveReplica {
-        /// The range to change.
-        range: RangeId,
-        /// Must have a replica of the range.
-        store: StoreId,
-    },
-    /// Makes a learner a voter.
-    Promote {
-        /// The range to change.
-        range: RangeId,
-        /// Must have a learner of the range.
-        store: StoreId,
-    },
-    /// Makes a voter a learner.
-    Demote {
-        /// The range to change.
-        range: RangeId,
-        /// Must have a voter of the range.
-        store: StoreId,
     },
     /// Splits a range.
     Split {
@@ -292,16 +260,38 @@ impl ManualOperator {
     /// The range to change. For a merge: the left one.
     pub fn range(&self) -> RangeId {
         match self {
-            Self::MoveReplica { range, .. }
+            Self::Members { range, .. }
             | Self::TransferLeader { range, .. }
-            | Self::AddReplica { range, .. }
-            | Self::RemoveReplica { range, .. }
-            | Self::Promote { range, .. }
-            | Self::Demote { range, .. }
             | Self::Split { range, .. } => *range,
             Self::Merge { left, .. } => *left,
         }
     }
+}
+
+/// A change of a range's members that a person orders. Stores are named by their ids. It travels as JSON in `rangekv ctl`'s commands.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "`store` says everything")]
+#[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
+pub enum ManualChange {
+    /// A replica where there is none.
+    Add {
+        store: u64,
+        /// It is promoted as soon as it has caught up.
+        voter: bool,
+    },
+    /// A learner becomes a voter.
+    Promote { store: u64 },
+    /// A voter becomes a learner.
+    Demote { store: u64 },
+    /// A replica goes. A voter is demoted first.
+    Remove { store: u64 },
+    /// A replica is replaced by one on another store.
+    Move {
+        /// Has one.
+        from: u64,
+        /// Has none.
+        to: u64,
+    },
 }
 
 /// The state of an operator.

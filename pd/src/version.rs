@@ -42,6 +42,7 @@ use rangekv_proto::internal::placement_command::{RaiseVersion, RegisterStore};
 use rangekv_proto::internal::{Heartbeat, PlacementState, StoreRecord};
 use rangekv_proto::settings::AUTO_FINALIZE;
 use rangekv_proto::{ClusterVersion, StoreId};
+use serde::{Deserialize, Serialize};
 
 /// The cluster's version in this placement state; 0 until the first store has registered.
 pub fn of(state: &PlacementState) -> ClusterVersion {
@@ -129,11 +130,11 @@ pub(crate) fn raise(
     Ok(())
 }
 
-/// Why the cluster's version is lower than the newest that a program supports.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Why the cluster's version is lower than the newest that a program supports. The fields are part of `ctl --json`.
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct VersionBlocker {
     /// The store that holds the version back.
-    pub store: StoreId,
+    pub store: u64,
     /// The reason, as text for people.
     pub why: String,
 }
@@ -198,6 +199,7 @@ impl DriverLeaderState {
         };
         let held = versions.into_iter().filter_map(|(store, versions)| {
             let why = why(store, versions)?;
+            let store = store.0;
             Some(VersionBlocker { store, why })
         });
         held.collect()

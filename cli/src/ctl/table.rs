@@ -7,7 +7,7 @@ use rangekv_model_redis::layout::keys;
 use rangekv_node::admin::upgrade::UpgradeProgress;
 use rangekv_node::admin::wire::{
     AccessKey, CanStopReply, ClusterOverview, ClusterStatus, CtlCommand, DrainReply, JobInfo,
-    JobProgress, LeaderTransferSummary, MemberChangeReply, MovesInfo, OperatorInfo,
+    JobProgress, LeaderTransferSummary, MemberChangeReply, MoveProgress, OperatorInfo,
     PlacementReason, PromotionProgress, RaftState, RangeDetail, RangeInfo, ReplicaInfo,
     ReplicaState, SchedulerInfo, SecretKey, Setting, SplitSummary, StoreDetail, StoreInfo,
 };
@@ -188,7 +188,7 @@ fn health(status: &ClusterStatus) -> String {
 }
 
 /// Lines about the copying of data.
-fn progress(moving: Option<MovesInfo>, stores: &[StoreInfo]) -> String {
+fn progress(moving: Option<MoveProgress>, stores: &[StoreInfo]) -> String {
     moves(moving) + &catching_up(stores)
 }
 
@@ -287,7 +287,7 @@ fn catching_up(stores: &[StoreInfo]) -> String {
 }
 
 /// A line about the replicas that are being copied; nothing if there are none.
-fn moves(moves: Option<MovesInfo>) -> String {
+fn moves(moves: Option<MoveProgress>) -> String {
     let Some(moves) = moves else {
         return String::new();
     };
@@ -663,7 +663,7 @@ mod tests {
     #[test]
     fn moves_have_a_time_once_their_pace_is_known() {
         let line = |left_ms| {
-            moves(Some(MovesInfo {
+            moves(Some(MoveProgress {
                 copied_bytes: 0,
                 left_bytes: 3 << 30,
                 left_ms,
@@ -675,7 +675,7 @@ mod tests {
 
     #[test]
     fn status_shows_the_checks_and_what_is_under_way() {
-        use rangekv_node::admin::wire::{BlockingStore, CatchUpInfo};
+        use rangekv_node::admin::wire::{CatchUpProgress, VersionBlocker};
         use rangekv_node::health::{FailingCheck, Severity};
         let status = ClusterStatus {
             health: Some(Severity::Urgent),
@@ -689,13 +689,13 @@ mod tests {
                 remedy: "start it".into(),
             }],
             cluster_version: 1,
-            version_held_back: vec![BlockingStore {
+            version_held_back: vec![VersionBlocker {
                 store: 3,
                 why: "it has not been heard".into(),
             }],
             stores: vec![StoreInfo {
                 name: "n4".into(),
-                catching_up: Some(CatchUpInfo {
+                catching_up: Some(CatchUpProgress {
                     left_entries: 700,
                     left_ms: Some(90_000),
                 }),

@@ -8,9 +8,9 @@ use rangekv_node::admin::groups::{
     ask_leader_here, best_successor, is_here, leader_address, leader_status, not_here, own_status,
     truncate_log,
 };
-use rangekv_node::admin::members::MembershipChange::{Demoted, Gone, Learner, Promoted, Voter};
-use rangekv_node::admin::members::{check_version, ChangeProgress, MembershipChange};
+use rangekv_node::admin::members::{check_version, ChangeProgress};
 use rangekv_node::admin::stores::{role_name, store_name};
+use rangekv_node::admin::wire::ManualChange::{self, Add, Demote, Promote, Remove};
 use rangekv_node::admin::{ClusterAdmin, CALL_TIME_MAX};
 use rangekv_proto::admin::raft_admin_server::RaftAdmin;
 use rangekv_proto::admin::{Future as Begun, *};
@@ -81,12 +81,12 @@ impl RaftAdminService {
         group: RaftGroupView,
         (id, address): (&str, &str),
         previous_index: u64,
-        wanted_change: impl FnOnce(StoreId) -> MembershipChange,
+        wanted_change: impl FnOnce(u64) -> ManualChange,
     ) -> Answer<Begun> {
         let (_, range) = group.leader().await?;
         check_version(&range, previous_index).map_err(status)?;
         let store = group.store(id, address).await?;
-        let wanted_change = wanted_change(store);
+        let wanted_change = wanted_change(store.0);
         self.begin(async move {
             let cluster = ClusterAdmin::of(&group.node);
             let progress = cluster.pursue(group.range, wanted_change, CHANGE_TIME_MAX);
@@ -282,21 +282,21 @@ impl RaftAdmin for RaftAdminService {
     async fn add_voter(&self, request: Request<AddVoterRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, &r.address), r.previous_index, Voter)
+        self.change(group, (&r.id, &r.address), r.previous_index, adding(true))
             .await
     }
 
     async fn add_learner(&self, request: Request<AddLearnerRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, &r.address), r.previous_index, Learner)
+        self.change(group, (&r.id, &r.address), r.previous_index, adding(false))
             .await
     }
 
     async fn add_nonvoter(&self, request: Request<AddNonvoterRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, &r.address), r.previous_index, Learner)
+        self.change(group, (&r.id, &r.address), r.previous_index, adding(false))
             .await
     }
 
@@ -315,21 +315,24 @@ impl RaftAdmin for RaftAdminService {
                 )));
             }
         }
-        self.change(group, (&r.id, ""), r.previous_index, Promoted)
+        let change = |store| Promote { store };
+        self.change(group, (&r.id, ""), r.previous_index, change)
             .await
     }
 
     async fn demote_voter(&self, request: Request<DemoteVoterRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, ""), r.previous_index, Demoted)
+        let change = |store| Demote { store };
+        self.change(group, (&r.id, ""), r.previous_index, change)
             .await
     }
 
     async fn remove_server(&self, request: Request<RemoveServerRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, ""), r.previous_index, Gone)
+        let change = |store| Remove { store };
+        self.change(group, (&r.id, ""), r.previous_index, change)
             .await
     }
 
@@ -489,4 +492,9 @@ fn stats(
         ("log_bytes", status.log_bytes.to_string()),
         ("size_bytes", status.size_bytes.to_string()),
     ]
+}
+
+/// The change that adds a voter, or a learner, on a store.
+fn adding(voter: bool) -> impl FnOnce(u64) -> ManualChange {
+    move |store| Add { store, voter }
 }

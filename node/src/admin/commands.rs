@@ -1,9 +1,8 @@
 //! Maps each command of `rangekv ctl` to the method that carries it out.
 
 use super::failure::AdminError;
-use super::members::MembershipChange;
 use super::tenants::Tenants;
-use super::wire::{CtlCommand, NodeReport};
+use super::wire::{CtlCommand, ManualChange, NodeReport};
 use super::{clients, hot_keys, jobs, ClusterAdmin};
 use crate::consistency::{self, compare};
 use crate::jobs::external;
@@ -24,6 +23,7 @@ pub async fn carry_out(
     command: CtlCommand,
 ) -> Result<String, AdminError> {
     let cluster = ClusterAdmin::asked_by(node, passed_on);
+    let id_of = |name: String| async move { cluster.find(&name, "").await.map(|it| it.0) };
     match command {
         CtlCommand::Status => encode(cluster.status().await),
         CtlCommand::Overview => encode(cluster.overview().await),
@@ -93,22 +93,23 @@ pub async fn carry_out(
             encode(cluster.transfer_leader(RangeId(range), store).await)
         }
         CtlCommand::RangeMove { range, from, to } => {
-            let from = cluster.find(&from, "").await?;
-            let to = cluster.find(&to, "").await?;
-            let wanted_change = MembershipChange::Moved(from, to);
-            encode(cluster.change(RangeId(range), wanted_change).await)
+            let (from, to) = (id_of(from).await?, id_of(to).await?);
+            let change = ManualChange::Move { from, to };
+            encode(cluster.change(RangeId(range), change).await)
         }
         CtlCommand::RangeChange { range, change } => {
             encode(cluster.order(RangeId(range), change).await)
         }
 
         CtlCommand::PlacementAdd { store, learner } => {
-            let wanted_change = joining(cluster.find(&store, "").await?, learner);
-            encode(cluster.change(PLACEMENT_RANGE, wanted_change).await)
+            let (store, voter) = (id_of(store).await?, !learner);
+            let change = ManualChange::Add { store, voter };
+            encode(cluster.change(PLACEMENT_RANGE, change).await)
         }
         CtlCommand::PlacementRemove { store } => {
-            let wanted_change = MembershipChange::Gone(cluster.find(&store, "").await?);
-            encode(cluster.change(PLACEMENT_RANGE, wanted_change).await)
+            let store = id_of(store).await?;
+            let change = ManualChange::Remove { store };
+            encode(cluster.change(PLACEMENT_RANGE, change).await)
         }
 
         CtlCommand::OperatorList => encode(cluster.operators().await),
@@ -135,14 +136,6 @@ pub async fn carry_out(
         CtlCommand::ConfigList => encode(cluster.settings().await),
         CtlCommand::ConfigGet { name } => encode(cluster.setting(&name).await),
         CtlCommand::ConfigSet { name, value } => encode(cluster.set(&name, &value).await),
-    }
-}
-
-fn joining(store: StoreId, is_learner: bool) -> MembershipChange {
-    if is_learner {
-        MembershipChange::Learner(store)
-    } else {
-        MembershipChange::Voter(store)
     }
 }
 

@@ -17,26 +17,9 @@ const CHANGE_TIME_BUDGET: Duration = Duration::from_secs(2);
 /// An operator that failed may have been given up for a reason that is past, but not often.
 const TRIES_MAX: u32 = 3;
 
-/// A requested change of a range's members.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MembershipChange {
-    /// A voter there, which is a learner until it has caught up.
-    Voter(StoreId),
-    /// A learner there, where there is nothing yet.
-    Learner(StoreId),
-    /// The learner there becomes a voter.
-    Promoted(StoreId),
-    /// The voter there becomes a learner.
-    Demoted(StoreId),
-    /// Nothing there.
-    Gone(StoreId),
-    /// The replica on the first store is replaced by one on the second.
-    Moved(StoreId, StoreId),
-}
-
 /// How a membership change stands.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ChangeStatus {
+enum ChangeStatus {
     /// The range is so.
     Met,
     /// It is neither so nor not: a membership change is half done.
@@ -47,58 +30,35 @@ pub enum ChangeStatus {
     Vain(String),
 }
 
-impl MembershipChange {
-    /// How it stands with `range` as it is.
-    pub fn change_status(self, range: &RangeDescriptor) -> ChangeStatus {
-        use ChangeStatus::{Between, Met, Order, Vain};
-        let id = range.id;
-        let role = |store| range.replica_on(store).map(|r| r.role);
-        let is_learner = |role: ReplicaRole| role == ReplicaRole::Learner;
-        let nothing = |store: StoreId| Vain(format!("store {store} has no replica of range {id}"));
-        let voter_there = |store: StoreId| {
-            Vain(format!(
-                "store {store} has a voter of range {id}; demote it to make it a learner"
-            ))
-        };
-        let add = |store: StoreId, voter| {
-            let store = store.0;
-            Order(ManualChange::Add { store, voter })
-        };
-        match self {
-            _ if range.is_joint() => Between,
-            Self::Voter(store) => match role(store).map(is_learner) {
-                None => add(store, true),
-                Some(true) => Order(ManualChange::Promote { store: store.0 }),
-                Some(false) => Met,
-            },
-            Self::Learner(store) => match role(store).map(is_learner) {
-                None => add(store, false),
-                Some(true) => Met,
-                Some(false) => voter_there(store),
-            },
-            Self::Promoted(store) => match role(store).map(is_learner) {
-                None => nothing(store),
-                Some(true) => Order(ManualChange::Promote { store: store.0 }),
-                Some(false) => Met,
-            },
-            Self::Demoted(store) => match role(store).map(is_learner) {
-                None => nothing(store),
-                Some(true) => Met,
-                Some(false) => Order(ManualChange::Demote { store: store.0 }),
-            },
-            Self::Gone(store) => match role(store) {
-                None => Met,
-                Some(_) => Order(ManualChange::Remove { store: store.0 }),
-            },
-            Self::Moved(from, to) => match (role(from), role(to)) {
-                (None, Some(_)) => Met,
-                (None, None) => nothing(from),
-                (Some(_), _) => {
-                    let (from, to) = (from.0, to.0);
-                    Order(ManualChange::Move { from, to })
-                }
-            },
-        }
+/// How `change` stands with `range` as it is. A replica that is to be added may be there already, and need a promotion.
+fn change_status(change: ManualChange, range: &RangeDescriptor) -> ChangeStatus {
+    use ChangeStatus::{Between, Met, Order, Vain};
+    let id = range.id;
+    let votes = |store| Some(range.replica_on(StoreId(store))?.role != ReplicaRole::Learner);
+    let vain = |store, what: String| Vain(format!("store {} has {what}", StoreId(store)));
+    let nothing = |store| vain(store, format!("no replica of range {id}"));
+    match change {
+        _ if range.is_joint() => Between,
+        ManualChange::Add { store, voter } => match (votes(store), voter) {
+            (None, _) => Order(change),
+            (Some(false), true) => Order(ManualChange::Promote { store }),
+            (Some(true), false) => {
+                let what = format!("a voter of range {id}; demote it to make it a learner");
+                vain(store, what)
+            }
+            _ => Met,
+        },
+        ManualChange::Promote { store } | ManualChange::Demote { store } => match votes(store) {
+            None => nothing(store),
+            Some(votes) if votes == matches!(change, ManualChange::Promote { .. }) => Met,
+            Some(_) => Order(change),
+        },
+        ManualChange::Remove { store } => votes(store).map_or(Met, |_| Order(change)),
+        ManualChange::Move { from, to } => match (votes(from), votes(to)) {
+            (None, Some(_)) => Met,
+            (None, None) => nothing(from),
+            (Some(_), _) => Order(change),
+        },
     }
 }
 
@@ -128,9 +88,9 @@ impl ClusterAdmin<'_> {
     pub async fn change(
         self,
         range: RangeId,
-        wanted_change: MembershipChange,
+        wanted: ManualChange,
     ) -> Result<MemberChangeReply, AdminError> {
-        let progress = self.pursue(range, wanted_change, CHANGE_TIME_BUDGET);
+        let progress = self.pursue(range, wanted, CHANGE_TIME_BUDGET);
         let (range, waits_for) = match progress.await? {
             ChangeProgress::Met(range) => (range, String::new()),
             ChangeProgress::UnderWay(what) => {
@@ -146,11 +106,11 @@ impl ClusterAdmin<'_> {
         })
     }
 
-    /// Sees to it that `wanted_change` is met, for as long as `time_budget` lasts. May be called again.
+    /// Sees to it that `wanted` is met, for as long as `time_budget` lasts. May be called again.
     pub async fn pursue(
         self,
         range: RangeId,
-        wanted_change: MembershipChange,
+        wanted: ManualChange,
         time_budget: Duration,
     ) -> Result<ChangeProgress, AdminError> {
         let until = self.node.world.uptime() + time_budget;
@@ -159,8 +119,7 @@ impl ClusterAdmin<'_> {
         loop {
             let status = leader_status(self.node, range, CALL_TIME_MAX.min(time_budget)).await;
             let problem = match status {
-                Ok((_, descriptor)) => match (wanted_change.change_status(&descriptor), &following)
-                {
+                Ok((_, descriptor)) => match (change_status(wanted, &descriptor), &following) {
                     (ChangeStatus::Met, _) => return Ok(ChangeProgress::Met(descriptor)),
                     (ChangeStatus::Vain(why), _) => return Err(AdminError::Refused(why)),
                     (ChangeStatus::Between, _) => "a membership change is half done".into(),
@@ -231,68 +190,97 @@ mod tests {
         };
         let two = range(&[Voter, Learner]);
         let joint = range(&[Voter, DemotingVoter]);
-        let s = StoreId;
         let order = ChangeStatus::Order;
-        for (range, wanted_change, change_status) in [
-            (&two, MembershipChange::Voter(s(1)), ChangeStatus::Met),
+        for (range, wanted, expected) in [
             (
                 &two,
-                MembershipChange::Voter(s(2)),
+                ManualChange::Add {
+                    store: 1,
+                    voter: true,
+                },
+                ChangeStatus::Met,
+            ),
+            (
+                &two,
+                ManualChange::Add {
+                    store: 2,
+                    voter: true,
+                },
                 order(ManualChange::Promote { store: 2 }),
             ),
             (
                 &two,
-                MembershipChange::Voter(s(3)),
+                ManualChange::Add {
+                    store: 3,
+                    voter: true,
+                },
                 order(ManualChange::Add {
                     store: 3,
                     voter: true,
                 }),
             ),
-            (&two, MembershipChange::Learner(s(2)), ChangeStatus::Met),
             (
                 &two,
-                MembershipChange::Learner(s(3)),
+                ManualChange::Add {
+                    store: 2,
+                    voter: false,
+                },
+                ChangeStatus::Met,
+            ),
+            (
+                &two,
+                ManualChange::Add {
+                    store: 3,
+                    voter: false,
+                },
                 order(ManualChange::Add {
                     store: 3,
                     voter: false,
                 }),
             ),
-            (&two, MembershipChange::Promoted(s(1)), ChangeStatus::Met),
+            (&two, ManualChange::Promote { store: 1 }, ChangeStatus::Met),
             (
                 &two,
-                MembershipChange::Demoted(s(1)),
+                ManualChange::Demote { store: 1 },
                 order(ManualChange::Demote { store: 1 }),
             ),
-            (&two, MembershipChange::Demoted(s(2)), ChangeStatus::Met),
+            (&two, ManualChange::Demote { store: 2 }, ChangeStatus::Met),
             (
                 &two,
-                MembershipChange::Gone(s(1)),
+                ManualChange::Remove { store: 1 },
                 order(ManualChange::Remove { store: 1 }),
             ),
-            (&two, MembershipChange::Gone(s(3)), ChangeStatus::Met),
+            (&two, ManualChange::Remove { store: 3 }, ChangeStatus::Met),
             (
                 &two,
-                MembershipChange::Moved(s(1), s(3)),
+                ManualChange::Move { from: 1, to: 3 },
                 order(ManualChange::Move { from: 1, to: 3 }),
             ),
-            (&two, MembershipChange::Moved(s(3), s(1)), ChangeStatus::Met),
-            (&joint, MembershipChange::Gone(s(3)), ChangeStatus::Between),
+            (
+                &two,
+                ManualChange::Move { from: 3, to: 1 },
+                ChangeStatus::Met,
+            ),
+            (
+                &joint,
+                ManualChange::Remove { store: 3 },
+                ChangeStatus::Between,
+            ),
         ] {
-            assert_eq!(
-                wanted_change.change_status(range),
-                change_status,
-                "{wanted_change:?}"
-            );
+            assert_eq!(change_status(wanted, range), expected, "{wanted:?}");
         }
-        for wanted_change in [
-            MembershipChange::Learner(s(1)),
-            MembershipChange::Promoted(s(3)),
-            MembershipChange::Demoted(s(3)),
-            MembershipChange::Moved(s(3), s(4)),
+        for wanted in [
+            ManualChange::Add {
+                store: 1,
+                voter: false,
+            },
+            ManualChange::Promote { store: 3 },
+            ManualChange::Demote { store: 3 },
+            ManualChange::Move { from: 3, to: 4 },
         ] {
             assert!(
-                matches!(wanted_change.change_status(&two), ChangeStatus::Vain(_)),
-                "{wanted_change:?}"
+                matches!(change_status(wanted, &two), ChangeStatus::Vain(_)),
+                "{wanted:?}"
             );
         }
     }

@@ -13,8 +13,9 @@ use super::settings::settings;
 use super::stores::{role_name, role_named};
 use super::upgrade::UpgradeProgress;
 use super::wire::{
-    BlockingStore, CatchUpInfo, ClusterOverview, ClusterStatus, CtlCommand, MovesInfo, RaftState,
-    RangeDetail, RangeInfo, ReplicaDetail, ReplicaInfo, ReplicaState, StoreInfo,
+    CatchUpProgress, ClusterOverview, ClusterStatus, CtlCommand, RaftState,
+    RangeDetail, RangeInfo, ReplicaDetail,
+    ReplicaInfo, ReplicaState, StoreInfo,
 };
 use super::ClusterAdmin;
 use crate::client::RouteTarget;
@@ -60,7 +61,7 @@ struct KnownStore {
     status: Option<StoreStatus>,
     /// Voters on it that lag.
     behind: u64,
-    catching_up: Option<CatchUpInfo>,
+    catching_up: Option<CatchUpProgress>,
 }
 
 impl ClusterAdmin<'_> {
@@ -186,10 +187,7 @@ pub(super) fn of_leader(
         let live = leader.is_live(now, store, &config);
         KnownStore {
             behind: behind.get(&store).copied().filter(|_| live).unwrap_or(0),
-            catching_up: leader.catching_up(store).map(|progress| CatchUpInfo {
-                left_entries: progress.left_entries,
-                left_ms: progress.left_ms,
-            }),
+            catching_up: leader.catching_up(store),
             record: record.clone(),
             live,
             status: leader.store(store).cloned(),
@@ -208,14 +206,7 @@ pub(super) fn of_leader(
     (overview.status.backup, overview.status.restores) = (backup_info(node), restore_infos(node));
     overview.status.cluster = format!("{:016x}", state.cluster);
     overview.status.cluster_version = version::of(state).0;
-    let held_back = leader
-        .held_back(now, state)
-        .into_iter()
-        .map(|held| BlockingStore {
-            store: held.store.0,
-            why: held.why,
-        });
-    overview.status.version_held_back = held_back.collect();
+    overview.status.version_held_back = leader.held_back(now, state);
     overview.status.sealed_version = Some(leader.highest_seal(state).0);
     overview.status.catalog_version = state.catalog_version;
     overview.status.findings = node.consistency.findings();
@@ -223,11 +214,7 @@ pub(super) fn of_leader(
     // The leaders have said which replicas lag.
     overview.status.ranges_under_replicated = view.under_replicated() as u64;
     overview.status.placement_leader = Some(node.identity.store);
-    overview.status.moves = leader.moves().map(|moves| MovesInfo {
-        copied_bytes: moves.copied_bytes,
-        left_bytes: moves.left_bytes,
-        left_ms: moves.left_ms,
-    });
+    overview.status.moves = leader.moves();
     add_transactions(&mut overview, &view);
     overview.status.zone_warnings = view.zone_warnings();
     facts::judge_as_leader(node, (leader, state), &view, &mut overview.status);

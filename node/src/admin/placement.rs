@@ -10,7 +10,7 @@ use rangekv_pd::leader::{DriverLeaderState, SchedulerStatus};
 use rangekv_pd::operator::{ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState};
 use rangekv_pd::schedule::SkipReason;
 use rangekv_proto::internal::PlacementState;
-use rangekv_proto::{RangeId, StoreId};
+use rangekv_proto::RangeId;
 
 impl ClusterAdmin<'_> {
     /// Has the placement driver change the members of a range. If a person has ordered a change of the
@@ -24,7 +24,7 @@ impl ClusterAdmin<'_> {
             range: range.0,
             change,
         };
-        let wanted = || operator(range, change);
+        let wanted = || ManualOperator::Members { range, change };
         self.inspect(command, |leader, state| {
             begin(leader, state, self.node.world.now_ms(), wanted())
         })
@@ -149,33 +149,6 @@ fn found(leader: &DriverLeaderState, id: OperatorId, now_ms: u64) -> Option<Oper
     all.find(|o| o.id == id).map(|it| info(it, now_ms))
 }
 
-fn operator(range: RangeId, change: ManualChange) -> ManualOperator {
-    match change {
-        ManualChange::Add { store, voter } => ManualOperator::AddReplica {
-            range,
-            store: StoreId(store),
-            voter,
-        },
-        ManualChange::Promote { store } => ManualOperator::Promote {
-            range,
-            store: StoreId(store),
-        },
-        ManualChange::Demote { store } => ManualOperator::Demote {
-            range,
-            store: StoreId(store),
-        },
-        ManualChange::Remove { store } => ManualOperator::RemoveReplica {
-            range,
-            store: StoreId(store),
-        },
-        ManualChange::Move { from, to } => ManualOperator::MoveReplica {
-            range,
-            from: StoreId(from),
-            to: StoreId(to),
-        },
-    }
-}
-
 /// An operator, for people.
 pub fn info(operator: &Operator, now_ms: u64) -> OperatorInfo {
     let since = |ms: u64| now_ms.saturating_sub(ms);
@@ -221,14 +194,36 @@ mod tests {
         let split = ManualOperator::Split { range, key };
         let split = leader.submit(0, &state, split).unwrap();
         let change = ManualChange::Demote { store: 3 };
-        let early = begin(&mut leader, &state, 0, operator(range, change));
+        let early = begin(
+            &mut leader,
+            &state,
+            0,
+            ManualOperator::Members { range, change },
+        );
         assert!(matches!(early, Err(AdminError::Unavailable(_))));
         leader.cancel(0, split).unwrap();
-        let begun = begin(&mut leader, &state, 0, operator(range, change)).unwrap();
-        let again = begin(&mut leader, &state, 0, operator(range, change)).unwrap();
+        let begun = begin(
+            &mut leader,
+            &state,
+            0,
+            ManualOperator::Members { range, change },
+        )
+        .unwrap();
+        let again = begin(
+            &mut leader,
+            &state,
+            0,
+            ManualOperator::Members { range, change },
+        )
+        .unwrap();
         assert_eq!(again.id, begun.id);
         let (mut leader, state) = heard_of(2..=4);
-        let early = begin(&mut leader, &state, 0, operator(range, change));
+        let early = begin(
+            &mut leader,
+            &state,
+            0,
+            ManualOperator::Members { range, change },
+        );
         assert!(matches!(early, Err(AdminError::Unavailable(_))));
     }
 }

@@ -1,7 +1,7 @@
 //! The state of an upgrade, and the order to finalize it. [`rangekv_pd::version`] has the protocol and its invariants.
 
 use super::failure::AdminError;
-use super::wire::{BlockingStore, ClusterStatus};
+use super::wire::{ClusterStatus, VersionBlocker};
 use super::ClusterAdmin;
 use crate::identity::DataDirVersions;
 use crate::Node;
@@ -111,7 +111,7 @@ fn obstacles(status: &ClusterStatus) -> Option<String> {
         let store = status.stores.iter().find(|it| it.id == id);
         store.map_or_else(|| format!("store {id}"), |it| it.name.clone())
     };
-    let named = |held: &BlockingStore| format!("{} ({})", name(held.store), held.why);
+    let named = |held: &VersionBlocker| format!("{} ({})", name(held.store), held.why);
     let held = Vec::from_iter(status.version_held_back.iter().map(named));
     match status.placement_leader {
         _ if !held.is_empty() => Some(held.join(", ")),
@@ -139,7 +139,7 @@ mod tests {
             (14, 14, None, None, None, Finalized, "is finalized"),
         ];
         for (version, own_seal, placement_leader, sealed_version, down, state, end) in cases {
-            let held = down.map(|store| BlockingStore {
+            let held = down.map(|store| VersionBlocker {
                 store,
                 why: "down".into(),
             });

@@ -7,8 +7,9 @@
 use super::catalog::{CatalogRange, CatalogSnapshot, RangeCatalog};
 use super::failure::AdminError;
 use super::forward::NotPdLeader;
-use super::members::{ChangeProgress, MembershipChange};
+use super::members::ChangeProgress;
 use super::ranges::cut_at;
+use super::wire::ManualChange;
 use super::ClusterAdmin;
 use crate::Node;
 use rangekv_proto::hex::hex;
@@ -84,12 +85,12 @@ pub async fn move_replica(
 ) -> Result<CatalogSnapshot, NotPdLeader> {
     let cluster = ClusterAdmin::of(node);
     catalog.table(node).await?.range(id)?;
-    let from = cluster.find(from, "").await?;
-    let to = cluster.find(to, "").await?;
+    let from = cluster.find(from, "").await?.0;
+    let to = cluster.find(to, "").await?.0;
     let check = |table: &CatalogSnapshot| table.range(id).map(drop);
     catalog.claim(node, version, check).await?;
-    let wanted_change = MembershipChange::Moved(from, to);
-    let moved = match cluster.pursue(id, wanted_change, MOVE_TIME_BUDGET).await? {
+    let change = ManualChange::Move { from, to };
+    let moved = match cluster.pursue(id, change, MOVE_TIME_BUDGET).await? {
         ChangeProgress::Met(moved) => moved,
         ChangeProgress::UnderWay(what) => {
             let why = format!("the move goes on: {what}; ListRoutes shows when it is done");

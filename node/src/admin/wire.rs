@@ -12,6 +12,11 @@ use super::upgrade::UpgradeProgress;
 use crate::health::{FailingCheck, Severity};
 use serde::{Deserialize, Serialize};
 
+pub use rangekv_pd::catch_up::CatchUpProgress;
+pub use rangekv_pd::moves::MoveProgress;
+pub use rangekv_pd::operator::ManualChange;
+pub use rangekv_pd::version::VersionBlocker;
+
 /// Metadata of an UNAVAILABLE: where the placement driver's leader is.
 pub const LEADER_HINT: &str = "rangekv-leader";
 
@@ -369,31 +374,6 @@ pub struct SecretKey {
     pub secret: String,
 }
 
-/// A change of a range's members that a person orders.
-#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-#[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
-pub enum ManualChange {
-    /// A replica where there is none.
-    Add {
-        store: u64,
-        /// It is promoted as soon as it has caught up.
-        voter: bool,
-    },
-    /// A learner becomes a voter.
-    Promote { store: u64 },
-    /// A voter becomes a learner.
-    Demote { store: u64 },
-    /// A replica goes.
-    Remove { store: u64 },
-    /// A replica is replaced by one on another store.
-    Move {
-        /// Has one.
-        from: u64,
-        /// Has none.
-        to: u64,
-    },
-}
-
 /// The cluster at a glance.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub struct ClusterStatus {
@@ -410,7 +390,7 @@ pub struct ClusterStatus {
     /// Stores that keep an upgrade from being finalized; empty = there are none, or no
     /// `placement_leader` knows.
     #[serde(default)]
-    pub version_held_back: Vec<BlockingStore>,
+    pub version_held_back: Vec<VersionBlocker>,
     /// The highest version for which a data directory is sealed; `None` = there is no `placement_leader`.
     #[serde(default)]
     pub sealed_version: Option<u32>,
@@ -432,7 +412,7 @@ pub struct ClusterStatus {
     pub cross_range_per_10_000: u64,
     /// `None` = no replica is being copied.
     #[serde(default)]
-    pub moves: Option<MovesInfo>,
+    pub moves: Option<MoveProgress>,
     /// `None` = there never was a backup.
     #[serde(default)]
     pub backup: Option<BackupInfo>,
@@ -528,34 +508,6 @@ pub struct PromotionProgress {
     pub loss: Option<String>,
     /// For people; empty when done.
     pub waits_for: String,
-}
-
-/// The progress of copying replicas between stores.
-#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MovesInfo {
-    /// Since the cluster was last at rest, or the placement driver got its leader.
-    pub copied_bytes: u64,
-    /// An estimate.
-    pub left_bytes: u64,
-    /// At the pace so far; `None` until the first replica has arrived.
-    pub left_ms: Option<u64>,
-}
-
-/// The progress of a store that catches up.
-#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CatchUpInfo {
-    /// Log entries that its voters miss, as far as their leaders know.
-    pub left_entries: u64,
-    /// At the pace so far; `None` = there is no estimate.
-    pub left_ms: Option<u64>,
-}
-
-/// A store that holds the cluster's version back.
-#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct BlockingStore {
-    pub store: u64,
-    /// For people.
-    pub why: String,
 }
 
 /// The whole cluster, as the placement driver's leader or, without one, a single store sees it.
@@ -665,7 +617,7 @@ pub struct StoreInfo {
     pub replicas_behind: u64,
     /// What they miss; `None` = nothing, or that is not known.
     #[serde(default)]
-    pub catching_up: Option<CatchUpInfo>,
+    pub catching_up: Option<CatchUpProgress>,
     /// Time since the store was removed; `None` = it is a member.
     #[serde(default)]
     pub removed_ms_ago: Option<u64>,
@@ -684,7 +636,7 @@ pub struct StoreDetail {
     pub drain: Option<DrainReply>,
     /// Of the whole cluster, as in [`ClusterStatus`].
     #[serde(default)]
-    pub moves: Option<MovesInfo>,
+    pub moves: Option<MoveProgress>,
     /// Ranges of which it holds a replica, in key order.
     pub ranges: Vec<RangeInfo>,
 }

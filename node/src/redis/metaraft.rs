@@ -2,8 +2,9 @@
 
 use crate::admin::failure::AdminError;
 use crate::admin::groups::leader_status;
-use crate::admin::members::{ChangeProgress, MembershipChange};
+use crate::admin::members::ChangeProgress;
 use crate::admin::stores::{role_name, store_name};
+use crate::admin::wire::ManualChange;
 use crate::admin::ClusterAdmin;
 use crate::sentinel::cluster_view;
 use crate::Node;
@@ -30,29 +31,29 @@ pub async fn run(
         MetaraftCommand::Status => status(node, protocol).await,
         MetaraftCommand::AddLearner { store, address } => {
             let store = find(node, &store, &address).await?;
-            change(node, MembershipChange::Learner(store)).await
+            let voter = false;
+            change(node, ManualChange::Add { store, voter }).await
         }
         MetaraftCommand::Promote(store) => {
             let store = find(node, &store, "").await?;
-            change(node, MembershipChange::Promoted(store)).await
+            change(node, ManualChange::Promote { store }).await
         }
         MetaraftCommand::Remove(store) => {
             let store = find(node, &store, "").await?;
-            change(node, MembershipChange::Gone(store)).await
+            change(node, ManualChange::Remove { store }).await
         }
     }
 }
 
-/// A registered store by its name, number, or node id.
-async fn find(node: &Node, store: &str, address: &str) -> Result<StoreId, AdminError> {
+/// The id of a registered store, by its name, number, or node id.
+async fn find(node: &Node, store: &str, address: &str) -> Result<u64, AdminError> {
     let by_node_id = cluster_view(node).find(store.as_bytes()).map(|s| s.id);
     let store = by_node_id.map_or(store.to_owned(), |id| id.0.to_string());
-    ClusterAdmin::of(node).find(&store, address).await
+    Ok(ClusterAdmin::of(node).find(&store, address).await?.0)
 }
 
-async fn change(node: &Node, wanted_change: MembershipChange) -> Result<Bytes, AdminError> {
-    let progress =
-        ClusterAdmin::of(node).pursue(PLACEMENT_RANGE, wanted_change, CHANGE_TIME_BUDGET);
+async fn change(node: &Node, change: ManualChange) -> Result<Bytes, AdminError> {
+    let progress = ClusterAdmin::of(node).pursue(PLACEMENT_RANGE, change, CHANGE_TIME_BUDGET);
     match progress.await? {
         ChangeProgress::Met(_) => Ok(reply::ok()),
         ChangeProgress::UnderWay(waits_for) => Ok(reply::error(&format!(

@@ -3,7 +3,8 @@
 use super::{DriverLeaderState, HELD_MS};
 use crate::config::Config;
 use crate::operator::{
-    ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState, Proposal, Scheduler,
+    ManualChange, ManualOperator, Operator, OperatorGoal, OperatorId, OperatorState, Proposal,
+    Scheduler,
 };
 use crate::plan::{next, NextStep};
 use crate::schedule::merge_ranges;
@@ -164,7 +165,7 @@ fn goal(
             "range {id} is in a membership change; try again in a moment"
         ));
     }
-    match wanted {
+    let change = match wanted {
         ManualOperator::TransferLeader { to, .. } => {
             known(view, *to)?;
             return Ok(OperatorGoal::Lead(*to));
@@ -178,46 +179,41 @@ fn goal(
             };
         }
         ManualOperator::Merge { .. } => return Err("a merge is of two ranges".into()),
-        ManualOperator::MoveReplica { from, to, .. } => {
-            let role = holds(range, view, *from)?;
-            vacant(range, view, *to)?;
-            let set = match role {
-                ReplicaRole::Learner => &mut learners,
-                _ => &mut voters,
-            };
-            set.remove(from);
-            set.insert(*to);
+        ManualOperator::Members { change, .. } => *change,
+    };
+    let role = |store| holds(range, view, StoreId(store));
+    // The store that loses its replica or its role, and the store that gets one, with whether that votes.
+    let (from, to) = match change {
+        ManualChange::Move { from, to } => {
+            let votes = role(from)? != ReplicaRole::Learner;
+            vacant(range, view, StoreId(to))?;
+            (Some(from), Some((to, votes)))
         }
-        ManualOperator::AddReplica { store, voter, .. } => {
-            vacant(range, view, *store)?;
-            if *voter {
-                voters.insert(*store)
-            } else {
-                learners.insert(*store)
-            };
+        ManualChange::Add { store, voter } => {
+            vacant(range, view, StoreId(store))?;
+            (None, Some((store, voter)))
         }
-        ManualOperator::RemoveReplica { store, .. } => {
-            holds(range, view, *store)?;
-            voters.remove(store);
-            learners.remove(store);
+        ManualChange::Remove { store } => {
+            role(store)?;
+            (Some(store), None)
         }
-        ManualOperator::Promote { store, .. } => {
-            if holds(range, view, *store)? != ReplicaRole::Learner {
-                return Err(format!(
-                    "the replica on {} votes already",
-                    view.name(*store)
-                ));
+        ManualChange::Promote { store } | ManualChange::Demote { store } => {
+            let name = view.name(StoreId(store));
+            let votes = matches!(change, ManualChange::Promote { .. });
+            match (role(store)? != ReplicaRole::Learner, votes) {
+                (true, true) => return Err(format!("the replica on {name} votes already")),
+                (false, false) => return Err(format!("the replica on {name} has no vote")),
+                _ => (Some(store), Some((store, votes))),
             }
-            learners.remove(store);
-            voters.insert(*store);
         }
-        ManualOperator::Demote { store, .. } => {
-            if holds(range, view, *store)? == ReplicaRole::Learner {
-                return Err(format!("the replica on {} has no vote", view.name(*store)));
-            }
-            voters.remove(store);
-            learners.insert(*store);
-        }
+    };
+    if let Some(from) = from.map(StoreId) {
+        voters.remove(&from);
+        learners.remove(&from);
+    }
+    if let Some((to, votes)) = to {
+        let set = if votes { &mut voters } else { &mut learners };
+        set.insert(StoreId(to));
     }
     if voters.is_empty() {
         Err(format!("range {id} would be left without a voter"))

@@ -1,7 +1,7 @@
 //! Tests the leader's soft state over a sequence of heartbeats.
 
 use super::*;
-use crate::operator::{ManualOperator, OperatorState};
+use crate::operator::{ManualChange, ManualOperator, OperatorState};
 use crate::state::{encode, tests::Range1};
 use rangekv_proto::internal::placement_command::GrantStopLease;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
@@ -330,7 +330,7 @@ fn a_member_that_was_removed_is_told_so() {
 
 #[test]
 fn by_hand() {
-    use ManualOperator::{AddReplica, MoveReplica, RemoveReplica, TransferLeader};
+    use ManualOperator::{Members, TransferLeader};
     let (mut leader, state) = (DriverLeaderState::default(), state(4));
     let id = RangeId(2);
     let to = |store| TransferLeader {
@@ -343,12 +343,11 @@ fn by_hand() {
     for store in 2..=4 {
         leader.heartbeat(0, 7, &full(store, 6, &[]), &state);
     }
-    let move_to = |from, to| MoveReplica {
+    let move_to = |from, to| Members {
         range: id,
-        from: StoreId(from),
-        to: StoreId(to),
+        change: ManualChange::Move { from, to },
     };
-    let store = StoreId(4);
+    let store = 4;
     for (wanted, why) in [
         (to(9), "there is no store 9"),
         (to(4), "n4 has no replica of it"),
@@ -363,17 +362,22 @@ fn by_hand() {
             "there is no range 7",
         ),
         (
-            RemoveReplica { range: id, store },
+            Members {
+                range: id,
+                change: ManualChange::Remove { store },
+            },
             "n4 has no replica of range 2",
         ),
     ] {
         assert_eq!(leader.submit(10, &state, wanted), Err(why.into()));
     }
     let first = leader.submit(10, &state, move_to(3, 4)).unwrap();
-    let add = AddReplica {
+    let add = Members {
         range: RangeId(3),
-        store,
-        voter: false,
+        change: ManualChange::Add {
+            store,
+            voter: false,
+        },
     };
     let second = leader.submit(10, &state, add).unwrap();
     assert!(second > first);
@@ -492,10 +496,9 @@ fn the_schedulers_leave_a_range_where_a_person_put_it_and_not_one_that_was_cut()
             range: RangeId(2),
             key: Default::default(),
         },
-        ManualOperator::MoveReplica {
+        ManualOperator::Members {
             range: RangeId(3),
-            from: StoreId(3),
-            to: StoreId(4),
+            change: ManualChange::Move { from: 3, to: 4 },
         },
     ] {
         leader.submit(10, &state, wanted).unwrap();

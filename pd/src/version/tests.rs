@@ -299,7 +299,7 @@ fn held_back(cluster: &mut Cluster) -> Vec<(u64, String)> {
         .expect("it runs")
         .leader
         .held_back(cluster.now_ms, &state);
-    held.into_iter().map(|h| (h.store.0, h.why)).collect()
+    held.into_iter().map(|h| (h.store, h.why)).collect()
 }
 
 #[test]
@@ -468,7 +468,7 @@ fn a_member_that_holds_replicas_counts_before_it_registers() {
     }
     assert_eq!(leader.version_to_raise(&state), None);
     let held = leader.held_back(0, &state);
-    assert_eq!(held.iter().map(|h| h.store.0).collect::<Vec<_>>(), [3]);
+    assert_eq!(held.iter().map(|h| h.store).collect::<Vec<_>>(), [3]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use super::table::{self, StoreNameMap};
 use super::{recover, report};
 use crate::container::noted_address;
 use crate::terminal::{exit_code, output};
+use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::wire::{
     self, CtlCommand, ProgressReply, StoreInfo, LEADER_HINT, UNKNOWN_COMMAND,
 };
@@ -25,27 +26,14 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How often the command polls what is under way.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Why there is nothing to print.
-#[derive(Debug)]
-enum CtlError {
-    /// The cluster refused.
-    Refused(String),
-    /// Nobody answered, and nothing was changed.
-    Unavailable(String),
-    /// It may or may not have been done.
-    Unknown(String),
-}
-
-impl CtlError {
-    fn exit(&self) -> ExitCode {
-        let (why, code) = match self {
-            Self::Refused(why) => (why, CTL_EXIT.refused),
-            Self::Unavailable(why) => (why, CTL_EXIT.unavailable),
-            Self::Unknown(why) => (why, CTL_EXIT.unknown),
-        };
-        eprintln!("rangekv: {why}");
-        ExitCode::from(code)
-    }
+/// Says why there is nothing to print.
+fn fail(error: AdminError) -> ExitCode {
+    eprintln!("rangekv: {error}");
+    ExitCode::from(match error {
+        AdminError::Unavailable(_) => CTL_EXIT.unavailable,
+        AdminError::Unknown(_) => CTL_EXIT.unknown,
+        _ => CTL_EXIT.refused,
+    })
 }
 
 /// Runs one command of `rangekv ctl`; see [`CTL_EXIT`].
@@ -57,44 +45,39 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
         Ok(command) => command,
         Err(invalid) => return invalid.exit(),
     };
-    let runtime = match runtime() {
-        Ok(runtime) => runtime,
-        Err(error) => return CtlError::Refused(error).exit(),
+    let run = || {
+        let runtime = runtime().map_err(AdminError::Refused)?;
+        runtime.block_on(carry_out(args, &command))
     };
-    let login = &match args.cluster.log_in() {
-        Ok(login) => login,
-        Err(error) => return CtlError::Refused(with_causes(&error)).exit(),
-    };
-    let (json, done) = match runtime.block_on(pursue(args, login, &command)) {
-        Ok(answer) => answer,
-        Err(problem) => return problem.exit(),
-    };
+    run().unwrap_or_else(fail)
+}
+
+async fn carry_out(args: &CtlArgs, command: &CtlCommand) -> Result<ExitCode, AdminError> {
+    let login = args.cluster.log_in();
+    let login = &login.map_err(|error| AdminError::Refused(with_causes(&error)))?;
+    let (json, done) = pursue(args, login, command).await?;
     if let CtlSubcommand::Report { file } = &args.command {
-        let written = runtime.block_on(write_report(args, login, file.as_deref(), &json));
-        return written.map_or_else(|why| CtlError::Refused(why).exit(), |()| ExitCode::SUCCESS);
+        let written = write_report(args, login, file.as_deref(), &json).await;
+        written.map_err(AdminError::Refused)?;
+        return Ok(ExitCode::SUCCESS);
     }
     let names = if args.json {
         StoreNameMap::new()
     } else {
-        runtime.block_on(names(args, login))
+        names(args, login).await
     };
-    match print(args, &command, &json, &names).map(|()| exit_status(&command, &json)) {
-        Ok(Some(status)) => ExitCode::from(status),
-        Ok(None) if done => ExitCode::SUCCESS,
-        Ok(None) => ExitCode::from(CTL_EXIT.underway),
-        Err(why) => CtlError::Refused(why).exit(),
-    }
+    print(args, command, &json, &names).map_err(AdminError::Refused)?;
+    let status = exit_status(command, &json).or((!done).then_some(CTL_EXIT.underway));
+    Ok(status.map_or(ExitCode::SUCCESS, ExitCode::from))
 }
 
 /// The exit status for the answer `json` to `command`; `None` = it shows no problem.
 fn exit_status(command: &CtlCommand, json: &str) -> Option<u8> {
-    let health = || {
-        serde_json::from_str::<wire::ClusterStatus>(json)
-            .ok()?
-            .health
-    };
+    let status = || serde_json::from_str::<wire::ClusterStatus>(json).ok();
     match command {
-        CtlCommand::Status if health() == Some(Severity::Critical) => Some(CTL_EXIT.unhealthy),
+        CtlCommand::Status if status()?.health == Some(Severity::Critical) => {
+            Some(CTL_EXIT.unhealthy)
+        }
         CtlCommand::RangeCheck { .. } => match serde_json::from_str::<ConsistencyCheck>(json) {
             Ok(check) if !check.findings.is_empty() => Some(CTL_EXIT.unhealthy),
             Ok(check) if check.skipped.is_empty() => None,
@@ -112,9 +95,7 @@ async fn write_report(
 ) -> Result<(), String> {
     let ask = |command| async move {
         let answer = ask(args, login, &command).await;
-        answer.map_err(
-            |(CtlError::Refused(why) | CtlError::Unavailable(why) | CtlError::Unknown(why))| why,
-        )
+        answer.map_err(|error| error.to_string())
     };
     let (path, missing) = report::write(file, overview, ask).await?;
     if args.json {
@@ -132,7 +113,7 @@ async fn pursue(
     args: &CtlArgs,
     login: &ClientCredentials,
     command: &CtlCommand,
-) -> Result<(String, bool), CtlError> {
+) -> Result<(String, bool), AdminError> {
     let began = Instant::now();
     let (mut shown, mut is_first) = (String::new(), true);
     let mut command = command.clone();
@@ -145,9 +126,9 @@ async fn pursue(
             return Ok((json, true));
         };
         let ProgressReply { done, waits_for } = serde_json::from_str(&json)
-            .map_err(|error| CtlError::Unknown(not_understood(&error, &json)))?;
+            .map_err(|error| AdminError::Unknown(not_understood(&error, &json)))?;
         if std::mem::take(&mut is_first) && done && matches!(command, CtlCommand::Promote) {
-            return Err(CtlError::Refused(
+            return Err(AdminError::Refused(
                 "this cluster is open, and no standby: nothing was done".into(),
             ));
         }
@@ -213,8 +194,8 @@ async fn ask(
     args: &CtlArgs,
     login: &ClientCredentials,
     command: &CtlCommand,
-) -> Result<String, CtlError> {
-    let json = serde_json::to_string(command).map_err(|e| CtlError::Refused(e.to_string()))?;
+) -> Result<String, AdminError> {
+    let json = serde_json::to_string(command).map_err(|e| AdminError::Refused(e.to_string()))?;
     let deadline = Instant::now() + args.cluster.timeout;
     let mut pause = RETRY_PAUSE_MIN;
     // Whether a store may have got the command, and carried it out, without an answer to us.
@@ -237,12 +218,15 @@ async fn ask(
                     ));
                     continue;
                 }
-                Ok(reply) => return Err(CtlError::Refused(reply.error)),
+                Ok(reply) => return Err(AdminError::Refused(reply.error)),
                 Err(status) => status,
             };
             if !may_be_asked_again(&status) {
                 let about = about(&endpoint, &status);
-                return Err(CtlError::Refused(format!("{about} ({:?})", status.code())));
+                return Err(AdminError::Refused(format!(
+                    "{about} ({:?})",
+                    status.code()
+                )));
             }
             sent |= status.code() != Code::Unavailable;
             if let Some(leader) = hint(&status).filter(|leader| !endpoints.contains(leader)) {
@@ -254,16 +238,16 @@ async fn ask(
         }
         if failures.is_empty() && !sent {
             let why = outdated.join("; ");
-            return Err(CtlError::Refused(format!(
+            return Err(AdminError::Refused(format!(
                 "{why}. Name an upgraded node in --endpoints"
             )));
         }
         if Instant::now() + pause >= deadline {
             let why = [failures, outdated].concat().join("; ");
             return Err(if sent && command.changes() {
-                CtlError::Unknown(format!("it may or may not have been done: {why}"))
+                AdminError::Unknown(format!("it may or may not have been done: {why}"))
             } else {
-                CtlError::Unavailable(format!("no answer within --timeout: {why}"))
+                AdminError::Unavailable(format!("no answer within --timeout: {why}"))
             });
         }
         tokio::time::sleep(pause).await;

@@ -2,10 +2,10 @@
 
 use rangekv_proto::RequestError;
 use rangekv_router::retry::RouterError;
-use std::fmt;
 
 /// The reason why an admin request was not carried out. Each says in words what would help.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub enum AdminError {
     /// It makes no sense.
     Invalid(String),
@@ -32,12 +32,6 @@ impl AdminError {
             | Self::Unavailable(why)
             | Self::Unknown(why) => why,
         }
-    }
-}
-
-impl fmt::Display for AdminError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.message())
     }
 }
 

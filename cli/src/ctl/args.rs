@@ -137,7 +137,7 @@ Exit status:
      For `range check`: a replica differs or is damaged, even if it is replaced by now";
 
 /// See [`CtlArgs`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum CtlSubcommand {
     /// Show the health of the cluster and its stores
     Status,
@@ -219,7 +219,7 @@ pub enum CtlSubcommand {
 }
 
 /// See [`CtlSubcommand::Store`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum StoreCommand {
     /// List the stores with their addresses, states, leaderships and disks
     List,
@@ -262,7 +262,7 @@ pub enum StoreCommand {
 }
 
 /// See [`StoreCommand::Drain`].
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct DrainArgs {
     /// Name or number of the store
     pub store: String,
@@ -276,7 +276,7 @@ pub struct DrainArgs {
 }
 
 /// How long to wait for a slow change.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct WaitArgs {
     /// Wait until the change is done, at most this long; 0s = do not wait
     #[arg(long, value_parser = parse_duration, default_value = "5m", value_name = "DURATION")]
@@ -284,7 +284,7 @@ pub struct WaitArgs {
 }
 
 /// See [`CtlSubcommand::Range`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum RangeCommand {
     /// List the ranges in key order, with their bounds, leaders and replicas
     List,
@@ -330,7 +330,7 @@ pub enum RangeCommand {
 }
 
 /// See [`CtlSubcommand::Placement`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum PlacementCommand {
     /// List, add and remove the group's members
     #[command(subcommand)]
@@ -338,7 +338,7 @@ pub enum PlacementCommand {
 }
 
 /// See [`PlacementCommand::Members`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum MembersCommand {
     /// List the members and their progress
     List,
@@ -362,7 +362,7 @@ pub enum MembersCommand {
 }
 
 /// See [`CtlSubcommand::Operators`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum OperatorsCommand {
     /// List the operators that are running
     List,
@@ -376,7 +376,7 @@ pub enum OperatorsCommand {
 }
 
 /// See [`CtlSubcommand::Jobs`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum JobsCommand {
     /// List the jobs that have not ended, with their progress and errors. This is the default
     List,
@@ -388,7 +388,7 @@ pub enum JobsCommand {
 }
 
 /// Where to cut.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(group = ArgGroup::new("at").required(true))]
 pub struct SplitArgs {
     /// The range [default: the one that holds the key]
@@ -408,7 +408,7 @@ pub struct SplitArgs {
 }
 
 /// See [`CtlSubcommand::Config`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum ConfigCommand {
     /// List all settings with their values and meanings
     List,
@@ -428,7 +428,7 @@ pub enum ConfigCommand {
 }
 
 /// See [`CtlSubcommand::Upgrade`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum UpgradeCommand {
     /// Show which nodes are old or down, and which features wait for the finalization
     Status,
@@ -440,7 +440,7 @@ pub enum UpgradeCommand {
 }
 
 /// See [`CtlSubcommand::Database`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum DatabaseCommand {
     /// List Redis's databases and users and DynamoDB's tables, with their sizes, their settings and the load of the last minute
     List,
@@ -455,7 +455,7 @@ pub enum DatabaseCommand {
 }
 
 /// See [`CtlSubcommand::User`].
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum UserCommand {
     /// Set what a user may do in a second on each node. Beyond that, its connections are slowed. `database list` shows the limits
     Set {
@@ -495,7 +495,7 @@ pub struct ProbeArgs {
 
 impl CtlSubcommand {
     /// What to ask the cluster.
-    pub fn command(&self) -> Result<CtlCommand, UsageError> {
+    pub fn command(self) -> Result<CtlCommand, UsageError> {
         Ok(match self {
             Self::Status => CtlCommand::Status,
             Self::Store(command) => command.command(),
@@ -505,35 +505,29 @@ impl CtlSubcommand {
             Self::Config(command) => command.command(),
             Self::Database(DatabaseCommand::List) => CtlCommand::DatabaseList,
             Self::Database(DatabaseCommand::Set { database, settings }) => {
-                CtlCommand::DatabaseSet {
-                    database: database.clone(),
-                    settings: settings.clone(),
-                }
+                CtlCommand::DatabaseSet { database, settings }
             }
-            Self::User(UserCommand::Set { user, settings }) => CtlCommand::UserSet {
-                user: user.clone(),
-                settings: settings.clone(),
-            },
+            Self::User(UserCommand::Set { user, settings }) => {
+                CtlCommand::UserSet { user, settings }
+            }
             Self::Operators(OperatorsCommand::List) => CtlCommand::OperatorList,
             Self::Operators(OperatorsCommand::History) => CtlCommand::OperatorHistory,
-            Self::Operators(OperatorsCommand::Cancel { id }) => {
-                CtlCommand::OperatorCancel { id: *id }
-            }
+            Self::Operators(OperatorsCommand::Cancel { id }) => CtlCommand::OperatorCancel { id },
             Self::Jobs { command } => match command {
                 None | Some(JobsCommand::List) => CtlCommand::JobList,
-                Some(JobsCommand::Cancel { id }) => CtlCommand::JobCancel { job: id.clone() },
+                Some(JobsCommand::Cancel { id }) => CtlCommand::JobCancel { job: id },
             },
             Self::Upgrade(UpgradeCommand::Status) => CtlCommand::UpgradeStatus,
             Self::Upgrade(UpgradeCommand::Finalize { .. }) => CtlCommand::UpgradeFinalize,
             Self::ResetDefaultUser => CtlCommand::UserResetDefault,
             Self::Promote { .. } => CtlCommand::Promote,
-            Self::HotKeys { largest, .. } => CtlCommand::HotKeys { largest: *largest },
+            Self::HotKeys { largest, .. } => CtlCommand::HotKeys { largest },
             Self::Clients => CtlCommand::Clients,
             Self::Timeline => CtlCommand::Timeline,
             // It begins with this.
             Self::Report { .. } => CtlCommand::Overview,
             Self::Schedulers => CtlCommand::SchedulerList,
-            Self::Why { range } => CtlCommand::RangeWhy { range: *range },
+            Self::Why { range } => CtlCommand::RangeWhy { range },
             Self::Recover(_) => {
                 return Err(UsageError(
                     "recover works on data directories, not on a cluster".into(),
@@ -564,92 +558,72 @@ impl CtlSubcommand {
 }
 
 impl StoreCommand {
-    fn command(&self) -> CtlCommand {
+    fn command(self) -> CtlCommand {
         match self {
             Self::List => CtlCommand::StoreList,
-            Self::Show { store } => CtlCommand::StoreShow {
-                store: store.clone(),
-            },
-            Self::Drain(DrainArgs { store, undo, .. }) => CtlCommand::StoreDrain {
-                store: store.clone(),
-                undo: *undo,
-            },
+            Self::Show { store } => CtlCommand::StoreShow { store },
+            Self::Drain(DrainArgs { store, undo, .. }) => CtlCommand::StoreDrain { store, undo },
             Self::Replace { old, new, .. } => CtlCommand::StoreReplace {
-                store: old.clone(),
-                successor: new.clone(),
+                store: old,
+                successor: new,
             },
             Self::CanStop {
                 store,
                 dry_run: true,
                 ..
-            } => CtlCommand::StoreCheckStop {
-                store: store.clone(),
-            },
-            Self::CanStop { store, .. } => CtlCommand::StoreCanStop {
-                store: store.clone(),
-            },
-            Self::Remove { store } => CtlCommand::StoreRemove {
-                store: store.clone(),
-            },
+            } => CtlCommand::StoreCheckStop { store },
+            Self::CanStop { store, .. } => CtlCommand::StoreCanStop { store },
+            Self::Remove { store } => CtlCommand::StoreRemove { store },
         }
     }
 }
 
 impl RangeCommand {
-    fn command(&self) -> Result<CtlCommand, UsageError> {
+    fn command(self) -> Result<CtlCommand, UsageError> {
         Ok(match self {
             Self::List => CtlCommand::RangeList,
-            Self::Show { id } => CtlCommand::RangeShow { range: *id },
+            Self::Show { id } => CtlCommand::RangeShow { range: id },
             Self::Split(split) => CtlCommand::RangeSplit {
                 range: split.id,
                 key: split.raw_key()?,
             },
             Self::Check { id, trust } => CtlCommand::RangeCheck {
-                range: *id,
+                range: id,
                 id: rand::random_range(1..1 << 53),
-                trust: trust.clone(),
+                trust,
                 again: false,
             },
-            Self::Merge { id } => CtlCommand::RangeMerge { range: *id },
+            Self::Merge { id } => CtlCommand::RangeMerge { range: id },
             Self::Move { id, from, to, .. } => CtlCommand::RangeMove {
-                range: *id,
-                from: from.clone(),
-                to: to.clone(),
+                range: id,
+                from,
+                to,
             },
-            Self::TransferLeader { id, store } => CtlCommand::RangeTransferLeader {
-                range: *id,
-                store: store.clone(),
-            },
+            Self::TransferLeader { id, store } => {
+                CtlCommand::RangeTransferLeader { range: id, store }
+            }
         })
     }
 }
 
 impl MembersCommand {
-    fn command(&self) -> CtlCommand {
+    fn command(self) -> CtlCommand {
         match self {
             Self::List => CtlCommand::RangeShow {
                 range: PLACEMENT_RANGE.0,
             },
-            Self::Add { store, learner, .. } => CtlCommand::PlacementAdd {
-                store: store.clone(),
-                learner: *learner,
-            },
-            Self::Remove { store, .. } => CtlCommand::PlacementRemove {
-                store: store.clone(),
-            },
+            Self::Add { store, learner, .. } => CtlCommand::PlacementAdd { store, learner },
+            Self::Remove { store, .. } => CtlCommand::PlacementRemove { store },
         }
     }
 }
 
 impl ConfigCommand {
-    fn command(&self) -> CtlCommand {
+    fn command(self) -> CtlCommand {
         match self {
             Self::List => CtlCommand::ConfigList,
-            Self::Get { name } => CtlCommand::ConfigGet { name: name.clone() },
-            Self::Set { name, value } => CtlCommand::ConfigSet {
-                name: name.clone(),
-                value: value.clone(),
-            },
+            Self::Get { name } => CtlCommand::ConfigGet { name },
+            Self::Set { name, value } => CtlCommand::ConfigSet { name, value },
         }
     }
 }

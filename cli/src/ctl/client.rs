@@ -41,7 +41,7 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
     if let CtlSubcommand::Recover(command) = &args.command {
         return recover::run(command);
     }
-    let command = match args.command.command() {
+    let command = match args.command.clone().command() {
         Ok(command) => command,
         Err(invalid) => return invalid.exit(),
     };

@@ -6,7 +6,7 @@ use rangekv_node::admin::wire::CtlCommand;
 use rangekv_router_dynamo::access::Grant;
 
 /// See [`CtlSubcommand::Key`](super::args::CtlSubcommand::Key).
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum KeyCommand {
     /// List the keys with their ids and permissions. Secrets and keys of --dynamo-credentials-file are left out
     List,
@@ -36,7 +36,7 @@ pub enum KeyCommand {
 }
 
 /// What a key may do.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct GrantArgs {
     /// A permission, such as read,write:orders or 'all:*'; may be repeated.
     ///
@@ -48,23 +48,20 @@ pub struct GrantArgs {
 
 impl KeyCommand {
     /// What to ask the cluster.
-    pub fn command(&self) -> CtlCommand {
-        let texts = |grants: &GrantArgs| grants.allow.iter().map(Grant::to_string).collect();
+    pub fn command(self) -> CtlCommand {
+        let texts = |grants: GrantArgs| grants.allow.iter().map(Grant::to_string).collect();
         match self {
             Self::List => CtlCommand::KeyList,
             Self::Create { name, grants } => CtlCommand::KeyCreate {
                 id: new_id(),
-                name: name.clone(),
+                name,
                 allow: texts(grants),
             },
             Self::Set { key, grants } => CtlCommand::KeySet {
-                key: key.clone(),
+                key,
                 allow: texts(grants),
             },
-            Self::Delete { key, open } => CtlCommand::KeyDelete {
-                key: key.clone(),
-                open: *open,
-            },
+            Self::Delete { key, open } => CtlCommand::KeyDelete { key, open },
         }
     }
 }

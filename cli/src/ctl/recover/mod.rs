@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// The three steps of a recovery.
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum RecoverCommand {
     /// Print the replicas in a stopped store's data directory, as JSON for `plan`
     Survey {
@@ -42,7 +42,7 @@ pub enum RecoverCommand {
 }
 
 /// See [`RecoverCommand::Plan`].
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct PlanArgs {
     /// The surveys of all surviving stores
     #[arg(required = true, value_name = "SURVEY")]
@@ -56,7 +56,7 @@ pub struct PlanArgs {
 }
 
 /// See [`RecoverCommand::Apply`].
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct ApplyArgs {
     /// The store's data directory
     #[arg(long, value_name = "DIR")]

@@ -1,13 +1,12 @@
 //! `rangekv ctl range check`: its result for people.
 
-use super::table::{bytes, StoreNameMap};
+use super::table::{bytes, name, StoreNameMap};
 use rangekv_node::consistency::record::{ConsistencyCheck, FindingState, ReplicaFinding};
 
 /// A line for each finding and each range that was left out, then the sum.
 pub fn render(check: &ConsistencyCheck, names: &StoreNameMap) -> String {
     let line = |it: &ReplicaFinding| {
-        let store = names.get(&it.store).cloned();
-        let store = store.unwrap_or_else(|| format!("store {}", it.store));
+        let store = name(names, it.store);
         let state = match it.state {
             FindingState::Open => format!("that is NOT mended, and waits for {}", it.waits_for),
             FindingState::Replaced => "it was replaced".into(),

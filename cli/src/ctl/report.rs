@@ -23,8 +23,7 @@ where
     let unexpected =
         |error: serde_json::Error| format!("the store's answer is not understood: {error}");
     let overview: ClusterOverview = serde_json::from_str(overview_json).map_err(unexpected)?;
-    let stores = overview.status.stores.iter();
-    let stores = Vec::from_iter(stores.filter(|it| it.state != "removed"));
+    let stores = Vec::from_iter(overview.status.present_stores());
     let names = StoreNameMap::from_iter(stores.iter().map(|it| (it.id, it.name.clone())));
     let settings = serde_json::to_string(&overview.settings).map_err(unexpected)?;
     let status = table::render(&CtlCommand::Overview, overview_json, &names).map_err(unexpected)?;

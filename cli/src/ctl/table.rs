@@ -10,9 +10,10 @@ use rangekv_node::admin::wire::{
     JobProgress, LeaderTransferSummary, MemberChangeReply, MoveProgress, OperatorInfo,
     PlacementReason, PromotionProgress, RaftState, RangeDetail, RangeInfo, ReplicaInfo,
     ReplicaState, SchedulerInfo, SecretKey, Setting, SplitSummary, StoreDetail, StoreInfo,
+    VersionBlocker,
 };
 use rangekv_proto::hex::unhex;
-use serde::de::DeserializeOwned;
+use serde_json::from_str as parse;
 use std::collections::BTreeMap;
 
 pub use rangekv_node::units::{bytes, duration};
@@ -53,11 +54,8 @@ pub fn render(
         CtlCommand::StoreRemove { .. } => {
             let store: StoreInfo = parse(json)?;
             let failed_checks = store.failed_checks.iter().map(|why| format!("; {why}"));
-            let failed_checks = Vec::from_iter(failed_checks).concat();
-            format!(
-                "store {} ({}) is removed{failed_checks}",
-                store.id, store.name
-            )
+            format!("store {} ({}) is removed", store.id, store.name)
+                + &String::from_iter(failed_checks)
         }
         CtlCommand::KeyList => access_keys(parse(json)?),
         CtlCommand::KeySet { .. } => access_keys(vec![parse(json)?]),
@@ -73,7 +71,10 @@ pub fn render(
         }
         CtlCommand::RangeList => ranges(&parse::<Vec<RangeInfo>>(json)?, names),
         CtlCommand::RangeShow { .. } => detail(&parse(json)?, names),
-        CtlCommand::RangeSplit { .. } => split(&parse(json)?, names),
+        CtlCommand::RangeSplit { .. } => {
+            let SplitSummary { left, right } = parse(json)?;
+            ranges([&left, &right], names)
+        }
         CtlCommand::RangeTransferLeader { .. } => {
             let done: LeaderTransferSummary = parse(json)?;
             let leader = name(names, done.leader);
@@ -119,11 +120,7 @@ pub fn render(
     })
 }
 
-fn parse<T: DeserializeOwned>(json: &str) -> serde_json::Result<T> {
-    serde_json::from_str(json)
-}
-
-fn name(names: &StoreNameMap, store: u64) -> String {
+pub(super) fn name(names: &StoreNameMap, store: u64) -> String {
     let name = names.get(&store).cloned();
     name.unwrap_or_else(|| format!("store {store}"))
 }
@@ -133,10 +130,8 @@ fn status(status: &ClusterStatus, names: &StoreNameMap) -> String {
         Some(store) => format!("led by {}", name(names, store)),
         None => "does not answer".into(),
     };
-    let held_back = status.version_held_back.iter();
-    let held_back: Vec<String> = held_back
-        .map(|held| format!("{} ({})", name(names, held.store), held.why))
-        .collect();
+    let named = |held: &VersionBlocker| format!("{} ({})", name(names, held.store), held.why);
+    let held_back = Vec::from_iter(status.version_held_back.iter().map(named));
     let held_back = match &held_back[..] {
         [] => String::new(),
         stores => format!(", held back by {}", stores.join(", ")),
@@ -146,7 +141,8 @@ fn status(status: &ClusterStatus, names: &StoreNameMap) -> String {
         + &backups(status, names)
         + &across_ranges(status.cross_range_per_10_000)
         + &zones(status)
-        + &progress(status.moves, &status.stores);
+        + &moves(status.moves)
+        + &catching_up(&status.stores);
     format!(
         "{}\ncluster           {}\ncluster version   {}{held_back}\nplacement driver  {placement}\nranges            {}, catalog version {}\n{notes}\n{}",
         health(status),
@@ -187,15 +183,10 @@ fn health(status: &ClusterStatus) -> String {
     text
 }
 
-/// Lines about the copying of data.
-fn progress(moving: Option<MoveProgress>, stores: &[StoreInfo]) -> String {
-    moves(moving) + &catching_up(stores)
-}
-
 /// A line with the stores of each zone; nothing if there are no zones.
 fn zones(status: &ClusterStatus) -> String {
     let mut zones = BTreeMap::<_, Vec<_>>::new();
-    let present = status.stores.iter().filter(|it| it.state != "removed");
+    let present = status.present_stores();
     for store in present.filter(|it| !it.zone.is_empty()) {
         zones.entry(&store.zone).or_default().push(&store.name[..]);
     }
@@ -336,7 +327,8 @@ fn stores(stores: &[StoreInfo]) -> String {
 
 fn store(detail: &StoreDetail, names: &StoreNameMap) -> String {
     let store = std::slice::from_ref(&detail.store);
-    let mut text = progress(detail.moves, store) + &failed_checks_of(store) + &stores(store);
+    let mut text =
+        moves(detail.moves) + &catching_up(store) + &failed_checks_of(store) + &stores(store);
     if let Some(progress) = &detail.drain {
         text += &format!("\n\n{}", drain(progress));
     }
@@ -534,10 +526,6 @@ fn note(raft: &RaftState) -> String {
     notes.join(", ")
 }
 
-fn split(done: &SplitSummary, names: &StoreNameMap) -> String {
-    ranges([&done.left, &done.right], names)
-}
-
 fn access_keys(keys: Vec<AccessKey>) -> String {
     let row = |key: AccessKey| [key.name, key.id, key.allow.join(" ")];
     table(["NAME", "ID", "ALLOWED"], &[], keys.into_iter().map(row))
@@ -565,11 +553,7 @@ pub fn table<const N: usize>(
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
-    table
-        .lines()
-        .map(|line| line.trim_end().to_owned())
-        .collect::<Vec<_>>()
-        .join("\n")
+    Vec::from_iter(table.lines().map(|line| line.trim_end().to_owned())).join("\n")
 }
 
 /// A bound of a range in the terms of who uses it: slots and Redis keys.
@@ -675,7 +659,7 @@ mod tests {
 
     #[test]
     fn status_shows_the_checks_and_what_is_under_way() {
-        use rangekv_node::admin::wire::{CatchUpProgress, VersionBlocker};
+        use rangekv_node::admin::wire::CatchUpProgress;
         use rangekv_node::health::{FailingCheck, Severity};
         let status = ClusterStatus {
             health: Some(Severity::Urgent),

@@ -3,7 +3,7 @@
 use super::failure::AdminError;
 use super::stores::store_name;
 use super::wire::{BackupInfo, ImportInfo, PromotionProgress, RestoreInfo};
-use super::{placement_state, ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
+use super::{read_state, ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
 use crate::backups;
 use crate::bugs::is_planted;
 use crate::client::{request, RouteTarget};
@@ -18,7 +18,7 @@ use rangekv_model_redis::layout::keys::record_key;
 use rangekv_model_redis::{answer::RangeAnswer, internal::InternalCommand, reply};
 use rangekv_proto::backup::restore_keys::Key;
 use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
-use rangekv_proto::internal::placement_command::{Kind, ReadState};
+use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::{settings, EvaluatorId, RequestBody, RequestError};
 use rangekv_router::cache::RequestTarget;
 use rangekv_router::client::ClusterClient;
@@ -177,7 +177,7 @@ impl ClusterAdmin<'_> {
         let (node, metadata) = (self.node, &self.node.metadata);
         let fenced = closed_scopes::fenced(&metadata.read(node, CALL_TIME_MAX).await?.records);
         let silent = |who| AdminError::Unavailable(format!("{who} has not confirmed the closing"));
-        let state = placement_state(node, Kind::ReadState(ReadState {})).await?;
+        let state = read_state(node).await?;
         let lacking = metadata.spread(node, &state.stores).await;
         let mut lacking = lacking.ok_or_else(|| silent("a majority of the stores".into()))?;
         lacking.retain(|store| !fenced.contains(store));

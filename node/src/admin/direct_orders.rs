@@ -5,10 +5,9 @@
 
 use super::failure::AdminError;
 use super::groups::{leader_status, replica_status};
-use super::ranges::{check_same_stores, no_range, right_neighbour};
+use super::ranges::{check_same_stores, known_route, no_range, right_neighbour};
 use super::stores::store_name;
 use super::{CALL_TIME_MAX, POLL_INTERVAL};
-use crate::client::RouteTarget;
 use crate::Node;
 use rangekv_proto::internal::admin_command::{self, Merge, TransferLeader};
 use rangekv_proto::internal::ReplicaStatus;
@@ -63,8 +62,7 @@ pub(super) async fn transfer_leader(
     range: RangeId,
     store: StoreId,
 ) -> Result<u64, AdminError> {
-    let route = node.client.route(RouteTarget::Range(range));
-    let route = route.ok_or_else(|| no_range(range))?;
+    let route = known_route(node, range)?;
     let name = store_name(node, store);
     if route.range.replica_on(store).is_none() {
         return Err(AdminError::Refused(format!(

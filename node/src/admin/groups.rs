@@ -61,6 +61,12 @@ pub fn is_here(node: &Node, range: RangeId) -> bool {
     cell.and_then(|cell| cell.route()).is_some()
 }
 
+/// Whether `store` has a voter of `range` that no membership change is adding or demoting.
+pub fn has_voter(range: &RangeDescriptor, store: StoreId) -> bool {
+    let replica = range.replica_on(store);
+    replica.is_some_and(|it| it.role == ReplicaRole::Voter)
+}
+
 /// Says where a range is that has no replica on this store.
 pub fn not_here(node: &Node, range: RangeId) -> AdminError {
     AdminError::NotFound(match node.client.route(RouteTarget::Range(range)) {
@@ -219,12 +225,8 @@ pub fn best_successor(
     leader: &ReplicaStatus,
     range: &RangeDescriptor,
 ) -> Result<StoreId, AdminError> {
-    let votes = |store| {
-        let member = range.replica_on(store);
-        member.is_some_and(|r| r.role == ReplicaRole::Voter)
-    };
     let others = leader.peers.iter().filter(|p| p.replica != leader.replica);
-    let able = others.filter(|p| p.active && p.caught_up && votes(StoreId(p.store)));
+    let able = others.filter(|p| p.active && p.caught_up && has_voter(range, StoreId(p.store)));
     let best = able.max_by_key(|p| (p.matched, std::cmp::Reverse(p.store)));
     best.map(|p| StoreId(p.store)).ok_or_else(|| {
         AdminError::Refused(format!(

@@ -1,9 +1,8 @@
 //! Changes of the cluster's [metadata](crate::metadata).
 
 use super::failure::AdminError;
-use super::{placement_state, ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
+use super::{read_state, ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
 use bytes::Bytes;
-use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::MetadataSet;
 use rangekv_router_redis::users;
 use std::collections::BTreeMap;
@@ -44,7 +43,7 @@ impl ClusterAdmin<'_> {
         };
         let unknown = |why: &str| AdminError::Unknown(format!("the change is stored, but {why}"));
         // A store that registers after this reads the change from range 1.
-        let state = placement_state(node, Kind::ReadState(ReadState {})).await;
+        let state = read_state(node).await;
         let state = state.map_err(|failure| unknown(failure.message()))?;
         while metadata.spread(node, &state.stores).await.is_none() {
             if node.world.since(began) > CALL_TIME_MAX {

@@ -11,7 +11,7 @@
 //!   changes that were decided by a version of the catalog. [`backups`] carries out the orders of a restore.
 //!   [`jobs`] lists and cancels background jobs. [`tenants`] shows and configures databases and users. [`upgrade`] finalizes an upgrade.
 //!
-//! [`commands`] maps the commands of `rangekv ctl` to all of these. A [`AdminError`] says why something was not done, and what would help.
+//! [`commands`] maps the commands of `rangekv ctl` to all of these. An [`AdminError`] says why something was not done, and what would help.
 
 pub mod failure;
 pub mod wire;
@@ -43,7 +43,7 @@ pub mod versioned_changes;
 
 use crate::Node;
 use failure::AdminError;
-use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::PlacementState;
 use std::time::Duration;
 
@@ -80,4 +80,9 @@ pub async fn placement_state(node: &Node, kind: Kind) -> Result<PlacementState, 
         Some(state) if reply.error.is_empty() => Ok(state),
         _ => Err(AdminError::Refused(reply.error)),
     }
+}
+
+/// The placement state as it is now.
+pub async fn read_state(node: &Node) -> Result<PlacementState, AdminError> {
+    placement_state(node, Kind::ReadState(ReadState {})).await
 }

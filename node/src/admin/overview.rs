@@ -8,7 +8,7 @@ use super::failure::AdminError;
 use super::forward::{AGAIN, QUESTION_TIME_MAX};
 use super::groups::{leader_status, replica_status};
 use super::placement::{info, schedulers};
-use super::ranges::no_range;
+use super::ranges::known_route;
 use super::settings::settings;
 use super::stores::{role_name, role_named};
 use super::upgrade::UpgradeProgress;
@@ -18,7 +18,6 @@ use super::wire::{
     ReplicaInfo, ReplicaState, StoreInfo,
 };
 use super::ClusterAdmin;
-use crate::client::RouteTarget;
 use crate::health::facts;
 use crate::identity::address_book::StoreEntry;
 use crate::Node;
@@ -129,8 +128,7 @@ impl ClusterAdmin<'_> {
     /// A range, with what each of its replicas says of itself.
     pub async fn range(self, range: RangeId) -> Result<RangeDetail, AdminError> {
         let node = self.node;
-        let route = node.client.route(RouteTarget::Range(range));
-        let route = route.ok_or_else(|| no_range(range))?;
+        let route = known_route(node, range)?;
         // What the leader says is newer than what was last heard.
         let descriptor = match leader_status(node, range, LEADER_TIME_BUDGET).await {
             Ok((_, descriptor)) => descriptor,

@@ -26,6 +26,7 @@ use rangekv_proto::hex::hex;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, Route, StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A merge may take a transfer first, and each step waits for a heartbeat.
@@ -424,6 +425,12 @@ pub(super) fn check_same_stores(
 
 fn info(route: &Route) -> RangeInfo {
     range_info(&route.range, route.leader, |_| false)
+}
+
+/// The route of `range`, as this store has last heard of it.
+pub fn known_route(node: &Node, range: RangeId) -> Result<Arc<Route>, AdminError> {
+    let route = node.client.route(RouteTarget::Range(range));
+    route.ok_or_else(|| no_range(range))
 }
 
 /// A range that this store has not heard of may be one that was split off a moment ago.

@@ -2,15 +2,15 @@
 
 use super::failure::AdminError;
 use super::wire::Setting;
-use super::{placement_state, ClusterAdmin, CALL_TIME_MAX};
-use rangekv_proto::internal::placement_command::{Kind, ReadState, SetConfig};
+use super::{placement_state, read_state, ClusterAdmin, CALL_TIME_MAX};
+use rangekv_proto::internal::placement_command::{Kind, SetConfig};
 use rangekv_proto::internal::{MetadataSet, PlacementState};
 use rangekv_proto::settings::{Setting as Row, SettingScope, SettingValues, DATABASES, SETTINGS};
 
 impl ClusterAdmin<'_> {
     /// All settings, by name.
     pub async fn settings(self) -> Result<Vec<Setting>, AdminError> {
-        let state = placement_state(self.node, Kind::ReadState(ReadState {})).await?;
+        let state = read_state(self.node).await?;
         let metadata = self.node.metadata.read(self.node, CALL_TIME_MAX).await?;
         Ok(settings(&state, &metadata))
     }

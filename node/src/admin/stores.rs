@@ -6,12 +6,12 @@ use super::overview::of_leader;
 use super::wire::{
     CanStopReply, ClusterOverview, CtlCommand, DrainReply, ReplicaInfo, StoreDetail, StoreInfo,
 };
-use super::{placement_state, ClusterAdmin};
+use super::{placement_state, read_state, ClusterAdmin};
 use crate::Node;
 use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::schedule::drain_status;
 use rangekv_pd::state::{store_named, StoreState};
-use rangekv_proto::internal::placement_command::{Kind, ReadState, SetStoreState};
+use rangekv_proto::internal::placement_command::{Kind, SetStoreState};
 use rangekv_proto::internal::{PlacementState, StoreRecord};
 use rangekv_proto::{ReplicaRole, StoreId};
 
@@ -27,7 +27,7 @@ impl ClusterAdmin<'_> {
                 "which store? Its name is missing".into(),
             ));
         }
-        let state = placement_state(self.node, Kind::ReadState(ReadState {})).await?;
+        let state = read_state(self.node).await?;
         let store = find_store(&state, name)?;
         if StoreState::of(store) == StoreState::Removed {
             return Err(AdminError::NotFound(format!(
@@ -267,9 +267,9 @@ fn progress(
 ) -> DrainReply {
     let drains = leader.drain_progress(state);
     let drain = drains.iter().find(|d| d.store.0 == record.store);
-    let (leaders, replicas, at_first, done) = drain.map_or((0, 0, 0, true), |d| {
-        (d.leaders, d.replicas, d.replicas_at_first, d.done)
-    });
+    let (leaders, replicas, at_first) =
+        drain.map_or((0, 0, 0), |d| (d.leaders, d.replicas, d.replicas_at_first));
+    let done = drain.is_none_or(|d| d.done);
     DrainReply {
         store: record.store,
         name: record.name.clone(),

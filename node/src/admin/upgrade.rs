@@ -107,11 +107,7 @@ impl UpgradeProgress {
 
 /// The stores that hold the version back, with the reasons. Only a leader can tell that there are none.
 fn obstacles(status: &ClusterStatus) -> Option<String> {
-    let name = |id: u64| {
-        let store = status.stores.iter().find(|it| it.id == id);
-        store.map_or_else(|| format!("store {id}"), |it| it.name.clone())
-    };
-    let named = |held: &VersionBlocker| format!("{} ({})", name(held.store), held.why);
+    let named = |held: &VersionBlocker| format!("{} ({})", status.store_name(held.store), held.why);
     let held = Vec::from_iter(status.version_held_back.iter().map(named));
     match status.placement_leader {
         _ if !held.is_empty() => Some(held.join(", ")),

@@ -429,6 +429,19 @@ pub struct ClusterStatus {
     pub stores: Vec<StoreInfo>,
 }
 
+impl ClusterStatus {
+    /// The stores that are not removed.
+    pub fn present_stores(&self) -> impl Iterator<Item = &StoreInfo> {
+        self.stores.iter().filter(|it| it.state != "removed")
+    }
+
+    /// What people call the store with this id.
+    pub fn store_name(&self, id: u64) -> String {
+        let store = self.stores.iter().find(|it| it.id == id);
+        store.map_or_else(|| format!("store {id}"), |it| it.name.clone())
+    }
+}
+
 /// The archive with the newest restore point. Times are milliseconds since the Unix epoch.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupInfo {

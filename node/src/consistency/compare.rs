@@ -2,7 +2,7 @@
 
 use super::record::{self, ConsistencyCheck, FindingKind, ReplicaFinding, BACKGROUND};
 use crate::admin::failure::AdminError;
-use crate::admin::groups::leader_status;
+use crate::admin::groups::{has_voter, leader_status};
 use crate::admin::wire::CtlCommand;
 use crate::admin::{ClusterAdmin, CALL_TIME_MAX};
 use crate::Node;
@@ -10,7 +10,7 @@ use futures::future::join_all;
 use prost::Message;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::{admin_command, AdminReply};
-use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, Route, StoreId};
+use rangekv_proto::{RangeDescriptor, RangeId, Route, StoreId};
 use rangekv_store::meta::spans;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -113,12 +113,6 @@ pub(super) struct ReplicaComparison {
 }
 
 impl ReplicaComparison {
-    fn votes(&self, store: StoreId) -> bool {
-        self.range
-            .replica_on(store)
-            .is_some_and(|it| it.role == ReplicaRole::Voter)
-    }
-
     /// Whether the replica on `store` is with the majority in all of the range.
     fn is_sound(&self, store: StoreId) -> bool {
         self.is_whole && !self.wrong.contains_key(&store) && !self.silent.contains_key(&store)
@@ -126,7 +120,7 @@ impl ReplicaComparison {
 
     /// Whether it may lead while another one is replaced (repaired-from-a-whole-source).
     pub fn is_source(&self, store: StoreId) -> bool {
-        self.votes(store) && self.is_sound(store)
+        has_voter(&self.range, store) && self.is_sound(store)
     }
 
     /// Whether an open `finding` in this range is no longer true.
@@ -152,10 +146,12 @@ impl ReplicaComparison {
         // majority-decides: a voter that can't read the span abstains.
         let stores = self.range.replicas.iter().map(|it| it.store);
         let abstains = |store: &StoreId| answers.get(store).is_some_and(|it| it.sum.is_none());
-        let voters = stores.filter(|it| self.votes(*it) && !abstains(it)).count();
+        let voters = stores
+            .filter(|it| has_voter(&self.range, *it) && !abstains(it))
+            .count();
         let votes = |sum: &SpanChecksum| {
             sums.iter()
-                .filter(|it| self.votes(it.0) && it.1 == sum)
+                .filter(|it| has_voter(&self.range, it.0) && it.1 == sum)
                 .count()
         };
         let all_agree = sums.windows(2).all(|two| two[0].1 == two[1].1);
@@ -319,6 +315,7 @@ async fn ask(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rangekv_proto::ReplicaRole;
     use rangekv_proto::{Replica, ReplicaId};
 
     /// A span has a letter for each voter's checksum, `!` for a damaged file, and `-` for silence.

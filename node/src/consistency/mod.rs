@@ -11,7 +11,8 @@ pub mod record;
 
 use crate::activity::history::RangeEvent;
 use crate::admin::failure::AdminError;
-use crate::admin::ranges::no_range;
+use crate::admin::groups::has_voter;
+use crate::admin::ranges::known_route;
 use crate::admin::stores::store_name;
 use crate::admin::ClusterAdmin;
 use crate::client::RouteTarget;
@@ -21,7 +22,7 @@ use parking_lot::Mutex;
 use rangekv_pd::config::Config;
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::settings::REPLICA_REPAIR;
-use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
+use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
 use rangekv_store::meta::spans;
 use record::{
     ConsistencyCheck, ConsistencyRecord, FindingKind, FindingState, ReplicaFinding, BACKGROUND,
@@ -116,20 +117,11 @@ pub async fn check(
         None => None,
     };
     let new = || {
-        let route = range.map(|id| {
-            node.client
-                .route(RouteTarget::Range(id))
-                .ok_or_else(|| no_range(id))
-        });
-        let range = route
-            .transpose()?
-            .map_or_else(RangeDescriptor::default, |it| it.range.clone());
-        let votes = |store| {
-            range
-                .replica_on(store)
-                .is_some_and(|it| it.role == ReplicaRole::Voter)
+        let range = match range {
+            Some(id) => known_route(node, id)?.range.clone(),
+            None => RangeDescriptor::default(),
         };
-        if let Some(store) = trust.filter(|it| !votes(*it)) {
+        if let Some(store) = trust.filter(|it| !has_voter(&range, *it)) {
             let name = store_name(node, store);
             return Err(AdminError::Invalid(format!(
                 "store {name} has no voter of range {}",

@@ -3,14 +3,14 @@
 
 use super::compare::ReplicaComparison;
 use crate::admin::failure::AdminError;
-use crate::admin::groups::{ask, leader_status};
+use crate::admin::groups::{ask, has_voter, leader_status};
 use crate::admin::CALL_TIME_MAX;
 use crate::Node;
 use prost::Message;
 use rangekv_pd::operators::{BRIEF_MS, LONG_MS};
 use rangekv_proto::internal::admin_command::{Kind, Rebuild, TransferLeader};
 use rangekv_proto::internal::{PeerProgress, ReplicaStatus};
-use rangekv_proto::{ReplicaId, ReplicaRole, StoreId};
+use rangekv_proto::{ReplicaId, StoreId};
 use std::time::Duration;
 
 /// The order is repeated this often.
@@ -108,10 +108,7 @@ async fn allowing_term(
 ) -> Result<u64, AdminError> {
     let status = right_leader(node, comparison).await?;
     let others = || status.peers.iter().filter(|it| it.store != store.0);
-    let votes = |it: &&PeerProgress| {
-        let replica = comparison.range.replica_on(StoreId(it.store));
-        replica.is_some_and(|it| it.role == ReplicaRole::Voter)
-    };
+    let votes = |it: &&PeerProgress| has_voter(&comparison.range, StoreId(it.store));
     let healthy = others()
         .filter(votes)
         .filter(|it| it.active && it.caught_up);

@@ -72,7 +72,7 @@ impl RangeFacts {
 /// All that is wrong. The `failed_checks` of the stores are what they have reported.
 pub(super) fn judge(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthFinding> {
     let mut found = of_ranges(status, facts);
-    for store in status.stores.iter().filter(|it| it.state != "removed") {
+    for store in status.present_stores() {
         found.extend(of_store(store, facts));
     }
     if let (Some(viewer), None) = (&facts.viewer, status.placement_leader) {
@@ -89,12 +89,7 @@ pub(super) fn judge(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthF
 
 fn of_ranges(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthFinding> {
     let is_up = |replica: &Replica| facts.up.contains(&replica.store);
-    let is_single = status
-        .stores
-        .iter()
-        .filter(|it| it.state != "removed")
-        .count()
-        == 1;
+    let is_single = status.present_stores().count() == 1;
     let [mut lost, mut leaderless, mut at_risk, mut short] = [const { Vec::new() }; 4];
     let mut missed = BTreeSet::new();
     for range in &facts.ranges {
@@ -127,7 +122,8 @@ fn of_ranges(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthFinding>
     let has_data = |ids: &[u64]| ids.iter().any(|id| *id != PLACEMENT_RANGE.0);
     let mut found = Vec::new();
     if has_data(&lost) {
-        let (some, missed) = (some(&lost), names(status, &missed));
+        let missed = Vec::from_iter(missed.iter().map(|it| status.store_name(it.0)));
+        let (some, missed) = (some(&lost), missed.join(", "));
         let text = match &facts.viewer {
             None => format!("{some} have no majority without {missed}"),
             Some(viewer) => format!(
@@ -151,14 +147,6 @@ fn of_ranges(status: &ClusterStatus, facts: &ClusterFacts) -> Vec<HealthFinding>
         found.push(UNDER_REPLICATED.of_ranges(short, text));
     }
     found
-}
-
-fn names(status: &ClusterStatus, stores: &BTreeSet<StoreId>) -> String {
-    let name = |id: &StoreId| {
-        let store = status.stores.iter().find(|it| it.id == id.0);
-        store.map_or_else(|| format!("store {id}"), |it| it.name.clone())
-    };
-    Vec::from_iter(stores.iter().map(name)).join(", ")
 }
 
 fn of_store(store: &StoreInfo, facts: &ClusterFacts) -> Vec<HealthFinding> {

@@ -98,8 +98,7 @@ pub(crate) fn complete(node: &Node, status: &mut ClusterStatus) {
 }
 
 fn own_view(node: &Node, status: &ClusterStatus) -> ClusterFacts {
-    let stores = status.stores.iter().filter(|it| it.state != "removed");
-    let stores = stores.map(|it| StoreId(it.id));
+    let stores = status.present_stores().map(|it| StoreId(it.id));
     let up = BTreeSet::from_iter(stores.filter(|it| node.reaches(*it)));
     let of_route = |cached: Arc<Route>| {
         // A replica knows that it has lost its leader. The router only learns that by a request.

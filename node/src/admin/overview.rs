@@ -13,8 +13,8 @@ use super::settings::settings;
 use super::stores::{role_name, role_named};
 use super::upgrade::UpgradeProgress;
 use super::wire::{
-    CatchUpProgress, ClusterOverview, ClusterStatus, CtlCommand, RaftState,
-    RangeDetail, RangeInfo, ReplicaDetail,
+    ClusterOverview, ClusterStatus, CtlCommand, RaftState, RangeDetail, RangeInfo,
+    ReplicaDetail,
     ReplicaInfo, ReplicaState, StoreInfo,
 };
 use super::ClusterAdmin;
@@ -22,7 +22,7 @@ use crate::health::facts;
 use crate::identity::address_book::StoreEntry;
 use crate::Node;
 use rangekv_pd::config::Config;
-use rangekv_pd::leader::{DriverLeaderState, RangeStatus, StoreStatus};
+use rangekv_pd::leader::{DriverLeaderState, StoreStatus};
 use rangekv_pd::schedule::split_ranges::SplitVeto;
 use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_pd::version;
@@ -35,6 +35,7 @@ use rangekv_proto::{
 };
 use rangekv_store::event::ClockReading;
 use serde::de::DeserializeOwned;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A range without a leader is shown as it was last heard of, after this long.
@@ -45,23 +46,6 @@ const SUCCESSION_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// A removed store stays in the status for this long.
 const REMOVED_SHOWN_MS: u64 = 10 * 60_000;
-
-/// The descriptor, leader and status of one range, as far as they are known.
-struct KnownRange {
-    descriptor: RangeDescriptor,
-    leader: Option<LeaderHint>,
-    status: RangeStatus,
-}
-
-/// The record and status of one store, as far as they are known.
-struct KnownStore {
-    record: StoreRecord,
-    live: bool,
-    status: Option<StoreStatus>,
-    /// Voters on it that lag.
-    behind: u64,
-    catching_up: Option<CatchUpProgress>,
-}
 
 impl ClusterAdmin<'_> {
     /// All that there is to see.
@@ -180,28 +164,29 @@ pub(super) fn of_leader(
 ) -> ClusterOverview {
     let (now, config) = (node.world.now_ms(), Config::of(state));
     let behind = leader.voters_behind();
-    let stores = state.stores.iter().map(|record| {
-        let store = StoreId(record.store);
-        let live = leader.is_live(now, store, &config);
-        KnownStore {
-            behind: behind.get(&store).copied().filter(|_| live).unwrap_or(0),
-            catching_up: leader.catching_up(store),
-            record: record.clone(),
-            live,
-            status: leader.store(store).cloned(),
-        }
-    });
-    let ranges = leader.routes().iter().map(|route| {
+    let range = |route: &Route| {
         let status = leader.range(route.range.id).cloned().unwrap_or_default();
-        KnownRange {
-            descriptor: route.range.clone(),
-            leader: route.leader.filter(|_| status.led),
-            status,
+        let lags = |replica: &Replica| status.lagging.contains(&replica.id);
+        RangeInfo {
+            size_bytes: status.size_bytes,
+            keys: status.keys,
+            reads: status.reads,
+            writes: status.writes,
+            ..range_info(&route.range, leader.leader_of(route), lags)
         }
-    });
-    let (stores, ranges) = (stores.collect(), ranges.collect());
-    let mut overview = assemble(stores, ranges, &config, node.world.now());
-    (overview.status.backup, overview.status.restores) = (backup_info(node), restore_infos(node));
+    };
+    let ranges = Vec::from_iter(leader.routes().iter().map(range));
+    let store = |record: &StoreRecord| {
+        let id = StoreId(record.store);
+        let live = leader.is_live(now, id, &config);
+        StoreInfo {
+            replicas_behind: behind.get(&id).copied().filter(|_| live).unwrap_or(0),
+            catching_up: leader.catching_up(id),
+            ..store_info(record, live, leader.store(id), &ranges, node.world.now())
+        }
+    };
+    let stores = state.stores.iter().map(store).collect();
+    let mut overview = assemble(node, stores, ranges, |id| leader.is_live(now, id, &config));
     overview.status.cluster = format!("{:016x}", state.cluster);
     overview.status.cluster_version = version::of(state).0;
     overview.status.version_held_back = leader.held_back(now, state);
@@ -249,21 +234,29 @@ fn of_node(node: &Node) -> ClusterOverview {
         };
         records.extend(node.book.all().into_iter().map(record));
     }
-    let stores = records.into_iter().map(|record| KnownStore {
-        live: node.reaches(StoreId(record.store)),
-        record,
-        status: None,
-        behind: 0,
-        catching_up: None,
-    });
-    let stores = stores.collect();
-    let ranges = node.client.routes().into_iter().map(|route| KnownRange {
-        descriptor: route.range.clone(),
-        leader: route.leader.filter(|hint| hint.term > 0),
-        status: RangeStatus::default(),
-    });
-    let mut overview = assemble(stores, ranges.collect(), heard.config(), node.world.now());
-    (overview.status.backup, overview.status.restores) = (backup_info(node), restore_infos(node));
+    let range = |route: &Arc<Route>| {
+        let leader = route.leader.filter(|hint| hint.term > 0);
+        range_info(&route.range, leader, |_| false)
+    };
+    let ranges = Vec::from_iter(node.client.routes().iter().map(range));
+    let is_live = |id: StoreId| records.iter().any(|it| it.store == id.0) && node.reaches(id);
+    let store = |record: &StoreRecord| {
+        let live = is_live(StoreId(record.store));
+        store_info(record, live, None, &ranges, node.world.now())
+    };
+    let stores = records.iter().map(store).collect();
+    let mut overview = assemble(node, stores, ranges, is_live);
+    let holds_data = |it: &&StoreInfo| it.role == StoreRole::Store.name();
+    let data_stores = overview.status.present_stores().filter(holds_data).count();
+    let wanted = heard.config().replication_factor.replicas(data_stores);
+    let is_healthy =
+        |it: &&ReplicaInfo| it.role == role_name(ReplicaRole::Voter) && is_live(StoreId(it.store));
+    let data = overview
+        .ranges
+        .iter()
+        .filter(|it| it.id != PLACEMENT_RANGE.0);
+    let short = data.filter(|it| it.replicas.iter().filter(is_healthy).count() < wanted);
+    overview.status.ranges_under_replicated = short.count() as u64;
     overview.status.cluster = format!("{:016x}", node.identity.cluster);
     overview.status.cluster_version = node.shared.cluster_version().0;
     overview.status.catalog_version = heard.catalog_version();
@@ -271,51 +264,45 @@ fn of_node(node: &Node) -> ClusterOverview {
 }
 
 fn assemble(
-    stores: Vec<KnownStore>,
-    ranges: Vec<KnownRange>,
-    config: &Config,
-    now: ClockReading,
+    node: &Node,
+    stores: Vec<StoreInfo>,
+    ranges: Vec<RangeInfo>,
+    is_live: impl Fn(StoreId) -> bool,
 ) -> ClusterOverview {
-    let is_live = |store: StoreId| stores.iter().any(|s| s.live && s.record.store == store.0);
-    let present = stores
-        .iter()
-        .filter(|s| StoreState::of(&s.record) != StoreState::Removed)
-        .filter(|s| StoreRole::of(&s.record) == StoreRole::Store);
-    let wanted = config.replication_factor.replicas(present.count());
-    let under_replicated = |known: &&KnownRange| {
-        let voters = known.descriptor.replicas.iter();
-        let live = voters.filter(|r| r.role == ReplicaRole::Voter && is_live(r.store));
-        known.descriptor.id != PLACEMENT_RANGE && live.count() < wanted
-    };
-    let leaderless = |known: &&KnownRange| !known.leader.is_some_and(|hint| is_live(hint.store));
-    let info = |seen: &KnownStore| store_info(seen, &ranges, now);
+    let leaderless = |it: &&RangeInfo| !it.leader.map(StoreId).is_some_and(&is_live);
     ClusterOverview {
         status: ClusterStatus {
             ranges: ranges.len() as u64,
             ranges_without_leader: ranges.iter().filter(leaderless).count() as u64,
-            ranges_under_replicated: ranges.iter().filter(under_replicated).count() as u64,
-            stores: stores.iter().map(info).collect(),
+            backup: backup_info(node),
+            restores: restore_infos(node),
+            stores,
             ..ClusterStatus::default()
         },
-        ranges: ranges.iter().map(KnownRange::info).collect(),
+        ranges,
         ..ClusterOverview::default()
     }
 }
 
-fn store_info(seen: &KnownStore, ranges: &[KnownRange], now: ClockReading) -> StoreInfo {
-    let (record, status) = (&seen.record, &seen.status);
-    let id = StoreId(record.store);
-    let state = match (StoreState::of(record), seen.live) {
+fn store_info(
+    record: &StoreRecord,
+    live: bool,
+    status: Option<&StoreStatus>,
+    ranges: &[RangeInfo],
+    now: ClockReading,
+) -> StoreInfo {
+    let id = record.store;
+    let state = match (StoreState::of(record), live) {
         (StoreState::Removed, _) => "removed",
         (_, false) => "down",
         (StoreState::Draining, true) => "draining",
         (StoreState::Up, true) => "up",
     };
-    let leads = |known: &&KnownRange| known.leader.is_some_and(|hint| hint.store == id);
-    let holds = |known: &&KnownRange| known.descriptor.replica_on(id).is_some();
-    let metrics = status.clone().unwrap_or_default().report;
+    let leads = |range: &&RangeInfo| range.leader == Some(id);
+    let holds = |range: &&RangeInfo| range.replicas.iter().any(|it| it.store == id);
+    let metrics = status.map(|it| it.report.clone()).unwrap_or_default();
     StoreInfo {
-        id: id.0,
+        id,
         name: record.name.clone(),
         state: state.into(),
         role: StoreRole::of(record).name().into(),
@@ -330,30 +317,12 @@ fn store_info(seen: &KnownStore, ranges: &[KnownRange], now: ClockReading) -> St
         uptime_ms: metrics.uptime_ms,
         clock_ahead_ms: metrics.clock_ahead_ms,
         failed_checks: metrics.failed_checks,
-        replicas_behind: seen.behind,
-        catching_up: seen.catching_up,
+        replicas_behind: 0,
+        catching_up: None,
         removed_ms_ago: (StoreState::of(record) == StoreState::Removed)
             .then(|| now.wall_ms.saturating_sub(record.removed_ms)),
-        heard_for_ms: status
-            .as_ref()
-            .map(|s| s.heard_ms.saturating_sub(s.heard_since_ms)),
-        heartbeat_age_ms: status
-            .as_ref()
-            .map(|s| (now.mono_ms() as u64).saturating_sub(s.heard_ms)),
-    }
-}
-
-impl KnownRange {
-    fn info(&self) -> RangeInfo {
-        RangeInfo {
-            size_bytes: self.status.size_bytes,
-            keys: self.status.keys,
-            reads: self.status.reads,
-            writes: self.status.writes,
-            ..range_info(&self.descriptor, self.leader, |replica| {
-                self.status.lagging.contains(&replica.id)
-            })
-        }
+        heard_for_ms: status.map(|s| s.heard_ms.saturating_sub(s.heard_since_ms)),
+        heartbeat_age_ms: status.map(|s| (now.mono_ms() as u64).saturating_sub(s.heard_ms)),
     }
 }
 
@@ -438,28 +407,27 @@ mod tests {
 
     #[test]
     fn a_removed_store_leaves_the_status_after_a_while() {
-        let store = |store, state: StoreState, removed_ms| KnownStore {
-            record: StoreRecord {
+        let now = ClockReading {
+            mono_ns: 0,
+            wall_ms: 1 << 40,
+        };
+        let store = |store, state: StoreState, removed_ms| {
+            let record = StoreRecord {
                 store,
                 state: state as u32,
                 removed_ms,
                 ..StoreRecord::default()
-            },
-            live: false,
-            status: None,
-            behind: 0,
-            catching_up: None,
-        };
-        let now = ClockReading {
-            mono_ns: 0,
-            wall_ms: 1 << 40,
+            };
+            store_info(&record, false, None, &[], now)
         };
         let stores = vec![
             store(1, StoreState::Up, 0),
             store(2, StoreState::Removed, now.wall_ms),
             store(3, StoreState::Removed, now.wall_ms - 2 * REMOVED_SHOWN_MS),
         ];
-        let shown = without_old_stores(assemble(stores, Vec::new(), &Config::default(), now));
+        let mut overview = ClusterOverview::default();
+        overview.status.stores = stores;
+        let shown = without_old_stores(overview);
         let shown: Vec<u64> = shown.status.stores.iter().map(|store| store.id).collect();
         assert_eq!(shown, [1, 2]);
     }

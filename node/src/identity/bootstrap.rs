@@ -115,17 +115,17 @@ pub async fn found(
     let Some(mine) = members.iter().position(|m| m.name == me) else {
         return Err(FoundingError::NotAMember(me));
     };
-    membership.set_founding(BootstrapPhase::Asking);
+    *membership.founding.lock() = BootstrapPhase::Asking;
     match ask_around(world, membership, members, mine).await? {
-        ProbeResult::Nobody => membership.set_founding(BootstrapPhase::Decided),
+        ProbeResult::Nobody => *membership.founding.lock() = BootstrapPhase::Decided,
         ProbeResult::Another(name) => {
-            membership.set_founding(BootstrapPhase::No);
+            *membership.founding.lock() = BootstrapPhase::No;
             tracing::info!("{name} makes the cluster; waiting to become a member");
             membership.taken().await;
             return Ok(());
         }
         ProbeResult::Exists(other) => {
-            membership.set_founding(BootstrapPhase::No);
+            *membership.founding.lock() = BootstrapPhase::No;
             let waited = world.timeout(MEMBERSHIP_WAIT, membership.taken()).await;
             return waited.map(drop).ok_or(FoundingError::Exists {
                 member: other.name,

@@ -1,7 +1,7 @@
 //! How a store comes to a running cluster. A new store asks for a membership; every store registers.
 
 use super::address_book::{store_address, with_registered, AddressBook, StoreEntry};
-use super::membership::Membership;
+use super::membership::{record_of, Membership};
 use super::DataDirVersions;
 use crate::client::Client;
 use crate::rpc::Peer;
@@ -78,17 +78,10 @@ pub async fn answer(
     let identity = request
         .identity
         .ok_or_else(|| Status::invalid_argument("who asks?"))?;
+    // It names its zone when it registers.
     let record = StoreRecord {
-        name: identity.name.clone(),
-        incarnation: identity.incarnation,
-        grpc_address: identity.grpc_address,
-        redis_address: identity.redis_address,
-        dynamo_address: identity.dynamo_address,
-        http_address: identity.http_address,
-        role: identity.role,
-        starts: identity.starts,
-        // It names its zone when it registers.
-        ..StoreRecord::default()
+        store: 0,
+        ..record_of(identity.clone())
     };
     let register = Kind::RegisterStore(RegisterStore {
         record: Some(record),
@@ -115,8 +108,6 @@ pub async fn answer(
         ));
     }
     Ok(JoinReply {
-        leader_address: String::new(),
-        error: String::new(),
         initialise: Some(Initialise {
             cluster: state.cluster,
             store: reply.first_id,
@@ -126,6 +117,7 @@ pub async fn answer(
             stores: addresses(&state.stores, book.all()),
             cluster_version: state.cluster_version,
         }),
+        ..JoinReply::default()
     })
 }
 

@@ -16,7 +16,6 @@ use rangekv_pd::version::unjoinable;
 use rangekv_proto::internal as pb;
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -54,14 +53,16 @@ pub struct Membership {
     /// The newest cluster version that this program supports.
     pub supports: ClusterVersion,
     incarnation: u64,
-    asked_name: Option<String>,
+    /// The name that the administrator has given this store, if any.
+    pub(super) asked_name: Option<String>,
     default_name: String,
     role: StoreRole,
     addresses: Addresses,
     pub book: Arc<AddressBook>,
     /// Placement nodes that this one has met, itself among them, by incarnation.
-    met: Mutex<BTreeSet<u64>>,
-    founding: AtomicU32,
+    pub(super) met: Mutex<BTreeSet<u64>>,
+    /// What this empty store is about to do.
+    pub(super) founding: Mutex<BootstrapPhase>,
     taken: watch::Sender<Option<Identity>>,
     /// Why this store waits in vain, if somebody has said so.
     notice: Mutex<Option<String>>,
@@ -90,7 +91,7 @@ impl Membership {
             addresses,
             book,
             met: Mutex::default(),
-            founding: AtomicU32::new(BootstrapPhase::No as u32),
+            founding: Mutex::new(BootstrapPhase::No),
             notice: Mutex::default(),
         })
     }
@@ -127,48 +128,14 @@ impl Membership {
         }
     }
 
-    /// Whether the administrator has named this store.
-    pub fn has_asked_name(&self) -> bool {
-        self.asked_name.is_some()
-    }
-
     /// What this store is for.
     pub fn role(&self) -> StoreRole {
         self.role
     }
 
-    /// Notes which placement nodes this one has met, by incarnation.
-    pub fn set_met(&self, met: BTreeSet<u64>) {
-        *self.met.lock() = met;
-    }
-
-    /// Which placement nodes this one has met.
-    pub fn met(&self) -> BTreeSet<u64> {
-        self.met.lock().clone()
-    }
-
-    /// Names of the stores of this one's cluster, as far as it knows them.
-    pub fn known_names(&self) -> Vec<String> {
-        self.book.all().into_values().map(|e| e.name).collect()
-    }
-
     /// Where this store is reached.
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
-    }
-
-    /// What this empty store is about to do.
-    pub fn founding(&self) -> BootstrapPhase {
-        match self.founding.load(Ordering::SeqCst) {
-            2 => BootstrapPhase::Decided,
-            1 => BootstrapPhase::Asking,
-            _ => BootstrapPhase::No,
-        }
-    }
-
-    /// Says what this empty store is about to do.
-    pub fn set_founding(&self, founding: BootstrapPhase) {
-        self.founding.store(founding as u32, Ordering::SeqCst);
     }
 
     /// Why this store waits in vain, as far as somebody has said so.
@@ -189,7 +156,7 @@ impl Membership {
             dynamo_address: self.addresses.dynamo.clone(),
             http_address: self.addresses.http.clone(),
             format: FORMAT,
-            founding: self.founding() as u32,
+            founding: *self.founding.lock() as u32,
             role: self.role as u32,
             supports: self.supports.0,
             others: Vec::new(),
@@ -201,18 +168,8 @@ impl Membership {
     pub fn record(&self, id: u64) -> pb::StoreRecord {
         pb::StoreRecord {
             store: id,
-            name: self.name(),
-            incarnation: self.incarnation,
-            grpc_address: self.addresses.grpc.clone(),
-            redis_address: self.addresses.redis.clone(),
-            dynamo_address: self.addresses.dynamo.clone(),
-            http_address: self.addresses.http.clone(),
-            state: 0,
-            role: self.role as u32,
-            starts: self.book.starts(),
-            removed_ms: 0,
             zone: self.addresses.zone.clone(),
-            successor: String::new(),
+            ..record_of(self.describe())
         }
     }
 
@@ -326,6 +283,22 @@ impl Membership {
             tracing::error!("{why}");
             *notice = Some(why);
         }
+    }
+}
+
+/// The record for the registry of the store that describes itself so. It lacks the zone.
+pub(super) fn record_of(identity: pb::Identity) -> pb::StoreRecord {
+    pb::StoreRecord {
+        store: identity.store,
+        name: identity.name,
+        incarnation: identity.incarnation,
+        grpc_address: identity.grpc_address,
+        redis_address: identity.redis_address,
+        dynamo_address: identity.dynamo_address,
+        http_address: identity.http_address,
+        role: identity.role,
+        starts: identity.starts,
+        ..pb::StoreRecord::default()
     }
 }
 

@@ -75,7 +75,7 @@ pub async fn obtain(
     );
     let address = &membership.addresses().grpc;
     let may_found_again = match first_start {
-        FirstStartMode::Single => membership.has_asked_name() || !is_loopback(address),
+        FirstStartMode::Single => membership.asked_name.is_some() || !is_loopback(address),
         FirstStartMode::Bootstrap(_) | FirstStartMode::BootstrapOrJoin(_) => !is_loopback(address),
         FirstStartMode::Wait | FirstStartMode::Join(_) | FirstStartMode::Peers(_) => false,
     };

@@ -45,17 +45,15 @@ impl PeerIntroduction {
     /// Of the store of `membership`.
     pub fn of(membership: &Membership) -> Self {
         let identity = membership.identity();
+        let names = membership.book.all().into_values().map(|it| it.name);
         PeerIntroduction {
             name: membership.name(),
             role: membership.role().name().into(),
             grpc_address: membership.addresses().grpc.clone(),
             incarnation: hex_u64(membership.incarnation()),
             cluster: identity.as_ref().map(|i| hex_u64(i.cluster)),
-            met: membership.met().into_iter().map(hex_u64).collect(),
-            members: match identity {
-                Some(_) => membership.known_names(),
-                None => Vec::new(),
-            },
+            met: membership.met.lock().iter().copied().map(hex_u64).collect(),
+            members: names.filter(|_| identity.is_some()).collect(),
         }
     }
 }
@@ -90,7 +88,7 @@ pub async fn meet(
         let mut met = BTreeSet::from([membership.incarnation()]);
         let known = answers.iter().flatten();
         met.extend(known.filter_map(|a| u64::from_str_radix(&a.incarnation, 16).ok()));
-        membership.set_met(met);
+        *membership.met.lock() = met;
         match next(&PeerIntroduction::of(membership), answers)? {
             DiscoveryDecision::Found(members) => {
                 return Ok(found(world, membership, &members, Bootstrap::plan_placement).await?)

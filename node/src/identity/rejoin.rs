@@ -11,7 +11,7 @@
 //! named by one that it has, so the stores that `ctl recover` has given up stay out.
 
 use super::address_book::{store_address, AddressBook, StoreEntry};
-use super::membership::Membership;
+use super::membership::{record_of, Membership};
 use crate::identity::SeedAddresses;
 use crate::rpc::Peer;
 use crate::Node;
@@ -102,16 +102,7 @@ fn meet(
     if other.cluster != me.cluster || other.store == me.store || !is_known {
         return false;
     }
-    let entry = StoreEntry {
-        name: other.name.clone(),
-        incarnation: other.incarnation,
-        grpc: other.grpc_address.clone(),
-        redis: other.redis_address.clone(),
-        dynamo: other.dynamo_address.clone(),
-        http: other.http_address.clone(),
-        starts: other.starts,
-        is_given_up: false,
-    };
+    let entry = StoreEntry::from(&record_of(other.clone()));
     match book.update([(StoreId(other.store), entry)]) {
         Ok(true) if known.grpc != other.grpc_address => tracing::info!(
             store = other.store,

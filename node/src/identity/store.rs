@@ -53,21 +53,20 @@ impl Identity {
     /// Refuses a caller that does not mean this store, or whose program does not support the cluster's
     /// `version`.
     pub fn check(&self, greeting: &StoreHandshake, version: ClusterVersion) -> Result<(), Status> {
-        let me = self;
-        if greeting.cluster != me.cluster {
+        if greeting.cluster != self.cluster {
             return Err(Status::failed_precondition(format!(
                 "store {} ({}) belongs to cluster {:016x}, not to {:016x}",
-                me.store, me.name, me.cluster, greeting.cluster
+                self.store, self.name, self.cluster, greeting.cluster
             )));
         }
-        if greeting.to != me.store_id() {
+        if greeting.to != self.store_id() {
             return Err(Status::failed_precondition(format!(
                 "this is store {} ({}), not store {}",
-                me.store, me.name, greeting.to.0
+                self.store, self.name, greeting.to.0
             )));
         }
-        if greeting.to_incarnation != 0 && greeting.to_incarnation != me.incarnation {
-            return Err(Status::failed_precondition(wiped(&me.name, greeting.to)));
+        if greeting.to_incarnation != 0 && greeting.to_incarnation != self.incarnation {
+            return Err(Status::failed_precondition(wiped(&self.name, greeting.to)));
         }
         let caller = format!("store {}", greeting.from);
         if let Some(why) = unsupported(&caller, greeting.supports, version) {

@@ -64,9 +64,9 @@ impl ClusterAdmin<'_> {
             range: range.map(|range| range.0),
             key: hex(key),
         };
-        let change_status =
+        let status =
             |leader: &DriverLeaderState, state: &PlacementState| split(leader, state, range, key);
-        let here = || see_to(self.node, CALL_TIME_MAX, &change_status);
+        let here = || see_to(self.node, CALL_TIME_MAX, &status);
         let done: SplitSummary = self.of_leader(command, here).await?;
         self.learn([&done.left, &done.right]);
         Ok(done)
@@ -101,11 +101,11 @@ impl ClusterAdmin<'_> {
             range: range.0,
             store: store_name(self.node, store),
         };
-        let change_status = |leader: &DriverLeaderState, state: &PlacementState| {
+        let status = |leader: &DriverLeaderState, state: &PlacementState| {
             let name = store_name(self.node, store);
             transfer(leader, state, range, (store, &name[..]))
         };
-        let here = || see_to(self.node, CALL_TIME_MAX, &change_status);
+        let here = || see_to(self.node, CALL_TIME_MAX, &status);
         let done = match self.of_leader(command, here).await {
             Err(AdminError::Unavailable(why)) if !self.passed_on => {
                 tracing::info!(%range, why, "transferring a leader without the placement driver");
@@ -145,18 +145,18 @@ enum OrderStatus<T> {
     Later(AdminError),
 }
 
-/// Has the placement driver, whose leader this store is, do what `change_status` says, and waits until that is met.
+/// Has the placement driver, whose leader this store is, do what `status` says, and waits until that is met.
 async fn see_to<T>(
     node: &Node,
     time_budget: Duration,
-    change_status: impl Fn(&DriverLeaderState, &PlacementState) -> Result<OrderStatus<T>, AdminError>,
+    status: impl Fn(&DriverLeaderState, &PlacementState) -> Result<OrderStatus<T>, AdminError>,
 ) -> Result<T, NotPdLeader> {
     let until = node.world.uptime() + time_budget;
     let mut begun: Option<OperatorId> = None;
     loop {
         let changed = node.placement.changed(until);
         let seen = inspect(node, |leader, state| {
-            let wanted = match change_status(leader, state)? {
+            let wanted = match status(leader, state)? {
                 OrderStatus::Order(wanted) => wanted,
                 other => return Ok(other),
             };
@@ -339,7 +339,7 @@ async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotPdLeader> {
         Ok(right.clone())
     };
     let right = inspect(node, find).await?;
-    let change_status = |leader: &DriverLeaderState, _: &PlacementState| {
+    let status = |leader: &DriverLeaderState, _: &PlacementState| {
         let route = reported(leader, left)?;
         let absorbed = leader.routes().get(right.id).is_none();
         if absorbed && route.range.end == right.end {
@@ -349,7 +349,7 @@ async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotPdLeader> {
         let wanted = ManualOperator::Merge { left, right };
         Ok(unless_joint(&route.range, wanted))
     };
-    match see_to(node, MERGE_TIME_MAX, change_status).await {
+    match see_to(node, MERGE_TIME_MAX, status).await {
         // Ordered once more, it would merge the range with its next neighbour.
         Err(NotPdLeader::Leads(why)) => Err(AdminError::Unknown(format!(
             "the placement driver's leader has moved, and the ranges may have been merged: {why}"

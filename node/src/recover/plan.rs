@@ -51,7 +51,6 @@ pub struct PlannedStore {
 pub struct PlannedRange {
     /// Range id.
     pub range: u64,
-    #[serde(rename = "outcome")]
     pub outcome: RangeOutcome,
     /// Explanation for the administrator.
     pub why: String,

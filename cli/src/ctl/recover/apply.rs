@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
 
 /// The ranges that live on or end on this store.
+#[derive(Default)]
 struct LocalRangePlan {
     alone: Vec<RangeId>,
     ends: Vec<RangeId>,
@@ -35,17 +36,16 @@ pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
     );
     let mut store = StoppedStore::open(&args.data_dir)?;
     let (id, name) = (plan.id(), store.identity.name.clone());
-    let participant = check(&plan, &store)?;
-    let Some(participant) = participant else {
+    let Some(part) = check(&plan, &store)? else {
         return Ok(format!("{name} has done its part of plan {id} already"));
     };
     if !args.yes_i_accept_data_loss {
         agree(&id, &name)?;
     }
-    for range in &participant.ends {
+    for range in &part.ends {
         store.survivors[range].stand_down(&mut store.log);
     }
-    for range in &participant.alone {
+    for range in &part.alone {
         let survivor = &store.survivors[range];
         let writes = if *range == PLACEMENT_RANGE {
             Some(forget_lost(&plan, &store, survivor)?)
@@ -62,8 +62,8 @@ pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
     Ok(format!(
         "{name}: {} ranges live on here alone, {} end here. Start it when every survivor has done \
          its part of plan {id}.",
-        participant.alone.len(),
-        participant.ends.len()
+        part.alone.len(),
+        part.ends.len()
     ))
 }
 
@@ -78,18 +78,15 @@ fn check(plan: &RecoveryPlan, store: &StoppedStore) -> anyhow::Result<Option<Loc
         "{} was not surveyed for this plan: survey it, and plan again",
         me.name
     );
-    let mut participant = LocalRangePlan {
-        alone: Vec::new(),
-        ends: Vec::new(),
-    };
-    for range in plan.recovered() {
+    let mut part = LocalRangePlan::default();
+    for range in &plan.ranges {
         let RangeOutcome::Recovered { on, ends_on } = &range.outcome else {
             continue;
         };
         if *on == me.store {
-            participant.alone.push(RangeId(range.range));
+            part.alone.push(RangeId(range.range));
         } else if ends_on.contains(&me.store) {
-            participant.ends.push(RangeId(range.range));
+            part.ends.push(RangeId(range.range));
         }
     }
     let is_alone = |range: &RangeId| {
@@ -98,7 +95,7 @@ fn check(plan: &RecoveryPlan, store: &StoppedStore) -> anyhow::Result<Option<Loc
         members.is_some_and(|(id, d)| d.replicas.len() == 1 && d.replicas[0].id == id)
     };
     let has_ended = |range: &RangeId| !store.survivors.contains_key(range);
-    if participant.alone.iter().all(is_alone) && participant.ends.iter().all(has_ended) {
+    if part.alone.iter().all(is_alone) && part.ends.iter().all(has_ended) {
         return Ok(None);
     }
     anyhow::ensure!(
@@ -107,7 +104,7 @@ fn check(plan: &RecoveryPlan, store: &StoppedStore) -> anyhow::Result<Option<Loc
          it, and this one could make two timelines of its ranges; survey all survivors and plan again",
         me.name
     );
-    Ok(Some(participant))
+    Ok(Some(part))
 }
 
 fn counter(value: &[u8]) -> Option<u64> {

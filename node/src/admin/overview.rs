@@ -13,8 +13,7 @@ use super::settings::settings;
 use super::stores::{role_name, role_named};
 use super::upgrade::UpgradeProgress;
 use super::wire::{
-    ClusterOverview, ClusterStatus, CtlCommand, RaftState, RangeDetail, RangeInfo,
-    ReplicaDetail,
+    ClusterOverview, ClusterStatus, CtlCommand, RaftState, RangeDetail, RangeInfo, ReplicaDetail,
     ReplicaInfo, ReplicaState, StoreInfo,
 };
 use super::ClusterAdmin;

@@ -7,7 +7,7 @@ use super::loader::PAUSE_US;
 use crate::closed_scopes::databases;
 use crate::replay::KeyMapping;
 use crate::restore::{self, everything, table, BulkLoader, RestoreSite};
-use crate::{log_shipper, Error};
+use crate::Error;
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::{Import, Restore, Scope};
@@ -39,7 +39,7 @@ pub enum ImportSelection {
 
 /// The time of the cluster, ms since the Unix epoch.
 pub async fn time_ms(site: RestoreSite<'_>) -> Result<u64> {
-    Ok(log_shipper::describe(site.destination).await?.time_ms)
+    Ok(site.describe().await?.time_ms)
 }
 
 /// The records of the chosen imports, by name. Fails if there is none.
@@ -51,19 +51,14 @@ pub async fn find(
     let tables = restore::tables(site).await?;
     all.retain(|_, record| {
         let scope = record.scope.clone().unwrap_or_default();
+        let own_tables = || tables.iter().filter(|it| scope.tables.contains(&it.id));
         let is_chosen = match chosen {
             ImportSelection::All => true,
             ImportSelection::Database(db) => databases(&scope).contains(*db),
-            ImportSelection::Table(name) => tables
-                .iter()
-                .any(|it| it.name == *name && scope.tables.contains(&it.id)),
+            ImportSelection::Table(name) => own_tables().any(|it| it.name == *name),
         };
         // `ImportTable` ends by itself, or when its table is deleted.
-        is_chosen
-            && record.import.is_some()
-            && !tables
-                .iter()
-                .any(|it| is_job(it) && scope.tables.contains(&it.id))
+        is_chosen && record.import.is_some() && !own_tables().any(is_job)
     });
     if all.is_empty() {
         let which = match chosen {
@@ -83,10 +78,7 @@ pub fn is_redis(record: &Restore) -> bool {
 
 /// Whether this is a complete copy of a Redis, whose process has ended between two batches.
 pub fn may_open_alone(record: &Restore) -> bool {
-    let is_complete = record
-        .import
-        .as_ref()
-        .is_some_and(|it| it.phase() == Phase::Following);
+    let is_complete = record.import.as_ref().map(Import::phase) == Some(Phase::Following);
     is_redis(record) && is_complete && record.point_ms > 0
 }
 
@@ -166,7 +158,7 @@ pub async fn close_databases<'a>(
         KeyMapping::Database { to, .. } => format!("Redis database {to}"),
         _ => "Redis keyspace".to_owned(),
     };
-    restore::check_layout(&log_shipper::describe(site.destination).await?, mapping)?;
+    restore::check_layout(&site.describe().await?, mapping)?;
     let all = site.records().await?;
     let overlaps = |it: &Restore| {
         it.scope

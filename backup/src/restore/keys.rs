@@ -12,7 +12,7 @@ use crate::archive::{bytes_of, Archive};
 use crate::pb::{order, restore_keys::Key, RestoreKeys};
 use crate::replay::{ArchiveReplay, KeyMapping};
 use crate::spans::successor;
-use crate::{log_shipper, time_text, verify, Error};
+use crate::{time_text, verify, Error};
 use bytes::Bytes;
 use rangekv_model::eval::{continue_if, Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
@@ -72,7 +72,7 @@ impl KeyRestore<'_> {
     ) -> Result<u64, Error> {
         let ((point, listing), (from, to)) =
             (find(self.site, archive, at_ms).await?, self.databases);
-        check_database(&log_shipper::describe(self.site.destination).await?, to)?;
+        check_database(&self.site.describe().await?, to)?;
         check_whole(&point, &KeyMapping::Database { from, to: from }.scope())?;
         observer.chosen(point.time_ms, false);
         let mapping = KeyMapping::Database { from, to };
@@ -85,7 +85,7 @@ impl KeyRestore<'_> {
             observer.progress(done, total);
         }
 
-        let now_ms = log_shipper::describe(self.site.destination).await?.time_ms;
+        let now_ms = self.site.describe().await?.time_ms;
         let mut next = Bytes::from_static(&[keys::TAG]);
         while let Some(keys) = self.batch(&mut next, |record, _| {
             let (.., name) = keys::decode(record).filter(|_| keys::is_metadata(record))?;
@@ -130,8 +130,7 @@ impl KeyRestore<'_> {
             })
         }) {
             // This also finds a store that answers, since a write has only one try.
-            let describe = || log_shipper::describe(self.site.destination);
-            let now_ms = self.site.persist(describe).await?.time_ms;
+            let now_ms = self.site.persist(|| self.site.describe()).await?.time_ms;
             let (mut ready, mut bytes) = (Vec::new(), 0);
             for key in keys {
                 if bytes > BYTES_MAX {

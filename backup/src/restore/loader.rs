@@ -18,8 +18,8 @@ use crate::environment::{BackupEnvironment, DestinationCluster, ProgressCallback
 use crate::load::{BYTES_MAX, RECORDS_MAX};
 use crate::pb::load::Kind;
 use crate::pb::{
-    answer, order, question, Batch, Catalog, Describe, Load, Loaded, Outcome, Restore, Scope,
-    SetRestore, Span,
+    answer, order, question, Batch, Catalog, Describe, Description, Load, Loaded, Outcome, Restore,
+    Scope, SetRestore, Span,
 };
 use crate::replay::{self, table_span, ArchiveReplay, KeyMapping, ReplayedChanges};
 use crate::spans::{span, successor};
@@ -28,7 +28,7 @@ use crate::{log_shipper, Error};
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
-use futures::{stream, StreamExt, TryStreamExt};
+use futures::{stream, FutureExt, StreamExt, TryStreamExt};
 use prost::Message;
 use rangekv_model_redis::layout::keys;
 use rangekv_pd::keys::PLACEMENT_END;
@@ -116,6 +116,20 @@ pub struct RestoreSite<'a> {
 }
 
 impl RestoreSite<'_> {
+    /// Describes the destination. Fails if its version is too old for this program.
+    pub async fn describe(self) -> Result<Description, Error> {
+        log_shipper::describe(self.destination).await
+    }
+
+    /// The description that one store gives; `None` if it does not answer.
+    fn ask_store(self, store: u64) -> impl Future<Output = Option<Description>> {
+        let question = question::Kind::Describe(Describe {});
+        let asked = self.destination.ask(StoreId(store), question);
+        asked.map(|answer| match answer {
+            Ok(answer::Kind::Description(description)) => Some(description),
+            _ => None,
+        })
+    }
     /// Calls `attempt` again after errors that pass, for a minute.
     pub async fn persist<T, F: Future<Output = Result<T, Error>>>(
         self,
@@ -136,18 +150,14 @@ impl RestoreSite<'_> {
     /// A store that has just started goes by its own clock, which may be hours wrong. So this is the first time on which two stores
     /// agree. If there is none, it is that of the store to which the process talks.
     pub async fn agreed_time_ms(self) -> Result<u64, Error> {
-        let RestoreSite { destination, world } = self;
-        let described = self.persist(|| log_shipper::describe(destination)).await?;
-        let uptime_ms = || (world.now_us() / 1_000) as i64;
+        let described = self.persist(|| self.describe()).await?;
+        let uptime_ms = || (self.world.now_us() / 1_000) as i64;
         let mut chosen = described.time_ms as i64 - uptime_ms();
-        let ask = |store| destination.ask(StoreId(store), question::Kind::Describe(Describe {}));
-        let mut answers =
-            FuturesUnordered::from_iter(described.stores.iter().map(|it| ask(it.store)));
+        let stores = described.stores.iter();
+        let mut answers = FuturesUnordered::from_iter(stores.map(|it| self.ask_store(it.store)));
         let mut heard = Vec::<i64>::new();
         while let Some(answer) = answers.next().await {
-            let Ok(answer::Kind::Description(store)) = answer else {
-                continue;
-            };
+            let Some(store) = answer else { continue };
             let ahead = store.time_ms as i64 - uptime_ms();
             let agrees = |other: &i64| other.abs_diff(ahead) <= CLOCKS_AGREE_MS;
             if heard.iter().any(agrees) {
@@ -176,8 +186,7 @@ impl RestoreSite<'_> {
 
     /// The record of the restore that is called `name`.
     pub async fn record(self, name: &str) -> Result<Option<Restore>, Error> {
-        let mut all = self.order(order::Kind::ReadRestores(true)).await?.restores;
-        Ok(all.remove(name))
+        Ok(self.records().await?.remove(name))
     }
 
     /// The records of all restores and imports, by name.
@@ -193,22 +202,18 @@ impl RestoreSite<'_> {
 
     /// Waits until the stores that answer have heard of the end of the record `name`.
     pub(super) async fn wait_for_stores(self, name: &str) -> Result<(), Error> {
-        let RestoreSite { destination, world } = self;
-        let until_us = world.now_us() + OPEN_FOR_US;
-        let described = self.persist(|| log_shipper::describe(destination)).await?;
-        let mut stores = described.stores;
+        let until_us = self.world.now_us() + OPEN_FOR_US;
+        let mut stores = self.persist(|| self.describe()).await?.stores;
         loop {
-            let ask =
-                |store| destination.ask(StoreId(store), question::Kind::Describe(Describe {}));
-            let answers = join_all(stores.iter().map(|it| ask(it.store))).await;
-            let mut is_closed = answers.iter().map(|answer| {
-                matches!(answer, Ok(answer::Kind::Description(it)) if it.restores.contains_key(name))
-            });
-            stores.retain(|_| is_closed.next() == Some(true));
-            if stores.is_empty() || world.now_us() >= until_us {
+            let answers = join_all(stores.iter().map(|it| self.ask_store(it.store))).await;
+            let mut answers = answers.into_iter();
+            stores.retain(
+                |_| matches!(answers.next(), Some(Some(it)) if it.restores.contains_key(name)),
+            );
+            if stores.is_empty() || self.world.now_us() >= until_us {
                 return Ok(());
             }
-            world.sleep(PAUSE_US).await;
+            self.world.sleep(PAUSE_US).await;
         }
     }
 
@@ -284,14 +289,10 @@ impl RestoreSite<'_> {
         let (mut sum, kind) = (Loaded::default(), Kind::Count(scope.clone()));
         while !ranges.is_done() && (all || sum.keys == 0) {
             let counted = self.persist(|| self.load(0, &ranges, &kind)).await?;
-            ranges
-                .advance(counted.end.clone())
-                .map_err(Error::Cluster)?;
-            sum = Loaded {
-                keys: sum.keys + counted.keys,
-                expired: sum.expired + counted.expired,
-                ..counted
-            };
+            ranges.advance(counted.end).map_err(Error::Cluster)?;
+            sum.keys += counted.keys;
+            sum.expired += counted.expired;
+            sum.first = counted.first;
         }
         Ok(sum)
     }

@@ -24,7 +24,7 @@ use crate::archive::{Archive, ObjectSizes, StoredObject};
 use crate::closed_scopes::{CLUSTER, STAGING_TABLE};
 use crate::pb::{order, ArchivePosition, Catalog, Description, Point, Restore, Scope, Standby};
 use crate::replay::{self, table_span, KeyMapping};
-use crate::{log_shipper, time_text, Error};
+use crate::{time_text, Error};
 use rangekv_model_redis::layout::keys::DATABASES_DEFAULT;
 use std::rc::Rc;
 
@@ -148,9 +148,7 @@ async fn find_again(
 
 /// old-archives-restore
 async fn check_version(site: RestoreSite<'_>, point: &RestorePoint) -> Result<(), Error> {
-    let version = log_shipper::describe(site.destination)
-        .await?
-        .cluster_version;
+    let version = site.describe().await?.cluster_version;
     point.check_age()?;
     if version < point.cluster_version {
         return Err(Error::Refused(format!(
@@ -192,10 +190,7 @@ pub async fn restore(
     (part, when): (RestoreScope, PointSelector),
     observer: &dyn RestoreObserver,
 ) -> Result<RestoreOutcome, Error> {
-    check_layout(
-        &log_shipper::describe(site.destination).await?,
-        &part.mapping(),
-    )?;
+    check_layout(&site.describe().await?, &part.mapping())?;
     let earlier = site.record(&part.name()).await?;
     let found = match (when, &earlier) {
         (PointSelector::At(at_ms), _) => find(site, archive, Some(at_ms)).await,
@@ -372,7 +367,7 @@ async fn check_empty(
 
 /// Removes what a restore into the cluster, or into this database, has loaded. Then opens it.
 pub async fn abort(site: RestoreSite<'_>, database: Option<u8>) -> Result<(), Error> {
-    log_shipper::describe(site.destination).await?;
+    site.describe().await?;
     let part = database.map_or(RestoreScope::Cluster { users: false }, |to| {
         RestoreScope::Database { from: to, to }
     });

@@ -12,7 +12,7 @@ use crate::archive::{Archive, ObjectSizes};
 use crate::environment::BackupEnvironment;
 use crate::pb::{Catalog, Restore};
 use crate::replay::{table_span, ArchiveReplay, KeyMapping};
-use crate::{log_shipper, time_text, Error};
+use crate::{time_text, Error};
 use rangekv_model_dynamo::restore_record::{copy_of, is_defined_as, is_loading};
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::{Backfill, IndexRecord, TableRecord};
@@ -55,7 +55,7 @@ pub async fn restore(
     at_ms: Option<u64>,
     observer: &dyn RestoreObserver,
 ) -> Result<RestoreOutcome, Error> {
-    let now_ms = log_shipper::describe(site.destination).await?.time_ms;
+    let now_ms = site.describe().await?.time_ms;
     let mut tables = catalog::tables(site).await?.into_iter();
     let existing = tables.find(|table| table.name == new_name);
     let earlier = existing

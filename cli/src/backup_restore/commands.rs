@@ -455,7 +455,7 @@ async fn reset(cluster: &ClusterArgs) -> Result<Report, Error> {
         destination: &connect(cluster)?,
         world: &TokioEnvironment,
     };
-    log_shipper::describe(site.destination).await?;
+    site.describe().await?;
     site.order(order::Kind::ResetBackup(true)).await?;
     let text =
         "the cluster has forgotten its continuous backup. A node with --backup-to begins it again";

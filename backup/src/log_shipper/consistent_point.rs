@@ -58,12 +58,9 @@ pub(crate) async fn take(
     pins: bool,
 ) -> Result<ConsistentPoint, String> {
     let id = world.random() as u64;
-    let barrier = |store: &StoreId| {
-        let (store, barrier) = (
-            *store,
-            question::Kind::Barrier(Barrier { id, limit_us, pins }),
-        );
-        let asked = source.ask(store, barrier);
+    let barrier = question::Kind::Barrier(Barrier { id, limit_us, pins });
+    let barrier = |&store: &StoreId| {
+        let asked = source.ask(store, barrier.clone());
         async move { (store, asked.await) }
     };
     let mut asked: FuturesUnordered<_> = stores.iter().map(barrier).collect();
@@ -100,20 +97,12 @@ pub(crate) async fn take(
             silent.insert(store, "its barrier ended too early".into());
         }
     }
-    prove(&reports)
-        .map(|consistent_point| ConsistentPoint {
-            id,
-            ..consistent_point
-        })
-        .map_err(|why| {
-            let silent = silent
-                .iter()
-                .map(|(store, why)| format!("; store {store}: {why}"));
-            format!(
-                "no consistent point of the cluster: {why}{}",
-                silent.collect::<String>()
-            )
-        })
+    let point = prove(&reports).map_err(|why| {
+        let reason = |(store, why)| format!("; store {store}: {why}");
+        let reasons = String::from_iter(silent.iter().map(reason));
+        format!("no consistent point of the cluster: {why}{reasons}")
+    })?;
+    Ok(ConsistentPoint { id, ..point })
 }
 
 /// The consistent point that these reports of one instant prove.

@@ -28,14 +28,12 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) type SeenRangeStates = BTreeSet<(u64, u64, u64)>;
 
 /// The states of the ranges at a consistent point.
-pub(crate) fn states(
-    consistent_point: &ConsistentPoint,
-) -> impl Iterator<Item = (u64, u64, u64)> + '_ {
+pub(crate) fn states(point: &ConsistentPoint) -> impl Iterator<Item = (u64, u64, u64)> + '_ {
     let state = |led: &Led| {
         led.applied
             .map(|it| (descriptor(led).id.0, it.index, it.timeline))
     };
-    consistent_point.ranges.iter().filter_map(state)
+    point.ranges.iter().filter_map(state)
 }
 
 /// Takes what entries do, in their order.
@@ -48,7 +46,7 @@ pub(crate) trait WriteSink {
 
 /// Reads the logs of all ranges from one consistent point to the next.
 pub(crate) struct RangeLogReader<'a> {
-    consistent_point: &'a ConsistentPoint,
+    point: &'a ConsistentPoint,
     /// The ranges of the new consistent point, by id. A range is removed when its log is taken up.
     unreached: BTreeMap<u64, &'a Led>,
     /// The ranges that are being followed, by id.
@@ -78,16 +76,13 @@ impl<'a> RangeLogReader<'a> {
     /// Begins at the ranges of `last`.
     pub fn new(
         last: &ConsistentPoint,
-        consistent_point: &'a ConsistentPoint,
+        point: &'a ConsistentPoint,
         seen: &'a SeenRangeStates,
     ) -> RangeLogReader<'a> {
+        let with_id = |led| (descriptor(led).id.0, led);
         let mut logs = RangeLogReader {
-            consistent_point,
-            unreached: consistent_point
-                .ranges
-                .iter()
-                .map(|led| (descriptor(led).id.0, led))
-                .collect(),
+            point,
+            unreached: point.ranges.iter().map(with_id).collect(),
             cursors: BTreeMap::new(),
             gaps: DisjointSpans::default(),
             seen,
@@ -124,7 +119,7 @@ impl<'a> RangeLogReader<'a> {
                 at,
                 end,
                 chunks: Vec::new(),
-                holders: self.consistent_point.holders(goal, true),
+                holders: self.point.holders(goal, true),
                 is_refused: false,
             };
             self.go_on(range, cursor);
@@ -163,14 +158,11 @@ impl<'a> RangeLogReader<'a> {
     ) -> Result<bool, Error> {
         let questions = self.questions();
         let ask = |(store, log_spans): (&StoreId, &Vec<_>)| {
-            let log_spans = log_spans.clone();
-            source.ask(
-                *store,
-                question::Kind::Entries(ReadEntries {
-                    log_spans,
-                    bytes_max,
-                }),
-            )
+            let wanted = ReadEntries {
+                log_spans: log_spans.clone(),
+                bytes_max,
+            };
+            source.ask(*store, question::Kind::Entries(wanted))
         };
         let answers = join_all(questions.iter().map(ask)).await;
         for (asked, answer) in questions.values().zip(answers) {

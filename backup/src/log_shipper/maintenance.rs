@@ -162,15 +162,12 @@ impl ArchiveTasks {
 impl LogShipper {
     /// Why a full backup was given up, until the next one is verified. Or why no verification can be made, or old objects are not removed.
     pub fn failure(&self) -> Option<String> {
-        let maintenance = &self.maintenance;
+        let state = &self.maintenance;
         // Each restart of a store may cost one verification.
-        let lasting = maintenance
-            .verification_error
-            .as_ref()
-            .filter(|it| it.0 > 1);
+        let lasting = state.verification_error.as_ref().filter(|it| it.0 > 1);
         let unverified = lasting.map(|it| format!("no restore point can be verified: {}", it.1));
-        let untidy = maintenance.tidy_error.as_ref().map(Error::to_string);
-        maintenance.given_up.clone().or(unverified).or(untidy)
+        let untidy = state.tidy_error.as_ref().map(Error::to_string);
+        state.given_up.clone().or(unverified).or(untidy)
     }
 
     /// Waits for the verification that the last step has begun, and stores it. For a log shipper that ends at its first point.
@@ -180,11 +177,8 @@ impl LogShipper {
         self.maintenance.verify_us = 0;
         taken.ok_or_else(|| Error::Cluster("a large transaction is being committed".into()))??;
         self.store().await?;
-        self.maintenance
-            .given_up
-            .clone()
-            .map(Error::Refused)
-            .map_or(Ok(()), Err)
+        let given_up = self.maintenance.given_up.clone();
+        given_up.map_or(Ok(()), |why| Err(Error::Refused(why)))
     }
 
     /// Waits until old objects are removed.
@@ -199,12 +193,9 @@ impl LogShipper {
     /// Takes the results of the tasks, and begins a listing if one is due. The target `may_be_full` if it has refused an object.
     pub(super) fn keep_up(&mut self, may_be_full: bool) {
         if let Some(taken) = self.take_verification() {
-            let before = self
-                .maintenance
-                .verification_error
-                .take()
-                .map_or(0, |it| it.0);
-            self.maintenance.verification_error = taken.err().map(|error| (before + 1, error));
+            let last = &mut self.maintenance.verification_error;
+            let count = last.take().map_or(1, |it| it.0 + 1);
+            *last = taken.err().map(|error| (count, error));
         }
         let (tasks, now_us) = (self.maintenance.tasks.clone(), self.world.now_us());
         let tidying = &mut tasks.borrow_mut().tidying;
@@ -218,11 +209,8 @@ impl LogShipper {
         let is_due = matches!(tidying, MaybeDone::Gone) && now_us >= self.maintenance.tidy_us;
         if let Some(keep_ms) = self.settings.keep_ms.filter(|_| is_due) {
             // A restore that runs may still need what was promised when it began.
-            let from_ms = self
-                .sink
-                .writer
-                .uptime_ms()
-                .checked_sub(keep_ms.saturating_add(keep_ms.min(DAY_MS)));
+            let kept_ms = keep_ms.saturating_add(keep_ms.min(DAY_MS));
+            let from_ms = self.sink.writer.uptime_ms().checked_sub(kept_ms);
             let work = tidy(
                 (self.archive.clone(), self.world.clone()),
                 self.maintenance.read_back.clone(),
@@ -249,11 +237,9 @@ impl LogShipper {
             self.metrics.read_backs += 1;
         }
         // Retention gives up no point that is still promised.
-        let first = self
-            .stored()
-            .iter()
-            .position(|it| it.full_backup == tidied.kept);
-        if let Some(first) = first.filter(|at| *at > 0).map(|at| self.stored()[at]) {
+        let stored = self.stored();
+        let first = stored.iter().position(|it| it.full_backup == tidied.kept);
+        if let Some(first) = first.filter(|at| *at > 0).map(|at| stored[at]) {
             let age_ms = self.sink.writer.uptime_ms().saturating_sub(first.uptime_ms);
             if Some(age_ms + UPTIME_SLACK_MS) < self.settings.keep_ms {
                 let (name, time) = (self.archive.name(), time_text(first.first_ms));
@@ -308,7 +294,7 @@ impl LogShipper {
         let is_new = (is_complete || full_backups.full_backup != maintenance.began.1)
             && maintenance.failures < 2;
         let is_free = self.settings.verify_every_us.is_some() && !self.is_verifying();
-        let may_be_point = self.gaps.is_empty() && !self.consistent_point.ranges.is_empty();
+        let may_be_point = self.gaps.is_empty() && !self.last_point.ranges.is_empty();
         is_free && may_be_point && (is_new || self.world.now_us() >= maintenance.verify_us)
     }
 
@@ -326,18 +312,12 @@ impl LogShipper {
             return Ok(());
         }
         let mut sums = checksums::without(locked.iter().map(|(key, _)| key));
-        let (source, world, archive) = (
-            self.source.clone(),
-            self.world.clone(),
-            self.archive.clone(),
-        );
-        let (ranges, index) = (
-            self.consistent_point.ranges.clone(),
-            self.sink.writer.index().clone(),
-        );
+        let (source, world) = (self.source.clone(), self.world.clone());
+        let (archive, index) = (self.archive.clone(), self.sink.writer.index().clone());
+        let ranges = self.last_point.ranges.clone();
         let is_urgent = !self.settings.resumes;
         let wanted = ReadSums {
-            barrier: self.consistent_point.id,
+            barrier: self.last_point.id,
             excluded: sums.excluded.clone(),
             is_urgent,
             ..ReadSums::default()
@@ -376,10 +356,8 @@ impl LogShipper {
                 self.sink.writer.verification(verification, sums);
                 self.due.store_us = 0;
                 older.into_iter().for_each(|fault| self.heed(fault));
-                match (
-                    verification.full_backup == self.oldest_needed(),
-                    verification.has_failed,
-                ) {
+                let is_current = verification.full_backup == self.oldest_needed();
+                match (is_current, verification.has_failed) {
                     (true, false) => {
                         (self.maintenance.failures, self.maintenance.given_up) = (0, None)
                     }
@@ -470,10 +448,8 @@ async fn scrub(
     index: &Object,
     verification: Verification,
 ) -> Option<ObjectFault> {
-    let (oldest, mut read_back) = (
-        index.windows.first()?.full_backup,
-        ArchiveScrubber::default(),
-    );
+    let oldest = index.windows.first()?.full_backup;
+    let mut read_back = ArchiveScrubber::default();
     let first = oldest + (world.random() as u64).checked_rem(verification.full_backup - oldest)?;
     let count = verification.end?.object - verification.full_backup + 16;
     for number in (first..verification.full_backup)
@@ -498,11 +474,8 @@ async fn sum_store(
     wanted: &ReadSums,
 ) -> Result<Vec<u64>, Error> {
     let mut sums = checksums::empty(Vec::new()).sums;
-    for range in ranges
-        .iter()
-        .filter(|led| led.store == store)
-        .map(descriptor)
-    {
+    let led = ranges.iter().filter(|led| led.store == store);
+    for range in led.map(descriptor) {
         let (start, end) = meta::spans(&range).data;
         let mut rest = span(start, end);
         while rest.start < rest.end {
@@ -512,10 +485,8 @@ async fn sum_store(
                 ..wanted.clone()
             };
             let ask = || async {
-                match source
-                    .ask(StoreId(store), question::Kind::Sums(wanted.clone()))
-                    .await
-                {
+                let question = question::Kind::Sums(wanted.clone());
+                match source.ask(StoreId(store), question).await {
                     Ok(answer::Kind::Sums(part)) if part.end > rest.start => Ok(part),
                     other => Err(Error::Cluster(format!(
                         "no checksums of range {}: {}",

@@ -151,7 +151,7 @@ pub struct LogShipper {
     sink: ArchiveSink,
     stores: Vec<StoreId>,
     /// The last consistent point whose entries are all written.
-    consistent_point: ConsistentPoint,
+    last_point: ConsistentPoint,
     gaps: DisjointSpans,
     /// What the full backup that is being read still lacks.
     unread: DisjointSpans,
@@ -229,7 +229,7 @@ impl LogShipper {
             settings,
             sink: ArchiveSink::new(writer),
             stores: Vec::new(),
-            consistent_point: ConsistentPoint {
+            last_point: ConsistentPoint {
                 ranges: std::mem::take(&mut full_backups.consistent_point),
                 ..ConsistentPoint::default()
             },
@@ -253,14 +253,11 @@ impl LogShipper {
             log_shipper.gaps.add(sink::in_memory());
         }
         if has_lost_end {
-            let (number, name) = (
-                log_shipper.sink.writer.number() - 1,
-                log_shipper.archive.name(),
-            );
-            log_shipper.begin_anew(format!(
-                "object {number:012} of {name} is missing or damaged"
-            ));
-        } else if log_shipper.consistent_point.ranges.is_empty() {
+            let number = log_shipper.sink.writer.number() - 1;
+            let name = log_shipper.archive.name();
+            let why = format!("object {number:012} of {name} is missing or damaged");
+            log_shipper.begin_anew(why);
+        } else if log_shipper.last_point.ranges.is_empty() {
             log_shipper.begin_full_backup();
         }
         Ok(log_shipper)
@@ -325,10 +322,8 @@ impl LogShipper {
 
     /// Begins a full backup, unless one has begun at this object or later.
     pub fn want_full_backup(&mut self, first: u64) {
-        let newest = self
-            .full_backups
-            .full_backup
-            .max(self.full_backups.next_full_backup);
+        let state = &self.full_backups;
+        let newest = state.full_backup.max(state.next_full_backup);
         if newest < first && first <= self.sink.writer.number() {
             self.begin_full_backup();
         }
@@ -377,8 +372,8 @@ impl LogShipper {
             .sleep(due_us.saturating_sub(self.world.now_us()))
             .await;
         let pins = self.wants_verification();
-        let consistent_point = self.take_consistent_point(pins).await?;
-        self.read_entries(consistent_point).await?;
+        let point = self.take_consistent_point(pins).await?;
+        self.read_entries(point).await?;
         if bugs::active(Bug::PageAfterPoint) {
             self.read_pages(true).await?;
         }
@@ -401,7 +396,7 @@ impl LogShipper {
         let (mut failed, mut first) = (BTreeSet::new(), 0);
         loop {
             let wanted = if gaps_only { &self.gaps } else { &self.unread };
-            let ranges = self.consistent_point.ranges.iter().enumerate().skip(first);
+            let ranges = self.last_point.ranges.iter().enumerate().skip(first);
             let part = |(at, led): (usize, &Led)| {
                 let mut spans = spans_of(&descriptor(led)).into_iter();
                 Some((at, spans.find_map(|span| wanted.first_in(&span))?))
@@ -417,7 +412,7 @@ impl LogShipper {
             };
             first = *at;
             let read = |(at, span): &(usize, Span)| {
-                self.read_page(&self.consistent_point.ranges[*at], span.clone(), gaps_only)
+                self.read_page(&self.last_point.ranges[*at], span.clone(), gaps_only)
             };
             let pages = join_all(parts.iter().map(read)).await;
             for ((at, asked), page) in parts.into_iter().zip(pages) {
@@ -426,22 +421,19 @@ impl LogShipper {
                     failed.insert(at);
                     continue;
                 };
-                let range = descriptor(&self.consistent_point.ranges[at]).id.0;
+                let range = descriptor(&self.last_point.ranges[at]).id.0;
                 self.seen
                     .extend(page.applied.map(|it| (range, it.index, it.timeline)));
                 let read = span(asked.start, page.end.clone());
                 self.gaps.remove(&read);
                 self.unread.remove(&read);
                 self.metrics.disk_bytes += page.disk_bytes;
-                *match self.full_backups.next_full_backup {
+                let next_full_backup = self.full_backups.next_full_backup;
+                *match next_full_backup {
                     0 => &mut self.full_backups.other_bytes,
                     _ => &mut self.full_backups.full_backup_bytes,
                 } += page.writes.len() as u64;
-                let of_full_backup = if gaps_only {
-                    0
-                } else {
-                    self.full_backups.next_full_backup
-                };
+                let of_full_backup = if gaps_only { 0 } else { next_full_backup };
                 self.sink.page(read, page.writes, of_full_backup)?;
             }
             self.store_if_full().await?;
@@ -461,12 +453,9 @@ impl LogShipper {
             bytes_max: self.settings.page_bytes,
             is_urgent,
         };
-        for store in self.consistent_point.holders(led, !self.trusts_followers) {
-            match self
-                .source
-                .ask(store, question::Kind::Page(wanted.clone()))
-                .await
-            {
+        for store in self.last_point.holders(led, !self.trusts_followers) {
+            let question = question::Kind::Page(wanted.clone());
+            match self.source.ask(store, question).await {
                 Ok(answer::Kind::Page(page)) if is_inside(&page) => return Some(page),
                 _ => {}
             }
@@ -477,17 +466,12 @@ impl LogShipper {
     async fn take_consistent_point(&mut self, pins: bool) -> Result<ConsistentPoint, Error> {
         let began_us = self.world.now_us();
         self.maintenance.tasks.borrow_mut().is_paused = true;
-        let consistent_point = consistent_point::take(
-            &*self.source,
-            &*self.world,
-            &self.stores,
-            self.barrier_us,
-            pins,
-        )
-        .await;
+        let (source, world) = (&*self.source, &*self.world);
+        let point =
+            consistent_point::take(source, world, &self.stores, self.barrier_us, pins).await;
         self.maintenance.tasks.borrow_mut().is_paused = false;
         let now_us = self.world.now_us();
-        if consistent_point.is_ok() {
+        if point.is_ok() {
             if now_us - began_us < self.barrier_us / 4 {
                 self.barrier_us -= self.barrier_us / 8;
             }
@@ -507,20 +491,20 @@ impl LogShipper {
         self.barrier_us = self
             .barrier_us
             .clamp(*BARRIER_US.start(), *BARRIER_US.end());
-        consistent_point.map_err(Error::Cluster)
+        point.map_err(Error::Cluster)
     }
 
-    /// Reads all entries up to `consistent_point`, which then becomes the last consistent point.
-    async fn read_entries(&mut self, consistent_point: ConsistentPoint) -> Result<(), Error> {
+    /// Reads all entries up to `point`, which then becomes the last consistent point.
+    async fn read_entries(&mut self, point: ConsistentPoint) -> Result<(), Error> {
         if self.seen.len() > 8 * SEEN_MAX {
             self.gaps
                 .extend(sink::archived().into_iter().chain([sink::in_memory()]));
             self.seen.clear();
         }
-        self.seen.extend(entries::states(&consistent_point));
+        self.seen.extend(entries::states(&point));
         let mut seen = self.seen.clone();
-        seen.extend(entries::states(&self.consistent_point));
-        let mut logs = RangeLogReader::new(&self.consistent_point, &consistent_point, &seen);
+        seen.extend(entries::states(&self.last_point));
+        let mut logs = RangeLogReader::new(&self.last_point, &point, &seen);
         while logs
             .read(&*self.source, self.settings.entries_bytes, &mut self.sink)
             .await?
@@ -537,42 +521,33 @@ impl LogShipper {
         }
         self.seen.clear();
         let gaps = logs.into_gaps();
-        self.metrics.breaks +=
-            u64::from(!gaps.is_empty() && !self.consistent_point.ranges.is_empty());
+        self.metrics.breaks += u64::from(!gaps.is_empty() && !self.last_point.ranges.is_empty());
         self.gaps.extend(gaps.iter());
         self.gaps.remove(&sink::excluded());
-        self.consistent_point = consistent_point;
+        self.last_point = point;
         Ok(())
     }
 
     /// Makes the last consistent point a restore point, if it is one. Ends and begins full backups.
     fn end_step(&mut self, pins: bool) -> Result<bool, Error> {
         let (is_verifying, time_ms) = (pins || self.is_verifying(), self.sink.writer.uptime_ms());
-        let full_backups = &mut self.full_backups;
-        full_backups.other_bytes += std::mem::take(&mut self.sink.bytes);
-        if full_backups.next_full_backup != 0 && self.unread.is_empty() {
-            (
-                full_backups.full_backup,
-                full_backups.next_full_backup,
-                full_backups.full_backup_ms,
-            ) = (full_backups.next_full_backup, 0, time_ms);
+        let state = &mut self.full_backups;
+        state.other_bytes += std::mem::take(&mut self.sink.bytes);
+        if state.next_full_backup != 0 && self.unread.is_empty() {
+            state.full_backup = std::mem::take(&mut state.next_full_backup);
+            state.full_backup_ms = time_ms;
         }
         // break-makes-a-gap
-        if full_backups.full_backup == 0
-            || !self.gaps.is_empty() && !bugs::active(Bug::PointWithGaps)
-        {
+        if state.full_backup == 0 || !self.gaps.is_empty() && !bugs::active(Bug::PointWithGaps) {
             return Ok(false);
         }
-        self.sink
-            .point(&self.consistent_point, full_backups.full_backup)?;
+        self.sink.point(&self.last_point, state.full_backup)?;
         self.metrics.points += 1;
         if let Some(keep_ms) = self.settings.keep_ms.filter(|_| !is_verifying) {
-            let is_old = time_ms >= full_backups.full_backup_ms + keep_ms.min(7 * DAY_MS);
-            let is_outweighed = full_backups.other_bytes
-                > full_backups
-                    .full_backup_bytes
-                    .max(self.settings.full_backup_after_bytes);
-            if full_backups.next_full_backup == 0 && (is_old || is_outweighed) {
+            let is_old = time_ms >= state.full_backup_ms + keep_ms.min(7 * DAY_MS);
+            let bytes_min = self.settings.full_backup_after_bytes;
+            let is_outweighed = state.other_bytes > state.full_backup_bytes.max(bytes_min);
+            if state.next_full_backup == 0 && (is_old || is_outweighed) {
                 self.begin_full_backup();
             }
         }
@@ -582,10 +557,8 @@ impl LogShipper {
     fn begin_full_backup(&mut self) {
         self.unread = sink::archived().into_iter().collect();
         self.full_backups.next_full_backup = self.sink.writer.number();
-        (
-            self.full_backups.full_backup_bytes,
-            self.full_backups.other_bytes,
-        ) = (0, 0);
+        self.full_backups.full_backup_bytes = 0;
+        self.full_backups.other_bytes = 0;
     }
 
     async fn store_if_full(&mut self) -> Result<(), Error> {
@@ -604,7 +577,7 @@ impl LogShipper {
         };
         let checkpoint = Checkpoint {
             seen: self.seen.iter().map(seen).collect(),
-            consistent_point: self.consistent_point.ranges.clone(),
+            consistent_point: self.last_point.ranges.clone(),
             gaps: self.gaps.iter().collect(),
             unread: self.unread.iter().collect(),
             ..self.full_backups.clone()

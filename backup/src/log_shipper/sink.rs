@@ -109,22 +109,14 @@ impl ArchiveSink {
         writes::decode(records, |write| self.write(write)).ok_or_else(|| damaged("a page"))
     }
 
-    /// Makes `consistent_point` a restore point. All up to the consistent point has been written.
-    pub fn point(
-        &mut self,
-        consistent_point: &ConsistentPoint,
-        full_backup: u64,
-    ) -> Result<(), Error> {
+    /// Makes `point` a restore point. All up to the consistent point has been written.
+    pub fn point(&mut self, point: &ConsistentPoint, full_backup: u64) -> Result<(), Error> {
         let catalog = self.catalog()?;
         if !bugs::active(Bug::LocksNotSettled) {
             self.write_all(self.committed()?);
         }
-        self.writer.point(
-            consistent_point.time_ms,
-            full_backup,
-            consistent_point.cluster_version,
-            catalog,
-        );
+        self.writer
+            .point(point.time_ms, full_backup, point.cluster_version, catalog);
         Ok(())
     }
 

@@ -10,10 +10,9 @@ use crate::pb::{Load, Loaded, Scope, Span};
 use crate::writes;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::eval::{Context, Evaluator, Txn, View};
+use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::ValueRecord;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// Records that one command writes or looks at, at most. They fit into one entry of the log.
@@ -159,10 +158,7 @@ fn scan(
             };
             // Long values take time even if they are not kept.
             (records, bytes) = (records + 1, bytes + key.len() + record.len() / 16);
-            match next {
-                Some(_) => ControlFlow::Break(()),
-                None => ControlFlow::Continue(()),
-            }
+            continue_if(next.is_none())
         });
         start = next.unwrap_or_else(|| end.clone());
     }

@@ -14,7 +14,7 @@ use crate::pb::{ArchivePosition, Catalog, Checksums};
 use crate::replay::{ArchiveReplay, KeyMapping, ReplayedChanges};
 use crate::restore::{closed_databases, everything, is_whole};
 use crate::{checksums, time_text, Error};
-use rangekv_model::eval::View;
+use rangekv_model::eval::{continue_if, View};
 use rangekv_model_dynamo::codec::decode_item;
 use rangekv_model_dynamo::index::Index;
 use rangekv_model_dynamo::keys::{self, table_end, table_start};
@@ -128,7 +128,7 @@ async fn beside_retention<T>(
 /// The first fault that the cluster has not both noted and overcome by a new full backup.
 fn new_fault(contents: &ArchiveContents) -> Option<&(u64, String)> {
     let index = &contents.newest.object;
-    let newest = index.windows.last().map_or(0, |it| it.full_backup);
+    let newest = contents.newest_full_backup();
     let mut faults = contents.faults.iter();
     let new =
         faults.find(|(first, (number, _))| **first == newest || !index.damaged.contains(number));
@@ -163,10 +163,8 @@ async fn read_through(
     let (mut done, nothing) = (0, KeyMapping::Tables(Vec::new()));
     for (first, object) in runs {
         let batches = archive.read(object).await?.object.batches.len() as u32;
-        let (id, end) = (
-            contents.newest.object.archive,
-            ArchivePosition { object, batches },
-        );
+        let id = contents.newest.object.archive;
+        let end = ArchivePosition { object, batches };
         let mut replay = ArchiveReplay::raw(archive, id, &nothing, start_of(first), end);
         while let Some(changes) = replay.next().await? {
             done += changes.stored_bytes;
@@ -338,10 +336,7 @@ fn each_item(
             count += 1;
             result = visit(key, record);
         }
-        match result {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        }
+        continue_if(result.is_ok())
     });
     result.map(|()| count)
 }

@@ -30,6 +30,11 @@ pub struct ArchiveContents {
 }
 
 impl ArchiveContents {
+    /// The first object of the newest full backup that has points, sound or not; 0 = there is none.
+    pub fn newest_full_backup(&self) -> u64 {
+        let windows = &self.newest.object.windows;
+        windows.last().map_or(0, |it| it.full_backup)
+    }
     /// The first object of the oldest full backup that retention has not given up; 0 = there is no point.
     pub fn first_needed(&self) -> u64 {
         let windows = unpruned(&self.newest.object, &self.listing);
@@ -90,11 +95,9 @@ impl Archive {
             match faults.get(&window.full_backup).map(|(bad, _)| *bad) {
                 Some(bad) if bad <= window.last_object => {
                     let before = self.try_read(bad.saturating_sub(1)).await?;
-                    windows.extend(
-                        before
-                            .ok()
-                            .and_then(|it| as_of(&it.object, window).copied()),
-                    );
+                    if let Ok(before) = before {
+                        windows.extend(as_of(&before.object, window));
+                    }
                 }
                 _ => windows.push(*window),
             }
@@ -117,13 +120,8 @@ impl Archive {
         let mut faults = BTreeMap::new();
         for (first, last) in BTreeMap::from_iter(ends) {
             let fault = self.first_fault(index, listing, first..=last).await?;
-            faults.extend(
-                fault
-                    .into_iter()
-                    .chain(doubt(index, first))
-                    .min()
-                    .map(|it| (first, it)),
-            );
+            let earliest = fault.into_iter().chain(doubt(index, first)).min();
+            faults.extend(earliest.map(|it| (first, it)));
         }
         Ok(faults)
     }
@@ -147,13 +145,11 @@ impl Archive {
                     Ok(stored) => stored.checksum.clone(),
                     Err(fault) => return Ok(Some((number, fault))),
                 };
-                if number < *numbers.end()
-                    && self
-                        .try_read(number + 1)
-                        .await?
-                        .is_ok_and(|it| it.object.previous != checksum)
-                {
-                    return Ok(Some((number, REPLACED.into())));
+                if number < *numbers.end() {
+                    let next = self.try_read(number + 1).await?;
+                    if next.is_ok_and(|it| it.object.previous != checksum) {
+                        return Ok(Some((number, REPLACED.into())));
+                    }
                 }
             }
         }

@@ -24,12 +24,8 @@ impl Archive {
             return Ok(deletion.began_ms.saturating_sub(2 * OFF_MS));
         };
         let holder = self.read(before.object).await?;
-        let point = match holder
-            .object
-            .points
-            .iter()
-            .find(|it| it.time_ms == before.time_ms)
-        {
+        let points = &holder.object.points;
+        let point = match points.iter().find(|it| it.time_ms == before.time_ms) {
             Some(point) => self.complete(&holder, *point).await?,
             // The point was never stored. Another log shipper has written this object, perhaps after the deletion.
             None => {

@@ -39,10 +39,8 @@ pub struct RestorePoint {
 impl RestorePoint {
     /// Fails if this program can't read the point's records (old-archives-restore).
     pub fn check_age(&self) -> Result<(), Error> {
-        let (version, oldest) = (
-            ClusterVersion(self.cluster_version),
-            ClusterVersion::OLDEST_RESTORED,
-        );
+        let version = ClusterVersion(self.cluster_version);
+        let oldest = ClusterVersion::OLDEST_RESTORED;
         if version < oldest {
             return Err(Error::Refused(format!(
                 "the point of {} is of cluster version {version}, and this program reads points from version {oldest} on: use release 0.2.0 for it",
@@ -67,11 +65,8 @@ impl Archive {
         let (newest, _) = self.newest_readable(&listing).await?;
         let (index, point) = (&newest.object, self.point(&listing, at_ms).await?);
         point.check_age()?;
-        let (first, last, time) = (
-            point.start.object,
-            point.end.object,
-            time_text(point.time_ms),
-        );
+        let (first, last) = (point.start.object, point.end.object);
+        let time = time_text(point.time_ms);
         if let Some((number, fault)) = self.first_fault(index, &listing, first..=last).await? {
             return Err(self.fault(number, fault).await);
         }
@@ -80,13 +75,8 @@ impl Archive {
             if early_ms > FAR_MS {
                 (self.warn)(format!("{at} lies in a gap of the backup: the last point before it is {time}, {} s earlier", early_ms / 1_000));
             }
-            if index
-                .windows
-                .iter()
-                .filter(|it| (it.first_ms..=it.last_ms).contains(&at_ms))
-                .count()
-                > 1
-            {
+            let covers = |it: &&Window| (it.first_ms..=it.last_ms).contains(&at_ms);
+            if index.windows.iter().filter(covers).count() > 1 {
                 (self.warn)(format!("the cluster's clocks have shown {at} more than once: this is the point in the longest run of points"));
             }
         }
@@ -193,10 +183,6 @@ impl Archive {
         }
     }
 
-    fn is_empty(&self) -> Error {
-        Error::Refused(format!("there is no backup in {}", self.name()))
-    }
-
     /// The newest object that can be read, and the one behind it if that can't.
     pub(super) async fn newest_readable(
         &self,
@@ -210,7 +196,8 @@ impl Archive {
             }
             newest = newest.or(behind.clone());
         }
-        let (number, fault) = newest.ok_or_else(|| self.is_empty())?;
+        let empty = || Error::Refused(format!("there is no backup in {}", self.name()));
+        let (number, fault) = newest.ok_or_else(empty)?;
         Err(self.fault(number, fault).await)
     }
 

@@ -34,18 +34,13 @@ pub async fn begin(
     observer: &dyn RestoreObserver,
 ) -> Result<u64, Error> {
     let (point, _) = find(site, archive, None).await?;
-    let users = standby.users;
+    let part = RestoreScope::Cluster {
+        users: standby.users,
+    };
     // The first try may only stop a job that runs (record-never-goes-back).
     let hand_over = || async {
         let (earlier, standby) = (site.record(CLUSTER).await?, Some(standby.clone()));
-        let mut loader = close(
-            site,
-            RestoreScope::Cluster { users },
-            earlier,
-            &point,
-            standby,
-        )
-        .await?;
+        let mut loader = close(site, part, earlier, &point, standby).await?;
         observer.chosen(point.time_ms, loader.record.loaded.is_some());
         loader.note().await
     };
@@ -108,10 +103,8 @@ pub async fn follow(
             loader.record.standby.get_or_insert_default().failure = format!("{error}{remedy}");
         }
         loader.note().await?;
-        let (now_us, can_open) = (
-            site.world.now_us(),
-            loader.record.is_whole && loader.record.is_promoted,
-        );
+        let now_us = site.world.now_us();
+        let can_open = loader.record.is_whole && loader.record.is_promoted;
         failed_us = looked.is_err().then(|| failed_us.unwrap_or(now_us));
         let point_ms = loader.record.point_ms;
         match looked {
@@ -146,19 +139,16 @@ async fn catch_up(
     let mut listing = archive.list(end.object.saturating_sub(1)).await?;
     if before.as_ref() != Some(&listing) {
         let newest = async {
-            let mut next = None;
-            if let Some(last) = listing
-                .keys()
-                .next_back()
-                .filter(|_| loader.record.is_whole)
-            {
-                let is_in_doubt = archive
+            let (mut next, last) = (None, listing.keys().next_back());
+            if let Some(last) = last.filter(|_| loader.record.is_whole) {
+                let verification = archive
                     .read(*last)
                     .await?
                     .object
                     .verifications
                     .last()
-                    .is_some_and(|it| it.has_failed);
+                    .copied();
+                let is_in_doubt = verification.is_some_and(|it| it.has_failed);
                 next = Some(archive.point(&listing, None).await?).filter(|_| !is_in_doubt);
             }
             // A load from the start of a full backup, or after a failed verification, is checked as any restore is.
@@ -205,12 +195,7 @@ async fn advance(
     check_version(site, &point).await?;
     let lacking = |it| format!("it lacks what its source is still importing or restoring: {it}");
     let lacking = excluded(&point.catalog, &whole_cluster()).map(lacking);
-    loader
-        .record
-        .standby
-        .get_or_insert_default()
-        .failure
-        .clear();
+    loader.record.standby.get_or_insert_default().failure = String::new();
     let progress = |done, all| observer.progress(done, all);
     loader
         .load(archive, (&point, &listing), &KeyMapping::Cluster, &progress)

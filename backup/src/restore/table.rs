@@ -167,8 +167,7 @@ async fn load(
     if !loader.record.is_loaded
         && current(site, table.id)
             .await?
-            .as_ref()
-            .is_some_and(is_loading)
+            .is_some_and(|it| is_loading(&it))
     {
         let progress = |done, all| observer.progress(done, all);
         loader
@@ -176,15 +175,14 @@ async fn load(
             .await?;
     }
     let complete = |record: &mut TableRecord| {
-        let unloaded = record
-            .indexes
-            .iter_mut()
-            .filter(|it| !scope.tables.contains(&it.id));
-        unloaded.for_each(|index| index.backfill = Some(Backfill::default()));
-        record
-            .restore
-            .iter_mut()
-            .for_each(|it| (it.in_progress, it.time_ms) = (false, point.time_ms));
+        for index in &mut record.indexes {
+            if !scope.tables.contains(&index.id) {
+                index.backfill = Some(Backfill::default());
+            }
+        }
+        if let Some(restore) = &mut record.restore {
+            (restore.in_progress, restore.time_ms) = (false, point.time_ms);
+        }
     };
     open(site, loader, table, complete).await
 }
@@ -273,10 +271,8 @@ pub async fn copy(
     if !writer.stored().is_empty() {
         return Ok(());
     }
-    let (full_backup, mapping) = (
-        writer.number(),
-        KeyMapping::Tables(ids(table).map(|id| (id, id)).collect()),
-    );
+    let full_backup = writer.number();
+    let mapping = KeyMapping::Tables(ids(table).map(|id| (id, id)).collect());
     ids(table).for_each(|id| writer.clear(table_span(id)));
     let mut replay = ArchiveReplay::of_point(from, &point, &mapping, point.start)?;
     while let Some(changes) = replay.next().await? {

@@ -415,11 +415,7 @@ async fn list(common: &CommonArgs, from: &Location) -> Result<Report, Error> {
     let oldest = contents.listing.keys().next();
     deletions.retain(|it| it.before.is_none_or(|point| Some(&point.object) >= oldest));
     let (text, json) = super::events::append(contents_report(from, &contents), &deletions);
-    let newest = contents.newest.object.windows.last();
-    if contents
-        .faults
-        .contains_key(&newest.map_or(0, |it| it.full_backup))
-    {
+    if contents.faults.contains_key(&contents.newest_full_backup()) {
         return Err(Error::Refused(format!(
             "the newest point can't be restored\n{text}"
         )));

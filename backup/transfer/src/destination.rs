@@ -185,7 +185,7 @@ impl ImportDestination<'_> {
     /// Has `attempt` carry out the request to cut over, if there is one. `None` = the import goes on.
     pub fn cut_over<T>(
         &self,
-        attempt: impl FnOnce(&Cutover) -> Result<std::result::Result<T, String>>,
+        attempt: impl FnOnce(&Cutover) -> Result<Result<T, String>>,
     ) -> Result<Option<T>> {
         let (request, refused, differences) = {
             let shared = self.shared.lock();

@@ -51,7 +51,7 @@ pub enum Error {
 }
 
 /// The result of this crate's functions.
-pub type Result<T> = std::result::Result<T, Error>;
+pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
     /// The same kind of error with another text.
@@ -179,10 +179,7 @@ impl TransferContext<'_> {
     }
 
     /// Waits for a call to the cluster or to an archive.
-    fn wait<T>(
-        &self,
-        call: impl Future<Output = std::result::Result<T, rangekv_backup::Error>>,
-    ) -> Result<T> {
+    fn wait<T>(&self, call: impl Future<Output = Result<T, rangekv_backup::Error>>) -> Result<T> {
         Ok(self.runtime.block_on(call)?)
     }
 }
@@ -200,7 +197,7 @@ impl ImportCluster<'_> {
     /// Waits for a call to the cluster.
     pub fn wait<T>(
         self,
-        call: impl Future<Output = std::result::Result<T, rangekv_backup::Error>>,
+        call: impl Future<Output = Result<T, rangekv_backup::Error>>,
     ) -> Result<T> {
         self.process.wait(call)
     }

@@ -65,7 +65,7 @@ pub fn import(args: &ImportArgs) -> ExitCode {
     })
 }
 
-fn plan(args: &ImportArgs) -> std::result::Result<ImportPlan<'_>, String> {
+fn plan(args: &ImportArgs) -> Result<ImportPlan<'_>, String> {
     let has_redis_flags = args.redis != RedisArgs::default();
     let has_dynamo_flags = args.dynamo != DynamoArgs::default();
     let typed = match (&args.source, &args.command) {
@@ -144,7 +144,7 @@ fn plan(args: &ImportArgs) -> std::result::Result<ImportPlan<'_>, String> {
     Ok(ImportPlan::Redis(source, options))
 }
 
-fn server(mut address: RedisUrl, args: &RedisArgs) -> std::result::Result<SourceServer, String> {
+fn server(mut address: RedisUrl, args: &RedisArgs) -> Result<SourceServer, String> {
     let variable = |name| {
         std::env::var_os(name)
             .filter(|it| !it.is_empty())

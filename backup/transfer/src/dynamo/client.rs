@@ -32,7 +32,7 @@ pub struct Client {
 }
 
 /// The body of an answer. The error is the name of an exception that no other try avoids, and a sentence about it.
-pub type ApiAnswer = std::result::Result<Json, (String, String)>;
+pub type ApiAnswer = Result<Json, (String, String)>;
 
 /// An error with its causes.
 fn explained(error: &dyn std::error::Error) -> String {

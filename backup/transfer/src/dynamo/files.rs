@@ -193,7 +193,7 @@ impl FileImporter<'_> {
                 let attributes = names.iter().zip(&row).filter(|(_, text)| !text.is_empty());
                 attributes
                     .map(attribute)
-                    .collect::<std::result::Result<Json, String>>()
+                    .collect::<Result<Json, String>>()
                     .and_then(|item| parse(&item))
             } else {
                 Err(format!(
@@ -209,7 +209,7 @@ impl FileImporter<'_> {
     /// Takes what a line of so many bytes holds.
     fn take(
         &mut self,
-        item: std::result::Result<Item, String>,
+        item: Result<Item, String>,
         bytes: usize,
         (file, line): (&str, u64),
     ) -> Result<()> {
@@ -243,7 +243,7 @@ impl FileImporter<'_> {
     }
 }
 
-fn parse(item: &Json) -> std::result::Result<Item, String> {
+fn parse(item: &Json) -> Result<Item, String> {
     json::item(item).map_err(|error| error.message)
 }
 

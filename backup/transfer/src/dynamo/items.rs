@@ -33,7 +33,7 @@ impl ItemLayout {
     }
 
     /// The record key of an item, or of its key attributes. The error says why the table can't have it.
-    pub fn key_of(&self, item: &Item) -> std::result::Result<Bytes, String> {
+    pub fn key_of(&self, item: &Item) -> Result<Bytes, String> {
         check_key(&self.schema, item, false).map_err(|why| why.to_string())?;
         if item_size(item) > ITEM_BYTES_MAX {
             return Err("Item size has exceeded the maximum allowed size".into());

@@ -322,7 +322,7 @@ impl TableFollower<'_> {
     }
 
     /// DynamoDB can't be paused. So its writers must have stopped, and the stream must have shown nothing for a while.
-    fn await_quiet(&mut self, request: &Cutover) -> Result<std::result::Result<(), String>> {
+    fn await_quiet(&mut self, request: &Cutover) -> Result<Result<(), String>> {
         let began = Instant::now();
         loop {
             let StreamProgress { as_of, written } = *self.reached.lock();

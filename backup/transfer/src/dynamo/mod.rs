@@ -61,7 +61,7 @@ struct SourceTable {
     /// About so many.
     items: u64,
     /// The ARN of its stream, or why that can't be followed.
-    stream: std::result::Result<String, String>,
+    stream: Result<String, String>,
 }
 
 /// The request of a CreateTable for the table that this describes. Encryption, replicas and limits of throughput stay behind.

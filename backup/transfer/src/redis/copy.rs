@@ -6,7 +6,8 @@
 use super::changed_keys::ChangedKeys;
 use super::replica::{EvaluationResult, ScratchReplica};
 use super::topology::{moved, SourceShard};
-use super::{resp, Options, SourceCounts};
+use super::{resp, RedisTransfer, SourceCounts};
+use crate::destination::ImportDestination;
 use crate::{Error, Result, TransferObserver};
 use bytes::Bytes;
 use rangekv_model_redis::import::{self, ReplicatedCommandKind};
@@ -19,7 +20,7 @@ const LISTED_MAX: usize = 1_000;
 
 /// The treatment of data or commands that RangeKV doesn't support.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum UnsupportedPolicy {
+enum UnsupportedPolicy {
     Stop,
     /// It is counted, if it can be left out without harm to other keys.
     Skip,
@@ -68,22 +69,32 @@ fn check_slot(
 }
 
 impl<'a> EntryCopier<'a> {
-    /// `last_database` is the destination's.
+    /// Without a `destination`, it only lists what is unsupported. `last_database` is that of the cluster.
     pub fn new(
-        replica: ScratchReplica<'a>,
-        options: &Options,
+        run: &RedisTransfer<'a>,
+        destination: Option<&'a ImportDestination<'a>>,
         last_database: u8,
-        policy: UnsupportedPolicy,
+        follows: bool,
         observer: &'a dyn TransferObserver,
     ) -> Self {
-        let (only, follows) = (options.database.map(|(from, _)| from), options.follows);
+        let options = run.options;
+        let policy = match destination {
+            None => UnsupportedPolicy::List,
+            Some(_) if options.skips => UnsupportedPolicy::Skip,
+            Some(_) => UnsupportedPolicy::Stop,
+        };
         EntryCopier {
-            replica,
+            replica: ScratchReplica::new(
+                destination,
+                options.mapping(),
+                run.scratch.engine,
+                follows,
+            ),
             tally: SourceCounts::default(),
             changed: None,
             skipped_libraries: 0,
             layout: options.layout(last_database),
-            only,
+            only: options.database.map(|(from, _)| from),
             follows,
             policy,
             observer,

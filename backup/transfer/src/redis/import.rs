@@ -1,14 +1,13 @@
 //! The course of an import: close the destination, copy, compare or follow, and open.
 
-use super::copy::{EntryCopier, UnsupportedPolicy};
+use super::copy::EntryCopier;
 use super::passes::RescanFollower;
 use super::pause::{WritePause, STAYS_PAUSED};
-use super::replica::ScratchReplica;
 use super::replication::PsyncFollower;
 use super::source::OpenedSource;
 use super::summaries::{self, Summarizer};
 use super::topology::Topology;
-use super::{Options, RedisImportSummary, RedisTransfer};
+use super::{RedisImportSummary, RedisTransfer};
 use crate::compare::{ComparisonResult, ExpiryTolerance};
 use crate::destination::{self, ImportDestination};
 use crate::{Error, ImportCluster, Result};
@@ -25,32 +24,25 @@ impl RedisTransfer<'_> {
     pub fn import(&self, cluster: ImportCluster<'_>) -> Result<RedisImportSummary> {
         let (process, mapping) = (cluster.process, self.options.mapping());
         let mut topology = self.reach(process)?;
-        let mut loader = cluster.wait(closing::close_databases(
-            cluster.site,
-            &mapping,
-            &self.source.to_string(),
-        ))?;
-        let done = destination::serve(
-            cluster,
-            (&mapping.scope(), Some(&mut loader)),
-            |destination| {
-                let (histories, mut restarts) = (Mutex::default(), 0);
-                loop {
-                    let mut has_followed = false;
-                    let attempt = self.attempt(topology.clone(), &histories, destination);
-                    destination.report(|status| has_followed = status.phase() == Phase::Following);
-                    restarts = if has_followed { 1 } else { restarts + 1 };
-                    match attempt {
-                        Err(Error::Gap(why)) if restarts <= RESTARTS_MAX => destination
-                            .process
-                            .observer
-                            .warn(&format!("{why}. Beginning anew")),
-                        done => return done.map_err(|error| self.about(error)),
-                    }
-                    topology = self.reach(&destination.process)?;
+        let (source, scope) = (self.source.to_string(), mapping.scope());
+        let mut loader = cluster.wait(closing::close_databases(cluster.site, &mapping, &source))?;
+        let done = destination::serve(cluster, (&scope, Some(&mut loader)), |destination| {
+            let (histories, mut restarts) = (Mutex::default(), 0);
+            loop {
+                let mut has_followed = false;
+                let attempt = self.attempt(topology.clone(), &histories, destination);
+                destination.report(|status| has_followed = status.phase() == Phase::Following);
+                restarts = if has_followed { 1 } else { restarts + 1 };
+                match attempt {
+                    Err(Error::Gap(why)) if restarts <= RESTARTS_MAX => destination
+                        .process
+                        .observer
+                        .warn(&format!("{why}. Beginning anew")),
+                    done => return done.map_err(|error| self.about(error)),
                 }
-            },
-        );
+                topology = self.reach(&destination.process)?;
+            }
+        });
         let (mut imported, halt) = match done {
             Ok(done) => done,
             Err(error) => return Err(destination::give_up(cluster, loader, error)),
@@ -78,7 +70,7 @@ impl RedisTransfer<'_> {
     ) -> Result<(RedisImportSummary, Option<WritePause>)> {
         let (options, engine, process) = (self.options, self.scratch.engine, &destination.process);
         // The source first: if it has restarted, the earlier copy stays.
-        let mut opened = self.open(topology, histories, process)?;
+        let mut opened = self.open(topology, histories, options.follows, process)?;
         destination.clear()?;
         let mut databases = Vec::new();
         if let OpenedSource::Links(_, links) = &opened {
@@ -86,51 +78,28 @@ impl RedisTransfer<'_> {
             databases.resize(links.len(), 0);
         }
         let follows = options.follows && matches!(opened, OpenedSource::Links(..));
-        let replica = ScratchReplica::new(Some(destination), options.mapping(), engine, follows);
-        let policy = if options.skips {
-            UnsupportedPolicy::Skip
-        } else {
-            UnsupportedPolicy::Stop
-        };
-        let mut copier = EntryCopier::new(
-            replica,
-            &Options {
-                follows,
-                ..*options
-            },
-            destination.last_database,
-            policy,
-            process.observer,
-        );
+        let last = destination.last_database;
+        let mut copier = EntryCopier::new(self, Some(destination), last, follows, process.observer);
         let compares_now = options.compares && !options.follows;
         let mut summarizer =
             compares_now.then(|| Summarizer::of_source(engine, options, destination, 0));
-        let others = self.read(
-            &mut opened,
-            ("copying", process),
-            &mut |shard, at, entry| {
-                if let (Entry::StreamDatabase(db), Some(selected)) = (&entry, databases.get_mut(at))
-                {
-                    *selected = *db;
-                }
-                summarizer.iter_mut().for_each(|it| it.add(&entry));
-                copier.take(entry, shard)?;
-                destination.report(|status| status.keys = copier.tally.keys);
-                Ok(())
-            },
-        )?;
+        let step = ("copying", process);
+        let others = self.read(&mut opened, step, &mut |shard, at, entry| {
+            if let (Entry::StreamDatabase(db), Some(selected)) = (&entry, databases.get_mut(at)) {
+                *selected = *db;
+            }
+            summarizer.iter_mut().for_each(|it| it.add(&entry));
+            copier.take(entry, shard)?;
+            destination.report(|status| status.keys = copier.tally.keys);
+            Ok(())
+        })?;
         copier.tally.excluded += others;
         copier.replica.flush()?;
 
         let (tally, compared, halt) = match opened {
             OpenedSource::Links(live, links) if options.follows => {
-                let mut follower = PsyncFollower::new(
-                    self,
-                    &live,
-                    destination,
-                    copier,
-                    links.into_iter().zip(databases).collect(),
-                );
+                let links = links.into_iter().zip(databases).collect();
+                let mut follower = PsyncFollower::new(self, &live, destination, copier, links);
                 let followed = follower.follow();
                 // A failover that was followed has renamed the history.
                 *histories.lock() = follower.histories();
@@ -154,14 +123,12 @@ impl RedisTransfer<'_> {
                 (copier.tally, compared, None)
             }
         };
-        Ok((
-            RedisImportSummary {
-                tally,
-                compared,
-                writes_stopped: None,
-            },
-            halt,
-        ))
+        let summary = RedisImportSummary {
+            tally,
+            compared,
+            writes_stopped: None,
+        };
+        Ok((summary, halt))
     }
 
     /// Fails unless the destination has exactly the values that `source` has seen.

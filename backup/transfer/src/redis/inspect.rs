@@ -1,11 +1,10 @@
 //! `--check` and `--compare`, which read a source as an import does, and change nothing.
 
-use super::copy::{EntryCopier, UnsupportedPolicy};
-use super::replica::ScratchReplica;
+use super::copy::EntryCopier;
 use super::source::{LiveSource, OpenedSource};
 use super::summaries::{self, Summarizer};
-use super::topology::Topology;
-use super::{passes, Options, RedisTransfer, SourceCounts};
+use super::topology::{SourceShard, Topology};
+use super::{RedisTransfer, SourceCounts};
 use crate::compare::{self, ComparisonResult, ExpiryTolerance};
 use crate::{destination, wall_ms, Error, ImportCluster, Result, TransferContext};
 use parking_lot::Mutex;
@@ -18,36 +17,16 @@ impl RedisTransfer<'_> {
     /// these things.
     pub fn check(&self, cluster: ImportCluster<'_>) -> Result<SourceCounts> {
         let (process, histories) = (cluster.process, Mutex::default());
-        let options = Options {
-            follows: false,
-            ..*self.options
-        };
-        let run = RedisTransfer {
-            options: &options,
-            ..*self
-        };
-        let described = cluster.wait(rangekv_backup::log_shipper::describe(
-            cluster.site.destination,
-        ));
+        let mapping = self.options.mapping();
+        let described = cluster.wait(cluster.site.describe());
         let last = described
             .as_ref()
             .map_or(DatabaseLayout::DEFAULT.last(), last_database);
-        let mut opened = run
-            .open(self.reach(process)?, &histories, process)
-            .map_err(|error| self.about(error))?;
-        let replica = ScratchReplica::new(None, options.mapping(), self.scratch.engine, false);
-        let mut copier = EntryCopier::new(
-            replica,
-            &options,
-            last,
-            UnsupportedPolicy::List,
-            process.observer,
-        );
-        match run.read(
-            &mut opened,
-            ("checking", process),
-            &mut |shard, _, entry| copier.take(entry, shard),
-        ) {
+        let opened = self.open(self.reach(process)?, &histories, false, process);
+        let mut opened = opened.map_err(|error| self.about(error))?;
+        let mut copier = EntryCopier::new(self, None, last, false, process.observer);
+        let mut take = |shard: Option<&SourceShard>, _, entry| copier.take(entry, shard);
+        match self.read(&mut opened, ("checking", process), &mut take) {
             Err(Error::Refused(why)) if process.stop.check().is_ok() => {
                 copier.fatal(format!("{why}. Nothing behind that was read"))?
             }
@@ -59,11 +38,8 @@ impl RedisTransfer<'_> {
             }
         }
         match described.and_then(|described| {
-            check_layout(&described, &options.mapping())?;
-            cluster.wait(closing::check_empty(
-                cluster.site,
-                &options.mapping().scope(),
-            ))
+            check_layout(&described, &mapping)?;
+            cluster.wait(closing::check_empty(cluster.site, &mapping.scope()))
         }) {
             Err(Error::Refused(why)) => copier.fatal(why)?,
             Err(error) => process
@@ -77,48 +53,21 @@ impl RedisTransfer<'_> {
     /// Tells the observer what differs between the source and the destination, which may be open. Changes nothing. A key that is written
     /// meanwhile may differ.
     pub fn compare(&self, cluster: ImportCluster<'_>) -> Result<ComparisonResult> {
-        let options = Options {
-            follows: false,
-            ..*self.options
-        };
-        let histories = Mutex::default();
-        let run = RedisTransfer {
-            options: &options,
-            ..*self
-        };
-        let engine = self.scratch.engine;
-        let topology = self.reach(cluster.process)?;
-        let expiry_ms = if topology.as_ref().is_some_and(Topology::is_before_7) {
-            passes::RELATIVE_EXPIRY_MS
-        } else {
-            0
-        };
-        check_layout(
-            &cluster.wait(rangekv_backup::log_shipper::describe(
-                cluster.site.destination,
-            ))?,
-            &options.mapping(),
-        )?;
-        destination::serve(cluster, (&options.mapping().scope(), None), |destination| {
-            let process = &destination.process;
-            let mut opened = run
-                .open(topology, &histories, process)
-                .map_err(|error| self.about(error))?;
-            let (began_ms, mut keys, mut unsupported) = (wall_ms(), 0, 0);
-            let mut summarizer = Summarizer::of_source(engine, &options, destination, began_ms);
-            let mut copier = EntryCopier::new(
-                ScratchReplica::new(None, options.mapping(), engine, false),
-                &options,
-                destination.last_database,
-                UnsupportedPolicy::List,
-                process.observer,
-            );
-            let read = run.read(&mut opened, ("reading", process), &mut |_, _, entry| {
+        let (engine, mapping) = (self.scratch.engine, self.options.mapping());
+        let (topology, histories) = (self.reach(cluster.process)?, Mutex::default());
+        let expiry_ms = topology.as_ref().map_or(0, Topology::ttl_error_ms);
+        check_layout(&cluster.wait(cluster.site.describe())?, &mapping)?;
+        destination::serve(cluster, (&mapping.scope(), None), |destination| {
+            let (process, last) = (&destination.process, destination.last_database);
+            let opened = self.open(topology, &histories, false, process);
+            let mut opened = opened.map_err(|error| self.about(error))?;
+            let (began_ms, mut keys) = (wall_ms(), 0);
+            let mut summarizer = Summarizer::of_source(engine, self.options, destination, began_ms);
+            let mut copier = EntryCopier::new(self, None, last, false, process.observer);
+            let read = self.read(&mut opened, ("reading", process), &mut |_, _, entry| {
                 keys += u64::from(matches!(&entry, Entry::Chunk(chunk) if chunk.is_first));
                 summarizer.add(&entry);
-                copier
-                    .check(entry)
-                    .map(|()| unsupported = copier.tally.skipped)
+                copier.check(entry)
             });
             read.map_err(|error| self.about(error))?;
             summarizer.finish();
@@ -126,8 +75,8 @@ impl RedisTransfer<'_> {
             let now_ms = wall_ms();
             let compared = self.list_differences(ExpiryTolerance { expiry_ms, now_ms }, process);
             Ok(ComparisonResult {
-                values: compared.values + unsupported,
-                differences: compared.differences + unsupported,
+                values: compared.values + copier.tally.skipped,
+                differences: compared.differences + copier.tally.skipped,
             })
         })
     }

@@ -69,7 +69,7 @@ fn psync(
     connection: &mut SourceConnection,
     history: &str,
     offset: i64,
-) -> Result<std::result::Result<Vec<String>, String>> {
+) -> Result<Result<Vec<String>, String>> {
     match connection.ask(&[b"PSYNC", history.as_bytes(), offset.to_string().as_bytes()])? {
         SourceReply::Error(error) => match connection.refusal(b"PSYNC", &error) {
             Error::Refused(why) => Ok(Err(why)),
@@ -86,7 +86,7 @@ impl ReplicationLink {
         only_snapshot: bool,
         directory: &Path,
         stop: &StopFlag,
-    ) -> Result<std::result::Result<ReplicationLink, String>> {
+    ) -> Result<Result<ReplicationLink, String>> {
         let stop = stop.child();
         let mut connection = peer
             .server

@@ -29,9 +29,6 @@ const AWAY_MAX: Duration = Duration::from_secs(60);
 /// Keys that are copied again at once.
 const REPAIRED_AT_ONCE: usize = 1_000;
 
-/// `PTTL` of Redis 6.2 is read with so much delay at most, ms.
-pub const RELATIVE_EXPIRY_MS: u64 = 1_000;
-
 /// Follows a Redis that refuses `PSYNC`, by comparing all keys repeatedly and copying those that differ.
 pub(super) struct RescanFollower<'a> {
     pub run: &'a RedisTransfer<'a>,
@@ -86,24 +83,20 @@ impl RescanFollower<'_> {
         let mut summarizer = Summarizer::of_source(scratch.engine, options, destination, 0);
         let tally = copier.tally;
         copier.tally.skipped = 0;
-        scanner.read_all(
-            options.database.map(|it| it.0),
-            ("scanning", process),
-            &mut |_, entry| {
-                summarizer.add(&entry);
-                copier.check(entry)
-            },
-        )?;
+        let only = options.database.map(|it| it.0);
+        scanner.read_all(only, ("scanning", process), &mut |_, entry| {
+            summarizer.add(&entry);
+            copier.check(entry)
+        })?;
         summarizer.finish();
         copier.replica.flush()?;
         summaries::of_destination(destination, scratch.engine, 0, tally.keys)?;
         // The source may have closed the idle connections meanwhile.
         scanner = SourceScanner::connect(self.live.server, &topology, process)?;
 
-        let expiry_ms = if topology.is_before_7() {
-            RELATIVE_EXPIRY_MS
-        } else {
-            0
+        let tolerance = ExpiryTolerance {
+            expiry_ms: topology.ttl_error_ms(),
+            now_ms: 0,
         };
         let (mut compared, mut keys) = (ComparisonResult::default(), 0);
         let pairs = compare::pairs(scratch.engine).inspect(|pair| {
@@ -111,13 +104,7 @@ impl RescanFollower<'_> {
             keys += u64::from(pair.source.is_some() && summaries::key_of(&pair.id).is_some());
         });
         let mut differing = pairs
-            .filter(|pair| {
-                pair.difference(ExpiryTolerance {
-                    expiry_ms,
-                    now_ms: 0,
-                })
-                .is_some()
-            })
+            .filter(|pair| pair.difference(tolerance).is_some())
             .peekable();
         let (mut repaired, mut has_libraries) = (0, false);
         while differing.peek().is_some() {
@@ -158,7 +145,7 @@ impl RescanFollower<'_> {
     fn cut_over(
         &mut self,
         request: &Cutover,
-    ) -> Result<std::result::Result<(ComparisonResult, WritePause), String>> {
+    ) -> Result<Result<(ComparisonResult, WritePause), String>> {
         let stop = &self.destination.process.stop;
         let masters = or_refuse!(self
             .live

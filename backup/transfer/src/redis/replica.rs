@@ -22,7 +22,7 @@ use std::ops::{ControlFlow, Range};
 const STEP_RECORDS: usize = 1_000;
 
 /// The outcome of an evaluation. The error is the text of its reply, and nothing was written then.
-pub type EvaluationResult = std::result::Result<(), String>;
+pub type EvaluationResult = Result<(), String>;
 
 /// The scratch engine with the writes that it has yet to get.
 struct ScratchRecords<'a> {

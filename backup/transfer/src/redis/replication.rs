@@ -306,7 +306,7 @@ impl<'a> PsyncFollower<'a> {
     }
 
     /// The inner error says why the import goes on instead.
-    fn cut_over(&mut self, request: &Cutover) -> Result<std::result::Result<WritePause, String>> {
+    fn cut_over(&mut self, request: &Cutover) -> Result<Result<WritePause, String>> {
         let (server, topology) = (self.live.server, &self.live.topology);
         let stop = &self.destination.process.stop;
         let mut now = or_refuse!(topology.again(server, stop));
@@ -357,7 +357,7 @@ impl<'a> PsyncFollower<'a> {
         &mut self,
         now: &Topology,
         time_max: Duration,
-    ) -> Result<std::result::Result<MasterConnections, String>> {
+    ) -> Result<Result<MasterConnections, String>> {
         let (stop, give_up) = (&self.destination.process.stop, Instant::now() + time_max);
         let mut masters = or_refuse!(MasterConnections::connect(self.live.server, now, stop));
         loop {

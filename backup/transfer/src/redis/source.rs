@@ -25,7 +25,7 @@ impl LiveSource<'_> {
         only_snapshot: bool,
         directory: &Path,
         stop: &StopFlag,
-    ) -> Result<std::result::Result<Vec<ReplicationLink>, String>> {
+    ) -> Result<Result<Vec<ReplicationLink>, String>> {
         let peer = |shard| LinkTarget {
             server: self.server.clone(),
             topology: self.topology.clone(),
@@ -91,6 +91,22 @@ impl<R: Read> Read for ProgressReader<'_, R> {
     }
 }
 
+/// Reads a snapshot of about `total` bytes.
+fn read_rdb(
+    source: impl Read,
+    total: &dyn Fn() -> u64,
+    step: (&'static str, &TransferContext<'_>),
+    take: file::EntrySink<'_, Error>,
+) -> Result<()> {
+    let mut reader = ProgressReader {
+        source,
+        done: 0,
+        total,
+        step,
+    };
+    file::read(&mut reader, take)
+}
+
 pub(super) fn read_snapshot(
     link: &mut ReplicationLink,
     step: (&'static str, &TransferContext<'_>),
@@ -98,15 +114,7 @@ pub(super) fn read_snapshot(
 ) -> Result<()> {
     let (known, spool) = (link.known.clone(), link.snapshot.spool.clone());
     let total = || known.lock().snapshot_bytes.max(spool.received());
-    file::read(
-        &mut ProgressReader {
-            source: &mut link.snapshot,
-            done: 0,
-            total: &total,
-            step,
-        },
-        take,
-    )
+    read_rdb(&mut link.snapshot, &total, step, take)
 }
 
 /// Takes an entry, with its shard if the source is a cluster, and with that shard's index.
@@ -161,6 +169,7 @@ impl RedisTransfer<'_> {
         &'a self,
         topology: Option<Topology>,
         histories: &'a Mutex<Vec<String>>,
+        follows: bool,
         process: &TransferContext<'_>,
     ) -> Result<OpenedSource<'a>> {
         let live = match (self.source, topology) {
@@ -175,14 +184,10 @@ impl RedisTransfer<'_> {
             (RedisSource::Server(_), None) => unreachable!("a server has a topology"),
         };
         if !self.options.scans {
-            match live.open(!self.options.follows, self.scratch.directory, &process.stop)? {
+            match live.open(!follows, self.scratch.directory, &process.stop)? {
                 Ok(links) => {
-                    live.check_same(
-                        links
-                            .iter()
-                            .map(|it| it.known.lock().history.clone())
-                            .collect(),
-                    )?;
+                    let histories = links.iter().map(|it| it.known.lock().history.clone());
+                    live.check_same(histories.collect())?;
                     return Ok(OpenedSource::Links(live, links));
                 }
                 Err(refusal) => process.observer.warn(&refusal),
@@ -208,21 +213,16 @@ impl RedisTransfer<'_> {
         match opened {
             OpenedSource::File(file) => {
                 let bytes = file.metadata()?.len();
-                file::read(
-                    &mut ProgressReader {
-                        source: file,
-                        done: 0,
-                        total: &|| bytes,
-                        step,
-                    },
-                    &mut |entry| take(None, 0, entry),
-                )?;
+                read_rdb(file, &|| bytes, step, &mut |entry| take(None, 0, entry))?;
             }
-            OpenedSource::Links(LiveSource { topology, .. }, links) => {
+            OpenedSource::Links(live, links) => {
+                let topology = &live.topology;
                 for (at, (link, shard)) in links.iter_mut().zip(&topology.shards).enumerate() {
-                    read_snapshot(link, step, &mut |entry| {
-                        take(topology.is_cluster.then_some(shard), at, entry)
-                    })?;
+                    let shard = topology.is_cluster.then_some(shard);
+                    read_snapshot(link, step, &mut |entry| take(shard, at, entry))?;
+                }
+                if topology.is_cluster {
+                    topology.again(live.server, &step.1.stop)?;
                 }
             }
             OpenedSource::Scan(LiveSource {
@@ -234,11 +234,6 @@ impl RedisTransfer<'_> {
                     take(topology.is_cluster.then(|| &topology.shards[at]), at, entry)
                 };
                 return scanner.read_all(only, step, &mut take);
-            }
-        }
-        if let OpenedSource::Links(live, _) = opened {
-            if live.topology.is_cluster {
-                live.topology.again(live.server, &step.1.stop)?;
             }
         }
         Ok(0)

@@ -38,8 +38,7 @@ fn unusable(path: &Path, why: impl std::fmt::Display) -> Error {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let all = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<std::result::Result<Vec<_>, _>>);
+    let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let all = all.map_err(|error| unusable(path, error))?;
     Some(all)
         .filter(|all| !all.is_empty())
@@ -105,7 +104,7 @@ struct AnyNameVerifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-type TlsResult<T> = std::result::Result<T, rustls::Error>;
+type TlsResult<T> = Result<T, rustls::Error>;
 
 impl ServerCertVerifier for AnyNameVerifier {
     fn verify_server_cert(

@@ -92,24 +92,22 @@ impl Topology {
         }
         let is_cluster = info.text("cluster_enabled") == "1";
         let is_valkey = info.text("server_name") == "valkey";
+        let version = info.text(if is_valkey {
+            "valkey_version"
+        } else {
+            "redis_version"
+        });
+        let shards = if is_cluster {
+            shards(server, connection, stop)?
+        } else {
+            let slots = std::iter::once(0..SLOTS).collect();
+            vec![SourceShard { host, slots }]
+        };
         Ok(Topology {
-            shards: if is_cluster {
-                shards(server, connection, stop)?
-            } else {
-                vec![SourceShard {
-                    host,
-                    slots: std::iter::once(0..SLOTS).collect(),
-                }]
-            },
+            shards,
             is_cluster,
             is_valkey,
-            version: info
-                .text(if is_valkey {
-                    "valkey_version"
-                } else {
-                    "redis_version"
-                })
-                .to_owned(),
+            version: version.to_owned(),
         })
     }
 
@@ -120,6 +118,11 @@ impl Topology {
             .next()
             .and_then(|it| it.parse().ok())
             .is_some_and(|major: u32| major < 7)
+    }
+
+    /// By how much an expiry time may be off that was read by `PTTL`, ms. Redis 6.2 has no better way.
+    pub fn ttl_error_ms(&self) -> u64 {
+        u64::from(self.is_before_7()) * 1_000
     }
 
     /// Asks the source again. Fails if a shard has other slots by now.
@@ -143,12 +146,8 @@ impl Topology {
 
 impl std::fmt::Display for Topology {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "{} {}",
-            if self.is_valkey { "Valkey" } else { "Redis" },
-            self.version
-        )?;
+        let server = if self.is_valkey { "Valkey" } else { "Redis" };
+        write!(f, "{server} {}", self.version)?;
         match &self.shards[..] {
             [only] => write!(f, " at {}", only.host),
             all => write!(f, " with {} shards", all.len()),
@@ -177,13 +176,8 @@ fn behind_sentinel(
         it.field("flags").text() == "slave" && it.field("master-link-status").text() == "ok"
     };
     let host = |it: &SourceReply| host_of(&it.field("ip").text(), &it.field("port").text());
-    Ok(replicas
-        .items()
-        .iter()
-        .filter(is_sound)
-        .map(host)
-        .min()
-        .unwrap_or_else(|| host(&master)))
+    let replica = replicas.items().iter().filter(is_sound).map(host).min();
+    Ok(replica.unwrap_or_else(|| host(&master)))
 }
 
 /// The masters in the reply to `CLUSTER NODES`, which `asked` has given.

@@ -14,23 +14,6 @@ const RENEW_EVERY: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// An import that is done.
-pub struct FinishedImport {
-    /// Where it came from.
-    pub source: String,
-    /// The source is a Redis.
-    pub is_redis: bool,
-}
-
-impl FinishedImport {
-    fn of(record: &Restore) -> FinishedImport {
-        FinishedImport {
-            source: record.what.clone(),
-            is_redis: closing::is_redis(record),
-        }
-    }
-}
-
 /// Why an import can't cut over now, and whether that may pass; `None` = it can.
 ///
 /// The record was read at some moment between the two times, which may be far apart.
@@ -64,26 +47,21 @@ fn obstacle(record: &Restore, (before_ms, after_ms): (u64, u64)) -> Option<(Stri
     Some((format!("the import from {} {why}", record.what), may_pass))
 }
 
-/// Cuts the chosen imports over, at about the same time. With `waits`, imports that are not ready yet are waited for.
+/// Cuts the chosen imports over, at about the same time. With `waits`, imports that are not ready yet are waited for. Returns their records.
 pub fn cut_over(
     cluster: ImportCluster<'_>,
     chosen: &ImportSelection,
     wanted: &Cutover,
     waits: bool,
-) -> Result<Vec<FinishedImport>> {
+) -> Result<Vec<Restore>> {
     let ImportCluster { site, process } = cluster;
     let waiting = loop {
         let now_ms = || cluster.wait(closing::time_ms(site));
-        let (before_ms, all, after_ms) = (
-            now_ms()?,
-            cluster.wait(closing::find(site, chosen))?,
-            now_ms()?,
-        );
-        match all
-            .values()
-            .filter_map(|it| obstacle(it, (before_ms, after_ms)))
-            .min_by_key(|it| it.1)
-        {
+        let before_ms = now_ms()?;
+        let all = cluster.wait(closing::find(site, chosen))?;
+        let between = (before_ms, now_ms()?);
+        let obstacles = all.values().filter_map(|it| obstacle(it, between));
+        match obstacles.min_by_key(|it| it.1) {
             None => break all,
             Some((_, true)) if waits => std::thread::sleep(5 * POLL_INTERVAL),
             Some((why, _)) => return Err(Error::Refused(why)),
@@ -102,11 +80,8 @@ pub fn cut_over(
                 ..request.clone()
             };
             let order = order::Kind::CutOver(withdrawn);
-            drop(
-                process
-                    .runtime
-                    .block_on(async { site.destination.order(order).await }),
-            );
+            let sent = async { site.destination.order(order).await };
+            drop(process.runtime.block_on(sent));
         }
     })?;
     for (name, record) in &waiting {
@@ -124,13 +99,13 @@ fn await_all(
     cluster: ImportCluster<'_>,
     mut waiting: BTreeMap<String, Restore>,
     request: &Cutover,
-) -> Result<Vec<FinishedImport>> {
+) -> Result<Vec<Restore>> {
     const UNKNOWN: &str =
         "The cut-over may have taken place: `rangekv ctl status` and the import's output show that";
     let ImportCluster { site, process } = cluster;
     let unknown = |error: Error| error.reworded(|why| format!("{why}. {UNKNOWN}"));
     let (mut renewed, mut done, mut refusals) =
-        (None::<Instant>, Vec::<FinishedImport>::new(), Vec::new());
+        (None::<Instant>, Vec::<Restore>::new(), Vec::new());
     let time_ms = || cluster.wait(closing::time_ms(site)).map_err(unknown);
     let mut now_ms = time_ms()?;
     while !waiting.is_empty() {
@@ -144,13 +119,10 @@ fn await_all(
                     until_ms,
                     ..request.clone()
                 };
-                let mut all = process
-                    .wait(site.order(order::Kind::CutOver(request)))
-                    .map_err(unknown)?
-                    .restores;
-                record.cutover = all
-                    .remove(name)
-                    .map_or(record.cutover.take(), |it| it.cutover);
+                let outcome = process.wait(site.order(order::Kind::CutOver(request)));
+                if let Some(stored) = outcome.map_err(unknown)?.restores.remove(name) {
+                    record.cutover = stored.cutover;
+                }
             }
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -163,7 +135,7 @@ fn await_all(
                 .is_some_and(|it| it.id == request.id && it.until_ms > now_ms);
             let refusal = match all.get(name) {
                 None if holds => {
-                    done.push(FinishedImport::of(earlier));
+                    done.push(earlier.clone());
                     return false;
                 }
                 None => Some(format!(
@@ -187,7 +159,7 @@ fn await_all(
     }
     refusals.extend(
         done.iter()
-            .map(|it| format!("The cut-over from {} is done", it.source)),
+            .map(|it| format!("The cut-over from {} is done", it.what)),
     );
     Err(Error::Refused(refusals.join(". ")))
 }
@@ -196,7 +168,7 @@ fn await_all(
 pub fn open_without_source(
     cluster: ImportCluster<'_>,
     chosen: &ImportSelection,
-) -> Result<Vec<FinishedImport>> {
+) -> Result<Vec<Restore>> {
     let all = cluster.wait(closing::find(cluster.site, chosen))?;
     if let Some(record) = all.values().find(|it| !closing::may_open_alone(it)) {
         return Err(Error::Refused(format!(
@@ -206,10 +178,8 @@ pub fn open_without_source(
         )));
     }
     let open = |(name, record): (String, Restore)| {
-        let done = FinishedImport::of(&record);
-        let loader = cluster
-            .process
-            .wait(BulkLoader::take_over(cluster.site, &name, record))?;
+        let done = record.clone();
+        let loader = cluster.wait(BulkLoader::take_over(cluster.site, &name, record))?;
         cluster.process.wait(loader.open()).map(|()| done)
     };
     all.into_iter().map(open).collect()

@@ -187,14 +187,10 @@ impl ImportDestination<'_> {
         &self,
         attempt: impl FnOnce(&Cutover) -> Result<Result<T, String>>,
     ) -> Result<Option<T>> {
-        let (request, refused, differences) = {
-            let shared = self.shared.lock();
-            (
-                shared.cutover.clone(),
-                shared.status.refused,
-                shared.status.differences,
-            )
-        };
+        let shared = self.shared.lock();
+        let request = shared.cutover.clone();
+        let (refused, differences) = (shared.status.refused, shared.status.differences);
+        drop(shared);
         let Some(request) = request.filter(|it| it.id != refused && it.until_ms > self.time_ms())
         else {
             return Ok(None);
@@ -220,9 +216,7 @@ pub fn serve<T: Send>(
     let (shared, (requests, queue)) = (Arc::<Mutex<SharedImportState>>::default(), mpsc::channel());
     let process = cluster.process.child();
     let stop = process.stop.clone();
-    let described = cluster.wait(rangekv_backup::log_shipper::describe(
-        cluster.site.destination,
-    ))?;
+    let described = cluster.wait(cluster.site.describe())?;
     let time_ms = match &loader {
         Some(loader) => loader.time_ms(),
         None => cluster.wait(cluster.site.agreed_time_ms())?,

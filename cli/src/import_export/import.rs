@@ -199,7 +199,7 @@ fn end(cluster: ImportCluster<'_>, command: &ImportCommand) -> Result<Report> {
             ..
         } => {
             let opened = cutover::open_without_source(cluster, &chosen(which))?;
-            let sources = Vec::from_iter(opened.into_iter().map(|it| it.source));
+            let sources = Vec::from_iter(opened.into_iter().map(|it| it.what));
             let text = format!(
                 "RangeKV is open with its copy of {}. The source's last writes may be missing.",
                 sources.join(" and ")
@@ -226,9 +226,9 @@ fn end(cluster: ImportCluster<'_>, command: &ImportCommand) -> Result<Report> {
             let done = cutover::cut_over(cluster, &chosen(which), &wanted, wait)?;
             let mut lines = Vec::from_iter(
                 done.iter()
-                    .map(|it| format!("RangeKV has all data of {}, and is open.", it.source)),
+                    .map(|it| format!("RangeKV has all data of {}, and is open.", it.what)),
             );
-            let is_paused = !writes_stopped && pause_ms > 0 && done.iter().any(|it| it.is_redis);
+            let is_paused = !writes_stopped && pause_ms > 0 && done.iter().any(closing::is_redis);
             lines.push(
                 "Point your applications to it now: a write to the source no longer arrives here."
                     .into(),
@@ -236,7 +236,7 @@ fn end(cluster: ImportCluster<'_>, command: &ImportCommand) -> Result<Report> {
             lines.extend(is_paused.then(|| {
                 format!("Redis takes no writes for {}. Stop it before then. To go back instead, send it CLIENT UNPAUSE.", duration(pause_ms))
             }));
-            let sources = Json::from_iter(done.into_iter().map(|it| it.source));
+            let sources = Json::from_iter(done.into_iter().map(|it| it.what));
             Ok((
                 lines.join("\n"),
                 json!({ "opened": sources, "paused_ms": if is_paused { pause_ms } else { 0 } }),

@@ -1,5 +1,6 @@
 //! Calls DynamoDB's API, or another server of it. `object_store` finds the credentials and signs, so no SDK is needed.
 
+use super::text;
 use crate::{Error, Result, TransferContext};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnector};
@@ -157,20 +158,10 @@ impl Client {
             let signed = AwsAuthorizer::new(&credential, "dynamodb", &self.region)
                 .try_authorize(&mut request, None);
             signed.map_err(|error| refused(explained(&error)))?;
-            let response = self
-                .http
-                .execute(request)
-                .await
-                .map_err(|error| unavailable(&error))?;
-            let status = response.status();
-            Ok::<_, Error>((
-                status,
-                response
-                    .into_body()
-                    .bytes()
-                    .await
-                    .map_err(|error| unavailable(&error))?,
-            ))
+            let response = self.http.execute(request).await;
+            let response = response.map_err(|error| unavailable(&error))?;
+            let (status, body) = (response.status(), response.into_body().bytes().await);
+            Ok::<_, Error>((status, body.map_err(|error| unavailable(&error))?))
         })?;
         let json = serde_json::from_slice::<Json>(&bytes)
             .ok()
@@ -189,14 +180,8 @@ impl Client {
         if status.is_success() {
             return Ok(Ok(json));
         }
-        let exception = json["__type"]
-            .as_str()
-            .and_then(|it| it.rsplit('#').next())
-            .unwrap_or_default();
-        let message = json["message"]
-            .as_str()
-            .or(json["Message"].as_str())
-            .unwrap_or_default();
+        let exception = text(&json["__type"]).rsplit('#').next().unwrap_or_default();
+        let message = json["message"].as_str().unwrap_or(text(&json["Message"]));
         let why = format!(
             "{url} answers {operation} with {exception}: {}",
             message.trim_end_matches('.')

@@ -68,16 +68,11 @@ impl FileImporter<'_> {
             .block_on(bucket.store.list(Some(&folder)).try_collect::<Vec<_>>());
         let mut files = listed.map_err(|error| Error::Refused(error.to_string()))?;
         files.retain(|file| {
-            let is_meant = file
-                .location
-                .prefix_match(&folder)
-                .and_then(|mut parts| parts.next())
+            let mut parts = file.location.prefix_match(&folder).into_iter().flatten();
+            let is_meant = parts
+                .next()
                 .is_some_and(|it| it.as_ref().starts_with(start));
-            is_meant
-                && !file
-                    .location
-                    .filename()
-                    .is_some_and(|name| MANIFESTS.contains(&name))
+            is_meant && !MANIFESTS.contains(&file.location.filename().unwrap_or_default())
         });
         if files.is_empty() {
             return Err(Error::Refused(format!(
@@ -88,17 +83,15 @@ impl FileImporter<'_> {
         files.sort_by(|a, b| a.location.cmp(&b.location));
         for file in files.iter().filter(|file| file.size > 0) {
             let name = file.location.as_ref();
-            let read = self.read(
-                FileDownload {
-                    bucket,
-                    file,
-                    process,
-                    first: None,
-                    at: 0,
-                    rest: Bytes::new(),
-                },
-                name,
-            );
+            let download = FileDownload {
+                bucket,
+                file,
+                process,
+                first: None,
+                at: 0,
+                rest: Bytes::new(),
+            };
+            let read = self.read(download, name);
             read.map_err(|error| error.reworded(|why| format!("{name}: {why}")))?;
         }
         Ok(())
@@ -148,12 +141,8 @@ impl FileImporter<'_> {
         mut header: Option<Vec<String>>,
     ) -> Result<()> {
         let (layout, mut row) = (self.items.layout, csv::ByteRecord::new());
-        let keys = Vec::from_iter(
-            layout
-                .schema
-                .attributes()
-                .chain(layout.indexes.iter().flat_map(|it| it.attributes())),
-        );
+        let of_indexes = layout.indexes.iter().flat_map(|it| it.attributes());
+        let keys = Vec::from_iter(layout.schema.attributes().chain(of_indexes));
         // A quote that is never closed makes one row of the whole file. Only such a row reads the second of these line ends.
         let file = file.chain(&b"\n"[..]).chain(&b"\n"[..]);
         let mut rows = csv::ReaderBuilder::new()
@@ -264,10 +253,8 @@ impl Read for FileDownload<'_> {
             self.process.stop.check().map_err(io::Error::other)?;
             let range = self.at..self.file.size.min(self.at + RANGE_BYTES);
             self.at = range.end;
-            let (runtime, range) = (
-                &self.process.runtime,
-                GetOptions::new().with_range(Some(range)),
-            );
+            let runtime = &self.process.runtime;
+            let range = GetOptions::new().with_range(Some(range));
             let part = runtime.block_on(self.bucket.store.get_opts(&self.file.location, range))?;
             if part.meta.size != self.file.size
                 || *self.first.get_or_insert(part.meta.clone()) != part.meta

@@ -3,16 +3,15 @@
 //! The stream is read from before the scan, and applied after it. A record has the whole new item. So each item ends as its last record
 //! says, whatever the scan has seen.
 
-use super::client::Client;
 use super::items::{ItemLayout, ItemWriter};
 use super::stream::{StreamProgress, StreamReader};
-use super::TableImportSummary;
+use super::{DynamoTransfer, TableImportSummary};
 use crate::compare::{
     self, ComparisonResult, ComparisonSide, ExpiryTolerance, SummaryCollector, ValueSummary,
 };
 use crate::destination::{or_refuse, ImportDestination};
 use crate::spool::Reader;
-use crate::{join, Error, ProgressUnit, Result, ScratchSpace};
+use crate::{join, Error, ProgressUnit, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_dynamo::codec::encode_item;
@@ -37,14 +36,10 @@ const IDLE: Duration = Duration::from_millis(20);
 
 /// A table of the source, on its way into a table here.
 pub struct TableCopy<'a> {
-    pub client: &'a Client,
-    /// The source's name of the table, and about how many items it has.
-    pub name: &'a str,
+    pub run: &'a DynamoTransfer<'a>,
+    /// About how many items the source has.
     pub items: u64,
-    /// Parts of the table that are scanned at the same time.
-    pub segments: u32,
     pub layout: &'a ItemLayout,
-    pub scratch: ScratchSpace<'a>,
     pub destination: &'a ImportDestination<'a>,
 }
 
@@ -69,19 +64,16 @@ fn item_of(layout: &ItemLayout, json: &Json) -> Result<(Bytes, Item)> {
 }
 
 impl TableCopy<'_> {
+    fn collector(&self, side: ComparisonSide) -> SummaryCollector<'_> {
+        SummaryCollector::new(self.run.scratch.engine, side)
+    }
     /// Passes all items of the source to `take`, by consistent reads. Returns their number.
     fn scan(
         &self,
         doing: &'static str,
         mut take: impl FnMut(Bytes, Item) -> Result<()>,
     ) -> Result<u64> {
-        let TableCopy {
-            client,
-            name,
-            segments,
-            layout,
-            ..
-        } = *self;
+        let (client, name, segments) = (self.run.client, self.run.name, self.run.segments);
         let process = &self.destination.process.child();
         let (pages, arrived) = mpsc::sync_channel(0);
         let segment = |number: u32, pages: mpsc::SyncSender<Result<Json>>| {
@@ -107,7 +99,7 @@ impl TableCopy<'_> {
             let mut count = 0;
             let scanned = arrived.into_iter().try_for_each(|page| {
                 for json in page?["Items"].as_array().into_iter().flatten() {
-                    let (key, item) = item_of(layout, json)?;
+                    let (key, item) = item_of(self.layout, json)?;
                     take(key, item)?;
                     count += 1;
                 }
@@ -140,7 +132,7 @@ impl TableCopy<'_> {
 
     /// Makes the summaries of the source, by a scan.
     pub fn summarize_source(&self) -> Result<()> {
-        let mut summaries = SummaryCollector::new(self.scratch.engine, ComparisonSide::Source);
+        let mut summaries = self.collector(ComparisonSide::Source);
         self.scan("scanning again", |key, item| {
             summaries.add(&key, &summary(&encode_item(&item)));
             Ok(())
@@ -150,29 +142,19 @@ impl TableCopy<'_> {
     }
 
     pub fn summarize_destination(&self) -> Result<()> {
-        let (mut summaries, mut count) = (
-            SummaryCollector::new(self.scratch.engine, ComparisonSide::Destination),
-            0,
-        );
+        let (mut summaries, mut count) = (self.collector(ComparisonSide::Destination), 0);
+        let observer = self.destination.process.observer;
         let mut next = keys::table_start(self.layout.id);
         let end = keys::table_end(self.layout.id);
         while next < end {
             let (records, page_end) = self.destination.read(next)?;
-            for (key, record) in records
-                .into_iter()
-                .filter_map(|(key, record)| Some((key, record?)))
-            {
-                if key < end && !keys::is_plan(&key) {
+            for (key, record) in records {
+                if let Some(record) = record.filter(|_| key < end && !keys::is_plan(&key)) {
                     summaries.add(&key, &summary(&record));
                     count += 1;
                 }
             }
-            self.destination.process.observer.progress(
-                "comparing",
-                ProgressUnit::Keys,
-                count,
-                self.items,
-            );
+            observer.progress("comparing", ProgressUnit::Keys, count, self.items);
             next = page_end;
         }
         summaries.flush();
@@ -180,29 +162,26 @@ impl TableCopy<'_> {
     }
 
     pub fn list_differences(&self) -> ComparisonResult {
-        let observer = self.destination.process.observer;
-        compare::list(
-            self.scratch.engine,
-            ExpiryTolerance::default(),
-            |key| self.layout.name_of(key),
-            observer,
-        )
+        let (engine, observer) = (self.run.scratch.engine, self.destination.process.observer);
+        let name = |key: &[u8]| self.layout.name_of(key);
+        compare::list(engine, ExpiryTolerance::default(), name, observer)
+    }
+
+    /// Compares the destination with the summaries of the source.
+    pub fn compare_destination(&self) -> Result<ComparisonResult> {
+        self.summarize_destination()?;
+        Ok(self.list_differences())
     }
 
     /// Copies the table once.
-    pub fn once(&self, compares: bool) -> Result<TableImportSummary> {
-        let mut summaries =
-            compares.then(|| SummaryCollector::new(self.scratch.engine, ComparisonSide::Source));
-        let items = self.copy(
-            &mut ItemWriter::new(self.destination, self.layout),
-            summaries.as_mut(),
-        )?;
-        let compared = compares
-            .then(|| {
-                self.summarize_destination()
-                    .map(|()| self.list_differences())
-            })
-            .transpose()?;
+    pub fn once(&self) -> Result<TableImportSummary> {
+        let mut summaries = self
+            .run
+            .compares
+            .then(|| self.collector(ComparisonSide::Source));
+        let mut writer = ItemWriter::new(self.destination, self.layout);
+        let items = self.copy(&mut writer, summaries.as_mut())?;
+        let compared = summaries.map(|_| self.compare_destination()).transpose()?;
         if let Some(differences @ 1..) = compared.map(|it| it.differences) {
             return Err(Error::Refused(format!(
                 "{differences} items differ after the copy"
@@ -216,10 +195,10 @@ impl TableCopy<'_> {
     }
 
     /// Copies the table, and applies the stream with this ARN until a cut-over finds it quiet.
-    pub fn follow(&self, arn: &str, compares: bool) -> Result<TableImportSummary> {
+    pub fn follow(&self, arn: &str) -> Result<TableImportSummary> {
         let process = &self.destination.process.child();
-        let stream_reader = StreamReader::begin(self.client, arn, process)?;
-        let records = Reader::new(self.scratch.directory, process.stop.clone());
+        let stream_reader = StreamReader::begin(self.run.client, arn, process)?;
+        let records = Reader::new(self.run.scratch.directory, process.stop.clone());
         let spool = records.spool.clone();
         let reached = &Mutex::new(StreamProgress {
             as_of: Instant::now(),
@@ -238,7 +217,7 @@ impl TableCopy<'_> {
                 reached,
                 changes: 0,
             }
-            .run(compares);
+            .run();
             join(stream_reader);
             followed
         })
@@ -255,11 +234,11 @@ struct TableFollower<'a> {
 }
 
 impl TableFollower<'_> {
-    fn run(mut self, compares: bool) -> Result<TableImportSummary> {
+    fn run(mut self) -> Result<TableImportSummary> {
         let destination = self.copy.destination;
         let items = self.copy.copy(&mut self.items, None)?;
         self.apply(false)?;
-        let compared = compares.then(|| self.compare()).transpose()?;
+        let compared = self.copy.run.compares.then(|| self.compare()).transpose()?;
         destination.announce(items, compared.map_or(0, |it| it.differences))?;
         while destination
             .cut_over(|request| self.await_quiet(request))?
@@ -279,22 +258,17 @@ impl TableFollower<'_> {
         let mut line = String::new();
         // If the stream reader has failed, a read tells why.
         let is_ready = self.records.is_ready(IDLE);
-        let end = self
-            .records
-            .spool
-            .received()
-            .max(self.records.mark().bytes + u64::from(is_ready));
+        let least = self.records.mark().bytes + u64::from(is_ready);
+        let end = self.records.spool.received().max(least);
         while self.records.mark().bytes < end {
             line.clear();
             self.records.read_line(&mut line)?;
             let record: Json = serde_json::from_str(&line).expect("we have written it");
             let is_removal = record["eventName"] == "REMOVE";
-            let (key, item) = item_of(
-                self.items.layout,
-                &record["dynamodb"][if is_removal { "Keys" } else { "NewImage" }],
-            )?;
+            let image = if is_removal { "Keys" } else { "NewImage" };
+            let (key, item) = item_of(self.items.layout, &record["dynamodb"][image])?;
             if excuses {
-                compare::excuse(self.copy.scratch.engine, &key);
+                compare::excuse(self.copy.run.scratch.engine, &key);
             }
             self.items.set(key, (!is_removal).then_some(item))?;
             self.changes += 1;

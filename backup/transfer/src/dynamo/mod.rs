@@ -64,23 +64,29 @@ struct SourceTable {
     stream: Result<String, String>,
 }
 
+/// Empty unless `json` is a string.
+fn text(json: &Json) -> &str {
+    json.as_str().unwrap_or_default()
+}
+
+/// Empty unless `json` is an array.
+fn elements(json: &Json) -> &[Json] {
+    json.as_array().map_or(&[], Vec::as_slice)
+}
+
 /// The request of a CreateTable for the table that this describes. Encryption, replicas and limits of throughput stay behind.
 fn creation(table: &Json, name: &str) -> Json {
-    let is_on_demand = table["BillingModeSummary"]["BillingMode"] == "PAY_PER_REQUEST"
-        || table["ProvisionedThroughput"]["ReadCapacityUnits"]
-            .as_u64()
-            .unwrap_or(0)
-            == 0;
+    let has_units = |of: &Json| of["ProvisionedThroughput"]["ReadCapacityUnits"].as_u64() > Some(0);
+    let is_on_demand =
+        table["BillingModeSummary"]["BillingMode"] == "PAY_PER_REQUEST" || !has_units(table);
     let members = |of: &Json, names: &[&str]| {
         Json::from_iter(names.iter().map(|name| (*name, of[name].clone())))
     };
     let with_units = |of: &Json, names: &[&str]| {
         let mut json = members(of, names);
-        if !is_on_demand && of["ProvisionedThroughput"]["ReadCapacityUnits"].as_u64() > Some(0) {
-            json["ProvisionedThroughput"] = members(
-                &of["ProvisionedThroughput"],
-                &["ReadCapacityUnits", "WriteCapacityUnits"],
-            );
+        if !is_on_demand && has_units(of) {
+            let units = ["ReadCapacityUnits", "WriteCapacityUnits"];
+            json["ProvisionedThroughput"] = members(&of["ProvisionedThroughput"], &units);
         }
         json
     };
@@ -136,19 +142,8 @@ impl DynamoTransfer<'_> {
                 Err((_, why)) => return Err(Error::Refused(why)),
                 Ok(mut answer) => {
                     // Those of AWS's own services belong to the old table.
-                    let is_own = |tag: &&Json| {
-                        !tag["Key"]
-                            .as_str()
-                            .is_some_and(|key| key.starts_with("aws:"))
-                    };
-                    tags.extend(
-                        answer["Tags"]
-                            .as_array()
-                            .into_iter()
-                            .flatten()
-                            .filter(is_own)
-                            .cloned(),
-                    );
+                    let is_own = |tag: &&Json| !text(&tag["Key"]).starts_with("aws:");
+                    tags.extend(elements(&answer["Tags"]).iter().filter(is_own).cloned());
                     page["NextToken"] = answer["NextToken"].take();
                 }
             }
@@ -171,16 +166,10 @@ impl DynamoTransfer<'_> {
         })?;
         let ttl =
             client.call(process, "DescribeTimeToLive", &named)?["TimeToLiveDescription"].take();
-        if ttl["TimeToLiveStatus"]
-            .as_str()
-            .is_some_and(|it| it.starts_with("ENABL"))
-        {
-            record.ttl_attribute = ttl["AttributeName"].as_str().unwrap_or_default().to_owned();
+        if text(&ttl["TimeToLiveStatus"]).starts_with("ENABL") {
+            record.ttl_attribute = text(&ttl["AttributeName"]).to_owned();
         }
-        if table["Replicas"]
-            .as_array()
-            .is_some_and(|it| !it.is_empty())
-        {
+        if !elements(&table["Replicas"]).is_empty() {
             process.observer.warn(
                 "the source is a global table. The new table has no replicas in other regions",
             );
@@ -210,12 +199,9 @@ impl DynamoTransfer<'_> {
         destination: &'a ImportDestination<'a>,
     ) -> live::TableCopy<'a> {
         live::TableCopy {
-            client: self.client,
-            name: self.name,
+            run: self,
             items,
-            segments: self.segments,
             layout,
-            scratch: self.scratch,
             destination,
         }
     }
@@ -223,16 +209,9 @@ impl DynamoTransfer<'_> {
     /// Creates the table, copies, follows if that is wanted, and opens.
     pub fn import(&self, cluster: ImportCluster<'_>) -> Result<TableImportSummary> {
         let (ImportCluster { site, process }, source) = (cluster, self.source());
-        let SourceTable {
-            record,
-            items,
-            stream,
-        } = self.describe(process, cluster.wait(closing::time_ms(cluster.site))?)?;
-        let stream = self
-            .follows
-            .then_some(stream)
-            .transpose()
-            .map_err(Error::Refused)?;
+        let old = self.describe(process, process.wait(closing::time_ms(site))?)?;
+        let stream = self.follows.then_some(old.stream).transpose();
+        let (stream, record) = (stream.map_err(Error::Refused)?, old.record);
         let table = match cluster.wait(closing::check_free(cluster.site, self.new_name, &source))? {
             Some(earlier) => earlier,
             None => process.wait(table::create(site, awaiting_import(&record, &source)))?,
@@ -245,20 +224,17 @@ impl DynamoTransfer<'_> {
             let scope = loader.record.scope.clone().unwrap_or_default();
             let done = destination::serve(cluster, (&scope, Some(&mut loader)), |destination| {
                 destination.clear()?;
-                let copy = self.copy(items, &layout, destination);
+                let copy = self.copy(old.items, &layout, destination);
                 match &stream {
-                    Some(arn) => copy.follow(arn, self.compares),
-                    None => copy.once(self.compares),
+                    Some(arn) => copy.follow(arn),
+                    None => copy.once(),
                 }
             });
             imported = match done {
                 Ok(imported) => imported,
                 Err(error) => {
-                    return Err(destination::give_up(
-                        cluster,
-                        loader,
-                        error.reworded(|why| format!("{source}: {why}")),
-                    ))
+                    let error = error.reworded(|why| format!("{source}: {why}"));
+                    return Err(destination::give_up(cluster, loader, error));
                 }
             };
         }
@@ -269,22 +245,15 @@ impl DynamoTransfer<'_> {
 
     /// Tells the observer all that would stop an import. Changes nothing. Returns the number of these things.
     pub fn check(&self, cluster: ImportCluster<'_>) -> Result<u64> {
-        let process = cluster.process;
+        let (ImportCluster { site, process }, source) = (cluster, self.source());
         let mut found = Vec::from_iter(self.describe(process, 0)?.stream.err());
         let first = json!({ "TableName": self.name, "Limit": 1 });
-        found.extend(
-            self.client
-                .ask(process, "Scan", &first)?
-                .err()
-                .map(|(_, why)| why),
-        );
-        match cluster.wait(closing::time_ms(cluster.site)).and_then(|_| {
-            cluster.wait(closing::check_free(
-                cluster.site,
-                self.new_name,
-                &self.source(),
-            ))
-        }) {
+        let scanned = self.client.ask(process, "Scan", &first)?;
+        found.extend(scanned.err().map(|(_, why)| why));
+        let described = process.wait(site.describe());
+        match described
+            .and_then(|_| process.wait(closing::check_free(site, self.new_name, &source)))
+        {
             Err(Error::Refused(why)) => found.push(why),
             Err(error) => process
                 .observer
@@ -301,28 +270,16 @@ impl DynamoTransfer<'_> {
     /// differ.
     pub fn compare(&self, cluster: ImportCluster<'_>) -> Result<ComparisonResult> {
         let (ImportCluster { site, process }, name) = (cluster, self.new_name);
-        let items = self
-            .describe(process, cluster.wait(closing::time_ms(cluster.site))?)?
-            .items;
-        let table = process
-            .wait(restore::tables(site))?
-            .into_iter()
-            .find(|it| it.name == name && !it.deleting);
-        let layout = ItemLayout::of(
-            &table.ok_or_else(|| Error::Refused(format!("RangeKV has no table {name}")))?,
-        )?;
-        destination::serve(
-            cluster,
-            (
-                &KeyMapping::Tables(vec![(layout.id, layout.id)]).scope(),
-                None,
-            ),
-            |destination| {
-                let copy = self.copy(items, &layout, destination);
-                copy.summarize_source()?;
-                copy.summarize_destination()
-                    .map(|()| copy.list_differences())
-            },
-        )
+        let old = self.describe(process, process.wait(closing::time_ms(site))?)?;
+        let tables = process.wait(restore::tables(site))?;
+        let table = tables.iter().find(|it| it.name == name && !it.deleting);
+        let missing = || Error::Refused(format!("RangeKV has no table {name}"));
+        let layout = ItemLayout::of(table.ok_or_else(missing)?)?;
+        let scope = KeyMapping::Tables(vec![(layout.id, layout.id)]).scope();
+        destination::serve(cluster, (&scope, None), |destination| {
+            let copy = self.copy(old.items, &layout, destination);
+            copy.summarize_source()?;
+            copy.compare_destination()
+        })
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: a shard is read only when its parent has been read to its end. So the records of an item keep their order.
 
 use super::client::Client;
+use super::{elements, text};
 use crate::spool::Spool;
 use crate::{join, Error, Result, TransferContext};
 use parking_lot::Mutex;
@@ -33,6 +34,7 @@ pub struct StreamProgress {
     pub written: Instant,
 }
 
+#[derive(Default)]
 struct ShardCursor {
     parent: Option<String>,
     /// `None` = none has been asked for, or it has expired.
@@ -63,56 +65,43 @@ impl<'a> StreamReader<'a> {
         arn: &'a str,
         process: &TransferContext<'_>,
     ) -> Result<StreamReader<'a>> {
-        let mut stream_reader = StreamReader {
+        let mut reader = StreamReader {
             stream: StreamClient { client, arn },
             shards: BTreeMap::new(),
         };
-        for (id, is_closed) in stream_reader.list(process)? {
-            let iterator = (!is_closed).then(|| {
-                stream_reader.stream.iterator(
-                    process,
-                    &id,
-                    json!({ "ShardIteratorType": "LATEST" }),
-                )
-            });
-            let shard = stream_reader.shards.get_mut(&id).expect("it was listed");
+        for (id, is_closed) in reader.list(process)? {
+            let latest = json!({ "ShardIteratorType": "LATEST" });
+            let iterator = (!is_closed).then(|| reader.stream.iterator(process, &id, latest));
+            let shard = reader.shards.get_mut(&id).expect("it was listed");
             (shard.iterator, shard.is_done) = (iterator.transpose()?, is_closed);
         }
-        Ok(stream_reader)
+        Ok(reader)
     }
 
     /// Adds the shards that are new. Returns the ids of all, and whether they are closed.
     fn list(&mut self, process: &TransferContext<'_>) -> Result<BTreeMap<String, bool>> {
         let (mut request, mut listed) = (json!({ "StreamArn": self.stream.arn }), BTreeMap::new());
         loop {
-            let description = self
+            let answer = self
                 .stream
                 .client
-                .call(process, "DescribeStream", &request)?["StreamDescription"]
-                .take();
-            if description["StreamStatus"]
-                .as_str()
-                .is_some_and(|it| it.starts_with("DISABL"))
-            {
+                .call(process, "DescribeStream", &request)?;
+            let description = &answer["StreamDescription"];
+            if text(&description["StreamStatus"]).starts_with("DISABL") {
                 return Err(Error::Refused(
                     "the table's stream was turned off, or the table was deleted".into(),
                 ));
             }
-            for shard in description["Shards"].as_array().into_iter().flatten() {
-                let id = shard["ShardId"].as_str().unwrap_or_default();
+            for shard in elements(&description["Shards"]) {
+                let id = text(&shard["ShardId"]);
                 let parent = shard["ParentShardId"].as_str();
                 let new = || ShardCursor {
                     parent: parent.map(str::to_owned),
-                    iterator: None,
-                    last: None,
-                    is_done: false,
-                    ended: None,
+                    ..ShardCursor::default()
                 };
                 self.shards.entry(id.to_owned()).or_insert_with(new);
-                listed.insert(
-                    id.to_owned(),
-                    shard["SequenceNumberRange"]["EndingSequenceNumber"].is_string(),
-                );
+                let is_closed = shard["SequenceNumberRange"]["EndingSequenceNumber"].is_string();
+                listed.insert(id.to_owned(), is_closed);
             }
             match description["LastEvaluatedShardId"].as_str() {
                 Some(last) => request["ExclusiveStartShardId"] = last.into(),
@@ -186,14 +175,8 @@ impl StreamClient<'_> {
         mut request: Json,
     ) -> Result<String> {
         (request["StreamArn"], request["ShardId"]) = (self.arn.into(), id.into());
-        let answer = self
-            .client
-            .ask(process, "GetShardIterator", &request)?
-            .map_err(lost)?;
-        Ok(answer["ShardIterator"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned())
+        let answer = self.client.ask(process, "GetShardIterator", &request)?;
+        Ok(text(&answer.map_err(lost)?["ShardIterator"]).to_owned())
     }
 
     /// Reads records of a shard. Returns whether that were all that it has, and it goes on.
@@ -215,12 +198,8 @@ impl StreamClient<'_> {
                 // Older records do no harm: the newer ones of their items follow.
                 _ => self.iterator(process, id, json!({ "ShardIteratorType": "TRIM_HORIZON" }))?,
             };
-            let answer = self.client.ask(
-                process,
-                "GetRecords",
-                &json!({ "ShardIterator": iterator, "Limit": RECORDS_MAX }),
-            )?;
-            let answer = match answer {
+            let request = json!({ "ShardIterator": iterator, "Limit": RECORDS_MAX });
+            let answer = match self.client.ask(process, "GetRecords", &request)? {
                 Err((exception, _))
                     if exception == "ExpiredIteratorException"
                         && shard.iterator.take().is_some() =>
@@ -229,7 +208,7 @@ impl StreamClient<'_> {
                 }
                 answer => answer.map_err(lost)?,
             };
-            let records = answer["Records"].as_array().map_or(&[][..], Vec::as_slice);
+            let records = elements(&answer["Records"]);
             let mut lines = String::new();
             for record in records {
                 lines += &format!("{record}\n");
@@ -240,10 +219,7 @@ impl StreamClient<'_> {
             if !records.is_empty() {
                 spool.lock().push(lines.as_bytes())?;
             }
-            if records
-                .iter()
-                .any(|record| record.get("userIdentity").is_none_or(Json::is_null))
-            {
+            if records.iter().any(|it| it["userIdentity"].is_null()) {
                 reached.lock().written = Instant::now();
             }
             shard.iterator = answer["NextShardIterator"].as_str().map(str::to_owned);

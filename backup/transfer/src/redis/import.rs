@@ -98,7 +98,7 @@ impl RedisTransfer<'_> {
 
         let (tally, compared, halt) = match opened {
             OpenedSource::Links(live, links) if options.follows => {
-                let links = links.into_iter().zip(databases).collect();
+                let links = (links, databases);
                 let mut follower = PsyncFollower::new(self, &live, destination, copier, links);
                 let followed = follower.follow();
                 // A failover that was followed has renamed the history.

@@ -197,26 +197,15 @@ impl<'a> ScratchReplica<'a> {
         let pending = std::mem::take(&mut self.records.pending);
         let mut batch = WriteBatch::default();
         self.pending_bytes = 0;
-        let is_kept = |key: &Bytes| {
-            self.keeps_all
-                || key == keys::FUNCTIONS
-                || self
-                    .unfinished
-                    .as_ref()
-                    .is_some_and(|it| key.starts_with(it))
-        };
-        batch.puts.extend(
-            pending
-                .iter()
-                .filter(|(key, _)| is_kept(key))
-                .map(|(key, value)| (key.clone(), value.clone())),
-        );
-        for key in self
-            .finished
-            .drain(..)
-            .filter(|key| self.unfinished.as_ref() != Some(key))
-        {
-            if self.records.engine.get(&key).is_some() {
+        let unfinished = self.unfinished.as_ref();
+        for (key, value) in &pending {
+            let is_unfinished = unfinished.is_some_and(|it| key.starts_with(it));
+            if self.keeps_all || key == keys::FUNCTIONS || is_unfinished {
+                batch.puts.push((key.clone(), value.clone()));
+            }
+        }
+        for key in self.finished.drain(..) {
+            if unfinished != Some(&key) && self.records.engine.get(&key).is_some() {
                 batch
                     .delete_ranges
                     .push((key.clone(), keys::after_user_key(&key)));

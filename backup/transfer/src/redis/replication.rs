@@ -54,8 +54,10 @@ pub(super) struct PsyncFollower<'a> {
     live: &'a LiveSource<'a>,
     destination: &'a ImportDestination<'a>,
     pub copier: EntryCopier<'a>,
-    /// One for each shard, with the database that its stream has selected.
-    links: Vec<(ReplicationLink, u64)>,
+    /// One for each shard.
+    links: Vec<ReplicationLink>,
+    /// The database that the stream of each link has selected.
+    databases: Vec<u64>,
     /// The places of the streams at the end of the last batch.
     sent: Vec<SpoolPosition>,
 }
@@ -67,7 +69,7 @@ impl<'a> PsyncFollower<'a> {
         live: &'a LiveSource<'a>,
         destination: &'a ImportDestination<'a>,
         copier: EntryCopier<'a>,
-        links: Vec<(ReplicationLink, u64)>,
+        (links, databases): (Vec<ReplicationLink>, Vec<u64>),
     ) -> Self {
         let sent = vec![SpoolPosition::default(); links.len()];
         PsyncFollower {
@@ -76,6 +78,7 @@ impl<'a> PsyncFollower<'a> {
             destination,
             copier,
             links,
+            databases,
             sent,
         }
     }
@@ -84,23 +87,20 @@ impl<'a> PsyncFollower<'a> {
     pub fn histories(&self) -> Vec<String> {
         self.links
             .iter()
-            .map(|it| it.0.known.lock().history.clone())
+            .map(|it| it.known.lock().history.clone())
             .collect()
     }
 
     /// Runs until a cut-over has stopped the source's writes, and the destination has them all.
     pub fn follow(&mut self) -> Result<(Option<ComparisonResult>, WritePause)> {
-        let received = self
-            .links
-            .iter()
-            .map(|(link, _)| link.start + link.stream.spool.received());
-        self.reach(&Vec::from_iter(received), None, false)?;
-        let compared = self
-            .run
-            .options
-            .compares
-            .then(|| self.compare())
-            .transpose()?;
+        let received = |link: &ReplicationLink| link.start + link.stream.spool.received();
+        self.reach(
+            &Vec::from_iter(self.links.iter().map(received)),
+            None,
+            false,
+        )?;
+        let compares = self.run.options.compares;
+        let compared = compares.then(|| self.compare()).transpose()?;
         self.copier.changed = compared.map(|_| ChangedKeys::new(self.run.scratch.engine));
         let (destination, process) = (self.destination, &self.destination.process);
         destination.announce(
@@ -113,7 +113,7 @@ impl<'a> PsyncFollower<'a> {
             let no_limits = vec![u64::MAX; self.links.len()];
             if !self.step(&no_limits)? {
                 self.settle()?;
-                self.links[0].0.stream.is_ready(IDLE);
+                self.links[0].stream.is_ready(IDLE);
             }
             if last_gc.elapsed() >= GC_EVERY {
                 last_gc = Instant::now();
@@ -128,12 +128,8 @@ impl<'a> PsyncFollower<'a> {
                     return Err(moved);
                 }
             }
-            let now = self
-                .links
-                .iter()
-                .map(|it| it.0.stream.spool.lag().failure)
-                .max()
-                .unwrap_or_default();
+            let failures = self.links.iter().map(|it| it.stream.spool.lag().failure);
+            let now = failures.max().unwrap_or_default();
             if std::mem::replace(&mut failure, now).is_empty() && !failure.is_empty() {
                 process.observer.warn(&failure);
             }
@@ -158,7 +154,7 @@ impl<'a> PsyncFollower<'a> {
             && began.elapsed() < NEAR
         {
             for (shard, limit) in limits.iter().enumerate() {
-                let link = &self.links[shard].0;
+                let link = &self.links[shard];
                 if link.offset() < *limit && link.stream.is_ready(Duration::ZERO) {
                     if resp::is(&self.run_next(shard)?, "multi") {
                         self.run_transaction(shard)?;
@@ -172,7 +168,8 @@ impl<'a> PsyncFollower<'a> {
 
     /// Runs the next command of a shard, and returns it.
     fn run_next(&mut self, shard: usize) -> Result<Vec<Bytes>> {
-        let ((link, db), topology) = (&mut self.links[shard], &self.live.topology);
+        let (link, topology) = (&mut self.links[shard], &self.live.topology);
+        let db = &mut self.databases[shard];
         let mut args = resp::command(&mut link.stream)?;
         if topology.is_before_7() {
             replication_forms::as_of_6_2(&mut args);
@@ -185,7 +182,7 @@ impl<'a> PsyncFollower<'a> {
 
     /// Runs the commands behind a `MULTI`, when its `EXEC` has arrived (whole-transactions).
     fn run_transaction(&mut self, shard: usize) -> Result<()> {
-        self.links[shard].0.stream.peek(|ahead| -> Result<()> {
+        self.links[shard].stream.peek(|ahead| -> Result<()> {
             while !resp::is(&resp::command(ahead)?, "exec") {}
             Ok(())
         })?;
@@ -202,10 +199,9 @@ impl<'a> PsyncFollower<'a> {
     /// Sends a batch, and confirms the one before it.
     fn send(&mut self) -> Result<()> {
         self.copier.replica.send()?;
-        for ((link, _), sent) in self.links.iter().zip(&mut self.sent) {
-            link.stream
-                .spool
-                .confirm(std::mem::replace(sent, link.stream.mark()));
+        for (link, sent) in self.links.iter().zip(&mut self.sent) {
+            let durable = std::mem::replace(sent, link.stream.mark());
+            link.stream.spool.confirm(durable);
         }
         Ok(())
     }
@@ -224,26 +220,17 @@ impl<'a> PsyncFollower<'a> {
         is_exact: bool,
     ) -> Result<bool> {
         let is_late = || deadline.is_some_and(|it| Instant::now() > it);
-        while let Some(behind) = self
-            .links
-            .iter()
-            .zip(offsets)
-            .position(|(it, offset)| it.0.offset() < *offset)
-        {
+        let is_behind = |(link, offset): (&ReplicationLink, &u64)| link.offset() < *offset;
+        while let Some(behind) = self.links.iter().zip(offsets).position(is_behind) {
             if is_late() {
                 return Ok(false);
             }
             if !self.step(offsets)? {
-                self.links[behind].0.stream.is_ready(IDLE);
+                self.links[behind].stream.is_ready(IDLE);
             }
         }
-        if is_exact
-            && self
-                .links
-                .iter()
-                .map(|it| it.0.offset())
-                .ne(offsets.iter().copied())
-        {
+        let reached = self.links.iter().map(ReplicationLink::offset);
+        if is_exact && reached.ne(offsets.iter().copied()) {
             return Err(Error::Gap(
                 "the source's snapshot is older than its stream".into(),
             ));
@@ -256,38 +243,29 @@ impl<'a> PsyncFollower<'a> {
         let (options, scratch) = (self.run.options, self.run.scratch);
         let destination = self.destination;
         destination.report(|status| status.set_phase(Phase::Comparing));
+        let (server, stop) = (self.live.server, &destination.process.stop);
         let live = LiveSource {
-            topology: self
-                .live
-                .topology
-                .again(self.live.server, &destination.process.stop)?,
+            topology: self.live.topology.again(server, stop)?,
             ..*self.live
         };
-        let snapshots = live
-            .open(true, scratch.directory, &destination.process.stop)?
-            .map_err(Error::Refused)?;
-        for ((snapshot, (link, _)), shard) in
+        let snapshots = live.open(true, scratch.directory, stop)?;
+        let snapshots = snapshots.map_err(Error::Refused)?;
+        for ((snapshot, link), shard) in
             snapshots.iter().zip(&self.links).zip(&live.topology.shards)
         {
             if snapshot.known.lock().history != link.known.lock().history {
                 return Err(other_history(&shard.host));
             }
         }
-        self.reach(
-            &Vec::from_iter(snapshots.iter().map(|it| it.start)),
-            None,
-            true,
-        )?;
+        let offsets = Vec::from_iter(snapshots.iter().map(|it| it.start));
+        self.reach(&offsets, None, true)?;
         let mut summarizer = Summarizer::of_source(scratch.engine, options, self.destination, 0);
         for mut snapshot in snapshots {
-            read_snapshot(
-                &mut snapshot,
-                ("reading a second snapshot", &destination.process),
-                &mut |entry| {
-                    summarizer.add(&entry);
-                    Ok(())
-                },
-            )?;
+            let step = ("reading a second snapshot", &destination.process);
+            read_snapshot(&mut snapshot, step, &mut |entry| {
+                summarizer.add(&entry);
+                Ok(())
+            })?;
         }
         summarizer.finish();
         summaries::of_destination(destination, scratch.engine, 0, self.copier.tally.keys)?;
@@ -300,7 +278,7 @@ impl<'a> PsyncFollower<'a> {
 
     /// By how much an expiry time may differ from the source's.
     fn expiry_error_ms(&self) -> u64 {
-        let delay = self.links.iter().map(|it| it.0.known.lock().delay).max();
+        let delay = self.links.iter().map(|it| it.known.lock().delay).max();
         let delay = delay.filter(|_| self.live.topology.is_before_7());
         delay.map_or(0, |it| it.as_millis() as u64 + RELATIVE_EXPIRY_MS)
     }
@@ -385,7 +363,7 @@ impl<'a> PsyncFollower<'a> {
         let Some(changed) = self.copier.changed.as_mut().filter(|_| !request.force) else {
             return Ok(());
         };
-        let clock_ms = self.links.iter().map(|it| it.0.clock_ms).max().unwrap_or(0);
+        let clock_ms = self.links.iter().map(|it| it.clock_ms).max().unwrap_or(0);
         let (began, is_paused) = (Instant::now(), is_last && !request.writes_stopped);
         let tolerance = || {
             self.destination.check_wanted(request)?;
@@ -410,19 +388,13 @@ impl<'a> PsyncFollower<'a> {
 
     /// The present offsets of the masters, if they count in the histories that are followed.
     fn offsets(&self, masters: &mut MasterConnections) -> Result<Vec<u64>> {
-        let check = |((host, history, offset), (link, _)): (
-            (String, String, u64),
-            &(ReplicationLink, u64),
-        )| {
-            (history == link.known.lock().history)
-                .then_some(offset)
-                .ok_or_else(|| other_history(&host))
-        };
-        masters
-            .offsets()?
-            .into_iter()
-            .zip(&self.links)
-            .map(check)
-            .collect()
+        let mut offsets = Vec::new();
+        for ((host, history, offset), link) in masters.offsets()?.into_iter().zip(&self.links) {
+            if history != link.known.lock().history {
+                return Err(other_history(&host));
+            }
+            offsets.push(offset);
+        }
+        Ok(offsets)
     }
 }

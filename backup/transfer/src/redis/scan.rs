@@ -41,19 +41,15 @@ impl<'a> SourceScanner<'a> {
         topology: &'a Topology,
         process: &TransferContext<'_>,
     ) -> Result<Self> {
-        let client = |host: &String| {
-            let mut connection = server.connect(host, &process.stop)?;
-            Ok(ShardClient {
+        let mut shards = Vec::new();
+        for shard in &topology.shards {
+            let mut connection = server.connect(&shard.host, &process.stop)?;
+            shards.push(ShardClient {
                 clock_ms: connection.clock_ms()?,
                 connection,
                 db: 0,
-            })
-        };
-        let shards = topology
-            .shards
-            .iter()
-            .map(|it| client(&it.host))
-            .collect::<Result<_>>()?;
+            });
+        }
         Ok(SourceScanner { topology, shards })
     }
 
@@ -121,16 +117,11 @@ impl<'a> SourceScanner<'a> {
     }
 
     pub fn read_libraries(&mut self, take: ScanCallback<'_>) -> Result<()> {
-        for (shard, client) in self
-            .shards
-            .iter_mut()
-            .enumerate()
-            .filter(|_| !self.topology.is_before_7())
-        {
-            match client
-                .connection
-                .ask(&[b"FUNCTION", b"LIST", b"WITHCODE"])?
-            {
+        if self.topology.is_before_7() {
+            return Ok(());
+        }
+        for (shard, ShardClient { connection, .. }) in self.shards.iter_mut().enumerate() {
+            match connection.ask(&[b"FUNCTION", b"LIST", b"WITHCODE"])? {
                 // Nobody can have loaded any.
                 SourceReply::Error(error) if error.starts_with("ERR unknown command") => {}
                 SourceReply::Error(error) => {
@@ -147,14 +138,10 @@ impl<'a> SourceScanner<'a> {
 
     /// Reads these keys, as far as they exist.
     pub fn read(&mut self, names: &[DatabaseKey], take: ScanCallback<'_>) -> Result<()> {
+        let shards = &self.topology.shards;
         let place = |name: &DatabaseKey| {
-            (
-                self.topology
-                    .shards
-                    .iter()
-                    .position(|it| it.has(keys::slot(&name.key))),
-                name.db,
-            )
+            let slot = keys::slot(&name.key);
+            (shards.iter().position(|it| it.has(slot)), name.db)
         };
         let mut names = Vec::from_iter(names);
         names.sort_by_cached_key(|name| place(name));
@@ -212,12 +199,9 @@ impl ShardClient {
                 .and_then(|ms| u64::try_from(ms).ok())
                 .map(|ms| since_ms + ms);
             // A key that has come back before its `DUMP` has an expiry time that is not known.
-            let mut take = |entry| {
-                if ms == Some(NO_KEY) {
-                    Ok(())
-                } else {
-                    take(entry)
-                }
+            let mut take = |entry| match ms {
+                Some(NO_KEY) => Ok(()),
+                _ => take(entry),
             };
             self.payload((name, expires_at_ms), topology.is_valkey, &mut take)?;
         }

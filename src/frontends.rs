@@ -16,7 +16,6 @@ use rangekv_router_redis::users::{PasswordHash, Users};
 use rangekv_runtime::cors::AllowedOrigins;
 use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
-use rangekv_runtime::trace::RedisTracer;
 use std::future::Future;
 use std::os::fd::OwnedFd;
 use std::pin::pin;
@@ -98,7 +97,7 @@ impl Frontends {
             .clients
             .begin_ids(store, frontend.node.unix_micros());
         if let Some(tracer) = &node.tracer {
-            frontend.tracer = Some(Arc::new(RedisTracer(tracer.clone())));
+            frontend.tracer = Some(tracer.clone());
         }
         let frontend = Arc::new(frontend);
         let follower = frontend.clone();

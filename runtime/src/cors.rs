@@ -8,7 +8,6 @@
 //! Browsers name the page's site in `Origin`, which no page can change. This holds against DNS rebinding, too.
 
 use axum::http::Uri;
-use std::fmt;
 
 /// The sites whose pages may use the frontend.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,37 +25,17 @@ impl Default for AllowedOrigins {
     }
 }
 
-/// A site that can't be the origin of a page.
-#[derive(PartialEq, Eq, Debug)]
-pub struct InvalidOrigin(String);
-
-impl fmt::Display for InvalidOrigin {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        write!(
-            f,
-            "'{}' is no site of web pages: expected *, or a scheme and a host without a path, such as https://app.example.com",
-            self.0
-        )
-    }
-}
-
-impl std::error::Error for InvalidOrigin {}
-
 impl AllowedOrigins {
     /// Reads a list such as `https://app.example.com,http://10.0.0.5:3000`, or `*` for all pages.
-    pub fn parse(list: &str) -> Result<AllowedOrigins, InvalidOrigin> {
+    pub fn parse(list: &str) -> Result<AllowedOrigins, String> {
         let mut sites = Vec::new();
-        for typed in list
-            .split(',')
-            .map(str::trim)
-            .filter(|site| !site.is_empty())
-        {
+        for typed in list.split(',').map(str::trim).filter(|it| !it.is_empty()) {
             if typed == "*" {
                 return Ok(AllowedOrigins::All);
             }
             let site = typed.strip_suffix('/').unwrap_or(typed);
             if host(site).is_none() {
-                return Err(InvalidOrigin(typed.into()));
+                return Err(format!("'{typed}' is no site of web pages: expected *, or a scheme and a host without a path, such as https://app.example.com"));
             }
             sites.push(site.to_owned());
         }
@@ -142,10 +121,8 @@ mod tests {
             "https://",
             "null",
         ] {
-            assert_eq!(
-                AllowedOrigins::parse(wrong),
-                Err(InvalidOrigin(wrong.into()))
-            );
+            let why = AllowedOrigins::parse(wrong).unwrap_err();
+            assert!(why.starts_with(&format!("'{wrong}' is no site")), "{why}");
         }
     }
 }

@@ -137,7 +137,11 @@ pub async fn prepare(
     background: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<PreparedStore> {
     let memory = options.memory();
-    let opened = open_within(membership, options, memory).await?;
+    warn_of_small_cache(options.cache_bytes, memory.cache);
+    rangekv_model::time_budget::set_clock(clock::mono_ns);
+    rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
+    let (member, reserve) = (membership.clone(), options.disk_reserve_bytes);
+    let opened = tokio::task::spawn_blocking(move || open(&member, memory, reserve)).await??;
     assemble((opened, memory), membership, options, process, background)
 }
 
@@ -260,19 +264,6 @@ pub fn spawn_all(tasks: Vec<Task>, background: &mut JoinSet<anyhow::Result<()>>)
     }
 }
 
-/// Shares out `memory`, and opens the data.
-async fn open_within(
-    membership: &Arc<Membership>,
-    options: &NodeOptions,
-    memory: MemoryBudgets,
-) -> anyhow::Result<OpenedStore> {
-    warn_of_small_cache(options.cache_bytes, memory.cache);
-    rangekv_model::time_budget::set_clock(crate::clock::mono_ns);
-    rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
-    let (membership, reserve) = (membership.clone(), options.disk_reserve_bytes);
-    tokio::task::spawn_blocking(move || open(&membership, memory, reserve)).await?
-}
-
 /// Opens the data. A store that has stopped for lack of disk space is to start, so that it can be emptied: its ballast
 /// yields.
 fn open(
@@ -285,10 +276,8 @@ fn open(
     if let Err(error) = balanced {
         tracing::warn!(%error, "no room can be kept for deletions");
     }
-    let (opened, path) = (
-        storage::open(membership, memory)?,
-        membership.path().to_path_buf(),
-    );
+    let opened = storage::open(membership, memory)?;
+    let path = membership.path().to_path_buf();
     // Indexes stop growing well before the disk counts as full.
     opened.search.indexes.limit_disk(move |bytes| {
         disk::free_bytes(&path).is_ok_and(|free| free.saturating_sub(bytes) / 2 >= reserve)
@@ -482,10 +471,8 @@ impl WorkerOutbox for StoreOutbox {
         };
         let (user, wanted) = (evaluation.user, evaluation.wanted.clone());
         let is_waiting = Arc::new(move || wanted.strong_count() > 0);
-        let (owner, work) = (
-            WorkOwner { user, is_waiting },
-            OffloadedWork::Evaluate(evaluation),
-        );
+        let owner = WorkOwner { user, is_waiting };
+        let work = OffloadedWork::Evaluate(evaluation);
         let (mailbox, memory) = (self.node.mailbox.clone(), self.node.stores.memory.clone());
         let job = move || mailbox.push(work.run_while(&memory.guard()));
         self.node.stores.evaluations.submit(owner, Box::new(job));

@@ -11,7 +11,7 @@ use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::environment::{ProgressCallback, SourceCluster};
 use rangekv_backup::log_shipper::{self, LogShipper, Settings};
-use rangekv_backup::restore::{self, PointSelector, RestoreOutcome, RestoreScope, RestoreSite};
+use rangekv_backup::restore::{self, PointSelector, RestoreOutcome, RestoreScope};
 use rangekv_backup::verify;
 use rangekv_backup::{time_text, Error};
 use rangekv_proto::backup::{
@@ -206,10 +206,6 @@ pub(crate) async fn back_up(
 
 /// The record of the continuous backup, which has no store if there is none. With `is_wanted`, it is asked for a new full backup.
 async fn continuous(remote: &RemoteCluster, is_wanted: bool) -> Result<ContinuousBackup, Error> {
-    let site = RestoreSite {
-        destination: remote,
-        world: &TokioEnvironment,
-    };
     let ask = || async {
         let mut why = String::new();
         for store in log_shipper::describe(remote).await?.stores {
@@ -223,7 +219,7 @@ async fn continuous(remote: &RemoteCluster, is_wanted: bool) -> Result<Continuou
         }
         Err(Error::Cluster(why))
     };
-    site.persist(ask).await
+    remote.site().persist(ask).await
 }
 
 /// Has the continuous backup make a full backup, and waits until that is verified.
@@ -447,10 +443,8 @@ async fn prune(common: &CommonArgs, from: &Location, keep: Duration) -> Result<R
 }
 
 async fn reset(cluster: &ClusterArgs) -> Result<Report, Error> {
-    let site = RestoreSite {
-        destination: &connect(cluster)?,
-        world: &TokioEnvironment,
-    };
+    let remote = connect(cluster)?;
+    let site = remote.site();
     site.describe().await?;
     site.order(order::Kind::ResetBackup(true)).await?;
     let text =
@@ -578,10 +572,7 @@ pub(crate) async fn await_point(archive: &Archive, at_ms: u64, display: &Progres
 
 async fn restore_part(args: &RestoreArgs, part: RestoreScope) -> Result<Report, Error> {
     let (remote, began) = (connect(&args.cluster)?, Instant::now());
-    let site = RestoreSite {
-        destination: &remote,
-        world: &TokioEnvironment,
-    };
+    let site = remote.site();
     let (mut what, database) = match part {
         RestoreScope::Cluster { .. } => ("the cluster".to_owned(), None),
         RestoreScope::Database { from, to } => {

@@ -7,10 +7,8 @@ use crate::backup_restore::commands::{connect, Report};
 use crate::ctl::table::duration;
 use crate::terminal::UsageError;
 use rangekv_backup::restore::closing::{self, ImportSelection};
-use rangekv_backup::restore::RestoreSite;
 use rangekv_proto::backup::Cutover;
 use rangekv_router_dynamo::request::{check_table_name, table_of_arn};
-use rangekv_runtime::backup_io::world;
 use rangekv_transfer::redis::address::{without_password, RedisUrl};
 use rangekv_transfer::redis::{Options, RedisSource, SourceCounts, SourceServer, TlsFiles};
 use rangekv_transfer::{
@@ -38,10 +36,7 @@ pub fn import(args: &ImportArgs) -> ExitCode {
     run(args.json, |process| {
         let remote = connect(&args.cluster)?;
         let cluster = ImportCluster {
-            site: RestoreSite {
-                destination: &remote,
-                world: &world::TokioEnvironment,
-            },
+            site: remote.site(),
             process,
         };
         let scratch = args.scratch.as_deref();

@@ -1,10 +1,11 @@
 //! A cluster over gRPC, for a backup or a restore. The connections stay open, so a barrier takes one round trip.
 
-use super::world::begin;
+use super::world::{begin, TokioEnvironment};
 use crate::secure::login::ClientCredentials;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rangekv_backup::environment::{CallFuture, DestinationCluster, SourceCluster};
+use rangekv_backup::restore::RestoreSite;
 use rangekv_net::dial::GRPC_MESSAGE_BYTES_MAX;
 use rangekv_proto::backup::backup_client::BackupClient;
 use rangekv_proto::backup::{
@@ -81,6 +82,14 @@ impl RemoteCluster {
         }))
     }
 
+    /// This cluster as the place where a restore or an import goes.
+    pub fn site(&self) -> RestoreSite<'_> {
+        RestoreSite {
+            destination: self,
+            world: &TokioEnvironment,
+        }
+    }
+
     async fn client(&self, address: &str) -> Result<BackupClient<Channel>, Status> {
         if let Some(client) = self.0.known.lock().clients.get(address) {
             return Ok(client.clone());
@@ -89,11 +98,8 @@ impl RemoteCluster {
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(usize::MAX);
         let mut known = self.0.known.lock();
-        Ok(known
-            .clients
-            .entry(address.to_owned())
-            .or_insert(client)
-            .clone())
+        let entry = known.clients.entry(address.to_owned());
+        Ok(entry.or_insert(client).clone())
     }
 
     async fn ask_at(
@@ -119,11 +125,8 @@ impl RemoteCluster {
 
     /// Asks the others first from now on.
     fn pass_over(&self, address: &str) {
-        self.0
-            .known
-            .lock()
-            .turn
-            .sort_by_key(|other| other == address);
+        let mut known = self.0.known.lock();
+        known.turn.sort_by_key(|other| other == address);
     }
 
     async fn find_description(&self) -> Result<Description, String> {
@@ -192,10 +195,8 @@ impl SourceCluster for RemoteCluster {
     }
 
     fn ask(&self, store: StoreId, question: question::Kind) -> CallFuture<answer::Kind> {
-        let (this, address) = (
-            self.clone(),
-            self.0.known.lock().stores.get(&store).cloned(),
-        );
+        let this = self.clone();
+        let address = self.0.known.lock().stores.get(&store).cloned();
         let within = match question {
             question::Kind::Describe(_)
             | question::Kind::Barrier(_)

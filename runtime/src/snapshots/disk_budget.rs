@@ -16,7 +16,7 @@ pub struct DiskBudget {
 
 /// The disk space for one snapshot. Dropping it gives back what was not written.
 pub struct DiskReservation<'a> {
-    disk_budget: &'a DiskBudget,
+    budget: &'a DiskBudget,
     size_bytes: u64,
     left_bytes: u64,
 }
@@ -38,7 +38,7 @@ impl DiskBudget {
     pub fn reserve(&self, size_bytes: u64) -> Result<DiskReservation<'_>, String> {
         let reserved = self.reserved_bytes.fetch_add(size_bytes, Ordering::Relaxed);
         let reservation = DiskReservation {
-            disk_budget: self,
+            budget: self,
             size_bytes,
             left_bytes: size_bytes,
         };
@@ -52,17 +52,16 @@ impl DiskReservation<'_> {
     pub fn wrote(&mut self, bytes: u64) -> Result<(), String> {
         let bytes = bytes.min(self.left_bytes);
         self.left_bytes -= bytes;
-        self.disk_budget
+        self.budget
             .reserved_bytes
             .fetch_sub(bytes, Ordering::Relaxed);
         self.check(0)
     }
 
     fn check(&self, coming_bytes: u64) -> Result<(), String> {
-        let free = (self.disk_budget.free_bytes)()
+        let free = (self.budget.free_bytes)()
             .map_err(|e| format!("the free space of the disk is unknown: {e}"))?;
-        let needed =
-            coming_bytes.saturating_add(self.size_bytes.min(self.disk_budget.reserve_bytes));
+        let needed = coming_bytes.saturating_add(self.size_bytes.min(self.budget.reserve_bytes));
         if free >= needed {
             return Ok(());
         }
@@ -73,7 +72,7 @@ impl DiskReservation<'_> {
 
 impl Drop for DiskReservation<'_> {
     fn drop(&mut self) {
-        self.disk_budget
+        self.budget
             .reserved_bytes
             .fetch_sub(self.left_bytes, Ordering::Relaxed);
     }
@@ -88,18 +87,18 @@ mod tests {
     fn snapshots_leave_the_reserve_free_and_small_ones_their_own_size() {
         let free = Arc::new(AtomicU64::new(1_000));
         let disk = free.clone();
-        let disk_budget = DiskBudget::new(move || Ok(disk.load(Ordering::Relaxed)), 100);
-        let refusal = disk_budget.reserve(901).err().unwrap();
+        let budget = DiskBudget::new(move || Ok(disk.load(Ordering::Relaxed)), 100);
+        let refusal = budget.reserve(901).err().unwrap();
         assert_eq!(refusal, "the disk has no room for a range of 901 bytes: 1000 bytes are free, and 1001 are needed");
-        let mut first = disk_budget.reserve(600).unwrap();
-        assert!(disk_budget.reserve(301).is_err() && disk_budget.reserve(300).is_ok());
+        let mut first = budget.reserve(600).unwrap();
+        assert!(budget.reserve(301).is_err() && budget.reserve(300).is_ok());
 
         free.store(500, Ordering::Relaxed);
         first.wrote(500).unwrap();
-        assert!(disk_budget.reserve(301).is_err() && disk_budget.reserve(300).is_ok());
+        assert!(budget.reserve(301).is_err() && budget.reserve(300).is_ok());
         free.store(99, Ordering::Relaxed);
         assert!(first.wrote(1).is_err(), "others have filled the disk");
         drop(first);
-        assert!(disk_budget.reserve(50).is_err() && disk_budget.reserve(49).is_ok());
+        assert!(budget.reserve(50).is_err() && budget.reserve(49).is_ok());
     }
 }

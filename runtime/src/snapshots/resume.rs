@@ -114,16 +114,14 @@ impl IncomingTransfer {
         // One chunk waits while another one is written.
         let (chunks, to_stage) = mpsc::channel(1);
         let (cancel, given) = Default::default();
-        (
-            IncomingTransfer {
-                id,
-                cancel,
-                given,
-                chunks,
-                outcome,
-            },
-            to_stage,
-        )
+        let transfer = IncomingTransfer {
+            id,
+            cancel,
+            given,
+            chunks,
+            outcome,
+        };
+        (transfer, to_stage)
     }
 
     /// Whether the thread takes no more chunks.

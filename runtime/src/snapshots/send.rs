@@ -197,12 +197,8 @@ impl GrpcLink<'_> {
             // A last chunk that counts none has the receiver discard the snapshot.
             (chunk.last, chunk.chunks) = (true, 0);
         }
-        let (
-            bytes,
-            Shared {
-                node, rate_limiter, ..
-            },
-        ) = (chunk.records.len() as u64, self.shared);
+        let (node, rate_limiter) = (&self.shared.node, &self.shared.rate_limiter);
+        let bytes = chunk.records.len() as u64;
         self.bytes += bytes;
         let sent = node.shared.metrics.snapshot_bytes.of(Direction::Sent);
         sent.add(bytes);

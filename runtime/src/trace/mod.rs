@@ -23,7 +23,7 @@ use rand::Rng;
 use rangekv_node::identity::Identity;
 use rangekv_node::trace::CurrentTrace;
 use rangekv_proto::TraceMark;
-use rangekv_router::trace::{AnsweredTrace, TracedCalls};
+use rangekv_router::trace::AnsweredTrace;
 use rangekv_store::trace::{Election, RequestTimings};
 use spans::{root, unix, RootSpan};
 use std::future::Future;
@@ -88,23 +88,19 @@ impl Tracer {
             "redis" => answered.name.to_ascii_uppercase(),
             _ => answered.name.to_owned(),
         };
-        let TracedCalls {
-            ranges,
-            store,
-            questions,
-        } = answered.asked;
+        let asked = answered.asked;
         let mut attributes = vec![
             KeyValue::new("rangekv.frontend", frontend),
             KeyValue::new("db.operation.name", name.clone()),
-            KeyValue::new("rangekv.questions", questions as i64),
+            KeyValue::new("rangekv.questions", asked.questions as i64),
         ];
-        if let Some(store) = store {
+        if let Some(store) = asked.store {
             attributes.push(KeyValue::new("rangekv.asked", store.0 as i64));
         }
-        match &ranges[..] {
+        match &asked.ranges[..] {
             [] => {}
             [range] => attributes.push(KeyValue::new("rangekv.range", range.0 as i64)),
-            _ => attributes.push(KeyValue::new("rangekv.ranges", ranges.len() as i64)),
+            all => attributes.push(KeyValue::new("rangekv.ranges", all.len() as i64)),
         }
         self.batches.push(root(RootSpan {
             mark: answered.mark,
@@ -123,9 +119,10 @@ impl Tracer {
         traced: impl Iterator<Item = RequestTimings>,
         elections: impl Iterator<Item = Election>,
     ) {
-        let moments = WallClockConverter::now();
+        let (now, now_ns) = (SystemTime::now(), clock::mono_ns());
+        let wall_time = |mono_ns: u64| now - Duration::from_nanos(now_ns.saturating_sub(mono_ns));
         for traced in traced {
-            for span in spans::stages(&traced, &|ns| moments.of(ns), &mut || rand::rng().random()) {
+            for span in spans::stages(&traced, &wall_time, &mut || rand::rng().random()) {
                 self.batches.push(span);
             }
         }
@@ -138,8 +135,8 @@ impl Tracer {
                 mark: mark(),
                 serves: false,
                 name: "election".into(),
-                began: moments.of(election.lap.0),
-                ended: moments.of(election.lap.1),
+                began: wall_time(election.lap.0),
+                ended: wall_time(election.lap.1),
                 attributes,
                 error: None,
             }));
@@ -163,20 +160,10 @@ impl Tracer {
     }
 }
 
-impl std::fmt::Debug for Tracer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Tracer")
-            .field("share", &self.share)
-            .finish_non_exhaustive()
-    }
-}
-
 /// Makes the Redis frontend's spans.
-pub struct RedisTracer(pub Arc<Tracer>);
-
-impl rangekv_router::trace::Tracer for RedisTracer {
+impl rangekv_router::trace::Tracer for Tracer {
     fn share(&self) -> f64 {
-        self.0.share
+        self.share
     }
 
     fn seed(&self) -> u64 {
@@ -188,7 +175,7 @@ impl rangekv_router::trace::Tracer for RedisTracer {
     }
 
     fn answered(&self, request: AnsweredTrace) {
-        self.0.request("redis", request);
+        self.request("redis", request);
     }
 }
 
@@ -235,23 +222,4 @@ pub fn unix_ns() -> u64 {
 
 fn mark() -> TraceMark {
     TraceMark(rand::rng().random::<u64>().max(1))
-}
-
-/// Converts monotonic times to wall clock times.
-struct WallClockConverter {
-    wall: SystemTime,
-    mono_ns: u64,
-}
-
-impl WallClockConverter {
-    fn now() -> Self {
-        WallClockConverter {
-            wall: SystemTime::now(),
-            mono_ns: clock::mono_ns(),
-        }
-    }
-
-    fn of(&self, mono_ns: u64) -> SystemTime {
-        self.wall - Duration::from_nanos(self.mono_ns.saturating_sub(mono_ns))
-    }
 }

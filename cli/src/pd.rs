@@ -5,7 +5,7 @@
 //! with `rangekv start --pd`.
 
 use super::secure::SecureArgs;
-use super::start::{entries, given, StartOptions};
+use super::start::{entries, given, hide_env_value, StartOptions};
 use super::trace::TraceArgs;
 use crate::container::User;
 use crate::terminal::address::{self, Address};
@@ -22,22 +22,18 @@ const PEERS: &str = "--peers";
 
 /// Runs a placement node. One, three or five of them run the placement driver, and hold no data.
 #[derive(Args, Debug, Clone)]
+#[command(mut_args = hide_env_value)]
 pub struct PdArgs {
     /// TOML file with more flags, such as `data-dir = "/var/lib/rangekv"`. The command line and the environment override it.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "RANGEKV_CONFIG",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE", env = "RANGEKV_CONFIG")]
     pub config: Option<PathBuf>,
 
     /// Name or number of this node, unique in the cluster.
-    #[arg(long, value_name = "NAME", env = "NODE_ID", hide_env_values = true)]
+    #[arg(long, value_name = "NAME", env = "NODE_ID")]
     pub id: String,
 
     /// The rack or data centre of this node. Replicas spread so that each range survives the loss of one zone
-    #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", hide_env_values = true, value_parser = rangekv_proto::settings::check_zone)]
+    #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", value_parser = rangekv_proto::settings::check_zone)]
     pub zone: Option<String>,
 
     /// gRPC address (Raft, admin) to listen on.
@@ -72,19 +68,13 @@ pub struct PdArgs {
         visible_alias = "data-dir",
         value_name = "DIR",
         env = "DATA_DIR",
-        hide_env_values = true,
         default_value = "rangekv-pd"
     )]
     pub storage_dir: PathBuf,
 
     /// If started by root, give the data directory to this user and run as that user. The image
     /// uses 65532. The flag has no effect unless root starts the node.
-    #[arg(
-        long,
-        value_name = "UID[:GID]",
-        env = "RANGEKV_USER",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "UID[:GID]", env = "RANGEKV_USER")]
     pub user: Option<User>,
 
     /// TLS and roles.

@@ -13,7 +13,7 @@ const HEADING: &str = "Security";
 pub struct SecureArgs {
     /// Ask for TLS and credentials on every port, with the certificates and secrets in this directory.
     /// `rangekv cert` makes them; a cluster of one makes them itself.
-    #[arg(long, value_name = "DIR", env = "RANGEKV_SECURE", hide_env_values = true, help_heading = HEADING)]
+    #[arg(long, value_name = "DIR", env = "RANGEKV_SECURE", help_heading = HEADING)]
     secure: Option<PathBuf>,
 
     /// Go on serving stores and clients without TLS or credentials. For a running cluster: restart each node with

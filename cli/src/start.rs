@@ -15,7 +15,7 @@ use crate::container::{self, User};
 use crate::terminal::address::{self, Address};
 use crate::terminal::UsageError;
 use clap::builder::RangedU64ValueParser;
-use clap::Args;
+use clap::{Arg, Args};
 use rangekv_net::listen::ListenAddress;
 use rangekv_node::identity::DataDir;
 use rangekv_node::identity::{FirstStartMode, InitialMember};
@@ -45,14 +45,10 @@ const RANGES_MAX: u64 = 16_384;
 /// --redisAddress, --dynamoAddress, --kvHttpAddress, --raftId, --raftDataDir, --raftRedisMap,
 /// --raftBootstrapMembers, --raftBootstrap, --otlpEndpoint and --traceSample.
 #[derive(Args, Debug, Clone, Default)]
+#[command(mut_args = hide_env_value)]
 pub struct StartArgs {
     /// TOML file with more flags, such as `data-dir = "/var/lib/rangekv"`. The command line and the environment override it.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "RANGEKV_CONFIG",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE", env = "RANGEKV_CONFIG")]
     pub config: Option<PathBuf>,
 
     /// Name of this store, unique in the cluster [env: NODE_ID, else NODE_NAME].
@@ -66,19 +62,14 @@ pub struct StartArgs {
     pub id: Option<String>,
 
     /// The rack or data centre of this node. Replicas spread so that each range survives the loss of one zone
-    #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", hide_env_values = true, value_parser = rangekv_proto::settings::check_zone)]
+    #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", value_parser = rangekv_proto::settings::check_zone)]
     pub zone: Option<String>,
 
     #[arg(long, hide = true, env = "NODE_NAME")]
     node_name: Option<String>,
 
     /// gRPC address (Raft, admin) to listen on [default: 127.0.0.1:50051].
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        env = "RAFT_ADDR",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "HOST:PORT", env = "RAFT_ADDR")]
     pub address: Option<String>,
 
     /// gRPC address to advertise to other stores and clients, host:port or host
@@ -88,12 +79,7 @@ pub struct StartArgs {
 
     /// Where a store without --id and without any address flag listens for Redis, DynamoDB and HTTP. gRPC stays on 127.0.0.1.
     /// The image sets 0.0.0.0, so that published ports work [default: 127.0.0.1].
-    #[arg(
-        long,
-        value_name = "IP",
-        env = "RANGEKV_SINGLE_NODE_HOST",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "IP", env = "RANGEKV_SINGLE_NODE_HOST")]
     pub single_node_host: Option<IpAddr>,
 
     /// Redis address to listen on [default: port 6379 of --address's host].
@@ -102,12 +88,7 @@ pub struct StartArgs {
 
     /// File with the password that Redis clients need as the user `default`. Without this flag the variable
     /// RANGEKV_REQUIREPASS may hold the password. A password that was set by CONFIG SET or ACL SETUSER comes first.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "RANGEKV_REQUIREPASS_FILE",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE", env = "RANGEKV_REQUIREPASS_FILE")]
     pub requirepass_file: Option<PathBuf>,
 
     /// DynamoDB address to listen on [default: port 8000 of --address's host, or off if
@@ -122,19 +103,13 @@ pub struct StartArgs {
         long,
         value_name = "SITE,…",
         env = "DYNAMO_PAGES",
-        hide_env_values = true,
-        value_parser = |typed: &str| AllowedOrigins::parse(typed)
+        value_parser = AllowedOrigins::parse
     )]
     pub dynamo_pages: Option<AllowedOrigins>,
 
     /// Access keys that may do everything at the DynamoDB address, in the format of ~/.aws/credentials. With this file,
     /// all requests must be signed. Give it to every node. `rangekv ctl key` makes keys with fewer permissions.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "DYNAMO_CREDENTIALS_FILE",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE", env = "DYNAMO_CREDENTIALS_FILE")]
     pub dynamo_credentials_file: Option<PathBuf>,
 
     /// Address for keys and values over HTTP (/kv/get and so on) [default: port 9080 of
@@ -148,19 +123,12 @@ pub struct StartArgs {
         long,
         alias = "httpAddress",
         value_name = "HOST:PORT",
-        env = "HTTP_ADDR",
-        hide_env_values = true
+        env = "HTTP_ADDR"
     )]
     pub http_address: Option<String>,
 
     /// Data directory [default: rangekv-data].
-    #[arg(
-        long,
-        alias = "raftDataDir",
-        value_name = "DIR",
-        env = "DATA_DIR",
-        hide_env_values = true
-    )]
+    #[arg(long, alias = "raftDataDir", value_name = "DIR", env = "DATA_DIR")]
     pub data_dir: Option<PathBuf>,
 
     /// Make a new cluster of the --bootstrap-members. Give this flag to only one of them. Or give it to all stores, with the same
@@ -187,8 +155,7 @@ pub struct StartArgs {
         long,
         visible_alias = "pd",
         value_name = "HOST:PORT,…",
-        env = "JOIN_ADDR",
-        hide_env_values = true
+        env = "JOIN_ADDR"
     )]
     pub join: Option<String>,
 
@@ -244,12 +211,7 @@ pub struct StartArgs {
 
     /// If started by root, give the data directory and an empty directory of --backup-to to this user, and run as that user.
     /// The image uses 65532. The flag has no effect unless root starts the store.
-    #[arg(
-        long,
-        value_name = "UID[:GID]",
-        env = "RANGEKV_USER",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "UID[:GID]", env = "RANGEKV_USER")]
     pub user: Option<User>,
 
     /// TLS and roles.
@@ -305,6 +267,11 @@ impl StartOptions {
         };
         container::become_user(user, &self.options.data_dir, backups.as_deref())
     }
+}
+
+/// Keeps the value of a flag's variable out of `--help`: it may hold a secret.
+pub(super) fn hide_env_value(flag: Arg) -> Arg {
+    flag.hide_env_values(true)
 }
 
 /// Accepts a size for the whole process.

@@ -20,8 +20,7 @@ pub struct TraceArgs {
         long,
         alias = "otlpEndpoint",
         value_name = "http://HOST:PORT",
-        env = "OTLP_ENDPOINT",
-        hide_env_values = true
+        env = "OTLP_ENDPOINT"
     )]
     pub otlp_endpoint: Option<String>,
 
@@ -31,8 +30,7 @@ pub struct TraceArgs {
         long,
         alias = "traceSample",
         value_name = "SHARE",
-        env = "TRACE_SAMPLE",
-        hide_env_values = true
+        env = "TRACE_SAMPLE"
     )]
     pub trace_sample: Option<String>,
 }

@@ -203,15 +203,15 @@ const HEADING: &str = "Backup";
 pub struct ContinuousBackupArgs {
     /// Back the cluster up continuously, with a restore point each second, to a directory or s3://BUCKET/PREFIX. One of the nodes
     /// with this flag does the work. Give a directory that is not shared to one node only.
-    #[arg(long, value_name = "TARGET", env = "RANGEKV_BACKUP_TO", hide_env_values = true, help_heading = HEADING)]
+    #[arg(long, value_name = "TARGET", env = "RANGEKV_BACKUP_TO", help_heading = HEADING)]
     backup_to: Option<String>,
 
     /// How far back restores must reach, such as 36h or 30d. Older objects are removed [default: 7d].
-    #[arg(long, value_name = "DURATION", env = "RANGEKV_BACKUP_KEEP", hide_env_values = true, value_parser = keep, requires = "backup_to", help_heading = HEADING)]
+    #[arg(long, value_name = "DURATION", env = "RANGEKV_BACKUP_KEEP", value_parser = keep, requires = "backup_to", help_heading = HEADING)]
     backup_keep: Option<Duration>,
 
     /// Encrypt the backup with the key in this file, as from `openssl rand -hex 32`. Further lines are older keys.
-    #[arg(long, value_name = "FILE", env = "RANGEKV_BACKUP_KEY", hide_env_values = true, help_heading = HEADING)]
+    #[arg(long, value_name = "FILE", env = "RANGEKV_BACKUP_KEY", help_heading = HEADING)]
     backup_key: Option<PathBuf>,
 
     /// Allow a backup without --backup-key under --secure.
@@ -220,7 +220,7 @@ pub struct ContinuousBackupArgs {
 
     /// Let DynamoDB's ImportTable and ExportTableToPointInTime use this S3 bucket, with the node's credentials. NAME=TARGET lets the
     /// name stand for a directory, or for s3://BUCKET/PREFIX. May be repeated; give all nodes the same ones.
-    #[arg(long, value_name = "NAME[=TARGET]", env = "RANGEKV_DYNAMO_BUCKET", hide_env_values = true, value_delimiter = ',', value_parser = bucket, help_heading = HEADING)]
+    #[arg(long, value_name = "NAME[=TARGET]", env = "RANGEKV_DYNAMO_BUCKET", value_delimiter = ',', value_parser = bucket, help_heading = HEADING)]
     pub dynamo_bucket: Vec<(String, String)>,
 }
 

@@ -28,7 +28,7 @@ use rangekv_runtime::with_causes;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const GRPC_PORT: u16 = 50051;
 const REDIS_PORT: u16 = 6379;
@@ -353,11 +353,12 @@ impl StartArgs {
     }
 
     fn data_dir(&self) -> PathBuf {
-        let given = self
-            .data_dir
-            .clone()
-            .filter(|dir| !dir.as_os_str().is_empty());
-        given.unwrap_or_else(|| NodeOptions::default().data_dir)
+        let usual = || NodeOptions::default().data_dir;
+        self.given_data_dir().unwrap_or_else(usual)
+    }
+
+    fn given_data_dir(&self) -> Option<PathBuf> {
+        self.data_dir.clone().filter(|it| it != Path::new(""))
     }
 
     /// Checks everything that can be checked without touching disk or network. A member makes no cluster, so its
@@ -387,16 +388,11 @@ impl StartArgs {
         }
 
         let first_start = self.first_start(name, &members, &join, !redis_map.is_empty());
-        let others = members
-            .iter()
-            .filter_map(|member| address::check("--bootstrap-members", &member.address).ok())
-            .chain(join)
-            .chain(
-                redis_map
-                    .keys()
-                    .filter_map(|grpc| address::check("", grpc).ok()),
-            );
-        let others: Vec<Address> = others.filter(|other| *other != advertised).collect();
+        let parse = |text: &String| address::check("", text).ok();
+        let mut others = Vec::from_iter(members.iter().filter_map(|it| parse(&it.address)));
+        others.extend(join);
+        others.extend(redis_map.keys().filter_map(parse));
+        others.retain(|other| *other != advertised);
         let remote = others.iter().any(|other| !other.is_own());
         let waits = !matches!(
             first_start,
@@ -408,62 +404,55 @@ impl StartArgs {
 
         let redis_advertised = redis_advertised(&redis, &advertised, &redis_map, remote)?;
 
-        let mut options = NodeOptions {
-            data_dir: self.data_dir(),
-            ..NodeOptions::default()
-        };
-        options.name = name.map(str::to_owned);
-        options.zone = self.zone.clone().unwrap_or_default();
-        options.first_start = first_start;
-        options.contacts.grpc = others.iter().map(Address::to_string).collect();
-        options.grpc = ListenAddress {
-            bind: grpc.to_string(),
-            advertise: given_address.map(str::to_owned),
-        };
-        options.redis = ListenAddress {
-            bind: redis.to_string(),
-            advertise: redis_advertised,
-        };
-        // The host that others reach, with the port that is listened on.
-        let elsewhere = |address: &Address| ListenAddress {
-            bind: address.to_string(),
-            advertise: (address.is_any() && !advertised.is_any()).then(|| advertised.host.clone()),
-        };
-        options.http = elsewhere(&http);
-        options.http_asked_for = given(&self.http_address).is_some();
-        options.dynamo = elsewhere(&dynamo);
-        options.dynamo_asked_for = given(&self.dynamo_address).is_some();
-        options.dynamo_pages = self.dynamo_pages.clone().unwrap_or_default();
-        options.dynamo_credentials_file = self.dynamo_credentials_file.clone();
-        options.kv_http = elsewhere(&kv_http);
-        options.kv_http_asked_for = given(&self.kv_http_address).is_some();
-        options.data_ranges = self.initial_ranges.map(|ranges| ranges as usize);
-        options.memory_bytes = self.memory;
-        options.cache_bytes = self.cache;
-        if let Some(bytes) = self.copy_rate {
-            options.snapshot_bytes_per_second = bytes;
-        }
-        options.requirepass_file.clone_from(&self.requirepass_file);
-        options.audit_log.clone_from(&self.audit_log);
-        if let Some(bytes) = self.log_history {
-            options.log_history_bytes = bytes;
-        }
-        options.redis_cluster_mode = self.single.cluster_mode();
-        options.redis_ordered_pipelines = !self.single.redis_unordered_pipelines;
-        options.redis_threads = self
-            .redis_threads
-            .and_then(|n| NonZeroUsize::new(n as usize));
         if let Some((least, most)) = self.workers_min.zip(self.workers).filter(|(a, b)| a > b) {
             return Err(UsageError(format!(
                 "--workers-min {least} is more than --workers {most}"
             )));
         }
-        options.workers_max = self.workers.map(usize::from);
-        options.workers_min = self.workers_min.map_or(1, usize::from);
-        options.secure = self.secure.plan();
-        options.backup = self.backup.plan(options.secure.is_some())?;
-        options.buckets = self.backup.dynamo_bucket.iter().cloned().collect();
-        options.trace = self.trace.plan()?;
+        let listen = |address: &Address, advertise| ListenAddress {
+            bind: address.to_string(),
+            advertise,
+        };
+        // The host that others reach, with the port that is listened on.
+        let elsewhere = |address: &Address| {
+            let needs_host = address.is_any() && !advertised.is_any();
+            listen(address, needs_host.then(|| advertised.host.clone()))
+        };
+        let (secure, usual) = (self.secure.plan(), NodeOptions::default());
+        let mut options = NodeOptions {
+            data_dir: self.data_dir(),
+            name: name.map(str::to_owned),
+            zone: self.zone.clone().unwrap_or_default(),
+            first_start,
+            grpc: listen(&grpc, given_address.map(str::to_owned)),
+            redis: listen(&redis, redis_advertised),
+            http: elsewhere(&http),
+            http_asked_for: given(&self.http_address).is_some(),
+            dynamo: elsewhere(&dynamo),
+            dynamo_asked_for: given(&self.dynamo_address).is_some(),
+            dynamo_pages: self.dynamo_pages.clone().unwrap_or_default(),
+            dynamo_credentials_file: self.dynamo_credentials_file.clone(),
+            kv_http: elsewhere(&kv_http),
+            kv_http_asked_for: given(&self.kv_http_address).is_some(),
+            data_ranges: self.initial_ranges.map(|ranges| ranges as usize),
+            memory_bytes: self.memory,
+            cache_bytes: self.cache,
+            snapshot_bytes_per_second: self.copy_rate.unwrap_or(usual.snapshot_bytes_per_second),
+            log_history_bytes: self.log_history.unwrap_or(usual.log_history_bytes),
+            requirepass_file: self.requirepass_file.clone(),
+            audit_log: self.audit_log.clone(),
+            redis_cluster_mode: self.single.cluster_mode(),
+            redis_ordered_pipelines: !self.single.redis_unordered_pipelines,
+            redis_threads: NonZeroUsize::new(self.redis_threads.unwrap_or(0) as usize),
+            workers_max: self.workers.map(usize::from),
+            workers_min: self.workers_min.map_or(1, usize::from),
+            backup: self.backup.plan(secure.is_some())?,
+            buckets: self.backup.dynamo_bucket.iter().cloned().collect(),
+            trace: self.trace.plan()?,
+            secure,
+            ..usual
+        };
+        options.contacts.grpc = others.iter().map(Address::to_string).collect();
         Ok(StartOptions {
             options,
             log_format: self.log_format,
@@ -608,12 +597,8 @@ impl StartArgs {
                 ))
             };
             let (grpc, redis) = entry.split_once('=').ok_or_else(malformed)?;
-            let grpc = address::check(FLAG, grpc)
-                .map_err(|_| malformed())?
-                .to_string();
-            let redis = address::check(FLAG, redis)
-                .map_err(|_| malformed())?
-                .to_string();
+            let check = |text| address::check(FLAG, text).map_err(|_| malformed());
+            let (grpc, redis) = (check(grpc)?.to_string(), check(redis)?.to_string());
             if map.insert(grpc.clone(), redis).is_some() {
                 return Err(UsageError(format!(
                     "{FLAG} '{entry}': '{grpc}' is given twice; expected each gRPC address once"
@@ -635,28 +620,14 @@ impl StartArgs {
         if given(&self.join).is_none() {
             return Ok(());
         }
-        let data_dir = self
-            .data_dir
-            .as_ref()
-            .filter(|dir| !dir.as_os_str().is_empty());
-        for (missing, what) in [
-            (name.is_none(), "NODE_ID (--id), the name of this store"),
-            (
-                given(&self.address).is_none(),
-                "RAFT_ADDR (--address), its gRPC address as host:port",
-            ),
-            (
-                data_dir.is_none(),
-                "DATA_DIR (--data-dir), where it keeps its data",
-            ),
-        ] {
-            if missing {
-                return Err(UsageError(format!(
-                    "to join a cluster, a store needs {what}"
-                )));
-            }
-        }
-        Ok(())
+        let missing = match (name, given(&self.address), self.given_data_dir()) {
+            (None, ..) => "NODE_ID (--id), the name of this store",
+            (_, None, _) => "RAFT_ADDR (--address), its gRPC address as host:port",
+            (.., None) => "DATA_DIR (--data-dir), where it keeps its data",
+            _ => return Ok(()),
+        };
+        let why = format!("to join a cluster, a store needs {missing}");
+        Err(UsageError(why))
     }
 
     /// The members must name this very store.

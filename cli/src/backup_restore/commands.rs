@@ -2,9 +2,10 @@
 
 use super::args::{self, BackupArgs, BackupCommand, CommonArgs, RestoreArgs};
 use super::progress::ProgressDisplay;
-use crate::ctl::args::{ClusterArgs, CTL_EXIT};
+use crate::ctl::args::ClusterArgs;
 use crate::ctl::table::{bytes, duration, table};
-use crate::terminal::{output, UsageError};
+use crate::import_export::terminal::finish;
+use crate::terminal::UsageError;
 use futures::future::join_all;
 use rangekv_backup::archive::contents::{verifications_of, ArchiveContents};
 use rangekv_backup::archive::writer::GAP_MS;
@@ -54,11 +55,8 @@ pub fn backup(args: &BackupArgs) -> ExitCode {
             cluster,
         } => {
             let is_secure = cluster.credentials().secure.is_some();
-            match args::check_encrypted(
-                is_secure,
-                common.backup_key.is_some() || to.is_none(),
-                *backup_unencrypted,
-            ) {
+            let has_key = common.backup_key.is_some() || to.is_none();
+            match args::check_encrypted(is_secure, has_key, *backup_unencrypted) {
                 Ok(()) => run(common, create(common, to.as_ref(), cluster)),
                 Err(invalid) => invalid.exit(),
             }
@@ -112,24 +110,7 @@ fn run(common: &CommonArgs, command: impl Future<Output = Result<Report, Error>>
         runtime.shutdown_background();
         report
     });
-    let text = report.map(|(text, json)| {
-        if common.json {
-            format!("{json:#}")
-        } else {
-            text
-        }
-    });
-    match text.and_then(|text| output::print(text).map_err(Error::Refused)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("rangekv: {error}");
-            ExitCode::from(if error.is_passing() {
-                CTL_EXIT.unavailable
-            } else {
-                CTL_EXIT.refused
-            })
-        }
-    }
+    finish(common.json, report.map(Into::into).map_err(Into::into))
 }
 
 pub(crate) fn open(common: &CommonArgs, location: &Location) -> Result<Archive, Error> {
@@ -209,10 +190,8 @@ async fn continuous(remote: &RemoteCluster, is_wanted: bool) -> Result<Continuou
     let ask = || async {
         let mut why = String::new();
         for store in log_shipper::describe(remote).await?.stores {
-            match remote
-                .ask(StoreId(store.store), question::Kind::FullBackup(is_wanted))
-                .await
-            {
+            let question = question::Kind::FullBackup(is_wanted);
+            match remote.ask(StoreId(store.store), question).await {
                 Ok(answer::Kind::Continuous(record)) => return Ok(*record),
                 other => why = other.err().unwrap_or_default(),
             }
@@ -225,10 +204,8 @@ async fn continuous(remote: &RemoteCluster, is_wanted: bool) -> Result<Continuou
 /// Has the continuous backup make a full backup, and waits until that is verified.
 async fn renew(remote: &RemoteCluster, display: &ProgressDisplay) -> Result<Report, Error> {
     let mut record = continuous(remote, true).await?;
-    let (wanted, mut stored) = (
-        record.full_backup_wanted,
-        (record.last_object, Instant::now()),
-    );
+    let wanted = record.full_backup_wanted;
+    let mut stored = (record.last_object, Instant::now());
     loop {
         let points = record.points.ok_or_else(|| {
             Error::Refused("the cluster has no continuous backup: name a target with --to".into())
@@ -274,15 +251,10 @@ async fn create(
     let progress = |done, total| display.set(done, total);
     let log_shipper = back_up(remote.clone(), archive.clone(), true, &progress).await?;
     let newest = log_shipper.stored().last().expect("a point is stored");
-    let (time, note) = (
-        time_text(newest.last_ms),
-        question::Kind::Note(log_shipper.points()),
-    );
-    if let Some(Err(why)) = ask_all(&remote, &description, note)
-        .await
-        .into_iter()
-        .min_by_key(Result::is_err)
-    {
+    let time = time_text(newest.last_ms);
+    let note = question::Kind::Note(log_shipper.points());
+    let answers = ask_all(&remote, &description, note).await;
+    if let Some(Err(why)) = answers.into_iter().min_by_key(Result::is_err) {
         display.warn(&format!(
             "the backup is complete, but `rangekv ctl status` does not show it: {why}"
         ));
@@ -382,16 +354,11 @@ fn contents_report(from: &Location, contents: &ArchiveContents) -> Report {
             it.percent
         )
     }));
-    let lost = BTreeSet::from_iter(
-        contents
-            .faults
-            .values()
-            .map(|(number, fault)| format!("object {number:012} {fault}")),
-    );
-    text.extend(
-        lost.iter()
-            .map(|why| format!("\nPoints are left out, because {why}.")),
-    );
+    let describe = |(number, fault): &(u64, String)| format!("object {number:012} {fault}");
+    let lost = BTreeSet::from_iter(contents.faults.values().map(describe));
+    for why in &lost {
+        text += &format!("\nPoints are left out, because {why}.");
+    }
     let window = |run: &Window| {
         json!({
             "first": time_text(run.first_ms), "last": time_text(run.last_ms), "first_ms": run.first_ms, "last_ms": run.last_ms,
@@ -420,16 +387,12 @@ async fn list(common: &CommonArgs, from: &Location) -> Result<Report, Error> {
 }
 
 async fn prune(common: &CommonArgs, from: &Location, keep: Duration) -> Result<Report, Error> {
-    let (archive, display) = (
-        open(common, from)?,
-        ProgressDisplay::new("checking what stays", common.json),
-    );
+    let archive = open(common, from)?;
+    let display = ProgressDisplay::new("checking what stays", common.json);
     let now_ms = clock::wall_ms();
     let from_ms = now_ms.saturating_sub(keep.as_millis().try_into().unwrap_or(u64::MAX));
-    let (objects, size) = verify::prune(&archive, (from_ms, now_ms + GAP_MS), &|done, total| {
-        display.set(done, total)
-    })
-    .await?;
+    let progress = |done, total| display.set(done, total);
+    let (objects, size) = verify::prune(&archive, (from_ms, now_ms + GAP_MS), &progress).await?;
     let (left, mut json) = contents_report(from, &archive.contents().await?);
     json["removed"] = json!({ "objects": objects, "bytes": size });
     let text = match objects {
@@ -543,11 +506,8 @@ pub(crate) async fn await_point(archive: &Archive, at_ms: u64, display: &Progres
     let mut is_told = false;
     while clock::wall_ms() < at_ms + STORED_WITHIN_MS {
         // The restore itself reports an archive that can't be read.
-        let newest = archive
-            .contents()
-            .await
-            .ok()
-            .and_then(|it| it.windows.last().copied());
+        let contents = archive.contents().await.ok();
+        let newest = contents.and_then(|it| it.windows.last().copied());
         if newest.is_none_or(|it| {
             it.last_ms >= at_ms || it.first_ms == it.last_ms && it.last_ms + GAP_MS < at_ms
         }) {
@@ -589,12 +549,8 @@ async fn restore_part(args: &RestoreArgs, part: RestoreScope) -> Result<Report, 
     let mut archive = open(&args.common, from)?.forced(args.force);
     let display = ProgressDisplay::new("restoring", args.common.json);
     if args.follow {
-        let key_file = args
-            .common
-            .backup_key
-            .as_ref()
-            .map(std::path::absolute)
-            .transpose();
+        let key_file = args.common.backup_key.as_ref();
+        let key_file = key_file.map(std::path::absolute).transpose();
         let key_file = key_file.map_err(|why| Error::Refused(format!("--backup-key: {why}")))?;
         let standby = rangekv_proto::backup::Standby {
             target: from.with_settings(),

@@ -105,26 +105,29 @@ pub fn run(
         .worker_threads(1)
         .enable_all()
         .build();
-    let outcome = runtime.map_err(Error::from).and_then(|runtime| {
+    let mut outcome = runtime.map_err(Error::from).and_then(|runtime| {
         let process = TransferContext {
             runtime: runtime.handle().clone(),
             observer: &screen,
             stop: StopFlag::default(),
         };
-        let outcome = runtime.block_on(async { heed_signals(process.stop.clone()) });
-        let outcome = outcome
-            .map_err(Error::from)
-            .and_then(|()| command(&process));
+        let heeded = runtime.block_on(async { heed_signals(process.stop.clone()) });
+        let outcome = heeded.map_err(Error::from).and_then(|()| command(&process));
         runtime.shutdown_background();
         outcome
     });
     drop(screen.display.into_inner());
+    let listed = screen.listed.into_inner();
+    if let (Ok(done), false) = (&mut outcome, listed.is_empty()) {
+        done.report.1["listed"] = listed.into();
+    }
+    finish(is_json, outcome)
+}
+
+/// Prints the result of a command, or its error, and returns the exit status.
+pub fn finish(is_json: bool, outcome: Result<TransferReport>) -> ExitCode {
     let printed = outcome.and_then(|TransferReport { report, is_well }| {
-        let (text, mut json) = report;
-        let listed = screen.listed.into_inner();
-        if !listed.is_empty() {
-            json["listed"] = listed.into();
-        }
+        let (text, json) = report;
         output::print(if is_json { format!("{json:#}") } else { text })
             .map(|()| is_well)
             .map_err(Error::Refused)

@@ -201,7 +201,7 @@ pub fn noted_address() -> Result<(String, Option<PathBuf>), String> {
 
 /// What [`note_address`] noted on this machine. Without a readable note, the address of a store without flags.
 pub fn local_node() -> (String, Option<PathBuf>) {
-    let (bind, secure) = local_note();
+    let (bind, secure) = noted_bind();
     (address_of(&bind), secure)
 }
 
@@ -214,14 +214,14 @@ fn address_of(bind: &str) -> String {
     }
 }
 
-fn local_note() -> (String, Option<PathBuf>) {
+fn noted_bind() -> (String, Option<PathBuf>) {
     let file = address_file().unwrap_or_else(|| USUAL_ADDRESS_FILE.into());
     read_note(&file).unwrap_or_else(|_| (DEFAULT_ADDRESS.into(), None))
 }
 
 /// Fails if a demo may be running beside the systemd unit's node. Commands for the one must never reach the other.
 pub fn check_only_local_node() -> anyhow::Result<()> {
-    let (noted, _) = local_note();
+    let (noted, _) = noted_bind();
     anyhow::ensure!(
         address_file().is_some() || !is_another_store(DEFAULT_ADDRESS, &noted),
         "this machine's node is at {noted}, and something else listens at {DEFAULT_ADDRESS}: choose one with --endpoints"

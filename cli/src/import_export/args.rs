@@ -2,7 +2,8 @@
 
 use crate::backup_restore::args::{database, CommonArgs};
 use crate::ctl::args::ClusterArgs;
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::{ArgGroup, Args, Subcommand};
 use rangekv_bench::args::parse_duration;
 use rangekv_model_redis::rdb::Dialect;
 use rangekv_runtime::backup_io::target::Location;
@@ -143,7 +144,7 @@ pub enum ImportCommand {
         which: ImportFilterArgs,
 
         /// How long Redis stays paused when RangeKV is open. `CLIENT UNPAUSE` ends that
-        #[arg(long, value_name = "DURATION", value_parser = pause, default_value = "1h")]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
         pause: Duration,
 
         /// Don't pause Redis: nobody writes to it any more
@@ -164,14 +165,6 @@ pub enum ImportCommand {
     },
     /// Give up imports: remove what they have loaded, and open their destinations
     Abort(ImportFilterArgs),
-}
-
-/// Accepts a time that may be 0.
-fn pause(typed: &str) -> Result<Duration, String> {
-    match typed {
-        "0" | "0s" => Ok(Duration::ZERO),
-        _ => parse_duration(typed),
-    }
 }
 
 // This is no doc comment, as above.
@@ -203,9 +196,8 @@ pub struct ExportArgs {
         long = "for",
         value_name = "SERVER",
         conflicts_with = "table",
-        default_value = "redis-7.2"
-    )]
-    pub reader: RdbConsumer,
+        default_value = "redis-7.2", value_parser = dialect_parser())]
+    pub reader: Dialect,
 
     /// Write only this database
     #[arg(long, value_name = "N", value_parser = database, conflicts_with = "table")]
@@ -246,32 +238,21 @@ pub struct ExportArgs {
     pub cluster: ClusterArgs,
 }
 
-/// The values of `--for`.
-#[derive(ValueEnum, Clone, Copy, Debug)]
-pub enum RdbConsumer {
-    #[value(name = "redis-6.2")]
-    Redis6_2,
-    #[value(name = "redis-7.0")]
-    Redis7_0,
-    #[value(name = "redis-7.2", alias = "valkey-8")]
-    Redis7_2,
-    #[value(name = "redis-7.4")]
-    Redis7_4,
-    #[value(name = "redis-8.8")]
-    Redis8_8,
-    #[value(name = "valkey-9")]
-    Valkey9,
-}
-
-impl From<RdbConsumer> for Dialect {
-    fn from(reader: RdbConsumer) -> Dialect {
-        match reader {
-            RdbConsumer::Redis6_2 => Dialect::Redis6_2,
-            RdbConsumer::Redis7_0 => Dialect::Redis7_0,
-            RdbConsumer::Redis7_2 => Dialect::Redis7_2,
-            RdbConsumer::Redis7_4 => Dialect::Redis7_4,
-            RdbConsumer::Redis8_8 => Dialect::Redis8_8,
-            RdbConsumer::Valkey9 => Dialect::Valkey9,
-        }
-    }
+/// Accepts the values of `--for`.
+fn dialect_parser() -> impl TypedValueParser<Value = Dialect> {
+    let all = [
+        (PossibleValue::new("redis-6.2"), Dialect::Redis6_2),
+        (PossibleValue::new("redis-7.0"), Dialect::Redis7_0),
+        (
+            PossibleValue::new("redis-7.2").alias("valkey-8"),
+            Dialect::Redis7_2,
+        ),
+        (PossibleValue::new("redis-7.4"), Dialect::Redis7_4),
+        (PossibleValue::new("redis-8.8"), Dialect::Redis8_8),
+        (PossibleValue::new("valkey-9"), Dialect::Valkey9),
+    ];
+    PossibleValuesParser::new(all.clone().map(|it| it.0)).map(move |name| {
+        let found = all.iter().find(|it| it.0.matches(&name, false));
+        found.expect("one of the possible values").1
+    })
 }

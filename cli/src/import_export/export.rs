@@ -30,20 +30,15 @@ pub fn export(args: &ExportArgs) -> ExitCode {
             set_parent_process_death_signal(Some(Signal::KILL)).map_err(std::io::Error::from)?;
         }
         // First, so that a wrong place fails before the long work.
-        let file = args
-            .rdb
-            .as_deref()
-            .map(|path| beside(path).map(|file| (path, file)))
-            .transpose()?;
+        let file = args.rdb.as_deref().map(beside).transpose()?;
+        let file = args.rdb.as_deref().zip(file);
         let mut to = args.to.clone();
         if let (Some(Location::S3 { prefix, .. }), None) = (&mut to, &args.job) {
             // Manifests name files by their whole keys.
             *prefix = Default::default();
         }
-        let bucket = to
-            .as_ref()
-            .map(|to| to.bucket(true).map_err(Error::Refused))
-            .transpose()?;
+        let bucket = to.as_ref().map(|to| to.bucket(true)).transpose();
+        let bucket = bucket.map_err(Error::Refused)?;
         with_scratch(args.scratch.as_deref(), |scratch| {
             let archive = archive(args, scratch, process)?;
             let export = PointExport::of(&archive, args.at, scratch, process)?;
@@ -95,23 +90,18 @@ fn archive(
     if let Some(from) = &args.from {
         let archive = open(&args.common, from)?;
         if let Some(at_ms) = args.at {
-            process.runtime.block_on(await_point(
-                &archive,
-                at_ms,
-                &ProgressDisplay::new("waiting", args.common.json),
-            ));
+            let display = ProgressDisplay::new("waiting", args.common.json);
+            process
+                .runtime
+                .block_on(await_point(&archive, at_ms, &display));
         }
         return Ok(Rc::new(archive));
     }
     let target = Location::Directory(std::path::absolute(scratch.directory.join("archive"))?)
         .open()
         .map_err(Error::Refused)?;
-    let keys = EncryptionKeys::parse(
-        BASE64_STANDARD
-            .encode(rand::random::<[u8; 32]>())
-            .as_bytes(),
-    )
-    .map_err(Error::Refused)?;
+    let secret = BASE64_STANDARD.encode(rand::random::<[u8; 32]>());
+    let keys = EncryptionKeys::parse(secret.as_bytes()).map_err(Error::Refused)?;
     let archive = Rc::new(Archive::new(Rc::new(target), keys));
     let remote = Rc::new(connect(&args.cluster)?);
     let progress = |done, total| {
@@ -139,7 +129,7 @@ fn rdb(
         None if args.only_functions => RdbScope::Functions,
         None => RdbScope::All,
     };
-    let written = export.rdb(part, args.reader.into(), file.as_file_mut())?;
+    let written = export.rdb(part, args.reader, file.as_file_mut())?;
     let keep = || {
         file.as_file().sync_all()?;
         let directory = file.path().parent().map(File::open);

@@ -43,15 +43,12 @@ pub fn import(args: &ImportArgs) -> ExitCode {
         match plan {
             ImportPlan::Command(command) => end(cluster, command).map(TransferReport::from),
             ImportPlan::Redis(source, options) => with_scratch(scratch, |scratch| {
-                from_redis(
-                    args,
-                    cluster,
-                    &redis::RedisTransfer {
-                        source: &source,
-                        options: &options,
-                        scratch,
-                    },
-                )
+                let run = redis::RedisTransfer {
+                    source: &source,
+                    options: &options,
+                    scratch,
+                };
+                from_redis(args, cluster, &run)
             }),
             ImportPlan::Table(name, new_name) => with_scratch(scratch, |scratch| {
                 from_table(args, cluster, (name, new_name), scratch)
@@ -97,12 +94,7 @@ fn plan(args: &ImportArgs) -> Result<ImportPlan<'_>, String> {
             "'{shown}' is no dynamodb://TABLE, and takes none of the flags for DynamoDB"
         ));
     }
-    let RedisArgs {
-        mut database,
-        scan,
-        skip_unsupported,
-        ..
-    } = args.redis;
+    let (flags, mut database) = (&args.redis, args.redis.database);
     let source = if typed.contains("://") {
         let address: RedisUrl = typed.parse().map_err(|why| format!("'{shown}': {why}"))?;
         if database
@@ -112,11 +104,8 @@ fn plan(args: &ImportArgs) -> Result<ImportPlan<'_>, String> {
             return Err(format!("'{shown}' names another database than --database"));
         }
         database = database.or(address.database);
-        RedisSource::Server(server(address, &args.redis)?)
-    } else if args.follow
-        || scan
-        || args.redis.source_ca.is_some()
-        || args.redis.source_cert.is_some()
+        RedisSource::Server(server(address, flags)?)
+    } else if args.follow || flags.scan || flags.source_ca.is_some() || flags.source_cert.is_some()
     {
         return Err(format!("'{shown}' is a file. --follow, --scan and --source-… are for a server, such as redis://{shown}"));
     } else {
@@ -132,8 +121,8 @@ fn plan(args: &ImportArgs) -> Result<ImportPlan<'_>, String> {
     let options = Options {
         database: database.map(|from| (from, to.unwrap_or(from))),
         follows: args.follow,
-        scans: scan,
-        skips: skip_unsupported,
+        scans: flags.scan,
+        skips: flags.skip_unsupported,
         compares: !args.no_compare,
     };
     Ok(ImportPlan::Redis(source, options))
@@ -290,19 +279,14 @@ fn from_redis(
     cluster: ImportCluster<'_>,
     run: &redis::RedisTransfer<'_>,
 ) -> Result<TransferReport> {
-    let counted = |SourceCounts {
-                       keys,
-                       libraries,
-                       commands,
-                       skipped,
-                       excluded,
-                   }| {
+    let counted = |it: SourceCounts| {
+        let (keys, libraries, commands) = (it.keys, it.libraries, it.commands);
         let mut text = format!("{keys} keys");
         text.extend((libraries > 0).then(|| format!(", {libraries} libraries of functions")));
         text.extend((commands > 0).then(|| format!(" and {commands} later commands")));
         (
             text,
-            json!({ "keys": keys, "libraries": libraries, "commands": commands, "skipped": skipped, "excluded": excluded, "left_out": excluded }),
+            json!({ "keys": keys, "libraries": libraries, "commands": commands, "skipped": it.skipped, "excluded": it.excluded, "left_out": it.excluded }),
         )
     };
     if args.compare {
@@ -318,9 +302,7 @@ fn from_redis(
     }
     let (began, done) = (Instant::now(), run.import(cluster)?);
     let (mut text, mut json) = imported(counted(done.tally), began, done.compared);
-    let SourceCounts {
-        skipped, excluded, ..
-    } = done.tally;
+    let (skipped, excluded) = (done.tally.skipped, done.tally.excluded);
     text.extend((skipped > 0).then(|| {
         format!("\nskipped {skipped} keys, libraries or commands that RangeKV can't hold or run")
     }));
@@ -344,12 +326,11 @@ fn from_table(
     (name, new_name): (&str, &str),
     scratch: ScratchSpace<'_>,
 ) -> Result<TransferReport> {
-    let DynamoArgs {
-        source_endpoint,
-        source_region,
-        segments,
-    } = &args.dynamo;
-    let client = dynamo::Client::new(source_endpoint.as_deref(), source_region.as_deref())?;
+    let flags = &args.dynamo;
+    let client = dynamo::Client::new(
+        flags.source_endpoint.as_deref(),
+        flags.source_region.as_deref(),
+    )?;
     let run = dynamo::DynamoTransfer {
         client: &client,
         name,
@@ -359,7 +340,7 @@ fn from_table(
             .to_string(),
         follows: args.follow,
         compares: !args.no_compare,
-        segments: segments.unwrap_or(4),
+        segments: flags.segments.unwrap_or(4),
         scratch,
     };
     if args.compare {

@@ -1,6 +1,6 @@
 //! Metrics of this store's frontends: requests by name, errors by kind, latencies, bytes.
 
-use super::{counter, gauge, MetricFamily, MetricKind, MetricUnit, SampleValue};
+use super::{counter, gauge, labelled, MetricFamily, MetricKind, MetricUnit, SampleValue};
 use crate::http::routes::StatusSite;
 use crate::http::server::FrontendCounters;
 use rangekv_router_redis::metrics::{FrontendMetricsSnapshot, LATENCY_BOUNDS_US};
@@ -59,31 +59,6 @@ pub(super) fn of(frontends: &[CounterSnapshot]) -> Vec<MetricFamily> {
         MetricUnit::Seconds,
         "Time from reading a request to queueing its answer for sending, by frontend.",
     );
-    let mut connections = gauge(
-        "rangekv_frontend_connections",
-        "Open connections, by frontend.",
-    );
-    let mut accepted = counter(
-        "rangekv_frontend_connections_accepted_total",
-        "Connections accepted, by frontend.",
-    );
-    let mut refused = counter(
-        "rangekv_frontend_connections_refused_total",
-        "Connections refused because there were too many, by frontend.",
-    );
-    let mut cut_off = counter(
-        "rangekv_frontend_connections_cut_off_total",
-        "Connections closed because their clients sent requests and did not read the answers, by \
-         frontend.",
-    );
-    let mut received = counter(
-        "rangekv_frontend_received_bytes_total",
-        "Bytes received, by frontend.",
-    );
-    let mut sent = counter(
-        "rangekv_frontend_sent_bytes_total",
-        "Bytes sent, by frontend.",
-    );
     for seen in frontends {
         let frontend = || ("frontend", Cow::Borrowed(seen.frontend));
         for (command, count) in &seen.snapshot.requests {
@@ -96,30 +71,28 @@ pub(super) fn of(frontends: &[CounterSnapshot]) -> Vec<MetricFamily> {
         }
         let times = histogram(&seen.snapshot.latency_buckets, seen.snapshot.latency_sum_us);
         latency.add([frontend()], times);
-        if let Some(count) = seen.cut_off {
-            cut_off.add([frontend()], SampleValue::Whole(count));
-        }
-        for (family, count) in [
-            (&mut connections, seen.connections),
-            (&mut accepted, seen.accepted),
-            (&mut refused, seen.refused),
-            (&mut received, seen.snapshot.bytes_in),
-            (&mut sent, seen.snapshot.bytes_out),
-        ] {
-            family.add([frontend()], SampleValue::Whole(count));
-        }
     }
-    vec![
-        requests,
-        errors,
-        latency,
-        connections,
-        accepted,
-        refused,
-        cut_off,
-        received,
-        sent,
-    ]
+    let each = |family, read: fn(&CounterSnapshot) -> Option<u64>| {
+        let series = frontends
+            .iter()
+            .filter_map(|it| Some((it.frontend, read(it)?)));
+        labelled(family, "frontend", series)
+    };
+    let count =
+        |name, help, read: fn(&CounterSnapshot) -> Option<u64>| each(counter(name, help), read);
+    let connections = gauge(
+        "rangekv_frontend_connections",
+        "Open connections, by frontend.",
+    );
+    vec![requests, errors, latency,
+each(connections, |it| Some(it.connections)),
+count("rangekv_frontend_connections_accepted_total", "Connections accepted, by frontend.", |it| Some(it.accepted)),
+count("rangekv_frontend_connections_refused_total", "Connections refused because there were too many, by frontend.", |it| Some(it.refused)),
+count("rangekv_frontend_connections_cut_off_total", "Connections closed because their clients sent requests and did not read the answers, by \
+             frontend.", |it| it.cut_off),
+count("rangekv_frontend_received_bytes_total", "Bytes received, by frontend.", |it| Some(it.snapshot.bytes_in)),
+count("rangekv_frontend_sent_bytes_total", "Bytes sent, by frontend.", |it| Some(it.snapshot.bytes_out)),
+]
 }
 
 pub(super) fn histogram(buckets: &[u64], sum_us: u64) -> SampleValue {

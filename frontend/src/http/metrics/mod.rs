@@ -60,9 +60,8 @@ pub async fn gather(
             families.extend(pubsub::of(&node.hub.metrics()));
             families.extend(search::of(Some(&node.search.indexes)));
             families.extend(transactions::of(&node.transactions.metrics));
-            families.extend(transactions::of_ambiguous_results(
-                &node.transactions.names.metrics,
-            ));
+            let ambiguous = &node.transactions.names.metrics;
+            families.extend(transactions::of_ambiguous_results(ambiguous));
         }
         families
     });
@@ -83,6 +82,18 @@ fn gauge(name: &'static str, help: &'static str) -> MetricFamily {
 /// A counter without series.
 fn counter(name: &'static str, help: &'static str) -> MetricFamily {
     MetricFamily::new(name, MetricKind::Counter, unit_of(name), help)
+}
+
+/// `family` with a series for each of these values of `label`.
+fn labelled(
+    mut family: MetricFamily,
+    label: &'static str,
+    series: impl IntoIterator<Item = (&'static str, u64)>,
+) -> MetricFamily {
+    for (value, number) in series {
+        family.add([(label, value.into())], SampleValue::Whole(number));
+    }
+    family
 }
 
 /// By Prometheus's rules, a metric's name ends with its unit.

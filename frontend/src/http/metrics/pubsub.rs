@@ -1,33 +1,28 @@
 //! Metrics of Pub/Sub: subscriptions, messages, and lost messages.
 
-use super::{counter, gauge, MetricFamily, SampleValue};
+use super::{counter, gauge, labelled, MetricFamily};
 use rangekv_router_redis::pubsub::HubMetrics;
 
 /// The metric families of this node's Pub/Sub.
 pub(super) fn of(metrics: &HubMetrics) -> Vec<MetricFamily> {
-    let mut subscriptions = gauge(
+    let subscriptions = gauge(
         "rangekv_pubsub_subscriptions",
         "Subscriptions of this node's connections, by kind.",
     );
-    let kinds = ["channel", "pattern", "shard"];
-    for (kind, count) in kinds.into_iter().zip(metrics.subscriptions) {
-        subscriptions.add([("kind", kind.into())], SampleValue::Whole(count));
-    }
-    let mut lost = counter(
+    let kinds = ["channel", "pattern", "shard"].into_iter();
+    let lost = counter(
         "rangekv_pubsub_lost_total",
         "Messages lost. connection: the subscriber's connection ended before they were written; \
          node: another node did not confirm them, counted once for each node.",
     );
-    for (reason, count) in [("connection", metrics.dropped), ("node", metrics.unreached)] {
-        lost.add([("reason", reason.into())], SampleValue::Whole(count));
-    }
+    let reasons = [("connection", metrics.dropped), ("node", metrics.unreached)];
     vec![
-        gauge(
+        MetricFamily::gauge(
             "rangekv_pubsub_subscribers",
             "Connections of this node with a subscription.",
-        )
-        .with(SampleValue::Whole(metrics.subscribers)),
-        subscriptions,
+            metrics.subscribers,
+        ),
+        labelled(subscriptions, "kind", kinds.zip(metrics.subscriptions)),
         MetricFamily::counter(
             "rangekv_pubsub_published_total",
             "Messages that clients of this node have published.",
@@ -44,6 +39,6 @@ pub(super) fn of(metrics: &HubMetrics) -> Vec<MetricFamily> {
              allows.",
             metrics.cut_off,
         ),
-        lost,
+        labelled(lost, "reason", reasons),
     ]
 }

@@ -61,10 +61,6 @@ fn all() -> Vec<MetricFamily> {
     );
     let engine = CachedEngine::new(std::sync::Arc::new(engine), 1 << 16, 0);
     let stream = (rangekv_proto::StoreId(2), true);
-    let facts = store::ProcessGauges {
-        streams: vec![stream],
-        ..Default::default()
-    };
     let seen = frontends::CounterSnapshot {
         frontend: "redis",
         snapshot: FrontendMetrics::new(vec!["get"], RESP_ERRORS).snapshot(),
@@ -73,7 +69,7 @@ fn all() -> Vec<MetricFamily> {
     };
     let mut families = process::families(Duration::from_secs(1));
     families.extend(frontends::of(&[seen]));
-    families.extend(store::of(&facts));
+    families.extend(store::of(None, [stream]));
     families.extend(backups::of(
         Some(&Default::default()),
         &Histogram::new(&[1]),

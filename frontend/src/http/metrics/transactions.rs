@@ -1,41 +1,39 @@
 //! Metrics of the transactions across ranges that this node runs as a gateway, and of writes whose outcome it had to ask for.
 
-use super::{counter, MetricFamily, SampleValue};
+use super::{counter, labelled, MetricFamily};
 use rangekv_router::ambiguous_result;
 use rangekv_router::txn::Metrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The metrics made from the gateway's counters.
 pub(super) fn of(metrics: &Metrics) -> Vec<MetricFamily> {
-    let mut ended = counter("rangekv_gateway_transactions_total",
+    let ended = counter("rangekv_gateway_transactions_total",
         "Transactions of this node's clients that locked keys in several ranges, by outcome. refused: a condition did not hold, \
          outside a batch; unknown: a range did not answer in time.",
     );
-    let mut repeated = counter("rangekv_gateway_transaction_repeats_total",
+    let repeated = counter("rangekv_gateway_transaction_repeats_total",
         "Tries at transactions across ranges that ended without an outcome, by reason. conflict: another one held \
          a key; disturbed: a range had another leader or other bounds, or did not answer; changed: what was read was \
          not of one moment.",
     );
-    for (label, counter) in [
-        ("committed", &metrics.committed),
-        ("refused", &metrics.refused),
-        ("unknown", &metrics.unknown),
-    ] {
-        let count = SampleValue::Whole(counter.load(Ordering::Relaxed));
-        ended.add([("outcome", label.into())], count);
-    }
-    for (label, counter) in [
-        ("conflict", &metrics.conflicts),
-        ("disturbed", &metrics.disturbed),
-        ("changed", &metrics.reads_repeated),
-    ] {
-        let count = SampleValue::Whole(counter.load(Ordering::Relaxed));
-        repeated.add([("reason", label.into())], count);
-    }
-    [ended, repeated]
-        .into_iter()
-        .chain(of_batches(metrics))
-        .collect()
+    let outcomes = [
+        ("committed", count(&metrics.committed)),
+        ("refused", count(&metrics.refused)),
+        ("unknown", count(&metrics.unknown)),
+    ];
+    let reasons = [
+        ("conflict", count(&metrics.conflicts)),
+        ("disturbed", count(&metrics.disturbed)),
+        ("changed", count(&metrics.reads_repeated)),
+    ];
+    let mut families = Vec::from(of_batches(metrics));
+    families.push(labelled(ended, "outcome", outcomes));
+    families.push(labelled(repeated, "reason", reasons));
+    families
+}
+
+fn count(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
 }
 
 fn of_batches(metrics: &Metrics) -> [MetricFamily; 9] {
@@ -86,33 +84,25 @@ fn of_batches(metrics: &Metrics) -> [MetricFamily; 9] {
             &metrics.members,
         ),
     ]
-    .map(|(name, help, counter)| {
-        MetricFamily::counter( name, help, counter.load(Ordering::Relaxed))
-    })
+    .map(|(name, help, counter)| MetricFamily::counter(name, help, count(counter)))
 }
 
 /// The metrics made from the counters of writes whose outcome was unknown.
 pub(super) fn of_ambiguous_results(metrics: &ambiguous_result::Metrics) -> Vec<MetricFamily> {
-    let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let asked = MetricFamily::counter(
         "rangekv_gateway_outcomes_asked_total",
         "Writes of this node's clients whose leader was lost before it answered, so that the gateway began to ask what \
          became of them.",
         count(&metrics.asked),
     );
-    let mut found = counter("rangekv_gateway_outcomes_found_total",
+    let found = counter("rangekv_gateway_outcomes_found_total",
         "What gateways found out about such writes. done: the write had taken effect, and the client got its reply; \
          absent: it had not, and was sent again; unknown: the client got an error, because nobody knew in time.",
     );
-    for (label, counter) in [
-        ("done", &metrics.done),
-        ("absent", &metrics.absent),
-        ("unknown", &metrics.unknown),
-    ] {
-        found.add(
-            [("outcome", label.into())],
-            SampleValue::Whole(count(counter)),
-        );
-    }
-    vec![asked, found]
+    let outcomes = [
+        ("done", count(&metrics.done)),
+        ("absent", count(&metrics.absent)),
+        ("unknown", count(&metrics.unknown)),
+    ];
+    vec![asked, labelled(found, "outcome", outcomes)]
 }

@@ -45,29 +45,14 @@ impl OpenPorts {
         } else {
             None
         };
-        let http = OptionalPort {
-            what: "HTTP",
-            flag: "--http-address",
-            without: "no status over HTTP",
-            asked_for: options.http_asked_for,
-        };
-        let http = http.bind(&options.http).await?;
+        let bound = bind("HTTP", "--http-address", &options.http).await;
+        let http = optional(bound, options.http_asked_for, "no status over HTTP")?;
         let (mut dynamo, mut kv) = (None, None);
         if serves_clients {
-            let frontend = OptionalPort {
-                what: "DynamoDB",
-                flag: "--dynamo-address",
-                without: "no DynamoDB frontend",
-                asked_for: options.dynamo_asked_for,
-            };
-            dynamo = frontend.bind(&options.dynamo).await?;
-            let frontend = OptionalPort {
-                what: "KV",
-                flag: "--kv-http-address",
-                without: "no KV over HTTP",
-                asked_for: options.kv_http_asked_for,
-            };
-            kv = frontend.bind(&options.kv_http).await?;
+            let bound = bind("DynamoDB", "--dynamo-address", &options.dynamo).await;
+            dynamo = optional(bound, options.dynamo_asked_for, "no DynamoDB frontend")?;
+            let bound = bind("KV", "--kv-http-address", &options.kv_http).await;
+            kv = optional(bound, options.kv_http_asked_for, "no KV over HTTP")?;
         }
         let told = |listener: &Option<TcpListener>, listen: &ListenAddress| match listener {
             Some(listener) => advertised(listener, listen, remote),
@@ -133,26 +118,18 @@ fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [ConnectionRules; 5] {
     ]
 }
 
-/// A port without which a node can do.
-struct OptionalPort {
-    what: &'static str,
-    flag: &'static str,
-    /// Logged when the node goes on without it.
-    without: &'static str,
-    /// Somebody asked for that very address: without it the node does not start.
+/// A port without which a node can do, unless somebody has `asked_for` that very address. Logs `without` if it goes on without it.
+fn optional(
+    bound: anyhow::Result<TcpListener>,
     asked_for: bool,
-}
-
-impl OptionalPort {
-    async fn bind(self, listen: &ListenAddress) -> anyhow::Result<Option<TcpListener>> {
-        match bind(self.what, self.flag, listen).await {
-            Ok(listener) => Ok(Some(listener)),
-            Err(error) if self.asked_for => Err(error),
-            Err(error) => {
-                tracing::warn!(error = with_causes(&error), "{}", self.without);
-                Ok(None)
-            }
+    without: &str,
+) -> anyhow::Result<Option<TcpListener>> {
+    match bound {
+        Err(error) if !asked_for => {
+            tracing::warn!(error = with_causes(&error), "{without}");
+            Ok(None)
         }
+        bound => bound.map(Some),
     }
 }
 

@@ -51,31 +51,25 @@ impl HttpError {
         }
     }
 
-    fn status(&self) -> StatusCode {
+    /// The status, and the kind of the failure in one word.
+    fn kind(&self) -> (StatusCode, &'static str) {
         match self {
-            HttpError::BadRequest(_) => StatusCode::BAD_REQUEST,
-            HttpError::Unauthorized(_) => StatusCode::UNAUTHORIZED,
-            HttpError::Forbidden(_) => StatusCode::FORBIDDEN,
-            HttpError::NotFound(_) => StatusCode::NOT_FOUND,
-            HttpError::MethodNotAllowed { .. } => StatusCode::METHOD_NOT_ALLOWED,
-            HttpError::UnsupportedMediaType(_) => StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            HttpError::Misdirected(_) => StatusCode::MISDIRECTED_REQUEST,
-            HttpError::Unavailable { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad-request"),
+            Self::Unauthorized(_) => (StatusCode::UNAUTHORIZED, "unauthorized"),
+            Self::Forbidden(_) => (StatusCode::FORBIDDEN, "forbidden"),
+            Self::NotFound(_) => (StatusCode::NOT_FOUND, "not-found"),
+            Self::MethodNotAllowed { .. } => (StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed"),
+            Self::UnsupportedMediaType(_) => {
+                (StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media-type")
+            }
+            Self::Misdirected(_) => (StatusCode::MISDIRECTED_REQUEST, "misdirected"),
+            Self::Unavailable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
         }
     }
 
     /// The kind of the failure in one word.
     pub fn word(&self) -> &'static str {
-        match self {
-            HttpError::BadRequest(_) => "bad-request",
-            HttpError::Unauthorized(_) => "unauthorized",
-            HttpError::Forbidden(_) => "forbidden",
-            HttpError::NotFound(_) => "not-found",
-            HttpError::MethodNotAllowed { .. } => "method-not-allowed",
-            HttpError::UnsupportedMediaType(_) => "unsupported-media-type",
-            HttpError::Misdirected(_) => "misdirected",
-            HttpError::Unavailable { .. } => "unavailable",
-        }
+        self.kind().1
     }
 
     /// The HTTP response for this failure.
@@ -96,7 +90,7 @@ impl HttpError {
         if let HttpError::Unavailable { leader, .. } = self {
             body["leader"] = leader.clone().unwrap_or(Value::Null);
         }
-        let mut response = bytes_response(self.status(), JSON, encode(&body));
+        let mut response = bytes_response(self.kind().0, JSON, encode(&body));
         let headers = response.headers_mut();
         match self {
             HttpError::MethodNotAllowed { allowed, .. } => {
@@ -140,31 +134,32 @@ impl JsonResponse {
 
     /// An answer with status 200 whose ETag begins with `revision`.
     pub fn revised(revision: u64, value: &impl Serialize) -> JsonResponse {
-        let body = encode(value);
-        let etag = format!("W/\"{revision}-{}\"", digest(&body));
-        JsonResponse {
-            status: StatusCode::OK,
-            body,
-            etag,
-        }
+        let mut response = JsonResponse::json(value);
+        response.etag = format!("W/\"{revision}-{}\"", digest(&response.body));
+        response
     }
 
     /// The HTTP response to a request with these `headers`: 304 if the client already has the
     /// content.
     pub fn response(self, method: &Method, headers: &HeaderMap) -> Response {
-        let reads = matches!(*method, Method::GET | Method::HEAD);
-        let mut response = if reads && self.status == StatusCode::OK && has(headers, &self.etag) {
-            let mut response = Response::new(Body::empty());
-            *response.status_mut() = StatusCode::NOT_MODIFIED;
-            response
-        } else {
-            bytes_response(self.status, JSON, self.body)
-        };
-        if let (true, Ok(etag)) = (reads, HeaderValue::from_str(&self.etag)) {
-            response.headers_mut().insert(header::ETAG, etag);
+        let response = bytes_response(self.status, JSON, self.body);
+        match *method {
+            Method::GET | Method::HEAD => with_etag(response, &self.etag, headers),
+            _ => response,
         }
-        response
     }
+}
+
+/// Adds an ETag to `response`. A 200 becomes a 304 if the request's `headers` say that the client has the content.
+pub fn with_etag(mut response: Response, etag: &str, headers: &HeaderMap) -> Response {
+    if response.status() == StatusCode::OK && has(headers, etag) {
+        response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+    }
+    if let Ok(etag) = HeaderValue::from_str(etag) {
+        response.headers_mut().insert(header::ETAG, etag);
+    }
+    response
 }
 
 /// A response with this status and body. Caches must revalidate it before each use.
@@ -191,7 +186,7 @@ pub fn digest(bytes: &[u8]) -> String {
 }
 
 /// Whether the client already has the content with this ETag.
-pub fn has(headers: &HeaderMap, etag: &str) -> bool {
+fn has(headers: &HeaderMap, etag: &str) -> bool {
     let weak = |tag: &str| tag.trim().trim_start_matches("W/").to_owned();
     let asked = headers.get_all(header::IF_NONE_MATCH);
     asked

@@ -61,7 +61,7 @@ pub struct LocalStatus {
 impl LocalStatus {
     /// The facts about a store that has its place in a cluster.
     pub fn of(node: &RunningNode, stopping: bool) -> LocalStatus {
-        let findings = node.health.findings();
+        let (findings, state) = (node.health.findings(), &node.heartbeats.membership_state);
         LocalStatus {
             node: node.identity.name.clone(),
             store: Some(node.identity.store),
@@ -70,17 +70,8 @@ impl LocalStatus {
             disk_full: node.disk.failure(),
             memory_short: node.stores.memory.failure(),
             certificate_ended: findings.iter().any(|it| *it.kind == CERTIFICATE_ENDED),
-            registered: node
-                .heartbeats
-                .membership_state
-                .registered
-                .load(Ordering::Relaxed),
-            catching_up: (!node
-                .heartbeats
-                .membership_state
-                .caught_up
-                .load(Ordering::Relaxed))
-            .then(|| *node.heartbeats.membership_state.behind.lock()),
+            registered: state.registered.load(Ordering::Relaxed),
+            catching_up: (!state.caught_up.load(Ordering::Relaxed)).then(|| *state.behind.lock()),
             ranges_known: node.cache.snapshot().cache.routes().len(),
             stopping,
             ..LocalStatus::default()
@@ -152,14 +143,12 @@ pub fn health(local_status: &LocalStatus) -> JsonResponse {
 pub fn ready(local_status: &LocalStatus, strictly: Option<&RunningNode>) -> JsonResponse {
     let mut why = local_status.obstacles();
     if let Some(node) = strictly {
-        why.extend(
-            node.is_cut_off()
-                .then(|| "it is cut off from the other stores".into()),
-        );
-        why.extend(
-            node.is_draining(node.identity.store_id())
-                .then(|| "it is draining".into()),
-        );
+        if node.is_cut_off() {
+            why.push("it is cut off from the other stores".into());
+        }
+        if node.is_draining(node.identity.store_id()) {
+            why.push("it is draining".into());
+        }
     }
     with_reasons(&why, &local_status.body("ready", "not ready", &why))
 }

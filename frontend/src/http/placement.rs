@@ -34,26 +34,20 @@ pub fn stores(snapshot: &StatusSnapshot) -> JsonResponse {
 
 /// All ranges, in key order.
 pub fn ranges(snapshot: &StatusSnapshot) -> JsonResponse {
-    let ranges: Vec<Value> = snapshot
-        .overview
-        .ranges
-        .iter()
-        .map(snapshot::range)
-        .collect();
-    answer(snapshot, "ranges", &ranges)
+    let ranges = snapshot.overview.ranges.iter().map(snapshot::range);
+    answer(snapshot, "ranges", &Value::from_iter(ranges))
 }
 
 /// One range, with the state of each of its replicas.
 pub fn range(snapshot: &StatusSnapshot, mut detail: RangeDetail) -> JsonResponse {
     // The replicas know their own state. The load is known to the placement driver.
-    let known = snapshot.overview.ranges.iter();
-    if let Some(known) = known.into_iter().find(|r| r.id == detail.range.id) {
+    let mut all = snapshot.overview.ranges.iter();
+    if let Some(known) = all.find(|r| r.id == detail.range.id) {
         (detail.range.reads, detail.range.writes) = (known.reads, known.writes);
         detail.range.keys = known.keys;
         for replica in &mut detail.range.replicas {
-            let lags =
-                |r: &&rangekv_node::admin::wire::ReplicaInfo| r.id == replica.id && r.lagging;
-            replica.lagging = known.replicas.iter().any(|r| lags(&r));
+            let mut replicas = known.replicas.iter();
+            replica.lagging = replicas.any(|r| r.id == replica.id && r.lagging);
         }
     }
     let value = json!({
@@ -149,13 +143,10 @@ fn answer(snapshot: &StatusSnapshot, name: &str, value: &impl Serialize) -> Json
 
 fn of_leader(snapshot: &StatusSnapshot, what: &str) -> Result<(), HttpError> {
     if snapshot.is_of_leader() {
-        Ok(())
-    } else {
-        Err(HttpError::Unavailable {
-            why: format!("{what}: the placement driver has no leader that this store can reach"),
-            leader: None,
-        })
+        return Ok(());
     }
+    let why = format!("{what}: the placement driver has no leader that this store can reach");
+    Err(HttpError::unavailable(why))
 }
 
 #[cfg(test)]

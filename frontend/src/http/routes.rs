@@ -9,7 +9,7 @@ use super::query::Query;
 use super::server::FrontendCounters;
 use super::snapshot::{StatusCache, StatusSnapshot};
 use super::{browsers, events, guard, health, membership, metrics, page, placement, raft};
-use axum::body::{Body, Bytes};
+use axum::body::Body;
 use axum::extract::{MatchedPath, Path, Request, State};
 use axum::http::request::Parts;
 use axum::http::{header, HeaderMap, HeaderValue, Method, StatusCode, Uri};
@@ -23,13 +23,12 @@ use rangekv_node::activity::history::AnswerStats;
 use rangekv_node::admin::failure::AdminError as AdminFailure;
 use rangekv_node::admin::tenants::Tenants;
 use rangekv_node::admin::{clients, hot_keys, ClusterAdmin};
-use rangekv_node::identity::membership::Membership;
 use rangekv_node::identity::peers::PeerIntroduction;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_router_redis::session::RedisFrontend;
 use rangekv_runtime::running_node::{LocalStoreHandle, MetricsRenderer, RunningNode};
-use rangekv_runtime::secure::access::{AccessControl, Caller};
+use rangekv_runtime::secure::access::Caller;
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -61,9 +60,7 @@ const PATHS: &[&str] = &[
 
 /// State shared by all requests.
 pub struct StatusSite {
-    membership: Arc<Membership>,
-    running: Arc<OnceLock<Arc<RunningNode>>>,
-    access: Arc<AccessControl>,
+    here: LocalStoreHandle,
     redis: OnceLock<Arc<RedisFrontend>>,
     snapshots: StatusCache,
     stopping: AtomicBool,
@@ -84,9 +81,7 @@ impl StatusSite {
     pub fn new(here: &LocalStoreHandle, started: Instant) -> Arc<Self> {
         let paths = PATHS.iter().chain(placement::PATHS).copied();
         Arc::new(StatusSite {
-            membership: here.membership.clone(),
-            running: here.running.clone(),
-            access: here.access.clone(),
+            here: here.clone(),
             redis: OnceLock::new(),
             snapshots: StatusCache::default(),
             stopping: AtomicBool::new(false),
@@ -116,7 +111,7 @@ impl StatusSite {
 
     /// The running store. `None` = it has no place in a cluster yet.
     pub fn running(&self) -> Option<&Arc<RunningNode>> {
-        self.running.get()
+        self.here.running.get()
     }
 
     /// What the Redis and DynamoDB frontends have answered so far.
@@ -158,7 +153,7 @@ impl StatusSite {
 
     /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
     pub fn certificate_ends_ms(&self) -> Option<u64> {
-        *self.access.certificate_ends_ms.read()
+        *self.here.access.certificate_ends_ms.read()
     }
 
     /// Time since the process started.
@@ -168,10 +163,10 @@ impl StatusSite {
 
     fn node(&self) -> Result<&Arc<RunningNode>, HttpError> {
         self.running().ok_or_else(|| {
-            let notice = self.membership.notice().map(|n| format!(": {n}"));
+            let notice = self.here.membership.notice().map(|n| format!(": {n}"));
             HttpError::unavailable(format!(
                 "{} waits for its place in a cluster{}",
-                self.membership.name(),
+                self.here.membership.name(),
                 notice.unwrap_or_default()
             ))
         })
@@ -187,10 +182,10 @@ impl StatusSite {
         match self.running() {
             Some(node) => health::LocalStatus::of(node, stopping),
             None => health::LocalStatus {
-                node: self.membership.name(),
+                node: self.here.membership.name(),
                 uptime_ms: self.uptime().as_millis() as u64,
                 stopping,
-                notice: self.membership.notice(),
+                notice: self.here.membership.notice(),
                 ..health::LocalStatus::default()
             },
         }
@@ -199,6 +194,7 @@ impl StatusSite {
 
 /// The router for all paths.
 pub fn routes(site: Arc<StatusSite>) -> Router {
+    let access = site.here.access.clone();
     let pd = |name: &str| format!("/pd/api/v1/{name}");
     Router::new()
         .route("/", get(page::index))
@@ -215,7 +211,7 @@ pub fn routes(site: Arc<StatusSite>) -> Router {
         .route("/ready", get(ready))
         .route(
             "/identity",
-            of_store(|site| JsonResponse::json(&PeerIntroduction::of(&site.membership))),
+            of_store(|site| JsonResponse::json(&PeerIntroduction::of(&site.here.membership))),
         )
         .route("/health/detailed", get(health_detailed))
         .route("/metrics", get(get_metrics))
@@ -239,10 +235,7 @@ pub fn routes(site: Arc<StatusSite>) -> Router {
         )
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(not_found)
-        .layer(middleware::from_fn_with_state(
-            site.access.clone(),
-            guard::status,
-        ))
+        .layer(middleware::from_fn_with_state(access, guard::status))
         .layer(middleware::from_fn_with_state(site.clone(), count))
         .with_state(site)
 }
@@ -290,21 +283,13 @@ async fn timeline(State(site): SiteState, head: Parts) -> Reply {
     reply(&head, JsonResponse::json(&json!(timeline.await)))
 }
 
-async fn get_hot_keys(
-    State(site): SiteState,
-    Extension(caller): Extension<Caller>,
-    head: Parts,
-) -> Reply {
+async fn get_hot_keys(State(site): SiteState, caller: Extension<Caller>, head: Parts) -> Reply {
     let largest = Query::parse(head.uri.query()).number("largest", 1)? == Some(1);
     let keys = hot_keys::of_cluster(site.node()?, largest, caller.has(Role::Kv)).await;
     reply(&head, JsonResponse::json(&json!(keys)))
 }
 
-async fn get_clients(
-    State(site): SiteState,
-    Extension(caller): Extension<Caller>,
-    head: Parts,
-) -> Reply {
+async fn get_clients(State(site): SiteState, caller: Extension<Caller>, head: Parts) -> Reply {
     let mut load = clients::of_cluster(site.node()?, caller.has(Role::Kv)).await;
     // This port shows keys, but no values: without `--secure` it is open to those who lack Redis's password.
     for command in &mut load.slowest {
@@ -313,11 +298,7 @@ async fn get_clients(
     reply(&head, JsonResponse::json(&json!(load)))
 }
 
-async fn get_databases(
-    State(site): SiteState,
-    Extension(caller): Extension<Caller>,
-    head: Parts,
-) -> Reply {
+async fn get_databases(State(site): SiteState, caller: Extension<Caller>, head: Parts) -> Reply {
     let tenants = Tenants::of_cluster(site.node()?, caller.has(Role::Kv)).await;
     reply(&head, JsonResponse::json(&json!(tenants)))
 }
@@ -358,7 +339,12 @@ async fn set_config(
     head: Parts,
     body: Body,
 ) -> Reply {
-    let body = read(body).await?;
+    let body = axum::body::to_bytes(body, BODY_BYTES_MAX)
+        .await
+        .map_err(|error| {
+            let why = format!("the body: {error}; expected {BODY_BYTES_MAX} bytes at most");
+            HttpError::BadRequest(why)
+        })?;
     let content_type = head.headers.get(header::CONTENT_TYPE);
     let content_type = content_type.and_then(|value| value.to_str().ok());
     let SetConfigBody { name, value } = placement::set_config(content_type, &body)?;
@@ -376,15 +362,6 @@ async fn set_config(
         }
         Err(refused) => Err(HttpError::BadRequest(refused.to_string())),
     }
-}
-
-async fn read(body: Body) -> Result<Bytes, HttpError> {
-    let read = axum::body::to_bytes(body, BODY_BYTES_MAX).await;
-    read.map_err(|error| {
-        HttpError::BadRequest(format!(
-            "the body: {error}; expected {BODY_BYTES_MAX} bytes at most"
-        ))
-    })
 }
 
 fn unavailable(snapshot: &StatusSnapshot, why: impl ToString) -> HttpError {
@@ -436,28 +413,25 @@ fn wants_text(format: Option<&str>, accept: Option<&str>) -> Result<bool, HttpEr
     Ok(text > weight(&["application/json", "application/*"]))
 }
 
-async fn method_not_allowed(method: Method, matched: Option<MatchedPath>, uri: Uri) -> Response {
+async fn method_not_allowed(method: Method, matched: Option<MatchedPath>, uri: Uri) -> HttpError {
     let takes_settings = matched.is_some_and(|path| path.as_str().ends_with("/config"));
-    let failure = HttpError::MethodNotAllowed {
+    HttpError::MethodNotAllowed {
         asked: format!("{method} {}", uri.path()),
         allowed: if takes_settings {
             "GET, HEAD, POST, PUT"
         } else {
             "GET, HEAD"
         },
-    };
-    failure.response()
+    }
 }
 
-async fn not_found(uri: Uri) -> Response {
+async fn not_found(uri: Uri) -> HttpError {
     let mut paths: Vec<&str> = PATHS.iter().chain(placement::PATHS).copied().collect();
     paths.retain(|path| !path.starts_with("/assets/"));
-    let failure = HttpError::NotFound(format!(
-        "{:?} is no path of this store; there are {}",
-        uri.path(),
-        paths.join(", ")
-    ));
-    failure.response()
+    let (path, paths) = (uri.path(), paths.join(", "));
+    HttpError::NotFound(format!(
+        "{path:?} is no path of this store; there are {paths}"
+    ))
 }
 
 /// Counts a request and its answer. Tells gRPC clients that this is the HTTP port.
@@ -473,7 +447,7 @@ async fn count(State(site): SiteState, request: Request, next: Next) -> Response
     let response = if is_grpc(request.headers()) {
         not_grpc(&site)
     } else {
-        let own = site.membership.addresses();
+        let own = site.here.membership.addresses();
         match browsers::check(request.method(), request.uri(), request.headers(), own) {
             Ok(()) => next.run(request).await,
             Err(failure) => failure.response(),
@@ -495,7 +469,7 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// The answer to a gRPC call: UNIMPLEMENTED, with a message that names the right port.
 fn not_grpc(site: &StatusSite) -> Response {
-    let grpc = &site.membership.addresses().grpc;
+    let grpc = &site.here.membership.addresses().grpc;
     let message = format!("this is the HTTP port of a RangeKV store; gRPC is at {grpc}");
     let mut response = Response::new(Body::empty());
     let headers = response.headers_mut();

@@ -13,7 +13,6 @@ use axum::middleware::from_fn_with_state;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
 use rangekv_net::acceptor::Acceptor;
-use rangekv_node::identity::membership::Membership;
 use rangekv_node::redis::strings;
 use rangekv_node::request_memory::{self as memory, tree_bytes, FREE_BYTES, NO_MEMORY};
 use rangekv_proto::backup::deletion::Kind;
@@ -26,7 +25,7 @@ use rangekv_runtime::secure::access::Caller;
 use rangekv_runtime::trace::Tracer;
 use serde_json::{json, Map, Value};
 use std::future::Future;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Bytes of a request's body.
@@ -40,10 +39,8 @@ const KEYS_DEFAULT: u64 = 1_000;
 const KEYS_MAX: u64 = 10_000;
 
 /// What requests need.
-#[derive(Clone)]
 struct KvFrontend {
-    membership: Arc<Membership>,
-    node: Arc<OnceLock<Arc<RunningNode>>>,
+    here: LocalStoreHandle,
     /// The node was started with a password for Redis.
     has_password: bool,
 }
@@ -57,12 +54,8 @@ pub async fn run(
 ) -> std::io::Result<()> {
     let app = axum::Router::new()
         .fallback(serve)
-        .layer(from_fn_with_state(here.access, guard::kv))
-        .with_state(KvFrontend {
-            membership: here.membership,
-            node: here.running,
-            has_password,
-        });
+        .layer(from_fn_with_state(here.access.clone(), guard::kv))
+        .with_state(Arc::new(KvFrontend { here, has_password }));
     let counters = FrontendCounters::new(FrontendMetrics::new(Vec::new(), &[]), CONNECTIONS_MAX);
     CountedListener::new(gate, counters)
         .serve(app, closing)
@@ -70,7 +63,7 @@ pub async fn run(
     Ok(())
 }
 
-async fn serve(State(frontend): State<KvFrontend>, request: Request) -> Response<Body> {
+async fn serve(State(frontend): State<Arc<KvFrontend>>, request: Request) -> Response<Body> {
     let (method, headers) = (request.method().clone(), request.headers().clone());
     match traced(&frontend, request).await {
         Ok(value) => JsonResponse::json(&value).response(&method, &headers),
@@ -87,15 +80,11 @@ async fn traced(frontend: &KvFrontend, request: Request) -> Result<Value, HttpEr
         "/kv/list" => "list",
         _ => "unknown",
     };
-    let tracer = frontend.node.get().and_then(|node| node.tracer.as_ref());
-    let work = Tracer::sampled(
-        tracer,
-        "kv",
-        name,
-        HttpError::word,
-        answer(frontend, request),
-    );
-    match frontend.node.get() {
+    let node = frontend.here.running.get();
+    let tracer = node.and_then(|node| node.tracer.as_ref());
+    let answer = answer(frontend, request);
+    let work = Tracer::sampled(tracer, "kv", name, HttpError::word, answer);
+    match node {
         Some(node) => memory::run(Reservation::new(node.stores.memory.clone()), work).await,
         None => work.await,
     }
@@ -103,12 +92,8 @@ async fn traced(frontend: &KvFrontend, request: Request) -> Result<Value, HttpEr
 
 async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, HttpError> {
     let (parts, body) = request.into_parts();
-    browsers::check(
-        &parts.method,
-        &parts.uri,
-        &parts.headers,
-        frontend.membership.addresses(),
-    )?;
+    let own = frontend.here.membership.addresses();
+    browsers::check(&parts.method, &parts.uri, &parts.headers, own)?;
     let path = parts.uri.path();
     let (method, allowed) = match path {
         "/kv/set" | "/kv/delete" => (Method::POST, "POST"),
@@ -246,8 +231,8 @@ impl KvFrontend {
 
     /// This store, once it is a member of a cluster.
     fn node(&self) -> Result<&RunningNode, HttpError> {
-        let node = self.node.get().map(|node| &**node);
-        node.ok_or_else(|| HttpError::unavailable(why_waiting(&self.membership)))
+        let node = self.here.running.get().map(|node| &**node);
+        node.ok_or_else(|| HttpError::unavailable(why_waiting(&self.here.membership)))
     }
 }
 

@@ -1,8 +1,7 @@
 //! `/`: the status page. Its files are part of the program. The browser may neither run nor load
 //! anything else (`CONTENT_SECURITY_POLICY`).
 
-use super::answer::{bytes_response, digest, has, HttpError};
-use axum::body::Body;
+use super::answer::{bytes_response, digest, with_etag, HttpError};
 use axum::extract::Path;
 use axum::http::{header, HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
@@ -79,17 +78,9 @@ pub async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
 impl StaticFile {
     fn response(&self, headers: &HeaderMap) -> Response {
         let etag = format!("\"{}\"", digest(self.content.as_bytes()));
-        let mut response = if has(headers, &etag) {
-            let mut response = Response::new(Body::empty());
-            *response.status_mut() = StatusCode::NOT_MODIFIED;
-            response
-        } else {
-            bytes_response(StatusCode::OK, self.content_type, self.content.into())
-        };
+        let response = bytes_response(StatusCode::OK, self.content_type, self.content.into());
+        let mut response = with_etag(response, &etag, headers);
         let headers = response.headers_mut();
-        if let Ok(etag) = HeaderValue::from_str(&etag) {
-            headers.insert(header::ETAG, etag);
-        }
         for (name, value) in [
             (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
             (header::REFERRER_POLICY, "no-referrer"),

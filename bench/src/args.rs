@@ -2,7 +2,6 @@
 
 use super::keys::Distribution;
 use super::load::{BenchLoad, CommandMix, Op};
-use super::pace::StopCondition;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use std::time::Duration;
@@ -202,14 +201,6 @@ impl BenchArgs {
         })
     }
 
-    /// When the run ends.
-    pub fn stop(&self) -> StopCondition {
-        match self.requests {
-            Some(requests) => StopCondition::Requests(requests),
-            None => StopCondition::After(self.duration),
-        }
-    }
-
     fn check(&self) -> Result<(), String> {
         let share = |flag: &str, value: f64| match value {
             v if (0.0..=1.0).contains(&v) => Ok(()),
@@ -269,7 +260,7 @@ impl BenchArgs {
             Protocol::Dynamodb => matches!(self.command, None | Some(Op::Set | Op::Get | Op::Incr)),
         };
         if !has {
-            let value = |value: Option<clap::builder::PossibleValue>| {
+            let value = |value: Option<PossibleValue>| {
                 value.map_or_else(String::new, |value| value.get_name().to_owned())
             };
             return Err(format!(

@@ -4,6 +4,7 @@
 //! Format: Redis documentation, CLUSTER NODES. If a slot moves during the run, RangeKV's old owner
 //! still answers requests. Redis answers them with `-MOVED`, which counts as an error.
 
+use std::error::Error;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -24,19 +25,8 @@ impl SlotOwners {
         self.by_slot[slot as usize].into()
     }
 
-    /// Two nodes that own half of the slots each.
-    #[cfg(test)]
-    pub fn halves(first: SocketAddr, second: SocketAddr) -> SlotOwners {
-        SlotOwners {
-            nodes: vec![first, second],
-            by_slot: (0..SLOTS)
-                .map(|slot| u16::from(slot >= SLOTS / 2))
-                .collect(),
-        }
-    }
-
     /// Parses the reply of the node `asked`.
-    fn parse(text: &str, asked: SocketAddr) -> Result<SlotOwners, String> {
+    pub(crate) fn parse(text: &str, asked: SocketAddr) -> Result<SlotOwners, String> {
         let (mut nodes, mut by_slot) = (Vec::new(), vec![None; SLOTS]);
         for line in text.lines() {
             let bad = || format!("CLUSTER NODES of {asked} says {line:?}");
@@ -68,15 +58,11 @@ impl SlotOwners {
                 owned.fill(Some(position));
             }
         }
-        let unowned = by_slot.iter().position(Option::is_none);
-        let by_slot: Option<Vec<u16>> = by_slot.into_iter().collect();
-        match by_slot {
-            Some(by_slot) => Ok(SlotOwners { nodes, by_slot }),
-            None => Err(format!(
-                "--cluster: {asked} knows no owner of slot {}",
-                unowned.unwrap_or_default()
-            )),
+        if let Some(slot) = by_slot.iter().position(Option::is_none) {
+            return Err(format!("--cluster: {asked} knows no owner of slot {slot}"));
         }
+        let by_slot = by_slot.into_iter().flatten().collect();
+        Ok(SlotOwners { nodes, by_slot })
     }
 }
 
@@ -92,25 +78,22 @@ pub fn owners(endpoints: &[SocketAddr], timeout: Duration) -> Result<SlotOwners,
     Err(error)
 }
 
-fn ask(endpoint: SocketAddr, timeout: Duration) -> Result<String, String> {
-    let failed = |e: std::io::Error| e.to_string();
-    let mut stream = TcpStream::connect_timeout(&endpoint, timeout).map_err(failed)?;
-    stream.set_read_timeout(Some(timeout)).map_err(failed)?;
-    stream
-        .write_all(b"*2\r\n$7\r\nCLUSTER\r\n$5\r\nNODES\r\n")
-        .map_err(failed)?;
+fn ask(endpoint: SocketAddr, timeout: Duration) -> Result<String, Box<dyn Error>> {
+    let mut stream = TcpStream::connect_timeout(&endpoint, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.write_all(b"*2\r\n$7\r\nCLUSTER\r\n$5\r\nNODES\r\n")?;
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
-    reader.read_line(&mut line).map_err(failed)?;
+    reader.read_line(&mut line)?;
     let line = line.trim_end();
     let length = line.strip_prefix('$').and_then(|n| n.parse().ok());
     // The limit is generous: sixteen thousand slots, each in a range of its own, on nodes with long
     // names.
     let Some(length) = length.filter(|n| *n <= 16 << 20) else {
-        return Err(format!("CLUSTER NODES is answered with {line:?}"));
+        return Err(format!("CLUSTER NODES is answered with {line:?}").into());
     };
     let mut text = vec![0; length];
-    reader.read_exact(&mut text).map_err(failed)?;
+    reader.read_exact(&mut text)?;
     String::from_utf8(text).map_err(|_| "CLUSTER NODES is answered with no text".into())
 }
 

@@ -13,6 +13,7 @@ use super::load::{Op, RequestGenerator};
 use super::pace::{nanos, AdmittedRequest, RequestPacer};
 use super::resp::{ReplyScanner, ScannedReply};
 use super::tally::BenchResults;
+use super::tasks::CONNECT_DEADLINE;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::Timespec;
@@ -29,8 +30,6 @@ use std::time::{Duration, Instant};
 const RECONNECT_AFTER: Duration = Duration::from_millis(100);
 /// How often timeouts and pauses are checked.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(20);
-/// All connections of a run must be established within this time.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// Size of the read buffer. Large enough for the replies to one pipeline in most runs.
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// Greatest number of events that one wait returns.
@@ -55,11 +54,17 @@ pub struct RespDriver {
     pub timeout: Duration,
 }
 
-/// Established connections that wait for the start of the run.
+/// Established connections, and the state of their run.
 pub struct ConnectedDriver {
     driver: RespDriver,
     poll: Poll,
     connections: Vec<RespConnection>,
+    tally: BenchResults,
+    start: Instant,
+    housekeeping_at: u64,
+    clients: Vec<Client>,
+    /// Clients that can send a request, the longest-waiting first.
+    idle: VecDeque<usize>,
 }
 
 struct RespConnection {
@@ -78,7 +83,7 @@ struct RespConnection {
 struct Client {
     /// Number of requests in flight on all of the client's connections.
     in_flight: usize,
-    /// Whether the client is in the queue `DriverRun::idle`.
+    /// Whether the client is in the queue `ConnectedDriver::idle`.
     queued: bool,
 }
 
@@ -124,64 +129,39 @@ impl RespDriver {
     /// Opens all connections. An error names the server that can't be reached.
     pub fn connect(self) -> Result<ConnectedDriver, String> {
         let poll = Poll::new().map_err(|error| format!("can't make an epoll: {error}"))?;
-        let connections = self.endpoints.iter().map(|&endpoint| RespConnection {
-            endpoint,
-            link: SocketState::Down(0),
-            scanner: ReplyScanner::default(),
-            in_flight: VecDeque::with_capacity(self.pipeline),
-            out: Vec::new(),
-            out_sent: 0,
-            watches_write: false,
-        });
-        let mut connections: Vec<RespConnection> = connections.collect();
-        for (index, connection) in connections.iter_mut().enumerate() {
-            let failed = |error| format!("can't connect to {}: {error}", connection.endpoint);
-            let socket = connect_blocking(connection.endpoint).map_err(failed)?;
+        let mut connections = Vec::new();
+        for (index, &endpoint) in self.endpoints.iter().enumerate() {
+            let failed = |error| format!("can't connect to {endpoint}: {error}");
+            let socket = connect_blocking(endpoint).map_err(failed)?;
             self.select(&socket).map_err(failed)?;
             poll.add(&socket, index, EventFlags::IN).map_err(failed)?;
-            connection.link = SocketState::Up(socket);
+            connections.push(RespConnection {
+                endpoint,
+                link: SocketState::Up(socket),
+                scanner: ReplyScanner::default(),
+                in_flight: VecDeque::with_capacity(self.pipeline),
+                out: Vec::new(),
+                out_sent: 0,
+                watches_write: false,
+            });
         }
         Ok(ConnectedDriver {
+            tally: BenchResults::new(self.pace.warm_at()),
+            idle: VecDeque::with_capacity(connections.len()),
+            clients: vec![Client::default(); connections.len() / self.per_client()],
             driver: self,
             poll,
             connections,
+            start: Instant::now(),
+            housekeeping_at: 0,
         })
     }
 }
 
 impl ConnectedDriver {
     /// Runs the load. Times count from `start`, which all threads of a run share.
-    pub fn run(self, start: Instant) -> Result<BenchResults, String> {
-        let mut run = DriverRun {
-            tally: BenchResults::new(self.driver.pace.warm_at()),
-            idle: VecDeque::with_capacity(self.connections.len()),
-            clients: vec![Client::default(); self.connections.len() / self.driver.per_client()],
-            driver: self.driver,
-            poll: self.poll,
-            connections: self.connections,
-            start,
-            housekeeping_at: 0,
-        };
-        run.run()
-            .map_err(|error| format!("can't wait for the connections: {error}"))?;
-        Ok(run.tally)
-    }
-}
-
-struct DriverRun {
-    driver: RespDriver,
-    poll: Poll,
-    connections: Vec<RespConnection>,
-    tally: BenchResults,
-    start: Instant,
-    housekeeping_at: u64,
-    clients: Vec<Client>,
-    /// Clients that can send a request, the longest-waiting first.
-    idle: VecDeque<usize>,
-}
-
-impl DriverRun {
-    fn run(&mut self) -> std::io::Result<()> {
+    pub fn run(mut self, start: Instant) -> Result<BenchResults, String> {
+        self.start = start;
         let mut buffer = vec![0; READ_BYTES_MAX];
         let mut events = Vec::with_capacity(EVENTS_MAX);
         for client in 0..self.clients.len() {
@@ -195,14 +175,15 @@ impl DriverRun {
             }
             self.dispatch();
             if self.is_over(now) {
-                return Ok(());
+                return Ok(self.tally);
             }
             let wake_at = match self.driver.pace.next_due_at() {
                 Some(due_at) if !self.idle.is_empty() => due_at.min(self.housekeeping_at),
                 _ => self.housekeeping_at,
             };
             self.poll
-                .wait(&mut events, wake_at.saturating_sub(self.now()))?;
+                .wait(&mut events, wake_at.saturating_sub(self.now()))
+                .map_err(|error| format!("can't wait for the connections: {error}"))?;
             for event in &events {
                 self.on_event(event.data.u64() as usize, event.flags, &mut buffer);
             }
@@ -316,11 +297,8 @@ impl DriverRun {
         }
         if blocked != connection.watches_write {
             connection.watches_write = blocked;
-            let flags = if blocked {
-                EventFlags::IN | EventFlags::OUT
-            } else {
-                EventFlags::IN
-            };
+            let mut flags = EventFlags::IN;
+            flags.set(EventFlags::OUT, blocked);
             if let Err(error) = self.poll.modify(socket, index, flags) {
                 self.break_up(index, "CONNECTION", &error.to_string());
             }
@@ -505,11 +483,7 @@ impl DriverRun {
             (Some(due_at), Some(ends_at)) => due_at < ends_at,
             _ => false,
         };
-        !backlog
-            && self
-                .connections
-                .iter()
-                .all(|connection| connection.in_flight.is_empty())
+        !backlog && self.connections.iter().all(|it| it.in_flight.is_empty())
     }
 }
 
@@ -562,11 +536,8 @@ impl Poll {
 }
 
 fn tcp_socket(endpoint: SocketAddr) -> std::io::Result<Socket> {
-    Socket::new(
-        Domain::for_address(endpoint),
-        Type::STREAM,
-        Some(Protocol::TCP),
-    )
+    let domain = Domain::for_address(endpoint);
+    Socket::new(domain, Type::STREAM, Some(Protocol::TCP))
 }
 
 fn connect_blocking(endpoint: SocketAddr) -> std::io::Result<Socket> {
@@ -709,7 +680,7 @@ mod tests {
         // One node has all values, the other has none.
         let full = serve(|_| Some(b"$2\r\nhi\r\n"));
         let empty = serve(|_| Some(b"$-1\r\n"));
-        let owners = SlotOwners::halves(full, empty);
+        let owners = SlotOwners::parse(&format!("a {full} master - 0 0 1 connected 0-8191\nb {empty} master - 0 0 2 connected 8192-16383"), full).unwrap();
         let key = |n| format!("key:{n:012}");
         let slot_of = |n| rangekv_model::slots::slot(key(n).as_bytes());
         let absent = (0..10).filter(|n| owners.of(slot_of(*n)) == 1).count();

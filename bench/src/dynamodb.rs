@@ -11,6 +11,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::{json, Value as Json};
+use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
@@ -34,20 +35,9 @@ pub async fn connect(
 ) -> Result<Vec<DynamoConnection>, String> {
     let mut connections = Vec::with_capacity(endpoints.len());
     for address in endpoints {
-        let failed = |error: String| format!("can't connect to {address}: {error}");
-        let connecting = TcpStream::connect(&address);
-        let stream = tokio::time::timeout(CONNECT_DEADLINE, connecting)
+        let http = open(&address)
             .await
-            .map_err(|_| failed("no answer".into()))?
-            .map_err(|error| failed(error.to_string()))?;
-        stream
-            .set_nodelay(true)
-            .map_err(|error| failed(error.to_string()))?;
-        let (http, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| failed(error.to_string()))?;
-        // This task ends with the connection. Its errors also reach the requests.
-        tokio::spawn(connection);
+            .map_err(|error| format!("can't connect to {address}: {error}"))?;
         connections.push(DynamoConnection {
             http: Arc::new(tokio::sync::Mutex::new(http)),
             host: address,
@@ -59,6 +49,16 @@ pub async fn connect(
         made.map_err(|failed| format!("--table {table}: {}: {}", failed.kind, failed.message))?;
     }
     Ok(connections)
+}
+
+async fn open(address: &str) -> Result<SendRequest<Full<Bytes>>, Box<dyn Error>> {
+    let connecting = tokio::time::timeout(CONNECT_DEADLINE, TcpStream::connect(address));
+    let stream = connecting.await.map_err(|_| "no answer")??;
+    stream.set_nodelay(true)?;
+    let (http, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // This task ends with the connection. Its errors also reach the requests.
+    tokio::spawn(connection);
+    Ok(http)
 }
 
 impl DynamoConnection {
@@ -90,32 +90,30 @@ impl DynamoConnection {
         }
     }
 
-    async fn call(&mut self, operation: &str, body: &Json) -> Result<Json, FailedRequest> {
-        let broken = |error: &dyn std::fmt::Display| FailedRequest {
-            kind: "connection".into(),
-            message: error.to_string(),
-        };
+    async fn post(
+        &self,
+        operation: &str,
+        body: &Json,
+    ) -> Result<(StatusCode, Json), Box<dyn Error>> {
         let request = Request::post("/")
             .header(HOST, &self.host)
             .header(CONTENT_TYPE, "application/x-amz-json-1.0")
             .header("x-amz-target", format!("DynamoDB_20120810.{operation}"))
             .header(AUTHORIZATION, AUTHORIZATION_OF_NOBODY)
-            .body(Full::new(Bytes::from(body.to_string())))
-            .map_err(|error| broken(&error))?;
+            .body(Full::new(Bytes::from(body.to_string())))?;
         let mut http = self.http.lock().await;
-        http.ready().await.map_err(|error| broken(&error))?;
-        let response = http
-            .send_request(request)
-            .await
-            .map_err(|error| broken(&error))?;
-        let status = response.status();
-        let body = response
-            .into_body()
-            .collect()
-            .await
-            .map_err(|error| broken(&error))?
-            .to_bytes();
-        let json: Json = serde_json::from_slice(&body).map_err(|error| broken(&error))?;
+        http.ready().await?;
+        let (head, body) = http.send_request(request).await?.into_parts();
+        let body = body.collect().await?.to_bytes();
+        Ok((head.status, serde_json::from_slice(&body)?))
+    }
+
+    async fn call(&mut self, operation: &str, body: &Json) -> Result<Json, FailedRequest> {
+        let broken = |error: Box<dyn Error>| FailedRequest {
+            kind: "connection".into(),
+            message: error.to_string(),
+        };
+        let (status, json) = self.post(operation, body).await.map_err(broken)?;
         if status == StatusCode::OK {
             return Ok(json);
         }

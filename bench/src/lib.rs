@@ -69,16 +69,8 @@ fn run(args: &BenchArgs) -> Result<Report, String> {
     if args.preload {
         preload(args, &load)?;
     }
-    let pace = RequestPacer::new(args.warmup, args.stop(), args.rate);
-    let warm_at = pace.warm_at();
-    let (tally, cpu) = run_threads(args, &load, args.pipeline, args.stop(), args.rate)?;
-    Ok(Report::new(
-        describe(args),
-        &tally,
-        warm_at,
-        cpu,
-        args.threads,
-    ))
+    let (tally, cpu) = run_threads(args, &load)?;
+    Ok(Report::new(describe(args), &tally, cpu, args.threads))
 }
 
 fn preload(args: &BenchArgs, load: &BenchLoad) -> Result<(), String> {
@@ -93,10 +85,12 @@ fn preload(args: &BenchArgs, load: &BenchLoad) -> Result<(), String> {
     };
     let args = BenchArgs {
         warmup: Duration::ZERO,
+        pipeline: PRELOAD_PIPELINE,
+        requests: Some(load.keys),
+        rate: None,
         ..args.clone()
     };
-    let stop = StopCondition::Requests(load.keys);
-    let (tally, _) = run_threads(&args, &load, PRELOAD_PIPELINE, stop, None)?;
+    let (tally, _) = run_threads(&args, &load)?;
     match tally.errors.first_key_value() {
         None => Ok(()),
         Some((kind, error)) => Err(format!(
@@ -109,38 +103,11 @@ fn preload(args: &BenchArgs, load: &BenchLoad) -> Result<(), String> {
 }
 
 /// Runs `load` on all threads. Also returns the CPU time used after the warm-up.
-fn run_threads(
-    args: &BenchArgs,
-    load: &BenchLoad,
-    pipeline: usize,
-    stop: StopCondition,
-    rate: Option<f64>,
-) -> Result<(BenchResults, Duration), String> {
-    let mut threads = Vec::new();
-    let owners = if args.cluster {
-        Some(Arc::new(cluster::owners(
-            &resolve(&args.endpoints)?,
-            args.timeout,
-        )?))
-    } else {
-        None
-    };
-    for thread in 0..args.threads {
-        let stop = match stop {
-            StopCondition::Requests(all) => {
-                StopCondition::Requests(part(all, thread, args.threads))
-            }
-            StopCondition::After(_) => stop,
-        };
-        let pace = RequestPacer::new(
-            args.warmup,
-            stop,
-            rate.map(|rate| rate / args.threads as f64),
-        );
-        let owners = owners.clone();
-        threads.push(connect(args, load, pipeline, pace, owners, thread)?);
-    }
-
+fn run_threads(args: &BenchArgs, load: &BenchLoad) -> Result<(BenchResults, Duration), String> {
+    let ask_owners = || cluster::owners(&resolve(&args.endpoints)?, args.timeout).map(Arc::new);
+    let owners = args.cluster.then(ask_owners).transpose()?;
+    let threads = (0..args.threads).map(|thread| connect(args, load, owners.clone(), thread));
+    let threads = threads.collect::<Result<Vec<_>, _>>()?;
     let start = Instant::now();
     let threads: Vec<_> = threads
         .into_iter()
@@ -148,19 +115,14 @@ fn run_threads(
         .collect();
     std::thread::sleep(args.warmup);
     let cpu_before = cpu_time();
-    let mut total: Option<BenchResults> = None;
+    let mut total = BenchResults::new(pace::nanos(args.warmup));
     for thread in threads {
-        let tally = match thread.join() {
-            Ok(tally) => tally?,
+        match thread.join() {
+            Ok(tally) => total.merge(&tally?),
             Err(panic) => std::panic::resume_unwind(panic),
-        };
-        match &mut total {
-            None => total = Some(tally),
-            Some(total) => total.merge(&tally),
         }
     }
-    let cpu = cpu_time().saturating_sub(cpu_before);
-    Ok((total.expect("at least one thread was checked for"), cpu))
+    Ok((total, cpu_time().saturating_sub(cpu_before)))
 }
 
 type ThreadBody = Box<dyn FnOnce(Instant) -> Result<BenchResults, String> + Send>;
@@ -168,28 +130,37 @@ type ThreadBody = Box<dyn FnOnce(Instant) -> Result<BenchResults, String> + Send
 fn connect(
     args: &BenchArgs,
     load: &BenchLoad,
-    pipeline: usize,
-    pace: RequestPacer,
     owners: Option<Arc<SlotOwners>>,
     thread: usize,
 ) -> Result<ThreadBody, String> {
     let clients = part(args.clients as u64, thread, args.threads) as usize;
     let requests = RequestGenerator::new(load, thread, args.threads);
-    let timeout = args.timeout;
+    let stop = match args.requests {
+        Some(all) => StopCondition::Requests(part(all, thread, args.threads)),
+        None => StopCondition::After(args.duration),
+    };
+    let rate = args.rate.map(|rate| rate / args.threads as f64);
+    let pace = RequestPacer::new(args.warmup, stop, rate);
+    let (timeout, pipeline) = (args.timeout, args.pipeline);
+    let tasks = |requests, pace| tasks::TaskDriver {
+        count: clients * pipeline,
+        requests,
+        pace,
+        timeout,
+    };
     match args.protocol {
         Protocol::Resp => {
             let endpoints = match &owners {
                 Some(owners) => owners.nodes.repeat(clients),
                 None => deal(&resolve(&args.endpoints)?, clients, thread),
             };
-            let open_loop = args.rate.is_some();
             let driver = driver::RespDriver {
                 database: args.database,
                 endpoints,
                 owners,
                 requests,
                 pace,
-                open_loop,
+                open_loop: rate.is_some(),
                 pipeline,
                 timeout,
             };
@@ -200,23 +171,14 @@ fn connect(
             let connections = args.connections.unwrap_or(args.endpoints.len());
             let connections = connections.div_ceil(args.threads);
             let endpoints = deal(&args.endpoints, connections, thread);
-            let clients = tasks::TaskDriver {
-                count: clients * pipeline,
-                requests,
-                pace,
-                timeout,
-            };
-            tasks::connect(clients, etcd::connect(endpoints))
+            tasks::connect(tasks(requests, pace), etcd::connect(endpoints))
         }
         Protocol::Dynamodb => {
             let endpoints = deal(&args.endpoints, clients * pipeline, thread);
-            let clients = tasks::TaskDriver {
-                count: clients * pipeline,
-                requests,
-                pace,
-                timeout,
-            };
-            tasks::connect(clients, dynamodb::connect(endpoints, args.table.clone()))
+            tasks::connect(
+                tasks(requests, pace),
+                dynamodb::connect(endpoints, args.table.clone()),
+            )
         }
     }
 }

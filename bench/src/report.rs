@@ -57,15 +57,9 @@ pub struct Latency {
 }
 
 impl Report {
-    /// `cpu` is the process's CPU time from `warm_at` to the end of the run, on `threads` threads.
-    pub fn new(
-        load: String,
-        tally: &BenchResults,
-        warm_at: u64,
-        cpu: Duration,
-        threads: usize,
-    ) -> Self {
-        let seconds = (tally.last_at - warm_at) as f64 / 1e9;
+    /// `cpu` is the process's CPU time from the end of the warm-up to the end of the run, on `threads` threads.
+    pub fn new(load: String, tally: &BenchResults, cpu: Duration, threads: usize) -> Self {
+        let seconds = (tally.last_at - tally.warm_at) as f64 / 1e9;
         let succeeded = tally.succeeded_total();
         let mut all = tally.latency[0].clone();
         for histogram in &tally.latency[1..] {
@@ -170,13 +164,7 @@ mod tests {
             tally.succeeded(Op::Get, SECOND, SECOND + i * 10_000);
         }
         tally.failed("CLUSTERDOWN", "CLUSTERDOWN no quorum", 3 * SECOND);
-        Report::new(
-            "a load".into(),
-            &tally,
-            SECOND,
-            Duration::from_millis(500),
-            1,
-        )
+        Report::new("a load".into(), &tally, Duration::from_millis(500), 1)
     }
 
     #[test]
@@ -209,7 +197,7 @@ mod tests {
 
     #[test]
     fn an_empty_run_divides_by_nothing() {
-        let report = Report::new("none".into(), &BenchResults::new(0), 0, Duration::ZERO, 1);
+        let report = Report::new("none".into(), &BenchResults::new(0), Duration::ZERO, 1);
         assert_eq!((report.throughput, report.generator_busy), (0.0, 0.0));
     }
 }

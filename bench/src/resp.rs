@@ -43,17 +43,21 @@ enum ScanState {
     Type,
     /// A line of text. `keep` is set for the text of an outermost error.
     Text { keep: bool },
-    /// A number: the length of the element that began with the byte `of`.
-    Length {
-        of: u8,
-        value: u64,
-        negative: bool,
-        digits: usize,
-    },
+    /// The digits of a length.
+    Length(LengthLine),
     /// The line feed after a length's carriage return.
-    LengthEnd { of: u8, value: u64, negative: bool },
+    LengthEnd(LengthLine),
     /// The bytes of a bulk string and its line end. `keep` as in `Text`.
     Skip { left: u64, keep: bool },
+}
+
+/// The length of the element that began with the byte `of`, as far as it is read.
+#[derive(Clone, Copy, Default)]
+struct LengthLine {
+    of: u8,
+    value: u64,
+    negative: bool,
+    digits: usize,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -96,44 +100,28 @@ impl ReplyScanner {
                         }
                     }
                 }
-                ScanState::Length {
-                    of,
-                    value,
-                    negative,
-                    digits,
-                } => {
+                ScanState::Length(mut line) => {
                     bytes = &bytes[1..];
-                    self.state = match byte {
-                        b'-' if digits == 0 && !negative => ScanState::Length {
-                            of,
-                            value,
-                            negative: true,
-                            digits,
-                        },
-                        b'0'..=b'9' if digits < LENGTH_BYTES_MAX - 1 => ScanState::Length {
-                            of,
-                            value: value * 10 + u64::from(byte - b'0'),
-                            negative,
-                            digits: digits + 1,
-                        },
-                        b'\r' if digits > 0 => ScanState::LengthEnd {
-                            of,
-                            value,
-                            negative,
-                        },
+                    match byte {
+                        b'-' if line.digits == 0 && !line.negative => line.negative = true,
+                        b'0'..=b'9' if line.digits < LENGTH_BYTES_MAX - 1 => {
+                            line.value = line.value * 10 + u64::from(byte - b'0');
+                            line.digits += 1;
+                        }
+                        b'\r' if line.digits > 0 => {
+                            self.state = ScanState::LengthEnd(line);
+                            continue;
+                        }
                         _ => return Err(unexpected("a length", byte)),
-                    };
+                    }
+                    self.state = ScanState::Length(line);
                 }
-                ScanState::LengthEnd {
-                    of,
-                    value,
-                    negative,
-                } => {
+                ScanState::LengthEnd(line) => {
                     bytes = &bytes[1..];
                     if byte != b'\n' {
                         return Err(unexpected("a line feed", byte));
                     }
-                    self.begin_sized(of, value, negative, &mut on_reply);
+                    self.begin_sized(line, &mut on_reply);
                 }
                 ScanState::Skip { left, keep } => {
                     let taken = left.min(bytes.len() as u64) as usize;
@@ -169,26 +157,18 @@ impl ReplyScanner {
         let keep = outermost && self.outcome == ScanOutcome::Error;
         self.state = match kind {
             b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(' => ScanState::Text { keep },
-            b'$' | b'*' | b'%' | b'~' | b'=' | b'!' => ScanState::Length {
+            b'$' | b'*' | b'%' | b'~' | b'=' | b'!' => ScanState::Length(LengthLine {
                 of: kind,
-                value: 0,
-                negative: false,
-                digits: 0,
-            },
+                ..LengthLine::default()
+            }),
             _ => return Err(unexpected("a reply", kind)),
         };
         Ok(())
     }
 
-    fn begin_sized(
-        &mut self,
-        of: u8,
-        value: u64,
-        negative: bool,
-        on_reply: &mut impl FnMut(ScannedReply<'_>),
-    ) {
-        let outermost = self.pending == 1;
-        if negative {
+    fn begin_sized(&mut self, line: LengthLine, on_reply: &mut impl FnMut(ScannedReply<'_>)) {
+        let (of, value, outermost) = (line.of, line.value, self.pending == 1);
+        if line.negative {
             if outermost && matches!(of, b'$' | b'*') {
                 self.outcome = ScanOutcome::Null;
             }
@@ -204,11 +184,7 @@ impl ReplyScanner {
                 };
             }
             _ => {
-                let elements = if of == b'%' {
-                    value.saturating_mul(2)
-                } else {
-                    value
-                };
+                let elements = value.saturating_mul(if of == b'%' { 2 } else { 1 });
                 self.pending = self.pending.saturating_add(elements);
                 self.end_element(on_reply);
             }

@@ -23,7 +23,7 @@ pub struct BenchResults {
     /// Time of the last measured reply, in nanoseconds since the run began.
     pub last_at: u64,
     /// Time at which the measurement began, in the same unit.
-    warm_at: u64,
+    pub warm_at: u64,
 }
 
 /// Number of errors of one kind.

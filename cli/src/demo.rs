@@ -110,11 +110,8 @@ async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<DemoStore>) -> anyh
     } else {
         RedisProbe::default()
     };
-    let members = ports
-        .iter()
-        .enumerate()
-        .map(|(i, p)| format!("n{}=127.0.0.1:{}", i + 1, p.grpc));
-    let members: Vec<String> = members.collect();
+    let member = |(n, ports): (u32, &Ports)| format!("n{n}=127.0.0.1:{}", ports.grpc);
+    let members = Vec::from_iter((1..).zip(&ports).map(member));
     for (i, ports) in ports.iter().enumerate() {
         let store = start_store(args, dir, i, *ports, &members.join(","))?;
         stores.push(store);
@@ -122,11 +119,8 @@ async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<DemoStore>) -> anyh
     for i in 0..stores.len() {
         while !probe.serves(stores[i].ports.redis).await {
             if began.elapsed() > START_MAX {
-                bail!(
-                    "{} does not serve after {START_MAX:?}; see {}",
-                    stores[i].name,
-                    stores[i].log.display()
-                );
+                let (name, log) = (&stores[i].name, stores[i].log.display());
+                bail!("{name} does not serve after {START_MAX:?}; see {log}");
             }
             check_all(stores)?;
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -339,7 +333,7 @@ fn check_all(stores: &mut [DemoStore]) -> anyhow::Result<()> {
 }
 
 fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[DemoStore], elapsed: Duration) {
-    let scheme = if args.secure { "https" } else { "http" };
+    let scheme = if args.secure { "https://" } else { "http://" };
     let who = match stores.len() {
         1 => "1 store serves".to_string(),
         n => format!("{n} stores serve"),
@@ -354,22 +348,13 @@ fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[DemoStore], elapsed: D
         "store", "redis", "dynamodb", "grpc", "status"
     );
     for store in stores {
-        let Ports {
-            redis,
-            grpc,
-            http,
-            dynamo,
-            ..
-        } = store.ports;
-        let dynamo = match dynamo {
+        let shown = |port: u16, before: &str, after: &str| match port {
             0 => "see its log".to_owned(),
-            port => format!("127.0.0.1:{port}"),
+            port => format!("{before}127.0.0.1:{port}{after}"),
         };
-        let (redis, grpc) = (format!("127.0.0.1:{redis}"), format!("127.0.0.1:{grpc}"));
-        let http = match http {
-            0 => "see its log".to_owned(),
-            port => format!("{scheme}://127.0.0.1:{port}/"),
-        };
+        let Ports { redis, grpc, .. } = store.ports;
+        let [redis, grpc, dynamo] = [redis, grpc, store.ports.dynamo].map(|it| shown(it, "", ""));
+        let http = shown(store.ports.http, scheme, "/");
         println!(
             "  {:<6}{redis:<18}{dynamo:<18}{grpc:<18}{http:<26}{}",
             store.name,
@@ -382,7 +367,7 @@ fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[DemoStore], elapsed: D
     if args.secure {
         print_secure_commands(rangekv, &dir.join(CERTS), first.ports, last.ports);
     } else {
-        print_commands(rangekv, first, last);
+        print_commands(rangekv, first.ports, last.ports);
     }
     if let Some(target) = &args.backup_to {
         print_backup_commands(rangekv, target, first.ports, args.secure);
@@ -419,25 +404,16 @@ fn quoted(text: &str) -> String {
     }
 }
 
-fn print_commands(rangekv: &str, first: &DemoStore, last: &DemoStore) {
+fn print_commands(rangekv: &str, Ports { redis, grpc, .. }: Ports, last: Ports) {
     println!("\nWrite through one store, read through another:");
-    println!("  redis-cli -p {} SET greeting hello", first.ports.redis);
-    println!("  redis-cli -p {} GET greeting", last.ports.redis);
-    if last.ports.kv_http != 0 {
-        println!(
-            "  curl 'http://127.0.0.1:{}/kv/get?key=greeting'",
-            last.ports.kv_http
-        );
+    println!("  redis-cli -p {redis} SET greeting hello");
+    println!("  redis-cli -p {} GET greeting", last.redis);
+    if let port @ 1.. = last.kv_http {
+        println!("  curl 'http://127.0.0.1:{port}/kv/get?key=greeting'");
     }
     println!("See who leads what:");
-    println!(
-        "  {rangekv} ctl status --endpoints 127.0.0.1:{}",
-        first.ports.grpc
-    );
-    println!(
-        "  {rangekv} ctl range list --endpoints 127.0.0.1:{}",
-        first.ports.grpc
-    );
+    println!("  {rangekv} ctl status --endpoints 127.0.0.1:{grpc}");
+    println!("  {rangekv} ctl range list --endpoints 127.0.0.1:{grpc}");
     println!("Any user of this machine can read and change everything. The flag --secure closes all ports.");
 }
 
@@ -468,12 +444,7 @@ fn print_backup_commands(
 
 fn print_secure_commands(rangekv: &str, certs: &Path, first: Ports, last: Ports) {
     let Ports { redis, grpc, .. } = first;
-    let Ports {
-        redis: other,
-        dynamo,
-        kv_http,
-        ..
-    } = last;
+    let (other, dynamo, kv_http) = (last.redis, last.dynamo, last.kv_http);
     let certs = std::path::absolute(certs).unwrap_or_else(|_| certs.to_owned());
     let certs = quoted(&certs.to_string_lossy());
     println!(

@@ -1,6 +1,7 @@
 //! The service `Distribution`. The placement driver's leader answers it, and all other stores pass its calls
 //! on.
 
+use self::CallEffect::{Order, Question};
 use super::status;
 use futures::Stream;
 use rangekv_node::admin::catalog::{CatalogRange, CatalogSnapshot, RangeCatalog};
@@ -82,7 +83,7 @@ impl DistributionService {
                 connected.map_err(|error| AdminError::Unavailable(error.message().into()))?;
             let leader = DistributionClient::new(channel);
             match there(leader, passed_on(request.get_ref().clone())).await {
-                Err(error) if call == CallEffect::Question && error.code() == Code::Unavailable => {
+                Err(error) if call == Question && error.code() == Code::Unavailable => {
                     Err(AdminError::Unavailable(error.message().into()))
                 }
                 // The leader's own words, and status.
@@ -104,8 +105,7 @@ impl Distribution for DistributionService {
         let (node, catalog) = (self.here.running()?, &self.catalog);
         let here = || async { Ok(listed(node, &catalog.table(node).await?)) };
         let there = |mut leader: PdLeaderClient, it| async move { leader.list_routes(it).await };
-        self.answer(CallEffect::Question, &request, here, there)
-            .await
+        self.answer(Question, &request, here, there).await
     }
 
     async fn get_route(
@@ -125,8 +125,7 @@ impl Distribution for DistributionService {
             })
         };
         let there = |mut leader: PdLeaderClient, it| async move { leader.get_route(it).await };
-        self.answer(CallEffect::Question, &request, here, there)
-            .await
+        self.answer(Question, &request, here, there).await
     }
 
     async fn split_range(
@@ -147,7 +146,7 @@ impl Distribution for DistributionService {
             })
         };
         let there = |mut leader: PdLeaderClient, it| async move { leader.split_range(it).await };
-        self.answer(CallEffect::Order, &request, here, there).await
+        self.answer(Order, &request, here, there).await
     }
 
     async fn merge_range(
@@ -165,7 +164,7 @@ impl Distribution for DistributionService {
             })
         };
         let there = |mut leader: PdLeaderClient, it| async move { leader.merge_range(it).await };
-        self.answer(CallEffect::Order, &request, here, there).await
+        self.answer(Order, &request, here, there).await
     }
 
     async fn move_replica(
@@ -184,7 +183,7 @@ impl Distribution for DistributionService {
             })
         };
         let there = |mut leader: PdLeaderClient, it| async move { leader.move_replica(it).await };
-        self.answer(CallEffect::Order, &request, here, there).await
+        self.answer(Order, &request, here, there).await
     }
 
     async fn transfer_leader(
@@ -201,7 +200,7 @@ impl Distribution for DistributionService {
         };
         let there =
             |mut leader: PdLeaderClient, it| async move { leader.transfer_leader(it).await };
-        self.answer(CallEffect::Order, &request, here, there).await
+        self.answer(Order, &request, here, there).await
     }
 
     type WatchCatalogStream = CatalogEventStream;
@@ -219,8 +218,7 @@ impl Distribution for DistributionService {
             let events: CatalogEventStream = Box::pin(leader.watch_catalog(it).await?.into_inner());
             Ok(Response::new(events))
         };
-        self.answer(CallEffect::Question, &request, here, there)
-            .await
+        self.answer(Question, &request, here, there).await
     }
 }
 

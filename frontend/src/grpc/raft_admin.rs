@@ -164,14 +164,12 @@ impl RaftGroupView {
 impl RaftAdmin for RaftAdminService {
     async fn state(&self, request: Request<StateRequest>) -> Answer<StateResponse> {
         let group = self.asked(&request, request.get_ref().group_id)?;
-        let state = match group.replica().await?.0.role.as_str() {
+        let state = i32::from(match group.replica().await?.0.role.as_str() {
             "Leader" => state_response::State::Leader,
             "Follower" => state_response::State::Follower,
             _ => state_response::State::Candidate,
-        };
-        Ok(Response::new(StateResponse {
-            state: state.into(),
-        }))
+        });
+        Ok(Response::new(StateResponse { state }))
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Answer<StatusResponse> {
@@ -185,9 +183,8 @@ impl RaftAdmin for RaftAdminService {
         let (replica, range) = group.replica().await?;
         let stats = stats(&group.describe(&replica, &range), &replica, &range);
         let stats = stats.into_iter().map(|(name, value)| (name.into(), value));
-        Ok(Response::new(StatsResponse {
-            stats: stats.collect(),
-        }))
+        let stats = stats.collect();
+        Ok(Response::new(StatsResponse { stats }))
     }
 
     async fn applied_index(
@@ -213,9 +210,8 @@ impl RaftAdmin for RaftAdminService {
         let ago = Duration::from_millis(group.replica().await?.0.last_contact_ms);
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let at = since.unwrap_or_default().saturating_sub(ago);
-        Ok(Response::new(LastContactResponse {
-            unix_nano: at.as_nanos() as i64,
-        }))
+        let unix_nano = at.as_nanos() as i64;
+        Ok(Response::new(LastContactResponse { unix_nano }))
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Answer<LeaderResponse> {
@@ -224,9 +220,8 @@ impl RaftAdmin for RaftAdminService {
             return Ok(Response::new(LeaderResponse::default()));
         };
         let address = leader_address(node, range).await.map_err(status)?;
-        Ok(Response::new(LeaderResponse {
-            address: address.unwrap_or_default(),
-        }))
+        let address = address.unwrap_or_default();
+        Ok(Response::new(LeaderResponse { address }))
     }
 
     async fn get_configuration(
@@ -245,10 +240,8 @@ impl RaftAdmin for RaftAdminService {
             id: group.name(member.store),
             address: group.address(member.store),
         };
-        let members = group.members().await?.replicas;
-        Ok(Response::new(GetConfigurationResponse {
-            servers: members.iter().map(server).collect(),
-        }))
+        let servers = group.members().await?.replicas.iter().map(server).collect();
+        Ok(Response::new(GetConfigurationResponse { servers }))
     }
 
     async fn configuration(
@@ -261,10 +254,8 @@ impl RaftAdmin for RaftAdminService {
             address: group.address(member.store),
             suffrage: role_name(member.role).into(),
         };
-        let members = group.members().await?.replicas;
-        Ok(Response::new(ConfigurationResponse {
-            servers: members.iter().map(member).collect(),
-        }))
+        let servers = group.members().await?.replicas.iter().map(member).collect();
+        Ok(Response::new(ConfigurationResponse { servers }))
     }
 
     async fn verify_leader(&self, request: Request<VerifyLeaderRequest>) -> Answer<Begun> {

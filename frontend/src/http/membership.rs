@@ -167,17 +167,12 @@ pub fn of_key(snapshot: &StatusSnapshot, query: &Query) -> Result<JsonResponse, 
             let record = keys::record_key(keys::Database { number, layout }, key).to_vec();
             (record, Some(keys::slot(key)))
         }
-        (None, Some(raw)) => match unhex(&raw) {
-            Some(record) => {
-                let slot = keys::slot_and_database(&record).map(|(slot, _)| slot);
-                (record, slot)
-            }
-            None => {
-                return Err(HttpError::BadRequest(format!(
-                    "raw_key={raw:?}: expected hex digits, two per byte"
-                )))
-            }
-        },
+        (None, Some(raw)) => {
+            let why = || format!("raw_key={raw:?}: expected hex digits, two per byte");
+            let record = unhex(&raw).ok_or_else(|| HttpError::BadRequest(why()))?;
+            let slot = keys::slot_and_database(&record).map(|(slot, _)| slot);
+            (record, slot)
+        }
         (Some(_), Some(_)) => {
             return Err(HttpError::BadRequest(
                 "key and raw_key: expected one of them".into(),

@@ -11,12 +11,9 @@ pub fn of(node: &RunningNode, site: &StatusSite) -> ProcessReadings {
         format!("it reaches {name} only through {relay}: mend the network to {grpc}")
     };
     let relayed = node.stores.transport.relayed();
-    let (answered, mut errors) = (site.answered(), site.dynamo.metrics.errors());
-    errors.extend(
-        site.redis()
-            .iter()
-            .flat_map(|frontend| frontend.metrics.errors()),
-    );
+    let (answered, redis) = (site.answered(), site.redis());
+    let mut errors = site.dynamo.metrics.errors();
+    errors.extend(redis.iter().flat_map(|it| it.metrics.errors()));
     ProcessReadings {
         is_disk_full: node.disk.is_full(),
         disk_free_bytes: node.disk.free_bytes(),
@@ -26,9 +23,7 @@ pub fn of(node: &RunningNode, site: &StatusSite) -> ProcessReadings {
         write_stop: node.disk.write_stop(),
         dead_links: relayed.into_iter().map(dead_link).collect(),
         certificate_ends_ms: site.certificate_ends_ms(),
-        refused_connections: site
-            .redis()
-            .map_or(0, |frontend| frontend.clients.refused()),
+        refused_connections: redis.map_or(0, |it| it.clients.refused()),
         pauses_clients: node.hub.pauses_clients(node.time_ms()),
         requests: answered.requests,
         errors: errors.into_iter().collect(),

@@ -189,12 +189,8 @@ impl Caller {
 
     /// Writes a refusal to the audit log, and returns it.
     pub fn deny(&self, action: &str, why: String) -> AccessRefusal {
-        self.visitor.audit(
-            self.principal.as_ref(),
-            action,
-            "",
-            AuditOutcome::Refused(&why),
-        );
+        let (who, outcome) = (self.principal.as_ref(), AuditOutcome::Refused(&why));
+        self.visitor.audit(who, action, "", outcome);
         AccessRefusal::Denied(why)
     }
 

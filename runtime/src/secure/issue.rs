@@ -44,20 +44,11 @@ pub fn create_authority(dir: &SecureDir) -> anyhow::Result<()> {
         dir.write(DYNAMO_CREDENTIALS, &text)?;
     }
     add_authority(dir, "")?;
-    let admin = Principal {
-        role: Role::Operator,
-        name: ADMIN.into(),
-    };
+    let principal = |role, name| Principal::new(role, name).map_err(anyhow::Error::msg);
+    let admin = principal(Role::Operator, ADMIN)?;
     create_certificate(dir, dir, &admin, &[], DAYS)?;
     create_token(dir, &admin)?;
-    create_token(
-        dir,
-        &Principal {
-            role: Role::Reader,
-            name: "monitor".into(),
-        },
-    )?;
-    Ok(())
+    create_token(dir, &principal(Role::Reader, "monitor")?).map(drop)
 }
 
 /// Makes a new authority, which signs from now on. The earlier ones stay trusted.

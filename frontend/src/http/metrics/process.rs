@@ -13,50 +13,39 @@ pub fn families(uptime: Duration) -> Vec<MetricFamily> {
     let (stat, memory) = (procfs::stat(), procfs::memory());
     let files = fs::read_dir("/proc/self/fd").ok().map(Iterator::count);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    let whole =
+        |name, help, number: Option<u64>| Some(gauge(name, help).with(SampleValue::Whole(number?)));
+    let up = gauge("process_uptime_seconds", "Time since the process started.");
+    let cpu = counter(
+        "process_cpu_seconds_total",
+        "Processor time used, in user and system mode.",
+    );
     let all = [
-        (
-            gauge("process_uptime_seconds", "Time since the process started."),
-            Some(SampleValue::Number(uptime.as_secs_f64())),
+        Some(up.with(SampleValue::Number(uptime.as_secs_f64()))),
+        stat.map(|it| cpu.with(SampleValue::Number(it.user_seconds + it.system_seconds))),
+        whole(
+            "process_resident_memory_bytes",
+            "Memory that is resident (RSS).",
+            memory.map(|it| it.resident_bytes),
         ),
-        (
-            counter(
-                "process_cpu_seconds_total",
-                "Processor time used, in user and system mode.",
-            ),
-            stat.map(|it| SampleValue::Number(it.user_seconds + it.system_seconds)),
+        whole(
+            "process_virtual_memory_bytes",
+            "Address space in use.",
+            memory.map(|it| it.virtual_bytes),
         ),
-        (
-            gauge(
-                "process_resident_memory_bytes",
-                "Memory that is resident (RSS).",
-            ),
-            memory
-                .as_ref()
-                .map(|it| SampleValue::Whole(it.resident_bytes)),
+        whole(
+            "process_open_fds",
+            "Open files, sockets among them.",
+            files.map(|count| count as u64),
         ),
-        (
-            gauge("process_virtual_memory_bytes", "Address space in use."),
-            memory.map(|it| SampleValue::Whole(it.virtual_bytes)),
+        whole(
+            "process_max_fds",
+            "Files that may be open at the same time.",
+            limit.current,
         ),
-        (
-            gauge("process_open_fds", "Open files, sockets among them."),
-            files.map(|count| SampleValue::Whole(count as u64)),
-        ),
-        (
-            gauge(
-                "process_max_fds",
-                "Files that may be open at the same time.",
-            ),
-            limit.current.map(SampleValue::Whole),
-        ),
-        (
-            gauge("process_threads", "Threads."),
-            stat.map(|it| SampleValue::Whole(it.threads)),
-        ),
+        whole("process_threads", "Threads.", stat.map(|it| it.threads)),
     ];
-    all.into_iter()
-        .filter_map(|(family, value)| Some(family.with(value?)))
-        .collect()
+    all.into_iter().flatten().collect()
 }
 
 #[cfg(test)]

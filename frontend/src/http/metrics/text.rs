@@ -5,7 +5,6 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{text::encode, DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry;
-use std::borrow::Cow;
 use std::fmt;
 
 /// Content type of the text.
@@ -34,11 +33,10 @@ impl Collector for GatheredFamilies {
             };
             let mut metric = encoder.encode_descriptor(name, family.help, unit.as_ref(), kind)?;
             for sample in &family.samples {
-                let labels: Vec<(&str, Cow<'static, str>)> = sample.labels.clone();
+                let labels = &sample.labels[..];
                 if labels.is_empty() {
                     encode_value(&mut metric, family.kind, &sample.value)?
                 } else {
-                    let labels = &labels[..];
                     let mut one = metric.encode_family(&labels)?;
                     encode_value(&mut one, family.kind, &sample.value)?;
                 }

@@ -3,7 +3,6 @@
 //! One round is one group commit. While it waits for the disk, the mailbox fills, and the next round takes all of it.
 //! Requests may first wait for their records ([`super::disk_reads`]), and may go on to a secondary worker ([`super::pool`]).
 
-use super::batching_delay::BatchingDelay;
 use super::disk_reads::PrefetchQueue;
 use super::lockstep::DeferredRoundWork;
 use super::mailbox::{Inbox, InboxStatus};
@@ -50,13 +49,9 @@ pub fn run(
     let syncers = rounds.syncers;
     let mut events: Vec<Event> = Vec::new();
     let mut outbox = Outbox::default();
-    let mut batching_delay = BatchingDelay::default();
-    let (mut arrived, mut late) = (0, 0);
+    let mut late = 0;
     loop {
         let has_work = worker.has_work() || worker.has_called();
-        if let Some(pause) = batching_delay.wait(clock::mono_ns(), arrived, syncers.mean_ns()) {
-            std::thread::sleep(pause);
-        }
         pulse.rest();
         let mut links = ports.lock();
         // One look at the links for each round. A wait returns at once if they have something.
@@ -74,7 +69,6 @@ pub fn run(
         links.turns(|_, _| {});
         drop(links);
         let is_closed = inbox.take(&mut events) == InboxStatus::Closed;
-        arrived = events.len();
         let began_ns = clock::mono_ns();
         let is_cold = rounds.disk_waits.is_cold(began_ns);
         let may_check = || is_cold && clock::mono_ns() < began_ns + CHECKS_MAX_NS;

@@ -3,7 +3,7 @@
 //! [`storage`] opens the data, and the worker over it. [`mailbox`] is how other threads reach the worker,
 //! [`driver`] its loop, and [`round`] one turn of that. The [`pool`] shares its work under load, in a [`lockstep`]. [`syncers`] make the log
 //! durable beside it, [`disk_reads`] reads the disk for it, [`evaluations`] run slow commands, [`catch_up`] serves replicas that lag,
-//! [`batching_delay`] decides whether a round waits for more events, [`store_latency`] measures how quick the store is, and
+//! [`store_latency`] measures how quick the store is, and
 //! [`watchdog`] stands in for a worker that is stuck. [`disk`] and its [`ballast`] keep space for deletions.
 //! [`mean`] averages the times of rounds and syncs.
 
@@ -13,7 +13,6 @@ pub mod driver;
 pub mod mailbox;
 pub mod round;
 
-pub mod batching_delay;
 pub mod catch_up;
 pub mod disk_reads;
 pub mod evaluations;

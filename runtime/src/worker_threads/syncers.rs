@@ -74,12 +74,7 @@ impl LogSyncThreads {
     /// Whether the next sync should be theirs: this disk is slow, or they are at work, and what they
     /// do would be done twice.
     pub fn are_worth_it(&self) -> bool {
-        self.mean_ns() > WORTH_NS || self.are_busy()
-    }
-
-    /// How long a sync takes on average.
-    pub fn mean_ns(&self) -> u64 {
-        self.0.mean_ns.get()
+        self.0.mean_ns.get() > WORTH_NS || self.are_busy()
     }
 
     /// Whether a report is to come.

@@ -36,9 +36,6 @@ const BYTES_MAX: usize = 1 << 20;
 const SPAN_OVERHEAD_BYTES: usize = 160;
 /// How many tombstone spans that are too new a scan passes while it looks for one that it can use.
 const NEWER_MAX: usize = 16;
-const HINTS_MAX: usize = 8;
-/// Every write checks all tombstone hints, so they are forgotten after at most this many writes.
-const HINT_WRITES_MAX: u64 = 1024;
 
 /// Called with each record, and with `None` at the end, until it breaks. The number counts the tombstones that the walk
 /// has stepped over since the last call.
@@ -58,13 +55,6 @@ struct TombstoneSpan {
     tombstones: u64,
 }
 
-/// A tombstone span that a scan found empty while other threads were writing. No write after `since` has put a record there.
-struct TombstoneHint {
-    from: Bytes,
-    to: Bytes,
-    since: u64,
-}
-
 /// The next segment of a scan, in its direction.
 #[derive(Default)]
 struct ScanSegment {
@@ -81,7 +71,6 @@ struct TombstoneSpanState {
     bytes: usize,
     /// The tombstone span that was forgotten last. The next one in key order follows.
     hand: Bytes,
-    hints: Vec<TombstoneHint>,
     /// Number of the last write that has begun.
     begun: u64,
     under_way: u64,
@@ -120,7 +109,7 @@ impl TombstoneSpans {
         let mut known = self.known.lock();
         known.begun += 1;
         known.under_way += 1;
-        if known.spans.is_empty() && known.hints.is_empty() {
+        if known.spans.is_empty() {
             return;
         }
         for (key, value) in &batch.puts {
@@ -139,9 +128,6 @@ impl TombstoneSpans {
         known.under_way -= 1;
         if known.under_way == 0 {
             self.moment.store(known.begun, Ordering::Release);
-        }
-        if known.begun.is_multiple_of(HINT_WRITES_MAX) {
-            known.hints.clear();
         }
     }
 
@@ -381,32 +367,13 @@ impl TombstoneSpanState {
     /// A scan of `moment` stepped over `tombstones` and found no record in `[from, to)`.
     ///
     /// If no write has begun since `moment`, the scan saw the newest state, and the tombstone span is recorded. Otherwise a
-    /// write may have put a record there that the scan could not see. Then the place is only noted as a tombstone hint. If a
-    /// scan of a later moment finds it empty too, and no write has put a record there in between, it is empty in the
-    /// newest state.
+    /// write may have put a record there that the scan could not see.
     fn learn(&mut self, from: &[u8], to: &[u8], tombstones: u64, moment: u64) {
         // A reverse scan continues before `from`, and there an empty end would mean unbounded.
-        if from.is_empty() || to.is_empty() || from >= to {
+        if from.is_empty() || to.is_empty() || from >= to || moment < self.begun {
             return;
         }
         let (mut from, mut to) = (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
-        if moment < self.begun {
-            let mut hints = self.hints.iter();
-            let Some(i) = hints.position(|seen| seen.from < to && from < seen.to) else {
-                if self.hints.len() == HINTS_MAX {
-                    self.hints.remove(0);
-                }
-                let since = self.begun;
-                return self.hints.push(TombstoneHint { from, to, since });
-            };
-            // Scans that begin while a write is under way belong to an earlier moment. Tombstone spans that grew by this one
-            // would be too new for them.
-            if self.hints[i].since > moment || self.under_way > 0 {
-                return;
-            }
-            let seen = self.hints.remove(i);
-            (from, to) = (from.max(seen.from), to.min(seen.to));
-        }
         let mut sum = tombstones;
         while let Some((near, _)) = self.touching(&from, &to) {
             let near = near.clone();
@@ -427,12 +394,7 @@ impl TombstoneSpanState {
 
     /// A write puts `key`.
     fn cut(&mut self, key: &[u8]) {
-        let inside = |from: &Bytes, to: &Bytes| from <= key && key < to;
-        if !self.hints.is_empty() {
-            self.hints.retain(|seen| !inside(&seen.from, &seen.to));
-        }
-        let last = self.last(key);
-        let Some((from, _)) = last.filter(|(from, span)| inside(from, &span.to)) else {
+        let Some((from, _)) = self.last(key).filter(|(_, span)| key < &span.to[..]) else {
             return;
         };
         let from = from.clone();
@@ -478,7 +440,6 @@ impl TombstoneSpanState {
 
     /// Forgets all tombstone spans between `first` and `last`, where records may appear anywhere.
     fn forget_between(&mut self, first: &[u8], last: &[u8]) {
-        self.hints.clear();
         while let Some((from, _)) = self.touching(first, last) {
             let from = from.clone();
             self.take(&from);

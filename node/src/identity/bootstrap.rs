@@ -90,6 +90,8 @@ struct InvitedStore {
     address: String,
     /// To whom the membership was offered; 0 = to nobody yet.
     incarnation: u64,
+    /// The file has the name of release 0.2.0.
+    #[serde(rename = "seated")]
     has_joined: bool,
 }
 

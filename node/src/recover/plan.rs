@@ -51,6 +51,8 @@ pub struct PlannedStore {
 pub struct PlannedRange {
     /// Range id.
     pub range: u64,
+    /// Plans have the name of release 0.2.0, and their ids depend on it.
+    #[serde(rename = "fate")]
     pub outcome: RangeOutcome,
     /// Explanation for the administrator.
     pub why: String,

@@ -79,6 +79,7 @@ impl Cluster {
         };
         Heartbeat {
             ranges: led.map(report).collect(),
+            supports: ClusterVersion::CURRENT.0,
             ..Heartbeat::default()
         }
     }

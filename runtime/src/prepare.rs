@@ -2,7 +2,7 @@
 //! tasks.
 
 use super::exports::ExportRunner;
-use super::fair_share::{self, WorkOwner};
+use super::fair_share;
 use super::memory::{warn_of_small_cache, MemoryBudgets, MemoryWatch};
 use super::notices;
 use super::options::NodeOptions;
@@ -17,11 +17,11 @@ use super::worker_threads::ballast::Ballast;
 use super::worker_threads::catch_up::CatchUpThreads;
 use super::worker_threads::disk::{self, DiskWatch};
 use super::worker_threads::disk_reads::PrefetchQueue;
-use super::worker_threads::driver::{self, EventSources};
+use super::worker_threads::driver;
 use super::worker_threads::evaluations::EvaluationPool;
 use super::worker_threads::mailbox::{mailbox, Inbox, Mailbox, MailboxLimits};
 use super::worker_threads::pool::WorkerPool;
-use super::worker_threads::round::{RoundContext, WorkerOutbox};
+use super::worker_threads::round::RoundContext;
 use super::worker_threads::storage::{self, OpenedStore};
 use super::worker_threads::store_latency;
 use super::worker_threads::syncers::LogSyncThreads;
@@ -38,23 +38,17 @@ use rangekv_node::placement::PlacementServer;
 use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};
 use rangekv_node::{Node, NodeParts, Task};
 use rangekv_pd::state::StoreRole;
-use rangekv_proto::StoreId;
 use rangekv_router_redis::pubsub::PubSubHub;
 use rangekv_router_redis::server::ThreadResources;
 use rangekv_router_redis::settings::{events, SettingValues, BUSY_AFTER};
-use rangekv_store::event::{OffloadedWork, SnapshotToSend};
-use rangekv_store::metrics::{MessageDrop, Metrics};
+use rangekv_store::metrics::Metrics;
 use rangekv_store::reader::LocalReader;
-use rangekv_store::replica::txn::OrphanedAttempt;
-use rangekv_store::trace::{Election, RequestTimings};
-use rangekv_store::wire::{self, Envelope};
 use rangekv_store::worker::Worker;
 use std::future::Future;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use std::vec::Drain;
 use tokio::task::JoinSet;
 
 /// A new store waits so long for the others before it campaigns for its first ranges.
@@ -72,11 +66,10 @@ pub struct PreparedStore {
     watchdog: Watchdog,
     /// The threads of the Redis frontend.
     frontends: Vec<Arc<PollRegistrar>>,
-    syncers: LogSyncThreads,
     workers: RangeInclusive<usize>,
     /// What each thread of the Redis frontend works with.
     pub places: Vec<ThreadResources>,
-    post: StoreOutbox,
+    rounds: RoundContext,
     /// It has made its first ranges just now.
     is_new: bool,
 }
@@ -85,7 +78,9 @@ impl PreparedStore {
     /// Starts the worker, on a new store once there is somebody to hear its first words.
     pub async fn start_worker(self) -> anyhow::Result<JoinHandle<Worker>> {
         if self.is_new {
-            meet_others(&self.running).await;
+            // First elections that nobody hears of, or answers, would cost an election timeout.
+            let met = self.running.stores.transport.meet_majority();
+            self.running.world.timeout(MEET_MAX, met).await;
         }
         self.spawn_worker()
     }
@@ -97,30 +92,20 @@ impl PreparedStore {
             .start(self.frontends, self.running.process.runtime.clone())
             .context("the watchdog's thread")?;
         let stores = self.running.stores.clone();
-        let (mut worker, post, syncers) = (self.worker, self.post, self.syncers);
-        let workers = self.workers;
+        let (mut worker, rounds) = (self.worker, self.rounds);
+        let (workers, inbox) = (self.workers, self.inbox);
         let metrics = stores.shared.metrics.clone();
         let warming =
             PrefetchQueue::start(&stores.reader, &stores.disk_waits, &stores.mailbox, metrics);
-        let sources = EventSources {
-            inbox: self.inbox,
-            ports,
-            warming: warming.context("the threads that read the disk")?,
-        };
+        let warming = warming.context("the threads that read the disk")?;
         worker.measure_with(Box::new(clock::mono_ns));
         let run = move || {
-            let rounds = RoundContext {
-                post: &post,
-                syncers: &syncers,
-                memory: &stores.memory,
-                disk_waits: &stores.disk_waits,
-            };
             std::thread::scope(|scope| {
                 let busy = stores.mailbox.busy_percent.clone();
                 let pool = WorkerPool::start(scope, &mut worker, workers, &rounds, busy);
                 let pool =
                     pool.unwrap_or_else(|e| rangekv_store::fatal("starting the workers", &e));
-                driver::run(&mut worker, sources, &rounds, pool, &pulse);
+                driver::run(&mut worker, inbox, &ports, warming, &rounds, pool, &pulse);
             });
             worker
         };
@@ -214,11 +199,12 @@ fn assemble(
         mailbox,
         stores,
     });
-    let post = StoreOutbox {
+    let rounds = RoundContext {
+        syncers,
         node: running.clone(),
         snapshots: SnapshotSender::spawn(options.snapshots_max, snapshots, &running)
             .context("the snapshot threads")?,
-        for_replicas: CatchUpThreads::start(&running.mailbox, running.shared.metrics.clone())
+        catch_up: CatchUpThreads::start(&running.mailbox, running.shared.metrics.clone())
             .context("the threads for replicas that lag")?,
     };
     Ok(PreparedStore {
@@ -232,13 +218,12 @@ fn assemble(
             .iter()
             .map(|it| it.ports.entrance().clone())
             .collect(),
-        post,
+        rounds,
         running,
         worker: opened.worker,
         workers: options.workers(),
         is_new: opened.is_new,
         inbox,
-        syncers,
         places,
     })
 }
@@ -433,62 +418,4 @@ fn read_reports(mut ports: PolledSockets) -> std::io::Result<()> {
 pub async fn forever(task: impl Future<Output = ()>) -> anyhow::Result<()> {
     task.await;
     std::future::pending().await
-}
-
-/// Waits until streams to and from a majority are up, but not long: first elections that nobody
-/// hears of, or answers, would cost an election timeout.
-async fn meet_others(node: &RunningNode) {
-    let met = node.stores.transport.meet_majority();
-    node.world.timeout(MEET_MAX, met).await;
-}
-
-/// The worker's messages, to streams and snapshot threads.
-struct StoreOutbox {
-    node: Arc<RunningNode>,
-    snapshots: SnapshotSender,
-    for_replicas: CatchUpThreads,
-}
-
-impl WorkerOutbox for StoreOutbox {
-    fn envelopes(&self, store: StoreId, envelopes: Vec<Envelope>) {
-        let transport = &self.node.stores.transport;
-        if !transport.send_raft(store, wire::encode(&envelopes)) {
-            let drops = &self.node.shared.metrics.messages_dropped;
-            let dropped = drops.of(MessageDrop::Unsendable);
-            dropped.add(envelopes.len() as u64);
-        }
-    }
-
-    fn snapshot(&self, snapshot: SnapshotToSend) {
-        self.snapshots.send(snapshot);
-    }
-
-    fn offload(&self, work: OffloadedWork) {
-        let evaluation = match work {
-            OffloadedWork::Read(read) => return self.for_replicas.read(read),
-            OffloadedWork::Install(installation) => return self.for_replicas.install(installation),
-            OffloadedWork::Evaluate(evaluation) => evaluation,
-        };
-        let (user, wanted) = (evaluation.user, evaluation.wanted.clone());
-        let is_waiting = Arc::new(move || wanted.strong_count() > 0);
-        let owner = WorkOwner { user, is_waiting };
-        let work = OffloadedWork::Evaluate(evaluation);
-        let (mailbox, memory) = (self.node.mailbox.clone(), self.node.stores.memory.clone());
-        let job = move || mailbox.push(work.run_while(&memory.guard()));
-        self.node.stores.evaluations.submit(owner, Box::new(job));
-    }
-
-    fn orphan(&self, orphan: OrphanedAttempt) {
-        self.node.recovery.push(orphan);
-    }
-
-    fn after_round(&self) {
-        self.node.after_round();
-    }
-
-    fn telemetry(&self, traced: Drain<'_, RequestTimings>, elections: Drain<'_, Election>) {
-        if let Some(tracer) = &self.node.tracer {
-            tracer.worker(traced, elections);
-        }
-    }
 }

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use rangekv_net::poll::ports::PolledSockets;
 use rangekv_store::event::{Event, Outbox};
 use rangekv_store::worker::Worker;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// An idle worker wakes at least this often, whatever its next tick.
@@ -23,30 +22,20 @@ const PARK_MAX: Duration = Duration::from_secs(1);
 /// How long a loop looks whether the records of requests are in memory, ns.
 const CHECKS_MAX_NS: u64 = 5_000_000;
 
-/// The sources of the worker's events.
-pub struct EventSources {
-    pub inbox: Inbox,
-    /// What comes on these links goes through the mailbox as everything else does. The watchdog reads them while the worker is stuck.
-    pub ports: Arc<Mutex<PolledSockets>>,
-    pub warming: PrefetchQueue,
-}
-
 /// Runs a worker until its mailbox is closed, and all syncs have ended. It has all its replicas then.
+/// What comes on `ports` goes through the mailbox as everything else does. The watchdog reads them while the worker is stuck.
 // Without line tables, only this frame tells the reader of a stack where the worker is.
 #[inline(never)]
 pub fn run(
     worker: &mut Worker,
-    sources: EventSources,
-    rounds: &RoundContext<'_>,
+    inbox: Inbox,
+    ports: &Mutex<PolledSockets>,
+    mut warming: PrefetchQueue,
+    rounds: &RoundContext,
     mut pool: WorkerPool,
     pulse: &WorkerStepCounter,
 ) {
-    let EventSources {
-        inbox,
-        ports,
-        mut warming,
-    } = sources;
-    let syncers = rounds.syncers;
+    let syncers = &rounds.syncers;
     let mut events: Vec<Event> = Vec::new();
     let mut outbox = Outbox::default();
     let mut late = 0;
@@ -55,12 +44,9 @@ pub fn run(
         pulse.rest();
         let mut links = ports.lock();
         // One look at the links for each round. A wait returns at once if they have something.
-        let until_tick_ns = worker.next_tick().saturating_sub(clock::mono_ns());
-        if until_tick_ns > 0 && !has_work && inbox.fall_asleep(syncers.are_busy()) {
-            wait(
-                &mut links,
-                Duration::from_nanos(until_tick_ns).min(PARK_MAX),
-            );
+        let until_tick = Duration::from_nanos(worker.next_tick().saturating_sub(clock::mono_ns()));
+        if !until_tick.is_zero() && !has_work && inbox.fall_asleep(syncers.are_busy()) {
+            wait(&mut links, until_tick.min(PARK_MAX));
             inbox.awake();
         } else {
             wait(&mut links, Duration::ZERO);
@@ -70,7 +56,7 @@ pub fn run(
         drop(links);
         let is_closed = inbox.take(&mut events) == InboxStatus::Closed;
         let began_ns = clock::mono_ns();
-        let is_cold = rounds.disk_waits.is_cold(began_ns);
+        let is_cold = rounds.node.stores.disk_waits.is_cold(began_ns);
         let may_check = || is_cold && clock::mono_ns() < began_ns + CHECKS_MAX_NS;
         warming.hold(&mut events, std::mem::take(&mut late), may_check, began_ns);
         let now = clock::now();

@@ -66,7 +66,7 @@ impl WorkerPool {
         scope: &'scope Scope<'scope, '_>,
         worker: &mut Worker,
         workers: RangeInclusive<usize>,
-        rounds: &'scope RoundContext<'_>,
+        rounds: &'scope RoundContext,
         busiest_percent: Arc<AtomicU64>,
     ) -> io::Result<Self> {
         let (mut secondaries, shared) = (Vec::new(), Arc::<Shared>::default());
@@ -116,7 +116,7 @@ impl WorkerPool {
         worker: &mut Worker,
         mode: WorkerMode,
         rest: DeferredRoundWork,
-        rounds: &RoundContext<'_>,
+        rounds: &RoundContext,
     ) {
         if mode == WorkerMode::Free {
             return rounds.conclude(rest);
@@ -172,7 +172,7 @@ fn needed(count: usize, percents: &[u64]) -> usize {
 fn run_secondary(
     secondary: &SecondaryWorker,
     calls: &Receiver<WorkerMode>,
-    rounds: &RoundContext<'_>,
+    rounds: &RoundContext,
     shared: &Shared,
     used_ns: &AtomicU64,
 ) {

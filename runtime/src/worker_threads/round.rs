@@ -6,22 +6,21 @@
 //! A round takes requests for [`REQUESTS_MAX`] at most. Others wait: a leader that answered thousands of large reads in
 //! one round would meanwhile say nothing to its followers, and hold all the replies.
 
-use super::disk_reads::DiskWaits;
+use super::catch_up::CatchUpThreads;
 use super::lockstep::DeferredRoundWork;
 use super::syncers::LogSyncThreads;
 use crate::clock;
-use crate::memory::MemoryWatch;
+use crate::fair_share::WorkOwner;
+use crate::running_node::RunningNode;
+use crate::snapshots::SnapshotSender;
 use rangekv_proto::StoreId;
-use rangekv_store::event::{
-    is_refusable, ClockReading, Event, OffloadedWork, Outbox, SnapshotToSend,
-};
-use rangekv_store::replica::txn::OrphanedAttempt;
-use rangekv_store::trace::{Election, RequestTimings};
-use rangekv_store::wire::Envelope;
+use rangekv_store::event::{is_refusable, ClockReading, Event, OffloadedWork, Outbox};
+use rangekv_store::metrics::MessageDrop;
+use rangekv_store::wire::{self, Envelope};
 use rangekv_store::worker::Worker;
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
-use std::vec::Drain;
 
 /// How long a round takes requests. It is long beside a sync, and short beside an election timeout.
 const REQUESTS_MAX: Duration = Duration::from_millis(20);
@@ -29,31 +28,15 @@ const REQUESTS_MAX: Duration = Duration::from_millis(20);
 /// one with a tick.
 const REQUESTS_WITH_SHARED_LOG_MAX: Duration = Duration::from_millis(3);
 
-/// The receiver of a worker's messages. Never blocks.
-pub trait WorkerOutbox: Send + Sync {
-    /// Sends `envelopes` to `store`, in order, or drops them.
-    fn envelopes(&self, store: StoreId, envelopes: Vec<Envelope>);
-    /// Streams a snapshot, and posts `Event::SnapshotSent` when that has ended, unless it was cancelled.
-    fn snapshot(&self, snapshot: SnapshotToSend);
-    /// Does the work on another thread, and posts the event that it returns.
-    fn offload(&self, work: OffloadedWork);
-    /// Lets this process end a transaction across ranges.
-    fn orphan(&self, orphan: OrphanedAttempt);
-    /// A round has ended, and may have changed routes.
-    fn after_round(&self);
-    /// Tells who traces of what was done for requests that are traced, and of elections won.
-    fn telemetry(&self, traced: Drain<'_, RequestTimings>, elections: Drain<'_, Election>);
-}
-
 /// The resources that the rounds of all workers of a store share.
-pub struct RoundContext<'a> {
-    pub post: &'a dyn WorkerOutbox,
-    pub syncers: &'a LogSyncThreads,
-    pub memory: &'a MemoryWatch,
-    pub disk_waits: &'a DiskWaits,
+pub struct RoundContext {
+    pub node: Arc<RunningNode>,
+    pub snapshots: SnapshotSender,
+    pub catch_up: CatchUpThreads,
+    pub syncers: LogSyncThreads,
 }
 
-impl RoundContext<'_> {
+impl RoundContext {
     /// Handles `events`, and returns the requests that there was no time for. Clients' requests are refused while memory
     /// is short.
     pub fn handle(
@@ -62,7 +45,8 @@ impl RoundContext<'_> {
         events: &mut Vec<Event>,
         now: ClockReading,
     ) -> Vec<Event> {
-        self.memory.give_back_if_scarce();
+        let (memory, disk_waits) = (&self.node.stores.memory, &self.node.stores.disk_waits);
+        memory.give_back_if_scarce();
         let (began_ns, most) = if worker.shares_log() {
             (clock::mono_ns(), REQUESTS_WITH_SHARED_LOG_MAX)
         } else {
@@ -82,13 +66,13 @@ impl RoundContext<'_> {
                     sink,
                     token,
                     ..
-                } if self.memory.is_short_at(latest_ns.get()) && is_refusable(&request) => {
-                    self.memory.refuse(&worker.shared().metrics, &*sink, token);
+                } if memory.is_short_at(latest_ns.get()) && is_refusable(&request) => {
+                    memory.refuse(&worker.shared().metrics, &*sink, token);
                 }
                 event => worker.handle(now, event),
             },
         );
-        self.disk_waits.note(now.mono_ns, clock::mono_ns());
+        disk_waits.note(now.mono_ns, clock::mono_ns());
         late
     }
 
@@ -105,8 +89,8 @@ impl RoundContext<'_> {
         let is_later = must_sync && (worker.shares_log() || self.syncers.are_worth_it());
         let mut sync = is_later.then(|| worker.sync_later()).flatten();
         if must_sync && sync.is_none() {
-            send(self.post, outbox.envelopes.drain(..));
-            hand_over(self.post, outbox);
+            self.send(outbox.envelopes.drain(..));
+            self.hand_over(outbox);
             let began = clock::now();
             worker.sync(began);
             self.syncers.observe(clock::mono_ns() - began.mono_ns);
@@ -115,8 +99,8 @@ impl RoundContext<'_> {
             self.syncers.submit(job);
         }
         worker.finish_round(clock::now(), outbox);
-        hand_over(self.post, outbox);
-        self.post.after_round();
+        self.hand_over(outbox);
+        self.node.after_round();
         DeferredRoundWork {
             envelopes: std::mem::take(&mut outbox.envelopes),
             to_nudge: outbox.to_nudge.take().unwrap_or_default(),
@@ -129,7 +113,7 @@ impl RoundContext<'_> {
         if let Some(job) = rest.sync {
             self.syncers.submit(job);
         }
-        send(self.post, rest.envelopes.into_iter());
+        self.send(rest.envelopes.into_iter());
         rest.to_nudge.iter().for_each(|sink| sink.nudge());
     }
 
@@ -141,6 +125,53 @@ impl RoundContext<'_> {
         if let Some(job) = quick {
             self.syncers.run_here(job);
         }
+    }
+
+    /// Sends one frame to each store, or drops it. The order for each store is kept. Never blocks.
+    fn send(&self, envelopes: impl Iterator<Item = (StoreId, Envelope)>) {
+        let transport = &self.node.stores.transport;
+        for (store, envelopes) in by_store(envelopes) {
+            if !transport.send_raft(store, wire::encode(&envelopes)) {
+                let dropped = &self.node.shared.metrics.messages_dropped;
+                dropped
+                    .of(MessageDrop::Unsendable)
+                    .add(envelopes.len() as u64);
+            }
+        }
+    }
+
+    /// Hands everything but the envelopes to other threads. Never blocks.
+    fn hand_over(&self, outbox: &mut Outbox) {
+        for snapshot in outbox.snapshots.drain(..) {
+            self.snapshots.send(snapshot);
+        }
+        for work in outbox.offloaded.drain(..) {
+            self.offload(work);
+        }
+        for orphan in outbox.orphans.drain(..) {
+            self.node.recovery.push(orphan);
+        }
+        let has_spans = !outbox.traced.is_empty() || !outbox.elections.is_empty();
+        let (traced, elections) = (outbox.traced.drain(..), outbox.elections.drain(..));
+        if let Some(tracer) = self.node.tracer.as_ref().filter(|_| has_spans) {
+            tracer.worker(traced, elections);
+        }
+    }
+
+    /// Does the work on another thread, which posts the event that the work returns.
+    fn offload(&self, work: OffloadedWork) {
+        let evaluation = match work {
+            OffloadedWork::Read(read) => return self.catch_up.read(read),
+            OffloadedWork::Install(installation) => return self.catch_up.install(installation),
+            OffloadedWork::Evaluate(evaluation) => evaluation,
+        };
+        let (user, wanted) = (evaluation.user, evaluation.wanted.clone());
+        let is_waiting = Arc::new(move || wanted.strong_count() > 0);
+        let owner = WorkOwner { user, is_waiting };
+        let work = OffloadedWork::Evaluate(evaluation);
+        let (mailbox, memory) = (self.node.mailbox.clone(), self.node.stores.memory.clone());
+        let job = move || mailbox.push(work.run_while(&memory.guard()));
+        self.node.stores.evaluations.submit(owner, Box::new(job));
     }
 }
 
@@ -160,29 +191,6 @@ fn handle_all(
         }
     }
     late
-}
-
-/// Sends one frame to each store. The order for each store is kept.
-fn send(post: &dyn WorkerOutbox, envelopes: impl Iterator<Item = (StoreId, Envelope)>) {
-    for (store, envelopes) in by_store(envelopes) {
-        post.envelopes(store, envelopes);
-    }
-}
-
-/// Hands over everything but the envelopes.
-fn hand_over(post: &dyn WorkerOutbox, outbox: &mut Outbox) {
-    for snapshot in outbox.snapshots.drain(..) {
-        post.snapshot(snapshot);
-    }
-    for work in outbox.offloaded.drain(..) {
-        post.offload(work);
-    }
-    for orphan in outbox.orphans.drain(..) {
-        post.orphan(orphan);
-    }
-    if !outbox.traced.is_empty() || !outbox.elections.is_empty() {
-        post.telemetry(outbox.traced.drain(..), outbox.elections.drain(..));
-    }
 }
 
 /// Groups messages by store. A cluster has few stores: a vector beats a map.

@@ -8,6 +8,7 @@
 //! Nothing of one connection is written to its successor.
 
 use super::frame::FrameBuffers;
+use super::link::LinkSender;
 use crate::socket::Socket;
 use parking_lot::{Mutex, MutexGuard};
 use std::net::Shutdown;
@@ -27,7 +28,7 @@ pub struct FrameSender<S> {
     state: Mutex<FrameSenderState<S>>,
 }
 
-/// An outlet, locked.
+/// A sending end, locked.
 #[derive(Default)]
 pub struct FrameSenderState<S> {
     source: S,
@@ -72,12 +73,12 @@ impl<S: FrameSource> FrameSenderState<S> {
 
 impl<S: FrameSource> FrameSender<S> {
     /// To look at the source, or to add to it; follow with [`send`](Self::send).
-    pub fn lock(&self) -> MutexGuard<'_, FrameSenderState<S>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, FrameSenderState<S>> {
         self.state.lock()
     }
 
     /// Sends what the source has, unless somebody is about to.
-    pub fn send<'a>(&'a self, mut state: MutexGuard<'a, FrameSenderState<S>>) {
+    pub(crate) fn send<'a>(&'a self, mut state: MutexGuard<'a, FrameSenderState<S>>) {
         let Some(link) = state.link.clone() else {
             return;
         };
@@ -124,25 +125,6 @@ impl<S: FrameSource> FrameSender<S> {
         }
     }
 
-    /// The socket of this session has become writable: goes on if it was full.
-    pub fn resume(&self, session: u64) {
-        let mut state = self.state.lock();
-        let Some(link) = state.link.clone().filter(|_| state.session == session) else {
-            return;
-        };
-        state.writable += 1;
-        if let Some(parts) = state.rest.take() {
-            self.write(state, &link, parts);
-        }
-    }
-
-    /// Sends a frame, if need be one of nothing.
-    pub fn show_life(&self) {
-        let mut state = self.state.lock();
-        state.heartbeat = true;
-        self.send(state);
-    }
-
     /// Begins to write to a new connection, which does not block; returns the session's number.
     pub fn open(&self, link: Arc<Socket>) -> u64 {
         let mut state = self.state.lock();
@@ -158,12 +140,31 @@ impl<S: FrameSource> FrameSender<S> {
     }
 
     /// Ends the connection, if there is one, and gives access to what was not sent.
-    pub fn close(&self) -> (bool, MutexGuard<'_, FrameSenderState<S>>) {
+    pub(crate) fn end_session(&self) -> (bool, MutexGuard<'_, FrameSenderState<S>>) {
         let mut state = self.state.lock();
         state.session += 1;
         state.writing = false;
         state.rest = None;
         (state.link.take().is_some(), state)
+    }
+}
+
+impl<S: FrameSource + Send> LinkSender for FrameSender<S> {
+    fn resume(&self, session: u64) {
+        let mut state = self.state.lock();
+        let Some(link) = state.link.clone().filter(|_| state.session == session) else {
+            return;
+        };
+        state.writable += 1;
+        if let Some(parts) = state.rest.take() {
+            self.write(state, &link, parts);
+        }
+    }
+
+    fn show_life(&self) {
+        let mut state = self.state.lock();
+        state.heartbeat = true;
+        self.send(state);
     }
 }
 
@@ -217,7 +218,7 @@ mod tests {
             outlet.resume(session);
             std::thread::yield_now();
         }
-        let (was_open, state) = outlet.close();
+        let (was_open, state) = outlet.end_session();
         assert!(was_open && state.0.is_empty());
         drop(state);
         drop(near);

@@ -1,14 +1,11 @@
 //! Responses on their way back to the store that sent the requests.
 
 use super::frame::{FrameBuffers, MessageQueue, MESSAGE_BYTES_MAX};
-use super::link::LinkSender;
 use super::link_writer::{FrameSender, FrameSource};
-use crate::socket::Socket;
 use bytes::Bytes;
 use rangekv_proto::frame::put_response;
 use rangekv_proto::{ReplySink, RequestError, Response};
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 /// A longer reply is not copied. It gets a frame of its own.
 pub(crate) const COPIED_BYTES_MAX: usize = 128 << 10;
@@ -16,8 +13,7 @@ pub(crate) const COPIED_BYTES_MAX: usize = 128 << 10;
 /// Collects responses, and sends all that are there as one frame.
 ///
 /// Bounded by the requests in flight, which the sender bounds.
-#[derive(Default)]
-pub struct ResponseSender(FrameSender<ReplyQueue>);
+pub type ResponseSender = FrameSender<ReplyQueue>;
 
 /// The responses that wait to be sent.
 #[derive(Default)]
@@ -54,24 +50,10 @@ impl FrameSource for ReplyQueue {
 }
 
 impl ResponseSender {
-    /// The connection is up; returns the number of its session.
-    pub fn open(&self, link: Arc<Socket>) -> u64 {
-        self.0.open(link)
-    }
-
     /// The connection has ended: drops what is there and what comes.
     pub fn close(&self) {
-        let (_, mut queue) = self.0.close();
+        let (_, mut queue) = self.end_session();
         **queue = ReplyQueue::default();
-    }
-}
-
-impl LinkSender for ResponseSender {
-    fn resume(&self, session: u64) {
-        self.0.resume(session);
-    }
-    fn show_life(&self) {
-        self.0.show_life();
     }
 }
 
@@ -90,7 +72,7 @@ impl ReplySink for ResponseSender {
             ))),
             response => response,
         };
-        let mut queue = self.0.lock();
+        let mut queue = self.lock();
         if queue.is_open() {
             queue.push(token, response);
         }
@@ -101,7 +83,7 @@ impl ReplySink for ResponseSender {
     }
 
     fn nudge(&self) {
-        self.0.send(self.0.lock());
+        self.send(self.lock());
     }
 }
 
@@ -111,6 +93,7 @@ mod tests {
     use crate::frame::FRAME_BYTES;
     use crate::tests::{opened, FarEnd};
     use rangekv_proto::frame::get_response;
+    use std::sync::Arc;
 
     fn open(replies: &Arc<ResponseSender>) -> FarEnd {
         opened(replies.clone(), |link| replies.open(link))
@@ -132,7 +115,7 @@ mod tests {
         assert!(responses.is_empty());
         replies.close();
         replies.complete(4, Ok(Bytes::new()));
-        assert!(replies.0.lock().take().is_none());
+        assert!(replies.lock().take().is_none());
     }
 
     #[test]

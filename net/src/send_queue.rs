@@ -10,10 +10,8 @@
 //!   ready leaves in one frame, up to [`FRAME_BYTES`].
 
 use super::frame::{call_bytes, FrameBuffers, MessageQueue, FRAME_BYTES, MESSAGE_BYTES_MAX};
-use super::link::LinkSender;
 use super::link_writer::{FrameSender, FrameSource};
 use super::tokens::{ResponseWaiter, WaiterSlab};
-use crate::socket::Socket;
 use crate::OutgoingCall;
 use bytes::Bytes;
 use rangekv_proto::frame::{get_response, put_call};
@@ -41,8 +39,7 @@ const PUBSUB_BYTES_MAX: usize = 64 << 20;
 const PUBSUB_FRAME_BYTES: usize = 256 << 10;
 
 /// The queue towards one store.
-#[derive(Default)]
-pub struct SendQueue(FrameSender<SendQueueState>);
+pub type SendQueue = FrameSender<SendQueueState>;
 
 /// The envelopes and requests that wait to be sent.
 #[derive(Default)]
@@ -122,7 +119,7 @@ impl SendQueueState {
 impl SendQueue {
     /// Queues envelopes (encoded); `false` = dropped.
     pub fn push_raft(&self, envelopes: Bytes) -> bool {
-        let mut queue = self.0.lock();
+        let mut queue = self.lock();
         if !queue.is_open()
             || queue.raft_bytes + envelopes.len() > RAFT_BYTES_MAX.max(envelopes.len())
         {
@@ -130,7 +127,7 @@ impl SendQueue {
         }
         queue.raft_bytes += envelopes.len();
         queue.raft.push_back(envelopes);
-        self.0.send(queue);
+        self.send(queue);
         true
     }
 
@@ -139,7 +136,7 @@ impl SendQueue {
         let mut refused: Vec<(Arc<dyn ReplySink>, u64, RequestError)> = Vec::new();
         // Others need not be refused for the sake of these.
         let mut unheard: Vec<(Arc<dyn ReplySink>, u64, RequestError)> = Vec::new();
-        let mut queue = self.0.lock();
+        let mut queue = self.lock();
         for call in calls {
             if let Some(message) = call.0.message() {
                 let error = if queue.is_open() {
@@ -180,7 +177,7 @@ impl SendQueue {
                 None => queue.push(call),
             }
         }
-        self.0.send(queue);
+        self.send(queue);
         let deposit = |(sink, token, error): (Arc<dyn ReplySink>, _, _)| {
             sink.deposit(token, Err(error));
             sink
@@ -195,7 +192,7 @@ impl SendQueue {
         let mut ready: Vec<(ResponseWaiter, Response)> = Vec::new();
         let mut at_work = Vec::new();
         {
-            let mut queue = self.0.lock();
+            let mut queue = self.lock();
             while !responses.is_empty() {
                 match get_response(&mut responses) {
                     Ok((token, Err(RequestError::AtWork))) => {
@@ -227,13 +224,13 @@ impl SendQueue {
 
     /// Whether `token` is that of an unanswered request that may have written.
     pub fn is_write(&self, token: u64) -> bool {
-        let mut queue = self.0.lock();
+        let mut queue = self.lock();
         queue.tokens.get(token).is_some_and(|it| !it.harmless)
     }
 
     /// Completes a request whose reply of so many bytes was [skipped](crate::reader).
     pub fn complete_skipped(&self, token: u64, bytes: usize) {
-        let Some(waiting) = self.0.lock().remove(token) else {
+        let Some(waiting) = self.lock().remove(token) else {
             return tracing::warn!(token, "a response to no request");
         };
         let why = format!("this node has too little memory for a reply of {bytes} bytes");
@@ -245,19 +242,14 @@ impl SendQueue {
         waiting.sink.complete(waiting.token, Err(error));
     }
 
-    /// The connection is up; returns the number of its session.
-    pub fn open(&self, link: Arc<Socket>) -> u64 {
-        self.0.open(link)
-    }
-
     /// Whether the connection is up.
     pub fn is_open(&self) -> bool {
-        self.0.lock().is_open()
+        self.lock().is_open()
     }
 
     /// The connection has ended: drops envelopes, answers all requests. Returns whether it was up.
     pub fn close(&self) -> bool {
-        let (was_open, mut queue) = self.0.close();
+        let (was_open, mut queue) = self.end_session();
         let tokens = std::mem::take(&mut queue.tokens);
         **queue = SendQueueState::default();
         // Its generations go on: an answer that comes late meets nobody else's request.
@@ -274,15 +266,6 @@ impl SendQueue {
             waiter.sink.complete(waiter.token, Err(error));
         }
         was_open
-    }
-}
-
-impl LinkSender for SendQueue {
-    fn resume(&self, session: u64) {
-        self.0.resume(session);
-    }
-    fn show_life(&self) {
-        self.0.show_life();
     }
 }
 
@@ -408,7 +391,7 @@ mod tests {
         let (send_queue, answers, sink) = send_queue();
         let mut far = open(&send_queue);
         {
-            let mut queue = send_queue.0.lock();
+            let mut queue = send_queue.lock();
             queue
                 .raft
                 .extend([&b"ab"[..], b"c"].map(Bytes::from_static));
@@ -425,7 +408,7 @@ mod tests {
         send_queue.complete(responses.freeze());
         let answers: Vec<u64> = answers.0.lock().iter().map(|a| a.0).collect();
         assert_eq!(answers, [71, 70]);
-        assert!(send_queue.0.lock().take().is_none(), "nothing is left");
+        assert!(send_queue.lock().take().is_none(), "nothing is left");
     }
 
     #[test]
@@ -447,7 +430,7 @@ mod tests {
         push(&send_queue, request(true), &sink, 2);
         {
             // As if the socket were full.
-            let mut queue = send_queue.0.lock();
+            let mut queue = send_queue.lock();
             queue.push((request(false).into(), sink.clone(), 3));
         }
         assert!(send_queue.close());
@@ -473,8 +456,8 @@ mod tests {
     fn a_new_connection_gets_nothing_of_the_old_one() {
         let (send_queue, answers, sink) = send_queue();
         let mut old = open(&send_queue);
-        send_queue.0.lock().raft.push_back(Bytes::from_static(b"o"));
-        send_queue.0.lock().raft_bytes = 1;
+        send_queue.lock().raft.push_back(Bytes::from_static(b"o"));
+        send_queue.lock().raft_bytes = 1;
         send_queue.close();
         old.hang_up();
         let mut new = open(&send_queue);
@@ -513,7 +496,7 @@ mod tests {
         let message = |bytes: usize| PeerCall::PubSub(Bytes::from(vec![7; bytes]));
         let frames: Vec<(usize, usize)> = {
             let _far = open(&send_queue);
-            let mut queue = send_queue.0.lock();
+            let mut queue = send_queue.lock();
             for token in 0..3 {
                 queue.push((message(PUBSUB_FRAME_BYTES), sink.clone(), token));
             }

@@ -41,10 +41,18 @@ pub mod wire;
 pub mod worker;
 pub mod write_observer;
 
+use std::collections::VecDeque;
+
 /// Ends the process. A storage fault concerns this store alone, and another replica takes over.
 pub fn fatal(doing: &str, error: &dyn std::fmt::Display) -> ! {
     tracing::error!(%error, "{doing} failed; this store stops");
     eprintln!("fatal: {doing}: {error}");
     rangekv_model::quarantine::absolve();
     std::process::abort();
+}
+
+/// Removes the first item if it is due. Rust has this from 1.93 on, as `VecDeque::pop_front_if`.
+fn pop_front_if<T>(queue: &mut VecDeque<T>, is_due: impl FnOnce(&T) -> bool) -> Option<T> {
+    queue.front().filter(|first| is_due(first))?;
+    queue.pop_front()
 }

@@ -25,6 +25,7 @@ mod replay;
 
 use super::disk::LogDisk;
 use super::{entry_bytes, GroupLog, RaftLog, ReadWork, RecoveredLog, SyncJob, Tombstone};
+use crate::pop_front_if;
 use codec::{RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use index::{GroupIndex, Segments};
 use raft::eraftpb::{Entry, HardState};
@@ -331,13 +332,8 @@ impl<D: LogDisk> SegmentedLog<D> {
     /// Notes that all records up to `sequence` are durable.
     fn note_durable(&mut self, sequence: u64) {
         self.synced = self.synced.max(sequence);
-        while let Some(&(_, vouched)) = self
-            .vouches
-            .front()
-            .filter(|(sequence, _)| *sequence <= self.synced)
-        {
+        while let Some((_, vouched)) = pop_front_if(&mut self.vouches, |it| it.0 <= self.synced) {
             self.vouched = vouched;
-            self.vouches.pop_front();
         }
     }
 

@@ -12,6 +12,7 @@ use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
 use crate::meta::{self, ApplyState};
 use crate::payload::{self, EntryPayload};
+use crate::pop_front_if;
 use crate::trace::Election;
 use raft::eraftpb::{Entry, EntryType};
 
@@ -118,12 +119,8 @@ impl Replica {
                     });
                 }
             }
-            while lead
-                .sends
-                .front()
-                .is_some_and(|sent| sent.index <= entry.index)
-            {
-                sent = lead.sends.pop_front();
+            while let Some(next) = pop_front_if(&mut lead.sends, |it| it.index <= entry.index) {
+                sent = Some(next);
             }
         }
         if let Some(sent) = sent {

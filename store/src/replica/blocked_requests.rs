@@ -18,6 +18,7 @@
 
 use super::{LeaderState, Waiter};
 use crate::payload::Writes;
+use crate::pop_front_if;
 use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::{Evaluator, LockKeyChange, View, WaitRequest, WakeGroup, WOKEN};
@@ -258,11 +259,8 @@ impl ParkedRequests {
 
     /// Answers the requests that have waited long enough, and ends old promises.
     fn tick(&mut self, now_ns: u64) {
-        while let Some((since_ns, turn)) = self.since_ns.front().copied() {
-            if now_ns < since_ns + WAITS_NS {
-                break;
-            }
-            self.since_ns.pop_front();
+        let is_over = |(since_ns, _): &(u64, WaitOrder)| now_ns >= since_ns + WAITS_NS;
+        while let Some((_, turn)) = pop_front_if(&mut self.since_ns, is_over) {
             if let Some(parked) = self.take(turn) {
                 parked.waiter.complete(Ok(Bytes::from_static(b":0\r\n")));
             }

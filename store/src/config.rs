@@ -144,12 +144,6 @@ impl Config {
         self.promise_ticks() as u64 * self.tick_ms * 1_000_000
     }
 
-    /// How long the leader of an absorbing range waits until all replicas of the other range are
-    /// frozen, ns. Then it gives the merge up. The frozen range serves no requests meanwhile.
-    pub fn merge_timeout_ns(&self) -> u64 {
-        self.election_ns()
-    }
-
     /// raft-rs settings.
     pub fn raft(&self, id: ReplicaId, applied: u64) -> RaftConfig {
         let config = RaftConfig {

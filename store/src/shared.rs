@@ -52,47 +52,29 @@ pub struct RangeCell {
     /// Reads served on the callers' own threads since the start.
     pub local_reads: AtomicU64,
     /// Lookups of these local reads.
-    lookups: LocalLookups,
+    /// Keys that local reads looked for, minus one per read. Most reads look for one key and find it, which changes neither
+    /// this counter nor the next. So threads that read the same range write to one counter, not to three.
+    keys_beyond_one: AtomicI64,
+    keys_missed: AtomicU64,
     /// Requests that the worker has evaluated without a write, since the start.
     pub worker_reads: AtomicU64,
     /// Writes evaluated since the start.
     pub writes: AtomicU64,
 }
 
-/// Lookups of local reads. Most of them look for one key and find it, which changes nothing here. So threads that read
-/// the same range write to one counter, not to three.
-#[derive(Debug, Default)]
-struct LocalLookups {
-    /// Keys looked for, minus one per read.
-    beyond_one: AtomicI64,
-    missed: AtomicU64,
-}
-
-impl LocalLookups {
-    fn count(&self, lookups: KeyLookupCounts) {
-        if lookups.all != 1 {
-            let beyond_one = i64::from(lookups.all) - 1;
-            self.beyond_one.fetch_add(beyond_one, Ordering::Relaxed);
-        }
-        if lookups.missed > 0 {
-            let missed = u64::from(lookups.missed);
-            self.missed.fetch_add(missed, Ordering::Relaxed);
-        }
-    }
-
-    /// Found and missed keys, given the number of reads.
-    fn found_and_missed(&self, reads: u64) -> [u64; 2] {
-        let missed = self.missed.load(Ordering::Relaxed);
-        let all = reads.saturating_add_signed(self.beyond_one.load(Ordering::Relaxed));
-        [all.saturating_sub(missed), missed]
-    }
-}
-
 impl RangeCell {
     /// A read was served on its caller's own thread.
     pub fn read_locally(&self, lookups: KeyLookupCounts) {
         self.local_reads.fetch_add(1, Ordering::Relaxed);
-        self.lookups.count(lookups);
+        if lookups.all != 1 {
+            let beyond_one = i64::from(lookups.all) - 1;
+            self.keys_beyond_one
+                .fetch_add(beyond_one, Ordering::Relaxed);
+        }
+        if lookups.missed > 0 {
+            let missed = u64::from(lookups.missed);
+            self.keys_missed.fetch_add(missed, Ordering::Relaxed);
+        }
     }
 
     /// A command has used the keys of `footprint` in so many steps. Nothing is counted for a single key.
@@ -104,7 +86,9 @@ impl RangeCell {
 
     fn found_and_missed(&self) -> [u64; 2] {
         let reads = self.local_reads.load(Ordering::Relaxed);
-        self.lookups.found_and_missed(reads)
+        let missed = self.keys_missed.load(Ordering::Relaxed);
+        let all = reads.saturating_add_signed(self.keys_beyond_one.load(Ordering::Relaxed));
+        [all.saturating_sub(missed), missed]
     }
 
     /// The generation. A reader compares it before and after reading.

@@ -8,11 +8,8 @@ impl Replica {
     /// Proposes an empty entry, answered when it is applied.
     pub(super) fn propose_barrier(&mut self, ctx: &mut ReplicaContext<'_>, waiter: Waiter) {
         match self.propose(ctx, |raw| raw.propose(Vec::new(), Vec::new())) {
-            Some(index) =>
             // If the entry is lost, the client can simply ask again.
-            {
-                self.reply_at(ctx, index, waiter, self.admin_reply(index), false)
-            }
+            Some(index) => self.reply_at(ctx, index, waiter, self.admin_reply(index), false),
             None => waiter.complete(Err(self.no_leader())),
         }
     }
@@ -27,7 +24,7 @@ impl Replica {
         if confirmed || self.lease_valid(ctx.now) {
             waiter.complete(Ok(self.admin_reply(self.applied.index)));
         } else {
-            self.read_after_round(waiter);
+            self.hold(waiter, None);
         }
     }
 

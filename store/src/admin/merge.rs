@@ -33,6 +33,7 @@
 
 use super::ranges_reply;
 use crate::bugs::{self, Bug};
+use crate::config::Config;
 use crate::engine::WriteBatch;
 use crate::event::ClockReading;
 use crate::meta::{self, MergeRole, MergeTombstone};
@@ -125,11 +126,6 @@ impl Replica {
             && !self.has_slow_writes()
             && !raft.has_pending_conf()
             && raft.lead_transferee.is_none()
-    }
-
-    /// Notes a requested merge. The worker has both ranges, and continues it.
-    pub(crate) fn ask_merge(&mut self, waiter: Waiter, merge: pb::admin_command::Merge) {
-        self.merges.asked.push((waiter, merge));
     }
 
     /// Whether this range can be part of a merge now.
@@ -239,7 +235,7 @@ impl Replica {
             source_version: epoch.version,
         });
         if self.propose_step(ctx, begin) {
-            self.drive(ctx.now, ctx.config.merge_timeout_ns()).waiter = Some(waiter);
+            self.drive(ctx.now, ctx.config).waiter = Some(waiter);
         } else {
             waiter.complete(Err(self.no_leader()));
         }
@@ -248,7 +244,7 @@ impl Replica {
 
     /// Proposes one step. Nothing else is proposed until it is applied (nothing-behind-a-split,
     /// E3). Returns false if raft dropped it.
-    fn propose_step(&mut self, ctx: &mut ReplicaContext<'_>, step: Step) -> bool {
+    pub(crate) fn propose_step(&mut self, ctx: &mut ReplicaContext<'_>, step: Step) -> bool {
         self.propose_batch(ctx);
         if !self.is_leader() {
             return false;
@@ -260,11 +256,11 @@ impl Replica {
     }
 
     /// The leader's state of the merge that this range drives. A new leader starts without any.
-    pub(crate) fn drive(&mut self, now: ClockReading, timeout_ns: u64) -> &mut MergeDriver {
+    pub(crate) fn drive(&mut self, now: ClockReading, config: &Config) -> &mut MergeDriver {
         let lead = self.lead_mut().expect("only a leader drives a merge");
         lead.merge.get_or_insert_with(|| MergeDriver {
             waiter: None,
-            until_ns: now.mono_ns + timeout_ns,
+            until_ns: now.mono_ns + config.election_ns(),
             frozen: BTreeMap::new(),
         })
     }
@@ -279,23 +275,6 @@ impl Replica {
         assert!(!self.is_pinned(), "range {} is in a merge", self.range);
         let target = target.0;
         self.propose_step(ctx, Step::Freeze(step::Freeze { target, begun }));
-    }
-
-    /// Ends the freeze of a merge that `target`'s log has aborted. Also proposed if this range was
-    /// never frozen: a lost proposal of `Freeze` can then no longer take effect.
-    pub(crate) fn propose_unfreeze(
-        &mut self,
-        ctx: &mut ReplicaContext<'_>,
-        target: RangeId,
-        begun: u64,
-    ) {
-        let target = target.0;
-        self.propose_step(ctx, Step::Unfreeze(step::Unfreeze { target, begun }));
-    }
-
-    /// Aborts the merge that this range began at `begun`.
-    pub(crate) fn propose_abort(&mut self, ctx: &mut ReplicaContext<'_>, begun: u64) {
-        self.propose_step(ctx, Step::Abort(step::Abort { begun }));
     }
 
     /// Whether all replicas have the entry that began the merge, so that each store knows of this

@@ -30,7 +30,7 @@ impl Replica {
         let contact_ns = if self.is_leader() {
             0
         } else {
-            ctx.now.mono_ns.saturating_sub(self.last_contact_ns())
+            ctx.now.mono_ns.saturating_sub(self.last_contact_ns)
         };
         let (locked, oldest_ns) = self.locks(ctx.now);
         let (truncated, truncated_term) = self.raw.store().truncated();

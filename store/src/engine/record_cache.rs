@@ -16,6 +16,7 @@
 
 use super::{Snapshot, SnapshotStager, StagedSnapshot, StateEngine, WriteBatch};
 use crate::bugs::{self, Bug};
+use crate::meta::is_user_key;
 use crate::metrics::MetricFamily;
 use crate::sync::{AtomicU64, Mutex};
 use bytes::Bytes;
@@ -173,6 +174,7 @@ struct ClearedSpans {
 }
 
 /// A state engine with a cache of records in front of it.
+/// It caches only users' records. The store writes its local records in each round, and hardly ever reads them.
 pub struct CachedEngine<E> {
     engine: Arc<E>,
     records: Records,
@@ -245,7 +247,7 @@ impl<E: StateEngine> CachedEngine<E> {
 
     /// What the cache knows of a record.
     fn known(&self, key: &[u8]) -> Option<Option<RecordSlice>> {
-        if !is_kept(key) {
+        if !is_user_key(key) {
             return None;
         }
         // Before the record is taken: its span may be forgotten at any time afterwards.
@@ -262,7 +264,7 @@ impl<E: StateEngine> CachedEngine<E> {
 
     /// Reads a record that the cache does not know, and keeps it.
     fn fetch(&self, key: &[u8]) -> Option<Bytes> {
-        if !is_kept(key) {
+        if !is_user_key(key) {
             return self.engine.get(key);
         }
         let before = *self.stripe(key).lock();
@@ -273,7 +275,7 @@ impl<E: StateEngine> CachedEngine<E> {
 
     /// Keeps a record that was read from the engine. `before` is its stripe from before that read.
     fn keep_if_unwritten(&self, before: Stripe, key: &[u8], value: Option<&[u8]>) {
-        if before.writing == 0 && is_kept(key) {
+        if before.writing == 0 && is_user_key(key) {
             let stripe = self.stripe(key).lock();
             if stripe.begun == before.begun {
                 self.keep(key, value);
@@ -318,12 +320,6 @@ impl<E: StateEngine> CachedEngine<E> {
             stripe.lock().writing -= 1;
         }
     }
-}
-
-/// Whether a record may be cached: only users' records. The store writes its local records in each
-/// round, and hardly ever reads them.
-fn is_kept(key: &[u8]) -> bool {
-    crate::meta::is_user_key(key)
 }
 
 impl<E: StateEngine> View for CachedEngine<E> {
@@ -374,7 +370,7 @@ impl<E: StateEngine> StateEngine for CachedEngine<E> {
     }
 
     fn write(&self, batch: &WriteBatch) {
-        let kept = || batch.puts.iter().filter(|(key, _)| is_kept(key));
+        let kept = || batch.puts.iter().filter(|(key, _)| is_user_key(key));
         let numbers: Vec<Option<u64>> = kept().map(|(key, _)| self.begin(key)).collect();
         if batch.delete_ranges.is_empty() {
             self.engine.write(batch);

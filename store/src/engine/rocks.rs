@@ -155,12 +155,6 @@ impl RocksEngine {
         self.property(&properties::num_files_at_level(0))
     }
 
-    fn flush_and_wait(&self) {
-        if let Err(error) = self.db.flush() {
-            damage::fatal(&self.db, "flushing the state engine", &error);
-        }
-    }
-
     /// Bytes of `[start, end)` in table files, and the same share of the live blobs.
     fn file_bytes(&self, start: &[u8], end: &[u8]) -> (u64, u64) {
         let in_tables = self.db.get_approximate_sizes(&[Range::new(start, end)])[0];
@@ -312,7 +306,9 @@ impl StateEngine for RocksEngine {
     }
 
     fn flush(&self) {
-        self.flush_and_wait();
+        if let Err(error) = self.db.flush() {
+            damage::fatal(&self.db, "flushing the state engine", &error);
+        }
     }
 
     fn flush_in_background(&self) {

@@ -44,11 +44,10 @@ const PIN_IDLE_NS: u64 = 600_000_000_000;
 const FUTILE_NS: u64 = 30_000_000_000;
 
 /// The entries that a leader keeps for the receivers of its snapshots, by their ids in raft.
-#[derive(Default)]
-pub struct LogPins(BTreeMap<u64, LogPin>);
+pub(super) type LogPins = BTreeMap<u64, LogPin>;
 
 #[derive(Default)]
-struct LogPin {
+pub(super) struct LogPin {
     /// When its snapshot began, monotonic ns, and the store's bytes of data then.
     began: Option<(u64, u64)>,
     /// The receiver needs the entries after this index.
@@ -103,10 +102,9 @@ impl LogRead {
 }
 
 /// A leader's reads of its log for other replicas, by the index of the first entry.
-#[derive(Default)]
-pub struct CatchUpReads(BTreeMap<u64, ReadProgress>);
+pub(super) type CatchUpReads = BTreeMap<u64, ReadProgress>;
 
-enum ReadProgress {
+pub(super) enum ReadProgress {
     /// Raft has wanted these entries since this time, monotonic ns. Earlier ones are under way.
     Waits(u64),
     UnderWay,
@@ -122,7 +120,7 @@ impl Replica {
         store_bytes: u64,
         futile: &mut Vec<(RangeId, ReplicaId)>,
     ) -> Option<u64> {
-        let pins = &mut self.lead.as_mut()?.log_pins.0;
+        let pins = &mut self.lead.as_mut()?.log_pins;
         let (all, store) = (self.raw.raft.prs(), self.raw.store());
         let waits = |id| {
             all.get(id)
@@ -195,7 +193,7 @@ impl Replica {
         let Some(lead) = self.lead.as_mut() else {
             return false;
         };
-        let state = lead.backlog_reads.0.entry(index);
+        let state = lead.backlog_reads.entry(index);
         let state = state.or_insert(ReadProgress::Waits(now.mono_ns));
         let ReadProgress::Waits(since_ns) = *state else {
             return false;
@@ -216,7 +214,7 @@ impl Replica {
     ) -> Result<ReadWork, String> {
         let missed = log.bytes_from(self.range, index);
         // log-follows-snapshot: a receiver has lost ground when its lag has doubled.
-        let pins = self.lead.iter().flat_map(|lead| lead.log_pins.0.values());
+        let pins = self.lead.iter().flat_map(|lead| lead.log_pins.values());
         let pinned = pins
             .filter(|pin| pin.after < index)
             .map(|pin| pin.missed_bytes);
@@ -250,26 +248,22 @@ impl Replica {
         let Some(lead) = self.lead.as_mut().filter(|_| self.id == read.replica) else {
             return;
         };
-        lead.backlog_reads.0.remove(&read.index);
+        lead.backlog_reads.remove(&read.index);
         // What is left waits for replicas that are gone, or that have got further in another way.
         let is_fresh = |state: &ReadProgress| match state {
             ReadProgress::Waits(since_ns) => now.mono_ns < since_ns + 10 * LOST_NS,
             ReadProgress::UnderWay => true,
         };
-        lead.backlog_reads.0.retain(|_, state| is_fresh(state));
+        lead.backlog_reads.retain(|_, state| is_fresh(state));
         let backlog = &mut self.raw.mut_store().backlog;
+        let (index, context) = (read.index, read.context);
         match read.entries.map(|entries| backlog.provide(entries)) {
             Ok(true) => {
-                self.raw.on_entries_fetched(read.context);
+                self.raw.on_entries_fetched(context);
                 self.raw.mut_store().backlog.take_back();
             }
-            Ok(false) => {
-                let why = "the log has other entries";
-                self.send_snapshot_instead(read.index, read.context, why);
-            }
-            Err(error) => {
-                self.send_snapshot_instead(read.index, read.context, &error.to_string());
-            }
+            Ok(false) => self.send_snapshot_instead(index, context, "the log has other entries"),
+            Err(error) => self.send_snapshot_instead(index, context, &error.to_string()),
         }
         self.after_step(now);
     }

@@ -31,7 +31,7 @@ const TURN_TICKS: usize = 2;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CampaignTimer {
     /// Ticks until this replica campaigns; `None` = not yet decided.
-    in_ticks: Option<usize>,
+    pub in_ticks: Option<usize>,
     /// Elections that this replica has begun since it last heard a leader.
     failed: u32,
 }
@@ -70,13 +70,6 @@ impl Campaign {
             },
             ..Campaign::default()
         }
-    }
-}
-
-impl CampaignTimer {
-    /// Another replica campaigns, in a new term.
-    pub(super) fn pass(&mut self) {
-        self.in_ticks = None;
     }
 }
 

@@ -410,7 +410,7 @@ impl Replica {
         let Some(waiter) = lead.heed_promises(waiter, (&**model, &command), &view, &writes) else {
             return;
         };
-        let written = WriteForm::new(writes, &**model, WriteLimits::of(ctx.config));
+        let written = WriteForm::new(writes, Some(&**model), WriteLimits::of(ctx.config));
         if let WriteForm::InChunks(chunks) = &written {
             if !read_only && self.yields(ctx.now) {
                 let mut touched = chunks.touched();
@@ -612,12 +612,7 @@ impl Replica {
         }
     }
 
-    /// Admits the request again after a ReadIndex round has shown that this replica leads.
-    pub(crate) fn read_after_round(&mut self, waiter: Waiter) {
-        self.hold(waiter, None);
-    }
-
-    pub(super) fn hold(&mut self, waiter: Waiter, answer: Option<(Bytes, u64)>) {
+    pub(crate) fn hold(&mut self, waiter: Waiter, answer: Option<(Bytes, u64)>) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         lead.reads.push(WaitingRead { waiter, answer });
     }

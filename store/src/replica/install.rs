@@ -112,7 +112,7 @@ impl Replica {
             );
         };
         assert_eq!(staged_index, index, "records of another snapshot");
-        if std::mem::take(&mut self.collected).is_complete() {
+        if std::mem::take(&mut self.collected).complete {
             // The snapshot includes these chunks, and the entries that wait behind them.
             self.unapplied.clear();
         }

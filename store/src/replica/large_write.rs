@@ -70,17 +70,8 @@ pub(super) struct WriteChunks {
 }
 
 impl WriteForm {
-    /// Cuts `writes` into chunks if they are too many for one entry.
-    pub fn new(writes: Writes, model: &dyn Evaluator, limits: WriteLimits) -> WriteForm {
-        Self::cut(writes, Some(model), limits)
-    }
-
-    /// The same for records of the store itself, which belong to no lock key.
-    pub fn of_store(writes: Writes, limits: WriteLimits) -> WriteForm {
-        Self::cut(writes, None, limits)
-    }
-
-    fn cut(writes: Writes, model: Option<&dyn Evaluator>, limits: WriteLimits) -> WriteForm {
+    /// Cuts large writes into chunks. Without a `model` they are the store's local records, and lock no keys.
+    pub fn new(writes: Writes, model: Option<&dyn Evaluator>, limits: WriteLimits) -> WriteForm {
         let fits = writes.len() <= limits.records_max && payload::size(&writes) <= limits.bytes_max;
         let (Some((first, _)), Some((last, _))) =
             (writes.first_key_value(), writes.last_key_value())
@@ -128,14 +119,11 @@ impl WriteForm {
     pub fn lock_keys<'a>(&'a self, model: &'a dyn Evaluator) -> Box<dyn Iterator<Item = u64> + 'a> {
         match self {
             WriteForm::Whole(writes) => {
-                Box::new(super::slow_evaluation::lock_keys_of(model, writes))
+                Box::new(writes.keys().map(|key| watch::hash(model.lock_key(key))))
             }
-            WriteForm::InChunks(chunks) => Box::new(
-                chunks
-                    .lock_keys
-                    .iter()
-                    .map(|lock_key| watch::hash(lock_key)),
-            ),
+            WriteForm::InChunks(chunks) => {
+                Box::new(chunks.lock_keys.iter().map(|it| watch::hash(it)))
+            }
         }
     }
 
@@ -269,15 +257,10 @@ pub(super) struct CommittedChunks {
     /// The outcome, once the last chunk is there.
     outcomes: Bytes,
     /// The last chunk is there: the chunks are being written.
-    complete: bool,
+    pub complete: bool,
 }
 
 impl CommittedChunks {
-    /// Whether the last chunk is there.
-    pub fn is_complete(&self) -> bool {
-        self.complete
-    }
-
     /// The chunks that have taken effect, and that the state engine does not show yet.
     pub fn unwritten(&self) -> Option<&UnwrittenChunks> {
         (self.complete && !self.chunks.is_empty()).then_some(&self.chunks)
@@ -376,7 +359,7 @@ impl Replica {
                         lead.table.release(holder, large.chunks.held());
                     }
                     LargeWritePurpose::Prepare(id) => lead.drop_participant(id),
-                    LargeWritePurpose::Resolve(resolving) => lead.txns.is_written(resolving.id()),
+                    LargeWritePurpose::Resolve(resolving) => lead.txns.is_written(&resolving.id),
                 }
                 self.admit(ctx, large.waiter, false);
                 continue;

@@ -305,19 +305,14 @@ pub struct Replica {
     outcomes: WriteOutcomes,
     /// Role, term and leader, as last seen by [`after_step`](Self::after_step).
     known: (StateRole, u64, u64),
-    contact: ContactTimes,
+    /// When a leader last sent a message, monotonic ns.
+    pub(crate) last_contact_ns: u64,
+    /// While uninitialised: the newest `conf_version` at which a member sent this replica a message.
+    member_at: u64,
     promises: LeasePromises,
     campaign: Campaign,
     sleep: QuiesceState,
     check: check::ConsistencyCheckState,
-}
-
-/// The times at which a replica last heard from its leader and the other members.
-struct ContactTimes {
-    /// When a leader last sent a message, monotonic ns.
-    last_ns: u64,
-    /// While uninitialised: the newest `conf_version` at which a member sent this replica a message.
-    member_at: u64,
 }
 
 impl Replica {
@@ -369,10 +364,8 @@ impl Replica {
             merges: MergeState::default(),
             outcomes: WriteOutcomes::after(applied.term, now.mono_ns),
             known,
-            contact: ContactTimes {
-                last_ns: now.mono_ns,
-                member_at: 0,
-            },
+            last_contact_ns: now.mono_ns,
+            member_at: 0,
             promises: LeasePromises::new(config),
             campaign: Campaign::after(election_ticks),
             sleep: QuiesceState::default(),
@@ -502,7 +495,7 @@ impl Replica {
         match &self.descriptor {
             Some(d) => d.epoch,
             None => Epoch {
-                conf_version: self.contact.member_at,
+                conf_version: self.member_at,
                 version: 0,
             },
         }
@@ -510,7 +503,7 @@ impl Replica {
 
     /// Notes a message from a member at `conf_version`.
     pub fn seen_as_member(&mut self, conf_version: u64) {
-        self.contact.member_at = self.contact.member_at.max(conf_version);
+        self.member_at = self.member_at.max(conf_version);
     }
 
     /// A transfer of the leadership that waits for proposed entries; see
@@ -647,7 +640,7 @@ impl Replica {
             kind,
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
         ) {
-            self.contact.last_ns = now.mono_ns;
+            self.last_contact_ns = now.mono_ns;
             if (self.raw.raft.term, self.raw.raft.leader_id) == (term, from) {
                 self.promises.give(now, promise);
             }
@@ -714,7 +707,7 @@ impl Replica {
             self.metrics.roles.of(role).increment();
         }
         if is.1 != was.1 && is.0 == StateRole::Follower {
-            self.campaign.turn.pass();
+            self.campaign.turn.in_ticks = None;
         }
         if matches!(is.0, StateRole::Follower | StateRole::Leader) {
             self.campaign.is_first = false;
@@ -828,11 +821,6 @@ impl Replica {
             self.step_down();
         }
         self.refuse_waiting(&self.no_leader());
-    }
-
-    /// Monotonic ns of the last message from a leader.
-    pub fn last_contact_ns(&self) -> u64 {
-        self.contact.last_ns
     }
 
     /// Asserts the invariants that hold between rounds. Cheap enough for every event of a simulation.

@@ -101,20 +101,15 @@ impl OutcomeChunk {
     }
 }
 
-/// The point before which outcomes are no longer remembered, or never were.
-struct OutcomeHorizon {
-    /// No entry of a later term is forgotten.
-    term: u64,
-    /// All forgotten writes were sent before this time, monotonic ns. The driver reads the clock after it has taken the
-    /// messages that are handled under this reading.
-    before_ns: u64,
-}
-
 /// The outcomes of recent writes that one replica remembers.
 pub(super) struct WriteOutcomes {
     chunks: VecDeque<OutcomeChunk>,
     bytes: usize,
-    forgotten: OutcomeHorizon,
+    /// No entry of a later term is forgotten.
+    forgotten_term: u64,
+    /// All forgotten writes were sent before this time, monotonic ns. The driver reads the clock after it has taken the
+    /// messages that are handled under this reading.
+    forgotten_before_ns: u64,
 }
 
 impl WriteOutcomes {
@@ -123,10 +118,8 @@ impl WriteOutcomes {
         WriteOutcomes {
             chunks: VecDeque::new(),
             bytes: 0,
-            forgotten: OutcomeHorizon {
-                term,
-                before_ns: now_ns,
-            },
+            forgotten_term: term,
+            forgotten_before_ns: now_ns,
         }
     }
 
@@ -155,10 +148,7 @@ impl WriteOutcomes {
                 return;
             }
             self.bytes -= oldest.bytes.len();
-            self.forgotten = OutcomeHorizon {
-                term: oldest.term,
-                before_ns: oldest.latest_ns,
-            };
+            (self.forgotten_term, self.forgotten_before_ns) = (oldest.term, oldest.latest_ns);
             self.chunks.pop_front();
         }
     }
@@ -179,10 +169,10 @@ impl WriteOutcomes {
 
     /// The outcomes of all writes of `term` or later are remembered that were applied in so many milliseconds.
     fn remembered_ms(&self, now_ns: u64, term: u64) -> u64 {
-        if self.forgotten.term < term {
+        if self.forgotten_term < term {
             return u64::MAX;
         }
-        now_ns.saturating_sub(self.forgotten.before_ns) / 1_000_000
+        now_ns.saturating_sub(self.forgotten_before_ns) / 1_000_000
     }
 }
 
@@ -320,7 +310,7 @@ mod tests {
         let first = first.unwrap();
         assert!((first..written).all(|number| outcomes.find(id(number)).is_some()));
         assert_eq!(outcomes.remembered_ms(3 * SECOND, 7), u64::MAX);
-        let before_ns = outcomes.forgotten.before_ns;
+        let before_ns = outcomes.forgotten_before_ns;
         // The last forgotten write was applied before.
         assert_eq!(before_ns, SECOND + first - 1);
         assert_eq!(outcomes.remembered_ms(before_ns + 2 * SECOND, 6), 2000);

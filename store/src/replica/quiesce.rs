@@ -176,7 +176,7 @@ impl Replica {
         raft.raft_log.commit_to(at.index);
         raft.election_elapsed = 0;
         self.campaign.turn = Default::default();
-        self.contact.last_ns = now.mono_ns;
+        self.last_contact_ns = now.mono_ns;
         self.outcomes.rest();
         self.sleep.quiesced = true;
         true
@@ -211,14 +211,14 @@ impl Replica {
         } else {
             let expired = self.raw.raft.election_timeout();
             self.raw.raft.election_elapsed = elapsed_ticks.min(expired);
-            self.contact.last_ns = now.mono_ns;
+            self.last_contact_ns = now.mono_ns;
         }
     }
 
     /// Notes when the leader's store was last heard, which counts as hearing the leader.
     pub fn heard_leader(&mut self, heard_ns: u64) {
         if self.sleep.quiesced && !self.is_leader() {
-            self.contact.last_ns = self.contact.last_ns.max(heard_ns);
+            self.last_contact_ns = self.last_contact_ns.max(heard_ns);
         }
     }
 

@@ -201,7 +201,7 @@ impl SlowEvaluation {
                 let touched = touching.into_touched(&writes);
                 let evaluation = Evaluation {
                     reply,
-                    written: WriteForm::new(writes, model, limits),
+                    written: WriteForm::new(writes, Some(model), limits),
                     watched,
                     latest_ms: self.latest_ms,
                     lookups,
@@ -219,13 +219,6 @@ impl SlowEvaluation {
             }
         }
     }
-}
-
-pub(super) fn lock_keys_of<'a>(
-    model: &'a dyn Evaluator,
-    writes: &'a Writes,
-) -> impl Iterator<Item = u64> + 'a {
-    writes.keys().map(|key| watch::hash(model.lock_key(key)))
 }
 
 /// A leader's slow evaluations and large writes.

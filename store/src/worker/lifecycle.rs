@@ -451,7 +451,7 @@ impl Worker {
             let ask = if r.is_quiesced() {
                 (checks + r.range.0).is_multiple_of(ASK_EVERY_CHECKS)
             } else {
-                !r.is_leader() && now.mono_ns >= r.last_contact_ns() + ASK_AFTER_NS
+                !r.is_leader() && now.mono_ns >= r.last_contact_ns + ASK_AFTER_NS
             };
             if !ask {
                 continue;

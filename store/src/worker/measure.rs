@@ -53,14 +53,6 @@ impl Worker {
         self.traces.durable(None, ended_ns);
     }
 
-    /// Records a sync that another thread has done.
-    pub(super) fn measure_job(&self, took_ns: u64) {
-        let metrics = &self.shared.metrics;
-        metrics.syncs.increment();
-        metrics.syncs_beside.increment();
-        metrics.fsync.observe(took_ns);
-    }
-
     /// Records how long the entries have waited that the sync job `sequence` has made durable.
     pub(super) fn measure_durable(&mut self, now: ClockReading, sequence: u64) {
         let metrics = &self.shared.metrics;

@@ -23,6 +23,7 @@ use crate::meta::{self, MergeRole, MergeTombstone};
 use crate::replica::{ReplicaContext, Waiter};
 use crate::wire::{Envelope, EnvelopePayload};
 use rangekv_proto::internal::admin_command::Merge;
+use rangekv_proto::internal::merge_entry::{Abort, Step, Unfreeze};
 use rangekv_proto::{Epoch, RangeDescriptor, RangeId, ReplicaId, RequestError, StoreId};
 
 impl Worker {
@@ -94,7 +95,7 @@ impl Worker {
             // The source is to freeze soon. Slow commands would delay that.
             s.hold_back_slow_writes(now, &self.config);
             match waits {
-                Some(waiter) => t.ask_merge(waiter, merge),
+                Some(waiter) => t.merges.asked.push((waiter, merge)),
                 None => drop(self.dirty.insert(target)),
             }
         } else {
@@ -149,7 +150,11 @@ impl Worker {
             return;
         };
         if (s.epoch() == epoch || careless && frozen) && s.may_propose_admin() {
-            s.propose_unfreeze(&mut ctx!(self, now), target, begun);
+            let target = target.0;
+            s.propose_step(
+                &mut ctx!(self, now),
+                Step::Unfreeze(Unfreeze { target, begun }),
+            );
             self.dirty.insert(source);
         }
     }
@@ -176,11 +181,11 @@ impl Worker {
         let everyone_knows = t.all_know(begun);
         let others = t.others();
         let me = t.id;
-        let drive = t.drive(now, self.config.merge_timeout_ns());
+        let drive = t.drive(now, &self.config);
         let late = now.mono_ns >= drive.until_ns;
         let frozen = drive.frozen.clone();
         if moved_on || late {
-            t.propose_abort(&mut ctx!(self, now), begun);
+            t.propose_step(&mut ctx!(self, now), Step::Abort(Abort { begun }));
             self.dirty.insert(target);
             return;
         }
@@ -235,9 +240,13 @@ impl Worker {
         if let (true, Some(MergeRole::Frozen { target, .. })) =
             (s.may_propose_admin(), s.merging().cloned())
         {
-            let until = s.drive(now, self.config.merge_timeout_ns()).until_ns;
+            let until = s.drive(now, &self.config).until_ns;
             if now.mono_ns >= until {
-                s.propose_unfreeze(&mut ctx!(self, now), target, begun);
+                let target = target.0;
+                s.propose_step(
+                    &mut ctx!(self, now),
+                    Step::Unfreeze(Unfreeze { target, begun }),
+                );
                 self.dirty.insert(source);
             }
         }
@@ -304,14 +313,13 @@ impl Worker {
         begun: u64,
         index: u64,
     ) {
-        let timeout = self.config.merge_timeout_ns();
         let Some(t) = self.replicas.get_mut(&e.range) else {
             return;
         };
         let current = matches!(t.merging(), Some(MergeRole::Absorbing { begun: b, aborted: false, .. })
             if *b == begun);
         if current && t.id == e.to && t.is_leader() {
-            t.drive(now, timeout).frozen.insert(from, index);
+            t.drive(now, &self.config).frozen.insert(from, index);
             self.poked = true;
         }
     }

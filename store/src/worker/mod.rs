@@ -599,7 +599,10 @@ impl Worker {
     fn synced(&mut self, now: ClockReading, sequence: u64, took_ns: u64) {
         let recorded = self.log.lock().synced(sequence);
         recorded.unwrap_or_else(|e| crate::fatal("truncating the raft log", &e));
-        self.measure_job(took_ns);
+        let metrics = &self.shared.metrics;
+        metrics.syncs.increment();
+        metrics.syncs_beside.increment();
+        metrics.fsync.observe(took_ns);
         self.is_durable(now, sequence);
     }
 

@@ -15,6 +15,7 @@
 
 use super::{number_after, RocksEngine};
 use crate::engine::FileDamage;
+use crate::engine::StateEngine;
 use crate::meta;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -321,7 +322,7 @@ impl RocksEngine {
         if let Err(error) = self.tune(&mut self.tuning.lock()) {
             tracing::warn!(%error, "tuning the state engine");
         }
-        self.flush_and_wait();
+        self.flush();
         for span in spans.iter().filter(|_| self.damaged.has_table()) {
             self.zero_blocks(span, files)?;
         }

@@ -50,13 +50,11 @@ fn to_io(error: rocksdb::Error) -> io::Error {
 
 /// Files that are removed when this is dropped. Ingested files have been moved away by then.
 #[derive(Default)]
-struct TempFiles {
-    paths: Vec<PathBuf>,
-}
+struct TempFiles(Vec<PathBuf>);
 
 impl Drop for TempFiles {
     fn drop(&mut self) {
-        for path in &self.paths {
+        for path in &self.0 {
             if let Err(error) = fs::remove_file(path) {
                 // Opening the engine tries again.
                 if error.kind() != io::ErrorKind::NotFound {
@@ -89,17 +87,16 @@ impl SnapshotStager for RocksStager {
         if self.first.is_some() {
             check_ascending(&self.last, key)?;
         }
-        let bytes_max = FILE_BYTES_MIN << FILE_DOUBLINGS_MAX.min(self.files.paths.len() / 2);
+        let bytes_max = FILE_BYTES_MIN << FILE_DOUBLINGS_MAX.min(self.files.0.len() / 2);
         let is_full = |file: &SstFileWriter<'_>| file.file_size() >= bytes_max;
         if self.current.as_ref().is_some_and(is_full) || is_user_key(&self.last) != is_user_key(key)
         {
             self.finish_file()?;
         }
         if self.current.is_none() {
-            let path = self
-                .dir
-                .join(format!("{}-{}.sst", self.id, self.files.paths.len()));
-            self.files.paths.push(path.clone());
+            let name = format!("{}-{}.sst", self.id, self.files.0.len());
+            let path = self.dir.join(name);
+            self.files.0.push(path.clone());
             self.current = Some(create_table(&path).map_err(to_io)?);
         }
         let file = self.current.as_mut().expect("made above");
@@ -167,10 +164,9 @@ impl RocksEngine {
         files: &mut TempFiles,
         fill: impl FnOnce(&mut SstFileWriter<'static>) -> Result<(), rocksdb::Error>,
     ) {
-        let path = self
-            .staging
-            .join(format!("{}-install.sst", self.next_staged()));
-        files.paths.push(path.clone());
+        let name = format!("{}-install.sst", self.next_staged());
+        let path = self.staging.join(name);
+        files.0.push(path.clone());
         let written = create_table(&path).and_then(|mut file| {
             fill(&mut file)?;
             file.finish()
@@ -247,13 +243,13 @@ impl RocksEngine {
             self.aim_at_level0(&mut files);
         }
         // The installation is durable at once, and must not overtake earlier writes.
-        self.flush_and_wait();
+        self.flush();
         for (start, end) in BTreeSet::from_iter(clear) {
             if self.has_records(start, end) {
                 self.write_file(&mut files, |writer| writer.delete_range(start, end));
             }
         }
-        files.paths.append(&mut staged.files.paths);
+        files.0.append(&mut staged.files.0);
         if !puts.puts.is_empty() {
             // Table files are sorted. Of several writes of a key the last one counts.
             let puts: BTreeMap<_, _> = puts.puts.iter().map(|(key, value)| (key, value)).collect();
@@ -264,16 +260,16 @@ impl RocksEngine {
                 })
             });
         }
-        if files.paths.is_empty() {
+        if files.0.is_empty() {
             return;
         }
         let _ingesting = self.ingesting.lock();
-        self.admit_level0(&files.paths);
+        self.admit_level0(&files.0);
         let _writing = self.tombstone_spans.writing(puts, span);
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         self.span_cache.writing(None, || {
-            let paths = files.paths.clone();
+            let paths = files.0.clone();
             if let Err(error) = self.db.ingest_external_file_opts(&options, paths) {
                 damage::fatal(&self.db, "installing a snapshot", &error);
             }

@@ -11,6 +11,7 @@
 //! further compactions until much more is free, and deletions free nothing. So only what fits is compacted here.
 
 use super::{view, RocksEngine};
+use crate::engine::StateEngine;
 use crate::meta;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -108,7 +109,7 @@ impl RocksEngine {
                 continue;
             }
             if self.cleared.is_fresh.swap(false, Ordering::Relaxed) {
-                self.flush_and_wait();
+                self.flush();
             }
             if in_tables <= LEFT_TO_ROCKSDB.max(in_blobs / 8) {
                 self.compact_range(&start, &end);
@@ -120,7 +121,7 @@ impl RocksEngine {
     /// Compacts the files that overlap tombstones, one after the other, until `enough` bytes are free. Takes at most
     /// half of the free space for it. Costs little if nothing was deleted. Blocks.
     pub(super) fn compact_under_tombstones(&self, free_bytes: &dyn Fn() -> u64, enough: u64) {
-        self.flush_and_wait();
+        self.flush();
         let files = match self.db.live_files() {
             Ok(files) => files,
             Err(error) => {

@@ -103,11 +103,6 @@ impl FileDisk {
         self.dir.join(format!("{id:016x}{end}"))
     }
 
-    /// Syncs the directory, which makes renames and removals durable.
-    fn sync_dir(&self) -> io::Result<()> {
-        File::open(&self.dir)?.sync_all()
-    }
-
     fn file(&mut self, id: u64) -> io::Result<&File> {
         if !self.open.contains_key(&id) {
             let file = OpenOptions::new()
@@ -222,7 +217,7 @@ impl LogDisk for FileDisk {
         assert!(!path.exists(), "segment {id} exists");
         let spare = self.take_spare(capacity)?;
         fs::rename(spare, path)?;
-        self.sync_dir()?;
+        File::open(&self.dir)?.sync_all()?;
         self.file(id)?;
         if self.spares.is_empty() {
             let spare = self.spare_path();

@@ -202,14 +202,10 @@ fn put_state(out: &mut Vec<u8>, hard_state: &HardState) {
 
 /// Reads a payload's operations.
 pub(super) struct LogOperationReader<'a> {
-    rest: &'a [u8],
+    pub(super) rest: &'a [u8],
 }
 
 impl<'a> LogOperationReader<'a> {
-    pub(super) fn new(payload: &'a [u8]) -> Self {
-        LogOperationReader { rest: payload }
-    }
-
     /// The next operation; `None` at the end.
     pub(super) fn next(&mut self) -> Result<Option<LogOperation>, CorruptBytes> {
         let Some((&kind, rest)) = self.rest.split_first() else {
@@ -370,21 +366,21 @@ mod tests {
             LogOperation::Destroy(group, grave),
             LogOperation::Tombstone(group, grave),
         ];
-        let mut ops = LogOperationReader::new(&out);
+        let mut ops = LogOperationReader { rest: &out };
         for op in expected {
             assert_eq!(ops.next(), Ok(Some(op)));
         }
         assert_eq!(ops.next(), Ok(None));
-        let mut ops = LogOperationReader::new(&out);
+        let mut ops = LogOperationReader { rest: &out };
         assert_eq!(ops.next_entries_of(group).unwrap().unwrap().len(), 2);
         assert_eq!(ops.next_entries_of(group), Ok(None));
         assert_eq!(
-            LogOperationReader::new(&out).next_entries_of(RangeId(1)),
+            LogOperationReader { rest: &out }.next_entries_of(RangeId(1)),
             Ok(None)
         );
         // Every shorter prefix either ends between two operations or is refused; none panics.
         for len in 0..out.len() {
-            let mut ops = LogOperationReader::new(&out[..len]);
+            let mut ops = LogOperationReader { rest: &out[..len] };
             while let Ok(Some(_)) = ops.next() {}
         }
     }

@@ -180,7 +180,9 @@ pub(super) fn read(
 /// The group's entries in this record, as it leaves them: a later append overwrites an earlier one.
 fn entries_of(group: RangeId, record: &[u8]) -> io::Result<Vec<Entry>> {
     let mut entries: Vec<Entry> = Vec::new();
-    let mut ops = LogOperationReader::new(&record[RECORD_HEADER_BYTES..]);
+    let mut ops = LogOperationReader {
+        rest: &record[RECORD_HEADER_BYTES..],
+    };
     while let Some(appended) = ops.next_entries_of(group).map_err(|error| gone(error.0))? {
         let kept = entries.partition_point(|entry| entry.index < appended[0].index);
         entries.truncate(kept);

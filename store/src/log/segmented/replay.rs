@@ -79,7 +79,9 @@ impl Replay {
         while let Some(record) =
             codec::decode_record(&bytes[end..], id, &(next_sequence..=next_sequence))
         {
-            let mut ops = LogOperationReader::new(record.payload);
+            let mut ops = LogOperationReader {
+                rest: record.payload,
+            };
             while let Some(op) = ops
                 .next()
                 .map_err(|error| corrupt(end as u64, error.0.into()))?

@@ -151,7 +151,7 @@ impl ParticipantTask {
         ParticipantLocks {
             lock_keys: locked.into_iter().collect(),
             closed,
-            records: WriteForm::of_store(records, limits),
+            records: WriteForm::new(records, None, limits),
             bytes,
         }
     }

@@ -31,7 +31,7 @@ use std::cmp::Ordering;
 /// The resolution of a participant's locks.
 #[derive(Clone, Debug)]
 pub(in crate::replica) struct LockResolution {
-    id: ParticipantId,
+    pub id: ParticipantId,
     /// The lock keys that are unlocked, ascending.
     locked: Vec<(Bytes, TxnLock)>,
     /// The anchor's record changes as well, not only locks in other ranges.
@@ -373,11 +373,6 @@ impl TxnLock {
 }
 
 impl LockResolution {
-    /// Which participant of which transaction is to be resolved.
-    pub(in crate::replica) fn id(&self) -> &ParticipantId {
-        &self.id
-    }
-
     /// The lock keys that get new values.
     fn written(&self) -> impl Iterator<Item = &Bytes> {
         let written = self.locked.iter().filter(|(_, locked)| self.writes(locked));

@@ -1,7 +1,7 @@
 //! A metric with its name, unit, help text and series: what an exporter needs to know. The store and `frontend`
 //! describe all their metrics by these types.
 
-use super::{Counter, Counters, Distribution, Gauge, Histogram, Label};
+use super::{Counter, Counters, Gauge, Histogram, Label};
 use std::borrow::Cow;
 
 /// Nanoseconds in a second.
@@ -80,16 +80,12 @@ impl SampleValue {
         } else {
             1.0
         };
-        let Distribution {
-            at_most,
-            sum,
-            count,
-        } = histogram.read();
-        let at_most = at_most.into_iter();
+        let read = histogram.read();
+        let at_most = read.at_most.into_iter();
         SampleValue::Histogram {
             at_most: at_most.map(|(b, n)| (b as f64 / scale, n)).collect(),
-            count,
-            sum: sum as f64 / scale,
+            count: read.count,
+            sum: read.sum as f64 / scale,
         }
     }
 }

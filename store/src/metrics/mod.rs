@@ -231,18 +231,12 @@ pub struct LookupCounters {
 impl LookupCounters {
     /// Adds the lookups of one evaluation.
     pub fn count(&self, lookups: KeyLookupCounts) {
-        let KeyLookupCounts {
-            all,
-            missed,
-            expired,
-            expired_fields,
-        } = lookups;
         // Most evaluations write, and have nothing to add.
         for (counter, more) in [
-            (&self.found, all.saturating_sub(missed)),
-            (&self.missed, missed),
-            (&self.expired, expired),
-            (&self.expired_fields, expired_fields),
+            (&self.found, lookups.all.saturating_sub(lookups.missed)),
+            (&self.missed, lookups.missed),
+            (&self.expired, lookups.expired),
+            (&self.expired_fields, lookups.expired_fields),
         ] {
             if more > 0 {
                 counter.add(u64::from(more));
@@ -417,14 +411,14 @@ impl Metrics {
             self.votes.family(
                 "rangekv_transaction_votes_total",
                 "Answers of leaders to transactions across ranges that want to write here.",
-                "vote",),
+                "vote"),
             self.participants_ended.family(
                 "rangekv_transaction_participants_ended_total",
                 "Participants of transactions across ranges that have ended here, by how.",
-                "ending",),
+                "ending"),
             self.lock_waits.family(
                 "rangekv_lock_waits_total",
-                "Requests that waited for a key that another command or transaction had to itself.",),
+                "Requests that waited for a key that another command or transaction had to itself."),
             MetricFamily::histogram(
                 "rangekv_transaction_wait_seconds",
                 "Time for which a transaction across ranges has waited here for keys that others held. Those that did not wait are not counted.",
@@ -433,13 +427,13 @@ impl Metrics {
             ),
             self.orphans.family(
                 "rangekv_transactions_orphaned_total",
-                "Requests of leaders to end a transaction whose gateway is silent, or which holds keys for too long.",),
+                "Requests of leaders to end a transaction whose gateway is silent, or which holds keys for too long."),
             self.transactions.family(
                 "rangekv_transactions_open",
-                "Participants of transactions across ranges in ranges that this store leads, and requests that wait for them.",),
+                "Participants of transactions across ranges in ranges that this store leads, and requests that wait for them."),
             self.old_transactions.family(
                 "rangekv_transactions_old",
-                "Participants of transactions across ranges that have held keys here for more than 10 seconds. They wait for a range that does not answer.",),
+                "Participants of transactions across ranges that have held keys here for more than 10 seconds. They wait for a range that does not answer."),
         ]
     }
 
@@ -448,22 +442,22 @@ impl Metrics {
         vec![
             self.entries_applied.family(
                 "rangekv_entries_applied_total",
-                "Raft entries applied, as leader and as follower.",),
+                "Raft entries applied, as leader and as follower."),
             self.syncs.family(
                 "rangekv_log_syncs_total",
-                "Syncs of the raft log.",),
+                "Syncs of the raft log."),
             self.syncs_beside.family(
                 "rangekv_log_syncs_beside_total",
-                "Syncs of the raft log that ran beside the worker's rounds, because the disk is slow.",),
+                "Syncs of the raft log that ran beside the worker's rounds, because the disk is slow."),
             self.log_entries.family(
                 "rangekv_log_entries_total",
-                "Entries written to the raft log.",),
+                "Entries written to the raft log."),
             self.log_bytes.family(
                 "rangekv_log_bytes_total",
-                "Bytes written to the raft log.",).in_bytes(),
+                "Bytes written to the raft log.").in_bytes(),
             self.backlog_reads.family(
                 "rangekv_log_backlog_reads_total",
-                "Reads of the raft log for replicas that were away, about 1 MiB each.",),
+                "Reads of the raft log for replicas that were away, about 1 MiB each."),
         ]
     }
 
@@ -473,26 +467,26 @@ impl Metrics {
             self.reads.family(
                 "rangekv_worker_reads_total",
                 "Reads that the worker answered, by how.",
-                "path",),
+                "path"),
             self.roles.family(
                 "rangekv_raft_role_changes_total",
                 "Roles that replicas took in their groups.",
-                "role",),
+                "role"),
             self.elections_started.family(
                 "rangekv_elections_started_total",
-                "Elections that replicas of this store began, pre-votes included.",),
+                "Elections that replicas of this store began, pre-votes included."),
             self.leaders_elected.family(
                 "rangekv_leaders_elected_total",
-                "Terms in which a replica of this store began to serve as leader.",),
+                "Terms in which a replica of this store began to serve as leader."),
             self.merges.family(
                 "rangekv_merges_total",
-                "Ranges that absorbed their right neighbour on this store, as leaders and as followers.",),
+                "Ranges that absorbed their right neighbour on this store, as leaders and as followers."),
             self.checked_bytes.family(
                 "rangekv_replica_check_bytes_total",
-                "Bytes of keys and values that this store has read to compare its replicas with the others.",).in_bytes(),
+                "Bytes of keys and values that this store has read to compare its replicas with the others.").in_bytes(),
             self.findings.family(
                 "rangekv_replica_check_findings_total",
-                "Replicas on any store that were found to differ or to be damaged, while this store led range 1.",),
+                "Replicas on any store that were found to differ or to be damaged, while this store led range 1."),
         ]
     }
 

@@ -471,32 +471,22 @@ impl Replica {
         evaluation: Evaluation,
         confirmed: bool,
     ) {
-        let Evaluation {
-            reply,
-            written,
-            watched,
-            latest_ms,
-            lookups,
-            notes,
-            author,
-        } = evaluation;
+        let (reply, written, notes) = (evaluation.reply, evaluation.written, evaluation.notes);
         let lead = self.lead.as_ref().expect("only a leader evaluates");
         if lead.refused.has(&waiter) {
             return self.refuse_absent(waiter);
         }
         ctx.metrics.commands.increment();
-        ctx.metrics.lookups.count(lookups);
-        let descriptor = self
-            .descriptor
-            .as_ref()
-            .expect("only an initialised replica leads");
+        ctx.metrics.lookups.count(evaluation.lookups);
+        let descriptor = self.descriptor.as_ref().expect("a leader is initialised");
         let outside = |key: &&Bytes| !descriptor.contains(key) || !(1..0xff).contains(&key[0]);
         let span = written.span();
         if let Some(key) = span.and_then(|(first, last)| [first, last].into_iter().find(outside)) {
             return self.refuse_outside(waiter, "writes", &key);
         }
         let lead = self.lead.as_mut().expect("only a leader evaluates");
-        lead.memory.end(written.lock_keys(model), watched);
+        lead.memory
+            .end(written.lock_keys(model), evaluation.watched);
         if !written.is_empty() {
             lead.wake(written.metadata_records(model));
             lead.slow.wrote(written.lock_keys(model));
@@ -525,7 +515,7 @@ impl Replica {
             let lock_keys = writes
                 .keys()
                 .map(|key| key.slice(..model.lock_key(key).len()));
-            self.note_author(lock_keys, author);
+            self.note_author(lock_keys, evaluation.author);
         }
         self.pending_writes.add(writes);
         self.tell(ctx, notes);
@@ -551,23 +541,26 @@ impl Replica {
         if self.pending_writes.is_empty() {
             return ctx.answers.push((sink, NOTES, Ok(notes)));
         }
-        let last = self.raw.raft.raft_log.last_index();
-        self.tell_at(
-            last + u64::from(self.pending_writes.has_batch()),
-            sink,
-            notes,
-        );
+        let index =
+            self.raw.raft.raft_log.last_index() + u64::from(self.pending_writes.has_batch());
+        self.tell_at(index, sink, NOTES, notes);
     }
 
     /// Lets others know something when the entry at `index` is applied.
-    pub(super) fn tell_at(&mut self, index: u64, sink: Arc<dyn ReplySink>, notes: Bytes) {
+    pub(super) fn tell_at(
+        &mut self,
+        index: u64,
+        sink: Arc<dyn ReplySink>,
+        token: u64,
+        reply: Bytes,
+    ) {
         self.pending.push_back(PendingReply {
             index,
             writes: false,
             write: None,
-            reply: notes,
+            reply,
             sink,
-            token: NOTES,
+            token,
         });
     }
 
@@ -591,15 +584,7 @@ impl Replica {
             && !self.pending_writes.is_empty()
         {
             let index = self.raw.raft.raft_log.last_index();
-            let Waiter { sink, token, .. } = waiter;
-            self.pending.push_back(PendingReply {
-                index,
-                writes: false,
-                write: None,
-                reply,
-                sink,
-                token,
-            });
+            self.tell_at(index, waiter.sink, waiter.token, reply);
         } else {
             ctx.metrics.reads.of(ReadPath::ReadIndex).increment();
             let seen = if self.pending_writes.is_empty() {

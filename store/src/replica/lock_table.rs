@@ -251,6 +251,15 @@ impl<W> LockTable<W> {
         self.last
     }
 
+    /// The place that a request has, or the next one if it is [`NEW`].
+    pub fn place_for(&mut self, place: u64) -> u64 {
+        if place == NEW {
+            self.next_place()
+        } else {
+            place
+        }
+    }
+
     /// How many requests wait.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
@@ -416,10 +425,7 @@ impl<W> LockTable<W> {
         is_slow: bool,
         now_ns: u64,
     ) {
-        let place = match place {
-            NEW => self.next_place(),
-            place => place,
-        };
+        let place = self.place_for(place);
         for lock_key in touched.lock_keys.keys() {
             let state = self.lock_keys.entry(lock_key.clone()).or_default();
             state.queue.insert(place);
@@ -438,10 +444,7 @@ impl<W> LockTable<W> {
     /// Lets a command wait until it is [resumed](Self::resume), because of `lock_key`. It stands in no lock key's queue, so others pass it.
     /// Returns its place.
     pub fn suspend(&mut self, request: W, place: u64, lock_key: Bytes, now_ns: u64) -> u64 {
-        let place = match place {
-            NEW => self.next_place(),
-            place => place,
-        };
+        let place = self.place_for(place);
         self.leave(place);
         let waiting = LockWaiter {
             request: Some(request),

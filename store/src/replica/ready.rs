@@ -426,10 +426,7 @@ impl Replica {
                     m.commit_term = 0;
                 }
             }
-            let vote = matches!(
-                kind,
-                MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-            );
+            let vote = crate::wire::asks_for_vote(&m);
             let newcomer = self.is_leader()
                 && self
                     .raw

@@ -116,6 +116,11 @@ impl LeaderState {
 }
 
 impl Replica {
+    fn request_streams(&mut self) -> &mut RequestStreams {
+        let lead = self.lead.as_mut().expect("only a leader admits");
+        &mut lead.request_streams
+    }
+
     /// Queues or refuses a new request if its request stream is stalled or rejected. Otherwise returns it.
     #[inline]
     pub(super) fn enter_request_stream(
@@ -123,11 +128,7 @@ impl Replica {
         ctx: &ReplicaContext<'_>,
         waiter: Waiter,
     ) -> Option<Waiter> {
-        let streams = &self
-            .lead
-            .as_ref()
-            .expect("only a leader admits")
-            .request_streams;
+        let streams = self.request_streams();
         if streams.stalled.is_empty() && streams.rejected.is_empty() {
             return Some(waiter);
         }
@@ -140,11 +141,7 @@ impl Replica {
         ctx: &ReplicaContext<'_>,
         waiter: Waiter,
     ) -> Option<Waiter> {
-        let streams = &mut self
-            .lead
-            .as_mut()
-            .expect("only a leader admits")
-            .request_streams;
+        let streams = self.request_streams();
         let connection = waiter.request.request_stream.connection();
         match connection.and_then(|it| streams.stalled.get_mut(&it)) {
             None => return self.unless_rejected(waiter),
@@ -158,11 +155,7 @@ impl Replica {
     }
 
     fn unless_rejected(&mut self, waiter: Waiter) -> Option<Waiter> {
-        let streams = &mut self
-            .lead
-            .as_mut()
-            .expect("only a leader admits")
-            .request_streams;
+        let streams = self.request_streams();
         let Some(error) = streams.rejected.refusal(waiter.request.request_stream) else {
             return Some(waiter);
         };
@@ -204,15 +197,11 @@ impl Replica {
         if !lead.may_resume(connection, lead.request_streams.stalled.get(&connection)?) {
             return None;
         }
-        let next = lead
-            .request_streams
-            .stalled
-            .get_mut(&connection)?
-            .queue
-            .pop_front();
+        let streams = &mut lead.request_streams;
+        let next = streams.stalled.get_mut(&connection)?.queue.pop_front();
         match next {
-            Some(_) => lead.request_streams.queued -= 1,
-            None => drop(lead.request_streams.stalled.remove(&connection)),
+            Some(_) => streams.queued -= 1,
+            None => drop(streams.stalled.remove(&connection)),
         }
         next
     }

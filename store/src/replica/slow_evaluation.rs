@@ -488,8 +488,7 @@ impl Replica {
             // The millisecond is in use from now on, though the writes come later.
             self.clock_ms = latest_ms;
         }
-        let descriptor = self.descriptor.as_ref();
-        let descriptor = descriptor.expect("only an initialised replica leads");
+        let descriptor = self.descriptor.as_ref().expect("a leader is initialised");
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         if waiter.place == NEW {
             // If it begins again, it goes before those that have come meanwhile.
@@ -572,21 +571,10 @@ impl Replica {
             ctx.metrics.lock_waits.increment();
         }
         let (table, now_ns) = (&mut lead.table, ctx.now.mono_ns);
-        let place = if waiter.place == NEW {
-            table.next_place()
-        } else {
-            waiter.place
-        };
+        let (who, place) = (LockRequester::Command, table.place_for(waiter.place));
         lead.request_streams
             .stall(waiter.request.request_stream, place);
-        table.wait(
-            waiter,
-            LockRequester::Command,
-            place,
-            touched,
-            is_slow,
-            now_ns,
-        );
+        table.wait(waiter, who, place, touched, is_slow, now_ns);
     }
 
     /// Takes in the result of a slow evaluation.

@@ -11,6 +11,7 @@ use crate::replica::quiesce::QuiescePoint;
 use bytes::{Buf, Bytes};
 use protobuf::Message as _;
 use raft::eraftpb::Message;
+use raft::eraftpb::MessageType::{MsgRequestPreVote, MsgRequestVote};
 use rangekv_proto::{Epoch, RangeId, ReplicaId};
 
 /// A keepalive has no receiving replica. This value in its place says that the sender is about to
@@ -84,6 +85,11 @@ pub enum EnvelopePayload {
         /// The sender's disk is almost full.
         disk_full: bool,
     },
+}
+
+/// Whether a Raft message asks for a vote or a pre-vote.
+pub(crate) fn asks_for_vote(message: &Message) -> bool {
+    matches!(message.get_msg_type(), MsgRequestVote | MsgRequestPreVote)
 }
 
 impl Envelope {

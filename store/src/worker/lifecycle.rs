@@ -83,10 +83,7 @@ impl Worker {
             );
         }
         let kind = message.get_msg_type();
-        let vote = matches!(
-            kind,
-            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-        );
+        let vote = crate::wire::asks_for_vote(message);
         if !is_sent_by_stores(kind, staged.is_some()) {
             return self.drop_message(MessageDrop::Malformed);
         }

@@ -315,7 +315,15 @@ impl Worker {
                     self.traces
                         .begin(request.mark, request.range, arrived_ns, taken_ns);
                 }
-                self.request(now, request, sink, token);
+                self.request(
+                    now,
+                    Waiter {
+                        request,
+                        sink,
+                        token,
+                        place: NEW,
+                    },
+                );
             }
             Event::Raft { from, envelopes } => {
                 self.heard(now, from);
@@ -412,14 +420,8 @@ impl Worker {
         }
     }
 
-    fn request(
-        &mut self,
-        now: ClockReading,
-        request: Request,
-        sink: Arc<dyn ReplySink>,
-        token: u64,
-    ) {
-        let range = request.range;
+    fn request(&mut self, now: ClockReading, waiter: Waiter) {
+        let range = waiter.request.range;
         self.taken.requests += 1;
         self.note_contact(range);
         let Some(replica) = self.replicas.get_mut(&range) else {
@@ -429,18 +431,9 @@ impl Worker {
                 _ => Refusal::RangeNotFound,
             };
             self.shared.metrics.refused.of(reason).increment();
-            return sink.complete(token, Err(error));
+            return waiter.complete(Err(error));
         };
-        let mut ctx = ctx!(self, now);
-        replica.request(
-            &mut ctx,
-            Waiter {
-                request,
-                sink,
-                token,
-                place: NEW,
-            },
-        );
+        replica.request(&mut ctx!(self, now), waiter);
         if !replica.merges.asked.is_empty() {
             self.attending.insert(range);
         }

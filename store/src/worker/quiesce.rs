@@ -26,7 +26,7 @@ use crate::replica::txn::GatewayState;
 use crate::replica::Replica;
 use crate::shared::PeerLiveness;
 use crate::wire::{Envelope, EnvelopePayload};
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::Message;
 use rangekv_proto::{RangeId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -376,10 +376,7 @@ impl Worker {
         if !r.is_quiesced() || !r.is_woken_by(message) {
             return;
         }
-        let vote = matches!(
-            message.get_msg_type(),
-            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-        );
+        let vote = crate::wire::asks_for_vote(message);
         let why = if vote { Wake::Vote } else { Wake::Message };
         let leader = r.raw.raft.leader_id;
         if r.is_leader() || leader != message.from {

@@ -105,8 +105,7 @@ impl Replica {
         gateway: &dyn Fn(Attempt, u64) -> GatewayState,
     ) -> Vec<OrphanedAttempt> {
         let now_ns = ctx.now.mono_ns;
-        let descriptor = self.descriptor.as_ref();
-        let descriptor = descriptor.expect("only an initialised replica leads");
+        let descriptor = self.descriptor.as_ref().expect("a leader is initialised");
         // Other stores need not send keepalives to this one.
         let gateway = |attempt: Attempt, since_ns| match gateway(attempt, since_ns) {
             GatewayState::Silent if descriptor.replica_on(attempt.store).is_none() => {

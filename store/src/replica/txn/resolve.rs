@@ -60,8 +60,7 @@ impl Replica {
         lock_keys: Vec<Bytes>,
         votes: Option<Votes>,
     ) {
-        let descriptor = self.descriptor.as_ref();
-        let descriptor = descriptor.expect("only an initialised replica leads");
+        let descriptor = self.descriptor.as_ref().expect("a leader is initialised");
         let lead = self.lead.as_mut().expect("only a leader resolves");
         let with_anchor = lock_keys.is_empty();
         // A split-off lock key may outlive the record at its anchor, if the transaction is aborted.
@@ -206,7 +205,9 @@ impl Replica {
             lead.txns.participants.remove(&id);
         }
         match (ctx.notices.filter(|_| !notes.is_empty()), index) {
-            (Some(notices), Some(index)) => self.tell_at(index, notices.sink(), notes.into()),
+            (Some(notices), Some(index)) => {
+                self.tell_at(index, notices.sink(), NOTES, notes.into())
+            }
             (Some(notices), None) => notices.sink().complete(NOTES, Ok(notes.into())),
             (None, _) => {}
         }

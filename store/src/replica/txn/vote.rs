@@ -485,8 +485,7 @@ impl Replica {
         task.earlier = lead.memory.earlier_at(ctx.time_ms);
         (1..task.commands.len()).for_each(|_| lead.memory.begin());
         let lead = self.lead.as_ref().expect("just seen");
-        let descriptor = self.descriptor.as_ref();
-        let descriptor = descriptor.expect("only an initialised replica leads");
+        let descriptor = self.descriptor.as_ref().expect("a leader is initialised");
         let context = context(descriptor, ctx, latest_ms, seed);
         let version = descriptor.epoch.version;
         let remembered = lead.memory.over(self.range, version, lead.term);

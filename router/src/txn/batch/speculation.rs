@@ -11,8 +11,6 @@ const CALLS_MAX: usize = 4096;
 const BYTES_MAX: usize = 4 << 20;
 /// A run stops after so many predictions. A wrong one may have made a loop endless.
 const PREDICTIONS_MAX: usize = 1024;
-/// So many calls of the last run are searched for one of the same fingerprint.
-const LOOKAHEAD: usize = 16;
 
 /// A command of a member.
 pub(super) struct SpeculativeCall {
@@ -55,7 +53,7 @@ pub(super) struct Speculation {
 struct ReplySource<'a> {
     /// The calls of the last run.
     old: Vec<SpeculativeCall>,
-    /// The first of them that was not used yet.
+    /// The first of them that this run has not repeated.
     next_old: usize,
     /// All commands so far are those that were tried, so their replies are real.
     is_real: bool,
@@ -108,16 +106,7 @@ impl ReplySource<'_> {
         if self.predicted > PREDICTIONS_MAX || self.predictor.is_off {
             return None;
         }
-        let ahead = self.old.iter().enumerate().skip(self.next_old);
-        let own = ahead.take(LOOKAHEAD).find_map(|(at, old)| match &old.real {
-            Vote::Yes(reply) if old.fingerprints == Some(fingerprints) => Some((at, reply.clone())),
-            _ => None,
-        });
-        let Some((at, reply)) = own else {
-            return self.predictor.predict(fingerprints, member, self.known);
-        };
-        self.next_old = at + 1;
-        Some(reply)
+        self.predictor.predict(fingerprints, member, self.known)
     }
 }
 

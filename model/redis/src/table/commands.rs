@@ -2,7 +2,7 @@
 //!
 //! Arities, key positions and flags are those that Redis 7.4 documents. A command on data is evaluated in the range of
 //! its keys, so its row names a function of this crate. The other commands concern the connection, the node or the whole
-//! keyspace. Their rows name an [`RouterAction`] of the router.
+//! keyspace. Their rows name a [`RouterAction`].
 //!
 //! A row also says how the command uses its keys ([`key_specs`]), and how it runs across ranges ([`CrossRangePlan`]).
 //!
@@ -32,7 +32,7 @@ use super::spec::{ChannelArguments, CommandFlags, CommandGroup, CommandSpec, Scr
 use crate::events::EventClasses;
 use crate::layout::position::ListEnd::{Left, Right};
 use crate::layout::value::ValueKind;
-use crate::types::generic::expire::{ExpiryUnit, TimeOrigin};
+use crate::types::generic::expire::TimeOrigin;
 use crate::types::generic::{dump, expire, keyspace, memory, object, scan, sort};
 use crate::types::geo::GeoSearchKind::{self, AroundMember, AroundPlace};
 use crate::types::hash::{self, hash_expiry};
@@ -52,9 +52,9 @@ use CommandGroup::{
     Bitmap, Cluster, Connection, Generic, Geo, Hash, HyperLogLog, Json, List, PubSub, Scripting,
     Server, Set, SortedSet as Zset, Stream, String as Str, Transactions,
 };
-use ExpiryUnit::{Milliseconds, Seconds};
 use SubscriptionCommand::{End, Start};
 use TimeOrigin::{Epoch, Now};
+use ::{Milliseconds, Seconds};
 
 const fn search(command: Ft) -> RouterAction {
     RouterAction::Node(NodeCommand::Search(command))

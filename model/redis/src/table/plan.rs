@@ -23,7 +23,7 @@ pub enum CrossRangePlan {
     OverRecords,
     /// The handler runs where the sources are, or over their records. Its result then replaces one key.
     Store(ResultStorage),
-    /// `SORT`: as [`ResultStorage`](Self::Store) or [`OverRecords`](Self::OverRecords), but its patterns name further keys.
+    /// `SORT`: as [`Store`](Self::Store) or [`OverRecords`](Self::OverRecords), but its patterns name further keys.
     Sort,
     /// A whole value goes from the first key to the second one.
     Transfer(KeyTransfer),

@@ -82,7 +82,7 @@ impl CommandCall<'_, '_> {
         }
     }
 
-    /// Writes a text of [`Output::document`](output::Output::document).
+    /// Writes a text of [`JsonWriter::document`](output::JsonWriter::document).
     fn put_document(&mut self, key: Bytes, expires_at_ms: Option<u64>, text: &[u8]) {
         self.put(
             key,

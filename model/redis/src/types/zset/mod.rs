@@ -76,7 +76,7 @@ pub(crate) fn put(
     insert(call, set, member, score);
 }
 
-/// Writes the records of a member that is new in a spread sorted set.
+/// Writes the records of a member that is new in a sorted set that is not packed.
 pub(crate) fn insert(
     call: &mut CommandCall<'_, '_>,
     set: &mut Collection,

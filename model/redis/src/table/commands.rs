@@ -29,6 +29,7 @@ use super::row::{
     FIRST, MANY, NONE, NOWHERE, PAIRS, TRIPLES, TWO,
 };
 use super::spec::{ChannelArguments, CommandFlags, CommandGroup, CommandSpec, ScriptBehavior};
+use super::subcommands::checked;
 use crate::events::EventClasses;
 use crate::layout::position::ListEnd::{Left, Right};
 use crate::layout::value::ValueKind;
@@ -375,7 +376,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Json, "1.0.0", "Keeps only a part of arrays.")),
     in_range("json.clear", -2, WRITE, one(UPDATES), json::set::clear,
         (Json, "2.0.0", "Empties arrays and objects, and sets numbers to 0.")),
-    in_range("json.debug", -2, READ.and(PARENT), after_subcommand(READS), inspect::debug,
+    in_range("json.debug", -2, READ.and(PARENT), after_subcommand(READS), |c| checked(c, inspect::debug),
         (Json, "1.0.0", "A container for commands about the size of documents.")),
     in_range("json.del", -2, WRITE, one(DELETES), json::set::del,
         (Json, "1.0.0", "Removes values of a document, or all of it.")),
@@ -478,7 +479,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Str, "1.0.1", "Sets several strings at once if none of the keys exists.")),
     in_router("multi", 1, BRACKET, NONE, RouterAction::Multi(TransactionCommand::Begin),
         (Transactions, "1.2.0", "Begins a transaction.")),
-    in_range("object", -2, READ.and(PARENT), after_subcommand(READS_METADATA), object::evaluate,
+    in_range("object", -2, READ.and(PARENT), after_subcommand(READS_METADATA), |c| checked(c, object::evaluate),
         (Generic, "2.2.3", "Tells how a value is stored.")),
     in_range("persist", 2, WRITE_FAST, one(UPDATES), expire::persist,
         (Generic, "2.2.0", "Removes the expiry of a key.")),
@@ -695,11 +696,11 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Stream, "5.0.0", "Removes entries of a stream.")),
     in_range("xdelex", -5, WRITE_FAST, one(DELETES), stream::refs::xdelex,
         (Stream, "8.2.0", "Deletes entries, and says what becomes of those that are pending.")),
-    in_range("xgroup", -2, WRITE.and(PARENT), after_subcommand(UPDATES), stream::group::xgroup,
+    in_range("xgroup", -2, WRITE.and(PARENT), after_subcommand(UPDATES), |c| checked(c, stream::group::xgroup),
         (Stream, "5.0.0", "A container for commands about consumer groups.")),
     in_range("xidmprecord", 5, GROW_FAST, one(UPDATES), stream::producers::xidmprecord,
         (Stream, "8.6.2", "Remembers an idempotent id for an entry that exists.")),
-    in_range("xinfo", -2, READ.and(PARENT), after_subcommand(READS), stream::info::xinfo,
+    in_range("xinfo", -2, READ.and(PARENT), after_subcommand(READS), |c| checked(c, stream::info::xinfo),
         (Stream, "5.0.0", "A container for commands that describe streams.")),
     in_range("xlen", 2, READ_FAST, one(READS_METADATA), stream::read::xlen,
         (Stream, "5.0.0", "Answers how many entries a stream has.")),

@@ -7,8 +7,9 @@
 
 use super::action::{BroadcastCommand, LocalCommand, NodeCommand, RouterAction};
 use super::key_specs::{KeyUseFlags, DELETES, INSERTS, READS, READS_METADATA, UPDATES};
-use super::row::{in_router, NONE};
-use super::spec::{CommandFlags, CommandGroup, CommandSpec};
+use super::row::{in_router, Handler, NONE};
+use super::spec::{self, CommandFlags, CommandGroup, CommandSpec};
+use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::unsupported;
 use bytes::Bytes;
@@ -432,6 +433,12 @@ pub fn check(spec: &CommandSpec, args: &[Bytes]) -> Result<(), CommandError> {
     }
 }
 
+/// Evaluates a command whose `handler` relies on [`check`]. The router does not check what a script calls.
+pub(super) fn checked(call: &mut CommandCall<'_, '_>, handler: Handler) -> CommandResult {
+    let spec = spec::lookup(&call.args[0]).expect("its row has the handler");
+    check(spec, call.args).and_then(|()| handler(call))
+}
+
 /// The row of subcommands that have another action than their command.
 const fn instead(name: &'static str, group: CommandGroup, action: RouterAction) -> CommandSpec {
     in_router(
@@ -491,7 +498,6 @@ pub fn required_password(args: &[Bytes]) -> Option<&Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::spec;
     use super::*;
 
     #[test]

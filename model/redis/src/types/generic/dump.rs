@@ -22,29 +22,20 @@ pub(crate) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(value) = call.read(&key) else {
         return Ok(reply::nil(call.protocol));
     };
-    let payload = payload(call, &key, value)?;
+    let payload = payload(call, &key, &value)?;
     call.txn.spend((payload.len() / BYTES_PER_STEP) as u64);
     Ok(reply::bulk(&payload.finish()))
 }
 
-/// Bytes of a value in a snapshot, as `DEBUG OBJECT` answers them: without its type.
-pub(crate) fn serialized_length(
-    call: &CommandCall<'_, '_>,
-    key: &Bytes,
-    value: ValueRecord<Bytes>,
-) -> Result<usize, CommandError> {
-    Ok(payload(call, key, value)?.len() - 1)
-}
-
 /// A value with its type, in the format of snapshots.
-fn payload(
+pub(super) fn payload(
     call: &CommandCall<'_, '_>,
     key: &Bytes,
-    value: ValueRecord<Bytes>,
+    value: &ValueRecord<Bytes>,
 ) -> Result<Writer, CommandError> {
     let mut payload = Writer::default();
     payload.now_ms = call.context.now_ms;
-    StoredValue::open(key, &value)?.dump(&*call.txn, &mut payload);
+    StoredValue::open(key, value)?.dump(&*call.txn, &mut payload);
     if payload.len() > DUMP_BYTES_MAX {
         return Err(DUMP_TOO_LARGE);
     }

@@ -55,16 +55,7 @@ const HELP: &[&str] = &[
 /// `OBJECT ENCODING|FREQ|IDLETIME|REFCOUNT key`, `OBJECT HELP`.
 pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let subcommand = call.args[1].to_ascii_lowercase();
-    let argc = match &subcommand[..] {
-        b"encoding" | b"freq" | b"idletime" | b"refcount" => 3,
-        b"help" => 2,
-        _ => return Err(CommandError::unknown_subcommand("OBJECT", &call.args[1])),
-    };
-    if call.args.len() != argc {
-        let name = String::from_utf8_lossy(&subcommand);
-        return Err(CommandError::Arity(format!("object|{name}")));
-    }
-    if &subcommand[..] == b"help" {
+    if subcommand == b"help" {
         return Ok(reply::lines(call.protocol, HELP));
     }
     let (key, cache) = (call.key(2), call.context.cache);
@@ -89,7 +80,8 @@ pub(crate) fn debug(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     let key = call.key(2);
     let value = call.inspect(&key).ok_or(CommandError::NoSuchKey)?;
-    let length = dump::serialized_length(call, &key, value.clone())?;
+    // The length does not include the type byte.
+    let length = dump::payload(call, &key, &value)?.len() - 1;
     let (references, encoding) = (references(&value), encoding(&value));
     let mut reply = ReplyWriter::new(call.protocol);
     reply.simple(&format!(

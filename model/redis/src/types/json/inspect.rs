@@ -10,10 +10,10 @@ use super::work_limit::WorkBudget;
 use super::{path_at, type_name, wrong_type, Json, Path, NO_KEY};
 use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
-use crate::error::{printable, CommandError};
 use crate::number::integer;
 use crate::reply::{self, ReplyWriter};
 use crate::types::data_type::TypeResult;
+use bytes::Bytes;
 use std::cmp::Ordering;
 
 /// Why a command has no answer. All but the first arise only with a legacy path.
@@ -25,19 +25,21 @@ enum NoAnswerReason<'a> {
 }
 
 /// Answers for the key at `key_at`, and the path behind it. `answer` returns whether the match has the right type, and only then
-/// writes. `instead` writes the reply if there is no answer.
+/// writes. `instead` gives the reply if there is no answer; `None` is a null.
 fn inspect(
     call: &mut CommandCall<'_, '_>,
     key_at: usize,
     mut answer: impl FnMut(&WorkBudget<'_>, &Json, &mut ReplyWriter) -> TypeResult<bool>,
-    instead: impl FnOnce(NoAnswerReason<'_>, &Path, &mut ReplyWriter) -> TypeResult,
+    instead: impl FnOnce(NoAnswerReason<'_>, &Path) -> TypeResult<Option<Bytes>>,
 ) -> CommandResult {
     let stored = call.document(key_at)?;
     let (work, mut reply) = (WorkBudget::of(call.txn), ReplyWriter::new(call.protocol));
     let path = Path::read(&work, path_at(call.args, key_at + 1))?;
+    let instead = |lack: NoAnswerReason<'_>| -> CommandResult {
+        Ok(instead(lack, &path)?.unwrap_or_else(|| reply::nil(call.protocol)))
+    };
     let Some(stored) = stored else {
-        instead(NoAnswerReason::Key, &path, &mut reply)?;
-        return Ok(reply.finish());
+        return instead(NoAnswerReason::Key);
     };
     let document = JsonInput::read(&work, stored.payload())?.json;
     let matches = path.select(&work, &document)?;
@@ -53,21 +55,19 @@ fn inspect(
         }
     } else if let Some(first) = matches.first() {
         if !answer(&work, first, &mut reply)? {
-            instead(NoAnswerReason::Type(first), &path, &mut reply)?;
+            return instead(NoAnswerReason::Type(first));
         }
     } else {
-        instead(NoAnswerReason::Match, &path, &mut reply)?;
+        return instead(NoAnswerReason::Match);
     }
     Ok(reply.finish())
 }
 
-fn nil(reply: &mut ReplyWriter) -> TypeResult {
-    reply.nil();
-    Ok(())
-}
-
-fn length(length: Option<usize>, reply: &mut ReplyWriter) -> TypeResult<bool> {
-    Ok(length.map(|it| reply.int(it as i64)).is_some())
+/// An `answer` for [`inspect`]: the length of a match, if it has the right type.
+fn length(
+    of: fn(&Json) -> Option<usize>,
+) -> impl Fn(&WorkBudget<'_>, &Json, &mut ReplyWriter) -> TypeResult<bool> {
+    move |_, value, reply| Ok(of(value).map(|it| reply.int(it as i64)).is_some())
 }
 
 /// `JSON.TYPE key [path]`. In RESP3, an array of one element encloses the reply.
@@ -76,7 +76,7 @@ pub(crate) fn type_of(call: &mut CommandCall<'_, '_>) -> CommandResult {
         reply.bulk(type_name(value).as_bytes());
         Ok(true)
     };
-    let types = inspect(call, 1, answer, |_, _, reply| nil(reply))?;
+    let types = inspect(call, 1, answer, |_, _| Ok(None))?;
     Ok(match call.protocol {
         Protocol::Resp2 => types,
         Protocol::Resp3 => [b"*1\r\n", &types[..]].concat().into(),
@@ -85,32 +85,24 @@ pub(crate) fn type_of(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `JSON.STRLEN key [path]`, in bytes.
 pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    inspect(
-        call,
-        1,
-        |_, value, reply| length(value.as_str().map(str::len), reply),
-        |lack, path, reply| match lack {
-            NoAnswerReason::Key if path.is_legacy() => nil(reply),
-            NoAnswerReason::Key => Err(NO_KEY),
-            NoAnswerReason::Match => Err(path.missing("")),
-            NoAnswerReason::Type(found) => Err(wrong_type("string", found)),
-        },
-    )
+    let length = length(|value| value.as_str().map(str::len));
+    inspect(call, 1, length, |lack, path| match lack {
+        NoAnswerReason::Key if path.is_legacy() => Ok(None),
+        NoAnswerReason::Key => Err(NO_KEY),
+        NoAnswerReason::Match => Err(path.missing("")),
+        NoAnswerReason::Type(found) => Err(wrong_type("string", found)),
+    })
 }
 
 /// `JSON.ARRLEN key [path]`.
 pub(crate) fn arrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    inspect(
-        call,
-        1,
-        |_, value, reply| length(value.as_array().map(Vec::len), reply),
-        |lack, path, reply| match lack {
-            NoAnswerReason::Key if path.is_legacy() => nil(reply),
-            NoAnswerReason::Key => Err(NO_KEY),
-            NoAnswerReason::Match => Err(path.missing("")),
-            NoAnswerReason::Type(_) => Err(path.missing(" or not an array")),
-        },
-    )
+    let length = length(|value| value.as_array().map(Vec::len));
+    inspect(call, 1, length, |lack, path| match lack {
+        NoAnswerReason::Key if path.is_legacy() => Ok(None),
+        NoAnswerReason::Key => Err(NO_KEY),
+        NoAnswerReason::Match => Err(path.missing("")),
+        NoAnswerReason::Type(_) => Err(path.missing(" or not an array")),
+    })
 }
 
 /// `JSON.ARRINDEX key path value [start [stop]]`. The stop is excluded, and 0 is the end.
@@ -127,13 +119,9 @@ pub(crate) fn arrindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let stop = if stop <= 0 { length + stop } else { stop };
         let mut found = -1;
         for at in super::arrays::nearest(start, elements.len()) as i64..stop.min(length) {
-            let order = compare::order(
-                work,
-                &elements[at as usize],
-                &wanted,
-                NumberEquality::ByValueAndType,
-            );
-            if order? == Some(Ordering::Equal) {
+            let element = &elements[at as usize];
+            let order = compare::order(work, element, &wanted, NumberEquality::ByValueAndType)?;
+            if order == Some(Ordering::Equal) {
                 found = at;
                 break;
             }
@@ -141,7 +129,7 @@ pub(crate) fn arrindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
         reply.int(found);
         Ok(true)
     };
-    inspect(call, 1, answer, |lack, path, _| match lack {
+    inspect(call, 1, answer, |lack, path| match lack {
         NoAnswerReason::Key | NoAnswerReason::Match => Err(path.missing("")),
         NoAnswerReason::Type(found) => Err(wrong_type("array", found)),
     })
@@ -149,16 +137,12 @@ pub(crate) fn arrindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `JSON.OBJLEN key [path]`.
 pub(crate) fn objlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    inspect(
-        call,
-        1,
-        |_, value, reply| length(value.as_object().map(|it| it.len()), reply),
-        |lack, path, reply| match lack {
-            NoAnswerReason::Key if !path.is_legacy() => Err(path.missing(" or not an object")),
-            NoAnswerReason::Key | NoAnswerReason::Match => nil(reply),
-            NoAnswerReason::Type(found) => Err(wrong_type("object", found)),
-        },
-    )
+    let length = length(|value| value.as_object().map(|it| it.len()));
+    inspect(call, 1, length, |lack, path| match lack {
+        NoAnswerReason::Key if !path.is_legacy() => Err(path.missing(" or not an object")),
+        NoAnswerReason::Key | NoAnswerReason::Match => Ok(None),
+        NoAnswerReason::Type(found) => Err(wrong_type("object", found)),
+    })
 }
 
 /// `JSON.OBJKEYS key [path]`.
@@ -174,24 +158,22 @@ pub(crate) fn objkeys(call: &mut CommandCall<'_, '_>) -> CommandResult {
         }
         Ok(true)
     };
-    inspect(call, 1, answer, |lack, path, reply| match lack {
+    inspect(call, 1, answer, |lack, path| match lack {
         NoAnswerReason::Key if !path.is_legacy() => Err(NO_KEY),
-        NoAnswerReason::Key | NoAnswerReason::Match => nil(reply),
+        NoAnswerReason::Key | NoAnswerReason::Match => Ok(None),
         NoAnswerReason::Type(_) => Err(path.missing(" or not an object")),
     })
 }
 
 /// `JSON.RESP key [path]`. An array begins with `[`, and an object with `{`.
 pub(crate) fn resp(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    inspect(
-        call,
-        1,
-        |work, value, reply| write_resp(work, value, reply).map(|()| true),
-        |lack, path, reply| match lack {
-            NoAnswerReason::Key => nil(reply),
-            NoAnswerReason::Match | NoAnswerReason::Type(_) => Err(path.missing("")),
-        },
-    )
+    let answer = |work: &WorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+        write_resp(work, value, reply).map(|()| true)
+    };
+    inspect(call, 1, answer, |lack, path| match lack {
+        NoAnswerReason::Key => Ok(None),
+        NoAnswerReason::Match | NoAnswerReason::Type(_) => Err(path.missing("")),
+    })
 }
 
 /// Writes a value in the types of RESP.
@@ -229,39 +211,20 @@ pub(super) fn write_resp(
 
 /// `JSON.DEBUG MEMORY key [path]`, which answers the bytes of compact text, and `JSON.DEBUG HELP`.
 pub(crate) fn debug(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    match (&call.args[1].to_ascii_lowercase()[..], call.args.len()) {
-        (b"memory", 3..) => {}
-        (b"help", 2) => {
-            let lines = [
-                "MEMORY <key> [path] - answers the bytes of a value",
-                "HELP                - answers this text",
-            ];
-            return Ok(reply::lines(call.protocol, &lines));
-        }
-        (known @ (b"memory" | b"help"), _) => {
-            return Err(CommandError::Arity(format!(
-                "json.debug|{}",
-                printable(known)
-            )))
-        }
-        _ => {
-            return Err(CommandError::unknown_subcommand(
-                "JSON.DEBUG",
-                &call.args[1],
-            ))
-        }
+    if call.args[1].eq_ignore_ascii_case(b"help") {
+        let lines = [
+            "MEMORY <key> [path] - answers the bytes of a value",
+            "HELP                - answers this text",
+        ];
+        return Ok(reply::lines(call.protocol, &lines));
     }
-    inspect(
-        call,
-        2,
-        |work, value, reply| length(Some(JsonWriter::compact(work, value)?.len()), reply),
-        |lack, path, reply| {
-            match lack {
-                NoAnswerReason::Key if path.is_legacy() => reply.int(0),
-                NoAnswerReason::Key => reply.array(0),
-                NoAnswerReason::Match | NoAnswerReason::Type(_) => return Err(path.missing("")),
-            };
-            Ok(())
-        },
-    )
+    let bytes = |work: &WorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+        reply.int(JsonWriter::compact(work, value)?.len() as i64);
+        Ok(true)
+    };
+    inspect(call, 2, bytes, |lack, path| match lack {
+        NoAnswerReason::Key if path.is_legacy() => Ok(Some(reply::int(0))),
+        NoAnswerReason::Key => Ok(Some(reply::empty_array())),
+        NoAnswerReason::Match | NoAnswerReason::Type(_) => Err(path.missing("")),
+    })
 }

@@ -590,22 +590,14 @@ const HELP: &[&str] = &[
 
 /// `XGROUP CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group …`, `XGROUP HELP`.
 pub(crate) fn xgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let name = call.args[1].to_ascii_lowercase();
-    let argc = call.args.len();
-    let (action, is_right) = match &name[..] {
-        b"create" => (XgroupSubcommand::Create, argc >= 5),
-        b"setid" => (XgroupSubcommand::SetId, argc >= 5),
-        b"destroy" => (XgroupSubcommand::Destroy, argc == 4),
-        b"createconsumer" => (XgroupSubcommand::CreateConsumer, argc == 5),
-        b"delconsumer" => (XgroupSubcommand::DeleteConsumer, argc == 5),
-        b"help" if argc == 2 => return Ok(reply::lines(call.protocol, HELP)),
-        b"help" => return Err(CommandError::Arity("xgroup|help".to_owned())),
-        _ => return Err(CommandError::unknown_subcommand("XGROUP", &call.args[1])),
+    let action = match &call.args[1].to_ascii_lowercase()[..] {
+        b"create" => XgroupSubcommand::Create,
+        b"setid" => XgroupSubcommand::SetId,
+        b"destroy" => XgroupSubcommand::Destroy,
+        b"createconsumer" => XgroupSubcommand::CreateConsumer,
+        b"delconsumer" => XgroupSubcommand::DeleteConsumer,
+        _ => return Ok(reply::lines(call.protocol, HELP)),
     };
-    if !is_right {
-        let name = String::from_utf8_lossy(&name);
-        return Err(CommandError::Arity(format!("xgroup|{name}")));
-    }
     let (creates_stream, read) = options(call.args, action)?;
     let key = call.key(2);
     let stream = match call.stream(&key)? {

@@ -32,19 +32,7 @@ const COUNT_DEFAULT: u64 = 10;
 /// `XINFO STREAM key [FULL [COUNT count]]`, `XINFO GROUPS key`, `XINFO CONSUMERS key group`, `XINFO HELP`.
 pub(crate) fn xinfo(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.args[1].to_ascii_lowercase();
-    let argc = call.args.len();
-    let is_right = match &name[..] {
-        b"stream" => argc >= 3,
-        b"groups" => argc == 3,
-        b"consumers" => argc == 4,
-        b"help" => argc == 2,
-        _ => return Err(CommandError::unknown_subcommand("XINFO", &call.args[1])),
-    };
-    if !is_right {
-        let name = String::from_utf8_lossy(&name);
-        return Err(CommandError::Arity(format!("xinfo|{name}")));
-    }
-    if &name[..] == b"help" {
+    if name == b"help" {
         return Ok(reply::lines(call.protocol, HELP));
     }
     let full = match &name[..] {

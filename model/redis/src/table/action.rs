@@ -106,11 +106,7 @@ pub enum ChannelKind {
 
 impl ChannelKind {
     /// All of them.
-    pub const ALL: [ChannelKind; 3] = [
-        ChannelKind::Channel,
-        ChannelKind::Pattern,
-        ChannelKind::Shard,
-    ];
+    pub const ALL: [ChannelKind; 3] = [Self::Channel, Self::Pattern, Self::Shard];
 }
 
 /// Commands that concern all nodes.

@@ -52,61 +52,63 @@ fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> CommandRe
         b"docs" => Ok(docs(rest, protocol)),
         b"getkeys" | b"getkeysandflags" => getkeys(rest, protocol, lower.ends_with(b"flags")),
         b"info" if rest.is_empty() => Ok(describe_all(protocol)),
-        b"info" => {
-            let mut reply = ReplyWriter::new(protocol);
-            reply.array(rest.len());
-            for name in rest {
-                match DocsEntry::find(name) {
-                    Some(DocsEntry::Command(spec)) => describe(&mut reply, spec),
-                    Some(DocsEntry::Subcommand(spec, sub)) => describe_sub(&mut reply, spec, sub),
-                    None => {
-                        reply.nil();
-                    }
-                }
-            }
-            Ok(reply.finish())
-        }
+        b"info" => Ok(reply::array_of(
+            protocol,
+            rest,
+            |reply, name| match DocsEntry::find(name) {
+                Some(entry) => describe(reply, entry),
+                None => reply.nil(),
+            },
+        )),
         b"list" => list(rest, protocol),
         b"help" => Ok(reply::lines(protocol, HELP)),
         _ => Err(CommandError::unknown_subcommand("COMMAND", subcommand)),
     }
 }
 
-/// The command or subcommand that a name stands for.
-enum DocsEntry {
-    Command(&'static CommandSpec),
-    Subcommand(&'static CommandSpec, &'static Subcommand),
+/// A command, or one of its subcommands.
+#[derive(Clone, Copy)]
+struct DocsEntry {
+    spec: &'static CommandSpec,
+    sub: Option<&'static Subcommand>,
 }
 
 impl DocsEntry {
     fn find(name: &[u8]) -> Option<DocsEntry> {
-        let Some(bar) = name.iter().position(|b| *b == b'|') else {
-            return spec::lookup(name).map(DocsEntry::Command);
-        };
-        let spec = spec::lookup(&name[..bar])?;
-        subcommands::lookup(name).map(|sub| DocsEntry::Subcommand(spec, sub))
+        let spec = spec::lookup(name.split(|b| *b == b'|').next()?)?;
+        let sub = subcommands::lookup(name);
+        (sub.is_some() || !name.contains(&b'|')).then_some(DocsEntry { spec, sub })
+    }
+
+    fn commands() -> impl Iterator<Item = DocsEntry> {
+        spec::all().iter().map(|spec| DocsEntry { spec, sub: None })
     }
 
     /// All commands, each followed by its subcommands.
     fn all() -> impl Iterator<Item = DocsEntry> {
-        spec::all().iter().flat_map(|spec| {
-            let subs = subcommands::all_of(spec).iter();
-            std::iter::once(DocsEntry::Command(spec))
-                .chain(subs.map(|sub| DocsEntry::Subcommand(spec, sub)))
-        })
+        DocsEntry::commands().flat_map(|it| std::iter::once(it).chain(it.subcommands()))
     }
 
-    fn name(&self) -> &'static str {
-        match self {
-            DocsEntry::Command(spec) => spec.name,
-            DocsEntry::Subcommand(_, sub) => sub.name,
-        }
+    fn subcommands(self) -> impl ExactSizeIterator<Item = DocsEntry> {
+        let all = self.sub.map_or(subcommands::all_of(self.spec), |_| &[]);
+        all.iter()
+            .map(Some)
+            .map(move |sub| DocsEntry { sub, ..self })
     }
 
-    fn categories(&self) -> Vec<&'static str> {
-        match self {
-            DocsEntry::Command(spec) => categories(spec, shown_flags(spec)),
-            DocsEntry::Subcommand(spec, sub) => categories(spec, sub.flags),
+    fn name(self) -> &'static str {
+        self.sub.map_or(self.spec.name, |sub| sub.name)
+    }
+
+    /// The flags that are shown. Most containers leave them to their subcommands.
+    fn flags(self) -> CommandFlags {
+        let has = |flag| self.spec.flags.contains(flag);
+        match self.sub {
+            Some(sub) => sub.flags,
+            None if has(CommandFlags::CONTAINER) && !has(CommandFlags::OWN_FLAGS) => {
+                CommandFlags::NONE
+            }
+            None => self.spec.flags,
         }
     }
 }
@@ -140,13 +142,9 @@ pub const CATEGORIES: &[&str] = &[
 
 /// The names of the commands and subcommands in a category.
 pub fn in_category(category: &[u8]) -> Vec<&'static str> {
-    let is_in = |named: &DocsEntry| {
-        let categories = named.categories();
-        let mut categories = categories.iter();
-        categories.any(|c| category.eq_ignore_ascii_case(c.as_bytes()))
-    };
-    let found = DocsEntry::all().filter(is_in);
-    found.map(|named| named.name()).collect()
+    let is_it = |name: &&str| category.eq_ignore_ascii_case(name.as_bytes());
+    let found = DocsEntry::all().filter(|it| categories(it.spec, it.flags()).iter().any(is_it));
+    found.map(DocsEntry::name).collect()
 }
 
 /// Whether a command or subcommand is in the category with this index in [`CATEGORIES`].
@@ -161,85 +159,43 @@ pub(crate) fn is_in_category(name: &str, index: usize) -> bool {
 fn describe_all(protocol: Protocol) -> Bytes {
     let mut reply = ReplyWriter::with_capacity(protocol, 64 * 1024);
     reply.array(spec::all().len());
-    for spec in spec::all() {
-        describe(&mut reply, spec);
+    for entry in DocsEntry::commands() {
+        describe(&mut reply, entry);
     }
     reply.finish()
 }
 
-/// The flags of a command. Those of a container are its subcommands' affair.
-fn shown_flags(spec: &CommandSpec) -> CommandFlags {
-    if spec.flags.contains(CommandFlags::CONTAINER) && !spec.flags.contains(CommandFlags::OWN_FLAGS)
-    {
-        return CommandFlags::NONE;
-    }
-    spec.flags
-}
-
-fn describe(reply: &mut ReplyWriter, spec: &CommandSpec) {
-    let flags = shown_flags(spec);
-    begin_description(reply, spec.name, spec.arity, flags);
-    let is_container = spec.flags.contains(CommandFlags::CONTAINER);
-    if is_container {
-        reply.int(0).int(0).int(0);
-    } else {
-        reply
-            .int(i64::from(spec.first_key))
-            .int(i64::from(spec.last_key));
-        reply.int(i64::from(spec.key_step));
-    }
-    describe_categories(reply, spec, flags);
-    let keys = if is_container {
-        Vec::new()
-    } else {
-        key_specs::of(spec)
+fn describe(reply: &mut ReplyWriter, entry: DocsEntry) -> &mut ReplyWriter {
+    let (spec, flags) = (entry.spec, entry.flags());
+    let arity = entry.sub.map_or(spec.arity, |sub| sub.arity);
+    reply
+        .array(10)
+        .bulk(entry.name().as_bytes())
+        .int(arity.into());
+    let shown = CommandFlags::NAMES.iter().filter(|it| flags.contains(it.0));
+    words(reply, shown.map(|it| it.1));
+    let ((first, last, step), keys) = match entry.sub.and_then(|sub| sub.key) {
+        Some(uses) => {
+            let (begin, find) = (BeginSearch::Index(2), key_specs::ONE);
+            ((2, 2, 1), vec![KeySpec { uses, begin, find }])
+        }
+        None if spec.flags.contains(CommandFlags::CONTAINER) => ((0, 0, 0), Vec::new()),
+        None => (
+            (spec.first_key, spec.last_key, spec.key_step),
+            key_specs::of(spec),
+        ),
     };
+    reply.int(first.into()).int(last.into()).int(step.into());
+    words(
+        reply,
+        categories(spec, flags).iter().map(|it| format!("@{it}")),
+    );
+    // No tips: a command on the whole keyspace needs no more than one node.
+    reply.set(0);
     describe_keys(reply, &keys);
-    let subs = subcommands::all_of(spec);
+    let subs = entry.subcommands();
     reply.set(subs.len());
-    for sub in subs {
-        describe_sub(reply, spec, sub);
-    }
-}
-
-fn describe_sub(reply: &mut ReplyWriter, spec: &CommandSpec, sub: &Subcommand) {
-    begin_description(reply, sub.name, sub.arity, sub.flags);
-    let keys = if let Some(uses) = sub.key {
-        reply.int(2).int(2).int(1);
-        vec![KeySpec {
-            uses,
-            begin: BeginSearch::Index(2),
-            find: key_specs::ONE,
-        }]
-    } else {
-        reply.int(0).int(0).int(0);
-        Vec::new()
-    };
-    describe_categories(reply, spec, sub.flags);
-    describe_keys(reply, &keys);
-    reply.set(0);
-}
-
-fn begin_description(reply: &mut ReplyWriter, name: &str, arity: i8, flags: CommandFlags) {
-    reply.array(10).bulk(name.as_bytes()).int(i64::from(arity));
-    let flags: Vec<_> = CommandFlags::NAMES
-        .iter()
-        .filter(|(flag, _)| flags.contains(*flag))
-        .collect();
-    reply.set(flags.len());
-    for (_, name) in flags {
-        reply.simple(name);
-    }
-}
-
-/// The categories, and no tips: a command on the whole keyspace needs no more than one node.
-fn describe_categories(reply: &mut ReplyWriter, spec: &CommandSpec, flags: CommandFlags) {
-    let categories = categories(spec, flags);
-    reply.set(categories.len());
-    for category in categories {
-        reply.simple(&format!("@{category}"));
-    }
-    reply.set(0);
+    subs.fold(reply, describe)
 }
 
 /// Where keys begin, and how to find the others.
@@ -247,7 +203,7 @@ fn describe_keys(reply: &mut ReplyWriter, keys: &[KeySpec]) {
     reply.set(keys.len());
     for KeySpec { uses, begin, find } in keys {
         reply.map(3).bulk(b"flags");
-        words(reply, uses);
+        words(reply, uses.split(' '));
         reply.bulk(b"begin_search").map(2).bulk(b"type");
         match begin {
             BeginSearch::Index(index) => {
@@ -284,10 +240,11 @@ fn describe_keys(reply: &mut ReplyWriter, keys: &[KeySpec]) {
     }
 }
 
-fn words(reply: &mut ReplyWriter, text: &str) {
-    reply.set(text.split(' ').count());
-    for word in text.split(' ') {
-        reply.simple(word);
+/// Writes a set of statuses.
+fn words(reply: &mut ReplyWriter, words: impl Iterator<Item: AsRef<str>> + Clone) {
+    reply.set(words.clone().count());
+    for word in words {
+        reply.simple(word.as_ref());
     }
 }
 
@@ -295,30 +252,23 @@ fn words(reply: &mut ReplyWriter, text: &str) {
 fn categories(spec: &CommandSpec, flags: CommandFlags) -> Vec<&'static str> {
     let has = |flag| flags.contains(flag);
     let is_parent = spec.flags.contains(CommandFlags::CONTAINER) && flags == CommandFlags::NONE;
-    let mut categories = Vec::new();
     // What `EVAL_RO` and its kin read depends on the script.
     let runs_code = spec.group == CommandGroup::Scripting && spec.count_at > 0;
-    let on_all_keys = spec.flags.contains(CommandFlags::OF_KEYSPACE);
     let of_connection = spec.flags.contains(CommandFlags::OF_CONNECTION);
-    match spec.group {
-        _ if is_parent || spec.is_sort() => {}
-        CommandGroup::Generic if !of_connection => categories.push("keyspace"),
-        CommandGroup::Server if on_all_keys => categories.push("keyspace"),
-        _ => {}
-    }
-    for (flag, category) in [
-        (CommandFlags::WRITE, "write"),
-        (CommandFlags::READONLY, if runs_code { "" } else { "read" }),
-        (CommandFlags::ADMIN, "admin"),
-        (CommandFlags::PUBSUB, "pubsub"),
-    ] {
-        if has(flag) && !category.is_empty() {
-            categories.push(category);
-        }
-    }
-    if spec.flags.contains(CommandFlags::OF_ADMIN) {
-        categories.push("admin");
-    }
+    let of_keyspace = match spec.group {
+        CommandGroup::Generic => !of_connection,
+        CommandGroup::Server => spec.flags.contains(CommandFlags::OF_KEYSPACE),
+        _ => false,
+    };
+    let by_flags = [
+        (of_keyspace && !is_parent && !spec.is_sort(), "keyspace"),
+        (has(CommandFlags::WRITE), "write"),
+        (has(CommandFlags::READONLY) && !runs_code, "read"),
+        (has(CommandFlags::ADMIN), "admin"),
+        (has(CommandFlags::PUBSUB), "pubsub"),
+        (spec.flags.contains(CommandFlags::OF_ADMIN), "admin"),
+    ];
+    let mut categories = Vec::from_iter(by_flags.iter().filter(|it| it.0).map(|it| it.1));
     match spec.group {
         _ if is_parent => {}
         _ if spec.is_sort() => categories.extend(["set", "sortedset", "list"]),
@@ -335,11 +285,8 @@ fn categories(spec: &CommandSpec, flags: CommandFlags) -> Vec<&'static str> {
         CommandGroup::Search | CommandGroup::Suggestion => categories.push("search"),
         _ => {}
     }
-    categories.push(if has(CommandFlags::FAST) {
-        "fast"
-    } else {
-        "slow"
-    });
+    let is_fast = has(CommandFlags::FAST);
+    categories.push(if is_fast { "fast" } else { "slow" });
     if has(CommandFlags::BLOCKING) {
         categories.push("blocking");
     }
@@ -359,49 +306,31 @@ fn categories(spec: &CommandSpec, flags: CommandFlags) -> Vec<&'static str> {
 
 fn docs(names: &[Bytes], protocol: Protocol) -> Bytes {
     let found: Vec<DocsEntry> = match names {
-        [] => spec::all().iter().map(DocsEntry::Command).collect(),
-        names => names
-            .iter()
-            .filter_map(|name| DocsEntry::find(name))
-            .collect(),
+        [] => DocsEntry::commands().collect(),
+        _ => names.iter().filter_map(|it| DocsEntry::find(it)).collect(),
     };
     let mut reply = ReplyWriter::with_capacity(protocol, found.len() * 160 + 16);
     reply.map(found.len());
-    for named in found {
-        match named {
-            DocsEntry::Command(spec) => {
-                let subs = subcommands::all_of(spec);
-                let text = (spec.name, spec.summary, spec.since);
-                describe_text(&mut reply, text, spec.group, !subs.is_empty());
-                if !subs.is_empty() {
-                    reply.bulk(b"subcommands").map(subs.len());
-                }
-                for sub in subs {
-                    let text = (sub.name, sub.summary, sub.since);
-                    describe_text(&mut reply, text, spec.group, false);
-                }
-            }
-            DocsEntry::Subcommand(spec, sub) => {
-                let text = (sub.name, sub.summary, sub.since);
-                describe_text(&mut reply, text, spec.group, false);
-            }
-        }
-    }
+    found.into_iter().fold(&mut reply, document);
     reply.finish()
 }
 
-/// A name and its documentation, which may go on with subcommands.
-fn describe_text(
-    reply: &mut ReplyWriter,
-    text: (&str, &str, &str),
-    group: CommandGroup,
-    goes_on: bool,
-) {
-    let (name, summary, since) = text;
-    reply.bulk(name.as_bytes()).map(3 + usize::from(goes_on));
+/// Writes a name and its documentation, which includes that of its subcommands.
+fn document(reply: &mut ReplyWriter, entry: DocsEntry) -> &mut ReplyWriter {
+    let (spec, subs) = (entry.spec, entry.subcommands());
+    let has_subs = subs.len() > 0;
+    let summary = entry.sub.map_or(spec.summary, |sub| sub.summary);
+    let since = entry.sub.map_or(spec.since, |sub| sub.since);
+    reply
+        .bulk(entry.name().as_bytes())
+        .map(3 + usize::from(has_subs));
     reply.bulk(b"summary").bulk(summary.as_bytes());
     reply.bulk(b"since").bulk(since.as_bytes());
-    reply.bulk(b"group").bulk(group.name().as_bytes());
+    reply.bulk(b"group").bulk(spec.group.name().as_bytes());
+    if has_subs {
+        reply.bulk(b"subcommands").map(subs.len());
+    }
+    subs.fold(reply, document)
 }
 
 const GET_KEYS_UNKNOWN: CommandError = CommandError::Of("ERR Invalid command specified");
@@ -425,11 +354,9 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> CommandResul
         let error = "ERR Invalid number of arguments specified for command";
         return Err(CommandError::Of(error));
     }
-    if let Some(count) = args
-        .get(usize::from(spec.count_at))
-        .filter(|_| spec.count_at > 0)
-    {
-        let room = (args.len() - usize::from(spec.count_at) - 1).div_ceil(spec.movable.step());
+    let count_at = usize::from(spec.count_at);
+    if let Some(count) = args.get(count_at).filter(|_| count_at > 0) {
+        let room = (args.len() - count_at - 1).div_ceil(spec.movable.step());
         let count = parse_int(count).and_then(|count| usize::try_from(count).ok());
         let least = usize::from(spec.group != CommandGroup::Scripting);
         if count.is_none_or(|count| count < least || count > room) {
@@ -457,7 +384,7 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> CommandResul
             reply.array(2).bulk(&args[index]);
             let uses = sub.and_then(|sub| sub.key);
             let uses = uses.unwrap_or_else(|| key_specs::use_of(spec, args, n));
-            words(&mut reply, uses);
+            words(&mut reply, uses.split(' '));
         } else {
             reply.bulk(&args[index]);
         }
@@ -466,7 +393,7 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> CommandResul
 }
 
 fn list(options: &[Bytes], protocol: Protocol) -> CommandResult {
-    let all = DocsEntry::all().map(|named| named.name());
+    let all = DocsEntry::all().map(DocsEntry::name);
     let names: Vec<&str> = match options {
         [] => all.collect(),
         [filterby, filter, argument] if filterby.eq_ignore_ascii_case(b"filterby") => {

@@ -93,9 +93,7 @@ impl MovableKeys {
     /// The flags that follow from it. A key in another database has a fixed position.
     pub(super) const fn flags(self) -> CommandFlags {
         match self {
-            MovableKeys::No | MovableKeys::SameInDatabase | MovableKeys::DatabaseOption => {
-                CommandFlags::NONE
-            }
+            Self::No | Self::SameInDatabase | Self::DatabaseOption => CommandFlags::NONE,
             MovableKeys::Counted(_)
             | MovableKeys::CountedPairs(_)
             | MovableKeys::AfterStreams(_)
@@ -174,13 +172,9 @@ pub(crate) fn of(spec: &CommandSpec) -> Vec<KeySpec> {
         }
     }
     match spec.movable {
-        MovableKeys::Counted(at) => add(
-            others.unwrap_or(first),
-            BeginSearch::Index(at),
-            FindKeys::Counted { step: 1 },
-        ),
-        MovableKeys::CountedPairs(at) => {
-            add(first, BeginSearch::Index(at), FindKeys::Counted { step: 2 })
+        MovableKeys::Counted(at) | MovableKeys::CountedPairs(at) => {
+            let (uses, step) = (others.unwrap_or(first), spec.movable.step() as u8);
+            add(uses, BeginSearch::Index(at), FindKeys::Counted { step });
         }
         MovableKeys::StoreOption => {
             let from = i64::from(spec.arity.unsigned_abs());

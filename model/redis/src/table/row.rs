@@ -53,11 +53,8 @@ pub(crate) const fn one_by_options(
     shown: KeyUseFlags,
     uses: fn(&[Bytes]) -> KeyUseFlags,
 ) -> KeyDeclaration {
-    several(
-        FIRST,
-        KeyUses::ByOptions(shown, uses),
-        CrossRangePlan::OneKey,
-    )
+    let uses = KeyUses::ByOptions(shown, uses);
+    several(FIRST, uses, CrossRangePlan::OneKey)
 }
 
 /// One key, behind the name of a subcommand. The subcommand's own row may name another use.

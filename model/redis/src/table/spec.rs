@@ -58,44 +58,31 @@ pub(crate) enum ScriptBehavior {
 
 /// The chapter of the documentation that a command belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs)] // Most variants have the name of their chapter.
 pub enum CommandGroup {
-    /// Strings.
     String,
     /// Keys of any type.
     Generic,
-    /// Hashes.
     Hash,
-    /// Lists.
     List,
-    /// Sets.
     Set,
-    /// Sorted sets.
     SortedSet,
     /// Sorted sets of places.
     Geo,
     /// Bits of strings.
     Bitmap,
-    /// HyperLogLogs.
     HyperLogLog,
-    /// Streams.
     Stream,
-    /// JSON documents.
     Json,
     /// Indexes over hashes and JSON documents.
     Search,
-    /// Suggestion dictionaries.
     Suggestion,
-    /// The connection.
     Connection,
-    /// The server.
     Server,
     /// `MULTI` and what belongs to it.
     Transactions,
-    /// Publish and subscribe.
     PubSub,
-    /// Scripts.
     Scripting,
-    /// The cluster.
     Cluster,
 }
 
@@ -273,12 +260,7 @@ impl CommandSpec {
 
     /// Whether the command takes `argc` arguments, including the name.
     pub fn accepts(&self, argc: usize) -> bool {
-        let wanted = usize::from(self.arity.unsigned_abs());
-        if self.arity < 0 {
-            argc >= wanted
-        } else {
-            argc == wanted
-        }
+        fits_arity(self.arity, argc)
     }
 
     /// Whether the command may have several keys if it has `argc` arguments, including the name.
@@ -302,6 +284,12 @@ impl CommandSpec {
     pub fn is_readonly(&self) -> bool {
         self.flags.contains(CommandFlags::READONLY) || self.flags.contains(CommandFlags::ONLY_READS)
     }
+}
+
+/// Whether `argc` arguments fit an [arity](CommandSpec::arity).
+pub(super) fn fits_arity(arity: i8, argc: usize) -> bool {
+    let wanted = usize::from(arity.unsigned_abs());
+    argc == wanted || arity < 0 && argc > wanted
 }
 
 /// Slots of [`INDEX`], a power of two. About a quarter are used.
@@ -402,25 +390,15 @@ pub fn record_keys(spec: &CommandSpec, db: Database, args: &[Bytes]) -> Vec<Byte
         MovableKeys::SameInDatabase => keyspace::move_destination(db.layout, args),
         _ => None,
     };
-    keys(spec, args)
-        .enumerate()
-        .map(|(n, index)| {
-            let db = match destination {
-                Some(destination) if n == 1 => destination,
-                _ => db,
-            };
-            keys::record_key(db, &args[index])
-        })
-        .collect()
+    let db_of = |n| destination.filter(|_| n == 1).unwrap_or(db);
+    let record_key = |(n, index): (usize, usize)| keys::record_key(db_of(n), &args[index]);
+    keys(spec, args).enumerate().map(record_key).collect()
 }
 
 /// Whether these arguments let a command only read, although its [flags](CommandFlags) say that it may write. True of `SORT`
 /// or `GEORADIUS` without `STORE`, and of `BITFIELD` with nothing but `GET`.
 pub(crate) fn only_reads(args: &[Bytes]) -> bool {
-    let [name, _key, ..] = args else {
-        return false;
-    };
-    lookup(name).is_some_and(|spec| (spec.only_reads)(args))
+    args.len() >= 2 && lookup(&args[0]).is_some_and(|spec| (spec.only_reads)(args))
 }
 
 #[cfg(test)]

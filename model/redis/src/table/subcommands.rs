@@ -382,12 +382,6 @@ static TABLE: &[Subcommand] = &[
 const NAME_BYTES_MAX: usize = 33;
 
 impl Subcommand {
-    /// Whether it takes `argc` arguments, including both names.
-    fn accepts(&self, argc: usize) -> bool {
-        let wanted = usize::from(self.arity.unsigned_abs());
-        argc == wanted || self.arity < 0 && argc > wanted
-    }
-
     /// Whether its first argument is a key.
     pub fn has_key(&self) -> bool {
         self.key.is_some()
@@ -426,7 +420,7 @@ pub fn check(spec: &CommandSpec, args: &[Bytes]) -> Result<(), CommandError> {
         return Ok(());
     }
     match named(spec, args) {
-        Some(sub) if sub.accepts(args.len()) => Ok(()),
+        Some(sub) if spec::fits_arity(sub.arity, args.len()) => Ok(()),
         Some(sub) => Err(CommandError::Arity(sub.name.to_owned())),
         None => Err(unsupported::subcommand(spec.name, &args[1])
             .unwrap_or_else(|| CommandError::unknown_subcommand(spec.name, &args[1]))),
@@ -441,14 +435,8 @@ pub(super) fn checked(call: &mut CommandCall<'_, '_>, handler: Handler) -> Comma
 
 /// The row of subcommands that have another action than their command.
 const fn instead(name: &'static str, group: CommandGroup, action: RouterAction) -> CommandSpec {
-    in_router(
-        name,
-        -2,
-        CommandFlags::CONTAINER,
-        NONE,
-        action,
-        (group, "", ""),
-    )
+    let docs = (group, "", "");
+    in_router(name, -2, CommandFlags::CONTAINER, NONE, action, docs)
 }
 
 /// The subcommands that a row of [`OTHER_ACTIONS`] is for.

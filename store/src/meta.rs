@@ -243,6 +243,11 @@ pub fn merged_key(range: RangeId) -> Bytes {
     key(range, b'x')
 }
 
+/// The applied state of a range, if its record exists and decodes.
+pub fn applied(view: &dyn View, range: RangeId) -> Option<ApplyState> {
+    ApplyState::decode(&view.get(&applied_key(range))?)
+}
+
 /// Adds the record of a replica's id and descriptor to `batch`.
 pub fn put_descriptor(batch: &mut WriteBatch, replica: ReplicaId, descriptor: &RangeDescriptor) {
     let record = encode_descriptor(replica, descriptor);
@@ -277,9 +282,7 @@ pub fn all_ranges(
     found
         .into_iter()
         .map(|(replica, d)| {
-            let applied = view
-                .get(&applied_key(d.id))
-                .and_then(|v| ApplyState::decode(&v))
+            let applied = applied(view, d.id)
                 .ok_or_else(|| format!("range {} has a descriptor but no applied state", d.id))?;
             Ok((replica, d, applied))
         })

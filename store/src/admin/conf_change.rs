@@ -136,12 +136,8 @@ impl Replica {
                     return Err(format!("replica {id} leads; transfer the leadership first"));
                 }
                 (ChangeKind::Demote, Some(ReplicaRole::Voter)) => {
-                    if d.replicas
-                        .iter()
-                        .filter(|r| r.role == ReplicaRole::Voter)
-                        .count()
-                        < 2
-                    {
+                    let voters = d.replicas.iter().filter(|r| r.role == ReplicaRole::Voter);
+                    if voters.count() < 2 {
                         return Err(format!("replica {id} is the only voter"));
                     }
                 }
@@ -161,11 +157,9 @@ impl Replica {
     }
 
     pub(crate) fn apply_conf_change(&mut self, entry: &Entry, round: &mut RoundOutput<'_>) {
+        let (range, index) = (self.range, entry.index);
         let corrupt = |what: &str| -> ! {
-            panic!(
-                "range {} entry {}: {what}: the raft log is corrupt",
-                self.range, entry.index
-            )
+            panic!("range {range} entry {index}: {what}: the raft log is corrupt")
         };
         let mut cc = ConfChangeV2::default();
         if cc.merge_from_bytes(&entry.data).is_err() {
@@ -176,10 +170,8 @@ impl Replica {
         };
         let before = self.expect_descriptor().clone();
         let after = changed(&before, &change);
-        let now = self
-            .raw
-            .apply_conf_change(&cc)
-            .unwrap_or_else(|e| panic!("range {} entry {}: {e}", self.range, entry.index));
+        let now = self.raw.apply_conf_change(&cc);
+        let now = now.unwrap_or_else(|e| panic!("range {range} entry {index}: {e}"));
         assert!(
             same(&now, &conf_state(&after)),
             "raft says {now:?}, the descriptor says {:?}",

@@ -50,7 +50,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// State that only the leader of an absorbing range has.
 pub struct MergeDriver {
     waiter: Option<Waiter>,
-    /// Monotonic ns at which the merge is given up.
+    /// Monotonic ns at which the merge is given up, unless all replicas of the other range are frozen by then.
     pub(crate) until_ns: u64,
     /// Stores whose replica of the source is frozen, and the index of its `Freeze`.
     pub(crate) frozen: BTreeMap<StoreId, u64>,
@@ -365,24 +365,16 @@ impl Replica {
         index: u64,
         round: &mut RoundOutput<'_>,
     ) {
-        tracing::info!(
-            group = self.range.0,
-            ?step,
-            index,
-            node = %self.store(),
-            "merge"
+        let (group, node) = (self.range.0, self.store());
+        tracing::info!(group, ?step, index, %node, "merge");
+        let current = self.merging();
+        let is_free = matches!(
+            current,
+            None | Some(MergeRole::Absorbing { aborted: true, .. })
         );
         match step {
             Step::Begin(b) => {
-                assert!(
-                    matches!(
-                        self.merges.current,
-                        None | Some(MergeRole::Absorbing { aborted: true, .. })
-                    ),
-                    "range {} begins a merge in {:?}",
-                    self.range,
-                    self.merges.current
-                );
+                assert!(is_free, "range {group} begins a merge in {current:?}");
                 let absorbing = MergeRole::Absorbing {
                     begun: index,
                     source: RangeId(b.source),
@@ -397,17 +389,7 @@ impl Replica {
             }
             Step::Abort(a) => self.apply_abort(a.begun, round),
             Step::Freeze(f) => {
-                assert!(
-                    !matches!(
-                        self.merges.current,
-                        Some(
-                            MergeRole::Absorbing { aborted: false, .. } | MergeRole::Frozen { .. }
-                        )
-                    ),
-                    "range {} freezes in {:?}",
-                    self.range,
-                    self.merges.current
-                );
+                assert!(is_free, "range {group} freezes in {current:?}");
                 // Before any message advertises this commit (lease-ends-first, I8).
                 self.cell().clear_lease();
                 let frozen = MergeRole::Frozen {

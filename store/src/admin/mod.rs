@@ -46,6 +46,7 @@ impl Replica {
             Ok(Some(Kind::Split(split))) => self.propose_split(ctx, waiter, split),
             Ok(Some(Kind::ChangeReplicas(change))) => self.propose_conf_change(ctx, waiter, change),
             Ok(Some(Kind::TransferLeader(transfer))) => self.transfer_leader(ctx, waiter, transfer),
+            // The worker has both ranges, and continues the merge.
             Ok(Some(Kind::Merge(merge))) => self.merges.asked.push((waiter, merge)),
             Ok(Some(Kind::Barrier(_))) => self.propose_barrier(ctx, waiter),
             Ok(Some(Kind::VerifyLeader(_))) => self.verify_leader(ctx, waiter, confirmed),

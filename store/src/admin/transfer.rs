@@ -55,9 +55,8 @@ impl Replica {
         // raft forgets once per election timeout who has answered, and a worker with a slow disk hears the next answers
         // only after its sync.
         let answers = |recent: bool| recent || self.cell().keeping_up().contains(&target);
-        let near = raft
-            .prs()
-            .get(target.0)
+        let near = self
+            .progress_of(target.0)
             .is_some_and(|p| answers(p.recent_active) && self.is_near(p.matched, ctx.config));
         if !near
             || raft.has_pending_conf()
@@ -116,15 +115,9 @@ impl Replica {
             .iter()
             .filter(|r| matches!(r.role, ReplicaRole::Voter | ReplicaRole::IncomingVoter))
             .filter(|r| r.id != self.id && !leaving(r.store))
-            .filter_map(|r| {
-                self.raw
-                    .raft
-                    .prs()
-                    .get(r.id.0)
-                    .map(|p| (p.recent_active, p.matched, r.id))
-            })
-            .filter(|(active, ..)| *active)
-            .max_by_key(|(_, matched, id)| (*matched, std::cmp::Reverse(*id)))
-            .map(|(.., id)| id)
+            .filter_map(|r| Some((r.id, self.progress_of(r.id.0)?)))
+            .filter(|(_, p)| p.recent_active)
+            .max_by_key(|(id, p)| (p.matched, std::cmp::Reverse(*id)))
+            .map(|(id, _)| id)
     }
 }

@@ -9,6 +9,7 @@
 use super::ready::RoundOutput;
 use super::{Completions, Replica, ReplicaContext};
 use crate::bugs::{self, Bug};
+use crate::consistent_read::SeqlockTable;
 use crate::engine::WriteBatch;
 use crate::meta::{self, ApplyState};
 use crate::payload::{self, EntryPayload};
@@ -174,9 +175,7 @@ impl Replica {
                     if let Some(lead) = &mut self.lead {
                         self.pending_writes.applied(&key, entry.index);
                         let lock_key = ctx.evaluators.lock_key(&key);
-                        round
-                            .marks
-                            .push(crate::consistent_read::SeqlockTable::of(lock_key));
+                        round.marks.push(SeqlockTable::of(lock_key));
                         if names {
                             let author = lead.authors.of(entry.index, lock_key);
                             round.written.add(lock_key, author);

@@ -472,6 +472,7 @@ impl Replica {
         confirmed: bool,
     ) {
         let (reply, written, notes) = (evaluation.reply, evaluation.written, evaluation.notes);
+        let latest_ms = evaluation.latest_ms;
         let lead = self.lead.as_ref().expect("only a leader evaluates");
         if lead.refused.has(&waiter) {
             return self.refuse_absent(waiter);
@@ -546,7 +547,7 @@ impl Replica {
         self.tell_at(index, sink, NOTES, notes);
     }
 
-    /// Lets others know something when the entry at `index` is applied.
+    /// Sends a reply, or notes, when the entry at `index` is applied.
     pub(super) fn tell_at(
         &mut self,
         index: u64,
@@ -597,6 +598,7 @@ impl Replica {
         }
     }
 
+    /// Keeps a read until a ReadIndex round has shown that this replica leads. Without an answer it is then admitted again.
     pub(crate) fn hold(&mut self, waiter: Waiter, answer: Option<(Bytes, u64)>) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         lead.reads.push(WaitingRead { waiter, answer });

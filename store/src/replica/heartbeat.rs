@@ -51,13 +51,8 @@ impl Replica {
 
     /// Whether all followers are in replication and have acknowledged `index`.
     fn all_have(&self, index: u64) -> bool {
-        let mut followers = self
-            .raw
-            .raft
-            .prs()
-            .iter()
-            .filter(|(id, _)| **id != self.id.0);
-        followers.all(|(_, p)| p.state == ProgressState::Replicate && p.matched >= index)
+        self.followers()
+            .all(|p| p.state == ProgressState::Replicate && p.matched >= index)
     }
 
     /// Sends a heartbeat to all followers now.

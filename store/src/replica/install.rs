@@ -175,12 +175,8 @@ impl Replica {
         let ApplyState { index, term, .. } = applied;
         let snapshots = &ctx.metrics.snapshots;
         snapshots.of(SnapshotEvent::Installed).increment();
-        tracing::info!(
-            group = self.range.0,
-            index,
-            node = %self.store,
-            "installed a snapshot"
-        );
+        let (group, node) = (self.range.0, self.store);
+        tracing::info!(group, index, %node, "installed a snapshot");
         self.check.installed();
         self.applied = applied;
         self.outcomes = WriteOutcomes::after(term, ctx.now.mono_ns);

@@ -723,12 +723,8 @@ impl Replica {
         }
         match is.0 {
             StateRole::Leader if was.0 != StateRole::Leader || lost => {
-                tracing::info!(
-                    group = self.range.0,
-                    term = is.1,
-                    node = %self.store,
-                    "becoming leader"
-                );
+                let (group, node) = (self.range.0, self.store);
+                tracing::info!(group, term = is.1, %node, "becoming leader");
                 self.metrics
                     .activity
                     .note(self.range, self.campaign.change());
@@ -744,12 +740,8 @@ impl Replica {
                 });
             }
             StateRole::PreCandidate if was.0 != StateRole::PreCandidate => {
-                tracing::info!(
-                    group = self.range.0,
-                    term = is.1,
-                    node = %self.store,
-                    "starting election"
-                );
+                let (group, node) = (self.range.0, self.store);
+                tracing::info!(group, term = is.1, %node, "starting election");
             }
             _ => {}
         }
@@ -765,12 +757,8 @@ impl Replica {
         self.barrier = None;
         self.raw.store().forget_snapshots();
         let (term, proposed) = self.lead.as_ref().map_or((0, 0), |l| (l.term, l.proposed));
-        tracing::info!(
-            group = self.range.0,
-            term,
-            node = %self.store,
-            "no longer leader"
-        );
+        let (group, node) = (self.range.0, self.store);
+        tracing::info!(group, term, %node, "no longer leader");
         let error = self.not_leader();
         let refused = &self.metrics.refused;
         let unknown = RequestError::OutcomeUnknown(format!(

@@ -2,13 +2,24 @@
 
 use super::Replica;
 use crate::config::Config;
-use raft::ProgressState;
+use raft::{Progress, ProgressState};
 use rangekv_proto::{ReplicaId, ReplicaRole, StoreId};
 
 /// A replica that misses more bytes of entries is not near, however few they are.
 const NEAR_BYTES_MAX: u64 = 4 << 20;
 
 impl Replica {
+    /// What Raft knows of the log of a replica of this range.
+    pub(crate) fn progress_of(&self, replica: u64) -> Option<&Progress> {
+        self.raw.raft.prs().get(replica)
+    }
+
+    /// The same of all replicas but this one.
+    pub(crate) fn followers(&self) -> impl Iterator<Item = &Progress> {
+        let all = self.raw.raft.prs().iter();
+        all.filter(|(id, _)| **id != self.id.0).map(|(_, it)| it)
+    }
+
     /// Whether a replica that has the log up to `matched` could soon take the next entry: it has answered, misses few
     /// entries and bytes, and they are still in memory (healthy-means-caught-up).
     pub(crate) fn is_near(&self, matched: u64, config: &Config) -> bool {

@@ -427,13 +427,8 @@ impl Replica {
                 }
             }
             let vote = crate::wire::asks_for_vote(&m);
-            let newcomer = self.is_leader()
-                && self
-                    .raw
-                    .raft
-                    .prs()
-                    .get(m.to)
-                    .is_some_and(|p| p.matched == 0);
+            let newcomer =
+                self.is_leader() && self.progress_of(m.to).is_some_and(|p| p.matched == 0);
             let bounds = match &self.descriptor {
                 Some(d) if vote || newcomer => Some((d.start.clone(), d.end.clone())),
                 _ => None,

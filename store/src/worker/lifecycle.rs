@@ -40,12 +40,7 @@ impl Worker {
         e: Envelope,
         staged: Option<Box<dyn StagedSnapshot>>,
     ) {
-        if self.installing.contains(&e.range)
-            && self
-                .replicas
-                .get(&e.range)
-                .is_some_and(Replica::is_installing)
-        {
+        if self.installing.contains(&e.range) && self.is_replica(e.range, Replica::is_installing) {
             return self.drop_message(MessageDrop::NoReplica);
         }
         match e.payload {
@@ -77,10 +72,8 @@ impl Worker {
         };
         if message.from != e.from.0 || message.to != e.to.0 || e.from.0 == 0 || e.to.0 == 0 {
             self.drop_message(MessageDrop::Malformed);
-            return tracing::error!(
-                range = e.range.0,
-                "dropped a message whose envelope differs"
-            );
+            let range = e.range.0;
+            return tracing::error!(range, "dropped a message whose envelope differs");
         }
         let kind = message.get_msg_type();
         let vote = crate::wire::asks_for_vote(message);
@@ -120,10 +113,7 @@ impl Worker {
         if let Some(staged) = staged {
             return self.step_snapshot(now, e, staged);
         }
-        let replica = self
-            .replicas
-            .get_mut(&e.range)
-            .expect("exists or was just created");
+        let replica = self.replicas.get_mut(&e.range).expect("found or created");
         if let Some(d) = &replica.descriptor {
             let member = d.replicas.iter().any(|r| r.id == e.from);
             // The sender was a member at its `conf_version`, and ids are never reused: it has been removed.
@@ -159,8 +149,7 @@ impl Worker {
         }
         // A transfer is an exception: the leader gives up its lease before it asks a follower to campaign.
         let transfer = request.context[..] == *CAMPAIGN_TRANSFER;
-        let promised = |r: &Replica| r.has_promised(now);
-        !transfer && self.replicas.get(&range).is_some_and(promised)
+        !transfer && self.is_replica(range, |r| r.has_promised(now))
     }
 
     /// Creates an uninitialised replica for a message. Returns false if it may not be created (yet).
@@ -181,12 +170,8 @@ impl Worker {
             self.parked.insert(e.range, (from_store, e.clone()));
             return false;
         }
-        tracing::info!(
-            group = e.range.0,
-            replica = e.to.0,
-            node = %self.config.store,
-            "replica created by message"
-        );
+        let (group, replica, node) = (e.range.0, e.to.0, self.config.store);
+        tracing::info!(group, replica, %node, "replica created by message");
         let log = self.dormant.remove(&e.range).unwrap_or_default();
         assert!(
             log.entries.is_empty(),
@@ -305,16 +290,11 @@ impl Worker {
             return;
         };
         assert!(
-            self.replicas
-                .get(&range)
-                .is_none_or(|r| r.descriptor.is_none()),
+            !self.is_replica(range, |r| r.descriptor.is_some()),
             "range {range} existed before the split that makes it"
         );
-        let applied = self
-            .engine
-            .get(&meta::applied_key(range))
-            .and_then(|v| ApplyState::decode(&v))
-            .expect("the split wrote the new range's applied state");
+        let applied = meta::applied(&*self.engine, range);
+        let applied = applied.expect("the split wrote the new range's applied state");
         let parent_leads = self.replicas.values().any(|r| {
             r.is_leader()
                 && r.descriptor
@@ -345,11 +325,7 @@ impl Worker {
             let Some(id) = d.replica_on(self.config.store).map(|r| r.id) else {
                 continue;
             };
-            if self
-                .replicas
-                .get(&d.id)
-                .is_some_and(|r| r.descriptor.is_some())
-            {
+            if self.is_replica(d.id, |r| r.descriptor.is_some()) {
                 continue;
             }
             meta::put_descriptor(&mut batch, id, &d);
@@ -368,30 +344,27 @@ impl Worker {
         let EnvelopePayload::Raft(message) = e.payload else {
             return;
         };
-        let snapshot = message.get_snapshot();
+        let (range, snapshot) = (e.range.0, message.get_snapshot());
         let Some(SnapshotData { descriptor, .. }) = SnapshotData::decode(&snapshot.data) else {
-            return tracing::error!(range = e.range.0, "dropped a snapshot without a descriptor");
+            return tracing::error!(range, "dropped a snapshot without a descriptor");
         };
         if descriptor.id != e.range || descriptor.replicas.iter().all(|r| r.id != e.to) {
-            return tracing::error!(
-                range = e.range.0,
-                "dropped a snapshot that is not for this replica"
-            );
+            return tracing::error!(range, "dropped a snapshot that is not for this replica");
         }
         let overlapping = self.overlapping(&descriptor);
         let alive = |range: &&RangeId| !self.is_absorbed_by(**range, &descriptor);
         let obstacle = overlapping.iter().find(alive).copied();
-        if let Some(other) = obstacle.or_else(|| self.arriving_over(&descriptor)) {
+        if let Some(RangeId(other)) = obstacle.or_else(|| self.arriving_over(&descriptor)) {
             return tracing::info!(
-                range = e.range.0,
-                other = other.0,
+                range,
+                other,
                 "dropped a snapshot that overlaps another range"
             );
         }
         let index = snapshot.get_metadata().index;
         let replica = self.replicas.get_mut(&e.range).expect("admitted");
         if replica.has_to_replay() {
-            return tracing::info!(range = e.range.0, "dropped a snapshot that came too early");
+            return tracing::info!(range, "dropped a snapshot that came too early");
         }
         if let Some(store) = descriptor.store_of(e.from) {
             replica.learn_peer(e.from, store);
@@ -484,11 +457,7 @@ impl Worker {
     /// Removes a replica from this store for ever (destroyed-in-order, I12). Does nothing if the
     /// replica has to replay entries first.
     pub(super) fn destroy(&mut self, now: ClockReading, range: RangeId) {
-        if self
-            .replicas
-            .get(&range)
-            .is_some_and(Replica::has_to_replay)
-        {
+        if self.is_replica(range, Replica::has_to_replay) {
             return tracing::info!(range = range.0, "a replica is asked to go too early");
         }
         let Some(mut replica) = self.replicas.remove(&range) else {
@@ -498,13 +467,8 @@ impl Worker {
             .descriptor
             .as_ref()
             .map_or(0, |d| d.epoch.conf_version);
-        tracing::info!(
-            group = range.0,
-            replica = replica.id.0,
-            node = %self.config.store,
-            at = now.mono_ns,
-            "replica removed"
-        );
+        let (group, node, at) = (range.0, self.config.store, now.mono_ns);
+        tracing::info!(group, replica = replica.id.0, %node, at, "replica removed");
         replica.abandon();
         self.shared.remove(range);
         // A range that this one split off here exists in no log but this one: its descriptor must

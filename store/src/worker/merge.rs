@@ -133,10 +133,7 @@ impl Worker {
         let frozen = self.replicas.get(&source).is_some_and(|s| s.is_frozen());
         // The target's epoch can't change while it is pinned. If it has changed, a leader has seen
         // the source move on.
-        let was_released = self
-            .replicas
-            .get(&target)
-            .is_some_and(|t| t.has_changed_since_merge());
+        let was_released = self.is_replica(target, |t| t.has_changed_since_merge());
         if (was_released || self.has_moved_on(source, epoch)) && !(careless && frozen) {
             if let Some(t) = self.replicas.get_mut(&target) {
                 t.merges.released = true;
@@ -149,6 +146,7 @@ impl Worker {
         let Some(s) = self.replicas.get_mut(&source) else {
             return;
         };
+        // Also if the source was never frozen: a lost proposal of `Freeze` can then no longer take effect.
         if (s.epoch() == epoch || careless && frozen) && s.may_propose_admin() {
             let target = target.0;
             s.propose_step(
@@ -376,11 +374,7 @@ impl Worker {
 
     /// Answers a message for a range that was merged here.
     pub(super) fn reply_merged(&mut self, to: StoreId, e: &Envelope, merged: &MergeTombstone) {
-        if !matches!(
-            e.payload,
-            EnvelopePayload::Raft(_) | EnvelopePayload::AmIMember
-        ) || to == StoreId(0)
-        {
+        if to == StoreId(0) {
             return;
         }
         let answer = Envelope {
@@ -452,30 +446,19 @@ impl Worker {
             s.merging()
         );
         let merged = self.take_out(target, source);
-        let mut batch = WriteBatch::default();
-        let mut completions = Vec::new();
+        let (mut batch, mut replies) = (WriteBatch::default(), Vec::new());
         merged.bury(&mut batch);
         let mut ctx = ctx!(self, now);
         let t = self.replicas.get_mut(&target).expect("seen above");
-        t.absorb(
-            &mut ctx,
-            &commit,
-            &merged.source,
-            &mut batch,
-            &mut completions,
-        );
+        t.absorb(&mut ctx, &commit, &merged.source, &mut batch, &mut replies);
         self.engine.write(&batch);
         t.applied_between_rounds(&ctx);
         let union = t.descriptor.clone().expect("it has a descriptor");
-        tracing::info!(
-            group = target.0,
-            source = source.0,
-            node = %self.config.store,
-            "absorbed a range"
-        );
+        let (group, node) = (target.0, self.config.store);
+        tracing::info!(group, source = source.0, %node, "absorbed a range");
         self.dirty.insert(target);
         self.shared.metrics.merges.increment();
-        for (sink, token, response) in completions {
+        for (sink, token, response) in replies {
             sink.complete(token, response);
         }
         self.release_merged(merged, &union);
@@ -556,13 +539,8 @@ impl Worker {
     /// Gives the logs of absorbed ranges their tombstones, once the merge is durable
     /// (destroyed-in-order, I12).
     pub(super) fn bury_merged(&mut self) {
-        let durable: Vec<RangeId> = self
-            .unburied
-            .iter()
-            .copied()
-            .filter(|r| self.engine.get_durable(&meta::merged_key(*r)).is_some())
-            .collect();
-        for range in durable {
+        let is_durable = |r: &&RangeId| self.engine.get_durable(&meta::merged_key(**r)).is_some();
+        for range in Vec::from_iter(self.unburied.iter().filter(is_durable).copied()) {
             self.unburied.remove(&range);
             self.bury_one(range);
         }

@@ -812,6 +812,11 @@ impl Worker {
         }
     }
 
+    /// Whether this worker has a replica of `range` that meets the condition.
+    fn is_replica(&self, range: RangeId, condition: impl FnOnce(&Replica) -> bool) -> bool {
+        self.replicas.get(&range).is_some_and(condition)
+    }
+
     /// Number of ranges led.
     pub fn leader_count(&self) -> usize {
         self.replicas.values().filter(|r| r.is_leader()).count()

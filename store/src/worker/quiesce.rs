@@ -355,12 +355,9 @@ impl Worker {
     }
 
     fn wake_after(&mut self, now: ClockReading, range: RangeId, why: Wake, elapsed_ticks: usize) {
-        let Some(r) = self.replicas.get_mut(&range) else {
+        let Some(r) = self.replicas.get_mut(&range).filter(|r| r.is_quiesced()) else {
             return;
         };
-        if !r.is_quiesced() {
-            return;
-        }
         r.wake(now, elapsed_ticks);
         self.awake.insert(range);
         self.dirty.insert(range);
@@ -393,8 +390,7 @@ impl Worker {
     /// Has a replica that has handled an event take part in the next round. Wakes it if it is a quiesced leader with work.
     pub(super) fn after_event(&mut self, now: ClockReading, range: RangeId, why: Wake) {
         self.dirty.insert(range);
-        let disturbed = |r: &Replica| r.is_disturbed(now);
-        if self.replicas.get(&range).is_some_and(disturbed) {
+        if self.is_replica(range, |r| r.is_disturbed(now)) {
             self.wake(now, range, why);
         }
     }
@@ -402,10 +398,7 @@ impl Worker {
     /// Wakes such leaders among all replicas of the round that begins. The merge of another range may have
     /// proposed an entry, for instance.
     pub(super) fn wake_all_disturbed(&mut self, now: ClockReading) {
-        let disturbed = |range: &&RangeId| {
-            let replica = self.replicas.get(range);
-            replica.is_some_and(|r| r.is_disturbed(now))
-        };
+        let disturbed = |range: &&RangeId| self.is_replica(**range, |r| r.is_disturbed(now));
         let wake: Vec<RangeId> = self.dirty.iter().filter(disturbed).copied().collect();
         for range in wake {
             self.wake(now, range, Wake::Admin);
@@ -425,8 +418,7 @@ impl Worker {
 
     /// Another replica of the group asks this one to wake.
     pub(super) fn asked_to_wake(&mut self, now: ClockReading, e: &Envelope) {
-        let addressed = |r: &Replica| r.id == e.to && r.is_quiesced();
-        if self.replicas.get(&e.range).is_some_and(addressed) {
+        if self.is_replica(e.range, |r| r.id == e.to && r.is_quiesced()) {
             self.ask_leader_to_wake(e.range);
             self.wake(now, e.range, Wake::Asked);
         }

@@ -104,16 +104,12 @@ impl Worker {
     fn release_segments(&mut self, is_full: bool) {
         let pinning = self.log.lock().pinning_groups(is_full);
         for range in pinning {
-            match self.replicas.get(&range) {
-                Some(r) => self
-                    .log
-                    .lock()
-                    .rewrite(range, &r.raw.store().to_group_log()),
-                None => {
-                    if let Some(log) = self.dormant.get(&range) {
-                        self.log.lock().rewrite(range, log);
-                    }
-                }
+            let live = self
+                .replicas
+                .get(&range)
+                .map(|r| r.raw.store().to_group_log());
+            if let Some(log) = live.as_ref().or_else(|| self.dormant.get(&range)) {
+                self.log.lock().rewrite(range, log);
             }
         }
         if is_full || self.log.lock().total_bytes() > IDLE_LOG_MAX {
@@ -128,14 +124,7 @@ fn least_matched(r: &Replica) -> u64 {
     if !r.is_leader() {
         return u64::MAX;
     }
-    r.raw
-        .raft
-        .prs()
-        .iter()
-        .filter(|(id, _)| **id != r.id.0)
-        .map(|(_, p)| p.matched)
-        .min()
-        .unwrap_or(u64::MAX)
+    r.followers().map(|p| p.matched).min().unwrap_or(u64::MAX)
 }
 
 /// As [`least_matched`], but only of members on live stores that can go on from this log, perhaps after the snapshot that
@@ -148,7 +137,7 @@ fn least_needed(r: &Replica, is_live: impl Fn(StoreId) -> bool) -> u64 {
     let members = descriptor.replicas.iter();
     members
         .filter(|member| member.id != r.id && is_live(member.store))
-        .filter_map(|member| r.raw.raft.prs().get(member.id.0))
+        .filter_map(|member| r.progress_of(member.id.0))
         .map(|progress| progress.matched.max(progress.pending_snapshot))
         // A new leader knows nothing of a member until it answers.
         .filter(|index| *index == 0 || *index >= truncated)

@@ -5,6 +5,7 @@
 //! Access to both ends costs the same in a list of any length. So does access by index, as long as no element was
 //! removed from or inserted into the middle.
 
+use super::arguments::{bounded, keyword};
 use super::zset::zset_pop::parse_mpop;
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
@@ -14,7 +15,7 @@ use crate::layout::collection::Collection;
 use crate::layout::meta::Encoding;
 use crate::layout::position::{self, ListEnd};
 use crate::layout::value::ValueKind;
-use crate::number::{integer, integer_within, parse_int, positive, range_within};
+use crate::number::{integer, integer_within, positive, range_within};
 use crate::rdb::{kind, Writer};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
@@ -25,6 +26,8 @@ use std::ops::ControlFlow;
 /// which are not counted here.
 const SMALL_ENTRIES_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 60;
+
+const ENDS: [(&str, ListEnd); 2] = [("left", ListEnd::Left), ("right", ListEnd::Right)];
 
 fn open(call: &mut CommandCall<'_, '_>) -> Result<Option<Collection>, CommandError> {
     call.open_at(1, ValueKind::List)
@@ -107,9 +110,7 @@ pub(crate) fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult
 
 /// `LMPOP numkeys key … LEFT | RIGHT [COUNT count]`, with so many arguments `before` these: from the first list that exists.
 pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> CommandResult {
-    let (keys, right, count) = parse_mpop(&call.args[before..], [b"left", b"right"])?;
-    let end = if right { ListEnd::Right } else { ListEnd::Left };
-    let keys = keys.start + before..keys.end + before;
+    let (keys, end, count) = parse_mpop(call.args, before, ENDS)?;
     let Some((index, mut list)) = call.open_first(keys, ValueKind::List)? else {
         return Ok(reply::nil_array(call.protocol));
     };
@@ -174,11 +175,7 @@ pub(crate) fn lset(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `LINSERT key BEFORE | AFTER pivot element`: the new length, or -1 if there is no such pivot.
 pub(crate) fn linsert(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let after = match &call.args[2] {
-        place if place.eq_ignore_ascii_case(b"after") => true,
-        place if place.eq_ignore_ascii_case(b"before") => false,
-        _ => return Err(CommandError::Syntax),
-    };
+    let after = keyword(&call.args[2], [("before", false), ("after", true)])?;
     let Some(mut list) = open(call)? else {
         return Ok(reply::int(0));
     };
@@ -277,11 +274,6 @@ pub(crate) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let [name, value] = option else {
             return Err(CommandError::Syntax);
         };
-        let not_negative = |error| {
-            parse_int(value)
-                .filter(|number| *number >= 0)
-                .ok_or(CommandError::Of(error))
-        };
         match &name.to_ascii_lowercase()[..] {
             b"rank" => {
                 rank = integer_within(value, -i64::MAX, i64::MAX)?;
@@ -292,8 +284,8 @@ pub(crate) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
                     ));
                 }
             }
-            b"count" => count = Some(not_negative("ERR COUNT can't be negative")?),
-            b"maxlen" => length_max = not_negative("ERR MAXLEN can't be negative")?,
+            b"count" => count = Some(bounded(value, 0.., "ERR COUNT can't be negative")?),
+            b"maxlen" => length_max = bounded(value, 0.., "ERR MAXLEN can't be negative")?,
             _ => return Err(CommandError::Syntax),
         }
     }
@@ -319,7 +311,7 @@ pub(crate) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
                     });
                 }
             }
-            continue_if(found.len() < limit && visited != length_max)
+            continue_if(found.len() < limit && visited as u64 != length_max)
         });
     }
     if count.is_none() {
@@ -339,12 +331,7 @@ pub(crate) fn lmove(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// The ends of the source and the destination among the arguments of `LMOVE`.
 pub(crate) fn ends(args: &[Bytes]) -> Result<(ListEnd, ListEnd), CommandError> {
-    let end = |arg: &Bytes| match arg {
-        arg if arg.eq_ignore_ascii_case(b"left") => Ok(ListEnd::Left),
-        arg if arg.eq_ignore_ascii_case(b"right") => Ok(ListEnd::Right),
-        _ => Err(CommandError::Syntax),
-    };
-    Ok((end(&args[3])?, end(&args[4])?))
+    Ok((keyword(&args[3], ENDS)?, keyword(&args[4], ENDS)?))
 }
 
 /// `RPOPLPUSH source destination`.

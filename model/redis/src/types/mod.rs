@@ -1,5 +1,6 @@
 //! The data types, each with its commands.
 
+mod arguments;
 pub(crate) mod collection_type;
 pub(crate) mod data_type;
 pub mod generic;

@@ -10,6 +10,7 @@ use crate::layout::value::ValueRecord;
 use crate::number::integer;
 use crate::rdb::{self, expiries, Dialect, ValueContent, Writer};
 use crate::reply;
+use crate::types::arguments::unsigned;
 use crate::types::data_type::{self, StoredValue, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
 use bytes::Bytes;
 
@@ -44,14 +45,13 @@ pub(super) fn payload(
 
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`.
 pub(crate) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let RestoreOptions { replace, absolute } = RestoreOptions::parse(&call.args[4..])?;
+    let (replace, absolute) = restore_options(&call.args[4..])?;
     let key = call.key(1);
     let exists = call.read(&key).is_some();
     if exists && !replace {
         return Err(CommandError::Of("BUSYKEY Target key name already exists."));
     }
-    let expiry = u64::try_from(integer(&call.args[2])?)
-        .map_err(|_| CommandError::Of("ERR Invalid TTL value, must be >= 0"))?;
+    let expiry = unsigned(&call.args[2], "ERR Invalid TTL value, must be >= 0")?;
     let expires_at_ms = match expiry {
         0 => None,
         at if absolute => Some(at),
@@ -84,38 +84,29 @@ pub(crate) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::ok())
 }
 
-struct RestoreOptions {
-    replace: bool,
-    /// The expiry is a Unix time.
-    absolute: bool,
-}
-
-impl RestoreOptions {
-    fn parse(args: &[Bytes]) -> Result<Self, CommandError> {
-        let (mut replace, mut absolute) = (false, false);
-        let (mut idle, mut frequency) = (false, false);
-        let mut rest = args.iter();
-        while let Some(option) = rest.next() {
-            let mut number = || integer(rest.next().ok_or(CommandError::Syntax)?);
-            match &option.to_ascii_lowercase()[..] {
-                b"replace" => replace = true,
-                b"absttl" => absolute = true,
-                b"idletime" if !frequency => {
-                    idle = true;
-                    if number()? < 0 {
-                        return Err(CommandError::Of("ERR Invalid IDLETIME value, must be >= 0"));
-                    }
-                }
-                b"freq" if !idle => {
-                    frequency = true;
-                    let error = CommandError::Of("ERR Invalid FREQ value, must be >= 0 and <= 255");
-                    u8::try_from(number()?).map_err(|_| error)?;
-                }
-                _ => return Err(CommandError::Syntax),
+/// Whether `REPLACE` is among the options, and whether `ABSTTL` is.
+fn restore_options(args: &[Bytes]) -> Result<(bool, bool), CommandError> {
+    let (mut replace, mut absolute) = (false, false);
+    let (mut idle, mut frequency) = (false, false);
+    let mut rest = args.iter();
+    while let Some(option) = rest.next() {
+        let mut value = || rest.next().ok_or(CommandError::Syntax);
+        match &option.to_ascii_lowercase()[..] {
+            b"replace" => replace = true,
+            b"absttl" => absolute = true,
+            b"idletime" if !frequency => {
+                idle = true;
+                unsigned(value()?, "ERR Invalid IDLETIME value, must be >= 0")?;
             }
+            b"freq" if !idle => {
+                frequency = true;
+                let error = CommandError::Of("ERR Invalid FREQ value, must be >= 0 and <= 255");
+                u8::try_from(integer(value()?)?).map_err(|_| error)?;
+            }
+            _ => return Err(CommandError::Syntax),
         }
-        Ok(RestoreOptions { replace, absolute })
     }
+    Ok((replace, absolute))
 }
 
 /// Whether two payloads hold the same value at `now_ms`, whichever servers wrote them. `false` if one can't be read.

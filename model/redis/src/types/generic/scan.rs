@@ -20,6 +20,11 @@ use std::ops::ControlFlow;
 /// The error for a cursor that no scan can have returned.
 pub const INVALID_CURSOR: CommandError = CommandError::Of("ERR invalid cursor");
 
+const ONLY_IN_HSCAN: CommandError =
+    CommandError::Of("ERR NOVALUES option can only be used in HSCAN");
+const ONLY_IN_ZSCAN: CommandError =
+    CommandError::Of("ERR NOSCORES option can only be used in ZSCAN");
+
 const COUNT_DEFAULT: usize = 10;
 
 /// The options of these commands, and of `SCAN`.
@@ -109,50 +114,28 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
 
 impl<'a> Options<'a> {
     /// Reads the arguments behind the cursor. `kind` is that of the collection, and `None` for `SCAN`.
-    fn parse(mut args: &'a [Bytes], kind: Option<ValueKind>) -> Result<Self, CommandError> {
+    fn parse(args: &'a [Bytes], kind: Option<ValueKind>) -> Result<Self, CommandError> {
         let mut options = Options {
             pattern: None,
             count: COUNT_DEFAULT,
             type_name: None,
             without_values: false,
         };
-        while let [name, rest @ ..] = args {
-            args = match (&name.to_ascii_lowercase()[..], rest) {
-                (b"count", [count, rest @ ..]) => {
-                    let count = usize::try_from(integer(count)?).ok();
-                    options.count = count
-                        .filter(|count| *count > 0)
-                        .ok_or(CommandError::Syntax)?;
-                    rest
-                }
-                (b"match", [pattern, rest @ ..]) => {
-                    options.pattern = Some(pattern).filter(|pattern| *pattern != "*");
-                    rest
-                }
-                (b"type", [name, rest @ ..]) if kind.is_none() => {
-                    options.type_name = Some(name);
-                    rest
-                }
-                (b"novalues", _) if kind == Some(ValueKind::Hash) => {
-                    options.without_values = true;
-                    rest
-                }
-                (b"novalues", _) => {
-                    return Err(CommandError::Of(
-                        "ERR NOVALUES option can only be used in HSCAN",
-                    ))
-                }
-                (b"noscores", _) if kind == Some(ValueKind::SortedSet) => {
-                    options.without_values = true;
-                    rest
-                }
-                (b"noscores", _) => {
-                    return Err(CommandError::Of(
-                        "ERR NOSCORES option can only be used in ZSCAN",
-                    ))
-                }
+        let mut rest = args.iter();
+        while let Some(name) = rest.next() {
+            let mut value = || rest.next().ok_or(CommandError::Syntax);
+            match &name.to_ascii_lowercase()[..] {
+                b"count" => match integer(value()?)? {
+                    count @ 1.. => options.count = count as usize,
+                    _ => return Err(CommandError::Syntax),
+                },
+                b"match" => options.pattern = Some(value()?).filter(|pattern| *pattern != "*"),
+                b"type" if kind.is_none() => options.type_name = Some(value()?),
+                b"novalues" if kind != Some(ValueKind::Hash) => return Err(ONLY_IN_HSCAN),
+                b"noscores" if kind != Some(ValueKind::SortedSet) => return Err(ONLY_IN_ZSCAN),
+                b"novalues" | b"noscores" => options.without_values = true,
                 _ => return Err(CommandError::Syntax),
-            };
+            }
         }
         Ok(options)
     }

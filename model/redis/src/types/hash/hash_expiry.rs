@@ -21,8 +21,9 @@ use crate::layout::keys;
 use crate::layout::keys::{DUE, EXPIRIES};
 use crate::layout::meta::CollectionMeta;
 use crate::layout::value::{ValueKind, ValueRecord};
-use crate::number::{integer, parse_int};
+use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
+use crate::types::arguments::{bounded, unsigned};
 use crate::types::generic::expire::{moment_ms, ExpireConditions, ExpiryUnit, TimeOrigin};
 use crate::types::hash::{self, open};
 use crate::types::string::set_options::expiry_option;
@@ -146,11 +147,8 @@ fn moment(
     unit: ExpiryUnit,
     origin: TimeOrigin,
 ) -> Result<u64, CommandError> {
-    let number = integer(text)?;
-    if number < 0 {
-        return Err(CommandError::Of("ERR invalid expire time, must be >= 0"));
-    }
-    moment_ms(call, number, unit, origin)
+    let number = unsigned(text, "ERR invalid expire time, must be >= 0")?;
+    moment_ms(call, number as i64, unit, origin)
         .and_then(|at| u64::try_from(at).ok())
         .filter(|at| *at <= EXPIRY_MAX)
         .ok_or(CommandError::InvalidExpire(call.name))
@@ -167,9 +165,7 @@ fn fields(args: &[Bytes], wrong: &'static str) -> Result<Vec<Bytes>, CommandErro
     if !word.eq_ignore_ascii_case(b"fields") {
         return Err(MISPLACED);
     }
-    let count = parse_int(count).filter(|count| *count > 0);
-    let count = count.ok_or(CommandError::Of(wrong))?;
-    if count != fields.len() as i64 {
+    if bounded(count, 1.., wrong)? != fields.len() as u64 {
         return Err(CommandError::Of(
             "ERR The `numfields` parameter must match the number of arguments",
         ));
@@ -417,11 +413,9 @@ impl SetOptions {
                     options.keeps_expiry = true;
                 }
                 b"fields" if options.pairs.is_empty() => {
-                    let count = after.first().and_then(|count| parse_int(count));
-                    let count = count
-                        .and_then(|count| i32::try_from(count).ok())
-                        .filter(|count| *count > 0)
-                        .ok_or(CommandError::Of("ERR invalid number of fields"))?;
+                    let count = after.first().map_or(&[][..], |count| count);
+                    let error = "ERR invalid number of fields";
+                    let count = bounded(count, 1..=i64::from(i32::MAX), error)?;
                     let split = after[1..].split_at_checked(2 * count as usize);
                     let Some((pairs, behind)) = split else { break };
                     (options.pairs, rest) = (pairs.to_vec(), behind);

@@ -12,6 +12,7 @@ use crate::layout::meta::Encoding;
 use crate::layout::value::ValueKind;
 use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
+use crate::types::arguments::bounded;
 use crate::types::set;
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -53,39 +54,22 @@ pub(crate) fn store(call: &mut CommandCall<'_, '_>, operation: SetOperation) -> 
 
 /// `SINTERCARD numkeys key … [LIMIT limit]`.
 pub(crate) fn intercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let (keys, limit) = parse_card(call.args)?;
-    let sets = open_all(call, keys)?;
+    let keys = bounded(&call.args[1], 1.., "ERR numkeys should be greater than 0")? as usize;
+    let error = "ERR Number of keys can't be greater than number of args";
+    let options = call.args.get(2 + keys..).ok_or(CommandError::Of(error))?;
+    let mut limit = 0;
+    for option in options.chunks(2) {
+        limit = match option {
+            [name, limit] if name.eq_ignore_ascii_case(b"limit") => {
+                bounded(limit, 0.., "ERR LIMIT can't be negative")? as usize
+            }
+            _ => return Err(CommandError::Syntax),
+        };
+    }
+    let limit = if limit == 0 { usize::MAX } else { limit };
+    let sets = open_all(call, 2..2 + keys)?;
     let found = combine(call, SetOperation::Intersection, &sets, limit);
     Ok(reply::int(found.len() as i64))
-}
-
-/// The arguments of `SINTERCARD` and `ZINTERCARD`: where the keys are, and the limit.
-pub(crate) fn parse_card(args: &[Bytes]) -> Result<(std::ops::Range<usize>, usize), CommandError> {
-    let keys = parse_int(&args[1])
-        .filter(|count| *count > 0)
-        .ok_or(CommandError::Of("ERR numkeys should be greater than 0"))?;
-    if keys > args.len() as i64 - 2 {
-        return Err(CommandError::Of(
-            "ERR Number of keys can't be greater than number of args",
-        ));
-    }
-    let end = 2 + keys as usize;
-    let mut limit = 0;
-    let mut rest = args[end..].iter();
-    while let Some(option) = rest.next() {
-        if !option.eq_ignore_ascii_case(b"limit") {
-            return Err(CommandError::Syntax);
-        }
-        let number = rest.next().ok_or(CommandError::Syntax)?;
-        limit = parse_int(number)
-            .filter(|limit| *limit >= 0)
-            .ok_or(CommandError::Of("ERR LIMIT can't be negative"))?;
-    }
-    let limit = match limit {
-        0 => usize::MAX,
-        limit => usize::try_from(limit).unwrap_or(usize::MAX),
-    };
-    Ok((2..end, limit))
 }
 
 fn open_all(

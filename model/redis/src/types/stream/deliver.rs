@@ -266,9 +266,8 @@ pub(crate) fn xack(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(mut group) = stream.group(&*call.txn, &call.args[2]) else {
         return Ok(reply::int(0));
     };
-    let ids = call.args[3..].iter().map(|text| StreamId::parse(text, 0));
     let mut count = 0;
-    for id in ids.collect::<Result<Vec<StreamId>, CommandError>>()? {
+    for id in StreamId::parse_all(&call.args[3..])? {
         if let Some(pending) = group.pending_at(&*call.txn, id) {
             group.take(call, id, &pending);
             count += 1;

@@ -1,6 +1,7 @@
 //! The ids of stream entries, as numbers, as text and as bytes.
 
 use crate::error::CommandError;
+use bytes::Bytes;
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -68,6 +69,11 @@ impl StreamId {
     /// Reads `ms-seq`, or `ms` alone, which means the sequence number `missing`.
     pub fn parse(text: &[u8], missing: u64) -> Result<StreamId, CommandError> {
         parse_parts(text, missing).ok_or(INVALID)
+    }
+
+    /// Reads the ids that a command names one by one.
+    pub fn parse_all(texts: &[Bytes]) -> Result<Vec<StreamId>, CommandError> {
+        texts.iter().map(|text| StreamId::parse(text, 0)).collect()
     }
 
     /// As [`parse`](Self::parse), and `-` for the first id and `+` for the last one.

@@ -9,6 +9,7 @@ use crate::continue_if;
 use crate::error::{printable, CommandError};
 use crate::number::{integer, parse_int};
 use crate::reply::ReplyWriter;
+use crate::types::arguments::bounded;
 use bytes::Bytes;
 
 /// Up to so many pending entries, the last one is found from the front. Behind it there may be many that are gone.
@@ -287,12 +288,10 @@ pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
             just_ids = true;
             continue;
         }
-        let value = options
-            .next()
-            .filter(|_| option.eq_ignore_ascii_case(b"count"));
-        let number = parse_int(value.ok_or(CommandError::Syntax)?);
-        let number = number.filter(|count| (1..=AUTOCLAIM_COUNT_MAX).contains(count));
-        count = number.ok_or(CommandError::Of("ERR COUNT must be > 0"))? as u64;
+        let is_count = option.eq_ignore_ascii_case(b"count");
+        let value = options.next().filter(|_| is_count);
+        let value = value.ok_or(CommandError::Syntax)?;
+        count = bounded(value, 1..=AUTOCLAIM_COUNT_MAX, "ERR COUNT must be > 0")?;
     }
     let (stream, mut group) = open(call)?;
     let mut claim = ClaimOptions::new(&call.args[3], idle_ms, call.context.now_ms);

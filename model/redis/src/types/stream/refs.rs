@@ -10,8 +10,8 @@ use super::RedisStream;
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
-use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
+use crate::types::arguments::bounded;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 
@@ -108,10 +108,7 @@ fn options(args: &[Bytes]) -> Result<(ReferencePolicy, &[Bytes]), CommandError> 
         if !option.eq_ignore_ascii_case(b"ids") || ids.is_some() {
             return Err(CommandError::Syntax);
         }
-        let count = parse_int(count).and_then(|count| usize::try_from(count).ok());
-        let count = count.filter(|count| *count > 0).ok_or(CommandError::Of(
-            "ERR Number of IDs must be a positive integer",
-        ))?;
+        let count = bounded(count, 1.., "ERR Number of IDs must be a positive integer")? as usize;
         let (named, behind) = behind.split_at_checked(count).ok_or(CommandError::Of(
             "ERR The `numids` parameter must match the number of arguments",
         ))?;
@@ -156,8 +153,7 @@ fn remove(
     ids: &[Bytes],
     group: Option<Bytes>,
 ) -> CommandResult {
-    let ids = ids.iter().map(|text| StreamId::parse(text, 0));
-    let ids = ids.collect::<Result<Vec<StreamId>, CommandError>>()?;
+    let ids = StreamId::parse_all(ids)?;
     let mut groups = ReferencingGroups::open(&*call.txn, &stream);
     let index = group.and_then(|name| groups.all.iter().position(|group| group.name == name));
     let (first, length) = (stream.first, stream.length);

@@ -11,8 +11,8 @@ use super::read::FoundEntries;
 use super::{RedisStream, StreamId};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::{printable, CommandError};
-use crate::number::{integer, parse_int};
 use crate::reply;
+use crate::types::arguments::{bounded, unsigned};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
@@ -30,7 +30,8 @@ pub(crate) fn xnack(call: &mut CommandCall<'_, '_>) -> CommandResult {
     };
     let options = Options::parse(&call.args[4..])?;
     let mut count = 0;
-    for id in options.ids {
+    let error = CommandError::Of("ERR syntax error, expected IDS keyword");
+    for id in StreamId::parse_all(options.ids.ok_or(error)?)? {
         let before = group.pending_at(&*call.txn, id);
         if before.is_some() || options.force && stream.entry(&*call.txn, id).is_some() {
             let so_far = before.as_ref().map_or(0, |before| before.deliveries);
@@ -45,48 +46,35 @@ pub(crate) fn xnack(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(count))
 }
 
-struct Options {
-    ids: Vec<StreamId>,
+#[derive(Default)]
+struct Options<'a> {
+    ids: Option<&'a [Bytes]>,
     /// The number of deliveries from now on, if it was given.
     deliveries: Option<u64>,
     /// Also entries that are not pending.
     force: bool,
 }
 
-impl Options {
-    fn parse(mut rest: &[Bytes]) -> Result<Options, CommandError> {
-        let (mut ids, mut deliveries, mut force) = (None, None, false);
-        while let [option, after @ ..] = rest {
-            rest = match (&option.to_ascii_lowercase()[..], after) {
+impl<'a> Options<'a> {
+    fn parse(mut rest: &'a [Bytes]) -> Result<Self, CommandError> {
+        let mut options = Options::default();
+        while let Some(option) = rest.split_off_first() {
+            match (&option.to_ascii_lowercase()[..], rest) {
                 (b"ids", [count, after @ ..]) => {
-                    let count = parse_int(count).filter(|count| *count > 0);
-                    let error = "ERR numids must be a positive integer";
-                    let count = count.ok_or(CommandError::Of(error))? as usize;
-                    let error = "ERR number of IDs doesn't match numids";
-                    let split = after.split_at_checked(count);
-                    let (named, after) = split.ok_or(CommandError::Of(error))?;
-                    ids = Some(named);
-                    after
+                    let count = bounded(count, 1.., "ERR numids must be a positive integer")?;
+                    let error = CommandError::Of("ERR number of IDs doesn't match numids");
+                    let (ids, after) = after.split_at_checked(count as usize).ok_or(error)?;
+                    (options.ids, rest) = (Some(ids), after);
                 }
                 (b"retrycount", [count, after @ ..]) => {
-                    let negative = CommandError::Of("ERR Invalid RETRYCOUNT value, must be >= 0");
-                    deliveries = Some(u64::try_from(integer(count)?).map_err(|_| negative)?);
-                    after
+                    let count = unsigned(count, "ERR Invalid RETRYCOUNT value, must be >= 0")?;
+                    (options.deliveries, rest) = (Some(count), after);
                 }
-                (b"force", _) => {
-                    force = true;
-                    after
-                }
+                (b"force", _) => options.force = true,
                 _ => return Err(CommandError::UnknownOption("XNACK", printable(option))),
-            };
+            }
         }
-        let ids = ids.ok_or(CommandError::Of("ERR syntax error, expected IDS keyword"))?;
-        let ids = ids.iter().map(|text| StreamId::parse(text, 0));
-        Ok(Options {
-            ids: ids.collect::<Result<_, _>>()?,
-            deliveries,
-            force,
-        })
+        Ok(options)
     }
 }
 

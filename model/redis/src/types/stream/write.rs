@@ -15,8 +15,8 @@ use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::keys;
-use crate::number::integer;
 use crate::reply;
+use crate::types::arguments::unsigned;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
@@ -77,18 +77,15 @@ impl<'a> StreamOptions<'a> {
                     let is_sign = more > 1 && matches!(&args[at + 1][..], b"~" | b"=");
                     by_nodes = is_sign && args[at + 1] == "~";
                     at += usize::from(is_sign) + 1;
+                    let negative = "ERR The MAXLEN argument must be >= 0.";
                     keep = Some(match &name[..] {
                         b"minid" => TrimStrategy::From(StreamId::parse(&args[at], 0)?),
-                        _ => TrimStrategy::Last(u64::try_from(integer(&args[at])?).map_err(
-                            |_| CommandError::Of("ERR The MAXLEN argument must be >= 0."),
-                        )?),
+                        _ => TrimStrategy::Last(unsigned(&args[at], negative)?),
                     });
                 }
                 b"limit" if more > 0 => {
                     at += 1;
-                    let number = u64::try_from(integer(&args[at])?);
-                    let negative = CommandError::Of("ERR The LIMIT argument must be >= 0.");
-                    limit = Some(number.map_err(|_| negative)?);
+                    limit = Some(unsigned(&args[at], "ERR The LIMIT argument must be >= 0.")?);
                 }
                 b"nomkstream" if adds => if_exists = true,
                 b"idmp" | b"idmpauto" if adds && more > usize::from(name == b"idmp") => {
@@ -392,8 +389,7 @@ pub(crate) fn xdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(mut stream) = call.stream_at(1)? else {
         return Ok(reply::int(0));
     };
-    let ids = call.args[2..].iter().map(|text| StreamId::parse(text, 0));
-    let ids = ids.collect::<Result<Vec<StreamId>, CommandError>>()?;
+    let ids = StreamId::parse_all(&call.args[2..])?;
     let first = stream.first;
     let deleted = ids.iter().filter(|id| delete(call, &mut stream, **id));
     let deleted = deleted.count();
@@ -431,9 +427,7 @@ pub(crate) fn xsetid(call: &mut CommandCall<'_, '_>) -> CommandResult {
             return Err(CommandError::Syntax);
         };
         if name.eq_ignore_ascii_case(b"entriesadded") {
-            let number = u64::try_from(integer(value)?);
-            let negative = CommandError::Of("ERR entries_added must be positive");
-            added = Some(number.map_err(|_| negative)?);
+            added = Some(unsigned(value, "ERR entries_added must be positive")?);
         } else if name.eq_ignore_ascii_case(b"maxdeletedid") {
             let id = StreamId::parse(value, 0)?;
             if last < id {

@@ -11,6 +11,7 @@ use crate::events::EventClasses;
 use crate::layout::text::{StoredString, StringEdit, CHUNK_BYTES};
 use crate::number::{integer, parse_int};
 use crate::reply;
+use crate::types::arguments::{bounded, keyword};
 use crate::WRITTEN_BYTES_MAX;
 use bytes::Bytes;
 use rangekv_model::eval::BYTES_PER_STEP;
@@ -31,11 +32,8 @@ pub(crate) fn parse_offset(text: &[u8], times: i64) -> Result<u64, CommandError>
 /// `SETBIT key offset value`: the old bit.
 pub(crate) fn setbit(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let offset = parse_offset(&call.args[2], 1)?;
-    let on = parse_int(&call.args[3])
-        .filter(|bit| (0..=1).contains(bit))
-        .ok_or(CommandError::Of(
-            "ERR bit is not an integer or out of range",
-        ))?;
+    let error = "ERR bit is not an integer or out of range";
+    let on = bounded(&call.args[3], 0..=1, error)? as u8;
     let key = call.key(1);
     let text = call.read_string(&key)?;
     let at = offset >> 3;
@@ -45,10 +43,10 @@ pub(crate) fn setbit(call: &mut CommandCall<'_, '_>) -> CommandResult {
     edit.read(&*call.txn, at, &mut byte);
     let shift = 7 - (offset & 7);
     let old = byte[0] >> shift & 1;
-    byte[0] = byte[0] & !(1 << shift) | (on as u8) << shift;
+    byte[0] = byte[0] & !(1 << shift) | on << shift;
     edit.write(&*call.txn, at, &byte);
     edit.save(call)?;
-    if grows || i64::from(old) != on {
+    if grows || old != on {
         call.notify(EventClasses::STRING, "setbit", 1);
     }
     Ok(reply::int(i64::from(old)))
@@ -70,11 +68,7 @@ pub(crate) fn getbit(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// Parses `BYTE` or `BIT`; returns whether it is `BIT`.
 fn parse_unit(text: &[u8]) -> Result<bool, CommandError> {
-    match text {
-        unit if unit.eq_ignore_ascii_case(b"bit") => Ok(true),
-        unit if unit.eq_ignore_ascii_case(b"byte") => Ok(false),
-        _ => Err(CommandError::Syntax),
-    }
+    keyword(text, [("byte", false), ("bit", true)])
 }
 
 /// The bits `[from, to)` of a range that was typed in bytes or bits; `None` if it is empty.

@@ -5,8 +5,9 @@
 use super::set_options::{self, Condition, SetCommandKind, SetOptions};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
-use crate::number::{integer, parse_int};
+use crate::number::integer;
 use crate::reply;
+use crate::types::arguments::bounded;
 use crate::types::generic::expire::{self, ExpiryUnit, TimeOrigin};
 use bytes::Bytes;
 
@@ -74,8 +75,11 @@ impl PerKeyMsetex {
 
 /// The index behind the last value, and the options from there on.
 fn parse(args: &[Bytes]) -> Result<(usize, SetOptions<'_>), CommandError> {
-    let count = parse_int(&args[1]).filter(|count| (1..=i32::MAX.into()).contains(count));
-    let count = count.ok_or(CommandError::Of("ERR invalid numkeys value"))?;
+    let count = bounded(
+        &args[1],
+        1..=i64::from(i32::MAX),
+        "ERR invalid numkeys value",
+    )?;
     let end = PAIRS_AT + 2 * count as usize;
     let options = args.get(end..);
     let options = options.ok_or(CommandError::Of("ERR wrong number of key-value pairs"))?;

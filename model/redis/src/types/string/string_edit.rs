@@ -9,6 +9,7 @@ use crate::events::EventClasses;
 use crate::layout::text::{StoredString, StringEdit};
 use crate::number::integer;
 use crate::reply;
+use crate::types::arguments::unsigned;
 use bytes::Bytes;
 
 /// `APPEND key value`: the new length.
@@ -71,9 +72,7 @@ fn part(length: u64, start: i64, end: i64) -> (u64, u64) {
 /// `SETRANGE key offset value`: the new length. Bytes between the old end and the offset become
 /// zeros; an empty value changes nothing.
 pub(crate) fn setrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let offset = integer(&call.args[2])?;
-    let offset =
-        u64::try_from(offset).map_err(|_| CommandError::Of("ERR offset is out of range"))?;
+    let offset = unsigned(&call.args[2], "ERR offset is out of range")?;
     let patch = &call.args[3];
     let key = call.key(1);
     let text = call.read_string(&key)?;

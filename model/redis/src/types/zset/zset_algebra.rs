@@ -10,8 +10,9 @@ use crate::error::CommandError;
 use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::value::ValueKind;
-use crate::number::{integer, parse_int};
+use crate::number::integer;
 use crate::reply;
+use crate::types::arguments::bounded;
 use crate::types::set::set_algebra::SetOperation;
 use crate::types::zset;
 use bytes::Bytes;
@@ -164,9 +165,8 @@ fn parse(
             }
             b"withscores" if output == CombinationOutput::Members => combination.with_scores = true,
             b"limit" if output == CombinationOutput::Count && rest.len() >= 1 => {
-                let limit = rest.next().and_then(|text| parse_int(text));
-                let limit = limit.and_then(|limit| usize::try_from(limit).ok());
-                combination.limit = limit.ok_or(CommandError::Of("ERR LIMIT can't be negative"))?;
+                let limit = rest.next().expect("there is one");
+                combination.limit = bounded(limit, 0.., "ERR LIMIT can't be negative")? as usize;
             }
             _ => return Err(CommandError::Syntax),
         }

@@ -5,8 +5,9 @@ use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::value::ValueKind;
-use crate::number::{parse_int, positive};
+use crate::number::positive;
 use crate::reply::{self, ReplyWriter};
+use crate::types::arguments::{bounded, keyword};
 use crate::types::zset;
 use bytes::Bytes;
 
@@ -54,44 +55,38 @@ pub(crate) fn zpop(call: &mut CommandCall<'_, '_>, highest: bool) -> CommandResu
     Ok(reply.finish())
 }
 
-/// Parses the arguments of `ZMPOP` and `LMPOP`: the indexes of the keys, whether the second of the
-/// two ends is meant, and the count.
-pub(crate) fn parse_mpop(
+/// Parses the arguments of `ZMPOP` and `LMPOP`, with so many arguments `before` these: the indexes of the keys, the end, and the count.
+pub(crate) fn parse_mpop<End>(
     args: &[Bytes],
-    ends: [&[u8]; 2],
-) -> Result<(std::ops::Range<usize>, bool, usize), CommandError> {
-    let at_least_one = |text: &[u8], error| {
-        parse_int(text)
-            .filter(|number| *number > 0)
-            .ok_or(CommandError::Of(error))
-    };
-    let keys = at_least_one(&args[1], "ERR numkeys should be greater than 0")?;
-    if keys > args.len() as i64 - 3 {
+    before: usize,
+    ends: [(&str, End); 2],
+) -> Result<(std::ops::Range<usize>, End, usize), CommandError> {
+    let first = before + 2;
+    let keys = bounded(
+        &args[first - 1],
+        1..,
+        "ERR numkeys should be greater than 0",
+    )? as usize;
+    let Some([end, options @ ..]) = args.get(first + keys..) else {
         return Err(CommandError::Syntax);
-    }
-    let at = 2 + keys as usize;
-    let second = match &args[at] {
-        end if end.eq_ignore_ascii_case(ends[0]) => false,
-        end if end.eq_ignore_ascii_case(ends[1]) => true,
+    };
+    let end = keyword(end, ends)?;
+    let count = match options {
+        [] => 1,
+        [name, count, ..] if name.eq_ignore_ascii_case(b"count") => {
+            bounded(count, 1.., "ERR count should be greater than 0")?
+        }
         _ => return Err(CommandError::Syntax),
     };
-    let mut count = None;
-    let mut rest = args[at + 1..].iter();
-    while let Some(option) = rest.next() {
-        if count.is_some() || !option.eq_ignore_ascii_case(b"count") {
-            return Err(CommandError::Syntax);
-        }
-        let number = rest.next().ok_or(CommandError::Syntax)?;
-        count = Some(at_least_one(number, "ERR count should be greater than 0")?);
+    if options.len() > 2 {
+        return Err(CommandError::Syntax);
     }
-    let count = usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX);
-    Ok((2..at, second, count))
+    Ok((first..first + keys, end, count as usize))
 }
 
 /// `ZMPOP numkeys key … MIN | MAX [COUNT count]`, with so many arguments `before` these: from the first sorted set that exists.
 pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> CommandResult {
-    let (keys, highest, count) = parse_mpop(&call.args[before..], [b"min", b"max"])?;
-    let keys = keys.start + before..keys.end + before;
+    let (keys, highest, count) = parse_mpop(call.args, before, [("min", false), ("max", true)])?;
     let Some((index, set)) = call.open_first(keys, ValueKind::SortedSet)? else {
         return Ok(reply::nil_array(call.protocol));
     };

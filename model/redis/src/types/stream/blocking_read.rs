@@ -52,13 +52,7 @@ pub struct BlockingReadArgs {
 impl BlockingReadArgs {
     /// `None` if the command does not wait, or is wrong.
     pub fn parse(args: &[Bytes]) -> Option<BlockingReadArgs> {
-        let name = match &args.first()?.to_ascii_lowercase()[..] {
-            b"xread" => "xread",
-            b"xreadgroup" => "xreadgroup",
-            _ => return None,
-        };
-        let reading = XreadArgs::parse(args, name).ok()?;
-        reading.block_ms?;
+        let reading = blocking_args(args)?;
         let group = reading.group.map(|(group, _)| [b"+", &group[..]].concat());
         Some(BlockingReadArgs {
             group: group.unwrap_or_default().into(),
@@ -86,11 +80,17 @@ impl BlockingReadArgs {
     }
 }
 
+/// `None` for a command that is no `XREAD` or `XREADGROUP` with `BLOCK`.
+fn blocking_args(args: &[Bytes]) -> Option<XreadArgs<'_>> {
+    let name = args.first()?.to_ascii_lowercase();
+    let reads = name == b"xread" || name == b"xreadgroup";
+    let reading = reads.then(|| XreadArgs::parse(args))?.ok()?;
+    reading.block_ms.and(Some(reading))
+}
+
 /// An `XREADGROUP` with `BLOCK`, without that option. A range answers both alike. `None` for any other command.
 pub fn without_block(args: &[Bytes]) -> Option<Vec<Bytes>> {
-    BlockingReadArgs::parse(args)?;
-    let at = XreadArgs::parse(args, "xreadgroup")
-        .ok()
+    let at = blocking_args(args)
         .filter(|it| it.group.is_some())?
         .block_at;
     Some([&args[..at], &args[at + 2..]].concat())
@@ -100,9 +100,7 @@ pub fn without_block(args: &[Bytes]) -> Option<Vec<Bytes>> {
 
 /// The group of an `XREADGROUP` whose arguments are right.
 pub fn group_of(args: &[Bytes]) -> Bytes {
-    let group = XreadArgs::parse(args, "xreadgroup")
-        .ok()
-        .and_then(|r| r.group);
+    let group = XreadArgs::parse(args).ok().and_then(|r| r.group);
     group.map_or(Bytes::new(), |(group, _)| group.clone())
 }
 
@@ -135,7 +133,7 @@ pub(crate) fn ends(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let value = call.read(key);
         let stream = value.and_then(|value| RedisStream::parse(key, &value));
         let last = stream.map_or(StreamId::ZERO, |stream| stream.last);
-        reply.bulk(last.to_string().as_bytes());
+        reply.id(last);
     }
     Ok(reply.finish())
 }
@@ -148,15 +146,11 @@ pub(crate) fn follow(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = group.strip_prefix(b"+").map(|name| group.slice_ref(name));
     for pair in streams.chunks_exact(2) {
         let value = call.read(&pair[0]);
-        let stream = value
-            .as_ref()
-            .map(|value| RedisStream::parse(&pair[0], value));
+        let stream = value.and_then(|value| RedisStream::parse(&pair[0], &value));
         let after = match (stream, &name) {
-            (None | Some(None), None) => continue,
-            (Some(Some(stream)), None) => StreamId::parse(&pair[1], 0)
-                .ok()
-                .map(|after| (stream, after)),
-            (Some(Some(stream)), Some(name)) => {
+            (None, None) => continue,
+            (Some(stream), None) => Some(stream).zip(StreamId::parse(&pair[1], 0).ok()),
+            (Some(stream), Some(name)) => {
                 let group = stream.group(&*call.txn, name);
                 group.map(|group| (stream, group.last))
             }

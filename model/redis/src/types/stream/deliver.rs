@@ -28,16 +28,12 @@ impl DeliveryStart {
     pub fn parse(text: &[u8]) -> Result<DeliveryStart, CommandError> {
         match text {
             b">" => Ok(DeliveryStart::New),
-            b"$" => Err(CommandError::Of(
-                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer \
-                 by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty \
+            [sign @ (b'$' | b'+')] => Err(CommandError::Text(format!(
+                "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer \
+                 by specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty \
                  result set.",
-            )),
-            b"+" => Err(CommandError::Of(
-                "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer \
-                 by specifying a proper ID, or use the > ID to get new messages. The + ID would just return an empty \
-                 result set.",
-            )),
+                char::from(*sign)
+            ))),
             text => StreamId::parse(text, 0).map(|id| match id {
                 // Redis knows `>` by this id.
                 StreamId::MAX => DeliveryStart::New,
@@ -57,20 +53,15 @@ pub(super) fn no_group_to_read(key: &[u8], group: &[u8]) -> CommandError {
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [CLAIM min-idle] [NOACK] STREAMS key … id …`.
 pub(crate) fn xreadgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let reading = XreadArgs::parse(call.args, call.name)?;
+    let reading = XreadArgs::parse(call.args)?;
     let (name, consumer) = reading.group.ok_or(CommandError::Syntax)?;
     let count = reading.keys.len();
     let mut asked = Vec::with_capacity(count);
     for index in reading.keys.clone() {
         let stream = call.stream_at(index)?;
-        if stream
-            .and_then(|stream| stream.group(&*call.txn, name))
-            .is_none()
-        {
-            return Err(no_group_to_read(&call.args[index], name));
-        }
-        let from = DeliveryStart::parse(&call.args[index + count])?;
-        asked.push((index, from));
+        let group = stream.and_then(|stream| stream.group(&*call.txn, name));
+        group.ok_or_else(|| no_group_to_read(&call.args[index], name))?;
+        asked.push((index, DeliveryStart::parse(&call.args[index + count])?));
     }
     let mut replies = Vec::new();
     for (index, from) in asked {
@@ -81,26 +72,13 @@ pub(crate) fn xreadgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let Some(mut group) = stream.group(&*call.txn, name) else {
             continue;
         };
-        let mut found = FoundEntries::new(call);
-        let is_answered = match from {
-            DeliveryStart::New => {
-                deliver(call, &stream, &mut group, consumer, &reading, &mut found);
-                found.count() > 0
-            }
+        let found = match from {
+            DeliveryStart::New => deliver(call, &stream, &mut group, consumer, &reading),
             DeliveryStart::Own(after) => {
-                repeat(
-                    call,
-                    &stream,
-                    &mut group,
-                    consumer,
-                    after,
-                    reading.limit,
-                    &mut found,
-                );
-                true
+                repeat(call, &stream, &mut group, consumer, after, reading.limit)
             }
         };
-        if is_answered {
+        if found.count() > 0 || matches!(from, DeliveryStart::Own(_)) {
             replies.push((call.args[index].clone(), found.finish()));
         }
     }
@@ -130,11 +108,12 @@ fn deliver(
     group: &mut ConsumerGroup,
     name: &Bytes,
     reading: &XreadArgs<'_>,
-    found: &mut FoundEntries,
-) {
+) -> FoundEntries {
+    let mut found = FoundEntries::new(call);
     let is_old = see(call, group, name);
     if let Some(idle_ms) = reading.claim_idle_ms {
-        release::claim_idle(call, stream, group, name, (idle_ms, reading.limit), found);
+        let bounds = (idle_ms, reading.limit);
+        release::claim_idle(call, stream, group, name, bounds, &mut found);
     }
     let claimed = found.count() as u64;
     let mut ids = Vec::new();
@@ -153,7 +132,7 @@ fn deliver(
         if is_old {
             group.save(call);
         }
-        return;
+        return found;
     }
     for id in ids {
         group.read = stream.read_after(group, id);
@@ -179,6 +158,7 @@ fn deliver(
         // Entries are left: this write wakes the next consumer that waits.
         call.save_stream(stream);
     }
+    found
 }
 
 /// Delivers the consumer's pending entries once more.
@@ -189,8 +169,8 @@ fn repeat(
     name: &Bytes,
     after: StreamId,
     limit: u64,
-    found: &mut FoundEntries,
-) {
+) -> FoundEntries {
+    let mut found = FoundEntries::new(call);
     let is_old = see(call, group, name);
     let ids = match after.next() {
         Some(from) => group.owned_from(&*call.txn, name, from..=StreamId::MAX, limit),
@@ -210,6 +190,7 @@ fn repeat(
     if is_old || !ids.is_empty() {
         group.save(call);
     }
+    found
 }
 
 impl RedisStream {

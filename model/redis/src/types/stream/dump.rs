@@ -117,6 +117,13 @@ fn write_id(payload: &mut Writer, id: StreamId) {
     payload.number(id.ms).number(id.seq);
 }
 
+fn write_ids(payload: &mut Writer, ids: Vec<StreamId>) {
+    payload.length(ids.len());
+    for id in ids {
+        payload.raw(&id.to_bytes());
+    }
+}
+
 fn dump_group(payload: &mut Writer, kind: u8, view: &dyn View, group: &ConsumerGroup) {
     payload.text(&group.name);
     write_id(payload, group.last);
@@ -126,9 +133,8 @@ fn dump_group(payload: &mut Writer, kind: u8, view: &dyn View, group: &ConsumerG
     payload.number(group.pending);
     let mut owned: BTreeMap<Bytes, Vec<StreamId>> = BTreeMap::new();
     group.pending_from(view, StreamId::ALL, false, &mut |id, pending| {
-        payload
-            .raw(&id.to_bytes())
-            .raw(&pending.delivered_ms.to_le_bytes());
+        payload.raw(&id.to_bytes());
+        payload.raw(&pending.delivered_ms.to_le_bytes());
         payload.number(pending.deliveries);
         if let PendingOwner::Consumer(name) = pending.owner {
             owned.entry(name).or_default().push(id);
@@ -142,18 +148,10 @@ fn dump_group(payload: &mut Writer, kind: u8, view: &dyn View, group: &ConsumerG
         if kind >= KIND_7_2 {
             payload.raw(&consumer.active_ms.unwrap_or(UNKNOWN).to_le_bytes());
         }
-        let ids = owned.remove(&name).unwrap_or_default();
-        payload.length(ids.len());
-        for id in ids {
-            payload.raw(&id.to_bytes());
-        }
+        write_ids(payload, owned.remove(&name).unwrap_or_default());
     }
     if kind >= KIND_8_8 {
-        let ids = released(view, group);
-        payload.length(ids.len());
-        for id in ids {
-            payload.raw(&id.to_bytes());
-        }
+        write_ids(payload, released(view, group));
     }
 }
 
@@ -177,16 +175,12 @@ impl ListpackNode {
         let is_same = names.eq(self.fields.iter());
         let before = self.elements.count();
         self.elements.number(if is_same { SAME_FIELDS } else { 0 });
-        self.elements
-            .number(id.ms.wrapping_sub(self.first.ms) as i64);
-        self.elements
-            .number(id.seq.wrapping_sub(self.first.seq) as i64);
+        for (own, first) in [(id.ms, self.first.ms), (id.seq, self.first.seq)] {
+            self.elements.number(own.wrapping_sub(first) as i64);
+        }
         if is_same {
-            fields
-                .iter()
-                .skip(1)
-                .step_by(2)
-                .for_each(|value| self.elements.text(value));
+            let values = fields.iter().skip(1).step_by(2);
+            values.for_each(|value| self.elements.text(value));
         } else {
             self.elements.number(fields.len() as i64 / 2);
             fields.iter().for_each(|text| self.elements.text(text));
@@ -373,11 +367,8 @@ impl SavedStream {
     pub fn add_to(&self, digest: &mut Digest) {
         for (id, pairs) in &self.entries {
             let head = [&id.to_bytes()[..], &(pairs.len() as u32).to_le_bytes()].concat();
-            digest.add_ordered(
-                [&head[..]]
-                    .into_iter()
-                    .chain(pairs.iter().map(|it| &it[..])),
-            );
+            let pairs = pairs.iter().map(|it| &it[..]);
+            digest.add_ordered([&head[..]].into_iter().chain(pairs));
         }
         if !self.is_partial {
             digest.add_unordered(&[&self.last.to_bytes()]);
@@ -437,16 +428,12 @@ fn read_group(
         pending.push((id, Some((reader.time()?, reader.number()?))));
     }
     pending.sort_unstable_by_key(|(id, _)| *id);
-    let mut take_pending = |reader: &mut Reader<'_>| {
+    let mut take_pending = |reader: &mut Reader<'_>| -> RdbResult<_> {
         let id = id_of(&reader.take(ID_BYTES)?)?;
-        let at = pending
-            .binary_search_by_key(&id, |(id, _)| *id)
-            .map_err(|_| BAD)?;
-        pending[at]
-            .1
-            .take()
-            .map(|(delivered_ms, deliveries)| (id, delivered_ms, deliveries))
-            .ok_or(BAD)
+        let at = pending.binary_search_by_key(&id, |(id, _)| *id);
+        let state = at.ok().and_then(|at| pending[at].1.take());
+        let (delivered_ms, deliveries) = state.ok_or(BAD)?;
+        Ok((id, delivered_ms, deliveries))
     };
     let part = |is_continued| SavedGroup {
         name: name.clone(),

@@ -207,11 +207,8 @@ impl PendingEntry {
 
     fn record(&self) -> Vec<u8> {
         if let Some(place) = self.place() {
-            return [
-                &self.deliveries.to_be_bytes()[..],
-                &place.to_be_bytes()[1..],
-            ]
-            .concat();
+            let [deliveries, place] = [self.deliveries, place].map(u64::to_be_bytes);
+            return [&deliveries[..], &place[1..]].concat();
         }
         let numbers = [self.delivered_ms, self.deliveries].map(u64::to_be_bytes);
         [&numbers.concat()[..], self.consumer()].concat()
@@ -245,11 +242,8 @@ impl ConsumerGroup {
         let ids = [self.last, self.first, self.top].map(StreamId::to_bytes);
         let mut record = [numbers.map(u64::to_be_bytes).concat(), ids.concat()].concat();
         if self.released > 0 {
-            record.extend(
-                [self.released, self.next_place]
-                    .map(u64::to_be_bytes)
-                    .concat(),
-            );
+            let released = [self.released, self.next_place];
+            record.extend(released.map(u64::to_be_bytes).concat());
         }
         record
     }
@@ -412,13 +406,10 @@ impl ConsumerGroup {
             self.disown(call, id, &before.owner);
         }
         if before.is_none() {
-            let is_first = self.pending == 0 || id < self.first;
-            self.first = if is_first { id } else { self.first };
-            self.top = if self.pending == 0 {
-                id
-            } else {
-                self.top.max(id)
-            };
+            if self.pending == 0 {
+                (self.first, self.top) = (id, id);
+            }
+            (self.first, self.top) = (self.first.min(id), self.top.max(id));
             self.pending += 1;
         }
         match &now.owner {
@@ -600,7 +591,7 @@ pub(crate) fn xgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
     };
     let (creates_stream, read) = options(call.args, action)?;
     let key = call.key(2);
-    let stream = match call.stream(&key)? {
+    let mut stream = match call.stream(&key)? {
         Some(stream) => stream,
         None if creates_stream => call.new_stream(&key),
         None => {
@@ -614,24 +605,65 @@ pub(crate) fn xgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let read = read.map(|read| read.min(stream.added));
     let group = stream.group(&*call.txn, &call.args[3]);
     match (action, group) {
-        (XgroupSubcommand::Create, group) => create(call, stream, group.is_some(), read),
+        (XgroupSubcommand::Create, group) => {
+            let last = start(call, &stream)?;
+            if group.is_some() {
+                let error = "BUSYGROUP Consumer Group name already exists";
+                return Err(CommandError::Of(error));
+            }
+            let (name, number) = (call.args[3].clone(), call.fresh_version());
+            ConsumerGroup::begin(call, &stream, name, number, last, read).save(call);
+            stream.groups += 1;
+            call.save_stream(&stream);
+            call.notify(EventClasses::STREAM, "xgroup-create", 2);
+            Ok(reply::ok())
+        }
         (XgroupSubcommand::Destroy, None) => Ok(reply::int(0)),
         (_, None) => Err(no_such_group(call)),
-        (action, Some(group)) => change(call, stream, group, action, read),
+        (XgroupSubcommand::Destroy, Some(group)) => {
+            let mark = group.sub_key(keys::GROUP, &group.number.to_be_bytes());
+            call.txn.delete(group.sub_key(keys::GROUPS, &group.name));
+            call.txn.delete(mark);
+            stream.groups -= 1;
+            call.save_stream(&stream);
+            call.notify(EventClasses::STREAM, "xgroup-destroy", 2);
+            Ok(reply::int(1))
+        }
+        (XgroupSubcommand::SetId, Some(mut group)) => {
+            (group.last, group.read) = (start(call, &stream)?, read);
+            group.save(call);
+            // Consumers that wait for entries may get some now.
+            call.save_stream(&stream);
+            call.notify(EventClasses::STREAM, "xgroup-setid", 2);
+            Ok(reply::ok())
+        }
+        (XgroupSubcommand::CreateConsumer, Some(mut group)) => {
+            let is_new = group.add_consumer(&*call.txn, &call.args[4], call.context.now_ms);
+            if is_new {
+                call.notify(EventClasses::STREAM, "xgroup-createconsumer", 2);
+                group.save(call);
+            }
+            Ok(reply::int(is_new.into()))
+        }
+        (XgroupSubcommand::DeleteConsumer, Some(mut group)) => {
+            let removed = group.remove_consumer(call, &call.args[4]);
+            group.save(call);
+            Ok(reply::int(removed as i64))
+        }
     }
 }
 
 /// Whether to create the stream, and what `ENTRIESREAD` says.
 fn options(args: &[Bytes], action: XgroupSubcommand) -> Result<(bool, Option<u64>), CommandError> {
     let (mut creates_stream, mut read) = (false, None);
-    let has_options = matches!(action, XgroupSubcommand::Create | XgroupSubcommand::SetId);
+    let creates = action == XgroupSubcommand::Create;
     let mut rest = args.get(5..).unwrap_or_default().iter();
     while let Some(option) = rest.next() {
-        if action == XgroupSubcommand::Create && option.eq_ignore_ascii_case(b"mkstream") {
+        if creates && option.eq_ignore_ascii_case(b"mkstream") {
             creates_stream = true;
             continue;
         }
-        let is_read = has_options && option.eq_ignore_ascii_case(b"entriesread");
+        let is_read = option.eq_ignore_ascii_case(b"entriesread");
         let Some(number) = rest.next().filter(|_| is_read) else {
             return Err(CommandError::subcommand_syntax("XGROUP", &args[1]));
         };
@@ -642,11 +674,7 @@ fn options(args: &[Bytes], action: XgroupSubcommand) -> Result<(bool, Option<u64
         }
         read = u64::try_from(number).ok();
     }
-    let options_max = if action == XgroupSubcommand::Create {
-        5
-    } else {
-        2
-    };
+    let options_max = if creates { 5 } else { 2 };
     if args.len() > 5 + options_max {
         return Err(CommandError::subcommand_syntax("XGROUP", &args[1]));
     }
@@ -660,69 +688,4 @@ fn start(call: &CommandCall<'_, '_>, stream: &RedisStream) -> Result<StreamId, C
         text if call.args[1].eq_ignore_ascii_case(b"setid") => StreamId::parse_bound(text, 0),
         text => StreamId::parse(text, 0),
     }
-}
-
-fn create(
-    call: &mut CommandCall<'_, '_>,
-    mut stream: RedisStream,
-    exists: bool,
-    read: Option<u64>,
-) -> CommandResult {
-    let last = start(call, &stream)?;
-    if exists {
-        let error = "BUSYGROUP Consumer Group name already exists";
-        return Err(CommandError::Of(error));
-    }
-    let (name, number) = (call.args[3].clone(), call.fresh_version());
-    let mut group = ConsumerGroup::begin(call, &stream, name, number, last, read);
-    group.save(call);
-    stream.groups += 1;
-    call.save_stream(&stream);
-    call.notify(EventClasses::STREAM, "xgroup-create", 2);
-    Ok(reply::ok())
-}
-
-fn change(
-    call: &mut CommandCall<'_, '_>,
-    mut stream: RedisStream,
-    mut group: ConsumerGroup,
-    action: XgroupSubcommand,
-    read: Option<u64>,
-) -> CommandResult {
-    let answer = match action {
-        XgroupSubcommand::Create | XgroupSubcommand::SetId => {
-            (group.last, group.read) = (start(call, &stream)?, read);
-            reply::ok()
-        }
-        XgroupSubcommand::Destroy => {
-            call.txn
-                .delete(stream.sub_key(keys::GROUPS, &[&group.name]));
-            call.txn
-                .delete(stream.sub_key(keys::GROUP, &[&group.number.to_be_bytes()]));
-            stream.groups -= 1;
-            call.save_stream(&stream);
-            call.notify(EventClasses::STREAM, "xgroup-destroy", 2);
-            return Ok(reply::int(1));
-        }
-        XgroupSubcommand::CreateConsumer => {
-            let now_ms = call.context.now_ms;
-            let new = group.add_consumer(&*call.txn, &call.args[4], now_ms);
-            if !new {
-                return Ok(reply::int(0));
-            }
-            call.notify(EventClasses::STREAM, "xgroup-createconsumer", 2);
-            reply::int(1)
-        }
-        XgroupSubcommand::DeleteConsumer => {
-            let removed = group.remove_consumer(call, &call.args[4]);
-            reply::int(removed as i64)
-        }
-    };
-    group.save(call);
-    if action == XgroupSubcommand::SetId {
-        // Whoever waits for entries may get some now.
-        call.save_stream(&stream);
-        call.notify(EventClasses::STREAM, "xgroup-setid", 2);
-    }
-    Ok(answer)
 }

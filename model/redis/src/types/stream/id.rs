@@ -1,6 +1,7 @@
 //! The ids of stream entries, as numbers, as text and as bytes.
 
 use crate::error::CommandError;
+use crate::reply::ReplyWriter;
 use bytes::Bytes;
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -109,6 +110,13 @@ impl StreamId {
 impl fmt::Display for StreamId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.ms, self.seq)
+    }
+}
+
+impl ReplyWriter {
+    /// The id of an entry, as a bulk string.
+    pub(super) fn id(&mut self, id: StreamId) -> &mut Self {
+        self.bulk(id.to_string().as_bytes())
     }
 }
 

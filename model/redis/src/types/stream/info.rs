@@ -68,17 +68,13 @@ fn begin(reply: &mut ReplyWriter, call: &CommandCall<'_, '_>, stream: &RedisStre
     reply.bulk(b"length").int(stream.length as i64);
     reply.bulk(b"radix-tree-keys").int(nodes);
     reply.bulk(b"radix-tree-nodes").int(nodes + 1);
-    push_id(reply, b"last-generated-id", stream.last);
-    push_id(reply, b"max-deleted-entry-id", stream.max_deleted);
+    reply.bulk(b"last-generated-id").id(stream.last);
+    reply.bulk(b"max-deleted-entry-id").id(stream.max_deleted);
     reply.bulk(b"entries-added").int(stream.added as i64);
-    push_id(reply, b"recorded-first-entry-id", stream.first);
+    reply.bulk(b"recorded-first-entry-id").id(stream.first);
     if has_producers {
         stream.describe_producers(reply, &*call.txn, call.context.now_ms);
     }
-}
-
-fn push_id(reply: &mut ReplyWriter, name: &[u8], id: StreamId) {
-    reply.bulk(name).bulk(id.to_string().as_bytes());
 }
 
 fn push_known(reply: &mut ReplyWriter, name: &[u8], number: Option<i64>) {
@@ -131,9 +127,8 @@ fn consumers(call: &CommandCall<'_, '_>, stream: &RedisStream) -> CommandResult 
         reply.map(4).bulk(b"name").bulk(&name);
         reply.bulk(b"pending").int(consumer.pending as i64);
         reply.bulk(b"idle").int(since(consumer.seen_ms));
-        reply
-            .bulk(b"inactive")
-            .int(consumer.active_ms.map_or(-1, since));
+        let inactive = consumer.active_ms.map_or(-1, since);
+        reply.bulk(b"inactive").int(inactive);
     }
     Ok(reply.finish())
 }
@@ -148,10 +143,8 @@ fn everything(call: &CommandCall<'_, '_>, stream: &RedisStream, limit: u64) -> C
     let groups = stream.all_groups(view);
     reply.bulk(b"groups").array(groups.len());
     for mut group in groups {
-        reply
-            .map(7 + usize::from(group.released > 0))
-            .bulk(b"name")
-            .bulk(&group.name);
+        reply.map(7 + usize::from(group.released > 0));
+        reply.bulk(b"name").bulk(&group.name);
         push_progress(&mut reply, stream, &group);
         reply.bulk(b"pel-count").int(group.pending as i64);
         if group.released > 0 {
@@ -164,13 +157,9 @@ fn everything(call: &CommandCall<'_, '_>, stream: &RedisStream, limit: u64) -> C
         });
         reply.bulk(b"pending").array(pending.len());
         for (id, entry) in pending {
-            reply
-                .array(4)
-                .bulk(id.to_string().as_bytes())
-                .bulk(entry.consumer());
-            reply
-                .int(entry.delivered_ms as i64)
-                .int(entry.deliveries as i64);
+            reply.array(4).id(id).bulk(entry.consumer());
+            reply.int(entry.delivered_ms as i64);
+            reply.int(entry.deliveries as i64);
         }
         let consumers = group.all_consumers(view);
         reply.bulk(b"consumers").array(consumers.len());
@@ -183,7 +172,7 @@ fn everything(call: &CommandCall<'_, '_>, stream: &RedisStream, limit: u64) -> C
 
 /// How far `group` has read.
 fn push_progress(reply: &mut ReplyWriter, stream: &RedisStream, group: &ConsumerGroup) {
-    push_id(reply, b"last-delivered-id", group.last);
+    reply.bulk(b"last-delivered-id").id(group.last);
     push_known(reply, b"entries-read", group.read.map(|read| read as i64));
     push_known(reply, b"lag", stream.lag(group));
 }
@@ -205,7 +194,7 @@ fn push_consumer(
     for id in ids {
         let pending = group.pending_at(view, id);
         let (delivered_ms, deliveries) = pending.map_or((0, 0), |p| (p.delivered_ms, p.deliveries));
-        reply.array(3).bulk(id.to_string().as_bytes());
+        reply.array(3).id(id);
         reply.int(delivered_ms as i64).int(deliveries as i64);
     }
 }

@@ -219,9 +219,7 @@ impl RedisStream {
 
     /// Finds the first id anew after entries were deleted. It looks only at what lies behind the old one.
     fn settle_first(&mut self, view: &dyn View) {
-        self.first = self
-            .nearest(view, self.first, false)
-            .unwrap_or(StreamId::ZERO);
+        self.first = self.nearest(view, self.first, false).unwrap_or_default();
     }
 
     /// Visits all its records under sub-keys, without garbage. `visit` gets what follows the version.
@@ -273,16 +271,11 @@ impl RedisStream {
     pub fn count_records(&self, view: &dyn View) -> u64 {
         let of_groups = self.all_groups(view).into_iter().map(|group| {
             // A pending entry has two.
-            let records = group
-                .pending
-                .saturating_mul(2)
-                .saturating_add(group.consumers);
-            records.saturating_add(2)
+            let records = group.pending.saturating_mul(2);
+            records.saturating_add(group.consumers).saturating_add(2)
         });
-        let others = self
-            .length
-            .saturating_add(self.count_producer_records(view));
-        of_groups.fold(others, u64::saturating_add)
+        let others = [self.length, self.count_producer_records(view)];
+        of_groups.chain(others).fold(0, u64::saturating_add)
     }
 
     /// The first possible key after all its records.
@@ -293,14 +286,11 @@ impl RedisStream {
     /// For garbage collection: whether one of its records is garbage, or else where the next record may be that could be garbage.
     pub fn judge(&self, key: &[u8]) -> GarbageVerdict {
         let sub_key = &key[self.key.len() + keys::VERSION_BYTES..];
+        let id = StreamId::at_end(key).unwrap_or_default();
         match sub_key.first() {
-            Some(&keys::ENTRIES) => {
-                let id = StreamId::at_end(key).unwrap_or_default();
-                if self.length > 0 && id >= self.first {
-                    GarbageVerdict::LivesUntil(self.sub_key(keys::GROUP, &[]).into())
-                } else {
-                    GarbageVerdict::Garbage
-                }
+            Some(&keys::ENTRIES) if self.length == 0 || id < self.first => GarbageVerdict::Garbage,
+            Some(&(keys::ENTRIES | keys::GROUPS)) => {
+                GarbageVerdict::LivesUntil(self.sub_key(keys::GROUP, &[]).into())
             }
             Some(&keys::GROUP) if group::is_mark(sub_key) => {
                 let after = group::after(key);
@@ -308,9 +298,6 @@ impl RedisStream {
             }
             // Its mark would have been met before it.
             Some(&keys::GROUP) => GarbageVerdict::Garbage,
-            Some(&keys::GROUPS) => {
-                GarbageVerdict::LivesUntil(self.sub_key(keys::GROUP, &[]).into())
-            }
             _ => GarbageVerdict::LivesUntil(self.after()),
         }
     }
@@ -318,10 +305,8 @@ impl RedisStream {
 
 /// The record of an entry with these fields and values.
 fn entry_record(fields: &[Bytes]) -> Vec<u8> {
-    let bytes: usize = fields
-        .iter()
-        .map(|f| varint::size(f.len() as u64) + f.len())
-        .sum();
+    let size = |field: &Bytes| varint::size(field.len() as u64) + field.len();
+    let bytes: usize = fields.iter().map(size).sum();
     let mut record = Vec::with_capacity(varint::size(fields.len() as u64) + bytes);
     varint::put(&mut record, fields.len() as u64);
     for field in fields {
@@ -352,16 +337,7 @@ fn fields(record: &[u8]) -> Vec<&[u8]> {
 
 /// Writes an entry: its id, and its fields with their values.
 fn reply_entry(reply: &mut ReplyWriter, id: StreamId, record: &[u8]) {
-    reply.array(2).bulk(id.to_string().as_bytes());
-    reply_fields(reply, record);
-}
-
-fn reply_fields(reply: &mut ReplyWriter, record: &[u8]) {
-    let fields = fields(record);
-    reply.array(fields.len());
-    for field in fields {
-        reply.bulk(field);
-    }
+    reply.array(2).id(id).bulks(fields(record));
 }
 
 /// The indexes of the keys among the arguments of an `XREAD` or `XREADGROUP`, which need not be right.
@@ -372,12 +348,7 @@ pub(crate) fn keys_of(args: &[Bytes]) -> Range<usize> {
 
 /// How long an `XREAD` or `XREADGROUP` waits for entries, in milliseconds; 0 = for ever. `None` if it does not.
 pub(crate) fn waits_ms(args: &[Bytes]) -> Option<u64> {
-    let name = if args[0].len() == 5 {
-        "xread"
-    } else {
-        "xreadgroup"
-    };
-    read::XreadArgs::parse(args, name).ok()?.block_ms
+    read::XreadArgs::parse(args).ok()?.block_ms
 }
 
 /// A `COUNT`, where 0 and negative numbers mean no limit.

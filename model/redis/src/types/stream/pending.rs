@@ -85,9 +85,8 @@ pub(crate) fn xpending(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(found.len());
     for (id, pending) in &found {
-        reply.array(4).bulk(id.to_string().as_bytes());
-        reply.bulk(pending.consumer()).int(idle_of(pending));
-        reply.int(pending.deliveries as i64);
+        reply.array(4).id(*id).bulk(pending.consumer());
+        reply.int(idle_of(pending)).int(pending.deliveries as i64);
     }
     Ok(reply.finish())
 }
@@ -107,28 +106,23 @@ fn summary(call: &mut CommandCall<'_, '_>) -> CommandResult {
         last = id;
         continue_if(!from_end)
     });
-    for id in [group.first, last] {
-        reply.bulk(id.to_string().as_bytes());
-    }
-    let consumers = group.all_consumers(&*call.txn).into_iter();
-    let owners: Vec<_> = consumers
-        .filter(|(_, consumer)| consumer.pending > 0)
-        .collect();
+    reply.id(group.first).id(last);
+    let mut owners = group.all_consumers(&*call.txn);
+    owners.retain(|(_, consumer)| consumer.pending > 0);
     reply.array(owners.len());
     for (name, consumer) in owners {
-        reply
-            .array(2)
-            .bulk(&name)
-            .bulk(consumer.pending.to_string().as_bytes());
+        let count = consumer.pending.to_string();
+        reply.array(2).bulk(&name).bulk(count.as_bytes());
     }
     Ok(reply.finish())
 }
 
-/// The options with which entries are claimed.
-struct ClaimOptions<'a> {
-    consumer: &'a Bytes,
+/// The options with which entries are claimed. The consumer is the third argument.
+#[derive(Default)]
+struct ClaimOptions {
     idle_ms: u64,
-    delivered_ms: u64,
+    /// The time of the delivery; `None` = now.
+    delivered_ms: Option<u64>,
     /// The number of deliveries from now on, if it was given.
     deliveries: Option<u64>,
     just_ids: bool,
@@ -150,17 +144,14 @@ enum ClaimOutcome {
     Deleted,
 }
 
-impl<'a> ClaimOptions<'a> {
-    fn new(consumer: &'a Bytes, idle_ms: u64, now_ms: u64) -> Self {
-        ClaimOptions {
-            consumer,
-            idle_ms,
-            delivered_ms: now_ms,
-            deliveries: None,
-            just_ids: false,
-            force: false,
-            keeps_deleted: false,
-        }
+impl ClaimOptions {
+    /// Reads the time after which an entry may be claimed.
+    fn new(min_idle: &[u8], error: &'static str) -> Result<Self, CommandError> {
+        let typed = parse_int(min_idle).ok_or(CommandError::Of(error))?;
+        Ok(ClaimOptions {
+            idle_ms: u64::try_from(typed).unwrap_or(0),
+            ..ClaimOptions::default()
+        })
     }
 
     /// Claims one entry and adds it to the reply.
@@ -192,16 +183,15 @@ impl<'a> ClaimOptions<'a> {
             return ClaimOutcome::No;
         }
         let so_far = before.as_ref().map_or(1, |before| before.deliveries);
-        let more = u64::from(!self.just_ids);
+        let counted = so_far.saturating_add(u64::from(!self.just_ids));
         let now = PendingEntry {
-            delivered_ms: self.delivered_ms,
-            deliveries: self
-                .deliveries
-                .unwrap_or(so_far.saturating_add(more).min(DELIVERIES_MAX)),
-            owner: PendingOwner::Consumer(self.consumer.clone()),
+            // A time in the future means now.
+            delivered_ms: self.delivered_ms.map_or(now_ms, |ms| ms.min(now_ms)),
+            deliveries: self.deliveries.unwrap_or(counted.min(DELIVERIES_MAX)),
+            owner: PendingOwner::Consumer(call.args[3].clone()),
         };
         group.give(call, id, before.as_ref(), &now);
-        if let Some(consumer) = group.consumer(&*call.txn, self.consumer) {
+        if let Some(consumer) = group.consumer(&*call.txn, &call.args[3]) {
             consumer.active_ms = Some(now_ms);
         }
         if self.just_ids {
@@ -213,22 +203,14 @@ impl<'a> ClaimOptions<'a> {
     }
 }
 
-/// The time after which an entry may be claimed.
-fn min_idle_ms(call: &CommandCall<'_, '_>, error: &'static str) -> Result<u64, CommandError> {
-    let typed = parse_int(&call.args[4]).ok_or(CommandError::Of(error))?;
-    Ok(u64::try_from(typed).unwrap_or(0))
-}
-
 /// `XCLAIM key group consumer min-idle id … [IDLE ms] [TIME ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`.
 pub(crate) fn xclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (stream, mut group) = open(call)?;
     let now_ms = call.context.now_ms;
-    let idle_ms = min_idle_ms(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
-    let mut claim = ClaimOptions::new(&call.args[3], idle_ms, now_ms);
-    let ids = call.args[5..]
-        .iter()
-        .map_while(|text| StreamId::parse(text, 0).ok());
-    let ids: Vec<StreamId> = ids.collect();
+    let error = "ERR Invalid min-idle-time argument for XCLAIM";
+    let mut claim = ClaimOptions::new(&call.args[4], error)?;
+    let id_of = |text: &Bytes| StreamId::parse(text, 0).ok();
+    let ids = Vec::from_iter(call.args[5..].iter().map_while(id_of));
     let mut last = StreamId::ZERO;
     let mut options = call.args[5 + ids.len()..].iter();
     while let Some(option) = options.next() {
@@ -242,11 +224,11 @@ pub(crate) fn xclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
             KEEP_DELETED if call.is_imported() => claim.keeps_deleted = true,
             b"idle" if !is_last => {
                 let idle = number("ERR Invalid IDLE option argument for XCLAIM")?;
-                claim.delivered_ms = time_within((now_ms as i64).saturating_sub(idle), now_ms);
+                claim.delivered_ms = (now_ms as i64).saturating_sub(idle).try_into().ok();
             }
             b"time" if !is_last => {
                 let time = number("ERR Invalid TIME option argument for XCLAIM")?;
-                claim.delivered_ms = time_within(time, now_ms);
+                claim.delivered_ms = time.try_into().ok();
             }
             b"retrycount" if !is_last => {
                 let count = number("ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
@@ -258,7 +240,7 @@ pub(crate) fn xclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     let mut is_changed = last > group.last;
     group.last = group.last.max(last);
-    is_changed |= see(call, &mut group, claim.consumer);
+    is_changed |= see(call, &mut group, &call.args[3]);
     let mut found = FoundEntries::new(call);
     for id in ids {
         let claimed = claim.take(call, &stream, &mut group, id, &mut found);
@@ -270,22 +252,17 @@ pub(crate) fn xclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(found.finish())
 }
 
-/// A time that is not in the future. Impossible ones mean now.
-fn time_within(ms: i64, now_ms: u64) -> u64 {
-    let time = u64::try_from(ms).ok();
-    time.filter(|time| *time <= now_ms).unwrap_or(now_ms)
-}
-
 /// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`: where to continue, what was claimed, and the ids
 /// of pending entries that were deleted.
 pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let idle_ms = min_idle_ms(call, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let error = "ERR Invalid min-idle-time argument for XAUTOCLAIM";
+    let mut claim = ClaimOptions::new(&call.args[4], error)?;
     let from = StreamId::parse_start(&call.args[5])?;
-    let (mut count, mut just_ids) = (AUTOCLAIM_COUNT_DEFAULT, false);
+    let mut count = AUTOCLAIM_COUNT_DEFAULT;
     let mut options = call.args[6..].iter();
     while let Some(option) = options.next() {
         if option.eq_ignore_ascii_case(b"justid") {
-            just_ids = true;
+            claim.just_ids = true;
             continue;
         }
         let is_count = option.eq_ignore_ascii_case(b"count");
@@ -294,9 +271,7 @@ pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
         count = bounded(value, 1..=AUTOCLAIM_COUNT_MAX, "ERR COUNT must be > 0")?;
     }
     let (stream, mut group) = open(call)?;
-    let mut claim = ClaimOptions::new(&call.args[3], idle_ms, call.context.now_ms);
-    claim.just_ids = just_ids;
-    let mut is_changed = see(call, &mut group, claim.consumer);
+    let mut is_changed = see(call, &mut group, &call.args[3]);
     let (mut found, mut deleted) = (FoundEntries::new(call), Vec::new());
     let mut attempts = count.saturating_mul(ATTEMPTS);
     let mut next = Some(from);
@@ -320,10 +295,10 @@ pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     let mut reply = ReplyWriter::new(call.protocol);
     let next = next.unwrap_or(StreamId::ZERO);
-    reply.array(3).bulk(next.to_string().as_bytes());
+    reply.array(3).id(next);
     reply.raw(&found.finish()).array(deleted.len());
     for id in deleted {
-        reply.bulk(id.to_string().as_bytes());
+        reply.id(id);
     }
     Ok(reply.finish())
 }

@@ -1,6 +1,6 @@
 //! `XLEN XRANGE XREVRANGE XREAD`, and the arguments that `XREAD` and `XREADGROUP` share.
 
-use super::{limit_of, reply_entry, reply_fields, RedisStream, StreamId};
+use super::{fields, limit_of, reply_entry, RedisStream, StreamId};
 use crate::call::{CommandCall, CommandResult};
 use crate::codec::Protocol;
 use crate::continue_if;
@@ -13,9 +13,8 @@ use std::ops::{Range, RangeInclusive};
 
 /// `XLEN key`.
 pub(crate) fn xlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply::int(
-        call.stream_at(1)?.map_or(0, |stream| stream.length as i64),
-    ))
+    let length = call.stream_at(1)?.map_or(0, |stream| stream.length);
+    Ok(reply::int(length as i64))
 }
 
 /// `XRANGE key start end [COUNT count]`, and `XREVRANGE key end start [COUNT count]`.
@@ -73,24 +72,20 @@ impl FoundEntries {
         idle_ms: u64,
         deliveries: u64,
     ) {
-        self.entries.array(4).bulk(id.to_string().as_bytes());
-        reply_fields(&mut self.entries, record);
+        self.entries.array(4).id(id).bulks(fields(record));
         self.entries.int(idle_ms as i64).int(deliveries as i64);
         self.count += 1;
     }
 
     /// Adds nothing but the id of an entry.
     pub fn push_id(&mut self, id: StreamId) {
-        self.entries.bulk(id.to_string().as_bytes());
+        self.entries.id(id);
         self.count += 1;
     }
 
     /// Adds the id of an entry that was deleted.
     pub fn push_deleted(&mut self, id: StreamId) {
-        self.entries
-            .array(2)
-            .bulk(id.to_string().as_bytes())
-            .nil_array();
+        self.entries.array(2).id(id).nil_array();
         self.count += 1;
     }
 
@@ -143,8 +138,9 @@ pub(super) struct XreadArgs<'a> {
 }
 
 impl<'a> XreadArgs<'a> {
-    pub fn parse(args: &'a [Bytes], name: &'static str) -> Result<XreadArgs<'a>, CommandError> {
-        let in_group = name == "xreadgroup";
+    /// `args` begins with the name of one of the two commands.
+    pub fn parse(args: &'a [Bytes]) -> Result<XreadArgs<'a>, CommandError> {
+        let in_group = args[0].eq_ignore_ascii_case(b"xreadgroup");
         let mut parsed = XreadArgs {
             limit: u64::MAX,
             ..XreadArgs::default()
@@ -164,10 +160,11 @@ impl<'a> XreadArgs<'a> {
                 }
                 b"streams" if more > 0 => {
                     if !more.is_multiple_of(2) {
-                        let ids = if in_group { " or '>'" } else { ", '+', or '$'" };
-return Err(CommandError::Text(format!(
-"ERR Unbalanced '{name}' list of streams: for each stream key an ID{ids} must be specified."
-)));
+                        return Err(CommandError::Of(if in_group {
+                            "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified."
+                        } else {
+                            "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified."
+                        }));
                     }
                     if in_group && parsed.group.is_none() {
                         let error = "ERR Missing GROUP option for XREADGROUP";
@@ -180,32 +177,25 @@ return Err(CommandError::Text(format!(
                     parsed.group = Some((&args[at + 1], &args[at + 2]));
                     at += 2;
                 }
-                b"group" if more > 1 => {
-                    return Err(CommandError::Of(
-                        "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
-                    ))
-                }
+                b"group" if more > 1 => return Err(only_in_group("GROUP")),
                 b"claim" if more > 0 && in_group => {
                     parsed.claim_idle_ms = Some(min_idle_ms(&args[at + 1])?);
                     at += 1;
                 }
-                b"claim" if more > 0 => {
-                    return Err(CommandError::Of(
-                        "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
-                    ))
-                }
+                b"claim" if more > 0 => return Err(only_in_group("CLAIM")),
                 b"noack" if in_group => parsed.without_ack = true,
-                b"noack" => {
-                    return Err(CommandError::Of(
-                        "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
-                    ))
-                }
+                b"noack" => return Err(only_in_group("NOACK")),
                 _ => return Err(CommandError::Syntax),
             }
             at += 1;
         }
         Err(CommandError::Syntax)
     }
+}
+
+fn only_in_group(option: &str) -> CommandError {
+    let reason = "is only supported by XREADGROUP. You called XREAD instead.";
+    CommandError::Text(format!("ERR The {option} option {reason}"))
 }
 
 /// The milliseconds after `BLOCK`; 0 = for ever.
@@ -239,7 +229,7 @@ pub(super) fn keys_at(args: &[Bytes]) -> Option<usize> {
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key … id …`: the entries after each id; a null if there are none.
 /// The id `+` asks for the last entry.
 pub(crate) fn xread(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let reading = XreadArgs::parse(call.args, call.name)?;
+    let reading = XreadArgs::parse(call.args)?;
     let count = reading.keys.len();
     let mut streams = Vec::with_capacity(count);
     for index in reading.keys {
@@ -263,13 +253,8 @@ pub(crate) fn xread(call: &mut CommandCall<'_, '_>) -> CommandResult {
     for (index, stream, after) in streams {
         let mut found = FoundEntries::new(call);
         if let Some(from) = after.next() {
-            found.take(
-                &stream,
-                &*call.txn,
-                from..=StreamId::MAX,
-                false,
-                reading.limit,
-            );
+            let ids = from..=StreamId::MAX;
+            found.take(&stream, &*call.txn, ids, false, reading.limit);
         }
         if found.count() > 0 {
             replies.push((call.args[index].clone(), found.finish()));

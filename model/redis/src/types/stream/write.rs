@@ -52,8 +52,8 @@ struct StreamOptions<'a> {
     trim: Option<TrimOptions>,
     if_exists: bool,
     idempotent: Option<IdempotentId<'a>>,
-    /// `XADD`: the id, and where it stands among the arguments.
-    id: Option<(RequestedId, usize)>,
+    /// `XADD`: the id, and the arguments behind it.
+    id: Option<(RequestedId, &'a [Bytes])>,
 }
 
 const NOT_BOTH: CommandError = CommandError::Of(
@@ -104,7 +104,7 @@ impl<'a> StreamOptions<'a> {
                             "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
                         ));
                     }
-                    id = Some((wanted, at));
+                    id = Some((wanted, &args[at + 1..]));
                     break;
                 }
                 _ => return Err(CommandError::Syntax),
@@ -123,10 +123,9 @@ impl<'a> StreamOptions<'a> {
             ));
         }
         let limit = match limit {
-            Some(0) => u64::MAX,
-            Some(limit) => limit,
             None if by_nodes => LIMIT_DEFAULT,
-            None => u64::MAX,
+            None | Some(0) => u64::MAX,
+            Some(limit) => limit,
         };
         Ok(StreamOptions {
             trim: keep.map(|keep| TrimOptions {
@@ -163,11 +162,8 @@ fn parse_idempotent<'a>(
 /// [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value …`: the entry's id.
 pub(crate) fn xadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let options = StreamOptions::parse(call.args, true)?;
-    let fields = options
-        .id
-        .and_then(|(id, at)| Some((id, call.args.get(at + 1..)?)));
-    let pairs = fields.filter(|(_, fields)| !fields.is_empty() && fields.len().is_multiple_of(2));
-    let Some((wanted, fields)) = pairs else {
+    let are_pairs = |fields: &[Bytes]| !fields.is_empty() && fields.len().is_multiple_of(2);
+    let Some((wanted, fields)) = options.id.filter(|(_, fields)| are_pairs(fields)) else {
         return Err(call.wrong_arity());
     };
     if wanted == RequestedId::Exactly(StreamId::ZERO) {
@@ -190,7 +186,7 @@ pub(crate) fn xadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
         }
         producer.save(call, &stream);
         if let Some(known) = known {
-            Producer::count_duplicate(&mut stream);
+            stream.idempotence.count_duplicate();
             call.save_stream(&stream);
             return Ok(reply::bulk(known.to_string().as_bytes()));
         }
@@ -201,12 +197,10 @@ pub(crate) fn xadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     (stream.last, stream.length) = (id, stream.length + 1);
     stream.added = stream.added.saturating_add(1);
-    let trimmed = options
-        .trim
-        .map_or(0, |trim| remove_old(call, &mut stream, trim));
+    let trimmed = options.trim.map(|trim| remove_old(call, &mut stream, trim));
     call.save_stream(&stream);
     call.notify(EventClasses::STREAM, "xadd", 1);
-    if trimmed > 0 {
+    if trimmed > Some(0) {
         call.notify(EventClasses::STREAM, "xtrim", 1);
     }
     Ok(reply::bulk(id.to_string().as_bytes()))
@@ -275,14 +269,7 @@ fn remove_old(call: &mut CommandCall<'_, '_>, stream: &mut RedisStream, trim: Tr
     let (removed, first) = if below.is_none() && most > DELETED_MAX && kept < most {
         (most, from_end(&*call.txn, stream, kept))
     } else {
-        let mut start = TrimmedPrefix::find(&*call.txn, stream, below, most, trim.by_nodes);
-        if start.removed <= DELETED_MAX {
-            start.ids.truncate(start.removed as usize);
-            for id in start.ids {
-                call.txn.delete(stream.entry_key(id));
-            }
-        }
-        (start.removed, start.first)
+        delete_first(call, stream, below, most, trim.by_nodes)
     };
     stream.first = first;
     stream.length -= removed;
@@ -339,49 +326,40 @@ fn from_end(view: &dyn View, stream: &RedisStream, kept: u64) -> StreamId {
     first
 }
 
-/// The entries that a trim removes.
-struct TrimmedPrefix {
-    removed: u64,
-    /// The first id that stays; 0-0 if none does.
-    first: StreamId,
-    /// The first ids, at least those removed, but not more than [`DELETED_MAX`].
-    ids: Vec<StreamId>,
-}
-
-impl TrimmedPrefix {
-    /// Finds entries before `below`, at most so many. If `by_nodes`, a part of a node is left, unless it is the last one.
-    fn find(
-        view: &dyn View,
-        stream: &RedisStream,
-        below: Option<StreamId>,
-        most: u64,
-        by_nodes: bool,
-    ) -> TrimmedPrefix {
-        let (mut seen, mut ids) = (0, Vec::new());
-        // Without an entry that stays, all are removed.
-        let mut stays = None;
-        let mut node = (0, stream.first);
-        stream.entries(view, StreamId::ALL, false, &mut |id, _| {
-            if seen % NODE_ENTRIES == 0 {
-                node = (seen, id);
-            }
-            if seen == most || below.is_some_and(|below| id >= below) {
-                stays = Some(if by_nodes { node } else { (seen, id) });
-                return ControlFlow::Break(());
-            }
-            seen += 1;
-            if seen <= DELETED_MAX {
-                ids.push(id);
-            }
-            ControlFlow::Continue(())
-        });
-        let (removed, first) = stays.unwrap_or((seen, StreamId::ZERO));
-        TrimmedPrefix {
-            removed,
-            first,
-            ids,
+/// Finds entries before `below`, at most so many, and deletes their records if they are few. If `by_nodes`, a part of a node is
+/// left, unless it is the last one. Returns their number, and the first id that stays; 0-0 if none does.
+fn delete_first(
+    call: &mut CommandCall<'_, '_>,
+    stream: &RedisStream,
+    below: Option<StreamId>,
+    most: u64,
+    by_nodes: bool,
+) -> (u64, StreamId) {
+    let (mut seen, mut ids) = (0, Vec::new());
+    // Without an entry that stays, all are removed.
+    let mut stays = None;
+    let mut node = (0, stream.first);
+    stream.entries(&*call.txn, StreamId::ALL, false, &mut |id, _| {
+        if seen % NODE_ENTRIES == 0 {
+            node = (seen, id);
+        }
+        if seen == most || below.is_some_and(|below| id >= below) {
+            stays = Some(if by_nodes { node } else { (seen, id) });
+            return ControlFlow::Break(());
+        }
+        seen += 1;
+        if seen <= DELETED_MAX {
+            ids.push(id);
+        }
+        ControlFlow::Continue(())
+    });
+    let (removed, first) = stays.unwrap_or((seen, StreamId::ZERO));
+    if removed <= DELETED_MAX {
+        for id in &ids[..removed as usize] {
+            call.txn.delete(stream.entry_key(*id));
         }
     }
+    (removed, first)
 }
 
 /// `XDEL key id …`: how many entries there were.

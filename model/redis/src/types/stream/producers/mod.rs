@@ -95,6 +95,11 @@ impl IdempotenceState {
         }
     }
 
+    /// Counts an `XADD` that has repeated an id.
+    pub(super) fn count_duplicate(&mut self) {
+        self.duplicates = self.duplicates.saturating_add(1);
+    }
+
     /// Whether the stream has ever had idempotent ids, or has other settings than the defaults.
     pub(super) fn is_used(self) -> bool {
         self != IdempotenceState::default()
@@ -189,11 +194,6 @@ impl Producer {
             self.remove_before(call, stream, self.numbers.start + 1);
         }
         stream.idempotence.added = stream.idempotence.added.saturating_add(1);
-    }
-
-    /// Counts an `XADD` that has repeated an id. The caller saves the stream.
-    pub fn count_duplicate(stream: &mut RedisStream) {
-        stream.idempotence.duplicates = stream.idempotence.duplicates.saturating_add(1);
     }
 
     pub fn save(&self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) {
@@ -392,17 +392,12 @@ pub(crate) fn xidmprecord(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let stored = Producer::parse(name.clone(), &record.unwrap_or_default());
     let known = stored.entry_of(&*call.txn, &stream, id);
     if let Some(known) = known {
-        let mut live = stored.live(&*call.txn, &stream, later_ms);
-        let is_it = |n| {
-            stored
-                .at(&*call.txn, &stream, n)
-                .is_some_and(|(it, _)| it == id)
-        };
-        if live.any(is_it) {
+        let live = stored.live(&*call.txn, &stream, later_ms);
+        let at = |number| stored.at(&*call.txn, &stream, number);
+        if live.filter_map(at).any(|(it, _)| it == id) {
             let error = "ERR IID already exists for this producer with a different stream ID";
-            return (known == entry)
-                .then(reply::ok)
-                .ok_or(CommandError::Of(error));
+            let is_same = known == entry;
+            return is_same.then(reply::ok).ok_or(CommandError::Of(error));
         }
     }
     let mut producer = Producer::open(call, &stream, name);

@@ -48,11 +48,7 @@ impl Backlog {
 
     /// An entry is truncated: the one that follows the last truncated one.
     pub fn add(&mut self, entry: &Entry) {
-        if self
-            .terms
-            .back()
-            .is_none_or(|&(_, term)| term != entry.term)
-        {
+        if self.terms.back().is_none_or(|it| it.1 != entry.term) {
             self.terms.push_back((entry.index, entry.term));
         }
     }
@@ -60,11 +56,7 @@ impl Backlog {
     /// Entries up to `index` can no longer be read.
     pub fn forget(&mut self, index: u64) {
         self.after = self.after.max(index);
-        while self
-            .terms
-            .get(1)
-            .is_some_and(|&(first, _)| first <= self.after)
-        {
+        while self.terms.get(1).is_some_and(|it| it.0 <= self.after) {
             self.terms.pop_front();
         }
     }
@@ -92,11 +84,7 @@ impl Backlog {
         bytes_max: u64,
         context: GetEntriesContext,
     ) -> Option<Vec<Entry>> {
-        if self
-            .provided
-            .first()
-            .is_none_or(|entry| entry.index != index)
-        {
+        if self.provided.first().is_none_or(|it| it.index != index) {
             self.wanted
                 .borrow_mut()
                 .push(BacklogRequest { index, context });

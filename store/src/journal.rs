@@ -12,7 +12,7 @@ use rangekv_model::journal::{
 };
 use rangekv_proto::{RangeDescriptor, RangeId};
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 /// The memory of all journals of a store. Beyond it the largest is lost, and its range must be read again.
@@ -215,10 +215,10 @@ impl Journal for JournalHandle {
                 .keys()
                 .filter(|lock_key| !is_held(lock_key));
             let end = free.nth(settled_max).cloned();
-            let end = end.map_or(Bound::Unbounded, Bound::Excluded);
+            let end = end.map_or(Unbounded, Excluded);
             let first = journal
                 .lock_keys
-                .range::<Bytes, _>((Bound::Unbounded, end.as_ref()));
+                .range::<Bytes, _>((Unbounded, end.as_ref()));
             (Vec::from_iter(first.map(|it| it.0.clone())), end, *number)
         })?;
         let state = self.store.engine.snapshot();
@@ -227,7 +227,7 @@ impl Journal for JournalHandle {
         self.with(|journal, _| {
             let first = journal
                 .lock_keys
-                .range::<Bytes, _>((Bound::Unbounded, end.as_ref()));
+                .range::<Bytes, _>((Unbounded, end.as_ref()));
             unsettled.extend(first.filter(|it| *it.1 > number).map(|it| it.0.clone()));
         })?;
         unsettled.sort_unstable();
@@ -245,7 +245,7 @@ impl Journal for JournalHandle {
             state,
             settled,
             unsettled,
-            is_all: end == Bound::Unbounded,
+            is_all: end == Unbounded,
             number,
         })
     }
@@ -278,14 +278,8 @@ impl Journal for JournalHandle {
 impl Drop for JournalHandle {
     fn drop(&mut self) {
         // Its lock keys are freed outside of the lock.
-        let entry = self
-            .store
-            .shared
-            .journals
-            .0
-            .lock()
-            .journals
-            .remove(&self.id);
+        let open = &self.store.shared.journals.0;
+        let entry = open.lock().journals.remove(&self.id);
         drop(entry);
     }
 }

@@ -148,15 +148,8 @@ impl<'a, W: Borrow<Option<Bytes>>> LayeredView<'a, W> {
 
     fn merge(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
         let (writes, below) = (self.writes, self.below);
-        merge_scan(
-            writes,
-            |w| w.borrow().as_ref(),
-            below,
-            start,
-            end,
-            reverse,
-            visit,
-        );
+        let value: fn(&W) -> Option<&Bytes> = |write| write.borrow().as_ref();
+        merge_scan(writes, value, below, start, end, reverse, visit);
     }
 }
 

@@ -75,20 +75,13 @@ impl LocalReader {
         command: &Bytes,
         now: ClockReading,
     ) -> Option<PendingRead> {
-        let subscriptions = self.shared.subscriptions();
         let (cell, generation, ((reply, read_only, lookups), true_since)) = self.at_a_moment(
             (range, version),
             evaluator,
             now,
             |context, model, view, cell| {
-                evaluate(
-                    context,
-                    command,
-                    (model, subscriptions),
-                    view,
-                    (cell, &self.shared),
-                )
-                .map(|done| (done, view.true_since()))
+                let done = evaluate(context, command, model, view, cell, &self.shared)?;
+                Some((done, view.true_since()))
             },
         )?;
         read_only.then_some(PendingRead {
@@ -113,13 +106,8 @@ impl LocalReader {
         let (mut replies, mut bytes, mut true_since) =
             (Vec::with_capacity(reads.reads.len()), 0, 0);
         for read in &reads.reads {
-            let read = self.begin(
-                RangeId(read.range),
-                read.version,
-                evaluator,
-                &read.command,
-                now,
-            )?;
+            let range = RangeId(read.range);
+            let read = self.begin(range, read.version, evaluator, &read.command, now)?;
             let mono_ns = mono_ns();
             (bytes, true_since) = (bytes + read.reply.len(), read.true_since.max(true_since));
             if bytes > READS_BYTES_MAX || mono_ns > now.mono_ns + READS_NS_MAX {
@@ -184,11 +172,12 @@ impl LocalReader {
 fn evaluate(
     context: &Context<'_>,
     command: &Bytes,
-    (model, subscriptions): (&dyn Evaluator, u32),
+    model: &dyn Evaluator,
     view: &ConsistentView<'_>,
-    (cell, shared): (&RangeCell, &StoreShared),
+    cell: &RangeCell,
+    shared: &StoreShared,
 ) -> Option<(Bytes, bool, KeyLookupCounts)> {
-    let first = FirstKeyView::of(view);
+    let (first, subscriptions) = (FirstKeyView::of(view), shared.subscriptions());
     let txn = if cell.is_sampled() {
         Txn::new(&first)
     } else {

@@ -285,17 +285,8 @@ fn departures(
     if range.is_joint() {
         step(&mut range, Vec::new());
     }
-    let learners: Vec<Replica> = range
-        .replicas
-        .iter()
-        .filter(|r| r.id != me)
-        .copied()
-        .collect();
-    for learner in learners {
-        step(
-            &mut range,
-            vec![change(ChangeKind::RemoveLearner, &learner)],
-        );
+    for learner in range.replicas.clone().iter().filter(|r| r.id != me) {
+        step(&mut range, vec![change(ChangeKind::RemoveLearner, learner)]);
     }
     assert!(
         range.replicas.len() == 1 && range.replicas[0].role == ReplicaRole::Voter,

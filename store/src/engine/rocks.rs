@@ -404,17 +404,14 @@ impl StateEngine for RocksEngine {
         if self.damaged.is_known() {
             return self.mend();
         }
-        self.compaction_throttle
-            .is_released
-            .store(true, Ordering::Relaxed);
+        let is_released = &self.compaction_throttle.is_released;
+        is_released.store(true, Ordering::Relaxed);
         self.compact_under_tombstones(free_bytes, enough);
         let free = free_bytes();
         if free < enough {
             self.compact_overwritten(free);
         }
-        self.compaction_throttle
-            .is_released
-            .store(false, Ordering::Relaxed);
+        is_released.store(false, Ordering::Relaxed);
     }
 
     fn approximate_size(&self, start: &[u8], end: &[u8]) -> u64 {

@@ -229,9 +229,8 @@ impl<E: StateEngine> StateEngine for BufferedEngine<E> {
             return;
         }
         let mut memtables = self.memtables.lock();
-        let before = self
-            .bounds
-            .memtables_in(memtables.active.len(), memtables.active_bytes);
+        let filled = |it: &Memtables| self.bounds.memtables_in(it.active.len(), it.active_bytes);
+        let before = filled(&memtables);
         for (key, value) in &batch.puts {
             memtables.active_keyspaces |= keyspace_bit(key);
             let key = memtables.copy(key);
@@ -240,9 +239,7 @@ impl<E: StateEngine> StateEngine for BufferedEngine<E> {
         }
         self.keyspaces
             .fetch_or(memtables.active_keyspaces, Ordering::Release);
-        let after = self
-            .bounds
-            .memtables_in(memtables.active.len(), memtables.active_bytes);
+        let after = filled(&memtables);
         drop(memtables);
         if after > 1 {
             self.settle();

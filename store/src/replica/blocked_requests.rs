@@ -186,18 +186,11 @@ impl ParkedRequests {
     /// These lock keys are written: wakes all who read each, and the first of every other line.
     fn wake(&mut self, lock_keys: impl Iterator<Item = u64>, now_ns: u64) {
         for lock_key in lock_keys {
-            let promised = self
-                .promises
-                .range(lines_of(lock_key))
-                .map(|(line, _)| *line);
-            let waiting = self
-                .lock_keys
-                .range(lines_of(lock_key))
-                .map(|(line, _)| *line);
-            let lines: BTreeSet<_> = waiting.chain(promised).collect();
-            lines
-                .into_iter()
-                .for_each(|line| self.wake_line(line, now_ns));
+            let promised = self.promises.range(lines_of(lock_key)).map(|it| *it.0);
+            let waiting = self.lock_keys.range(lines_of(lock_key)).map(|it| *it.0);
+            for line in BTreeSet::from_iter(waiting.chain(promised)) {
+                self.wake_line(line, now_ns);
+            }
         }
         if self.is_empty() {
             self.woken = Default::default();
@@ -357,11 +350,8 @@ impl LeaderState {
             let (place, _) = promises.range(lines_of(watch::hash(&lock_key))).next()?;
             let before = view.get(&lock_key);
             let after = writes.get(&lock_key).unwrap_or(&before).clone();
-            Some((
-                model.change(command, &lock_key, [before, after]),
-                *place,
-                lock_key,
-            ))
+            let change = model.change(command, &lock_key, [before, after]);
+            Some((change, *place, lock_key))
         };
         let changes: Vec<_> = lock_keys.into_iter().filter_map(classify).collect();
         // Without a request stream, later commands of its connection would pass it.

@@ -89,15 +89,8 @@ pub(super) struct UnwrittenView<'a> {
 impl UnwrittenView<'_> {
     fn merge(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
         let above = self.chunks.between(start, end);
-        merge_records(
-            above,
-            Option::as_ref,
-            self.below,
-            start,
-            end,
-            reverse,
-            visit,
-        );
+        let below = self.below;
+        merge_records(above, Option::as_ref, below, start, end, reverse, visit);
     }
 }
 

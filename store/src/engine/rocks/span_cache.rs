@@ -126,14 +126,9 @@ impl SpanCache {
         if known.begun != begun {
             return;
         }
-        let overlapping = known
-            .spans
-            .iter()
-            .filter(|(first, span)| first[..] < *end && *start < span.end[..]);
-        for first in overlapping
-            .map(|(first, _)| first.clone())
-            .collect::<Vec<_>>()
-        {
+        let meets =
+            |(first, span): &(&Bytes, &CachedSpan)| first[..] < *end && *start < span.end[..];
+        for first in Vec::from_iter(known.spans.iter().filter(meets).map(|it| it.0.clone())) {
             known.take(&first);
         }
         let (end, records) = (Bytes::copy_from_slice(end), Arc::new(records));
@@ -173,10 +168,8 @@ impl SpanCacheState {
         let is_full = |known: &SpanCacheState| known.bytes + bytes > BYTES_MAX;
         self.refused += u64::from(is_full(self));
         while is_full(self) && self.refused.is_multiple_of(REPLACE_EVERY) {
-            let mut next = self
-                .spans
-                .range::<[u8], _>((Included(key), Unbounded))
-                .chain(&self.spans);
+            let later = self.spans.range::<[u8], _>((Included(key), Unbounded));
+            let mut next = later.chain(&self.spans);
             let (start, _) = next.next().expect("only cached spans take memory");
             self.take(&start.clone());
         }

@@ -57,10 +57,8 @@ impl StatisticsEngine {
     /// The summary of the present record of `key`; `None` = a file must be read for it.
     fn peek_summary(&self, key: &[u8], bucket: &Bucket) -> Option<RecordSummary> {
         let mut found = None;
-        if self
-            .engine
-            .peek_in_memory(key, &mut |it| found = Some(self.model.summarize(key, it)))
-        {
+        let summarize = &mut |record: &[u8]| found = Some(self.model.summarize(key, record));
+        if self.engine.peek_in_memory(key, summarize) {
             return Some(found.unwrap_or_default());
         }
         if bucket.has_summaries {
@@ -111,15 +109,10 @@ impl StatisticsUpdate<'_> {
 
     /// summary-is-current
     pub fn clear_summaries(&mut self, (start, end): &(Bytes, Bytes)) {
-        if self
-            .state
-            .table
-            .range(table::touched(start, end))
-            .any(|it| it.1.has_summaries)
-        {
-            self.batch
-                .delete_ranges
-                .push([start, end].map(|it| summaries::stored_key(it)).into());
+        let mut buckets = self.state.table.range(table::touched(start, end));
+        if buckets.any(|it| it.1.has_summaries) {
+            let span = [start, end].map(|it| summaries::stored_key(it));
+            self.batch.delete_ranges.push(span.into());
         }
     }
 
@@ -162,10 +155,8 @@ impl StatisticsUpdate<'_> {
         );
         writes.sort_by_key(|&(id, key, _)| (id, key));
         writes.dedup_by(|a, b| a.1 == b.1);
-        let (before, mut owners) = (
-            LazyCell::new(|| engine.snapshot()),
-            GarbageDetector::default(),
-        );
+        let before = LazyCell::new(|| engine.snapshot());
+        let mut owners = GarbageDetector::default();
         for of_bucket in writes.chunk_by(|a, b| a.0 == b.0) {
             let (least, most) = DENSE_DELETIONS;
             let deletions = of_bucket.iter().filter(|it| it.2.is_none()).count() as i64;
@@ -182,10 +173,8 @@ impl StatisticsUpdate<'_> {
                 if recent == Some(new) {
                     continue;
                 }
-                let is_cleared = batch
-                    .delete_ranges
-                    .iter()
-                    .any(|(start, end)| start <= key && key < end);
+                let mut cleared = batch.delete_ranges.iter();
+                let is_cleared = cleared.any(|(start, end)| start <= key && key < end);
                 let is_scanned = is_dense
                     && record.is_none()
                     && self.state.deferred_bytes < DEFERRED_BYTES_MAX / 2;
@@ -211,10 +200,8 @@ impl StatisticsUpdate<'_> {
                     Some(old) => self.retire(id, key, old, &new),
                     None => self.defer(id, key, &before, new),
                 }
-                if let Some(due_ms) = new
-                    .due_ms
-                    .filter(|_| old.is_none_or(|it| it.due_ms != new.due_ms))
-                {
+                let is_rescheduled = old.is_none_or(|it| it.due_ms != new.due_ms);
+                if let Some(due_ms) = new.due_ms.filter(|_| is_rescheduled) {
                     self.index_expiry(id, key, due_ms);
                 }
             }

@@ -22,15 +22,8 @@ pub(super) fn garbage_key(owner: &[u8]) -> Bytes {
 }
 
 pub(super) fn expiry_key(id: u64, due_ms: u64, key: &[u8]) -> Bytes {
-    [
-        &EXPIRIES[..],
-        &id.to_be_bytes(),
-        &due_ms.to_be_bytes(),
-        key,
-        &[0],
-    ]
-    .concat()
-    .into()
+    let (id, due_ms) = (id.to_be_bytes(), due_ms.to_be_bytes());
+    [&EXPIRIES[..], &id, &due_ms, key, &[0]].concat().into()
 }
 
 /// Visits the times and keys of a bucket's entries, the earliest first, while `visit` says yes.
@@ -39,10 +32,8 @@ pub(super) fn scan_expiries(
     (id, bucket): (u64, &Bucket),
     mut visit: impl FnMut(u64, &[u8]) -> bool,
 ) {
-    let (start, end) = (
-        expiry_key(id, bucket.due_ms, b""),
-        expiry_key(id + 1, 0, b""),
-    );
+    let start = expiry_key(id, bucket.due_ms, b"");
+    let end = expiry_key(id + 1, 0, b"");
     view.scan(&start, &end, &mut |entry, _| {
         let parts = entry[EXPIRIES.len() + 8..entry.len() - 1].split_first_chunk();
         let (due_ms, key) = parts.expect("an entry has a time");
@@ -109,10 +100,8 @@ impl StatisticsEngine {
         self.state.lock().indexed = Some(BTreeMap::new());
         let snapshot = self.counted_snapshot();
         let (mut entries, mut earliest, mut next) = (Vec::new(), Vec::new(), None);
-        for (id, bucket) in snapshot
-            .table
-            .range(table::bucket_of(start).unwrap_or(0)..END)
-        {
+        let first = table::bucket_of(start).unwrap_or(0);
+        for (id, bucket) in snapshot.table.range(first..END) {
             if bucket.due_ms > now_ms || !table::with_prefix(id, wants) {
                 continue;
             }

@@ -61,10 +61,8 @@ impl Journal {
         (self.generation, self.next) = (generation, self.next + 1);
         table.listed_until = get_varint(&mut record)?.swap_bytes();
         while !record.is_empty() {
-            let (id, kind) = (
-                get_varint(&mut record)?.swap_bytes(),
-                get_varint(&mut record)?,
-            );
+            let id = get_varint(&mut record)?.swap_bytes();
+            let kind = get_varint(&mut record)?;
             if kind == EMPTY {
                 table.remove(id);
                 continue;
@@ -82,10 +80,8 @@ impl Journal {
 
     /// Differs after each record.
     pub fn position(&self) -> Bytes {
-        (self.generation << 24 | u64::from(self.next))
-            .to_be_bytes()
-            .to_vec()
-            .into()
+        let position = self.generation << 24 | u64::from(self.next);
+        position.to_be_bytes().to_vec().into()
     }
 
     /// The next record is a checkpoint.

@@ -89,17 +89,13 @@ impl StatisticsEngine {
             compression: Mutex::default(),
             backlog: AtomicU64::default(),
         };
-        match read.inspect_err(|error| {
-            tracing::warn!(error, "the statistics are lost, and are counted anew")
-        }) {
+        match read {
             Ok((journal, table)) => {
-                *it.state.lock() = State {
-                    journal,
-                    table: Arc::new(table),
-                    ..State::default()
-                };
+                let mut state = it.state.lock();
+                (state.journal, state.table) = (journal, Arc::new(table));
             }
-            Err(_) => {
+            Err(error) => {
+                tracing::warn!(error, "the statistics are lost, and are counted anew");
                 it.forget();
                 it.engine.flush();
             }

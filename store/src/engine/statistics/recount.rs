@@ -68,20 +68,12 @@ impl StatisticsEngine {
             }
         }
         self.change(|change| {
-            for DeferredRead {
-                id,
-                before,
-                key,
-                old,
-                ..
-            } in &reads
-            {
-                let bucket = change.bucket(*id);
-                let deferred = bucket
-                    .deferred
-                    .get(key)
-                    .filter(|it| Arc::ptr_eq(&it.before, before));
-                match (deferred.map(|it| it.latest), old) {
+            for read in &reads {
+                let (id, key) = (read.id, &read.key);
+                let bucket = change.bucket(id);
+                let deferred = bucket.deferred.get(key);
+                let deferred = deferred.filter(|it| Arc::ptr_eq(&it.before, &read.before));
+                match (deferred.map(|it| it.latest), &read.old) {
                     (None, _) => {}
                     (_, None) => bucket.invalidate(),
                     (Some(latest), Some(old)) => {
@@ -91,7 +83,7 @@ impl StatisticsEngine {
                             bucket.deferred.clear();
                         }
                         bucket.counts -= old.counts;
-                        change.retire(*id, key, old, &latest);
+                        change.retire(id, key, old, &latest);
                     }
                 }
             }
@@ -133,29 +125,21 @@ impl StatisticsEngine {
         }
         let snapshot = self.engine.snapshot();
         while until < END && ids.len() < AT_ONCE {
-            let mut found = None;
-            snapshot.try_scan(
-                meta::user_start(&table::prefix(until)),
-                meta::USER_END,
-                &mut |key, _| {
-                    found = table::bucket_of(key);
-                    continue_if(found.is_none())
-                },
-            )?;
+            let (from, mut found) = (table::prefix(until), None);
+            snapshot.try_scan(meta::user_start(&from), meta::USER_END, &mut |key, _| {
+                found = table::bucket_of(key);
+                continue_if(found.is_none())
+            })?;
             until = found.map_or(END, table::successor);
-            ids.extend(found.map(|id| {
-                (
-                    id,
-                    self.engine
-                        .approximate_size(&table::prefix(id), &table::prefix(until)),
-                )
-            }));
+            if let Some(id) = found {
+                let (start, end) = (table::prefix(id), table::prefix(until));
+                ids.push((id, self.engine.approximate_size(&start, &end)));
+            }
         }
         self.change(|change| {
             for (id, bytes) in ids {
-                if let Some(bucket) =
-                    Some(change.bucket(id)).filter(|it| it.accuracy == Accuracy::Estimated)
-                {
+                let bucket = change.bucket(id);
+                if bucket.accuracy == Accuracy::Estimated {
                     bucket.counts.bytes = bytes as i64;
                 }
             }
@@ -167,17 +151,13 @@ impl StatisticsEngine {
     /// Takes the buckets in turns, from the one behind `last` on.
     fn begin_recount(&self, last: &mut u64) -> Option<Recount> {
         let state = &mut *self.state.lock();
-        let all = state
-            .table
-            .range(*last + 1..END)
-            .chain(state.table.range(0..*last + 1));
-        let (id, _) = { all }
+        let later = state.table.range(*last + 1..END);
+        let (id, _) = later
+            .chain(state.table.range(0..*last + 1))
             .find(|(_, it)| it.accuracy != Accuracy::Exact)
             .filter(|_| state.installations == 0)?;
-        let (bucket, mut correction) = (
-            Arc::make_mut(&mut state.table).entry(id),
-            RecordCounts::default(),
-        );
+        let bucket = Arc::make_mut(&mut state.table).entry(id);
+        let mut correction = RecordCounts::default();
         bucket.deferred.clear();
         (bucket.accuracy, *last) = (Accuracy::Recounting, id);
         correction -= bucket.counts;
@@ -193,26 +173,20 @@ impl StatisticsEngine {
     /// Returns the recount unless it has ended.
     fn read_page(&self, mut it: Recount, bytes: &mut usize) -> Result<Option<Recount>, String> {
         let (id, mut next, mut expiries, mut suspects) = (it.id, None, Vec::new(), Vec::new());
-        it.snapshot.try_scan(
-            &it.next,
-            &table::prefix(table::successor(id)),
-            &mut |key, record| {
-                if *bytes == 0 {
-                    next = Some(Bytes::copy_from_slice(key));
-                } else if table::bucket_of(key).is_some() {
-                    let summary = self.model.summarize(key, record);
-                    it.correction += summary.counts;
-                    expiries.extend(summary.due_ms.map(|due_ms| (key.to_vec(), due_ms)));
-                    suspects.extend(
-                        it.owners
-                            .suspect(self.model, key, summary.extent)
-                            .map(<[u8]>::to_vec),
-                    );
-                    *bytes = bytes.saturating_sub(key.len() + record.len() + RECORD_BYTES);
-                }
-                continue_if(next.is_none())
-            },
-        )?;
+        let end = table::prefix(table::successor(id));
+        it.snapshot.try_scan(&it.next, &end, &mut |key, record| {
+            if *bytes == 0 {
+                next = Some(Bytes::copy_from_slice(key));
+            } else if table::bucket_of(key).is_some() {
+                let summary = self.model.summarize(key, record);
+                it.correction += summary.counts;
+                expiries.extend(summary.due_ms.map(|due_ms| (key.to_vec(), due_ms)));
+                let suspect = it.owners.suspect(self.model, key, summary.extent);
+                suspects.extend(suspect.map(<[u8]>::to_vec));
+                *bytes = bytes.saturating_sub(key.len() + record.len() + RECORD_BYTES);
+            }
+            continue_if(next.is_none())
+        })?;
         Ok(self.change(|change| {
             let bucket =
                 Some(change.bucket(id)).filter(|it| it.accuracy == Accuracy::Recounting)?;

@@ -35,12 +35,8 @@ impl SnapshotStager for CountingStager {
         if let Some(id) = table::bucket_of(key) {
             let (bucket, summary) = (self.table.entry(id), self.model.summarize(key, value));
             bucket.counts += summary.counts;
-            if self
-                .owners
-                .suspect(self.model, key, summary.extent)
-                .is_some()
-                || summary.due_ms.is_some()
-            {
+            let suspect = self.owners.suspect(self.model, key, summary.extent);
+            if suspect.is_some() || summary.due_ms.is_some() {
                 bucket.invalidate();
             }
         }

@@ -45,10 +45,8 @@ impl RecentWrites {
     /// Notes a write, and returns the summary of the one before it, if that is known.
     pub(super) fn replace(&mut self, key: &[u8], new: &RecordSummary) -> Option<RecordSummary> {
         let hash = xxh3_128_with_seed(key, self.seed);
-        let (at, hash) = (
-            (hash as usize).checked_rem(self.entries.len())?,
-            (hash >> 64) as u64,
-        );
+        let at = (hash as usize).checked_rem(self.entries.len())?;
+        let hash = (hash >> 64) as u64;
         let entry = pack(new).map(|it| (hash, it)).unwrap_or_default();
         let old = std::mem::replace(&mut self.entries[at], entry);
         (old.0 == hash).then(|| unpack(old.1))

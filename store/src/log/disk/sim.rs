@@ -99,10 +99,7 @@ impl SimDisk {
         let mut state = self.state.lock();
         let mut unsynced = std::mem::take(&mut state.unsynced);
         for write in unsynced.iter().rev() {
-            let file = state
-                .files
-                .get_mut(&write.id)
-                .expect("writes of removed files are dropped");
+            let file = state.file(write.id).expect("a removal drops its writes");
             put(file, write.offset, &write.old);
             file.truncate(write.len_before);
         }
@@ -116,10 +113,7 @@ impl SimDisk {
                 }
                 _ => {}
             }
-            let file = state
-                .files
-                .get_mut(&write.id)
-                .expect("writes of removed files are dropped");
+            let file = state.file(write.id).expect("a removal drops its writes");
             put(file, write.offset, &write.new);
         }
     }
@@ -173,17 +167,9 @@ impl SimDisk {
     /// has that byte.
     pub fn flip(&self, id: u64, offset: u64, mask: u8) -> bool {
         let mut state = self.state.lock();
-        match state
-            .files
-            .get_mut(&id)
-            .and_then(|file| file.get_mut(offset as usize))
-        {
-            Some(byte) => {
-                *byte ^= mask;
-                true
-            }
-            None => false,
-        }
+        let file = state.files.get_mut(&id);
+        let byte = file.and_then(|file| file.get_mut(offset as usize));
+        byte.map(|byte| *byte ^= mask).is_some()
     }
 }
 

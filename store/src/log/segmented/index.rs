@@ -119,11 +119,8 @@ impl GroupIndex {
             .saturating_sub(self.first_index)
             .min(self.sizes.len() as u64);
         let mut end = self.first_index + self.sizes.len() as u64;
-        self.bytes -= self
-            .sizes
-            .drain(keep as usize..)
-            .map(u64::from)
-            .sum::<u64>();
+        let removed = self.sizes.drain(keep as usize..);
+        self.bytes -= removed.map(u64::from).sum::<u64>();
         while end > self.first_index + keep {
             let run = self.runs.back().expect("entries lie in runs");
             let from = run.first_index.max(self.first_index + keep);
@@ -143,11 +140,8 @@ impl GroupIndex {
         let gone = (index + 1)
             .saturating_sub(self.first_index)
             .min(self.sizes.len() as u64);
-        self.bytes -= self
-            .sizes
-            .drain(..gone as usize)
-            .map(u64::from)
-            .sum::<u64>();
+        let removed = self.sizes.drain(..gone as usize);
+        self.bytes -= removed.map(u64::from).sum::<u64>();
         let new_first = self.first_index + gone;
         while self.first_index < new_first {
             let end = match self.runs.get(1) {

@@ -107,11 +107,8 @@ impl Replica {
                     lead.table.waiting_attempts().filter(is_younger).collect();
                 if !younger.contains(&other) {
                     ctx.metrics.votes.of(Vote::Locked).increment();
-                    self.answer_now(
-                        ctx,
-                        waiter,
-                        Answer::Overtaken(other.timestamp().unwrap_or(0)),
-                    );
+                    let timestamp = other.timestamp().unwrap_or(0);
+                    self.answer_now(ctx, waiter, Answer::Overtaken(timestamp));
                     return None;
                 }
                 // They hold nothing here, so they can queue again behind this one.

@@ -80,10 +80,8 @@ impl Replica {
                 ..State::default()
             });
         }
-        let mark = locks::read(
-            &self.pending_writes.over(&**ctx.engine),
-            &locks::key(anchor, *attempt, 0),
-        );
+        let key = locks::key(anchor, *attempt, 0);
+        let mark = locks::read(&self.pending_writes.over(&**ctx.engine), &key);
         let records = mark
             .participant
             .into_iter()

@@ -99,10 +99,10 @@ impl ParticipantTask {
         let (mut anchor, mut others) = (lock(&prepare.anchor), Vec::new());
         for lock_key in lock_keys
             .keys()
-            .filter(|lock_key| **lock_key != prepare.anchor)
+            .filter(|it| **it != prepare.anchor)
             .cloned()
         {
-            let record = lock(&lock_key);
+            let mut record = lock(&lock_key);
             if packs {
                 anchor.packed.push(Packed {
                     lock_key,
@@ -110,13 +110,8 @@ impl ParticipantTask {
                     needs: record.needs,
                 });
             } else {
-                others.push((
-                    lock_key,
-                    LockRecord {
-                        anchor: prepare.anchor.clone(),
-                        ..record
-                    },
-                ));
+                record.anchor = prepare.anchor.clone();
+                others.push((lock_key, record));
             }
         }
         assert!(values.is_empty(), "written keys without a lock");
@@ -128,10 +123,7 @@ impl ParticipantTask {
             committed: false,
             head: prepare.head.clone(),
             participants: prepare.participants.clone(),
-            lock_keys: others
-                .iter()
-                .map(|(lock_key, _)| lock_key.clone())
-                .collect(),
+            lock_keys: others.iter().map(|it| it.0.clone()).collect(),
             closed: closed
                 .iter()
                 .cloned()
@@ -163,14 +155,9 @@ impl Replica {
         &mut self,
         ctx: &mut ReplicaContext<'_>,
     ) -> Result<(), RequestError> {
-        let participants = &mut self
-            .lead
-            .as_mut()
-            .expect("only a leader splits")
-            .txns
-            .participants;
+        let lead = self.lead.as_mut().expect("only a leader splits");
         let mut packed: Vec<ParticipantId> = Vec::new();
-        for (id, participant) in participants {
+        for (id, participant) in &mut lead.txns.participants {
             if participant.locked.values().any(|it| it.is_packed)
                 && !bugs::active(Bug::LocksNotUnpacked)
             {
@@ -182,18 +169,14 @@ impl Replica {
             }
         }
         for (attempt, anchor) in packed {
-            let mut record = locks::read(
-                &self.pending_writes.over(&**ctx.engine),
-                &locks::key(&anchor, attempt, 0),
-            );
+            let key = locks::key(&anchor, attempt, 0);
+            let mut record = locks::read(&self.pending_writes.over(&**ctx.engine), &key);
             let all = locks::unpack(&anchor, &mut record)
                 .into_iter()
                 .chain([(anchor, record)]);
             let put = |(lock_key, record): (Bytes, LockRecord)| {
-                (
-                    locks::key(&lock_key, attempt, 0),
-                    Some(locks::encode(&record)),
-                )
+                let key = locks::key(&lock_key, attempt, 0);
+                (key, Some(locks::encode(&record)))
             };
             self.pending_writes.add(all.map(put).collect());
             self.propose_batch(ctx);

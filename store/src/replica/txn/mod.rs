@@ -267,13 +267,8 @@ impl Replica {
                     prepared: commit.prepared,
                     refused: commit.refused,
                 };
-                self.resolve(
-                    ctx,
-                    waiter,
-                    (attempt, commit.anchor),
-                    commit.lock_keys,
-                    Some(votes),
-                )
+                let id = (attempt, commit.anchor);
+                self.resolve(ctx, waiter, id, commit.lock_keys, Some(votes))
             }
             Kind::Abort(abort) => match abort.address {
                 Some(address) => self.abort(ctx, waiter, attempt, address, abort.lock_keys),
@@ -369,10 +364,8 @@ impl Replica {
         // Some records of busy participants may be there, and others not yet. What this leader knows of them is still true. The
         // others keep readers away until they are replaced.
         let old_participants = old.participants.into_iter();
-        let (mut participants, mut replaced): (
-            BTreeMap<ParticipantId, Participant>,
-            BTreeMap<_, _>,
-        ) = old_participants.partition(|(_, participant)| participant.is_busy);
+        let (mut participants, mut replaced): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            old_participants.partition(|(_, participant)| participant.is_busy);
         let (start, end) = meta::spans(d).locks;
         let view = self.pending_writes.over(&**ctx.engine);
         view.scan(&start, &end, &mut |key, value| {

@@ -203,14 +203,8 @@ impl ParticipantTask {
         {
             give_up();
         }
-        if let Some(speculative_run) = &self.speculative_run {
-            return self.run_speculatively(
-                speculative_run,
-                context,
-                (view, watches),
-                model,
-                steps_max,
-            );
+        if let Some(run) = &self.speculative_run {
+            return self.run_speculatively(run, context, (view, watches), model, steps_max);
         }
         let now_ms = self.before.now_ms.unwrap_or(context.now_ms);
         let touching = AccessTrackingView::over(view, model);

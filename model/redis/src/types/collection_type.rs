@@ -13,8 +13,7 @@ use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::integer_within;
 use crate::random::{self, Random};
 use crate::rdb::{ValueContent, Writer};
-use crate::reply;
-use crate::reply::ReplyWriter;
+use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 

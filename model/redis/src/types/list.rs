@@ -117,8 +117,7 @@ pub(crate) fn pop_first(call: &mut CommandCall<'_, '_>, before: usize) -> Comman
     let popped = position::pop(call, &mut list, end, count);
     call.save_and_notify(&list, pop_event(end));
     let mut reply = ReplyWriter::new(call.protocol);
-    reply.array(2).bulk(&call.args[index]);
-    reply.raw(&reply::bulks(call.protocol, popped.iter()));
+    reply.array(2).bulk(&call.args[index]).bulks(&popped);
     Ok(reply.finish())
 }
 
@@ -197,25 +196,15 @@ pub(crate) fn linsert(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Ok(reply::int(-1));
     };
     let value = &call.args[4];
-    let neighbours = if after {
-        next.as_ref()
-            .map(|next| ((&pivot[..], &next[..]), ListEnd::Left))
+    let (left, right, pivot_side, end) = if after {
+        (Some(pivot), next, ListEnd::Left, ListEnd::Right)
     } else {
-        before
-            .as_ref()
-            .map(|before| ((&before[..], &pivot[..]), ListEnd::Right))
+        (before, Some(pivot), ListEnd::Right, ListEnd::Left)
     };
-    match neighbours {
-        Some((neighbours, side)) => {
-            let value = Bytes::copy_from_slice(value);
-            position::insert(call, &mut list, neighbours, side, value);
-        }
-        None => add(
-            call,
-            &mut list,
-            if after { ListEnd::Right } else { ListEnd::Left },
-            value,
-        ),
+    let copy = Bytes::copy_from_slice(value);
+    match left.as_deref().zip(right.as_deref()) {
+        Some(neighbours) => position::insert(call, &mut list, neighbours, pivot_side, copy),
+        None => position::push(call, &mut list, end, copy),
     }
     let large = list.len() > SMALL_ENTRIES_MAX || value.len() > SMALL_BYTES_MAX;
     list.grow_if(large);
@@ -292,24 +281,21 @@ pub(crate) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let list = open(call)?;
     let mut found = Vec::new();
     if let Some(list) = list {
-        let limit = match count {
-            None => 1,
-            Some(0) => usize::MAX,
-            Some(count) => usize::try_from(count).unwrap_or(usize::MAX),
+        let limit = match count.unwrap_or(1) {
+            0 => usize::MAX,
+            count => count as usize,
         };
         let (mut skip, mut visited) = (rank.unsigned_abs() - 1, 0);
         position::visit(&list, &*call.txn, rank < 0, &mut |_, value| {
             visited += 1;
             if value == &call.args[2][..] {
-                if skip > 0 {
-                    skip -= 1;
+                let index = if rank < 0 {
+                    list.meta.size as i64 - visited
                 } else {
-                    found.push(if rank < 0 {
-                        list.meta.size as i64 - visited
-                    } else {
-                        visited - 1
-                    });
-                }
+                    visited - 1
+                };
+                found.extend((skip == 0).then_some(index));
+                skip = skip.saturating_sub(1);
             }
             continue_if(found.len() < limit && visited as u64 != length_max)
         });

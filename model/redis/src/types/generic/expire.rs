@@ -35,11 +35,8 @@ pub(crate) fn expiry_ms(
     expiry: &Expiry<'_>,
 ) -> Result<u64, CommandError> {
     let number = integer(expiry.number)?;
-    let moment = (number > 0)
-        .then_some(number)
-        .and_then(|number| moment_ms(call, number, expiry.unit, expiry.origin))
-        .ok_or(CommandError::InvalidExpire(call.name))?;
-    Ok(moment.unsigned_abs())
+    let moment = moment_ms(call, number, expiry.unit, expiry.origin).filter(|_| number > 0);
+    Ok(moment.ok_or(CommandError::InvalidExpire(call.name))? as u64)
 }
 
 /// Milliseconds since the Unix epoch; `None` if they do not fit. The moment may lie before the epoch if `number` is

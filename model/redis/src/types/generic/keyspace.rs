@@ -25,70 +25,48 @@ pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply::int(deleted))
 }
 
-/// `EXISTS key …`: returns how many keys exist. A key named twice counts twice.
-pub(crate) fn exists(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    count(call, |call, key| call.inspect(key).is_some())
-}
-
-/// `TOUCH key …`: as `EXISTS`, and it counts as an access to the keys.
-pub(crate) fn touch(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    count(call, |call, key| call.read(key).is_some())
-}
-
-fn count(
-    call: &mut CommandCall<'_, '_>,
-    exists: fn(&mut CommandCall<'_, '_>, &Bytes) -> bool,
-) -> CommandResult {
+/// `EXISTS key …`, `TOUCH key …`: returns how many keys exist. A key named twice counts twice. `TOUCH` is an access to the keys.
+pub(crate) fn exists(call: &mut CommandCall<'_, '_>, is_access: bool) -> CommandResult {
     let mut found = 0;
     for index in 1..call.args.len() {
         let key = call.key(index);
-        found += i64::from(exists(call, &key));
+        let value = if is_access {
+            call.read(&key)
+        } else {
+            call.inspect(&key)
+        };
+        found += i64::from(value.is_some());
     }
     Ok(reply::int(found))
 }
 
 /// `TYPE key`: `none` if there is no such key.
 pub(crate) fn type_of(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = call.key(1);
-    Ok(reply::simple(
-        call.inspect(&key).map_or("none", |value| value.kind.name()),
-    ))
+    let value = call.inspect(&call.key(1));
+    Ok(reply::simple(value.map_or("none", |it| it.kind.name())))
 }
 
 /// `RENAME key newkey`: moves the value with its expiry, and replaces any value of `newkey`.
-pub(crate) fn rename(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = call.key(1);
-    let value = call.read(&key).ok_or(CommandError::NoSuchKey)?;
-    relocate(call, key, &value)?;
-    Ok(reply::ok())
-}
-
 /// `RENAMENX key newkey`: returns 0 if `newkey` exists, even if it is `key` itself.
-pub(crate) fn renamenx(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = call.key(1);
+pub(crate) fn rename(call: &mut CommandCall<'_, '_>, if_absent: bool) -> CommandResult {
+    let (key, destination) = (call.key(1), call.key(2));
     let value = call.read(&key).ok_or(CommandError::NoSuchKey)?;
-    if call.read(&call.key(2)).is_some() {
+    if if_absent && call.read(&destination).is_some() {
         return Ok(reply::int(0));
     }
-    relocate(call, key, &value)?;
-    Ok(reply::int(1))
-}
-
-fn relocate(
-    call: &mut CommandCall<'_, '_>,
-    key: Bytes,
-    value: &ValueRecord<Bytes>,
-) -> Result<(), CommandError> {
-    let destination = call.key(2);
     if destination != key {
         let before = call.kind_before_overwrite(&destination);
-        write_copy(call, &key, &destination, value)?;
+        write_copy(call, &key, &destination, &value)?;
         call.delete(key);
         call.notify(EventClasses::GENERIC, "rename_from", 1);
         call.notify(EventClasses::GENERIC, "rename_to", 2);
         call.notify_overwritten(&destination, before);
     }
-    Ok(())
+    Ok(if if_absent {
+        reply::int(1)
+    } else {
+        reply::ok()
+    })
 }
 
 /// Writes a whole value under another key, including all elements of a collection. A value of a

@@ -48,13 +48,10 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
 fn usage(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut samples = SAMPLES_DEFAULT;
     for option in call.args[3..].chunks(2) {
-        let [name, count] = option else {
-            return Err(CommandError::Syntax);
+        let count = match option {
+            [name, count] if name.eq_ignore_ascii_case(b"samples") => integer(count)?,
+            _ => return Err(CommandError::Syntax),
         };
-        if !name.eq_ignore_ascii_case(b"samples") {
-            return Err(CommandError::Syntax);
-        }
-        let count = integer(count)?;
         samples = match u64::try_from(count).map_err(|_| CommandError::Syntax)? {
             0 => RECORDS_MAX,
             count => count.min(RECORDS_MAX),

@@ -16,8 +16,7 @@ use crate::layout::position::{self, ListEnd};
 use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::integer;
 use crate::reply;
-use crate::types::list;
-use crate::types::zset;
+use crate::types::{list, zset};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use rangekv_model::memory::{make, RECORD_BYTES};
@@ -124,19 +123,16 @@ enum SortWeight {
 pub(crate) fn sort(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandResult {
     let mut options = parse(&call.args[2..], readonly)?;
     let key = call.key(1);
-    let source = match call.read(&key) {
-        None => None,
-        Some(value) => {
-            let source = Collection::parse(&key, &value);
-            let sortable = source
-                .filter(|it| !matches!(it.meta.kind, ValueKind::Hash | ValueKind::Suggestions));
-            Some(sortable.ok_or(CommandError::WrongType)?)
-        }
+    let open = |value: ValueRecord<Bytes>| match value.kind {
+        ValueKind::List | ValueKind::Set | ValueKind::SortedSet => Collection::parse(&key, &value),
+        _ => None,
     };
+    let source = call
+        .read(&key)
+        .map(|value| open(value).ok_or(CommandError::WrongType));
+    let source = source.transpose()?;
     let mut sorts = !options.unsorted;
-    let is_set = source
-        .as_ref()
-        .is_some_and(|source| source.meta.kind == ValueKind::Set);
+    let is_set = matches!(&source, Some(it) if it.meta.kind == ValueKind::Set);
     if !sorts && is_set && options.store.is_some() {
         // The stored order must not depend on the form in which a set is kept.
         (sorts, options.alpha, options.by) = (true, true, None);
@@ -149,12 +145,9 @@ pub(crate) fn sort(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandRes
     }
     let offset = usize::try_from(options.offset.max(0)).unwrap_or(usize::MAX);
     let count = options.count.and_then(|count| usize::try_from(count).ok());
-    let chosen = elements
-        .into_iter()
-        .skip(offset)
-        .take(count.unwrap_or(usize::MAX));
+    let count = count.unwrap_or(usize::MAX);
     let mut output: Vec<Option<Bytes>> = Vec::new();
-    for element in chosen {
+    for element in elements.into_iter().skip(offset).take(count) {
         if options.get.is_empty() {
             output.push(Some(element));
             continue;

@@ -130,10 +130,8 @@ fn of_members(
 }
 
 fn push_place(reply: &mut ReplyWriter, place: GeoPoint) -> &mut ReplyWriter {
-    reply
-        .array(2)
-        .double(place.longitude)
-        .double(place.latitude)
+    reply.array(2).double(place.longitude);
+    reply.double(place.latitude)
 }
 
 /// The commands that search. They read the same options, but not all of them.
@@ -166,10 +164,7 @@ impl GeoSearchKind {
     }
 
     fn may_name_destination(self) -> bool {
-        matches!(
-            self,
-            GeoSearchKind::AroundPlace(true) | GeoSearchKind::AroundMember(true)
-        )
+        matches!(self, Self::AroundPlace(true) | Self::AroundMember(true))
     }
 }
 
@@ -418,10 +413,7 @@ impl Query {
             if found.len() >= most {
                 break;
             }
-            let (from, to) = (
-                keys::score_bytes(scores.start),
-                keys::score_bytes(scores.end),
-            );
+            let [from, to] = [scores.start, scores.end].map(keys::score_bytes);
             zset::visit(set, view, (&from, &to), false, &mut |member, score| {
                 let place = GeoPoint::of_score(score);
                 if let Some(distance) = within(place) {
@@ -437,10 +429,8 @@ impl Query {
             });
         }
         // The nearest are wanted, unless the command says otherwise.
-        let ascending = self
-            .ascending
-            .or((self.count > 0 && !self.any).then_some(true));
-        match ascending {
+        let by_default = (self.count > 0 && !self.any).then_some(true);
+        match self.ascending.or(by_default) {
             Some(true) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
             Some(false) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
             None => {}
@@ -506,15 +496,11 @@ pub(crate) fn search(call: &mut CommandCall<'_, '_>, form: GeoSearchKind) -> Com
             one.score
         }
     };
-    let members: Vec<(Bytes, f64)> = found
-        .iter()
-        .map(|one| (one.member.clone(), score(one)))
-        .collect();
+    let members = Vec::from_iter(found.iter().map(|one| (one.member.clone(), score(one))));
     let destination = call.key(at);
-    let event = if form == GeoSearchKind::Stored {
-        "geosearchstore"
-    } else {
-        "georadiusstore"
+    let event = match form {
+        GeoSearchKind::Stored => "geosearchstore",
+        _ => "georadiusstore",
     };
     Ok(zset_range::store(call, &destination, &members, event))
 }

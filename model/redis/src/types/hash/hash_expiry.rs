@@ -17,8 +17,7 @@ use crate::continue_if;
 use crate::error::{printable, CommandError};
 use crate::events::EventClasses;
 use crate::layout::collection::Collection;
-use crate::layout::keys;
-use crate::layout::keys::{DUE, EXPIRIES};
+use crate::layout::keys::{self, DUE, EXPIRIES};
 use crate::layout::meta::CollectionMeta;
 use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::parse_int;
@@ -218,6 +217,8 @@ pub(crate) fn expire(
     let Some(mut hash) = hash else {
         return Ok(no_fields(call, fields.len()));
     };
+    // All fields get the same time, so they all stay or all go.
+    let is_over = at <= call.expired_until_ms();
     let mut done = Vec::with_capacity(fields.len());
     for field in &fields {
         if hash.member(&*call.txn, field).is_none() {
@@ -228,7 +229,7 @@ pub(crate) fn expire(
         let holds = conditions.hold(before.map(|before| before as i64), at as i64);
         done.push(if !holds {
             0
-        } else if at <= call.expired_until_ms() {
+        } else if is_over {
             hash.remove_member(call, field);
             2
         } else {
@@ -237,13 +238,7 @@ pub(crate) fn expire(
         });
     }
     if done.iter().any(|done| *done > 0) {
-        // All fields get the same time, so they all stay or all go.
-        let event = if at <= call.expired_until_ms() {
-            "hdel"
-        } else {
-            "hexpire"
-        };
-        call.save_and_notify(&hash, event);
+        call.save_and_notify(&hash, if is_over { "hdel" } else { "hexpire" });
     }
     Ok(reply::array_of(call.protocol, done, ReplyWriter::int))
 }

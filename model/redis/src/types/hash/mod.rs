@@ -229,15 +229,12 @@ fn dump_with_expiries(view: &dyn View, hash: &Collection, earliest_ms: u64, out:
         });
         for (name, value) in fields {
             let expiry_ms = hash_expiry::expiry_of(hash, view, &name);
-            expiries::write(
-                out,
-                &Field {
-                    name,
-                    value,
-                    expiry_ms,
-                },
-                earliest_ms,
-            );
+            let field = Field {
+                name,
+                value,
+                expiry_ms,
+            };
+            expiries::write(out, &field, earliest_ms);
         }
     }
 }

@@ -68,15 +68,15 @@ pub(crate) fn pfcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
         save(call, key, &sketch, expires_at_ms);
         return Ok(reply::int(count as i64));
     }
-    let (max, _) = union(call, 1)?;
+    let (max, _) = union(call)?;
     Ok(reply::int(registers::estimate(&max) as i64))
 }
 
-/// The greatest value of each register over the keys from an argument on, and whether any sketch is dense.
-fn union(call: &mut CommandCall<'_, '_>, from: usize) -> Result<(Vec<u8>, bool), CommandError> {
+/// The greatest value of each register over all keys, and whether any sketch is dense.
+fn union(call: &mut CommandCall<'_, '_>) -> Result<(Vec<u8>, bool), CommandError> {
     let mut max = vec![0; registers::COUNT];
     let mut dense = false;
-    for index in from..call.args.len() {
+    for index in 1..call.args.len() {
         let key = call.key(index);
         let Some((sketch, _)) = open(call, &key)? else {
             continue;
@@ -92,19 +92,15 @@ fn union(call: &mut CommandCall<'_, '_>, from: usize) -> Result<(Vec<u8>, bool),
 
 /// `PFMERGE destination source …`: stores the union, which includes the destination's own elements.
 pub(crate) fn pfmerge(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let (max, dense) = union(call, 1)?;
+    let (max, dense) = union(call)?;
     let key = call.key(1);
     let found = open(call, &key)?;
     let (mut sketch, expires_at_ms) = found.unwrap_or_else(|| (Sketch::new(), None));
     if dense {
         sketch.make_dense().ok_or(CORRUPTED)?;
     }
-    for (index, register) in max
-        .iter()
-        .enumerate()
-        .filter(|(_, register)| **register > 0)
-    {
-        sketch.raise(index, *register).ok_or(CORRUPTED)?;
+    for (index, register) in max.into_iter().enumerate().filter(|it| it.1 > 0) {
+        sketch.raise(index, register).ok_or(CORRUPTED)?;
     }
     sketch.forget_count();
     save(call, key, &sketch, expires_at_ms);

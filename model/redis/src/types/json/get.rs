@@ -105,11 +105,8 @@ fn text_at<'s>(
     }
     let document = JsonInput::read(work, stored)?.json;
     let mut output = JsonWriter::reply(work, format);
-    let is_found = write(
-        &mut output,
-        &path.select(work, &document)?,
-        path.is_legacy(),
-    )?;
+    let matches = path.select(work, &document)?;
+    let is_found = write(&mut output, &matches, path.is_legacy())?;
     Ok(is_found.then(|| output.finish().into()))
 }
 

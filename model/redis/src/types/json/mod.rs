@@ -84,10 +84,8 @@ impl CommandCall<'_, '_> {
 
     /// Writes a text of [`JsonWriter::document`](output::JsonWriter::document).
     fn put_document(&mut self, key: Bytes, expires_at_ms: Option<u64>, text: &[u8]) {
-        self.put(
-            key,
-            value::record(ValueKind::Json, 0, expires_at_ms, &[text]),
-        );
+        let record = value::record(ValueKind::Json, 0, expires_at_ms, &[text]);
+        self.put(key, record);
     }
 
     /// Writes the document of the first key, and emits the event that is named after the command.

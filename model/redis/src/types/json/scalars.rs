@@ -97,21 +97,17 @@ pub(crate) fn strappend(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.at_most(4)?;
     let (typed, before) = call.args.split_last().ok_or(CommandError::Syntax)?;
     let addition = JsonInput::read(&WorkBudget::of(call.txn), typed)?;
-    let updated = update_if(
-        call,
-        path_at(before, 2),
-        |_| true,
-        |work, value| {
-            let Json::String(text) = value else {
-                return Ok(None);
-            };
-            match addition.copy(work)? {
-                Json::String(addition) => text.push_str(&addition),
-                other => return Err(wrong_type("string", &other)),
-            }
-            Ok(Some(text.len() as i64))
-        },
-    )?;
+    let append = |work: &WorkBudget<'_>, value: &mut Json| {
+        let Json::String(text) = value else {
+            return Ok(None);
+        };
+        match addition.copy(work)? {
+            Json::String(addition) => text.push_str(&addition),
+            other => return Err(wrong_type("string", &other)),
+        }
+        Ok(Some(text.len() as i64))
+    };
+    let updated = update_if(call, path_at(before, 2), |_| true, append)?;
     updated.reply(call.protocol, " or not a string", |reply, length| {
         reply.int(*length)
     })

@@ -16,6 +16,7 @@ use crate::number::{integer_within, parse_int, positive};
 use crate::random::{self, Random};
 use crate::rdb::{kind, Writer};
 use crate::reply::{self, ReplyWriter};
+use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
@@ -72,14 +73,11 @@ pub(crate) fn sismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `SMISMEMBER key member …`.
 pub(crate) fn smismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let set = open(call)?;
-    let mut reply = ReplyWriter::new(call.protocol);
-    reply.array(call.args.len() - 2);
-    for member in &call.args[2..] {
-        let set = set.as_ref();
-        let found = set.is_some_and(|set| set.member(&*call.txn, member).is_some());
-        reply.int(i64::from(found));
-    }
-    Ok(reply.finish())
+    let value = |member: &Bytes| set.as_ref()?.member(&*call.txn, member);
+    let found = call.args[2..]
+        .iter()
+        .map(|it| i64::from(value(it).is_some()));
+    Ok(reply::array_of(call.protocol, found, ReplyWriter::int))
 }
 
 /// `SMEMBERS key`.

@@ -97,11 +97,7 @@ impl<'a> MemberLookup<'a> {
         if set.packed().is_some() || set.len() / VISITS_PER_LOOKUP > lookups {
             return MemberLookup::Each(set, view);
         }
-        let mut all: Vec<Bytes> = set
-            .all_members(view)
-            .into_iter()
-            .map(|(member, _)| member)
-            .collect();
+        let mut all = Vec::from_iter(set.all_members(view).into_iter().map(|it| it.0));
         all.sort_unstable();
         MemberLookup::All(all)
     }
@@ -150,10 +146,8 @@ fn combine(
             present.sort_by_key(|set| set.meta.size);
             let (smallest, others) = present.split_first().expect("a command has a key");
             let lookups = smallest.len().min(limit);
-            let others: Vec<MemberLookup> = others
-                .iter()
-                .map(|set| MemberLookup::of(set, view, lookups))
-                .collect();
+            let lookup = |set| MemberLookup::of(set, view, lookups);
+            let others = Vec::from_iter(others.iter().copied().map(lookup));
             collect(smallest, &|member| {
                 others.iter().all(|set| set.contains(member))
             });
@@ -162,10 +156,8 @@ fn combine(
             let Some(Some(first)) = sets.first() else {
                 return found;
             };
-            let others = sets[1..].iter().flatten();
-            let others: Vec<MemberLookup> = others
-                .map(|set| MemberLookup::of(set, view, first.len()))
-                .collect();
+            let lookup = |set| MemberLookup::of(set, view, first.len());
+            let others = Vec::from_iter(sets[1..].iter().flatten().map(lookup));
             collect(first, &|member| {
                 !others.iter().any(|set| set.contains(member))
             });

@@ -41,12 +41,6 @@ struct Subcommand {
     overflow: Overflow,
 }
 
-impl Subcommand {
-    fn writes(&self) -> bool {
-        self.action != BitfieldAction::Get
-    }
-}
-
 impl BitfieldType {
     fn parse(text: &[u8]) -> Result<BitfieldType, CommandError> {
         let width = match text {
@@ -162,34 +156,22 @@ fn set_bits(bytes: &mut [u8], offset: u64, bits: u32, raw: u64) {
     }
 }
 
-/// `BITFIELD key [GET type offset | [OVERFLOW …] SET type offset value | INCRBY …] …`.
-pub(crate) fn bitfield(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let subcommands = parse(call)?;
-    carry_out(call, subcommands)
-}
-
 /// Whether a `BITFIELD` has nothing but `GET`.
 pub(crate) fn only_gets(args: &[Bytes]) -> bool {
     let mut operations = args[2..].chunks(3);
     operations.all(|operation| operation[0].eq_ignore_ascii_case(b"get"))
 }
 
-/// `BITFIELD_RO key [GET type offset] …`.
-pub(crate) fn bitfield_ro(call: &mut CommandCall<'_, '_>) -> CommandResult {
+/// `BITFIELD key [GET type offset | [OVERFLOW …] SET type offset value | INCRBY …] …`, `BITFIELD_RO key [GET type offset] …`.
+pub(crate) fn bitfield(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandResult {
     let subcommands = parse(call)?;
-    if subcommands.iter().any(Subcommand::writes) {
-        return Err(CommandError::Of(
-            "ERR BITFIELD_RO only supports the GET subcommand",
-        ));
+    let writes = |it: &&Subcommand| it.action != BitfieldAction::Get;
+    let last_bit = |it: &Subcommand| it.offset + u64::from(it.width.bits) - 1;
+    let last = subcommands.iter().filter(writes).map(last_bit).max();
+    if readonly && last.is_some() {
+        let error = "ERR BITFIELD_RO only supports the GET subcommand";
+        return Err(CommandError::Of(error));
     }
-    carry_out(call, subcommands)
-}
-
-fn carry_out(call: &mut CommandCall<'_, '_>, subcommands: Vec<Subcommand>) -> CommandResult {
-    let last_bit =
-        |subcommand: &Subcommand| subcommand.offset + u64::from(subcommand.width.bits) - 1;
-    let written = subcommands.iter().filter(|subcommand| subcommand.writes());
-    let last = written.map(last_bit).max();
     let key = call.key(1);
     let text = call.read_string(&key)?;
     let grows = last.is_some_and(|last| text.as_ref().is_none_or(|text| text.len() <= last >> 3));
@@ -197,14 +179,9 @@ fn carry_out(call: &mut CommandCall<'_, '_>, subcommands: Vec<Subcommand>) -> Co
     let mut edit = StringEdit::new(&key, text, last.map_or(0, |last| (last >> 3) + 1));
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(subcommands.len());
-    for Subcommand {
-        width,
-        offset,
-        action,
-        overflow,
-    } in subcommands
-    {
-        let (at, offset) = (offset >> 3, offset & 7);
+    for subcommand in subcommands {
+        let Subcommand { width, action, .. } = subcommand;
+        let (at, offset) = (subcommand.offset >> 3, subcommand.offset & 7);
         let touched = (offset + u64::from(width.bits)).div_ceil(8) as usize;
         let bytes = &mut [0; WINDOW][..touched];
         edit.read(&*call.txn, at, bytes);
@@ -219,7 +196,7 @@ fn carry_out(call: &mut CommandCall<'_, '_>, subcommands: Vec<Subcommand>) -> Co
             BitfieldAction::Set(number) => i128::from(number),
             BitfieldAction::Increase(by) => old + i128::from(by),
         };
-        let Some(new) = width.fit(wanted, overflow) else {
+        let Some(new) = width.fit(wanted, subcommand.overflow) else {
             reply.nil();
             continue;
         };

@@ -249,12 +249,8 @@ pub(crate) fn bitop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     for key in &keys {
         sources.push(call.read_string(key)?);
     }
-    let length = sources
-        .iter()
-        .flatten()
-        .map(StoredString::len)
-        .max()
-        .unwrap_or(0);
+    let lengths = sources.iter().flatten().map(StoredString::len);
+    let length = lengths.max().unwrap_or(0);
     let destination = call.key(2);
     if length == 0 {
         // The old value is removed, if there was one.

@@ -32,15 +32,13 @@ impl Comparison {
 
     /// The option with this name.
     pub fn parse(name: &[u8]) -> Option<Comparison> {
-        let options = [
-            (&b"ifeq"[..], false, true),
-            (b"ifne", false, false),
-            (b"ifdeq", true, true),
-            (b"ifdne", true, false),
-        ];
-        let (_, by_digest, wants_equal) = options
-            .into_iter()
-            .find(|(known, ..)| name.eq_ignore_ascii_case(known))?;
+        let (by_digest, wants_equal) = match name {
+            _ if name.eq_ignore_ascii_case(b"ifeq") => (false, true),
+            _ if name.eq_ignore_ascii_case(b"ifne") => (false, false),
+            _ if name.eq_ignore_ascii_case(b"ifdeq") => (true, true),
+            _ if name.eq_ignore_ascii_case(b"ifdne") => (true, false),
+            _ => return None,
+        };
         Some(Comparison {
             by_digest,
             wants_equal,

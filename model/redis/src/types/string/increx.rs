@@ -2,7 +2,7 @@
 //!
 //! If the sum lies outside the bounds, nothing changes, not even the expiry. With `SATURATE`, the nearer bound is stored instead.
 
-use super::set_options::{expiry_option, Expiry};
+use super::set_options::Expiry;
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
@@ -71,15 +71,8 @@ impl<'a> Options<'a> {
                 b"saturate" if !options.saturates => options.saturates = true,
                 b"persist" if !has_expiry && !options.keeps_expiry => options.persists = true,
                 b"enx" if !options.persists && !options.keeps_expiry => options.keeps_expiry = true,
-                name => {
-                    let found = expiry_option(name).filter(|_| !has_expiry);
-                    let (unit, origin) = found.ok_or(CommandError::Syntax)?;
-                    options.expiry = Some(Expiry {
-                        unit,
-                        origin,
-                        number: value()?,
-                    });
-                }
+                name if !has_expiry => options.expiry = Some(Expiry::parse(name, value().ok())?),
+                _ => return Err(CommandError::Syntax),
             }
         }
         Ok(options)

@@ -96,14 +96,6 @@ fn parse_options(args: &[Bytes]) -> Result<LcsOptions, CommandError> {
     Ok(options)
 }
 
-/// A run of bytes that both strings have in common: `a[a..a + length] == b[b..b + length]`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Match {
-    a: usize,
-    b: usize,
-    length: usize,
-}
-
 fn reply_matches(
     protocol: Protocol,
     options: &LcsOptions,
@@ -111,31 +103,20 @@ fn reply_matches(
     a: &[u8],
     b: &[u8],
 ) -> Bytes {
-    let mut matches: Vec<Match> = Vec::new();
+    // Runs of bytes that both strings have in common: where each begins in `a` and in `b`, and its length.
+    let mut matches: Vec<(usize, usize, usize)> = Vec::new();
     table.trace(a, b, |i, j| match matches.last_mut() {
-        Some(last) if last.a == i + 1 && last.b == j + 1 => {
-            *last = Match {
-                a: i,
-                b: j,
-                length: last.length + 1,
-            };
-        }
-        _ => matches.push(Match {
-            a: i,
-            b: j,
-            length: 1,
-        }),
+        Some(last) if (last.0, last.1) == (i + 1, j + 1) => *last = (i, j, last.2 + 1),
+        _ => matches.push((i, j, 1)),
     });
-    matches.retain(|m| m.length as i64 >= options.match_length_min);
+    matches.retain(|(.., length)| *length as i64 >= options.match_length_min);
     let mut reply = ReplyWriter::new(protocol);
     reply.map(2).bulk(b"matches").array(matches.len());
-    for Match { a, b, length } in matches {
+    for (a, b, length) in matches {
         reply.array(if options.with_match_length { 3 } else { 2 });
         for start in [a, b] {
-            reply
-                .array(2)
-                .int(start as i64)
-                .int((start + length - 1) as i64);
+            let end = start + length - 1;
+            reply.array(2).int(start as i64).int(end as i64);
         }
         if options.with_match_length {
             reply.int(length as i64);

@@ -36,11 +36,8 @@ const ANSWER_TOO_LONG: CommandError = CommandError::Of(
 
 /// Refuses a reply that is too long. This comes before any write, because a replaced value exists only in the reply.
 pub(crate) fn check_answer(bytes: u64) -> Result<(), CommandError> {
-    if bytes <= ANSWERED_BYTES_MAX {
-        Ok(())
-    } else {
-        Err(ANSWER_TOO_LONG)
-    }
+    let fits = bytes <= ANSWERED_BYTES_MAX;
+    fits.then_some(()).ok_or(ANSWER_TOO_LONG)
 }
 
 /// The part `[from, to)` of `length` bytes or bits that `start` and `end` name, both included; `None` if it is empty. Negative

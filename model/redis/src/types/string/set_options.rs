@@ -35,6 +35,19 @@ pub(crate) struct Expiry<'a> {
     pub number: &'a Bytes,
 }
 
+impl<'a> Expiry<'a> {
+    /// Reads an option, whose name is in lower case.
+    pub fn parse(name: &[u8], number: Option<&'a Bytes>) -> Result<Self, CommandError> {
+        let found = expiry_option(name).zip(number);
+        let ((unit, origin), number) = found.ok_or(CommandError::Syntax)?;
+        Ok(Expiry {
+            unit,
+            origin,
+            number,
+        })
+    }
+}
+
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct SetOptions<'a> {
     pub condition: Option<Condition>,
@@ -69,31 +82,19 @@ pub(crate) fn parse(of: SetCommandKind, args: &[Bytes]) -> Result<SetOptions<'_>
         let name = buffer.get_mut(..option.len()).ok_or(CommandError::Syntax)?;
         name.copy_from_slice(option);
         name.make_ascii_lowercase();
+        let sets = of != SetCommandKind::GetEx;
         match (of, &*name) {
-            (SetCommandKind::Set | SetCommandKind::SetMany, b"nx") => {
-                options.set_condition(Condition::Absent)?
-            }
-            (SetCommandKind::Set | SetCommandKind::SetMany, b"xx") => {
-                options.set_condition(Condition::Present)?
-            }
+            (_, b"nx") if sets => options.set_condition(Condition::Absent)?,
+            (_, b"xx") if sets => options.set_condition(Condition::Present)?,
+            (_, b"keepttl") if sets && options.expiry.is_none() => options.keep_expiry = true,
+            (_, b"persist") if !sets && options.expiry.is_none() => options.persist = true,
             (SetCommandKind::Set, b"get") => options.get = true,
-            (SetCommandKind::Set | SetCommandKind::SetMany, b"keepttl")
-                if options.expiry.is_none() =>
-            {
-                options.keep_expiry = true
-            }
-            (SetCommandKind::GetEx, b"persist") if options.expiry.is_none() => {
-                options.persist = true
-            }
             (SetCommandKind::Set, [b'i', b'f', ..]) => {
                 let comparison = Comparison::parse(option).ok_or(CommandError::Syntax)?;
                 options.set_condition(Condition::Compared(comparison))?;
                 options.compared_with = rest.next().ok_or(CommandError::Syntax)?;
             }
-            (_, name) => {
-                let (unit, origin) = expiry_option(name).ok_or(CommandError::Syntax)?;
-                options.set_expiry(unit, origin, rest.next())?;
-            }
+            (_, name) => options.set_expiry(Expiry::parse(name, rest.next())?)?,
         }
     }
     Ok(options)
@@ -108,22 +109,12 @@ impl<'a> SetOptions<'a> {
         Ok(())
     }
 
-    fn set_expiry(
-        &mut self,
-        unit: ExpiryUnit,
-        origin: TimeOrigin,
-        number: Option<&'a Bytes>,
-    ) -> Result<(), CommandError> {
-        let number = number.ok_or(CommandError::Syntax)?;
-        let another = |before: Expiry<'_>| (before.unit, before.origin) != (unit, origin);
+    fn set_expiry(&mut self, new: Expiry<'a>) -> Result<(), CommandError> {
+        let another = |old: Expiry<'_>| (old.unit, old.origin) != (new.unit, new.origin);
         if self.keep_expiry || self.persist || self.expiry.is_some_and(another) {
             return Err(CommandError::Syntax);
         }
-        self.expiry = Some(Expiry {
-            unit,
-            origin,
-            number,
-        });
+        self.expiry = Some(new);
         Ok(())
     }
 }

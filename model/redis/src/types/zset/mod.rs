@@ -37,10 +37,10 @@ pub(crate) const SMALL_BYTES_MAX: usize = 64;
 
 /// The score in a member's record.
 pub(crate) fn score_from(record: &[u8]) -> f64 {
-    let bits = record.first_chunk::<8>();
-    f64::from_bits(u64::from_be_bytes(
-        *bits.expect("a member's record has eight bytes"),
-    ))
+    let bits = record
+        .first_chunk()
+        .expect("a member's record has eight bytes");
+    f64::from_be_bytes(*bits)
 }
 
 /// A member's score.
@@ -145,10 +145,8 @@ pub(crate) fn visit(
     }
     let (start, end) = (score_key(set, from), score_key(set, to));
     let mut visit = |key: &[u8], mark: &[u8]| {
-        let (score, member) = set
-            .tail(key)
-            .split_first_chunk::<8>()
-            .expect("a score has eight bytes");
+        let place = set.tail(key).split_first_chunk::<8>();
+        let (score, member) = place.expect("a score has eight bytes");
         let score = if mark.is_empty() {
             keys::score_of(*score)
         } else {
@@ -217,22 +215,16 @@ impl AddOptions {
     }
 
     fn check(&self, elements: usize) -> Result<(), CommandError> {
-        if self.absent && self.present {
-            return Err(CommandError::Of(
-                "ERR XX and NX options at the same time are not compatible",
-            ));
-        }
-        if (self.greater || self.less) && self.absent || self.greater && self.less {
-            return Err(CommandError::Of(
-                "ERR GT, LT, and/or NX options at the same time are not compatible",
-            ));
-        }
-        if self.increment && elements > 1 {
-            return Err(CommandError::Of(
-                "ERR INCR option supports a single increment-element pair",
-            ));
-        }
-        Ok(())
+        let error = if self.absent && self.present {
+            "ERR XX and NX options at the same time are not compatible"
+        } else if (self.greater || self.less) && self.absent || self.greater && self.less {
+            "ERR GT, LT, and/or NX options at the same time are not compatible"
+        } else if self.increment && elements > 1 {
+            "ERR INCR option supports a single increment-element pair"
+        } else {
+            return Ok(());
+        };
+        Err(CommandError::Of(error))
     }
 }
 
@@ -293,10 +285,8 @@ pub(crate) fn add(
                 "ERR resulting score is not a number (NaN)",
             ));
         }
-        if let Some(old) = old {
-            if (options.less && new >= old) || (options.greater && new <= old) {
-                continue;
-            }
+        if old.is_some_and(|old| options.less && new >= old || options.greater && new <= old) {
+            continue;
         }
         answer = Some(new);
         if old != Some(new) {
@@ -337,12 +327,11 @@ pub(crate) fn zrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `ZSCORE key member`.
 pub(crate) fn zscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let set = open(call)?;
-    Ok(
-        match set.and_then(|set| score(&set, &*call.txn, &call.args[2])) {
-            Some(score) => reply::double(call.protocol, score),
-            None => reply::nil(call.protocol),
-        },
-    )
+    let found = set.and_then(|set| score(&set, &*call.txn, &call.args[2]));
+    Ok(match found {
+        Some(score) => reply::double(call.protocol, score),
+        None => reply::nil(call.protocol),
+    })
 }
 
 /// `ZMSCORE key member …`.

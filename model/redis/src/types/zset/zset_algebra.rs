@@ -17,7 +17,7 @@ use crate::types::set::set_algebra::SetOperation;
 use crate::types::zset;
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use std::collections::btree_map::{BTreeMap, Entry};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 #[derive(Clone, Copy)]
@@ -106,11 +106,7 @@ fn parse(
     operation: SetOperation,
     output: CombinationOutput,
 ) -> Result<Combination, CommandError> {
-    let at = if output == CombinationOutput::Stored {
-        2
-    } else {
-        1
-    };
+    let at = 1 + usize::from(output == CombinationOutput::Stored);
     let count = integer(&call.args[at])?;
     if count < 1 {
         let name = call.name;
@@ -129,13 +125,12 @@ fn parse(
     };
     for index in at + 1..end {
         let key = call.key(index);
-        let set = match call.read(&key).map(|value| value.kind) {
-            Some(ValueKind::Set) => call.open(&key, ValueKind::Set)?,
-            _ => call.open(&key, ValueKind::SortedSet)?,
+        let is_plain = call.read(&key).is_some_and(|it| it.kind == ValueKind::Set);
+        let set = if is_plain {
+            call.open(&key, ValueKind::Set)?
+        } else {
+            call.open(&key, ValueKind::SortedSet)?
         };
-        let is_plain = set
-            .as_ref()
-            .is_some_and(|set| set.meta.kind == ValueKind::Set);
         combination.sources.push(WeightedSet {
             set,
             weight: 1.0,
@@ -211,15 +206,9 @@ impl Combination {
             SetOperation::Union => {
                 for source in ordered {
                     source.visit(view, &mut |member, score| {
-                        match found.entry(Bytes::copy_from_slice(member)) {
-                            Entry::Occupied(mut entry) => {
-                                let sum = self.aggregate.of(*entry.get(), score);
-                                entry.insert(sum);
-                            }
-                            Entry::Vacant(entry) => {
-                                entry.insert(score);
-                            }
-                        }
+                        let entry = found.entry(Bytes::copy_from_slice(member));
+                        let add = |sum: &mut f64| *sum = self.aggregate.of(*sum, score);
+                        entry.and_modify(add).or_insert(score);
                         ControlFlow::Continue(())
                     });
                 }

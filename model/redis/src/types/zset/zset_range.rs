@@ -334,10 +334,8 @@ pub(crate) fn store(
     event: &str,
 ) -> Bytes {
     let mut set = call.create(key, ValueKind::SortedSet);
-    set.grow_if(zset::is_large(
-        members.len(),
-        members.iter().map(|(member, _)| &member[..]),
-    ));
+    let names = members.iter().map(|(member, _)| &member[..]);
+    set.grow_if(zset::is_large(members.len(), names));
     for (member, score) in members {
         zset::put(call, &mut set, member, None, *score);
     }

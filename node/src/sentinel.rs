@@ -86,7 +86,7 @@ pub async fn watch(node: Arc<Node>, frontend: Arc<RedisFrontend>) {
                 .clients
                 .all()
                 .iter()
-                .for_each(|client| client.finish());
+                .for_each(|client| client.control.finish());
         }
         if has_masters {
             waits_kept_since = node.world.uptime();

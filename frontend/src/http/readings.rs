@@ -23,7 +23,7 @@ pub fn of(node: &RunningNode, site: &StatusSite) -> ProcessReadings {
         write_stop: node.disk.write_stop(),
         dead_links: relayed.into_iter().map(dead_link).collect(),
         certificate_ends_ms: site.certificate_ends_ms(),
-        refused_connections: redis.map_or(0, |it| it.clients.refused()),
+        refused_connections: redis.map_or(0, |it| it.clients.counts().refused),
         pauses_clients: node.hub.pauses_clients(node.time_ms()),
         requests: answered.requests,
         errors: errors.into_iter().collect(),

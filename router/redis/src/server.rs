@@ -86,7 +86,7 @@ pub async fn run(
     }
     drop(gate);
     for client in frontend.clients.all() {
-        client.finish();
+        client.control.finish();
     }
     threads.tell_all(|| ThreadMessage::Stop);
     if tokio::time::timeout(DRAIN, threads.ended()).await.is_err() {

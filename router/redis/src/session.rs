@@ -41,7 +41,7 @@ mod throttle;
 mod token;
 mod usage;
 
-pub use commands::clients::{Client, ClientRegistry, ConnectionControl};
+pub use commands::clients::{Client, ClientRegistry, ConnectionControl, ConnectionCounts};
 pub use commands::cluster::{MetaraftCommand, NodeRequest};
 pub use commands::info::{human_bytes, LookupTotals};
 pub use commands::migrate::Migration;
@@ -79,6 +79,7 @@ use recent_pushes::PushLocation;
 pub use replies::router_error;
 use replies::ReplyBuffer;
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
 /// One Redis connection without its socket: it takes commands, and gives their replies in order.
@@ -456,8 +457,9 @@ impl Session {
             while self.start_waiting(now_ms, stores) {
                 self.drain(now_ms, stores);
             }
-            self.client.set_paused(self.pipeline.is_paused());
-            self.client.set_answered(self.pipeline.first());
+            let gauges = &self.client.gauges;
+            gauges.is_paused.store(self.pipeline.is_paused(), Relaxed);
+            gauges.answered.store(self.pipeline.first(), Relaxed);
         }
         self.send_messages(stores);
         self.take_messages(now_ms);
@@ -469,7 +471,8 @@ impl Session {
         if self.throttle.is_some() {
             self.charge_user(now_ms);
             self.follow_limit();
-            self.client.set_throttled(self.is_throttled());
+            let gauges = &self.client.gauges;
+            gauges.is_throttled.store(self.is_throttled(), Relaxed);
         }
         debug_assert!(!rangekv_router::bugs::active(
             rangekv_router::bugs::Bug::FalseAssertion

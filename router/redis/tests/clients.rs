@@ -305,7 +305,7 @@ fn ids_name_their_store_fit_into_53_bits_and_do_not_repeat_after_a_restart() {
         frontend.clients.begin_ids(StoreId(store), unix_us);
         let open = |_| common::Closed::default().open(&frontend, 0).id;
         let ids: Vec<u64> = (0..100).map(open).collect();
-        assert!(ids.is_sorted() && frontend.clients.accepted() == 100);
+        assert!(ids.is_sorted() && frontend.clients.counts().accepted == 100);
         ids
     };
     let mut all = std::collections::BTreeSet::new();

@@ -240,7 +240,7 @@ async fn a_client_that_never_reads_is_cut_off() {
     let written = tokio::time::timeout(Duration::from_secs(60), stream.write_all(&request)).await;
     written.expect("the end in time").unwrap_err();
     let clients = &server.frontend.clients;
-    assert_eq!((clients.were_cut_off(), clients.count()), (1, 0));
+    assert_eq!((clients.counts().cut_off, clients.count()), (1, 0));
 }
 
 #[tokio::test]
@@ -269,7 +269,7 @@ async fn of_clients_that_hold_too_much_together_the_largest_are_closed() {
     }
     let clients = &server.frontend.clients;
     let evicted = async {
-        while clients.were_evicted() == 0 {
+        while clients.counts().evicted == 0 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

@@ -35,9 +35,9 @@ pub fn families(site: &StatusSite) -> Vec<MetricFamily> {
             frontend: "redis",
             snapshot: redis.metrics.snapshot(),
             connections: redis.clients.count() as u64,
-            accepted: redis.clients.accepted(),
-            refused: redis.clients.refused(),
-            cut_off: Some(redis.clients.were_cut_off()),
+            accepted: redis.clients.counts().accepted,
+            refused: redis.clients.counts().refused,
+            cut_off: Some(redis.clients.counts().cut_off),
         });
     }
     of(&frontends)

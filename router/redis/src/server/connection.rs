@@ -19,6 +19,7 @@ use rangekv_router::stores::Stores;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsRawFd;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -116,7 +117,8 @@ impl RedisClientConnection {
             }
             return None;
         };
-        client.socket(tcp.as_raw_fd(), mailbox.thread);
+        let socket = (tcp.as_raw_fd(), mailbox.thread);
+        client.gauges.socket.get_or_init(|| socket);
         let sink: Arc<dyn ReplySink> = mailbox.clone();
         let seed = frontend.node.unix_micros() ^ client.id.rotate_left(32);
         let session = Session::new(frontend.clone(), client.clone(), sink, seed);
@@ -238,7 +240,9 @@ impl RedisClientConnection {
         let unexecuted = self.buffer.len() + self.session.upload_bytes();
         self.client.buffers(unexecuted, unsent);
         let replies = self.session.replies().capacity();
-        self.client.capacities(self.buffer.capacity(), replies);
+        let gauges = &self.client.gauges;
+        gauges.input_capacity.store(self.buffer.capacity(), Relaxed);
+        gauges.replies_capacity.store(replies, Relaxed);
         if self.session.is_finished() && self.session.replies().is_empty() {
             // Its timer would stay due throughout the lingering close.
             self.backlog = StallTimer::default();
@@ -390,7 +394,7 @@ impl RedisClientConnection {
 
     /// Counts and logs a client that takes no replies.
     fn cut_off(&self, unsent: usize) {
-        self.frontend.clients.cut_off();
+        self.frontend.clients.counts.lock().cut_off += 1;
         tracing::warn!(
             client = %self.client.address,
             unsent_bytes = unsent,

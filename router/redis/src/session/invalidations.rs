@@ -22,6 +22,7 @@ use rangekv_model_redis::{number, reply};
 use rangekv_proto::{PeerCall, Response, StoreId};
 use rangekv_router::stores::Stores;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 /// Where clients that speak RESP2 hear of changed keys.
@@ -338,7 +339,7 @@ impl Session {
         }
         remote.due_ms = None;
         match exists {
-            Some(true) => self.client.lose_redirect(false),
+            Some(true) => self.client.gauges.lost_redirect.store(false, Relaxed),
             Some(false) => {
                 remote.is_gone = true;
                 remote.unsent.take();
@@ -348,7 +349,7 @@ impl Session {
                 remote.unsent.take();
                 remote.unsent.push(None);
                 remote.due_ms = Some(now_ms + self.frontend.config.others_ms);
-                if !self.client.has_lost_redirect() {
+                if !self.client.gauges.lost_redirect.load(Relaxed) {
                     self.show_broken_redirect();
                 }
             }
@@ -360,7 +361,7 @@ impl Session {
     }
 
     fn show_broken_redirect(&self) {
-        self.client.lose_redirect(true);
+        self.client.gauges.lost_redirect.store(true, Relaxed);
         if self.state.protocol == Protocol::Resp3 {
             let mut broken = BytesMut::new();
             header(&mut broken, b'>', 2);

@@ -3,6 +3,7 @@
 
 use super::Session;
 use crate::users::limit::SharedLimiter;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
 /// A connection whose client has closed it waits so long for a turn. Otherwise clients that time out and retry would use up `maxclients`.
@@ -61,7 +62,7 @@ impl Session {
             }
             let now_ms = old.charged_ms;
             self.charge_user(now_ms);
-            self.client.set_throttled(false);
+            self.client.gauges.is_throttled.store(false, Relaxed);
         }
         self.throttle = limiter.map(|limiter| Throttle {
             limiter,

@@ -126,7 +126,7 @@ impl RateLimiter {
         if let Some(at) = self.queue.iter().position(|it| it.id == id) {
             self.queue.remove(at);
             if let (0, Some(next)) = (at, self.queue.front()) {
-                next.thread().wake();
+                next.control.wake();
             }
         }
     }
@@ -137,7 +137,7 @@ impl RateLimiter {
         let is_unused = commands == 0 && prepaid_ns > 0;
         if let Some(first) = self.queue.front().filter(|_| is_unused) {
             // Its timer may be too late now.
-            first.thread().wake();
+            first.control.wake();
         }
         if self.recent.0 >= QUANTUM_MAX {
             self.recent = (self.recent.0 / 2, self.recent.1 / 2);

@@ -98,7 +98,7 @@ impl RedisFrontend {
         *self.users.lock() = Arc::new(users);
         self.users_generation.fetch_add(1, Ordering::Release);
         for client in self.clients.all() {
-            client.thread().wake();
+            client.control.wake();
         }
     }
 }
@@ -201,7 +201,7 @@ impl Session {
         if self.login.user.name != DEFAULT {
             self.frontend.clients.usages.collect(&self.client);
         }
-        self.client.set_user(user.name.clone());
+        self.client.seen.lock().user = user.name.clone();
         self.login.earlier_user_below = self.pipeline.next_number();
         self.set_user(user, is_logged_in);
         if !self.may_listen() {

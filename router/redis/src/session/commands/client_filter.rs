@@ -5,6 +5,7 @@
 use super::clients::{Client, ClientType};
 use super::integer;
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 use rangekv_model_redis::error::{printable, CommandError};
 use rangekv_model_redis::reply;
 use std::collections::BTreeSet;
@@ -72,16 +73,12 @@ impl<'a> ClientFilter<'a> {
                     let more = rest.iter().take_while(|id| integer(id).is_ok()).count();
                     options = &rest[more..];
                     let ids = [value].into_iter().chain(&rest[..more]);
-                    FilterCondition::Ids(
-                        ids.map(|id| client_id(id, purpose))
-                            .collect::<Result<_, _>>()?,
-                    )
+                    let ids = ids.map(|id| client_id(id, purpose));
+                    FilterCondition::Ids(ids.collect::<Result<_, _>>()?)
                 }
                 b"user" if !is_user(value) => {
-                    return Err(reply::error(&format!(
-                        "ERR No such user '{}'",
-                        printable(value)
-                    )));
+                    let user = printable(value);
+                    return Err(reply::error(&format!("ERR No such user '{user}'")));
                 }
                 _ => FilterCondition::parse(name, wanted, value, last_db)?,
             };
@@ -101,9 +98,8 @@ impl<'a> ClientFilter<'a> {
 
     /// Whether a connection matches all options but `SKIPME`.
     pub fn matches(&self, client: &Client, now_ms: u64) -> bool {
-        self.tests
-            .iter()
-            .all(|(test, wanted)| test.holds(client, now_ms) == *wanted)
+        let mut tests = self.tests.iter();
+        tests.all(|(test, wanted)| test.holds(client, now_ms) == *wanted)
     }
 
     /// The ids of `ID`, if there is such an option.
@@ -116,11 +112,8 @@ impl<'a> ClientFilter<'a> {
 
     /// Whether the options name one connection, by its id or its address.
     pub fn is_single(&self) -> bool {
-        let has_address = self
-            .tests
-            .iter()
-            .any(|test| matches!(test, (FilterCondition::Address(_), true)));
-        has_address || self.ids().is_some_and(|ids| ids.len() == 1)
+        let is_address = |test: &_| matches!(test, (FilterCondition::Address(_), true));
+        self.tests.iter().any(is_address) || self.ids().is_some_and(|ids| ids.len() == 1)
     }
 }
 
@@ -134,9 +127,9 @@ impl<'a> FilterCondition<'a> {
             } else {
                 format!("NOT-{}", what.to_uppercase())
             };
+            let value = printable(value);
             refused(format!(
-                "Unknown {what} found in the {filter} filter: {}",
-                printable(value)
+                "Unknown {what} found in the {filter} filter: {value}"
             ))
         };
         let number = |what: &str| {
@@ -147,34 +140,34 @@ impl<'a> FilterCondition<'a> {
             seconds => Ok((seconds as u64).saturating_mul(1000)),
         };
         Ok(match name {
-            b"addr" => FilterCondition::Address(value),
-            b"laddr" => FilterCondition::LocalAddress(value),
-            b"ip" => FilterCondition::Ip(value),
+            b"addr" => Self::Address(value),
+            b"laddr" => Self::LocalAddress(value),
+            b"ip" => Self::Ip(value),
             b"type" => {
                 let unknown = || refused(format!("Unknown client type '{}'", printable(value)));
-                FilterCondition::Type(ClientType::parse(value).ok_or_else(unknown)?)
+                Self::Type(ClientType::parse(value).ok_or_else(unknown)?)
             }
-            b"user" => FilterCondition::User(value),
-            b"name" => FilterCondition::Name(value),
-            b"lib-name" => FilterCondition::LibName(value),
-            b"lib-ver" => FilterCondition::LibVersion(value),
+            b"user" => Self::User(value),
+            b"name" => Self::Name(value),
+            b"lib-name" => Self::LibName(value),
+            b"lib-ver" => Self::LibVersion(value),
             b"db" => {
                 let what = if wanted { "DB" } else { "NOT-DB" };
                 let db = u8::try_from(number(what)?).ok().filter(|db| *db <= last_db);
-                FilterCondition::Db(db.ok_or_else(|| {
+                Self::Db(db.ok_or_else(|| {
                     refused(format!("{what} number should be between 0 and {last_db}"))
                 })?)
             }
             b"flags" if value.iter().all(|flag| FLAGS.contains(flag)) => {
-                FilterCondition::Flags(value.iter().copied().collect())
+                Self::Flags(value.iter().copied().collect())
             }
             b"flags" => return Err(unknown("flags")),
             b"capa" if value.iter().all(|letter| *letter == b'r') => {
-                FilterCondition::Capabilities(!value.is_empty())
+                Self::Capabilities(!value.is_empty())
             }
             b"capa" => return Err(unknown("capa")),
-            b"maxage" if wanted => FilterCondition::AgeMsMin(millis("maxage")?),
-            b"idle" if wanted => FilterCondition::IdleMsMin(millis("idle")?),
+            b"maxage" if wanted => Self::AgeMsMin(millis("maxage")?),
+            b"idle" if wanted => Self::IdleMsMin(millis("idle")?),
             _ => return Err(CommandError::Syntax.to_reply()),
         })
     }
@@ -182,28 +175,28 @@ impl<'a> FilterCondition<'a> {
     fn holds(&self, client: &Client, now_ms: u64) -> bool {
         // A name that was never set is equal to nothing.
         let is = |has: &str, wanted: &[u8]| !has.is_empty() && has.as_bytes() == wanted;
+        let state = || MutexGuard::map(client.seen.lock(), |seen| &mut seen.state);
         match self {
-            FilterCondition::Ids(ids) => ids.contains(&(client.id as i64)),
-            FilterCondition::Address(address) => is(&client.address, address),
-            FilterCondition::LocalAddress(address) => is(&client.local_address, address),
-            FilterCondition::Ip(ip) => {
+            Self::Ids(ids) => ids.contains(&(client.id as i64)),
+            Self::Address(address) => is(&client.address, address),
+            Self::LocalAddress(address) => is(&client.local_address, address),
+            Self::Ip(ip) => {
                 let host = client.address.rsplit_once(':').map_or("", |(host, _)| host);
                 is(host.trim_matches(['[', ']']), ip)
             }
-            FilterCondition::Type(kind) => client.is_a(*kind),
-            FilterCondition::User(user) => client.user() == *user,
-            FilterCondition::Name(name) => client.has_state(|state| is(&state.name, name)),
-            FilterCondition::LibName(name) => client.has_state(|state| is(&state.lib_name, name)),
-            FilterCondition::LibVersion(version) => {
-                client.has_state(|state| is(&state.lib_version, version))
+            Self::Type(kind) => client.is_a(*kind),
+            Self::User(user) => client.user() == *user,
+            Self::Name(name) => is(&state().name, name),
+            Self::LibName(name) => is(&state().lib_name, name),
+            Self::LibVersion(version) => is(&state().lib_version, version),
+            Self::Db(db) => state().db.number == *db,
+            Self::Flags(flags) => {
+                let has = client.flags(&client.seen.lock());
+                flags.is_subset(&has.bytes().collect())
             }
-            FilterCondition::Db(db) => client.has_state(|state| state.db.number == *db),
-            FilterCondition::Flags(flags) => flags.is_subset(&client.flags().bytes().collect()),
-            FilterCondition::Capabilities(redirect) => {
-                !redirect || client.has_state(|state| state.follows_redirects)
-            }
-            FilterCondition::AgeMsMin(min) => client.age_ms(now_ms) >= *min,
-            FilterCondition::IdleMsMin(min) => client.idle_ms(now_ms) >= *min,
+            Self::Capabilities(redirect) => !redirect || state().follows_redirects,
+            Self::AgeMsMin(min) => client.age_ms(now_ms) >= *min,
+            Self::IdleMsMin(min) => client.idle_ms(now_ms) >= *min,
         }
     }
 }

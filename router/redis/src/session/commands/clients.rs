@@ -11,14 +11,9 @@ use crate::session::RedisFrontend;
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::layout::keys::Database;
-use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{
-    AtomicBool, AtomicI32, AtomicU64, AtomicU8, AtomicUsize, Ordering::Relaxed,
-};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 const COUNTER_BITS: u32 = 33;
@@ -41,50 +36,6 @@ pub(crate) fn may_own(store: StoreId, id: u64) -> bool {
 pub trait ConnectionControl: Send + Sync {
     /// Closes the connection soon. Called from any thread, never blocks.
     fn hang_up(&self);
-
-    /// Closes the connection when the commands that it has read are answered. Called from any
-    /// thread, never blocks.
-    fn finish(&self);
-
-    /// Gives the connection a turn, because Pub/Sub messages wait for it. Called from any thread,
-    /// never blocks.
-    fn wake(&self);
-}
-
-/// The state of a connection that commands change.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct ClientState {
-    pub db: Database,
-    pub protocol: Protocol,
-    pub name: String,
-    pub lib_name: String,
-    pub lib_version: String,
-    pub no_evict: bool,
-    pub no_touch: bool,
-    /// `CLIENT CAPA redirect`.
-    pub follows_redirects: bool,
-    /// `CLIENT REPLY OFF`.
-    pub muted: bool,
-    /// `CLIENT REPLY SKIP`: the next reply is left out.
-    pub skip_one: bool,
-    pub last_command: &'static str,
-    /// Subcommand of `last_command`, in lower case; empty if it has none.
-    pub last_subcommand: String,
-    /// What `SYNC` is to send.
-    pub snapshot: crate::session::jobs::snapshot::ReplconfOptions,
-}
-
-impl ClientState {
-    /// Notes the last command, for `CLIENT LIST`.
-    pub fn note_command(&mut self, spec: &CommandSpec, args: &[Bytes]) {
-        self.last_command = spec.name;
-        self.last_subcommand.clear();
-        if spec.flags.contains(CommandFlags::CONTAINER) {
-            let sub = args.get(1).filter(|sub| is_word(sub));
-            let sub = sub.map(|sub| String::from_utf8_lossy(sub).to_ascii_lowercase());
-            self.last_subcommand = sub.unwrap_or_default();
-        }
-    }
 }
 
 /// Whether `text` may be the name of a subcommand.
@@ -125,37 +76,43 @@ pub struct Client {
     /// The address it connected to.
     pub local_address: String,
     since_ms: u64,
-    hang_up: Arc<dyn ConnectionControl>,
+    /// Reaches the connection's thread.
+    pub control: Arc<dyn ConnectionControl>,
     // Copied by its own session once per batch, read by `CLIENT LIST`: hardly ever contended.
-    seen: Mutex<ClientSnapshot>,
-    /// Bytes received and not yet parsed; `unsent`: bytes of replies that the socket has not taken.
-    unread: AtomicUsize,
-    unsent: AtomicUsize,
-    /// Bytes that the buffers of both have room for.
-    capacities: [AtomicUsize; 2],
-    /// The number of the connection's socket; -1 = it has none.
-    socket: AtomicI32,
-    /// The index of the thread that serves it.
-    io_thread: AtomicUsize,
-    /// Bytes that were received and sent, reads that brought bytes, and answered commands. Only its own thread writes them.
-    received: AtomicU64,
-    sent: AtomicU64,
-    reads: AtomicU64,
-    answered: AtomicU64,
+    pub(in crate::session) seen: Mutex<ClientSnapshot>,
+    pub(crate) gauges: ClientGauges,
     /// Created with the first subscription.
-    outbox: OnceLock<Arc<Outbox>>,
-    /// Whether a blocking command waits, and what `CLIENT UNBLOCK` has said: [`RUNS`], [`WAITS`], or an [`UnblockMode`].
-    waits: AtomicU8,
-    /// See [`lose_redirect`](Self::lose_redirect).
-    lost_redirect: AtomicBool,
-    /// `CLIENT PAUSE` holds a command.
-    is_paused: AtomicBool,
-    /// Commands wait because of the user's limit.
-    is_throttled: AtomicBool,
+    pub(super) outbox: OnceLock<Arc<Outbox>>,
     /// Changes of the keys that this connection tracks.
     pub(crate) changes: InvalidationQueue,
     /// Changes of the keys that others track, and redirect to this connection.
     pub(crate) redirected: InvalidationQueue,
+}
+
+/// The numbers and flags that a connection's thread shows to others without a lock.
+#[derive(Default)]
+pub(crate) struct ClientGauges {
+    /// Bytes received and not yet parsed; `unsent`: bytes of replies that the socket has not taken.
+    unread: AtomicUsize,
+    unsent: AtomicUsize,
+    /// Bytes that the buffers of both have room for.
+    pub input_capacity: AtomicUsize,
+    pub replies_capacity: AtomicUsize,
+    /// The number of the connection's socket, and the index of the thread that serves it.
+    pub socket: OnceLock<(i32, usize)>,
+    /// Bytes that were received and sent, reads that brought bytes, and answered commands. Only its own thread writes them.
+    received: AtomicU64,
+    sent: AtomicU64,
+    reads: AtomicU64,
+    pub answered: AtomicU64,
+    /// Whether a blocking command waits, and what `CLIENT UNBLOCK` has said: [`RUNS`], [`WAITS`], or an [`UnblockMode`].
+    waits: AtomicU8,
+    /// The connection that hears of changed keys in the place of this one is gone.
+    pub lost_redirect: AtomicBool,
+    /// `CLIENT PAUSE` holds a command.
+    pub is_paused: AtomicBool,
+    /// Commands wait because of the user's limit. Such a client is not idle.
+    pub is_throttled: AtomicBool,
 }
 
 const RUNS: u8 = 0;
@@ -166,7 +123,7 @@ pub(crate) struct BlockedGuard(Arc<Client>);
 
 impl Drop for BlockedGuard {
     fn drop(&mut self) {
-        self.0.waits.store(RUNS, Relaxed);
+        self.0.gauges.waits.store(RUNS, Relaxed);
     }
 }
 
@@ -180,9 +137,9 @@ pub(crate) enum UnblockMode {
 }
 
 #[derive(Default)]
-struct ClientSnapshot {
-    user: Bytes,
-    state: ClientState,
+pub(in crate::session) struct ClientSnapshot {
+    pub user: Bytes,
+    pub state: ClientState,
     holdings: ClientResources,
     /// When the client sent its last command.
     last_ms: u64,
@@ -211,18 +168,29 @@ impl ClientType {
     }
 }
 
+/// The connections of a frontend since its start: those that it has accepted, and those that it has turned away.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ConnectionCounts {
+    /// All that were accepted.
+    pub accepted: u64,
+    /// Refused because there were too many.
+    pub refused: u64,
+    /// Closed because their clients did not read the replies.
+    pub cut_off: u64,
+    /// Closed because a request exceeded `client-query-buffer-limit`.
+    pub too_long: u64,
+    /// Closed because the buffers of all clients were too large, or memory was short.
+    pub evicted: u64,
+}
+
 /// The connections of a frontend.
 #[derive(Default)]
 pub struct ClientRegistry {
     /// Locked while a connection is admitted, so that two threads can't both take the last free place.
     last_id: Mutex<u64>,
-    accepted: AtomicU64,
+    pub(crate) counts: Mutex<ConnectionCounts>,
     /// The frontend's clock, at most one [sample](crate::session::RedisFrontend::sample) ago. Other nodes' questions have no clock.
     now_ms: AtomicU64,
-    refused: AtomicU64,
-    cut_off: AtomicU64,
-    too_long: AtomicU64,
-    evicted: AtomicU64,
     /// The open connections by id, in random order. [`all`](Self::all) sorts them.
     live: DashMap<u64, Arc<Client>>,
     /// The ids of the clients that must log in. Locked after `last_id`.
@@ -289,19 +257,19 @@ impl ClientRegistry {
         &self,
         address: String,
         local_address: String,
-        hang_up: Arc<dyn ConnectionControl>,
+        control: Arc<dyn ConnectionControl>,
         now_ms: u64,
         clients_max: usize,
     ) -> Option<Arc<Client>> {
         let mut last_id = self.last_id.lock();
         while self.live.len() >= clients_max {
-            self.refused.fetch_add(1, Relaxed);
+            self.counts.lock().refused += 1;
             let oldest = self.unauthenticated_set.lock().pop_first()?;
             if let Some((_, unauthenticated)) = self.live.remove(&oldest) {
-                unauthenticated.kill();
+                unauthenticated.control.hang_up();
             }
         }
-        self.accepted.fetch_add(1, Relaxed);
+        self.counts.lock().accepted += 1;
         let id = self.id_after(*last_id);
         *last_id = id;
         let seen = Mutex::new(ClientSnapshot {
@@ -314,22 +282,10 @@ impl ClientRegistry {
             address,
             local_address,
             since_ms: now_ms,
-            hang_up,
+            control,
             seen,
-            unread: AtomicUsize::new(0),
-            unsent: AtomicUsize::new(0),
-            capacities: Default::default(),
-            socket: AtomicI32::new(-1),
-            io_thread: AtomicUsize::new(0),
-            received: AtomicU64::new(0),
-            sent: AtomicU64::new(0),
-            reads: AtomicU64::new(0),
-            answered: AtomicU64::new(0),
+            gauges: ClientGauges::default(),
             outbox: OnceLock::new(),
-            waits: AtomicU8::new(RUNS),
-            lost_redirect: AtomicBool::new(false),
-            is_paused: AtomicBool::new(false),
-            is_throttled: AtomicBool::new(false),
             changes: InvalidationQueue::default(),
             redirected: InvalidationQueue::default(),
         });
@@ -339,11 +295,11 @@ impl ClientRegistry {
 
     /// Notes whether a client must log in. Such a client yields if there are too many.
     pub(crate) fn set_unauthenticated(&self, id: u64, is_unauthenticated: bool) {
-        let mut unauthenticated_set = self.unauthenticated_set.lock();
+        let mut ids = self.unauthenticated_set.lock();
         if is_unauthenticated {
-            unauthenticated_set.insert(id);
+            ids.insert(id);
         } else {
-            unauthenticated_set.remove(&id);
+            ids.remove(&id);
         }
     }
 
@@ -359,34 +315,9 @@ impl ClientRegistry {
         self.live.len()
     }
 
-    /// Number of connections accepted so far.
-    pub fn accepted(&self) -> u64 {
-        self.accepted.load(Relaxed)
-    }
-
-    /// Number of connections refused because there were too many.
-    pub fn refused(&self) -> u64 {
-        self.refused.load(Relaxed)
-    }
-
-    /// Counts a connection that is closed because its client does not read the replies.
-    pub(crate) fn cut_off(&self) {
-        self.cut_off.fetch_add(1, Relaxed);
-    }
-
-    /// Number of connections closed because their clients did not read the replies.
-    pub fn were_cut_off(&self) -> u64 {
-        self.cut_off.load(Relaxed)
-    }
-
-    /// Counts a connection that is closed because its request exceeds `client-query-buffer-limit`.
-    pub(crate) fn count_too_long(&self) {
-        self.too_long.fetch_add(1, Relaxed);
-    }
-
-    /// Number of connections closed for that reason.
-    pub(crate) fn were_too_long(&self) -> u64 {
-        self.too_long.load(Relaxed)
+    /// The connections so far.
+    pub fn counts(&self) -> ConnectionCounts {
+        *self.counts.lock()
     }
 
     /// Closes the connections with the largest buffers until the buffers of all have no more than `bytes_max`. Clients
@@ -396,12 +327,9 @@ impl ClientRegistry {
         if sum <= bytes_max {
             return;
         }
-        let mut by_size: Vec<(usize, Arc<Client>)> = self
-            .all()
-            .into_iter()
-            .filter(|client| !client.seen.lock().state.no_evict)
-            .map(|client| (client.buffered(), client))
-            .collect();
+        let mut all = self.all();
+        all.retain(|client| !client.seen.lock().state.no_evict);
+        let mut by_size = Vec::from_iter(all.iter().map(|client| (client.buffered(), client)));
         by_size.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
         for (bytes, client) in by_size {
             if sum <= bytes_max || bytes == 0 {
@@ -415,8 +343,8 @@ impl ClientRegistry {
                  largest is closed"
             );
             sum -= bytes;
-            self.evicted.fetch_add(1, Relaxed);
-            client.kill();
+            self.counts.lock().evicted += 1;
+            client.control.hang_up();
             // It still counts as open until its thread has closed it.
             client.buffers(0, 0);
         }
@@ -430,18 +358,18 @@ impl ClientRegistry {
             let (no_evict, queued) = (seen.state.no_evict, seen.holdings.queued);
             let kept = seen.holdings.watched_bytes + seen.state.name.len();
             drop(seen);
-            let messages = client.known_outbox().map_or(0, |outbox| outbox.waiting().1);
+            let messages = client.outbox.get().map_or(0, |outbox| outbox.waiting().1);
             let bytes = client.buffered() + queued.map_or(0, |(_, bytes)| bytes) + messages + kept;
             if bytes > Client::LARGE_BYTES && !no_evict {
                 self.count_short_of_memory(&client, bytes);
-                client.kill();
+                client.control.hang_up();
             }
         }
     }
 
     /// Counts and logs a connection that is closed because memory is short.
     pub(crate) fn count_short_of_memory(&self, client: &Client, bytes: usize) {
-        self.evicted.fetch_add(1, Relaxed);
+        self.counts.lock().evicted += 1;
         tracing::warn!(
             client = %client.address,
             bytes,
@@ -453,11 +381,9 @@ impl ClientRegistry {
     /// stay, as in Redis.
     pub(crate) fn end_idle(&self, now_ms: u64, idle_ms_max: u64) {
         for client in self.all() {
-            let waits = client.is_blocked() || client.is_throttled.load(Relaxed);
-            let last_ms = client.seen.lock().last_ms;
-            let idle_ms = now_ms.saturating_sub(last_ms);
-            if idle_ms > idle_ms_max && !waits && client.is_a(ClientType::Normal) {
-                client.kill();
+            let waits = client.is_blocked() || client.gauges.is_throttled.load(Relaxed);
+            if client.idle_ms(now_ms) > idle_ms_max && !waits && client.is_a(ClientType::Normal) {
+                client.control.hang_up();
             }
         }
     }
@@ -466,7 +392,7 @@ impl ClientRegistry {
     pub fn finish_waiting(&self) {
         for client in self.all() {
             if client.is_blocked() || client.is_a(ClientType::PubSub) {
-                client.finish();
+                client.control.finish();
             }
         }
     }
@@ -487,11 +413,6 @@ impl ClientRegistry {
     /// Bytes in the buffers of all clients.
     pub(crate) fn buffered(&self) -> usize {
         self.live.iter().map(|client| client.buffered()).sum()
-    }
-
-    /// Number of connections closed because the buffers of all clients were too large.
-    pub fn were_evicted(&self) -> u64 {
-        self.evicted.load(Relaxed)
     }
 
     /// All open connections, by id.
@@ -516,7 +437,7 @@ impl Client {
         let mut seen = self.seen.lock();
         seen.last_ms = now_ms;
         seen.holdings = holdings;
-        self.set_answered(holdings.answered);
+        self.gauges.answered.store(holdings.answered, Relaxed);
         let old = &mut seen.state;
         old.last_command = state.last_command;
         old.db = state.db;
@@ -529,74 +450,48 @@ impl Client {
 
     /// Shows others how many bytes are unparsed and unsent.
     pub(crate) fn buffers(&self, unread: usize, unsent: usize) {
-        self.unread.store(unread, Relaxed);
-        self.unsent.store(unsent, Relaxed);
-    }
-
-    /// Shows others how many bytes the buffers of input and of replies have room for.
-    pub(crate) fn capacities(&self, input: usize, replies: usize) {
-        self.capacities[0].store(input, Relaxed);
-        self.capacities[1].store(replies, Relaxed);
-    }
-
-    /// Shows others the number of the connection's socket, and the index of its thread.
-    pub(crate) fn socket(&self, number: i32, io_thread: usize) {
-        self.socket.store(number, Relaxed);
-        self.io_thread.store(io_thread, Relaxed);
+        self.gauges.unread.store(unread, Relaxed);
+        self.gauges.unsent.store(unsent, Relaxed);
     }
 
     /// Counts a read that has brought so many bytes.
     pub(crate) fn count_received(&self, bytes: usize) {
-        add(&self.received, bytes);
-        add(&self.reads, 1);
+        add(&self.gauges.received, bytes);
+        add(&self.gauges.reads, 1);
     }
 
     /// Counts bytes that the socket has taken.
     pub(crate) fn count_sent(&self, bytes: usize) {
-        add(&self.sent, bytes);
-    }
-
-    /// Shows others how many commands have been answered.
-    pub(crate) fn set_answered(&self, commands: u64) {
-        self.answered.store(commands, Relaxed);
+        add(&self.gauges.sent, bytes);
     }
 
     /// The answered commands, the received bytes and the sent bytes since the last call.
     pub(crate) fn take_growth(&self) -> [u64; 3] {
         let mut seen = self.seen.lock();
-        let now = [&self.answered, &self.received, &self.sent].map(|it| it.load(Relaxed));
+        let gauges = &self.gauges;
+        let now = [&gauges.answered, &gauges.received, &gauges.sent].map(|it| it.load(Relaxed));
         let before = std::mem::replace(&mut seen.collected, now);
         std::array::from_fn(|i| now[i].saturating_sub(before[i]))
     }
 
     /// Bytes that are unparsed or unsent.
     fn buffered(&self) -> usize {
-        self.unread.load(Relaxed) + self.unsent.load(Relaxed)
+        self.gauges.unread.load(Relaxed) + self.gauges.unsent.load(Relaxed)
     }
 
     /// Shows others that a blocking command waits, until the result is dropped.
     pub(crate) fn begin_wait(self: &Arc<Self>) -> BlockedGuard {
-        self.waits.store(WAITS, Relaxed);
+        self.gauges.waits.store(WAITS, Relaxed);
         BlockedGuard(self.clone())
     }
 
-    /// Notes whether `CLIENT PAUSE` holds a command.
-    pub(crate) fn set_paused(&self, is_paused: bool) {
-        self.is_paused.store(is_paused, Relaxed);
-    }
-
-    /// Notes whether commands wait because of the user's limit. Such a client is not idle.
-    pub(crate) fn set_throttled(&self, is_throttled: bool) {
-        self.is_throttled.store(is_throttled, Relaxed);
-    }
-
     fn is_blocked(&self) -> bool {
-        self.waits.load(Relaxed) != RUNS || self.is_paused.load(Relaxed)
+        self.gauges.waits.load(Relaxed) != RUNS || self.gauges.is_paused.load(Relaxed)
     }
 
     /// What has been said to the blocking command that waits.
     pub(crate) fn interruption(&self) -> Option<UnblockMode> {
-        let said = self.waits.load(Relaxed);
+        let said = self.gauges.waits.load(Relaxed);
         [UnblockMode::Timeout, UnblockMode::Error]
             .into_iter()
             .find(|how| *how as u8 == said)
@@ -609,11 +504,10 @@ impl Client {
         } else {
             UnblockMode::Timeout
         };
-        let waits = self
-            .waits
-            .compare_exchange(WAITS, how as u8, Relaxed, Relaxed);
+        let said = &self.gauges.waits;
+        let waits = said.compare_exchange(WAITS, how as u8, Relaxed, Relaxed);
         if waits.is_ok() {
-            self.hang_up.wake();
+            self.control.wake();
         }
         waits.is_ok()
     }
@@ -621,19 +515,14 @@ impl Client {
     /// The outbox in which the connection's messages wait. Creates it if there is none.
     pub(crate) fn outbox(&self, frontend: &RedisFrontend) -> Arc<Outbox> {
         let (hub, limit) = (&frontend.pubsub, frontend.config.messages_limit);
-        let new = || hub.outbox(self.thread(), limit);
+        let new = || hub.outbox(self.control.clone(), limit);
         self.outbox.get_or_init(new).clone()
-    }
-
-    /// The same, if there is one.
-    pub(crate) fn known_outbox(&self) -> Option<&Arc<Outbox>> {
-        self.outbox.get()
     }
 
     /// Tells the connection that keys have changed which it tracks.
     pub(crate) fn leave_change(&self, change: InvalidatedKeys) {
         if self.changes.push(change) {
-            self.hang_up.wake();
+            self.control.wake();
         }
     }
 
@@ -641,19 +530,9 @@ impl Client {
     pub(crate) fn leave_redirected(&self, changes: Vec<InvalidatedKeys>) {
         for change in changes {
             if self.redirected.push(change) {
-                self.hang_up.wake();
+                self.control.wake();
             }
         }
-    }
-
-    /// The connection that hears of changed keys in the place of this one is gone, or is there again.
-    pub(crate) fn lose_redirect(&self, is_lost: bool) {
-        self.lost_redirect.store(is_lost, Relaxed);
-    }
-
-    /// Whether that connection is gone.
-    pub(crate) fn has_lost_redirect(&self) -> bool {
-        self.lost_redirect.load(Relaxed)
     }
 
     /// Whether the connection is of this kind.
@@ -668,26 +547,7 @@ impl Client {
 
     /// Closes the connection when the commands that it has read are answered.
     pub fn finish(&self) {
-        self.hang_up.finish();
-    }
-
-    /// Reaches the connection's thread.
-    pub(crate) fn thread(&self) -> Arc<dyn ConnectionControl> {
-        self.hang_up.clone()
-    }
-
-    /// Closes the connection.
-    pub(crate) fn kill(&self) {
-        self.hang_up.hang_up();
-    }
-
-    /// The name of the connection's user.
-    pub(crate) fn user(&self) -> Bytes {
-        self.seen.lock().user.clone()
-    }
-
-    pub(crate) fn set_user(&self, name: Bytes) {
-        self.seen.lock().user = name;
+        self.control.finish();
     }
 
     /// How long the connection has been open.
@@ -706,24 +566,21 @@ impl Client {
         now_ms.saturating_sub(self.seen.lock().last_ms)
     }
 
-    /// Whether the state that the connection's commands have set passes `test`.
-    pub(crate) fn has_state(&self, test: impl FnOnce(&ClientState) -> bool) -> bool {
-        test(&self.seen.lock().state)
+    /// The name of the connection's user.
+    pub(crate) fn user(&self) -> Bytes {
+        self.seen.lock().user.clone()
     }
 
     /// The letters that `CLIENT LIST` shows as `flags`.
-    pub(crate) fn flags(&self) -> String {
-        self.flags_of(&self.seen.lock())
-    }
-
-    fn flags_of(&self, seen: &ClientSnapshot) -> String {
+    pub(super) fn flags(&self, seen: &ClientSnapshot) -> String {
         let (state, holdings) = (&seen.state, &seen.holdings);
+        let has_lost_redirect = self.gauges.lost_redirect.load(Relaxed);
         let all = [
             ('P', holdings.subscriptions != [0; 3]),
             ('x', holdings.queued.is_some()),
             ('b', self.is_blocked()),
             ('t', holdings.redirect.is_some()),
-            ('R', self.has_lost_redirect() && holdings.redirect.is_some()),
+            ('R', has_lost_redirect && holdings.redirect.is_some()),
             ('B', holdings.broadcasts),
             ('e', state.no_evict),
             ('T', state.no_touch),
@@ -739,13 +596,15 @@ impl Client {
     pub(crate) fn line(&self, now_ms: u64) -> String {
         let seen = self.seen.lock();
         let (state, holdings) = (&seen.state, &seen.holdings);
-        let [input, replies] = [0, 1].map(|i| self.capacities[i].load(Relaxed));
-        let unread = self.unread.load(Relaxed);
-        let unsent = self.unsent.load(Relaxed);
+        let gauges = &self.gauges;
+        let (socket, io_thread) = gauges.socket.get().unwrap_or(&(-1, 0));
+        let [input, replies] =
+            [&gauges.input_capacity, &gauges.replies_capacity].map(|it| it.load(Relaxed));
+        let [unread, unsent] = [&gauges.unread, &gauges.unsent].map(|it| it.load(Relaxed));
         let free = input.saturating_sub(unread);
         let (messages, messages_bytes) = self.outbox.get().map_or((0, 0), |o| o.waiting());
         let [channels, patterns, shards] = holdings.subscriptions;
-        let flags = self.flags_of(&seen);
+        let flags = self.flags(&seen);
         let command = match (state.last_command, &state.last_subcommand[..]) {
             ("", _) => "NULL".to_owned(),
             (name, "") => name.to_owned(),
@@ -757,20 +616,24 @@ impl Client {
         let events = if unsent > 0 { "rw" } else { "r" };
         let kept = unread + holdings.held_bytes + queued_bytes + unsent + messages_bytes;
         let total = size_of::<crate::session::Session>() + kept;
-        let counters = [&self.received, &self.sent, &self.reads, &self.answered];
+        let counters = [
+            &gauges.received,
+            &gauges.sent,
+            &gauges.reads,
+            &gauges.answered,
+        ];
         let [received, sent, reads, answered] = counters.map(|it| it.load(Relaxed));
         let (taken, turns) = holdings.pipelines;
         let mut line = format!(
-            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={channels} psub={patterns} \
+            "id={} addr={} laddr={} fd={socket} name={} age={} idle={} flags={flags} db={} sub={channels} psub={patterns} \
              ssub={shards} multi={queued} watch={} qbuf={unread} qbuf-free={free} argv-mem={} \
              multi-mem={queued_bytes} rbs={replies} rbp={replies} obl={unsent} oll={messages} omem={messages_bytes} \
              omem-shared={messages_bytes} omem-unshared=0 tot-mem={total} events={events} cmd={command} user={user} redir={} resp={} \
-             lib-name={} lib-ver={} io-thread={} tot-net-in={received} tot-net-out={sent} tot-cmds={answered} \
+             lib-name={} lib-ver={} io-thread={io_thread} tot-net-in={received} tot-net-out={sent} tot-cmds={answered} \
              read-events={reads} avg-pipeline-len-sum={taken} avg-pipeline-len-cnt={turns}",
             self.id,
             self.address,
             self.local_address,
-            self.socket.load(Relaxed),
             state.name,
             self.age_ms(now_ms) / 1000,
             now_ms.saturating_sub(seen.last_ms) / 1000,
@@ -781,7 +644,6 @@ impl Client {
             state.protocol.version(),
             state.lib_name,
             state.lib_version,
-            self.io_thread.load(Relaxed),
         );
         // Only if it is set: some libraries refuse a line with a field that Redis does not have.
         if state.follows_redirects {

@@ -262,10 +262,8 @@ impl Session {
                 // The connections of all users begin in database 0, and subscribers may stay there.
                 let user = self.login.users.get(&name);
                 let theirs = user.map_or(AllowedDatabases::NONE, |it| it.rights.root.databases);
-                name == self.login.user.name
-                    || client.has_state(|it| {
-                        visible.contains(it.db.number) && theirs.contains(it.db.number)
-                    })
+                let db = client.seen.lock().state.db.number;
+                name == self.login.user.name || visible.contains(db) && theirs.contains(db)
             });
         }
         chosen.retain(|client| filter.includes_asker || client.id != self.client.id);

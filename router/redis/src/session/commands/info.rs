@@ -2,6 +2,7 @@
 //!
 //! All metrics are true. Metrics of Redis that would mean nothing here are absent: `docs/reference/info.md` lists both.
 
+use super::clients::ConnectionCounts;
 use crate::metrics::{CommandStats, FrontendMetricsSnapshot, OTHER};
 use crate::session::{node_id, ClusterMode, ClusterView, RedisFrontend, Session};
 use crate::settings::{MEMORY_MAX, POLICY};
@@ -39,11 +40,8 @@ const ASKED_FOR: &[&str] = &["commandstats"];
 #[derive(Default)]
 pub(crate) struct StatsBaseline {
     pub commands: u64,
-    pub accepted: u64,
-    pub refused: u64,
-    pub evicted: u64,
-    pub cut_off: u64,
-    pub too_long: u64,
+    pub connections: ConnectionCounts,
+    pub subscribers_cut_off: u64,
     pub evicted_scripts: u64,
     pub lookups: LookupTotals,
     pub snapshot: FrontendMetricsSnapshot,
@@ -72,20 +70,12 @@ impl RedisFrontend {
     pub(crate) fn reset_stats(&self) {
         *self.since.lock() = StatsBaseline {
             commands: self.commands(),
-            accepted: self.clients.accepted(),
-            refused: self.clients.refused(),
-            evicted: self.clients.were_evicted(),
-            cut_off: self.cut_off(),
-            too_long: self.clients.were_too_long(),
+            connections: self.clients.counts(),
+            subscribers_cut_off: self.pubsub.metrics().cut_off,
             evicted_scripts: self.pubsub.scripts.evicted(),
             lookups: self.node.lookups().unwrap_or_default(),
             snapshot: self.metrics.snapshot(),
         };
-    }
-
-    /// Connections that were closed because their clients did not read.
-    fn cut_off(&self) -> u64 {
-        self.clients.were_cut_off() + self.pubsub.metrics().cut_off
     }
 
     /// Commands processed by all connections so far.
@@ -306,12 +296,13 @@ fn clients(frontend: &RedisFrontend, lines: &mut InfoLines) {
 }
 
 fn stats(frontend: &RedisFrontend, lines: &mut InfoLines) {
-    let (clients, hub) = (&frontend.clients, &frontend.pubsub);
+    let hub = &frontend.pubsub;
     let lookups = frontend.node.lookups();
     // The counters are read under the lock. Otherwise a reset in between would make `since` the greater.
     let since = frontend.since.lock();
     let (now, before) = (frontend.metrics.snapshot(), &since.snapshot);
-    let accepted = clients.accepted() - since.accepted;
+    let (counts, base) = (frontend.clients.counts(), since.connections);
+    let accepted = counts.accepted - base.accepted;
     let commands = frontend.commands() - since.commands;
     let [commands_rate, in_rate, out_rate] = frontend.rates.per_second();
     let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
@@ -322,15 +313,15 @@ fn stats(frontend: &RedisFrontend, lines: &mut InfoLines) {
     lines.add("total_net_output_bytes", now.bytes_out - before.bytes_out);
     lines.add("instantaneous_input_kbps", kib(in_rate));
     lines.add("instantaneous_output_kbps", kib(out_rate));
-    lines.add("rejected_connections", clients.refused() - since.refused);
+    lines.add("rejected_connections", counts.refused - base.refused);
 
     let evicted_keys = lookups.map_or(0, |it| it.evicted.saturating_sub(since.lookups.evicted));
     let evicted_scripts = hub.scripts.evicted() - since.evicted_scripts;
     let errors: u64 = errors(&now, before).map(|(_, count)| count).sum();
-    let cut_off = frontend.cut_off() - since.cut_off;
-    let too_long = clients.were_too_long() - since.too_long;
+    let cut_off = counts.cut_off - base.cut_off + hub.metrics().cut_off - since.subscribers_cut_off;
+    let too_long = counts.too_long - base.too_long;
     lines.add("evicted_keys", evicted_keys);
-    lines.add("evicted_clients", clients.were_evicted() - since.evicted);
+    lines.add("evicted_clients", counts.evicted - base.evicted);
     lines.add("evicted_scripts", evicted_scripts);
     lines.add("total_error_replies", errors);
     lines.add("client_output_buffer_limit_disconnections", cut_off);

@@ -33,7 +33,7 @@ impl ClientRegistry {
         };
         let mut doomed = self.all();
         doomed.retain(|client| client.id != asker && filter.matches(client, self.now_ms()));
-        doomed.iter().for_each(|client| client.kill());
+        doomed.iter().for_each(|client| client.control.hang_up());
         doomed.len() as u64
     }
 }

@@ -95,10 +95,6 @@ impl ClientPause {
         }
         (writes || order.all).then_some(until_ms)
     }
-
-    fn note(&self, id: u64, client: Arc<dyn ConnectionControl>) {
-        self.order.lock().held.insert(id, client);
-    }
 }
 
 impl Session {
@@ -122,7 +118,8 @@ impl Session {
         let writes = may_write(spec, args, &self.frontend.pubsub.functions);
         let until_ms = pause.holds(writes, now_ms, unix_ms);
         if let Some(until_ms) = until_ms {
-            pause.note(self.client.id, self.client.thread());
+            let (id, control) = (self.client.id, self.client.control.clone());
+            pause.order.lock().held.insert(id, control);
             self.pipeline.pause(until_ms);
         }
         until_ms.is_some()

@@ -332,7 +332,7 @@ impl Session {
     /// Moves messages to the buffer of replies until it is full.
     pub(crate) fn take_messages(&mut self, now_ms: u64) {
         self.release_changes();
-        let Some(outbox) = self.client.known_outbox().cloned() else {
+        let Some(outbox) = self.client.outbox.get().cloned() else {
             return;
         };
         let protocol = self.state.protocol;

@@ -25,6 +25,7 @@ use rangekv_model_redis::table::spec::{
     self, CommandFlags, CommandGroup, CommandScope, CommandSpec,
 };
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
 /// The state of a connection's `CLIENT TRACKING`.
@@ -279,7 +280,7 @@ impl Session {
             author: if options.no_loop { self.client.id } else { 0 },
             prefixes: options.broadcasts.then(|| options.prefixes.clone()),
         });
-        self.client.lose_redirect(false);
+        self.client.gauges.lost_redirect.store(false, Relaxed);
         self.tracking.options = options;
         self.tracking.is_on = true;
         Ok(reply::ok())
@@ -319,6 +320,7 @@ impl Session {
     pub(crate) fn tracking_info(&self) -> Bytes {
         let (tracking, options) = (&self.tracking, &self.tracking.options);
         let (is_on, caching) = (tracking.is_on, tracking.caching);
+        let is_broken = self.client.gauges.lost_redirect.load(Relaxed);
         let flags = [
             (!is_on, "off"),
             (is_on, "on"),
@@ -328,7 +330,7 @@ impl Session {
             (options.opt_out, "optout"),
             (options.opt_out && caching, "caching-no"),
             (options.no_loop, "noloop"),
-            (is_on && self.client.has_lost_redirect(), "broken_redirect"),
+            (is_on && is_broken, "broken_redirect"),
         ];
         let flags: Vec<&str> = flags.iter().filter(|f| f.0).map(|f| f.1).collect();
         let mut info = ReplyWriter::new(self.state.protocol);

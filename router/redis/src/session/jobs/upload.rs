@@ -216,7 +216,7 @@ impl Session {
                 Ok(ParseStep::Chunk(bytes)) => self.on_chunk(&bytes, now_ms, stores),
                 Err(error) => {
                     if matches!(error, ProtocolError::RequestTooBig(_)) {
-                        self.frontend.clients.count_too_long();
+                        self.frontend.clients.counts.lock().too_long += 1;
                     }
                     self.close(Some(&error.to_string()));
                 }

@@ -90,7 +90,7 @@ impl State {
 /// Gives a turn to a client that has stood by. It never blocks.
 fn call(client: Option<(u64, (Arc<Client>, u64))>) {
     if let Some((_, (client, _))) = client {
-        client.thread().wake();
+        client.control.wake();
     }
 }
 

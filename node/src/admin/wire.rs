@@ -378,10 +378,8 @@ pub struct SecretKey {
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub struct ClusterStatus {
     /// The severity of the worst check; `None` until a node has judged the status.
-    #[serde(default)]
     pub health: Option<Severity>,
     /// The checks that fail, the worst first.
-    #[serde(default)]
     pub checks: Vec<FailingCheck>,
     /// The cluster's id, in hex.
     pub cluster: String,
@@ -389,13 +387,10 @@ pub struct ClusterStatus {
     pub cluster_version: u32,
     /// Stores that keep an upgrade from being finalized; empty = there are none, or no
     /// `placement_leader` knows.
-    #[serde(default)]
     pub version_held_back: Vec<VersionBlocker>,
     /// The highest version for which a data directory is sealed; `None` = there is no `placement_leader`.
-    #[serde(default)]
     pub sealed_version: Option<u32>,
     /// The asked node adds it last.
-    #[serde(default)]
     pub upgrade: Option<UpgradeProgress>,
     /// Grows with each change of the ranges.
     pub catalog_version: u64,
@@ -408,22 +403,16 @@ pub struct ClusterStatus {
     /// Those with fewer healthy voters than they should have. A voter that lags is not healthy.
     pub ranges_under_replicated: u64,
     /// Of ten thousand requests, so many are transactions across ranges.
-    #[serde(default)]
     pub cross_range_per_10_000: u64,
     /// `None` = no replica is being copied.
-    #[serde(default)]
     pub moves: Option<MoveProgress>,
     /// `None` = there never was a backup.
-    #[serde(default)]
     pub backup: Option<BackupInfo>,
     /// Those that are under way.
-    #[serde(default)]
     pub restores: Vec<RestoreInfo>,
     /// Replicas that differ or are damaged, and those that were in the last week; oldest first, about 50 at most.
-    #[serde(default)]
     pub findings: Vec<crate::consistency::record::ReplicaFinding>,
     /// How the ranges fall short of what the zones demand, a sentence each.
-    #[serde(default)]
     pub zone_warnings: Vec<String>,
     /// By id. A removed store is left out after ten minutes.
     pub stores: Vec<StoreInfo>,
@@ -598,10 +587,8 @@ pub struct StoreInfo {
     /// `up`, `draining`, `removed`, or `down`: no heartbeat for a while.
     pub state: String,
     /// `store`, or `placement node`: it holds range 1 and no data.
-    #[serde(default)]
     pub role: String,
     /// Its failure domain; empty = none was named.
-    #[serde(default)]
     pub zone: String,
     /// For Raft, admin services and forwarding.
     pub grpc_address: String,
@@ -620,24 +607,19 @@ pub struct StoreInfo {
     /// Since its process started; 0 = unknown.
     pub uptime_ms: u64,
     /// By how much its clock is ahead of the majority's.
-    #[serde(default)]
     pub clock_ahead_ms: i64,
     /// What the checks have found about it, a sentence each.
-    #[serde(default, rename = "troubles")]
+    #[serde(rename = "troubles")]
     pub failed_checks: Vec<String>,
     /// Voters on it that lag behind their leaders. While there are any, the store is catching up. 0 if it is down.
-    #[serde(default)]
     pub replicas_behind: u64,
     /// What they miss; `None` = nothing, or that is not known.
-    #[serde(default)]
     pub catching_up: Option<CatchUpProgress>,
     /// Time since the store was removed; `None` = it is a member.
-    #[serde(default)]
     pub removed_ms_ago: Option<u64>,
     /// Since its last heartbeat reached the placement driver; `None` = it never did.
     pub heartbeat_age_ms: Option<u64>,
     /// For how long its heartbeats have arrived without a gap of three seconds; `None` = that is not known.
-    #[serde(default)]
     pub heard_for_ms: Option<u64>,
 }
 
@@ -648,7 +630,6 @@ pub struct StoreDetail {
     /// If it is being emptied.
     pub drain: Option<DrainReply>,
     /// Of the whole cluster, as in [`ClusterStatus`].
-    #[serde(default)]
     pub moves: Option<MoveProgress>,
     /// Ranges of which it holds a replica, in key order.
     pub ranges: Vec<RangeInfo>,
@@ -739,19 +720,14 @@ pub struct RangeInfo {
     /// Approximate.
     pub keys: u64,
     /// Reads per second, over the last few seconds.
-    #[serde(default)]
     pub reads: u64,
     /// Writes per second, over the last few seconds.
-    #[serde(default)]
     pub writes: u64,
     /// Of these reads and writes, those that use several keys, here or in other ranges too.
-    #[serde(default)]
     pub multi_key: u64,
     /// Of those, the participants of transactions across ranges.
-    #[serde(default)]
     pub cross_range: u64,
     /// Why the range stays whole although it is busy; `None` = it is not, or is about to be split.
-    #[serde(default)]
     pub not_split: Option<String>,
 }
 
@@ -820,10 +796,8 @@ pub struct RaftState {
     /// Approximate.
     pub size_bytes: u64,
     /// Leader only: keys and items that transactions across ranges hold.
-    #[serde(default)]
     pub locked: u64,
     /// For how long the oldest of these locks has been held.
-    #[serde(default)]
     pub oldest_lock_ms: u64,
 }
 

@@ -40,18 +40,14 @@ impl ReplicationFactor {
 
 const MIB: u64 = 1 << 20;
 
-/// The configuration as the schedulers use it.
+/// The configuration as the schedulers use it. A field without a comment is the setting of its name.
+#[allow(missing_docs, reason = "the table of settings explains them")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// `election-timeout`.
     pub election_timeout_ms: u64,
-    /// `heartbeat-interval`.
     pub heartbeat_interval_ms: u64,
-    /// `leader-balance-tolerance`.
     pub leader_balance_tolerance: u64,
-    /// `leader-transfer-cooldown`.
     pub leader_transfer_cooldown_ms: u64,
-    /// `leader-transfers-max`.
     pub leader_transfers_max: u64,
     /// `leader-zone`; empty = any.
     pub leader_zone: String,
@@ -61,31 +57,22 @@ pub struct Config {
     pub off: BTreeSet<&'static str>,
     /// `placement-replicas`; `None` = `manual`.
     pub placement_replicas: Option<ReplicationFactor>,
-    /// `range-merge-after`.
     pub range_merge_after_ms: u64,
-    /// `range-split-qps`.
     pub range_split_qps: u64,
     /// `range-split-size`; `u64::MAX` = no limit.
     pub range_split_bytes: u64,
     /// `range-spread-size`.
     pub range_spread_bytes: u64,
-    /// `replica-balance-tolerance`.
     pub replica_balance_tolerance: u64,
-    /// `replica-check-interval`.
     pub replica_check_interval_ms: u64,
     /// `replica-check-rate`, bytes per second.
     pub replica_check_rate: u64,
-    /// `replica-moves-max`.
     pub replica_moves_max: u64,
-    /// `replication-factor`.
     pub replication_factor: ReplicationFactor,
-    /// `slow-store-well-after`.
     pub slow_store_well_after_ms: u64,
     /// `stop-lease-time`.
     pub stop_lease_ms: u64,
-    /// `store-silent-after`.
     pub store_silent_after_ms: u64,
-    /// `store-snapshots-max`.
     pub store_snapshots_max: u64,
 }
 

@@ -15,57 +15,41 @@
 //! 01 40 <name, UTF-8>     a record about backups; see backups.rs
 //! ```
 //!
+//! A constant `X_END` is the exclusive end of the records that begin with `X`.
 //! An absent counter has its initial value: cluster id 0 (none yet), next id
 //! [`FIRST_ALLOCATED_ID`](crate::bootstrap::FIRST_ALLOCATED_ID), 1 for both versions.
 //! Stores are sorted by id, settings and tables by name. `00`, `02`…`0f` and the unused second bytes
 //! are reserved for later parts of the placement state.
 
-use bytes::{BufMut, Bytes, BytesMut};
+#![allow(missing_docs, reason = "the table above explains the keys")]
+
+use bytes::Bytes;
 use rangekv_proto::StoreId;
 
 /// Exclusive end of range 1, and the first key of user data.
 pub const PLACEMENT_END: &[u8] = &[0x10];
 
-/// Cluster id.
 pub const CLUSTER: &[u8] = &[0x01, 0x01];
-/// Next id to hand out.
 pub const NEXT_ID: &[u8] = &[0x01, 0x02];
-/// Catalog version.
 pub const CATALOG_VERSION: &[u8] = &[0x01, 0x03];
-/// The store that received the data ranges.
 pub const DATA_FOUNDING: &[u8] = &[0x01, 0x04];
-/// The cluster's version.
 pub const CLUSTER_VERSION: &[u8] = &[0x01, 0x05];
-/// Users and keys.
 pub const METADATA: &[u8] = &[0x01, 0x06];
-/// Manual boundaries, and keyspaces with transactions.
 pub const LAYOUT_HINTS: &[u8] = &[0x01, 0x07];
-/// The stores that have been told that they may stop.
 pub const STOP_LEASES: &[u8] = &[0x01, 0x08];
-/// First key of the store records.
 pub const STORES: &[u8] = &[0x01, 0x10];
-/// Exclusive end of the store records.
 pub const STORES_END: &[u8] = &[0x01, 0x11];
-/// First key of the configuration.
 pub const CONFIG: &[u8] = &[0x01, 0x20];
-/// Exclusive end of the configuration.
 pub const CONFIG_END: &[u8] = &[0x01, 0x21];
 
-/// First key of the table records.
 pub const TABLES: &[u8] = &[0x01, 0x30];
-/// Exclusive end of the table records.
 pub const TABLES_END: &[u8] = &[0x01, 0x31];
-/// First key of the records about backups.
 pub const BACKUPS: &[u8] = &[0x01, 0x40];
-/// Exclusive end of the records about backups.
 pub const BACKUPS_END: &[u8] = &[0x01, 0x41];
 
 /// Key of a store's record.
 pub fn store(id: StoreId) -> Bytes {
-    let mut key = BytesMut::with_capacity(STORES.len() + 8);
-    key.put_slice(STORES);
-    key.put_u64(id.0);
-    key.freeze()
+    [STORES, &id.0.to_be_bytes()].concat().into()
 }
 
 /// Decodes a key made by [`store`].

@@ -7,6 +7,8 @@
 //! steps and replies, and with other changes of the range. A new leader of the placement driver
 //! knows no operators: it finds what is unfinished, and orders it again.
 
+#![allow(missing_docs, reason = "some fields' names say everything")]
+
 use bytes::Bytes;
 use rangekv_proto::hex::hex;
 use rangekv_proto::{Epoch, RangeId, Replica, StoreId};
@@ -76,13 +78,11 @@ pub enum MemberChange {
 /// A step on its way to the leader of a range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StepOrder {
-    /// The operator to which the step belongs.
     pub operator: OperatorId,
     /// The range whose leader carries out the step.
     pub range: RangeId,
     /// The epoch for which the step was planned.
     pub epoch: Epoch,
-    /// The step to carry out.
     pub step: PlannedStep,
     /// The operator's reason, for people.
     pub reason: String,
@@ -213,11 +213,8 @@ impl Scheduler {
 /// A scheduler's request for an operator.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Proposal {
-    /// The range to change.
     pub range: RangeId,
-    /// The state that the range should reach.
     pub goal: OperatorGoal,
-    /// The source of the proposal.
     pub scheduler: Scheduler,
     /// Why, for people.
     pub reason: String,
@@ -228,21 +225,17 @@ pub struct Proposal {
 pub enum ManualOperator {
     /// Changes the members.
     Members {
-        /// The range to change.
         range: RangeId,
-        /// What becomes of which replica.
         change: ManualChange,
     },
     /// Transfers leadership to another store.
     TransferLeader {
-        /// The range to change.
         range: RangeId,
         /// Must have a voter of the range.
         to: StoreId,
     },
     /// Splits a range.
     Split {
-        /// The range to split.
         range: RangeId,
         /// A key strictly inside the range; empty = one that divides the bytes in half.
         key: Bytes,
@@ -270,7 +263,6 @@ impl ManualOperator {
 
 /// A change of a range's members that a person orders. Stores are named by their ids. It travels as JSON in `rangekv ctl`'s commands.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "`store` says everything")]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum ManualChange {
     /// A replica where there is none.
@@ -285,13 +277,8 @@ pub enum ManualChange {
     Demote { store: u64 },
     /// A replica goes. A voter is demoted first.
     Remove { store: u64 },
-    /// A replica is replaced by one on another store.
-    Move {
-        /// Has one.
-        from: u64,
-        /// Has none.
-        to: u64,
-    },
+    /// The replica on `from` is replaced by one on `to`, which has none.
+    Move { from: u64, to: u64 },
 }
 
 /// The state of an operator.
@@ -333,20 +320,15 @@ pub struct StepRecord {
 /// An operator, running or ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operator {
-    /// Identifies the operator.
     pub id: OperatorId,
-    /// The range to change.
     pub range: RangeId,
-    /// The state that the range should reach.
     pub goal: OperatorGoal,
-    /// The source of the operator.
     pub scheduler: Scheduler,
     /// The reason, for people.
     pub reason: String,
     /// The range's version when the operator began. A split or merge is done when the version has
     /// changed.
     pub version: u64,
-    /// The operator's present state.
     pub progress: OperatorState,
     /// Steps ordered so far, newest last. At most [`STEPS_KEPT_MAX`] are kept.
     pub steps: Vec<StepRecord>,

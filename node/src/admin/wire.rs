@@ -23,7 +23,7 @@ pub const LEADER_HINT: &str = "rangekv-leader";
 /// How the error begins with which every release answers a [`CtlCommand`] of a later one. Nothing was done.
 pub const UNKNOWN_COMMAND: &str = "not a command of this version";
 
-/// A command; each names its reply.
+/// A command; each names its reply. A store that is a `String` is named by its id or its name. A `range` is an id.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(tag = "command", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum CtlCommand {
@@ -31,7 +31,7 @@ pub enum CtlCommand {
     Status,
     /// All of the below at once, for the status page. → [`ClusterOverview`]
     Overview,
-    /// The load of the last hours. → [`Timeline`](super::history::Timeline)
+    /// The load of the last hours. → [`LoadTimeline`](super::history::LoadTimeline)
     Timeline,
     /// → [`HotKeys`](super::hot_keys::HotKeys)
     HotKeys {
@@ -55,40 +55,32 @@ pub enum CtlCommand {
     /// → `Vec<`[`StoreInfo`]`>`, by id.
     StoreList,
     /// → [`StoreDetail`]
-    StoreShow {
-        /// Its id or name.
-        store: String,
-    },
+    StoreShow { store: String },
     /// Has a store emptied, or used again. → [`DrainReply`]
     StoreDrain {
-        /// Its id or name.
         store: String,
         /// Use it again.
         undo: bool,
     },
     /// Has a store emptied into another one. → [`DrainReply`]
     StoreReplace {
-        /// Its id or name.
         store: String,
         /// The id or name of the other one, or the name under which it will join.
         successor: String,
     },
     /// Asks for the permission to stop a store. A yes is a lease, which holds other stores back. → [`CanStopReply`]
     StoreCanStop {
-        /// Its id or name; `None` = the store that is asked.
+        /// `None` = the store that is asked.
         store: Option<String>,
     },
     /// What `StoreCanStop` would answer now. It takes no lease. → [`CanStopReply`]
     StoreCheckStop {
-        /// Its id or name; `None` = the store that is asked.
+        /// `None` = the store that is asked.
         store: Option<String>,
     },
     /// Takes a store that is down, or holds nothing, out of the cluster for ever.
     /// → [`StoreInfo`]
-    StoreRemove {
-        /// Its id or name.
-        store: String,
-    },
+    StoreRemove { store: String },
     /// → `Vec<`[`AccessKey`]`>`, by name.
     KeyList,
     /// Makes an access key. The fields are those of [`AccessKey`]. → [`SecretKey`]
@@ -113,10 +105,7 @@ pub enum CtlCommand {
     /// → `Vec<`[`RangeInfo`]`>`, in key order.
     RangeList,
     /// → [`RangeDetail`]
-    RangeShow {
-        /// The range's id.
-        range: u64,
-    },
+    RangeShow { range: u64 },
     /// → [`SplitSummary`]
     RangeSplit {
         /// The range's id; `None` = the one that holds `key`.
@@ -124,25 +113,17 @@ pub enum CtlCommand {
         /// First key of the new range, in the layout of the keyspace; hex.
         key: String,
     },
-    /// → [`LeaderTransferSummary`], once the target leads.
-    RangeTransferLeader {
-        /// The range's id.
-        range: u64,
-        /// Id or name of the store that shall lead.
-        store: String,
-    },
+    /// → [`LeaderTransferSummary`], once `store` leads.
+    RangeTransferLeader { range: u64, store: String },
     /// Joins a range with its right neighbour. → [`RangeInfo`]
     RangeMerge {
         /// The one on the left, which keeps its id.
         range: u64,
     },
-    /// Replaces a replica. → [`MemberChangeReply`]
+    /// Replaces the replica on the store `from` by one on `to`. → [`MemberChangeReply`]
     RangeMove {
-        /// The range's id.
         range: u64,
-        /// Id or name of the store that has a replica.
         from: String,
-        /// Id or name of the store that shall have one.
         to: String,
     },
     /// Compares replicas, and replaces those that differ. It goes on while it is repeated. → [`ConsistencyCheck`](crate::consistency::record::ConsistencyCheck)
@@ -157,7 +138,7 @@ pub enum CtlCommand {
         #[serde(default)]
         again: bool,
     },
-    /// One node asks another for the checksum at an entry of a range. → `Option<`[`Answer`](crate::consistency::compare::Answer)`>`
+    /// One node asks another for the checksum at an entry of a range. → `Option<`[`ChecksumAnswer`](crate::consistency::compare::ChecksumAnswer)`>`
     NodeChecksum {
         range: u64,
         index: u64,
@@ -165,39 +146,24 @@ pub enum CtlCommand {
         check_id: u64,
     },
     /// → `Vec<`[`PlacementReason`]`>`
-    RangeWhy {
-        /// The range's id.
-        range: u64,
-    },
+    RangeWhy { range: u64 },
     /// A member more of the placement driver's group. → [`MemberChangeReply`]
     PlacementAdd {
-        /// Id or name of the store.
         store: String,
         /// Without a vote.
         learner: bool,
     },
     /// A member less. → [`MemberChangeReply`]
-    PlacementRemove {
-        /// Id or name of the store.
-        store: String,
-    },
+    PlacementRemove { store: String },
     /// Has the placement driver change the members of a range. → [`OperatorInfo`], as it begins;
     /// of the change that is under way, if a person has ordered one already.
-    RangeChange {
-        /// The range's id.
-        range: u64,
-        /// How.
-        change: ManualChange,
-    },
+    RangeChange { range: u64, change: ManualChange },
     /// Under way. → `Vec<`[`OperatorInfo`]`>`
     OperatorList,
     /// Ended, the newest last. → `Vec<`[`OperatorInfo`]`>`
     OperatorHistory,
     /// Stops one. → [`OperatorInfo`]
-    OperatorCancel {
-        /// The operator's id.
-        id: u64,
-    },
+    OperatorCancel { id: u64 },
     /// → `Vec<`[`JobInfo`]`>`
     JobList,
     /// → [`JobInfo`]
@@ -207,17 +173,11 @@ pub enum CtlCommand {
     /// → `Vec<`[`SchedulerInfo`]`>`, in order of urgency.
     SchedulerList,
     /// → `Option<`[`OperatorInfo`]`>`; `None` = not known, or no longer
-    OperatorShow {
-        /// The operator's id.
-        id: u64,
-    },
+    OperatorShow { id: u64 },
     /// → `Vec<`[`Setting`]`>`, by name.
     ConfigList,
     /// → [`Setting`]
-    ConfigGet {
-        /// As listed by `ConfigList`.
-        name: String,
-    },
+    ConfigGet { name: String },
     /// → `null`
     UserResetDefault,
     /// Changes the limits of a Redis user. → `null`
@@ -241,7 +201,6 @@ pub enum CtlCommand {
     Promote,
     /// → [`Setting`]
     ConfigSet {
-        /// As listed by `ConfigList`.
         name: String,
         /// With a unit where it has one, such as `30s` or `64MiB`.
         value: String,
@@ -538,7 +497,6 @@ pub struct OperatorInfo {
     pub goal: String,
     /// Who decided it; `manual` = a person.
     pub scheduler: String,
-    /// Why.
     pub reason: String,
     /// `running`, `done`, `failed`, `timed-out` or `cancelled`.
     pub state: String,
@@ -736,7 +694,6 @@ pub struct RangeInfo {
 pub struct ReplicaInfo {
     /// The Raft peer id.
     pub id: u64,
-    /// Where it lives.
     pub store: u64,
     /// `voter`, `learner`, or in a joint configuration `incoming-voter`, `demoting-voter`.
     pub role: String,
@@ -757,35 +714,30 @@ pub struct RangeDetail {
 pub struct ReplicaDetail {
     /// The Raft peer id.
     pub id: u64,
-    /// Where it lives.
     pub store: u64,
     /// Its state, or why there is none.
     #[serde(flatten)]
     pub state: ReplicaState,
 }
 
-/// See [`ReplicaDetail`].
+/// A replica's answer about itself.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReplicaState {
     /// It did not answer, and why.
     Error(String),
-    /// What it answered.
     Raft(RaftState),
 }
 
-/// See [`ReplicaDetail`].
+/// The role, the log and the locks of a replica.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct RaftState {
     /// `leader`, `follower`, `candidate` or `pre-candidate`.
     pub role: String,
-    /// Current term.
     pub term: u64,
     /// Last index known to be committed.
     pub committed: u64,
-    /// Last index applied.
     pub applied: u64,
-    /// Last index of the log.
     pub last_index: u64,
     /// Last index that was removed from the log.
     pub truncated: u64,

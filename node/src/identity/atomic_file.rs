@@ -16,35 +16,21 @@ pub enum DurableFileError {
     #[error("{path} has format {found}, but this version of rangekv reads formats up to {known}: start it with the version that wrote it, or a newer one")]
     Newer {
         path: PathBuf,
-        /// Its format.
         found: u32,
-        /// The newest that we read.
         known: u32,
     },
     /// Not what was written.
     #[error("{path} is damaged ({why}); restore it from a copy, or remove the whole data directory and replace the store (`rangekv ctl store remove`, then start it again with --join)")]
-    Damaged {
-        path: PathBuf,
-        /// What is wrong.
-        why: String,
-    },
+    Damaged { path: PathBuf, why: String },
     /// The disk has no space.
     #[error("the disk of {path} is full: free some space and start again")]
     Full { path: PathBuf },
     /// No permission, or a read-only file system.
     #[error("{path} can't be written by uid {} ({source}): check the owner and the mount of the data directory; in a container, the user that it runs as must own the volume", rustix::process::geteuid().as_raw())]
-    Unwritable {
-        path: PathBuf,
-        /// What the system says.
-        source: io::Error,
-    },
+    Unwritable { path: PathBuf, source: io::Error },
     /// Anything else.
     #[error("{path}: {source}")]
-    Io {
-        path: PathBuf,
-        /// What the system says.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
 }
 
 impl DurableFileError {

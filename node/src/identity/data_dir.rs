@@ -54,27 +54,21 @@ pub enum DataDirError {
     #[error("{path} belongs to store {found:?}, but this process was started as {asked:?}: check --data-dir and the node's name")]
     OtherName {
         path: PathBuf,
-        /// Its owner.
         found: String,
-        /// Who we are told to be.
         asked: String,
     },
     /// Initialised for another role.
     #[error("{path} belongs to {found}, a {}: start it with `{}`, or give this process another directory", .role.name(), .role.command())]
     OtherRole {
         path: PathBuf,
-        /// Its owner.
         found: String,
-        /// What it is for.
         role: StoreRole,
     },
     /// Sealed for a later version of the cluster.
     #[error("{path} is closed to programs that don't support cluster version {sealed}, and this one supports versions up to {supports}; the directory is unchanged. Start it with the program that last ran on it")]
     Sealed {
         path: PathBuf,
-        /// The version that a program has to support.
         sealed: ClusterVersion,
-        /// What this one does.
         supports: ClusterVersion,
     },
     /// Its store has not heard of a cluster version that this program supports.

@@ -37,7 +37,6 @@ pub struct RecoveryPlan {
 /// A survivor, as it was surveyed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedStore {
-    /// Store id.
     pub store: u64,
     pub name: String,
     /// Incarnation of the store's data directory, in hex.
@@ -49,7 +48,6 @@ pub struct PlannedStore {
 /// The decision for one range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedRange {
-    /// Range id.
     pub range: u64,
     /// Plans have the name of release 0.2.0, and their ids depend on it.
     #[serde(rename = "fate")]

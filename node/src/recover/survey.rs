@@ -15,9 +15,7 @@ pub struct StoreSurvey {
     pub format: u32,
     /// Cluster id, in hex.
     pub cluster: String,
-    /// The store's id.
     pub store: u64,
-    /// The store's name.
     pub name: String,
     /// Incarnation of the store's data directory, in hex.
     pub incarnation: String,
@@ -32,9 +30,7 @@ pub struct StoreSurvey {
 /// A replica of a stopped store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SurveyedReplica {
-    /// Range id.
     pub range: u64,
-    /// Replica id.
     pub replica: u64,
     /// The range descriptor with the members by which the replica votes: protobuf, in hex. Bounds
     /// are as applied.

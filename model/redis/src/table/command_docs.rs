@@ -52,14 +52,13 @@ fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> CommandRe
         b"docs" => Ok(docs(rest, protocol)),
         b"getkeys" | b"getkeysandflags" => getkeys(rest, protocol, lower.ends_with(b"flags")),
         b"info" if rest.is_empty() => Ok(describe_all(protocol)),
-        b"info" => Ok(reply::array_of(
-            protocol,
-            rest,
-            |reply, name| match DocsEntry::find(name) {
+        b"info" => {
+            let found = rest.iter().map(|name| DocsEntry::find(name));
+            Ok(reply::array_of(protocol, found, |reply, it| match it {
                 Some(entry) => describe(reply, entry),
                 None => reply.nil(),
-            },
-        )),
+            }))
+        }
         b"list" => list(rest, protocol),
         b"help" => Ok(reply::lines(protocol, HELP)),
         _ => Err(CommandError::unknown_subcommand("COMMAND", subcommand)),
@@ -168,10 +167,8 @@ fn describe_all(protocol: Protocol) -> Bytes {
 fn describe(reply: &mut ReplyWriter, entry: DocsEntry) -> &mut ReplyWriter {
     let (spec, flags) = (entry.spec, entry.flags());
     let arity = entry.sub.map_or(spec.arity, |sub| sub.arity);
-    reply
-        .array(10)
-        .bulk(entry.name().as_bytes())
-        .int(arity.into());
+    reply.array(10).bulk(entry.name().as_bytes());
+    reply.int(arity.into());
     let shown = CommandFlags::NAMES.iter().filter(|it| flags.contains(it.0));
     words(reply, shown.map(|it| it.1));
     let ((first, last, step), keys) = match entry.sub.and_then(|sub| sub.key) {
@@ -186,10 +183,8 @@ fn describe(reply: &mut ReplyWriter, entry: DocsEntry) -> &mut ReplyWriter {
         ),
     };
     reply.int(first.into()).int(last.into()).int(step.into());
-    words(
-        reply,
-        categories(spec, flags).iter().map(|it| format!("@{it}")),
-    );
+    let categories = categories(spec, flags);
+    words(reply, categories.iter().map(|it| format!("@{it}")));
     // No tips: a command on the whole keyspace needs no more than one node.
     reply.set(0);
     describe_keys(reply, &keys);
@@ -321,9 +316,8 @@ fn document(reply: &mut ReplyWriter, entry: DocsEntry) -> &mut ReplyWriter {
     let has_subs = subs.len() > 0;
     let summary = entry.sub.map_or(spec.summary, |sub| sub.summary);
     let since = entry.sub.map_or(spec.since, |sub| sub.since);
-    reply
-        .bulk(entry.name().as_bytes())
-        .map(3 + usize::from(has_subs));
+    reply.bulk(entry.name().as_bytes());
+    reply.map(3 + usize::from(has_subs));
     reply.bulk(b"summary").bulk(summary.as_bytes());
     reply.bulk(b"since").bulk(since.as_bytes());
     reply.bulk(b"group").bulk(spec.group.name().as_bytes());

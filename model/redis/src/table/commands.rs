@@ -33,7 +33,7 @@ use super::subcommands::checked;
 use crate::events::EventClasses;
 use crate::layout::position::ListEnd::{Left, Right};
 use crate::layout::value::ValueKind;
-use crate::types::generic::expire::TimeOrigin;
+use crate::types::generic::expire::{ExpiryUnit, TimeOrigin};
 use crate::types::generic::{dump, expire, keyspace, memory, object, scan, sort};
 use crate::types::geo::GeoSearchKind::{self, AroundMember, AroundPlace};
 use crate::types::hash::{self, hash_expiry};

@@ -75,11 +75,8 @@ impl PerKeyMsetex {
 
 /// The index behind the last value, and the options from there on.
 fn parse(args: &[Bytes]) -> Result<(usize, SetOptions<'_>), CommandError> {
-    let count = bounded(
-        &args[1],
-        1..=i64::from(i32::MAX),
-        "ERR invalid numkeys value",
-    )?;
+    let error = "ERR invalid numkeys value";
+    let count = bounded(&args[1], 1..=i64::from(i32::MAX), error)?;
     let end = PAIRS_AT + 2 * count as usize;
     let options = args.get(end..);
     let options = options.ok_or(CommandError::Of("ERR wrong number of key-value pairs"))?;

@@ -62,11 +62,8 @@ pub(crate) fn parse_mpop<End>(
     ends: [(&str, End); 2],
 ) -> Result<(std::ops::Range<usize>, End, usize), CommandError> {
     let first = before + 2;
-    let keys = bounded(
-        &args[first - 1],
-        1..,
-        "ERR numkeys should be greater than 0",
-    )? as usize;
+    let error = "ERR numkeys should be greater than 0";
+    let keys = bounded(&args[first - 1], 1.., error)? as usize;
     let Some([end, options @ ..]) = args.get(first + keys..) else {
         return Err(CommandError::Syntax);
     };

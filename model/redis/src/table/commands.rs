@@ -53,9 +53,9 @@ use CommandGroup::{
     Bitmap, Cluster, Connection, Generic, Geo, Hash, HyperLogLog, Json, List, PubSub, Scripting,
     Server, Set, SortedSet as Zset, Stream, String as Str, Transactions,
 };
+use ExpiryUnit::{Milliseconds, Seconds};
 use SubscriptionCommand::{End, Start};
 use TimeOrigin::{Epoch, Now};
-use ::{Milliseconds, Seconds};
 
 const fn search(command: Ft) -> RouterAction {
     RouterAction::Node(NodeCommand::Search(command))

@@ -14,10 +14,10 @@
 //! has arrived.
 
 use crate::cache::{RequestTarget, Routes};
-use crate::retry::RetryPolicy;
+use crate::retry::{backoff_ms, RouterError};
+use crate::txn::count;
 use rangekv_proto::{
-    LeaderHint, Request, RequestBody, RequestError, RequestStreamTag, Response, Route, StoreId,
-    TraceMark, WriteId, WriteOutcome,
+    LeaderHint, Request, RequestBody, RequestError, Response, Route, StoreId, WriteId, WriteOutcome,
 };
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,10 +49,6 @@ pub struct Metrics {
     pub absent: AtomicU64,
     /// Nobody knew, or there was no time left to find out.
     pub unknown: AtomicU64,
-}
-
-fn count(counter: &AtomicU64) {
-    counter.fetch_add(1, Ordering::Relaxed);
 }
 
 impl WriteIdAllocator {
@@ -117,14 +113,10 @@ impl WriteIdBlock {
 /// What a gateway has found out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteFinding {
-    /// The write took effect; this was its reply.
-    Done(bytes::Bytes),
-    /// The write took effect, but no replica has kept its reply. The text says why the reply did not arrive.
-    ReplyLost(String),
+    /// The result for the client: the write's reply, or that its reply is lost, or that nobody will know.
+    Ended(Result<bytes::Bytes, RouterError>),
     /// The write has not taken effect, and never will. It may be sent again.
     Absent,
-    /// Nobody will know.
-    Unknown(String),
     /// Ask again, not before this time.
     AskAt(u64),
 }
@@ -140,7 +132,8 @@ pub struct AmbiguousResult {
     names: Arc<WriteIdAllocator>,
     /// Why the outcome is unknown.
     why: String,
-    asked: Option<(StoreId, u64)>,
+    /// Where the last question was sent.
+    pub asked: Option<RequestTarget>,
     tries: u32,
     /// Replicas that have forgotten too much, or are gone.
     no_help: usize,
@@ -176,55 +169,27 @@ impl AmbiguousResult {
         // The range may have other members by now. Its log goes with it, whatever its bounds are.
         let route = routes.by_id(self.sent.range);
         if let Some(route) = route {
-            self.members.clear();
-            self.members
-                .extend(route.range.replicas.iter().map(|r| r.store));
+            self.members = route.range.replicas.iter().map(|r| r.store).collect();
         }
         let leader = route.and_then(|route| route.leader);
         let leader = leader.filter(|_| self.tries.is_multiple_of(2));
-        let turn = self
-            .members
-            .get(self.tries as usize / 2 % self.members.len().max(1));
+        let turn = self.tries as usize / 2 % self.members.len().max(1);
         let LeaderHint { store, term } = leader.unwrap_or(LeaderHint {
-            store: turn.copied().unwrap_or(self.sent.store),
+            store: self.members.get(turn).copied().unwrap_or(self.sent.store),
             term: 0,
         });
         self.tries += 1;
-        self.asked = Some((store, term));
-        let body = RequestBody::Outcome {
-            id: self.id,
-            term: self.sent.term,
-        };
-        let request = Request {
-            range: self.sent.range,
-            version: self.sent.version,
-            term: 0,
-            mark: TraceMark::NONE,
-            request_stream: RequestStreamTag::NONE,
-            body,
-        };
+        let mut target = RequestTarget { store, ..self.sent };
+        self.asked = Some(RequestTarget { term, ..target });
+        // Any replica may answer, in any term.
+        let (id, term) = (self.id, std::mem::take(&mut target.term));
+        let request = target.request(RequestBody::Outcome { id, term });
         (store, request, now_ms + QUESTION_MS)
     }
 
-    /// Where the last question was sent.
-    pub fn asked(&self) -> Option<RequestTarget> {
-        let (store, term) = self.asked?;
-        Some(RequestTarget {
-            store,
-            term,
-            ..self.sent
-        })
-    }
-
     /// Takes in an answer. `routes_changed`: the routes have learned something from it.
-    pub fn hear(
-        &mut self,
-        answer: &Response,
-        routes_changed: bool,
-        policy: &RetryPolicy,
-        now_ms: u64,
-    ) -> WriteFinding {
-        let again = WriteFinding::AskAt(now_ms + policy.backoff_ms(self.tries));
+    pub fn hear(&mut self, answer: &Response, routes_changed: bool, now_ms: u64) -> WriteFinding {
+        let again = WriteFinding::AskAt(now_ms + backoff_ms(self.tries));
         let write_outcome = match answer {
             Ok(write_outcome) => WriteOutcome::decode(write_outcome.clone()),
             // The range was absorbed by another one, and its log is gone.
@@ -238,11 +203,11 @@ impl AmbiguousResult {
         match write_outcome {
             Some(WriteOutcome::Done(Some(reply))) => {
                 count(&self.names.metrics.done);
-                WriteFinding::Done(reply)
+                WriteFinding::Ended(Ok(reply))
             }
             Some(WriteOutcome::Done(None)) => {
                 count(&self.names.metrics.unknown);
-                WriteFinding::ReplyLost(self.why.clone())
+                WriteFinding::Ended(Err(RouterError::ReplyLost(self.why.clone())))
             }
             Some(WriteOutcome::Absent { remembered_ms })
                 if self.is_within(remembered_ms, now_ms) =>
@@ -271,8 +236,8 @@ impl AmbiguousResult {
     }
 
     fn give_up(&self, why: &str) -> WriteFinding {
-        count(&self.names.metrics.unknown);
-        WriteFinding::Unknown(format!("{}; {why}", self.why))
+        let why = format!("{}; {why}", self.end());
+        WriteFinding::Ended(Err(RouterError::OutcomeUnknown(why)))
     }
 
     /// There is no time left to find out.

@@ -17,7 +17,10 @@ pub use shared::{RouteSnapshot, SharedRouteCache};
 
 use crate::bugs::{self, Bug};
 use crate::dispatch::PROBE_TERM;
-use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, RequestError, Route, StoreId};
+use rangekv_proto::{
+    LeaderHint, RangeDescriptor, RangeId, Request, RequestBody, RequestError, RequestStreamTag,
+    Route, StoreId, TraceMark,
+};
 use std::sync::Arc;
 
 /// A request that is unanswered for so long may be lost, in a store that is silent or [deposed](RequestTarget::is_deposed), ms.
@@ -39,6 +42,28 @@ pub struct RequestTarget {
 }
 
 impl RequestTarget {
+    /// The range of `route`, at this store and in this term.
+    pub(crate) fn new(route: &Route, store: StoreId, term: u64) -> Self {
+        RequestTarget {
+            range: route.range.id,
+            version: route.range.epoch.version,
+            store,
+            term,
+        }
+    }
+
+    /// A request for this target, outside any request stream and trace.
+    pub(crate) fn request(self, body: RequestBody) -> Request {
+        Request {
+            range: self.range,
+            version: self.version,
+            term: self.term,
+            mark: TraceMark::NONE,
+            request_stream: RequestStreamTag::NONE,
+            body,
+        }
+    }
+
     /// Whether the range, which holds `key`, has a later leader. If the old one has hung, its response never comes, although its
     /// connection lasts. A node can't always see that it is [silent](crate::stores::Stores::is_silent): they may share no range.
     pub(crate) fn is_deposed(&self, routes: &Routes, key: &[u8]) -> bool {
@@ -76,9 +101,7 @@ impl Routes {
 
     /// The routes that overlap `[start, end)` (`end` empty = unbounded), in key order.
     pub fn span(&self, start: &[u8], end: &[u8]) -> &[Arc<Route>] {
-        let from = self
-            .routes
-            .partition_point(|r| !r.range.end.is_empty() && r.range.end[..] <= *start);
+        let from = self.count_before(start);
         let to = match end {
             [] => self.routes.len(),
             _ => self.routes.partition_point(|r| r.range.start[..] < *end),
@@ -98,9 +121,7 @@ impl Routes {
             return false;
         }
         let age = |d: &RangeDescriptor| (d.epoch.version, d.epoch.conf_version);
-        let from = self
-            .routes
-            .partition_point(|r| !r.range.end.is_empty() && r.range.end <= descriptor.start);
+        let from = self.count_before(&descriptor.start);
         let count = self.span(&descriptor.start, &descriptor.end).len();
         let overlapped = &self.routes[from..from + count];
         if !overlapped.is_empty() && bugs::active(Bug::RangeCacheNeverInvalidated) {
@@ -111,10 +132,8 @@ impl Routes {
                 return leader.is_some_and(|hint| self.set_leader(from, hint));
             }
         }
-        if overlapped
-            .iter()
-            .any(|known| age(&known.range) >= age(&descriptor))
-        {
+        let is_as_new = |known: &Arc<Route>| age(&known.range) >= age(&descriptor);
+        if overlapped.iter().any(is_as_new) {
             return false;
         }
         // A leader hint stays valid when the bounds change, as long as the leader is still a
@@ -182,15 +201,11 @@ impl Routes {
     /// Forgets the leader hint under which a request was sent, if the store did not answer like a
     /// leader.
     pub fn suspect(&mut self, asked: &RequestTarget) -> bool {
-        let Some(i) = self.index_of(asked.range) else {
-            return false;
-        };
-        match self.routes[i].leader {
-            Some(hint) if hint.store == asked.store && hint.term <= asked.term => {
-                self.replace_leader(i, None)
-            }
-            _ => false,
-        }
+        let is_asked = |hint: LeaderHint| hint.store == asked.store && hint.term <= asked.term;
+        let at = self.index_of(asked.range);
+        at.is_some_and(|i| {
+            self.routes[i].leader.is_some_and(is_asked) && self.replace_leader(i, None)
+        })
     }
 
     /// Panics unless the routes are in order and disjoint.
@@ -202,6 +217,12 @@ impl Routes {
                 "routes overlap: {left:?} and {right:?}"
             );
         }
+    }
+
+    /// How many routes end at or before `key`.
+    fn count_before(&self, key: &[u8]) -> usize {
+        self.routes
+            .partition_point(|r| !r.range.end.is_empty() && r.range.end[..] <= *key)
     }
 
     // Errors are rare and there are thousands of ranges at most, so there is no second index by id.

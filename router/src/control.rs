@@ -66,15 +66,14 @@ impl ControlCall {
             RequestError::NotLeader { leader, .. } => *leader,
             _ => None,
         };
+        let learns = |asked| cache.on_error(&asked, error);
         let attempt = FailedAttempt {
             now_ms,
             deadline_ms: self.deadline_ms,
             tries: self.tries,
             read_only: self.is_repeatable,
             asked: self.asked.unwrap_or_default(),
-            routes_changed: self
-                .asked
-                .is_some_and(|asked| cache.on_error(&asked, error)),
+            routes_changed: self.asked.is_some_and(learns),
         };
         match RetryPolicy::without_pipeline().next(error, &attempt, &mut self.at_once) {
             RetryAction::GiveUp(error) => Err(error),

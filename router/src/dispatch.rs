@@ -38,7 +38,8 @@ use crate::cache::{
     RequestTarget, RouteSnapshot, Routes, SharedRouteCache, LOST_AFTER_MS, LOST_CHECK_MS,
 };
 use crate::retry::{
-    Backpressure, FailedAttempt, RetryAction, RetryDestination, RetryPolicy, RouterError,
+    backoff_ms, Backpressure, FailedAttempt, RetryAction, RetryDestination, RetryPolicy,
+    RouterError,
 };
 use crate::stores::Stores;
 use crate::trace::{self, PendingTrace};
@@ -52,6 +53,9 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
 use std::num::NonZeroU64;
 use std::sync::Arc;
+
+/// A call is given up when so many stores were lost while they worked on it. It may be the cause, for example by the memory that it takes.
+const LOSSES_MAX: u32 = 2;
 
 /// Sends one caller's calls to the leaders of their ranges, retries them, and keeps their order. One per connection.
 pub struct Dispatcher {
@@ -284,20 +288,14 @@ impl Dispatcher {
         };
         let (store, term) = (stream.store, stream.term);
         let is_first = stream.in_flight == 0;
-        let tag = self
-            .connection
-            .map(|name| RequestStreamTag::new(name, is_first));
+        let tag = |name| RequestStreamTag::new(name, is_first);
         stream.in_flight += 1;
         let mark = note(&mut self.traced, call.id.command, range, store);
         let token = self.first_token + self.in_flight.len() as u64;
         let attempts = &mut call.attempts;
         attempts.tries += 1;
-        attempts.last = Some(RequestTarget {
-            range,
-            version,
-            store,
-            term,
-        });
+        let sent = RequestTarget::new(&stream.route, store, term);
+        attempts.last = Some(sent);
         attempts.token = token;
         attempts.try_until_ms = match self.policy.write_try_ms {
             _ if call.read_only => call.deadline_ms.min(now_ms + self.policy.read_try_ms),
@@ -325,14 +323,9 @@ impl Dispatcher {
             },
         };
         self.in_flight.push_back(Some(call));
-        let request = Request {
-            range,
-            version,
-            term,
-            mark,
-            request_stream: tag.unwrap_or(RequestStreamTag::NONE),
-            body,
-        };
+        let mut request = sent.request(body);
+        request.mark = mark;
+        request.request_stream = self.connection.map_or(RequestStreamTag::NONE, tag);
         self.push(store, request, token);
         None
     }
@@ -568,7 +561,7 @@ impl Dispatcher {
             RequestError::Unavailable(_) | RequestError::OutcomeUnknown(_)
         );
         call.attempts.losses += u32::from(std::mem::take(&mut call.attempts.is_at_work) && is_lost);
-        if call.attempts.losses >= self.policy.losses_max {
+        if call.attempts.losses >= LOSSES_MAX {
             call.deadline_ms = now_ms;
         }
         let routes_changed = self.shared.on_error(&asked, &error);
@@ -599,15 +592,11 @@ impl Dispatcher {
             Some(Err(error)) => return Some(self.end(call, Err(error))),
             None => {}
         }
-        let busy = matches!(error, RequestError::Busy { .. });
+        let waits = call.waits_if_busy && matches!(error, RequestError::Busy { .. });
         let attempt = FailedAttempt {
             now_ms,
             deadline_ms: call.deadline_ms,
-            tries: if busy && call.waits_if_busy {
-                1
-            } else {
-                call.attempts.tries
-            },
+            tries: if waits { 1 } else { call.attempts.tries },
             read_only: call.read_only,
             asked,
             routes_changed: routes_changed || moved_on,
@@ -676,11 +665,8 @@ impl Dispatcher {
         if self.unrouted.is_empty() {
             self.shared.apply_routes(stores.local_routes());
             let known = call.route(&self.shared.snapshot().cache).is_some();
-            let wait = if known {
-                0
-            } else {
-                self.policy.backoff_ms(call.attempts.tries)
-            };
+            let tries = call.attempts.tries;
+            let wait = if known { 0 } else { backoff_ms(tries) };
             self.unrouted_at_ms = (now_ms + wait).min(call.deadline_ms);
         }
         self.unrouted.push(call);
@@ -709,31 +695,21 @@ impl Dispatcher {
         let in_flight = self.in_flight.iter().flatten().count();
         let streams = || self.streams.values();
         let by_stream: usize = streams().map(|stream| stream.in_flight).sum();
-        assert_eq!(
-            in_flight, by_stream,
-            "calls in flight, and in request streams"
-        );
+        assert_eq!(in_flight, by_stream, "calls, and calls in request streams");
         let recovering = streams().filter(|stream| stream.is_recovering()).count();
-        assert_eq!(
-            recovering, self.recovering,
-            "request streams with refused calls"
-        );
-        assert!(
-            streams().all(|stream| !stream.is_empty()),
-            "an empty request stream is left"
-        );
+        assert_eq!(recovering, self.recovering, "recovering request streams");
+        let has_empty = streams().any(RequestStream::is_empty);
+        assert!(!has_empty, "an empty request stream is left");
     }
 }
 
 /// Notes that a call of `command` goes to `store`. Returns the mark that its request carries.
 fn note(traced: &mut [PendingTrace], command: u64, range: RangeId, store: StoreId) -> TraceMark {
-    match traced.iter_mut().find(|open| open.command == command) {
-        Some(open) => {
-            open.asked.note(range, store);
-            open.mark
-        }
-        None => TraceMark::NONE,
-    }
+    let Some(open) = traced.iter_mut().find(|open| open.command == command) else {
+        return TraceMark::NONE;
+    };
+    open.asked.note(range, store);
+    open.mark
 }
 
 #[cfg(test)]

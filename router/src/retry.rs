@@ -8,28 +8,34 @@
 //! Pure: time is an argument, in milliseconds of any monotonic clock.
 
 use crate::cache::RequestTarget;
-use rangekv_proto::{BusyReason, RequestError};
+use rangekv_proto::{BusyReason, LeaderHint, RequestError};
+
+/// Wait before the first retry, if no better store can be asked at once.
+const BACKOFF_MIN_MS: u64 = 2;
+/// The wait doubles up to this. Half of it adds to the time of a failover.
+const BACKOFF_MAX_MS: u64 = 32;
+/// Most retries in a row without a wait. Two stores that name each other as leader must not cause a busy loop.
+pub(crate) const IMMEDIATE_MAX: u32 = 4;
+/// The longest wait for which a busy range may ask. A range that asks for more, because its disk is full, will
+/// hardly be ready in time. So the client gets the error at once, and later commands of its connection don't wait.
+const BUSY_WAIT_MAX_MS: u64 = 500;
+
+/// The wait after a number of tries. A request that found no route waits as if a store had refused it.
+pub(crate) fn backoff_ms(tries: u32) -> u64 {
+    let doublings = tries.saturating_sub(1).min(16);
+    (BACKOFF_MIN_MS << doublings).min(BACKOFF_MAX_MS)
+}
 
 /// Wait times and bounds of retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// Wait before the first retry, if no better store can be asked at once.
-    pub backoff_min_ms: u64,
-    /// The wait doubles up to this. Half of it adds to the time of a failover.
-    pub backoff_max_ms: u64,
     /// A write is not sent again after a wait if less than this is left of its time. An answer that came too late would turn a certain
     /// refusal into an unknown outcome.
     pub last_try_ms: u64,
-    /// Most retries in a row without a wait. Two stores that name each other as leader must not
-    /// cause a busy loop.
-    pub immediate_max: u32,
     /// Most sends of a request to a busy range before the client gets an error.
     pub busy_tries_max: u32,
     /// For so long a request may meet [`Backpressure`]; `None` = that counts like any other busy range.
     pub backpressure_ms: Option<u64>,
-    /// The longest wait for which a busy range may ask. A range that asks for more, because its disk is full, will
-    /// hardly be ready in time. So the client gets the error at once, and later commands of its connection don't wait.
-    pub busy_wait_max_ms: u64,
     /// Time after which an unanswered read-only request counts as lost.
     pub read_try_ms: u64,
     /// Time after which the outcome of an unanswered write counts as unknown; `None` = at its deadline.
@@ -37,25 +43,17 @@ pub struct RetryPolicy {
     /// How long a call may take after its leader has last said that it is working on it, in
     /// milliseconds.
     pub at_work_ms: u64,
-    /// A call is given up when so many stores were lost while they worked on it. It may be the cause, for example by
-    /// the memory that it takes.
-    pub losses_max: u32,
 }
 
 impl Default for RetryPolicy {
     fn default() -> Self {
         RetryPolicy {
-            backoff_min_ms: 2,
-            backoff_max_ms: 32,
             last_try_ms: 200,
-            immediate_max: 4,
             busy_tries_max: 4,
             backpressure_ms: Some(300_000),
-            busy_wait_max_ms: 500,
             read_try_ms: 2000,
             write_try_ms: None,
             at_work_ms: 5000,
-            losses_max: 2,
         }
     }
 }
@@ -185,7 +183,7 @@ impl RetryPolicy {
         attempt: &FailedAttempt,
         at_once: &mut u32,
     ) -> RetryAction {
-        let action = self.decide(error, attempt, *at_once < self.immediate_max);
+        let action = self.decide(error, attempt, *at_once < IMMEDIATE_MAX);
         let is_immediate =
             matches!(action, RetryAction::RetryAt { when_ms, .. } if when_ms <= attempt.now_ms);
         *at_once = if is_immediate { *at_once + 1 } else { 0 };
@@ -198,30 +196,22 @@ impl RetryPolicy {
         attempt: &FailedAttempt,
         may_skip_wait: bool,
     ) -> RetryAction {
-        let now = attempt.now_ms;
+        let (now, asked) = (attempt.now_ms, attempt.asked);
+        let is_elsewhere = |hint: &LeaderHint| hint.store != asked.store || hint.term > asked.term;
+        let after = |wait_ms| self.at(now + wait_ms, RetryDestination::Route, error, attempt);
         let back_off = || {
-            let when_ms = now + self.backoff_ms(attempt.tries);
+            let when_ms = now + backoff_ms(attempt.tries);
             self.at(when_ms, RetryDestination::Another, error, attempt)
         };
         match error {
             RequestError::NotLeader {
                 leader: Some(hint), ..
-            } => {
-                let elsewhere = hint.store != attempt.asked.store || hint.term > attempt.asked.term;
-                if elsewhere && may_skip_wait {
-                    self.at(now, RetryDestination::Route, error, attempt)
-                } else {
-                    back_off()
-                }
+            } if may_skip_wait && is_elsewhere(hint) => after(0),
+            RequestError::EpochNotMatch { .. } if may_skip_wait && attempt.routes_changed => {
+                after(0)
             }
-            RequestError::EpochNotMatch { .. } => {
-                if attempt.routes_changed && may_skip_wait {
-                    self.at(now, RetryDestination::Route, error, attempt)
-                } else {
-                    back_off()
-                }
-            }
-            RequestError::NotLeader { leader: None, .. }
+            RequestError::NotLeader { .. }
+            | RequestError::EpochNotMatch { .. }
             | RequestError::RangeNotFound { .. }
             | RequestError::Unavailable(_) => back_off(),
             RequestError::OutcomeUnknown(_) if attempt.read_only => back_off(),
@@ -231,39 +221,21 @@ impl RetryPolicy {
             // The range is not overloaded. An earlier request of the connection has to go first.
             RequestError::Busy {
                 retry_after_ms: 0, ..
-            } => {
-                let wait = if may_skip_wait {
-                    0
-                } else {
-                    self.backoff_min_ms
-                };
-                self.at(now + wait, RetryDestination::Route, error, attempt)
-            }
+            } => after(if may_skip_wait { 0 } else { BACKOFF_MIN_MS }),
             RequestError::Busy {
                 reason,
                 retry_after_ms,
             } => {
                 let wait = u64::from(*retry_after_ms);
-                if attempt.tries >= self.busy_tries_max || wait > self.busy_wait_max_ms {
-                    return RetryAction::GiveUp(RouterError::Busy(reason.clone()));
-                }
-                match self.at(now + wait, RetryDestination::Route, error, attempt) {
-                    RetryAction::GiveUp(_) => {
-                        RetryAction::GiveUp(RouterError::Busy(reason.clone()))
-                    }
-                    retry => retry,
+                let may_wait = attempt.tries < self.busy_tries_max && wait <= BUSY_WAIT_MAX_MS;
+                match after(wait) {
+                    retry @ RetryAction::RetryAt { .. } if may_wait => retry,
+                    _ => RetryAction::GiveUp(RouterError::Busy(reason.clone())),
                 }
             }
             RequestError::Invalid(why) => RetryAction::GiveUp(RouterError::Invalid(why.clone())),
             RequestError::AtWork => unreachable!("it ends no try"),
         }
-    }
-
-    /// The wait after a number of tries. A request that found no route waits as if a store had
-    /// refused it.
-    pub fn backoff_ms(&self, tries: u32) -> u64 {
-        let doublings = tries.saturating_sub(1).min(16);
-        (self.backoff_min_ms << doublings).min(self.backoff_max_ms)
     }
 
     fn at(

@@ -105,7 +105,5 @@ pub trait Stores: Send + Sync {
     /// range. An implementation that can ask the placement driver does so, and passes the answer to
     /// [`SharedRouteCache::apply_routes`](crate::cache::SharedRouteCache::apply_routes). Never blocks. It is
     /// called with every retry, so it must limit its own rate.
-    fn want_route(&self, key: &[u8]) {
-        let _ = key;
-    }
+    fn want_route(&self, _key: &[u8]) {}
 }

@@ -4,7 +4,7 @@
 //! answered. So they know before any gateway sees a broken connection and repeats the command. Nodes also repeat what they
 //! know each second, for those that were down. [`rangekv_model::quarantine`] has the part in evaluations.
 //!
-//! Nobody can handle SIGKILL. `Policy::losses_max` bounds the damage of a slow command that brings it about.
+//! Nobody can handle SIGKILL. The dispatcher's `LOSSES_MAX` bounds the damage of a slow command that brings it about.
 
 use super::running_node::RunningNode;
 use crate::clock::mono_ns;
@@ -82,11 +82,8 @@ pub fn answer(message: &[u8]) -> Response {
             "a list of commands that is cut off".into(),
         ));
     };
-    note(
-        entries
-            .iter()
-            .map(|[fingerprint @ .., high, low]| (*fingerprint, u16::from_be_bytes([*high, *low]))),
-    );
+    let entries = entries.iter().copied();
+    note(entries.map(|[command @ .., high, low]| (command, u16::from_be_bytes([high, low]))));
     Ok(Default::default())
 }
 

@@ -4,10 +4,11 @@
 //! So a retry replaces the try before it, and an empty first request cancels it. Writes are never given up.
 
 use super::{CallOutcome, Dispatcher, RangeCall};
+use crate::cache::RequestTarget;
 use crate::retry::RouterError;
 use crate::stores::Stores;
 use bytes::Bytes;
-use rangekv_proto::{EvaluatorId, Request, RequestBody, RequestStreamTag, TraceMark};
+use rangekv_proto::{EvaluatorId, RequestBody, RequestStreamTag};
 use std::collections::BTreeSet;
 
 /// No call has this token, so its response is dropped.
@@ -41,18 +42,13 @@ impl Dispatcher {
         };
         let ranges = &ranges_with(is_meant) - &ranges_with(|call| !call.read_only);
         for stream in ranges.iter().filter_map(|range| self.streams.get(range)) {
-            let request = Request {
-                range: stream.route.range.id,
-                version: stream.route.range.epoch.version,
-                term: stream.term,
-                mark: TraceMark::NONE,
-                request_stream: RequestStreamTag::new(name, true),
-                body: RequestBody::Command {
-                    evaluator: EvaluatorId::NONE,
-                    read_only: true,
-                    command: Bytes::new(),
-                },
-            };
+            let target = RequestTarget::new(&stream.route, stream.store, stream.term);
+            let mut request = target.request(RequestBody::Command {
+                evaluator: EvaluatorId::NONE,
+                read_only: true,
+                command: Bytes::new(),
+            });
+            request.request_stream = RequestStreamTag::new(name, true);
             stores.send(stream.store, request, &self.sink, NO_TOKEN);
         }
         let ends = |call: &mut RangeCall| range_of(call).is_some_and(|it| ranges.contains(&it));

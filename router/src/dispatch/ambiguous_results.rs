@@ -89,19 +89,13 @@ impl Dispatcher {
         now_ms: u64,
     ) -> Option<CallOutcome> {
         let ambiguous_result = call.ambiguous();
-        let routes_changed = match (answer, ambiguous_result.asked()) {
+        let routes_changed = match (answer, ambiguous_result.asked) {
             (Err(error), Some(asked)) => self.shared.on_error(&asked, error),
             _ => false,
         };
         self.shared.refresh(&mut self.routes);
-        match ambiguous_result.hear(answer, routes_changed, &self.policy, now_ms) {
-            WriteFinding::Done(reply) => self.end_ambiguous_result(call, Ok(reply)),
-            WriteFinding::ReplyLost(why) => {
-                self.end_ambiguous_result(call, Err(RouterError::ReplyLost(why)))
-            }
-            WriteFinding::Unknown(why) => {
-                self.end_ambiguous_result(call, Err(RouterError::OutcomeUnknown(why)))
-            }
+        match ambiguous_result.hear(answer, routes_changed, now_ms) {
+            WriteFinding::Ended(result) => self.end_ambiguous_result(call, result),
             WriteFinding::AskAt(at_ms) if at_ms <= now_ms => {
                 self.ask(call, now_ms);
                 None

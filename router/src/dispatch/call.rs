@@ -57,7 +57,7 @@ pub(super) struct CallAttempts {
     pub is_extended: bool,
     /// How often leaders have said that they are at work, in all tries.
     pub times_at_work: u8,
-    /// See [`RetryPolicy::losses_max`](crate::retry::RetryPolicy::losses_max).
+    /// See [`LOSSES_MAX`](super::LOSSES_MAX).
     pub losses: u32,
     pub backpressure: Backpressure,
     /// It waits for its next try because of that.

@@ -86,12 +86,8 @@ pub(super) fn target(route: &Route, call: &RangeCall, local: StoreId) -> (StoreI
         let denied = attempts.another
             && last.is_some_and(|last| last.store == hint.store && last.term == hint.term);
         if !denied {
-            let term = if hint.term == 0 {
-                PROBE_TERM
-            } else {
-                hint.term
-            };
-            return (hint.store, term);
+            let is_guess = hint.term == 0;
+            return (hint.store, if is_guess { PROBE_TERM } else { hint.term });
         }
     }
     let replicas = &route.range.replicas;
@@ -101,10 +97,7 @@ pub(super) fn target(route: &Route, call: &RangeCall, local: StoreId) -> (StoreI
         None => position(local).unwrap_or(0),
     };
     // If no replica can name the leader's term, a leader may accept the call in any term.
-    let term = if attempts.tries as usize <= 2 * replicas.len() {
-        PROBE_TERM
-    } else {
-        0
-    };
+    let may_probe = attempts.tries as usize <= 2 * replicas.len();
+    let term = if may_probe { PROBE_TERM } else { 0 };
     (replicas.get(next).map_or(local, |r| r.store), term)
 }

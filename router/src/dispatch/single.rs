@@ -106,15 +106,10 @@ impl SingleCall {
         now_ms: u64,
         stores: &dyn Stores,
     ) -> Option<Result<Bytes, RouterError>> {
-        let RangeCommand {
-            to,
-            evaluator,
-            read_only,
-            command,
-        } = command;
-        let is_before_key = matches!(to, RangeSelector::Before(_));
-        let (RangeSelector::At(key) | RangeSelector::Before(key)) = to;
-        let mut call = RangeCall::new(ID, key, evaluator, read_only, command, deadline_ms);
+        let (evaluator, read_only) = (command.evaluator, command.read_only);
+        let is_before_key = matches!(command.to, RangeSelector::Before(_));
+        let (RangeSelector::At(key) | RangeSelector::Before(key)) = command.to;
+        let mut call = RangeCall::new(ID, key, evaluator, read_only, command.command, deadline_ms);
         call.is_before_key = is_before_key;
         self.start(call, now_ms, stores).map(Ok)
     }

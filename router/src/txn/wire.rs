@@ -6,9 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::{txn_reply, TxnReply, TxnRequest};
-use rangekv_proto::{
-    ReplySink, Request, RequestBody, RequestError, RequestStreamTag, Response, Route, TraceMark,
-};
+use rangekv_proto::{ReplySink, RequestBody, RequestError, Response, Route, TraceMark};
 use std::sync::Arc;
 
 pub use rangekv_proto::internal::ParticipantAddress;
@@ -41,12 +39,7 @@ impl RequestTarget {
     /// The leader of a range, if it and its term are known.
     pub fn leader_of(route: &Route) -> Option<RequestTarget> {
         let leader = route.leader.filter(|leader| leader.term > 0)?;
-        Some(RequestTarget {
-            range: route.range.id,
-            version: route.range.epoch.version,
-            store: leader.store,
-            term: leader.term,
-        })
+        Some(RequestTarget::new(route, leader.store, leader.term))
     }
 
     /// Sends a request there.
@@ -58,14 +51,8 @@ impl RequestTarget {
         sink: &Arc<dyn ReplySink>,
         token: u64,
     ) {
-        let request = Request {
-            range: self.range,
-            version: self.version,
-            term: self.term,
-            mark,
-            request_stream: RequestStreamTag::NONE,
-            body,
-        };
+        let mut request = self.request(body);
+        request.mark = mark;
         stores.send(self.store, request, sink, token);
     }
 

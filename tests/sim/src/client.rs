@@ -228,7 +228,7 @@ impl Client {
         if let Some(ambiguous_result) = &mut op.ambiguous_result {
             let (store, request, until_ms) = ambiguous_result.ask(&self.routes, now / MS);
             let timer = op.deadline.min(until_ms * MS);
-            let asked = ambiguous_result.asked().expect("it has just asked");
+            let asked = ambiguous_result.asked.expect("it has just asked");
             op.attempt = Some((token, asked, timer));
             return Step::Send {
                 store,
@@ -368,8 +368,8 @@ impl Client {
             .as_mut()
             .expect("an operation has an ambiguous result");
         let ambiguous_result = op.ambiguous_result.as_mut().expect("the client has asked");
-        match ambiguous_result.hear(answer, routes_changed, &self.policy, now / MS) {
-            WriteFinding::Done(reply) => {
+        match ambiguous_result.hear(answer, routes_changed, now / MS) {
+            WriteFinding::Ended(Ok(reply)) => {
                 op.ambiguous_result = None;
                 self.on_reply(&reply)
             }
@@ -379,7 +379,7 @@ impl Client {
                 let lost = RequestError::Unavailable("the write was lost".into());
                 self.retry(now, asked, &lost)
             }
-            WriteFinding::Unknown(_) | WriteFinding::ReplyLost(_) => self.give_up(),
+            WriteFinding::Ended(Err(_)) => self.give_up(),
             WriteFinding::AskAt(when_ms) => {
                 op.attempt = None;
                 Step::Wait(now.max(when_ms * MS))

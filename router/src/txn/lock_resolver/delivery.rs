@@ -6,7 +6,7 @@
 use super::{ResolverTurn, LOCK_RESOLVER_TOKENS};
 use crate::cache::RequestTarget;
 use crate::dispatch::IdHasher;
-use crate::retry::{FailedAttempt, RetryAction};
+use crate::retry::{backoff_ms, FailedAttempt, RetryAction};
 use crate::txn::run::candidate;
 use crate::txn::wire::{self, AttemptId};
 use bytes::Bytes;
@@ -154,13 +154,8 @@ impl ResolverTurn<'_> {
             return self.back_off(token, pending);
         };
         let guess = || candidate(route, pending.tries, self.stores.local());
-        let place = RequestTarget {
-            range: route.range.id,
-            version: route.range.epoch.version,
-            store: route.leader.map_or_else(guess, |hint| hint.store),
-            // Whoever leads can answer.
-            term: 0,
-        };
+        // Whoever leads can answer.
+        let place = RequestTarget::new(route, route.leader.map_or_else(guess, |it| it.store), 0);
         let term = route.leader.map_or(0, |hint| hint.term);
         pending.asked = Some(RequestTarget { term, ..place });
         let body = wire::body(pending.id, message);
@@ -176,7 +171,7 @@ impl ResolverTurn<'_> {
 
     /// Sends a request again after a pause that grows with its tries.
     pub(super) fn back_off(&mut self, token: u64, pending: PendingRequest) {
-        let pause_ms = self.policy.backoff_ms(pending.tries);
+        let pause_ms = backoff_ms(pending.tries);
         self.keep(token, pending, pause_ms);
     }
 
@@ -187,7 +182,7 @@ impl ResolverTurn<'_> {
         mut pending: PendingRequest,
         error: &RequestError,
     ) {
-        let mut pause_ms = self.policy.backoff_ms(pending.tries);
+        let mut pause_ms = backoff_ms(pending.tries);
         if *error == RequestError::AtWork {
             pause_ms = self.policy.at_work_ms;
         } else if let Some(asked) = pending.asked.take() {

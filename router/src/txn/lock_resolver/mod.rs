@@ -26,7 +26,7 @@ mod resolution;
 use super::run::TxnIo;
 use super::wire::{self, Answer, AttemptId, ParticipantAddress};
 use crate::cache::{RequestTarget, RouteSnapshot, SharedRouteCache};
-use crate::retry::RetryPolicy;
+use crate::retry::{backoff_ms, RetryPolicy};
 use crate::stores::Stores;
 use bytes::Bytes;
 use delivery::{PendingRequest, RequestQueue};
@@ -474,7 +474,7 @@ impl ResolverTurn<'_> {
             // The same lock keys again: the routes lag behind.
             if lock_keys == pending.lock_keys {
                 request.tries = pending.tries;
-                request.due_ms = self.now_ms + self.policy.backoff_ms(pending.tries);
+                request.due_ms = self.now_ms + backoff_ms(pending.tries);
             }
             request.lock_keys = lock_keys;
             request

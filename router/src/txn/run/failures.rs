@@ -48,12 +48,8 @@ impl TxnRun {
         self.timer_ms = (io.now_ms + shared.policy.read_try_ms).min(self.retries.deadline_ms);
         self.round.begin(routes.len(), &self.shared);
         for route in &routes {
-            let place = RequestTarget {
-                range: route.range.id,
-                version: route.range.epoch.version,
-                store: candidate(route, self.retries.disturbed, io.stores.local()),
-                term: PROBE_TERM,
-            };
+            let store = candidate(route, self.retries.disturbed, io.stores.local());
+            let place = RequestTarget::new(route, store, PROBE_TERM);
             let body = self.read(Bytes::new());
             self.round.call(usize::MAX, place, Vec::new(), body, io);
         }
@@ -71,13 +67,8 @@ impl TxnRun {
             Ok(Answer::Locked(lock_key)) => self.met(lock_key, None, io),
             Ok(Answer::Sequenced(it)) => self.met(it.lock_key, it.sequencer, io),
             Ok(Answer::Gone(why)) => {
-                let range = asked.range;
-                let error = RequestError::NotLeader {
-                    range,
-                    leader: None,
-                };
                 count(&self.shared.metrics.disturbed);
-                self.shared.cache.on_error(&asked, &error);
+                self.shared.cache.suspect(&asked);
                 self.retries.after_loss(&why)
             }
             Ok(_) => RunFlow::fail(RouterError::Invalid(
@@ -117,16 +108,13 @@ impl TxnRun {
         now_ms: u64,
     ) {
         let name = self.profile.name;
-        let all = lock_keys
-            .iter()
-            .map(|it| &it[..])
-            .chain(name.as_ref().map(|it| &it[..]));
+        let all = lock_keys.iter().map(|it| &it[..]);
+        let all = all.chain(name.as_ref().map(|it| &it[..]));
         all.clone()
             .for_each(|it| self.shared.conflicts.note(it, now_ms));
         if let (Some(hint), None) = (hint, &self.sequenced) {
-            self.shared
-                .sequencers
-                .set(all.map(|it| hash(0, it)), hint, now_ms);
+            let hashes = all.map(|it| hash(0, it));
+            self.shared.sequencers.set(hashes, hint, now_ms);
         }
     }
 

@@ -5,7 +5,9 @@
 
 use super::{RunFlow, TxnFailure};
 use crate::cache::RequestTarget;
-use crate::retry::{Backpressure, FailedAttempt, RetryAction, RetryPolicy, RouterError};
+use crate::retry::{
+    backoff_ms, Backpressure, FailedAttempt, RetryAction, RetryPolicy, RouterError, IMMEDIATE_MAX,
+};
 use bytes::Bytes;
 use rangekv_proto::RequestError;
 
@@ -47,9 +49,7 @@ pub(super) struct RetryBudget {
 
 impl RetryBudget {
     pub fn new(policy: RetryPolicy, deadline_ms: u64) -> Self {
-        let why = TxnFailure::Router(RouterError::Unavailable(
-            "the ranges that hold the keys are not known".into(),
-        ));
+        let why = "the ranges that hold the keys are not known";
         RetryBudget {
             policy,
             deadline_ms,
@@ -65,7 +65,7 @@ impl RetryBudget {
             repeats: 0,
             may_forward: true,
             forwards: 0,
-            why,
+            why: TxnFailure::Router(RouterError::Unavailable(why.into())),
         }
     }
 
@@ -96,12 +96,12 @@ impl RetryBudget {
 
     /// The pause before a try after an error. There is none if something new was learned, but not again and again.
     pub fn pause(&mut self, routes_changed: bool) -> u64 {
-        if routes_changed && self.at_once < self.policy.immediate_max {
+        if routes_changed && self.at_once < IMMEDIATE_MAX {
             self.at_once += 1;
             return 0;
         }
         self.at_once = 0;
-        self.policy.backoff_ms(self.disturbed)
+        backoff_ms(self.disturbed)
     }
 
     /// Tries again after a leader or a sequencer was lost.
@@ -114,15 +114,14 @@ impl RetryBudget {
     /// Tries again after another client has held this lock key, or else has written what was read; without a pause the first two times. The
     /// ranges have answered, so the time that the try has earned is passed on: a slow read must reach the try in which it locks its keys.
     pub fn after_conflict(&mut self, lock_key: Option<Bytes>) -> RunFlow {
-        let failed = if lock_key.is_some() {
-            &mut self.conflicts
-        } else {
-            &mut self.repeats
+        let failed = match lock_key {
+            Some(_) => &mut self.conflicts,
+            None => &mut self.repeats,
         };
         *failed += 1;
         let pause_ms = match *failed {
             0..=2 => 0,
-            more => self.policy.backoff_ms(more - 2),
+            more => backoff_ms(more - 2),
         };
         self.why = TxnFailure::Conflict(lock_key.unwrap_or_default());
         if self.conflicts + self.repeats <= CONFLICTS_WITH_TIME_MAX {

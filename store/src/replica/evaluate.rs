@@ -383,20 +383,19 @@ impl Replica {
             let key = first.into_key().or_else(|| writes.keys().next().cloned());
             key.into_iter().for_each(|key| self.cell.samples.add(key));
         }
+        let (stream, place) = (waiter.request.request_stream, waiter.place);
         // The removal of an expired record is a write like all others (only-the-holder-writes).
         let removes_only = read_only && !writes.is_empty();
         if heeds && !(removes_only && bugs::active(Bug::ExpiryOverLocks)) {
             let mut touched = touching.into_touched(&writes);
             read_write_set::name(&**model, &command, LockAccess::Read, &mut touched);
-            let obstacle = lead
-                .table
-                .obstacle(LockRequester::Command, &touched, waiter.place);
+            let obstacle = lead.table.obstacle(LockRequester::Command, &touched, place);
             if obstacle.is_some() {
                 return self.wait_behind(ctx, waiter, touched, false);
             }
         }
         if is_handed_back {
-            lead.request_streams.reject(waiter.request.request_stream);
+            lead.request_streams.reject(stream);
         }
         let served = |writes| ServedCommands::one(&command, &reply, writes, steps, measured_ns);
         if !cleared.is_empty() {
@@ -421,9 +420,7 @@ impl Replica {
         let writes = !written.is_empty();
         ctx.metrics.activity.observe(&**model, seed, served(writes));
         self.cell.count_keys(footprint, steps, writes);
-        self.cell
-            .transactions
-            .in_request_stream(waiter.request.request_stream, writes);
+        self.cell.transactions.in_request_stream(stream, writes);
         let evaluation = Evaluation {
             reply,
             written,

@@ -49,7 +49,7 @@ use crate::measure::activity::ServedCommands;
 use crate::meta::MergeRole;
 use crate::metrics::{Metrics, Refusal};
 use crate::notices::NOTES;
-use crate::payload::{WriteLimits, Writes};
+use crate::payload::WriteLimits;
 use crate::pending_writes::PendingWrites;
 use crate::watch::{self, WatchTable};
 use bytes::Bytes;

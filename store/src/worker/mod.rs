@@ -50,8 +50,7 @@ use crate::wire::Envelope;
 use parking_lot::Mutex;
 use rangekv_model::eval::Evaluator;
 use rangekv_proto::{
-    EvaluatorId, LeaderHint, RangeDescriptor, RangeId, ReplicaId, ReplySink, Request, RequestError,
-    StoreId,
+    EvaluatorId, LeaderHint, RangeDescriptor, RangeId, ReplicaId, RequestError, StoreId,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -41,7 +41,7 @@ pub struct FileDisk {
     /// Files that can become segments, filled and synced, each with the number of the background job that gives it its name.
     spares: Vec<(u64, PathBuf)>,
     file_jobs: FileJobThread,
-    /// Segments up to this one are retired or removed, though the janitor may not have come to their files yet.
+    /// Segments up to this one are retired or removed, though the cleaner may not have come to their files yet.
     unlisted_through: u64,
     /// Prepares one spare file, so that a new segment need not wait for it.
     filling: Option<JoinHandle<io::Result<PathBuf>>>,
@@ -267,7 +267,7 @@ impl LogDisk for FileDisk {
     }
 
     fn reader(&mut self, id: u64) -> io::Result<Box<dyn SegmentReader>> {
-        // The janitor may rename it at any time.
+        // The cleaner may rename it at any time.
         let file = File::open(self.dir.join(format!("{id:016x}.log")));
         Ok(Box::new(file.or_else(|_| File::open(self.path(id)))?))
     }

@@ -131,27 +131,15 @@ impl Tracer {
                 KeyValue::new("rangekv.range", election.range.0 as i64),
                 KeyValue::new("rangekv.term", election.term as i64),
             ];
-            self.batches.push(root(RootSpan {
-                mark: mark(),
-                serves: false,
-                name: "election".into(),
-                began: wall_time(election.lap.0),
-                ended: wall_time(election.lap.1),
-                attributes,
-                error: None,
-            }));
+            let mut span = internal_span("election", wall_time(election.lap.0));
+            (span.ended, span.attributes) = (wall_time(election.lap.1), attributes);
+            self.batches.push(root(span));
         }
     }
 
     /// Begins background work. All of it is traced, because there is little.
     pub fn begin(self: &Arc<Self>, name: &'static str) -> TracedWork {
-        TracedWork {
-            tracer: self.clone(),
-            mark: mark(),
-            name,
-            began: SystemTime::now(),
-            attributes: Vec::new(),
-        }
+        TracedWork(self.clone(), internal_span(name, SystemTime::now()))
     }
 
     /// Sends the waiting spans, within the given time. Later spans are not sent.
@@ -180,37 +168,25 @@ impl rangekv_router::trace::Tracer for Tracer {
 }
 
 /// Background work that is being traced until it ends.
-pub struct TracedWork {
-    tracer: Arc<Tracer>,
-    mark: TraceMark,
-    name: &'static str,
-    began: SystemTime,
-    attributes: Vec<KeyValue>,
-}
+pub struct TracedWork(Arc<Tracer>, RootSpan);
 
 impl TracedWork {
     /// The mark for requests that are part of this work.
     pub fn mark(&self) -> TraceMark {
-        self.mark
+        self.1.mark
     }
 
     /// Adds an attribute.
     pub fn with(mut self, name: &'static str, value: impl Into<Value>) -> Self {
-        self.attributes.push(KeyValue::new(name, value));
+        self.1.attributes.push(KeyValue::new(name, value));
         self
     }
 
     /// Ends the work. `error` says why it failed.
     pub fn end(self, error: Option<String>) {
-        self.tracer.batches.push(root(RootSpan {
-            mark: self.mark,
-            serves: false,
-            name: self.name.into(),
-            began: self.began,
-            ended: SystemTime::now(),
-            attributes: self.attributes,
-            error,
-        }));
+        let TracedWork(tracer, mut span) = self;
+        (span.ended, span.error) = (SystemTime::now(), error);
+        tracer.batches.push(root(span));
     }
 }
 
@@ -222,4 +198,17 @@ pub fn unix_ns() -> u64 {
 
 fn mark() -> TraceMark {
     TraceMark(rand::rng().random::<u64>().max(1))
+}
+
+/// The span of work that no client has asked for, at its beginning.
+fn internal_span(name: &'static str, began: SystemTime) -> RootSpan {
+    RootSpan {
+        mark: mark(),
+        serves: false,
+        name: name.into(),
+        began,
+        ended: began,
+        attributes: Vec::new(),
+        error: None,
+    }
 }

@@ -77,22 +77,17 @@ pub fn root(root: RootSpan) -> SpanData {
             Status::error(error)
         }
     };
-    SpanData {
-        span_kind: if root.serves {
-            SpanKind::Server
-        } else {
-            SpanKind::Internal
-        },
-        status,
-        ..span(
-            trace_id(root.mark),
-            root_id(root.mark),
-            SpanId::INVALID,
-            root.name,
-            (root.began, root.ended),
-            attributes,
-        )
+    let (trace, id, time) = (
+        trace_id(root.mark),
+        root_id(root.mark),
+        (root.began, root.ended),
+    );
+    let mut span = span(trace, id, SpanId::INVALID, root.name, time, attributes);
+    span.status = status;
+    if root.serves {
+        span.span_kind = SpanKind::Server;
     }
+    span
 }
 
 /// Builds the spans of the worker's part in a traced request: one for the whole, and one per stage.

@@ -246,12 +246,8 @@ impl PeerInfo {
                 return Some(self.arrive(stream));
             }
             Err(error) if error.kind() == ErrorKind::InvalidData => {
-                self.audit(
-                    None,
-                    "TLS handshake",
-                    "",
-                    AuditOutcome::Refused(&error.to_string()),
-                );
+                let why = error.to_string();
+                self.audit(None, "TLS handshake", "", AuditOutcome::Refused(&why));
             }
             Err(error) => tracing::debug!(%error, from = %self.address, "no TLS handshake"),
         }

@@ -104,11 +104,8 @@ impl Dialer {
         if let Some(tls) = &self.tls {
             let (tcp, relay) = connect().await?;
             let host = tcp.peer_addr()?.ip().into();
-            match tls
-                .connector(protocol)
-                .connect(host, LimitedTcpStream::trusted(tcp))
-                .await
-            {
+            let tcp = LimitedTcpStream::trusted(tcp);
+            match tls.connector(protocol).connect(host, tcp).await {
                 Ok(stream) => {
                     return self.checked(through(relay, MaybeTlsStream::tls(stream)), tls)
                 }
@@ -123,10 +120,8 @@ impl Dialer {
             }
         }
         let (tcp, relay) = connect().await?;
-        Ok(through(
-            relay,
-            MaybeTlsStream::plain(LimitedTcpStream::trusted(tcp)),
-        ))
+        let tcp = LimitedTcpStream::trusted(tcp);
+        Ok(through(relay, MaybeTlsStream::plain(tcp)))
     }
 
     /// Waits until `other`, the far end of a connection, is revoked, and says so. Without TLS, waits for ever.

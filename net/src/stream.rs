@@ -24,7 +24,7 @@ pub struct MaybeTlsStream {
     kind: Kind,
     /// Of a connection that was accepted.
     pub(crate) peer: Option<Arc<PeerInfo>>,
-    /// Follows what is read while the visitor is unauthenticated.
+    /// Follows what is read while the peer is unauthenticated.
     frames: FrameTracker,
     /// The name of the [relay](crate::relay) through which it was opened; `None` = it is direct, or was accepted.
     pub relay: Option<String>,
@@ -66,11 +66,8 @@ impl MaybeTlsStream {
         let Kind::Tls(tls) = &self.kind else {
             return None;
         };
-        tls.get_ref()
-            .1
-            .peer_certificates()?
-            .first()
-            .map(Principal::of)
+        let chain = tls.get_ref().1.peer_certificates()?;
+        chain.first().map(Principal::of)
     }
 
     /// Whether the other side opens a [link](crate::link). Without TLS, waits for its first byte.

@@ -224,14 +224,12 @@ impl StoreVerifier {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, between, now, algorithms)?;
-        match Principal::of(certificate) {
-            Principal {
-                role: Role::Store, ..
-            } => Ok(()),
-            other => Err(rustls::Error::General(format!(
-                "the certificate is that of {other}, not of a store"
-            ))),
+        let other = Principal::of(certificate);
+        if other.role != Role::Store {
+            let why = format!("the certificate is that of {other}, not of a store");
+            return Err(rustls::Error::General(why));
         }
+        Ok(())
     }
 }
 

@@ -7,32 +7,39 @@ use prost::Message;
 
 impl From<&RangeDescriptor> for pb::RangeDescriptor {
     fn from(d: &RangeDescriptor) -> Self {
+        let replica = |r: &Replica| pb::Replica {
+            id: r.id.0,
+            store: r.store.0,
+            role: match r.role {
+                ReplicaRole::Voter => pb::ReplicaRole::Voter,
+                ReplicaRole::Learner => pb::ReplicaRole::Learner,
+                ReplicaRole::IncomingVoter => pb::ReplicaRole::IncomingVoter,
+                ReplicaRole::DemotingVoter => pb::ReplicaRole::DemotingVoter,
+            } as i32,
+        };
         pb::RangeDescriptor {
             id: d.id.0,
             start: d.start.clone(),
             end: d.end.clone(),
             conf_version: d.epoch.conf_version,
             version: d.epoch.version,
-            replicas: d
-                .replicas
-                .iter()
-                .map(|r| pb::Replica {
-                    id: r.id.0,
-                    store: r.store.0,
-                    role: match r.role {
-                        ReplicaRole::Voter => pb::ReplicaRole::Voter,
-                        ReplicaRole::Learner => pb::ReplicaRole::Learner,
-                        ReplicaRole::IncomingVoter => pb::ReplicaRole::IncomingVoter,
-                        ReplicaRole::DemotingVoter => pb::ReplicaRole::DemotingVoter,
-                    } as i32,
-                })
-                .collect(),
+            replicas: d.replicas.iter().map(replica).collect(),
         }
     }
 }
 
 impl From<&pb::RangeDescriptor> for RangeDescriptor {
     fn from(d: &pb::RangeDescriptor) -> Self {
+        let replica = |r: &pb::Replica| Replica {
+            id: ReplicaId(r.id),
+            store: StoreId(r.store),
+            role: match r.role() {
+                pb::ReplicaRole::Voter => ReplicaRole::Voter,
+                pb::ReplicaRole::Learner => ReplicaRole::Learner,
+                pb::ReplicaRole::IncomingVoter => ReplicaRole::IncomingVoter,
+                pb::ReplicaRole::DemotingVoter => ReplicaRole::DemotingVoter,
+            },
+        };
         RangeDescriptor {
             id: RangeId(d.id),
             start: d.start.clone(),
@@ -41,20 +48,7 @@ impl From<&pb::RangeDescriptor> for RangeDescriptor {
                 conf_version: d.conf_version,
                 version: d.version,
             },
-            replicas: d
-                .replicas
-                .iter()
-                .map(|r| Replica {
-                    id: ReplicaId(r.id),
-                    store: StoreId(r.store),
-                    role: match r.role() {
-                        pb::ReplicaRole::Voter => ReplicaRole::Voter,
-                        pb::ReplicaRole::Learner => ReplicaRole::Learner,
-                        pb::ReplicaRole::IncomingVoter => ReplicaRole::IncomingVoter,
-                        pb::ReplicaRole::DemotingVoter => ReplicaRole::DemotingVoter,
-                    },
-                })
-                .collect(),
+            replicas: d.replicas.iter().map(replica).collect(),
         }
     }
 }
@@ -133,40 +127,37 @@ impl From<&pb::Attempt> for AttemptId {
 impl From<&RequestError> for pb::Error {
     fn from(error: &RequestError) -> Self {
         use pb::error::Kind;
-        pb::Error {
-            kind: Some(match error {
-                RequestError::NotLeader { range, leader } => {
-                    Kind::NotLeader(pb::error::NotLeader {
-                        range: range.0,
-                        leader: (*leader).map(Into::into),
-                    })
-                }
-                RequestError::EpochNotMatch { current } => {
-                    Kind::EpochNotMatch(pb::error::EpochNotMatch {
-                        current: current.iter().map(Into::into).collect(),
-                    })
-                }
-                RequestError::RangeNotFound { range, store } => {
-                    Kind::RangeNotFound(pb::error::RangeNotFound {
-                        range: range.0,
-                        store: store.0,
-                    })
-                }
-                RequestError::Busy {
-                    reason,
-                    retry_after_ms,
-                } => Kind::Busy(pb::error::Busy {
-                    reason: reason.to_string(),
-                    is_key_locked: *reason == BusyReason::KeyLocked,
-                    is_backpressure: matches!(reason, BusyReason::Backpressure(_)),
-                    retry_after_ms: *retry_after_ms,
-                }),
-                RequestError::OutcomeUnknown(why) => Kind::OutcomeUnknown(why.clone()),
-                RequestError::Unavailable(why) => Kind::Unavailable(why.clone()),
-                RequestError::Invalid(why) => Kind::Invalid(why.clone()),
-                RequestError::AtWork => Kind::AtWork(true),
+        let kind = match error {
+            RequestError::NotLeader { range, leader } => Kind::NotLeader(pb::error::NotLeader {
+                range: range.0,
+                leader: (*leader).map(Into::into),
             }),
-        }
+            RequestError::EpochNotMatch { current } => {
+                Kind::EpochNotMatch(pb::error::EpochNotMatch {
+                    current: current.iter().map(Into::into).collect(),
+                })
+            }
+            RequestError::RangeNotFound { range, store } => {
+                Kind::RangeNotFound(pb::error::RangeNotFound {
+                    range: range.0,
+                    store: store.0,
+                })
+            }
+            RequestError::Busy {
+                reason,
+                retry_after_ms,
+            } => Kind::Busy(pb::error::Busy {
+                reason: reason.to_string(),
+                is_key_locked: *reason == BusyReason::KeyLocked,
+                is_backpressure: matches!(reason, BusyReason::Backpressure(_)),
+                retry_after_ms: *retry_after_ms,
+            }),
+            RequestError::OutcomeUnknown(why) => Kind::OutcomeUnknown(why.clone()),
+            RequestError::Unavailable(why) => Kind::Unavailable(why.clone()),
+            RequestError::Invalid(why) => Kind::Invalid(why.clone()),
+            RequestError::AtWork => Kind::AtWork(true),
+        };
+        pb::Error { kind: Some(kind) }
     }
 }
 

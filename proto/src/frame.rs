@@ -52,19 +52,15 @@ pub struct MalformedFrame(pub &'static str);
 /// Appends a call. Its response will carry the same `token`.
 pub fn put_call(out: &mut BytesMut, token: u64, call: &PeerCall) {
     varint::put(out, token);
+    let tagged = |tag: u8, bytes: &[u8]| [&[tag], bytes].concat();
     match call {
         PeerCall::Range(request) => put_request(out, request),
         PeerCall::Heartbeat(bytes) => put_message(out, PLACEMENT_RANGE, HEARTBEAT, bytes),
         PeerCall::PubSub(bytes) => put_message(out, RangeId(0), PUBSUB, bytes),
-        PeerCall::Metadata(bytes) => {
-            put_message(out, RangeId(0), PUBSUB, &[&[METADATA], &bytes[..]].concat())
+        PeerCall::Metadata(bytes) => put_message(out, RangeId(0), PUBSUB, &tagged(METADATA, bytes)),
+        PeerCall::Quarantine(bytes) => {
+            put_message(out, RangeId(0), PUBSUB, &tagged(QUARANTINE, bytes))
         }
-        PeerCall::Quarantine(bytes) => put_message(
-            out,
-            RangeId(0),
-            PUBSUB,
-            &[&[QUARANTINE], &bytes[..]].concat(),
-        ),
         PeerCall::Ping => put_message(out, PLACEMENT_RANGE, HEARTBEAT, &[]),
         PeerCall::Sequencer(bytes) => put_message(out, RangeId(0), SEQUENCER, bytes),
         PeerCall::Eviction(bytes) => put_message(out, RangeId(0), EVICTION, bytes),

@@ -243,7 +243,7 @@ impl UserTag {
 }
 
 /// The id of one try at a transaction across ranges. None is used twice.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct AttemptId {
     /// The store id of the gateway that makes it.
     pub store: StoreId,

@@ -36,10 +36,7 @@ impl CpuUse {
     /// The recent use, from 0 to 100; 0 if the kernel does not say. A quota may change while the process runs.
     pub fn percent(&mut self) -> u64 {
         let at_us = clock::mono_ns() / 1_000;
-        if self
-            .last
-            .is_none_or(|last| at_us >= last.at_us + AVERAGE_US)
-        {
+        if self.last.is_none_or(|it| at_us >= it.at_us + AVERAGE_US) {
             let now = CpuReading::take(at_us);
             self.percent = now
                 .zip(self.last)
@@ -74,10 +71,8 @@ impl CpuReading {
 
     fn percent_since(self, last: CpuReading) -> u64 {
         let used_us = (self.used_seconds - last.used_seconds) * 1e6 / self.limit.cores;
-        let throttled_us = self
-            .limit
-            .throttled_us
-            .saturating_sub(last.limit.throttled_us);
+        let (now, before) = (self.limit, last.limit);
+        let throttled_us = now.throttled_us.saturating_sub(before.throttled_us);
         (throttled_us.max(used_us as u64) * 100 / (self.at_us - last.at_us)).min(100)
     }
 }

@@ -279,23 +279,16 @@ impl MemoryWatch {
     /// Why the store refuses requests; `None` if it does not.
     pub fn failure(&self) -> Option<String> {
         let (used, usable) = (self.used_bytes.load(Ordering::Relaxed), self.usable_bytes);
-        self.is_short().then(|| {
-            format!(
-                "memory is short: {} of {} MiB are in use",
-                used / MIB,
-                usable / MIB
-            )
-        })
+        let (used, usable) = (used / MIB, usable / MIB);
+        self.is_short()
+            .then(|| format!("memory is short: {used} of {usable} MiB are in use"))
     }
 
     /// Answers a request that is [refused](rangekv_store::event::is_refusable), and counts it.
     pub fn refuse(&self, metrics: &Metrics, sink: &dyn ReplySink, token: u64) {
         metrics.refused.of(Refusal::Memory).increment();
-        let error = RequestError::Busy {
-            reason: self.failure().map_or("memory was short".into(), Into::into),
-            retry_after_ms: 100,
-        };
-        sink.complete(token, Err(error));
+        let why = self.failure().unwrap_or("memory was short".into());
+        sink.complete(token, Err(RequestError::busy(why, 100)));
     }
 
     /// Measures until dropped.

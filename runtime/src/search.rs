@@ -93,13 +93,8 @@ pub async fn answer(
     let searcher = SearchContext::new(node, WorkOwner { user, is_waiting });
     let is_waiting = &searcher.owner.is_waiting;
     let new = || Arc::new(Semaphore::new(SEARCHES_PER_USER));
-    let permits = node
-        .search
-        .permits
-        .lock()
-        .entry(user)
-        .or_insert_with(new)
-        .clone();
+    let of_users = &node.search.permits;
+    let permits = of_users.lock().entry(user).or_insert_with(new).clone();
     let answered = async {
         let _permit = permits.acquire().await.expect("it is never closed");
         node.search.coordinator.run(&searcher, command).await

@@ -78,7 +78,10 @@ const NO_TARGET: &str = "the node lacks --backup-to";
 impl ExternalStorage for RealStorage {
     fn connect(&self) -> Rc<dyn DestinationCluster> {
         let endpoints = vec![self.node.membership.addresses().grpc.clone()];
-        let login = ClientCredentials::of_node(self.node.process.dialer.clone());
+        let login = ClientCredentials {
+            dialer: self.node.process.dialer.clone(),
+            authorization: None,
+        };
         Rc::new(RemoteCluster::new(login, endpoints, CONNECT_TIME_MAX))
     }
 

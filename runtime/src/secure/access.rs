@@ -87,7 +87,7 @@ impl From<AccessRefusal> for tonic::Status {
 /// Who makes a request.
 #[derive(Clone)]
 pub struct Caller {
-    visitor: Arc<PeerInfo>,
+    peer: Arc<PeerInfo>,
     /// `None` = anybody, on a node that is open.
     pub principal: Option<Principal>,
 }
@@ -105,28 +105,27 @@ impl AccessControl {
     /// The caller of `action`, if it has the role `needed`. `authorization` is the request's header of that name.
     pub fn admit(
         &self,
-        visitor: &Arc<PeerInfo>,
+        peer: &Arc<PeerInfo>,
         authorization: Option<&[u8]>,
         action: &str,
         needed: Role,
     ) -> Result<Caller, AccessRefusal> {
         let refuse = |kind: fn(String) -> AccessRefusal, why: String| {
-            visitor.audit(None, action, "", AuditOutcome::Refused(&why));
+            peer.audit(None, action, "", AuditOutcome::Refused(&why));
             kind(why)
         };
-        visitor
-            .check()
+        peer.check()
             .map_err(|why| refuse(AccessRefusal::Connection, why))?;
-        let principal = self.identify(visitor, authorization);
+        let principal = self.identify(peer, authorization);
         let principal = principal.map_err(|why| refuse(AccessRefusal::Unknown, why))?;
         if principal
             .as_ref()
             .is_none_or(|who| who.role != Role::Client)
         {
-            visitor.trust();
+            peer.trust();
         }
         let caller = Caller {
-            visitor: visitor.clone(),
+            peer: peer.clone(),
             principal,
         };
         caller.require(needed, action)?;
@@ -135,7 +134,7 @@ impl AccessControl {
 
     fn identify(
         &self,
-        visitor: &PeerInfo,
+        peer: &PeerInfo,
         authorization: Option<&[u8]>,
     ) -> Result<Option<Principal>, String> {
         match (&self.tls, authorization) {
@@ -145,7 +144,7 @@ impl AccessControl {
                 tls.check_revoked(&principal)?;
                 Ok(Some(principal))
             }
-            _ if visitor.principal.is_some() || visitor.is_at_open_port() => Ok(visitor.principal.clone()),
+            _ if peer.principal.is_some() || peer.is_at_open_port() => Ok(peer.principal.clone()),
             _ => Err("expected a client certificate, or a token in the header `Authorization: Bearer TOKEN`".into()),
         }
     }
@@ -190,7 +189,7 @@ impl Caller {
     /// Writes a refusal to the audit log, and returns it.
     pub fn deny(&self, action: &str, why: String) -> AccessRefusal {
         let (who, outcome) = (self.principal.as_ref(), AuditOutcome::Refused(&why));
-        self.visitor.audit(who, action, "", outcome);
+        self.peer.audit(who, action, "", outcome);
         AccessRefusal::Denied(why)
     }
 
@@ -199,8 +198,8 @@ impl Caller {
         let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
         let (who, hour) = (self.principal.as_ref(), now.as_secs() / 3_600);
         let kind = format!("{who:?} {action} {object}");
-        if self.visitor.audited.lock().insert(kind, hour) != Some(hour) {
-            self.visitor.audit(who, action, object, AuditOutcome::Done);
+        if self.peer.audited.lock().insert(kind, hour) != Some(hour) {
+            self.peer.audit(who, action, object, AuditOutcome::Done);
         }
     }
 
@@ -232,11 +231,11 @@ impl AuditedChange {
 
 impl Drop for AuditedChange {
     fn drop(&mut self) {
-        let Caller { visitor, principal } = &self.caller;
+        let Caller { peer, principal } = &self.caller;
         let outcome = self
             .failure
             .as_deref()
             .map_or(AuditOutcome::Done, AuditOutcome::Failed);
-        visitor.audit(principal.as_ref(), &self.action, &self.object, outcome);
+        peer.audit(principal.as_ref(), &self.action, &self.object, outcome);
     }
 }

@@ -12,14 +12,6 @@ pub struct ClientCredentials {
 }
 
 impl ClientCredentials {
-    /// The credentials of a node.
-    pub fn of_node(dialer: Dialer) -> ClientCredentials {
-        ClientCredentials {
-            dialer,
-            authorization: None,
-        }
-    }
-
     /// A request that carries the token, if there is one.
     pub fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);

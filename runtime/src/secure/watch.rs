@@ -76,14 +76,9 @@ impl CredentialWatcher {
                 );
             }
             // Causes may name the time, and so differ at each check.
-            for fault in faults
-                .iter()
-                .filter(|fault| !logged.contains(&fault.to_string()))
-            {
-                tracing::warn!(
-                    error = format!("{fault:#}"),
-                    "a change in the directory of --secure is not used"
-                );
+            for fault in faults.iter().filter(|it| !logged.contains(&it.to_string())) {
+                let error = format!("{fault:#}");
+                tracing::warn!(error, "a change in the directory of --secure is not used");
             }
             logged = faults.iter().map(Error::to_string).collect();
         }
@@ -117,11 +112,8 @@ impl CredentialWatcher {
         let mut tokens = Tokens::default();
         for file in self.dir.list(TOKEN)? {
             let added = self.read_token(&file, &mut tokens);
-            faults.extend(
-                added
-                    .with_context(|| self.dir.path(&file).display().to_string())
-                    .err(),
-            );
+            let path = || self.dir.path(&file).display().to_string();
+            faults.extend(added.with_context(path).err());
         }
         *self.access.tokens.write() = tokens;
         Ok(())

@@ -25,6 +25,7 @@ const SETTLED_POLLS: u32 = 10;
 const LOG_SHARE: u64 = 8;
 
 /// The latest metrics.
+#[derive(Default)]
 pub struct DiskWatch {
     path: PathBuf,
     free_bytes: AtomicU64,
@@ -42,10 +43,7 @@ impl DiskWatch {
             path: path.to_path_buf(),
             free_bytes: AtomicU64::new(free_bytes(path)?),
             used_bytes: AtomicU64::new(directory_bytes(path)),
-            used_percent: AtomicU64::new(0),
-            full: AtomicBool::new(false),
-            write_stop: Mutex::default(),
-            staging: Arc::default(),
+            ..DiskWatch::default()
         };
         Ok(Arc::new(watch))
     }

@@ -204,10 +204,8 @@ impl Mailbox {
         for (request, sink, token) in calls {
             let bytes = request_bytes(&request);
             // An empty queue takes one request of any size: a limit is no size check.
-            let (waiting, all_bytes) = (
-                queue.requests + passed,
-                queue.request_bytes + passed_bytes + bytes,
-            );
+            let waiting = queue.requests + passed;
+            let all_bytes = queue.request_bytes + passed_bytes + bytes;
             // Once one does not fit, those behind it are refused: their order survives a retry.
             full |= waiting >= self.limits.requests_max
                 || (waiting > 0 && all_bytes > self.limits.request_bytes_max);
@@ -322,10 +320,8 @@ impl Inbox {
             let waited_ns = clock::mono_ns().saturating_sub(since_ns);
             self.mailbox.metrics.write.queue.observe(waited_ns);
             if waited_ns > STALL_US * 1_000 {
-                self.mailbox
-                    .pacer
-                    .lock()
-                    .stalled((since_ns + waited_ns) / 1_000);
+                let now_us = (since_ns + waited_ns) / 1_000;
+                self.mailbox.pacer.lock().stalled(now_us);
             }
         }
         if closed {
@@ -396,10 +392,8 @@ fn first_of_request_streams(requests: &[Event]) -> Vec<(Arc<dyn ReplySink>, u64)
             token,
             ..
         } => {
-            let is_first = request
-                .request_stream
-                .connection()
-                .is_none_or(|it| seen.insert((it, request.range)));
+            let connection = request.request_stream.connection();
+            let is_first = connection.is_none_or(|it| seen.insert((it, request.range)));
             is_first.then(|| (sink.clone(), *token))
         }
         _ => None,

@@ -91,15 +91,11 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
     let directory = membership.with_data(|data| data.search());
     let search = SearchService::new(journals, directory, usize::try_from(memory.search)?);
     let eviction = EvictionState::new(memory.cache / 6);
+    let placement = Arc::new(NotifyingPlacementModel(placement_writes.clone()));
+    let redis = Arc::new(GuardedRedis(closed.clone(), Some(eviction.clone())));
     let evaluators = Evaluators::new([
-        (
-            EvaluatorId::PLACEMENT,
-            Arc::new(NotifyingPlacementModel(placement_writes.clone())) as Arc<dyn Evaluator>,
-        ),
-        (
-            EvaluatorId::REDIS,
-            Arc::new(GuardedRedis(closed.clone(), Some(eviction.clone()))),
-        ),
+        (EvaluatorId::PLACEMENT, placement as Arc<dyn Evaluator>),
+        (EvaluatorId::REDIS, redis),
         (EvaluatorId::DYNAMO, Arc::new(DynamoModel)),
         (EvaluatorId::LOAD, Arc::new(LoadModel(closed.clone()))),
         (EvaluatorId::SEARCH, Arc::new(search.model(closed.clone()))),
@@ -112,7 +108,8 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
         ..Config::new(StoreId(me.store), rand::random())
     };
     let boot_id = config.boot_id;
-    let draw = draw_election_ticks(config.election_ticks);
+    let least = config.election_ticks;
+    let draw: ElectionTimeoutSource = Box::new(move |_| rand::random_range(least..2 * least));
     let mut worker = Worker::recover(
         config,
         draw,
@@ -156,8 +153,4 @@ fn with_write_buffer(
     };
     crate::spawn_thread("mover", run)?;
     Ok(buffer)
-}
-
-fn draw_election_ticks(least: usize) -> ElectionTimeoutSource {
-    Box::new(move |_| rand::random_range(least..2 * least))
 }

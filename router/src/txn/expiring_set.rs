@@ -50,10 +50,8 @@ pub fn hash(earlier: u64, bytes: &[u8]) -> u64 {
         let product = u128::from(hash ^ u64::from_le_bytes(whole)) * 0x9e37_79b9_7f4a_7c15;
         product as u64 ^ (product >> 64) as u64
     };
-    let start = mix(
-        earlier ^ 0x243f_6a88_85a3_08d3,
-        &(bytes.len() as u64).to_le_bytes(),
-    );
+    let length = (bytes.len() as u64).to_le_bytes();
+    let start = mix(earlier ^ 0x243f_6a88_85a3_08d3, &length);
     mix(bytes.chunks(8).fold(start, mix), &[])
 }
 

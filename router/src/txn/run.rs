@@ -214,9 +214,7 @@ impl TxnRun {
 
     /// Whether others queue behind it at a sequencer. Then it does not wait for long.
     fn holds_up_others(&self) -> bool {
-        self.sequenced
-            .as_ref()
-            .is_some_and(|it| it.waits_for.is_none())
+        matches!(&self.sequenced, Some(batch) if batch.waits_for.is_none())
     }
 
     /// See [`BatchContext::hint`].
@@ -289,7 +287,7 @@ impl TxnRun {
         match self.stage {
             // Once `Prepare` is sent, the ranges decide.
             TxnStage::Voting(times) => self.voted(times, call, response, io),
-            _ if self.reply_memory.is_exceeded() => RunFlow::End(Err(reply_memory::no_memory())),
+            _ if self.reply_memory.is_exceeded => RunFlow::End(Err(reply_memory::no_memory())),
             _ => self.heard(call, response, io),
         }
     }
@@ -314,10 +312,8 @@ impl TxnRun {
     pub fn next_timer(&self) -> u64 {
         let stay_ms = self.attempt.id.map(|_| self.attempt.stay_ms);
         let check_ms = (self.round.open > 0).then_some(self.round.check_ms);
-        stay_ms
-            .into_iter()
-            .chain(check_ms)
-            .fold(self.timer_ms, u64::min)
+        let others = stay_ms.into_iter().chain(check_ms);
+        others.fold(self.timer_ms, u64::min)
     }
 
     /// Handles what is due.
@@ -434,7 +430,7 @@ impl TxnRun {
     fn way(&self, is_contended: bool, io: TxnIo<'_>) -> TxnWay {
         let facts = TxnFacts {
             is_contended,
-            may_be_forwarded: self.may_be_forwarded(io),
+            may_be_forwarded: is_contended && self.may_be_forwarded(io),
             ..TxnFacts::default()
         };
         facts.way()
@@ -579,10 +575,8 @@ impl TxnRun {
             return None;
         };
         let mut lock_keys = groups.last()?.iter().map(|it| &it.lock_key);
-        lock_keys
-            .clone()
-            .find(|it| self.is_optional(it))
-            .or(lock_keys.next())
+        let optional = lock_keys.clone().find(|it| self.is_optional(it));
+        optional.or(lock_keys.next())
     }
 
     fn reserve_next(&mut self, io: TxnIo<'_>) -> RunFlow {
@@ -593,9 +587,8 @@ impl TxnRun {
             let next = std::mem::replace(&mut **then, TxnNextStep::Again);
             return self.ask(next, io);
         };
-        let participant = self
-            .attempt
-            .participant(&group[0].lock_key, &self.routes.cache);
+        let first = &group[0].lock_key;
+        let participant = self.attempt.participant(first, &self.routes.cache);
         let participant =
             participant.expect("all leaders were known, and routes do not change during a try");
         // The leader's first word that the request waits must be able to come in time.
@@ -674,12 +667,8 @@ impl TxnRun {
                 }
                 answer => self.not_taken(asked, answer, io),
             },
-            TxnStage::Paused
-            | TxnStage::Voting(_)
-            | TxnStage::Forwarded(_)
-            | TxnStage::Settling(..)
-            | TxnStage::Computing(_)
-            | TxnStage::Inquiring(_) => RunFlow::Wait,
+            // No other stage has calls to ranges, apart from votes.
+            _ => RunFlow::Wait,
         }
     }
 
@@ -746,17 +735,15 @@ impl TxnRun {
 impl Drop for TxnRun {
     fn drop(&mut self) {
         let Some(id) = self.attempt.id else { return };
+        let resolver = &self.shared.lock_resolver;
         match self.stage {
             TxnStage::Voting(_) => {
                 let refused = self.attempt.has(ParticipantState::has_failed);
                 let participants = self.attempt.addresses(|state| !state.has_failed());
-                self.shared.lock_resolver.adopt(id, participants, refused);
+                resolver.adopt(id, participants, refused);
             }
-            TxnStage::Settling(..) => self.shared.lock_resolver.lose_interest(id),
-            _ => self
-                .shared
-                .lock_resolver
-                .release_soon(id, self.attempt.stepped()),
+            TxnStage::Settling(..) => resolver.lose_interest(id),
+            _ => resolver.release_soon(id, self.attempt.stepped()),
         }
     }
 }

@@ -181,9 +181,8 @@ impl Sequencer {
     /// When [`on_timer`](Self::on_timer) has something to do, apart from what the last inputs have brought.
     pub fn next_timer(&self) -> Option<u64> {
         let timers = self.running.iter().map(|it| it.run.next_timer());
-        timers
-            .chain((self.load.0 > 0).then_some(self.at_work_ms))
-            .min()
+        let at_work_ms = (self.load.0 > 0).then_some(self.at_work_ms);
+        timers.chain(at_work_ms).min()
     }
 
     /// Does what is due, and starts the members whose keys are free.
@@ -192,9 +191,8 @@ impl Sequencer {
         if io.now_ms >= self.at_work_ms {
             self.at_work_ms = io.now_ms + AT_WORK_MS;
             let running = self.running.iter().flat_map(|it| &it.waiters);
-            running
-                .chain(&self.queue)
-                .for_each(|it| it.sink.at_work(it.token));
+            let all = running.chain(&self.queue);
+            all.for_each(|it| it.sink.at_work(it.token));
         }
         while std::mem::take(&mut self.may_start) {
             let waiters = self.take_free();
@@ -216,10 +214,7 @@ impl Sequencer {
     /// does so. Any other stays behind if a running batch has one of its keys, or an earlier member that stays behind.
     fn take_free(&mut self) -> Vec<WaitingMember> {
         let running = self.running.iter().filter(|it| it.waits_for().is_none());
-        let keys = running
-            .flat_map(|it| &it.waiters)
-            .flat_map(|it| &it.request.keys);
-        let mut held: HashSet<u64, Hasher> = keys.copied().collect();
+        let mut held = keys_of(running.flat_map(|it| &it.waiters));
         let (mut free, mut bytes) = (Vec::<WaitingMember>::new(), 0);
         for waiter in std::mem::take(&mut self.queue) {
             let request = &waiter.request;
@@ -264,28 +259,18 @@ impl Sequencer {
         if members.is_empty() {
             return;
         }
-        let metrics = &self.shared.metrics;
+        let (metrics, size) = (&self.shared.metrics, members.len() as u64);
         count(&metrics.batches);
-        metrics
-            .members
-            .fetch_add(members.len() as u64, Ordering::Relaxed);
-        let queued_ms = waiters
-            .iter()
-            .map(|it| io.now_ms.saturating_sub(it.since_ms))
-            .sum();
+        metrics.members.fetch_add(size, Ordering::Relaxed);
+        let queued_ms = |it: &WaitingMember| io.now_ms.saturating_sub(it.since_ms);
         let waits_for = waiters[0].waits_for.clone();
         let batch = Box::new(TxnBatch::new(self.shared.clone(), members));
-        let run = TxnRun::new(
-            self.shared.clone(),
-            batch,
-            io.now_ms + waits_for.as_ref().map_or(BATCH_MS, |_| WAITING_BATCH_MS),
-        );
+        let timeout_ms = waits_for.as_ref().map_or(BATCH_MS, |_| WAITING_BATCH_MS);
+        let run = TxnRun::new(self.shared.clone(), batch, io.now_ms + timeout_ms);
         let sequenced = BatchContext {
-            anchor: anchor(&waiters[0].request)
-                .cloned()
-                .expect("it was checked"),
+            anchor: anchor(&waiters[0].request).expect("it was checked").clone(),
             hint: sequencer_hints::oldest(waiters.iter().flat_map(|it| &it.hint)),
-            queued_ms,
+            queued_ms: waiters.iter().map(queued_ms).sum(),
             waits_for,
         };
         let mut running = RunningBatch {
@@ -303,13 +288,10 @@ impl Sequencer {
         let (waited_for, now_ms) = (running.waits_for().cloned(), io.now_ms);
         let RunningBatch { run, waiters } = running;
         let batch = run.batch().expect("a sequencer runs batches");
-        let kept = (0..waiters.len())
-            .filter(|at| batch.member_outcome(*at).0 != MemberOutcome::Postponed)
-            .count();
-        let wanted = if kept < waiters.len() {
-            kept
-        } else {
-            2 * self.members_max
+        let is_kept = |at: &usize| batch.member_outcome(*at).0 != MemberOutcome::Postponed;
+        let wanted = match (0..waiters.len()).filter(is_kept).count() {
+            kept if kept < waiters.len() => kept,
+            _ => 2 * self.members_max,
         };
         self.members_max = wanted.clamp(MEMBERS_MIN, MEMBERS_MAX);
         let held = match &ended {
@@ -323,11 +305,9 @@ impl Sequencer {
         };
         let is_anchor_lost = held.is_some() && anchor(&waiters[0].request).is_some_and(is_lost);
         let all_need_it = held.is_some_and(|lock_key| !batch.is_optional(lock_key));
-        let needs = |at, lock_key| {
-            all_need_it
-                || batch
-                    .lock_keys(at)
-                    .any(|(own, _)| own == lock_key || is_lost(lock_key) && is_lost(own))
+        let needs = |at, lock_key: &Bytes| {
+            let is_it = |own: &Bytes| own == lock_key || is_lost(lock_key) && is_lost(own);
+            all_need_it || batch.lock_keys(at).any(|(own, _)| is_it(own))
         };
         let moved_ms = (ended.is_ok() || held.is_some()).then_some(now_ms);
         let hint = self.pass_on(&waiters, run.hint(), moved_ms);
@@ -389,10 +369,9 @@ impl Sequencer {
                 _ => self.answer(waiter, returned()),
             }
         }
-        again
-            .into_iter()
-            .rev()
-            .for_each(|it| self.queue.push_front(it));
+        for waiter in again.into_iter().rev() {
+            self.queue.push_front(waiter);
+        }
         // Without newer members, of which one might need the same lock key again.
         self.start(others, io);
         self.redirect();
@@ -401,11 +380,8 @@ impl Sequencer {
     /// Gives back the members whose hint has changed, since different anchors share no batch. Their gateways send them to where the others are.
     fn redirect(&mut self) {
         self.give_back(|waiter| {
-            let hint = waiter
-                .hint
-                .as_ref()
-                .filter(|it| Some(&it.lock_key) != anchor(&waiter.request))?;
-            Some(SequencerReply {
+            let hint = waiter.hint.as_ref()?;
+            (Some(&hint.lock_key) != anchor(&waiter.request)).then(|| SequencerReply {
                 hint: Some(hint.clone()),
                 ..SequencerReply::default()
             })
@@ -429,13 +405,9 @@ impl Sequencer {
         hint: Option<&SequencerHint>,
         moved_ms: Option<u64>,
     ) -> Option<SequencerHint> {
-        let keys = batch.iter().flat_map(|it| &it.request.keys);
-        let keys: HashSet<u64, Hasher> = keys.copied().collect();
-        let behind = self
-            .queue
-            .iter_mut()
-            .filter(|it| it.request.keys.iter().any(|key| keys.contains(key)));
-        let behind: Vec<&mut WaitingMember> = behind.collect();
+        let keys = keys_of(batch.iter());
+        let is_behind = |it: &&mut WaitingMember| it.request.keys.iter().any(|k| keys.contains(k));
+        let behind: Vec<_> = self.queue.iter_mut().filter(is_behind).collect();
         let hint = sequencer_hints::oldest(behind.iter().flat_map(|it| &it.hint).chain(hint));
         for waiter in behind {
             (waiter.hint, waiter.moved_ms) = (hint.clone(), moved_ms.unwrap_or(waiter.moved_ms));
@@ -482,6 +454,10 @@ impl Sequencer {
         self.may_start = true;
         waiter.sink.complete(waiter.token, response);
     }
+}
+
+fn keys_of<'a>(members: impl Iterator<Item = &'a WaitingMember>) -> HashSet<u64, Hasher> {
+    members.flat_map(|it| &it.request.keys).copied().collect()
 }
 
 /// Says that a member has had no effect.

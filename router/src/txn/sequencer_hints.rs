@@ -27,13 +27,8 @@ pub(super) fn new(lock_key: Bytes) -> SequencerHint {
 }
 
 /// The hint that wins.
-pub(super) fn oldest<'a>(
-    hints: impl IntoIterator<Item = &'a SequencerHint>,
-) -> Option<SequencerHint> {
-    hints
-        .into_iter()
-        .min_by_key(|it| (it.since_us, &it.lock_key))
-        .cloned()
+pub(super) fn oldest<'a>(hints: impl Iterator<Item = &'a SequencerHint>) -> Option<SequencerHint> {
+    hints.min_by_key(|it| (it.since_us, &it.lock_key)).cloned()
 }
 
 /// Whether a hint still counts at this time, in microseconds since the Unix epoch.
@@ -50,11 +45,8 @@ impl SequencerHints {
     pub fn get(&self, keys: &[u64], now_ms: u64) -> Option<SequencerHint> {
         let all = self.0.lock();
         let known = keys.iter().filter_map(|key| all.get(key));
-        oldest(
-            known
-                .filter(|(_, until_ms)| now_ms < *until_ms)
-                .map(|(hint, _)| hint),
-        )
+        let current = known.filter(|(_, until_ms)| now_ms < *until_ms);
+        oldest(current.map(|(hint, _)| hint))
     }
 
     /// Replaces the hints for these hashes.

@@ -34,13 +34,10 @@ pub type SnapshotReplies = Result<Vec<Bytes>, TxnFailure>;
 
 /// A store's response to a [`PeerCall::Reads`].
 pub fn answer(request: &Bytes, stores: &dyn Stores) -> Response {
-    let reads =
-        Reads::decode(request.clone()).map_err(|error| RequestError::Invalid(error.to_string()))?;
-    Ok(stores
-        .read_ranges(&reads)
-        .unwrap_or_default()
-        .encode_to_vec()
-        .into())
+    let reads = Reads::decode(request.clone());
+    let reads = reads.map_err(|error| RequestError::Invalid(error.to_string()))?;
+    let reply = stores.read_ranges(&reads).unwrap_or_default();
+    Ok(reply.encode_to_vec().into())
 }
 
 /// A read of keys in several ranges as of one moment, with one message for each store.
@@ -77,23 +74,21 @@ impl SnapshotRead {
         for (index, sub_request) in sub_requests.into_iter().enumerate() {
             let route = routes.lookup(&sub_request.lock_keys[0].0)?;
             let store = route.leader?.store;
-            let at = shares
-                .iter()
-                .position(|it| it.store == store)
-                .unwrap_or_else(|| {
-                    let reads = Reads {
-                        evaluator: evaluator.0.into(),
-                        reads: Vec::with_capacity(total / 2),
-                    };
-                    shares.push(StoreReads {
-                        store,
-                        reads,
-                        of: Vec::with_capacity(total / 2),
-                        known: None,
-                        is_true: None,
-                    });
-                    shares.len() - 1
+            let at = shares.iter().position(|it| it.store == store);
+            let at = at.unwrap_or_else(|| {
+                let reads = Reads {
+                    evaluator: evaluator.0.into(),
+                    reads: Vec::with_capacity(total / 2),
+                };
+                shares.push(StoreReads {
+                    store,
+                    reads,
+                    of: Vec::with_capacity(total / 2),
+                    known: None,
+                    is_true: None,
                 });
+                shares.len() - 1
+            });
             let (range, version) = (route.range.id.0, route.range.epoch.version);
             shares[at].reads.reads.push(Read {
                 range,
@@ -135,9 +130,9 @@ impl SnapshotRead {
         io: TxnIo<'_>,
     ) -> Option<SnapshotReplies> {
         let at = usize::try_from(token.checked_sub(self.first_token)?).ok()?;
-        self.shares
-            .get(at)
-            .filter(|_| response != Err(RequestError::AtWork))?;
+        if at >= self.shares.len() || response == Err(RequestError::AtWork) {
+            return None;
+        }
         let reply = response.ok().and_then(|it| ReadsReply::decode(it).ok());
         self.take_in(at, reply, shared, io)
     }
@@ -180,22 +175,15 @@ impl SnapshotRead {
         };
         let heard = (reply.boot, reply.began);
         shared.stamps.lock().insert(share.store, heard);
-        let known = if is_first || bugs::active(Bug::StampsNotCompared) {
-            Some(heard)
-        } else {
-            share.known
-        };
-        share.is_true = Some(
-            known.is_some_and(|(boot, stamp)| boot == reply.boot && reply.true_since <= stamp),
-        );
+        let is_own_moment = is_first || bugs::active(Bug::StampsNotCompared);
+        let known = is_own_moment.then_some(heard).or(share.known);
+        let covers = |(boot, stamp)| boot == reply.boot && reply.true_since <= stamp;
+        share.is_true = Some(known.is_some_and(covers));
         for (index, reply) in share.of.iter().zip(reply.replies) {
             self.replies[*index] = reply;
         }
-        if self
-            .shares
-            .iter()
-            .try_fold(true, |all, it| Some(it.is_true? && all))?
-        {
+        let mut shares = self.shares.iter();
+        if shares.try_fold(true, |all, it| Some(it.is_true? && all))? {
             count(&shared.metrics.snapshot_reads);
             return Some(Ok(std::mem::take(&mut self.replies)));
         }

@@ -80,6 +80,16 @@ pub enum Vote {
     Missing,
 }
 
+impl Vote {
+    /// The reply of a command that is done.
+    pub fn reply(self) -> Option<Bytes> {
+        match self {
+            Vote::Yes(reply) => Some(reply),
+            Vote::No(_) | Vote::Missing => None,
+        }
+    }
+}
+
 /// A hash of what a transaction shares with others that probably use the same lock keys, for example its script.
 pub type WorkName = [u8; 8];
 
@@ -125,7 +135,7 @@ impl TxnProfile {
 
 /// A transaction on its way to a sequencer.
 pub struct ForwardedTxn {
-    /// The sequencer's [decoder](super::sequencer::Decoder) makes a [`BatchMember`] of this.
+    /// The sequencer's [decoder](super::sequencer::MemberDecoder) makes a [`BatchMember`] of this.
     pub encoded: Bytes,
     /// The lock keys that it names.
     pub lock_keys: Vec<Bytes>,

@@ -401,9 +401,8 @@ impl CommandExecution {
     fn run_script(&mut self, mut answers: Vec<Bytes>, routes: &Routes) -> ExecutionStep {
         let script = self.script.as_mut().expect("it has begun");
         if std::mem::take(&mut script.inquires) {
-            script
-                .replies
-                .push(answers.pop().unwrap_or_else(unreadable));
+            let answer = answers.pop().unwrap_or_else(unreadable);
+            script.replies.push(answer);
         }
         loop {
             if let Some(current) = &mut script.current {
@@ -487,10 +486,7 @@ impl CommandExecution {
         }
         self.gather = Some(Box::new(gather));
         self.then = |this, replies, _| {
-            let mut gather = this
-                .gather
-                .take()
-                .expect("it was made with the sub-requests");
+            let mut gather = this.gather.take().expect("it has made the sub-requests");
             let mut whole = None;
             for (part, reply) in (0..).zip(replies) {
                 whole = gather.answer(part, reply);
@@ -657,18 +653,12 @@ impl CommandExecution {
         let plan = self.spec.plan;
         let is = |transfer| plan == CrossRangePlan::Transfer(transfer);
         let Some(Some(value)) = parse::bulk(&replies[0]) else {
-            return ExecutionStep::Reply(
-                if is(KeyTransfer::Rename) || is(KeyTransfer::RenameIfAbsent) {
-                    CommandError::NoSuchKey.to_reply()
-                } else {
-                    reply::int(0)
-                },
-            );
+            if is(KeyTransfer::Rename) || is(KeyTransfer::RenameIfAbsent) {
+                return ExecutionStep::Reply(CommandError::NoSuchKey.to_reply());
+            }
+            return ExecutionStep::Reply(reply::int(0));
         };
-        if replies
-            .get(1)
-            .is_some_and(|found| parse::int(found) != Some(0))
-        {
+        if matches!(replies.get(1), Some(found) if parse::int(found) != Some(0)) {
             return ExecutionStep::Reply(reply::int(0));
         }
         let mut sub_requests = vec![self.put_value(1, value)];
@@ -676,7 +666,8 @@ impl CommandExecution {
             let by = is(KeyTransfer::Move).then(|| Bytes::from_static(b"MOVE"));
             sub_requests.push(self.on(0, true, InternalCommand::Moved.name(), by.as_slice()));
         }
-        let reply = if is(KeyTransfer::Rename) {
+        let is_rename = is(KeyTransfer::Rename);
+        let reply = if is_rename {
             reply::ok()
         } else {
             reply::int(1)

@@ -105,9 +105,7 @@ impl CrossRangeCommands {
         ];
         let encode = |one: &TxnCommand| -> Bytes {
             let command = encode_command(one.protocol, one.db, &one.args);
-            [&one.origin.seed.to_le_bytes()[..], &command]
-                .concat()
-                .into()
+            Bytes::from([&one.origin.seed.to_le_bytes()[..], &command].concat())
         };
         let commands = self.commands.iter().map(encode).collect();
         let mut args = exec::arguments(&self.request.watched, commands);
@@ -197,15 +195,11 @@ impl BatchMember for CrossRangeCommands {
         let script = waiting.filter(|one| one.plan() == Some(CrossRangePlan::Script));
         let script = script.map_or(0, |one| hash_of_script(&one.args));
         let loose = hash(script ^ u64::from(command.protocol.version()), name);
-        let words = command.args[1..]
-            .iter()
-            .take(2)
-            .filter(|_| !InternalCommand::is_reserved(name));
+        let words = command.args[1..].iter().take(2);
+        let words = (0..).zip(words.filter(|_| !InternalCommand::is_reserved(name)));
         let count = hash(loose, &command.args.len().to_le_bytes());
         // The argument behind the key may be a value, and those are not alike.
-        let words = (0..)
-            .zip(words)
-            .filter(|(at, word)| *at == 0 || word.len() <= 32);
+        let words = words.filter(|(at, word)| *at == 0 || word.len() <= 32);
         let close = words.fold(count, |all, (_, word)| hash_without_ids(all, word));
         Some([close, loose])
     }
@@ -217,11 +211,8 @@ impl BatchMember for CrossRangeCommands {
         };
         let id = |reply: &Bytes| parse_int(&parse::bulk(reply)??);
         let counter = || Some(reply::int(next(parse::int(before)?, parse::int(last)?)?));
-        let string = || {
-            Some(reply::bulk(
-                next(id(before)?, id(last)?)?.to_string().as_bytes(),
-            ))
-        };
+        let next_id = || next(id(before)?, id(last)?);
+        let string = || Some(reply::bulk(next_id()?.to_string().as_bytes()));
         counter().or_else(string).unwrap_or_else(|| last.clone())
     }
 

@@ -414,13 +414,10 @@ impl CrossRangeCommands {
                 TxnNextStep::Offload
             }
             ExecutionStep::Inquire(protocol, db, args) => {
-                let frontend = self
-                    .request
-                    .frontend
-                    .as_ref()
-                    .filter(|_| mode != TryMode::Member);
-                let inquiry =
-                    ScriptNodeQuery::new(frontend.ok_or(TxnNextStep::Yield)?, db, &args, protocol);
+                let frontend = self.request.frontend.as_ref();
+                let frontend = frontend.filter(|_| mode != TryMode::Member);
+                let frontend = frontend.ok_or(TxnNextStep::Yield)?;
+                let inquiry = ScriptNodeQuery::new(frontend, db, &args, protocol);
                 let question = inquiry.question();
                 self.current.stage = CommandsStage::Inquiring(inquiry);
                 TxnNextStep::Inquire(question)
@@ -476,7 +473,6 @@ impl CrossRangeCommands {
         let sub_requests = self.current.round.iter_mut().map(|group| {
             let mut commands = std::mem::take(&mut group.commands);
             let mut watched = std::mem::take(&mut group.watched);
-
             let command = match mode {
                 TryMode::Locking => encode(exec::arguments(&watched, commands)),
                 TryMode::Optimistic => {
@@ -520,10 +516,8 @@ impl CrossRangeCommands {
 
     /// Hands the replies of the ranges to the commands. `Err` ends the try.
     fn take_in(&mut self, replies: Vec<Bytes>) -> Result<(), TxnNextStep> {
-        for (group, whole) in std::mem::take(&mut self.current.round)
-            .into_iter()
-            .zip(replies)
-        {
+        let round = std::mem::take(&mut self.current.round);
+        for (group, whole) in round.into_iter().zip(replies) {
             let (mut messages, mut replies) = match RangeAnswer::decode(whole) {
                 RangeAnswer::NeedsOtherRanges if self.yields() => return Err(TxnNextStep::Yield),
                 RangeAnswer::NeedsOtherRanges => return Err(TxnNextStep::Again),
@@ -558,10 +552,8 @@ impl CrossRangeCommands {
 
     /// See [`TxnProfile::yields`].
     fn yields(&self) -> bool {
-        matches!(
-            self.request.sent_as,
-            SubmissionMode::Pipeline(ScriptPlacement::None | ScriptPlacement::InRanges)
-        )
+        let sent_as = self.request.sent_as;
+        matches!(sent_as, SubmissionMode::Pipeline(it) if it != ScriptPlacement::Predicted)
     }
 
     /// Whether no command writes.
@@ -628,15 +620,11 @@ impl TxnCommand {
     }
 
     fn is_barrier(&self) -> bool {
-        self.execution
-            .as_ref()
-            .is_some_and(CommandExecution::is_barrier)
+        matches!(&self.execution, Some(it) if it.is_barrier())
     }
 
     fn scans_keyspace(&self) -> bool {
-        self.execution
-            .as_ref()
-            .is_some_and(CommandExecution::scans_keyspace)
+        matches!(&self.execution, Some(it) if it.scans_keyspace())
     }
 
     /// Whether it writes nothing in a range.

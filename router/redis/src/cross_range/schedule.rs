@@ -1,6 +1,6 @@
 //! Assigns commands to rounds by their data dependencies: a command waits only for earlier ones that use one of its keys.
 //!
-//! Invariant: each key sees its sub-requests in the order of their commands. Only a check of its type may overtake an [`KeyUseTiming::Adds`].
+//! Invariant: each key sees its sub-requests in the order of their commands. Only a check of its type may overtake an [addition](KeyUseTiming::Adds).
 
 use super::execution::ExecutionStep;
 use super::TxnCommand;

@@ -19,10 +19,7 @@ impl CommandExecution {
     pub(super) fn read_streams(&mut self, groups: Vec<Vec<u32>>, in_group: bool) -> ExecutionStep {
         // Over no keys, the command answers what is wrong with its arguments, or that there is no group.
         let empty = records::evaluate_over(&Default::default(), self.protocol, self.db, &self.args);
-        if matches!(
-            ReplyCategory::of(&empty),
-            ReplyCategory::Failed | ReplyCategory::WrongType
-        ) {
+        if let ReplyCategory::Failed | ReplyCategory::WrongType = ReplyCategory::of(&empty) {
             return ExecutionStep::Reply(empty);
         }
         if !in_group {
@@ -30,11 +27,9 @@ impl CommandExecution {
         }
         // A group can be in any range, so all are asked before anything is delivered.
         self.then = |this, replies, routes| {
-            for (key, reply) in replies.iter().enumerate() {
-                let at = this.positions[key];
-                if let Some(error) =
-                    blocking_read::delivery_error(&this.args, at, this.positions.len(), reply)
-                {
+            let count = this.positions.len();
+            for (at, reply) in this.positions.iter().zip(&replies) {
+                if let Some(error) = blocking_read::delivery_error(&this.args, *at, count, reply) {
                     return ExecutionStep::Reply(error);
                 }
             }
@@ -93,15 +88,12 @@ fn part(reply: &Bytes) -> Option<StreamEntries> {
     if parse::bulk(reply).is_some() {
         return Some(StreamEntries::new());
     }
-    let pairs = match reply.first()? {
-        b'*' => parse::array(reply)?
-            .iter()
-            .map(parse::array)
-            .collect::<Option<Vec<_>>>()?,
-        _ => {
-            let pairs = parse::map(reply)?;
-            pairs.chunks_exact(2).map(<[Bytes]>::to_vec).collect()
-        }
+    let pairs: Vec<Vec<Bytes>> = if *reply.first()? == b'*' {
+        let pairs = parse::array(reply)?;
+        pairs.iter().map(parse::array).collect::<Option<_>>()?
+    } else {
+        let pairs = parse::map(reply)?;
+        pairs.chunks_exact(2).map(<[Bytes]>::to_vec).collect()
     };
     let stream = |pair: Vec<Bytes>| Some((parse::bulk(pair.first()?)??, pair.get(1)?.clone()));
     pairs.into_iter().map(stream).collect()

@@ -155,10 +155,7 @@ impl TxnBatch {
         if self.profile.is_read_only {
             return true;
         }
-        let calls = || {
-            self.included()
-                .flat_map(|entry| entry.run.calls_on(lock_key))
-        };
+        let calls = || self.included().flat_map(|it| it.run.calls_on(lock_key));
         let is_predicted = calls().next().is_some() && !calls().any(|call| call.is_certain);
         if is_predicted {
             self.predictor.avoided.insert(lock_key.clone());
@@ -207,9 +204,8 @@ impl TxnBatch {
                     (MemberOutcome::Postponed, worst.max(RerunComparison::Longer));
                 continue;
             }
-            let run = entry
-                .run
-                .run(&mut self.predictor, &self.shared.predictions, routes);
+            let known = &self.shared.predictions;
+            let run = entry.run.run(&mut self.predictor, known, routes);
             worst = worst.max(run);
             entry.member_outcome = match run {
                 RerunComparison::Same => MemberOutcome::Included,
@@ -266,19 +262,14 @@ impl TxnBatch {
 
     fn learn(&self) {
         let calls = self.included().flat_map(|entry| &entry.run.calls);
-        self.shared
-            .predictions
-            .learn(calls.filter_map(|call| match &call.real {
-                Vote::Yes(reply) => Some((call.fingerprints?, reply)),
-                Vote::No(_) | Vote::Missing => None,
-            }));
+        let replies = calls.filter_map(|it| Some((it.fingerprints?, it.real.clone().reply()?)));
+        self.shared.predictions.learn(replies);
     }
 
     /// A sequencer takes the replies from the members' [outcomes](Self::member_outcome).
     fn reply(&self) -> Bytes {
-        self.own()
-            .and_then(|own| own.reply.clone())
-            .unwrap_or_default()
+        let reply = self.own().and_then(|own| own.reply.clone());
+        reply.unwrap_or_default()
     }
 }
 

@@ -25,31 +25,28 @@ pub struct ReplyPredictions(Mutex<(PredictionTable, PredictionTable)>);
 impl ReplyPredictions {
     fn get(&self, fingerprint: u64) -> Option<(Bytes, Bytes)> {
         let (young, old) = &*self.0.lock();
-        young
-            .get(&fingerprint)
-            .or_else(|| old.get(&fingerprint))
-            .cloned()
+        let replies = young.get(&fingerprint).or_else(|| old.get(&fingerprint));
+        replies.cloned()
     }
 
     /// Takes in real replies with the fingerprints of their commands, in the order in which they were given.
-    pub(super) fn learn<'a>(&self, replies: impl Iterator<Item = ([u64; 2], &'a Bytes)>) {
+    pub(super) fn learn(&self, replies: impl Iterator<Item = ([u64; 2], Bytes)>) {
         let (young, old) = &mut *self.0.lock();
         for (fingerprints, reply) in replies.filter(|(_, reply)| reply.len() <= REPLY_BYTES_MAX) {
             if young.len() >= FINGERPRINTS_MAX {
                 *old = std::mem::take(young);
             }
             // The reply is a part of a larger frame.
-            let reply = Bytes::copy_from_slice(reply);
-            fingerprints
-                .iter()
-                .for_each(|fingerprint| push(young, *fingerprint, &reply));
+            push(young, fingerprints, &Bytes::copy_from_slice(&reply));
         }
     }
 }
 
-fn push(table: &mut PredictionTable, fingerprint: u64, reply: &Bytes) {
-    let (before, last) = table.entry(fingerprint).or_default();
-    *before = std::mem::replace(last, reply.clone());
+fn push(table: &mut PredictionTable, fingerprints: [u64; 2], reply: &Bytes) {
+    for fingerprint in fingerprints {
+        let (before, last) = table.entry(fingerprint).or_default();
+        *before = std::mem::replace(last, reply.clone());
+    }
 }
 
 /// The predictions of one batch. Each prediction counts as a reply for the next one, so a counter goes on from member to member.
@@ -70,12 +67,7 @@ impl ReplyPredictor {
         of: &dyn BatchMember,
         known: &ReplyPredictions,
     ) -> Option<Bytes> {
-        let find = |fingerprint: &u64| {
-            self.seen
-                .get(fingerprint)
-                .cloned()
-                .or_else(|| known.get(*fingerprint))
-        };
+        let find = |it: &u64| self.seen.get(it).cloned().or_else(|| known.get(*it));
         let (before, last) = fingerprints.iter().find_map(find)?;
         let prediction = of.extrapolate(&before, &last);
         self.seen
@@ -85,8 +77,6 @@ impl ReplyPredictor {
 
     /// Takes in the reply to a speculative run.
     pub fn see(&mut self, fingerprints: [u64; 2], reply: &Bytes) {
-        for fingerprint in fingerprints {
-            push(&mut self.seen, fingerprint, reply);
-        }
+        push(&mut self.seen, fingerprints, reply);
     }
 }

@@ -79,16 +79,11 @@ impl ReplySource<'_> {
                 (old.fingerprints, old.real.clone(), old.real.clone())
             }
             None => {
-                let fingerprints = (!is_last)
-                    .then(|| member.fingerprints(&sub_request))
-                    .flatten();
-                let prediction =
-                    fingerprints.and_then(|fingerprints| self.predict(fingerprints, member));
-                (
-                    fingerprints,
-                    prediction.map_or(Vote::Missing, Vote::Yes),
-                    Vote::Missing,
-                )
+                let predictable = (!is_last).then_some(&sub_request);
+                let fingerprints = predictable.and_then(|it| member.fingerprints(it));
+                let predicted = fingerprints.and_then(|it| self.predict(it, member));
+                let assumed = predicted.map_or(Vote::Missing, Vote::Yes);
+                (fingerprints, assumed, Vote::Missing)
             }
         };
         SpeculativeCall {
@@ -122,15 +117,9 @@ impl Speculation {
     }
 
     /// Its calls that name this lock key.
-    pub fn calls_on<'a>(
-        &'a self,
-        lock_key: &'a Bytes,
-    ) -> impl Iterator<Item = &'a SpeculativeCall> {
-        let names = move |call: &&SpeculativeCall| {
-            let mut lock_keys = call.sub_request.lock_keys.iter();
-            lock_keys.any(|(own, _)| own == lock_key)
-        };
-        self.calls.iter().filter(names)
+    pub fn calls_on<'a>(&'a self, key: &'a Bytes) -> impl Iterator<Item = &'a SpeculativeCall> {
+        let names = move |it: &SubRequest| it.lock_keys.iter().any(|(own, _)| own == key);
+        self.calls.iter().filter(move |it| names(&it.sub_request))
     }
 
     /// Runs the member again, unless it has assumed the real replies.
@@ -195,18 +184,12 @@ impl Speculation {
             if !is_certain && lock_keys_of(&sub_requests).any(is_avoided) {
                 return None;
             }
-            let calls = sub_requests
-                .into_iter()
-                .map(|sub_request| source.call(sub_request, is_last, &*self.member));
-            self.calls.extend(calls);
+            for sub_request in sub_requests {
+                let call = source.call(sub_request, is_last, &*self.member);
+                self.calls.push(SpeculativeCall { is_certain, ..call });
+            }
             let round = &mut self.calls[first..];
-            round
-                .iter_mut()
-                .for_each(|call| call.is_certain = is_certain);
-            let replies = round.iter().map(|call| match &call.assumed {
-                Vote::Yes(reply) => Some(reply.clone()),
-                Vote::No(_) | Vote::Missing => None,
-            });
+            let replies = round.iter().map(|call| call.assumed.clone().reply());
             next = match replies.collect::<Option<Vec<Bytes>>>() {
                 Some(replies) => {
                     bytes += replies.iter().map(Bytes::len).sum::<usize>();

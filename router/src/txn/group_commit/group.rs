@@ -22,7 +22,7 @@ use prost::Message;
 use rangekv_proto::internal::txn_reply::Sequenced;
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare};
 use rangekv_proto::internal::Addresses;
-use rangekv_proto::{RequestError, Response, StoreId, TraceMark, Votes};
+use rangekv_proto::{RequestError, Response, TraceMark, Votes};
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,6 +40,7 @@ const STRAGGLES_FACTOR: u64 = 4;
 const STRAGGLES_MS_MIN: u64 = 10;
 
 /// One attempt to commit several independent transactions, with one `Prepare` for each range.
+#[derive(Default)]
 pub(super) struct CommitGroup {
     id: AttemptId,
     participants: Vec<Participant>,
@@ -50,6 +51,8 @@ pub(super) struct CommitGroup {
     /// How many `Prepare`s have no response yet.
     open: usize,
     stage: GroupStage,
+    /// Votes that are missing at this time straggle; `None` until half of them have come.
+    straggles_ms: Option<u64>,
     pub sent_ms: u64,
     /// When the lock resolver began to ask for the missing votes.
     asked_ms: Option<u64>,
@@ -57,10 +60,11 @@ pub(super) struct CommitGroup {
     pub is_full: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum GroupStage {
-    /// Votes that are missing at this time straggle.
-    Voting { until_ms: u64 },
+    /// No vote straggles yet.
+    #[default]
+    Voting,
     /// So many members wait for them. The locks of the others are being ended, and the next group may start.
     Straggling(usize),
     /// The lock resolver has taken over.
@@ -97,36 +101,19 @@ struct Entry {
 impl CommitGroup {
     /// Takes members from the front of the queue. Those that fit into no group are given back.
     pub fn form(coordinator: &mut GroupCoordinator, stores: &dyn Stores) -> Option<CommitGroup> {
-        let mut group = CommitGroup {
-            id: AttemptId {
-                store: StoreId(0),
-                boot: 0,
-                number: 0,
-            },
-            participants: Vec::new(),
-            entries: Vec::new(),
-            votes: Votes::default(),
-            first_token: 0,
-            open: 0,
-            stage: GroupStage::Voting { until_ms: u64::MAX },
-            is_full: false,
-            sent_ms: 0,
-            asked_ms: None,
-        };
+        let mut group = CommitGroup::default();
         let routes = coordinator.shared.cache.snapshot().cache;
         let evaluator = coordinator.queue.front()?.transaction.evaluator;
         let (mut lock_keys, mut bytes) = (0, 0);
         while let Some(member) = coordinator.queue.pop_front() {
             let known = group.participants.len();
-            let places = group
-                .place(&member, &routes, stores)
-                .filter(|_| member.is_awaited());
+            let places = group.place(&member, &routes, stores);
             group.is_full = group.participants.len() > PARTICIPANTS_MAX;
             let fits = !group.is_full
                 && lock_keys + member.lock_keys <= LOCK_KEYS_MAX
                 && bytes < BYTES_MAX
                 && member.transaction.evaluator == evaluator;
-            let Some(mut places) = places.filter(|_| fits) else {
+            let Some(mut places) = places.filter(|_| fits && member.is_awaited()) else {
                 group.participants.truncate(known);
                 if !fits && known > 0 {
                     coordinator.queue.push_front(member);
@@ -171,10 +158,8 @@ impl CommitGroup {
             let route = routes.lookup(anchor);
             let route =
                 route.filter(|route| others.iter().all(|it| route.range.contains(&it.0)))?;
-            let known = self
-                .participants
-                .iter()
-                .position(|it| it.place.range == route.range.id);
+            let is_there = |it: &Participant| it.place.range == route.range.id;
+            let known = self.participants.iter().position(is_there);
             places.push((known.unwrap_or(self.participants.len()), 0));
             if known.is_none() {
                 self.participants.push(Participant {
@@ -203,18 +188,14 @@ impl CommitGroup {
         };
         let group = Bytes::from(addresses.encode_to_vec());
         let head = addresses.all.first().cloned();
-        let mut needs: Vec<Vec<u64>> = self
-            .participants
-            .iter()
-            .map(|it| vec![0; it.commands.len()])
-            .collect();
+        let unset = |it: &Participant| vec![0; it.commands.len()];
+        let mut needs: Vec<Vec<u64>> = self.participants.iter().map(unset).collect();
         for entry in &mut self.entries {
             let deadline_ms = io.now_ms + entry.member.transaction.timeout_ms;
             entry.member.deadline_ms.get_or_insert(deadline_ms);
-            entry
-                .places
-                .iter()
-                .for_each(|(participant, at)| needs[*participant][*at] = entry.needs);
+            for (participant, at) in &entry.places {
+                needs[*participant][*at] = entry.needs;
+            }
         }
         let evaluator = self.entries[0].member.transaction.evaluator.0.into();
         let mut marks = self.entries.iter().map(|it| it.member.transaction.mark);
@@ -240,27 +221,21 @@ impl CommitGroup {
                 ..Prepare::default()
             };
             participant.heard_ms = io.now_ms;
-            let (place, body) = (
-                participant.place,
-                wire::body(self.id, Kind::Prepare(prepare)),
-            );
+            let place = participant.place;
+            let body = wire::body(self.id, Kind::Prepare(prepare));
             place.send(body, mark, io.stores, io.sink, token);
         }
     }
 
     fn addresses(&self) -> Vec<ParticipantAddress> {
-        self.participants
-            .iter()
-            .map(|it| it.place.address(it.anchor.clone()))
-            .collect()
+        let address = |it: &Participant| it.place.address(it.anchor.clone());
+        self.participants.iter().map(address).collect()
     }
 
     /// How many lock keys the unanswered members have, unless they wait for stragglers.
     pub fn busy_lock_keys(&self) -> usize {
-        let entries = self
-            .entries
-            .iter()
-            .filter(|_| matches!(self.stage, GroupStage::Voting { .. }));
+        let is_voting = self.stage == GroupStage::Voting;
+        let entries = self.entries.iter().filter(|_| is_voting);
         entries.map(|it| it.member.lock_keys).sum()
     }
 
@@ -287,9 +262,9 @@ impl CommitGroup {
             return participant.heard_ms = now_ms;
         }
         self.open -= 1;
-        if let (GroupStage::Voting { until_ms }, true) = (&mut self.stage, self.open == half) {
-            *until_ms =
-                self.sent_ms + STRAGGLES_MS_MIN.max(STRAGGLES_FACTOR * (now_ms - self.sent_ms));
+        if self.open == half {
+            let patience_ms = STRAGGLES_MS_MIN.max(STRAGGLES_FACTOR * (now_ms - self.sent_ms));
+            self.straggles_ms = Some(self.sent_ms + patience_ms);
         }
         let (refusal, counter) = match wire::answer(response) {
             Ok(Answer::Yes(answer)) => {
@@ -333,7 +308,7 @@ impl CommitGroup {
 
     pub fn next_timer(&self, now_ms: u64) -> u64 {
         match self.stage {
-            GroupStage::Voting { until_ms } => until_ms.min(self.asks_at_ms()),
+            GroupStage::Voting => self.asks_at_ms().min(self.straggles_ms.unwrap_or(u64::MAX)),
             GroupStage::Straggling(_) => self.asks_at_ms(),
             GroupStage::Resolving => now_ms + POLL_MS,
         }
@@ -341,13 +316,10 @@ impl CommitGroup {
 
     /// When the lock resolver takes over.
     fn asks_at_ms(&self) -> u64 {
-        let missing = (0..)
-            .zip(&self.participants)
-            .filter(|(at, _)| self.open > 0 && self.votes.decide(1 << at).is_none());
-        missing
-            .map(|(_, it)| it.heard_ms + SILENCE_MS)
-            .min()
-            .unwrap_or(0)
+        let all = (0..).zip(&self.participants);
+        let missing = all.filter(|(at, _)| self.open > 0 && self.votes.decide(1 << at).is_none());
+        let heard_ms = missing.map(|(_, it)| it.heard_ms).min();
+        heard_ms.map_or(0, |it| it + SILENCE_MS)
     }
 
     /// Tells the lock resolver of the votes when that is due, and hears those that it has found. Returns whether anything is left to do.
@@ -355,7 +327,7 @@ impl CommitGroup {
         let resolver = &coordinator.shared.lock_resolver;
         let stage = match self.stage {
             _ if io.now_ms >= self.asks_at_ms() => GroupStage::Resolving,
-            GroupStage::Voting { until_ms } if io.now_ms >= until_ms => {
+            GroupStage::Voting if self.straggles_ms.is_some_and(|it| io.now_ms >= it) => {
                 GroupStage::Straggling(self.entries.len())
             }
             GroupStage::Straggling(_) => GroupStage::Straggling(self.entries.len()),
@@ -367,11 +339,10 @@ impl CommitGroup {
             resolver.end_group(self.id, self.addresses(), self.votes, asks, io);
         } else if stage == GroupStage::Resolving {
             let (votes, replies) = resolver.take_votes(self.id);
-            for (at, replies) in replies
-                .into_iter()
-                .filter(|(at, _)| self.votes.prepared & 1 << at == 0)
-            {
-                self.participants[at].replies = replies;
+            for (at, replies) in replies {
+                if self.votes.prepared & 1 << at == 0 {
+                    self.participants[at].replies = replies;
+                }
             }
             self.votes.prepared |= votes.prepared;
             if io.now_ms < self.sent_ms + MARKS_KEPT_MS {
@@ -409,12 +380,8 @@ impl Entry {
         coordinator: &mut GroupCoordinator,
         now_ms: u64,
     ) {
-        let Entry {
-            mut member,
-            places,
-            needs,
-        } = self;
-        let answer = match votes.decide(needs) {
+        let (mut member, places) = (self.member, self.places);
+        let answer = match votes.decide(self.needs) {
             Some(true) => {
                 count(&coordinator.shared.metrics.committed);
                 let reply = |(participant, at): (usize, usize)| {

@@ -183,13 +183,10 @@ impl GroupCommit {
 
     /// When [`on_timer`](Self::on_timer) has something to do, apart from what the last inputs have brought.
     pub fn next_timer(&self, now_ms: u64) -> Option<u64> {
-        let delay = Some(self.delay_until_ms)
-            .filter(|it| now_ms < *it && !self.coordinator.queue.is_empty());
-        self.running
-            .iter()
-            .map(|it| it.next_timer(now_ms))
-            .chain(delay)
-            .min()
+        let is_delayed = now_ms < self.delay_until_ms && !self.coordinator.queue.is_empty();
+        let delay = is_delayed.then_some(self.delay_until_ms);
+        let timers = self.running.iter().map(|it| it.next_timer(now_ms));
+        timers.chain(delay).min()
     }
 
     /// Answers the members that are decided, and starts groups. `mono_us` reads a monotonic clock, and `unix_ms` is the wall clock.

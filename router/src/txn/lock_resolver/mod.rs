@@ -318,9 +318,13 @@ impl Inner {
         };
         self.rounds += 1;
         (ending.stage, ending.round, ending.open) = (stage, self.rounds, 0);
-        let all = 0..ending.participants.len();
-        all.filter_map(|at| ending.is_told(id, at).then(|| ending.request(id, at)))
-            .collect()
+        let mut requests = Vec::new();
+        for at in 0..ending.participants.len() {
+            if ending.is_told(id, at) {
+                requests.push(ending.request(id, at));
+            }
+        }
+        requests
     }
 }
 

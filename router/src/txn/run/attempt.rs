@@ -60,11 +60,8 @@ impl TxnAttempt {
         routes: &Routes,
     ) -> Result<usize, Option<Arc<Route>>> {
         let route = routes.lookup(lock_key).ok_or(None)?;
-        if let Some(at) = self
-            .participants
-            .iter()
-            .position(|it| it.place.range == route.range.id)
-        {
+        let is_there = |it: &Participant| it.place.range == route.range.id;
+        if let Some(at) = self.participants.iter().position(is_there) {
             if *lock_key < self.participants[at].anchor {
                 self.participants[at].anchor = lock_key.clone();
             }
@@ -91,32 +88,24 @@ impl TxnAttempt {
 
     /// The leaders that may have reservations, and nothing else.
     pub fn stepped(&self) -> Vec<RequestTarget> {
-        let has = |it: &&Participant| {
-            matches!(
-                it.state,
-                ParticipantState::Begun | ParticipantState::Undelivered
-            ) && it.steps > 0
-        };
-        self.participants
-            .iter()
-            .filter(has)
-            .map(|it| it.place)
-            .collect()
+        use ParticipantState::{Begun, Undelivered};
+        let has = |it: &&Participant| matches!(it.state, Begun | Undelivered) && it.steps > 0;
+        let stepped = self.participants.iter().filter(has);
+        stepped.map(|it| it.place).collect()
     }
 
     /// Ends an attempt that will not commit, since nothing is prepared, or a participant has refused for good.
     pub fn abort(&mut self, shared: &SharedTxnState, io: TxnIo<'_>) {
         if let Some(id) = self.id.take() {
-            let prepared =
-                self.addresses(|it| matches!(it, ParticipantState::Asked | ParticipantState::Yes));
+            use ParticipantState::{Asked, Yes};
+            let resolver = &shared.lock_resolver;
+            let prepared = self.addresses(|it| matches!(it, Asked | Yes));
             if !prepared.is_empty() {
-                shared.lock_resolver.abort(id, prepared, io);
+                resolver.abort(id, prepared, io);
             }
             let places = self.stepped();
             if !places.is_empty() {
-                shared
-                    .lock_resolver
-                    .release(id, places, io.now_ms, io.stores);
+                resolver.release(id, places, io.now_ms, io.stores);
             }
         }
         self.participants.clear();

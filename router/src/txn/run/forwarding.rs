@@ -69,10 +69,8 @@ impl TxnRun {
             self.lock_keys.keys().chain(&forwarded.lock_keys).collect();
         // By hash, so that no range is preferred.
         lock_keys.sort_by_cached_key(|lock_key| (is_calm(lock_key), hash(0, lock_key)));
-        let keys = name
-            .iter()
-            .map(|name| hash(0, name))
-            .chain(lock_keys.iter().map(|lock_key| hash(0, lock_key)));
+        let keys = name.iter().map(|it| hash(0, it));
+        let keys = keys.chain(lock_keys.iter().map(|it| hash(0, it)));
         let keys: Vec<u64> = keys.take(KEYS_MAX).collect();
         let hint = shared.sequencers.get(&keys, io.now_ms);
         let hint = hint.or_else(|| Some(sequencer_hints::new(Bytes::clone(lock_keys.first()?))))?;
@@ -148,17 +146,15 @@ impl TxnRun {
         if let (None, Some(hint), TxnStage::Forwarded(sent)) =
             (&answer.reply, &answer.hint, &self.stage)
         {
-            self.shared
-                .sequencers
-                .set(sent.keys.iter().copied(), hint, io.now_ms);
+            let keys = sent.keys.iter().copied();
+            self.shared.sequencers.set(keys, hint, io.now_ms);
             self.forward_again(io);
             let way = self.way(true, io);
             return self.forward(way, io).unwrap_or_else(|| self.returned());
         }
         if let Some(lock_key) = answer.contended.iter().min_by_key(|it| hash(0, it)) {
-            let hint = answer
-                .hint
-                .unwrap_or_else(|| sequencer_hints::new(lock_key.clone()));
+            let fresh = || sequencer_hints::new(lock_key.clone());
+            let hint = answer.hint.unwrap_or_else(fresh);
             self.note_conflicts(&answer.contended, Some(&hint), io.now_ms);
         }
         match answer.reply {
@@ -214,12 +210,10 @@ impl TxnRun {
     /// The transaction has taken effect. Its idempotency record has no long reply.
     pub(super) fn done_at_sequencer(&mut self, reply: Option<Bytes>) -> RunFlow {
         count(&self.shared.metrics.committed);
+        let why = "the store that ran the transaction was lost";
         match reply {
             Some(reply) => RunFlow::End(Ok(reply)),
-            None => self.without_answer(
-                RouterError::ReplyLost,
-                "the store that ran the transaction was lost",
-            ),
+            None => self.without_answer(RouterError::ReplyLost, why),
         }
     }
 

@@ -76,14 +76,12 @@ impl TxnRun {
         self.stage = TxnStage::Computing(computed.clone());
         self.timer_ms = u64::MAX;
         let guard = self.reply_memory.guard(io.stores).clone();
-        io.stores.offload(
-            self.user,
-            Box::new(move || {
-                let next = guarded(&guard, || work.next(replies, &routes));
-                *computed.lock() = Some((work, next));
-                sink.complete(token, Ok(Bytes::new()));
-            }),
-        );
+        let job = move || {
+            let next = guarded(&guard, || work.next(replies, &routes));
+            *computed.lock() = Some((work, next));
+            sink.complete(token, Ok(Bytes::new()));
+        };
+        io.stores.offload(self.user, Box::new(job));
         RunFlow::Wait
     }
 

@@ -84,10 +84,8 @@ impl TxnRun {
 
     /// Lets the leaders keep what they have reserved, while the transaction waits for something else. `wait`: that is a lock key.
     pub(super) fn stay(&mut self, wait: bool, io: TxnIo<'_>) {
-        if !matches!(
-            self.stage,
-            TxnStage::Stepping | TxnStage::Reserving { .. } | TxnStage::Computing(_)
-        ) {
+        use TxnStage::{Computing, Reserving, Stepping};
+        if !matches!(self.stage, Stepping | Reserving { .. } | Computing(_)) {
             return;
         }
         for index in 0..self.attempt.participants.len() {

@@ -36,7 +36,8 @@ pub(super) struct ReplyMemory {
     received_bytes: usize,
     reservation: Option<Reservation>,
     guard: Option<MemoryCheck>,
-    is_exceeded: bool,
+    /// The process has too little memory for the replies.
+    pub is_exceeded: bool,
 }
 
 impl ReplyMemory {
@@ -46,9 +47,8 @@ impl ReplyMemory {
         if self.received_bytes > FREE_BYTES && !self.is_exceeded {
             self.reservation = None;
             // A script may read any amount, but it keeps little of it.
-            self.reservation = stores.reserve_memory(
-                copies::CROSS_RANGE_REPLIES * self.received_bytes.min(REPLY_BYTES_MAX),
-            );
+            let kept = self.received_bytes.min(REPLY_BYTES_MAX);
+            self.reservation = stores.reserve_memory(copies::CROSS_RANGE_REPLIES * kept);
             self.is_exceeded = self.reservation.is_none();
         }
     }
@@ -56,10 +56,5 @@ impl ReplyMemory {
     /// Decides on what the work makes of the replies.
     pub fn guard(&mut self, stores: &dyn Stores) -> &MemoryCheck {
         self.guard.get_or_insert_with(|| stores.memory_guard())
-    }
-
-    /// Whether the process has too little memory for the replies.
-    pub fn is_exceeded(&self) -> bool {
-        self.is_exceeded
     }
 }

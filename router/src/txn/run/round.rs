@@ -100,13 +100,7 @@ impl RequestRound {
 
     /// The replies, if all commands were carried out.
     pub fn take_replies(&mut self) -> Option<Vec<Bytes>> {
-        let reply = |vote| match vote {
-            Vote::Yes(reply) => Some(reply),
-            Vote::No(_) | Vote::Missing => None,
-        };
-        std::mem::take(&mut self.replies)
-            .into_iter()
-            .map(reply)
-            .collect()
+        let votes = std::mem::take(&mut self.replies);
+        votes.into_iter().map(Vote::reply).collect()
     }
 }

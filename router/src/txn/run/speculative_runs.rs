@@ -40,10 +40,8 @@ impl TxnRun {
         let sends: Vec<PendingRequest> = sends.collect();
         count(&self.shared.metrics.speculative_runs);
         self.stage = TxnStage::Stepping;
-        self.timer_ms = self
-            .retries
-            .deadline_ms
-            .min(io.now_ms + self.shared.policy.read_try_ms);
+        let silent_ms = io.now_ms + self.shared.policy.read_try_ms;
+        self.timer_ms = self.retries.deadline_ms.min(silent_ms);
         self.send(sends, io);
         self.go_on_after_speculative_run(io)
     }
@@ -127,9 +125,8 @@ impl TxnRun {
         });
         let places: Vec<_> = idle.filter(|it| it.steps > 0).map(|it| it.place).collect();
         if let (Some(id), false) = (self.attempt.id, places.is_empty()) {
-            self.shared
-                .lock_resolver
-                .release(id, places, io.now_ms, io.stores);
+            let resolver = &self.shared.lock_resolver;
+            resolver.release(id, places, io.now_ms, io.stores);
         }
         let sub_request = |_| {
             let anchor = anchor.clone().expect("only a sequencer has such records");

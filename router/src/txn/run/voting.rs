@@ -57,7 +57,7 @@ impl TxnRun {
         match wire::answer(response) {
             Ok(Answer::Yes(answer)) => {
                 participant.state = ParticipantState::Yes;
-                if !self.reply_memory.is_exceeded() {
+                if !self.reply_memory.is_exceeded {
                     self.round.note(call, answer.replies, Vote::Yes);
                 }
             }
@@ -120,7 +120,7 @@ impl TxnRun {
         self.count_own(&self.shared.metrics.committed);
         self.attempt.participants.clear();
         let replies = self.round.take_replies();
-        let is_lost = replies.is_none() && !self.reply_memory.is_exceeded();
+        let is_lost = replies.is_none() && !self.reply_memory.is_exceeded;
         match replies.and_then(|replies| self.compute_here(replies, io)) {
             Some(TxnNextStep::Reply(reply)) => RunFlow::End(Ok(reply)),
             Some(next) => unreachable!("after its commit, a transaction goes on: {next:?}"),

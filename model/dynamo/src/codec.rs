@@ -212,11 +212,8 @@ impl<'a> DecodeCursor<'a> {
         let zigzag = u32::try_from(self.number()?).ok()?;
         let signed = (zigzag >> 1) as i32 ^ -((zigzag & 1) as i32);
         let coefficient = self.number()?;
-        Number::from_parts(
-            signed & 1 != 0,
-            coefficient,
-            i16::try_from(signed >> 1).ok()?,
-        )
+        let exponent = i16::try_from(signed >> 1).ok()?;
+        Number::from_parts(signed & 1 != 0, coefficient, exponent)
     }
 
     /// The beginning of a value that lies in `depth` lists and maps.

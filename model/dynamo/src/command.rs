@@ -647,6 +647,11 @@ impl DynamoCommand {
 }
 
 impl OperationResult {
+    /// Whether the operation was carried out.
+    pub fn is_done(&self) -> bool {
+        matches!(self, OperationResult::Done(_))
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             OperationResult::Done(done) => {

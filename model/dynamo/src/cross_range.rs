@@ -9,7 +9,7 @@
 
 use super::command::{DynamoReply, ItemOperation};
 use super::effects::SideEffects;
-use super::evaluate::{all_or_none, invalid_key, is_inside, CommandAbort};
+use super::evaluate::{all_or_none, check_inside, invalid_key, CommandAbort};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View};
 
@@ -40,9 +40,7 @@ pub(super) fn are_unchanged(
 ) -> Result<DynamoReply, CommandAbort> {
     let mut all = true;
     for (key, stamp) in items {
-        if !is_inside(context, key) {
-            return Err(CommandAbort::OutsideRange);
-        }
+        check_inside(context, key)?;
         // A leader lets nobody read what a transaction has locked.
         txn.get(key);
         all &= txn.is_unchanged(key, stamp);

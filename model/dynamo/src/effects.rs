@@ -8,7 +8,7 @@
 
 use super::codec::{encode_item, put_bytes, put_length, DecodeCursor};
 use super::command::{bytes, maybe, optional, small, ItemAction, ItemOperation};
-use super::evaluate::{is_inside, CommandAbort};
+use super::evaluate::{check_inside, is_inside, CommandAbort};
 use super::index::Index;
 use super::plan::{self, TableWritePlan};
 use super::schema::InvalidOperation;
@@ -158,11 +158,8 @@ impl SideEffects {
         old: Option<&Item>,
         new: Option<&Item>,
     ) {
-        let Some(stream) = self
-            .plan
-            .stream
-            .filter(|_| one.verb != ItemAction::Fill && old != new)
-        else {
+        let is_changed = || one.verb != ItemAction::Fill && old != new;
+        let Some(stream) = self.plan.stream.filter(|_| is_changed()) else {
             return;
         };
         let event = match (old, new) {
@@ -205,9 +202,7 @@ pub(super) fn apply(
 ) -> Result<(), CommandAbort> {
     for effect in all {
         let (lock_key, _) = effect.lock_key();
-        if !is_inside(context, &lock_key) {
-            return Err(CommandAbort::OutsideRange);
-        }
+        check_inside(context, &lock_key)?;
         txn.uses(&lock_key);
         match effect {
             SideEffect::Entry(key, Some(record)) => txn.put(key, record),

@@ -97,32 +97,17 @@ impl Evaluator for DynamoModel {
     }
 
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
-        let mut token = None;
-        let operations = match DynamoCommand::decode(command).map(DynamoCommand::bare) {
-            Some(DynamoCommand::One(operation)) => vec![operation],
-            Some(DynamoCommand::Each(all) | DynamoCommand::All(all)) => all,
-            Some(DynamoCommand::Claim(all, claimed)) => {
-                token = Some(keys::token(&claimed.text));
-                all
-            }
-            Some(DynamoCommand::OptimisticRead(all)) => all,
-            Some(DynamoCommand::AreUnchanged(items)) => {
-                return items.into_iter().map(|(key, _)| key).collect();
-            }
-            Some(DynamoCommand::Apply(effects)) => {
-                let lock_keys = effects.iter().map(SideEffect::lock_key);
-                return lock_keys
-                    .filter_map(|(lock_key, writes)| writes.then_some(lock_key))
-                    .collect();
-            }
-            Some(DynamoCommand::Seal { shard, .. }) => return vec![shard.seal()],
-            _ => Vec::new(),
+        let Some(command) = DynamoCommand::decode(command) else {
+            return Vec::new();
         };
-        operations
-            .iter()
-            .filter_map(ItemOperation::key)
-            .chain(token)
-            .collect()
+        let items = command.operations().iter().filter_map(ItemOperation::key);
+        match command.bare() {
+            DynamoCommand::Claim(_, token) => items.chain([keys::token(&token.text)]).collect(),
+            DynamoCommand::AreUnchanged(all) => all.iter().map(|(key, _)| key.clone()).collect(),
+            DynamoCommand::Apply(effects) => written(effects).map(|(key, _)| key).collect(),
+            DynamoCommand::Seal { shard, .. } => vec![shard.seal()],
+            _ => items.collect(),
+        }
     }
 
     /// A query uses its partition, and a scan a quarter of its table: see [`keys::paged`].
@@ -131,48 +116,52 @@ impl Evaluator for DynamoModel {
             let writes = writes && !matches!(one.verb, ItemAction::Get | ItemAction::Check);
             Some((one.key()?, writes))
         };
-        match DynamoCommand::decode(command).map(DynamoCommand::bare) {
-            Some(DynamoCommand::One(one)) => Vec::from_iter(access(&one)),
-            Some(
-                DynamoCommand::Each(all)
-                | DynamoCommand::All(all)
-                | DynamoCommand::Claim(all, _)
-                | DynamoCommand::OptimisticRead(all),
-            ) => all.iter().filter_map(access).collect(),
-            Some(DynamoCommand::Page(page)) => {
+        let Some(command) = DynamoCommand::decode(command) else {
+            return Vec::new();
+        };
+        match command.bare() {
+            DynamoCommand::Page(page) => {
                 let (table, kind) = (page.table.id, page.table.schema.partition.kind);
                 vec![(keys::paged(table, kind, &page.start, &page.end), false)]
             }
-            Some(DynamoCommand::Apply(_)) => Vec::from_iter(
-                self.named(command)
-                    .into_iter()
-                    .map(|lock_key| (lock_key, true)),
-            ),
-            _ => Vec::new(),
+            DynamoCommand::Apply(effects) => written(effects).collect(),
+            other => other.operations().iter().filter_map(access).collect(),
         }
     }
 
     /// The record of a transaction's token does not count: it is small, and gone after ten minutes.
     fn may_grow(&self, command: &Bytes) -> bool {
-        match DynamoCommand::decode(command).map(DynamoCommand::bare) {
-            Some(DynamoCommand::One(operation)) => operation.may_grow(),
-            Some(
-                DynamoCommand::Each(all) | DynamoCommand::All(all) | DynamoCommand::Claim(all, _),
-            ) => all.iter().any(ItemOperation::may_grow),
-            Some(DynamoCommand::Apply(effects)) => effects.iter().any(SideEffect::may_grow),
-            _ => false,
-        }
+        DynamoCommand::decode(command).is_some_and(|command| match command.bare() {
+            DynamoCommand::Apply(effects) => effects.iter().any(SideEffect::may_grow),
+            DynamoCommand::OptimisticRead(_) => false,
+            other => other.operations().iter().any(ItemOperation::may_grow),
+        })
     }
 }
 
 impl DynamoCommand {
     /// The command, without a [`DynamoCommand::WithEffects`] around it.
-    fn bare(self) -> DynamoCommand {
+    fn bare(&self) -> &DynamoCommand {
         match self {
-            DynamoCommand::WithEffects(command) => *command,
+            DynamoCommand::WithEffects(command) => command,
             command => command,
         }
     }
+
+    /// Its operations on items.
+    fn operations(&self) -> &[ItemOperation] {
+        use DynamoCommand::{All, Claim, Each, One, OptimisticRead};
+        match self.bare() {
+            One(one) => std::slice::from_ref(one),
+            Each(all) | All(all) | Claim(all, _) | OptimisticRead(all) => all,
+            _ => &[],
+        }
+    }
+}
+
+/// The lock keys of effects that write theirs.
+fn written(effects: &[SideEffect]) -> impl Iterator<Item = (Bytes, bool)> + '_ {
+    effects.iter().map(SideEffect::lock_key).filter(|it| it.1)
 }
 
 impl Expressions {
@@ -218,28 +207,17 @@ pub(super) fn evaluate_generally(
     command: &[u8],
     txn: &mut Txn<'_>,
 ) -> Result<Bytes, CommandAbort> {
-    match DynamoCommand::decode(command) {
-        Some(command) => Ok(run(context, command, txn)?.encode()),
-        None => Err(CommandAbort::Failed(
-            "a DynamoDB command of another version".into(),
-        )),
-    }
-}
-
-fn run(
-    context: &Context<'_>,
-    command: DynamoCommand,
-    txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+    let unknown = || CommandAbort::Failed("a DynamoDB command of another version".into());
+    let command = DynamoCommand::decode(command).ok_or_else(unknown)?;
     let returns_effects = matches!(command, DynamoCommand::WithEffects(_));
     let mut effects = SideEffects::default();
     let reply = carry_out(context, command, &mut effects, txn)?;
     let elsewhere = effects.end(context, txn)?;
     match reply {
         DynamoReply::Ended(ended) if returns_effects => {
-            Ok(DynamoReply::WithEffects(ended, elsewhere))
+            Ok(DynamoReply::WithEffects(ended, elsewhere).encode())
         }
-        reply if elsewhere.is_empty() => Ok(reply),
+        reply if elsewhere.is_empty() => Ok(reply.encode()),
         // effects-with-the-item
         _ => Err(CommandAbort::NeedsOtherRanges),
     }
@@ -297,10 +275,7 @@ pub(super) fn all_or_none(
     // Each operation sees the items as they were, because no two are about the same item.
     let ended = all.iter().map(|one| operate(context, one, effects, txn));
     let ended = ended.collect::<Result<Vec<_>, _>>()?;
-    if ended
-        .iter()
-        .all(|one| matches!(one, OperationResult::Done(_)))
-    {
+    if ended.iter().all(OperationResult::is_done) {
         return Ok(DynamoReply::Ended(ended));
     }
     txn.clear();
@@ -317,9 +292,7 @@ fn claim(
     txn: &mut Txn<'_>,
 ) -> Result<DynamoReply, CommandAbort> {
     let at = keys::token(&token.text);
-    if !is_inside(context, &at) {
-        return Err(CommandAbort::OutsideRange);
-    }
+    check_inside(context, &at)?;
     txn.uses(&at);
     // The token comes before the items, because some of the items may lie in another range by now.
     if let Some(record) = txn.get(&at) {
@@ -352,6 +325,12 @@ pub(super) fn is_inside(context: &Context<'_>, key: &[u8]) -> bool {
     key >= context.start && (context.end.is_empty() || key < context.end)
 }
 
+/// Refuses a key that lies in another range.
+pub(super) fn check_inside(context: &Context<'_>, key: &[u8]) -> Result<(), CommandAbort> {
+    let inside = is_inside(context, key).then_some(());
+    inside.ok_or(CommandAbort::OutsideRange)
+}
+
 fn operate(
     context: &Context<'_>,
     one: &ItemOperation,
@@ -359,9 +338,7 @@ fn operate(
     txn: &mut Txn<'_>,
 ) -> Result<OperationResult, CommandAbort> {
     let key = one.key().ok_or_else(invalid_key)?;
-    if !is_inside(context, &key) {
-        return Err(CommandAbort::OutsideRange);
-    }
+    check_inside(context, &key)?;
     let record = txn.get(&key);
     let writes = !matches!(one.verb, ItemAction::Get | ItemAction::Check);
     if writes {
@@ -398,9 +375,8 @@ fn operate(
     let parse = |text: &str| parse_condition(ExpressionKind::Condition, text, &placeholders);
     if let Some(wanted) = parsed(&e.condition, parse)? {
         if !condition::holds(&wanted, old.as_ref().unwrap_or(&Item::new())) {
-            return Ok(OperationResult::ConditionFailed(
-                old.filter(|_| one.want_failed),
-            ));
+            let shown = old.filter(|_| one.want_failed);
+            return Ok(OperationResult::ConditionFailed(shown));
         }
     }
     let mut new = None;
@@ -486,9 +462,8 @@ fn replace(
     new: &Item,
     txn: &mut Txn<'_>,
 ) -> Result<OperationResult, CommandAbort> {
-    let (old_bytes, _) = old
-        .map_or(Some((0, 0)), measure)
-        .ok_or_else(|| unreadable(&key))?;
+    let measured = old.map_or(Some((0, 0)), measure);
+    let (old_bytes, _) = measured.ok_or_else(|| unreadable(&key))?;
     let new_bytes = item_size(new);
     if new_bytes > ITEM_BYTES_MAX {
         return Ok(too_large());
@@ -591,20 +566,7 @@ fn drop_records(
     if let Some(reply) = clear(start, end, txn) {
         return Ok(reply);
     }
-    let mut doomed = Vec::new();
-    let mut next = Bytes::copy_from_slice(end);
-    if start < end {
-        txn.scan(start, end, &mut |key, _| {
-            let key = Bytes::copy_from_slice(key);
-            if doomed.len() == max as usize {
-                next = key;
-                return ControlFlow::Break(());
-            }
-            doomed.push(key);
-            ControlFlow::Continue(())
-        });
-    }
-    Ok(removed(doomed, next, txn))
+    remove_some(start..end, max, |_| Some(true), txn)
 }
 
 /// Removes `[start, end)` at once, up to the first item that others hold. `None` if little lies there, or if that is not
@@ -632,6 +594,17 @@ fn collect_garbage(
 ) -> Result<DynamoReply, CommandAbort> {
     let tokens = keys::table_span(keys::TOKENS);
     let (start, end) = clip(context, from.max(&tokens.start), &tokens.end);
+    let is_over = |record: &[u8]| Some(token::is_over(token::read(record)?.0, context.now_ms));
+    remove_some(start..end, max, is_over, txn)
+}
+
+/// Looks at up to `max` records, and removes those that are doomed. `is_doomed` answers `None` for an unreadable one.
+fn remove_some(
+    Range { start, end }: Range<&[u8]>,
+    max: u32,
+    is_doomed: impl Fn(&[u8]) -> Option<bool>,
+    txn: &mut Txn<'_>,
+) -> Result<DynamoReply, CommandAbort> {
     let (mut seen, mut doomed) = (0, Vec::new());
     let mut next = Bytes::copy_from_slice(end);
     let mut stop = None;
@@ -642,26 +615,18 @@ fn collect_garbage(
                 return ControlFlow::Break(());
             }
             seen += 1;
-            match token::read(record) {
-                Some((at_ms, _)) if token::is_over(at_ms, context.now_ms) => {
-                    doomed.push(Bytes::copy_from_slice(key));
-                }
-                Some(_) => {}
-                None => {
-                    stop = Some(unreadable(key));
-                    return ControlFlow::Break(());
-                }
+            match is_doomed(record) {
+                Some(true) => doomed.push(Bytes::copy_from_slice(key)),
+                Some(false) => {}
+                None => stop = Some(unreadable(key)),
             }
-            ControlFlow::Continue(())
+            continue_if(stop.is_none())
         });
     }
-    stop.map_or_else(|| Ok(removed(doomed, next, txn)), Err)
-}
-
-fn removed(doomed: Vec<Bytes>, next: Bytes, txn: &mut Txn<'_>) -> DynamoReply {
+    stop.map_or(Ok(()), Err)?;
     let count = doomed.len() as u32;
     doomed.into_iter().for_each(|key| txn.delete(key));
-    DynamoReply::Removed(count, next)
+    Ok(DynamoReply::Removed(count, next))
 }
 
 #[cfg(test)]

@@ -137,10 +137,8 @@ impl<'a> PlainOperation<'a> {
             partition.filter(|p| fits(p, &schema.partition, PARTITION_KEY_BYTES_MAX))?;
         let mut key = keys::partition_by(table.id, |key| encode(partition, key));
         if let Some(attribute) = &schema.sort {
-            encode(
-                sort.filter(|s| fits(s, attribute, SORT_KEY_BYTES_MAX))?,
-                &mut key,
-            );
+            let sort = sort.filter(|s| fits(s, attribute, SORT_KEY_BYTES_MAX))?;
+            encode(sort, &mut key);
         }
         (bytes <= ITEM_BYTES_MAX).then(|| PlainOperation {
             verb,
@@ -216,9 +214,8 @@ pub(super) fn evaluate(
         // Before the plan: the first key that is read stands for the load of the range.
         let old = txn.get(&one.key);
         if one.verb != ItemAction::Get && !may_write {
-            plan::read(context, table, txn)
-                .ok()
-                .filter(TableWritePlan::is_empty)?;
+            let plan = plan::read(context, table, txn).ok();
+            plan.filter(TableWritePlan::is_empty)?;
             may_write = true;
         }
         let Some((old_bytes, _)) = old.as_deref().map_or(Some((0, 0)), measure) else {

@@ -29,12 +29,10 @@ impl From<String> for InvalidOperation {
 
 /// The type of a key attribute.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "named as the variants of `DynamoValue`")]
 pub enum KeyType {
-    /// String.
     S,
-    /// Number.
     N,
-    /// Binary.
     B,
 }
 
@@ -50,9 +48,8 @@ impl KeyType {
 
     /// The type called `name`.
     pub fn named(name: &str) -> Option<KeyType> {
-        [KeyType::S, KeyType::N, KeyType::B]
-            .into_iter()
-            .find(|kind| kind.name() == name)
+        let mut all = [KeyType::S, KeyType::N, KeyType::B].into_iter();
+        all.find(|kind| kind.name() == name)
     }
 
     /// Whether `value` is of this type.

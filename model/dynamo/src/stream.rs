@@ -20,7 +20,7 @@
 use super::codec::{put_length, put_map, DecodeCursor};
 use super::command::{maybe, optional, DynamoReply};
 use super::effects::SideEffect;
-use super::evaluate::{clip, is_inside, unreadable, CommandAbort};
+use super::evaluate::{check_inside, clip, is_inside, unreadable, CommandAbort};
 use super::keys;
 use super::value::Item;
 use bytes::Bytes;
@@ -104,11 +104,8 @@ impl StreamSettings {
     pub(super) fn effect(&self, item: &[u8], change: &ItemChangeRecord) -> SideEffect {
         let shard = self.shard(item);
         let digest = (keys::digest(item) % 0xff_ffff) as u32;
-        SideEffect::Change(
-            shard,
-            u32::from(shard.number) << 24 | digest,
-            change.encode(),
-        )
+        let item = u32::from(shard.number) << 24 | digest;
+        SideEffect::Change(shard, item, change.encode())
     }
 }
 
@@ -124,14 +121,8 @@ impl StreamShard {
     }
 
     fn with(self, rest: &[u8]) -> Bytes {
-        [
-            &[TAG][..],
-            &self.generation.to_be_bytes(),
-            &[self.number],
-            rest,
-        ]
-        .concat()
-        .into()
+        let generation = self.generation.to_be_bytes();
+        Bytes::from([&[TAG][..], &generation, &[self.number], rest].concat())
     }
 
     /// The shard in which `key` lies.
@@ -177,14 +168,9 @@ impl ItemChangeRecord {
 }
 
 pub(super) fn event_of(record: &[u8]) -> Option<ItemEventKind> {
-    let all = [
-        ItemEventKind::Insert,
-        ItemEventKind::Modify,
-        ItemEventKind::Remove,
-        ItemEventKind::Expire,
-    ];
-    all.into_iter()
-        .find(|event| record.starts_with(&[FORMAT, *event as u8]))
+    use ItemEventKind::{Expire, Insert, Modify, Remove};
+    let mut all = [Insert, Modify, Remove, Expire].into_iter();
+    all.find(|event| record.starts_with(&[FORMAT, *event as u8]))
 }
 
 /// The first position of a millisecond, which is at most [`CLOSED_MS`].
@@ -194,9 +180,8 @@ pub fn position_at(time_ms: u64) -> u128 {
 
 /// The position in the key of a change.
 pub fn position_of(key: &[u8]) -> u128 {
-    key.iter()
-        .skip(SHARD_END)
-        .fold(0, |n, byte| n << 8 | u128::from(*byte))
+    let position = key.iter().skip(SHARD_END);
+    position.fold(0, |n, byte| n << 8 | u128::from(*byte))
 }
 
 /// The keys of all shards of a generation.
@@ -222,12 +207,9 @@ fn sealed_ms(
     txn: &Txn<'_>,
 ) -> Result<u64, CommandAbort> {
     let key = shard.seal();
-    if !is_inside(context, &key) {
-        return Err(CommandAbort::OutsideRange);
-    }
-    let time = txn
-        .get(&key)
-        .map_or(Ok([0; 8]), |record| record[..].try_into());
+    check_inside(context, &key)?;
+    let record = txn.get(&key);
+    let time = record.map_or(Ok([0; 8]), |record| record[..].try_into());
     time.map(u64::from_be_bytes).map_err(|_| unreadable(&key))
 }
 
@@ -287,12 +269,10 @@ pub(super) fn read(
     bytes_max: u32,
     txn: &Txn<'_>,
 ) -> Result<DynamoReply, CommandAbort> {
-    if !is_inside(context, &span.start) {
-        return Err(CommandAbort::OutsideRange);
-    }
+    check_inside(context, &span.start)?;
     let (start, end) = clip(context, &span.start, &span.end);
     let (mut found, mut bytes) = (Vec::new(), 0);
-    // The scan begins with a whole lock key, so that it meets the lock key's lock.
+    // The scan begins with a whole lock key, so that it meets any lock on it.
     txn.scan(lock_key(start), end, &mut |key, record| {
         if key >= start {
             bytes += record.len();

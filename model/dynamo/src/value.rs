@@ -20,28 +20,19 @@ pub const DEPTH_MAX: usize = 32;
 /// The names of all types, in the order in which DynamoDB's errors list them.
 pub const TYPE_NAMES: [&str; 10] = ["S", "SS", "N", "NS", "B", "BS", "BOOL", "NULL", "L", "M"];
 
-/// One attribute's value.
+/// One attribute's value. Sets are never empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "named as DynamoDB names its types")]
 pub enum DynamoValue {
-    /// String.
     S(String),
-    /// Number.
     N(Number),
-    /// Binary.
     B(Bytes),
-    /// Boolean.
     Bool(bool),
-    /// Null.
     Null,
-    /// List.
     L(Vec<DynamoValue>),
-    /// Map.
     M(BTreeMap<String, DynamoValue>),
-    /// String set; never empty.
     Ss(BTreeSet<String>),
-    /// Number set; never empty.
     Ns(BTreeSet<Number>),
-    /// Binary set; never empty.
     Bs(BTreeSet<Bytes>),
 }
 
@@ -64,10 +55,7 @@ impl DynamoValue {
 
     /// Whether it is a set of any type.
     pub fn is_set(&self) -> bool {
-        matches!(
-            self,
-            DynamoValue::Ss(_) | DynamoValue::Ns(_) | DynamoValue::Bs(_)
-        )
+        matches!(self, Self::Ss(_) | Self::Ns(_) | Self::Bs(_))
     }
 
     /// `string` or `binary`, if it is an empty one. Such a value can't be a key.
@@ -138,14 +126,8 @@ pub fn item_values(item: &Item) -> usize {
         1 + match value {
             DynamoValue::L(list) => list.iter().map(count).sum(),
             DynamoValue::M(map) => item_values(map),
-            DynamoValue::Ss(set) => set.len(),
-            DynamoValue::Ns(set) => set.len(),
-            DynamoValue::Bs(set) => set.len(),
-            DynamoValue::S(_)
-            | DynamoValue::N(_)
-            | DynamoValue::B(_)
-            | DynamoValue::Bool(_)
-            | DynamoValue::Null => 0,
+            set if set.is_set() => set.length().unwrap_or(0),
+            _ => 0,
         }
     }
     item.values().map(count).sum()

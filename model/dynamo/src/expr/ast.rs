@@ -14,20 +14,15 @@ pub enum Operand {
     Size(Path),
 }
 
-/// A comparator.
+/// The operator of a comparison. See [`symbol`](Self::symbol).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "named as in `std::cmp`")]
 pub enum Comparator {
-    /// `=`
     Eq,
-    /// `<>`
     Ne,
-    /// `<`
     Lt,
-    /// `<=`
     Le,
-    /// `>`
     Gt,
-    /// `>=`
     Ge,
 }
 

@@ -53,10 +53,8 @@ pub fn tokens(text: &str) -> Vec<Token> {
                 }
             }
             b'0'..=b'9' => {
-                at += bytes[at..]
-                    .iter()
-                    .take_while(|b| b.is_ascii_digit())
-                    .count();
+                let digits = bytes[at..].iter().take_while(|b| b.is_ascii_digit());
+                at += digits.count();
                 TokenKind::Index
             }
             b'a'..=b'z' | b'A'..=b'Z' => {
@@ -64,12 +62,8 @@ pub fn tokens(text: &str) -> Vec<Token> {
                 TokenKind::Word
             }
             b'<' | b'>' => {
-                let two = bytes.get(at..at + 2);
-                at += if matches!(two, Some(b"<>" | b"<=" | b">=")) {
-                    2
-                } else {
-                    1
-                };
+                let is_double = matches!(bytes.get(at..at + 2), Some(b"<>" | b"<=" | b">="));
+                at += if is_double { 2 } else { 1 };
                 TokenKind::Symbol
             }
             b'=' | b'(' | b')' | b'[' | b']' | b',' | b'.' | b'+' | b'-' => {

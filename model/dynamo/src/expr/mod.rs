@@ -41,10 +41,8 @@ pub fn check_size(kind: ExpressionKind, text: &str) -> Result<(), String> {
 
 /// DynamoDB's message for more than [`OPERATORS_MAX`] operators. It stops counting there.
 pub fn too_many_operators() -> String {
-    format!(
-        "The expression contains too many operators; operator count: {}",
-        OPERATORS_MAX + 1
-    )
+    let count = OPERATORS_MAX + 1;
+    format!("The expression contains too many operators; operator count: {count}")
 }
 
 fn operators(kind: ExpressionKind, text: &str) -> usize {
@@ -61,16 +59,12 @@ fn operators(kind: ExpressionKind, text: &str) -> usize {
 
 /// The parameter that holds an expression. Errors name it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "named as their parameters")]
 pub enum ExpressionKind {
-    /// `ConditionExpression`.
     Condition,
-    /// `FilterExpression`.
     Filter,
-    /// `KeyConditionExpression`.
     KeyCondition,
-    /// `ProjectionExpression`.
     Projection,
-    /// `UpdateExpression`.
     Update,
 }
 
@@ -153,12 +147,8 @@ pub fn parse_update(text: &str, placeholders: &Placeholders) -> Result<Update, S
 
 /// Parses a `ProjectionExpression`. The error is DynamoDB's message.
 pub fn parse_projection(text: &str, placeholders: &Placeholders) -> Result<Vec<Path>, String> {
-    parser::parse(
-        ExpressionKind::Projection,
-        text,
-        placeholders,
-        Parser::projection,
-    )
+    let kind = ExpressionKind::Projection;
+    parser::parse(kind, text, placeholders, Parser::projection)
 }
 
 #[cfg(test)]

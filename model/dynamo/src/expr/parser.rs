@@ -179,21 +179,15 @@ impl<'a> Parser<'a> {
             _ => self.word(),
         };
         let from = self.tokens[self.next.saturating_sub(1)].at.start;
-        let to = self.tokens[(self.next + 1).min(self.tokens.len() - 1)]
-            .at
-            .end;
-        let near = &self.text[from..to];
+        let behind = &self.tokens[(self.next + 1).min(self.tokens.len() - 1)];
+        let near = &self.text[from..behind.at.end];
         ExpressionError(format!(
             "Syntax error; token: \"{token}\", near: \"{near}\""
         ))
     }
 
     fn note(&mut self, grade: ErrorPriority, why: String) {
-        if self
-            .problem
-            .as_ref()
-            .is_none_or(|(worst, _)| grade < *worst)
-        {
+        if !matches!(self.problem, Some((worst, _)) if worst <= grade) {
             self.problem = Some((grade, why));
         }
     }
@@ -280,12 +274,10 @@ impl<'a> Parser<'a> {
         self.symbol(")")?;
         let doubled = self.text_of(open + 1) == "(" && self.text_of(close - 1) == ")";
         if doubled && self.closes(open + 1) == close - 1 {
-            Err(ExpressionError(
-                "The expression has redundant parentheses;".into(),
-            ))
-        } else {
-            Ok(())
+            let why = "The expression has redundant parentheses;";
+            return Err(ExpressionError(why.into()));
         }
+        Ok(())
     }
 
     /// Whether the parentheses that open here are an operand of a comparison.
@@ -501,24 +493,13 @@ impl<'a> Parser<'a> {
         let (Operand::Value(a), Operand::Value(b)) = (low, high) else {
             return;
         };
-        let bounds = || {
-            format!(
-                "lower bound operand: AttributeValue: {}, upper bound operand: AttributeValue: {}",
-                shown(a),
-                shown(b)
-            )
-        };
-        let why = match a.compare(b) {
-            None => format!(
-                "The BETWEEN operator requires same data type for lower and upper bounds; {}",
-                bounds()
-            ),
-            Some(Ordering::Greater) => format!(
-                "The BETWEEN operator requires upper bound to be greater than or equal to lower bound; {}",
-                bounds()
-            ),
+        let wanted = match a.compare(b) {
+            None => "same data type for lower and upper bounds",
+            Some(Ordering::Greater) => "upper bound to be greater than or equal to lower bound",
             _ => return,
         };
+        let (a, b) = (shown(a), shown(b));
+        let why = format!("The BETWEEN operator requires {wanted}; lower bound operand: AttributeValue: {a}, upper bound operand: AttributeValue: {b}");
         self.note(ErrorPriority::Meaning, why);
     }
 
@@ -807,9 +788,8 @@ fn unread() -> Condition {
 
 fn comparator(symbol: &str) -> Option<Comparator> {
     use Comparator::{Eq, Ge, Gt, Le, Lt, Ne};
-    [Eq, Ne, Lt, Le, Gt, Ge]
-        .into_iter()
-        .find(|it| it.symbol() == symbol)
+    let mut all = [Eq, Ne, Lt, Le, Gt, Ge].into_iter();
+    all.find(|it| it.symbol() == symbol)
 }
 
 /// A scalar as errors show it.

@@ -66,16 +66,12 @@ impl FromStr for Grant {
         let mut actions = Vec::new();
         for name in names.split(',') {
             let before = actions.len();
-            let meant = known.clone().filter(|(group, action)| {
-                ["all", group, action]
-                    .iter()
-                    .any(|one| one.eq_ignore_ascii_case(name))
-            });
+            let is = |one: &str| one.eq_ignore_ascii_case(name);
+            let meant = known.clone().filter(|it| is("all") || is(it.0) || is(it.1));
             actions.extend(meant.map(|(_, action)| action));
             if actions.len() == before {
-                let groups = GROUPS
-                    .map(|(group, all)| format!("{group} ({all})"))
-                    .join(", ");
+                let groups = GROUPS.map(|(group, all)| format!("{group} ({all})"));
+                let groups = groups.join(", ");
                 return Err(format!("{name:?} is no action. Expected all, or one of these groups or their actions: {groups}"));
             }
         }
@@ -83,11 +79,8 @@ impl FromStr for Grant {
             Some((table, index)) => (table, Some(index)),
             None => (resource, None),
         };
-        if let Some(wrong) = [table]
-            .into_iter()
-            .chain(index)
-            .find(|pattern| !is_pattern(pattern))
-        {
+        let mut patterns = [table].into_iter().chain(index);
+        if let Some(wrong) = patterns.find(|pattern| !is_pattern(pattern)) {
             return Err(format!("{wrong:?} is neither the name of a table or index, nor the beginning of one with a * at its end"));
         }
         Ok(Grant {
@@ -111,12 +104,10 @@ impl Grant {
             Some(prefix) => name.starts_with(prefix),
             None => name == pattern,
         };
+        let fits_index = |pattern: &str| index.is_some_and(|index| fits(pattern, index));
         self.actions.contains(&action)
             && fits(&self.table, table)
-            && self
-                .index
-                .as_ref()
-                .is_none_or(|pattern| index.is_some_and(|index| fits(pattern, index)))
+            && self.index.as_deref().is_none_or(fits_index)
     }
 }
 
@@ -163,22 +154,17 @@ impl RequestPermissions {
         request: &Parameters<'_>,
     ) -> Result<()> {
         let check = |action, table: Option<&str>, index| {
-            self.check(
-                region,
-                action,
-                table.map_or(ALL_TABLES, table_of_arn),
-                index,
-            )
+            let table = table.map_or(ALL_TABLES, table_of_arn);
+            self.check(region, action, table, index)
         };
         match operation {
             "DescribeEndpoints" | "DescribeLimits" => Ok(()),
             // Each statement is checked when it has been parsed.
             "ExecuteStatement" | "BatchExecuteStatement" | "ExecuteTransaction" => Ok(()),
-            "Query" | "Scan" => check(
-                operation,
-                request.text("TableName")?,
-                request.text("IndexName")?,
-            ),
+            "Query" | "Scan" => {
+                let table = request.text("TableName")?;
+                check(operation, table, request.text("IndexName")?)
+            }
             "BatchGetItem" | "BatchWriteItem" => {
                 let mut tables = request.object("RequestItems")?.into_iter().flatten();
                 tables.try_for_each(|(table, _)| check(operation, Some(table), None))
@@ -198,11 +184,8 @@ impl RequestPermissions {
                 check(operation, request.text("TargetTableName")?, None)
             }
             "RestoreTableToPointInTime" => {
-                check(
-                    operation,
-                    request.text(backups::source_parameter(request))?,
-                    None,
-                )?;
+                let source = request.text(backups::source_parameter(request))?;
+                check(operation, source, None)?;
                 check(operation, request.text("TargetTableName")?, None)
             }
             _ => check(operation, table_of(operation, request)?.as_deref(), None),
@@ -268,7 +251,7 @@ pub fn table_of(operation: &str, request: &Parameters<'_>) -> Result<Option<Stri
             return table.map_or(Ok(None), |table| table_of("CreateTable", &table));
         }
         "DescribeStream" | "GetShardIterator" => {
-            let arn = request.text("StreamArn")?.map(parse_arn).transpose()?;
+            let arn = request.parsed("StreamArn", parse_arn)?;
             return Ok(arn.map(|(table, _)| table.to_owned()));
         }
         "GetRecords" => {
@@ -277,12 +260,11 @@ pub fn table_of(operation: &str, request: &Parameters<'_>) -> Result<Option<Stri
         }
         _ => return Ok(None),
     };
-    Ok(request
-        .text(parameter)?
-        .map(|text| table_of_arn(text).to_owned()))
+    let table = request.text(parameter)?.map(table_of_arn);
+    Ok(table.map(str::to_owned))
 }
 
 fn table_of_backup<'a>(request: &Parameters<'a>) -> Result<Option<&'a str>> {
-    let arn = request.text("BackupArn")?.map(backups::parse_arn);
-    Ok(arn.transpose()?.map(|(table, _)| table))
+    let arn = request.parsed("BackupArn", backups::parse_arn)?;
+    Ok(arn.map(|(table, _)| table))
 }

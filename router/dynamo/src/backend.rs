@@ -205,10 +205,8 @@ pub async fn ask_next<B: Backend>(
         }
         other => return Err(not_understood(other)),
     };
-    ranges
-        .advance(to)
-        .map(|()| Some(reply))
-        .map_err(DynamoError::internal)
+    ranges.advance(to).map_err(DynamoError::internal)?;
+    Ok(Some(reply))
 }
 
 /// As [`ask_next`], for a scan in the direction of `page`. The rest of `ranges` takes the place of its bounds.

@@ -163,12 +163,8 @@ impl ItemTransaction {
     /// What a range with these operations gets.
     fn sub_request(&self, of: &[usize]) -> SubRequest {
         let operations: Vec<_> = of.iter().map(|i| self.operations[*i].clone()).collect();
-        let writes = |i: usize| {
-            !matches!(
-                self.operations[i].verb,
-                ItemAction::Get | ItemAction::Check | ItemAction::Fill
-            )
-        };
+        use ItemAction::{Check, Fill, Get};
+        let writes = |i: usize| !matches!(self.operations[i].verb, Get | Check | Fill);
         let lock_keys = of.iter().map(|i| (self.keys[*i].clone(), writes(*i)));
         let lock_keys = lock_keys.collect();
         let command = if self.is_optimistic {
@@ -207,9 +203,7 @@ impl ItemTransaction {
             };
             all.push(Some(ended));
             for effect in effects {
-                let range = routes
-                    .lookup(&effect.lock_key().0)
-                    .map(|route| route.range.id);
+                let range = routes.lookup(&effect.lock_key().0).map(|it| it.range.id);
                 groups.entry(range).or_default().push(effect);
             }
         }
@@ -225,12 +219,10 @@ impl ItemTransaction {
     fn refused_with_remote_effects(&mut self, votes: Vec<Vote>) -> TxnNextStep {
         // A step ends at its first refusal. A commit collects the reasons of all ranges.
         self.has_remote_effects = self.ended.is_some();
+        let has_failed =
+            |it: &[u8]| matches!(DynamoReply::decode(it), Some(DynamoReply::Failed(_)));
         let failure = votes.into_iter().find_map(|vote| match vote {
-            Vote::No(reply)
-                if matches!(DynamoReply::decode(&reply), Some(DynamoReply::Failed(_))) =>
-            {
-                Some(reply)
-            }
+            Vote::No(reply) if has_failed(&reply) => Some(reply),
             _ => None,
         });
         failure.map_or(TxnNextStep::Again, TxnNextStep::Reply)
@@ -347,10 +339,7 @@ impl TxnWork for ItemTransaction {
             return TxnNextStep::Again;
         }
         let ended = self.merged(all.split_off(claims));
-        let is_fine = self.independent
-            || ended
-                .iter()
-                .all(|one| matches!(one, OperationResult::Done(_)));
+        let is_fine = self.independent || ended.iter().all(OperationResult::is_done);
         if has_remote_effects && is_fine && whole.is_none() {
             self.has_remote_effects = true;
             return TxnNextStep::Again;

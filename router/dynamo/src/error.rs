@@ -212,13 +212,9 @@ impl DynamoError {
     /// A transaction had no effect. `reasons` has a `Code` for each of its operations.
     pub fn cancelled(reasons: Vec<Json>) -> Self {
         let codes = reasons.iter().filter_map(|reason| reason["Code"].as_str());
-        let mut error = DynamoError::new(
-            Exception::TransactionCanceled,
-            format!(
-                "Transaction cancelled, please refer cancellation reasons for specific reasons [{}]",
-                codes.collect::<Vec<_>>().join(", ")
-            ),
-        );
+        let codes = codes.collect::<Vec<_>>().join(", ");
+        let why = format!("Transaction cancelled, please refer cancellation reasons for specific reasons [{codes}]");
+        let mut error = DynamoError::new(Exception::TransactionCanceled, why);
         error.detail = Some(("CancellationReasons", reasons.into()));
         error
     }

@@ -85,16 +85,11 @@ pub fn read(request: &Parameters<'_>, kinds: &[ExpressionKind]) -> Result<Parsed
 /// Refuses a request that has both expressions and older parameters. But `KeyConditions` goes with every expression
 /// except the one that has replaced it. `has` says whether the request has a parameter.
 pub fn check_dialect(has: impl Fn(&str) -> bool, kinds: &[ExpressionKind]) -> Result<()> {
-    let older: Vec<&str> = legacy::parameters(kinds)
-        .into_iter()
-        .filter(|name| has(name))
-        .filter(|name| *name != "KeyConditions" || has(ExpressionKind::KeyCondition.name()))
-        .collect();
-    let newer: Vec<&str> = kinds
-        .iter()
-        .map(|kind| kind.name())
-        .filter(|name| has(name))
-        .collect();
+    let mut older = legacy::parameters(kinds);
+    let has_key_expression = has(ExpressionKind::KeyCondition.name());
+    older.retain(|name| has(name) && (*name != "KeyConditions" || has_key_expression));
+    let newer = kinds.iter().map(|kind| kind.name());
+    let newer: Vec<&str> = newer.filter(|name| has(name)).collect();
     if older.is_empty() || newer.is_empty() {
         return Ok(());
     }

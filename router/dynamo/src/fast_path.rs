@@ -148,10 +148,8 @@ async fn single<B: Backend>(
             items_text::write_one(&mut text, item).ok_or_else(damaged)?;
             backend.reserve(text.capacity())?;
         }
-        Units::of(capacity::read(
-            found.old_bytes.into(),
-            request.consistent_read,
-        ))
+        let bytes = found.old_bytes.into();
+        Units::of(capacity::read(bytes, request.consistent_read))
     } else {
         match backend.decode(&reply, false)? {
             DynamoReply::NeedsOtherRanges => return Ok(None),

@@ -87,12 +87,10 @@ fn value(json: &Json, depth: usize) -> Result<DynamoValue> {
         "NULL" => {
             return invalid_parameter("Null attribute value types must have the value of true")
         }
-        "L" => DynamoValue::L(
-            array(inner)?
-                .iter()
-                .map(|element| value(element, depth + 1))
-                .collect::<Result<_>>()?,
-        ),
+        "L" => {
+            let elements = array(inner)?.iter().map(|it| value(it, depth + 1));
+            DynamoValue::L(elements.collect::<Result<_>>()?)
+        }
         "M" => DynamoValue::M(members(inner, depth + 1)?),
         "SS" => DynamoValue::Ss(set(inner, "string", |e| Ok(text(e)?.to_owned()))?),
         "NS" => DynamoValue::Ns(set(inner, "number", |e| number(text(e)?))?),
@@ -221,13 +219,8 @@ pub fn boolean(json: &Json) -> Result<bool> {
 
 /// As [`text`], for an integer. A fraction is cut off.
 pub fn integer(json: &Json) -> Result<i64> {
-    match json {
-        Json::Number(n) => Ok(n
-            .as_i64()
-            .or(n.as_f64().map(|f| f as i64))
-            .unwrap_or(i64::MAX)),
-        _ => Err(mismatch(json, "Integer")),
-    }
+    let integer = json.as_i64().or(json.as_f64().map(|it| it as i64));
+    integer.ok_or_else(|| mismatch(json, "Integer"))
 }
 
 /// As [`text`], for an array.

@@ -40,7 +40,7 @@ pub fn bounds(
     }
     let mut left = Clauses::new();
     for part in parts {
-        if left.insert(attribute_of(part)?, oriented(part)?).is_some() {
+        if left.insert(attribute_of(part)?, oriented(part)).is_some() {
             return invalid(format!(
                 "{INVALID}KeyConditionExpressions must only contain one condition per key"
             ));
@@ -89,12 +89,8 @@ fn check_equalities(
     parts: &Clauses<'_>,
 ) -> Result<()> {
     let unequal = |keys: &[KeyAttribute]| {
-        let is_equal = |name: &str| {
-            matches!(
-                parts.get(name),
-                Some(Condition::Compare(Comparator::Eq, ..))
-            )
-        };
+        use Condition::Compare;
+        let is_equal = |name: &str| matches!(parts.get(name), Some(Compare(Comparator::Eq, ..)));
         let names = keys.iter().map(|key| key.name.as_str());
         let names: Vec<&str> = names.filter(|name| !is_equal(name)).collect();
         (!names.is_empty()).then(|| names.join(", "))
@@ -188,15 +184,11 @@ fn attribute_of(part: &Condition) -> Result<&str> {
 }
 
 /// The condition with the attribute on the left.
-fn oriented(part: &Condition) -> Result<Condition> {
+fn oriented(part: &Condition) -> Condition {
     let Condition::Compare(comparator, a @ Operand::Value(_), b) = part else {
-        return Ok(part.clone());
+        return part.clone();
     };
-    Ok(Condition::Compare(
-        comparator.turned(),
-        b.clone(),
-        a.clone(),
-    ))
+    Condition::Compare(comparator.turned(), b.clone(), a.clone())
 }
 
 /// The value that `key` is compared with.

@@ -185,14 +185,10 @@ impl LegacyTranslator {
                 sections.set.push(format!("{attribute} = {value}"));
             }
             ("ADD", Some(DynamoValue::L(list))) => {
-                let (list, empty) = (
-                    self.value(DynamoValue::L(list)),
-                    self.value(DynamoValue::L(Vec::new())),
-                );
-                let old = format!("if_not_exists({attribute}, {empty})");
-                sections
-                    .set
-                    .push(format!("{attribute} = list_append({old}, {list})"));
+                let list = self.value(DynamoValue::L(list));
+                let empty = self.value(DynamoValue::L(Vec::new()));
+                let new = format!("list_append(if_not_exists({attribute}, {empty}), {list})");
+                sections.set.push(format!("{attribute} = {new}"));
             }
             ("ADD", Some(value)) if value.is_set() || matches!(value, DynamoValue::N(_)) => {
                 let value = self.value(value);
@@ -294,10 +290,8 @@ impl LegacyTranslator {
                 other.type_name()
             ));
         }
-        if values
-            .iter()
-            .any(|v| v.type_name() != values[0].type_name())
-        {
+        let differs = |it: &DynamoValue| it.type_name() != values[0].type_name();
+        if values.iter().any(differs) {
             return invalid_parameter(
                 "AttributeValues inside AttributeValueList must be of same type",
             );

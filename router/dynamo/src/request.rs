@@ -46,6 +46,11 @@ impl<'a> Parameters<'a> {
         self.get(name).map(json::text).transpose()
     }
 
+    /// A string as `parse` reads it; `None` if absent.
+    pub fn parsed<T>(&self, name: &str, parse: fn(&'a str) -> Result<T>) -> Result<Option<T>> {
+        self.text(name)?.map(parse).transpose()
+    }
+
     /// A boolean; false if absent.
     pub fn flag(&self, name: &str) -> Result<bool> {
         self.get(name).map_or(Ok(false), json::boolean)
@@ -98,15 +103,7 @@ impl<'a> Parameters<'a> {
 
     /// One of `allowed`; absent = the first of them.
     pub fn choice(&self, name: &str, allowed: &[&'static str]) -> Result<&'static str> {
-        let Some(text) = self.text(name)? else {
-            return Ok(allowed[0]);
-        };
-        let found = allowed.iter().find(|choice| **choice == text);
-        found.copied().ok_or_else(|| {
-            let allowed = allowed.join(", ");
-            let rule = format!("Member must satisfy enum value set: [{allowed}]");
-            constraint(text, name, &rule)
-        })
+        Ok(self.optional_choice(name, allowed)?.unwrap_or(allowed[0]))
     }
 
     /// One of `allowed`; `None` if absent.
@@ -115,9 +112,15 @@ impl<'a> Parameters<'a> {
         name: &str,
         allowed: &[&'static str],
     ) -> Result<Option<&'static str>> {
-        self.has(name)
-            .then(|| self.choice(name, allowed))
-            .transpose()
+        let Some(text) = self.text(name)? else {
+            return Ok(None);
+        };
+        let found = allowed.iter().find(|choice| **choice == text);
+        found.copied().map(Some).ok_or_else(|| {
+            let allowed = allowed.join(", ");
+            let rule = format!("Member must satisfy enum value set: [{allowed}]");
+            constraint(text, name, &rule)
+        })
     }
 
     /// An integer within bounds.
@@ -143,9 +146,7 @@ impl<'a> Parameters<'a> {
 
     /// As [`table_name_in`](Self::table_name_in); `None` if absent.
     pub fn optional_table_name(&self, name: &str) -> Result<Option<&'a str>> {
-        self.text(name)?
-            .map(|text| check_table_name(table_of_arn(text)))
-            .transpose()
+        self.parsed(name, |text| check_table_name(table_of_arn(text)))
     }
 
     /// As [`table_name`](Self::table_name), in the parameter `name`.

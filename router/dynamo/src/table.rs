@@ -44,10 +44,8 @@ pub(super) fn attribute(name: &str, kind: &str) -> Result<KeyAttribute> {
 
 /// The plan that follows from a record. That of a deleted table is empty.
 pub fn plan(record: &TableRecord) -> Result<TableWritePlan> {
-    let kept = record
-        .indexes
-        .iter()
-        .filter(|index| !index.deleting && !record.deleting);
+    let all = record.indexes.iter();
+    let kept = all.filter(|index| !index.deleting && !record.deleting);
     Ok(TableWritePlan {
         version: record.plan_version,
         stream: streams::model(record),
@@ -79,10 +77,7 @@ fn status(record: &TableRecord) -> &'static str {
 
 /// The name that clients know, also of a table that is gone.
 pub(super) fn name(record: &TableRecord) -> &str {
-    record
-        .name
-        .split_once('#')
-        .map_or(&record.name, |(name, _)| name)
+    record.name.split('#').next().unwrap_or_default()
 }
 
 /// The table's ARN.
@@ -141,12 +136,8 @@ pub fn describe(record: &TableRecord, region: &str, size: impl Fn(u32) -> (u64, 
         description["RestoreSummary"] = backups::summary(restore, region);
     }
     let provisioned = (!record.on_demand).then_some((record.read_units, record.write_units));
-    throughput::describe(
-        record.throughput,
-        provisioned,
-        status(record),
-        &mut description,
-    );
+    let status = status(record);
+    throughput::describe(record.throughput, provisioned, status, &mut description);
     indexes::describe(record, region, &size, &mut description);
     streams::describe(record, region, &mut description);
     description

@@ -14,8 +14,7 @@ use super::{streams, table};
 use crate::api::{items, pages, tables};
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{
-    DynamoCommand, DynamoReply, Expressions, ItemAction, ItemOperation, OperationResult,
-    PageRequest, TableInfo,
+    DynamoCommand, DynamoReply, Expressions, ItemAction, ItemOperation, PageRequest, TableInfo,
 };
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::restore_record::is_loading;
@@ -40,10 +39,9 @@ pub async fn publish<B: Backend>(backend: &B, record: &TableRecord) -> Result<Ta
     let command = DynamoCommand::Publish(record.id, table::plan(record)?);
     // plan-never-goes-back: from left to right.
     let mut ranges = each_range(keys::table_span(record.id));
-    while ask_next(backend, &mut ranges, false, |_| command.clone())
-        .await?
-        .is_some()
-    {}
+    while !ranges.is_done() {
+        ask_next(backend, &mut ranges, false, |_| command.clone()).await?;
+    }
     let closed = streams::close(backend, record).await?;
     amend(backend, record, |current| {
         current.published_version = current.published_version.max(record.plan_version);
@@ -72,25 +70,14 @@ pub async fn fill<B: Backend>(backend: &B, record: &TableRecord, step_items: u32
             return Ok(filled);
         };
         let (all, steps) = (Expressions::default(), (FILL_STEPS, step_items));
-        let (count, next) = visit(
-            backend,
-            &table,
-            backfill.next,
-            steps,
-            ItemAction::Fill,
-            &all,
-        )
-        .await?;
+        let from = backfill.next;
+        let (count, next) = visit(backend, &table, from, steps, ItemAction::Fill, &all).await?;
         filled += count;
         backfill.items += count;
         backfill.next = next;
         record = amend(backend, &record, |current| {
             for index in current.indexes.iter_mut().filter(|index| index.id == id) {
-                if index
-                    .backfill
-                    .as_ref()
-                    .is_some_and(|b| b.next < backfill.next)
-                {
+                if matches!(&index.backfill, Some(known) if known.next < backfill.next) {
                     index.backfill = (backfill.next < end).then(|| backfill.clone());
                 }
             }
@@ -114,16 +101,8 @@ pub async fn expire<B: Backend>(backend: &B, record: &TableRecord, step_items: u
         .into(),
         ..Expressions::default()
     };
-    let steps = (usize::MAX, step_items);
-    let (removed, _) = visit(
-        backend,
-        &table,
-        Bytes::new(),
-        steps,
-        ItemAction::Expire,
-        &is_over,
-    )
-    .await?;
+    let (from, steps) = (Bytes::new(), (usize::MAX, step_items));
+    let (removed, _) = visit(backend, &table, from, steps, ItemAction::Expire, &is_over).await?;
     Ok(removed)
 }
 
@@ -167,10 +146,7 @@ async fn visit<B: Backend>(
         };
         let keys = found.items.decode().ok_or_else(pages::damaged)?;
         let ended = items::each(backend, keys.iter().map(operation).collect()).await?;
-        let ended = ended
-            .iter()
-            .filter(|one| matches!(one, OperationResult::Done(_)));
-        done += ended.count() as u64;
+        done += ended.iter().filter(|one| one.is_done()).count() as u64;
         backend.pause().await;
     }
     Ok((done, ranges.rest.start))
@@ -209,12 +185,8 @@ pub(super) async fn forget<B: Backend>(backend: &B, record: &TableRecord) -> Res
 
 /// Removes all records under the id of a table or an index. Returns how many it has seen go.
 pub async fn drop_records<B: Backend>(backend: &B, table: u32) -> Result<u64> {
-    let span = keys::table_span(table);
-    remove(backend, span, false, |_| DynamoCommand::Drop {
-        table,
-        max: DROP_MAX,
-    })
-    .await
+    let (span, max) = (keys::table_span(table), DROP_MAX);
+    remove(backend, span, false, |_| DynamoCommand::Drop { table, max }).await
 }
 
 /// Sends commands that remove records to all of `span`, each from where the last one ended. Returns how many went.

@@ -29,9 +29,8 @@ const TABLE_PARAMETERS: [(&str, &str); 3] = [
 /// The error for an operation that is not served. DynamoDB Local answers with the same exception for what it lacks, so
 /// tools know it, and SDKs don't retry it.
 pub fn operation(name: &str) -> DynamoError {
-    let feature = OPERATIONS
-        .iter()
-        .find(|(_, names)| names.split(' ').any(|one| one == name));
+    let mut features = OPERATIONS.iter();
+    let feature = features.find(|(_, names)| names.split(' ').any(|one| one == name));
     // DynamoDB has no message for a name that it does not know.
     let why =
         feature.map(|(feature, _)| format!("{name} is not supported: RangeKV has no {feature}"));

@@ -37,10 +37,8 @@ const OVERRIDES: [(&str, &str); 7] = [
 ];
 
 fn no_continuous_backup(kind: Exception) -> DynamoError {
-    DynamoError::new(
-        kind,
-        "This cluster has no continuous backup: start its nodes with --backup-to",
-    )
+    let why = "This cluster has no continuous backup: start its nodes with --backup-to";
+    DynamoError::new(kind, why)
 }
 
 fn table_not_found(name: &str) -> DynamoError {
@@ -56,10 +54,8 @@ pub(super) async fn usable<B: Backend>(backend: &B, name: &str) -> Result<TableR
         Some(TableRecord { creating: true, .. }) => "created",
         Some(table) => return Ok(table),
     };
-    Err(DynamoError::new(
-        Exception::TableInUse,
-        format!("Table is being {doing}: {name}"),
-    ))
+    let why = format!("Table is being {doing}: {name}");
+    Err(DynamoError::new(Exception::TableInUse, why))
 }
 
 /// Waits for a restore point that has the table with all its writes so far. Returns the table, and the point's time.
@@ -87,9 +83,8 @@ pub(super) fn read_time(request: &Parameters<'_>, name: &str) -> Result<Option<u
 
 /// The table's name and the backup's id in the ARN of a backup.
 pub fn parse_arn(arn: &str) -> Result<(&str, &str)> {
-    let resource = arn
-        .strip_prefix("arn:")
-        .and_then(|arn| arn.split_once(":table/"));
+    let resource = arn.strip_prefix("arn:");
+    let resource = resource.and_then(|arn| arn.split_once(":table/"));
     let parts = resource.and_then(|(_, resource)| resource.split_once("/backup/"));
     parts.ok_or_else(|| DynamoError::validation(format!("Invalid Backup ARN: {arn:.1024}")))
 }
@@ -110,12 +105,8 @@ async fn named<B: Backend>(backend: &B, request: &Parameters<'_>) -> Result<Tabl
     // Access is granted by the table in the ARN.
     let found =
         all.find(|it| it.id == id && it.state() != State::Deleted && table_of(it).name == table);
-    found.ok_or_else(|| {
-        DynamoError::new(
-            Exception::BackupNotFound,
-            format!("Backup not found: {arn:.1024}"),
-        )
-    })
+    let why = || format!("Backup not found: {arn:.1024}");
+    found.ok_or_else(|| DynamoError::new(Exception::BackupNotFound, why()))
 }
 
 /// `BackupDetails`.
@@ -130,55 +121,32 @@ fn details(backup: &TableBackup, region: &str) -> Json {
     })
 }
 
-/// These members of an object, as far as it has them.
-pub(super) fn members(object: &Json, names: &[&str]) -> Json {
-    let member = |name: &&str| Some(((*name).to_owned(), object.get(name)?.clone()));
-    Json::Object(names.iter().filter_map(member).collect())
+/// The members of an object with these names, as far as it has them. Blanks separate the names.
+pub(super) fn members(object: &Json, names: &str) -> Json {
+    let member = |name: &str| Some((name.to_owned(), object.get(name)?.clone()));
+    Json::Object(names.split(' ').filter_map(member).collect())
 }
 
 /// The answer with a `BackupDescription`.
 fn description(backup: &TableBackup, region: &str) -> Json {
     let record = table_of(backup);
     let table = describe(&record, region, |_| (backup.items, backup.size_bytes));
-    let mut source = members(
-        &table,
-        &[
-            "TableName",
-            "TableId",
-            "TableArn",
-            "TableSizeBytes",
-            "KeySchema",
-            "ItemCount",
-            "OnDemandThroughput",
-        ],
-    );
+    let names = "TableName TableId TableArn TableSizeBytes KeySchema ItemCount OnDemandThroughput";
+    let mut source = members(&table, names);
     source["TableCreationDateTime"] = seconds(record.created_ms);
-    source["ProvisionedThroughput"] = members(
-        &table["ProvisionedThroughput"],
-        &["ReadCapacityUnits", "WriteCapacityUnits"],
-    );
+    let units = "ReadCapacityUnits WriteCapacityUnits";
+    source["ProvisionedThroughput"] = members(&table["ProvisionedThroughput"], units);
     source["BillingMode"] = json!(if record.on_demand {
         "PAY_PER_REQUEST"
     } else {
         "PROVISIONED"
     });
 
-    let mut features = members(&table, &["SSEDescription"]);
+    let mut features = members(&table, "SSEDescription");
     for kind in ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"] {
-        let index = |index| {
-            members(
-                index,
-                &[
-                    "IndexName",
-                    "KeySchema",
-                    "Projection",
-                    "ProvisionedThroughput",
-                    "OnDemandThroughput",
-                ],
-            )
-        };
+        let names = "IndexName KeySchema Projection ProvisionedThroughput OnDemandThroughput";
         if let Some(indexes) = table[kind].as_array() {
-            features[kind] = indexes.iter().map(index).collect();
+            features[kind] = indexes.iter().map(|it| members(it, names)).collect();
         }
     }
     if let Some(stream) = table.get("StreamSpecification") {
@@ -235,10 +203,8 @@ pub async fn describe_backup<B: Backend>(
     caller: &Caller,
     request: Parameters<'_>,
 ) -> Result<Json> {
-    Ok(description(
-        &named(backend, &request).await?,
-        &caller.region,
-    ))
+    let backup = named(backend, &request).await?;
+    Ok(description(&backup, &caller.region))
 }
 
 /// ListBackups, oldest first.
@@ -251,10 +217,7 @@ pub async fn list<B: Backend>(
     let limit = request.bounded("Limit", 1, 100)?.unwrap_or(100) as usize;
     let from_ms = read_time(&request, "TimeRangeLowerBound")?.unwrap_or(0);
     let to_ms = read_time(&request, "TimeRangeUpperBound")?.unwrap_or(u64::MAX);
-    let after = request
-        .text("ExclusiveStartBackupArn")?
-        .map(parse_arn)
-        .transpose()?;
+    let after = request.parsed("ExclusiveStartBackupArn", parse_arn)?;
     let kind = request.choice("BackupType", &["USER", "SYSTEM", "AWS_BACKUP", "ALL"])?;
 
     let mut all = backend.table_backups().await?;
@@ -282,10 +245,7 @@ pub async fn list<B: Backend>(
 
 /// Whether `table` is being restored from `backup`.
 pub fn needs(table: &TableRecord, backup: &TableBackup) -> bool {
-    let is_its_source = table
-        .restore
-        .as_ref()
-        .is_some_and(|it| it.backup == backup.id);
+    let is_its_source = matches!(&table.restore, Some(it) if it.backup == backup.id);
     is_its_source && is_loading(table) && !table.deleting
 }
 
@@ -304,10 +264,8 @@ pub async fn delete<B: Backend>(
         }
         let mut deleted = backup.clone();
         deleted.set_state(State::Deleted);
-        if backend
-            .replace_table_backup(Some(&backup), &deleted)
-            .await?
-        {
+        let replaced = backend.replace_table_backup(Some(&backup), &deleted);
+        if replaced.await? {
             return Ok(description(&deleted, &caller.region));
         }
     }
@@ -408,6 +366,19 @@ async fn begin<B: Backend>(
     tables::add_to_catalog(backend, record, Exception::TableAlreadyExists).await
 }
 
+/// Deletes a new table that can't be loaded, and fails with `error`. Does neither if the table is loaded by now.
+pub(super) async fn give_up<B: Backend>(
+    backend: &B,
+    new: &TableRecord,
+    error: DynamoError,
+) -> Result<()> {
+    let table = table_maintenance::delete_if_loading(backend, new).await?;
+    if table.deleting {
+        return Err(error);
+    }
+    Ok(())
+}
+
 fn restoring(record: &TableRecord, caller: &Caller) -> Json {
     json!({ "TableDescription": describe(record, &caller.region, |_| (0, 0)) })
 }
@@ -429,16 +400,10 @@ pub async fn restore_backup<B: Backend>(
     let record = begin(backend, record, &backup.id, backup.created_ms).await?;
     // A backup that is deleted from now on stays until this table is loaded.
     let failed = named(backend, &request).await.err();
-    match failed.filter(|it| it.kind == Exception::BackupNotFound) {
-        Some(error)
-            if table_maintenance::delete_if_loading(backend, &record)
-                .await?
-                .deleting =>
-        {
-            Err(error)
-        }
-        _ => Ok(restoring(&record, caller)),
+    if let Some(error) = failed.filter(|it| it.kind == Exception::BackupNotFound) {
+        give_up(backend, &record, error).await?;
     }
+    Ok(restoring(&record, caller))
 }
 
 /// The parameter of RestoreTableToPointInTime that names its source.
@@ -469,10 +434,8 @@ pub async fn restore_time<B: Backend>(
     let record = target(backend, &request, &source).await?;
     let wanted = ("RestoreDateTime", wanted_ms, Exception::InvalidRestoreTime);
     let time_ms = recoverable_time(backend, &source, wanted).await?;
-    Ok(restoring(
-        &begin(backend, record, "", time_ms).await?,
-        caller,
-    ))
+    let record = begin(backend, record, "", time_ms).await?;
+    Ok(restoring(&record, caller))
 }
 
 /// Waits until the archive has `source` as it was at the time in `parameter`, or else as it is now. Returns that time, ms since the Unix
@@ -501,14 +464,8 @@ pub(super) async fn recoverable_time<B: Backend>(
         let why = format!("{parameter} {wanted} is not between {earliest} and now, {now}");
         return Err(DynamoError::new(invalid, why));
     }
-    let gap = wanted_ms.and_then(|ms| {
-        stored
-            .gaps
-            .range(..ms)
-            .next_back()
-            .filter(|(_, end)| ms < **end)
-    });
-    if let Some((before, after)) = gap {
+    let gap = wanted_ms.and_then(|ms| stored.gaps.range(..ms).next_back());
+    if let Some((before, after)) = gap.filter(|(_, end)| wanted_ms < Some(**end)) {
         let [before, after] = [*before, *after].map(seconds);
         let why = format!(
             "{parameter} lies in a gap of the backup: it has no point between {before} and {after}"

@@ -53,10 +53,8 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     let wanted = CapacityDetail::of(&request)?;
     let tables = tables_of(&request)?;
     let kinds = [crate::ExpressionKind::Projection];
-    let bodies = tables
-        .values()
-        .map(Parameters::of)
-        .collect::<Result<Vec<_>>>()?;
+    let bodies = tables.values().map(Parameters::of);
+    let bodies = bodies.collect::<Result<Vec<_>>>()?;
     crate::expressions::check_dialect(|name| bodies.iter().any(|body| body.has(name)), &kinds)?;
     let mut drafts = Vec::new();
     for (name, body) in tables.keys().zip(bodies) {
@@ -208,12 +206,8 @@ pub async fn write_all<B: Backend>(
     for (part, done) in done {
         units[part.table].add(Units::of_write(&done, 1.0));
         if metrics {
-            indexes::add_collection(
-                backend,
-                &records[part.table],
-                &part.operation().item,
-                &mut response,
-            );
+            let item = part.operation().item;
+            indexes::add_collection(backend, &records[part.table], &item, &mut response);
         }
     }
     let mut again: Map<String, Json> = Map::new();
@@ -261,11 +255,8 @@ async fn send<B: Backend>(
     let reply = backend.encoded_command(place, read_only, command).await?;
     match backend.decode(&reply, read_only)? {
         DynamoReply::NeedsOtherRanges => {
-            Box::pin(cross_range::each(
-                backend,
-                of_group().map(BatchItem::operation).collect(),
-            ))
-            .await
+            let operations = of_group().map(BatchItem::operation).collect();
+            Box::pin(cross_range::each(backend, operations)).await
         }
         reply => Ok(reply),
     }
@@ -333,12 +324,9 @@ fn add_capacity(
     records: &[Arc<TableRecord>],
     units: &[Units],
 ) {
-    let list: Vec<Json> = records
-        .iter()
-        .zip(units)
-        .filter_map(|(record, units)| wanted.json(record, units))
-        .collect();
     if wanted != CapacityDetail::None {
-        response["ConsumedCapacity"] = list.into();
+        let tables = records.iter().zip(units);
+        let list = tables.filter_map(|(record, units)| wanted.json(record, units));
+        response["ConsumedCapacity"] = list.collect();
     }
 }

@@ -15,7 +15,6 @@ use rangekv_model_dynamo::command::{
 };
 use rangekv_model_dynamo::expr::path::{project, Path};
 use rangekv_model_dynamo::expr::ExpressionKind;
-use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::value::{item_size, Item, ITEM_BYTES_MAX};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router::client::ClusterClient;
@@ -101,13 +100,7 @@ pub async fn usable<B: Backend>(backend: &B, name: &str) -> Result<(Arc<TableRec
 
 /// The key of an operation that was checked.
 pub fn key_of(operation: &ItemOperation) -> bytes::Bytes {
-    let schema = &operation.table.schema;
-    let sort = schema.sort.as_ref().map(|key| &operation.item[&key.name]);
-    keys::item(
-        operation.table.id,
-        &operation.item[&schema.partition.name],
-        sort,
-    )
+    operation.key().expect("its key was checked")
 }
 
 /// GetItem.
@@ -193,10 +186,8 @@ fn will_have_remote_effects<B: Backend>(
         return Ok(false);
     }
     let (plan, key) = (table::plan(record)?, key_of(one));
-    let whole = plan
-        .indexes
-        .iter()
-        .filter(|index| index.included.is_none() && one.verb == ItemAction::Put);
+    let indexes = plan.indexes.iter().filter(|_| one.verb == ItemAction::Put);
+    let whole = indexes.filter(|index| index.included.is_none());
     let entries = whole.filter_map(|index| index.key_of(&one.table.schema, &one.item));
     let mut places = entries.chain(plan.stream.map(|stream| stream.shard(&key).seal()));
     let range = backend.client().range_of(&key);
@@ -212,10 +203,8 @@ pub fn about(verb: ItemAction, table: &TableInfo, item: &Item) -> ItemOperation 
 pub async fn one<B: Backend>(backend: &B, operation: ItemOperation) -> Result<OperationOutput> {
     let (key, read_only) = (key_of(&operation), operation.verb == ItemAction::Get);
     let command = DynamoCommand::One(operation);
-    match (
-        try_in_range(backend, key, read_only, &command).await?,
-        command,
-    ) {
+    let reply = try_in_range(backend, key, read_only, &command).await?;
+    match (reply, command) {
         (DynamoReply::NeedsOtherRanges, DynamoCommand::One(one)) => {
             only(Box::pin(cross_range::each(backend, vec![one])).await?)
         }
@@ -231,10 +220,8 @@ pub async fn each<B: Backend>(
     let Some(first) = operations.first() else {
         return Ok(Vec::new());
     };
-    let (place, read_only) = (
-        RangeSelector::At(key_of(first)),
-        first.verb == ItemAction::Get,
-    );
+    let place = RangeSelector::At(key_of(first));
+    let read_only = first.verb == ItemAction::Get;
     let command = DynamoCommand::Each(operations.clone());
     let reply = match backend.command(place, read_only, &command).await? {
         DynamoReply::NeedsOtherRanges | DynamoReply::OutsideRange => {
@@ -261,10 +248,8 @@ pub(crate) fn only(reply: DynamoReply) -> Result<OperationOutput> {
 }
 
 fn condition_failed(item: Option<Item>) -> DynamoError {
-    let mut error = DynamoError::new(
-        Exception::ConditionalCheckFailed,
-        "The conditional request failed",
-    );
+    let why = "The conditional request failed";
+    let mut error = DynamoError::new(Exception::ConditionalCheckFailed, why);
     error.detail = item.map(|item| ("Item", item_json(&item)));
     error
 }

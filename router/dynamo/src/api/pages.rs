@@ -24,6 +24,7 @@ use rangekv_router::client::each_range;
 use serde::Serialize;
 use serde_json::Value as Json;
 use std::ops::Range;
+use std::slice;
 use std::sync::Arc;
 
 /// Most bytes that one page reads ("Paginating table query results", Developer Guide).
@@ -82,10 +83,8 @@ pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<S
 pub async fn scan<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
     let options = PageOptions::read(&request)?;
     let segment = segment(&request)?;
-    let parsed = expressions::read(
-        &request,
-        &[ExpressionKind::Filter, ExpressionKind::Projection],
-    )?;
+    let kinds = [ExpressionKind::Filter, ExpressionKind::Projection];
+    let parsed = expressions::read(&request, &kinds)?;
     options.check_projection(parsed.projection.is_some())?;
     let source = options.source(backend, &parsed).await?;
     let bounds = match segment {
@@ -135,10 +134,7 @@ impl PageSource {
         let schema = &self.table.schema;
         match &self.index {
             Some(index) => (&index.partition, &index.sort),
-            None => (
-                std::slice::from_ref(&schema.partition),
-                schema.sort.as_slice(),
-            ),
+            None => (slice::from_ref(&schema.partition), schema.sort.as_slice()),
         }
     }
 
@@ -152,10 +148,8 @@ impl PageSource {
     fn key_of(&self, last: &Item) -> Option<Bytes> {
         let schema = &self.table.schema;
         check_key(schema, last, false).ok()?;
-        if !last
-            .keys()
-            .all(|name| self.stored().any(|a| a.name == *name))
-        {
+        let is_stored = |name: &String| self.stored().any(|a| a.name == *name);
+        if !last.keys().all(is_stored) {
             return None;
         }
         match &self.index {
@@ -212,10 +206,7 @@ struct PageOptions {
 impl PageOptions {
     fn read(request: &Parameters<'_>) -> Result<PageOptions> {
         let table = request.table_name()?.to_owned();
-        let index = request
-            .text("IndexName")?
-            .map(check_table_name)
-            .transpose()?;
+        let index = request.parsed("IndexName", check_table_name)?;
         let limit = request.bounded("Limit", 1, i32::MAX.into())?;
         let select = request.optional_choice("Select", &SELECT_CHOICES)?;
         if select == Some("ALL_PROJECTED_ATTRIBUTES") && index.is_none() {
@@ -268,10 +259,8 @@ impl PageOptions {
             return invalid("Consistent reads are not supported on global secondary indexes");
         }
         let index = source.index.insert(indexes::model(&found)?);
-        let (all, paths) = (
-            self.select == Some("ALL_ATTRIBUTES"),
-            parsed.projection.as_deref(),
-        );
+        let all = self.select == Some("ALL_ATTRIBUTES");
+        let paths = parsed.projection.as_deref();
         match indexes::read::check_wanted(index, &source.table.schema, all, paths) {
             Err(_) if found.local => source.fetches = true,
             checked => checked?,
@@ -317,9 +306,7 @@ impl PageOptions {
         let units = match &source.index {
             None => Units::of(read(found.bytes)),
             Some(index) => Units {
-                table: fetched
-                    .into_iter()
-                    .fold(0.0, |sum, bytes| sum + read(bytes)),
+                table: fetched.iter().fold(0.0, |sum, bytes| sum + read(*bytes)),
                 indexes: [(index.id, read(found.bytes))].into(),
             },
         };

@@ -153,15 +153,10 @@ pub(crate) fn read_billing(
 /// The units for reading and writing in a `ProvisionedThroughput`.
 pub(crate) fn read_units(throughput: &Parameters<'_>) -> Result<(u64, u64)> {
     let units = |name: &str| {
-        let most = 1_000_000_000_000;
-        throughput
-            .bounded(name, 1, most)?
-            .ok_or_else(|| missing(name))
+        let units = throughput.bounded(name, 1, 1_000_000_000_000)?;
+        units.map(|it| it as u64).ok_or_else(|| missing(name))
     };
-    Ok((
-        units("ReadCapacityUnits")? as u64,
-        units("WriteCapacityUnits")? as u64,
-    ))
+    Ok((units("ReadCapacityUnits")?, units("WriteCapacityUnits")?))
 }
 
 /// DescribeTable.
@@ -176,9 +171,8 @@ pub async fn describe_table<B: Backend>(
 }
 
 async fn existing<B: Backend>(backend: &B, name: &str) -> Result<TableRecord> {
-    latest(backend, name)
-        .await?
-        .ok_or_else(|| table_not_found(name))
+    let record = latest(backend, name).await?;
+    record.ok_or_else(|| table_not_found(name))
 }
 
 /// The record of a table for a description. Clients change a table through one node and wait for the change through
@@ -193,17 +187,10 @@ pub(crate) async fn latest<B: Backend>(backend: &B, name: &str) -> Result<Option
 /// ListTables.
 pub async fn list<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
     let limit = request.bounded("Limit", 1, 100)?.unwrap_or(100) as usize;
-    let after = request.text("ExclusiveStartTableName")?;
-    if let Some(after) = after {
-        check_table_name(after)?;
-    }
+    let after = request.parsed("ExclusiveStartTableName", check_table_name)?;
     let tables = backend.tables().await?;
-    let mut names: Vec<&str> = tables
-        .iter()
-        .filter(|t| !t.gone)
-        .map(|t| t.name.as_str())
-        .filter(|name| after.is_none_or(|after| *name > after))
-        .collect();
+    let names = tables.iter().filter(|t| !t.gone).map(|t| t.name.as_str());
+    let mut names: Vec<&str> = names.filter(|name| Some(*name) > after).collect();
     names.sort_unstable();
     let more = names.len() > limit;
     names.truncate(limit);
@@ -267,18 +254,13 @@ pub async fn update_table<B: Backend>(
     check_combination(&request)?;
     let sse_enabled = encryption::read(backend, &request).await?;
     let now_ms = backend.now_ms();
-    let record = change(
-        backend,
-        name,
-        || table_not_found(name),
-        |record| {
-            check_not_deleting(record)?;
-            check_not_loading(record)?;
-            record.sse_enabled = sse_enabled.unwrap_or(record.sse_enabled);
-            edit(&request, record, now_ms)
-        },
-    )
-    .await?;
+    let update = |record: &mut TableRecord| {
+        check_not_deleting(record)?;
+        check_not_loading(record)?;
+        record.sse_enabled = sse_enabled.unwrap_or(record.sse_enabled);
+        edit(&request, record, now_ms)
+    };
+    let record = change(backend, name, || table_not_found(name), update).await?;
     let record = published(backend, record).await;
     let size = |id| backend.table_size(&record, id);
     Ok(json!({ "TableDescription": describe(&record, &caller.region, size) }))
@@ -312,10 +294,8 @@ fn check_combination(request: &Parameters<'_>) -> Result<()> {
         );
     }
     let has_more_than = |name: &str, allowed: &[&str]| {
-        given.contains(&name)
-            && given
-                .iter()
-                .any(|one| *one != name && !allowed.contains(one))
+        let is_other = |one: &&str| *one != name && !allowed.contains(one);
+        given.contains(&name) && given.iter().any(is_other)
     };
     let why = if has_more_than("TableClass", &[]) {
         "TableClass modification must be the only operation in the request"

@@ -22,10 +22,8 @@ pub fn read(request: &Parameters<'_>) -> Result<BTreeMap<String, String>> {
     let mut tags = BTreeMap::new();
     for tag in request.array("Tags")?.into_iter().flatten() {
         let tag = Parameters::of(tag)?;
-        let key = tag.text("Key")?.ok_or_else(|| invalid_tag("Key", "null"))?;
-        let value = tag
-            .text("Value")?
-            .ok_or_else(|| invalid_tag("Value", "null"))?;
+        let member = |name| tag.text(name)?.ok_or_else(|| invalid_tag(name, "null"));
+        let (key, value) = (member("Key")?, member("Value")?);
         check_key(key)?;
         if !is_allowed(value, VALUE_MAX) {
             return Err(invalid_tag("Value", value));
@@ -113,9 +111,8 @@ pub async fn tag<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
 
 /// UntagResource.
 pub async fn untag<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
-    let keys = request
-        .texts("TagKeys")?
-        .ok_or_else(|| missing("TagKeys"))?;
+    let keys = request.texts("TagKeys")?;
+    let keys = keys.ok_or_else(|| missing("TagKeys"))?;
     if keys.is_empty() {
         return invalid("Atleast one Tag Key needs to be provided as Input.");
     }
@@ -134,9 +131,6 @@ pub async fn list<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Js
     let (arn, name) = tagged(&request)?;
     let record = latest(backend, name).await?;
     let record = record.ok_or_else(|| arn_not_found(arn))?;
-    let tags = record
-        .tags
-        .iter()
-        .map(|(key, value)| json!({ "Key": key, "Value": value }));
-    Ok(json!({ "Tags": tags.collect::<Vec<_>>() }))
+    let tag = |(key, value)| json!({ "Key": key, "Value": value });
+    Ok(json!({ "Tags": record.tags.iter().map(tag).collect::<Json>() }))
 }

@@ -51,15 +51,12 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
     if items.map(item_size).sum::<usize>() > BYTES_MAX {
         return invalid("Payload in response is too large.");
     }
-    let responses: Vec<Json> = done
-        .iter()
-        .map(|done| match &done.old {
-            // Unlike GetItem, it leaves out an item of which the projection has found nothing.
-            Some(item) if !item.is_empty() => json!({ "Item": item_json(item) }),
-            _ => json!({}),
-        })
-        .collect();
-    let mut response = json!({ "Responses": responses });
+    let responses = done.iter().map(|done| match &done.old {
+        // Unlike GetItem, it leaves out an item of which the projection has found nothing.
+        Some(item) if !item.is_empty() => json!({ "Item": item_json(item) }),
+        _ => json!({}),
+    });
+    let mut response = json!({ "Responses": responses.collect::<Json>() });
     // A transaction costs twice as much.
     let units = done.iter().map(read_units);
     add_capacity(&mut response, wanted, &records, units, true);
@@ -76,12 +73,8 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
     let token = request.text("ClientRequestToken")?;
     if let Some(token) = token {
-        check_length(
-            token,
-            "ClientRequestToken",
-            token.chars().count(),
-            TOKEN_MAX,
-        )?;
+        let length = token.chars().count();
+        check_length(token, "ClientRequestToken", length, TOKEN_MAX)?;
     }
     let mut drafts = Vec::new();
     for (number, entry) in (1..).zip(entries(&request)?) {

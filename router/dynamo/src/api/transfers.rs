@@ -3,14 +3,14 @@
 //! The frontend only checks requests and writes records. Nodes find the records, and do the work (`node/src/jobs/`). They use their
 //! own credentials for S3, so a request can name only a bucket that the administrator has listed.
 
-use super::backups::{members, read_time, recoverable_time, usable};
+use super::backups::{give_up, members, read_time, recoverable_time, usable};
 use super::encryption;
 use super::tables::{add_to_catalog, define_table};
 use crate::backend::Backend;
 use crate::error::{invalid, invalid_parameter, DynamoError, Exception, Result};
 use crate::request::{constraint, table_of_arn, Parameters};
 use crate::table::{arn_of_name, seconds};
-use crate::{table_maintenance, Caller};
+use crate::Caller;
 use rangekv_model_dynamo::restore_record::awaiting_import;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
@@ -39,13 +39,13 @@ pub(crate) struct TransferVocabulary {
     is_export: bool,
     /// `Import` or `Export`, as the names of members begin.
     word: &'static str,
-    /// The parameters of the request that its description repeats.
-    repeated: &'static [&'static str],
+    /// The parameters of the request that its description repeats. Blanks separate names, here and below.
+    repeated: &'static str,
     description: &'static str,
     /// Of the List operation: the parameter that limits it, its member, and the members of each entry.
     page_size: &'static str,
     list: &'static str,
-    summary: &'static [&'static str],
+    summary: &'static str,
     not_found: Exception,
     conflict: Exception,
 }
@@ -53,26 +53,11 @@ pub(crate) struct TransferVocabulary {
 pub(crate) const IMPORT: TransferVocabulary = TransferVocabulary {
     is_export: false,
     word: "Import",
-    repeated: &[
-        "ClientToken",
-        "S3BucketSource",
-        "InputFormat",
-        "InputFormatOptions",
-        "InputCompressionType",
-        CREATION,
-    ],
+    repeated: "ClientToken S3BucketSource InputFormat InputFormatOptions InputCompressionType TableCreationParameters",
     description: "ImportTableDescription",
     page_size: "PageSize",
     list: "ImportSummaryList",
-    summary: &[
-        "ImportArn",
-        "ImportStatus",
-        "TableArn",
-        "S3BucketSource",
-        "InputFormat",
-        "StartTime",
-        "EndTime",
-    ],
+    summary: "ImportArn ImportStatus TableArn S3BucketSource InputFormat StartTime EndTime",
     not_found: Exception::ImportNotFound,
     conflict: Exception::ImportConflict,
 };
@@ -80,21 +65,11 @@ pub(crate) const IMPORT: TransferVocabulary = TransferVocabulary {
 pub(crate) const EXPORT: TransferVocabulary = TransferVocabulary {
     is_export: true,
     word: "Export",
-    repeated: &[
-        "ClientToken",
-        "TableArn",
-        "ExportTime",
-        "S3Bucket",
-        "S3BucketOwner",
-        "S3Prefix",
-        "S3SseAlgorithm",
-        "ExportFormat",
-        "ExportType",
-    ],
+    repeated: "ClientToken TableArn ExportTime S3Bucket S3BucketOwner S3Prefix S3SseAlgorithm ExportFormat ExportType",
     description: "ExportDescription",
     page_size: "MaxResults",
     list: "ExportSummaries",
-    summary: &["ExportArn", "ExportStatus", "ExportType"],
+    summary: "ExportArn ExportStatus ExportType",
     not_found: Exception::ExportNotFound,
     conflict: Exception::ExportConflict,
 };
@@ -153,10 +128,8 @@ pub struct ExportOutput {
 /// The folder of an export's files.
 pub fn manifest_folder(prefix: &str, id: &str) -> String {
     let prefix = prefix.trim_matches('/');
-    format!(
-        "{prefix}{}AWSDynamoDB/{id}",
-        if prefix.is_empty() { "" } else { "/" }
-    )
+    let slash = if prefix.is_empty() { "" } else { "/" };
+    format!("{prefix}{slash}AWSDynamoDB/{id}")
 }
 
 /// The id of a backup, import or export that begins at this time, in DynamoDB's format.
@@ -189,14 +162,12 @@ impl ImportInput {
         request.required("InputFormat")?;
         let options = request.nested("InputFormatOptions")?;
         let csv = options.map_or(Ok(None), |it| it.nested("Csv"))?;
+        let delimiter =
+            |it: Parameters<'_>| it.choice("Delimiter", &[",", ";", ":", "|", "\t", " "]);
         let format = match request.choice("InputFormat", &["DYNAMODB_JSON", "ION", "CSV"])? {
             "ION" => return unsupported("the InputFormat ION"),
             "CSV" => Format::Csv {
-                delimiter: csv
-                    .map_or(Ok(","), |it| {
-                        it.choice("Delimiter", &[",", ";", ":", "|", "\t", " "])
-                    })?
-                    .as_bytes()[0],
+                delimiter: csv.map_or(Ok(","), delimiter)?.as_bytes()[0],
                 header: csv.map_or(Ok(None), |it| it.texts("HeaderList"))?,
             },
             _ if csv.is_some() => {
@@ -239,12 +210,8 @@ impl ExportOutput {
 
 impl TransferVocabulary {
     fn arn(&self, transfer: &TableTransfer, region: &str) -> String {
-        format!(
-            "{}/{}/{}",
-            arn_of_name(&transfer.table_name, region),
-            self.word.to_lowercase(),
-            transfer.id
-        )
+        let table = arn_of_name(&transfer.table_name, region);
+        format!("{table}/{}/{}", self.word.to_lowercase(), transfer.id)
     }
 
     /// The table's name and the id in the ARN that a Describe operation is given.
@@ -316,17 +283,12 @@ impl TransferVocabulary {
             let why = format!("The bucket {bucket:.255} is not open to imports and exports: start the nodes with --dynamo-bucket {bucket:.255}");
             return invalid(why);
         }
-        let given = self
-            .repeated
-            .iter()
-            .filter_map(|name| Some((*name, request.get(name)?.clone())));
+        let names = self.repeated.split(' ');
+        let given = names.filter_map(|name| Some((name, request.get(name)?.clone())));
         let mut given = Json::from_iter(given);
         given.sort_all_objects();
-        let (text, token, now_ms) = (
-            given.to_string(),
-            request.text("ClientToken")?,
-            backend.now_ms(),
-        );
+        let token = request.text("ClientToken")?;
+        let (text, now_ms) = (given.to_string(), backend.now_ms());
         if text.len() > REQUEST_BYTES_MAX {
             return invalid(format!(
                 "The request has more than {REQUEST_BYTES_MAX} bytes"
@@ -338,24 +300,17 @@ impl TransferVocabulary {
                 && (it.ended_ms == 0 || now_ms < it.ended_ms + TOKEN_MS);
             is_recent && token.is_some() && request_of(it)["ClientToken"].as_str() == token
         };
-        match all.iter().find(is_repeated) {
-            Some(earlier) if earlier.request == text => return Ok(earlier.clone()),
-            Some(_) => {
-                return Err(DynamoError::new(
-                    self.conflict,
-                    "A request with this ClientToken had other parameters",
-                ))
-            }
-            None => {}
+        if let Some(earlier) = all.iter().find(is_repeated) {
+            let why = "A request with this ClientToken had other parameters";
+            let same = (earlier.request == text).then(|| earlier.clone());
+            return same.ok_or_else(|| DynamoError::new(self.conflict, why));
         }
         if all.len() >= TRANSFERS_MAX {
             let why = format!(
                 "Subscriber limit exceeded: {TRANSFERS_MAX} imports and exports are in progress"
             );
-            let oldest = all
-                .iter()
-                .find(|it| it.ended_ms != 0)
-                .ok_or(DynamoError::new(Exception::LimitExceeded, why))?;
+            let oldest = all.iter().find(|it| it.ended_ms != 0);
+            let oldest = oldest.ok_or(DynamoError::new(Exception::LimitExceeded, why))?;
             backend.replace_transfer(Some(oldest), None).await?;
         }
         Ok(TableTransfer {
@@ -390,10 +345,8 @@ pub(crate) async fn export<B: Backend>(
     caller: &Caller,
     request: Parameters<'_>,
 ) -> Result<Json> {
-    let (name, (bucket, _)) = (
-        request.table_name_in("TableArn")?,
-        place(&request, "S3Prefix")?,
-    );
+    let name = request.table_name_in("TableArn")?;
+    let (bucket, _) = place(&request, "S3Prefix")?;
     if request.choice("ExportFormat", &["DYNAMODB_JSON", "ION"])? == "ION" {
         return unsupported("the ExportFormat ION");
     }
@@ -410,11 +363,8 @@ pub(crate) async fn export<B: Backend>(
     {
         return unsupported("the S3SseAlgorithm KMS; the bucket's own encryption applies");
     }
-    let wanted = (
-        "ExportTime",
-        read_time(&request, "ExportTime")?,
-        Exception::InvalidExportTime,
-    );
+    let wanted_ms = read_time(&request, "ExportTime")?;
+    let wanted = ("ExportTime", wanted_ms, Exception::InvalidExportTime);
     let mut export = EXPORT.prepare(backend, caller, &request, &bucket).await?;
     if export.table_id == 0 {
         let table = usable(backend, name).await?;
@@ -435,34 +385,21 @@ pub(crate) async fn import<B: Backend>(
     caller: &Caller,
     request: Parameters<'_>,
 ) -> Result<Json> {
-    let input = ImportInput::of(&request)?;
+    let bucket = ImportInput::of(&request)?.bucket;
     let creation = request.required_nested(CREATION)?;
-    if let Some(name) = [
-        "LocalSecondaryIndexes",
-        "StreamSpecification",
-        "DeletionProtectionEnabled",
-    ]
-    .into_iter()
-    .find(|it| creation.has(it))
-    {
+    let refused = "LocalSecondaryIndexes StreamSpecification DeletionProtectionEnabled";
+    if let Some(name) = refused.split(' ').find(|it| creation.has(it)) {
         return invalid(format!("{CREATION} has no member {name}"));
     }
     let mut wanted = define_table(&creation, backend.uuid(), backend.now_ms())?;
     wanted.sse_enabled = encryption::read(backend, &creation).await? == Some(true);
-    let mut import = IMPORT
-        .prepare(backend, caller, &request, &input.bucket)
-        .await?;
+    let mut import = IMPORT.prepare(backend, caller, &request, &bucket).await?;
     if import.table_id == 0 {
         let mut record = awaiting_import(&wanted, &import.id);
         record.restore.iter_mut().for_each(|it| it.is_job = true);
         let table = add_to_catalog(backend, record, Exception::ResourceInUse).await?;
         if let Err(error) = begin(backend, &mut import, &table).await {
-            if table_maintenance::delete_if_loading(backend, &table)
-                .await?
-                .deleting
-            {
-                return Err(error);
-            }
+            give_up(backend, &table, error).await?;
         }
     }
     Ok(IMPORT.answer(&import, caller))
@@ -475,19 +412,13 @@ pub(crate) async fn describe<B: Backend>(
     direction: &TransferVocabulary,
     request: Parameters<'_>,
 ) -> Result<Json> {
-    let ((table, id), mut all) = (
-        direction.named(&request)?,
-        backend.transfers().await?.into_iter(),
-    );
+    let (table, id) = direction.named(&request)?;
+    let mut all = backend.transfers().await?.into_iter();
     // Access is granted by the table in the ARN.
     let found =
         all.find(|it| it.is_export == direction.is_export && it.id == id && it.table_name == table);
-    let not_found = || {
-        DynamoError::new(
-            direction.not_found,
-            format!("{} not found: {id:.255}", direction.word),
-        )
-    };
+    let why = || format!("{} not found: {id:.255}", direction.word);
+    let not_found = || DynamoError::new(direction.not_found, why());
     Ok(direction.answer(&found.ok_or_else(not_found)?, caller))
 }
 
@@ -500,9 +431,7 @@ pub(crate) async fn list<B: Backend>(
 ) -> Result<Json> {
     let table = request.optional_table_name("TableArn")?;
     let limit = request.bounded(direction.page_size, 1, 25)?.unwrap_or(25) as usize;
-    let before = request
-        .text("NextToken")?
-        .map(|token| token.trim_end_matches('='));
+    let before = request.parsed("NextToken", |it| Ok(it.trim_end_matches('=')))?;
     let mut all = backend.transfers().await?;
     all.retain(|it| {
         it.is_export == direction.is_export

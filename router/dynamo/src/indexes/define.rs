@@ -74,11 +74,8 @@ pub fn create(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
 pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> {
     let mut seen = BTreeSet::new();
     let version = record.plan_version;
-    for update in request
-        .array("GlobalSecondaryIndexUpdates")?
-        .into_iter()
-        .flatten()
-    {
+    let updates = request.array("GlobalSecondaryIndexUpdates")?;
+    for update in updates.into_iter().flatten() {
         let update = Parameters::of(update)?;
         let actions = ["Create", "Update", "Delete"].into_iter();
         let mut actions = actions.filter_map(|action| Some((action, update.get(action)?)));
@@ -258,10 +255,8 @@ fn used_types(record: &TableRecord) -> BTreeMap<&str, &str> {
         (&record.partition_name, &record.partition_type),
         (&record.sort_name, &record.sort_type),
     ];
-    let keys = record
-        .indexes
-        .iter()
-        .flat_map(|index| index.partition.iter().chain(&index.sort));
+    let indexes = record.indexes.iter();
+    let keys = indexes.flat_map(|index| index.partition.iter().chain(&index.sort));
     let all = keys.map(|key| (&key.name, &key.kind)).chain(own);
     let all = all.filter(|(name, _)| !name.is_empty());
     all.map(|(name, kind)| (name.as_str(), kind.as_str()))

@@ -130,9 +130,7 @@ pub(super) fn add_collection<B: Backend>(
     response: &mut Json,
 ) {
     if let Some(metrics) = collection(backend, record, item) {
-        add(
-            &mut response["ItemCollectionMetrics"][&record.name],
-            metrics,
-        );
+        let of_table = &mut response["ItemCollectionMetrics"][&record.name];
+        add(of_table, metrics);
     }
 }

@@ -31,11 +31,8 @@ pub async fn find<B: Backend>(
     name: &str,
 ) -> Result<IndexRecord> {
     let find_index = |record: &TableRecord| {
-        let found = record
-            .indexes
-            .iter()
-            .find(|i| i.name == name && !i.deleting);
-        invalid(match found {
+        let mut kept = record.indexes.iter().filter(|it| !it.deleting);
+        invalid(match kept.find(|it| it.name == name) {
             Some(index) if index.backfill.is_none() => return Ok(index.clone()),
             Some(_) => format!("Cannot read from backfilling global secondary index: {name}"),
             None => format!("The table does not have the specified index: {name}"),

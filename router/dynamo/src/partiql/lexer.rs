@@ -97,13 +97,10 @@ fn quoted(text: &str, quote: char) -> Result<(String, usize)> {
 fn after_number(text: &str) -> &str {
     let digit = |c: char| c.is_ascii_digit();
     let rest = text.trim_start_matches(digit);
-    let rest = rest
-        .strip_prefix('.')
-        .unwrap_or(rest)
-        .trim_start_matches(digit);
-    let exponent = rest
-        .strip_prefix(['e', 'E'])
-        .map(|e| e.strip_prefix(['+', '-']).unwrap_or(e));
+    let fraction = rest.strip_prefix('.').unwrap_or(rest);
+    let rest = fraction.trim_start_matches(digit);
+    let signed = rest.strip_prefix(['e', 'E']);
+    let exponent = signed.map(|e| e.strip_prefix(['+', '-']).unwrap_or(e));
     match exponent {
         Some(exponent) if exponent.starts_with(digit) => exponent.trim_start_matches(digit),
         _ => rest,

@@ -70,12 +70,8 @@ fn read(caller: &Caller, request: &Parameters<'_>) -> Result<Statement> {
     let statement = parser::parse(text, parameters.collect::<Result<_>>()?)?;
     if let Some(access) = &caller.access {
         let action = statement.action.permission();
-        access.check(
-            &caller.region,
-            action,
-            &statement.table,
-            statement.index.as_deref(),
-        )?;
+        let index = statement.index.as_deref();
+        access.check(&caller.region, action, &statement.table, index)?;
     }
     Ok(statement)
 }

@@ -27,7 +27,7 @@ pub async fn batch<B: Backend>(
     let wanted = CapacityDetail::of(&request)?;
     let mut singles = Vec::new();
     for entry in entries(&request, "Statements", BATCH_MAX)? {
-        singles.push(match read(caller, &entry) {
+        let single = match read(caller, &entry) {
             Ok(statement) if matches!(statement.action, StatementAction::Exists) => {
                 invalid(EXISTS_ALONE)
             }
@@ -35,16 +35,11 @@ pub async fn batch<B: Backend>(
                 SingleItemRequest::of(backend, &statement, &entry, "BatchExecuteStatement").await
             }
             Err(error) => Err(error),
-        });
-        // Nothing was done yet, so the client may send the whole batch again.
-        if let Some(Err(
-            error @ DynamoError {
-                kind: Exception::Unavailable,
-                ..
-            },
-        )) = singles.last()
-        {
-            return Err(error.clone());
+        };
+        match single {
+            // Nothing was done yet, so the client may send the whole batch again.
+            Err(error) if error.kind == Exception::Unavailable => return Err(error),
+            single => singles.push(single),
         }
     }
     let valid: Vec<&SingleItemRequest> = singles.iter().flatten().collect();
@@ -52,28 +47,20 @@ pub async fn batch<B: Backend>(
         if reads(single) != reads(valid[0]) {
             return invalid("Read and write requests together in the same batch is not supported.");
         }
-        if valid[..at]
-            .iter()
-            .any(|other| other.table == single.table && other.key == single.key)
-        {
+        let is_same = |it: &&SingleItemRequest| it.table == single.table && it.key == single.key;
+        if valid[..at].iter().any(is_same) {
             return invalid("Provided list of item keys contains duplicates");
         }
     }
-    let outcomes = join_all(
-        singles
-            .into_iter()
-            .map(|single| outcome(backend, single, request)),
-    )
-    .await;
+    let outcomes = singles.into_iter().map(|it| outcome(backend, it, request));
+    let outcomes = join_all(outcomes).await;
     let (responses, capacities): (Vec<Json>, Vec<Json>) = outcomes.into_iter().unzip();
     let mut response = json!({ "Responses": responses });
     if wanted != CapacityDetail::None {
         let mut tables: Vec<Json> = Vec::new();
         for capacity in capacities.into_iter().filter(Json::is_object) {
-            match tables
-                .iter_mut()
-                .find(|sum| sum["TableName"] == capacity["TableName"])
-            {
+            let name = &capacity["TableName"];
+            match tables.iter_mut().find(|sum| sum["TableName"] == *name) {
                 Some(sum) => add_units(sum, &capacity),
                 None => tables.push(capacity),
             }
@@ -132,11 +119,8 @@ pub async fn transaction<B: Backend>(
         Json::from_iter([(member, single.request.take())])
     });
     let mut translated = Json::from_iter([("TransactItems", Json::from_iter(parts))]);
-    pass_on(
-        &request,
-        &["ClientRequestToken", "ReturnConsumedCapacity"],
-        &mut translated,
-    );
+    let passed = ["ClientRequestToken", "ReturnConsumedCapacity"];
+    pass_on(&request, &passed, &mut translated);
     let translated = Parameters::of(&translated)?;
     if !reads(&singles[0]) {
         let written = transact::write(backend, translated).await;
@@ -145,10 +129,8 @@ pub async fn transaction<B: Backend>(
         return Ok(response);
     }
     let mut response = transact::get(backend, translated).await?;
-    for (single, entry) in singles
-        .iter()
-        .zip(response["Responses"].as_array_mut().into_iter().flatten())
-    {
+    let responses = response["Responses"].as_array_mut().into_iter().flatten();
+    for (single, entry) in singles.iter().zip(responses) {
         if let Some(item) = entry.get_mut("Item") {
             *item = single.columns.row(item.take())?;
         }

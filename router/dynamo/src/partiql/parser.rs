@@ -123,10 +123,7 @@ impl<'a> Parser<'a> {
         }
         self.expect("FROM", "Expected FROM after SELECT list")?;
         let table = self.name(self.unexpected())?;
-        let index = self
-            .accept(".")
-            .then(|| self.name("Invalid path dot component"))
-            .transpose()?;
+        let index = self.optional(".", |it| it.name("Invalid path dot component"))?;
         if self.is(".") {
             return invalid("A path may contain at most 2 components in the FROM clause");
         }
@@ -222,10 +219,7 @@ impl<'a> Parser<'a> {
         filter: Option<Term>,
     ) -> Result<Statement> {
         let clauses = writer::clauses(filter)?;
-        let returning = self
-            .accept("RETURNING")
-            .then(|| self.returning(&action))
-            .transpose()?;
+        let returning = self.optional("RETURNING", |it| it.returning(&action))?;
         Ok(Statement {
             action,
             table,
@@ -236,10 +230,8 @@ impl<'a> Parser<'a> {
     }
 
     fn returning(&mut self, action: &StatementAction) -> Result<&'static str> {
-        let (Some(part), Some(time)) = (
-            self.one_of(&["ALL", "MODIFIED"]),
-            self.one_of(&["OLD", "NEW"]),
-        ) else {
+        let part = self.one_of(&["ALL", "MODIFIED"]);
+        let (Some(part), Some(time)) = (part, self.one_of(&["OLD", "NEW"])) else {
             return Err(malformed(
                 "Expected ( MODIFIED | ALL ) ( NEW | OLD ) in each returning element.",
             ));
@@ -258,7 +250,7 @@ impl<'a> Parser<'a> {
 
     fn filter(&mut self) -> Result<Option<Term>> {
         self.operators = 0;
-        self.accept("WHERE").then(|| self.term()).transpose()
+        self.optional("WHERE", Self::term)
     }
 
     fn refuse_alias(&self) -> Result<()> {
@@ -445,11 +437,8 @@ impl<'a> Parser<'a> {
         let mut tuple = Item::new();
         self.list("}", |parser| {
             let start = parser.next;
-            let key = parser
-                .peek_name()
-                .is_none()
-                .then(|| parser.value())
-                .transpose()?;
+            let is_value = parser.peek_name().is_none();
+            let key = is_value.then(|| parser.value()).transpose()?;
             let Some(DynamoValue::S(name)) = key else {
                 parser.next = start;
                 let kind = key.as_ref().map_or("Id", DynamoValue::type_name);
@@ -498,6 +487,15 @@ impl<'a> Parser<'a> {
         found
     }
 
+    /// What `rule` reads behind `word`, if that comes next.
+    fn optional<T>(
+        &mut self,
+        word: &str,
+        rule: impl Fn(&mut Self) -> Result<T>,
+    ) -> Result<Option<T>> {
+        self.accept(word).then(|| rule(self)).transpose()
+    }
+
     fn one_of(&mut self, wanted: &[&'static str]) -> Option<&'static str> {
         wanted.iter().copied().find(|one| self.accept(one))
     }
@@ -512,10 +510,8 @@ impl<'a> Parser<'a> {
         if self.accept(bracket) {
             return Ok(());
         }
-        Err(malformed(&format!(
-            "Expected {bracket} at {}",
-            self.place()
-        )))
+        let place = self.place();
+        Err(malformed(&format!("Expected {bracket} at {place}")))
     }
 
     fn peek_name(&self) -> Option<&str> {
@@ -527,10 +523,8 @@ impl<'a> Parser<'a> {
     }
 
     fn name(&mut self, otherwise: &str) -> Result<String> {
-        let name = self
-            .peek_name()
-            .ok_or_else(|| malformed(otherwise))?
-            .to_owned();
+        let name = self.peek_name().map(str::to_owned);
+        let name = name.ok_or_else(|| malformed(otherwise))?;
         if name.is_empty() {
             return invalid("Path component cannot be an empty string");
         }

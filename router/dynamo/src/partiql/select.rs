@@ -65,11 +65,8 @@ pub async fn page<B: Backend>(
         let mut read = plan.request(span.as_ref())?;
         read["Limit"] = items_left.into();
         read["ExclusiveStartKey"] = position.after.take();
-        pass_on(
-            request,
-            &["ConsistentRead", "ReturnConsumedCapacity"],
-            &mut read,
-        );
+        let passed = ["ConsistentRead", "ReturnConsumedCapacity"];
+        pass_on(request, &passed, &mut read);
         let body = match span {
             Some(_) => pages::query(backend, Parameters::of(&read)?).await?,
             None => pages::scan(backend, Parameters::of(&read)?).await?,
@@ -80,11 +77,8 @@ pub async fn page<B: Backend>(
         items_left -= json::integer(&found["ScannedCount"])? - outside;
         bytes += body.len();
 
-        let is_one_item = statement.index.is_none()
-            && span
-                .as_ref()
-                .is_some_and(|span| span.is_point(&plan.schema));
-        if is_one_item || found["LastEvaluatedKey"].is_null() {
+        let is_point = matches!(span, Some(span) if span.is_point(&plan.schema));
+        if is_point && statement.index.is_none() || found["LastEvaluatedKey"].is_null() {
             position.read += 1;
         } else {
             position.after = found["LastEvaluatedKey"].take();
@@ -146,16 +140,9 @@ impl<'a> SelectPlan<'a> {
             None if statement.clauses.is_empty() => return invalid("Must have WHERE clause in the statement when using ORDER BY clause."),
             None => return invalid("Must have at least one non-optional hash key condition in WHERE clause when using ORDER BY clause."),
         };
-        let names_key = |clause: &Clause| {
-            clause
-                .attributes()
-                .iter()
-                .any(|name| schema.find(name).is_some())
-        };
-        let (at_gateway, in_ranges) = statement
-            .clauses
-            .iter()
-            .partition(|clause| spans.is_some() && names_key(clause));
+        let is_key = |name: &&str| schema.find(name).is_some();
+        let at_gateway = |it: &&Clause| spans.is_some() && it.attributes().iter().any(is_key);
+        let (at_gateway, in_ranges) = statement.clauses.iter().partition(at_gateway);
         let reads = spans.map_or(vec![None], |spans| spans.into_iter().map(Some).collect());
         Ok(SelectPlan {
             statement,
@@ -185,11 +172,7 @@ impl<'a> SelectPlan<'a> {
         let mut needed: BTreeSet<&str> =
             self.columns.paths().map(|path| &*path.attribute).collect();
         if !needed.is_empty() {
-            needed.extend(
-                self.at_gateway
-                    .iter()
-                    .flat_map(|clause| clause.attributes()),
-            );
+            needed.extend(self.at_gateway.iter().flat_map(|it| it.attributes()));
             let names: Vec<String> = needed.iter().map(|name| writer.name(name)).collect();
             request["ProjectionExpression"] = names.join(",").into();
         }
@@ -212,11 +195,7 @@ impl<'a> SelectPlan<'a> {
                     outside += 1;
                     continue;
                 }
-                if !self
-                    .at_gateway
-                    .iter()
-                    .all(|clause| holds(&clause.condition, &item))
-                {
+                if !self.at_gateway.iter().all(|it| holds(&it.condition, &item)) {
                     continue;
                 }
             }

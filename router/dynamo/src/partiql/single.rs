@@ -47,11 +47,8 @@ impl SingleItemRequest {
         let (_, table) = items::usable(backend, &statement.table).await?;
         let (key, rest) = key_and_rest(statement, &table.schema, operation)?;
         let mut request = json!({ "TableName": statement.table, "Key": item_json(&key), "ReturnValues": statement.returning });
-        pass_on(
-            options,
-            &["ConsistentRead", "ReturnValuesOnConditionCheckFailure"],
-            &mut request,
-        );
+        let passed = ["ConsistentRead", "ReturnValuesOnConditionCheckFailure"];
+        pass_on(options, &passed, &mut request);
         let mut writer = ExpressionWriter::default();
         let mut answered = Columns::default();
         let verb = match &statement.action {
@@ -150,10 +147,7 @@ fn key_and_rest<'a>(
         let name = &attribute.name;
         let value = match &statement.action {
             StatementAction::Insert(item) => item.get(name),
-            _ => statement
-                .clauses
-                .iter()
-                .find_map(|clause| clause.equality(name)),
+            _ => statement.clauses.iter().find_map(|it| it.equality(name)),
         };
         let Some(value) = value else {
             return refusal(name);

@@ -95,11 +95,8 @@ impl SortKeySpan {
     pub fn key_condition(&self, schema: &KeySchema, writer: &mut ExpressionWriter) -> String {
         let mut parts = Vec::new();
         if let Some(KeyAttributeValue(value)) = &self.partition {
-            parts.push(format!(
-                "{} = {}",
-                writer.name(&schema.partition.name),
-                writer.value(value)
-            ));
+            let name = writer.name(&schema.partition.name);
+            parts.push(format!("{name} = {}", writer.value(value)));
         }
         let mut value = |key: &KeyAttributeValue| writer.value(&key.0);
         let bounds = match (&self.low, &self.high) {
@@ -259,14 +256,8 @@ fn union(spans: impl IntoIterator<Item = SortKeySpan>) -> Result<Vec<SortKeySpan
         return invalid(TOO_MANY);
     }
     let mut sorted: Vec<&SortKeySpan> = spans.iter().collect();
-    sorted.sort_by_cached_key(|span| {
-        (
-            spans
-                .iter()
-                .position(|first| first.partition == span.partition),
-            &span.low,
-        )
-    });
+    let first = |of: &SortKeySpan| spans.iter().position(|it| it.partition == of.partition);
+    sorted.sort_by_cached_key(|span| (first(span), &span.low));
     let mut joined: Vec<SortKeySpan> = Vec::new();
     for span in sorted {
         match joined.last_mut() {

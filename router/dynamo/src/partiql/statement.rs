@@ -107,13 +107,11 @@ pub struct Columns(Vec<(String, Path)>);
 impl Columns {
     /// Adds a column. Its name is the end of the path: `c` for `a.b.c`, and `b[1]` for `a.b[1]`.
     pub fn push(&mut self, path: Path) -> Result<()> {
-        let name = path
-            .steps
-            .iter()
-            .fold(path.attribute.clone(), |name, step| match step {
-                PathStep::Name(inner) => inner.clone(),
-                PathStep::Index(index) => format!("{name}[{index}]"),
-            });
+        let steps = path.steps.iter();
+        let name = steps.fold(path.attribute.clone(), |name, step| match step {
+            PathStep::Name(inner) => inner.clone(),
+            PathStep::Index(index) => format!("{name}[{index}]"),
+        });
         if self.0.iter().any(|(other, _)| *other == name) {
             return invalid(format!("Duplicate identifiers in select clause: {name}"));
         }

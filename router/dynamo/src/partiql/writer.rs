@@ -28,11 +28,8 @@ const FUNCTIONS: [&str; 8] = [
 /// Checks the term after `WHERE`, and cuts it at each outer `AND`.
 pub fn clauses(filter: Option<Term>) -> Result<Vec<Clause>> {
     if let Some(filter) = &filter {
-        expr::check_size(
-            ExpressionKind::Condition,
-            &ExpressionWriter::default().condition(filter)?,
-        )
-        .map_err(of_statement)?;
+        let text = ExpressionWriter::default().condition(filter)?;
+        expr::check_size(ExpressionKind::Condition, &text).map_err(of_statement)?;
     }
     let mut clauses = Vec::new();
     let mut todo = Vec::from_iter(filter);
@@ -115,11 +112,8 @@ impl ExpressionWriter {
 
     /// The condition that all `clauses` hold. It binds as tightly as `AND`.
     pub fn all(&mut self, clauses: &[&Clause]) -> Result<String> {
-        self.join(
-            clauses.iter().map(|clause| &clause.term),
-            " AND ",
-            Self::bracketed,
-        )
+        let terms = clauses.iter().map(|clause| &clause.term);
+        self.join(terms, " AND ", Self::bracketed)
     }
 
     /// The update expression of an `UPDATE`.

@@ -52,17 +52,14 @@ impl IteratorPosition<'_> {
 
     fn parse(text: &str) -> Option<IteratorPosition<'_>> {
         let mut parts = text.splitn(5, '/');
+        let is_position = |at: &u128| *at <= position_at(CLOSED_MS);
         Some(IteratorPosition {
             table: check_table_name(parts.next()?).ok()?,
             shard: StreamShard {
                 generation: parts.next()?.parse().ok()?,
                 number: parts.next()?.parse().ok()?,
             },
-            position: parts
-                .next()?
-                .parse()
-                .ok()
-                .filter(|at| *at <= position_at(CLOSED_MS))?,
+            position: parts.next()?.parse().ok().filter(is_position)?,
             issued_ms: parts.next()?.parse().ok()?,
         })
     }
@@ -89,10 +86,7 @@ pub async fn list<B: Backend>(
 ) -> Result<Json> {
     let limit = limit(&request)?;
     let only = request.optional_table_name("TableName")?;
-    let after = request
-        .text("ExclusiveStartStreamArn")?
-        .map(parse_arn)
-        .transpose()?;
+    let after = request.parsed("ExclusiveStartStreamArn", parse_arn)?;
     let mut tables = backend.tables().await?;
     tables.retain(|record| only.is_none_or(|name| table::name(record) == name));
     if let (Some(name), true) = (only, tables.is_empty()) {
@@ -100,13 +94,8 @@ pub async fn list<B: Backend>(
     }
     let mut all = Vec::new();
     for record in &tables {
-        let row = |stream| {
-            (
-                table::name(record),
-                label(stream),
-                arn(record, stream, &caller.region),
-            )
-        };
+        let name = table::name(record);
+        let row = |stream| (name, label(stream), arn(record, stream, &caller.region));
         all.extend(record.streams.iter().map(row));
     }
     // The latest stream of a table comes first.
@@ -205,20 +194,15 @@ pub async fn iterator<B: Backend>(backend: &B, request: Parameters<'_>) -> Resul
     ];
     let kind = request.choice("ShardIteratorType", &kinds)?;
     for (parameter, of) in [("SequenceNumber", "NUMBER"), ("Timestamp", "TIMESTAMP")] {
-        if request.has(parameter) != kind.ends_with(of) {
-            let needs = if kind.ends_with(of) {
-                "needs a"
-            } else {
-                "takes no"
-            };
+        let is_needed = kind.ends_with(of);
+        if request.has(parameter) != is_needed {
+            let needs = if is_needed { "needs a" } else { "takes no" };
             return invalid(format!("ShardIteratorType {kind} {needs} {parameter}"));
         }
     }
     let (record, stream) = find(backend, &request).await?;
-    let found = stream
-        .generations
-        .iter()
-        .find_map(|g| Some((g, (0..g.shards).find(|n| shard_id(g, *n) == id)?)));
+    let mut generations = stream.generations.iter();
+    let found = generations.find_map(|g| Some((g, (0..g.shards).find(|n| shard_id(g, *n) == id)?)));
     let (generation, number) = found.ok_or_else(|| not_found("Shard", id))?;
     let issued_ms = backend.now_ms();
     if is_over(generation, issued_ms) {
@@ -256,9 +240,8 @@ pub async fn records<B: Backend>(
     caller: &Caller,
     request: Parameters<'_>,
 ) -> Result<Json> {
-    let limit = request
-        .bounded("Limit", 1, RECORDS_MAX)?
-        .unwrap_or(RECORDS_MAX) as usize;
+    let limit = request.bounded("Limit", 1, RECORDS_MAX)?;
+    let limit = limit.unwrap_or(RECORDS_MAX) as usize;
     let text = request.required_text("ShardIterator")?;
     let mut cursor = IteratorPosition::parse(text)
         .ok_or_else(|| DynamoError::validation(format!("Invalid ShardIterator: {text}")))?;
@@ -285,13 +268,8 @@ pub async fn records<B: Backend>(
             || DynamoError::internal(format!("the change at {key:02x?} is unreadable"));
         let change = ItemChangeRecord::decode(&record).ok_or_else(unreadable)?;
         let position = position_of(&key);
-        records.push(record_json(
-            &change,
-            &generation,
-            position,
-            &view,
-            &caller.region,
-        ));
+        let json = record_json(&change, &generation, position, &view, &caller.region);
+        records.push(json);
         cursor.position = position + 1;
     }
     let mut response = json!({});
@@ -377,11 +355,8 @@ async fn find<B: Backend>(
 ) -> Result<(TableRecord, StreamRecord)> {
     let text = request.required_text("StreamArn")?;
     let (name, wanted) = parse_arn(text)?;
-    let mut tables = backend
-        .tables()
-        .await?
-        .into_iter()
-        .filter(|record| table::name(record) == name);
+    let tables = backend.tables().await?.into_iter();
+    let mut tables = tables.filter(|record| table::name(record) == name);
     let found = tables.find_map(|record| {
         let stream = record.streams.iter().find(|s| label(s) == wanted)?.clone();
         Some((record, stream))
@@ -398,16 +373,10 @@ async fn generation_of<B: Backend>(
         g.id == cursor.shard.generation && u32::from(cursor.shard.number) < g.shards
     };
     let find_stream = |record: TableRecord| {
-        let mut streams = record
-            .streams
-            .iter()
-            .filter(|_| table::name(&record) == cursor.table);
-        streams.find_map(|s| {
-            s.generations
-                .iter()
-                .find(is_it)
-                .map(|g| (s.view.clone(), *g))
-        })
+        let is_named = table::name(&record) == cursor.table;
+        let mut streams = record.streams.iter().filter(|_| is_named);
+        let found = streams.find_map(|s| Some((s, s.generations.iter().find(is_it)?)));
+        found.map(|(stream, generation)| (stream.view.clone(), *generation))
     };
     let known = backend.table(cursor.table).await?;
     if let Some(found) = known.map(Arc::unwrap_or_clone).and_then(find_stream) {
@@ -424,11 +393,8 @@ fn limit(request: &Parameters<'_>) -> Result<usize> {
 
 /// The Kinesis adapter reads the time of a shard's creation from its id.
 fn shard_id(generation: &Generation, number: u32) -> String {
-    format!(
-        "shardId-{:020}-{:08x}",
-        generation.opened_ms,
-        generation.id << 8 | number
-    )
+    let id = generation.id << 8 | number;
+    format!("shardId-{:020}-{id:08x}", generation.opened_ms)
 }
 
 fn sequence(generation: &Generation, position: u128) -> String {
@@ -438,18 +404,13 @@ fn sequence(generation: &Generation, position: u128) -> String {
 /// The position of a sequence number, which must be one of this generation.
 fn position_in(generation: &Generation, text: &str) -> Result<u128> {
     if !(21..=40).contains(&text.len()) {
-        return Err(constraint(
-            text,
-            "SequenceNumber",
-            "Member must have length between 21 and 40",
-        ));
+        let rule = "Member must have length between 21 and 40";
+        return Err(constraint(text, "SequenceNumber", rule));
     }
-    let digits = text
-        .trim_start_matches('0')
-        .strip_prefix(&generation.number.to_string());
-    let position = digits
-        .filter(|digits| digits.len() == DIGITS)
-        .and_then(|digits| digits.parse().ok());
+    let number = generation.number.to_string();
+    let digits = text.trim_start_matches('0').strip_prefix(&number);
+    let digits = digits.filter(|digits| digits.len() == DIGITS);
+    let position = digits.and_then(|digits| digits.parse().ok());
     let position = position.filter(|at| *at < position_at(CLOSED_MS));
     position.ok_or_else(|| {
         DynamoError::validation(format!("Invalid SequenceNumber for the shard: {text}"))

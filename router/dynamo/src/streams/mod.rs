@@ -59,21 +59,14 @@ pub(super) fn specify(
         (false, false) if is_new => {}
         (false, false) => return refuse("Table has no stream to disable"),
         (false, true) => {
-            record
-                .streams
-                .iter_mut()
-                .for_each(|stream| stream.disabled = true);
+            record.streams.iter_mut().for_each(|it| it.disabled = true);
             record.plan_version += 1;
         }
         (true, false) => {
             // The time is the stream's label, so it must differ from the last one.
-            let created_ms = record
-                .streams
-                .last()
-                .map_or(0, |last| last.created_ms + 1)
-                .max(now_ms);
+            let least_ms = record.streams.last().map_or(0, |it| it.created_ms + 1);
             record.streams.push(StreamRecord {
-                created_ms,
+                created_ms: least_ms.max(now_ms),
                 view,
                 ..StreamRecord::default()
             });
@@ -101,10 +94,8 @@ fn open(record: &mut TableRecord, shards: u32, now_ms: u64) {
 
 /// The stream that gets the table's changes, and its last generation.
 fn enabled(record: &TableRecord) -> Option<(&StreamRecord, &Generation)> {
-    let stream = record
-        .streams
-        .last()
-        .filter(|stream| !stream.disabled && !record.deleting)?;
+    let last = record.streams.last();
+    let stream = last.filter(|stream| !stream.disabled && !record.deleting)?;
     Some((stream, stream.generations.last()?))
 }
 
@@ -154,10 +145,8 @@ fn is_over(generation: &Generation, now_ms: u64) -> bool {
 /// Raises the seal of a shard, or `closes` it. Returns the time below which the shard is final.
 async fn seal<B: Backend>(backend: &B, shard: StreamShard, closes: bool) -> Result<u64> {
     let command = DynamoCommand::Seal { shard, closes };
-    match backend
-        .command(RangeSelector::At(shard.seal()), false, &command)
-        .await?
-    {
+    let place = RangeSelector::At(shard.seal());
+    match backend.command(place, false, &command).await? {
         DynamoReply::Sealed(time_ms) => Ok(time_ms),
         other => Err(not_understood(&other)),
     }
@@ -167,23 +156,15 @@ async fn seal<B: Backend>(backend: &B, shard: StreamShard, closes: bool) -> Resu
 /// generations.
 pub(super) async fn close<B: Backend>(backend: &B, record: &TableRecord) -> Result<Vec<u32>> {
     let open = enabled(record).map(|(_, generation)| generation.id);
-    let left: Vec<_> = generations(record)
-        .filter(|g| g.closed_ms == 0 && Some(g.id) != open)
-        .collect();
-    for generation in &left {
-        for number in 0..generation.shards as u8 {
-            seal(
-                backend,
-                StreamShard {
-                    generation: generation.id,
-                    number,
-                },
-                true,
-            )
-            .await?;
+    let mut closed = Vec::new();
+    for left in generations(record).filter(|g| g.closed_ms == 0 && Some(g.id) != open) {
+        let generation = left.id;
+        for number in 0..left.shards as u8 {
+            seal(backend, StreamShard { generation, number }, true).await?;
         }
+        closed.push(generation);
     }
-    Ok(left.iter().map(|generation| generation.id).collect())
+    Ok(closed)
 }
 
 /// How many shards the next generation has, if one is due: the open one is old, or the table has twice as many ranges.
@@ -202,10 +183,8 @@ fn next_shards<B: Backend>(backend: &B, record: &TableRecord) -> Option<u32> {
 /// The ids of the generations whose records may go.
 fn doomed<B: Backend>(backend: &B, record: &TableRecord) -> Vec<u32> {
     let then_ms = backend.now_ms().saturating_sub(GRACE_MS);
-    generations(record)
-        .filter(|g| is_over(g, then_ms))
-        .map(|g| g.id)
-        .collect()
+    let over = generations(record).filter(|g| is_over(g, then_ms));
+    over.map(|g| g.id).collect()
 }
 
 /// Whether [`tend`] has something to do.

@@ -19,20 +19,15 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// The error for a missing index. Libraries look for different words, as different versions of Redis and Valkey have them.
 pub fn no_index(name: &[u8]) -> String {
-    format!(
-        "Unknown index name {}: no such index, or its alias is not found",
-        quoted(name)
-    )
+    let name = quoted(name);
+    format!("Unknown index name {name}: no such index, or its alias is not found")
 }
 
 /// Which command `FT.*` it is.
 pub(crate) fn name_of(args: &[Bytes]) -> Result<SearchCommand> {
-    match args
-        .first()
-        .and_then(|name| spec::lookup(name))
-        .filter(|spec| spec.accepts(args.len()))
-        .map(|spec| spec.action)
-    {
+    let spec = args.first().and_then(|name| spec::lookup(name));
+    let spec = spec.filter(|spec| spec.accepts(args.len()));
+    match spec.map(|spec| spec.action) {
         Some(RouterAction::Node(NodeCommand::Search(name))) => Ok(name),
         _ => Err("ERR a range was sent a search that it does not know".into()),
     }
@@ -61,20 +56,17 @@ impl Catalog {
 
     /// The place of the index with this name or alias.
     pub fn find(&self, name: &Bytes) -> Result<usize> {
-        self.entries
-            .iter()
-            .position(|it| it.name == name || it.aliases.contains(name))
-            .ok_or_else(|| no_index(name))
+        let is_named = |it: &Entry| it.name == name || it.aliases.contains(name);
+        let at = self.entries.iter().position(is_named);
+        at.ok_or_else(|| no_index(name))
     }
 
     /// Carries the request's command out. Answers the entry that it has made or altered, or the mark that it has reserved.
     pub fn change(&mut self, context: &Context<'_>, request: &Request) -> Result<Response> {
         let (args, rights) = (&request.args, request.rights()?);
         let command = name_of(args)?;
-        let (name, mut rest) = (
-            args.get(1).ok_or("ERR a name is missing")?,
-            Args(&args[2..]),
-        );
+        let name = args.get(1).ok_or("ERR a name is missing")?;
+        let mut rest = Args(&args[2..]);
         let check =
             |definition: &[Bytes]| authorize(rights.as_ref(), definition, DocumentAccess::Read);
         // The index that the command changes, or the alias's old target.
@@ -128,25 +120,18 @@ impl Catalog {
                     .remove(self.find(name).map_err(|_| "Unknown Index name")?);
                 Ok(None)
             }
-            SearchCommand::AliasDel => self
-                .remove_alias(name)
-                .then_some(None)
-                .ok_or_else(|| format!("Alias does not exist: {}", quoted(name))),
+            SearchCommand::AliasDel if self.remove_alias(name) => Ok(None),
+            SearchCommand::AliasDel => Err(format!("Alias does not exist: {}", quoted(name))),
             SearchCommand::AliasAdd | SearchCommand::AliasUpdate => {
-                let index = self
-                    .entries
-                    .iter()
-                    .position(|it| it.name == args[2])
-                    .ok_or_else(|| no_index(&args[2]))?;
+                let index = self.entries.iter().position(|it| it.name == args[2]);
+                let index = index.ok_or_else(|| no_index(&args[2]))?;
                 check(&self.entries[index].definition)?;
                 if command == SearchCommand::AliasUpdate {
                     self.remove_alias(name);
                 }
                 if self.find(name).is_ok() {
-                    return Err(format!(
-                        "Alias already exists: {} names an index",
-                        quoted(name)
-                    ));
+                    let name = quoted(name);
+                    return Err(format!("Alias already exists: {name} names an index"));
                 }
                 self.entries[index].aliases.push(name.clone());
                 Ok(None)
@@ -164,9 +149,8 @@ impl Catalog {
     }
 
     fn remove_alias(&mut self, alias: &Bytes) -> bool {
-        self.entries
-            .iter_mut()
-            .any(|entry| entry.aliases.extract_if(.., |it| it == alias).count() > 0)
+        let remove = |entry: &mut Entry| entry.aliases.extract_if(.., |it| it == alias).count() > 0;
+        self.entries.iter_mut().any(remove)
     }
 }
 
@@ -190,10 +174,8 @@ impl Entry {
         self.definition.extend_from_slice(fields);
         // A new field that is called like an option must not become an option of the last one.
         if Schema::parse(&self.definition)?.fields.len() != old.fields.len() + added.fields.len() {
-            return Err(format!(
-                "ERR a field can't be called {}",
-                quoted(&fields[0])
-            ));
+            let name = quoted(&fields[0]);
+            return Err(format!("ERR a field can't be called {name}"));
         }
         // A field brings further keys into the index only if the filter reads it.
         let names = old.filter.as_ref().map_or(Vec::new(), |it| it.1.names());

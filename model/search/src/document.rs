@@ -87,20 +87,16 @@ impl Document {
         source: &SourceDocument<'_>,
         header: &mut DocumentHeader,
     ) -> Option<Result<Vec<FieldValues>>> {
-        guard::allocate(
-            size_of::<Document>()
-                + source.key.len()
-                + schema.fields.len() * size_of::<FieldValues>(),
-        );
+        let fields_bytes = schema.fields.len() * size_of::<FieldValues>();
+        guard::allocate(size_of::<Document>() + source.key.len() + fields_bytes);
         if let Some((_, filter)) = &schema.filter {
             let value = |name: &Bytes| match &name[..] {
                 KEY => Some(ResultValue::Text(user_key(&source.key))),
                 _ => source.value(&schema.locate(name).ok()?, ValueForm::Typed),
             };
-            let row = Row(BTreeSet::from_iter(filter.names())
-                .into_iter()
-                .filter_map(|name| Some((name.clone(), value(name)?)))
-                .collect());
+            let names = BTreeSet::from_iter(filter.names()).into_iter();
+            let cells = names.filter_map(|name| Some((name.clone(), value(name)?)));
+            let row = Row(cells.collect());
             filter.evaluate(&row).ok().filter(ResultValue::is_true)?;
         }
         let values = |field: &Field| {
@@ -113,10 +109,8 @@ impl Document {
             _ => 0.0,
         };
         if let Ok(all) = &fields {
-            let score = schema
-                .score_field
-                .as_ref()
-                .and_then(|it| source.value(it, ValueForm::Typed)?.number());
+            let location = schema.score_field.as_ref();
+            let score = location.and_then(|it| source.value(it, ValueForm::Typed)?.number());
             header.score = score.unwrap_or(schema.score) as f32;
             header.length =
                 f32::MAX.min(schema.fields.iter().zip(all).map(length).sum::<f64>() as f32);
@@ -134,29 +128,23 @@ impl Document {
         let of = |it: &FieldValues| {
             size_of::<FieldValues>() + 2 * BLOCK_BYTES + it.words.bytes() + it.column.len()
         };
-        let fields = self
-            .fields
-            .as_ref()
-            .map_or_else(String::len, |all| all.iter().map(of).sum());
+        let fields = self.fields.as_ref();
+        let fields = fields.map_or_else(String::len, |all| all.iter().map(of).sum());
         size_of::<Document>() + self.key.len() + 2 * BLOCK_BYTES + fields
     }
 }
 
 /// The values that a path has found: the elements of arrays, and no nulls.
 fn flatten<'a>(matches: &[&'a Json]) -> Vec<&'a Json> {
-    let elements = |value: &&'a Json| {
-        value
-            .as_array()
-            .map_or(std::slice::from_ref(*value), Vec::as_slice)
+    let elements = |value: &&'a Json| match *value {
+        Json::Array(elements) => &elements[..],
+        one => std::slice::from_ref(one),
     };
     // This list, and the texts or numbers that are taken from it. Both grow by doubling.
     let count: usize = matches.iter().map(|it| elements(it).len()).sum();
     guard::allocate(2 * count * size_of::<(&Json, &[u8])>());
-    matches
-        .iter()
-        .flat_map(elements)
-        .filter(|it| !it.is_null())
-        .collect()
+    let values = matches.iter().flat_map(elements);
+    values.filter(|it| !it.is_null()).collect()
 }
 
 fn wrong_type(value: &Json) -> String {
@@ -179,25 +167,19 @@ impl FieldValues {
         let number = |value: &Json| value.as_f64().ok_or_else(|| wrong_type(value));
         match &field.kind {
             _ if values.is_empty() => Ok(FieldValues::default()),
-            FieldKind::Numeric => values
-                .into_iter()
-                .map(number)
-                .collect::<Result<Vec<_>>>()
-                .map(|all| FieldValues::of_numbers(field, &all)),
+            FieldKind::Numeric => {
+                let numbers: Result<Vec<_>> = values.into_iter().map(number).collect();
+                Ok(FieldValues::of_numbers(field, &numbers?))
+            }
             FieldKind::Vector(vector) => {
                 let one = |value: &&Json| {
                     let elements = value.as_array().ok_or_else(|| wrong_type(value))?;
-                    vector.prepare(
-                        elements
-                            .iter()
-                            .map(|it| Ok(number(it)? as f32))
-                            .collect::<Result<_>>()?,
-                    )
+                    let elements = elements.iter().map(|it| Ok(number(it)? as f32));
+                    vector.prepare(elements.collect::<Result<_>>()?)
                 };
                 let vectors = matches.iter().filter(|it| !it.is_null()).map(one);
-                Ok(FieldValues::of_vectors(
-                    &vectors.collect::<Result<Vec<_>>>()?.concat(),
-                ))
+                let vectors: Vec<_> = vectors.collect::<Result<_>>()?;
+                Ok(FieldValues::of_vectors(&vectors.concat()))
             }
             kind => {
                 let texts = values.into_iter().map(|value| match (value, kind) {
@@ -217,51 +199,40 @@ impl FieldValues {
         guard::read(bytes);
         // The words in a buffer that doubles, and the first value.
         memory::make(3 * bytes);
-        let column = || {
-            if texts[0].len() <= KEPT_BYTES_MAX || field.has("SORTABLE") {
+        let with_column = |words| {
+            let column = if texts[0].len() <= KEPT_BYTES_MAX || field.has("SORTABLE") {
                 [&[KEPT][..], texts[0]].concat()
             } else {
                 vec![NOT_KEPT]
-            }
+            };
+            FieldValues { words, column }
         };
         let invalid = |text: &[u8]| format!("it can't take {}", quoted(text));
         let takes_empty = field.has("INDEXEMPTY");
         Ok(match &field.kind {
             FieldKind::Tag { separator } => {
-                let parts = texts
-                    .iter()
-                    .flat_map(|text| text.split(|byte| Some(*byte) == *separator));
-                let tags = parts
-                    .map(<[u8]>::trim_ascii)
-                    .filter(|tag| takes_empty || !tag.is_empty());
-                let words = if field.has("CASESENSITIVE") {
+                let separates = |byte: &u8| Some(*byte) == *separator;
+                let parts = texts.iter().flat_map(|text| text.split(separates));
+                let tags = parts.map(<[u8]>::trim_ascii);
+                let tags = tags.filter(|tag| takes_empty || !tag.is_empty());
+                with_column(if field.has("CASESENSITIVE") {
                     tags.collect()
                 } else {
                     tags.map(text::lower).collect()
-                };
-                FieldValues {
-                    words,
-                    column: column(),
-                }
+                })
             }
             FieldKind::Text { .. } => {
                 let words = texts.iter().flat_map(|text| {
                     let empty = (takes_empty && text.is_empty()).then(Cow::default);
                     let words =
                         text::words(text).filter(|word| !schema.stop_words.contains(&word[..]));
-                    std::iter::once(Cow::Borrowed(GAP))
-                        .chain(empty)
-                        .chain(words)
+                    let gap = std::iter::once(Cow::Borrowed(GAP));
+                    gap.chain(empty).chain(words)
                 });
-                FieldValues {
-                    words: words.skip_while(|word| &word[..] == GAP).collect(),
-                    column: column(),
-                }
+                with_column(words.skip_while(|word| &word[..] == GAP).collect())
             }
             FieldKind::Geo => {
-                let places = texts
-                    .iter()
-                    .map(|text| place(text).ok_or_else(|| invalid(text)));
+                let places = texts.iter().map(|it| place(it).ok_or_else(|| invalid(it)));
                 FieldValues::of_numbers(field, places.collect::<Result<Vec<_>>>()?.as_flattened())
             }
             FieldKind::Numeric | FieldKind::Vector(_) => {
@@ -272,9 +243,8 @@ impl FieldValues {
 
     fn of_numbers(field: &Field, numbers: &[f64]) -> FieldValues {
         guard::allocate(3 * size_of_val(numbers));
-        let sorted = numbers
-            .iter()
-            .filter(|_| matches!(field.kind, FieldKind::Numeric));
+        let is_sorted = matches!(field.kind, FieldKind::Numeric);
+        let sorted = numbers.iter().filter(|_| is_sorted);
         FieldValues {
             words: sorted.copied().map(keys::score_bytes).collect(),
             column: numbers.iter().flat_map(|it| it.to_le_bytes()).collect(),
@@ -292,12 +262,8 @@ impl FieldValues {
 
 /// The numbers of a [column](FieldValues::column).
 pub(crate) fn numbers(column: &[u8]) -> impl Iterator<Item = f64> + '_ {
-    column
-        .as_chunks::<8>()
-        .0
-        .iter()
-        .copied()
-        .map(f64::from_le_bytes)
+    let (numbers, _) = column.as_chunks::<8>();
+    numbers.iter().copied().map(f64::from_le_bytes)
 }
 
 /// The first value of a [column](FieldValues::column); `None` if only the record has it.

@@ -311,10 +311,8 @@ impl Style {
 /// The bytes of the word at the edge of a context, which may be incomplete, and of the separators next to it.
 fn edge_bytes<'a>(inwards: impl Iterator<Item = &'a u8> + Clone) -> usize {
     let word = inwards.clone().take_while(|it| is_in_word(**it)).count();
-    word + inwards
-        .skip(word)
-        .take_while(|it| !is_in_word(**it))
-        .count()
+    let separators = inwards.skip(word).take_while(|it| !is_in_word(**it));
+    word + separators.count()
 }
 
 fn with_single_blanks(mut text: Vec<u8>) -> Vec<u8> {

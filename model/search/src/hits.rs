@@ -92,25 +92,17 @@ impl<'a> RangeSearch<'a> {
         });
         own.visit(&mut |it| total += self.select((0, own), it, &mut top, statistics.as_mut()))?;
         for (at, other) in others {
+            let numbered = (corpora.len() + 1, &other);
             other.visit(&mut |it| {
-                total += self.select(
-                    (corpora.len() + 1, &other),
-                    it,
-                    &mut top,
-                    statistics.as_mut(),
-                )
+                total += self.select(numbered, it, &mut top, statistics.as_mut())
             })?;
             covered.push(at);
             corpora.push(other);
         }
         let (mut hits, mut bytes) = (Vec::new(), 0);
         for selected in top.into_sorted() {
-            let corpus = selected
-                .item
-                .corpus
-                .checked_sub(1)
-                .map_or(own, |at| &corpora[at]);
-            let hit = self.hit(corpus, selected);
+            let other = selected.item.corpus.checked_sub(1);
+            let hit = self.hit(other.map_or(own, |at| &corpora[at]), selected);
             bytes += hit.encoded_len();
             guard::allocate(size_of::<Hit>() + hit.encoded_len());
             hits.push(hit);
@@ -196,13 +188,10 @@ impl<'a> RangeSearch<'a> {
             if query.nearest.is_some() && rank == ResultValue::Null || !top.admits(&rank, key) {
                 continue;
             }
-            let values = Vec::from_iter(
-                self.columns()
-                    .map(|it| self.indexed(it, (evaluator, id), score)),
-            );
-            guard::allocate(
-                2 * size_of::<RankedItem<Match>>() + key.len() + size_of_val(&values[..]),
-            );
+            let indexed = |column| self.indexed(column, (evaluator, id), score);
+            let values = Vec::from_iter(self.columns().map(indexed));
+            let bytes = key.len() + size_of_val(&values[..]);
+            guard::allocate(2 * size_of::<RankedItem<Match>>() + bytes);
             top.offer(rank, &Bytes::copy_from_slice(key), || Match {
                 corpus: number,
                 score,
@@ -221,38 +210,26 @@ impl<'a> RangeSearch<'a> {
 
     fn hit(&self, corpus: &Corpus<'_>, RankedItem { rank, key, item }: RankedItem<Match>) -> Hit {
         let (plan, source) = (self.plan, LazyCell::new(|| corpus.source(&key)));
-        let mut values = self
-            .columns()
-            .zip(item.values)
-            .map(|(column, indexed)| match indexed {
-                Some(ResultValue::Null) => None,
-                Some(value) => Some(value),
-                None => self.stored(column, source.as_ref()?),
-            });
-        let sort = plan
-            .sort
-            .as_ref()
-            .and_then(|_| values.next()?)
-            .unwrap_or_default();
-        let cells = plan
-            .columns
-            .iter()
-            .zip(values)
-            .filter_map(|((name, _), value)| Some((name.clone(), value?)));
+        let columns = self.columns().zip(item.values);
+        let mut values = columns.map(|(column, indexed)| match indexed {
+            Some(ResultValue::Null) => None,
+            Some(value) => Some(value),
+            None => self.stored(column, source.as_ref()?),
+        });
+        let sort = plan.sort.as_ref().and_then(|_| values.next()?);
+        let cells = plan.columns.iter().zip(values);
+        let cells = cells.filter_map(|((name, _), value)| Some((name.clone(), value?)));
         let mut row = Row(cells.collect());
         if let Some(source) = plan.loads_all.then(|| source.as_ref()).flatten() {
             source.add_all(&mut row, plan.form);
         }
+        let cells = row.0.into_iter();
         Hit {
             key: key.clone(),
             rank: Cell::new(Bytes::new(), rank),
-            sort: Cell::new(Bytes::new(), sort),
+            sort: Cell::new(Bytes::new(), sort.unwrap_or_default()),
             score: if plan.shows_scores() { item.score } else { 0.0 },
-            cells: row
-                .0
-                .into_iter()
-                .map(|(name, value)| Cell::new(name, value))
-                .collect(),
+            cells: cells.map(|(name, value)| Cell::new(name, value)).collect(),
         }
     }
 
@@ -263,24 +240,19 @@ impl<'a> RangeSearch<'a> {
         (evaluator, id): (Evaluator<'_>, u32),
         score: f64,
     ) -> Option<ResultValue> {
-        let first = |field: usize| {
-            first_value(
-                &self.schema.fields[field],
-                evaluator.segment.column(field, id),
-            )
-        };
+        let segment = evaluator.segment;
+        let first = |at: usize| first_value(&self.schema.fields[at], segment.column(at, id));
         match column {
             Column::Key => {
-                let key = evaluator.segment.key(id);
+                let key = segment.key(id);
                 guard::allocate(key.len());
                 Some(ResultValue::Text(user_key(key)))
             }
             Column::Score => Some(ResultValue::Number(score)),
-            Column::Distance(probe) => Some(
-                evaluator
-                    .distance(*probe, id)
-                    .map_or(ResultValue::Null, ResultValue::Number),
-            ),
+            Column::Distance(probe) => {
+                let distance = evaluator.distance(*probe, id);
+                Some(distance.map_or(ResultValue::Null, ResultValue::Number))
+            }
             Column::Field(field) => first(*field),
             Column::Folded(field) => first(*field).map(folded),
             Column::Stored(_) => None,
@@ -290,9 +262,8 @@ impl<'a> RangeSearch<'a> {
     /// A value from the record; `None` if that lacks it.
     fn stored(&self, column: &Column, source: &SourceDocument<'_>) -> Option<ResultValue> {
         let first = |field: usize| {
-            source
-                .value(&self.schema.fields[field].location, ValueForm::Text)
-                .filter(|it| *it != ResultValue::Null)
+            let value = source.value(&self.schema.fields[field].location, ValueForm::Text);
+            value.filter(|it| *it != ResultValue::Null)
         };
         match column {
             Column::Stored(location) => source.value(location, self.plan.form),

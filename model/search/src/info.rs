@@ -36,7 +36,7 @@ enum InfoValue {
     Flagged(Vec<(&'static str, InfoValue)>, Vec<&'static str>),
 }
 
-use InfoValue::{List, Map, Number, Whole};
+use InfoValue::{List, Map, Null, Number, Whole};
 
 fn text(text: impl AsRef<[u8]>) -> InfoValue {
     InfoValue::Text(text.as_ref().to_vec())
@@ -49,12 +49,12 @@ fn texts(all: &[impl AsRef<[u8]>]) -> InfoValue {
 impl InfoValue {
     fn write(&self, protocol: Protocol, reply: &mut ReplyWriter) {
         let write_pairs = |pairs: &[(&str, InfoValue)], reply: &mut ReplyWriter| {
-            pairs
-                .iter()
-                .for_each(|(name, it)| it.write(protocol, reply.simple(name)))
+            for (name, it) in pairs {
+                it.write(protocol, reply.simple(name));
+            }
         };
         match self {
-            InfoValue::Null => _ = reply.nil(),
+            Null => _ = reply.nil(),
             InfoValue::Text(text) => _ = reply.bulk(text),
             Whole(number) => _ = reply.int(*number as i64),
             Number(number) => _ = reply.double(*number),
@@ -88,10 +88,8 @@ fn attribute(field: &Field) -> InfoValue {
         FieldKind::Numeric | FieldKind::Geo => {}
         FieldKind::Vector(vector) => {
             pairs.push(("algorithm", text(vector.hnsw.map_or("FLAT", |_| "HNSW"))));
-            pairs.extend([
-                ("data_type", text(vector.element.0)),
-                ("dim", Whole(vector.dimensions as u64)),
-            ]);
+            pairs.push(("data_type", text(vector.element.0)));
+            pairs.push(("dim", Whole(vector.dimensions as u64)));
             let metric = METRICS.iter().find(|it| it.1 == vector.metric);
             pairs.extend(metric.map(|it| ("distance_metric", text(it.0))));
             if let Some(hnsw) = vector.hnsw {
@@ -135,21 +133,15 @@ pub fn info(
         ("last indexing error", error),
         ("last indexing error key", key),
     ];
+    let attributes = schema.fields.iter().map(attribute).collect();
     let mut all = vec![
         ("index_name", text(&entry.name)),
         ("index_options", texts(&schema.hints)),
         ("index_definition", Map(definition)),
-        (
-            "attributes",
-            List(schema.fields.iter().map(attribute).collect()),
-        ),
+        ("attributes", List(attributes)),
         ("num_docs", Whole(statistics.documents)),
     ];
-    all.extend(
-        FOREIGN
-            .split_whitespace()
-            .map(|name| (name, InfoValue::Null)),
-    );
+    all.extend(FOREIGN.split_whitespace().map(|name| (name, Null)));
     all.extend([
         ("hash_indexing_failures", Whole(statistics.failures)),
         // Each range has answered with all its documents.
@@ -163,11 +155,9 @@ pub fn info(
         words.sort_unstable();
         all.push(("stopwords_list", texts(&words)));
     }
+    let memory_mb = statistics.memory_bytes as f64 / f64::from(1 << 20);
     all.extend([
-        (
-            "total_index_memory_sz_mb",
-            Number(statistics.memory_bytes as f64 / f64::from(1 << 20)),
-        ),
+        ("total_index_memory_sz_mb", Number(memory_mb)),
         ("docs_in_graphs", Whole(statistics.documents_in_graphs)),
         ("ranges_without_memory", Whole(statistics.scanned_ranges)),
         ("Index Errors", Map(errors)),
@@ -185,7 +175,6 @@ fn cursor_stats(CursorCounts { all, own, max }: CursorCounts) -> InfoValue {
         ("index_capacity", max),
         ("index_total", own),
     ];
-    Map(metrics
-        .map(|(name, count)| (name, Whole(count as u64)))
-        .into())
+    let pairs = metrics.map(|(name, count)| (name, Whole(count as u64)));
+    Map(pairs.into())
 }

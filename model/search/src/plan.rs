@@ -234,9 +234,8 @@ impl QueryPlan {
         let (mut returned, mut sort, mut keys, mut filters) = (None, None, None, Vec::new());
         let mut clauses = HighlightOptions::default();
         let field = |name: &Bytes, kind: &str| {
-            let found = schema
-                .find(name)
-                .filter(|it| schema.fields[*it].kind.name() == kind);
+            let is_of_kind = |it: &usize| schema.fields[*it].kind.name() == kind;
+            let found = schema.find(name).filter(is_of_kind);
             found.ok_or_else(|| format!("ERR {} is no {kind} field", quoted(name)))
         };
         while let Some(typed) = args.next() {
@@ -275,35 +274,26 @@ impl QueryPlan {
         }
         listing.has_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
         let has_content = listing.has_content;
-        let mut plan = QueryPlan {
-            keys,
-            ..shared.into_plan(text, schema, QueryOutput::Hits(listing), ValueForm::Text)?
-        };
+        let mut plan =
+            shared.into_plan(text, schema, QueryOutput::Hits(listing), ValueForm::Text)?;
+        plan.keys = keys;
         if !filters.is_empty() {
             filters.push(plan.query.root);
             plan.query.root = QueryNode::And(filters);
         }
         if let Some((name, is_descending)) = &sort {
-            plan.sort = Some((
-                plan.computed(name)
-                    .or(sortable(schema, name))
-                    .ok_or_else(|| not_loaded(name))?,
-                *is_descending,
-            ));
+            let column = plan.computed(name).or(sortable(schema, name));
+            plan.sort = Some((column.ok_or_else(|| not_loaded(name))?, *is_descending));
         }
         if has_content {
             plan.loads_all = returned.is_none();
             let implied = || {
-                plan.distances()
-                    .chain(sort.map(|it| it.0))
-                    .map(|name| (name.clone(), name))
-                    .collect()
+                let names = plan.distances().chain(sort.map(|it| it.0));
+                names.map(|name| (name.clone(), name)).collect()
             };
             for (name, shown) in returned.unwrap_or_else(implied) {
-                let column = plan
-                    .computed(&name)
-                    .map_or_else(|| schema.locate(&name).map(Column::Stored), Ok)?;
-                plan.add(shown, column);
+                let stored = || schema.locate(&name).map(Column::Stored);
+                plan.add(shown, plan.computed(&name).map_or_else(stored, Ok)?);
             }
             plan.highlighter = clauses.into_highlighter(&plan, schema)?;
         }
@@ -330,27 +320,14 @@ impl QueryPlan {
                 _ => shared.take(typed, &mut args)?,
             }
         }
-        let mut plan = QueryPlan {
-            loads_all,
-            ..shared.into_plan(
-                text,
-                schema,
-                QueryOutput::Hits(HitListOptions::default()),
-                ValueForm::Typed,
-            )?
-        };
-        let implied = Vec::from_iter(
-            has_scores
-                .then(|| SCORE.into())
-                .into_iter()
-                .chain(plan.distances()),
-        );
+        let output = QueryOutput::Hits(HitListOptions::default());
+        let mut plan = shared.into_plan(text, schema, output, ValueForm::Typed)?;
+        plan.loads_all = loads_all;
+        let mut implied = Vec::from_iter(has_scores.then(|| Bytes::from(SCORE)));
+        implied.extend(plan.distances());
         let used = BTreeSet::from_iter(AggregateStep::inputs(&steps, BTreeSet::new())?);
-        for (name, shown) in implied
-            .into_iter()
-            .map(|name| (name.clone(), name))
-            .chain(loaded)
-        {
+        let implied = implied.into_iter().map(|name| (name.clone(), name));
+        for (name, shown) in implied.chain(loaded) {
             let is_indexed = |field: &usize| match plan.form {
                 // Steps compute with a value, not with the array of all matches.
                 ValueForm::AllMatches => used.contains(&shown),
@@ -358,46 +335,34 @@ impl QueryPlan {
                 _ => !schema.is_json || schema.fields[*field].has("SORTABLE"),
             };
             let field = schema.find(&name).filter(is_indexed).map(Column::Field);
-            let column = plan
-                .computed(&name)
-                .or(field)
-                .map_or_else(|| schema.locate(&name).map(Column::Stored), Ok)?;
+            let stored = || schema.locate(&name).map(Column::Stored);
+            let column = plan.computed(&name).or(field).map_or_else(stored, Ok)?;
             plan.add(shown, column);
         }
-        for name in
-            AggregateStep::inputs(&steps, plan.columns.iter().map(|it| it.0.clone()).collect())?
-        {
+        let known = plan.columns.iter().map(|it| it.0.clone()).collect();
+        for name in AggregateStep::inputs(&steps, known)? {
             match plan.computed(&name).or(sortable(schema, &name)) {
                 Some(column) => plan.add(name, column),
                 None if loads_all => {}
                 None => return Err(not_loaded(&name)),
             }
         }
-        Ok(QueryPlan {
-            output: QueryOutput::Rows(Aggregation { steps, cursor }),
-            ..plan
-        })
+        plan.output = QueryOutput::Rows(Aggregation { steps, cursor });
+        Ok(plan)
     }
 
     fn distances(&self) -> impl Iterator<Item = Bytes> + '_ {
-        self.query
-            .probes
-            .iter()
-            .filter_map(|probe| probe.name.clone())
+        self.query.probes.iter().filter_map(|it| it.name.clone())
     }
 
     /// The column of a name that no document has.
     fn computed(&self, name: &Bytes) -> Option<Column> {
         guard::look_up(name, self.query.probes.len());
+        let mut names = self.query.probes.iter().map(|probe| probe.name.as_ref());
         match &name[..] {
             KEY => Some(Column::Key),
             SCORE => Some(Column::Score),
-            _ => self
-                .query
-                .probes
-                .iter()
-                .position(|probe| probe.name.as_ref() == Some(name))
-                .map(Column::Distance),
+            _ => names.position(|it| it == Some(name)).map(Column::Distance),
         }
     }
 
@@ -436,10 +401,8 @@ impl QueryPlan {
 
     /// The terms that statistics count, in their order. It charges the guard for hashing them.
     pub fn terms(&self) -> impl Iterator<Item = &impl std::hash::Hash> {
-        self.query
-            .terms
-            .iter()
-            .inspect(|it| guard::read(it.fields.len()))
+        let terms = self.query.terms.iter();
+        terms.inspect(|it| guard::read(it.fields.len()))
     }
 
     /// Whether all hits are wanted, page by page.
@@ -450,31 +413,17 @@ impl QueryPlan {
 
     /// Which hits are wanted: so many, with the first values of a column in a direction. Without a column, in the order of their records.
     pub(crate) fn selection(&self) -> (Option<Column>, SortDirection, usize) {
-        match (&self.query.nearest, &self.output) {
-            (Some(nearest), _) => (
-                Some(Column::Distance(nearest.probe)),
-                SortDirection::Ascending,
-                nearest.count,
-            ),
-            (None, QueryOutput::Hits(listing)) => {
-                let (column, is_descending) = self.sort.clone().unwrap_or((Column::Score, true));
-                (
-                    Some(column),
-                    SortDirection::by_rank(is_descending),
-                    if listing.count == 0 {
-                        0
-                    } else {
-                        listing.offset + listing.count
-                    },
-                )
+        let (sort, count) = match (&self.query.nearest, &self.output) {
+            (Some(knn), _) => (Some((Column::Distance(knn.probe), false)), knn.count),
+            (None, QueryOutput::Hits(HitListOptions { offset, count, .. })) => {
+                let sort = self.sort.clone().or(Some((Column::Score, true)));
+                (sort, if *count == 0 { 0 } else { offset + count })
             }
-            (None, QueryOutput::Rows(_)) => match self.limit.clone() {
-                Some((Some((column, is_descending)), count)) => {
-                    (Some(column), SortDirection::by_rank(is_descending), count)
-                }
-                Some((None, count)) => (None, SortDirection::Stored, count),
-                None => (None, SortDirection::Stored, PAGE_ROWS),
-            },
+            (None, QueryOutput::Rows(_)) => self.limit.clone().unwrap_or((None, PAGE_ROWS)),
+        };
+        match sort {
+            Some((column, descends)) => (Some(column), SortDirection::by_rank(descends), count),
+            None => (None, SortDirection::Stored, count),
         }
     }
 
@@ -485,12 +434,8 @@ impl QueryPlan {
     /// Whether a score is shown, or decides the order.
     pub(crate) fn needs_scores(&self) -> bool {
         let (ranked, _, count) = self.selection();
-        let mut columns = self
-            .columns
-            .iter()
-            .map(|it| &it.1)
-            .chain(&ranked)
-            .chain(self.sort.as_ref().map(|it| &it.0));
+        let columns = self.columns.iter().map(|it| &it.1).chain(&ranked);
+        let mut columns = columns.chain(self.sort.as_ref().map(|it| &it.0));
         let has_scores =
             self.shows_scores() || columns.any(|column| matches!(column, Column::Score));
         has_scores && count > 0
@@ -512,9 +457,8 @@ impl CursorOptions {
         };
         loop {
             if args.take("COUNT") {
-                paging.count = Some(args.number("COUNT")?)
-                    .filter(|it| *it > 0)
-                    .unwrap_or(paging.count);
+                let count = args.number("COUNT")?;
+                paging.count = if count > 0 { count } else { paging.count };
             } else if args.take("MAXIDLE") {
                 paging.idle_ms = args.number::<u64>("MAXIDLE")?.clamp(1, IDLE_MAX_MS);
             } else {

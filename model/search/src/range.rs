@@ -39,13 +39,8 @@ impl Evaluator for SearchModel {
         let answer = || guard::evaluation(txn, |txn| self.answer(context, command, txn));
         let response = quarantine::evaluating(command, answer)
             .unwrap_or_else(|| Err(format!("ERR {}", quarantine::REFUSAL)));
-        response
-            .unwrap_or_else(|error| Response {
-                error: reply::error(&error),
-                ..Response::default()
-            })
-            .encode_to_vec()
-            .into()
+        let response = response.unwrap_or_else(|error| failure(reply::error(&error)));
+        response.encode_to_vec().into()
     }
 
     fn split_key(&self, _: &[u8], _: &[u8], _: &[u8]) -> Option<Bytes> {
@@ -87,10 +82,7 @@ impl SearchModel {
         let request = Request::decode(command.clone()).map_err(|_| malformed)?;
         let db = request.database().ok_or(malformed)?;
         if (self.closed)().contains(db) {
-            return Ok(Response {
-                error: closed_databases::refusal(),
-                ..Response::default()
-            });
+            return Ok(failure(closed_databases::refusal()));
         }
         let task = RangeTask::try_from(request.task).map_err(|_| malformed)?;
         if let RangeTask::Read | RangeTask::Change = task {
@@ -116,17 +108,11 @@ impl SearchModel {
         }
         let (txn, statistics) = (&*txn, request.statistics.unwrap_or_default());
         let until_ns = time_budget::now_ns() + OTHER_RANGES_NS;
-        let corpus = Corpus::new(
-            &self.indexes,
-            index.clone(),
-            (context, txn),
-            (request.start, request.end),
-        );
+        let asked = (request.start, request.end);
+        let corpus = Corpus::new(&self.indexes, index.clone(), (context, txn), asked);
         if task == RangeTask::Tags {
-            return tags(
-                &corpus,
-                schema.tag_field(request.args.first().ok_or(malformed)?)?,
-            );
+            let name = request.args.first().ok_or(malformed)?;
+            return tags(&corpus, schema.tag_field(name)?);
         }
         let search = RangeSearch::new(&plan, schema, &statistics);
         let others = (0..)
@@ -144,6 +130,13 @@ impl SearchModel {
         }
         (response.end, response.statistics) = (corpus.end().clone(), Some(counts));
         Ok(response)
+    }
+}
+
+fn failure(error: Bytes) -> Response {
+    Response {
+        error,
+        ..Response::default()
     }
 }
 

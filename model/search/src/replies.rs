@@ -34,21 +34,11 @@ fn results(
     if protocol == Protocol::Resp2 {
         write(reply.array(1 + count * elements_each).int(total as i64));
     } else {
-        write(
-            reply
-                .map(5)
-                .simple("attributes")
-                .array(0)
-                .simple("format")
-                .simple("STRING")
-                .simple("results")
-                .array(count),
-        );
-        reply
-            .simple("total_results")
-            .int(total as i64)
-            .simple("warning")
-            .array(0);
+        reply.map(5).simple("attributes").array(0);
+        reply.simple("format").simple("STRING");
+        write(reply.simple("results").array(count));
+        reply.simple("total_results").int(total as i64);
+        reply.simple("warning").array(0);
     }
     reply.finish()
 }
@@ -93,11 +83,8 @@ pub fn hits(
             if is_map {
                 reply.map(count + 1);
             }
-            for ((name, _), write) in parts
-                .iter()
-                .zip(writers)
-                .filter(|((_, is_shown), _)| *is_shown)
-            {
+            let writers = parts.iter().zip(writers);
+            for ((name, _), write) in writers.filter(|((_, is_shown), _)| *is_shown) {
                 write(if is_map { reply.simple(name) } else { reply });
             }
             if is_map {
@@ -109,11 +96,8 @@ pub fn hits(
 
 /// A number behind `#`, or a text behind `$`.
 fn sort_key(value: ResultValue) -> ResultValue {
-    let mark: &[u8] = if matches!(value, ResultValue::Number(_)) {
-        b"#"
-    } else {
-        b"$"
-    };
+    let is_number = matches!(value, ResultValue::Number(_));
+    let mark: &[u8] = if is_number { b"#" } else { b"$" };
     value.text().map_or(ResultValue::Null, |text| {
         ResultValue::Text([mark, &text].concat().into())
     })

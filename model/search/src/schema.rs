@@ -173,11 +173,8 @@ impl Field {
             )?),
             "GEOSHAPE" => return Err(unsupported("GEOSHAPE")),
             _ => {
-                return Err(format!(
-                    "ERR Invalid field type {} for field {}",
-                    quoted(typed),
-                    quoted(name)
-                ))
+                let (typed, name) = (quoted(typed), quoted(name));
+                return Err(format!("ERR Invalid field type {typed} for field {name}"));
             }
         };
         let (known, mut flags) = (kind.flags(), Vec::new());
@@ -206,16 +203,12 @@ impl Field {
                 },
             }
         }
-        let flags = known
-            .iter()
-            .copied()
-            .filter(|it| flags.contains(it))
-            .collect();
+        let in_order = known.iter().copied().filter(|it| flags.contains(it));
         Ok(Field {
             name: name.clone(),
             location: FieldLocation::parse(text, is_json)?,
             kind,
-            flags,
+            flags: in_order.collect(),
         })
     }
 }
@@ -233,10 +226,8 @@ impl<'a> Options<'a> {
                 "ON" if args.take("HASH") => options.is_json = false,
                 "ON" if args.take("JSON") => options.is_json = true,
                 "ON" => {
-                    return Err(format!(
-                        "ERR Invalid rule type {}: it is HASH or JSON",
-                        quoted(args.value("ON")?)
-                    ))
+                    let typed = quoted(args.value("ON")?);
+                    return Err(format!("ERR Invalid rule type {typed}: it is HASH or JSON"));
                 }
                 "PREFIX" => options.prefixes.extend_from_slice(args.list("PREFIX")?),
                 "FILTER" => options.filter = Some(args.value("FILTER")?),
@@ -255,12 +246,10 @@ impl<'a> Options<'a> {
                 word @ ("LANGUAGE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY" | "INDEXALL") => {
                     return Err(unsupported(word))
                 }
-                word => options.hints.push(
-                    HINTS
-                        .into_iter()
-                        .find(|it| *it == word)
-                        .ok_or_else(|| unknown(typed))?,
-                ),
+                word => match HINTS.into_iter().find(|it| *it == word) {
+                    Some(hint) => options.hints.push(hint),
+                    None => return Err(unknown(typed)),
+                },
             }
         }
         if options.prefixes.is_empty() {
@@ -282,20 +271,18 @@ pub fn authorize(
     definition: &[Bytes],
     access: DocumentAccess,
 ) -> Result<()> {
-    match rights {
-        Some(rights) if !Options::parse(definition)?.allow(rights, access) => Err(match access {
-            // Programs compare these words with Redis's.
-            DocumentAccess::Read => {
-                "NOPERM User does not have the required permissions to query the index"
-            }
-            DocumentAccess::Mark => {
-                "NOPERM SKIPINITIALSCAN needs the right to write all keys with the index's prefixes"
-            }
-            DocumentAccess::Delete => {
-                "NOPERM DD needs the right to write all keys with the index's prefixes"
-            }
+    let refusal = match access {
+        // Programs compare these words with Redis's.
+        DocumentAccess::Read => "User does not have the required permissions to query the index",
+        DocumentAccess::Mark => {
+            "SKIPINITIALSCAN needs the right to write all keys with the index's prefixes"
         }
-        .into()),
+        DocumentAccess::Delete => "DD needs the right to write all keys with the index's prefixes",
+    };
+    match rights {
+        Some(rights) if !Options::parse(definition)?.allow(rights, access) => {
+            Err(format!("NOPERM {refusal}"))
+        }
         _ => Ok(()),
     }
 }
@@ -340,10 +327,8 @@ impl Schema {
         while let Some(text) = args.next() {
             let field = Field::parse(text, &mut args, schema.is_json)?;
             if schema.find(&field.name).is_some() {
-                return Err(format!(
-                    "Duplicate field in schema - {}",
-                    String::from_utf8_lossy(&field.name)
-                ));
+                let name = String::from_utf8_lossy(&field.name);
+                return Err(format!("Duplicate field in schema - {name}"));
             }
             if schema.fields.len() == FIELDS_MAX {
                 return Err(format!(
@@ -384,12 +369,10 @@ impl Schema {
 
     /// The fields that want a graph, with their numbers.
     pub fn graph_fields(&self) -> impl Iterator<Item = (usize, &VectorField)> {
-        self.fields
-            .iter()
-            .enumerate()
-            .filter_map(|(number, field)| match &field.kind {
-                FieldKind::Vector(vector) if vector.hnsw.is_some() => Some((number, vector)),
-                _ => None,
-            })
+        let numbered = self.fields.iter().enumerate();
+        numbered.filter_map(|(number, field)| match &field.kind {
+            FieldKind::Vector(vector) if vector.hnsw.is_some() => Some((number, vector)),
+            _ => None,
+        })
     }
 }

@@ -78,11 +78,8 @@ pub(crate) fn mark_page(
     let (keys, end) = KeyPrefixes::new(db, &options.prefixes).page(&*txn, &span, &guard::spend);
     let is_kept = |it: &u64| it > mark || in_use.binary_search(it).is_ok();
     for key in keys {
-        if let Some(value) = txn
-            .get(&key)
-            .map(ValueRecord::parse)
-            .filter(|it| it.kind == kind)
-        {
+        let value = txn.get(&key).map(ValueRecord::parse);
+        if let Some(value) = value.filter(|it| it.kind == kind) {
             guard::allocate(value.record_len());
             let marks = Vec::from_iter(value.skip_marks().filter(is_kept).chain([*mark]));
             txn.put(key, value.with_skip_marks(&marks));

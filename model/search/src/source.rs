@@ -98,10 +98,7 @@ fn weigh(value: &Json) -> usize {
     let bytes = match value {
         Json::String(text) => text.len(),
         Json::Array(elements) => elements.iter().map(weigh).sum(),
-        Json::Object(members) => members
-            .iter()
-            .map(|(name, it)| name.len() + weigh(it))
-            .sum(),
+        Json::Object(all) => all.iter().map(|(name, it)| name.len() + weigh(it)).sum(),
         _ => 0,
     };
     bytes + 2
@@ -139,13 +136,11 @@ fn text_of(values: &[&Json], [open, close]: [&str; 2]) -> Bytes {
 impl SourceDocument<'_> {
     /// As far as they are known. A hash's other fields are [credited](guard::credit) when they are read.
     pub fn stored_bytes(&self) -> usize {
-        self.key.len()
-            + match &self.body {
-                DocumentBody::Hash(_, long) => {
-                    long.borrow().values().map(Bytes::len).sum::<usize>()
-                }
-                DocumentBody::Json(text, _) => text.len(),
-            }
+        let body_bytes = match &self.body {
+            DocumentBody::Hash(_, long) => long.borrow().values().map(Bytes::len).sum(),
+            DocumentBody::Json(text, _) => text.len(),
+        };
+        self.key.len() + body_bytes
     }
 
     /// A path that can't be evaluated [fails](meter::fail) the document or the query.
@@ -218,11 +213,8 @@ impl SourceDocument<'_> {
                 fields.retain(|(name, _)| !known.contains(name));
                 let bytes = fields.iter().map(|(name, it)| name.len() + it.len());
                 memory::make(bytes.sum::<usize>() + 2 * size_of_val(&fields[..]));
-                row.0.extend(
-                    fields
-                        .into_iter()
-                        .map(|(name, value)| (name, ResultValue::Text(value))),
-                );
+                let cell = |(name, value)| (name, ResultValue::Text(value));
+                row.0.extend(fields.into_iter().map(cell));
             }
             DocumentBody::Json(..) => {
                 let root = FieldLocation {

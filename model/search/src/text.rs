@@ -50,15 +50,13 @@ pub(crate) struct Language(usize);
 
 impl Language {
     pub fn parse(name: &[u8]) -> Result<Language> {
+        let typed = upper(name);
         let found = LANGUAGES
             .iter()
-            .position(|(known, _)| upper(known.as_bytes()) == upper(name));
+            .position(|it| upper(it.0.as_bytes()) == typed);
         found.map(Language).ok_or_else(|| {
-            format!(
-                "ERR Invalid language {}: there are {}",
-                quoted(name),
-                LANGUAGES.map(|it| it.0).join(", ")
-            )
+            let known = LANGUAGES.map(|it| it.0).join(", ");
+            format!("ERR Invalid language {}: there are {known}", quoted(name))
         })
     }
 
@@ -94,17 +92,12 @@ pub(crate) fn lower(text: &[u8]) -> Vec<u8> {
 
 /// Removes the backslashes that stand before punctuation or blanks.
 pub(crate) fn unescape(text: &[u8]) -> Vec<u8> {
-    let (mut plain, mut rest) = (
-        Vec::with_capacity(text.len()),
-        text.iter().copied().peekable(),
-    );
+    let mut plain = Vec::with_capacity(text.len());
+    let mut rest = text.iter().copied().peekable();
+    let is_escapable = |it: &u8| it.is_ascii_punctuation() || it.is_ascii_whitespace();
     while let Some(byte) = rest.next() {
-        plain.push(
-            rest.next_if(|next| {
-                byte == b'\\' && (next.is_ascii_punctuation() || next.is_ascii_whitespace())
-            })
-            .unwrap_or(byte),
-        );
+        let escaped = rest.next_if(|next| byte == b'\\' && is_escapable(next));
+        plain.push(escaped.unwrap_or(byte));
     }
     plain
 }

@@ -1,7 +1,7 @@
 //! Keeps the first few of many items, in linear time.
 
 use crate::plan::QueryPlan;
-use crate::value::ResultValue;
+use crate::value::ResultValue::{self, Number};
 use crate::wire::Hit;
 use bytes::Bytes;
 use prost::Message;
@@ -52,11 +52,9 @@ impl SortDirection {
         if self == SortDirection::Stored {
             return key.cmp(other_key);
         }
-        rank.compare(other_rank, self == SortDirection::Descending)
-            .then_with(|| {
-                key.get(KEY_HEADER_BYTES..)
-                    .cmp(&other_key.get(KEY_HEADER_BYTES..))
-            })
+        let [name, other_name] = [key, other_key].map(|it| it.get(KEY_HEADER_BYTES..));
+        let by_rank = rank.compare(other_rank, self == SortDirection::Descending);
+        by_rank.then_with(|| name.cmp(&other_name))
     }
 }
 
@@ -73,9 +71,8 @@ impl<T> TopK<T> {
     /// Whether an item may be among the first.
     pub fn admits(&self, rank: &ResultValue, key: &[u8]) -> bool {
         let is_before = |worst: &RankedItem<T>| {
-            self.direction
-                .compare((rank, key), (&worst.rank, &worst.key))
-                .is_le()
+            let worst = (&worst.rank, &worst.key[..]);
+            self.direction.compare((rank, key), worst).is_le()
         };
         self.count > 0 && self.worst().is_none_or(is_before)
     }
@@ -107,12 +104,8 @@ impl<T> TopK<T> {
     /// It admits no rank below the first of these numbers, or above the second.
     pub fn numbers(&self) -> (f64, f64) {
         match (self.worst().map(|it| &it.rank), self.direction) {
-            (Some(ResultValue::Number(worst)), SortDirection::Ascending) => {
-                (f64::NEG_INFINITY, *worst)
-            }
-            (Some(ResultValue::Number(worst)), SortDirection::Descending) => {
-                (*worst, f64::INFINITY)
-            }
+            (Some(&Number(worst)), SortDirection::Ascending) => (f64::NEG_INFINITY, worst),
+            (Some(&Number(worst)), SortDirection::Descending) => (worst, f64::INFINITY),
             _ => (f64::NEG_INFINITY, f64::INFINITY),
         }
     }

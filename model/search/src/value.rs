@@ -107,6 +107,12 @@ impl From<bool> for ResultValue {
     }
 }
 
+impl From<f64> for ResultValue {
+    fn from(number: f64) -> ResultValue {
+        ResultValue::Number(number)
+    }
+}
+
 impl Ord for ResultValue {
     fn cmp(&self, other: &ResultValue) -> Ordering {
         let rank = |value: &ResultValue| match value {
@@ -164,12 +170,9 @@ impl Row {
     /// About its memory.
     pub(crate) fn bytes(&self) -> usize {
         guard::read(self.0.len());
-        size_of::<Row>()
-            + self
-                .0
-                .iter()
-                .map(|(name, value)| size_of::<Bytes>() + name.len() + value.bytes())
-                .sum::<usize>()
+        let bytes =
+            |(name, it): &(Bytes, ResultValue)| size_of::<Bytes>() + name.len() + it.bytes();
+        size_of::<Row>() + self.0.iter().map(bytes).sum::<usize>()
     }
 
     pub(crate) fn write(&self, reply: &mut ReplyWriter) {
@@ -189,15 +192,11 @@ pub(crate) fn digits(number: f64) -> String {
     let Some((mantissa, exponent)) = scientific.split_once('e') else {
         return scientific.to_lowercase();
     };
+    let rounded: f64 = scientific.parse().expect("it was just printed");
+    let mantissa = mantissa.trim_end_matches('0').trim_end_matches('.');
     match exponent.parse::<i32>().expect("it was just printed") {
-        -4..12 => scientific
-            .parse::<f64>()
-            .expect("it was just printed")
-            .to_string(),
-        exponent => format!(
-            "{}e{exponent:+03}",
-            mantissa.trim_end_matches('0').trim_end_matches('.')
-        ),
+        -4..12 => rounded.to_string(),
+        exponent => format!("{mantissa}e{exponent:+03}"),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Fields of vectors: their options, their formats and their distances. All arithmetic is in floats of 32 bits.
 
-use crate::args::{number, quoted, upper, Result};
+use crate::args::{self, number, quoted, upper, Result};
 use bytes::Bytes;
 use wide::f32x8;
 
@@ -62,7 +62,7 @@ pub(crate) struct VectorField {
 impl VectorField {
     /// `attributes` are names, each followed by its value.
     pub fn parse(algorithm: &[u8], attributes: &[Bytes]) -> Result<VectorField> {
-        let bad = |why: String| format!("ERR Bad arguments for vector similarity: {why}");
+        let bad = |why: String| args::bad("vector similarity", &why);
         let mut hnsw = match &upper(algorithm)[..] {
             "FLAT" => None,
             "HNSW" => Some(Hnsw {
@@ -71,10 +71,10 @@ impl VectorField {
                 ef_runtime: 10,
             }),
             _ => {
+                let name = quoted(algorithm);
                 return Err(bad(format!(
-                    "the algorithm {} is neither FLAT nor HNSW",
-                    quoted(algorithm)
-                )))
+                    "the algorithm {name} is neither FLAT nor HNSW"
+                )));
             }
         };
         let (mut element, mut dimensions, mut metric) = (None, None, None);
@@ -105,11 +105,8 @@ impl VectorField {
                     _ = number::<f64>(value, &option)?
                 }
                 _ => {
-                    return Err(bad(format!(
-                        "{} is no attribute of {}",
-                        quoted(name),
-                        upper(algorithm)
-                    )))
+                    let (name, algorithm) = (quoted(name), upper(algorithm));
+                    return Err(bad(format!("{name} is no attribute of {algorithm}")));
                 }
             }
         }
@@ -150,29 +147,24 @@ impl VectorField {
             return Err(format!("vector has the element '{wrong}'"));
         }
         if self.metric == DistanceMetric::Cosine {
-            let length = vector
-                .iter()
-                .map(|it| f64::from(*it).powi(2))
-                .sum::<f64>()
-                .sqrt()
-                .max(f64::MIN_POSITIVE);
-            vector
-                .iter_mut()
-                .for_each(|it| *it = (f64::from(*it) / length) as f32);
+            let squares: f64 = vector.iter().map(|it| f64::from(*it).powi(2)).sum();
+            let length = squares.sqrt().max(f64::MIN_POSITIVE);
+            for element in &mut vector {
+                *element = (f64::from(*element) / length) as f32;
+            }
         }
         Ok(vector)
     }
 
     /// The distance from `query` to the nearest of `vectors`, which follow each other as little-endian floats.
     pub fn distance(&self, query: &[f32], vectors: &[[u8; 4]]) -> f64 {
-        let distances = vectors
-            .chunks_exact(self.dimensions)
-            .map(|vector| match self.metric {
-                DistanceMetric::L2 => sum(query, vector, |a, b| (a - b) * (a - b)),
-                DistanceMetric::InnerProduct => 1.0 - sum(query, vector, |a, b| a * b),
-                // Rounding may make it negative.
-                DistanceMetric::Cosine => (1.0 - sum(query, vector, |a, b| a * b)).max(0.0),
-            });
+        let vectors = vectors.chunks_exact(self.dimensions);
+        let distances = vectors.map(|vector| match self.metric {
+            DistanceMetric::L2 => sum(query, vector, |a, b| (a - b) * (a - b)),
+            DistanceMetric::InnerProduct => 1.0 - sum(query, vector, |a, b| a * b),
+            // Rounding may make it negative.
+            DistanceMetric::Cosine => (1.0 - sum(query, vector, |a, b| a * b)).max(0.0),
+        });
         distances.fold(f32::INFINITY, f32::min).into()
     }
 }
@@ -184,11 +176,8 @@ fn sum(a: &[f32], b: &[[u8; 4]], term: impl Fn(f32x8, f32x8) -> f32x8) -> f32 {
     let ((blocks, rest), (other_blocks, other_rest)) = (a.as_chunks::<32>(), b.as_chunks::<32>());
     let mut sums = [f32x8::ZERO; 4];
     for (a, b) in blocks.iter().zip(other_blocks) {
-        for ((sum, a), b) in sums
-            .iter_mut()
-            .zip(a.as_chunks::<8>().0)
-            .zip(b.as_chunks::<8>().0)
-        {
+        let (a, b) = (a.as_chunks::<8>().0, b.as_chunks::<8>().0);
+        for ((sum, a), b) in sums.iter_mut().zip(a).zip(b) {
             *sum += term((*a).into(), b.map(f32::from_le_bytes).into());
         }
     }

@@ -256,10 +256,8 @@ impl Cell {
     }
 
     pub fn value(&self) -> ResultValue {
-        self.number
-            .map(ResultValue::Number)
-            .or_else(|| self.text.clone().map(ResultValue::Text))
-            .unwrap_or_default()
+        let text = || self.text.clone().map(ResultValue::Text).unwrap_or_default();
+        self.number.map_or_else(text, ResultValue::Number)
     }
 }
 
@@ -281,11 +279,8 @@ impl Hit {
     }
 
     pub(crate) fn row(&self) -> Row {
-        Row(self
-            .cells
-            .iter()
-            .map(|cell| (cell.name.clone(), cell.value()))
-            .collect())
+        let cells = self.cells.iter();
+        Row(cells.map(|it| (it.name.clone(), it.value())).collect())
     }
 }
 
@@ -296,10 +291,9 @@ impl Statistics {
         self.length += other.length;
         self.with_term
             .resize(self.with_term.len().max(other.with_term.len()), 0);
-        self.with_term
-            .iter_mut()
-            .zip(other.with_term)
-            .for_each(|(sum, count)| *sum += count);
+        for (sum, count) in self.with_term.iter_mut().zip(other.with_term) {
+            *sum += count;
+        }
         if other.failures > 0 {
             self.failures += other.failures;
             (self.failed_key, self.failure) = (other.failed_key, other.failure);

@@ -78,10 +78,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
                 return Err(MAY_BE_OLDER.to_owned().into());
             }
             let names = Vec::from_iter(response.hits.iter().map(|hit| user_key(&hit.key)));
-            bytes += names
-                .iter()
-                .map(|name| size_of::<Bytes>() + name.len())
-                .sum::<usize>();
+            bytes += size_of_val(&names[..]) + names.iter().map(Bytes::len).sum::<usize>();
             pages.extend(names.chunks(DELETED_AT_ONCE).map(<[Bytes]>::to_vec));
             Ok(reserve(&memory, bytes)?)
         };

@@ -65,10 +65,7 @@ impl Cursors {
         now_ms: u64,
     ) -> Result<Bytes> {
         let mut open = self.0.lock();
-        let own = open
-            .all
-            .values()
-            .filter(|it| it.index.0 == command.db.number && it.rights == command.rights);
+        let own = open.all.values().filter(|it| it.belongs_to(command));
         if open.all.len() >= CURSORS_MAX && own.count() >= CURSORS_MAX {
             return Err(format!(
                 "ERR Too many cursors: this node has {CURSORS_MAX} with your rights in this database"
@@ -77,19 +74,16 @@ impl Cursors {
         open.last_id += 1;
         let id = open.last_id;
         drop(open);
-        Ok(self.page(
-            command,
-            id,
-            Cursor {
-                index: (command.db.number, Bytes::copy_from_slice(index)),
-                rights: command.rights.clone(),
-                paging,
-                total,
-                rows: rows.into(),
-                used_ms: now_ms,
-                _memory: memory,
-            },
-        ))
+        let cursor = Cursor {
+            index: (command.db.number, Bytes::copy_from_slice(index)),
+            rights: command.rights.clone(),
+            paging,
+            total,
+            rows: rows.into(),
+            used_ms: now_ms,
+            _memory: memory,
+        };
+        Ok(self.page(command, id, cursor))
     }
 
     pub(crate) fn read(
@@ -100,10 +94,8 @@ impl Cursors {
         now_ms: u64,
     ) -> Result<Bytes> {
         let mut cursor = self.take(command, id, now_ms)?;
-        (cursor.paging.count, cursor.used_ms) = (
-            count.filter(|it| *it > 0).unwrap_or(cursor.paging.count),
-            now_ms,
-        );
+        cursor.paging.count = count.filter(|it| *it > 0).unwrap_or(cursor.paging.count);
+        cursor.used_ms = now_ms;
         Ok(self.page(command, id, cursor))
     }
 
@@ -113,10 +105,8 @@ impl Cursors {
 
     fn take(&self, command: &SearchInvocation, id: u64, now_ms: u64) -> Result<Cursor> {
         let all = &mut self.0.lock().all;
-        let is_there = all
-            .get(&id)
-            .filter(|cursor| cursor.index.0 == command.db.number)
-            .is_some_and(|cursor| cursor.rights == command.rights && cursor.is_live(now_ms));
+        let is_usable = |it: &Cursor| it.belongs_to(command) && it.is_live(now_ms);
+        let is_there = all.get(&id).is_some_and(is_usable);
         is_there.then(|| all.remove(&id)).flatten().ok_or_else(|| {
             format!(
                 "Cursor not found, id: {id}. A cursor is known only to the node that has made it"
@@ -126,15 +116,11 @@ impl Cursors {
 
     /// Keeps the cursor if rows are left.
     fn page(&self, command: &SearchInvocation, id: u64, mut cursor: Cursor) -> Bytes {
-        let rows = Vec::from_iter(
-            cursor
-                .rows
-                .drain(..cursor.paging.count.min(cursor.rows.len())),
-        );
+        let count = cursor.paging.count.min(cursor.rows.len());
+        let rows = Vec::from_iter(cursor.rows.drain(..count));
         let mut reply = ReplyWriter::new(command.protocol);
-        reply
-            .array(2)
-            .raw(&replies::rows(command.protocol, cursor.total, &rows));
+        let rows = replies::rows(command.protocol, cursor.total, &rows);
+        reply.array(2).raw(&rows);
         if cursor.rows.is_empty() {
             reply.int(0);
         } else {
@@ -146,6 +132,11 @@ impl Cursors {
 }
 
 impl Cursor {
+    /// Whether it was made in the command's database, with the same rights.
+    fn belongs_to(&self, command: &SearchInvocation) -> bool {
+        self.index.0 == command.db.number && self.rights == command.rights
+    }
+
     fn is_live(&self, now_ms: u64) -> bool {
         now_ms <= self.used_ms + self.paging.idle_ms
     }

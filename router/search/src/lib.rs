@@ -142,10 +142,8 @@ async fn catalog(cluster: &impl SearchNode, db: Database, args: &[Bytes]) -> Res
 
 fn reserve(reservation: &Reservation, bytes: usize) -> Result<(), String> {
     // The reply is a second copy.
-    reservation
-        .raise_to(2 * bytes)
-        .then_some(())
-        .ok_or_else(|| NO_MEMORY.into())
+    let is_granted = reservation.raise_to(2 * bytes);
+    is_granted.then_some(()).ok_or_else(|| NO_MEMORY.into())
 }
 
 /// The result of a query. It has changed nothing yet, so it may be dropped.
@@ -166,22 +164,15 @@ struct RunningSearch<'a, C> {
 
 impl<C: SearchNode> RunningSearch<'_, C> {
     async fn run(&self) -> Result<Bytes> {
-        let SearchInvocation {
-            name,
-            args,
-            protocol,
-            ..
-        } = self.command;
-        match name {
+        match self.command.name {
             SearchCommand::Search | SearchCommand::Aggregate => self.query().await,
             SearchCommand::Cursor => self.cursor(),
             SearchCommand::Info => {
                 let entry = self.entry().await?;
-                let statistics = self
-                    .statistics(self.request(RangeTask::Describe, &entry.definition, &[]))
-                    .await?;
+                let request = self.request(RangeTask::Describe, &entry.definition, &[]);
+                let statistics = self.statistics(request).await?;
                 let cursors = self.cursor_counts(&entry.name);
-                self.attempt(|| replies::info(*protocol, &entry, &statistics, cursors))
+                self.attempt(|| replies::info(self.command.protocol, &entry, &statistics, cursors))
             }
             SearchCommand::Explain => self.explain().await,
             SearchCommand::TagVals => self.tag_values().await,
@@ -191,7 +182,7 @@ impl<C: SearchNode> RunningSearch<'_, C> {
             | SearchCommand::Alter
             | SearchCommand::AliasAdd
             | SearchCommand::AliasDel
-            | SearchCommand::AliasUpdate => self.change(args, None).await,
+            | SearchCommand::AliasUpdate => self.change(&self.command.args, None).await,
         }
     }
 
@@ -215,14 +206,13 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         let SearchInvocation { args, db, .. } = self.command;
         // A copy, since the argument shares the memory of its connection.
         let name = (db.number, Bytes::copy_from_slice(&args[1]));
-        let guess = self.coordinator.definitions.get(&name);
+        let (definitions, cursors) = (&self.coordinator.definitions, &self.coordinator.cursors);
+        let guess = definitions.get(&name);
         let guess = guess.filter(|it| self.authorize(it, DocumentAccess::Read).is_ok());
         let early = OptionFuture::from(guess.as_deref().map(|it| self.find(it)));
         let confirmed = self.entry().map(|entry| {
             let current = entry.as_ref().ok().map(|it| &it.definition[..]);
-            self.coordinator
-                .definitions
-                .set(name, current, self.cluster.now_ms());
+            definitions.set(name, current, self.cluster.now_ms());
             match entry {
                 Ok(entry) if guess.as_ref() == Some(&entry.definition) => Ok(entry),
                 other => Err(other),
@@ -240,12 +230,8 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         match found {
             QueryResult::Reply(reply) => Ok(reply),
             QueryResult::Rows(paging, rows) => self.compute(|| {
-                self.coordinator.cursors.open(
-                    self.command,
-                    (&entry.name, paging),
-                    rows,
-                    self.cluster.now_ms(),
-                )
+                let now_ms = self.cluster.now_ms();
+                cursors.open(self.command, (&entry.name, paging), rows, now_ms)
             }),
         }
     }
@@ -254,9 +240,8 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         let SearchInvocation { args, db, .. } = self.command;
         let (plan, keys) = self.attempt(|| {
             let plan = QueryPlan::for_coordinator(args, definition)?;
-            let keys = plan
-                .needs_statistics()
-                .then(|| CacheKeys::new(db.number, definition, &plan));
+            let keys = || CacheKeys::new(db.number, definition, &plan);
+            let keys = plan.needs_statistics().then(keys);
             Ok((plan, keys))
         })?;
         self.time_max_ms.store(plan.time_max_ms, Relaxed);
@@ -270,29 +255,22 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         definition: &[Bytes],
         keys: Option<CacheKeys>,
     ) -> Result<QueryResult> {
-        let (args, cache, memory) = (
-            &self.command.args,
-            &self.coordinator.statistics,
-            self.cluster.reservation(),
-        );
+        let (args, cache) = (&self.command.args, &self.coordinator.statistics);
+        let memory = self.cluster.reservation();
         let mut request = self.request(RangeTask::Search, definition, args);
         if let Some(keys) = &keys {
             if let (QueryOutput::Hits(listing), Some(guess)) = (&plan.output, cache.get(keys)) {
                 request.statistics = Some(guess.clone());
                 let mut found = self.first_hits(plan, request.clone(), &memory).await?;
                 request.statistics = found.statistics.take().inspect(|it| cache.set(keys, it));
-                if request
-                    .statistics
-                    .as_ref()
-                    .is_some_and(|it| is_close(&guess, it))
-                {
+                let counted = request.statistics.as_ref();
+                if counted.is_some_and(|it| is_close(&guess, it)) {
                     return self.list(plan, listing, found).map(QueryResult::Reply);
                 }
             }
             if request.statistics.is_none() {
-                let counted = self
-                    .statistics(self.request(RangeTask::Count, definition, args))
-                    .await?;
+                let count = self.request(RangeTask::Count, definition, args);
+                let counted = self.statistics(count).await?;
                 cache.set(keys, request.statistics.insert(counted));
             }
         }
@@ -338,11 +316,8 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         let items = if plan.highlights() {
             usize::MAX
         } else {
-            found
-                .hits
-                .iter()
-                .map(|it| 1 + it.encoded_len() / 4_096)
-                .sum()
+            let hits = found.hits.iter();
+            hits.map(|it| 1 + it.encoded_len() / 4_096).sum()
         };
         let protocol = self.command.protocol;
         self.compute_if_many(items, || Ok(replies::hits(protocol, plan, listing, found)))
@@ -413,17 +388,12 @@ impl<C: SearchNode> RunningSearch<'_, C> {
         self.compute(|| {
             let mut rest = Args(&args[3..]);
             let id = rest.number("the cursor")?;
-            let count = rest
-                .take("COUNT")
-                .then(|| rest.number("COUNT"))
-                .transpose()?;
+            let count = rest.take("COUNT").then(|| rest.number("COUNT"));
+            let (count, cursors) = (count.transpose()?, &self.coordinator.cursors);
             rest.end()?;
             match &upper(&args[1])[..] {
-                "READ" => self
-                    .coordinator
-                    .cursors
-                    .read(self.command, id, count, now_ms),
-                "DEL" => self.coordinator.cursors.delete(self.command, id, now_ms),
+                "READ" => cursors.read(self.command, id, count, now_ms),
+                "DEL" => cursors.delete(self.command, id, now_ms),
                 _ => Err(format!(
                     "ERR Unknown subcommand {} of FT.CURSOR: it is READ or DEL",
                     quoted(&args[1])

@@ -24,11 +24,8 @@ pub(crate) async fn ask(cluster: &impl SearchNode, request: &Request) -> Result<
     if bytes > FREE_BYTES {
         reserve(&memory, bytes)?;
     }
-    let (read_only, command) = (
-        !matches!(request.task(), RangeTask::Change | RangeTask::Mark),
-        request.encode_to_vec().into(),
-    );
-    let start = request.start.clone();
+    let read_only = !matches!(request.task(), RangeTask::Change | RangeTask::Mark);
+    let (start, command) = (request.start.clone(), request.encode_to_vec().into());
     let command = RangeCommand::at(start, EvaluatorId::SEARCH, read_only, command);
     let response = cluster.client().command(command).await;
     let response = Response::decode(response.map_err(SearchError::Cluster)?)
@@ -46,11 +43,8 @@ pub(crate) async fn ask_all(
     request: Request,
     take: impl FnMut(Response) -> Result<()>,
 ) -> Result<()> {
-    let due = VecDeque::from_iter(
-        known_ranges(cluster, &request)
-            .into_iter()
-            .map(|it| (it, Vec::new())),
-    );
+    let ranges = known_ranges(cluster, &request).into_iter();
+    let due = ranges.map(|it| (it, Vec::new())).collect();
     ask_each(cluster, request, due, take).await
 }
 

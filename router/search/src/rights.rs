@@ -5,7 +5,6 @@
 use crate::cursors::CURSORS_MAX;
 use crate::{catalog, Result, RunningSearch, SearchNode};
 use bytes::Bytes;
-use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::reply::ReplyWriter;
 use rangekv_model_search::no_index;
 use rangekv_model_search::replies::CursorCounts;
@@ -15,11 +14,6 @@ use rangekv_model_search::wire::Entry;
 impl<C: SearchNode> RunningSearch<'_, C> {
     pub(crate) fn authorize(&self, definition: &[Bytes], access: DocumentAccess) -> Result<()> {
         self.attempt(|| authorize(self.command.rights.as_ref(), definition, access))
-    }
-
-    /// The rights of a user who may not read all keys.
-    fn restriction(&self) -> Option<&Rights> {
-        self.command.rights.as_ref().filter(|it| !it.read_all())
     }
 
     /// The index that the command names, if its user may read it.
@@ -38,13 +32,11 @@ impl<C: SearchNode> RunningSearch<'_, C> {
     pub(crate) async fn index_names(&self) -> Result<Bytes> {
         let entries = catalog(self.cluster, self.command.db, &[]).await?;
         self.attempt(|| {
+            let restricted = self.command.rights.as_ref().filter(|it| !it.read_all());
             let mut names = Vec::new();
             for entry in &entries {
                 let options = Options::parse(&entry.definition)?;
-                if self
-                    .restriction()
-                    .is_none_or(|it| options.allow(it, DocumentAccess::Read))
-                {
+                if restricted.is_none_or(|it| options.allow(it, DocumentAccess::Read)) {
                     names.push(&entry.name);
                 }
             }
@@ -57,10 +49,8 @@ impl<C: SearchNode> RunningSearch<'_, C> {
 
     /// The cursors of this node and of an index. Whether another index has a cursor left depends on its keys, so not every user is told.
     pub(crate) fn cursor_counts(&self, index: &Bytes) -> CursorCounts {
-        let (all, own) = self
-            .coordinator
-            .cursors
-            .counts(self.command.db.number, index);
+        let cursors = &self.coordinator.cursors;
+        let (all, own) = cursors.counts(self.command.db.number, index);
         let rights = self.command.rights.as_ref();
         let sees_all = rights.is_none_or(|it| it.read_all() && !it.are_confined());
         let (all, max) = (if sees_all { all } else { own }, CURSORS_MAX);

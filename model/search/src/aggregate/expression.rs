@@ -49,11 +49,10 @@ impl Expression {
             parts: 0,
         };
         let expression = parser.binary(0)?;
-        if parser.rest.trim_ascii().is_empty() {
-            Ok(expression)
-        } else {
-            Err(parser.error("it should end here"))
+        if !parser.rest.trim_ascii().is_empty() {
+            return Err(parser.error("it should end here"));
         }
+        Ok(expression)
     }
 
     /// The names that it reads.
@@ -75,12 +74,10 @@ impl Expression {
             Expression::Constant(value) => Ok(value.clone()),
             Expression::Name(name) => Ok(row.value(name).clone()),
             Expression::Not(inner) => Ok((!inner.evaluate(row)?.is_true()).into()),
-            Expression::Call(function, arguments) => function.call(
-                &arguments
-                    .iter()
-                    .map(|it| it.evaluate(row))
-                    .collect::<Result<Vec<_>>>()?,
-            ),
+            Expression::Call(function, arguments) => {
+                let values = arguments.iter().map(|it| it.evaluate(row));
+                function.call(&values.collect::<Result<Vec<_>>>()?)
+            }
             Expression::Binary(operator, sides) => {
                 let (left, right) = (sides[0].evaluate(row)?, || sides[1].evaluate(row));
                 match *operator {
@@ -104,10 +101,7 @@ fn operate(operator: &str, left: &ResultValue, right: &ResultValue) -> Result<Re
     };
     let compute = |operation: fn(f64, f64) -> f64| match (left, right) {
         (ResultValue::Null, _) | (_, ResultValue::Null) => Ok(ResultValue::Null),
-        _ => Ok(ResultValue::Number(operation(
-            functions::number(left)?,
-            functions::number(right)?,
-        ))),
+        _ => Ok(operation(functions::number(left)?, functions::number(right)?).into()),
     };
     let holds = |test: fn(Ordering) -> bool| Ok(order().is_some_and(test).into());
     match operator {
@@ -128,43 +122,32 @@ fn operate(operator: &str, left: &ResultValue, right: &ResultValue) -> Result<Re
 
 impl<'a> Parser<'a> {
     fn error(&self, why: &str) -> String {
-        format!(
-            "Syntax error at offset {}: {why}, in the expression {}",
-            self.whole.len() - self.rest.len(),
-            quoted(self.whole)
-        )
+        let (offset, whole) = (self.whole.len() - self.rest.len(), quoted(self.whole));
+        format!("Syntax error at offset {offset}: {why}, in the expression {whole}")
     }
 
     fn take(&mut self, token: &str) -> bool {
         self.rest = self.rest.trim_ascii_start();
-        self.rest
-            .strip_prefix(token.as_bytes())
-            .map(|rest| self.rest = rest)
-            .is_some()
+        let rest = self.rest.strip_prefix(token.as_bytes());
+        rest.map(|rest| self.rest = rest).is_some()
     }
 
     fn bytes(&mut self, count: usize) -> &'a [u8] {
-        self.rest
-            .split_off(..count)
-            .expect("they were just counted")
+        self.rest.split_off(..count).expect("they were counted")
     }
 
     /// An expression whose operators bind at least as tightly as `level`.
     fn binary(&mut self, level: usize) -> Result<Expression> {
         let mut left = self.unary()?;
         loop {
-            let mut operators = OPERATORS
-                .iter()
-                .enumerate()
-                .skip(level)
-                .flat_map(|(level, all)| all.iter().map(move |it| (level, *it)));
+            let levels = OPERATORS.iter().enumerate().skip(level);
+            let mut operators =
+                levels.flat_map(|(level, all)| all.iter().map(move |it| (level, *it)));
             let Some((level, operator)) = operators.find(|(_, it)| self.take(it)) else {
                 return Ok(left);
             };
-            left = Expression::Binary(
-                operator,
-                [left, self.binary(level + usize::from(operator != "^"))?].into(),
-            );
+            let right = self.binary(level + usize::from(operator != "^"))?;
+            left = Expression::Binary(operator, [left, right].into());
         }
     }
 
@@ -178,22 +161,13 @@ impl<'a> Parser<'a> {
             return Ok(Expression::Not(self.unary()?.into()));
         }
         if let Some(sign) = ["-", "+"].into_iter().find(|it| self.take(it)) {
-            return Ok(Expression::Binary(
-                sign,
-                [
-                    Expression::Constant(ResultValue::Number(0.0)),
-                    self.unary()?,
-                ]
-                .into(),
-            ));
+            let zero = Expression::Constant(0.0.into());
+            return Ok(Expression::Binary(sign, [zero, self.unary()?].into()));
         }
         if self.take("(") {
             let inner = self.binary(0)?;
-            return if self.take(")") {
-                Ok(inner)
-            } else {
-                Err(self.error(") is missing"))
-            };
+            let closed = self.take(")").then_some(inner);
+            return closed.ok_or_else(|| self.error(") is missing"));
         }
         let is_name = self.take("@");
         match (self.rest, word_bytes(self.rest)) {
@@ -207,9 +181,8 @@ impl<'a> Parser<'a> {
                         || b"+-".contains(byte) && b"eE".contains(&self.rest[at - 1])
                 };
                 let digits = self.bytes(self.rest.iter().enumerate().take_while(is_part).count());
-                float(digits)
-                    .map(|it| Expression::Constant(ResultValue::Number(it)))
-                    .ok_or_else(|| self.error("that is no number"))
+                let number = float(digits).ok_or_else(|| self.error("that is no number"))?;
+                Ok(Expression::Constant(number.into()))
             }
             (_, 0) => Err(self.error("a value is missing")),
             (_, bytes) => match &self.bytes(bytes).to_ascii_lowercase()[..] {
@@ -221,18 +194,12 @@ impl<'a> Parser<'a> {
     }
 
     fn text(&mut self, quote: u8) -> Result<Expression> {
-        let mut at = 1;
-        while *self
-            .rest
-            .get(at)
-            .ok_or_else(|| self.error("a quote is missing"))?
-            != quote
-        {
+        let (mut at, missing) = (1, || self.error("a quote is missing"));
+        while *self.rest.get(at).ok_or_else(missing)? != quote {
             at += 1 + usize::from(self.rest[at] == b'\\');
         }
-        Ok(Expression::Constant(ResultValue::Text(
-            unescape(&self.bytes(at + 1)[1..at]).into(),
-        )))
+        let text = unescape(&self.bytes(at + 1)[1..at]);
+        Ok(Expression::Constant(ResultValue::Text(text.into())))
     }
 
     fn call(&mut self, name: &[u8]) -> Result<Expression> {
@@ -247,10 +214,8 @@ impl<'a> Parser<'a> {
             arguments.push(self.binary(0)?);
         }
         if !function.arity.contains(&arguments.len()) {
-            return Err(self.error(&format!(
-                "{} has the wrong number of arguments",
-                quoted(name)
-            )));
+            let why = format!("{} has the wrong number of arguments", quoted(name));
+            return Err(self.error(&why));
         }
         Ok(Expression::Call(function, arguments))
     }

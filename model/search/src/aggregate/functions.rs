@@ -92,10 +92,8 @@ impl Function {
 
 pub(super) fn number(value: &ResultValue) -> Result<f64> {
     value.number().ok_or_else(|| {
-        format!(
-            "ERR Could not convert {} to a number",
-            value.text().map_or("a list".into(), quoted)
-        )
+        let shown = value.text().map_or("a list".into(), quoted);
+        format!("ERR Could not convert {shown} to a number")
     })
 }
 
@@ -122,10 +120,8 @@ fn dated(arguments: &[ResultValue], compute: fn(DateTime<Utc>) -> i64) -> Result
 }
 
 fn timefmt(arguments: &[ResultValue]) -> Result<ResultValue> {
-    let (pattern, mut made) = (
-        arguments.get(1).map_or(Ok("%FT%TZ".into()), string)?,
-        String::new(),
-    );
+    let pattern = arguments.get(1).map_or(Ok("%FT%TZ".into()), string)?;
+    let mut made = String::new();
     guard::spend(pattern.len() as u64 / 4);
     guard::allocate(TIME_GROWTH * pattern.len());
     write!(made, "{}", time(&arguments[0])?.format(&pattern))
@@ -137,29 +133,23 @@ fn parsetime(arguments: &[ResultValue]) -> Result<ResultValue> {
     let (text, pattern) = (string(&arguments[0])?, string(&arguments[1])?);
     let parsed = NaiveDateTime::parse_from_str(&text, &pattern)
         .or_else(|_| NaiveDate::parse_from_str(&text, &pattern).map(Into::into));
-    Ok(parsed.map_or(ResultValue::Null, |it| {
-        ResultValue::Number(it.and_utc().timestamp() as f64)
-    }))
+    let seconds = parsed.map(|it| it.and_utc().timestamp() as f64);
+    Ok(seconds.map_or(ResultValue::Null, ResultValue::Number))
 }
 
 fn format(arguments: &[ResultValue]) -> Result<ResultValue> {
     let (pattern, mut values, mut made) = (text(&arguments[0])?, arguments[1..].iter(), Vec::new());
     let mut bytes = pattern.iter().copied();
+    let missing = || format!("ERR Not enough arguments for {}", quoted(&pattern));
+    let unknown = || format!("ERR {} has a specifier other than %s", quoted(&pattern));
     while let Some(byte) = bytes.next() {
         match (byte == b'%').then(|| bytes.next()) {
             None | Some(Some(b'%')) => made.push(byte),
             Some(Some(b's')) => {
-                let value = values
-                    .next()
-                    .ok_or_else(|| format!("ERR Not enough arguments for {}", quoted(&pattern)))?;
+                let value = values.next().ok_or_else(missing)?;
                 made.extend_from_slice(&value.text().unwrap_or("(null)".into()));
             }
-            Some(_) => {
-                return Err(format!(
-                    "ERR {} has a specifier other than %s",
-                    quoted(&pattern)
-                ))
-            }
+            Some(_) => return Err(unknown()),
         }
     }
     Ok(ResultValue::Text(made.into()))
@@ -167,18 +157,11 @@ fn format(arguments: &[ResultValue]) -> Result<ResultValue> {
 
 /// A negative offset counts from the end. A count of -1 reaches to the end.
 fn substr(arguments: &[ResultValue]) -> Result<ResultValue> {
-    let (text, offset, count) = (
-        text(&arguments[0])?,
-        number(&arguments[1])?,
-        number(&arguments[2])?,
-    );
+    let text = text(&arguments[0])?;
+    let (offset, count) = (number(&arguments[1])?, number(&arguments[2])?);
     let length = text.len() as f64;
-    let start = (if offset < 0.0 {
-        length + offset
-    } else {
-        offset
-    } as usize)
-        .min(text.len());
+    let base = if offset < 0.0 { length } else { 0.0 };
+    let start = ((base + offset) as usize).min(text.len());
     let end = if count < 0.0 {
         length + count + 1.0
     } else {
@@ -201,15 +184,15 @@ fn split(arguments: &[ResultValue]) -> Result<ResultValue> {
         bytes.iter().for_each(|byte| has[usize::from(*byte)] = true);
         has
     });
-    let parts = whole
-        .split(|byte| separators[usize::from(*byte)])
-        .filter_map(|part| {
-            let is_kept = |byte: &u8| !stripped[usize::from(*byte)];
-            Some(part_of(
-                &part[part.iter().position(is_kept)?..=part.iter().rposition(is_kept)?],
-            ))
-        });
-    let parts = parts.inspect(|_| guard::allocate(2 * size_of::<ResultValue>()));
+    let is_kept = |byte: &u8| !stripped[usize::from(*byte)];
+    let strip = |part: &[u8]| {
+        let kept = part.iter().position(is_kept)?..=part.iter().rposition(is_kept)?;
+        Some(part_of(&part[kept]))
+    };
+    let parts = whole.split(|byte| separators[usize::from(*byte)]);
+    let parts = parts
+        .filter_map(strip)
+        .inspect(|_| guard::allocate(2 * size_of::<ResultValue>()));
     Ok(ResultValue::List(parts.collect()))
 }
 
@@ -225,7 +208,5 @@ fn geodistance(mut arguments: &[ResultValue]) -> Result<ResultValue> {
         }
     };
     let (from, to) = next().zip(next()).ok_or("ERR two places are needed")?;
-    Ok(ResultValue::Number(
-        (metres(from, to) * 100.0).round() / 100.0,
-    ))
+    Ok(((metres(from, to) * 100.0).round() / 100.0).into())
 }

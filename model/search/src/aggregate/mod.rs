@@ -36,11 +36,7 @@ pub(crate) struct SortAndLimit {
 
 impl AggregateStep {
     /// Adds the step that begins with `option`. Returns false if none does.
-    pub fn parse(
-        option: &str,
-        args: &mut Args<'_>,
-        steps: &mut Vec<AggregateStep>,
-    ) -> Result<bool> {
+    pub fn parse(option: &str, args: &mut Args<'_>, steps: &mut Vec<Self>) -> Result<bool> {
         let step = match option {
             "APPLY" => {
                 let text = args.value(option)?;
@@ -55,10 +51,8 @@ impl AggregateStep {
                         "ERR GROUPBY is given more than {GROUPINGS_MAX} times"
                     ));
                 }
-                let (names, mut reducers) = (
-                    args.list(option)?.iter().map(property).collect(),
-                    Vec::new(),
-                );
+                let names = args.list(option)?.iter().map(property).collect();
+                let mut reducers = Vec::new();
                 while args.take("REDUCE") {
                     reducers.push(Reducer::parse(args)?);
                 }
@@ -87,9 +81,7 @@ impl AggregateStep {
     /// The first `LIMIT` or `SORTBY`, if the ranges can choose its rows: only `APPLY` comes before it, and it sorts by at most
     /// one name, which no `APPLY` sets.
     pub fn first_limit(steps: &[AggregateStep]) -> Option<&SortAndLimit> {
-        let at = steps
-            .iter()
-            .position(|it| !matches!(it, AggregateStep::Apply(..)))?;
+        let at = steps.iter().position(|it| !matches!(it, Self::Apply(..)))?;
         let AggregateStep::Arrange(limit) = &steps[at] else {
             return None;
         };
@@ -106,16 +98,12 @@ impl AggregateStep {
         let (mut inputs, mut is_grouped) = (Vec::new(), false);
         for step in steps {
             let used = match step {
-                AggregateStep::Apply(expression, _) | AggregateStep::Filter(expression) => {
-                    expression.names()
+                Self::Apply(expression, _) | Self::Filter(expression) => expression.names(),
+                Self::Group(names, reducers) => {
+                    let reduced = reducers.iter().flat_map(Reducer::inputs);
+                    names.iter().chain(reduced).collect()
                 }
-                AggregateStep::Group(names, reducers) => names
-                    .iter()
-                    .chain(reducers.iter().flat_map(Reducer::inputs))
-                    .collect(),
-                AggregateStep::Arrange(arrangement) => {
-                    arrangement.keys.iter().map(|it| &it.0).collect()
-                }
+                Self::Arrange(arrangement) => arrangement.keys.iter().map(|it| &it.0).collect(),
             };
             for name in used.into_iter().filter(|name| !known.contains(*name)) {
                 if is_grouped {
@@ -127,14 +115,9 @@ impl AggregateStep {
             match step {
                 AggregateStep::Apply(_, name) => _ = known.insert(name.clone()),
                 AggregateStep::Group(names, reducers) => {
-                    (known, is_grouped) = (
-                        names
-                            .iter()
-                            .chain(reducers.iter().map(|it| &it.name))
-                            .cloned()
-                            .collect(),
-                        true,
-                    )
+                    let reduced = reducers.iter().map(|it| &it.name);
+                    known = names.iter().chain(reduced).cloned().collect();
+                    is_grouped = true;
                 }
                 AggregateStep::Filter(_) | AggregateStep::Arrange(_) => {}
             }
@@ -160,11 +143,8 @@ impl SortAndLimit {
             }
         }
         if args.take("MAX") {
-            self.count = Some(
-                Some(args.number("MAX")?)
-                    .filter(|it| *it > 0)
-                    .unwrap_or(usize::MAX),
-            );
+            let count = args.number("MAX")?;
+            self.count = Some(if count > 0 { count } else { usize::MAX });
         }
         Ok(())
     }

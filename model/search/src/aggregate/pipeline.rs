@@ -10,6 +10,7 @@ use crate::wire::Hit;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::mem::take;
 
 /// The steps of one aggregation, and the rows that they keep.
 pub struct Pipeline<'a> {
@@ -77,16 +78,11 @@ impl<'a> Pipeline<'a> {
                 self.push_at(at + 1, row)?;
             }
         }
-        let last = self
-            .stages
-            .iter()
-            .rfind(|stage| !matches!(stage.step, AggregateStep::Apply(..)));
+        let is_apply = |it: &PipelineStage<'_>| matches!(it.step, AggregateStep::Apply(..));
+        let last = self.stages.iter().rfind(|stage| !is_apply(stage));
         let limited = last.filter(|stage| matches!(stage.step, AggregateStep::Arrange(_)));
-        Ok((
-            limited.map_or(self.results.len(), |stage| stage.seen),
-            self.results,
-            self.bytes,
-        ))
+        let total = limited.map_or(self.results.len(), |stage| stage.seen);
+        Ok((total, self.results, self.bytes))
     }
 }
 
@@ -101,13 +97,10 @@ impl SortAndLimit {
         guard::allocate(size_of_val(&rows[..]));
         rows.sort_by(|a, b| {
             guard::spend(self.keys.len() as u64);
-            let mut orders = self
-                .keys
-                .iter()
-                .map(|(name, is_descending)| a.value(name).compare(b.value(name), *is_descending));
-            orders
-                .find(|order| order.is_ne())
-                .unwrap_or(Ordering::Equal)
+            let order =
+                |(name, descends): &(Bytes, _)| a.value(name).compare(b.value(name), *descends);
+            let first = self.keys.iter().map(order).find(|it| it.is_ne());
+            first.unwrap_or(Ordering::Equal)
         });
         rows.split_off(self.end().min(rows.len()))
     }
@@ -127,19 +120,15 @@ impl PipelineStage<'_> {
                 return Ok(expression.evaluate(&row)?.is_true().then_some(row))
             }
             AggregateStep::Arrange(it) if it.keys.is_empty() => {
-                return Ok((it.offset..it.end())
-                    .contains(&(self.seen - 1))
-                    .then_some(row))
+                let is_shown = (it.offset..it.end()).contains(&(self.seen - 1));
+                return Ok(is_shown.then_some(row));
             }
             AggregateStep::Arrange(it) => {
                 *bytes += row.bytes();
                 self.rows.push(row);
                 if self.rows.len() / 2 > it.end() {
-                    *bytes -= it
-                        .trim(&mut self.rows)
-                        .iter()
-                        .map(Row::bytes)
-                        .sum::<usize>();
+                    let dropped = it.trim(&mut self.rows);
+                    *bytes -= dropped.iter().map(Row::bytes).sum::<usize>();
                 }
             }
             AggregateStep::Group(names, reducers) => {
@@ -150,11 +139,9 @@ impl PipelineStage<'_> {
                             + (1 + reducers.len()) * size_of::<ReducerState>();
                         reducers.iter().map(|_| ReducerState::default()).collect()
                     });
-                    *bytes += reducers
-                        .iter()
-                        .zip(states)
-                        .map(|(reducer, state)| reducer.add(state, &row))
-                        .sum::<usize>();
+                    for (reducer, state) in reducers.iter().zip(states) {
+                        *bytes += reducer.add(state, &row);
+                    }
                 }
             }
         }
@@ -167,60 +154,43 @@ impl PipelineStage<'_> {
             AggregateStep::Apply(..) | AggregateStep::Filter(_) => Vec::new(),
             AggregateStep::Arrange(it) => {
                 it.trim(&mut self.rows);
-                std::mem::take(&mut self.rows)
-                    .into_iter()
-                    .skip(it.offset)
-                    .collect()
+                take(&mut self.rows).into_iter().skip(it.offset).collect()
             }
             AggregateStep::Group(names, reducers) => {
                 let row = |(key, states): (Vec<ResultValue>, Vec<ReducerState>)| {
                     guard::allocate(size_of::<Row>() + 2 * size_of_val(&key[..]));
-                    let reduced = reducers
-                        .iter()
-                        .zip(states)
-                        .map(|(reducer, state)| (reducer.name.clone(), reducer.finish(state)));
+                    let states = reducers.iter().zip(states);
+                    let reduced = states.map(|(it, state)| (it.name.clone(), it.finish(state)));
                     Row(names.iter().cloned().zip(key).chain(reduced).collect())
                 };
-                std::mem::take(&mut self.groups)
-                    .into_iter()
-                    .map(row)
-                    .collect()
+                take(&mut self.groups).into_iter().map(row).collect()
             }
         }
     }
 }
 
 /// A row with lists among its keys is in a group for each combination of their elements.
-fn combinations<'a>(values: impl Iterator<Item = &'a ResultValue>) -> Combinations<'a> {
-    let lists = Vec::from_iter(values.map(|value| match value {
+fn combinations<'a>(
+    values: impl Iterator<Item = &'a ResultValue>,
+) -> impl Iterator<Item = Vec<ResultValue>> + 'a {
+    // Each with the position of its next element.
+    let mut lists = Vec::from_iter(values.map(|value| match value {
         ResultValue::List(elements) => (&elements[..], 0),
         one => (std::slice::from_ref(one), 0),
     }));
     guard::read(size_of_val(&lists[..]));
-    let is_done = lists.iter().any(|(list, _)| list.is_empty());
-    Combinations { lists, is_done }
-}
-
-struct Combinations<'a> {
-    /// Each with the position of its next element.
-    lists: Vec<(&'a [ResultValue], usize)>,
-    is_done: bool,
-}
-
-impl Iterator for Combinations<'_> {
-    type Item = Vec<ResultValue>;
-
-    fn next(&mut self) -> Option<Vec<ResultValue>> {
-        if self.is_done {
+    let mut is_done = lists.iter().any(|(list, _)| list.is_empty());
+    std::iter::from_fn(move || {
+        if is_done {
             return None;
         }
-        guard::allocate(self.lists.len() * size_of::<ResultValue>());
-        let key = Vec::from_iter(self.lists.iter().map(|(list, at)| list[*at].clone()));
+        guard::allocate(lists.len() * size_of::<ResultValue>());
+        let key = Vec::from_iter(lists.iter().map(|(list, at)| list[*at].clone()));
         // The positions count up like the digits of a number.
-        self.is_done = self.lists.iter_mut().all(|(list, at)| {
+        is_done = lists.iter_mut().all(|(list, at)| {
             *at = (*at + 1) % list.len();
             *at == 0
         });
         Some(key)
-    }
+    })
 }

@@ -3,9 +3,10 @@
 use crate::args::{number, quoted, upper, Args, Result};
 use crate::guard;
 use crate::plan::property;
-use crate::value::{ResultValue, Row};
+use crate::value::{ResultValue, ResultValue::Null, Row};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The memory of a B-tree with one entry.
 const NODE_BYTES: usize = 24 * size_of::<ResultValue>();
@@ -81,20 +82,13 @@ impl Reducer {
             _ => None,
         };
         let function = function.ok_or_else(|| {
-            format!(
-                "ERR No such reducer: {} with the arguments {}",
-                quoted(typed),
-                quoted(list.join(&b' '))
-            )
+            let (name, list) = (quoted(typed), quoted(list.join(&b' ')));
+            format!("ERR No such reducer: {name} with the arguments {list}")
         })?;
         let generated = || {
-            [
-                b"__generated_alias",
-                &typed[..],
-                &Vec::from_iter(list.iter().map(property)).join(&b','),
-            ]
-            .concat()
-            .to_ascii_lowercase()
+            let inputs = Vec::from_iter(list.iter().map(property)).join(&b',');
+            let name = [b"__generated_alias", &typed[..], &inputs].concat();
+            name.to_ascii_lowercase()
         };
         let name = args.option("AS")?.cloned();
         Ok(Reducer {
@@ -114,31 +108,22 @@ impl Reducer {
     /// Takes in a row. Returns about how many more bytes the state has.
     pub fn add(&self, state: &mut ReducerState, row: &Row) -> usize {
         guard::allocate(NODE_BYTES);
-        let value = self
-            .input
-            .as_ref()
-            .map_or(&ResultValue::Null, |name| row.value(name));
+        let input = self.input.as_ref();
+        let value = input.map_or(&Null, |name| row.value(name));
         match (&self.function, value) {
             (Function::Count, _) => state.count += 1,
-            (
-                Function::CountDistinct | Function::ToList | Function::Sample(_),
-                ResultValue::Null,
-            ) => {}
+            (Function::CountDistinct | Function::ToList | Function::Sample(_), Null) => {}
             (Function::ToList, ResultValue::List(values)) => {
                 return values.iter().map(|it| state.add_distinct(it)).sum()
             }
             (Function::CountDistinct | Function::ToList, _) => return state.add_distinct(value),
             (Function::First(order), _) => {
-                let (rank, is_descending) = order
-                    .as_ref()
-                    .map_or((&ResultValue::Null, false), |(name, is_descending)| {
-                        (row.value(name), *is_descending)
-                    });
-                if state
-                    .best
-                    .keys()
-                    .all(|best| rank.compare(best, is_descending).is_lt())
-                {
+                let (rank, is_descending) = match order {
+                    Some((name, is_descending)) => (row.value(name), *is_descending),
+                    None => (&Null, false),
+                };
+                let is_before = |best| rank.compare(best, is_descending).is_lt();
+                if state.best.keys().all(is_before) {
                     let earlier =
                         std::mem::replace(&mut state.best, [(rank.clone(), value.clone())].into());
                     let bytes = rank.bytes() + value.bytes();
@@ -153,13 +138,9 @@ impl Reducer {
             (Function::Sample(size), _) => {
                 guard::read(value.bytes());
                 state.count += 1;
-                let rank = xxhash_rust::xxh3::xxh3_64_with_seed(
-                    &value.text().unwrap_or_default(),
-                    state.count,
-                );
-                state
-                    .best
-                    .insert(ResultValue::Number(rank as f64), value.clone());
+                let hash = xxh3_64_with_seed(&value.text().unwrap_or_default(), state.count);
+                let rank = ResultValue::Number(hash as f64);
+                state.best.insert(rank, value.clone());
                 if state.best.len() <= *size {
                     return usize::from(state.count == 1) * NODE_BYTES + value.bytes();
                 }
@@ -169,7 +150,7 @@ impl Reducer {
             (function, _) => {
                 return value
                     .number()
-                    .map_or(0, |number| state.add_number(function, number))
+                    .map_or(0, |it| state.add_number(function, it))
             }
         }
         0
@@ -190,13 +171,8 @@ impl Reducer {
             Function::Mean => state.number / count,
             Function::Deviation => (state.squares / (count - 1.0).max(1.0)).sqrt(),
             Function::Quantile(share) => {
-                *state
-                    .numbers
-                    .select_nth_unstable_by(
-                        ((share * count).ceil() as usize).max(1) - 1,
-                        f64::total_cmp,
-                    )
-                    .1
+                let at = ((share * count).ceil() as usize).max(1) - 1;
+                *state.numbers.select_nth_unstable_by(at, f64::total_cmp).1
             }
         })
     }

@@ -160,10 +160,8 @@ impl ShardContents {
 
     /// About its memory.
     pub fn bytes(&self) -> usize {
-        self.segments
-            .iter()
-            .map(|it| it.segment.memory_bytes())
-            .sum()
+        let segments = self.segments.iter();
+        segments.map(|it| it.segment.memory_bytes()).sum()
     }
 
     /// Without the `replaced` keys, and with `documents`, whose keys are new or replaced. Fails if there is no memory or disk.
@@ -179,21 +177,16 @@ impl ShardContents {
             replaced.iter().for_each(|key| segment.delete_key(key));
         }
         if !documents.is_empty() {
-            segments.push(LiveSegment::whole(IndexSegment::new(
-                schema, storage, documents,
-            )?));
+            let segment = IndexSegment::new(schema, storage, documents)?;
+            segments.push(LiveSegment::whole(segment));
         }
         let (mut tiny, mut segments): (Vec<_>, Vec<_>) = segments
             .into_iter()
             .filter(|it| it.count > 0)
             .partition(|it| it.segment.bytes() <= TINY_BYTES_MAX && it.is_free());
         if tiny.len() >= TINY_SEGMENTS {
-            tiny = vec![LiveSegment::whole(IndexSegment::merge(
-                schema,
-                storage,
-                &tiny,
-                &|| Ok(()),
-            )?)];
+            let merged = IndexSegment::merge(schema, storage, &tiny, &|| Ok(()))?;
+            tiny = vec![LiveSegment::whole(merged)];
         }
         segments.extend(tiny);
         Ok(ShardContents::of(segments))
@@ -210,10 +203,8 @@ impl ShardContents {
         for more in &other.segments {
             match segments.iter_mut().find(|it| it.is_same(more)) {
                 Some(same) => {
-                    *same = LiveSegment::new(
-                        more.segment.clone(),
-                        Bitset::clone(&same.live).or(&more.live),
-                    )
+                    let live = Bitset::clone(&same.live).or(&more.live);
+                    *same = LiveSegment::new(more.segment.clone(), live);
                 }
                 None => segments.push(more.clone()),
             }
@@ -239,13 +230,10 @@ impl ShardContents {
                 schema.graph_fields().next()?;
                 let is_due = plain.iter().map(|it| it.count).sum::<usize>() >= GRAPH_DOCUMENTS_MIN;
                 // A graph is built again only as part of one with three times its size.
-                let chosen = choose(
-                    &[&plain[..], &with_graphs[..]].concat(),
-                    GRAPH_BYTES_MAX,
-                    |it, before| {
-                        is_due && (it.segment.graphs.is_empty() || 2 * it.bytes() <= before)
-                    },
-                );
+                let all = [&plain[..], &with_graphs[..]].concat();
+                let chosen = choose(&all, GRAPH_BYTES_MAX, |it, before| {
+                    is_due && (it.segment.graphs.is_empty() || 2 * it.bytes() <= before)
+                });
                 (chosen, with_graphs)
             }
         };
@@ -260,22 +248,14 @@ impl ShardContents {
             }
             sources.0.push(source.clone());
         }
-        Some(SegmentMerge {
-            sources: Arc::new(sources),
-            kind,
-        })
+        let sources = Arc::new(sources);
+        Some(SegmentMerge { sources, kind })
     }
 
     /// With the result of a merge in the place of its sources. `None` if they are all gone, or one has gained documents by a join.
-    pub fn with_merged(
-        &self,
-        MergedSegment {
-            sources,
-            mut result,
-        }: MergedSegment,
-    ) -> Option<ShardContents> {
-        let mut segments = self.segments.clone();
-        for source in &sources.0 {
+    pub fn with_merged(&self, merged: MergedSegment) -> Option<ShardContents> {
+        let (mut segments, mut result) = (self.segments.clone(), merged.result);
+        for source in &merged.sources.0 {
             let live = match segments.iter().position(|it| it.is_same(source)) {
                 Some(at) => Arc::unwrap_or_clone(segments.remove(at).live),
                 None => Bitset::new(source.segment.count()),
@@ -322,27 +302,18 @@ impl SegmentMerge {
         storage: &Arc<SegmentStorage>,
         goes_on: &dyn Fn() -> bool,
     ) -> Result<MergedSegment> {
-        let goes_on = || {
-            goes_on()
-                .then_some(())
-                .ok_or_else(|| String::from("ERR the merge is no longer needed"))
-        };
+        let not_needed = || String::from("ERR the merge is no longer needed");
+        let goes_on = || goes_on().then_some(()).ok_or_else(not_needed);
         let (sources, mut graphs) = (&self.sources.0, Vec::new());
         // First, so that nothing is written in vain if they don't fit.
-        for (number, field) in schema
-            .graph_fields()
-            .filter(|_| self.kind == MergeKind::Graphs)
-        {
-            let bytes = |it: &LiveSegment| {
-                it.live
-                    .iter()
-                    .map(|id| it.segment.column(number, id).len())
-                    .sum::<usize>()
+        let has_graphs = self.kind == MergeKind::Graphs;
+        for (number, field) in schema.graph_fields().filter(|_| has_graphs) {
+            let bytes = |it: &LiveSegment| -> usize {
+                let columns = it.live.iter().map(|id| it.segment.column(number, id));
+                columns.map(<[u8]>::len).sum()
             };
-            graphs.push((
-                number,
-                HnswGraph::new(field, sources.iter().map(bytes).sum(), storage)?,
-            ));
+            let graph = HnswGraph::new(field, sources.iter().map(bytes).sum(), storage)?;
+            graphs.push((number, graph));
         }
         let mut segment = IndexSegment::merge(schema, storage, sources, &goes_on)?;
         for (number, graph) in &graphs {

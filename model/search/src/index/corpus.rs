@@ -143,10 +143,8 @@ impl<'a> Corpus<'a> {
                 ..Statistics::default()
             };
         };
-        let with_graphs = contents
-            .segments
-            .iter()
-            .filter(|it| !it.segment.graphs.is_empty());
+        let segments = contents.segments.iter();
+        let with_graphs = segments.filter(|it| !it.segment.graphs.is_empty());
         Statistics {
             memory_bytes: contents.bytes() as u64,
             documents_in_graphs: with_graphs.map(|it| it.count as u64).sum(),
@@ -188,11 +186,8 @@ impl<'a> Corpus<'a> {
             }
             (batch.visit)(&current);
         }
-        for key in self
-            .ahead
-            .iter()
-            .filter(|key| (&self.bounds.0..&self.bounds.1).contains(key))
-        {
+        let bounds = &self.bounds.0..&self.bounds.1;
+        for key in self.ahead.iter().filter(|key| bounds.contains(key)) {
             batch.add(self.read(key))?;
         }
         batch.flush()
@@ -222,21 +217,12 @@ impl<'a> Corpus<'a> {
         let nearest = query.nearest.as_ref()?;
         let probe = &query.probes[nearest.probe];
         let (_, graph) = segment.graphs.iter().find(|it| it.0 == probe.field)?;
-        let (_, field) = self
-            .index
-            .schema
-            .graph_fields()
-            .find(|it| it.0 == probe.field)?;
-        let count = nearest
-            .ef_runtime
-            .unwrap_or(field.hnsw?.ef_runtime)
-            .max(nearest.count)
-            .max(NEIGHBOURS_MIN);
-        let (steps, matching, all) = (
-            count.saturating_mul(NEIGHBOUR_STEPS),
-            matches.count(),
-            segment.count() as usize,
-        );
+        let mut fields = self.index.schema.graph_fields();
+        let (_, field) = fields.find(|it| it.0 == probe.field)?;
+        let ef_runtime = nearest.ef_runtime.unwrap_or(field.hnsw?.ef_runtime);
+        let count = ef_runtime.max(nearest.count).max(NEIGHBOURS_MIN);
+        let steps = count.saturating_mul(NEIGHBOUR_STEPS);
+        let (matching, all) = (matches.count(), segment.count() as usize);
         if steps >= matching || matching * FILTERED_SHARE_MIN < all {
             return None;
         }
@@ -274,15 +260,10 @@ impl DocumentBatch<'_> {
     fn flush(&mut self) -> Result<()> {
         if std::mem::take(&mut self.bytes) > 0 {
             // The memory counts as the evaluation's own.
-            let (storage, documents) = (
-                SegmentStorage::new(None, usize::MAX),
-                std::mem::take(&mut self.documents),
-            );
-            (self.visit)(&LiveSegment::whole(IndexSegment::new(
-                self.schema,
-                &storage,
-                documents,
-            )?));
+            let storage = SegmentStorage::new(None, usize::MAX);
+            let documents = std::mem::take(&mut self.documents);
+            let segment = IndexSegment::new(self.schema, &storage, documents)?;
+            (self.visit)(&LiveSegment::whole(segment));
         }
         Ok(())
     }

@@ -32,10 +32,8 @@ impl HnswGraph {
         storage: &Arc<SegmentStorage>,
     ) -> Result<HnswGraph> {
         let hnsw = field.hnsw.ok_or_else(|| failure("the field is FLAT"))?;
-        let (count, mut reservation) = (
-            vector_bytes / 4 / field.dimensions,
-            Reservation::new(storage),
-        );
+        let count = vector_bytes / 4 / field.dimensions;
+        let mut reservation = Reservation::new(storage);
         // The library keeps a copy of each vector.
         reservation.add_memory(vector_bytes + count * (8 * hnsw.m + 64))?;
         let options = IndexOptions {
@@ -67,25 +65,19 @@ impl HnswGraph {
 
     /// Adds the vectors of a document.
     pub fn add(&self, id: u32, column: &[u8]) -> Result<()> {
-        for vector in column
-            .as_chunks::<4>()
-            .0
-            .chunks_exact(self.index.dimensions())
-        {
+        let (elements, _) = column.as_chunks::<4>();
+        for vector in elements.chunks_exact(self.index.dimensions()) {
             guard::spend(ADD_STEPS);
             let vector = Vec::from_iter(vector.iter().copied().map(f32::from_le_bytes));
-            self.index
-                .add(u64::from(id), &vector[..])
-                .map_err(failure)?;
+            self.index.add(id.into(), &vector[..]).map_err(failure)?;
         }
         Ok(())
     }
 
     /// The ids of up to `count` documents of `within` that are near `vector`. They may repeat.
     pub fn search(&self, vector: &[f32], count: usize, within: &Bitset) -> Option<Vec<u64>> {
-        let found = self
-            .index
-            .filtered_search(vector, count, |id| within.contains(id as u32));
+        let is_within = |id: u64| within.contains(id as u32);
+        let found = self.index.filtered_search(vector, count, is_within);
         Some(found.ok()?.keys)
     }
 }

@@ -213,11 +213,9 @@ impl Indexes {
     }
 
     fn shards(&self) -> Vec<Arc<IndexShard>> {
-        self.known
-            .lock()
-            .values()
-            .flat_map(|known| known.shards.values().cloned())
-            .collect()
+        let known = self.known.lock();
+        let shards = known.values().flat_map(|it| it.shards.values());
+        shards.cloned().collect()
     }
 
     /// The shards of a database in one range.
@@ -342,12 +340,8 @@ impl Indexes {
         bounds: &Bounds,
         earlier: &[Arc<IndexShard>],
     ) -> Option<Arc<IndexShard>> {
-        let new = Arc::new(IndexShard::new(
-            self,
-            index.clone(),
-            bounds.clone(),
-            earlier,
-        ));
+        let new = IndexShard::new(self, index.clone(), bounds.clone(), earlier);
+        let new = Arc::new(new);
         self.with(index, |known| {
             let entry = known.shards.entry(bounds.clone());
             entry.or_insert_with(|| new.clone()).clone()

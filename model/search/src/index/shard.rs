@@ -18,7 +18,7 @@ use crate::source::Reader;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rangekv_model::eval::{Txn, View};
-use rangekv_model::journal::{lock_key_bytes, Bounds, Journal};
+use rangekv_model::journal::{lock_key_bytes, Bounds, Journal, JournalFilter};
 use rangekv_model::{memory, time_budget};
 use rangekv_model_redis::documents::KeyPrefixes;
 use std::cmp::Reverse;
@@ -269,10 +269,9 @@ impl IndexShard {
     /// A state without documents. `None` if the range has changed.
     fn open(&self, indexes: &Indexes) -> Option<State> {
         let index = self.index.clone();
+        let filter: JournalFilter = Box::new(move |record| index.lock_key(record));
         Some(State {
-            journal: indexes
-                .journals
-                .open(&self.bounds, Box::new(move |record| index.lock_key(record)))?,
+            journal: indexes.journals.open(&self.bounds, filter)?,
             contents: ShardContents::default(),
             unlisted: self.index.clip(&self.bounds),
             latest: None,

@@ -71,17 +71,9 @@ impl Reservation {
     }
 
     pub fn add_memory(&mut self, bytes: usize) -> Result<()> {
-        let storage = &self.storage;
-        let add = |used: usize| {
-            used.checked_add(bytes)
-                .filter(|it| *it <= storage.memory_bytes_max)
-        };
-        if !memory::is_safe(bytes)
-            || storage
-                .memory_bytes
-                .fetch_update(Relaxed, Relaxed, add)
-                .is_err()
-        {
+        let (used, max) = (&self.storage.memory_bytes, self.storage.memory_bytes_max);
+        let add = |used: usize| used.checked_add(bytes).filter(|it| *it <= max);
+        if !memory::is_safe(bytes) || used.fetch_update(Relaxed, Relaxed, add).is_err() {
             return Err("OOM this node has too little memory for the index".into());
         }
         self.memory_bytes += bytes;
@@ -91,12 +83,10 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.storage
-            .memory_bytes
-            .fetch_sub(self.memory_bytes, Relaxed);
-        self.storage.disk_bytes.fetch_sub(self.disk_bytes, Relaxed);
-        let files = usize::from(self.disk_bytes > 0);
-        self.storage.files.fetch_sub(files, Relaxed);
+        let (storage, files) = (&self.storage, usize::from(self.disk_bytes > 0));
+        storage.memory_bytes.fetch_sub(self.memory_bytes, Relaxed);
+        storage.disk_bytes.fetch_sub(self.disk_bytes, Relaxed);
+        storage.files.fetch_sub(files, Relaxed);
     }
 }
 
@@ -142,11 +132,7 @@ impl SegmentOutput {
         } else {
             bytes as u64 / 512
         });
-        if storage
-            .has_space
-            .get()
-            .is_some_and(|has_space| !has_space(bytes as u64))
-        {
+        if storage.has_space.get().is_some_and(|it| !it(bytes as u64)) {
             return Err(failure("the disk is nearly full"));
         }
         if self.file.is_none() && storage.files.load(Relaxed) >= FILES_MAX {
@@ -155,10 +141,8 @@ impl SegmentOutput {
         let create =
             || std::fs::create_dir_all(directory).and_then(|()| tempfile::tempfile_in(directory));
         let file = self.file.take().map_or_else(create, Ok);
-        self.file
-            .insert(file.map_err(failure)?)
-            .write_all(&self.buffer)
-            .map_err(failure)?;
+        let file = self.file.insert(file.map_err(failure)?);
+        file.write_all(&self.buffer).map_err(failure)?;
         let is_first = self.reservation.disk_bytes == 0 && bytes > 0;
         storage.files.fetch_add(is_first.into(), Relaxed);
         storage.disk_bytes.fetch_add(bytes, Relaxed);

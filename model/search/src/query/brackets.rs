@@ -15,34 +15,31 @@ const NEAREST_MAX: usize = 1_000_000;
 /// A range of numbers. A `(` before a bound excludes it.
 pub(crate) fn range(field: usize, [least, most]: [&[u8]; 2]) -> Result<QueryNode> {
     let bound = |text: &[u8]| {
-        let bound = text.strip_prefix(b"(").map_or_else(
-            || float(text).map(Included),
-            |text| float(text).map(Excluded),
-        );
+        let bound = match text {
+            [b'(', number @ ..] => float(number).map(Excluded),
+            number => float(number).map(Included),
+        };
         bound.ok_or_else(|| format!("Syntax error: the bound {} is not a number", quoted(text)))
     };
-    Ok(QueryNode::Range {
-        field,
-        bounds: (bound(least)?, bound(most)?),
-    })
+    let bounds = (bound(least)?, bound(most)?);
+    Ok(QueryNode::Range { field, bounds })
 }
 
 /// `words` are a longitude, a latitude, a radius and its unit.
 pub(crate) fn circle(field: usize, words: [&[u8]; 4]) -> Result<QueryNode> {
     let parsed = || {
-        let unit = [
-            ("M", 1.0),
-            ("KM", 1_000.0),
-            ("MI", 1_609.34),
-            ("FT", 0.3048),
-        ]
-        .into_iter()
-        .find(|it| it.0 == upper(words[3]))?;
+        let unit = match &upper(words[3])[..] {
+            "M" => 1.0,
+            "KM" => 1_000.0,
+            "MI" => 1_609.34,
+            "FT" => 0.3048,
+            _ => return None,
+        };
         let centre = Some([float(words[0])?, float(words[1])?]).filter(|it| is_place(*it))?;
         Some(QueryNode::Circle {
             field,
             centre,
-            metres: float(words[2]).filter(|it| *it > 0.0)? * unit.1,
+            metres: float(words[2]).filter(|it| *it > 0.0)? * unit,
         })
     };
     parsed().ok_or_else(|| {
@@ -56,10 +53,8 @@ pub(crate) fn circle(field: usize, words: [&[u8]; 4]) -> Result<QueryNode> {
 impl<'a> Parser<'a> {
     /// What follows `@name`, unless that is a text. Then it has taken only the colon.
     pub fn condition(&mut self, name: &[u8]) -> Result<Option<QueryNode>> {
-        if let Some(operator) = ["==", "!=", "<=", ">=", "<", ">"]
-            .into_iter()
-            .find(|it| self.take(it))
-        {
+        let mut operators = ["==", "!=", "<=", ">=", "<", ">"].into_iter();
+        if let Some(operator) = operators.find(|it| self.take(it)) {
             return self.comparison(name, operator).map(Some);
         }
         self.expect(":")?;
@@ -75,10 +70,8 @@ impl<'a> Parser<'a> {
                 let radius = float(&self.resolved(radius)?)
                     .filter(|it| *it >= 0.0)
                     .ok_or_else(|| self.error("the radius is no number from 0 on"))?;
-                return Ok(Some(QueryNode::Within {
-                    probe: self.probe(name, vector)?,
-                    radius,
-                }));
+                let probe = self.probe(name, vector)?;
+                return Ok(Some(QueryNode::Within { probe, radius }));
             }
         }
         let bounds = words.chunk_by(|word, _| *word == b"(");
@@ -100,11 +93,8 @@ impl<'a> Parser<'a> {
 
     fn comparison(&mut self, name: &[u8], operator: &str) -> Result<QueryNode> {
         self.rest = self.rest.trim_ascii_start();
-        let bytes = self
-            .rest
-            .iter()
-            .take_while(|it| it.is_ascii_alphanumeric() || b"+-.$_".contains(it))
-            .count();
+        let is_part = |it: &&u8| it.is_ascii_alphanumeric() || b"+-.$_".contains(it);
+        let bytes = self.rest.iter().take_while(is_part).count();
         let word = self.rest.split_off(..bytes).expect("it was just measured");
         let value = float(&self.resolved(word)?)
             .ok_or_else(|| self.error(&format!("{} is not a number", quoted(word))))?;
@@ -129,26 +119,21 @@ impl<'a> Parser<'a> {
     fn words_in_brackets(&mut self) -> Result<Vec<&'a [u8]>> {
         let inside = self.until(b"]")?;
         self.expect("]")?;
-        Ok(inside
-            .split(|byte| byte.is_ascii_whitespace() || *byte == b',')
-            .filter(|it| !it.is_empty())
-            .inspect(|_| charge(0))
-            .collect())
+        let words = inside.split(|byte| byte.is_ascii_whitespace() || *byte == b',');
+        let words = words.filter(|it| !it.is_empty());
+        Ok(words.inspect(|_| charge(0)).collect())
     }
 
     /// A word in which a parameter is replaced by its value. `(` and a sign may stand before it.
     fn resolved(&self, word: &[u8]) -> Result<Bytes> {
-        Ok(
-            match word.split_at(word.iter().take_while(|it| b"(+-".contains(it)).count()) {
-                (before, [b'$', name @ ..]) => {
-                    let (([before @ .., b'-'], [b'-', value @ ..])
-                    | ([before @ .., b'+'], value)
-                    | (before, value)) = (before, &self.parameter(name)?[..]);
-                    [before, value].concat().into()
-                }
-                _ => Bytes::copy_from_slice(word),
-            },
-        )
+        let signs = word.iter().take_while(|it| b"(+-".contains(it)).count();
+        let (before, [b'$', name @ ..]) = word.split_at(signs) else {
+            return Ok(Bytes::copy_from_slice(word));
+        };
+        let (([before @ .., b'-'], [b'-', value @ ..])
+        | ([before @ .., b'+'], value)
+        | (before, value)) = (before, &self.parameter(name)?[..]);
+        Ok([before, value].concat().into())
     }
 
     fn tags(&mut self, name: &[u8]) -> Result<QueryNode> {
@@ -225,27 +210,20 @@ impl<'a> Parser<'a> {
 
     /// Adds the vector in the parameter `$vector`.
     fn probe(&mut self, name: &[u8], vector: &[u8]) -> Result<usize> {
-        let found = self
-            .schema
-            .find(name)
-            .map(|number| (number, &self.schema.fields[number].kind));
+        let found = self.schema.find(name);
+        let found = found.map(|number| (number, &self.schema.fields[number].kind));
         let Some((field, FieldKind::Vector(kind))) = found else {
-            return Err(self.error(&format!(
-                "Expected a VECTOR field, and {} is none",
-                quoted(name)
-            )));
+            let why = format!("Expected a VECTOR field, and {} is none", quoted(name));
+            return Err(self.error(&why));
         };
-        let blob = self.parameter(
-            vector
-                .strip_prefix(b"$")
-                .ok_or_else(|| self.error("the vector must be a parameter"))?,
-        )?;
+        let [b'$', name @ ..] = vector else {
+            return Err(self.error("the vector must be a parameter"));
+        };
+        let blob = self.parameter(name)?;
         let parameter = Bytes::copy_from_slice(vector);
         let vector = kind.read(blob).map_err(|why| {
-            format!(
-                "Error parsing vector similarity query: query {why}, in {}",
-                quoted(vector)
-            )
+            let name = quoted(vector);
+            format!("Error parsing vector similarity query: query {why}, in {name}")
         })?;
         self.query.probes.push(QueryVector {
             field,
@@ -316,11 +294,9 @@ impl<'a> Parser<'a> {
                 "BATCH_SIZE" | "EPSILON" | "SHARD_K_RATIO" => _ = number::<f64>(&value, &option)?,
                 "HYBRID_POLICY" if ["BATCHES", "ADHOC_BF"].contains(&&upper(&value)[..]) => {}
                 _ => {
-                    return Err(self.error(&format!(
-                        "KNN has no option {} with the value {}",
-                        quoted(option),
-                        quoted(value)
-                    )))
+                    let (option, value) = (quoted(option), quoted(value));
+                    let why = format!("KNN has no option {option} with the value {value}");
+                    return Err(self.error(&why));
                 }
             }
         }

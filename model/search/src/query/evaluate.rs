@@ -120,12 +120,8 @@ impl<'a> Evaluator<'a> {
         is_scored: bool,
         with_term: &mut [u64],
     ) -> (Bitset, impl Fn(u32) -> f64 + 'a) {
-        let PreparedQuery {
-            query,
-            scorer,
-            ranks_tags,
-            ..
-        } = *self.prepared;
+        let PreparedQuery { query, scorer, .. } = *self.prepared;
+        let ranks_tags = self.prepared.ranks_tags;
         let has_sums =
             is_scored && scorer != Scorer::Document && (ranks_tags || !query.terms.is_empty());
         guard::allocate(query.terms.len() * size_of::<Option<usize>>());
@@ -135,10 +131,8 @@ impl<'a> Evaluator<'a> {
             weight: 1.0,
             with_term: vec![None; query.terms.len()],
         });
-        let (found, own) = (
-            self.matches(&query.root, within, scores.as_mut()),
-            self.segment.scores(),
-        );
+        let found = self.matches(&query.root, within, scores.as_mut());
+        let own = self.segment.scores();
         for (term, sum) in with_term.iter_mut().enumerate() {
             let counted = scores.as_ref().and_then(|it| it.with_term[term]);
             *sum += counted.unwrap_or_else(|| self.document_frequency(term)) as u64;
@@ -230,17 +224,14 @@ impl<'a> Evaluator<'a> {
             } => {
                 let (segment, mut found) = (self.segment, self.none());
                 let mut add = |ordinal| {
-                    _ = segment
-                        .postings(*field, ordinal)
-                        .visit(|id, _| found.insert(id))
+                    let postings = segment.postings(*field, ordinal);
+                    postings.visit(|id, _| found.insert(id));
                 };
-                exact
-                    .iter()
-                    .filter_map(|tag| segment.with_word(*field, tag))
-                    .for_each(&mut add);
-                patterns
-                    .iter()
-                    .for_each(|it| segment.with_pattern(*field, it, &mut add));
+                let ordinals = exact.iter().filter_map(|it| segment.with_word(*field, it));
+                ordinals.for_each(&mut add);
+                for pattern in patterns {
+                    segment.with_pattern(*field, pattern, &mut add);
+                }
                 let found = found.and(within);
                 if let Some(scores) = scores.filter(|_| self.prepared.ranks_tags) {
                     found
@@ -336,11 +327,8 @@ impl<'a> Evaluator<'a> {
             guard::spend(ordinals.len() as u64 / 4);
             ordinals.sort_unstable();
             ordinals.dedup();
-            lists.extend(
-                ordinals
-                    .into_iter()
-                    .map(|it| (weight, self.segment.postings(at, it))),
-            );
+            let postings = |it: u32| (weight, self.segment.postings(at, it));
+            lists.extend(ordinals.into_iter().map(postings));
         }
         lists
     }
@@ -363,11 +351,8 @@ impl<'a> Evaluator<'a> {
         let found = self.live.into_iter().fold(found, Bitset::and);
         scores.with_term[number] = Some(found.count());
         let found = found.and(within);
-        let (scorer, lengths, weight) = (
-            self.prepared.terms[number].0,
-            self.segment.lengths(),
-            scores.weight,
-        );
+        let (scorer, lengths) = (self.prepared.terms[number].0, self.segment.lengths());
+        let weight = scores.weight;
         for id in found.iter() {
             let frequency = std::mem::take(&mut frequencies[id as usize]);
             sums[id as usize] += weight * scorer.score(frequency, lengths.of(id));
@@ -403,11 +388,8 @@ impl<'a> Evaluator<'a> {
         let mut by_document =
             Vec::from_iter(postings.iter().map(|it| it.chunk_by(|a, b| a.id == b.id)));
         self.filter(&candidates, |_| {
-            let cursors = by_document
-                .iter_mut()
-                .filter_map(Iterator::next)
-                .map(cursor);
-            find_near(&mut Vec::from_iter(cursors), slop, in_order).is_some()
+            let words = by_document.iter_mut().filter_map(Iterator::next);
+            find_near(&mut Vec::from_iter(words.map(cursor)), slop, in_order).is_some()
         })
     }
 
@@ -449,10 +431,8 @@ impl<'a> Evaluator<'a> {
     fn filter(self, within: &Bitset, mut accepts: impl FnMut(u32) -> bool) -> Bitset {
         guard::spend(within.count() as u64 / 32);
         let mut found = self.none();
-        within
-            .iter()
-            .filter(|id| accepts(*id))
-            .for_each(|id| found.insert(id));
+        let accepted = within.iter().filter(|id| accepts(*id));
+        accepted.for_each(|id| found.insert(id));
         found
     }
 

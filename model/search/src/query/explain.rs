@@ -128,10 +128,8 @@ impl<'a> Printer<'a> {
 
     fn term(&mut self, scope: &str, term: &Term) {
         let word = shown_pattern(&term.pattern);
-        let is_stemmed = term
-            .fields
-            .iter()
-            .any(|it| !self.schema.fields[*it].has("NOSTEM"));
+        let has_stems = |it: &usize| !self.schema.fields[*it].has("NOSTEM");
+        let is_stemmed = term.fields.iter().any(has_stems);
         let Some(stem) = term.stem.as_deref().filter(|_| is_stemmed).map(shown) else {
             return self.line(&format!("{scope}{word}"));
         };
@@ -149,21 +147,15 @@ impl<'a> Printer<'a> {
         let (vector, field) = (shown(&probe.parameter), self.name(probe.field));
         let mut text = format!("`{vector}` in vector index associated with field @{field}");
         text.extend(ef_runtime.map(|it| format!(", EF_RUNTIME = {it}")));
-        text.extend(
-            probe
-                .name
-                .iter()
-                .map(|it| format!(", yields distance as `{}`", shown(it))),
-        );
+        let name = probe.name.as_deref().map(shown);
+        text.extend(name.map(|it| format!(", yields distance as `{it}`")));
         text
     }
 
     /// The `@field:` that applies to all of a node, or an empty string.
     fn scope(&self, node: &QueryNode) -> String {
-        match self
-            .fields(node)
-            .filter(|it| !Arc::ptr_eq(it, &self.query.fields))
-        {
+        let fields = self.fields(node);
+        match fields.filter(|it| !Arc::ptr_eq(it, &self.query.fields)) {
             None => String::new(),
             Some(fields) if fields.is_empty() => "@NULL:".into(),
             Some(fields) => {

@@ -178,28 +178,22 @@ impl<'a> Parser<'a> {
     }
 
     pub fn take_adjacent(&mut self, token: &str) -> bool {
-        self.rest
-            .strip_prefix(token.as_bytes())
-            .map(|rest| self.rest = rest)
-            .is_some()
+        let rest = self.rest.strip_prefix(token.as_bytes());
+        rest.map(|rest| self.rest = rest).is_some()
     }
 
     pub fn expect(&mut self, token: &str) -> Result<()> {
-        if self.take(token) {
-            Ok(())
-        } else {
-            Err(self.error(&format!("{token} is missing")))
-        }
+        let found = self.take(token).then_some(());
+        found.ok_or_else(|| self.error(&format!("{token} is missing")))
     }
 
     /// The next word, without its backslashes.
     pub fn word(&mut self) -> Result<Vec<u8>> {
         charge(0);
-        match word_bytes(self.rest) {
-            0 => Err(self.error("a word is missing")),
-            bytes => Ok(unescape(
-                self.rest.split_off(..bytes).expect("it was just measured"),
-            )),
+        let bytes = word_bytes(self.rest);
+        match self.rest.split_off(..bytes) {
+            None | Some([]) => Err(self.error("a word is missing")),
+            Some(word) => Ok(unescape(word)),
         }
     }
 
@@ -228,11 +222,8 @@ impl<'a> Parser<'a> {
 
     pub fn parameter(&self, name: &[u8]) -> Result<&'a Bytes> {
         look_up(name, self.options.parameters.len() / 2);
-        let pair = self
-            .options
-            .parameters
-            .chunks_exact(2)
-            .find(|pair| pair[0] == name);
+        let mut pairs = self.options.parameters.chunks_exact(2);
+        let pair = pairs.find(|pair| pair[0] == name);
         let value = &pair.ok_or_else(|| format!("No such parameter {}", quoted(name)))?[1];
         charge(value.len());
         Ok(value)
@@ -353,11 +344,9 @@ impl<'a> Parser<'a> {
                 // A range is exact.
                 ("EPSILON", QueryNode::Within { .. }) => _ = number::<f64>(value, "$epsilon")?,
                 _ => {
-                    return Err(self.error(&format!(
-                        "Invalid attribute {} with the value {}",
-                        quoted(name),
-                        quoted(value)
-                    )))
+                    let (name, value) = (quoted(name), quoted(value));
+                    let why = format!("Invalid attribute {name} with the value {value}");
+                    return Err(self.error(&why));
                 }
             }
         }
@@ -398,11 +387,8 @@ impl<'a> Parser<'a> {
         }
         let distance = (0..3).take_while(|_| self.take_adjacent("%")).count();
         let has_star_before = self.take_adjacent("*");
-        if has_star_before
-            && distance == 0
-            && word_bytes(self.rest) == 0
-            && !self.rest.starts_with(b"$")
-        {
+        let is_at_word = || word_bytes(self.rest) > 0 || self.rest.starts_with(b"$");
+        if has_star_before && distance == 0 && !is_at_word() {
             return Ok(Some(QueryNode::ALL));
         }
         let is_parameter = self.take_adjacent("$");
@@ -443,11 +429,8 @@ impl<'a> Parser<'a> {
 
     fn phrase(&mut self, phrase: &[u8]) -> QueryParseResult {
         if phrase.is_empty() {
-            if !self
-                .fields
-                .iter()
-                .any(|it| self.schema.fields[*it].has("INDEXEMPTY"))
-            {
+            let takes_empty = |it: &usize| self.schema.fields[*it].has("INDEXEMPTY");
+            if !self.fields.iter().any(takes_empty) {
                 return Err(self.error("Use `INDEXEMPTY` in field creation in order to index and query for empty strings"));
             }
             return Ok(self.term_node(Pattern::Exact(Vec::new()), false));
@@ -473,14 +456,9 @@ impl<'a> Parser<'a> {
 
     fn term(&mut self, pattern: Pattern, is_stemmed: bool) -> usize {
         make(2 * size_of::<Term>());
+        let language = self.options.language.unwrap_or(self.schema.language);
         let stem = match &pattern {
-            Pattern::Exact(word) if is_stemmed => Some(
-                self.options
-                    .language
-                    .unwrap_or(self.schema.language)
-                    .stem(word)
-                    .into_owned(),
-            ),
+            Pattern::Exact(word) if is_stemmed => Some(language.stem(word).into_owned()),
             _ => None,
         };
         self.query.terms.push(Term {
@@ -502,11 +480,9 @@ impl<'a> Parser<'a> {
         };
         let field = &self.schema.fields[number];
         if let Some(kind) = kind.filter(|it| *it != field.kind.name()) {
-            return Err(self.error(&format!(
-                "Expected a {kind} field, and {} is a {} field",
-                quoted(name),
-                field.kind.name()
-            )));
+            let (name, actual) = (quoted(name), field.kind.name());
+            let why = format!("Expected a {kind} field, and {name} is a {actual} field");
+            return Err(self.error(&why));
         }
         Ok(Some(number).filter(|_| !field.has("NOINDEX")))
     }
@@ -525,18 +501,14 @@ impl<'a> Parser<'a> {
         } else {
             self.expect(":")?;
         }
-        let named = names
-            .iter()
-            .map(|name| self.field(name, Some("TEXT")))
-            .collect::<Result<Vec<_>>>()?;
+        let named = names.iter().map(|name| self.field(name, Some("TEXT")));
+        let named = named.collect::<Result<Vec<_>>>()?;
         make(size_of_val(&*self.fields));
-        let fields = self
-            .fields
-            .iter()
-            .copied()
-            .inspect(|_| spend(named.len() as u64 / 256))
-            .filter(|it| named.contains(&Some(*it)))
-            .collect();
+        let is_named = |it: &usize| {
+            spend(named.len() as u64 / 256);
+            named.contains(&Some(*it))
+        };
+        let fields = self.fields.iter().copied().filter(is_named).collect();
         let outer = std::mem::replace(&mut self.fields, fields);
         let node = match self.options.dialect {
             1 => self.union(Self::unary),

@@ -42,10 +42,7 @@ pub(super) enum TermScorer {
 impl TermScorer {
     pub fn new(scorer: Scorer, statistics: &Statistics, term: usize) -> TermScorer {
         // A document may be newer than the statistics.
-        let with_term = statistics
-            .with_term
-            .get(term)
-            .map_or(1, |count| *count.max(&1)) as f64;
+        let with_term = statistics.with_term.get(term).map_or(1, |it| *it.max(&1)) as f64;
         let documents = (statistics.documents as f64).max(with_term);
         match scorer {
             Scorer::Bm25 => TermScorer::Bm25 {

@@ -117,11 +117,8 @@ impl IndexSegment {
         };
         let [hashes, ordinals] = self.group::<2>(table, bucket);
         guard::spend((hashes.len() / 16 + stem.len() / 1_024) as u64);
-        for (_, ordinal) in hashes
-            .iter()
-            .zip(ordinals)
-            .filter(|it| *it.0 == hash.to_le_bytes())
-        {
+        let entries = hashes.iter().zip(ordinals);
+        for (_, ordinal) in entries.filter(|it| *it.0 == hash.to_le_bytes()) {
             let ordinal = u32::from_le_bytes(*ordinal);
             let [beginning, ending] = self.postings(field, ordinal).stem;
             if stem.strip_prefix(beginning) == Some(ending) {
@@ -156,10 +153,8 @@ impl IndexSegment {
     /// Visits at least the words within so many `edits` of `word`.
     fn similar(&self, field: usize, word: &str, edits: u32, mut visit: impl FnMut(u32)) {
         guard::spend(word.len() as u64 / 128);
-        let (table, wanted) = (
-            self.fields[field].1.signatures,
-            Signature::of(word.as_bytes()),
-        );
+        let table = self.fields[field].1.signatures;
+        let wanted = Signature::of(word.as_bytes());
         for length in wanted.length.saturating_sub(edits)..table.rows.min(wanted.length + edits + 1)
         {
             let [letters, pairs, ordinals] = self.group::<3>(table, length);
@@ -228,10 +223,8 @@ impl<'a> DictionaryWriter<'a> {
     }
 
     pub fn finish(mut self) -> Result<Dictionary> {
-        let (mut stems, signatures) = (
-            self.stems.unwrap_or_default(),
-            self.signatures.unwrap_or_default(),
-        );
+        let mut stems = self.stems.unwrap_or_default();
+        let signatures = self.signatures.unwrap_or_default();
         let buckets = stems.len().div_ceil(BUCKET_WORDS) as u32;
         for (bucket, [hash, _]) in &mut stems {
             *bucket = *hash % buckets;

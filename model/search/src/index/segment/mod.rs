@@ -116,11 +116,8 @@ impl IndexSegment {
 
     /// The documents that have expired, or may have lost a field.
     pub fn outdated(&self, now_ms: u64) -> impl Iterator<Item = u32> + '_ {
-        let ids = self
-            .array::<4>(BY_EXPIRY)
-            .iter()
-            .copied()
-            .map(u32::from_le_bytes);
+        let ids = self.array::<4>(BY_EXPIRY).iter();
+        let ids = ids.copied().map(u32::from_le_bytes);
         ids.take_while(move |id| self.header(*id).next_expiry_ms <= now_ms)
     }
 

@@ -69,10 +69,8 @@ pub(super) fn encode(row: &mut Vec<u8>, word: &[u8], stem: &[u8], postings: &[Po
     let ((blocks, rest), mut last) = (postings.as_chunks::<BLOCK>(), 0);
     for block in blocks {
         let (packer, mut packed) = (BitPacker4x::new(), [0; 8 * BLOCK]);
-        let (ids, frequencies) = (
-            block.each_ref().map(|it| it.id),
-            block.each_ref().map(|it| it.frequency),
-        );
+        let ids = block.each_ref().map(|it| it.id);
+        let frequencies = block.each_ref().map(|it| it.frequency);
         let bits = [
             packer.num_bits_sorted(last, &ids),
             packer.num_bits(&frequencies),

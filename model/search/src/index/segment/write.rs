@@ -92,17 +92,11 @@ impl IndexSegment {
     ) -> Result<IndexSegment> {
         spend_on_entries(documents.len());
         documents.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-        let entries = Vec::from_iter(documents.iter().map(|it| {
-            Entry {
-                key: &it.key,
-                failure: it
-                    .fields
-                    .as_ref()
-                    .err()
-                    .map_or(&[][..], |why| why.as_bytes()),
-                header: it.header,
-                origin: it,
-            }
+        let entries = Vec::from_iter(documents.iter().map(|it| Entry {
+            key: &it.key,
+            failure: it.fields.as_ref().err().map_or(&[][..], String::as_bytes),
+            header: it.header,
+            origin: it,
         }));
         IndexSegment::write(
             (schema, storage),
@@ -176,19 +170,15 @@ impl IndexSegment {
                 .collect(),
             by_expiry.iter().flat_map(|it| it.1.to_le_bytes()).collect(),
         ];
-        let (mut output, mut fields) = (
-            SegmentOutput::new(storage),
-            Vec::with_capacity(schema.fields.len()),
-        );
+        let mut output = SegmentOutput::new(storage);
+        let mut fields = Vec::with_capacity(schema.fields.len());
         let arrays = write_table(&mut output, arrays)?;
         let keys = write_table(&mut output, entries.iter().map(|it| it.key))?;
         let failures = write_table(&mut output, entries.iter().map(|it| it.failure))?;
         for (number, field) in schema.fields.iter().enumerate() {
             guard::spend(1);
-            let values = write_table(
-                &mut output,
-                entries.iter().map(|it| column(it.origin, number)),
-            )?;
+            let values = entries.iter().map(|it| column(it.origin, number));
+            let values = write_table(&mut output, values)?;
             let mut dictionary = DictionaryWriter::new(&mut output, field);
             add_words(number, &mut dictionary)?;
             fields.push((values, dictionary.finish()?));
@@ -246,16 +236,12 @@ fn invert(
     dictionary: &mut DictionaryWriter<'_>,
 ) -> Result<()> {
     let field = &schema.fields[number];
-    let (is_text, is_stemmed) = (
-        matches!(field.kind, FieldKind::Text { .. }),
-        has_stems(field),
-    );
+    let is_text = matches!(field.kind, FieldKind::Text { .. });
+    let is_stemmed = has_stems(field);
     // Clients choose the words, so the hash has a random seed. Its order never shows, since the words are sorted.
     let mut words = HashMap::<&[u8], Occurrences, RandomState>::default();
-    for (id, values) in (0u32..)
-        .zip(documents)
-        .filter_map(|(id, it)| Some((id, it.field(number)?)))
-    {
+    let numbered = (0u32..).zip(documents);
+    for (id, values) in numbered.filter_map(|(id, it)| Some((id, it.field(number)?))) {
         guard::spend(1 + values.words.bytes() as u64 / 64);
         memory::make(values.words.bytes());
         let mut position = 0;
@@ -264,18 +250,14 @@ fn invert(
                 position += GAP_WORDS;
             } else {
                 position += 1;
-                words
-                    .entry(word)
-                    .or_default()
-                    .add(id, is_text.then_some(position));
+                let occurrences = words.entry(word).or_default();
+                occurrences.add(id, is_text.then_some(position));
             }
         }
     }
     guard::spend(words.len() as u64 / 2);
-    let (mut sorted, mut postings) = (
-        Vec::from_iter(words.iter().map(|(word, it)| (*word, it))),
-        Vec::new(),
-    );
+    let mut sorted = Vec::from_iter(words.iter().map(|(word, it)| (*word, it)));
+    let mut postings = Vec::new();
     sorted.sort_unstable_by_key(|it| it.0);
     for (word, occurrences) in sorted {
         let mut rest = &occurrences.gaps[..];
@@ -309,10 +291,8 @@ fn merge_words(
 ) -> Result<()> {
     let head = |source: usize, ordinal: u32| {
         let segment = &sources[source].segment;
-        segment
-            .ordinals(field)
-            .contains(&ordinal)
-            .then(|| Reverse((segment.postings(field, ordinal).word, source, ordinal)))
+        let exists = segment.ordinals(field).contains(&ordinal);
+        exists.then(|| Reverse((segment.postings(field, ordinal).word, source, ordinal)))
     };
     let mut heads = BinaryHeap::from_iter((0..sources.len()).filter_map(|source| head(source, 0)));
     let mut postings = Vec::new();

@@ -17,7 +17,6 @@
 use crate::layout::keys::{Database, DatabaseLayout};
 use bytes::Bytes;
 use rangekv_proto::varint::{self, VarintError};
-use std::ops::Deref;
 
 /// The version of RESP that a client speaks (`HELLO`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
@@ -42,53 +41,8 @@ impl Protocol {
 /// Arguments that are kept without an allocation; `SET key value EX 10` has five.
 const INLINE_ARGS: usize = 5;
 
-/// The arguments of a command, its name first; reads as a slice.
-#[derive(Clone, Debug)]
-pub struct Args(ArgsRepr);
-
-#[derive(Clone, Debug)]
-enum ArgsRepr {
-    Inline([Bytes; INLINE_ARGS], usize),
-    Heap(Vec<Bytes>),
-}
-
-impl Args {
-    fn with_capacity(count: usize) -> Self {
-        Args(if count <= INLINE_ARGS {
-            ArgsRepr::Inline([const { Bytes::new() }; INLINE_ARGS], 0)
-        } else {
-            ArgsRepr::Heap(Vec::with_capacity(count))
-        })
-    }
-
-    /// Appends within the capacity given to [`with_capacity`](Self::with_capacity).
-    fn push(&mut self, arg: Bytes) {
-        match &mut self.0 {
-            ArgsRepr::Inline(args, length) => {
-                args[*length] = arg;
-                *length += 1;
-            }
-            ArgsRepr::Heap(args) => args.push(arg),
-        }
-    }
-}
-
-impl From<Vec<Bytes>> for Args {
-    fn from(args: Vec<Bytes>) -> Self {
-        Args(ArgsRepr::Heap(args))
-    }
-}
-
-impl Deref for Args {
-    type Target = [Bytes];
-
-    fn deref(&self) -> &[Bytes] {
-        match &self.0 {
-            ArgsRepr::Inline(args, length) => &args[..*length],
-            ArgsRepr::Heap(args) => args,
-        }
-    }
-}
+/// The arguments of a command, its name first.
+pub type Args = smallvec::SmallVec<[Bytes; INLINE_ARGS]>;
 
 /// A decoded command.
 #[derive(Clone, Debug)]
@@ -181,10 +135,8 @@ pub(crate) fn read_header(bytes: &[u8]) -> Result<(Protocol, Database, usize), C
         3 => Protocol::Resp3,
         _ => return Err(CodecError::Protocol(first)),
     };
-    let db = layout
-        .database(number)
-        .ok_or(CodecError::Database(number))?;
-    Ok((protocol, db, length))
+    let db = layout.database(number);
+    Ok((protocol, db.ok_or(CodecError::Database(number))?, length))
 }
 
 /// First byte of a command that names its author.

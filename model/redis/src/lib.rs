@@ -34,8 +34,6 @@ mod float;
 pub mod functions;
 pub mod get_fast_path;
 pub mod glob;
-#[cfg(test)]
-mod harness;
 pub mod import;
 pub mod internal;
 pub mod layout;
@@ -288,7 +286,11 @@ fn split_key(start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
 }
 
 #[cfg(test)]
+use tests::harness;
+
+#[cfg(test)]
 mod tests {
+    pub(crate) mod harness;
     mod memory;
 
     use super::*;

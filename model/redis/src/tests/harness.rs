@@ -1,7 +1,7 @@
 //! A range for tests: a map in memory, and a clock that the test sets.
 
-use super::call::CommandCall;
-use super::codec::{encode_command, Protocol};
+use crate::call::CommandCall;
+use crate::codec::{encode_command, Protocol};
 use crate::layout::collection::Collection;
 use crate::layout::{keys, value};
 use bytes::Bytes;

@@ -205,6 +205,14 @@ pub struct Context<'a> {
     pub cache: Option<&'a dyn crate::cache::CacheState>,
 }
 
+impl Context<'_> {
+    /// The context of a sub-command, after those before it have taken so many [seeds](Txn::take_seeds).
+    pub fn for_sub_command(mut self, seeds: u64) -> Self {
+        self.seed = self.seed.wrapping_add(SEED_STEP.wrapping_mul(seeds));
+        self
+    }
+}
+
 /// See [`Context::seed`]. Stored versions have [`Context::latest_ms`] above these bits, which suffices until the year 2527.
 pub const DISTINCT_SEED_BITS: u32 = 20;
 

@@ -61,7 +61,7 @@ use crate::table::row;
 use crate::table::spec::{self, CommandFlags, CommandGroup, CommandScope, CommandSpec};
 use crate::table::subcommands;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, View, SEED_STEP};
+use rangekv_model::eval::View;
 
 /// The most commands of one transaction. Their seeds must differ in their lowest 20 bits.
 pub const COMMANDS_MAX: usize = 1 << 17;
@@ -96,14 +96,10 @@ const fn sent_as(flags: CommandFlags) -> CommandSpec {
 /// Whether the router answers a queued command, rather than the range. The command has its place in
 /// the transaction nevertheless.
 pub fn is_answered_by_router(args: &[Bytes]) -> bool {
-    if args
-        .first()
-        .is_some_and(|name| InternalCommand::is_reserved(name))
-    {
-        return false;
-    }
-    let spec = args.first().and_then(|name| spec::lookup(name));
-    spec.is_none_or(|spec| is_for_router(spec, args))
+    args.first().is_none_or(|name| {
+        !InternalCommand::is_reserved(name)
+            && spec::lookup(name).is_none_or(|spec| is_for_router(spec, args))
+    })
 }
 
 /// As [`is_answered_by_router`], for a command that has been looked up.
@@ -141,12 +137,8 @@ pub(crate) fn parts(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes])> {
 /// The watched keys in [`arguments`], with their stamps; `None` if they are malformed.
 pub fn watched(args: &[Bytes]) -> Option<Vec<(Bytes, Bytes)>> {
     let (watched, _) = parts(args)?;
-    let pairs = watched.chunks_exact(2);
-    Some(
-        pairs
-            .map(|pair| (pair[0].clone(), pair[1].clone()))
-            .collect(),
-    )
+    let pair = |pair: &[Bytes]| (pair[0].clone(), pair[1].clone());
+    Some(watched.chunks_exact(2).map(pair).collect())
 }
 
 /// The commands in [`arguments`]; `None` if they are malformed.
@@ -159,9 +151,7 @@ pub fn commands(args: &[Bytes]) -> Option<Vec<DecodedCommand>> {
 /// Whether one of the commands in [`arguments`] may make the data larger.
 pub(crate) fn may_grow(args: &[Bytes]) -> bool {
     let commands = commands(args).unwrap_or_default();
-    commands
-        .iter()
-        .any(|command| crate::may_grow(&command.args))
+    commands.iter().any(|it| crate::may_grow(&it.args))
 }
 
 /// Whether a transaction has a command of a kind. `kind` gets the command and its first argument, which may be empty.
@@ -300,13 +290,7 @@ fn execute(call: &mut CommandCall<'_, '_>) -> CommandResult {
             replies.nil();
             continue;
         }
-        let context = Context {
-            seed: call
-                .context
-                .seed
-                .wrapping_add(SEED_STEP.wrapping_mul(seeds)),
-            ..*call.context
-        };
+        let context = call.context.for_sub_command(seeds);
         let mut txn = call.txn.nested();
         let ran = super::run(&context, &command, &mut txn);
         // A script takes more than one.
@@ -355,7 +339,7 @@ mod tests {
     use super::*;
     use crate::layout::keys;
     use codec::{encode_command, Protocol};
-    use rangekv_model::eval::{attempt, Evaluator, Txn, WatchTracker};
+    use rangekv_model::eval::{attempt, Context, Evaluator, Txn, WatchTracker};
     use std::collections::{BTreeMap, BTreeSet};
 
     fn encoded(line: &str) -> Bytes {

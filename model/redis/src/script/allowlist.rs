@@ -21,7 +21,7 @@ pub enum CallTimeBound {
     Instruction,
     /// A check counts its work first, or refuses the call.
     Checked(CostCheck),
-    /// As `CostCheckResult`, for a function that takes a text and a pattern.
+    /// As `Checked`, for a function that takes a text and a pattern.
     Search(CostCheck),
     /// It returns an iterator with the bound `Search`.
     Iterator(CostCheck),

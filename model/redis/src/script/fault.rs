@@ -43,6 +43,9 @@ impl From<&str> for LuaFunctionError {
     }
 }
 
+/// The result of a function for scripts.
+pub type NativeResult<T> = Result<T, LuaFunctionError>;
+
 /// The arguments of a call to the function `name`.
 pub struct Arguments<'a> {
     name: &'a str,
@@ -78,7 +81,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// A string, or a number as text.
-    pub fn string(&self, lua: &Lua, index: usize) -> Result<LuaString, LuaFunctionError> {
+    pub fn string(&self, lua: &Lua, index: usize) -> NativeResult<LuaString> {
         let value = self.value(index);
         let text = match value {
             Value::String(_) | Value::Integer(_) | Value::Number(_) => lua.coerce_string(value)?,
@@ -88,7 +91,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// A number, or a text that reads as one.
-    pub fn number(&self, lua: &Lua, index: usize) -> Result<f64, LuaFunctionError> {
+    pub fn number(&self, lua: &Lua, index: usize) -> NativeResult<f64> {
         let value = self.value(index);
         let number = match value {
             Value::String(_) | Value::Integer(_) | Value::Number(_) => lua.coerce_number(value)?,
@@ -98,12 +101,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// An integer, or `default` if there is no such argument.
-    pub fn integer_or(
-        &self,
-        lua: &Lua,
-        index: usize,
-        default: i64,
-    ) -> Result<i64, LuaFunctionError> {
+    pub fn integer_or(&self, lua: &Lua, index: usize, default: i64) -> NativeResult<i64> {
         match self.value(index) {
             Value::Nil => Ok(default),
             _ => Ok(self.number(lua, index)? as i64),
@@ -112,7 +110,7 @@ impl<'a> Arguments<'a> {
 }
 
 /// Counts the work of adding `bytes` to the string `built`, and fails if the string would be too long with them.
-pub fn reserve(built: &[u8], bytes: usize) -> Result<(), LuaFunctionError> {
+pub fn reserve(built: &[u8], bytes: usize) -> NativeResult<()> {
     if built.len() + bytes > BUILT_BYTES_MAX {
         return Err("not enough memory".into());
     }
@@ -125,7 +123,7 @@ pub fn reserve(built: &[u8], bytes: usize) -> Result<(), LuaFunctionError> {
 }
 
 /// Adds one to the results of a function, unless there are too many.
-pub fn push_result(results: &mut Vec<Value>, result: Value) -> Result<(), LuaFunctionError> {
+pub fn push_result(results: &mut Vec<Value>, result: Value) -> NativeResult<()> {
     if results.len() == RESULTS_MAX {
         return Err("too many results".into());
     }
@@ -146,7 +144,7 @@ pub fn type_name(value: &Value) -> &'static str {
 pub fn native<R: mlua::IntoLuaMulti>(
     lua: &Lua,
     name: &'static str,
-    f: impl Fn(&Lua, Arguments<'_>) -> Result<R, LuaFunctionError> + 'static,
+    f: impl Fn(&Lua, Arguments<'_>) -> NativeResult<R> + 'static,
 ) -> mlua::Result<Function> {
     lua.create_function(move |lua, values: MultiValue| {
         let arguments = Arguments {

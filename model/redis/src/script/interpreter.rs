@@ -643,10 +643,8 @@ fn all_arguments(
     bytes_left: &Cell<usize>,
 ) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
     let is_mark = |value: &Value| value.to_pointer() == natives.to_pointer();
-    let (all, count) = (
-        args.get(1).and_then(Value::as_table),
-        args.get(2).and_then(Value::as_usize),
-    );
+    let all = args.get(1).and_then(Value::as_table);
+    let count = args.get(2).and_then(Value::as_usize);
     let Some((all, count)) = all.zip(count).filter(|_| is_mark(&args[0])) else {
         return Ok(arguments(args, bytes_left));
     };
@@ -690,12 +688,10 @@ fn error_text(error: &Value, title: Option<&str>) -> mlua::Result<String> {
         Value::String(text) => text.to_string_lossy(),
         _ => "ERR unknown error".into(),
     };
-    let place = (
-        error.raw_get::<Option<String>>("source")?,
-        error.raw_get::<Option<i64>>("line")?,
-    );
-    Ok(match (title, place) {
-        (Some(title), (Some(file), Some(line))) => {
+    let file: Option<String> = error.raw_get("source")?;
+    let line: Option<i64> = error.raw_get("line")?;
+    Ok(match (title, file, line) {
+        (Some(title), Some(file), Some(line)) => {
             format!("{text} script: {title}, on {file}:{line}.")
         }
         _ => text,
@@ -710,10 +706,8 @@ fn natives(
 ) -> mlua::Result<Table> {
     let natives = lua.create_table()?;
     for (server, [major, minor, patch]) in [("redis", VERSION), ("valkey", VALKEY_VERSION)] {
-        let (text, number) = (
-            format!("{major}.{minor}.{patch}"),
-            major << 16 | minor << 8 | patch,
-        );
+        let text = format!("{major}.{minor}.{patch}");
+        let number = major << 16 | minor << 8 | patch;
         natives.raw_set(format!("{server}_version"), text)?;
         natives.raw_set(format!("{server}_version_number"), number)?;
     }
@@ -787,12 +781,8 @@ fn natives(
     let set = now.clone();
     let random = move |_: &Lua, (): ()| {
         // The generator of POSIX's `lrand48`, as in Redis.
-        let next = set
-            .random
-            .get()
-            .wrapping_mul(0x5_deec_e66d)
-            .wrapping_add(11)
-            & ((1 << 48) - 1);
+        let next = set.random.get().wrapping_mul(0x5_deec_e66d);
+        let next = next.wrapping_add(11) & ((1 << 48) - 1);
         set.random.set(next);
         let most = f64::from(i32::MAX);
         Ok((next >> 17) as f64 % most / most)

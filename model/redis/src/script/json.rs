@@ -1,7 +1,9 @@
 //! The library `cjson`, as in Lua CJSON 2.1.0 (Mark Pulford), which Redis has: the same texts, the same errors.
 
 use super::allowlist::work_on;
-use super::fault::{native, reserve, type_name, Arguments, LuaFunctionError, BUILT_BYTES_MAX};
+use super::fault::{
+    native, reserve, type_name, Arguments, LuaFunctionError, NativeResult, BUILT_BYTES_MAX,
+};
 use super::interpreter::{spend, work, WORK_PER_STEP};
 use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 use std::cell::Cell;
@@ -51,8 +53,7 @@ impl Default for CjsonSettings {
     }
 }
 
-type CjsonFunction =
-    fn(&Lua, &Arguments<'_>, &mut CjsonSettings) -> Result<MultiValue, LuaFunctionError>;
+type CjsonFunction = fn(&Lua, &Arguments<'_>, &mut CjsonSettings) -> NativeResult<MultiValue>;
 
 /// Makes the library's functions.
 pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Table> {
@@ -72,7 +73,7 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Ta
             return Err(args.bad(0, "expected 1 argument"));
         }
         let mut text = Vec::new();
-        encode(&args.value(0), settings, 0, &mut text)?;
+        settings.encode(&args.value(0), 0, &mut text)?;
         Ok(lua.create_string(text)?.into_lua_multi(lua)?)
     })?;
     add("decode", |lua, args, settings| {
@@ -137,7 +138,7 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Ta
     Ok(library)
 }
 
-fn flag(args: &Arguments<'_>, index: usize, now: bool) -> Result<bool, LuaFunctionError> {
+fn flag(args: &Arguments<'_>, index: usize, now: bool) -> NativeResult<bool> {
     match args.value(index) {
         Value::Nil => Ok(now),
         Value::Boolean(flag) => Ok(flag),
@@ -147,13 +148,7 @@ fn flag(args: &Arguments<'_>, index: usize, now: bool) -> Result<bool, LuaFuncti
     }
 }
 
-fn count(
-    lua: &Lua,
-    args: &Arguments<'_>,
-    index: usize,
-    least: i64,
-    now: i64,
-) -> Result<i64, LuaFunctionError> {
+fn count(lua: &Lua, args: &Arguments<'_>, index: usize, least: i64, now: i64) -> NativeResult<i64> {
     let count = args.integer_or(lua, index, now)?;
     let most = i64::from(i32::MAX);
     if !(least..=most).contains(&count) {
@@ -167,125 +162,107 @@ fn cannot(value: &Value, why: &str) -> LuaFunctionError {
     LuaFunctionError::Text(format!("Cannot serialise {}: {why}", type_name(value)))
 }
 
-fn encode(
-    value: &Value,
-    settings: &CjsonSettings,
-    depth: i64,
-    out: &mut Vec<u8>,
-) -> Result<(), LuaFunctionError> {
-    spend(1);
-    reserve(out, 0)?;
-    match value {
-        Value::Nil => out.extend_from_slice(b"null"),
-        null if null.is_null() => out.extend_from_slice(b"null"),
-        Value::Boolean(true) => out.extend_from_slice(b"true"),
-        Value::Boolean(false) => out.extend_from_slice(b"false"),
-        Value::Integer(_) | Value::Number(_) => encode_number(value, settings, out)?,
-        Value::String(text) => encode_text(&text.as_bytes(), out)?,
-        Value::Table(table) => {
-            let depth = depth + 1;
-            if depth > settings.encode_depth.min(DEPTH_MAX) {
-                let why = format!("Cannot serialise, excessive nesting ({depth})");
-                return Err(why.into());
-            }
-            match array_length(table, value, settings)? {
-                Some(length) if length > 0 => {
-                    out.push(b'[');
-                    for at in 1..=length {
-                        if at > 1 {
-                            out.push(b',');
-                        }
-                        encode(&table.raw_get(at)?, settings, depth, out)?;
-                    }
-                    out.push(b']');
-                }
-                _ => encode_object(table, settings, depth, out)?,
-            }
-        }
-        _ => return Err(cannot(value, "type not supported")),
-    }
-    Ok(())
-}
-
-fn encode_object(
-    table: &Table,
-    settings: &CjsonSettings,
-    depth: i64,
-    out: &mut Vec<u8>,
-) -> Result<(), LuaFunctionError> {
-    out.push(b'{');
-    let mut is_first = true;
-    for pair in table.pairs::<Value, Value>() {
-        let (key, value) = pair?;
-        if !std::mem::take(&mut is_first) {
-            out.push(b',');
-        }
-        match &key {
-            Value::Integer(_) | Value::Number(_) => {
-                out.push(b'"');
-                encode_number(&key, settings, out)?;
-                out.push(b'"');
-            }
+impl CjsonSettings {
+    fn encode(&self, value: &Value, depth: i64, out: &mut Vec<u8>) -> NativeResult<()> {
+        spend(1);
+        reserve(out, 0)?;
+        match value {
+            null if null.is_nil() || null.is_null() => out.extend_from_slice(b"null"),
+            Value::Boolean(true) => out.extend_from_slice(b"true"),
+            Value::Boolean(false) => out.extend_from_slice(b"false"),
+            Value::Integer(_) | Value::Number(_) => self.encode_number(value, out)?,
             Value::String(text) => encode_text(&text.as_bytes(), out)?,
-            _ => return Err(cannot(&key, "table key must be a number or string")),
-        }
-        out.push(b':');
-        encode(&value, settings, depth, out)?;
-    }
-    out.push(b'}');
-    Ok(())
-}
-
-/// The length of a table whose keys are all integers above 0; `None` for others.
-fn array_length(
-    table: &Table,
-    value: &Value,
-    settings: &CjsonSettings,
-) -> Result<Option<i64>, LuaFunctionError> {
-    let (mut most, mut items) = (0, 0);
-    for pair in table.pairs::<Value, Value>() {
-        work(WORK_PER_STEP / 8);
-        match pair?.0 {
-            Value::Integer(key) if key >= 1 => {
-                most = most.max(key);
-                items += 1;
+            Value::Table(table) => {
+                let depth = depth + 1;
+                if depth > self.encode_depth.min(DEPTH_MAX) {
+                    let why = format!("Cannot serialise, excessive nesting ({depth})");
+                    return Err(why.into());
+                }
+                match self.array_length(table, value)? {
+                    Some(length) if length > 0 => {
+                        out.push(b'[');
+                        for at in 1..=length {
+                            if at > 1 {
+                                out.push(b',');
+                            }
+                            self.encode(&table.raw_get(at)?, depth, out)?;
+                        }
+                        out.push(b']');
+                    }
+                    _ => self.encode_object(table, depth, out)?,
+                }
             }
-            _ => return Ok(None),
+            _ => return Err(cannot(value, "type not supported")),
+        }
+        Ok(())
+    }
+
+    fn encode_object(&self, table: &Table, depth: i64, out: &mut Vec<u8>) -> NativeResult<()> {
+        out.push(b'{');
+        let mut is_first = true;
+        for pair in table.pairs::<Value, Value>() {
+            let (key, value) = pair?;
+            if !std::mem::take(&mut is_first) {
+                out.push(b',');
+            }
+            match &key {
+                Value::Integer(_) | Value::Number(_) => {
+                    out.push(b'"');
+                    self.encode_number(&key, out)?;
+                    out.push(b'"');
+                }
+                Value::String(text) => encode_text(&text.as_bytes(), out)?,
+                _ => return Err(cannot(&key, "table key must be a number or string")),
+            }
+            out.push(b':');
+            self.encode(&value, depth, out)?;
+        }
+        out.push(b'}');
+        Ok(())
+    }
+
+    /// The length of a table whose keys are all integers above 0; `None` for others.
+    fn array_length(&self, table: &Table, value: &Value) -> NativeResult<Option<i64>> {
+        let (mut most, mut items) = (0, 0);
+        for pair in table.pairs::<Value, Value>() {
+            work(WORK_PER_STEP / 8);
+            match pair?.0 {
+                Value::Integer(key) if key >= 1 => {
+                    most = most.max(key);
+                    items += 1;
+                }
+                _ => return Ok(None),
+            }
+        }
+        let is_sparse =
+            self.sparse_ratio > 0 && most > items * self.sparse_ratio && most > self.sparse_safe;
+        if !is_sparse {
+            Ok(Some(most))
+        } else if self.sparse_convert {
+            Ok(None)
+        } else {
+            Err(cannot(value, "excessively sparse array"))
         }
     }
-    let is_sparse = settings.sparse_ratio > 0
-        && most > items * settings.sparse_ratio
-        && most > settings.sparse_safe;
-    if !is_sparse {
-        Ok(Some(most))
-    } else if settings.sparse_convert {
-        Ok(None)
-    } else {
-        Err(cannot(value, "excessively sparse array"))
-    }
-}
 
-fn encode_number(
-    value: &Value,
-    settings: &CjsonSettings,
-    out: &mut Vec<u8>,
-) -> Result<(), LuaFunctionError> {
-    let number = match *value {
-        Value::Integer(number) => number as f64,
-        _ => value.as_number().expect("the value is a number"),
-    };
-    if number.is_finite() {
-        out.extend_from_slice(general(number, settings.precision).as_bytes());
-        return Ok(());
+    fn encode_number(&self, value: &Value, out: &mut Vec<u8>) -> NativeResult<()> {
+        let number = match *value {
+            Value::Integer(number) => number as f64,
+            _ => value.as_number().expect("the value is a number"),
+        };
+        if number.is_finite() {
+            out.extend_from_slice(general(number, self.precision).as_bytes());
+            return Ok(());
+        }
+        match self.encode_invalid {
+            InvalidNumberPolicy::Refused => return Err(cannot(value, "must not be NaN or Inf")),
+            InvalidNumberPolicy::Null => out.extend_from_slice(b"null"),
+            InvalidNumberPolicy::Written if number.is_nan() => out.extend_from_slice(b"nan"),
+            InvalidNumberPolicy::Written if number > 0.0 => out.extend_from_slice(b"inf"),
+            InvalidNumberPolicy::Written => out.extend_from_slice(b"-inf"),
+        }
+        Ok(())
     }
-    match settings.encode_invalid {
-        InvalidNumberPolicy::Refused => return Err(cannot(value, "must not be NaN or Inf")),
-        InvalidNumberPolicy::Null => out.extend_from_slice(b"null"),
-        InvalidNumberPolicy::Written if number.is_nan() => out.extend_from_slice(b"nan"),
-        InvalidNumberPolicy::Written if number > 0.0 => out.extend_from_slice(b"inf"),
-        InvalidNumberPolicy::Written => out.extend_from_slice(b"-inf"),
-    }
-    Ok(())
 }
 
 /// A finite number with up to `digits` significant digits, as C's `%g` writes it.
@@ -308,7 +285,7 @@ pub fn general(number: f64, digits: usize) -> String {
     trimmed(&format!("{number:.places$}"))
 }
 
-fn encode_text(text: &[u8], out: &mut Vec<u8>) -> Result<(), LuaFunctionError> {
+fn encode_text(text: &[u8], out: &mut Vec<u8>) -> NativeResult<()> {
     reserve(out, text.len())?;
     out.push(b'"');
     for byte in text {
@@ -386,7 +363,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn read_all(&mut self, lua: &Lua) -> Result<Value, LuaFunctionError> {
+    fn read_all(&mut self, lua: &Lua) -> NativeResult<Value> {
         // Another encoding of Unicode than UTF-8 has a zero among the first two bytes.
         if self.text.len() >= 2 && (self.text[0] == 0 || self.text[1] == 0) {
             return Err("JSON parser does not support UTF-16 or UTF-32".into());
@@ -406,7 +383,7 @@ impl<'a> Reader<'a> {
         ))
     }
 
-    fn value(&mut self, lua: &Lua, token: Token) -> Result<Value, LuaFunctionError> {
+    fn value(&mut self, lua: &Lua, token: Token) -> NativeResult<Value> {
         spend(1);
         Ok(match token {
             Token::Text(text) => Value::String(lua.create_string(text)?),
@@ -431,7 +408,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn object(&mut self, lua: &Lua) -> Result<Table, LuaFunctionError> {
+    fn object(&mut self, lua: &Lua) -> NativeResult<Table> {
         let table = lua.create_table()?;
         let mut token = self.next();
         if matches!(token, Token::End(b'}')) {
@@ -456,7 +433,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn array(&mut self, lua: &Lua) -> Result<Table, LuaFunctionError> {
+    fn array(&mut self, lua: &Lua) -> NativeResult<Table> {
         let table = lua.create_table()?;
         let mut token = self.next();
         if matches!(token, Token::End(b']')) {
@@ -602,10 +579,8 @@ impl<'a> Reader<'a> {
 /// How many bytes of a text `strtod` reads as a decimal number.
 fn decimal_length(text: &[u8]) -> usize {
     let digits = |from: usize| {
-        text[from..]
-            .iter()
-            .take_while(|b| b.is_ascii_digit())
-            .count()
+        let rest = text[from..].iter();
+        rest.take_while(|b| b.is_ascii_digit()).count()
     };
     let mut at = digits(0);
     if text.get(at) == Some(&b'.') {

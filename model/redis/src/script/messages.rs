@@ -13,7 +13,7 @@
 //!
 //! Numbers are varints. No other reply begins with the byte 1. A reply without messages is sent as it is. Commands are
 //! only sent to those who [subscribe](crate::events::CALLS) to it, and keys to those who
-//! [track](crate::acl::script_rights::Caller::is_tracking) them. Turns never leave the router.
+//! [track](crate::acl::script_rights::ScriptCaller::is_tracking) them. Turns never leave the router.
 
 use crate::acl::{Denial, MissingRight};
 use bytes::{Buf, Bytes};
@@ -96,7 +96,7 @@ impl ScriptMessage {
     }
 }
 
-/// Encodes a reply and its messages as an [`Answer`](crate::answer::Answer).
+/// Encodes a reply and its messages as a [`RangeAnswer`](crate::answer::RangeAnswer).
 pub fn wrap(messages: &[ScriptMessage], reply: Bytes) -> Bytes {
     let encoded: Vec<Bytes> = messages.iter().map(ScriptMessage::encode).collect();
     crate::answer::done(&encoded, reply)
@@ -143,11 +143,10 @@ pub(crate) fn unwrap(mut reply: Bytes) -> Option<(Vec<ScriptMessage>, Bytes)> {
             TURN => ScriptMessage::Turn,
             READ => ScriptMessage::Read(match take_number(&mut reply)? {
                 0 => None,
-                end => Some(
-                    (1..end)
-                        .map(|_| take_text(&mut reply))
-                        .collect::<Option<_>>()?,
-                ),
+                end => {
+                    let keys = (1..end).map(|_| take_text(&mut reply));
+                    Some(keys.collect::<Option<_>>()?)
+                }
             }),
             _ => return None,
         });

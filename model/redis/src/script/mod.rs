@@ -61,7 +61,7 @@ use interpreter::{ScriptHost, ScriptInput, ScriptOutcome};
 pub use kill::kill;
 use kill::SlowScriptGuard;
 use messages::ScriptMessage;
-use rangekv_model::eval::{Context, Txn, SEED_STEP};
+use rangekv_model::eval::{Context, Txn};
 use source::asked;
 pub use source::{called, calls_function, ScriptSource};
 
@@ -113,13 +113,7 @@ impl ScriptHost for RangeHost<'_, '_> {
             self.is_refused = true;
             interpreter::abandon();
         }
-        let context = Context {
-            seed: self
-                .context
-                .seed
-                .wrapping_add(self.commands.wrapping_mul(SEED_STEP)),
-            ..*self.context
-        };
+        let context = self.context.for_sub_command(self.commands);
         let command = DecodedCommand {
             protocol,
             db: self.own.db,

@@ -1,8 +1,9 @@
 //! The library `cmsgpack`, as lua-cmsgpack 0.4.0 in Redis: MessagePack, with each number in the fewest bytes.
 
 use super::allowlist::work_on;
-use super::fault::{native, push_result, reserve, Arguments, LuaFunctionError};
+use super::fault::{native, push_result, reserve, Arguments, LuaFunctionError, NativeResult};
 use super::interpreter::spend;
+use bytes::Buf;
 use mlua::{Lua, MultiValue, Table, Value};
 
 /// Tables within more tables than this become nil.
@@ -30,7 +31,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
-fn pack(lua: &Lua, args: Arguments<'_>) -> Result<mlua::LuaString, LuaFunctionError> {
+fn pack(lua: &Lua, args: Arguments<'_>) -> NativeResult<mlua::LuaString> {
     if args.len() == 0 {
         return Err("bad argument #0 to 'pack' (MessagePack pack needs input.)".into());
     }
@@ -41,7 +42,7 @@ fn pack(lua: &Lua, args: Arguments<'_>) -> Result<mlua::LuaString, LuaFunctionEr
     Ok(lua.create_string(out)?)
 }
 
-fn encode(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<(), LuaFunctionError> {
+fn encode(value: &Value, depth: usize, out: &mut Vec<u8>) -> NativeResult<()> {
     spend(1);
     let text = value.as_string();
     reserve(out, text.map_or(0, |text| text.as_bytes().len()))?;
@@ -108,7 +109,7 @@ fn encode_number(number: f64, out: &mut Vec<u8>) {
     }
 }
 
-fn encode_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), LuaFunctionError> {
+fn encode_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> NativeResult<()> {
     let (mut count, mut most, mut is_array) = (0, 0, true);
     for pair in table.pairs::<Value, Value>() {
         match pair?.0 {
@@ -141,19 +142,12 @@ fn encode_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<(), Lu
 
 /// Decodes up to `limit` values (0 = all) from the byte `from` on. With a limit, the first result says where the next value
 /// begins; -1 = there is none.
-fn unpack(
-    lua: &Lua,
-    args: &Arguments<'_>,
-    limit: i64,
-    from: i64,
-) -> Result<MultiValue, LuaFunctionError> {
+fn unpack(lua: &Lua, args: &Arguments<'_>, limit: i64, from: i64) -> NativeResult<MultiValue> {
     let text = args.string(lua, 0)?;
     let text = text.as_bytes();
     if from < 0 || limit < 0 {
-        return Err(format!(
-            "Invalid request to unpack with offset of {from} and limit of {limit}."
-        )
-        .into());
+        let why = format!("Invalid request to unpack with offset of {from} and limit of {limit}.");
+        return Err(why.into());
     }
     let length = text.len();
     if from as usize > length {
@@ -184,7 +178,7 @@ struct MsgpackInput<'a> {
 }
 
 impl MsgpackInput<'_> {
-    fn take(&mut self, length: usize) -> Result<&[u8], LuaFunctionError> {
+    fn take(&mut self, length: usize) -> NativeResult<&[u8]> {
         let end = self.at.checked_add(length);
         let bytes = end.and_then(|end| self.text.get(self.at..end));
         let bytes = bytes.ok_or(LuaFunctionError::from(MISSING))?;
@@ -193,26 +187,21 @@ impl MsgpackInput<'_> {
     }
 
     /// An unsigned number of up to 8 bytes.
-    fn number(&mut self, length: usize) -> Result<u64, LuaFunctionError> {
-        let bytes = self.take(length)?;
-        Ok(bytes
-            .iter()
-            .fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    fn number(&mut self, length: usize) -> NativeResult<u64> {
+        Ok(self.take(length)?.get_uint(length))
     }
 
-    fn signed(&mut self, length: usize) -> Result<Value, LuaFunctionError> {
-        let unused = 64 - 8 * length as u32;
-        let number = (self.number(length)? << unused) as i64 >> unused;
-        Ok(Value::Number(number as f64))
+    fn signed(&mut self, length: usize) -> NativeResult<Value> {
+        Ok(Value::Number(self.take(length)?.get_int(length) as f64))
     }
 
-    fn text(&mut self, lua: &Lua, length: usize) -> Result<Value, LuaFunctionError> {
+    fn text(&mut self, lua: &Lua, length: usize) -> NativeResult<Value> {
         let text = self.take(length)?;
         work_on(length / 8);
         Ok(Value::String(lua.create_string(text)?))
     }
 
-    fn value(&mut self, lua: &Lua, depth: usize) -> Result<Value, LuaFunctionError> {
+    fn value(&mut self, lua: &Lua, depth: usize) -> NativeResult<Value> {
         spend(1);
         // Enough for all that `pack` makes, and shallow enough for any stack.
         if depth > 1000 {
@@ -251,7 +240,7 @@ impl MsgpackInput<'_> {
         })
     }
 
-    fn array(&mut self, lua: &Lua, length: usize, depth: usize) -> Result<Value, LuaFunctionError> {
+    fn array(&mut self, lua: &Lua, length: usize, depth: usize) -> NativeResult<Value> {
         let table = lua.create_table()?;
         for at in 1..=length {
             table.raw_set(at, self.value(lua, depth + 1)?)?;
@@ -259,7 +248,7 @@ impl MsgpackInput<'_> {
         Ok(Value::Table(table))
     }
 
-    fn map(&mut self, lua: &Lua, length: usize, depth: usize) -> Result<Value, LuaFunctionError> {
+    fn map(&mut self, lua: &Lua, length: usize, depth: usize) -> NativeResult<Value> {
         let table = lua.create_table()?;
         for _ in 0..length {
             let key = self.value(lua, depth + 1)?;

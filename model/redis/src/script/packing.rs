@@ -1,7 +1,8 @@
 //! The library `struct`: values as C structures, as in Roberto Ierusalimschy's library of that name, version 0.2.
 
 use super::allowlist::work_on;
-use super::fault::{native, push_result, reserve, Arguments, LuaFunctionError};
+use super::fault::{native, push_result, reserve, Arguments, LuaFunctionError, NativeResult};
+use bytes::Buf;
 use mlua::{Lua, MultiValue, Table, Value};
 
 /// The largest size of an integer, in bytes.
@@ -47,24 +48,20 @@ impl<'a> StructFormat<'a> {
         }
     }
 
-    fn number(&mut self, default: usize) -> Result<usize, LuaFunctionError> {
-        let digits = self.text[self.at..]
-            .iter()
-            .take_while(|b| b.is_ascii_digit())
-            .count();
+    fn number(&mut self, default: usize) -> NativeResult<usize> {
+        let rest = self.text[self.at..].iter();
+        let digits = rest.take_while(|b| b.is_ascii_digit()).count();
         if digits == 0 {
             return Ok(default);
         }
         let text = &self.text[self.at..self.at + digits];
         self.at += digits;
-        let number = std::str::from_utf8(text)
-            .ok()
-            .and_then(|text| text.parse().ok());
+        let number = String::from_utf8_lossy(text).parse().ok();
         let number = number.filter(|number| *number <= i32::MAX as usize);
         number.ok_or(LuaFunctionError::from("integral size overflow"))
     }
 
-    fn integer(&mut self, default: usize) -> Result<usize, LuaFunctionError> {
+    fn integer(&mut self, default: usize) -> NativeResult<usize> {
         let size = self.number(default)?;
         if size > INTEGER_MAX {
             let why = format!("integral size {size} is larger than limit of {INTEGER_MAX}");
@@ -74,11 +71,7 @@ impl<'a> StructFormat<'a> {
     }
 
     /// The next element, which would begin at `offset`.
-    fn next(
-        &mut self,
-        args: &Arguments<'_>,
-        offset: usize,
-    ) -> Result<Option<StructField>, LuaFunctionError> {
+    fn next(&mut self, args: &Arguments<'_>, offset: usize) -> NativeResult<Option<StructField>> {
         while let Some(option) = self.text.get(self.at).copied() {
             self.at += 1;
             let size = match option {
@@ -122,7 +115,7 @@ impl<'a> StructFormat<'a> {
     }
 }
 
-fn pack(lua: &Lua, args: Arguments<'_>) -> Result<mlua::LuaString, LuaFunctionError> {
+fn pack(lua: &Lua, args: Arguments<'_>) -> NativeResult<mlua::LuaString> {
     let text = args.string(lua, 0)?;
     let text = text.as_bytes();
     let mut format = StructFormat::new(&text);
@@ -192,7 +185,7 @@ fn put(out: &mut Vec<u8>, bytes: &[u8], is_little: bool) {
     }
 }
 
-fn unpack(lua: &Lua, args: Arguments<'_>) -> Result<MultiValue, LuaFunctionError> {
+fn unpack(lua: &Lua, args: Arguments<'_>) -> NativeResult<MultiValue> {
     let text = args.string(lua, 0)?;
     let data = args.string(lua, 1)?;
     let (text, data) = (text.as_bytes(), data.as_bytes());
@@ -235,14 +228,8 @@ fn unpack(lua: &Lua, args: Arguments<'_>) -> Result<MultiValue, LuaFunctionError
                 at += end + 1;
                 Value::String(value)
             }
-            b'f' => {
-                let bytes = ordered().try_into().expect("4 bytes");
-                Value::Number(f32::from_le_bytes(bytes).into())
-            }
-            b'd' | b'n' => {
-                let bytes = ordered().try_into().expect("8 bytes");
-                Value::Number(f64::from_le_bytes(bytes))
-            }
+            b'f' => Value::Number((&ordered()[..]).get_f32_le().into()),
+            b'd' | b'n' => Value::Number((&ordered()[..]).get_f64_le()),
             option => integer(&ordered(), option.is_ascii_lowercase()),
         };
         push_result(&mut values, value)?;
@@ -254,10 +241,7 @@ fn unpack(lua: &Lua, args: Arguments<'_>) -> Result<MultiValue, LuaFunctionError
 /// An integer of these bytes, the least significant first. Only the lowest eight count.
 fn integer(bytes: &[u8], is_signed: bool) -> Value {
     let bytes = &bytes[..bytes.len().min(8)];
-    let bits = bytes
-        .iter()
-        .rev()
-        .fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+    let bits = Buf::get_uint_le(&mut &*bytes, bytes.len());
     if !is_signed || bytes.is_empty() {
         return match i64::try_from(bits) {
             Ok(bits) => Value::Integer(bits),
@@ -268,7 +252,7 @@ fn integer(bytes: &[u8], is_signed: bool) -> Value {
     Value::Integer((bits << unused) as i64 >> unused)
 }
 
-fn size(lua: &Lua, args: Arguments<'_>) -> Result<i64, LuaFunctionError> {
+fn size(lua: &Lua, args: Arguments<'_>) -> NativeResult<i64> {
     let text = args.string(lua, 0)?;
     let text = text.as_bytes();
     let mut format = StructFormat::new(&text);

@@ -32,12 +32,8 @@ fn shebang_words(line: Bytes) -> Option<Vec<String>> {
     words::split(&line, &mut words)
         .ok()
         .filter(|()| !line.contains(&0))?;
-    Some(
-        words
-            .iter()
-            .map(|word| String::from_utf8_lossy(word).into_owned())
-            .collect(),
-    )
+    let text = |word: &Bytes| String::from_utf8_lossy(word).into_owned();
+    Some(words.iter().map(text).collect())
 }
 
 impl ScriptSource {

@@ -45,54 +45,36 @@ pub fn split(line: &Bytes, args: &mut Vec<Bytes>) -> Result<(), UnbalancedQuotes
 }
 
 fn double_quoted(bytes: &[u8], mut i: usize, arg: &mut Vec<u8>) -> Result<usize, UnbalancedQuotes> {
-    let hex = |b: Option<&u8>| b.and_then(|b| (*b as char).to_digit(16)).map(|d| d as u8);
+    let hex = |digit: u8| char::from(digit).to_digit(16).unwrap_or(0) as u8;
     loop {
-        match bytes.get(i) {
-            None => return Err(UnbalancedQuotes),
-            Some(b'"') => return Ok(i + 1),
-            Some(b'\\') => {
-                let Some(&escaped) = bytes.get(i + 1) else {
-                    return Err(UnbalancedQuotes);
-                };
-                if escaped == b'x' {
-                    if let (Some(high), Some(low)) = (hex(bytes.get(i + 2)), hex(bytes.get(i + 3)))
-                    {
-                        arg.push(high * 16 + low);
-                        i += 4;
-                        continue;
-                    }
-                }
-                arg.push(match escaped {
-                    b'n' => b'\n',
-                    b'r' => b'\r',
-                    b't' => b'\t',
-                    b'b' => 0x08,
-                    b'a' => 0x07,
-                    other => other,
-                });
-                i += 2;
+        let (byte, length) = match bytes[i..] {
+            [] | [b'\\'] => return Err(UnbalancedQuotes),
+            [b'"', ..] => return Ok(i + 1),
+            [b'\\', b'x', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
+                (hex(high) * 16 + hex(low), 4)
             }
-            Some(other) => {
-                arg.push(*other);
-                i += 1;
-            }
-        }
+            [b'\\', b'n', ..] => (b'\n', 2),
+            [b'\\', b'r', ..] => (b'\r', 2),
+            [b'\\', b't', ..] => (b'\t', 2),
+            [b'\\', b'b', ..] => (0x08, 2),
+            [b'\\', b'a', ..] => (0x07, 2),
+            [b'\\', escaped, ..] => (escaped, 2),
+            [plain, ..] => (plain, 1),
+        };
+        arg.push(byte);
+        i += length;
     }
 }
 
 fn single_quoted(bytes: &[u8], mut i: usize, arg: &mut Vec<u8>) -> Result<usize, UnbalancedQuotes> {
     loop {
-        match bytes.get(i) {
-            None => return Err(UnbalancedQuotes),
-            Some(b'\'') => return Ok(i + 1),
-            Some(b'\\') if bytes.get(i + 1) == Some(&b'\'') => {
-                arg.push(b'\'');
-                i += 2;
-            }
-            Some(other) => {
-                arg.push(*other);
-                i += 1;
-            }
-        }
+        let (byte, length) = match bytes[i..] {
+            [] => return Err(UnbalancedQuotes),
+            [b'\'', ..] => return Ok(i + 1),
+            [b'\\', b'\'', ..] => (b'\'', 2),
+            [plain, ..] => (plain, 1),
+        };
+        arg.push(byte);
+        i += length;
     }
 }

@@ -13,7 +13,7 @@
 use super::read::{ElementBuffer, BAD};
 use crate::number::parse_int;
 use crate::rdb::RdbResult;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 const END: u8 = 0xFF;
 
@@ -30,26 +30,17 @@ fn byte(from: &mut Bytes) -> RdbResult<u8> {
 
 /// A big-endian number.
 fn length(from: &mut Bytes, bytes: usize) -> RdbResult<usize> {
-    let bytes = take(from, bytes)?;
-    Ok(bytes
-        .iter()
-        .fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
+    Ok(take(from, bytes)?.get_uint(bytes) as usize)
 }
 
 /// A little-endian number without sign.
 fn little(from: &mut Bytes, bytes: usize) -> RdbResult<usize> {
-    let bytes = take(from, bytes)?;
-    let digits = bytes.iter().rev();
-    Ok(digits.fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
+    Ok(take(from, bytes)?.get_uint_le(bytes) as usize)
 }
 
 /// The text of a little-endian integer of so many bytes, with sign.
 fn integer(from: &mut Bytes, bytes: usize) -> RdbResult<Bytes> {
-    let bytes = take(from, bytes)?;
-    let sign = bytes.last().map_or(0, |last| i64::from(*last as i8 >> 7));
-    let digits = bytes.iter().rev();
-    let number = digits.fold(sign, |sum, byte| sum << 8 | i64::from(*byte));
-    Ok(number.to_string().into())
+    Ok(number(take(from, bytes)?.get_int_le(bytes)))
 }
 
 fn number(number: i64) -> Bytes {
@@ -68,11 +59,8 @@ pub(super) fn listpack(mut from: Bytes, elements: &mut ElementBuffer<'_>) -> Rdb
             0x80..0xC0 => take(&mut from, low(6))?,
             0xC0..0xE0 => {
                 let bits = (low(5) << 8 | usize::from(byte(&mut from)?)) as i64;
-                number(if bits < 1 << 12 {
-                    bits
-                } else {
-                    bits - (1 << 13)
-                })
+                // The highest of the 13 bits is the sign.
+                number(bits << 51 >> 51)
             }
             0xE0..0xF0 => {
                 let length = low(4) << 8 | usize::from(byte(&mut from)?);

@@ -24,7 +24,6 @@ use crate::types::data_type::StoredValue;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::ops::ControlFlow;
 
 const SLOT_SIZES: u8 = 0xF4;
 const MODULE_DATA: u8 = 0xF7;
@@ -77,16 +76,9 @@ pub struct DatabaseKey {
 impl std::fmt::Display for DatabaseKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (shown, db) = (&self.key[..self.key.len().min(200)], self.db);
-        let more = if shown.len() < self.key.len() {
-            "…"
-        } else {
-            ""
-        };
-        write!(
-            f,
-            "the key \"{}{more}\" of database {db}",
-            shown.escape_ascii()
-        )
+        let more = if self.key.len() > 200 { "…" } else { "" };
+        let shown = shown.escape_ascii();
+        write!(f, "the key \"{shown}{more}\" of database {db}")
     }
 }
 
@@ -216,10 +208,8 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
             self.checksum()?;
         }
         // `redis-cli --rdb -` leaves the 40 digits that ended the transfer.
-        let more = self
-            .reader
-            .take(41)
-            .unwrap_or_else(|_| self.reader.rest.clone());
+        let more = self.reader.take(41);
+        let more = more.unwrap_or_else(|_| self.reader.rest.clone());
         if more.is_empty() || more.len() == 40 && more.iter().all(u8::is_ascii_hexdigit) {
             return Ok(());
         }
@@ -426,10 +416,8 @@ pub fn write_keys(
     let libraries = functions::read(&libraries.unwrap_or_default());
     for library in libraries.ok_or_else(|| unreadable(&"the functions"))? {
         file.out.byte(kind::LIBRARY).text(&library.code);
-        file.needs(
-            kind::LIBRARY,
-            &format_args!("the library of functions {}", library.name),
-        )?;
+        let what = format!("the library of functions {}", library.name);
+        file.needs(kind::LIBRARY, &what)?;
         file.written.libraries += 1;
     }
     for key in only.unwrap_or_default() {
@@ -445,10 +433,7 @@ pub fn write_keys(
                 return crate::continue_if(next.is_none());
             }
             result = file.key(key, record);
-            match result {
-                Ok(()) if file.out.goes_on() => ControlFlow::Continue(()),
-                _ => ControlFlow::Break(()),
-            }
+            crate::continue_if(result.is_ok() && file.out.goes_on())
         });
         result?;
     }
@@ -475,10 +460,8 @@ fn unreadable(what: &dyn std::fmt::Display) -> RdbFileError {
 impl FileWriter<'_> {
     /// Writes the value whose metadata record this is.
     fn key(&mut self, key: &[u8], record: &[u8]) -> Result<(), RdbFileError> {
-        let (key, value) = (
-            Bytes::copy_from_slice(key),
-            ValueRecord::parse(Bytes::copy_from_slice(record)),
-        );
+        let key = Bytes::copy_from_slice(key);
+        let value = ValueRecord::parse(Bytes::copy_from_slice(record));
         let (slot, db, name) = keys::decode(&key).expect("it is a key's metadata record");
         if value.is_expired(self.selection.now_ms) {
             return Ok(());

@@ -8,7 +8,7 @@ use crate::error::CommandError;
 use crate::float;
 use crate::layout::value::ValueKind;
 use crate::types::stream::dump as stream;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 /// A value that was read, or a chunk of one.
 #[derive(Clone, PartialEq, Debug)]
@@ -116,10 +116,8 @@ impl ElementBuffer<'_> {
         (self.spend)(bytes);
         rangekv_model::memory::make(bytes);
         self.chunk_bytes = self.chunk_bytes.saturating_sub(bytes);
-        self.budget_bytes = self
-            .budget_bytes
-            .checked_sub(bytes)
-            .ok_or(CommandError::TooMuch)?;
+        let left = self.budget_bytes.checked_sub(bytes);
+        self.budget_bytes = left.ok_or(CommandError::TooMuch)?;
         Ok(())
     }
 }
@@ -224,11 +222,7 @@ impl<'a> Reader<'a> {
             (3, _) => return Ok(LengthPrefix::Special(low)),
             _ => return Err(BAD),
         };
-        let bytes = self.take(more)?;
-        let length = bytes
-            .iter()
-            .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        Ok(LengthPrefix::Length(length))
+        Ok(LengthPrefix::Length(self.take(more)?.get_uint(more)))
     }
 
     pub fn length(&mut self) -> RdbResult<usize> {
@@ -245,11 +239,7 @@ impl<'a> Reader<'a> {
 
     /// Milliseconds since the Unix epoch.
     pub fn time(&mut self) -> RdbResult<u64> {
-        let bytes = self.take(8)?;
-        bytes
-            .first_chunk()
-            .map(|time| u64::from_le_bytes(*time))
-            .ok_or(BAD)
+        Ok(self.take(8)?.get_u64_le())
     }
 
     /// Counts an element that the caller keeps.
@@ -268,23 +258,18 @@ impl<'a> Reader<'a> {
     }
 
     fn text_after(&mut self, prefix: LengthPrefix) -> RdbResult<Bytes> {
-        let bytes = match prefix {
-            LengthPrefix::Length(length) => {
-                return self.take(usize::try_from(length).map_err(|_| BAD)?);
-            }
+        match prefix {
+            LengthPrefix::Length(length) => self.take(usize::try_from(length).map_err(|_| BAD)?),
             LengthPrefix::Special(COMPRESSED) => {
                 let (from, to) = (self.length()?, self.length()?);
-                return self.decompress(from, to);
+                self.decompress(from, to)
             }
-            LengthPrefix::Special(width @ 0..3) => self.take(1 << width)?,
-            LengthPrefix::Special(_) => return Err(BAD),
-        };
-        let number = match bytes[..] {
-            [one] => i32::from(one as i8),
-            [low, high] => i32::from(i16::from_le_bytes([low, high])),
-            _ => i32::from_le_bytes(*bytes.first_chunk().ok_or(BAD)?),
-        };
-        Ok(number.to_string().into())
+            LengthPrefix::Special(width @ 0..3) => {
+                let number = self.take(1 << width)?.get_int_le(1 << width);
+                Ok(number.to_string().into())
+            }
+            LengthPrefix::Special(_) => Err(BAD),
+        }
     }
 
     fn decompress(&mut self, from: usize, to: usize) -> RdbResult<Bytes> {
@@ -438,7 +423,7 @@ impl<'a> Reader<'a> {
     /// A score of eight bytes, or one as a text.
     pub(super) fn score(&mut self, binary: bool) -> RdbResult<f64> {
         let score = if binary {
-            f64::from_le_bytes(*self.take(8)?.first_chunk().ok_or(BAD)?)
+            self.take(8)?.get_f64_le()
         } else {
             match self.byte()? {
                 0xFD => f64::NAN,

@@ -143,14 +143,10 @@ impl Writer {
     /// A number of elements or bytes.
     pub fn length(&mut self, length: usize) -> &mut Self {
         match length {
-            0..0x40 => self.bytes.push(length as u8),
-            0x40..0x4000 => self.bytes.extend((length as u16 | 0x4000).to_be_bytes()),
-            _ => {
-                self.bytes.push(0x80);
-                self.bytes.extend((length as u32).to_be_bytes());
-            }
+            0..0x40 => self.byte(length as u8),
+            0x40..0x4000 => self.raw(&(length as u16 | 0x4000).to_be_bytes()),
+            _ => self.byte(0x80).raw(&(length as u32).to_be_bytes()),
         }
-        self
     }
 
     /// A string. Integers of up to 32 bits get a short form.
@@ -159,18 +155,12 @@ impl Writer {
         let Some(number) = number else {
             return self.length(text.len()).raw(text);
         };
-        match (i8::try_from(number), i16::try_from(number)) {
-            (Ok(number), _) => self.bytes.extend([0xC0, number as u8]),
-            (_, Ok(number)) => {
-                self.bytes.push(0xC1);
-                self.bytes.extend(number.to_le_bytes());
-            }
-            _ => {
-                self.bytes.push(0xC2);
-                self.bytes.extend(number.to_le_bytes());
-            }
+        let bytes = number.to_le_bytes();
+        match number {
+            -0x80..0x80 => self.byte(0xC0).raw(&bytes[..1]),
+            -0x8000..0x8000 => self.byte(0xC1).raw(&bytes[..2]),
+            _ => self.byte(0xC2).raw(&bytes),
         }
-        self
     }
 
     /// Bytes as they are.

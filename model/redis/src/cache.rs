@@ -88,9 +88,8 @@ fn is_refused(full: DatabaseSet, db: Database, spec: &CommandSpec, args: &[Bytes
     if !matches!(spec.plan, CrossRangePlan::Transfer(_)) {
         return grows && is_full(db);
     }
-    let destination = spec::record_keys(spec, db, args)
-        .last()
-        .and_then(|key| keys::slot_and_database(key));
+    let named = spec::record_keys(spec, db, args);
+    let destination = named.last().and_then(|key| keys::slot_and_database(key));
     destination.is_some_and(|(_, to)| is_full(to) && (grows || !is_full(db)))
 }
 
@@ -116,39 +115,22 @@ pub fn command(
     InternalCommand::Evict.encode(layout.first(), [which.into()].into_iter().chain(keys))
 }
 
-/// The reply to [`command`]. A store sends that command only to itself, so the encoding needs no cluster version.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct EvictionReply {
-    /// The number of keys that were removed.
-    pub keys: u64,
+/// The first byte of the reply to [`command`]. No other [answer](crate::answer) begins with it. A store sends that command only to
+/// itself, so the encoding needs no cluster version.
+const EVICTED: u8 = 3;
+
+/// Reads the reply to [`command`]: the number of keys that were removed. `None` if it is an error.
+pub fn evicted_keys(reply: &[u8]) -> Option<u64> {
+    let keys = reply.strip_prefix(&[EVICTED])?.try_into().ok()?;
+    Some(u64::from_be_bytes(keys))
 }
 
-impl EvictionReply {
-    /// The first byte of the encoding. No other [answer](crate::answer) begins with it.
-    const TAG: u8 = 3;
-
-    fn encode(self) -> Bytes {
-        [&[Self::TAG][..], &self.keys.to_be_bytes()].concat().into()
-    }
-
-    /// Reads a reply; `None` if it is an error.
-    pub fn parse(reply: &[u8]) -> Option<EvictionReply> {
-        let keys = reply.strip_prefix(&[Self::TAG])?.try_into().ok()?;
-        Some(EvictionReply {
-            keys: u64::from_be_bytes(keys),
-        })
-    }
-}
-
-/// `\0EVICT volatile|allkeys record-key …`: answers [`EvictionReply`]. The elements of the keys become garbage.
+/// `\0EVICT volatile|allkeys record-key …`: answers their [number](evicted_keys). The elements of the keys become garbage.
 pub(crate) fn evict(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let (is_volatile, mut evicted) = (call.args[1] == "volatile", 0);
+    let (is_volatile, mut evicted) = (call.args[1] == "volatile", 0_u64);
     for key in &call.args[2..] {
-        let value = call
-            .contains(key)
-            .then(|| call.txn.get(key))
-            .flatten()
-            .map(ValueRecord::parse);
+        let record = call.contains(key).then(|| call.txn.get(key));
+        let value = record.flatten().map(ValueRecord::parse);
         // Garbage collection removes keys that have expired, with another event.
         if value.is_some_and(|it| {
             !it.is_expired(call.context.now_ms) && (!is_volatile || it.expires_at_ms.is_some())
@@ -158,5 +140,5 @@ pub(crate) fn evict(call: &mut CommandCall<'_, '_>) -> CommandResult {
             evicted += 1;
         }
     }
-    Ok(EvictionReply { keys: evicted }.encode())
+    Ok([&[EVICTED][..], &evicted.to_be_bytes()].concat().into())
 }

@@ -132,9 +132,7 @@ pub(crate) fn change(
         };
     }
     // A client is not woken for the destination of its move, and has no turn at a value of another type.
-    let kind = records[0]
-        .clone()
-        .map(|record| ValueRecord::parse(record).kind);
+    let kind = records[0].as_ref().map(|it| ValueRecord::parse(it).kind);
     let is_source = |spec| kind == Some(kind_of(spec)) && sources(spec, db, args).contains(key);
     let has_turn = waits && spec.is_some_and(is_source);
     let elements = |record: Bytes| {
@@ -222,9 +220,8 @@ pub(crate) fn wait(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Ok(reply::int(0));
     }
     let is_named = |kind: &ValueKind| name.starts_with(kind.name().as_bytes());
-    let wanted = [ValueKind::List, ValueKind::SortedSet]
-        .into_iter()
-        .find(is_named);
+    let kinds = [ValueKind::List, ValueKind::SortedSet];
+    let wanted = kinds.into_iter().find(is_named);
     let is_first = wanted.is_none_or(|kind| name[kind.name().len()..].starts_with(FIRST));
     let mut found = Vec::new();
     for key in keys {
@@ -238,11 +235,8 @@ pub(crate) fn wait(call: &mut CommandCall<'_, '_>) -> CommandResult {
         }
     }
     // A client that waits for a sorted set must not use up the turn of one that waits for a list.
-    park(
-        call,
-        WakeGroup::One((wanted == Some(ValueKind::SortedSet)).into()),
-        found,
-    )
+    let group = WakeGroup::One((wanted == Some(ValueKind::SortedSet)).into());
+    park(call, group, found)
 }
 
 /// Lets the leader answer later. The first arguments are the wait's name, and for how long its client has waited before.

@@ -135,12 +135,8 @@ impl CommandCall<'_, '_> {
         &mut self,
         key: &'k Bytes,
     ) -> Result<Option<StoredString<'k>>, CommandError> {
-        match self.read(key) {
-            Some(value) => StoredString::new(key, value)
-                .map(Some)
-                .ok_or(CommandError::WrongType),
-            None => Ok(None),
-        }
+        let string = |value| StoredString::new(key, value).ok_or(CommandError::WrongType);
+        self.read(key).map(string).transpose()
     }
 
     /// Sets the key's metadata record. Emits `new` if the key did not exist.

@@ -72,11 +72,8 @@ fn has_record(closed: ClosedDatabases, key: &[u8]) -> bool {
 }
 
 fn runs_in(closed: ClosedDatabases, command: &DecodedCommand) -> bool {
-    match command
-        .args
-        .first()
-        .and_then(|name| InternalCommand::parse(name))
-    {
+    let name = command.args.first();
+    match name.and_then(|name| InternalCommand::parse(name)) {
         Some(InternalCommand::Exec | InternalCommand::OptimisticRead) => {
             let commands = exec::commands(&command.args).unwrap_or_default();
             commands.iter().any(|one| runs_in(closed, one))

@@ -46,9 +46,8 @@ impl<'a> HashView<'a> {
 
     /// The value of a field.
     pub fn field(&self, name: &[u8]) -> Option<Bytes> {
-        self.collection
-            .member(self.view, name)
-            .filter(|_| self.is_live(name))
+        let value = self.collection.member(self.view, name);
+        value.filter(|_| self.is_live(name))
     }
 
     /// All fields with their values.
@@ -60,11 +59,8 @@ impl<'a> HashView<'a> {
 
     /// Whether all fields have expired, so that the key no longer exists.
     pub fn is_gone(&self) -> bool {
-        self.collection
-            .meta
-            .next_expiry_ms
-            .is_some_and(|at| at <= self.now_ms)
-            && self.fields().is_empty()
+        let next_expiry_ms = self.collection.meta.next_expiry_ms;
+        next_expiry_ms.is_some_and(|at| at <= self.now_ms) && self.fields().is_empty()
     }
 }
 

@@ -90,7 +90,7 @@ pub enum CommandError {
     /// The command would write more than one entry of the log may hold.
     #[error("ERR the command would write more than 256 MiB of elements at once; take smaller ranges or counts")]
     TooMuch,
-    /// A key lies outside the range that was asked. The router hears [`NeedsOtherRanges`](crate::answer::Answer).
+    /// A key lies outside the range that was asked. The router hears [`NeedsOtherRanges`](crate::answer::RangeAnswer).
     #[error("{}", crate::answer::NEEDS_OTHER_RANGES[1..].trim_end())]
     OutsideRange,
     /// The bytes of a command could not be decoded: a defect of the sender.
@@ -102,13 +102,11 @@ impl CommandError {
     /// For a command that is not in the table; quotes it as Redis does.
     pub fn unknown_command(args: &[Bytes]) -> Self {
         const QUOTED_BYTES_MAX: usize = 128;
-        if let Some(error) = args
-            .first()
-            .and_then(|name| crate::unsupported::command(name))
-        {
+        let name = args.first().map_or(&[][..], |name| &name[..]);
+        if let Some(error) = crate::unsupported::command(name) {
             return error;
         }
-        let name = args.first().map_or(String::new(), |name| printable(name));
+        let name = printable(name);
         let mut quoted = String::new();
         for arg in args.iter().skip(1) {
             if quoted.len() >= QUOTED_BYTES_MAX {
@@ -133,10 +131,9 @@ impl CommandError {
 
     /// For a subcommand with wrong options. `command` is in upper case.
     pub fn subcommand_syntax(command: &'static str, subcommand: &[u8]) -> Self {
-        let subcommand = printable(subcommand);
-        CommandError::Text(format!(
-"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP."
-))
+        let name = printable(subcommand);
+        let why = "unknown subcommand or wrong number of arguments";
+        CommandError::Text(format!("ERR {why} for '{name}'. Try {command} HELP."))
     }
 
     /// The reply for this error. It looks the same in both protocol versions.

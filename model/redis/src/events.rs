@@ -94,9 +94,7 @@ impl EventClasses {
     pub fn parse(text: &[u8]) -> Option<EventClasses> {
         let mut all = EventClasses::default();
         for letter in text {
-            let known = EventClasses::LETTERS
-                .iter()
-                .find(|(known, _)| known == letter);
+            let known = Self::LETTERS.iter().find(|(known, _)| known == letter);
             all.0 |= match known {
                 Some((_, class)) => *class,
                 None if *letter == b'A' => EventClasses::ALL.0,
@@ -109,10 +107,7 @@ impl EventClasses {
     /// The value as `CONFIG GET` answers it. As in Redis, `n`, `o` and `c` do not show beside `A`.
     pub fn text(self) -> String {
         let has_all = self.has(EventClasses::ALL);
-        let hidden = EventClasses::ALL.0
-            | EventClasses::NEW.0
-            | EventClasses::OVERWRITTEN.0
-            | EventClasses::TYPE_CHANGED.0;
+        let hidden = Self::ALL.0 | Self::NEW.0 | Self::OVERWRITTEN.0 | Self::TYPE_CHANGED.0;
         let shown = EventClasses::LETTERS.iter().filter(|(_, class)| {
             let is_hidden = has_all && hidden & class != 0;
             self.0 & class != 0 && !is_hidden
@@ -213,10 +208,7 @@ impl CommandCall<'_, '_> {
             return;
         };
         self.notify_key(EventClasses::OVERWRITTEN, "overwritten", key);
-        let now = self
-            .txn
-            .get(key)
-            .map(|record| ValueRecord::parse(record).kind);
+        let now = self.txn.get(key).map(|it| ValueRecord::parse(it).kind);
         if now.is_some_and(|now| now.name() != before.name()) {
             self.notify_key(EventClasses::TYPE_CHANGED, "type_changed", key);
         }

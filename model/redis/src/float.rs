@@ -5,7 +5,6 @@
 //! digit more than necessary, or a last digit that is one off. This module always gives the shortest digits.
 
 use super::long_double;
-use super::reply::push_int;
 use rustc_apfloat::ieee::Double;
 use rustc_apfloat::Float as _;
 
@@ -94,9 +93,7 @@ pub(crate) fn text(value: f64) -> String {
     }
     const WHOLE_MAX: f64 = (i64::MAX / 2) as f64;
     if value.abs() <= WHOLE_MAX && value.trunc() == value {
-        let mut digits = Vec::with_capacity(20);
-        push_int(&mut digits, value as i64);
-        return String::from_utf8_lossy(&digits).into_owned();
+        return (value as i64).to_string();
     }
     let sign = if value < 0.0 { "-" } else { "" };
     let shortest = format!("{:e}", value.abs());
@@ -112,10 +109,8 @@ pub(crate) fn text(value: f64) -> String {
     if scale < 0 && (scale > -7 || exponent.abs() < 4) {
         let whole = count + scale;
         return if whole <= 0 {
-            format!(
-                "{sign}0.{}{digits}",
-                "0".repeat(whole.unsigned_abs() as usize)
-            )
+            let zeros = "0".repeat(whole.unsigned_abs() as usize);
+            format!("{sign}0.{zeros}{digits}")
         } else {
             let (whole, fraction) = digits.split_at(whole as usize);
             format!("{sign}{whole}.{fraction}")

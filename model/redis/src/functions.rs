@@ -92,22 +92,22 @@ fn write(libraries: &[Library]) -> Bytes {
     record.into_bytes().into()
 }
 
-/// Evaluates `\0LIBRARIES`.
-pub(crate) fn record(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = Bytes::from_static(keys::FUNCTIONS);
-    if !call.contains(&key) {
+/// The record of all libraries; empty if there are none.
+fn stored(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    if !call.contains(keys::FUNCTIONS) {
         return Err(CommandError::OutsideRange);
     }
-    Ok(reply::bulk(&call.txn.get(&key).unwrap_or_default()))
+    Ok(call.txn.get(keys::FUNCTIONS).unwrap_or_default())
+}
+
+/// Evaluates `\0LIBRARIES`.
+pub(crate) fn record(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    Ok(reply::bulk(&stored(call)?))
 }
 
 /// Evaluates `\0FUNCTION`.
 pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let key = Bytes::from_static(keys::FUNCTIONS);
-    if !call.contains(&key) {
-        return Err(CommandError::OutsideRange);
-    }
-    let before = call.txn.get(&key).unwrap_or_default();
+    let (key, before) = (keys::FUNCTIONS, stored(call)?);
     let mut libraries = Libraries {
         all: read(&before).ok_or(CommandError::Of(
             "ERR the functions were written by another version",
@@ -290,14 +290,10 @@ impl Libraries {
                 return refuse(format!("Unknown argument {option}"));
             }
         }
+        let pattern = pattern.map(|pattern| pattern.to_ascii_lowercase());
         let wanted = |library: &&Library| {
-            pattern.is_none_or(|pattern| {
-                let lower = (
-                    pattern.to_ascii_lowercase(),
-                    library.name.to_ascii_lowercase(),
-                );
-                glob::matches(&lower.0, lower.1.as_bytes())
-            })
+            let name = library.name.as_bytes().to_ascii_lowercase();
+            pattern.as_ref().is_none_or(|it| glob::matches(it, &name))
         };
         let shown: Vec<&Library> = self.all.iter().filter(wanted).collect();
         let mut reply = ReplyWriter::new(protocol);
@@ -318,14 +314,12 @@ impl Libraries {
     }
 
     fn stats(&self, protocol: Protocol) -> Bytes {
-        let functions = self.all.iter().map(|library| library.functions.len());
+        let functions: usize = self.all.iter().map(|it| it.functions.len()).sum();
         let mut reply = ReplyWriter::new(protocol);
         reply.map(2).bulk(b"running_script").nil();
         reply.bulk(b"engines").map(1).bulk(b"LUA").map(2);
         reply.bulk(b"libraries_count").int(self.all.len() as i64);
-        reply
-            .bulk(b"functions_count")
-            .int(functions.sum::<usize>() as i64);
+        reply.bulk(b"functions_count").int(functions as i64);
         reply.finish()
     }
 }

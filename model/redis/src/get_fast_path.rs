@@ -52,10 +52,8 @@ impl GetRequestWriter {
 
     #[inline]
     fn write<const N: usize>(&mut self, parts: [&[u8]; N]) -> Bytes {
-        if !self
-            .0
-            .try_reclaim(parts.iter().map(|part| part.len()).sum())
-        {
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        if !self.0.try_reclaim(bytes) {
             self.0 = BytesMut::with_capacity(BLOCK_BYTES);
         }
         for part in parts {

@@ -49,44 +49,33 @@ pub enum ReplicatedCommandKind {
 
 /// What a command means. `args` is not empty.
 pub fn meaning(args: &[Bytes]) -> ReplicatedCommandKind {
+    use ReplicatedCommandKind::*;
     let Some(spec) = spec::lookup(&args[0]).filter(|spec| spec.accepts(args.len())) else {
-        return ReplicatedCommandKind::Unsupported;
+        return Unsupported;
     };
+    let (one, other) = (|| database(&args[1]), || database(&args[2]));
     match spec.action {
-        RouterAction::Forward if matches!(spec.plan, CrossRangePlan::Script) => {
-            ReplicatedCommandKind::Script
-        }
+        RouterAction::Forward if matches!(spec.plan, CrossRangePlan::Script) => Script,
         RouterAction::Forward | RouterAction::Get => {
             let name = |key: &Bytes| Some(keys::decode(key)?.2.into_owned().into());
-            ReplicatedCommandKind::Keys(
-                spec::record_keys(spec, DatabaseLayout::WIDEST.first(), args)
-                    .iter()
-                    .filter_map(name)
-                    .collect(),
-            )
+            let keys = spec::record_keys(spec, DatabaseLayout::WIDEST.first(), args);
+            Keys(keys.iter().filter_map(name).collect())
         }
-        RouterAction::Local(LocalCommand::Select) => database(&args[1]).map_or(
-            ReplicatedCommandKind::Unsupported,
-            ReplicatedCommandKind::Select,
-        ),
-        RouterAction::Keyspace(KeyspaceCommand::FlushDb) => ReplicatedCommandKind::FlushDatabase,
-        RouterAction::Keyspace(KeyspaceCommand::FlushAll) => ReplicatedCommandKind::FlushAll,
-        RouterAction::Node(NodeCommand::Function) => ReplicatedCommandKind::Functions,
-        RouterAction::Server(ServerCommand::SwapDb) if args[1] == args[2] => {
-            ReplicatedCommandKind::Nothing
-        }
-        RouterAction::Server(ServerCommand::SwapDb) => {
-            match [&args[1], &args[2]].map(|it| database(it)) {
-                [Some(one), Some(other)] => ReplicatedCommandKind::Swap([one, other]),
-                _ => ReplicatedCommandKind::Unsupported,
-            }
-        }
+        RouterAction::Local(LocalCommand::Select) => one().map_or(Unsupported, Select),
+        RouterAction::Keyspace(KeyspaceCommand::FlushDb) => FlushDatabase,
+        RouterAction::Keyspace(KeyspaceCommand::FlushAll) => FlushAll,
+        RouterAction::Node(NodeCommand::Function) => Functions,
+        RouterAction::Server(ServerCommand::SwapDb) if args[1] == args[2] => Nothing,
+        RouterAction::Server(ServerCommand::SwapDb) => match (one(), other()) {
+            (Some(one), Some(other)) => Swap([one, other]),
+            _ => Unsupported,
+        },
         // Clients load their scripts again after `NOSCRIPT`.
         RouterAction::Broadcast(BroadcastCommand::Publish(_) | BroadcastCommand::Scripts)
         | RouterAction::Local(LocalCommand::Ping)
         | RouterAction::Server(ServerCommand::ReplConf)
-        | RouterAction::Multi(_) => ReplicatedCommandKind::Nothing,
-        _ => ReplicatedCommandKind::Unsupported,
+        | RouterAction::Multi(_) => Nothing,
+        _ => Unsupported,
     }
 }
 
@@ -99,10 +88,8 @@ pub fn other_database(args: &[Bytes]) -> Option<u64> {
     match spec::lookup(&args[0])?.plan {
         CrossRangePlan::Transfer(KeyTransfer::Move) => database(args.get(2)?),
         CrossRangePlan::Transfer(KeyTransfer::Copy) => {
-            let option = args
-                .get(3..)?
-                .windows(2)
-                .rfind(|it| it[0].eq_ignore_ascii_case(b"db"))?;
+            let mut options = args.get(3..)?.windows(2);
+            let option = options.rfind(|it| it[0].eq_ignore_ascii_case(b"db"))?;
             database(&option[1])
         }
         _ => None,
@@ -111,9 +98,7 @@ pub fn other_database(args: &[Bytes]) -> Option<u64> {
 
 /// Whether an error of [`run`] is what a value causes that was left out: when it is renamed, or restored.
 pub fn is_about_skipped(error: &str) -> bool {
-    ["ERR no such key", "ERR Bad data format"]
-        .iter()
-        .any(|it| error.starts_with(it))
+    error.starts_with("ERR no such key") || error.starts_with("ERR Bad data format")
 }
 
 /// Whether RangeKV has a command of this name that can do all that Redis's does.
@@ -141,13 +126,8 @@ fn evaluate(
         loading: DatabaseSet::ALL,
         ..ClosedDatabases::default()
     });
-    let outcome = handler(&mut CommandCall::new(
-        context,
-        Protocol::Resp2,
-        db,
-        args,
-        txn,
-    ));
+    let mut call = CommandCall::new(context, Protocol::Resp2, db, args, txn);
+    let outcome = handler(&mut call);
     match &outcome.unwrap_or_else(|error| CommandError::to_reply(&error))[..] {
         [b'-', error @ ..] => Err(String::from_utf8_lossy(error.trim_ascii_end()).into_owned()),
         _ => Ok(()),
@@ -175,12 +155,8 @@ pub fn run_function(
     args: &[Bytes],
     txn: &mut Txn<'_>,
 ) -> Result<(), String> {
-    run(
-        context,
-        Database::ZERO,
-        &[&[InternalCommand::Function.arg()], args].concat(),
-        txn,
-    )
+    let args = [&[InternalCommand::Function.arg()], args].concat();
+    run(context, Database::ZERO, &args, txn)
 }
 
 /// Stores a chunk of a value in the database `db`. The first chunk replaces whatever is there.
@@ -213,12 +189,7 @@ pub fn collect_garbage(
         now_ms: 0,
         ..*context
     };
-    let reply = crate::RedisModel.evaluate(
-        &context,
-        &gc::command(DatabaseLayout::WIDEST, start, records),
-        txn,
-    );
-    gc::GcPage::parse(&reply)
-        .expect("garbage collection has no errors")
-        .next
+    let command = gc::command(DatabaseLayout::WIDEST, start, records);
+    let page = gc::GcPage::parse(&crate::RedisModel.evaluate(&context, &command, txn));
+    page.expect("garbage collection has no errors").next
 }

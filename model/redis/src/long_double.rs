@@ -85,10 +85,7 @@ pub(crate) fn read<F: Float>(text: &[u8]) -> Option<StatusAnd<F>> {
         {
             F::from_str_r(unsigned, Round::NearestTiesToEven)
         }
-        _ if ["inf", "infinity"]
-            .iter()
-            .any(|name| unsigned.eq_ignore_ascii_case(name)) =>
-        {
+        _ if unsigned.eq_ignore_ascii_case("inf") || unsigned.eq_ignore_ascii_case("infinity") => {
             Ok(Status::OK.and(F::INFINITY))
         }
         _ => return None,

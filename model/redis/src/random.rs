@@ -7,7 +7,7 @@
 use super::call::CommandCall;
 use super::continue_if;
 use super::error::CommandError;
-use crate::layout::collection::Collection;
+use crate::layout::collection::{copied, Collection};
 use crate::layout::keys;
 use bytes::Bytes;
 use rangekv_model::memory::make;
@@ -53,10 +53,7 @@ pub(crate) fn one(
     if let Some(elements) = of.packed() {
         let chosen = elements.elements().nth(random.below(of.len()));
         let chosen = chosen.expect("a collection has as many elements as it says");
-        return (
-            Bytes::copy_from_slice(chosen.member),
-            Bytes::copy_from_slice(chosen.value),
-        );
+        return copied(chosen.member, chosen.value);
     }
     let limit = if of.len() <= SMALL { SMALL } else { NEIGHBOURS };
     let mut found = Vec::with_capacity(limit);
@@ -67,10 +64,7 @@ pub(crate) fn one(
     // After the end, continue at the beginning.
     for from in [from, 0] {
         of.members(&*call.txn, from, &mut |_, member, value| {
-            found.push((
-                Bytes::copy_from_slice(member),
-                Bytes::copy_from_slice(value),
-            ));
+            found.push(copied(member, value));
             continue_if(found.len() < limit)
         });
         if found.len() >= limit.min(of.len()) {

@@ -120,10 +120,8 @@ impl Rights {
     /// Only the selectors that allow a command, which finds its keys as it runs.
     pub fn narrowed(&self, spec: &'static CommandSpec, db: u8, args: &[Bytes]) -> Rights {
         let needs = CommandToAuthorize::of(spec, args);
-        let mut kept = self
-            .selectors()
-            .filter(|it| it.check(&needs, db).is_ok())
-            .cloned();
+        let allows = |it: &&Selector| it.check(&needs, db).is_ok();
+        let mut kept = self.selectors().filter(allows).cloned();
         Rights {
             root: kept.next().unwrap_or_default(),
             others: kept.collect(),
@@ -165,9 +163,8 @@ impl Rights {
     pub fn cover_prefixes(&self, prefixes: &[Bytes], writes: bool, spend: fn(u64)) -> bool {
         let needed = required_rights::READ | if writes { required_rights::WRITE } else { 0 };
         self.selectors().any(|selector| {
-            prefixes
-                .iter()
-                .all(|prefix| selector.allows_prefix(prefix, needed, spend))
+            let allows = |prefix: &Bytes| selector.allows_prefix(prefix, needed, spend);
+            prefixes.iter().all(allows)
         })
     }
 

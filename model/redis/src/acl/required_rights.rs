@@ -58,17 +58,13 @@ impl<'a> CommandToAuthorize<'a> {
             return Some(0);
         }
         // A number that no cluster has as a database gets the command's own error.
+        let layout = DatabaseLayout::WIDEST;
         let (at, named) = match (spec.action, spec.movable) {
-            (RouterAction::Local(LocalCommand::Select), _) => (
-                1,
-                keyspace::parse_database(DatabaseLayout::WIDEST, args.get(1)?).ok()?,
-            ),
-            (_, MovableKeys::SameInDatabase) => {
-                (2, keyspace::move_destination(DatabaseLayout::WIDEST, args)?)
+            (RouterAction::Local(LocalCommand::Select), _) => {
+                (1, keyspace::parse_database(layout, args.get(1)?).ok()?)
             }
-            (_, MovableKeys::DatabaseOption) => {
-                (0, keyspace::copy_destination(DatabaseLayout::WIDEST, args)?)
-            }
+            (_, MovableKeys::SameInDatabase) => (2, keyspace::move_destination(layout, args)?),
+            (_, MovableKeys::DatabaseOption) => (0, keyspace::copy_destination(layout, args)?),
             (RouterAction::Broadcast(BroadcastCommand::Subscribers), _) => {
                 return args.iter().position(|arg| !allowed.cover_channel(arg));
             }

@@ -25,7 +25,7 @@ pub struct ScriptCaller {
     pub name: Bytes,
     /// What the script may do.
     pub rights: Rights,
-    /// The client wants to hear which keys the script has [read](crate::script::messages::Message::Read).
+    /// The client wants to hear which keys the script has [read](crate::script::messages::ScriptMessage::Read).
     pub is_tracking: bool,
     /// The databases whose writes were refused for `maxmemory` when the script was sent.
     pub full: DatabaseSet,
@@ -43,19 +43,13 @@ pub fn attach(
         && runs_script(args)
     {
         let mut words = [vec![name.clone()], rights.rules()].concat();
-        let halves = full
-            .0
-            .into_iter()
-            .flat_map(|it| [it as u32, (it >> 32) as u32]);
-        for bits in halves.rev().skip_while(|bits| *bits == 0) {
+        let halves = full.0.map(|it| [it as u32, (it >> 32) as u32]);
+        for bits in halves.iter().flatten().rev().skip_while(|it| **it == 0) {
             words.push([&[0][..], &bits.to_be_bytes()].concat().into());
         }
         let flag = Database::new(is_tracking.into());
-        args.push(
-            [MARK, &encode_command(Protocol::Resp2, flag, &words)]
-                .concat()
-                .into(),
-        );
+        let encoded = encode_command(Protocol::Resp2, flag, &words);
+        args.push([MARK, &encoded].concat().into());
     }
 }
 

@@ -6,8 +6,7 @@ use super::required_rights::{CommandToAuthorize, READ, WRITE};
 use super::{AllowedDatabases, MissingRight};
 use crate::glob;
 use crate::table::command_docs::{self, CATEGORIES};
-use crate::table::spec::ChannelArguments;
-use crate::table::spec::{self, CommandFlags};
+use crate::table::spec::{self, ChannelArguments, CommandFlags};
 use crate::table::subcommands;
 
 pub(super) const SYNTAX: &str = "Syntax error";
@@ -57,18 +56,14 @@ impl Selector {
     /// The rules about commands, as `ACL GETUSER` shows them.
     pub fn command_rules(&self) -> Vec<Vec<u8>> {
         let sign = |allows| if allows { &b"+"[..] } else { b"-" };
-        let rules = self
-            .commands
-            .iter()
-            .map(|(commands, allows)| match commands {
-                CommandMatcher::Category(index) => {
-                    [sign(*allows), b"@", CATEGORIES[*index].as_bytes()].concat()
-                }
-                CommandMatcher::Whole(name) => [sign(*allows), name.as_bytes()].concat(),
-                CommandMatcher::With(name, word) => {
-                    [sign(*allows), name.as_bytes(), b"|", word].concat()
-                }
-            });
+        let rules = self.commands.iter().map(|(commands, allows)| {
+            let parts: &[&[u8]] = match commands {
+                CommandMatcher::Category(index) => &[b"@", CATEGORIES[*index].as_bytes()],
+                CommandMatcher::Whole(name) => &[name.as_bytes()],
+                CommandMatcher::With(name, word) => &[name.as_bytes(), b"|", word],
+            };
+            [sign(*allows), &parts.concat()].concat()
+        });
         let first = [sign(self.all_commands), b"@all"].concat();
         std::iter::once(first).chain(rules).collect()
     }
@@ -80,13 +75,9 @@ impl Selector {
 
     /// The rules about channels, as `ACL GETUSER` shows them.
     pub fn channel_rules(&self) -> Vec<Vec<u8>> {
-        let rules = self
-            .channels
-            .iter()
-            .map(|pattern| [b"&", &pattern[..]].concat());
-        rules
-            .chain(self.all_channels.then(|| b"&*".to_vec()))
-            .collect()
+        let rules = self.channels.iter().map(|it| [b"&", &it[..]].concat());
+        let all = self.all_channels.then(|| b"&*".to_vec());
+        rules.chain(all).collect()
     }
 
     /// All rules, as `ACL LIST` shows them.
@@ -101,13 +92,11 @@ impl Selector {
 
     /// Rules that make this selector again. `%RW~*` is not shortened: no pattern could follow `~*`.
     pub(super) fn rules(&self) -> Vec<Vec<u8>> {
-        [
-            self.key_rules_with(b"%RW~"),
-            self.channel_rules(),
-            Vec::from_iter(self.databases.rule()),
-            self.command_rules(),
-        ]
-        .concat()
+        let mut rules = self.key_rules_with(b"%RW~");
+        rules.extend(self.channel_rules());
+        rules.extend(self.databases.rule());
+        rules.extend(self.command_rules());
+        rules
     }
 
     fn key_rules_with(&self, both: &[u8]) -> Vec<Vec<u8>> {
@@ -217,10 +206,7 @@ impl Selector {
         if let Some(at) = needs.refused_database(self.databases, db) {
             return Err((MissingRight::Database, at));
         }
-        let rule = self
-            .commands
-            .iter()
-            .rfind(|(commands, _)| commands.include(needs));
+        let rule = self.commands.iter().rfind(|(it, _)| it.include(needs));
         let may_run = rule.map_or(self.all_commands, |(_, allows)| *allows);
         if !may_run && !needs.spec.flags.contains(CommandFlags::NO_AUTH) {
             return Err((MissingRight::Command, 0));
@@ -242,9 +228,7 @@ impl CommandMatcher {
     /// `name` is a rule in lower case without its sign.
     fn parse(name: &[u8], allows: bool) -> Result<Self, &'static str> {
         if let Some(category) = name.strip_prefix(b"@") {
-            let index = CATEGORIES
-                .iter()
-                .position(|known| known.as_bytes() == category);
+            let index = CATEGORIES.iter().position(|it| it.as_bytes() == category);
             return index.map(CommandMatcher::Category).ok_or(UNKNOWN);
         }
         let Some(bar) = name.iter().rposition(|byte| *byte == b'|') else {

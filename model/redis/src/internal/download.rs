@@ -23,7 +23,7 @@ use crate::layout::text::{trimmed, StoredString, CHUNK_BYTES};
 use crate::layout::value::ValueKind;
 use crate::number::parse_int;
 use crate::reply;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use std::ops::ControlFlow;
 
 /// A page ends after so many bytes of chunks.
@@ -35,7 +35,7 @@ const DIGEST_STEPS: u64 = 4;
 /// Bytes of a chunk's number and digest.
 const KNOWN_BYTES: usize = 4 + 16;
 
-/// First byte of an [`DownloadReply`].
+/// First byte of a [`DownloadReply`].
 pub(crate) const TAG: u8 = 0;
 
 const LONG: u8 = 1;
@@ -75,9 +75,7 @@ pub fn parse(reply: &Bytes) -> Option<DownloadReply> {
     let [TAG, kind, rest @ ..] = &reply[..] else {
         return None;
     };
-    let number = rest
-        .first_chunk::<8>()
-        .map(|number| u64::from_be_bytes(*number));
+    let number = rest.first_chunk().copied().map(u64::from_be_bytes);
     Some(match (*kind, number) {
         (LONG, Some(length)) => DownloadReply::Large {
             length,
@@ -140,12 +138,7 @@ pub fn known<'a>(chunks: impl ExactSizeIterator<Item = (&'a u32, &'a Bytes)>) ->
 pub(super) fn seal(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let is_sealed = call.txn.is_unchanged(&key, &call.args[2]);
-    let answer: &[u8] = if is_sealed {
-        &[TAG, SEALED]
-    } else {
-        &[TAG, CHANGED]
-    };
-    Ok(Bytes::from_static(answer))
+    Ok(vec![TAG, if is_sealed { SEALED } else { CHANGED }].into())
 }
 
 fn number(arg: &[u8]) -> Result<u64, CommandError> {
@@ -239,13 +232,8 @@ pub(super) fn mend(call: &mut CommandCall<'_, '_>) -> CommandResult {
     };
     let (known, _) = call.args[3].as_chunks::<KNOWN_BYTES>();
     let known = known.iter().map(|known| {
-        let (number, digest) = known.split_at(4);
-        (
-            number
-                .iter()
-                .fold(0, |number, byte| number << 8 | u32::from(*byte)),
-            digest,
-        )
+        let (mut number, digest) = known.split_at(4);
+        (number.get_u32(), digest)
     });
     let mut known = known.peekable();
     let mut mended = answer(CHUNKS, text.len(), 0);

@@ -15,7 +15,7 @@ use super::paging::{bounds, limit, page_of_number};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::layout::keys;
+use crate::layout::keys::{self, Database};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::ops::ControlFlow;
@@ -65,22 +65,15 @@ fn delete(
                     return ControlFlow::Break(());
                 }
                 visited += 1;
-                match keys::slot_and_database(key) {
-                    found
-                        if keys::is_metadata(key)
-                            || found.is_some_and(|(slot, db)| {
-                                slot == 0 && key == keys::indexes(db)
-                            }) =>
-                    {
-                        doomed.push(Bytes::copy_from_slice(key))
-                    }
+                let is_catalog =
+                    |(slot, db): (u16, Database)| slot == 0 && key == keys::indexes(db);
+                if keys::is_metadata(key) || keys::slot_and_database(key).is_some_and(is_catalog) {
+                    doomed.push(Bytes::copy_from_slice(key));
+                } else {
                     // Elements are removed in the background, as after `DEL`.
-                    _ => {
-                        resume = keys::next_user_key_prefix(key);
-                        return continue_if(resume.is_none());
-                    }
+                    resume = keys::next_user_key_prefix(key);
                 }
-                ControlFlow::Continue(())
+                continue_if(resume.is_none())
             });
         }
         match resume {

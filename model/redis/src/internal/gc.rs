@@ -210,14 +210,10 @@ impl GarbageCollector {
 
 /// As [`RecordModel::has_garbage`]. An upload counts, because it may never be adopted.
 pub(crate) fn has_garbage(view: &dyn View, owner: &[u8]) -> bool {
-    let (mut page, is_found) = (GarbageCollector::default(), |it: &GarbageCollector| {
-        it.has_upload || !it.doomed.is_empty()
-    });
-    page.scan(
-        view,
-        (Bytes::copy_from_slice(owner), keys::after_user_key(owner)),
-        &is_found,
-    );
+    let is_found = |it: &GarbageCollector| it.has_upload || !it.doomed.is_empty();
+    let span = (Bytes::copy_from_slice(owner), keys::after_user_key(owner));
+    let mut page = GarbageCollector::default();
+    page.scan(view, span, &is_found);
     is_found(&page)
 }
 
@@ -225,19 +221,15 @@ pub(crate) fn has_garbage(view: &dyn View, owner: &[u8]) -> bool {
 pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (limit, owners) = (paging::limit(call)?, &call.args[3..]);
     let (start, end) = paging::bounds(call, true, &call.args[1]);
-    if !owners
-        .iter()
-        .all(|own| keys::is_metadata(own) && call.contains(own))
-    {
+    let is_inside = |own: &Bytes| keys::is_metadata(own) && call.contains(own);
+    if !owners.iter().all(is_inside) {
         return Err(CommandError::OutsideRange);
     }
+    let cache = call.context.cache;
     let mut page = GarbageCollector {
         now_ms: call.context.now_ms,
         closed: call.txn.closed(),
-        full: call
-            .context
-            .cache
-            .map_or(DatabaseSet::NONE, |it| it.full_databases()),
+        full: cache.map_or(DatabaseSet::NONE, |it| it.full_databases()),
         ..GarbageCollector::default()
     };
     let is_full = |it: &GarbageCollector| it.visited >= limit || it.bytes > PAGE_BYTES_MAX;
@@ -249,18 +241,13 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
                 return None;
             }
             let record = (*own >= start && !is_full(&page)).then(|| call.txn.get(own));
-            if let Some(record) = record
-                .flatten()
-                .filter(|it| ValueRecord::parse(&it[..]).is_expired(page.now_ms))
-            {
+            let is_expired = |it: &Bytes| ValueRecord::parse(it).is_expired(page.now_ms);
+            if let Some(record) = record.flatten().filter(is_expired) {
                 page.visit(own, &record);
                 return None;
             }
-            page.scan(
-                &*call.txn,
-                (own.max(&start).clone(), keys::after_user_key(own)),
-                &is_full,
-            )
+            let span = (own.max(&start).clone(), keys::after_user_key(own));
+            page.scan(&*call.txn, span, &is_full)
         })
     };
     call.txn.count(KeyLookupCounts {
@@ -276,10 +263,9 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
         call.txn.delete(key);
     }
     for key in std::mem::take(&mut page.due) {
-        let Some(hash) = call.txn.get(&key).map(ValueRecord::parse) else {
-            continue;
-        };
-        removed += hash_expiry::remove_due(call, &key, &hash, FIELDS_MAX);
+        if let Some(hash) = call.txn.get(&key).map(ValueRecord::parse) {
+            removed += hash_expiry::remove_due(call, &key, &hash, FIELDS_MAX);
+        }
     }
     let page = GcPage {
         next: next.unwrap_or_default(),

@@ -75,19 +75,14 @@ pub(super) fn page_of_keys(call: &mut CommandCall<'_, '_>) -> CommandResult {
     });
     let bytes = found.iter().map(|key| key.len() + 16).sum::<usize>();
     let mut reply = ReplyWriter::with_capacity(Protocol::Resp2, next.len() + bytes + 32);
-    reply.array(2).bulk(&next).array(found.len());
-    for key in &found {
-        reply.bulk(key);
-    }
+    reply.array(2).bulk(&next).bulks(&found);
     Ok(reply.finish())
 }
 
 pub(super) fn count(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (next, _, databases) = count_page(call, false, call.context.now_ms)?;
-    Ok(page_of_number(
-        &next,
-        databases[usize::from(call.db.number)].keys as usize,
-    ))
+    let keys = databases[usize::from(call.db.number)].keys;
+    Ok(page_of_number(&next, keys as usize))
 }
 
 /// Counts the keys of one database or of all: by the store's statistics as far as they go, and then by a scan. The statistics leave out
@@ -105,9 +100,8 @@ fn count_page(
         (db == call.db || all && db.number <= layout.last()).then_some(usize::from(db.number))
     };
     let live = |record: &Option<Bytes>| {
-        let counts = record
-            .as_deref()
-            .map(|it| ValueRecord::parse(it).summary().counts);
+        let value = record.as_deref().map(ValueRecord::parse);
+        let counts = value.map(|it| it.summary().counts);
         counts
             .filter(|it| !it.is_expired(now_ms))
             .unwrap_or_default()
@@ -149,11 +143,8 @@ fn count_page(
         });
         (start, reads) = (if next.is_empty() { rest.1 } else { next }, reads + visited);
     }
-    Ok((
-        if start < end { start } else { Bytes::new() },
-        reads,
-        databases,
-    ))
+    let next = if start < end { start } else { Bytes::new() };
+    Ok((next, reads, databases))
 }
 
 /// As in Redis, a key that has expired may count until it is removed.
@@ -165,18 +156,10 @@ pub(super) fn metrics(call: &mut CommandCall<'_, '_>) -> CommandResult {
     reply.array(2).bulk(&next).array(1 + 5 * databases.len());
     reply.int(visited as i64);
     for (db, it) in databases {
-        let left_ms = it
-            .expiry_sum_ms
-            .wrapping_sub(it.expiring.wrapping_mul(call.context.now_ms as i64));
-        for number in [
-            db,
-            it.keys,
-            it.expiring,
-            left_ms.max(0),
-            it.with_expiring_fields,
-        ] {
-            reply.int(number);
-        }
+        let passed_ms = it.expiring.wrapping_mul(call.context.now_ms as i64);
+        let left_ms = it.expiry_sum_ms.wrapping_sub(passed_ms).max(0);
+        reply.int(db).int(it.keys).int(it.expiring);
+        reply.int(left_ms).int(it.with_expiring_fields);
     }
     Ok(reply.finish())
 }

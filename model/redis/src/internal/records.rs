@@ -72,10 +72,8 @@ pub fn named(
         None => Bytes::from_static(b"-"),
         Some(field) => [b"+", &field[..]].concat().into(),
     };
-    Ok(named
-        .into_iter()
-        .map(|(key, of)| (key, field(of)))
-        .collect())
+    let pairs = named.into_iter().map(|(key, of)| (key, field(of)));
+    Ok(pairs.collect())
 }
 
 /// The command that asks a range for the keys and fields of some pairs.

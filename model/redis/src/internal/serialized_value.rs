@@ -40,7 +40,7 @@ use crate::reply::{self, ReplyWriter};
 use crate::table::plan::{CrossRangePlan, KeyTransfer};
 use crate::table::spec;
 use crate::types::data_type::StoredValue;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use rangekv_model::eval::{Txn, View};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -110,10 +110,8 @@ fn push(serialized: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 fn next(serialized: &mut Bytes) -> Option<Bytes> {
-    let length = u32::from_be_bytes(*serialized.first_chunk::<4>()?) as usize;
-    let bytes = (serialized.len() - 4 >= length).then(|| serialized.slice(4..4 + length))?;
-    *serialized = serialized.slice(4 + length..);
-    Some(bytes)
+    let length = serialized.try_get_u32().ok()? as usize;
+    (length <= serialized.len()).then(|| serialized.split_to(length))
 }
 
 /// The value of a key whose metadata record is `record`.
@@ -256,9 +254,8 @@ fn unpack(call: &mut CommandCall<'_, '_>, key: Bytes) -> Result<(), CommandError
     let prefix = keys::version_prefix(&key, version);
     call.txn.begin_prefix(prefix.clone());
     while !serialized.is_empty() {
-        let (end, record) = next(&mut serialized)
-            .zip(next(&mut serialized))
-            .ok_or(DAMAGED)?;
+        let end = next(&mut serialized).ok_or(DAMAGED)?;
+        let record = next(&mut serialized).ok_or(DAMAGED)?;
         call.txn.put([&prefix[..], &end].concat(), record);
     }
     stored.put_with_version(call, version)
@@ -282,10 +279,8 @@ pub(crate) fn make(call: &mut CommandCall<'_, '_>) -> CommandResult {
         StoreEffect::Removed => (1, None),
         StoreEffect::Value(serialized) => (2, Some(serialized)),
     };
-    let mut whole = ReplyWriter::with_capacity(
-        call.protocol,
-        serialized.as_ref().map_or(0, Bytes::len) + 64,
-    );
+    let bytes = serialized.as_ref().map_or(0, Bytes::len) + 64;
+    let mut whole = ReplyWriter::with_capacity(call.protocol, bytes);
     whole.array(3).raw(&reply).int(kind);
     whole.bulk_or_nil(serialized);
     Ok(whole.finish())

@@ -19,14 +19,11 @@ use bytes::Bytes;
 
 /// The arguments that run `command`, and report those of the record keys `read` that are missing.
 pub fn arguments(read: Vec<Bytes>, command: &[Bytes]) -> Vec<Bytes> {
-    let head = [
-        InternalCommand::SubRequest.arg(),
-        read.len().to_string().into(),
-    ];
-    head.into_iter()
-        .chain(read)
-        .chain(command.iter().cloned())
-        .collect()
+    let count = read.len().to_string().into();
+    let mut args = vec![InternalCommand::SubRequest.arg(), count];
+    args.extend(read);
+    args.extend_from_slice(command);
+    args
 }
 
 /// The keys and the command. `None` if the arguments are malformed, or if the command is a sub-request again.
@@ -53,16 +50,8 @@ pub(super) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
         call.reported_if_missing = vec![key.clone()];
         call.read(key);
     }
-    let mut inner = CommandCall {
-        reports_misses: false,
-        ..CommandCall::new(
-            call.context,
-            call.protocol,
-            call.db,
-            command,
-            &mut *call.txn,
-        )
-    };
+    let mut inner = CommandCall::new(call.context, call.protocol, call.db, command, call.txn);
+    inner.reports_misses = false;
     let outcome = crate::dispatch(&mut inner);
     call.outside |= inner.outside;
     outcome

@@ -75,17 +75,9 @@ impl UploadReference {
 
 /// The arguments of a chunk; `upload` is `None` for the first one.
 pub fn part(key: &Bytes, upload: Option<u64>, offset: u64, bytes: Bytes) -> [Bytes; 5] {
-    let version = upload.map_or(Bytes::new(), |version| {
-        version.to_be_bytes().to_vec().into()
-    });
-    let offset = Bytes::from(offset.to_string());
-    [
-        InternalCommand::Upload.arg(),
-        key.clone(),
-        version,
-        offset,
-        bytes,
-    ]
+    let version = upload.map_or(Vec::new(), |it| it.to_be_bytes().to_vec());
+    let (name, offset) = (InternalCommand::Upload.arg(), offset.to_string());
+    [name, key.clone(), version.into(), offset.into(), bytes]
 }
 
 /// The index of the key whose value is at `position` among a command's arguments. `None` if that value can't be
@@ -196,18 +188,14 @@ pub(crate) fn evaluate_with(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (positions, name) = parse_name(&call.args[0]).ok_or(CommandError::Syntax)?;
     let typed = name.to_ascii_lowercase();
     let typed = std::str::from_utf8(&typed).unwrap_or_default();
-    if !positions
-        .iter()
-        .all(|at| key_of_value(typed, *at).is_some())
-    {
+    let is_value = |at: &usize| key_of_value(typed, *at).is_some();
+    if !positions.iter().all(is_value) {
         return Err(CommandError::Syntax);
     }
     let mut args = call.args.to_vec();
     args[0] = name;
-    let mut inner = CommandCall {
-        uploaded: &positions,
-        ..CommandCall::new(call.context, call.protocol, call.db, &args, &mut *call.txn)
-    };
+    let mut inner = CommandCall::new(call.context, call.protocol, call.db, &args, call.txn);
+    inner.uploaded = &positions;
     let outcome = crate::dispatch(&mut inner);
     (call.name, call.outside) = (inner.name, inner.outside);
     outcome
@@ -233,12 +221,8 @@ impl CommandCall<'_, '_> {
             return Err(GIVEN_UP);
         }
         self.txn.delete(mark_key(&key, version));
-        text::put_chunks(
-            self,
-            key,
-            expires_at_ms,
-            LargeStringMeta { version, length },
-        )
+        let meta = LargeStringMeta { version, length };
+        text::put_chunks(self, key, expires_at_ms, meta)
     }
 }
 

@@ -23,10 +23,7 @@ pub fn check_all(view: &dyn View, closed: DatabaseSet) -> Result<u64, String> {
                 format!("the key \"{}\" of database {db} {why}", name.escape_ascii())
             });
         }
-        match result {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        }
+        crate::continue_if(result.is_ok())
     });
     result.map(|()| count)
 }

@@ -297,10 +297,7 @@ impl Collection {
     pub fn all_members(&self, view: &dyn View) -> Vec<(Bytes, Bytes)> {
         let mut all = Vec::with_capacity(self.len().min(1 << 16));
         self.members(view, 0, &mut |_, member, value| {
-            all.push((
-                Bytes::copy_from_slice(member),
-                Bytes::copy_from_slice(value),
-            ));
+            all.push(copied(member, value));
             ControlFlow::Continue(())
         });
         all
@@ -338,11 +335,7 @@ impl Collection {
         let elements = self.packed.as_mut()?;
         // In a full collection, only an existing element can get another value.
         let fits = self.meta.size < packed::ENTRIES_MAX as u64 || elements.value(member).is_some();
-        let put = if fits {
-            elements.put(order, member, value)
-        } else {
-            None
-        };
+        let put = fits.then(|| elements.put(order, member, value)).flatten();
         match put {
             Some(new) => self.meta.size += u64::from(new),
             None => self.spread(call),
@@ -499,6 +492,12 @@ impl Collection {
         }
         call.save(&copy);
     }
+}
+
+/// A member or field with its value, as they outlive a scan.
+pub(crate) fn copied(member: &[u8], value: &[u8]) -> (Bytes, Bytes) {
+    let copy = Bytes::copy_from_slice;
+    (copy(member), copy(value))
 }
 
 /// Eight bytes that sort as positions of list elements do.

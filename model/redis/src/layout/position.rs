@@ -145,12 +145,8 @@ pub(crate) fn range(
         found.push((position.to_vec(), Bytes::copy_from_slice(value)));
         continue_if(found.len() < count)
     });
-    assert_eq!(
-        found.len(),
-        count,
-        "elements of a list of {}",
-        list.meta.size
-    );
+    let size = list.meta.size;
+    assert_eq!(found.len(), count, "elements of a list of {size}");
     if from_end {
         found.reverse();
     }

@@ -39,11 +39,8 @@ fn place(sub_key: &[u8]) -> Option<ElementExtent> {
         [keys::POSITIONS, position @ ..] => u64::from_be_bytes(*position.first_chunk()?),
         _ => 0,
     };
-    Some(ElementExtent::Positions(
-        u64::from_be_bytes(*version),
-        position,
-        position,
-    ))
+    let version = u64::from_be_bytes(*version);
+    Some(ElementExtent::Positions(version, position, position))
 }
 
 impl ValueRecord<&[u8]> {

@@ -101,10 +101,8 @@ fn start_of(number: u32) -> u64 {
 
 /// The length of a chunk without the zeros at its end.
 pub(crate) fn trimmed(chunk: &[u8]) -> usize {
-    chunk
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(0, |at| at + 1)
+    let last = chunk.iter().rposition(|byte| *byte != 0);
+    last.map_or(0, |at| at + 1)
 }
 
 /// The string at a key.
@@ -220,12 +218,9 @@ impl<'k> StoredString<'k> {
         let (first, last) = (number_of(from), number_of(to - 1));
         let Some(large) = self.large else {
             let chunks = self.value.payload().chunks(CHUNK_BYTES).zip(0..);
-            let wanted = chunks
-                .skip(first as usize)
-                .take((last - first) as usize + 1);
-            let _ = wanted
-                .into_iter()
-                .try_for_each(|(chunk, number)| clipped(number, chunk));
+            let count = (last - first) as usize + 1;
+            let mut wanted = chunks.skip(first as usize).take(count);
+            let _ = wanted.try_for_each(|(chunk, number)| clipped(number, chunk));
             return;
         };
         if first == last {
@@ -234,18 +229,12 @@ impl<'k> StoredString<'k> {
             }
             return;
         }
-        let (start, end) = (
-            large.chunk_key(self.key, first),
-            large.chunk_key(self.key, last + 1),
-        );
-        view.scan(
-            &start,
-            &end,
-            &mut |key, chunk| match key.last_chunk::<4>() {
-                Some(number) => clipped(u32::from_be_bytes(*number), chunk),
-                None => ControlFlow::Continue(()),
-            },
-        );
+        let [start, end] = [first, last + 1].map(|number| large.chunk_key(self.key, number));
+        let mut visit = |key: &[u8], chunk: &[u8]| match key.last_chunk::<4>() {
+            Some(number) => clipped(u32::from_be_bytes(*number), chunk),
+            None => ControlFlow::Continue(()),
+        };
+        view.scan(&start, &end, &mut visit);
     }
 
     /// Writes the same string, with its expiry, under another record key.
@@ -357,11 +346,8 @@ impl StringEdit {
 
     /// Replaces the bytes from `offset` on, which must all lie within the string's length.
     pub fn write(&mut self, view: &dyn View, offset: u64, bytes: &[u8]) {
-        debug_assert!(
-            offset + bytes.len() as u64 <= self.length,
-            "beyond {}",
-            self.length
-        );
+        let length = self.length;
+        debug_assert!(offset + bytes.len() as u64 <= length, "beyond {length}");
         each_part(offset, bytes.len(), |number, first, part| {
             let chunk = match part.len() {
                 CHUNK_BYTES => self.chunks.entry(number).or_default(),

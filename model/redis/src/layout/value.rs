@@ -57,29 +57,30 @@ const EXPIRY: usize = 8;
 const MARK_COUNT: usize = 4;
 const MARK: usize = 8;
 
-/// The type of a value.
+/// The type of a value, numbered by its type byte.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
 pub enum ValueKind {
     /// A byte string.
-    String,
+    String = STRING,
     /// A byte string in chunks.
-    LargeString,
+    LargeString = LARGE_STRING,
     /// Fields with values.
-    Hash,
+    Hash = HASH,
     /// A sequence.
-    List,
+    List = LIST,
     /// Members without order.
-    Set,
+    Set = SET,
     /// Members ordered by score.
-    SortedSet,
+    SortedSet = SORTED_SET,
     /// Entries ordered by id.
-    Stream,
+    Stream = STREAM,
     /// A JSON document.
-    Json,
+    Json = JSON,
     /// A dictionary for auto-completion.
-    Suggestions,
+    Suggestions = SUGGESTIONS,
     /// A type byte which this version does not know.
-    Unknown,
+    Unknown = 0,
 }
 
 impl ValueKind {
@@ -105,25 +106,12 @@ impl ValueKind {
 
     /// Whether a small collection of this kind has its elements in the key's metadata record.
     pub(crate) fn may_be_packed(self) -> bool {
-        matches!(
-            self,
-            ValueKind::Hash | ValueKind::Set | ValueKind::SortedSet
-        )
+        matches!(self, Self::Hash | Self::Set | Self::SortedSet)
     }
 
     fn byte(self) -> u8 {
-        match self {
-            ValueKind::String => STRING,
-            ValueKind::LargeString => LARGE_STRING,
-            ValueKind::Hash => HASH,
-            ValueKind::List => LIST,
-            ValueKind::Set => SET,
-            ValueKind::SortedSet => SORTED_SET,
-            ValueKind::Stream => STREAM,
-            ValueKind::Json => JSON,
-            ValueKind::Suggestions => SUGGESTIONS,
-            ValueKind::Unknown => unreachable!("only records of known types are written"),
-        }
+        assert_ne!(self, Self::Unknown, "only known types are written");
+        self as u8
     }
 }
 
@@ -178,12 +166,8 @@ impl<B: AsRef<[u8]>> ValueRecord<B> {
     pub fn skip_marks(&self) -> impl Iterator<Item = u64> + '_ {
         let start = HEADER + self.expires_at_ms.map_or(0, |_| EXPIRY) + MARK_COUNT;
         let marks = self.bytes.as_ref().get(start..self.payload_at);
-        let mut rest = marks.unwrap_or_default();
-        std::iter::from_fn(move || {
-            let (mark, after) = rest.split_first_chunk::<MARK>()?;
-            rest = after;
-            Some(u64::from_be_bytes(*mark))
-        })
+        let (marks, _) = marks.unwrap_or_default().as_chunks::<MARK>();
+        marks.iter().copied().map(u64::from_be_bytes)
     }
 
     /// The same record with other skip marks. Its type must be known.
@@ -241,16 +225,13 @@ fn parse_header(bytes: &[u8]) -> (ValueKind, u8, Option<u64>, usize) {
     let kind = match *kind {
         STRING => ValueKind::String,
         LARGE_STRING => ValueKind::LargeString,
-        HASH => ValueKind::Hash,
+        HASH | PACKED_HASH => ValueKind::Hash,
         LIST => ValueKind::List,
-        SET => ValueKind::Set,
-        SORTED_SET => ValueKind::SortedSet,
+        SET | PACKED_SET => ValueKind::Set,
+        SORTED_SET | PACKED_SORTED_SET => ValueKind::SortedSet,
         STREAM => ValueKind::Stream,
         JSON => ValueKind::Json,
         SUGGESTIONS => ValueKind::Suggestions,
-        PACKED_HASH => ValueKind::Hash,
-        PACKED_SET => ValueKind::Set,
-        PACKED_SORTED_SET => ValueKind::SortedSet,
         _ => ValueKind::Unknown,
     };
     (kind, flags & !(EXPIRES | SKIPPED), expiry, payload_at)

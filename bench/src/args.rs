@@ -1,7 +1,7 @@
 //! The command line of `rangekv bench`, and checks that clap can't make.
 
 use super::keys::Distribution;
-use super::load::{BenchLoad, CommandMix, Op};
+use super::load::Op;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use std::time::Duration;
@@ -69,8 +69,8 @@ pub struct BenchArgs {
     pub key_prefix: Option<String>,
 
     /// How requests spread over the keys.
-    #[arg(long, value_enum, default_value_t = DistributionKind::Uniform)]
-    pub distribution: DistributionKind,
+    #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
+    pub distribution: Distribution,
 
     /// Steepness of --distribution zipf.
     #[arg(long, value_name = "EXPONENT", default_value_t = 0.99)]
@@ -150,58 +150,14 @@ fn command_parser() -> impl TypedValueParser<Value = OpChoice> {
     PossibleValuesParser::new(ops.chain([mixed])).map(|name| Op::from_str(&name, false).ok())
 }
 
-/// How requests spread over the keys.
-#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DistributionKind {
-    /// Every key equally often.
-    Uniform,
-    /// A few keys very often, see --zipf-exponent.
-    Zipf,
-    /// One key, see --hot-share.
-    Hot,
-    /// One key after the other.
-    Sequential,
-}
-
 impl BenchArgs {
-    /// The load to generate. An error names the flag to change.
-    pub fn load(&self) -> Result<BenchLoad, String> {
-        self.check()?;
-        let mix = match self.command {
-            _ if !self.words.is_empty() => CommandMix::Only(Op::Custom),
-            Some(op) => CommandMix::Only(op),
-            None => CommandMix::Mixed {
-                reads: self.reads.unwrap_or(0.5),
-            },
-        };
-        let distribution = match self.distribution {
-            DistributionKind::Uniform => Distribution::Uniform,
-            DistributionKind::Zipf => Distribution::Zipf {
-                exponent: self.zipf_exponent,
-            },
-            DistributionKind::Hot => Distribution::Hot {
-                share: self.hot_share,
-            },
-            DistributionKind::Sequential => Distribution::Sequential,
-        };
-        let key_prefix = self.command.map_or("key:", Op::key_prefix);
-        let commands = self.words.split(|word| word == ";");
-        Ok(BenchLoad {
-            mix,
-            custom: commands
-                .filter(|words| !words.is_empty())
-                .map(<[String]>::to_vec)
-                .collect(),
-            distribution,
-            keys: self.keys,
-            collections: self.collections,
-            key_prefix: self.key_prefix.clone().unwrap_or_else(|| key_prefix.into()),
-            value_bytes: self.value_size,
-            seed: self.seed,
-        })
+    /// The share of reads of `--command mixed`.
+    pub fn read_share(&self) -> f64 {
+        self.reads.unwrap_or(0.5)
     }
 
-    fn check(&self) -> Result<(), String> {
+    /// An error names the flag to change.
+    pub fn check(&self) -> Result<(), String> {
         let share = |flag: &str, value: f64| match value {
             v if (0.0..=1.0).contains(&v) => Ok(()),
             v => Err(format!("{flag} {v}: expected a share between 0.0 and 1.0")),
@@ -242,17 +198,13 @@ impl BenchArgs {
                 self.threads, self.clients
             ));
         }
-        if self
-            .rate
-            .is_some_and(|rate| !(rate.is_finite() && rate > 0.0))
-        {
+        let is_positive = |value: f64| value.is_finite() && value > 0.0;
+        if !self.rate.is_none_or(is_positive) {
             return Err("--rate: expected more than 0 requests per second".into());
         }
-        if !(self.zipf_exponent.is_finite() && self.zipf_exponent > 0.0) {
-            return Err(format!(
-                "--zipf-exponent {}: expected more than 0",
-                self.zipf_exponent
-            ));
+        let exponent = self.zipf_exponent;
+        if !is_positive(exponent) {
+            return Err(format!("--zipf-exponent {exponent}: expected more than 0"));
         }
         let has = match self.protocol {
             Protocol::Resp => true,
@@ -275,24 +227,18 @@ impl BenchArgs {
 
 /// Parses `10s`, `500ms`, `2m`, `1h`; a bare number is in seconds.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let split = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let number: f64 = number
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
+    let number: f64 = text[..text.len() - unit.len()]
         .parse()
         .map_err(|_| format!("'{text}': expected a duration as 10s or 500ms"))?;
+    let unknown = || format!("'{text}': unknown unit '{unit}', expected ms, s, m, h or d");
     let seconds = match unit {
         "ms" => number / 1e3,
         "s" | "" => number,
         "m" => number * 60.0,
         "h" => number * 3600.0,
         "d" => number * 86_400.0,
-        _ => {
-            return Err(format!(
-                "'{text}': unknown unit '{unit}', expected ms, s, m, h or d"
-            ))
-        }
+        _ => return Err(unknown()),
     };
     Duration::try_from_secs_f64(seconds).map_err(|error| format!("'{text}': {error}"))
 }
@@ -308,12 +254,13 @@ mod tests {
         bench: BenchArgs,
     }
 
-    fn parse(flags: &str) -> Result<BenchLoad, String> {
-        let words = std::iter::once("bench").chain(flags.split_whitespace());
-        Cli::try_parse_from(words)
-            .map_err(|error| error.to_string())?
-            .bench
-            .load()
+    impl BenchArgs {
+        /// The checked arguments of a command line.
+        pub(crate) fn parse(flags: &str) -> Result<BenchArgs, String> {
+            let words = std::iter::once("bench").chain(flags.split_whitespace());
+            let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
+            cli.bench.check().map(|()| cli.bench)
+        }
     }
 
     #[test]
@@ -355,7 +302,7 @@ mod tests {
             ("--protocol etcd -- PING", "--protocol resp"),
             ("--command get -- PING", "--command"),
         ] {
-            let error = parse(flags).map(|_| ()).unwrap_err();
+            let error = BenchArgs::parse(flags).map(|_| ()).unwrap_err();
             assert!(error.contains(named), "{flags}: {error}");
         }
     }
@@ -363,7 +310,8 @@ mod tests {
     #[test]
     fn custom_words_become_one_request() {
         let flags = "-k 2 -d 0 --distribution sequential -- A {__key__}x ; B __other__ v__value__";
-        let mut requests = crate::load::RequestGenerator::new(&parse(flags).unwrap(), 0, 1);
+        let args = BenchArgs::parse(flags).unwrap();
+        let mut requests = crate::load::RequestGenerator::new(&args, 0, 1);
         let (drawn, mut out) = (requests.draw(), Vec::new());
         requests.encode_resp(drawn, &mut out);
         assert_eq!(
@@ -375,11 +323,8 @@ mod tests {
 
     #[test]
     fn defaults_are_valid() {
-        let load = parse("").unwrap();
-        assert_eq!(load.mix, CommandMix::Only(Op::Set));
-        assert_eq!(
-            parse("--command mixed").unwrap().mix,
-            CommandMix::Mixed { reads: 0.5 }
-        );
+        assert_eq!(BenchArgs::parse("").unwrap().command, Some(Op::Set));
+        let mixed = BenchArgs::parse("--command mixed").unwrap();
+        assert_eq!((mixed.command, mixed.read_share()), (None, 0.5));
     }
 }

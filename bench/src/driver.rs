@@ -20,7 +20,7 @@ use rustix::event::Timespec;
 use rustix::fd::OwnedFd;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::collections::VecDeque;
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -111,7 +111,7 @@ impl RespDriver {
     }
 
     /// Blocks until a new connection is in its database, so that no request reaches another one.
-    fn select(&self, mut socket: &Socket) -> std::io::Result<()> {
+    fn select(&self, mut socket: &Socket) -> io::Result<()> {
         if self.database == 0 {
             return Ok(());
         }
@@ -121,7 +121,7 @@ impl RespDriver {
         socket.write_all(format!("{command}\r\n").as_bytes())?;
         BufReader::new(socket).read_line(&mut reply)?;
         if reply != "+OK\r\n" {
-            return Err(std::io::Error::other(format!("{command} got {reply:?}")));
+            return Err(io::Error::other(format!("{command} got {reply:?}")));
         }
         socket.set_nonblocking(true)
     }
@@ -253,9 +253,8 @@ impl ConnectedDriver {
     /// Adds a client to the queue if it can send a request.
     fn make_idle(&mut self, client: usize) {
         let is_up = |c: &RespConnection| matches!(c.link, SocketState::Up(_));
-        let up = self.connections[self.connections_of(client)]
-            .iter()
-            .all(is_up);
+        let own = self.connections_of(client);
+        let up = self.connections[own].iter().all(is_up);
         let Client { in_flight, queued } = &mut self.clients[client];
         let room = if self.driver.open_loop {
             *in_flight < self.driver.pipeline
@@ -333,11 +332,8 @@ impl ConnectedDriver {
         let received = match (&*socket).read(buffer) {
             Ok(0) => return self.break_up(index, "CONNECTION", "closed by the server"),
             Ok(received) => received,
-            Err(error)
-                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
-            {
-                return;
-            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+            Err(error) if error.kind() == ErrorKind::Interrupted => return,
             Err(error) => return self.break_up(index, "CONNECTION", &error.to_string()),
         };
         let now = nanos(self.start.elapsed());
@@ -345,22 +341,19 @@ impl ConnectedDriver {
         let client = index / self.driver.per_client();
         let client_in_flight = &mut self.clients[client].in_flight;
         let mut surplus = false;
-        let scanned =
-            connection
-                .scanner
-                .feed(&buffer[..received], |reply| match in_flight.pop_front() {
-                    Some(mut sent) if sent.replies_left > 1 => {
-                        sent.replies_left -= 1;
-                        in_flight.push_front(sent);
-                    }
-                    Some(sent) => {
-                        *client_in_flight -= 1;
-                        record(tally, &sent, reply, now);
-                    }
-                    None => surplus = true,
-                });
-        if let Err(error) = scanned {
-            return self.break_up(index, "PROTOCOL", &error.0);
+        let on_reply = |reply: ScannedReply<'_>| match in_flight.pop_front() {
+            Some(mut sent) if sent.replies_left > 1 => {
+                sent.replies_left -= 1;
+                in_flight.push_front(sent);
+            }
+            Some(sent) => {
+                *client_in_flight -= 1;
+                record(tally, &sent, reply, now);
+            }
+            None => surplus = true,
+        };
+        if let Err(error) = connection.scanner.feed(&buffer[..received], on_reply) {
+            return self.break_up(index, "PROTOCOL", &error);
         }
         if surplus || (connection.in_flight.is_empty() && !connection.scanner.is_between_replies())
         {
@@ -459,10 +452,11 @@ impl ConnectedDriver {
         if !pace.is_over(now) {
             return false;
         }
-        let grace_over = pace
+        let timeout = nanos(self.driver.timeout);
+        if pace
             .ends_at()
-            .is_some_and(|ends_at| now >= ends_at.saturating_add(nanos(self.driver.timeout)));
-        if grace_over {
+            .is_some_and(|it| now >= it.saturating_add(timeout))
+        {
             // Open loop: these requests were due before the end, and were never sent.
             while self.driver.open_loop {
                 match self.driver.pace.admit(now) {
@@ -479,10 +473,8 @@ impl ConnectedDriver {
             }
             return true;
         }
-        let backlog = match (pace.next_due_at(), pace.ends_at()) {
-            (Some(due_at), Some(ends_at)) => due_at < ends_at,
-            _ => false,
-        };
+        let times = pace.next_due_at().zip(pace.ends_at());
+        let backlog = times.is_some_and(|(due_at, ends_at)| due_at < ends_at);
         !backlog && self.connections.iter().all(|it| it.in_flight.is_empty())
     }
 }
@@ -492,9 +484,8 @@ fn record(tally: &mut BenchResults, sent: &InFlightRequest, reply: ScannedReply<
         return;
     }
     match reply {
-        ScannedReply::Value => tally.succeeded(sent.op, sent.request.due_at, now),
-        ScannedReply::Null => {
-            tally.nulls += 1;
+        ScannedReply::Value | ScannedReply::Null => {
+            tally.nulls += u64::from(reply == ScannedReply::Null);
             tally.succeeded(sent.op, sent.request.due_at, now);
         }
         ScannedReply::Error(text) => {
@@ -506,27 +497,24 @@ fn record(tally: &mut BenchResults, sent: &InFlightRequest, reply: ScannedReply<
 }
 
 impl Poll {
-    fn new() -> std::io::Result<Self> {
+    fn new() -> io::Result<Self> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         Ok(Self { epoll })
     }
 
-    fn add(&self, socket: &Socket, index: usize, flags: EventFlags) -> std::io::Result<()> {
+    fn add(&self, socket: &Socket, index: usize, flags: EventFlags) -> io::Result<()> {
         let token = EventData::new_u64(index as u64);
         Ok(epoll::add(&self.epoll, socket, token, flags)?)
     }
 
-    fn modify(&self, socket: &Socket, index: usize, flags: EventFlags) -> std::io::Result<()> {
+    fn modify(&self, socket: &Socket, index: usize, flags: EventFlags) -> io::Result<()> {
         let token = EventData::new_u64(index as u64);
         Ok(epoll::modify(&self.epoll, socket, token, flags)?)
     }
 
     /// Waits for events, for at most `timeout` nanoseconds, and stores them in `events`.
-    fn wait(&self, events: &mut Vec<epoll::Event>, timeout: u64) -> std::io::Result<()> {
-        let timeout = Timespec {
-            tv_sec: (timeout / 1_000_000_000) as i64,
-            tv_nsec: (timeout % 1_000_000_000) as _,
-        };
+    fn wait(&self, events: &mut Vec<epoll::Event>, timeout: u64) -> io::Result<()> {
+        let timeout = Timespec::try_from(Duration::from_nanos(timeout)).expect("584 years fit");
         events.clear();
         match epoll::wait(&self.epoll, spare_capacity(events), Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
@@ -535,12 +523,12 @@ impl Poll {
     }
 }
 
-fn tcp_socket(endpoint: SocketAddr) -> std::io::Result<Socket> {
+fn tcp_socket(endpoint: SocketAddr) -> io::Result<Socket> {
     let domain = Domain::for_address(endpoint);
     Socket::new(domain, Type::STREAM, Some(Protocol::TCP))
 }
 
-fn connect_blocking(endpoint: SocketAddr) -> std::io::Result<Socket> {
+fn connect_blocking(endpoint: SocketAddr) -> io::Result<Socket> {
     let socket = tcp_socket(endpoint)?;
     socket.connect_timeout(&SockAddr::from(endpoint), CONNECT_DEADLINE)?;
     socket.set_tcp_nodelay(true)?;
@@ -548,7 +536,7 @@ fn connect_blocking(endpoint: SocketAddr) -> std::io::Result<Socket> {
     Ok(socket)
 }
 
-fn connect_nonblocking(endpoint: SocketAddr) -> std::io::Result<Socket> {
+fn connect_nonblocking(endpoint: SocketAddr) -> io::Result<Socket> {
     let socket = tcp_socket(endpoint)?;
     socket.set_tcp_nodelay(true)?;
     socket.set_nonblocking(true)?;
@@ -561,9 +549,8 @@ fn connect_nonblocking(endpoint: SocketAddr) -> std::io::Result<Socket> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::keys::Distribution;
-    use super::super::load::{BenchLoad, CommandMix};
     use super::super::pace::StopCondition;
+    use super::super::BenchArgs;
     use super::*;
     use std::net::{TcpListener, TcpStream};
 
@@ -603,17 +590,9 @@ mod tests {
         }
     }
 
-    fn load(distribution: Distribution) -> BenchLoad {
-        BenchLoad {
-            mix: CommandMix::Only(Op::Get),
-            custom: Vec::new(),
-            collections: 1,
-            distribution,
-            keys: 10,
-            key_prefix: "key:".into(),
-            value_bytes: 0,
-            seed: 1,
-        }
+    fn load(distribution: &str) -> BenchArgs {
+        let flags = format!("--command get -k 10 -d 0 --distribution {distribution}");
+        BenchArgs::parse(&flags).unwrap()
     }
 
     /// Runs with a timeout that no request reaches, even on a busy machine.
@@ -646,7 +625,7 @@ mod tests {
             database: 0,
             endpoints: vec![endpoint; 2],
             owners: None,
-            requests: RequestGenerator::new(&load(Distribution::Uniform), 0, 1),
+            requests: RequestGenerator::new(&load("uniform"), 0, 1),
             pace: RequestPacer::new(Duration::ZERO, stop, rate),
             open_loop: rate.is_some(),
             pipeline,
@@ -680,7 +659,8 @@ mod tests {
         // One node has all values, the other has none.
         let full = serve(|_| Some(b"$2\r\nhi\r\n"));
         let empty = serve(|_| Some(b"$-1\r\n"));
-        let owners = SlotOwners::parse(&format!("a {full} master - 0 0 1 connected 0-8191\nb {empty} master - 0 0 2 connected 8192-16383"), full).unwrap();
+        let nodes = format!("a {full} master - 0 0 1 connected 0-8191\nb {empty} master - 0 0 2 connected 8192-16383");
+        let owners = SlotOwners::parse(&nodes, full).unwrap();
         let key = |n| format!("key:{n:012}");
         let slot_of = |n| rangekv_model::slots::slot(key(n).as_bytes());
         let absent = (0..10).filter(|n| owners.of(slot_of(*n)) == 1).count();
@@ -691,7 +671,7 @@ mod tests {
                 database: 0,
                 endpoints: owners.nodes.repeat(clients),
                 owners: Some(Arc::new(owners.clone())),
-                requests: RequestGenerator::new(&load(Distribution::Sequential), 0, 1),
+                requests: RequestGenerator::new(&load("sequential"), 0, 1),
                 pace: RequestPacer::new(Duration::ZERO, StopCondition::Requests(400), rate),
                 open_loop: rate.is_some(),
                 pipeline,

@@ -81,10 +81,8 @@ impl DynamoConnection {
                 return Ok(());
             }
             if Instant::now() > until {
-                return Err(FailedRequest {
-                    kind: "timeout".into(),
-                    message: format!("the table is still {}", described["Table"]["TableStatus"]),
-                });
+                let why = format!("the table is still {}", described["Table"]["TableStatus"]);
+                return Err(FailedRequest::new("timeout", why));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -109,20 +107,15 @@ impl DynamoConnection {
     }
 
     async fn call(&mut self, operation: &str, body: &Json) -> Result<Json, FailedRequest> {
-        let broken = |error: Box<dyn Error>| FailedRequest {
-            kind: "connection".into(),
-            message: error.to_string(),
-        };
+        let broken = |error| FailedRequest::new("connection", error);
         let (status, json) = self.post(operation, body).await.map_err(broken)?;
         if status == StatusCode::OK {
             return Ok(json);
         }
         let kind = json["__type"].as_str().unwrap_or_default();
         let message = json["message"].as_str().or(json["Message"].as_str());
-        Err(FailedRequest {
-            kind: kind.rsplit('#').next().unwrap_or_default().to_owned(),
-            message: message.unwrap_or_default().to_owned(),
-        })
+        let kind = kind.rsplit('#').next().unwrap_or_default();
+        Err(FailedRequest::new(kind, message.unwrap_or_default()))
     }
 }
 
@@ -151,10 +144,7 @@ impl Client for DynamoConnection {
                 });
                 self.call("UpdateItem", &body).await.map(|_| true)
             }
-            other => Err(FailedRequest {
-                kind: "unsupported".into(),
-                message: format!("DynamoDB has no {}", other.name()),
-            }),
+            other => unreachable!("the flags allow no {other:?} on DynamoDB"),
         }
     }
 }

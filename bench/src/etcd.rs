@@ -7,7 +7,6 @@ use bytes::Bytes;
 use rangekv_proto::etcd::kv_client::KvClient;
 use rangekv_proto::etcd::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use tonic::transport::{Channel, Endpoint};
-use tonic::Status;
 
 /// Opens a connection to each of `endpoints`. An error names the endpoint that can't be reached.
 pub async fn connect(endpoints: Vec<String>) -> Result<Vec<KvClient<Channel>>, String> {
@@ -41,14 +40,8 @@ impl Client for KvClient<Channel> {
                 let success = vec![put(key), put(other)];
                 self.txn(TxnRequest { success }).await.map(|_| true)
             }
-            other => Err(Status::unimplemented(format!(
-                "etcd has no {}",
-                other.name()
-            ))),
+            other => unreachable!("the flags allow no {other:?} on etcd"),
         };
-        sent.map_err(|status| FailedRequest {
-            kind: format!("{:?}", status.code()),
-            message: status.message().to_owned(),
-        })
+        sent.map_err(|status| FailedRequest::new(&format!("{:?}", status.code()), status.message()))
     }
 }

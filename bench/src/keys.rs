@@ -2,70 +2,54 @@
 //!
 //! A chooser is a pure function of its seed: the same seed gives the same sequence.
 
+use super::BenchArgs;
 use rand::rngs::SmallRng;
 use rand::Rng;
 
-/// How requests spread over the keys `0..keys`.
-#[derive(Clone, Copy, Debug, PartialEq)]
+/// How requests spread over the keys.
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Distribution {
-    /// Every key is equally likely.
+    /// Every key equally often.
     Uniform,
-    /// Key `k` is drawn in proportion to `1 / (k + 1)^exponent`, so key 0 is the hottest.
-    Zipf {
-        /// YCSB uses 0.99.
-        exponent: f64,
-    },
-    /// Key 0 gets `share` of the requests. The rest are uniform over all keys.
-    Hot {
-        /// 0.0 to 1.0.
-        share: f64,
-    },
-    /// 0, 1, 2, …, then from 0 again.
+    /// A few keys very often, see --zipf-exponent.
+    Zipf,
+    /// One key, see --hot-share.
+    Hot,
+    /// One key after the other.
     Sequential,
 }
 
-/// Draws keys from a [`Distribution`].
+/// Draws keys from a [`Distribution`]. Where some keys are hotter than others, key 0 is the hottest.
 pub struct KeyChooser {
     keys: u64,
-    kind: Kind,
-}
-
-enum Kind {
-    Uniform,
-    Zipf(Zipf),
-    Hot(f64),
-    Sequential(u64),
+    distribution: Distribution,
+    zipf: Zipf,
+    hot_share: f64,
+    /// The next key of a sequence.
+    next: u64,
 }
 
 impl KeyChooser {
-    /// `keys` must be at least 1. A sequential chooser begins at `first`, so that several threads
-    /// can begin at different keys.
-    pub fn new(distribution: Distribution, keys: u64, first: u64) -> Self {
-        assert!(keys >= 1, "a load needs at least one key");
-        let kind = match distribution {
-            Distribution::Uniform => Kind::Uniform,
-            Distribution::Zipf { exponent } => Kind::Zipf(Zipf::new(keys, exponent)),
-            Distribution::Hot { share } => Kind::Hot(share),
-            Distribution::Sequential => Kind::Sequential(first % keys),
-        };
-        Self { keys, kind }
+    /// A sequence begins at `first`, so that several threads can begin at different keys.
+    pub fn new(args: &BenchArgs, first: u64) -> Self {
+        Self {
+            keys: args.keys,
+            distribution: args.distribution,
+            zipf: Zipf::new(args.keys, args.zipf_exponent),
+            hot_share: args.hot_share,
+            next: first % args.keys,
+        }
     }
 
     /// The next key, in `0..keys`.
     pub fn next(&mut self, rng: &mut SmallRng) -> u64 {
-        match &mut self.kind {
-            Kind::Uniform => rng.random_range(0..self.keys),
-            Kind::Zipf(zipf) => zipf.sample(rng) - 1,
-            Kind::Hot(share) => {
-                if rng.random::<f64>() < *share {
-                    0
-                } else {
-                    rng.random_range(0..self.keys)
-                }
-            }
-            Kind::Sequential(next) => {
-                let key = *next;
-                *next = if key + 1 == self.keys { 0 } else { key + 1 };
+        match self.distribution {
+            Distribution::Zipf => self.zipf.sample(rng) - 1,
+            Distribution::Hot if rng.random::<f64>() < self.hot_share => 0,
+            Distribution::Hot | Distribution::Uniform => rng.random_range(0..self.keys),
+            Distribution::Sequential => {
+                let key = self.next;
+                self.next = if key + 1 == self.keys { 0 } else { key + 1 };
                 key
             }
         }
@@ -144,9 +128,14 @@ mod tests {
     use super::*;
     use rand::SeedableRng;
 
-    fn counts(distribution: Distribution, keys: u64, draws: u64) -> Vec<u64> {
+    fn chooser(distribution: &str, keys: u64, first: u64) -> KeyChooser {
+        let flags = format!("--keys {keys} --distribution {distribution}");
+        KeyChooser::new(&BenchArgs::parse(&flags).unwrap(), first)
+    }
+
+    fn counts(distribution: &str, keys: u64, draws: u64) -> Vec<u64> {
         let mut rng = SmallRng::seed_from_u64(7);
-        let mut chooser = KeyChooser::new(distribution, keys, 0);
+        let mut chooser = chooser(distribution, keys, 0);
         let mut counts = vec![0; keys as usize];
         for _ in 0..draws {
             counts[chooser.next(&mut rng) as usize] += 1;
@@ -164,10 +153,7 @@ mod tests {
 
     #[test]
     fn uniform_reaches_every_key_equally() {
-        for (key, count) in counts(Distribution::Uniform, 10, 100_000)
-            .into_iter()
-            .enumerate()
-        {
+        for (key, count) in counts("uniform", 10, 100_000).into_iter().enumerate() {
             assert_near(count, 10_000.0, 0.05, &format!("key {key}"));
         }
     }
@@ -176,7 +162,7 @@ mod tests {
     fn zipf_follows_its_law_on_both_sides_of_exponent_one() {
         for exponent in [0.5, 0.99, 1.0, 1.5] {
             let (keys, draws) = (1_000, 400_000);
-            let counts = counts(Distribution::Zipf { exponent }, keys, draws);
+            let counts = counts(&format!("zipf --zipf-exponent {exponent}"), keys, draws);
             let total: f64 = (1..=keys).map(|k| (k as f64).powf(-exponent)).sum();
             for rank in [1_u64, 2, 3, 10] {
                 let expected = draws as f64 * (rank as f64).powf(-exponent) / total;
@@ -189,28 +175,28 @@ mod tests {
 
     #[test]
     fn zipf_of_one_key_is_that_key() {
-        assert_eq!(counts(Distribution::Zipf { exponent: 0.99 }, 1, 100), [100]);
+        assert_eq!(counts("zipf", 1, 100), [100]);
     }
 
     #[test]
     fn hot_key_takes_its_share() {
-        let counts = counts(Distribution::Hot { share: 0.9 }, 100, 100_000);
+        let counts = counts("hot --hot-share 0.9", 100, 100_000);
         assert_near(counts[0], 90_100.0, 0.02, "the hot key");
-        let all = self::counts(Distribution::Hot { share: 1.0 }, 100, 1_000);
+        let all = self::counts("hot", 100, 1_000);
         assert_eq!(all[0], 1_000);
     }
 
     #[test]
     fn sequential_wraps_around() {
         let mut rng = SmallRng::seed_from_u64(1);
-        let mut chooser = KeyChooser::new(Distribution::Sequential, 3, 2);
+        let mut chooser = chooser("sequential", 3, 2);
         let keys: Vec<u64> = (0..5).map(|_| chooser.next(&mut rng)).collect();
         assert_eq!(keys, [2, 0, 1, 2, 0]);
     }
 
     #[test]
     fn same_seed_same_keys() {
-        let zipf = Distribution::Zipf { exponent: 0.99 };
+        let zipf = "zipf";
         assert_eq!(counts(zipf, 50, 1_000), counts(zipf, 50, 1_000));
     }
 }

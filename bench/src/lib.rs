@@ -28,7 +28,7 @@ pub use args::BenchArgs;
 use args::Protocol;
 use cluster::SlotOwners;
 use keys::Distribution;
-use load::{BenchLoad, CommandMix, Op, RequestGenerator};
+use load::{Op, RequestGenerator};
 use pace::{RequestPacer, StopCondition};
 use report::Report;
 use rustix::time::{clock_gettime, ClockId};
@@ -65,54 +65,45 @@ pub fn main(args: &BenchArgs, print: impl Fn(&dyn Display) -> Result<(), String>
 
 /// Runs the load and returns the results. An error says what to change.
 fn run(args: &BenchArgs) -> Result<Report, String> {
-    let load = args.load()?;
+    args.check()?;
     if args.preload {
-        preload(args, &load)?;
+        preload(args)?;
     }
-    let (tally, cpu) = run_threads(args, &load)?;
+    let (tally, cpu) = run_threads(args)?;
     Ok(Report::new(describe(args), &tally, cpu, args.threads))
 }
 
-fn preload(args: &BenchArgs, load: &BenchLoad) -> Result<(), String> {
-    let writer = match load.mix {
-        CommandMix::Only(op) => op.writer(),
-        CommandMix::Mixed { .. } => Op::Set,
-    };
-    let load = BenchLoad {
-        mix: CommandMix::Only(writer),
-        distribution: Distribution::Sequential,
-        ..load.clone()
-    };
+fn preload(args: &BenchArgs) -> Result<(), String> {
     let args = BenchArgs {
+        command: Some(args.command.map_or(Op::Set, Op::writer)),
+        distribution: Distribution::Sequential,
         warmup: Duration::ZERO,
         pipeline: PRELOAD_PIPELINE,
-        requests: Some(load.keys),
+        requests: Some(args.keys),
         rate: None,
         ..args.clone()
     };
-    let (tally, _) = run_threads(&args, &load)?;
+    let (tally, _) = run_threads(&args)?;
     match tally.errors.first_key_value() {
         None => Ok(()),
         Some((kind, error)) => Err(format!(
             "--preload: {} of {} keys were written; {kind}: {}",
             tally.succeeded_total(),
-            load.keys,
+            args.keys,
             error.example
         )),
     }
 }
 
-/// Runs `load` on all threads. Also returns the CPU time used after the warm-up.
-fn run_threads(args: &BenchArgs, load: &BenchLoad) -> Result<(BenchResults, Duration), String> {
+/// Runs the load on all threads. Also returns the CPU time used after the warm-up.
+fn run_threads(args: &BenchArgs) -> Result<(BenchResults, Duration), String> {
     let ask_owners = || cluster::owners(&resolve(&args.endpoints)?, args.timeout).map(Arc::new);
     let owners = args.cluster.then(ask_owners).transpose()?;
-    let threads = (0..args.threads).map(|thread| connect(args, load, owners.clone(), thread));
+    let threads = (0..args.threads).map(|thread| connect(args, owners.clone(), thread));
     let threads = threads.collect::<Result<Vec<_>, _>>()?;
     let start = Instant::now();
-    let threads: Vec<_> = threads
-        .into_iter()
-        .map(|thread| std::thread::spawn(move || thread(start)))
-        .collect();
+    let spawn = |thread: ThreadBody| std::thread::spawn(move || thread(start));
+    let threads = Vec::from_iter(threads.into_iter().map(spawn));
     std::thread::sleep(args.warmup);
     let cpu_before = cpu_time();
     let mut total = BenchResults::new(pace::nanos(args.warmup));
@@ -129,12 +120,11 @@ type ThreadBody = Box<dyn FnOnce(Instant) -> Result<BenchResults, String> + Send
 
 fn connect(
     args: &BenchArgs,
-    load: &BenchLoad,
     owners: Option<Arc<SlotOwners>>,
     thread: usize,
 ) -> Result<ThreadBody, String> {
     let clients = part(args.clients as u64, thread, args.threads) as usize;
-    let requests = RequestGenerator::new(load, thread, args.threads);
+    let requests = RequestGenerator::new(args, thread, args.threads);
     let stop = match args.requests {
         Some(all) => StopCondition::Requests(part(all, thread, args.threads)),
         None => StopCondition::After(args.duration),
@@ -175,31 +165,24 @@ fn connect(
         }
         Protocol::Dynamodb => {
             let endpoints = deal(&args.endpoints, clients * pipeline, thread);
-            tasks::connect(
-                tasks(requests, pace),
-                dynamodb::connect(endpoints, args.table.clone()),
-            )
+            let connecting = dynamodb::connect(endpoints, args.table.clone());
+            tasks::connect(tasks(requests, pace), connecting)
         }
     }
 }
 
 fn resolve(endpoints: &[String]) -> Result<Vec<SocketAddr>, String> {
     let resolve = |endpoint: &String| {
-        let mut addresses = endpoint
-            .to_socket_addrs()
-            .map_err(|error| format!("--endpoints '{endpoint}': {error}; expected host:port"))?;
-        addresses
-            .next()
-            .ok_or_else(|| format!("--endpoints '{endpoint}': no such host"))
+        let invalid = |error| format!("--endpoints '{endpoint}': {error}; expected host:port");
+        let first = endpoint.to_socket_addrs().map_err(invalid)?.next();
+        first.ok_or_else(|| format!("--endpoints '{endpoint}': no such host"))
     };
     endpoints.iter().map(resolve).collect()
 }
 
 /// Assigns `choices` in turn to `count` clients, beginning with another choice on each thread.
 fn deal<T: Clone>(choices: &[T], count: usize, thread: usize) -> Vec<T> {
-    (0..count)
-        .map(|i| choices[(i + thread) % choices.len()].clone())
-        .collect()
+    Vec::from_iter((0..count).map(|i| choices[(i + thread) % choices.len()].clone()))
 }
 
 /// The share of one thread in `all`. The shares of all threads add up to `all`.
@@ -216,24 +199,21 @@ fn cpu_time() -> Duration {
 fn describe(args: &BenchArgs) -> String {
     let command = match args.command {
         _ if !args.words.is_empty() => args.words.join(" "),
-        None => format!("{:.0} % GET, else SET", args.reads.unwrap_or(0.5) * 100.0),
+        None => format!("{:.0} % GET, else SET", args.read_share() * 100.0),
         Some(op) => op.name().into(),
     };
     let spread = match args.distribution {
-        args::DistributionKind::Uniform => "uniform".into(),
-        args::DistributionKind::Sequential => "sequential".into(),
-        args::DistributionKind::Zipf => format!("zipf {}", args.zipf_exponent),
-        args::DistributionKind::Hot => format!("{:.0} % on one key", args.hot_share * 100.0),
+        Distribution::Uniform => "uniform".into(),
+        Distribution::Sequential => "sequential".into(),
+        Distribution::Zipf => format!("zipf {}", args.zipf_exponent),
+        Distribution::Hot => format!("{:.0} % on one key", args.hot_share * 100.0),
     };
     let pace = match args.rate {
         Some(rate) => format!("open loop at {rate}/s"),
         None => "closed loop".into(),
     };
-    let route = if args.cluster {
-        "each key's owner among "
-    } else {
-        ""
-    };
+    let route = args.cluster.then_some("each key's owner among ");
+    let route = route.unwrap_or_default();
     format!(
         "{command}, {} clients × {} in flight, {}-byte values, {} keys ({spread}), {pace}, on {route}{}",
         args.clients,

@@ -6,8 +6,10 @@
 //! Commands on strings spread over `keys` keys. Commands on collections spread over the same number
 //! of elements in `collections` collections: element `n` belongs to collection `n % collections`.
 
-use super::keys::{Distribution, KeyChooser};
+use super::keys::KeyChooser;
+use super::BenchArgs;
 use bytes::Bytes;
+use clap::ValueEnum;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rangekv_model::slots;
@@ -21,41 +23,8 @@ pub const KEYS_MAX: u64 = 1_000_000_000_000;
 /// value.
 const VALUE_BLOCK_BYTES: usize = 64 * 1024;
 
-/// The load of a run.
-#[derive(Clone, Debug)]
-pub struct BenchLoad {
-    /// The commands to send.
-    pub mix: CommandMix,
-    /// The words of each command of [`Op::Custom`]. Empty in other loads.
-    pub custom: Vec<Vec<String>>,
-    /// How requests spread over the keys or elements.
-    pub distribution: Distribution,
-    /// Number of different keys or elements, 1 to [`KEYS_MAX`].
-    pub keys: u64,
-    /// Number of collections that hold the elements; at least 1.
-    pub collections: u64,
-    /// Text before each key's digits.
-    pub key_prefix: String,
-    /// Length of each written value in bytes.
-    pub value_bytes: usize,
-    /// Seed of all keys and values.
-    pub seed: u64,
-}
-
-/// The commands of a load.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum CommandMix {
-    /// One command.
-    Only(Op),
-    /// GET with probability `reads`, else SET.
-    Mixed {
-        /// 0.0 to 1.0.
-        reads: f64,
-    },
-}
-
 /// The command of one request. Its discriminant is an index into the tallies.
-#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
     /// SET key value; DynamoDB: PutItem
     Set,
@@ -91,7 +60,7 @@ pub enum Op {
     Mset10,
     /// A script that moves 1 between two random accounts. --keys is the number of accounts
     Bank,
-    /// The commands of [`BenchLoad::custom`].
+    /// The commands of [`BenchArgs::words`].
     #[value(skip)]
     Custom,
 }
@@ -100,6 +69,7 @@ pub enum Op {
 const TRANSFER: &str = "redis.call('decr', KEYS[1]) return redis.call('incr', KEYS[2])";
 
 /// A word of a command.
+#[derive(PartialEq)]
 enum TemplateWord {
     /// A fixed text.
     Text(&'static str),
@@ -119,26 +89,9 @@ enum TemplateWord {
 
 impl Op {
     /// All commands, in the order of their discriminants.
-    pub const ALL: [Op; 18] = [
-        Op::Set,
-        Op::Get,
-        Op::Incr,
-        Op::Hset,
-        Op::Hget,
-        Op::Sadd,
-        Op::Sismember,
-        Op::Zadd,
-        Op::Zscore,
-        Op::Zrank,
-        Op::Zrange,
-        Op::Lpush,
-        Op::Lrange,
-        Op::Lindex,
-        Op::Mset2,
-        Op::Mset10,
-        Op::Bank,
-        Op::Custom,
-    ];
+    pub fn all() -> impl Iterator<Item = Op> + Clone {
+        Op::value_variants().iter().copied().chain([Op::Custom])
+    }
 
     /// The command's name in Redis.
     pub fn name(self) -> &'static str {
@@ -210,9 +163,7 @@ impl Op {
     }
 
     fn writes_value(self) -> bool {
-        self.words()
-            .iter()
-            .any(|word| matches!(word, TemplateWord::Value))
+        self.words().contains(&TemplateWord::Value)
     }
 }
 
@@ -262,21 +213,18 @@ fn template(op: Op, key_prefix: &str, value_bytes: usize) -> Vec<TemplateSegment
     segments
 }
 
-fn custom_template(commands: &[Vec<String>], value_bytes: usize) -> Vec<TemplateSegment> {
+fn custom_template(commands: &[&[String]], value_bytes: usize) -> Vec<TemplateSegment> {
     let (mut segments, mut text) = (Vec::new(), String::new());
     for words in commands {
         text += &format!("*{}\r\n", words.len());
-        for word in words {
-            let placeholders = [
+        for word in *words {
+            let mut placeholders = [
                 ("__key__", KEY_DIGITS, TemplateSegment::KeyDigits),
                 ("__other__", KEY_DIGITS, TemplateSegment::OtherDigits),
                 ("__value__", value_bytes, TemplateSegment::Value),
-            ];
-            let found = placeholders
-                .into_iter()
-                .find_map(|(name, length, segment)| {
-                    Some((word.split_once(name)?, length, segment))
-                });
+            ]
+            .into_iter();
+            let found = placeholders.find_map(|it| Some((word.split_once(it.0)?, it.1, it.2)));
             if let Some(((before, after), length, segment)) = found {
                 text += &format!("${}\r\n{before}", before.len() + length + after.len());
                 segments.extend([TemplateSegment::Bytes(text.into_bytes()), segment]);
@@ -302,7 +250,9 @@ pub struct DrawnRequest {
 pub struct RequestGenerator {
     /// Number of replies to each request.
     pub replies: usize,
-    mix: CommandMix,
+    /// `None` = GET with the probability `reads`, else SET.
+    op: Option<Op>,
+    reads: f64,
     keys: KeyChooser,
     key_count: u64,
     collections: u64,
@@ -318,28 +268,32 @@ pub struct RequestGenerator {
 
 impl RequestGenerator {
     /// Creates the generator for thread number `thread` of `threads`.
-    pub fn new(load: &BenchLoad, thread: usize, threads: usize) -> Self {
-        let mut rng = SmallRng::seed_from_u64(load.seed.wrapping_add(thread as u64));
-        let first = (u128::from(load.keys) * thread as u128 / threads as u128) as u64;
-        let letters: Vec<u8> = (0..VALUE_BLOCK_BYTES + load.value_bytes)
+    pub fn new(args: &BenchArgs, thread: usize, threads: usize) -> Self {
+        let mut rng = SmallRng::seed_from_u64(args.seed.wrapping_add(thread as u64));
+        let first = (u128::from(args.keys) * thread as u128 / threads as u128) as u64;
+        let letters: Vec<u8> = (0..VALUE_BLOCK_BYTES + args.value_size)
             .map(|_| rng.random_range(b'!'..=b'~'))
             .collect();
-        let template = |op: &Op| match op {
-            Op::Custom => custom_template(&load.custom, load.value_bytes),
-            _ => template(*op, &load.key_prefix, load.value_bytes),
+        let usual_prefix = args.command.map_or("key:", Op::key_prefix);
+        let key_prefix = args.key_prefix.as_deref().unwrap_or(usual_prefix);
+        let custom = Vec::from_iter(args.words.split(|it| it == ";").filter(|it| !it.is_empty()));
+        let template = |op| match op {
+            Op::Custom => custom_template(&custom, args.value_size),
+            _ => template(op, key_prefix, args.value_size),
         };
         Self {
-            replies: load.custom.len().max(1),
-            mix: load.mix,
-            keys: KeyChooser::new(load.distribution, load.keys, first),
-            key_count: load.keys,
-            collections: load.collections,
+            replies: custom.len().max(1),
+            op: args.words.first().map(|_| Op::Custom).or(args.command),
+            reads: args.read_share(),
+            keys: KeyChooser::new(args, first),
+            key_count: args.keys,
+            collections: args.collections,
             rng,
-            key_prefix: load.key_prefix.clone().into_bytes(),
-            key: load.key_prefix.clone().into_bytes(),
+            key_prefix: key_prefix.into(),
+            key: key_prefix.into(),
             values: Bytes::from(letters),
-            value_bytes: load.value_bytes,
-            templates: Op::ALL.iter().map(template).collect(),
+            value_bytes: args.value_size,
+            templates: Op::all().map(template).collect(),
         }
     }
 
@@ -397,10 +351,10 @@ impl RequestGenerator {
 
     /// Draws the command and key of the next request.
     pub fn draw(&mut self) -> DrawnRequest {
-        let op = match self.mix {
-            CommandMix::Only(op) => op,
-            CommandMix::Mixed { reads } if self.rng.random::<f64>() < reads => Op::Get,
-            CommandMix::Mixed { .. } => Op::Set,
+        let op = match self.op {
+            Some(op) => op,
+            None if self.rng.random::<f64>() < self.reads => Op::Get,
+            None => Op::Set,
         };
         let n = self.keys.next(&mut self.rng);
         DrawnRequest { op, n }
@@ -420,21 +374,13 @@ fn digits(mut n: u64) -> [u8; KEY_DIGITS] {
 mod tests {
     use super::*;
 
-    fn load(mix: CommandMix) -> BenchLoad {
-        BenchLoad {
-            mix,
-            custom: Vec::new(),
-            distribution: Distribution::Sequential,
-            keys: 100,
-            collections: 3,
-            key_prefix: "k:".into(),
-            value_bytes: 5,
-            seed: 1,
-        }
+    fn load(command: &str) -> BenchArgs {
+        let flags = "--distribution sequential -k 100 --collections 3 --key-prefix k: -d 5";
+        BenchArgs::parse(&format!("{flags} --command {command}")).unwrap()
     }
 
-    fn encode(mix: CommandMix, count: usize) -> String {
-        let mut requests = RequestGenerator::new(&load(mix), 0, 1);
+    fn encode(command: &str, count: usize) -> String {
+        let mut requests = RequestGenerator::new(&load(command), 0, 1);
         let mut out = Vec::new();
         for _ in 0..count {
             let drawn = requests.draw();
@@ -446,18 +392,18 @@ mod tests {
     #[test]
     fn get_and_incr_are_two_words() {
         assert_eq!(
-            encode(CommandMix::Only(Op::Get), 2),
+            encode("get", 2),
             "*2\r\n$3\r\nGET\r\n$14\r\nk:000000000000\r\n*2\r\n$3\r\nGET\r\n$14\r\nk:000000000001\r\n"
         );
         assert_eq!(
-            encode(CommandMix::Only(Op::Incr), 1),
+            encode("incr", 1),
             "*2\r\n$4\r\nINCR\r\n$14\r\nk:000000000000\r\n"
         );
     }
 
     #[test]
     fn set_carries_a_value_of_the_length_it_says() {
-        let set = encode(CommandMix::Only(Op::Set), 1);
+        let set = encode("set", 1);
         let head = "*3\r\n$3\r\nSET\r\n$14\r\nk:000000000000\r\n$5\r\n";
         assert!(set.starts_with(head) && set.ends_with("\r\n"), "{set}");
         assert_eq!(set.len(), head.len() + 5 + 2);
@@ -465,7 +411,7 @@ mod tests {
 
     #[test]
     fn a_transfer_names_two_accounts() {
-        let transfer = encode(CommandMix::Only(Op::Bank), 1);
+        let transfer = encode("bank", 1);
         let words: Vec<&str> = transfer.split("\r\n").collect();
         let (from, to) = (words[8], words[10]);
         assert_eq!(words[6], "2");
@@ -475,18 +421,18 @@ mod tests {
     #[test]
     fn elements_are_dealt_out_to_collections() {
         assert_eq!(
-            encode(CommandMix::Only(Op::Zadd), 12).rsplit("*4").next(),
+            encode("zadd", 12).rsplit("*4").next(),
             Some("\r\n$4\r\nZADD\r\n$14\r\nk:000000000002\r\n$2\r\n11\r\n$13\r\ne000000000011\r\n")
         );
         assert_eq!(
-            encode(CommandMix::Only(Op::Lindex), 1),
+            encode("lindex", 1),
             "*3\r\n$6\r\nLINDEX\r\n$14\r\nk:000000000000\r\n$1\r\n0\r\n"
         );
     }
 
     #[test]
     fn commands_stand_where_their_discriminants_say() {
-        for (i, op) in Op::ALL.into_iter().enumerate() {
+        for (i, op) in Op::all().enumerate() {
             assert_eq!(op as usize, i, "{}", op.name());
             assert_eq!(op.writer().writer(), op.writer());
         }
@@ -494,7 +440,7 @@ mod tests {
 
     #[test]
     fn both_encodings_draw_the_same_requests() {
-        let mixed = load(CommandMix::Mixed { reads: 0.3 });
+        let mixed = load("mixed --reads 0.3");
         let (mut resp, mut etcd) = (
             RequestGenerator::new(&mixed, 0, 1),
             RequestGenerator::new(&mixed, 0, 1),
@@ -521,7 +467,7 @@ mod tests {
 
     #[test]
     fn threads_share_a_sequential_keyspace() {
-        let (_, key, _) = RequestGenerator::new(&load(CommandMix::Only(Op::Get)), 1, 2).next();
+        let (_, key, _) = RequestGenerator::new(&load("get"), 1, 2).next();
         assert_eq!(&key[..], b"k:000000000050");
     }
 }

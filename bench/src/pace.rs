@@ -65,7 +65,7 @@ impl RequestPacer {
     /// Whether no request that is due at `now` or later will be admitted.
     pub fn is_over(&self, now: u64) -> bool {
         match self.stop {
-            StopCondition::After(duration) => now >= self.warm_at.saturating_add(nanos(duration)),
+            StopCondition::After(_) => Some(now) >= self.ends_at(),
             StopCondition::Requests(requests) => self.measured >= requests,
         }
     }

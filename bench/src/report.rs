@@ -66,14 +66,10 @@ impl Report {
             all.add(histogram)
                 .expect("histograms of one run have the same bounds");
         }
+        let used = Op::all().zip(&tally.latency).filter(|it| !it.1.is_empty());
         let mut by_command = BTreeMap::new();
-        let used = Op::ALL
-            .iter()
-            .filter(|op| !tally.latency[**op as usize].is_empty());
         if used.clone().count() > 1 {
-            for op in used {
-                by_command.insert(op.name(), Latency::of(&tally.latency[*op as usize]));
-            }
+            by_command.extend(used.map(|(op, micros)| (op.name(), Latency::of(micros))));
         }
         let per_second = |count: f64| if seconds > 0.0 { count / seconds } else { 0.0 };
         let failed: u64 = tally.errors.values().map(|error| error.count).sum();

@@ -22,10 +22,6 @@ pub enum ScannedReply<'a> {
     Error(&'a [u8]),
 }
 
-/// The bytes are not RESP. The end of the reply can't be found.
-#[derive(Debug, PartialEq, Eq, Clone)]
-pub struct RespSyntaxError(pub String);
-
 /// The state between two reads of one connection.
 #[derive(Default)]
 pub struct ReplyScanner {
@@ -74,12 +70,12 @@ impl ReplyScanner {
         self.pending == 0 && matches!(self.state, ScanState::Type)
     }
 
-    /// Consumes received bytes, and calls `on_reply` for each reply that they complete.
+    /// Consumes received bytes, and calls `on_reply` for each reply that they complete. Fails if they are not RESP.
     pub fn feed(
         &mut self,
         mut bytes: &[u8],
         mut on_reply: impl FnMut(ScannedReply<'_>),
-    ) -> Result<(), RespSyntaxError> {
+    ) -> Result<(), String> {
         while let Some(&byte) = bytes.first() {
             match self.state {
                 ScanState::Type => {
@@ -132,10 +128,8 @@ impl ReplyScanner {
                     if left == taken as u64 {
                         self.end_element(&mut on_reply);
                     } else {
-                        self.state = ScanState::Skip {
-                            left: left - taken as u64,
-                            keep,
-                        };
+                        let left = left - taken as u64;
+                        self.state = ScanState::Skip { left, keep };
                     }
                 }
             }
@@ -143,7 +137,7 @@ impl ReplyScanner {
         Ok(())
     }
 
-    fn begin_element(&mut self, kind: u8) -> Result<(), RespSyntaxError> {
+    fn begin_element(&mut self, kind: u8) -> Result<(), String> {
         let outermost = self.pending == 0;
         if outermost {
             self.pending = 1;
@@ -177,11 +171,9 @@ impl ReplyScanner {
         match of {
             b'$' | b'=' | b'!' => {
                 // Two more bytes for the line end.
+                let left = value.saturating_add(2);
                 let keep = of == b'!' && self.outcome == ScanOutcome::Error;
-                self.state = ScanState::Skip {
-                    left: value.saturating_add(2),
-                    keep,
-                };
+                self.state = ScanState::Skip { left, keep };
             }
             _ => {
                 let elements = value.saturating_mul(if of == b'%' { 2 } else { 1 });
@@ -209,11 +201,8 @@ impl ReplyScanner {
     }
 }
 
-fn unexpected(expected: &str, byte: u8) -> RespSyntaxError {
-    RespSyntaxError(format!(
-        "expected {expected}, got '{}'",
-        byte.escape_ascii()
-    ))
+fn unexpected(expected: &str, byte: u8) -> String {
+    format!("expected {expected}, got '{}'", byte.escape_ascii())
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ const LATENCY_DIGITS: u8 = 3;
 /// Results of one thread, or of several [merged](BenchResults::merge).
 pub struct BenchResults {
     /// In microseconds, indexed by [`Op`]; only successful requests.
-    pub latency: [Histogram<u64>; Op::ALL.len()],
+    pub latency: Vec<Histogram<u64>>,
     /// Successful reads that found nothing.
     pub nulls: u64,
     /// Errors by kind, such as the first word of an error reply.
@@ -54,7 +54,7 @@ impl BenchResults {
                 .expect("bounds of the histogram are valid")
         };
         Self {
-            latency: Op::ALL.map(|_| histogram()),
+            latency: Op::all().map(|_| histogram()).collect(),
             nulls: 0,
             errors: BTreeMap::new(),
             seconds: Vec::new(),
@@ -83,11 +83,9 @@ impl BenchResults {
         if let Some(error) = self.errors.get_mut(kind) {
             error.count += 1;
         } else {
-            let error = ErrorCount {
-                count: 1,
-                example: example.to_owned(),
-            };
-            self.errors.insert(kind.to_owned(), error);
+            let (count, example) = (1, example.to_owned());
+            self.errors
+                .insert(kind.into(), ErrorCount { count, example });
         }
     }
 
@@ -105,10 +103,8 @@ impl BenchResults {
                 mine.example.clone_from(&error.example);
             }
         }
-        if self.seconds.len() < other.seconds.len() {
-            self.seconds
-                .resize(other.seconds.len(), SecondResults::default());
-        }
+        let seconds = self.seconds.len().max(other.seconds.len());
+        self.seconds.resize(seconds, SecondResults::default());
         for (mine, theirs) in self.seconds.iter_mut().zip(&other.seconds) {
             mine.succeeded += theirs.succeeded;
             mine.failed += theirs.failed;
@@ -148,7 +144,7 @@ mod tests {
         for i in 1..=1_000_u64 {
             let part = if i % 3 == 0 { &mut a } else { &mut b };
             for tally in [part, &mut both] {
-                tally.succeeded(Op::ALL[i as usize % 2], 0, i * 3_000_000);
+                tally.succeeded([Op::Set, Op::Get][i as usize % 2], 0, i * 3_000_000);
             }
         }
         a.failed("MOVED", "MOVED 1 a:1", 5 * SECOND);

@@ -25,15 +25,17 @@ pub struct FailedRequest {
     pub message: String,
 }
 
+impl FailedRequest {
+    pub fn new(kind: &str, message: impl ToString) -> Self {
+        let (kind, message) = (kind.to_owned(), message.to_string());
+        FailedRequest { kind, message }
+    }
+}
+
 /// One connection, or a share in one, with one request at a time.
 pub trait Client: Send + 'static {
     /// Sends one request. Returns false if a read found nothing, else true.
-    fn send(
-        &mut self,
-        op: Op,
-        key: Bytes,
-        value: Bytes,
-    ) -> impl Future<Output = Result<bool, FailedRequest>>;
+    async fn send(&mut self, op: Op, key: Bytes, value: Bytes) -> Result<bool, FailedRequest>;
 }
 
 /// The work of one thread.
@@ -97,14 +99,9 @@ async fn run(shared: Rc<Shared>, mut client: impl Client) {
     while let Some(request) = shared.next_admitted().await {
         let (op, key, value) = shared.requests.borrow_mut().next();
         let sending = client.send(op, key, value);
-        let result = match tokio::time::timeout(shared.timeout, sending).await {
-            Ok(result) => result,
-            Err(_) => Err(FailedRequest {
-                kind: "timeout".into(),
-                message: "no reply within --timeout".into(),
-            }),
-        };
-        shared.record(op, request, &result);
+        let late = |_| Err(FailedRequest::new("timeout", "no reply within --timeout"));
+        let result = tokio::time::timeout(shared.timeout, sending).await;
+        shared.record(op, request, &result.unwrap_or_else(late));
     }
 }
 

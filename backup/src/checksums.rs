@@ -87,10 +87,8 @@ impl ReverseChecksummer {
         let mut all = Vec::new();
         writes::decode(batch.writes.clone(), |write| all.push(write))?;
         // The keys of a page take no memory: its span hides all earlier writes.
-        let page = batch
-            .cleared
-            .first()
-            .filter(|_| all.is_sorted_by(|a, b| a.0 < b.0));
+        let page = batch.cleared.first();
+        let page = page.filter(|_| all.is_sorted_by(|a, b| a.0 < b.0));
         for (key, value) in all.iter().rev() {
             let hash = xxh3_128(key) ^ self.order;
             if bucket(hash) >= self.buckets
@@ -139,27 +137,21 @@ pub async fn compare(
             None => (number, archive.fetch(number).await),
         }
     };
-    let mut objects = stream::iter((verification.full_backup..=end.object).rev())
-        .map(fetch)
-        .buffered(2);
+    let numbers = (verification.full_backup..=end.object).rev();
+    let mut objects = stream::iter(numbers).map(fetch).buffered(2);
     while let Some((number, fetched)) = objects.next().await {
         let added = archive.open(fetched?).and_then(|stored| {
             // chain-or-error
-            if next
-                .replace(stored.object.previous.clone())
-                .is_some_and(|it| it != stored.checksum)
-            {
+            let named = next.replace(stored.object.previous.clone());
+            if named.is_some_and(|it| it != stored.checksum) {
                 return Err(REPLACED.into());
             }
-            let count = if number == end.object {
-                end.batches
-            } else {
-                u32::MAX
-            };
-            let mut batches = stored.object.batches.iter().take(count as usize).rev();
-            batches
-                .try_for_each(|it| sum.add(it))
-                .ok_or("is damaged: its batches do not decode")?;
+            let count = (number == end.object).then_some(end.batches as usize);
+            let batches = stored.object.batches.iter();
+            for batch in batches.take(count.unwrap_or(usize::MAX)).rev() {
+                let added = sum.add(batch);
+                added.ok_or("is damaged: its batches do not decode")?;
+            }
             Ok(prost::Message::encoded_len(&stored.object) as u64)
         });
         match (added, pace) {

@@ -128,14 +128,10 @@ pub fn set_restore(records: &mut MetadataEntries, set: &SetRestore) -> Result<()
         None => {}
     }
     // record-never-goes-back: a late copy of a write, or a new owner that has read an earlier record, changes only the owner.
-    if let Some(newer) = present
-        .clone()
-        .filter(|it| (1..=it.revision).contains(&restore.revision))
-    {
-        restore = Restore {
-            owner: restore.owner,
-            ..newer
-        };
+    let is_newer = |it: &Restore| (1..=it.revision).contains(&restore.revision);
+    if let Some(newer) = present.clone().filter(is_newer) {
+        let owner = restore.owner;
+        restore = Restore { owner, ..newer };
     }
     restore.cutover = present.as_ref().and_then(|it| it.cutover.clone());
     // These are never taken back, not even by a process that has read the record before they were set.
@@ -170,10 +166,8 @@ pub fn cut_over(records: &mut MetadataEntries, cutover: &Cutover) {
     let record = restores(records).remove(&cutover.name);
     if let Some(mut record) = record.filter(|it| it.import.is_some()) {
         record.cutover = Some(cutover.clone());
-        records.insert(
-            format!("{PREFIX}{}", cutover.name),
-            record.encode_to_vec().into(),
-        );
+        let name = format!("{PREFIX}{}", cutover.name);
+        records.insert(name, record.encode_to_vec().into());
     }
 }
 
@@ -202,10 +196,8 @@ pub fn databases(scope: &Scope) -> DatabaseSet {
     if scope.databases == u32::from(u16::MAX) && scope.listed_databases.is_empty() {
         return DatabaseSet::ALL;
     }
-    let listed = scope
-        .listed_databases
-        .iter()
-        .filter_map(|it| u8::try_from(*it).ok());
+    let listed = scope.listed_databases.iter();
+    let listed = listed.filter_map(|it| u8::try_from(*it).ok());
     DatabaseSet([scope.databases.into(), 0, 0, 0]).union(listed.collect())
 }
 
@@ -228,15 +220,10 @@ pub fn next_part(scope: &Scope, key: &[u8]) -> Option<Bytes> {
     let databases = set.iter().map(|db| Database::new(db).span().start);
     let functions = has_functions(scope).then_some(FUNCTIONS);
     let all_tables = scope.is_cluster.then_some(&[TABLE_TAG][..]);
-    let rest = functions
-        .into_iter()
-        .chain(all_tables)
-        .map(Bytes::from_static);
+    let rest = functions.into_iter().chain(all_tables);
     let tables = scope.tables.iter().map(|id| items::table_start(*id));
-    databases
-        .chain(rest)
-        .chain(tables)
-        .find(|start| &start[..] > key)
+    let mut starts = databases.chain(rest.map(Bytes::from_static)).chain(tables);
+    starts.find(|start| &start[..] > key)
 }
 
 /// The scopes that restores and imports have closed, as one store knows them. The default has nothing closed.
@@ -279,9 +266,8 @@ impl ClosedScopes {
 
     /// The Redis databases that the cluster has.
     pub fn layout(&self) -> DatabaseLayout {
-        DatabaseLayout::up_to(
-            DatabaseLayout::DEFAULT.last() + self.more_databases.load(Ordering::Relaxed),
-        )
+        let more = self.more_databases.load(Ordering::Relaxed);
+        DatabaseLayout::up_to(DatabaseLayout::DEFAULT.last() + more)
     }
 
     /// What is closed of Redis's data.

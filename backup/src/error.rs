@@ -47,22 +47,16 @@ impl Error {
 }
 
 fn way_on(last_point_ms: Option<u64>) -> String {
-    match last_point_ms {
-        Some(ms) => format!(
-            ". The last point that can still be restored is {}",
-            time_text(ms)
-        ),
+    match last_point_ms.map(time_text) {
+        Some(time) => format!(". The last point that can still be restored is {time}"),
         None => ". No restore point can be read like this".into(),
     }
 }
 
 /// Milliseconds since the Unix epoch as RFC 3339 has them, in UTC: `2026-03-01T14:02:59.250Z`.
 pub fn time_text(ms: u64) -> String {
-    let time = i64::try_from(ms)
-        .ok()
-        .and_then(DateTime::from_timestamp_millis);
-    time.map_or_else(
-        || format!("{ms} ms"),
-        |time| time.to_rfc3339_opts(SecondsFormat::Millis, true),
-    )
+    match i64::try_from(ms).map(DateTime::from_timestamp_millis) {
+        Ok(Some(time)) => time.to_rfc3339_opts(SecondsFormat::Millis, true),
+        _ => format!("{ms} ms"),
+    }
 }

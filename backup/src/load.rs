@@ -108,28 +108,26 @@ impl LoadModel {
         };
         loaded.records = records.into();
         // load-stays-inside
-        if !txn
-            .written()
-            .all(|key| closed_scopes::contains(&closed, key))
-        {
+        let is_closed = |key: &[u8]| closed_scopes::contains(&closed, key);
+        if !txn.written().all(|key| is_closed(key)) {
             return Err("this store does not know that the restore has closed these keys".into());
         }
         Ok(loaded)
     }
 }
 
-/// Counts the record if it is a key's own, or that of the functions. Returns the key behind the elements, if it is one of them.
+/// Counts the record if it is a key's metadata record, or that of the functions. Returns the key behind the elements, if it is one of them.
 fn count(loaded: &mut Loaded, key: &[u8], record: &[u8], now_ms: u64) -> Option<Bytes> {
-    let is_own = keys::is_metadata(key);
-    if is_own && ValueRecord::parse(record).is_expired(now_ms) {
+    let is_metadata = keys::is_metadata(key);
+    if is_metadata && ValueRecord::parse(record).is_expired(now_ms) {
         loaded.expired += 1;
-    } else if is_own || key == keys::FUNCTIONS && !record.is_empty() {
+    } else if is_metadata || key == keys::FUNCTIONS && !record.is_empty() {
         loaded.keys += 1;
         if loaded.first.is_empty() {
             loaded.first = Bytes::copy_from_slice(key);
         }
     }
-    keys::next_user_key_prefix(key).filter(|_| !is_own)
+    keys::next_user_key_prefix(key).filter(|_| !is_metadata)
 }
 
 /// A callback for each record. It returns the bytes that it keeps of the value, and may name a later key at which to go on.

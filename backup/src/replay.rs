@@ -49,9 +49,7 @@ pub(crate) fn table_span(id: u32) -> Span {
 
 /// The same key in the table or index `id`.
 fn in_table(key: &[u8], id: u32) -> Bytes {
-    [&key[..1], &id.to_be_bytes()[..], &key[5..]]
-        .concat()
-        .into()
+    Bytes::from([&key[..1], &id.to_be_bytes()[..], &key[5..]].concat())
 }
 
 fn is_redis(key: &[u8]) -> bool {
@@ -188,8 +186,8 @@ pub struct ArchiveReplay<'a> {
     previous: Option<Bytes>,
     /// The checksums that the objects with these numbers must have.
     pub(crate) expected: Vec<(u64, Bytes)>,
-    /// The pages of later full backups than this are left out.
-    full_backup_max: u64,
+    /// The pages of later full backups than this are left out. The result must be the same.
+    pub(crate) full_backup_max: u64,
 }
 
 impl<'a> ArchiveReplay<'a> {
@@ -231,14 +229,6 @@ impl<'a> ArchiveReplay<'a> {
         }
     }
 
-    /// Leaves out the pages of all full backups after this one. The result must be the same.
-    pub fn of_one_full_backup(self, full_backup_max: u64) -> Self {
-        ArchiveReplay {
-            full_backup_max,
-            ..self
-        }
-    }
-
     /// The next changes; `None` at the end. After an error the replay must not go on.
     pub async fn next(&mut self) -> Result<Option<ReplayedChanges>, Error> {
         let (mut changes, mut bytes) = (None::<ReplayedChanges>, 0);
@@ -252,9 +242,8 @@ impl<'a> ArchiveReplay<'a> {
             }
         }
         if let Some(changes) = &mut changes {
-            changes
-                .writes
-                .retain(|(key, _)| self.is_raw || !keys::is_interleaved(key));
+            let is_kept = |(key, _): &Write| self.is_raw || !keys::is_interleaved(key);
+            changes.writes.retain(is_kept);
             changes.sort();
         }
         Ok(changes)
@@ -286,10 +275,8 @@ impl<'a> ArchiveReplay<'a> {
         let end = end.unwrap_or(object.batches.len());
         let damaged = || "is damaged: its batches do not decode".to_owned();
         let batches = object.batches.get(first..end).ok_or_else(damaged)?;
-        for batch in batches
-            .iter()
-            .filter(|batch| batch.of_full_backup <= self.full_backup_max)
-        {
+        let is_wanted = |batch: &&Batch| batch.of_full_backup <= self.full_backup_max;
+        for batch in batches.iter().filter(is_wanted) {
             changes.add(batch, self.mapping).ok_or_else(damaged)?;
         }
         changes.stored_bytes += stored.bytes;

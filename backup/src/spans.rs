@@ -62,12 +62,9 @@ impl DisjointSpans {
 
     /// The first part of the set that lies in `within`.
     pub fn first_in(&self, within: &Span) -> Option<Span> {
-        let later = self
-            .0
-            .range::<Bytes, _>((Excluded(&within.start), Unbounded));
-        let later = later
-            .take(1)
-            .map(|(start, end)| (start.clone(), end.clone()));
+        let after = (Excluded(&within.start), Unbounded);
+        let later = self.0.range::<Bytes, _>(after).next();
+        let later = later.map(|(start, end)| (start.clone(), end.clone()));
         let mut nearest = self.last_up_to(&within.start).into_iter().chain(later);
         nearest.find_map(|(start, end)| intersection(&span(start, end), within))
     }

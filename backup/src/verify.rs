@@ -142,24 +142,17 @@ async fn read_through(
     full_backups: impl RangeBounds<u64>,
     progress: ProgressCallback<'_>,
 ) -> Result<(), Error> {
-    let windows = contents
-        .windows
-        .iter()
-        .filter(|it| full_backups.contains(&it.full_backup));
-    let mut runs = BTreeMap::new();
-    for window in windows {
-        let overlaps = runs
-            .last_key_value()
-            .filter(|(_, last)| window.full_backup <= **last);
-        runs.insert(
-            overlaps.map_or(window.full_backup, |(first, _)| *first),
-            window.last_object,
-        );
+    let (windows, mut runs) = (contents.windows.iter(), BTreeMap::new());
+    for window in windows.filter(|it| full_backups.contains(&it.full_backup)) {
+        let first = match runs.last_key_value() {
+            Some((first, last)) if window.full_backup <= *last => *first,
+            _ => window.full_backup,
+        };
+        runs.insert(first, window.last_object);
     }
-    let total = runs
-        .iter()
-        .map(|(first, last)| bytes_of(&contents.listing, *first..=*last.max(first)))
-        .sum();
+    let bytes =
+        |(&first, &last): (&u64, &u64)| bytes_of(&contents.listing, first..=last.max(first));
+    let total = runs.iter().map(bytes).sum();
     let (mut done, nothing) = (0, KeyMapping::Tables(Vec::new()));
     for (first, object) in runs {
         let batches = archive.read(object).await?.object.batches.len() as u32;
@@ -213,9 +206,8 @@ pub fn apply(changes: ReplayedChanges, engine: &dyn StateEngine) {
     for span in changes.cleared.iter() {
         // Most spans are those of pages, and empty. A range tombstone for each would slow all reads down.
         engine.scan(&span.start, &span.end, &mut |_, _| {
-            batch
-                .delete_ranges
-                .push((span.start.clone(), span.end.clone()));
+            let bounds = (span.start.clone(), span.end.clone());
+            batch.delete_ranges.push(bounds);
             ControlFlow::Break(())
         });
     }
@@ -244,10 +236,8 @@ async fn replay_newest(
     let point = archive.point(&contents.listing, None).await?;
     point.check_age()?;
     let verified = archive.checksums(&contents.newest.object, &point).await?;
-    let earlier = contents
-        .windows
-        .iter()
-        .rfind(|it| it.full_backup < point.start.object);
+    let mut windows = contents.windows.iter();
+    let earlier = windows.rfind(|it| it.full_backup < point.start.object);
     // Otherwise nothing says that the objects between the two are sound.
     let earlier = earlier.filter(|it| {
         it.last_object + 1 >= point.start.object && !contents.faults.contains_key(&it.full_backup)
@@ -255,22 +245,19 @@ async fn replay_newest(
     let earlier = earlier.map(|it| it.full_backup);
     let bytes = |first: u64| bytes_of(&contents.listing, first..=point.end.object);
     let (mut done, total) = (0, bytes(point.start.object) + earlier.map_or(0, bytes));
-    let wrong = |why: String| {
-        Error::Refused(format!(
-            "the restore point of {} is wrong: {why}",
-            time_text(point.time_ms)
-        ))
-    };
+    let time = time_text(point.time_ms);
+    let wrong =
+        |why: String| Error::Refused(format!("the restore point of {time} is wrong: {why}"));
 
     let mut digests = Vec::new();
     for full_backup in earlier.into_iter().chain([point.start.object]) {
-        let stop = verified
-            .as_ref()
-            .map(|(verification, sums)| (verification.end.unwrap_or_default(), Some(sums)));
+        let stop = verified.as_ref();
+        let stop = stop.map(|(it, sums)| (it.end.unwrap_or_default(), Some(sums)));
         let mut from = start_of(full_backup);
         for (to, expected) in stop.into_iter().chain([(point.end, None)]) {
-            let replay = ArchiveReplay::raw(archive, point.archive, &KeyMapping::Cluster, from, to);
-            let mut replay = replay.of_one_full_backup(full_backup);
+            let mut replay =
+                ArchiveReplay::raw(archive, point.archive, &KeyMapping::Cluster, from, to);
+            replay.full_backup_max = full_backup;
             while let Some(changes) = replay.next().await? {
                 done += changes.stored_bytes;
                 apply(changes, scratch);
@@ -356,14 +343,10 @@ fn check_table(
                 continue;
             };
             *expected += 1;
-            if view.get(&at).and_then(|entry| decode_item(&entry))
-                != Some(index.project(schema, &item))
-            {
-                return Err(format!(
-                    "index {} lacks the item {:?}",
-                    index.name,
-                    schema.key_in(&item)
-                ));
+            let entry = view.get(&at).and_then(|entry| decode_item(&entry));
+            if entry != Some(index.project(schema, &item)) {
+                let key = schema.key_in(&item);
+                return Err(format!("index {} lacks the item {key:?}", index.name));
             }
         }
         Ok(())
@@ -371,9 +354,9 @@ fn check_table(
     for (index, expected) in indexes.iter().zip(&expected) {
         let found = each_item(view, index.id, |_, _| Ok(()))?;
         if found != *expected {
+            let name = &index.name;
             return Err(format!(
-                "index {} has {found} entries for {expected} items",
-                index.name
+                "index {name} has {found} entries for {expected} items"
             ));
         }
     }

@@ -35,6 +35,7 @@ impl ArchiveContents {
         let windows = &self.newest.object.windows;
         windows.last().map_or(0, |it| it.full_backup)
     }
+
     /// The first object of the oldest full backup that retention has not given up; 0 = there is no point.
     pub fn first_needed(&self) -> u64 {
         let windows = unpruned(&self.newest.object, &self.listing);
@@ -59,10 +60,8 @@ pub(crate) fn is_sound(
 
 /// If a verification of this full backup has failed: the first object whose points are in doubt, and its fault.
 pub(super) fn doubt(index: &Object, full_backup: u64) -> Option<(u64, String)> {
-    let failed = index
-        .verifications
-        .iter()
-        .find(|it| it.full_backup == full_backup && it.has_failed)?;
+    let mut all = index.verifications.iter();
+    let failed = all.find(|it| it.full_backup == full_backup && it.has_failed)?;
     let whole = verifications_of(index, full_backup).filter(|it| it.percent == 100);
     let verified = whole.last().and_then(|it| it.end);
     let fault = format!(
@@ -85,10 +84,8 @@ impl Archive {
         let (newest, unreadable) = self.newest_readable(&listing).await?;
         let mut faults = self.faults(&newest.object, &listing).await?;
         if let Some(fault) = unreadable {
-            let last = newest.object.windows.last();
-            faults
-                .entry(last.map_or(0, |it| it.full_backup))
-                .or_insert(fault);
+            let last = newest.object.windows.last().map_or(0, |it| it.full_backup);
+            faults.entry(last).or_insert(fault);
         }
         let mut windows = Vec::new();
         for window in unpruned(&newest.object, &listing) {
@@ -170,12 +167,8 @@ pub(crate) fn unpruned<'a>(
     index: &'a Object,
     listing: &ObjectSizes,
 ) -> impl Iterator<Item = &'a Window> {
-    let mut firsts = index.windows.iter().map(|it| it.full_backup);
-    let oldest = firsts
-        .rfind(|first| listing.range(..first).next().is_none())
-        .unwrap_or(0);
-    index
-        .windows
-        .iter()
-        .filter(move |it| it.full_backup >= oldest)
+    let windows = index.windows.iter();
+    let mut firsts = windows.clone().map(|it| it.full_backup);
+    let oldest = firsts.rfind(|first| listing.range(..first).next().is_none());
+    windows.filter(move |it| it.full_backup >= oldest.unwrap_or(0))
 }

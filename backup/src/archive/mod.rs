@@ -1,7 +1,7 @@
 //! An archive: one sequence of write batches with restore points, in objects that are numbered from 1.
 //!
 //! It knows keys and values, and no ranges, terms, chunks or locks. This file reads single objects. [`points`] finds restore
-//! points, [`contents`] says which can be restored and removes old ones, [`writer`] appends objects, and `seal` has the bytes of an object.
+//! points, [`contents`] says which can be restored and removes old ones, [`writer`] appends objects, and `object_codec` has the bytes of an object.
 //!
 //! Invariant (chain-or-error): a reader follows numbers and checksums. A missing or damaged object is an error that names
 //! it, and names the last point that can still be restored.
@@ -64,7 +64,7 @@ pub struct Archive {
     last: RefCell<Option<Rc<StoredObject>>>,
     /// See [`expecting`](Self::expecting).
     expected: (u64, u64),
-    is_forced: bool,
+    pub(crate) is_forced: bool,
     /// See [`choose_before`](Self::choose_before).
     chosen: Option<points::RestorePoint>,
     warn: Box<dyn Fn(String)>,
@@ -101,14 +101,9 @@ impl Archive {
         Archive { warn, ..self }
     }
 
-    /// Sets [`is_forced`](Self::is_forced).
+    /// Says whether a person wants even a point that is in doubt: `--force`.
     pub fn forced(self, is_forced: bool) -> Archive {
         Archive { is_forced, ..self }
-    }
-
-    /// Whether a person wants even a point that is in doubt: `--force`.
-    pub fn is_forced(&self) -> bool {
-        self.is_forced
     }
 
     /// Where it is, for people.
@@ -123,9 +118,7 @@ impl Archive {
         let all = self.target.list(&name_of(after)).await;
         let number = |name: &str| name.parse().ok().filter(|number| name_of(*number) == name);
         let all = all.map_err(Error::Target)?.into_iter();
-        Ok(all
-            .filter_map(|(name, bytes)| Some((number(&name)?, bytes)))
-            .collect())
+        Ok(all.filter_map(|it| Some((number(&it.0)?, it.1))).collect())
     }
 
     /// Reads an object.
@@ -178,10 +171,8 @@ impl Archive {
         }
         let get = self.target.get(&name_of(number));
         Box::pin(async move {
-            Ok(FetchedObject::Sealed(
-                number,
-                get.await.map_err(Error::Target)?,
-            ))
+            let sealed = get.await.map_err(Error::Target)?;
+            Ok(FetchedObject::Sealed(number, sealed))
         })
     }
 

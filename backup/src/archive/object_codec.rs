@@ -16,7 +16,7 @@
 use crate::pb::Object;
 use bytes::Bytes;
 use prost::Message;
-use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, AES_256_GCM};
+use ring::aead::{Aad, LessSafeKey, Nonce, AES_256_GCM};
 use ring::digest::{digest, SHA256, SHA256_OUTPUT_LEN};
 use ring::hkdf::{Salt, HKDF_SHA256};
 
@@ -83,10 +83,7 @@ impl EncryptionKeys {
                 "{ENCRYPTED} {id:016x}, but no --backup-key is given"
             )),
             (_, None, Some(_)) => {
-                let ids = self
-                    .0
-                    .iter()
-                    .map(|secret| format!("{:016x}", id_of(secret)));
+                let ids = self.0.iter().map(|it| format!("{:016x}", id_of(it)));
                 let ids = ids.collect::<Vec<_>>().join(", ");
                 Err(format!(
                     "{ENCRYPTED} {id:016x}, but --backup-key has only {ids}"
@@ -105,9 +102,7 @@ fn id_of(secret: &[u8]) -> u64 {
 fn cipher(secret: &[u8], salt: &[u8]) -> LessSafeKey {
     let extracted = Salt::new(HKDF_SHA256, salt).extract(secret);
     let key = extracted.expand(&[b"RangeKV backup object"], &AES_256_GCM);
-    LessSafeKey::new(UnboundKey::from(
-        key.expect("HKDF yields a key of 32 bytes"),
-    ))
+    LessSafeKey::new(key.expect("HKDF yields a key of 32 bytes").into())
 }
 
 fn nonce() -> Nonce {
@@ -174,10 +169,8 @@ pub(super) fn open(sealed: &[u8], number: u64, keys: &EncryptionKeys) -> Result<
     let body = zstd::stream::decode_all(body).map_err(|error| damaged(&error.to_string()))?;
     let object = Object::decode(Bytes::from(body)).map_err(|error| damaged(&error.to_string()))?;
     if object.number != number {
-        return Err(damaged(&format!(
-            "it is a copy of object {:012}",
-            object.number
-        )));
+        let why = format!("it is a copy of object {:012}", object.number);
+        return Err(damaged(&why));
     }
     Ok(object)
 }

@@ -16,10 +16,8 @@ impl Archive {
                 "{name} has no event {id:08x}: see `rangekv backup list`"
             )));
         };
-        let Some(before) = deletion
-            .before
-            .filter(|it| it.archive == newest.object.archive)
-        else {
+        let archive = newest.object.archive;
+        let Some(before) = deletion.before.filter(|it| it.archive == archive) else {
             (self.warn)("the backup had not reached the node of this event yet, so the point is chosen by the clocks".into());
             return Ok(deletion.began_ms.saturating_sub(2 * OFF_MS));
         };

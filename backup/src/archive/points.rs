@@ -56,7 +56,7 @@ type UnreadableObject = Option<(u64, String)>;
 
 impl Archive {
     /// As [`point`](Self::point), for a restore or an export. Fails unless the point is [listed](super::contents), and the objects give the
-    /// last checksums that the cluster has stored before it. That reads them all once. A [forced](Self::is_forced) point only needs its objects.
+    /// last checksums that the cluster has stored before it. That reads them all once. A [forced](Self::forced) point only needs its objects.
     pub async fn checked_point(
         &self,
         at_ms: Option<u64>,
@@ -87,9 +87,8 @@ impl Archive {
         match self.checksums(index, &point).await? {
             _ if is_wrong => {}
             Some((verification, sums)) => {
-                is_wrong = checksums::compare(self, verification, &sums, None)
-                    .await?
-                    .has_failed
+                let compared = checksums::compare(self, verification, &sums, None).await?;
+                is_wrong = compared.has_failed;
             }
             None => (self.warn)(format!(
                 "the archive has no checksums of the cluster for the point of {time}"
@@ -176,9 +175,8 @@ impl Archive {
             (_, Some((number, fault))) => Err(self.fault(number, fault).await),
             (None, None) => {
                 let fault = "is damaged: it lacks a restore point".into();
-                Err(self
-                    .fault(holder.unwrap_or(window.last_object), fault)
-                    .await)
+                let number = holder.unwrap_or(window.last_object);
+                Err(self.fault(number, fault).await)
             }
         }
     }

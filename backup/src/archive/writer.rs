@@ -7,7 +7,7 @@
 //! - lost-archive-stays-lost: a writer that [expects](Archive::expecting) an archive begins no other one, and gives no object a number that
 //!   it knows to have been used.
 
-use super::{name_of, object_codec, Archive, MARKER, SEARCH_READS_MAX};
+use super::{name_of, object_codec, Archive, DAMAGED, MARKER, SEARCH_READS_MAX};
 use crate::environment::BackupEnvironment;
 use crate::pb::{
     ArchivePosition, Batch, Catalog, Checkpoint, Checksums, Deletion, Object, Point, Span,
@@ -62,18 +62,15 @@ impl ArchiveWriter {
         };
         let mut checkpoint = None;
         let (expected, known) = archive.expected;
-        let mut listing = archive
-            .list(known.saturating_sub(SEARCH_READS_MAX as u64))
-            .await?;
+        let after = known.saturating_sub(SEARCH_READS_MAX as u64);
+        let mut listing = archive.list(after).await?;
         if listing.is_empty() && known != 0 {
             listing = archive.list(0).await?;
         }
         if let Some(&last) = listing.keys().next_back() {
             let (newest, unreadable) = archive.newest_readable(&listing).await?;
             // Another key or a newer program may read it, and its points must not be forgotten.
-            if let Some((number, fault)) =
-                unreadable.filter(|it| !it.1.starts_with(object_codec::DAMAGED))
-            {
+            if let Some((number, fault)) = unreadable.filter(|it| !it.1.starts_with(DAMAGED)) {
                 return Err(archive.fault(number, fault).await);
             }
             let number = newest.object.number;
@@ -110,10 +107,10 @@ impl ArchiveWriter {
         }
         // A target that is full refuses the marker too, and only a writer frees it.
         let marker = || archive.target.create(MARKER, MARKER_TEXT.into());
-        let is_new = marker()
-            .await
-            .or_else(|why| (open.number > 1).then_some(false).ok_or(why))
-            .map_err(Error::Target)?;
+        let is_new = match marker().await {
+            Err(_) if open.number > 1 => false,
+            created => created.map_err(Error::Target)?,
+        };
         // The marker may have been missing because the whole archive has gone since it was read.
         if is_new && open.number > 1 && archive.list(0).await?.is_empty() {
             archive.target.delete(MARKER).await.map_err(Error::Target)?;
@@ -167,9 +164,8 @@ impl ArchiveWriter {
 
     /// Makes the uptime at least `least_ms`.
     pub fn raise_uptime(&mut self, least_ms: u64) {
-        self.clock_ms = self
-            .clock_ms
-            .wrapping_add(least_ms.saturating_sub(self.uptime_ms()));
+        let lacking_ms = least_ms.saturating_sub(self.uptime_ms());
+        self.clock_ms = self.clock_ms.wrapping_add(lacking_ms);
     }
 
     /// The place of a point that was just appended.
@@ -285,10 +281,8 @@ impl ArchiveWriter {
         let name = name_of(number);
         // Otherwise points that nobody can restore would count as stored until the next check of all objects.
         if target.get(MARKER).await.map_err(Error::Target)?.is_none() {
-            return Err(Error::Refused(format!(
-                "{} was emptied, or is no longer mounted",
-                target.name()
-            )));
+            let why = format!("{} was emptied, or is no longer mounted", target.name());
+            return Err(Error::Refused(why));
         }
         let is_created = target.create(&name, sealed.clone()).await;
         if !is_created.map_err(Error::Target)? && !bugs::active(Bug::LostRaceIgnored) {
@@ -323,22 +317,16 @@ impl ArchiveWriter {
 
     /// Notes that an object can't be read. Returns whether that was not known before.
     pub fn note_damage(&mut self, number: u64) -> bool {
-        let place = self.open.damaged.binary_search(&number);
-        place
-            .map_err(|at| self.open.damaged.insert(at, number))
-            .is_err()
+        let damaged = &mut self.open.damaged;
+        let place = damaged.binary_search(&number);
+        place.map_err(|at| damaged.insert(at, number)).is_err()
     }
 
     /// Appends a verification. An object takes one.
     pub fn verification(&mut self, verification: Verification, checksums: Checksums) {
         let (object, verifications) = (self.number(), &mut self.open.verifications);
-        if !verification.has_failed
-            && verifications
-                .iter()
-                .rev()
-                .nth(1)
-                .is_some_and(|it| it.full_backup == verification.full_backup)
-        {
+        let last_but_one = verifications.iter().nth_back(1).map(|it| it.full_backup);
+        if !verification.has_failed && last_but_one == Some(verification.full_backup) {
             verifications.pop_if(|it| !it.has_failed);
         }
         verifications.push(Verification {
@@ -353,9 +341,8 @@ impl ArchiveWriter {
         let index = &mut self.open;
         index.windows.retain(|it| it.full_backup >= kept);
         index.verifications.retain(|it| it.full_backup >= kept);
-        index
-            .deletions
-            .retain(|it| it.before.is_none_or(|point| point.object >= kept));
+        let is_kept = |it: &Deletion| it.before.is_none_or(|point| point.object >= kept);
+        index.deletions.retain(is_kept);
         index.damaged.retain(|number| *number >= kept);
         while index.keys.range(..=kept).count() > 1 {
             index.keys.pop_first();

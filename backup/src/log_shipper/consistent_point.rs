@@ -66,10 +66,8 @@ pub(crate) async fn take(
     let mut asked: FuturesUnordered<_> = stores.iter().map(barrier).collect();
     let mut time_is_up = world.sleep(limit_us / 2);
     let mut reports = BTreeMap::new();
-    let mut silent: BTreeMap<_, _> = stores
-        .iter()
-        .map(|s| (*s, format!("no answer within {} ms", limit_us / 2_000)))
-        .collect();
+    let no_answer = format!("no answer within {} ms", limit_us / 2_000);
+    let mut silent = BTreeMap::from_iter(stores.iter().map(|it| (*it, no_answer.clone())));
     while let Either::Left((Some((store, answer)), _)) = select(asked.next(), &mut time_is_up).await
     {
         match answer {
@@ -86,10 +84,8 @@ pub(crate) async fn take(
 
     // held-together
     let release = |store: &StoreId| (*store, source.ask(*store, question::Kind::Release(id)));
-    let released: Vec<_> = stores.iter().map(release).collect();
-    let counted = released
-        .into_iter()
-        .filter(|(store, _)| reports.contains_key(store));
+    let released = stores.iter().map(release).collect::<Vec<_>>().into_iter();
+    let counted = released.filter(|(store, _)| reports.contains_key(store));
     let counted = counted.map(|(store, released)| async move { (store, released.await) });
     for (store, released) in join_all(counted).await {
         if released != Ok(answer::Kind::Released(true)) && !bugs::active(Bug::BarrierNotConfirmed) {
@@ -113,19 +109,15 @@ fn prove(reports: &BTreeMap<StoreId, Held>) -> Result<ConsistentPoint, String> {
     let is_proven = |(led, range): &(&Led, RangeDescriptor)| {
         let mut term = led.applied.unwrap_or_default().term;
         if bugs::active(Bug::PointBeforeFirstEntry) {
-            term = range
-                .replica_on(StoreId(led.store))
-                .map_or(term, |leader| terms[&leader.id.0]);
+            let leader = range.replica_on(StoreId(led.store));
+            term = leader.map_or(term, |leader| terms[&leader.id.0]);
         }
         let agrees = |r: &&rangekv_proto::Replica| terms.get(&r.id.0).is_some_and(|it| *it <= term);
         let agreeing = range.replicas.iter().filter(agrees).map(|r| r.store);
         has_quorum(range, &agreeing.collect()) || bugs::active(Bug::PointWithoutQuorum)
     };
     let led = reports.values().flat_map(|held| &held.led);
-    let mut ranges: Vec<_> = led
-        .map(|led| (led, descriptor(led)))
-        .filter(is_proven)
-        .collect();
+    let mut ranges = Vec::from_iter(led.map(|led| (led, descriptor(led))).filter(is_proven));
     ranges.sort_by(|(_, a), (_, b)| a.start.cmp(&b.start));
 
     // ranges-tile

@@ -10,10 +10,11 @@
 //!   of which the archive has seen something. Otherwise the cluster has gone back in time, and its timeline has *forked*.
 
 use super::consistent_point::{descriptor, ConsistentPoint};
+use super::sink::ArchiveSink;
 use super::spans_of;
 use crate::environment::SourceCluster;
 use crate::pb::read_entries::LogSpan;
-use crate::pb::{answer, entries, question, Led, LogPosition, ReadEntries, Span};
+use crate::pb::{answer, entries, question, Led, LogPosition, ReadEntries};
 use crate::spans::{span, DisjointSpans};
 use crate::writes::Write;
 use crate::Error;
@@ -36,16 +37,8 @@ pub(crate) fn states(point: &ConsistentPoint) -> impl Iterator<Item = (u64, u64,
     point.ranges.iter().filter_map(state)
 }
 
-/// Takes what entries do, in their order.
-pub(crate) trait WriteSink {
-    fn write_all(&mut self, writes: Vec<Write>);
-
-    /// Removes the records of a span that lies in one range.
-    fn clear(&mut self, span: Span);
-}
-
 /// Reads the logs of all ranges from one consistent point to the next.
-pub(crate) struct RangeLogReader<'a> {
+pub(super) struct RangeLogReader<'a> {
     point: &'a ConsistentPoint,
     /// The ranges of the new consistent point, by id. A range is removed when its log is taken up.
     unreached: BTreeMap<u64, &'a Led>,
@@ -90,12 +83,10 @@ impl<'a> RangeLogReader<'a> {
         };
         for led in &last.ranges {
             let RangeDescriptor { id, end, .. } = descriptor(led);
-            let forgets = bugs::active(Bug::EntriesFromApplied);
-            let from = if forgets {
-                led.applied
-            } else {
-                led.replayed_from
-            };
+            let mut from = led.replayed_from;
+            if bugs::active(Bug::EntriesFromApplied) {
+                from = led.applied;
+            }
             logs.take_up(id.0, from.unwrap_or_default(), end);
         }
         logs
@@ -128,10 +119,8 @@ impl<'a> RangeLogReader<'a> {
 
     /// one-timeline
     fn check_timeline(&mut self, range: u64, at: LogPosition) {
-        let mut seen = self
-            .seen
-            .range((range, at.index, 0)..=(range, at.index, u64::MAX));
-        if seen.any(|(_, _, timeline)| *timeline != at.timeline) {
+        let same_index = (range, at.index, 0)..=(range, at.index, u64::MAX);
+        if self.seen.range(same_index).any(|it| it.2 != at.timeline) {
             self.forked = Some(range);
         }
     }
@@ -154,7 +143,7 @@ impl<'a> RangeLogReader<'a> {
         &mut self,
         source: &dyn SourceCluster,
         bytes_max: u64,
-        sink: &mut dyn WriteSink,
+        sink: &mut ArchiveSink,
     ) -> Result<bool, Error> {
         let questions = self.questions();
         let ask = |(store, log_spans): (&StoreId, &Vec<_>)| {
@@ -175,14 +164,12 @@ impl<'a> RangeLogReader<'a> {
     fn questions(&self) -> BTreeMap<StoreId, Vec<LogSpan>> {
         let mut questions: BTreeMap<StoreId, Vec<LogSpan>> = BTreeMap::new();
         for (range, cursor) in &self.cursors {
-            questions
-                .entry(cursor.holders[0])
-                .or_default()
-                .push(LogSpan {
-                    range: *range,
-                    after: Some(cursor.at),
-                    last: cursor.goal.applied,
-                });
+            let asked = questions.entry(cursor.holders[0]).or_default();
+            asked.push(LogSpan {
+                range: *range,
+                after: Some(cursor.at),
+                last: cursor.goal.applied,
+            });
         }
         questions
     }
@@ -192,7 +179,7 @@ impl<'a> RangeLogReader<'a> {
         &mut self,
         asked: &[LogSpan],
         answer: Result<answer::Kind, String>,
-        sink: &mut dyn WriteSink,
+        sink: &mut ArchiveSink,
     ) -> Result<(), Error> {
         let (ranges, why) = match answer {
             Ok(answer::Kind::Entries(it)) if it.ranges.len() == asked.len() => {
@@ -206,12 +193,10 @@ impl<'a> RangeLogReader<'a> {
             match ranges.next() {
                 Some(found) if found.refusal.is_empty() => {
                     for entry in found.entries {
-                        self.pass_on(&mut cursor, entry, sink).map_err(|why| {
-                            Error::Refused(format!(
-                                "entry {} of range {range}: {why}",
-                                cursor.at.index
-                            ))
-                        })?;
+                        if let Err(why) = self.pass_on(&mut cursor, entry, sink) {
+                            let why = format!("entry {} of range {range}: {why}", cursor.at.index);
+                            return Err(Error::Refused(why));
+                        }
                         self.check_timeline(*range, cursor.at);
                     }
                 }
@@ -234,7 +219,7 @@ impl<'a> RangeLogReader<'a> {
         &mut self,
         cursor: &mut LogCursor<'a>,
         entry: entries::Entry,
-        sink: &mut dyn WriteSink,
+        sink: &mut ArchiveSink,
     ) -> Result<(), String> {
         // An elected leader begins its term with an empty entry.
         if entry.changes_members && entry.term != cursor.at.term {

@@ -151,10 +151,8 @@ fn poll<T>(task: &mut Task<T>, context: &mut Context<'_>) -> Poll<()> {
 impl ArchiveTasks {
     pub fn poll(&mut self, context: &mut Context<'_>) {
         if !self.is_paused {
-            let _ = (
-                poll(&mut self.tidying, context),
-                poll(&mut self.verifying, context),
-            );
+            let _ = poll(&mut self.tidying, context);
+            let _ = poll(&mut self.verifying, context);
         }
     }
 }
@@ -200,9 +198,8 @@ impl LogShipper {
         let (tasks, now_us) = (self.maintenance.tasks.clone(), self.world.now_us());
         let tidying = &mut tasks.borrow_mut().tidying;
         if let Some(tidied) = Pin::new(&mut *tidying).take_output() {
-            let pause_us = tidied
-                .as_ref()
-                .map_or(0, |it| LISTING_US.1.min(it.objects * LISTING_US.0));
+            let objects = tidied.as_ref().map_or(0, |it| it.objects);
+            let pause_us = LISTING_US.1.min(objects * LISTING_US.0);
             self.maintenance.tidy_us = now_us + pause_us.max(self.settings.tidy_every_us);
             self.maintenance.tidy_error = tidied.and_then(|it| self.take_tidied(it)).err();
         }
@@ -347,9 +344,8 @@ impl LogShipper {
         let result = Pin::new(&mut self.maintenance.tasks.borrow_mut().verifying).take_output()?;
         let (now_us, (least_us, most_us)) = (self.world.now_us(), self.settings.verify_every_us?);
         let objects = self.sink.writer.number() - self.oldest_needed();
-        let pause_us = self.full_backups.full_backup_bytes
-            + self.full_backups.other_bytes
-            + objects * OBJECT_US;
+        let bytes = self.full_backups.full_backup_bytes + self.full_backups.other_bytes;
+        let pause_us = bytes + objects * OBJECT_US;
         self.maintenance.verify_us = now_us + pause_us.clamp(least_us, most_us);
         match result {
             Ok((verification, sums, older)) => {
@@ -357,21 +353,16 @@ impl LogShipper {
                 self.due.store_us = 0;
                 older.into_iter().for_each(|fault| self.heed(fault));
                 let is_current = verification.full_backup == self.oldest_needed();
-                match (is_current, verification.has_failed) {
-                    (true, false) => {
-                        (self.maintenance.failures, self.maintenance.given_up) = (0, None)
-                    }
-                    (true, true) => {
-                        (self.maintenance.failures, self.trusts_followers) =
-                            (self.maintenance.failures + 1, false);
-                        self.maintenance.unsound.insert(verification.full_backup);
-                        self.begin_anew(format!(
-                            "the point of {} differs from the cluster's checksums",
-                            time_text(verification.time_ms)
-                        ));
-                    }
-                    // The next listing finds what that means for an older full backup.
-                    (false, _) => {}
+                // The next listing finds what a failure means for an older full backup.
+                if is_current && verification.has_failed {
+                    self.maintenance.failures += 1;
+                    self.trusts_followers = false;
+                    self.maintenance.unsound.insert(verification.full_backup);
+                    let time = time_text(verification.time_ms);
+                    let why = format!("the point of {time} differs from the cluster's checksums");
+                    self.begin_anew(why);
+                } else if is_current {
+                    (self.maintenance.failures, self.maintenance.given_up) = (0, None);
                 }
             }
             Err(Error::Object { number, fault, .. }) => {
@@ -398,9 +389,8 @@ async fn tidy(
 ) -> Result<PruneOutcome, Error> {
     let listing = archive.list(0).await?;
     let mut faults = archive.faults(&index, &listing).await?;
-    let latest = archive
-        .first_fault(&index, &listing, needed..=index.number - 1)
-        .await?;
+    let recent = needed..=index.number - 1;
+    let latest = archive.first_fault(&index, &listing, recent).await?;
     faults.extend(latest.map(|fault| (needed, fault)));
     let old = unpruned(&index, &listing).filter(|it| Some(it.uptime_ms) <= from_ms);
     let is_sound = |first: &u64| is_sound(&index, &faults, *first);
@@ -452,10 +442,8 @@ async fn scrub(
     let mut read_back = ArchiveScrubber::default();
     let first = oldest + (world.random() as u64).checked_rem(verification.full_backup - oldest)?;
     let count = verification.end?.object - verification.full_backup + 16;
-    for number in (first..verification.full_backup)
-        .chain(oldest..first)
-        .take(count as usize)
-    {
+    let numbers = (first..verification.full_backup).chain(oldest..first);
+    for number in numbers.take(count as usize) {
         // The steps report a target that fails, and the listings an object that is missing.
         match read_back.read(archive, world, index, number).await.ok()? {
             Some(it) if it.1.starts_with(DAMAGED) || it.1 == REPLACED => return Some(it),
@@ -486,13 +474,10 @@ async fn sum_store(
             };
             let ask = || async {
                 let question = question::Kind::Sums(wanted.clone());
+                let failed = |why| format!("no checksums of range {}: {why}", range.id);
                 match source.ask(StoreId(store), question).await {
                     Ok(answer::Kind::Sums(part)) if part.end > rest.start => Ok(part),
-                    other => Err(Error::Cluster(format!(
-                        "no checksums of range {}: {}",
-                        range.id,
-                        failure(other)
-                    ))),
+                    other => Err(Error::Cluster(failed(failure(other)))),
                 }
             };
             let part = persist(world, 6, ask).await?;

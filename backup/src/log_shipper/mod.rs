@@ -1,6 +1,6 @@
 //! The log shipper reads a running cluster into an archive. The cluster keeps nothing for it, and never waits for it.
 //!
-//! One *step* reads pages of the keyspace, takes a `consistent_point`, and reads the log `entries` since the last consistent point. Entries are blind
+//! One *step* reads pages of the keyspace, takes a consistent point, and reads the log `entries` since the last consistent point. Entries are blind
 //! writes. So pages with the entries replayed over them give exactly the state at the consistent point. Keys whose entries can't be had are
 //! a *gap*, and their pages are read again. A consistent point without gaps is a restore point. A *full backup* is a run of steps whose pages
 //! cover the whole keyspace; a restore begins there.
@@ -39,8 +39,8 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::rc::Rc;
 
-/// A store stands still for this long at most, µs. After a failed consistent point the limit doubles, and after a quick one it falls again.
-const BARRIER_US: std::ops::RangeInclusive<u64> = 10_000..=BARRIER_MAX_US;
+/// At first a store stands still for this long at most, µs. After a failed consistent point the limit doubles, and after a quick one it falls again.
+const BARRIER_MIN_US: u64 = 10_000;
 
 /// The longest barrier that a store grants, µs.
 pub const BARRIER_MAX_US: u64 = 80_000;
@@ -172,9 +172,7 @@ pub struct LogShipper {
 
 /// The keys of a range's locks and data.
 fn spans_of(range: &RangeDescriptor) -> [Span; 2] {
-    meta::spans(range)
-        .all()
-        .map(|(start, end)| span(start, end))
+    meta::spans(range).all().map(|it| span(it.0, it.1))
 }
 
 /// Sorts periods of time, and joins those that have no gap between them.
@@ -191,9 +189,7 @@ fn runs(times: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
 
 /// What is wrong with an answer that is not the expected one.
 fn failure(answer: Result<answer::Kind, String>) -> String {
-    answer
-        .err()
-        .unwrap_or_else(|| "an answer of another kind".into())
+    answer.err().unwrap_or("an answer of another kind".into())
 }
 
 /// Describes a cluster. Fails if its version is too old for this program.
@@ -222,6 +218,7 @@ impl LogShipper {
             ArchiveWriter::open(archive.clone(), world.clone(), cluster, name).await?;
         let has_lost_end = settings.resumes && checkpoint.is_none() && writer.number() > 1;
         let mut full_backups = checkpoint.filter(|_| settings.resumes).unwrap_or_default();
+        let seen = std::mem::take(&mut full_backups.seen).into_iter();
         let mut log_shipper = LogShipper {
             source,
             world,
@@ -235,14 +232,10 @@ impl LogShipper {
             },
             gaps: full_backups.gaps.drain(..).collect(),
             unread: full_backups.unread.drain(..).collect(),
-            seen: full_backups
-                .seen
-                .drain(..)
-                .map(|it| (it.range, it.index, it.timeline))
-                .collect(),
+            seen: seen.map(|it| (it.range, it.index, it.timeline)).collect(),
             full_backups,
             due: DueTimes::default(),
-            barrier_us: *BARRIER_US.start(),
+            barrier_us: BARRIER_MIN_US,
             failures: 0,
             metrics: LogShipperMetrics::default(),
             trusts_followers: true,
@@ -280,26 +273,17 @@ impl LogShipper {
         let newest_ms = sound.last().map_or(0, |it| it.last_ms);
         // Older points are kept only for the jobs that have begun.
         let promised_ms = newest_ms.saturating_sub(self.settings.keep_ms.unwrap_or(u64::MAX));
-        let runs = runs(
-            sound
-                .iter()
-                .filter(|it| it.first_ms <= newest_ms)
-                .map(|it| (it.first_ms, it.last_ms)),
-        );
+        let dated = sound.iter().filter(|it| it.first_ms <= newest_ms);
+        let runs = runs(dated.map(|it| (it.first_ms, it.last_ms)));
+        let gaps = runs.windows(2).map(|it| (it[0].1, it[1].0));
         let mut verifications = self.sink.writer.index().verifications.iter();
+        let verification = verifications.rfind(|it| !it.has_failed && is_sound(it.full_backup));
         StoredPoints {
             target: self.archive.name().to_owned(),
             oldest_ms: runs.first().map_or(0, |it| it.0.max(promised_ms)),
             newest_ms,
-            verification: verifications
-                .rfind(|it| !it.has_failed && is_sound(it.full_backup))
-                .copied(),
-            gaps: runs
-                .windows(2)
-                .rev()
-                .take(GAPS_MAX)
-                .map(|it| (it[0].1, it[1].0))
-                .collect(),
+            verification: verification.copied(),
+            gaps: gaps.rev().take(GAPS_MAX).collect(),
         }
     }
 
@@ -368,9 +352,8 @@ impl LogShipper {
         } else {
             self.due.point_us
         };
-        self.world
-            .sleep(due_us.saturating_sub(self.world.now_us()))
-            .await;
+        let pause_us = due_us.saturating_sub(self.world.now_us());
+        self.world.sleep(pause_us).await;
         let pins = self.wants_verification();
         let point = self.take_consistent_point(pins).await?;
         self.read_entries(point).await?;
@@ -488,9 +471,7 @@ impl LogShipper {
             (self.due.point_us, self.due.hurried_point_us) = (now_us + pause_us, now_us + pause_us);
             self.due.describe_us = 0;
         }
-        self.barrier_us = self
-            .barrier_us
-            .clamp(*BARRIER_US.start(), *BARRIER_US.end());
+        self.barrier_us = self.barrier_us.clamp(BARRIER_MIN_US, BARRIER_MAX_US);
         point.map_err(Error::Cluster)
     }
 
@@ -505,10 +486,8 @@ impl LogShipper {
         let mut seen = self.seen.clone();
         seen.extend(entries::states(&self.last_point));
         let mut logs = RangeLogReader::new(&self.last_point, &point, &seen);
-        while logs
-            .read(&*self.source, self.settings.entries_bytes, &mut self.sink)
-            .await?
-        {
+        let (source, bytes_max) = (self.source.clone(), self.settings.entries_bytes);
+        while logs.read(&*source, bytes_max, &mut self.sink).await? {
             self.store_if_full().await?;
         }
         if let Some(range) = logs.forked.filter(|_| !bugs::active(Bug::ForkIgnored)) {

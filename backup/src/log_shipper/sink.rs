@@ -6,7 +6,6 @@
 //! committed at its consistent point. Their `Commit` writes the same values again later.
 
 use super::consistent_point::ConsistentPoint;
-use super::entries::WriteSink;
 use crate::archive::writer::ArchiveWriter;
 use crate::closed_scopes;
 use crate::pb::{Catalog, Span};
@@ -59,22 +58,6 @@ fn damaged(what: &str) -> Error {
     ))
 }
 
-impl WriteSink for ArchiveSink {
-    fn write_all(&mut self, writes: Vec<Write>) {
-        writes.into_iter().for_each(|write| self.write(write));
-    }
-
-    fn clear(&mut self, span: Span) {
-        if &span.start[..] >= PLACEMENT_END {
-            return self.writer.clear(span);
-        }
-        let inside = self.memory.range(span.start..span.end);
-        for key in inside.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.memory.remove(&key);
-        }
-    }
-}
-
 impl ArchiveSink {
     pub fn new(writer: ArchiveWriter) -> ArchiveSink {
         ArchiveSink {
@@ -84,13 +67,27 @@ impl ArchiveSink {
         }
     }
 
+    pub fn write_all(&mut self, writes: Vec<Write>) {
+        writes.into_iter().for_each(|write| self.write(write));
+    }
+
+    /// Removes the records of a span that lies in one range.
+    pub fn clear(&mut self, span: Span) {
+        if &span.start[..] >= PLACEMENT_END {
+            return self.writer.clear(span);
+        }
+        let inside = self.memory.range(span.start..span.end);
+        for key in inside.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.memory.remove(&key);
+        }
+    }
+
     fn write(&mut self, (key, value): Write) {
         if &key[..] < PLACEMENT_END {
             // Copies, so that the message in which they came can go.
+            let copy = Bytes::copy_from_slice;
             match value {
-                Some(value) => self
-                    .memory
-                    .insert(key.to_vec().into(), value.to_vec().into()),
+                Some(value) => self.memory.insert(copy(&key), copy(&value)),
                 None => self.memory.remove(&key),
             };
         } else if key[0] != STREAM_TAG {
@@ -122,34 +119,23 @@ impl ArchiveSink {
 
     fn catalog(&self) -> Result<Catalog, Error> {
         let metadata = self.memory.get(METADATA).cloned().unwrap_or_default();
-        let metadata = MetadataSet::decode(metadata);
-        let mut records = metadata
-            .map_err(|_| damaged("the record of users"))?
-            .records;
-        let scopes = closed_scopes::restores(&records)
-            .into_values()
-            .filter_map(|it| it.scope);
-        let scopes: Vec<_> = scopes.collect();
+        let metadata = MetadataSet::decode(metadata).map_err(|_| damaged("the record of users"))?;
+        let mut records = metadata.records;
+        let restores = closed_scopes::restores(&records).into_values();
+        let scopes = Vec::from_iter(restores.filter_map(|it| it.scope));
         if scopes.iter().any(|scope| scope.is_cluster) {
             let why = "the cluster is being restored, so it has no restore points of its own";
             return Err(Error::Cluster(why.into()));
         }
-        let loading = closed_scopes::scope_of_databases(
-            scopes
-                .iter()
-                .flat_map(|it| closed_scopes::databases(it).iter())
-                .collect(),
-        );
+        let closed = scopes.iter().map(closed_scopes::databases);
+        let loading = closed_scopes::scope_of_databases(closed.flat_map(|it| it.iter()).collect());
         let databases = u32::from(last_database(&records)) + 1;
         records.retain(|name, _| closed_scopes::is_user(name));
-        let tables = self
-            .memory
-            .range(Bytes::from(TABLES)..Bytes::from(TABLES_END));
-        let tables = tables.map(|(_, record)| TableRecord::decode(record.clone()));
+        let keys = Bytes::from(TABLES)..Bytes::from(TABLES_END);
+        let decode = |(_, record): (_, &Bytes)| TableRecord::decode(record.clone());
+        let tables: Result<_, _> = self.memory.range(keys).map(decode).collect();
         Ok(Catalog {
-            tables: tables
-                .collect::<Result<_, _>>()
-                .map_err(|_| damaged("a table's record"))?,
+            tables: tables.map_err(|_| damaged("a table's record"))?,
             users: records,
             closed_databases: loading.databases,
             closed_listed_databases: loading.listed_databases,
@@ -173,10 +159,8 @@ fn committed(memory: &BTreeMap<Bytes, Bytes>) -> Result<Vec<Write>, Error> {
         let lock = locks::parse(key).zip(locks::decode(record.clone()).ok());
         let ((lock_key, attempt, _), mut record) = lock.ok_or_else(|| damaged("a lock"))?;
         let packed = locks::unpack(&key.slice_ref(lock_key), &mut record).into_iter();
-        attempts
-            .entry(attempt)
-            .or_default()
-            .extend(packed.map(|(_, lock)| lock).chain([record]));
+        let of_attempt = attempts.entry(attempt).or_default();
+        of_attempt.extend(packed.map(|(_, lock)| lock).chain([record]));
     }
     let mut values = Vec::new();
     for (attempt, records) in attempts {
@@ -185,30 +169,19 @@ fn committed(memory: &BTreeMap<Bytes, Bytes>) -> Result<Vec<Write>, Error> {
             let record = record.and_then(|record| locks::decode(record.clone()).ok());
             record.is_some_and(|record| record.participant.is_some())
         };
-        let anchors = records
-            .iter()
-            .filter_map(|record| record.participant.as_ref());
-        let listed = anchors
-            .map(locks::participants)
-            .find(|all| !all.as_ref().is_ok_and(Vec::is_empty));
-        let all = listed
-            .transpose()
-            .map_err(|_| damaged("a lock"))?
-            .unwrap_or_default();
-        let missing: Vec<usize> = (0..all.len())
-            .filter(|at| !is_there(&all[*at].anchor))
-            .collect();
+        let anchors = records.iter().filter_map(|it| it.participant.as_ref());
+        let mut lists = anchors.map(locks::participants);
+        let listed = lists.find(|all| !all.as_ref().is_ok_and(Vec::is_empty));
+        let all = listed.transpose().map_err(|_| damaged("a lock"))?;
+        let all = all.unwrap_or_default();
+        let missing = Vec::from_iter((0..all.len()).filter(|at| !is_there(&all[*at].anchor)));
         let is_committed = |needs: u64| {
-            !all.is_empty()
-                && missing
-                    .iter()
-                    .all(|at| attempt.is_group() && needs & 1 << at == 0)
-                || bugs::active(Bug::UnpreparedSettled)
+            let is_unneeded = |at: &usize| attempt.is_group() && needs & 1 << at == 0;
+            let is_prepared = !all.is_empty() && missing.iter().all(is_unneeded);
+            is_prepared || bugs::active(Bug::UnpreparedSettled)
         };
-        for record in records
-            .into_iter()
-            .filter(|it| !it.writes.is_empty() && is_committed(it.needs))
-        {
+        let is_settled = |it: &LockRecord| !it.writes.is_empty() && is_committed(it.needs);
+        for record in records.into_iter().filter(is_settled) {
             values.extend(payload::decode_writes(record.writes).map_err(|_| damaged("a lock"))?);
         }
     }

@@ -23,10 +23,8 @@ pub(super) fn command(kind: Kind) -> order::Kind {
 
 /// All records in the destination's catalog.
 pub async fn tables(site: RestoreSite<'_>) -> Result<Vec<TableRecord>, Error> {
-    Ok(site
-        .order(command(Kind::ReadTables(ReadTables {})))
-        .await?
-        .tables)
+    let read = command(Kind::ReadTables(ReadTables {}));
+    Ok(site.order(read).await?.tables)
 }
 
 /// Whether clients had the table with all its items.
@@ -84,13 +82,9 @@ pub(super) fn make_plan(table: &mut TableRecord) {
 pub(super) async fn published(site: RestoreSite<'_>, ids: &[u32]) -> Result<(), Error> {
     let read_catalog = || async {
         let mut tables = tables(site).await?.into_iter();
-        match tables.find(|it| it.creating && !it.deleting && ids.contains(&it.id)) {
-            Some(table) => Err(Error::Cluster(format!(
-                "the table {} is still being created",
-                table.name
-            ))),
-            None => Ok(()),
-        }
+        let creating = tables.find(|it| it.creating && !it.deleting && ids.contains(&it.id));
+        let why = creating.map(|it| format!("the table {} is still being created", it.name));
+        why.map(Error::Cluster).map_or(Ok(()), Err)
     };
     site.persist(read_catalog).await
 }
@@ -114,16 +108,11 @@ pub fn new_stream(stream: StreamRecord, now_ms: u64) -> StreamRecord {
 fn revived(table: &TableRecord, now_ms: u64) -> TableRecord {
     let mut table = table.clone();
     table.indexes.retain(|index| !index.deleting);
-    let filling = table
-        .indexes
-        .iter_mut()
-        .filter_map(|index| index.backfill.as_mut());
-    filling.for_each(|backfill| *backfill = Backfill::default());
+    for index in table.indexes.iter_mut().filter(|it| it.backfill.is_some()) {
+        index.backfill = Some(Backfill::default());
+    }
     let enabled = table.streams.pop().filter(|stream| !stream.disabled);
-    table.streams = enabled
-        .map(|it| new_stream(it, now_ms))
-        .into_iter()
-        .collect();
+    table.streams = Vec::from_iter(enabled.map(|it| new_stream(it, now_ms)));
     table.recovery_since_ms = 0;
     make_plan(&mut table);
     table
@@ -136,9 +125,7 @@ pub(super) async fn restore(
     catalog: &Catalog,
 ) -> Result<Vec<String>, Error> {
     let tables = catalog.tables.iter().filter(|table| is_whole(table));
-    let tables: Vec<_> = tables
-        .map(|table| revived(table, loader.time_ms()))
-        .collect();
+    let tables = Vec::from_iter(tables.map(|table| revived(table, loader.time_ms())));
     let kept: Vec<u32> = tables.iter().flat_map(ids).collect();
     if !loader.record.is_loaded {
         // A later point may need what goes now. So whoever takes the restore up from here must load it all again.
@@ -159,11 +146,8 @@ pub(super) async fn restore(
     let next_id = kept.iter().max().map_or(0, |id| u64::from(*id) + 1);
     for table in &tables {
         let record = Some(table.clone());
-        site.order(command(Kind::RestoreTable(RestoreTable {
-            record,
-            next_id,
-        })))
-        .await?;
+        let restore = Kind::RestoreTable(RestoreTable { record, next_id });
+        site.order(command(restore)).await?;
     }
     published(site, &kept).await?;
     Ok(tables.into_iter().map(|table| table.name).collect())

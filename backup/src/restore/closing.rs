@@ -95,10 +95,8 @@ async fn check_ended(site: RestoreSite<'_>, name: &str, record: &Restore) -> Res
         site.world.sleep(PAUSE_US).await;
         let now = site.record(name).await?;
         if now.is_none_or(|now| now.noted_ms != record.noted_ms) {
-            return Err(Error::Refused(format!(
-                "another process is importing from {}",
-                record.what
-            )));
+            let why = format!("another process is importing from {}", record.what);
+            return Err(Error::Refused(why));
         }
     }
     Ok(())
@@ -160,26 +158,14 @@ pub async fn close_databases<'a>(
     };
     restore::check_layout(&site.describe().await?, mapping)?;
     let all = site.records().await?;
-    let overlaps = |it: &Restore| {
-        it.scope
-            .as_ref()
-            .is_some_and(|it| databases(it).overlaps(databases(&scope)))
-    };
-    if !all.values().any(overlaps) {
+    let mut closed = all.values().filter_map(|it| it.scope.as_ref());
+    if !closed.any(|it| databases(it).overlaps(databases(&scope))) {
         // First, so that a mistake does not close what clients use.
         check_empty(site, &scope).await?;
     }
     let mut loader = take_over(site, &name, scope.clone(), source).await?;
     if !loader.record.is_checked {
-        let checked = async {
-            loader.confirm().await?;
-            check_empty(site, &scope).await
-        };
-        if let Err(error) = checked.await {
-            loader.open().await?;
-            return Err(error);
-        }
-        loader.record.is_checked = true;
+        loader = loader.confirm_empty(check_empty(site, &scope)).await?;
         loader.note().await?;
     }
     Ok(loader)
@@ -223,11 +209,8 @@ pub async fn close_table<'a>(
 pub async fn discard(site: RestoreSite<'_>, mut loader: BulkLoader<'_>) -> Result<()> {
     let scope = loader.record.scope.clone().unwrap_or_default();
     // A cut-over takes the end of a record for its success. So it must see first that this import can't be opened.
-    loader
-        .record
-        .import
-        .get_or_insert_default()
-        .set_phase(Phase::Copying);
+    let import = loader.record.import.get_or_insert_default();
+    import.set_phase(Phase::Copying);
     // It fails if another process has taken over.
     loader.note().await?;
     while is_asked(&loader.record, loader.time_ms()) {
@@ -262,10 +245,8 @@ pub async fn abort(site: RestoreSite<'_>, chosen: &ImportSelection) -> Result<Ve
             if is_asked(&record, now_ms) {
                 return Err(refused(format!("the cut-over from {source} is under way")));
             }
-            record
-                .import
-                .get_or_insert_default()
-                .set_phase(Phase::Copying);
+            let import = record.import.get_or_insert_default();
+            import.set_phase(Phase::Copying);
             BulkLoader::take_over(site, &name, record).await
         };
         // The first try may only stop an import that runs (record-never-goes-back).
@@ -300,11 +281,8 @@ pub async fn open_table(
         record.restore = None;
         record.ttl_attribute.clone_from(&wanted.ttl_attribute);
         record.deletion_protection = wanted.deletion_protection;
-        record.streams = wanted
-            .streams
-            .iter()
-            .map(|it| restore::new_stream(it.clone(), now_ms))
-            .collect();
+        let streams = wanted.streams.iter().cloned();
+        record.streams = streams.map(|it| restore::new_stream(it, now_ms)).collect();
     };
     table::open(site, loader, table, complete).await
 }

@@ -28,7 +28,7 @@ use crate::{log_shipper, Error};
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
-use futures::{stream, FutureExt, StreamExt, TryStreamExt};
+use futures::{stream, FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use prost::Message;
 use rangekv_model_redis::layout::keys;
 use rangekv_pd::keys::PLACEMENT_END;
@@ -89,10 +89,8 @@ fn staged(mut changes: ReplayedChanges, count: &mut u64) -> ReplayedChanges {
     changes.writes.retain(|(key, _)| *key < own.start);
     let mut cleared: Vec<Span> = changes.cleared.iter().collect();
     let first = (!cleared.is_empty()).then(Bytes::new);
-    for writes in first
-        .into_iter()
-        .chain(chunks(&changes.writes).map(|it| it.1))
-    {
+    let rest = chunks(&changes.writes).map(|it| it.1);
+    for writes in first.into_iter().chain(rest) {
         let mut batch = Batch::default();
         (batch.cleared, batch.writes) = (std::mem::take(&mut cleared), writes);
         *count += 1;
@@ -130,6 +128,7 @@ impl RestoreSite<'_> {
             _ => None,
         })
     }
+
     /// Calls `attempt` again after errors that pass, for a minute.
     pub async fn persist<T, F: Future<Output = Result<T, Error>>>(
         self,
@@ -263,13 +262,11 @@ impl RestoreSite<'_> {
     /// Some Redis data of `scope`, in words; `None` = it has none.
     pub async fn some_data(self, scope: &Scope) -> Result<Option<String>, Error> {
         let first = self.count(scope, false).await?.first;
-        Ok(match keys::decode(&first) {
-            Some((_, db, key)) => Some(format!(
-                "the key \"{:.100}\" in database {db}",
-                key.escape_ascii().to_string()
-            )),
-            None => (!first.is_empty()).then(|| "libraries of functions".to_owned()),
-        })
+        let Some((_, db, key)) = keys::decode(&first) else {
+            return Ok((!first.is_empty()).then(|| "libraries of functions".to_owned()));
+        };
+        let key = key.escape_ascii().to_string();
+        Ok(Some(format!("the key \"{key:.100}\" in database {db}")))
     }
 
     /// Sends a load to all ranges of `span`.
@@ -403,6 +400,19 @@ impl<'a> BulkLoader<'a> {
         let (site, until_us) = (self.site, self.site.world.now_us() + CONFIRM_FOR_US);
         let confirm = || site.order_once(order::Kind::Confirm(site.world.now_us() > until_us));
         site.persist(confirm).await.map(drop)
+    }
+
+    /// [Confirms](Self::confirm) the closing, and then runs `check_empty`. If either fails, the restore ends.
+    pub(super) async fn confirm_empty(
+        mut self,
+        check_empty: impl Future<Output = Result<(), Error>>,
+    ) -> Result<Self, Error> {
+        if let Err(error) = self.confirm().and_then(|()| check_empty).await {
+            self.open().await?;
+            return Err(error);
+        }
+        self.record.is_checked = true;
+        Ok(self)
     }
 
     /// The replay that leads from what is loaded to `point`, and the record for it (loaded-is-in-the-chain).
@@ -561,10 +571,8 @@ impl<'a> BulkLoader<'a> {
 
     async fn try_to_apply(&self, changes: &ReplayedChanges, scope: &Scope) -> Result<(), Error> {
         let load = |(span, kind)| self.site.load_all(self.record.owner, span, kind);
-        let clears = changes
-            .cleared
-            .iter()
-            .map(|span| (span, Kind::Clear(scope.clone())));
+        let spans = changes.cleared.iter();
+        let clears = spans.map(|span| (span, Kind::Clear(scope.clone())));
         let clears = stream::iter(clears).map(load).buffer_unordered(LOADS_MAX);
         clears.try_collect::<()>().await?;
         let puts = chunks(&changes.writes).map(|(span, writes)| (span, Kind::Put(writes)));

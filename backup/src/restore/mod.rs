@@ -22,7 +22,7 @@ pub use loader::{everything, silent_ms, BulkLoader, RestoreSite};
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, ObjectSizes, StoredObject};
 use crate::closed_scopes::{CLUSTER, STAGING_TABLE};
-use crate::pb::{order, ArchivePosition, Catalog, Description, Point, Restore, Scope, Standby};
+use crate::pb::{order, ArchivePosition, Catalog, Description, Point, Restore, Standby};
 use crate::replay::{self, table_span, KeyMapping};
 use crate::{time_text, Error};
 use rangekv_model_redis::layout::keys::DATABASES_DEFAULT;
@@ -45,20 +45,11 @@ pub enum RestoreScope {
     },
 }
 
-/// The choice of a restore point.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PointSelector {
-    /// The newest one, or that of the restore which is taken up.
-    Newest,
-    /// The last one that is not after this time, ms since the Unix epoch.
-    At(u64),
-}
-
 /// A receiver of a restore's progress and warnings.
 pub trait RestoreObserver {
     /// The restore has chosen this point, ms since the Unix epoch. `resumes`: an earlier run has loaded a part of it.
     fn chosen(&self, time_ms: u64, resumes: bool);
-    /// As [`Progress`](crate::environment::Progress).
+    /// As [`ProgressCallback`](crate::environment::ProgressCallback).
     fn progress(&self, _done_bytes: u64, _total_bytes: u64) {}
     /// Something is amiss, and the restore goes on.
     fn warning(&self, _text: &str) {}
@@ -183,21 +174,21 @@ pub fn check_layout(destination: &Description, mapping: &KeyMapping) -> Result<(
     }
 }
 
-/// Restores a cluster or a database from a restore point of the archive.
+/// Restores a cluster or a database from the last point that is not after `at_ms`. Without a time, that is the newest point, or that of
+/// the restore which is taken up.
 pub async fn restore(
     site: RestoreSite<'_>,
     archive: &Archive,
-    (part, when): (RestoreScope, PointSelector),
+    (part, at_ms): (RestoreScope, Option<u64>),
     observer: &dyn RestoreObserver,
 ) -> Result<RestoreOutcome, Error> {
     check_layout(&site.describe().await?, &part.mapping())?;
     let earlier = site.record(&part.name()).await?;
-    let found = match (when, &earlier) {
-        (PointSelector::At(at_ms), _) => find(site, archive, Some(at_ms)).await,
-        (_, Some(it)) if it.standby.is_none() || it.is_loaded => {
+    let found = match (at_ms, &earlier) {
+        (None, Some(it)) if it.standby.is_none() || it.is_loaded => {
             find_again(site, archive, it).await
         }
-        _ => find(site, archive, None).await,
+        _ => find(site, archive, at_ms).await,
     };
     let earlier = match earlier {
         // The job has written the record meanwhile.
@@ -209,7 +200,7 @@ pub async fn restore(
         (Err(error), Some(mut it))
             if (it.is_whole || it.is_staged)
                 && (it.standby.is_none() || it.is_promoted)
-                && [PointSelector::Newest, PointSelector::At(it.point_ms)].contains(&when) =>
+                && at_ms.is_none_or(|at_ms| at_ms == it.point_ms) =>
         {
             observer.warning(&error.to_string());
             it.standby = None;
@@ -222,7 +213,7 @@ pub async fn restore(
         cluster => cluster,
     };
     let (mapping, source) = (part.mapping(), source.mapping().scope());
-    if !archive.is_forced() {
+    if !archive.is_forced {
         let hint = |why| Error::Refused(format!("{why}, or leave that out with --force"));
         check_whole(&point, &source).map_err(hint)?;
     }
@@ -239,9 +230,8 @@ pub async fn restore(
         loader.clear(&mapping.scope(), [everything()]).await?;
     } else if !loader.record.is_loaded {
         let progress = |done, all| observer.progress(done, all);
-        loader
-            .load(archive, (&point, &listing), &mapping, &progress)
-            .await?;
+        let found = (&point, &listing);
+        loader.load(archive, found, &mapping, &progress).await?;
     }
     finish(site, loader, part).await
 }
@@ -286,7 +276,7 @@ async fn close<'a>(
     point: &RestorePoint,
     standby: Option<Standby>,
 ) -> Result<BulkLoader<'a>, Error> {
-    let (name, scope) = (part.name(), part.mapping().scope());
+    let name = part.name();
     let is_earlier = |it: &Restore| {
         (it.end.map(replay::order), it.point_ms) < (Some(replay::order(point.end)), point.time_ms)
     };
@@ -316,9 +306,9 @@ async fn close<'a>(
         Some(earlier) => earlier,
         None => {
             // First, so that a mistake does not close what clients use.
-            check_empty(site, part, &scope).await?;
+            check_empty(site, part).await?;
             Restore {
-                scope: Some(scope.clone()),
+                scope: Some(part.mapping().scope()),
                 archive: point.archive,
                 what: part.what(),
                 point_ms: point.time_ms,
@@ -328,32 +318,19 @@ async fn close<'a>(
         }
     };
     record.standby = standby;
-    let mut loader = BulkLoader::take_over(site, &name, record).await?;
-    if !loader.record.is_checked {
-        let checked = async {
-            loader.confirm().await?;
-            check_empty(site, part, &scope).await
-        };
-        if let Err(error) = checked.await {
-            loader.open().await?;
-            return Err(error);
-        }
-        loader.record.is_checked = true;
+    let loader = BulkLoader::take_over(site, &name, record).await?;
+    if loader.record.is_checked {
+        return Ok(loader);
     }
-    Ok(loader)
+    loader.confirm_empty(check_empty(site, part)).await
 }
 
-async fn check_empty(
-    site: RestoreSite<'_>,
-    part: RestoreScope,
-    scope: &Scope,
-) -> Result<(), Error> {
-    let mut found = site.some_data(scope).await?;
+async fn check_empty(site: RestoreSite<'_>, part: RestoreScope) -> Result<(), Error> {
+    let scope = part.mapping().scope();
+    let mut found = site.some_data(&scope).await?;
     if found.is_none() && scope.is_cluster {
-        let mut tables = catalog::tables(site).await?.into_iter();
-        found = tables
-            .find(|it| !it.gone)
-            .map(|it| format!("the table {}", it.name));
+        let table = tables(site).await?.into_iter().find(|it| !it.gone);
+        found = table.map(|it| format!("the table {}", it.name));
     }
     let Some(found) = found else { return Ok(()) };
     Err(Error::Refused(match part {
@@ -395,9 +372,8 @@ pub async fn abort(site: RestoreSite<'_>, database: Option<u8>) -> Result<(), Er
     let mut loader = site.persist(take_over).await?;
     // Otherwise what is there belongs to clients.
     if loader.record.is_checked {
-        loader
-            .clear(&part.mapping().scope(), [everything()])
-            .await?;
+        let scope = part.mapping().scope();
+        loader.clear(&scope, [everything()]).await?;
     }
     loader.open().await
 }

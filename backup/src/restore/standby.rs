@@ -94,9 +94,7 @@ pub async fn follow(
         };
         // `open` refuses if it can't read the key file.
         let has_remedy = matches!(archive, Err(Error::Refused(_)))
-            || looked
-                .as_ref()
-                .is_err_and(|it| it.lacks_key() || it.needs_upgrade());
+            || matches!(&looked, Err(it) if it.lacks_key() || it.needs_upgrade());
         if let Err(error) = &looked {
             let is_told = has_remedy && loader.record.is_whole;
             let remedy = if is_told { REMEDY } else { "" };
@@ -118,10 +116,10 @@ pub async fn follow(
         }
         site.world.sleep(FOLLOW_EVERY_US).await;
     }
-    let failures = loader.record.standby.iter().map(|it| &it.failure);
-    failures
-        .filter(|why| !why.is_empty())
-        .for_each(|why| observer.warning(why));
+    let failure = loader.record.standby.as_ref().map(|it| &it.failure);
+    if let Some(why) = failure.filter(|why| !why.is_empty()) {
+        observer.warning(why);
+    }
     let users = standby.users;
     let restored = finish(site, loader, RestoreScope::Cluster { users }).await?;
     Ok(Some(restored.time_ms))
@@ -141,13 +139,8 @@ async fn catch_up(
         let newest = async {
             let (mut next, last) = (None, listing.keys().next_back());
             if let Some(last) = last.filter(|_| loader.record.is_whole) {
-                let verification = archive
-                    .read(*last)
-                    .await?
-                    .object
-                    .verifications
-                    .last()
-                    .copied();
+                let newest = archive.read(*last).await?;
+                let verification = newest.object.verifications.last();
                 let is_in_doubt = verification.is_some_and(|it| it.has_failed);
                 next = Some(archive.point(&listing, None).await?).filter(|_| !is_in_doubt);
             }

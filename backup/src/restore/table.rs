@@ -58,10 +58,8 @@ pub async fn restore(
     let now_ms = site.describe().await?.time_ms;
     let mut tables = catalog::tables(site).await?.into_iter();
     let existing = tables.find(|table| table.name == new_name);
-    let earlier = existing
-        .as_ref()
-        .filter(|table| !table.deleting)
-        .and_then(|table| table.restore.as_ref());
+    let live = existing.as_ref().filter(|table| !table.deleting);
+    let earlier = live.and_then(|table| table.restore.as_ref());
     let earlier = earlier.filter(|it| it.in_progress && !it.is_job && it.source_name == name);
     if existing.is_some() && earlier.is_none() {
         return Err(Error::Refused(format!(
@@ -80,10 +78,9 @@ pub async fn restore(
         None => {
             let original = source(&point, name, |it| it.name == name)?;
             let mut table = copy_of(original, new_name, uuid, now_ms);
-            table
-                .restore
-                .iter_mut()
-                .for_each(|it| it.time_ms = point.time_ms);
+            if let Some(restore) = &mut table.restore {
+                restore.time_ms = point.time_ms;
+            }
             create(site, table).await?
         }
     };
@@ -119,10 +116,7 @@ pub fn record_name(table: u32) -> String {
 
 /// Whether the record of a restore is left over: its process has ended long ago, and its table is complete or deleted.
 pub fn is_left_over(restore: &Restore, tables: &[TableRecord], now_ms: u64) -> bool {
-    let ids = restore
-        .scope
-        .as_ref()
-        .map_or(&[][..], |scope| &scope.tables);
+    let ids = restore.scope.as_ref().map_or(&[][..], |it| &it.tables);
     let waits =
         |table: &TableRecord| ids.contains(&table.id) && is_loading(table) && !table.deleting;
     !ids.is_empty() && !tables.iter().any(waits) && silent_ms(restore, now_ms) > LEFT_OVER_MS
@@ -138,18 +132,11 @@ async fn load(
     let wanted = table.restore.clone().unwrap_or_default();
     let source = source(point, &wanted.source_name, |it| it.id == wanted.source_id)?;
     let pair = |index: &IndexRecord| {
-        let old = source
-            .indexes
-            .iter()
-            .find(|old| has_entries_of(index, old))?;
+        let old = source.indexes.iter().find(|it| has_entries_of(index, it))?;
         Some((old.id, index.id))
     };
-    let pairs = table
-        .indexes
-        .iter()
-        .filter_map(pair)
-        .chain([(source.id, table.id)]);
-    let mapping = KeyMapping::Tables(pairs.collect());
+    let pairs = table.indexes.iter().filter_map(pair);
+    let mapping = KeyMapping::Tables(pairs.chain([(source.id, table.id)]).collect());
     let (name, scope) = (record_name(table.id), mapping.scope());
 
     let earlier = site.record(&name).await?.unwrap_or_default();
@@ -164,15 +151,11 @@ async fn load(
     observer.chosen(point.time_ms, record.loaded.is_some());
     let mut loader = BulkLoader::take_over(site, &name, record).await?;
     // Another process may have finished the restore since `table` was read.
-    if !loader.record.is_loaded
-        && current(site, table.id)
-            .await?
-            .is_some_and(|it| is_loading(&it))
-    {
+    let waits = |it: TableRecord| is_loading(&it);
+    if !loader.record.is_loaded && current(site, table.id).await?.is_some_and(waits) {
         let progress = |done, all| observer.progress(done, all);
-        loader
-            .load(archive, (point, listing), &mapping, &progress)
-            .await?;
+        let found = (point, listing);
+        loader.load(archive, found, &mapping, &progress).await?;
     }
     let complete = |record: &mut TableRecord| {
         for index in &mut record.indexes {
@@ -189,9 +172,8 @@ async fn load(
 
 /// Adds a table to the catalog. Returns its record, with its ids.
 pub async fn create(site: RestoreSite<'_>, table: TableRecord) -> Result<TableRecord, Error> {
-    let create = command(Kind::CreateTable(CreateTable {
-        record: Some(table),
-    }));
+    let record = Some(table);
+    let create = command(Kind::CreateTable(CreateTable { record }));
     let mut created = site.order_once(create).await?.tables;
     Ok(created.pop().unwrap_or_default())
 }
@@ -214,13 +196,11 @@ pub async fn amend(
         };
         if is_loading(&record) {
             edit(&mut record);
-            let update = command(Kind::UpdateTable(UpdateTable {
-                record: Some(record),
-            }));
+            let record = Some(record);
+            let update = command(Kind::UpdateTable(UpdateTable { record }));
             // Somebody else has changed the record meanwhile.
-            site.order_once(update)
-                .await
-                .map_err(|error| Error::Cluster(error.to_string()))?;
+            let updated = site.order_once(update).await;
+            updated.map_err(|error| Error::Cluster(error.to_string()))?;
         }
         Ok(true)
     };
@@ -249,10 +229,8 @@ pub async fn open(
     let exists = amend(site, table.id, finish).await?;
     loader.open().await?;
     if !exists {
-        return Err(Error::Refused(format!(
-            "the table {} was deleted while it was loaded",
-            table.name
-        )));
+        let why = format!("the table {} was deleted while it was loaded", table.name);
+        return Err(Error::Refused(why));
     }
     catalog::published(site, &[table.id]).await
 }
@@ -277,10 +255,9 @@ pub async fn copy(
     let mut replay = ArchiveReplay::of_point(from, &point, &mapping, point.start)?;
     while let Some(changes) = replay.next().await? {
         changes.cleared.iter().for_each(|span| writer.clear(span));
-        changes
-            .writes
-            .iter()
-            .for_each(|(key, value)| writer.write(key, value.as_deref()));
+        for (key, value) in &changes.writes {
+            writer.write(key, value.as_deref());
+        }
         if writer.bytes() >= OBJECT_BYTES {
             writer.store(None).await?;
         }

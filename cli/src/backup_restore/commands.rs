@@ -12,7 +12,7 @@ use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::archive::Archive;
 use rangekv_backup::environment::{ProgressCallback, SourceCluster};
 use rangekv_backup::log_shipper::{self, LogShipper, Settings};
-use rangekv_backup::restore::{self, PointSelector, RestoreOutcome, RestoreScope};
+use rangekv_backup::restore::{self, RestoreOutcome, RestoreScope};
 use rangekv_backup::verify;
 use rangekv_backup::{time_text, Error};
 use rangekv_proto::backup::{
@@ -88,10 +88,7 @@ pub fn restore(args: &RestoreArgs) -> ExitCode {
             Err(why) => return invalid(why),
         },
     };
-    match renamed
-        .filter(|_| args.table.is_some())
-        .map(check_table_name)
-    {
+    match args.table.as_ref().and(renamed).map(check_table_name) {
         Some(Err(error)) => invalid(error.message),
         _ => run(&args.common, restore_part(args, part)),
     }
@@ -121,14 +118,15 @@ pub(crate) fn open(common: &CommonArgs, location: &Location) -> Result<Archive, 
 }
 
 pub(crate) fn connect(cluster: &ClusterArgs) -> Result<RemoteCluster, Error> {
-    let login = cluster
-        .log_in()
-        .map_err(|error| Error::Refused(with_causes(&error)))?;
-    Ok(RemoteCluster::new(
-        login,
-        cluster.endpoints(),
-        cluster.timeout,
-    ))
+    let (login, endpoints) = (cluster.log_in(), cluster.endpoints());
+    let login = login.map_err(|error| Error::Refused(with_causes(&error)))?;
+    Ok(RemoteCluster::new(login, endpoints, cluster.timeout))
+}
+
+/// The id of a new table.
+pub(crate) fn new_uuid() -> String {
+    let random = uuid::Builder::from_random_bytes(rand::random());
+    random.into_uuid().to_string()
 }
 
 /// Asks all stores of a cluster.
@@ -156,10 +154,8 @@ pub(crate) async fn back_up(
     };
     let answers = ask_all(&remote, &description, question::Kind::Describe(Describe {})).await;
     let total = answers.into_iter().map(led_bytes).sum();
-    let mut settings = Settings::single(format!(
-        "`rangekv backup create` (process {})",
-        std::process::id()
-    ));
+    let name = format!("`rangekv backup create` (process {})", std::process::id());
+    let mut settings = Settings::single(name);
     settings.verify_every_us.take_if(|_| !verifies);
     let mut log_shipper =
         LogShipper::open(remote, archive, Rc::new(TokioEnvironment), settings).await?;
@@ -221,14 +217,12 @@ async fn renew(remote: &RemoteCluster, display: &ProgressDisplay) -> Result<Repo
         }
         if record.last_object != stored.0 {
             stored = (record.last_object, Instant::now());
-            Some(&record.failure)
-                .filter(|why| !why.is_empty())
-                .inspect(|why| display.warn(why));
+            if !record.failure.is_empty() {
+                display.warn(&record.failure);
+            }
         } else if stored.1.elapsed() > TRY_FOR {
-            return Err(Error::Cluster(format!(
-                "the continuous backup stores nothing. {}",
-                record.failure
-            )));
+            let why = format!("the continuous backup stores nothing. {}", record.failure);
+            return Err(Error::Cluster(why));
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
         record = continuous(remote, false).await?;
@@ -283,10 +277,8 @@ fn contents_report(from: &Location, contents: &ArchiveContents) -> Report {
         // A full backup that lies between two points is no gap for those who restore. Two single backups are.
         let is_continued = |run: &&mut Window| {
             let is_near = (run.last_ms..=run.last_ms + GAP_MS).contains(&window.first_ms);
-            let is_whole = contents
-                .faults
-                .range(run.full_backup..)
-                .all(|(first, _)| *first >= window.full_backup);
+            let mut later = contents.faults.range(run.full_backup..);
+            let is_whole = later.all(|(first, _)| *first >= window.full_backup);
             is_near && is_whole && run.first_ms != run.last_ms && run.timeline == window.timeline
         };
         match runs.last_mut().filter(is_continued) {
@@ -296,10 +288,8 @@ fn contents_report(from: &Location, contents: &ArchiveContents) -> Report {
     }
     let keys = |run: &Window| {
         let first = index.keys.range(..=run.full_backup).next_back();
-        let later = index
-            .keys
-            .range(run.full_backup..)
-            .take_while(|it| *it.0 <= run.last_object);
+        let later = index.keys.range(run.full_backup..);
+        let later = later.take_while(|it| *it.0 <= run.last_object);
         let ids = first.into_iter().chain(later).filter(|it| *it.1 != 0);
         Vec::from_iter(BTreeSet::from_iter(ids.map(|(_, id)| format!("{id:016x}"))))
     };
@@ -309,15 +299,13 @@ fn contents_report(from: &Location, contents: &ArchiveContents) -> Report {
             ms if ms == run.last_ms => "one",
             _ => "about one a second",
         };
-        let keys = Some(keys(run).join(" "))
-            .filter(|it| !it.is_empty())
-            .unwrap_or("none".into());
+        let keys = Some(keys(run).join(" ")).filter(|it| !it.is_empty());
         [
             time_text(run.first_ms),
             time_text(run.last_ms),
             points.to_owned(),
             (u64::from(run.timeline) + 1).to_string(),
-            keys,
+            keys.unwrap_or("none".into()),
         ]
     };
     let (cluster, objects) = (format!("{:016x}", index.cluster), contents.listing.len());
@@ -326,6 +314,7 @@ fn contents_report(from: &Location, contents: &ArchiveContents) -> Report {
         "{from}: cluster {cluster}, {objects} objects, {}\n",
         bytes(size)
     );
+    let header = ["FROM", "TO", "RESTORE POINTS", "TIMELINE", "KEYS NEEDED"];
     text += &match runs.last() {
         None if contents.faults.is_empty() => {
             "There is no restore point yet: the first backup is not complete.".into()
@@ -333,19 +322,12 @@ fn contents_report(from: &Location, contents: &ArchiveContents) -> Report {
         None => "No point can be restored.".into(),
         Some(newest) => format!(
             "{}\nThe newest restore point is {} old.",
-            table(
-                ["FROM", "TO", "RESTORE POINTS", "TIMELINE", "KEYS NEEDED"],
-                &[],
-                runs.iter().map(row)
-            ),
+            table(header, &[], runs.iter().map(row)),
             duration(now_ms.saturating_sub(newest.last_ms))
         ),
     };
-    let mut sound = contents
-        .windows
-        .iter()
-        .rev()
-        .filter(|it| !contents.faults.contains_key(&it.full_backup));
+    let windows = contents.windows.iter().rev();
+    let mut sound = windows.filter(|it| !contents.faults.contains_key(&it.full_backup));
     let verified = sound.find_map(|it| verifications_of(index, it.full_backup).last());
     text.extend(verified.map(|it| {
         format!(
@@ -577,13 +559,10 @@ async fn restore_part(args: &RestoreArgs, part: RestoreScope) -> Result<Report, 
     let restored = if let Some(name) = &args.table {
         let new_name = args.renamed.as_ref().unwrap_or(name);
         what = format!("table {name} as {new_name}");
-        let uuid = uuid::Builder::from_random_bytes(rand::random())
-            .into_uuid()
-            .to_string();
+        let uuid = new_uuid();
         restore::table::restore(site, &archive, (name, new_name, uuid), at, &display).await
     } else {
-        let when = at.map_or(PointSelector::Newest, PointSelector::At);
-        restore::restore(site, &archive, (part, when), &display).await
+        restore::restore(site, &archive, (part, at), &display).await
     };
     Ok(restored_report(&what, restored?, began.elapsed()))
 }

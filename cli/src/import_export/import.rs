@@ -3,7 +3,7 @@
 use super::args::{DynamoArgs, ImportArgs, ImportCommand, ImportFilterArgs, RedisArgs};
 use super::terminal::{run, with_scratch, TransferReport};
 use crate::backup_restore::args;
-use crate::backup_restore::commands::{connect, Report};
+use crate::backup_restore::commands::{connect, new_uuid, Report};
 use crate::ctl::table::duration;
 use crate::terminal::UsageError;
 use rangekv_backup::restore::closing::{self, ImportSelection};
@@ -15,6 +15,7 @@ use rangekv_transfer::{
     cutover, dynamo, redis, ComparisonResult, ImportCluster, Result, ScratchSpace,
 };
 use serde_json::{json, Value as Json};
+use std::env::var_os;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -60,21 +61,14 @@ pub fn import(args: &ImportArgs) -> ExitCode {
 fn plan(args: &ImportArgs) -> Result<ImportPlan<'_>, String> {
     let has_redis_flags = args.redis != RedisArgs::default();
     let has_dynamo_flags = args.dynamo != DynamoArgs::default();
+    let has_mode = args.follow || args.check || args.compare;
+    let has_flags = has_redis_flags || has_dynamo_flags || has_mode;
     let typed = match (&args.source, &args.command) {
         (Some(source), None) => source,
-        (None, Some(command))
-            if !(has_redis_flags
-                || has_dynamo_flags
-                || args.follow
-                || args.check
-                || args.compare) =>
-        {
-            return Ok(ImportPlan::Command(command))
-        }
+        (None, Some(command)) if !has_flags => return Ok(ImportPlan::Command(command)),
         _ => {
-            return Err(
-                "`cutover` and `abort` take no source, and their flags stand behind them".into(),
-            )
+            let why = "`cutover` and `abort` take no source, and their flags stand behind them";
+            return Err(why.into());
         }
     };
     let (shown, renamed) = (without_password(typed), args.renamed.as_deref());
@@ -97,10 +91,7 @@ fn plan(args: &ImportArgs) -> Result<ImportPlan<'_>, String> {
     let (flags, mut database) = (&args.redis, args.redis.database);
     let source = if typed.contains("://") {
         let address: RedisUrl = typed.parse().map_err(|why| format!("'{shown}': {why}"))?;
-        if database
-            .zip(address.database)
-            .is_some_and(|(one, other)| one != other)
-        {
+        if database.zip(address.database).is_some_and(|(a, b)| a != b) {
             return Err(format!("'{shown}' names another database than --database"));
         }
         database = database.or(address.database);
@@ -129,11 +120,8 @@ fn plan(args: &ImportArgs) -> Result<ImportPlan<'_>, String> {
 }
 
 fn server(mut address: RedisUrl, args: &RedisArgs) -> Result<SourceServer, String> {
-    let variable = |name| {
-        std::env::var_os(name)
-            .filter(|it| !it.is_empty())
-            .map(OsStringExt::into_vec)
-    };
+    let is_set = |it: &Vec<u8>| !it.is_empty();
+    let variable = |name| var_os(name).map(OsStringExt::into_vec).filter(is_set);
     if let Some(password) = variable("RANGEKV_SOURCE_PASSWORD") {
         // A single word before the @ is the user then.
         let word = address.password.replace(password);
@@ -148,14 +136,10 @@ fn server(mut address: RedisUrl, args: &RedisArgs) -> Result<SourceServer, Strin
             "--source-ca and --source-cert need TLS: type rediss:// in '{address}'"
         ));
     }
-    let tls = address
-        .has_tls
-        .then(|| files.read())
-        .transpose()
-        .map_err(|error| error.to_string())?;
+    let tls = address.has_tls.then(|| files.read()).transpose();
     Ok(SourceServer {
         address,
-        tls,
+        tls: tls.map_err(|error| error.to_string())?,
         sentinel_password: variable("RANGEKV_SENTINEL_PASSWORD"),
     })
 }
@@ -172,10 +156,8 @@ fn end(cluster: ImportCluster<'_>, command: &ImportCommand) -> Result<Report> {
             let line = |source| {
                 format!("the import from {source} is given up: what it had loaded is removed")
             };
-            Ok((
-                Vec::from_iter(sources.iter().map(line)).join("\n"),
-                json!({ "aborted": sources }),
-            ))
+            let text = Vec::from_iter(sources.iter().map(line)).join("\n");
+            Ok((text, json!({ "aborted": sources })))
         }
         ImportCommand::Cutover {
             ref which,
@@ -198,9 +180,7 @@ fn end(cluster: ImportCluster<'_>, command: &ImportCommand) -> Result<Report> {
             force,
             source_lost: false,
         } => {
-            let pause_ms = u64::try_from(pause.as_millis())
-                .unwrap_or(u64::MAX)
-                .min(i32::MAX as u64);
+            let pause_ms = pause.as_millis().min(i32::MAX as u128) as u64;
             let wanted = Cutover {
                 pause_ms,
                 writes_stopped,
@@ -208,10 +188,8 @@ fn end(cluster: ImportCluster<'_>, command: &ImportCommand) -> Result<Report> {
                 ..Cutover::default()
             };
             let done = cutover::cut_over(cluster, &chosen(which), &wanted, wait)?;
-            let mut lines = Vec::from_iter(
-                done.iter()
-                    .map(|it| format!("RangeKV has all data of {}, and is open.", it.what)),
-            );
+            let line = |source| format!("RangeKV has all data of {source}, and is open.");
+            let mut lines = Vec::from_iter(done.iter().map(|it| line(&it.what)));
             let is_paused = !writes_stopped && pause_ms > 0 && done.iter().any(closing::is_redis);
             lines.push(
                 "Point your applications to it now: a write to the source no longer arrives here."
@@ -248,11 +226,9 @@ fn compared(comparison: ComparisonResult) -> TransferReport {
         0 => format!("compared {values} values: all are the same"),
         _ => format!("compared {values} values: {differences} differ"),
     };
+    let json = json!({ "compared": values, "differences": differences });
     TransferReport {
-        report: (
-            text,
-            json!({ "compared": values, "differences": differences }),
-        ),
+        report: (text, json),
         is_well: differences == 0,
     }
 }
@@ -327,17 +303,13 @@ fn from_table(
     scratch: ScratchSpace<'_>,
 ) -> Result<TransferReport> {
     let flags = &args.dynamo;
-    let client = dynamo::Client::new(
-        flags.source_endpoint.as_deref(),
-        flags.source_region.as_deref(),
-    )?;
+    let (endpoint, region) = (&flags.source_endpoint, &flags.source_region);
+    let client = dynamo::Client::new(endpoint.as_deref(), region.as_deref())?;
     let run = dynamo::DynamoTransfer {
         client: &client,
         name,
         new_name,
-        uuid: uuid::Builder::from_random_bytes(rand::random())
-            .into_uuid()
-            .to_string(),
+        uuid: new_uuid(),
         follows: args.follow,
         compares: !args.no_compare,
         segments: flags.segments.unwrap_or(4),
@@ -347,9 +319,8 @@ fn from_table(
         return run.compare(cluster).map(compared);
     }
     if args.check {
-        return run
-            .check(cluster)
-            .map(|problems| checked(problems, (format!(" of the table {name}"), json!({}))));
+        let report = (format!(" of the table {name}"), json!({}));
+        return Ok(checked(run.check(cluster)?, report));
     }
     let (began, done) = (Instant::now(), run.import(cluster)?);
     let mut text = format!("{} items", done.items);

@@ -23,8 +23,7 @@ use rangekv_backup::environment::{
     self, ArchiveStorage, BackupEnvironment, DestinationCluster, SourceCluster,
 };
 use rangekv_backup::restore::{
-    everything, restore, standby, BulkLoader, PointSelector, RestoreObserver, RestoreScope,
-    RestoreSite,
+    everything, restore, standby, BulkLoader, RestoreObserver, RestoreScope, RestoreSite,
 };
 use rangekv_backup::Error;
 use rangekv_model_redis::layout::{keys, value};
@@ -290,7 +289,7 @@ impl Scenario<'_> {
 
     /// Runs the command until it succeeds, as an administrator does.
     async fn keep_restoring(&self) {
-        let during_import = (self.part, PointSelector::At(1_000));
+        let during_import = (self.part, Some(1_000));
         match restore(self.site(), &self.archive(), during_import, self).await {
             Err(Error::Refused(why)) if why.contains("still loading database 0") => {}
             Err(error)
@@ -331,7 +330,7 @@ impl Scenario<'_> {
         let (site, archive) = (self.site(), self.archive());
         let command = async {
             if !self.is_standby {
-                return restore(site, &archive, (self.part, PointSelector::Newest), self)
+                return restore(site, &archive, (self.part, None), self)
                     .await
                     .map(drop);
             }

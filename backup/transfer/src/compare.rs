@@ -64,9 +64,7 @@ impl<'a> SummaryCollector<'a> {
     pub fn new(engine: &'a dyn StateEngine, side: ComparisonSide) -> Self {
         let mut batch = WriteBatch::default();
         if !page(engine, side as u8, &[]).is_empty() {
-            batch
-                .delete_ranges
-                .push((vec![side as u8].into(), vec![side as u8 + 1].into()));
+            batch.clear(vec![side as u8].into(), vec![side as u8 + 1].into());
         }
         SummaryCollector {
             engine,
@@ -123,14 +121,6 @@ pub fn records(engine: &dyn StateEngine, tag: u8) -> impl Iterator<Item = (Bytes
     pages.flatten()
 }
 
-fn all(
-    engine: &dyn StateEngine,
-    side: ComparisonSide,
-) -> impl Iterator<Item = (Bytes, ValueSummary)> + '_ {
-    records(engine, side as u8)
-        .map(|(id, it)| (id, ValueSummary::decode(&it).expect("we have written it")))
-}
-
 /// A value as both sides have it.
 pub struct SummaryPair {
     pub id: Bytes,
@@ -184,8 +174,9 @@ impl SummaryPair {
 
 /// All values of both sides, in order.
 pub fn pairs(engine: &dyn StateEngine) -> impl Iterator<Item = SummaryPair> + '_ {
-    let mut source = all(engine, ComparisonSide::Source).peekable();
-    let mut ours = all(engine, ComparisonSide::Destination).peekable();
+    let mut source = records(engine, ComparisonSide::Source as u8).peekable();
+    let mut ours = records(engine, ComparisonSide::Destination as u8).peekable();
+    let decode = |it: (Bytes, Bytes)| ValueSummary::decode(&it.1).expect("we have written it");
     std::iter::from_fn(move || {
         let order = match (source.peek(), ours.peek()) {
             (Some(one), Some(other)) => one.0.cmp(&other.0),
@@ -197,8 +188,8 @@ pub fn pairs(engine: &dyn StateEngine) -> impl Iterator<Item = SummaryPair> + '_
         let id = source.as_ref().or(ours.as_ref())?.0.clone();
         Some(SummaryPair {
             id,
-            source: source.map(|it| it.1),
-            destination: ours.map(|it| it.1),
+            source: source.map(decode),
+            destination: ours.map(decode),
         })
     })
 }

@@ -34,13 +34,11 @@ fn obstacle(record: &Restore, (before_ms, after_ms): (u64, u64)) -> Option<(Stri
             };
             (format!("does not run: {why}. {advice}"), false)
         }
-        Phase::Copying => (
-            format!(
-                "is still copying, and has {} keys or items. See --wait",
-                status.keys
-            ),
-            true,
-        ),
+        Phase::Copying => {
+            let keys = status.keys;
+            let why = format!("is still copying, and has {keys} keys or items. See --wait");
+            (why, true)
+        }
         Phase::Comparing => ("is still comparing. See --wait".into(), true),
         Phase::Following => return None,
     };
@@ -129,10 +127,8 @@ fn await_all(
         let all = cluster.wait(cluster.site.records()).map_err(unknown)?;
         let before_ms = std::mem::replace(&mut now_ms, time_ms()?);
         waiting.retain(|name, earlier| {
-            let holds = earlier
-                .cutover
-                .as_ref()
-                .is_some_and(|it| it.id == request.id && it.until_ms > now_ms);
+            let stored = earlier.cutover.as_ref();
+            let holds = stored.is_some_and(|it| it.id == request.id && it.until_ms > now_ms);
             let refusal = match all.get(name) {
                 None if holds => {
                     done.push(earlier.clone());
@@ -142,14 +138,12 @@ fn await_all(
                     "the import from {} has ended, or was given up. {UNKNOWN}",
                     earlier.what
                 )),
-                Some(record) => {
-                    match record.import.as_ref().filter(|it| it.refused == request.id) {
-                        Some(it) => {
-                            Some(format!("no cut-over from {}: {}", record.what, it.refusal))
-                        }
-                        None => obstacle(record, (before_ms, now_ms)).map(|it| it.0),
+                Some(record) => match &record.import {
+                    Some(it) if it.refused == request.id => {
+                        Some(format!("no cut-over from {}: {}", record.what, it.refusal))
                     }
-                }
+                    _ => obstacle(record, (before_ms, now_ms)).map(|it| it.0),
+                },
             };
             refusal.map(|it| refusals.push(it)).is_none()
         });
@@ -157,10 +151,9 @@ fn await_all(
     if refusals.is_empty() {
         return Ok(done);
     }
-    refusals.extend(
-        done.iter()
-            .map(|it| format!("The cut-over from {} is done", it.what)),
-    );
+    for record in &done {
+        refusals.push(format!("The cut-over from {} is done", record.what));
+    }
     Err(Error::Refused(refusals.join(". ")))
 }
 
@@ -180,7 +173,7 @@ pub fn open_without_source(
     let open = |(name, record): (String, Restore)| {
         let done = record.clone();
         let loader = cluster.wait(BulkLoader::take_over(cluster.site, &name, record))?;
-        cluster.process.wait(loader.open()).map(|()| done)
+        cluster.wait(loader.open()).map(|()| done)
     };
     all.into_iter().map(open).collect()
 }

@@ -87,9 +87,8 @@ impl ImportDestination<'_> {
     }
 
     fn answer(answer: Receiver<RecordPage>) -> Result<RecordPage> {
-        answer
-            .recv()
-            .map_err(|_| Error::Refused("the destination has failed".into()))
+        let failed = |_| Error::Refused("the destination has failed".into());
+        answer.recv().map_err(failed)
     }
 
     /// Begins to write records that are in key order. When it returns, all earlier writes are durable.
@@ -200,7 +199,7 @@ impl ImportDestination<'_> {
             _ => attempt(&request)?,
         };
         let refuse = |why: &String| {
-            self.process.observer.warn(&format!("no cut-over: {why}"));
+            self.process.warn(&format!("no cut-over: {why}"));
             self.report(|status| (status.refused, status.refusal) = (request.id, why.clone()));
         };
         Ok(outcome.inspect_err(refuse).ok())
@@ -274,7 +273,7 @@ impl DestinationServer<'_, '_> {
             self.cluster.process.stop.check()?;
             match self.tend() {
                 Err(Error::Unavailable(why)) if self.waits_for_cluster() => {
-                    self.cluster.process.observer.warn(&why)
+                    self.cluster.process.warn(&why)
                 }
                 tended => tended?,
             }
@@ -290,7 +289,7 @@ impl DestinationServer<'_, '_> {
         loop {
             match self.try_once(request) {
                 Err(Error::Unavailable(why)) if self.waits_for_cluster() => {
-                    self.cluster.process.observer.warn(&why)
+                    self.cluster.process.warn(&why)
                 }
                 done => return done,
             }
@@ -311,9 +310,8 @@ impl DestinationServer<'_, '_> {
             DestinationRequest::Note => self.note().map(|()| RecordPage::default()),
             DestinationRequest::Change(changes) => {
                 let loader = self.loader.as_mut().expect("only an import writes");
-                process
-                    .wait(loader.apply(changes, self.scope))
-                    .map(|()| RecordPage::default())
+                process.wait(loader.apply(changes, self.scope))?;
+                Ok(RecordPage::default())
             }
         }
     }
@@ -322,7 +320,7 @@ impl DestinationServer<'_, '_> {
         let loader = self.loader.as_mut().expect("only an import has a record");
         self.noted = Instant::now();
         loader.record.import = Some(self.shared.lock().with_lag());
-        self.cluster.process.wait(loader.note())
+        self.cluster.wait(loader.note())
     }
 
     /// Writes and reads the record, as far as that is due.
@@ -372,11 +370,10 @@ pub fn give_up(cluster: ImportCluster<'_>, mut loader: BulkLoader<'_>, error: Er
             _ => format!("it has stopped: {error}"),
         };
         let advice = if may_open { closing::MAY_OPEN } else { STAYS };
-        cluster.process.wait(loader.note()).map(|()| advice)
+        cluster.wait(loader.note()).map(|()| advice)
     } else {
-        cluster
-            .wait(closing::discard(cluster.site, loader))
-            .map(|()| "Nothing was imported")
+        let discarded = cluster.wait(closing::discard(cluster.site, loader));
+        discarded.map(|()| "Nothing was imported")
     };
     error.reworded(|why| match after {
         Ok(after) => format!("{why}. {after}"),

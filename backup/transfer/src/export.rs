@@ -14,7 +14,7 @@ use rangekv_backup::archive::{bytes_of, Archive};
 use rangekv_backup::replay::{ArchiveReplay, KeyMapping};
 use rangekv_backup::restore::table;
 use rangekv_backup::{time_text, verify};
-use rangekv_model::eval::View;
+use rangekv_model::eval::{continue_if, View};
 use rangekv_model_dynamo::codec::decode_item;
 use rangekv_model_dynamo::keys::{is_plan, table_end, table_start};
 use rangekv_model_dynamo::value::item_size;
@@ -29,7 +29,6 @@ use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// The files of an export beside its items. DynamoDB's guide calls the checksums `.checksum`, and DynamoDB itself `.md5`.
@@ -132,9 +131,7 @@ impl<'a> PointExport<'a> {
             process.stop.check()?;
             done += changes.stored_bytes;
             verify::apply(changes, self.scratch.engine);
-            process
-                .observer
-                .progress("sorting", ProgressUnit::Bytes, done, self.bytes);
+            process.progress("sorting", ProgressUnit::Bytes, done, self.bytes);
         }
         Ok(())
     }
@@ -155,20 +152,15 @@ impl<'a> PointExport<'a> {
                 let estimate = |slot: u16| keys * u64::from(SLOTS) / (u64::from(slot) + 1);
                 let total = reached.get().map_or(0, estimate);
                 self.process
-                    .observer
                     .progress("writing", ProgressUnit::Keys, keys, total);
             }
         };
-        let functions = BTreeMap::from_iter(
-            self.scratch
-                .engine
-                .get(FUNCTIONS)
-                .map(|it| (Bytes::from(FUNCTIONS), it)),
-        );
-        let view: &dyn View = if part == RdbScope::Functions {
-            &functions
-        } else {
-            self.scratch.engine
+        let engine = self.scratch.engine;
+        let libraries = engine.get(FUNCTIONS).map(|it| (Bytes::from(FUNCTIONS), it));
+        let functions = BTreeMap::from_iter(libraries);
+        let view: &dyn View = match part {
+            RdbScope::Functions => &functions,
+            _ => engine,
         };
         let selection = ExportSelection {
             view,
@@ -176,10 +168,8 @@ impl<'a> PointExport<'a> {
             now_ms: self.point.time_ms,
             progress: &progress,
         };
-        let written = file::write(
-            &selection,
-            Box::new(StoppableFile(out.try_clone()?, self.process.stop.clone())),
-        );
+        let stoppable = StoppableFile(out.try_clone()?, self.process.stop.clone());
+        let written = file::write(&selection, Box::new(stoppable));
         let written = written.map_err(|fault| match fault {
             RdbFileError::Data(why) => Error::Refused(format!("{why}: name the server with --for")),
             RdbFileError::Io(error) => error.into(),
@@ -193,15 +183,11 @@ impl<'a> PointExport<'a> {
         let table = table::source(&self.point, name, |it| it.name == name)?;
         let folder = manifest_folder(&output.prefix, &output.id);
         let put = |name: &str, bytes: Vec<u8>| {
-            let path = bucket.path(&format!("{folder}/{name}"))?;
             let key = format!("{folder}/{name}");
-            let stored = self
-                .process
-                .runtime
-                .block_on(bucket.store.put(&path, bytes.into()));
-            stored
-                .map(|_| key)
-                .map_err(|error| Error::Unavailable(error.to_string()))
+            let (path, runtime) = (bucket.path(&key)?, &self.process.runtime);
+            let stored = runtime.block_on(bucket.store.put(&path, bytes.into()));
+            stored.map_err(|error| Error::Unavailable(error.to_string()))?;
+            Ok::<_, Error>(key)
         };
         let put_manifest = |name: &str, text: String| {
             let sum = hex(&Md5::digest(&text));
@@ -213,27 +199,22 @@ impl<'a> PointExport<'a> {
         self.replay(&KeyMapping::Tables(vec![(table.id, table.id)]))?;
 
         let mut files = TableFiles::default();
-        let mut list = Vec::new();
+        let (mut list, engine) = (Vec::new(), self.scratch.engine);
         let mut next = Some(table_start(table.id));
         while let Some(start) = next.take() {
             let mut gzip = GzEncoder::new(Vec::new(), flate2::Compression::fast());
             let before = files.items;
             let mut written = Ok(());
-            self.scratch
-                .engine
-                .scan(&start, &table_end(table.id), &mut |key, record| {
-                    if gzip.get_ref().len() >= FILE_BYTES {
-                        next = Some(key.to_vec().into());
-                    } else if !is_plan(key) {
-                        written = write_item(&mut gzip, key, record).map(|bytes| {
-                            (files.items, files.bytes) = (files.items + 1, files.bytes + bytes)
-                        });
-                    }
-                    match (&next, &written) {
-                        (None, Ok(())) => ControlFlow::Continue(()),
-                        _ => ControlFlow::Break(()),
-                    }
-                });
+            engine.scan(&start, &table_end(table.id), &mut |key, record| {
+                if gzip.get_ref().len() >= FILE_BYTES {
+                    next = Some(key.to_vec().into());
+                } else if !is_plan(key) {
+                    written = write_item(&mut gzip, key, record).map(|bytes| {
+                        (files.items, files.bytes) = (files.items + 1, files.bytes + bytes)
+                    });
+                }
+                continue_if(next.is_none() && written.is_ok())
+            });
             written.and(self.process.stop.check())?;
             let bytes = gzip.finish()?;
             let sum = Md5::digest(&bytes);
@@ -241,13 +222,10 @@ impl<'a> PointExport<'a> {
             let items = files.items - before;
             list.push(json!({ "itemCount": items, "md5Checksum": BASE64_STANDARD.encode(sum), "etag": hex(&sum), "dataFileS3Key": key }));
             self.process
-                .observer
                 .progress("writing", ProgressUnit::Keys, files.items, 0);
         }
-        let list_key = put_manifest(
-            "manifest-files",
-            list.iter().map(|file| format!("{file}\n")).collect(),
-        )?;
+        let lines = list.iter().map(|file| format!("{file}\n"));
+        let list_key = put_manifest("manifest-files", lines.collect())?;
         let table_arn = rangekv_router_dynamo::table::arn(table, &output.region);
         let summary = json!({
             "version": "2020-06-30",
@@ -274,12 +252,8 @@ impl<'a> PointExport<'a> {
 
 /// Returns the item's size.
 fn write_item(out: &mut impl Write, key: &[u8], record: &[u8]) -> Result<u64> {
-    let item = decode_item(record).ok_or_else(|| {
-        Error::Refused(format!(
-            "the item at {} does not decode",
-            key.escape_ascii()
-        ))
-    })?;
+    let undecodable = || format!("the item at {} does not decode", key.escape_ascii());
+    let item = decode_item(record).ok_or_else(|| Error::Refused(undecodable()))?;
     let text = serde_json::to_string(&ItemText(&item)).map_err(std::io::Error::from)?;
     out.write_all(format!("{{\"Item\":{text}}}\n").as_bytes())?;
     Ok(item_size(&item) as u64)

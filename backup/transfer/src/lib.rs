@@ -26,6 +26,7 @@ pub mod export;
 pub use compare::ComparisonResult;
 
 use rangekv_backup::restore::RestoreSite;
+use rangekv_backup::Error as BackupError;
 use rangekv_model_redis::rdb::file::RdbFileError;
 use rangekv_store::engine::StateEngine;
 use serde_json::Value as Json;
@@ -64,8 +65,8 @@ impl Error {
     }
 }
 
-impl From<rangekv_backup::Error> for Error {
-    fn from(error: rangekv_backup::Error) -> Error {
+impl From<BackupError> for Error {
+    fn from(error: BackupError) -> Error {
         if error.is_passing() {
             Error::Unavailable(error.to_string())
         } else {
@@ -77,9 +78,8 @@ impl From<rangekv_backup::Error> for Error {
 impl From<std::io::Error> for Error {
     /// Our own errors pass through `Read` like this.
     fn from(error: std::io::Error) -> Error {
-        error
-            .downcast()
-            .unwrap_or_else(|other| Error::Refused(other.to_string()))
+        let refused = |other: std::io::Error| Error::Refused(other.to_string());
+        error.downcast().unwrap_or_else(refused)
     }
 }
 
@@ -111,10 +111,8 @@ pub trait TransferObserver: Sync {
 
     /// Something is wrong, and the work goes on.
     fn warn(&self, warning: &str) {
-        self.event(
-            &format!("warning: {warning}"),
-            serde_json::json!({ "warning": warning }),
-        );
+        let json = serde_json::json!({ "warning": warning });
+        self.event(&format!("warning: {warning}"), json);
     }
 }
 
@@ -172,14 +170,23 @@ impl TransferContext<'_> {
     /// The same process for a part of the work, which can be stopped alone.
     fn child(&self) -> Self {
         let stop = self.stop.child();
-        TransferContext {
+        Self {
             stop,
             ..self.clone()
         }
     }
 
+    /// See [`TransferObserver::progress`].
+    pub fn progress(&self, doing: &'static str, unit: ProgressUnit, done: u64, total: u64) {
+        self.observer.progress(doing, unit, done, total);
+    }
+
+    fn warn(&self, warning: &str) {
+        self.observer.warn(warning);
+    }
+
     /// Waits for a call to the cluster or to an archive.
-    fn wait<T>(&self, call: impl Future<Output = Result<T, rangekv_backup::Error>>) -> Result<T> {
+    fn wait<T>(&self, call: impl Future<Output = Result<T, BackupError>>) -> Result<T> {
         Ok(self.runtime.block_on(call)?)
     }
 }
@@ -195,10 +202,7 @@ pub struct ImportCluster<'a> {
 
 impl ImportCluster<'_> {
     /// Waits for a call to the cluster.
-    pub fn wait<T>(
-        self,
-        call: impl Future<Output = Result<T, rangekv_backup::Error>>,
-    ) -> Result<T> {
+    pub fn wait<T>(self, call: impl Future<Output = Result<T, BackupError>>) -> Result<T> {
         self.process.wait(call)
     }
 }

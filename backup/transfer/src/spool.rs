@@ -14,6 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tempfile::tempfile_in;
 
 /// A file ends with the frame that exceeds so many bytes.
 const FILE_BYTES: u64 = 64 << 20;
@@ -71,18 +72,10 @@ impl Spool {
         let last = self.state.lock().files.back().cloned();
         let (file, at) = match last.filter(|(_, length)| *length < FILE_BYTES) {
             Some(last) => last,
-            None => (
-                Arc::new(tempfile::tempfile_in(&self.directory).map_err(failed)?),
-                0,
-            ),
+            None => (Arc::new(tempfile_in(&self.directory).map_err(failed)?), 0),
         };
-        let now_ms = wall_ms();
-        let frame = [
-            &now_ms.to_le_bytes()[..],
-            &(bytes.len() as u32).to_le_bytes(),
-            bytes,
-        ]
-        .concat();
+        let (now_ms, length) = (wall_ms(), bytes.len() as u32);
+        let frame = [&now_ms.to_le_bytes()[..], &length.to_le_bytes(), bytes].concat();
         file.write_all_at(&frame, at).map_err(failed)?;
         let mut state = self.state.lock();
         if at > 0 {
@@ -127,13 +120,10 @@ impl Spool {
     pub fn lag(&self) -> SpoolLag {
         let state = self.state.lock();
         let bytes = state.received - state.applied;
+        let age_ms = || wall_ms().saturating_sub(state.since_ms);
         SpoolLag {
             bytes,
-            ms: if bytes == 0 {
-                0
-            } else {
-                wall_ms().saturating_sub(state.since_ms)
-            },
+            ms: if bytes == 0 { 0 } else { age_ms() },
             failure: state.failure.clone(),
         }
     }
@@ -180,21 +170,16 @@ impl Reader {
         let is_empty = |state: &mut State| state.received == self.mark.bytes && state.end.is_none();
         let mut state = self.spool.state.lock();
         if is_empty(&mut state) && !time_max.is_zero() {
-            self.spool
-                .changed
-                .wait_while_for(&mut state, is_empty, time_max);
+            let changed = &self.spool.changed;
+            changed.wait_while_for(&mut state, is_empty, time_max);
         }
         !is_empty(&mut state)
     }
 
     /// Lets `read` look ahead, however far. The same bytes come again afterwards.
     pub fn peek<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
-        let before = (
-            self.peeked.replace(0),
-            self.at,
-            self.frame.clone(),
-            self.mark,
-        );
+        let before = (self.peeked, self.at, self.frame.clone(), self.mark);
+        self.peeked = Some(0);
         let found = read(self);
         (self.peeked, self.at, self.frame, self.mark) = before;
         found

@@ -7,7 +7,7 @@ use object_store::client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnec
 use object_store::ClientOptions;
 use rangekv_router_dynamo::{target_of, TARGET};
 use reqwest::header::{HeaderValue, CONTENT_TYPE};
-use reqwest::Method;
+use reqwest::{Method, Url};
 use serde_json::Value as Json;
 use std::time::{Duration, Instant};
 
@@ -56,49 +56,29 @@ impl Client {
         )]
         drop(rustls::crypto::ring::default_provider().install_default());
         let mut settings = AmazonS3Builder::from_env().with_bucket_name("none");
-        let region = region
-            .map(str::to_owned)
-            .or(settings.get_config_value(&AmazonS3ConfigKey::Region));
-        let (endpoints, region) = match (endpoint, region) {
-            (Some(url), region) => (
-                [url, url].map(str::to_owned),
-                region.unwrap_or("us-east-1".into()),
-            ),
-            (None, Some(region)) => {
-                let domain = if region.starts_with("cn-") {
-                    "amazonaws.com.cn"
-                } else {
-                    "amazonaws.com"
-                };
-                (
-                    ["", "streams."]
-                        .map(|service| format!("https://{service}dynamodb.{region}.{domain}")),
-                    region,
-                )
-            }
-            (None, None) => {
-                return Err(Error::Refused(
-                    "name the table's region with AWS_REGION or --source-region".into(),
-                ))
-            }
-        };
-        if endpoints[0].contains('@') {
+        let usual_region = settings.get_config_value(&AmazonS3ConfigKey::Region);
+        let region = region.map(str::to_owned).or(usual_region);
+        if endpoint.is_none() && region.is_none() {
+            let why = "name the table's region with AWS_REGION or --source-region";
+            return Err(Error::Refused(why.into()));
+        }
+        let region = region.unwrap_or("us-east-1".into());
+        let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+        let endpoints = ["", "streams."].map(|service| match endpoint {
+            Some(url) => url.to_owned(),
+            None => format!("https://{service}dynamodb.{region}.amazonaws.com{suffix}"),
+        });
+        let url = &endpoints[0];
+        if url.contains('@') {
             let why = "--source-endpoint takes no user or password: see AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
             return Err(Error::Refused(why.into()));
         }
-        if !reqwest::Url::parse(&endpoints[0])
-            .is_ok_and(|url| url.has_host() && url.scheme().starts_with("http"))
-        {
-            return Err(Error::Refused(format!(
-                "'{}' is no URL, such as http://localhost:8000",
-                endpoints[0]
-            )));
+        if !Url::parse(url).is_ok_and(|it| it.has_host() && it.scheme().starts_with("http")) {
+            let why = format!("'{url}' is no URL, such as http://localhost:8000");
+            return Err(Error::Refused(why));
         }
-        if !endpoints[0].contains("amazonaws.com")
-            && settings
-                .get_config_value(&AmazonS3ConfigKey::AccessKeyId)
-                .is_none()
-        {
+        let access_key = settings.get_config_value(&AmazonS3ConfigKey::AccessKeyId);
+        if !url.contains("amazonaws.com") && access_key.is_none() {
             // A server without access keys takes any signature.
             settings = settings
                 .with_access_key_id("anonymous")
@@ -137,15 +117,12 @@ impl Client {
         };
         let mut request = HttpRequest::new(body.to_string().into());
         *request.method_mut() = Method::POST;
-        *request.uri_mut() = url
-            .parse()
-            .map_err(|error| refused(format!("'{url}': {error}")))?;
+        let invalid = |error| refused(format!("'{url}': {error}"));
+        *request.uri_mut() = url.parse().map_err(invalid)?;
         let name = HeaderValue::from_str(&format!("{target}{operation}")).expect("our own text");
+        let content_type = HeaderValue::from_static("application/x-amz-json-1.0");
         request.headers_mut().insert("x-amz-target", name);
-        request.headers_mut().insert(
-            CONTENT_TYPE,
-            HeaderValue::from_static("application/x-amz-json-1.0"),
-        );
+        request.headers_mut().insert(CONTENT_TYPE, content_type);
         let (status, bytes) = process.runtime.block_on(async {
             let credential = self.credentials.get_credential().await.map_err(|error| {
                 let advice =
@@ -163,10 +140,8 @@ impl Client {
             let (status, body) = (response.status(), response.into_body().bytes().await);
             Ok::<_, Error>((status, body.map_err(|error| unavailable(&error))?))
         })?;
-        let json = serde_json::from_slice::<Json>(&bytes)
-            .ok()
-            .filter(Json::is_object);
-        let Some(json) = json.filter(|it| status.is_success() || it["__type"].is_string()) else {
+        let json: Json = serde_json::from_slice(&bytes).unwrap_or_default();
+        if !(json.is_object() && (status.is_success() || json["__type"].is_string())) {
             let why = format!(
                 "{url} does not answer {operation} as DynamoDB does: {status} {:.100}",
                 bytes.escape_ascii().to_string()
@@ -176,16 +151,14 @@ impl Client {
             } else {
                 refused(why)
             });
-        };
+        }
         if status.is_success() {
             return Ok(Ok(json));
         }
         let exception = text(&json["__type"]).rsplit('#').next().unwrap_or_default();
         let message = json["message"].as_str().unwrap_or(text(&json["Message"]));
-        let why = format!(
-            "{url} answers {operation} with {exception}: {}",
-            message.trim_end_matches('.')
-        );
+        let message = message.trim_end_matches('.');
+        let why = format!("{url} answers {operation} with {exception}: {message}");
         if status.is_server_error() || PASSING.contains(&exception) {
             return Err(Error::Unavailable(why));
         }
@@ -205,7 +178,7 @@ impl Client {
             match self.try_once(process, operation, body) {
                 Err(Error::Unavailable(why)) if began.elapsed() < RETRY_FOR => {
                     if pause < PAUSE_MAX && 2 * pause >= PAUSE_MAX {
-                        process.observer.warn(&format!("{why}. Trying again"));
+                        process.warn(&format!("{why}. Trying again"));
                     }
                     std::thread::sleep(pause);
                     pause = PAUSE_MAX.min(2 * pause);

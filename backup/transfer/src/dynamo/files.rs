@@ -63,15 +63,12 @@ impl FileImporter<'_> {
         // A prefix may end inside a name.
         let (folder, start) = prefix.rsplit_once('/').unwrap_or(("", prefix));
         let folder = bucket.path(folder)?;
-        let listed = process
-            .runtime
-            .block_on(bucket.store.list(Some(&folder)).try_collect::<Vec<_>>());
+        let listing = bucket.store.list(Some(&folder)).try_collect::<Vec<_>>();
+        let listed = process.runtime.block_on(listing);
         let mut files = listed.map_err(|error| Error::Refused(error.to_string()))?;
         files.retain(|file| {
             let mut parts = file.location.prefix_match(&folder).into_iter().flatten();
-            let is_meant = parts
-                .next()
-                .is_some_and(|it| it.as_ref().starts_with(start));
+            let is_meant = matches!(parts.next(), Some(it) if it.as_ref().starts_with(start));
             is_meant && !MANIFESTS.contains(&file.location.filename().unwrap_or_default())
         });
         if files.is_empty() {
@@ -98,35 +95,29 @@ impl FileImporter<'_> {
     }
 
     fn read(&mut self, download: FileDownload<'_>, name: &str) -> Result<()> {
-        let mut file: Box<dyn BufRead> = match self.input.compression {
-            Compression::None => Box::new(BufReader::new(download)),
-            Compression::Gzip => {
-                Box::new(BufReader::new(flate2::read::MultiGzDecoder::new(download)))
-            }
-            Compression::Zstd => Box::new(BufReader::new(zstd::Decoder::new(download)?)),
-        };
+        let mut file = BufReader::new(match self.input.compression {
+            Compression::None => Box::new(download) as Box<dyn Read>,
+            Compression::Gzip => Box::new(flate2::read::MultiGzDecoder::new(download)),
+            Compression::Zstd => Box::new(zstd::Decoder::new(download)?),
+        });
         if let Format::Csv { delimiter, header } = &self.input.format {
             return self.read_csv(file, name, *delimiter, header.clone());
         }
         let mut line = Vec::new();
         for number in 1.. {
             line.clear();
-            match (&mut file)
-                .take(LINE_BYTES_MAX)
-                .read_until(b'\n', &mut line)? as u64
-            {
+            let mut limited = (&mut file).take(LINE_BYTES_MAX);
+            match limited.read_until(b'\n', &mut line)? as u64 {
                 0 => break,
                 LINE_BYTES_MAX if !line.ends_with(b"\n") => drop(file.skip_until(b'\n')?),
                 _ if line.trim_ascii().is_empty() => continue,
                 _ => {}
             }
-            let item = serde_json::from_slice::<Json>(&line)
-                .map_err(|error| format!("it is no JSON: {error}"));
-            let item = item.and_then(|line| {
-                line.get("Item")
-                    .ok_or("it has no member Item".into())
-                    .and_then(parse)
-            });
+            let item = match serde_json::from_slice::<Json>(&line) {
+                Ok(json) if json.get("Item").is_some() => parse(&json["Item"]),
+                Ok(_) => Err("it has no member Item".into()),
+                Err(error) => Err(format!("it is no JSON: {error}")),
+            };
             self.take(item, line.len(), (name, number))?;
         }
         Ok(())
@@ -162,34 +153,24 @@ impl FileImporter<'_> {
                 return Ok(());
             }
             let Some(names) = &header else {
-                header = Some(
-                    row.iter()
-                        .map(|name| String::from_utf8_lossy(name).into_owned())
-                        .collect(),
-                );
+                let names = row.iter().map(String::from_utf8_lossy);
+                header = Some(names.map(String::from).collect());
                 continue;
             };
             let attribute = |(name, text): (&String, &[u8])| {
                 let text = std::str::from_utf8(text)
                     .map_err(|_| format!("the column {name} is no UTF-8"))?;
-                let kind = keys
-                    .iter()
-                    .find(|key| key.name == *name)
-                    .map_or("S", |key| key.kind.name());
+                let key = keys.iter().find(|key| key.name == *name);
+                let kind = key.map_or("S", |key| key.kind.name());
                 Ok((name.clone(), json!({ kind: text })))
             };
             let item = if row.len() == names.len() {
                 let attributes = names.iter().zip(&row).filter(|(_, text)| !text.is_empty());
-                attributes
-                    .map(attribute)
-                    .collect::<Result<Json, String>>()
-                    .and_then(|item| parse(&item))
+                let item: Result<Json, String> = attributes.map(attribute).collect();
+                item.and_then(|item| parse(&item))
             } else {
-                Err(format!(
-                    "it has {} columns, and the header has {}",
-                    row.len(),
-                    names.len()
-                ))
+                let (has, named) = (row.len(), names.len());
+                Err(format!("it has {has} columns, and the header has {named}"))
             };
             self.take(item, row.as_slice().len(), (name, line))?;
         }
@@ -205,10 +186,9 @@ impl FileImporter<'_> {
         let (layout, job) = (self.items.layout, &mut self.job);
         job.bytes += bytes as u64;
         let checked = item.and_then(|item| {
-            layout
-                .indexes
-                .iter()
-                .try_for_each(|index| index.check(&item).map_err(|why| why.to_string()))?;
+            for index in &layout.indexes {
+                index.check(&item).map_err(|why| why.to_string())?;
+            }
             Ok((layout.key_of(&item)?, item))
         });
         let why = match checked {
@@ -223,7 +203,7 @@ impl FileImporter<'_> {
         if job.bad_items <= LOGGED_MAX {
             // Without the reason, which may quote a value.
             let warning = format!("an item is not imported: {file}, line {line}");
-            self.destination.process.observer.warn(&warning);
+            self.destination.process.warn(&warning);
         }
         if job.bad_items == 1 {
             job.failure = why;

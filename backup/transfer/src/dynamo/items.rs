@@ -39,11 +39,8 @@ impl ItemLayout {
             return Err("Item size has exceeded the maximum allowed size".into());
         }
         let sort = self.schema.sort.as_ref().map(|sort| &item[&sort.name]);
-        Ok(keys::item(
-            self.id,
-            &item[&self.schema.partition.name],
-            sort,
-        ))
+        let partition = &item[&self.schema.partition.name];
+        Ok(keys::item(self.id, partition, sort))
     }
 
     /// The item at a record key, for people.
@@ -73,9 +70,8 @@ impl<'a> ItemWriter<'a> {
 
     /// Replaces the item at its record key; `None` removes it.
     pub fn set(&mut self, key: Bytes, item: Option<Item>) -> Result<()> {
-        let bytes = item.as_ref().map_or(0, |item| {
-            item_size(item) + item_values(item) * RECORD_BYTES / 2
-        });
+        let size = |item: &Item| item_size(item) + item_values(item) * RECORD_BYTES / 2;
+        let bytes = item.as_ref().map_or(0, size);
         self.bytes += (key.len() + bytes + RECORD_BYTES) * (1 + self.layout.indexes.len());
         self.pending.insert(key, item);
         if self.bytes >= BATCH_BYTES {
@@ -94,18 +90,12 @@ impl<'a> ItemWriter<'a> {
         for keys in keys.chunks(256) {
             let records = self.destination.get(keys.iter().cloned())?.into_iter();
             for old in records.filter_map(|(_, record)| decode_item(&record?)) {
-                writes.extend(
-                    indexes
-                        .iter()
-                        .filter_map(|index| Some((index.key_of(schema, &old)?, None))),
-                );
+                let entries = indexes.iter().filter_map(|it| it.key_of(schema, &old));
+                writes.extend(entries.map(|at| (at, None)));
             }
         }
         for (key, item) in pending {
-            for (index, item) in indexes
-                .iter()
-                .filter_map(|index| Some((index, item.as_ref()?)))
-            {
+            for (index, item) in indexes.iter().filter_map(|it| Some((it, item.as_ref()?))) {
                 let entry = || encode_item(&index.project(schema, item)).into();
                 writes.extend(index.key_of(schema, item).map(|at| (at, Some(entry()))));
             }

@@ -5,7 +5,7 @@
 
 use super::items::{ItemLayout, ItemWriter};
 use super::stream::{StreamProgress, StreamReader};
-use super::{DynamoTransfer, TableImportSummary};
+use super::{elements, DynamoTransfer, TableImportSummary};
 use crate::compare::{
     self, ComparisonResult, ComparisonSide, ExpiryTolerance, SummaryCollector, ValueSummary,
 };
@@ -55,18 +55,15 @@ fn summary(record: &[u8]) -> ValueSummary {
 fn item_of(layout: &ItemLayout, json: &Json) -> Result<(Bytes, Item)> {
     let item = stored_item(json).map_err(|error| error.message);
     let found = item.and_then(|item| Ok((layout.key_of(&item)?, item)));
-    found.map_err(|why| {
-        Error::Refused(format!(
-            "the item {:.200} can't be stored: {why}",
-            json.to_string()
-        ))
-    })
+    let refused = |why| format!("the item {:.200} can't be stored: {why}", json.to_string());
+    found.map_err(refused).map_err(Error::Refused)
 }
 
 impl TableCopy<'_> {
     fn collector(&self, side: ComparisonSide) -> SummaryCollector<'_> {
         SummaryCollector::new(self.run.scratch.engine, side)
     }
+
     /// Passes all items of the source to `take`, by consistent reads. Returns their number.
     fn scan(
         &self,
@@ -80,13 +77,9 @@ impl TableCopy<'_> {
             let mut request = json!({ "TableName": name, "ConsistentRead": true, "Segment": number, "TotalSegments": segments });
             loop {
                 let page = client.call(process, "Scan", &request);
-                let last = page
-                    .as_ref()
-                    .ok()
-                    .map(|page| page["LastEvaluatedKey"].clone())
-                    .filter(Json::is_object);
+                let last = page.as_ref().ok().map(|it| it["LastEvaluatedKey"].clone());
                 match (pages.send(page), last) {
-                    (Ok(()), Some(last)) => request["ExclusiveStartKey"] = last,
+                    (Ok(()), Some(last)) if last.is_object() => request["ExclusiveStartKey"] = last,
                     _ => return,
                 }
             }
@@ -98,14 +91,12 @@ impl TableCopy<'_> {
             }
             let mut count = 0;
             let scanned = arrived.into_iter().try_for_each(|page| {
-                for json in page?["Items"].as_array().into_iter().flatten() {
+                for json in elements(&page?["Items"]) {
                     let (key, item) = item_of(self.layout, json)?;
                     take(key, item)?;
                     count += 1;
                 }
-                process
-                    .observer
-                    .progress(doing, ProgressUnit::Keys, count, self.items);
+                process.progress(doing, ProgressUnit::Keys, count, self.items);
                 Ok(())
             });
             process.stop.set();
@@ -120,9 +111,9 @@ impl TableCopy<'_> {
         mut summaries: Option<&mut SummaryCollector<'_>>,
     ) -> Result<u64> {
         let count = self.scan("copying", |key, item| {
-            summaries
-                .iter_mut()
-                .for_each(|it| it.add(&key, &summary(&encode_item(&item))));
+            if let Some(summaries) = &mut summaries {
+                summaries.add(&key, &summary(&encode_item(&item)));
+            }
             self.destination.report(|status| status.keys += 1);
             items.set(key, Some(item))
         })?;
@@ -143,7 +134,7 @@ impl TableCopy<'_> {
 
     pub fn summarize_destination(&self) -> Result<()> {
         let (mut summaries, mut count) = (self.collector(ComparisonSide::Destination), 0);
-        let observer = self.destination.process.observer;
+        let process = &self.destination.process;
         let mut next = keys::table_start(self.layout.id);
         let end = keys::table_end(self.layout.id);
         while next < end {
@@ -154,7 +145,7 @@ impl TableCopy<'_> {
                     count += 1;
                 }
             }
-            observer.progress("comparing", ProgressUnit::Keys, count, self.items);
+            process.progress("comparing", ProgressUnit::Keys, count, self.items);
             next = page_end;
         }
         summaries.flush();
@@ -175,10 +166,8 @@ impl TableCopy<'_> {
 
     /// Copies the table once.
     pub fn once(&self) -> Result<TableImportSummary> {
-        let mut summaries = self
-            .run
-            .compares
-            .then(|| self.collector(ComparisonSide::Source));
+        let compares = self.run.compares;
+        let mut summaries = compares.then(|| self.collector(ComparisonSide::Source));
         let mut writer = ItemWriter::new(self.destination, self.layout);
         let items = self.copy(&mut writer, summaries.as_mut())?;
         let compared = summaries.map(|_| self.compare_destination()).transpose()?;
@@ -207,7 +196,7 @@ impl TableCopy<'_> {
         self.destination.watch(vec![spool.clone()]);
         std::thread::scope(|threads| {
             let stream_reader =
-                threads.spawn(move || spool.end(stream_reader.run(process, &spool, reached)));
+                threads.spawn(move || spool.end(stream_reader.run(&spool, reached)));
             let items = ItemWriter::new(self.destination, self.layout);
             // Dropping it stops the stream reader.
             let followed = TableFollower {
@@ -240,10 +229,7 @@ impl TableFollower<'_> {
         self.apply(false)?;
         let compared = self.copy.run.compares.then(|| self.compare()).transpose()?;
         destination.announce(items, compared.map_or(0, |it| it.differences))?;
-        while destination
-            .cut_over(|request| self.await_quiet(request))?
-            .is_none()
-        {
+        while destination.cut_over(|it| self.await_quiet(it))?.is_none() {
             self.apply(false)?;
         }
         Ok(TableImportSummary {
@@ -280,9 +266,8 @@ impl TableFollower<'_> {
 
     /// The destination stands still while both sides are read. An item that differs then must have a record on its way.
     fn compare(&mut self) -> Result<ComparisonResult> {
-        self.copy
-            .destination
-            .report(|status| status.set_phase(Phase::Comparing));
+        let destination = self.copy.destination;
+        destination.report(|status| status.set_phase(Phase::Comparing));
         self.copy.summarize_source()?;
         let shown = Instant::now() + STREAM_DELAY;
         self.copy.summarize_destination()?;

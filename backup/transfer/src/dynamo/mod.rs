@@ -90,31 +90,21 @@ fn creation(table: &Json, name: &str) -> Json {
         }
         json
     };
-    let mut request = with_units(
-        table,
-        &[
-            "AttributeDefinitions",
-            "KeySchema",
-            "DeletionProtectionEnabled",
-        ],
-    );
+    let mut request = with_units(table, &["AttributeDefinitions", "KeySchema"]);
+    request["DeletionProtectionEnabled"] = table["DeletionProtectionEnabled"].clone();
     request["TableName"] = name.into();
-    request["BillingMode"] = if is_on_demand {
-        "PAY_PER_REQUEST"
-    } else {
-        "PROVISIONED"
+    request["BillingMode"] = "PROVISIONED".into();
+    if is_on_demand {
+        request["BillingMode"] = "PAY_PER_REQUEST".into();
     }
-    .into();
     request["TableClass"] = table["TableClassSummary"]["TableClass"].clone();
     if table["StreamSpecification"]["StreamEnabled"] == true {
         request["StreamSpecification"] = table["StreamSpecification"].clone();
     }
     for kind in ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"] {
         if let Some(indexes) = table[kind].as_array().filter(|it| !it.is_empty()) {
-            request[kind] = indexes
-                .iter()
-                .map(|index| with_units(index, &["IndexName", "KeySchema", "Projection"]))
-                .collect();
+            let index = |it| with_units(it, &["IndexName", "KeySchema", "Projection"]);
+            request[kind] = indexes.iter().map(index).collect();
         }
     }
     request
@@ -129,10 +119,8 @@ impl DynamoTransfer<'_> {
     fn describe(&self, process: &TransferContext<'_>, now_ms: u64) -> Result<SourceTable> {
         let (client, named) = (self.client, json!({ "TableName": self.name }));
         // Only once, so that a wrong address fails at once.
-        let table = client
-            .try_once(process, "DescribeTable", &named)?
-            .map_err(|(_, why)| Error::Refused(why))?["Table"]
-            .take();
+        let answer = client.try_once(process, "DescribeTable", &named)?;
+        let table = answer.map_err(|(_, why)| Error::Refused(why))?["Table"].take();
         let (mut request, mut tags) = (creation(&table, self.new_name), Vec::new());
         let mut page = json!({ "ResourceArn": table["TableArn"] });
         loop {
@@ -151,33 +139,22 @@ impl DynamoTransfer<'_> {
                 break;
             }
         }
-        request["Tags"] = if tags.is_empty() {
-            Json::Null
-        } else {
-            tags.into()
-        };
+        request["Tags"] = (!tags.is_empty()).then_some(tags).into();
         let record = Parameters::of(&request)
             .and_then(|request| define_table(&request, self.uuid.clone(), now_ms));
-        let mut record = record.map_err(|error| {
-            Error::Refused(format!(
-                "RangeKV can't have the table {}: {}",
-                self.name, error.message
-            ))
-        })?;
+        let refused = |why| format!("RangeKV can't have the table {}: {why}", self.name);
+        let mut record = record.map_err(|error| Error::Refused(refused(error.message)))?;
         let ttl =
             client.call(process, "DescribeTimeToLive", &named)?["TimeToLiveDescription"].take();
         if text(&ttl["TimeToLiveStatus"]).starts_with("ENABL") {
             record.ttl_attribute = text(&ttl["AttributeName"]).to_owned();
         }
         if !elements(&table["Replicas"]).is_empty() {
-            process.observer.warn(
+            process.warn(
                 "the source is a global table. The new table has no replicas in other regions",
             );
         }
-        let has_images = record
-            .streams
-            .last()
-            .is_some_and(|it| it.view.starts_with("NEW_"));
+        let has_images = matches!(record.streams.last(), Some(it) if it.view.starts_with("NEW_"));
         let stream = table["LatestStreamArn"].as_str().filter(|_| has_images).map(str::to_owned).ok_or_else(|| {
             format!(
                 "following the table {0} needs its stream, with new images. The import does not change its source: turn it on with `aws dynamodb \
@@ -238,9 +215,8 @@ impl DynamoTransfer<'_> {
                 }
             };
         }
-        cluster
-            .wait(closing::open_table(cluster.site, loader, &table, &record))
-            .map(|()| imported)
+        process.wait(closing::open_table(site, loader, &table, &record))?;
+        Ok(imported)
     }
 
     /// Tells the observer all that would stop an import. Changes nothing. Returns the number of these things.
@@ -255,14 +231,12 @@ impl DynamoTransfer<'_> {
             .and_then(|_| process.wait(closing::check_free(site, self.new_name, &source)))
         {
             Err(Error::Refused(why)) => found.push(why),
-            Err(error) => process
-                .observer
-                .warn(&format!("the destination was not checked: {error}")),
+            Err(error) => process.warn(&format!("the destination was not checked: {error}")),
             Ok(_) => {}
         }
-        found
-            .iter()
-            .for_each(|why| process.observer.event(why, json!({ "unsupported": why })));
+        for why in &found {
+            process.observer.event(why, json!({ "unsupported": why }));
+        }
         Ok(found.len() as u64)
     }
 

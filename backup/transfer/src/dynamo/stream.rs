@@ -2,7 +2,7 @@
 //!
 //! Invariant: a shard is read only when its parent has been read to its end. So the records of an item keep their order.
 
-use super::client::Client;
+use super::client::{ApiAnswer, Client};
 use super::{elements, text};
 use crate::spool::Spool;
 use crate::{join, Error, Result, TransferContext};
@@ -56,6 +56,7 @@ pub struct StreamReader<'a> {
 struct StreamClient<'a> {
     client: &'a Client,
     arn: &'a str,
+    process: &'a TransferContext<'a>,
 }
 
 impl<'a> StreamReader<'a> {
@@ -63,15 +64,19 @@ impl<'a> StreamReader<'a> {
     pub fn begin(
         client: &'a Client,
         arn: &'a str,
-        process: &TransferContext<'_>,
-    ) -> Result<StreamReader<'a>> {
+        process: &'a TransferContext<'a>,
+    ) -> Result<Self> {
         let mut reader = StreamReader {
-            stream: StreamClient { client, arn },
+            stream: StreamClient {
+                client,
+                arn,
+                process,
+            },
             shards: BTreeMap::new(),
         };
-        for (id, is_closed) in reader.list(process)? {
+        for (id, is_closed) in reader.list()? {
             let latest = json!({ "ShardIteratorType": "LATEST" });
-            let iterator = (!is_closed).then(|| reader.stream.iterator(process, &id, latest));
+            let iterator = (!is_closed).then(|| reader.stream.iterator(&id, latest));
             let shard = reader.shards.get_mut(&id).expect("it was listed");
             (shard.iterator, shard.is_done) = (iterator.transpose()?, is_closed);
         }
@@ -79,13 +84,11 @@ impl<'a> StreamReader<'a> {
     }
 
     /// Adds the shards that are new. Returns the ids of all, and whether they are closed.
-    fn list(&mut self, process: &TransferContext<'_>) -> Result<BTreeMap<String, bool>> {
+    fn list(&mut self) -> Result<BTreeMap<String, bool>> {
+        let (client, process) = (self.stream.client, self.stream.process);
         let (mut request, mut listed) = (json!({ "StreamArn": self.stream.arn }), BTreeMap::new());
         loop {
-            let answer = self
-                .stream
-                .client
-                .call(process, "DescribeStream", &request)?;
+            let answer = client.call(process, "DescribeStream", &request)?;
             let description = &answer["StreamDescription"];
             if text(&description["StreamStatus"]).starts_with("DISABL") {
                 return Err(Error::Refused(
@@ -111,34 +114,22 @@ impl<'a> StreamReader<'a> {
     }
 
     fn awaits_child(&self) -> bool {
-        let has_child = |id| {
-            self.shards
-                .values()
-                .any(|it| it.parent.as_ref() == Some(id))
-        };
+        let shards = &self.shards;
+        let has_child = |id| shards.values().any(|it| it.parent.as_ref() == Some(id));
         let is_recent = |it: &ShardCursor| it.ended.is_some_and(|at| at.elapsed() < CHILD_LAG_MAX);
-        self.shards
-            .iter()
-            .any(|(id, it)| is_recent(it) && !has_child(id))
+        shards.iter().any(|it| is_recent(it.1) && !has_child(it.0))
     }
 
     /// Reads until it fails or is stopped.
-    pub fn run(
-        mut self,
-        process: &TransferContext<'_>,
-        spool: &Spool,
-        reached: &Mutex<StreamProgress>,
-    ) -> Result<()> {
+    pub fn run(mut self, spool: &Spool, reached: &Mutex<StreamProgress>) -> Result<()> {
         // One thread at a time writes to a spool.
         let spool = Mutex::new(spool);
         loop {
             let began = Instant::now();
-            self.list(process)?;
+            self.list()?;
             let is_ready = |it: &ShardCursor| {
-                it.parent
-                    .as_ref()
-                    .and_then(|id| self.shards.get(id))
-                    .is_none_or(|parent| parent.is_done)
+                let parent = it.parent.as_ref().and_then(|id| self.shards.get(id));
+                parent.is_none_or(|parent| parent.is_done)
             };
             let waiting = self.shards.iter().filter(|(_, it)| !it.is_done);
             let (ready, later): (Vec<_>, Vec<_>) = waiting.partition(|(_, it)| is_ready(it));
@@ -150,7 +141,7 @@ impl<'a> StreamReader<'a> {
             let next = || queue.lock().next();
             let reader = || {
                 std::iter::from_fn(next).try_fold(true, |all, shard| {
-                    Ok(stream.read(process, shard, &spool, reached)? && all)
+                    Ok(stream.read(shard, &spool, reached)? && all)
                 })
             };
             let read: Result<Vec<bool>> = std::thread::scope(|threads| {
@@ -168,21 +159,19 @@ impl<'a> StreamReader<'a> {
 }
 
 impl StreamClient<'_> {
-    fn iterator(
-        &self,
-        process: &TransferContext<'_>,
-        id: &str,
-        mut request: Json,
-    ) -> Result<String> {
+    fn ask(&self, operation: &str, request: &Json) -> Result<ApiAnswer> {
+        self.client.ask(self.process, operation, request)
+    }
+
+    fn iterator(&self, id: &str, mut request: Json) -> Result<String> {
         (request["StreamArn"], request["ShardId"]) = (self.arn.into(), id.into());
-        let answer = self.client.ask(process, "GetShardIterator", &request)?;
+        let answer = self.ask("GetShardIterator", &request)?;
         Ok(text(&answer.map_err(lost)?["ShardIterator"]).to_owned())
     }
 
     /// Reads records of a shard. Returns whether that were all that it has, and it goes on.
     fn read(
         &self,
-        process: &TransferContext<'_>,
         (id, shard): (&String, &mut ShardCursor),
         spool: &Mutex<&Spool>,
         reached: &Mutex<StreamProgress>,
@@ -191,15 +180,14 @@ impl StreamClient<'_> {
             let iterator = match (&shard.iterator, &shard.last) {
                 (Some(iterator), _) => iterator.clone(),
                 (_, Some(last)) => self.iterator(
-                    process,
                     id,
                     json!({ "ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "SequenceNumber": last }),
                 )?,
                 // Older records do no harm: the newer ones of their items follow.
-                _ => self.iterator(process, id, json!({ "ShardIteratorType": "TRIM_HORIZON" }))?,
+                _ => self.iterator(id, json!({ "ShardIteratorType": "TRIM_HORIZON" }))?,
             };
             let request = json!({ "ShardIterator": iterator, "Limit": RECORDS_MAX });
-            let answer = match self.client.ask(process, "GetRecords", &request)? {
+            let answer = match self.ask("GetRecords", &request)? {
                 Err((exception, _))
                     if exception == "ExpiredIteratorException"
                         && shard.iterator.take().is_some() =>
@@ -212,9 +200,8 @@ impl StreamClient<'_> {
             let mut lines = String::new();
             for record in records {
                 lines += &format!("{record}\n");
-                shard.last = record["dynamodb"]["SequenceNumber"]
-                    .as_str()
-                    .map(str::to_owned);
+                let number = record["dynamodb"]["SequenceNumber"].as_str();
+                shard.last = number.map(str::to_owned);
             }
             if !records.is_empty() {
                 spool.lock().push(lines.as_bytes())?;

@@ -38,10 +38,8 @@ impl std::str::FromStr for RedisUrl {
 
     fn from_str(typed: &str) -> Result<RedisUrl, String> {
         let (scheme, rest) = typed.split_once("://").ok_or(EXPECTED)?;
-        let (scheme, is_sentinel) = scheme
-            .strip_suffix("+sentinel")
-            .map_or((scheme, false), |it| (it, true));
-        let has_tls = match scheme {
+        let is_sentinel = scheme.ends_with("+sentinel");
+        let has_tls = match scheme.strip_suffix("+sentinel").unwrap_or(scheme) {
             "redis" | "valkey" => false,
             "rediss" | "valkeys" => true,
             _ => return Err(EXPECTED.into()),
@@ -55,37 +53,27 @@ impl std::str::FromStr for RedisUrl {
         let decode = |text: &str| (!text.is_empty()).then(|| percent_decode_str(text).collect());
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
         let host = |host: &str| {
-            let (name, port) = match host.rsplit_once(':').filter(|_| !host.ends_with(']')) {
-                Some((name, port)) => (
-                    name,
-                    port.parse::<u16>()
-                        .map_err(|_| format!("'{port}' is no port; {EXPECTED}"))?,
-                ),
-                None => (host, if is_sentinel { 26379 } else { 6379 }),
-            };
-            (!name.is_empty())
-                .then(|| format!("{name}:{port}"))
-                .ok_or_else(|| EXPECTED.to_owned())
+            let usual = (host, if is_sentinel { "26379" } else { "6379" });
+            let typed = host.rsplit_once(':').filter(|_| !host.ends_with(']'));
+            let (name, port) = typed.unwrap_or(usual);
+            match port.parse::<u16>() {
+                Err(_) => Err(format!("'{port}' is no port; {EXPECTED}")),
+                Ok(_) if name.is_empty() => Err(EXPECTED.to_owned()),
+                Ok(port) => Ok(format!("{name}:{port}")),
+            }
         };
-        let (master_name, database) =
-            match (is_sentinel, path.split_once('/').unwrap_or((path, ""))) {
-                (true, ("", _)) => {
-                    return Err(format!("the name of the master is missing; {EXPECTED}"))
-                }
-                (true, (name, database)) => (Some(name.to_owned()), database),
-                (false, _) => (None, path),
-            };
-        let number = |typed: &str| {
-            let number = typed.parse::<u8>().ok();
-            number.ok_or_else(|| format!("'{typed}' is no database from 0 to 255; {EXPECTED}"))
+        let (master_name, database) = match path.split_once('/').unwrap_or((path, "")) {
+            _ if !is_sentinel => (None, path),
+            ("", _) => return Err(format!("the name of the master is missing; {EXPECTED}")),
+            (name, database) => (Some(name.to_owned()), database),
         };
+        let invalid = |_| format!("'{database}' is no database from 0 to 255; {EXPECTED}");
+        let database = (!database.is_empty()).then(|| database.parse::<u8>());
         Ok(RedisUrl {
             has_tls,
             hosts: hosts.split(',').map(host).collect::<Result<_, _>>()?,
             master_name,
-            database: (!database.is_empty())
-                .then(|| number(database))
-                .transpose()?,
+            database: database.transpose().map_err(invalid)?,
             user: decode(user),
             password: decode(password),
         })

@@ -61,9 +61,8 @@ impl<'a> ChangedKeys<'a> {
         if mark.is_none() {
             self.differing.remove(id);
         }
-        self.batch
-            .puts
-            .push(([&[self.tag], id].concat().into(), mark));
+        let key = [&[self.tag], id].concat();
+        self.batch.puts.push((key.into(), mark));
         self.batch_bytes += id.len() + RECORD_BYTES;
         if self.batch_bytes >= BATCH_BYTES {
             self.flush();
@@ -90,10 +89,8 @@ impl<'a> ChangedKeys<'a> {
         bytes_max: usize,
         tolerance: impl Fn() -> Result<Option<ExpiryTolerance>>,
     ) -> Result<()> {
-        let (mut marks, mut left) = (
-            self.marks().peekable(),
-            Self::empty(self.engine, self.tag ^ 1),
-        );
+        let mut marks = self.marks().peekable();
+        let mut left = Self::empty(self.engine, self.tag ^ 1);
         while marks.peek().is_some() {
             let Some(tolerance) = tolerance()? else {
                 break;
@@ -117,21 +114,15 @@ impl<'a> ChangedKeys<'a> {
             }
             let both = MemEngine::default();
             let side = |side| Summarizer::new(&both, side, tolerance.now_ms);
-            let (mut source, names) = (
-                side(ComparisonSide::Source),
-                ids.iter().filter_map(|id| summaries::key_of(id)),
-            );
+            let mut source = side(ComparisonSide::Source);
+            let names = ids.iter().filter_map(|id| summaries::key_of(id));
             masters.read(&Vec::from_iter(names), &mut |_, entry| {
                 source.add(&entry);
                 Ok(())
             })?;
             source.finish();
-            summaries::of_view(
-                self.engine,
-                Some(&ids),
-                side(ComparisonSide::Destination),
-                &|_, _| (),
-            )?;
+            let ours = side(ComparisonSide::Destination);
+            summaries::of_view(self.engine, Some(&ids), ours, &|_, _| ())?;
             for pair in compare::pairs(&both) {
                 if let Some(how) = pair.difference(tolerance) {
                     left.mark(&pair.id, Some(how.into()));

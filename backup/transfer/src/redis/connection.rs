@@ -39,12 +39,11 @@ struct TlsSocket(StreamOwned<ClientConnection, TcpStream>);
 
 impl Read for TlsSocket {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        self.0
-            .read(out)
-            .or_else(|error| match self.0.conn.reader().read(out) {
-                Ok(read @ 1..) => Ok(read),
-                _ => Err(error),
-            })
+        let read = self.0.read(out);
+        read.or_else(|error| match self.0.conn.reader().read(out) {
+            Ok(read @ 1..) => Ok(read),
+            _ => Err(error),
+        })
     }
 }
 
@@ -77,19 +76,12 @@ impl Read for Socket {
                 self.stream.write_all(&heartbeat())?;
             }
             match self.stream.read(out) {
-                Err(error)
-                    if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
-                {
-                    return Err(error)
-                }
-                Err(_) if began.elapsed() < self.silence_max => {}
-                Err(_) => {
-                    return Err(io::Error::new(
-                        ErrorKind::TimedOut,
-                        format!("it has said nothing for {:?}", self.silence_max),
-                    ))
-                }
+                Err(it) if matches!(it.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
                 read => return read,
+            }
+            if began.elapsed() >= self.silence_max {
+                let why = format!("it has said nothing for {:?}", self.silence_max);
+                return Err(io::Error::new(ErrorKind::TimedOut, why));
             }
         }
     }
@@ -155,15 +147,12 @@ impl SourceServer {
         socket.set_nodelay(true)?;
         socket.set_write_timeout(Some(SILENCE_MAX))?;
         let Some(config) = &self.tls else {
-            return socket
-                .set_read_timeout(Some(TICK))
-                .map(|()| Box::new(socket) as _);
+            socket.set_read_timeout(Some(TICK))?;
+            return Ok(Box::new(socket));
         };
-        let name = host
-            .rsplit_once(':')
-            .map_or(host, |it| it.0)
-            .trim_matches(['[', ']']);
-        let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+        let name = host.rsplit_once(':').map_or(host, |it| it.0);
+        let name = name.trim_matches(['[', ']']).to_owned();
+        let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let mut tls = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
         socket.set_read_timeout(Some(CONNECT_MAX))?;
         while tls.is_handshaking() {
@@ -192,10 +181,8 @@ impl SourceServer {
 
 impl SourceConnection {
     pub fn log_in(&mut self, user: Option<&[u8]>, password: &[u8]) -> Result<()> {
-        self.call(&Vec::from_iter(
-            [&b"AUTH"[..]].into_iter().chain(user).chain([password]),
-        ))
-        .map(drop)
+        let args = [&b"AUTH"[..]].into_iter().chain(user).chain([password]);
+        self.call(&Vec::from_iter(args)).map(drop)
     }
 
     /// Queues a command.
@@ -232,12 +219,8 @@ impl SourceConnection {
 
     /// The error for the server's `error` to `command`.
     pub fn refusal(&self, command: &[u8], error: &str) -> Error {
-        let text = format!(
-            "{} answers {} with: {}",
-            self.host,
-            command.escape_ascii(),
-            error.trim_end_matches('.')
-        );
+        let (name, why) = (command.escape_ascii(), error.trim_end_matches('.'));
+        let text = format!("{} answers {name} with: {why}", self.host);
         match error.split(' ').next() {
             Some("LOADING" | "BUSY" | "NOMASTERLINK" | "MASTERDOWN" | "CLUSTERDOWN") => {
                 Error::Unavailable(text)
@@ -260,11 +243,8 @@ impl SourceConnection {
             reply => reply.text(),
         };
         let lines = text.lines().filter_map(|line| line.split_once(':'));
-        Ok(InfoFields(
-            lines
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
-        ))
+        let fields = lines.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        Ok(InfoFields(fields.collect()))
     }
 
     /// The server's time less that of this machine, ms. 0 if it does not tell.

@@ -13,10 +13,13 @@ use bytes::Bytes;
 use rangekv_model_redis::import::{self, ReplicatedCommandKind};
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 use rangekv_model_redis::rdb::file::{DatabaseKey, Entry};
+use serde_json::json;
 use std::collections::BTreeSet;
 
 /// So many things that are skipped are listed. The others are counted.
 const LISTED_MAX: usize = 1_000;
+
+const CANNOT_HOLD: &str = "which RangeKV can't hold";
 
 /// The treatment of data or commands that RangeKV doesn't support.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,18 +56,10 @@ pub struct EntryCopier<'a> {
 }
 
 /// Fails unless the shard has the key.
-fn check_slot(
-    shard: Option<&SourceShard>,
-    name: impl FnOnce() -> DatabaseKey,
-    key: &[u8],
-) -> Result<()> {
-    match shard {
-        Some(shard) if !shard.has(keys::slot(key)) => Err(moved(&format!(
-            "{} has {} outside its slots",
-            shard.host,
-            name()
-        ))),
-        _ => Ok(()),
+fn check_slot(shard: Option<&SourceShard>, name: &DatabaseKey) -> Result<()> {
+    match shard.filter(|it| !it.has(keys::slot(&name.key))) {
+        Some(it) => Err(moved(&format!("{} has {name} outside its slots", it.host))),
+        None => Ok(()),
     }
 }
 
@@ -77,19 +72,14 @@ impl<'a> EntryCopier<'a> {
         follows: bool,
         observer: &'a dyn TransferObserver,
     ) -> Self {
-        let options = run.options;
+        let (options, engine) = (run.options, run.scratch.engine);
         let policy = match destination {
             None => UnsupportedPolicy::List,
             Some(_) if options.skips => UnsupportedPolicy::Skip,
             Some(_) => UnsupportedPolicy::Stop,
         };
         EntryCopier {
-            replica: ScratchReplica::new(
-                destination,
-                options.mapping(),
-                run.scratch.engine,
-                follows,
-            ),
+            replica: ScratchReplica::new(destination, options.mapping(), engine, follows),
             tally: SourceCounts::default(),
             changed: None,
             skipped_libraries: 0,
@@ -117,13 +107,9 @@ impl<'a> EntryCopier<'a> {
         }
         self.tally.skipped += 1;
         if self.listed.len() < LISTED_MAX && self.listed.insert(why.clone()) {
-            let text = if self.policy == UnsupportedPolicy::Skip {
-                format!("skipped: {why}")
-            } else {
-                why.clone()
-            };
-            self.observer
-                .event(&text, serde_json::json!({ "unsupported": why }));
+            let skips = self.policy == UnsupportedPolicy::Skip;
+            let text = format!("{}{why}", if skips { "skipped: " } else { "" });
+            self.observer.event(&text, json!({ "unsupported": why }));
         }
         Ok(())
     }
@@ -149,14 +135,12 @@ impl<'a> EntryCopier<'a> {
                         if (is_wanted || self.follows)
                             && (chunk.is_first || self.failed.as_ref() != Some(&name)) =>
                     {
-                        check_slot(shard, || name.clone(), &name.key)?;
+                        check_slot(shard, &name)?;
                         self.tally.keys += u64::from(chunk.is_first && is_wanted);
                         if let Err(error) = self.replica.put(db, chunk) {
                             if is_wanted {
-                                self.fatal(format!(
-                                    "{name} can't be stored: {}",
-                                    error.trim_start_matches("ERR ")
-                                ))?;
+                                let why = error.trim_start_matches("ERR ");
+                                self.fatal(format!("{name} can't be stored: {why}"))?;
                             } else {
                                 self.lost.insert(name.db);
                             }
@@ -168,10 +152,8 @@ impl<'a> EntryCopier<'a> {
             }
             Entry::Library(_) if self.only.is_some() => self.tally.excluded += 1,
             Entry::Library(code) => {
-                let first = String::from_utf8_lossy(
-                    code.split(|byte| *byte == b'\n').next().unwrap_or_default(),
-                )
-                .into_owned();
+                let first = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                let first = String::from_utf8_lossy(first).into_owned();
                 // Each shard has the same libraries.
                 match self.function(&["load".into(), "replace".into(), code]) {
                     Ok(()) => self.tally.libraries += u64::from(shard.is_none_or(|it| it.has(0))),
@@ -183,19 +165,14 @@ impl<'a> EntryCopier<'a> {
                     }
                 }
             }
-            Entry::Unsupported {
-                key: Some(name), ..
-            } if !self.is_wanted(name.db) => {
-                self.tally.excluded += 1;
-                self.lost.insert(name.db);
-            }
-            Entry::Unsupported {
-                key: Some(name),
-                what,
-            } => self.unsupported(format!("{name} is {what}, which RangeKV can't hold"))?,
-            Entry::Unsupported { key: None, what } => {
-                self.unsupported(format!("the source has {what}, which RangeKV can't hold"))?
-            }
+            Entry::Unsupported { key, what } => match key {
+                Some(name) if !self.is_wanted(name.db) => {
+                    self.tally.excluded += 1;
+                    self.lost.insert(name.db);
+                }
+                Some(name) => self.unsupported(format!("{name} is {what}, {CANNOT_HOLD}"))?,
+                None => self.unsupported(format!("the source has {what}, {CANNOT_HOLD}"))?,
+            },
             Entry::StreamDatabase(_) => {}
         }
         self.replica.send_if_full()
@@ -224,10 +201,8 @@ impl<'a> EntryCopier<'a> {
         now_ms: u64,
     ) -> Result<()> {
         let selected = *db;
-        let ours = self
-            .layout
-            .database(selected)
-            .filter(|_| !self.lost.contains(&selected));
+        let ours = self.layout.database(selected);
+        let ours = ours.filter(|_| !self.lost.contains(&selected));
         let name = |key: Option<&Bytes>| DatabaseKey {
             db: selected,
             key: key.cloned().unwrap_or_default(),
@@ -260,7 +235,7 @@ impl<'a> EntryCopier<'a> {
             }
             (ReplicatedCommandKind::Keys(keys), Some(db)) => {
                 for key in keys.iter().filter(|_| is_cluster) {
-                    check_slot(Some(shard), || name(Some(key)), key)?;
+                    check_slot(Some(shard), &name(Some(key)))?;
                 }
                 self.run_on_keys(args, db, &keys, now_ms)?;
             }
@@ -327,11 +302,7 @@ impl<'a> EntryCopier<'a> {
             db: db.number.into(),
             key: keys.first().cloned().unwrap_or_default(),
         };
-        if ![Some(name.db), other]
-            .into_iter()
-            .flatten()
-            .any(|db| self.is_wanted(db))
-        {
+        if !self.is_wanted(name.db) && !other.is_some_and(|db| self.is_wanted(db)) {
             self.lost.extend([name.db].into_iter().chain(other));
             return Ok(());
         }

@@ -34,30 +34,28 @@ impl RedisTransfer<'_> {
                 destination.report(|status| has_followed = status.phase() == Phase::Following);
                 restarts = if has_followed { 1 } else { restarts + 1 };
                 match attempt {
-                    Err(Error::Gap(why)) if restarts <= RESTARTS_MAX => destination
-                        .process
-                        .observer
-                        .warn(&format!("{why}. Beginning anew")),
+                    Err(Error::Gap(why)) if restarts <= RESTARTS_MAX => {
+                        process.warn(&format!("{why}. Beginning anew"))
+                    }
                     done => return done.map_err(|error| self.about(error)),
                 }
                 topology = self.reach(&destination.process)?;
             }
         });
-        let (mut imported, halt) = match done {
+        let (mut imported, pause) = match done {
             Ok(done) => done,
             Err(error) => return Err(destination::give_up(cluster, loader, error)),
         };
         // Opening would also succeed if the import had been given up.
-        let opened = process
-            .wait(loader.note())
-            .and_then(|()| process.wait(loader.open()));
-        opened.map_err(|error| match &halt {
-            Some(halt) if halt.is_lasting() => error.reworded(|why| {
+        let noted = process.wait(loader.note());
+        let opened = noted.and_then(|()| process.wait(loader.open()));
+        opened.map_err(|error| match &pause {
+            Some(pause) if pause.is_lasting() => error.reworded(|why| {
                 format!("{why}. `rangekv ctl status` shows whether RangeKV is open. {STAYS_PAUSED}")
             }),
             _ => error,
         })?;
-        imported.writes_stopped = halt.map(WritePause::opened).transpose()?.flatten();
+        imported.writes_stopped = pause.map(WritePause::opened).transpose()?.flatten();
         Ok(imported)
     }
 
@@ -96,15 +94,15 @@ impl RedisTransfer<'_> {
         copier.tally.excluded += others;
         copier.replica.flush()?;
 
-        let (tally, compared, halt) = match opened {
+        let (tally, compared, pause) = match opened {
             OpenedSource::Links(live, links) if options.follows => {
                 let links = (links, databases);
                 let mut follower = PsyncFollower::new(self, &live, destination, copier, links);
                 let followed = follower.follow();
                 // A failover that was followed has renamed the history.
                 *histories.lock() = follower.histories();
-                let (compared, halt) = followed?;
-                (follower.copier.tally, compared, Some(halt))
+                let (compared, pause) = followed?;
+                (follower.copier.tally, compared, Some(pause))
             }
             OpenedSource::Scan(live) if options.follows => {
                 let mut passes = RescanFollower {
@@ -113,14 +111,12 @@ impl RedisTransfer<'_> {
                     destination,
                     copier,
                 };
-                let (compared, halt) = passes.follow()?;
-                (passes.copier.tally, Some(compared), Some(halt))
+                let (compared, pause) = passes.follow()?;
+                (passes.copier.tally, Some(compared), Some(pause))
             }
             _ => {
-                let compared = summarizer
-                    .map(|it| self.verify(it, destination, &copier))
-                    .transpose()?;
-                (copier.tally, compared, None)
+                let compared = summarizer.map(|it| self.verify(it, destination, &copier));
+                (copier.tally, compared.transpose()?, None)
             }
         };
         let summary = RedisImportSummary {
@@ -128,7 +124,7 @@ impl RedisTransfer<'_> {
             compared,
             writes_stopped: None,
         };
-        Ok((summary, halt))
+        Ok((summary, pause))
     }
 
     /// Fails unless the destination has exactly the values that `source` has seen.
@@ -143,10 +139,8 @@ impl RedisTransfer<'_> {
         summaries::of_destination(destination, self.scratch.engine, 0, copier.tally.keys)?;
         let compared = self.list_differences(ExpiryTolerance::default(), &destination.process);
         if compared.differences > copier.skipped_libraries {
-            return Err(Error::Refused(format!(
-                "{} keys differ after the copy",
-                compared.differences
-            )));
+            let why = format!("{} keys differ after the copy", compared.differences);
+            return Err(Error::Refused(why));
         }
         Ok(compared)
     }

@@ -9,6 +9,7 @@ use crate::compare::{self, ComparisonResult, ExpiryTolerance};
 use crate::{destination, wall_ms, Error, ImportCluster, Result, TransferContext};
 use parking_lot::Mutex;
 use rangekv_backup::restore::{check_layout, closing, last_database};
+use rangekv_model_redis::import::has_command;
 use rangekv_model_redis::layout::keys::DatabaseLayout;
 use rangekv_model_redis::rdb::file::Entry;
 
@@ -19,9 +20,8 @@ impl RedisTransfer<'_> {
         let (process, histories) = (cluster.process, Mutex::default());
         let mapping = self.options.mapping();
         let described = cluster.wait(cluster.site.describe());
-        let last = described
-            .as_ref()
-            .map_or(DatabaseLayout::DEFAULT.last(), last_database);
+        let usual = DatabaseLayout::DEFAULT.last();
+        let last = described.as_ref().map_or(usual, last_database);
         let opened = self.open(self.reach(process)?, &histories, false, process);
         let mut opened = opened.map_err(|error| self.about(error))?;
         let mut copier = EntryCopier::new(self, None, last, false, process.observer);
@@ -42,9 +42,7 @@ impl RedisTransfer<'_> {
             cluster.wait(closing::check_empty(cluster.site, &mapping.scope()))
         }) {
             Err(Error::Refused(why)) => copier.fatal(why)?,
-            Err(error) => process
-                .observer
-                .warn(&format!("the destination was not checked: {error}")),
+            Err(error) => process.warn(&format!("the destination was not checked: {error}")),
             Ok(()) => {}
         }
         Ok(copier.tally)
@@ -98,14 +96,9 @@ fn unknown_commands(live: &LiveSource<'_>, process: &TransferContext<'_>) -> Res
     for shard in &live.topology.shards {
         let mut connection = live.server.connect(&shard.host, &process.stop)?;
         for (name, line) in connection.info("commandstats")?.0 {
-            let name = name
-                .trim_start_matches("cmdstat_")
-                .split('|')
-                .next()
-                .unwrap_or_default();
-            if line.starts_with("calls=0,")
-                || rangekv_model_redis::import::has_command(name.as_bytes())
-            {
+            let name = name.trim_start_matches("cmdstat_");
+            let name = name.split('|').next().unwrap_or_default();
+            if line.starts_with("calls=0,") || has_command(name.as_bytes()) {
                 continue;
             }
             let about = connection.ask(&[b"COMMAND", b"INFO", name.as_bytes()])?;

@@ -88,9 +88,8 @@ impl ReplicationLink {
         stop: &StopFlag,
     ) -> Result<Result<ReplicationLink, String>> {
         let stop = stop.child();
-        let mut connection = peer
-            .server
-            .connect(&peer.topology.shards[peer.shard].host, &stop)?;
+        let host = &peer.topology.shards[peer.shard].host;
+        let mut connection = peer.server.connect(host, &stop)?;
         let clock_ms = connection.clock_ms()?;
         greet(&mut connection, only_snapshot)?;
         let words = match psync(&mut connection, "?", -1)? {
@@ -100,10 +99,7 @@ impl ReplicationLink {
         let (Some(history), Some(Ok(start))) =
             (words.get(1).cloned(), words.get(2).map(|it| it.parse()))
         else {
-            return Err(broken(
-                &connection.host,
-                resp::not_resp(words.join(" ").as_bytes()),
-            ));
+            return Err(broken(host, resp::not_resp(words.join(" ").as_bytes())));
         };
         let link = ReplicationLink {
             snapshot: Reader::new(directory, stop.clone()),
@@ -125,24 +121,19 @@ impl ReplicationLink {
         };
         std::thread::spawn(move || {
             let began = Instant::now();
-            let received =
-                receiver
-                    .snapshot(&mut connection, &snapshot)
-                    .map_err(|error| match error {
-                        Error::Unavailable(why) => Error::Gap(format!(
-                            "the link broke in the middle of the snapshot: {why}"
-                        )),
-                        error => error,
-                    });
+            let received = receiver.snapshot(&mut connection, &snapshot);
+            let received = received.map_err(|error| match error {
+                Error::Unavailable(why) => Error::Gap(format!(
+                    "the link broke in the middle of the snapshot: {why}"
+                )),
+                error => error,
+            });
             receiver.known.lock().delay = began.elapsed();
             snapshot.end(received.clone());
-            let followed = received.and_then(|()| {
-                if only_snapshot {
-                    Ok(())
-                } else {
-                    receiver.follow(connection)
-                }
-            });
+            let followed = match received {
+                Ok(()) if !only_snapshot => receiver.follow(connection),
+                ended => ended,
+            };
             receiver.stream.end(followed);
         });
         Ok(Ok(link))
@@ -168,12 +159,10 @@ fn receive(
     bytes_max: u64,
     take: impl FnOnce(&[u8]) -> Result<()>,
 ) -> Result<u64> {
-    let bytes = connection.stream.fill_buf();
-    let bytes = bytes.and_then(|bytes| {
-        Some(bytes)
-            .filter(|it| !it.is_empty())
-            .ok_or_else(resp::closed)
-    });
+    let bytes = match connection.stream.fill_buf() {
+        Ok([]) => Err(resp::closed()),
+        filled => filled,
+    };
     let bytes = bytes.map_err(|error| broken(&connection.host, error))?;
     let count = bytes_max.min(bytes.len() as u64);
     take(&bytes[..count as usize])?;
@@ -192,24 +181,16 @@ impl PsyncReceiver {
             while tail != mark {
                 receive(connection, u64::MAX, |bytes| {
                     tail.extend_from_slice(bytes);
-                    to.push(
-                        tail.drain(..tail.len().saturating_sub(mark.len()))
-                            .as_slice(),
-                    )
+                    let before_mark = tail.len().saturating_sub(mark.len());
+                    to.push(tail.drain(..before_mark).as_slice())
                 })?;
             }
             return Ok(());
         }
-        let Some(mut left) = line
-            .strip_prefix(b"$")
-            .and_then(parse_int)
-            .and_then(|it| u64::try_from(it).ok())
-        else {
-            return Err(Error::Refused(format!(
-                "{} makes no snapshot: {}",
-                connection.host,
-                line.escape_ascii()
-            )));
+        let length = line.strip_prefix(b"$").and_then(parse_int);
+        let Some(mut left) = length.and_then(|it| u64::try_from(it).ok()) else {
+            let (host, line) = (&connection.host, line.escape_ascii());
+            return Err(Error::Refused(format!("{host} makes no snapshot: {line}")));
         };
         self.known.lock().snapshot_bytes = left;
         while left > 0 {
@@ -229,10 +210,8 @@ impl PsyncReceiver {
                     at.elapsed() >= ACKNOWLEDGE_EVERY[usize::from(sent == offset)]
                 }) {
                     last = Some((offset, Instant::now()));
-                    resp::encode(
-                        &mut out,
-                        &[b"REPLCONF", b"ACK", offset.to_string().as_bytes()],
-                    );
+                    let offset = offset.to_string();
+                    resp::encode(&mut out, &[b"REPLCONF", b"ACK", offset.as_bytes()]);
                 }
                 out
             }));
@@ -270,18 +249,12 @@ impl PsyncReceiver {
 
     /// Goes on behind the last byte that has arrived, at whichever server has the shard now.
     fn resume(&mut self) -> Result<SourceConnection> {
-        let LinkTarget {
-            server,
-            topology,
-            shard,
-        } = &mut self.peer;
+        let (server, topology) = (&self.peer.server, &mut self.peer.topology);
         *topology = topology.again(server, &self.stop)?;
-        let mut connection = server.connect(&topology.shards[*shard].host, &self.stop)?;
+        let mut connection = server.connect(&topology.shards[self.peer.shard].host, &self.stop)?;
         greet(&mut connection, false)?;
-        let (history, next) = (
-            self.known.lock().history.clone(),
-            self.start + self.stream.received() + 1,
-        );
+        let history = self.known.lock().history.clone();
+        let next = self.start + self.stream.received() + 1;
         let words = psync(&mut connection, &history, next as i64)?.map_err(Error::Refused)?;
         let (host, now) = (&connection.host, words.get(1).unwrap_or(&history));
         match &words[0][..] {

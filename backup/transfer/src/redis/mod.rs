@@ -76,11 +76,10 @@ impl Options {
     }
 
     fn mapping(&self) -> KeyMapping {
-        self.database
-            .map_or(KeyMapping::Redis, |(from, to)| KeyMapping::Database {
-                from,
-                to,
-            })
+        match self.database {
+            Some((from, to)) => KeyMapping::Database { from, to },
+            None => KeyMapping::Redis,
+        }
     }
 }
 

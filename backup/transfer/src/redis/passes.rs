@@ -63,7 +63,7 @@ impl RescanFollower<'_> {
                 Err(Error::Unavailable(why))
                     if away_since.get_or_insert_with(Instant::now).elapsed() < rest + AWAY_MAX =>
                 {
-                    destination.process.observer.warn(&why);
+                    destination.process.warn(&why);
                     why
                 }
                 Err(error) => return Err(error),
@@ -117,9 +117,8 @@ impl RescanFollower<'_> {
                 };
                 name.db = options.database.map_or(name.db, |(from, _)| from.into());
                 // Its elements become garbage, which the cluster collects when it is open.
-                copier
-                    .replica
-                    .remove(keys::record_key(Database::new(name.db as u8), &name.key));
+                let db = Database::new(name.db as u8);
+                copier.replica.remove(keys::record_key(db, &name.key));
                 names.push(name);
             }
             scanner.read(&names, &mut |_, entry| copier.take(entry, None))?;
@@ -134,10 +133,8 @@ impl RescanFollower<'_> {
         (copier.tally.keys, copier.tally.libraries) = (keys, tally.libraries);
         destination.report(|status| status.keys = keys);
         let text = format!("a pass over {keys} keys has copied again or removed {repaired}");
-        process.observer.event(
-            &text,
-            serde_json::json!({ "pass": { "keys": keys, "changed": repaired } }),
-        );
+        let json = serde_json::json!({ "pass": { "keys": keys, "changed": repaired } });
+        process.observer.event(&text, json);
         Ok(compared)
     }
 
@@ -147,26 +144,22 @@ impl RescanFollower<'_> {
         request: &Cutover,
     ) -> Result<Result<(ComparisonResult, WritePause), String>> {
         let stop = &self.destination.process.stop;
-        let masters = or_refuse!(self
-            .live
-            .again(stop)
-            .and_then(|now| MasterConnections::connect(self.live.server, &now, stop)));
-        let terms = PauseOptions {
+        let now = or_refuse!(self.live.again(stop));
+        let masters = or_refuse!(MasterConnections::connect(self.live.server, &now, stop));
+        let options = PauseOptions {
             step: PAUSE_STEP,
             is_wanted: Box::new(self.destination.is_wanted(request)),
             counts_writes: true,
         };
-        let halt = or_refuse!(WritePause::begin(masters, request, terms));
+        let pause = or_refuse!(WritePause::begin(masters, request, options));
         let compared = match self.pass() {
             Err(Error::Unavailable(why)) => return Ok(Err(why)),
             passed => passed?,
         };
         // Sentinels may have promoted a replica, which is not paused.
         or_refuse!(self.live.again(stop));
-        or_refuse!(self
-            .destination
-            .check_wanted(request)
-            .and_then(|()| halt.prolong()));
-        Ok(Ok((compared, halt)))
+        or_refuse!(self.destination.check_wanted(request));
+        or_refuse!(pause.prolong());
+        Ok(Ok((compared, pause)))
     }
 }

@@ -55,10 +55,8 @@ impl MasterConnections {
     fn changes(&mut self) -> Result<Vec<u64>> {
         let count = |connection: &mut SourceConnection| {
             let info = connection.info("persistence")?;
-            Ok(info
-                .text("rdb_changes_since_last_save")
-                .parse()
-                .unwrap_or(0))
+            let changes = info.text("rdb_changes_since_last_save");
+            Ok(changes.parse().unwrap_or(0))
         };
         self.0.iter_mut().map(count).collect()
     }
@@ -86,7 +84,7 @@ pub struct PauseOptions {
 /// The state that a [`WritePause`] shares with the thread that renews it.
 struct PauseRenewal {
     masters: MasterConnections,
-    terms: PauseOptions,
+    options: PauseOptions,
     /// No write is taken until then. `None` = people have stopped the writers.
     paused_until: Option<Instant>,
     /// The last [counts](MasterConnections::changes). They are read often, since a save hides the writes around it.
@@ -150,32 +148,25 @@ impl WritePause {
     pub fn begin(
         mut masters: MasterConnections,
         request: &Cutover,
-        terms: PauseOptions,
+        options: PauseOptions,
     ) -> Result<WritePause> {
-        let (began, step, pauses) = (Instant::now(), terms.step, !request.writes_stopped);
+        let (began, step, pauses) = (Instant::now(), options.step, !request.writes_stopped);
         let advise = |why| format!("{why}. Stop all writers yourself, and add --writes-stopped");
         let paused = pauses.then(|| masters.pause(step)).transpose();
-        let counts = if pauses {
-            terms.counts_writes
-        } else {
-            !request.force
-        };
+        let counts = pauses && options.counts_writes || !pauses && !request.force;
         let guard = Arc::new(Mutex::new(PauseRenewal {
             paused_until: paused.map_err(|error| error.reworded(advise))?,
             changes: counts.then(|| masters.changes()).transpose()?,
             masters,
-            terms,
+            options,
             fault: Ok(()),
         }));
         let (shared, (alive, dropped)) = (guard.clone(), mpsc::channel());
         std::thread::spawn(move || {
             while dropped.recv_timeout(step / 8) == Err(RecvTimeoutError::Timeout) {
                 let mut guard = shared.lock();
-                let time = if (guard.terms.is_wanted)() {
-                    step
-                } else {
-                    Duration::ZERO
-                };
+                let is_wanted = (guard.options.is_wanted)();
+                let time = if is_wanted { step } else { Duration::ZERO };
                 if guard.check(time).is_err() {
                     return;
                 }
@@ -184,13 +175,13 @@ impl WritePause {
         if counts && !pauses {
             std::thread::sleep(WATCHED_MIN);
         }
-        let halt = WritePause {
+        let pause = WritePause {
             guard,
             _alive: alive,
             began,
             after: Duration::from_millis(if pauses { request.pause_ms } else { 0 }),
         };
-        halt.check().map(|()| halt)
+        pause.check().map(|()| pause)
     }
 
     /// Fails if the source may have taken a write since the beginning.
@@ -202,7 +193,7 @@ impl WritePause {
     pub fn prolong(&self) -> Result<()> {
         let mut guard = self.guard.lock();
         guard.check(Duration::ZERO)?;
-        guard.terms.is_wanted = Box::new(|| true);
+        guard.options.is_wanted = Box::new(|| true);
         if !self.is_lasting() {
             return Ok(());
         }
@@ -280,12 +271,12 @@ mod tests {
             self.connect().unwrap().call(&words).unwrap();
         }
 
-        fn halt(&self, writes_stopped: bool, step_ms: u64, is_wanted: bool) -> WritePause {
+        fn pause(&self, writes_stopped: bool, step_ms: u64, is_wanted: bool) -> WritePause {
             let request = Cutover {
                 writes_stopped,
                 ..Cutover::default()
             };
-            let terms = PauseOptions {
+            let options = PauseOptions {
                 step: Duration::from_millis(step_ms),
                 is_wanted: Box::new(move || is_wanted),
                 counts_writes: true,
@@ -293,7 +284,7 @@ mod tests {
             WritePause::begin(
                 MasterConnections(vec![self.connect().unwrap()]),
                 &request,
-                terms,
+                options,
             )
             .unwrap()
         }
@@ -306,26 +297,26 @@ mod tests {
     }
 
     #[test]
-    fn a_halt_fails_if_the_source_may_have_taken_a_write() {
+    fn a_pause_fails_if_the_source_may_have_taken_a_write() {
         let source = Source::start();
-        let refusal = |halt: WritePause| halt.prolong().unwrap_err().to_string();
+        let refusal = |pause: WritePause| pause.prolong().unwrap_err().to_string();
 
         // A cut-over that stalls lets the writers go on.
-        let halt = source.halt(false, 3_000, false);
+        let pause = source.pause(false, 3_000, false);
         source.run("SET a 1");
-        let why = refusal(halt);
+        let why = refusal(pause);
         assert!(why.contains("pause"), "{why}");
 
-        let halt = source.halt(false, 600_000, true);
+        let pause = source.pause(false, 600_000, true);
         source.run("CLIENT UNPAUSE");
         source.run("MSET a 2 b 2 c 2");
-        assert!(refusal(halt).contains("clients have written"));
+        assert!(refusal(pause).contains("clients have written"));
 
         // A save takes the count below what it was at the beginning.
-        let halt = source.halt(true, 600_000, true);
+        let pause = source.pause(true, 600_000, true);
         source.run("SAVE");
-        halt.check().unwrap();
+        pause.check().unwrap();
         source.run("SET a 3");
-        assert!(refusal(halt).contains("still write"));
+        assert!(refusal(pause).contains("still write"));
     }
 }

@@ -32,10 +32,8 @@ struct ScratchRecords<'a> {
 
 impl View for ScratchRecords<'_> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.pending
-            .get(key)
-            .cloned()
-            .unwrap_or_else(|| self.engine.get(key))
+        let pending = self.pending.get(key).cloned();
+        pending.unwrap_or_else(|| self.engine.get(key))
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
@@ -77,9 +75,7 @@ impl<'a> ScratchReplica<'a> {
     ) -> Self {
         let (mut batch, end) = (WriteBatch::default(), successor(keys::FUNCTIONS));
         engine.scan(&everything().start, &end, &mut |first, _| {
-            batch
-                .delete_ranges
-                .push((Bytes::copy_from_slice(first), end.clone()));
+            batch.clear(Bytes::copy_from_slice(first), end.clone());
             ControlFlow::Break(())
         });
         engine.write(&batch);
@@ -106,12 +102,11 @@ impl<'a> ScratchReplica<'a> {
         now_ms: u64,
         evaluation: impl FnOnce(&Context<'_>, &mut Txn<'_>) -> EvaluationResult,
     ) -> EvaluationResult {
+        let cluster_ms = self.destination.map(ImportDestination::time_ms);
         let context = Context {
             now_ms,
             // The versions of collections come from it. Those that the cluster makes later are greater.
-            latest_ms: self
-                .destination
-                .map_or_else(crate::wall_ms, ImportDestination::time_ms),
+            latest_ms: cluster_ms.unwrap_or_else(crate::wall_ms),
             seed: self.seed,
             start: &[keys::TAG],
             end: &[keys::TAG + 1],
@@ -120,9 +115,8 @@ impl<'a> ScratchReplica<'a> {
         };
         let mut txn = Txn::new(&self.records);
         evaluation(&context, &mut txn)?;
-        self.seed = self
-            .seed
-            .wrapping_add(SEED_STEP.wrapping_mul(txn.seeds().into()));
+        let used = SEED_STEP.wrapping_mul(txn.seeds().into());
+        self.seed = self.seed.wrapping_add(used);
         let (records, bytes) = txn.size();
         self.records_since_gc += records;
         self.pending_bytes += bytes + records * RECORD_BYTES;
@@ -134,11 +128,9 @@ impl<'a> ScratchReplica<'a> {
     /// Stores a chunk of a value of the database `db`.
     pub fn put(&mut self, db: Database, chunk: Chunk) -> EvaluationResult {
         if !self.keeps_all && chunk.is_first != chunk.is_last {
-            let begins = chunk
-                .is_first
-                .then(|| keys::record_key(db, &chunk.name.key));
-            self.finished
-                .extend(std::mem::replace(&mut self.unfinished, begins));
+            let key = || keys::record_key(db, &chunk.name.key);
+            let ended = std::mem::replace(&mut self.unfinished, chunk.is_first.then(key));
+            self.finished.extend(ended);
         }
         self.evaluate(0, |context, txn| import::put(context, db, chunk, txn))
     }
@@ -206,17 +198,15 @@ impl<'a> ScratchReplica<'a> {
         }
         for key in self.finished.drain(..) {
             if unfinished != Some(&key) && self.records.engine.get(&key).is_some() {
-                batch
-                    .delete_ranges
-                    .push((key.clone(), keys::after_user_key(&key)));
+                let end = keys::after_user_key(&key);
+                batch.delete_ranges.push((key, end));
             }
         }
         self.records.engine.write(&batch);
-        let mapped = pending
-            .into_iter()
-            .filter_map(|(key, value)| Some((self.mapping.key(key)?, value)));
+        let map = |(key, value)| Some((self.mapping.key(key)?, value));
+        let mapped = pending.into_iter().filter_map(map);
         self.destination
-            .map_or(Ok(()), |destination| destination.write(mapped.collect()))
+            .map_or(Ok(()), |it| it.write(mapped.collect()))
     }
 
     /// Makes all writes durable.

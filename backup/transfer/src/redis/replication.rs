@@ -85,28 +85,20 @@ impl<'a> PsyncFollower<'a> {
 
     /// The replication ids of the shards.
     pub fn histories(&self) -> Vec<String> {
-        self.links
-            .iter()
-            .map(|it| it.known.lock().history.clone())
-            .collect()
+        Vec::from_iter(self.links.iter().map(|it| it.known.lock().history.clone()))
     }
 
     /// Runs until a cut-over has stopped the source's writes, and the destination has them all.
     pub fn follow(&mut self) -> Result<(Option<ComparisonResult>, WritePause)> {
         let received = |link: &ReplicationLink| link.start + link.stream.spool.received();
-        self.reach(
-            &Vec::from_iter(self.links.iter().map(received)),
-            None,
-            false,
-        )?;
+        let offsets = Vec::from_iter(self.links.iter().map(received));
+        self.reach(&offsets, None, false)?;
         let compares = self.run.options.compares;
         let compared = compares.then(|| self.compare()).transpose()?;
         self.copier.changed = compared.map(|_| ChangedKeys::new(self.run.scratch.engine));
         let (destination, process) = (self.destination, &self.destination.process);
-        destination.announce(
-            self.copier.tally.keys,
-            compared.map_or(0, |it| it.differences),
-        )?;
+        let differences = compared.map_or(0, |it| it.differences);
+        destination.announce(self.copier.tally.keys, differences)?;
         let (mut checked, mut last_gc, mut failure) =
             (Instant::now(), Instant::now(), String::new());
         loop {
@@ -122,19 +114,18 @@ impl<'a> PsyncFollower<'a> {
             if self.live.topology.is_cluster && checked.elapsed() >= SLOTS_EVERY {
                 checked = Instant::now();
                 // The links report a source that does not answer.
-                if let Err(moved @ Error::Refused(_)) =
-                    self.live.topology.again(self.live.server, &process.stop)
-                {
+                let now = self.live.topology.again(self.live.server, &process.stop);
+                if let Err(moved @ Error::Refused(_)) = now {
                     return Err(moved);
                 }
             }
             let failures = self.links.iter().map(|it| it.stream.spool.lag().failure);
             let now = failures.max().unwrap_or_default();
             if std::mem::replace(&mut failure, now).is_empty() && !failure.is_empty() {
-                process.observer.warn(&failure);
+                process.warn(&failure);
             }
-            if let Some(halt) = destination.cut_over(|request| self.cut_over(request))? {
-                return Ok((compared, halt));
+            if let Some(pause) = destination.cut_over(|request| self.cut_over(request))? {
+                return Ok((compared, pause));
             }
         }
     }
@@ -299,24 +290,23 @@ impl<'a> PsyncFollower<'a> {
             or_refuse!(self.compare_changed(&now, request, false));
             let took = began.elapsed();
             let masters = or_refuse!(self.approach(&now, APPROACH_FOR + took)?);
-            self.copier
-                .changed
-                .iter_mut()
-                .for_each(ChangedKeys::confirm);
+            if let Some(changed) = &mut self.copier.changed {
+                changed.confirm();
+            }
             if took <= NEAR || took > std::mem::replace(&mut last, took) / 2 {
                 break masters;
             }
         };
-        let to_halt = or_refuse!(MasterConnections::connect(server, &now, stop));
+        let to_pause = or_refuse!(MasterConnections::connect(server, &now, stop));
         or_refuse!(self.destination.check_wanted(request));
         let began = Instant::now();
         // `reach` may wait for the cluster, or for the rest of a command, beyond its deadline.
-        let terms = PauseOptions {
+        let options = PauseOptions {
             step: LAST_CHANGES_MAX,
             is_wanted: Box::new(move || began.elapsed() < LAST_CHANGES_MAX),
             counts_writes: false,
         };
-        let halt = or_refuse!(WritePause::begin(to_halt, request, terms));
+        let pause = or_refuse!(WritePause::begin(to_pause, request, options));
         let deadline = Instant::now() + LAST_CHANGES_MAX;
         let offsets = or_refuse!(self.offsets(&mut masters));
         if !self.reach(&offsets, Some(deadline), false)? {
@@ -326,8 +316,8 @@ impl<'a> PsyncFollower<'a> {
             or_refuse!(topology.again(server, stop));
         }
         or_refuse!(self.compare_changed(&now, request, true));
-        or_refuse!(halt.prolong());
-        Ok(Ok(halt))
+        or_refuse!(pause.prolong());
+        Ok(Ok(pause))
     }
 
     /// Catches up until that takes no longer than [`NEAR`]. The inner error says why it has not.

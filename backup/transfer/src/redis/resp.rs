@@ -49,18 +49,15 @@ impl SourceReply {
     /// The value of a name in an array of names and values.
     pub fn field(&self, name: &str) -> &SourceReply {
         let mut pairs = self.items().chunks_exact(2);
-        pairs
-            .find(|pair| pair[0].bytes() == name)
-            .map_or(&SourceReply::Nil, |pair| &pair[1])
+        let found = pairs.find(|pair| pair[0].bytes() == name);
+        found.map_or(&SourceReply::Nil, |pair| &pair[1])
     }
 }
 
 pub fn not_resp(line: &[u8]) -> io::Error {
     let shown = line[..line.len().min(60)].escape_ascii();
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        format!("it does not answer as Redis does: \"{shown}\""),
-    )
+    let why = format!("it does not answer as Redis does: \"{shown}\"");
+    io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
 pub fn closed() -> io::Error {
@@ -75,11 +72,8 @@ pub fn line(from: &mut impl BufRead) -> io::Result<Vec<u8>> {
             return Err(closed());
         }
         if line.pop_if(|last| *last == b'\n').is_none() {
-            return Err(if line.len() as u64 == LINE_BYTES_MAX {
-                not_resp(&line)
-            } else {
-                closed()
-            });
+            let is_long = line.len() as u64 == LINE_BYTES_MAX;
+            return Err(if is_long { not_resp(&line) } else { closed() });
         }
         line.pop_if(|last| *last == b'\r');
     }

@@ -66,11 +66,8 @@ impl<'a> SourceScanner<'a> {
                 let Some(Ok(db)) = name.strip_prefix("db").map(str::parse::<u64>) else {
                     continue;
                 };
-                let keys: u64 = line
-                    .split([',', '='])
-                    .nth(1)
-                    .and_then(|it| it.parse().ok())
-                    .unwrap_or(0);
+                let keys = line.split([',', '=']).nth(1);
+                let keys: u64 = keys.and_then(|it| it.parse().ok()).unwrap_or(0);
                 match only {
                     Some(only) if db != u64::from(only) => others += keys,
                     _ => databases.push((shard, db, keys)),
@@ -90,23 +87,18 @@ impl<'a> SourceScanner<'a> {
             let (client, mut cursor) = (&mut self.shards[shard], Bytes::from("0"));
             client.select(db)?;
             loop {
-                let page = client
-                    .connection
-                    .call(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;
+                let connection = &mut client.connection;
+                let page = connection.call(&[b"SCAN", &cursor, b"COUNT", b"1000"])?;
                 let [next, keys] = page.items() else {
-                    return Err(broken(
-                        &client.connection.host,
-                        resp::not_resp(format!("{page:?}").as_bytes()),
-                    ));
+                    let error = resp::not_resp(format!("{page:?}").as_bytes());
+                    return Err(broken(&connection.host, error));
                 };
                 for keys in keys.items().chunks(KEYS_AT_ONCE) {
                     let keys = Vec::from_iter(keys.iter().map(SourceReply::bytes));
                     client.read(self.topology, &keys, &mut |entry| take(shard, entry))?;
                     done += keys.len() as u64;
                 }
-                process
-                    .observer
-                    .progress(doing, ProgressUnit::Keys, done, total);
+                process.progress(doing, ProgressUnit::Keys, done, total);
                 cursor = next.bytes();
                 if cursor == "0" {
                     break;
@@ -145,10 +137,8 @@ impl<'a> SourceScanner<'a> {
         };
         let mut names = Vec::from_iter(names);
         names.sort_by_cached_key(|name| place(name));
-        for group in names
-            .chunk_by(|a, b| place(a) == place(b))
-            .flat_map(|it| it.chunks(KEYS_AT_ONCE))
-        {
+        let groups = names.chunk_by(|a, b| place(a) == place(b));
+        for group in groups.flat_map(|it| it.chunks(KEYS_AT_ONCE)) {
             let (shard, db) = place(group[0]);
             let shard = shard.expect("the shards have all slots");
             let keys = Vec::from_iter(group.iter().map(|name| name.key.clone()));
@@ -195,9 +185,7 @@ impl ShardClient {
                 db: self.db,
                 key: key.clone(),
             };
-            let expires_at_ms = ms
-                .and_then(|ms| u64::try_from(ms).ok())
-                .map(|ms| since_ms + ms);
+            let expires_at_ms = ms.and_then(|ms| Some(since_ms + u64::try_from(ms).ok()?));
             // A key that has come back before its `DUMP` has an expiry time that is not known.
             let mut take = |entry| match ms {
                 Some(NO_KEY) => Ok(()),
@@ -221,9 +209,8 @@ impl ShardClient {
             (b'$', Some(-1)) => return Ok(()),
             (b'$', Some(length @ 0..)) => length as u64,
             (b'-', _) => {
-                let refusal = self
-                    .connection
-                    .refusal(b"DUMP", &String::from_utf8_lossy(&line[1..]));
+                let error = String::from_utf8_lossy(&line[1..]);
+                let refusal = self.connection.refusal(b"DUMP", &error);
                 return Err(refusal.reworded(|why| format!("{why}, for {}", key.0)));
             }
             _ => return Err(broken(host, resp::not_resp(&line))),

@@ -47,13 +47,10 @@ impl LiveSource<'_> {
         if known.is_empty() {
             known.clone_from(&names);
         }
-        let changed = names
-            .iter()
-            .zip(known.iter())
-            .position(|(now, before)| now != before);
-        changed.map_or(Ok(()), |shard| {
-            Err(other_history(&self.topology.shards[shard].host))
-        })
+        match names.iter().zip(&*known).position(|(now, old)| now != old) {
+            Some(shard) => Err(other_history(&self.topology.shards[shard].host)),
+            None => Ok(()),
+        }
     }
 
     /// The source as it is now, for a scan. Fails if it has other slots or other processes than before.
@@ -82,12 +79,8 @@ impl<R: Read> Read for ProgressReader<'_, R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let (doing, process) = self.step;
         process.stop.check().map_err(io::Error::other)?;
-        process
-            .observer
-            .progress(doing, ProgressUnit::Bytes, self.done, (self.total)());
-        self.source
-            .read(out)
-            .inspect(|bytes| self.done += *bytes as u64)
+        process.progress(doing, ProgressUnit::Bytes, self.done, (self.total)());
+        self.source.read(out).inspect(|it| self.done += *it as u64)
     }
 }
 
@@ -134,19 +127,17 @@ impl RedisTransfer<'_> {
         let server = match self.source {
             RedisSource::Server(server) => server,
             RedisSource::File(path) => {
-                return std::fs::metadata(path)
-                    .map(|_| None)
-                    .map_err(|error| self.about(error.into()))
+                std::fs::metadata(path).map_err(|error| self.about(error.into()))?;
+                return Ok(None);
             }
         };
         let topology = Topology::of(server, &process.stop)?;
         let json = json!({ "source": topology.to_string(), "shards": topology.shards.len() });
-        process
-            .observer
-            .event(&format!("the source is {topology}"), json);
+        let text = format!("the source is {topology}");
+        process.observer.event(&text, json);
         if self.options.follows && server.address.master_name.is_some() {
             let why = "sentinels take a paused master for dead, and promote a replica that takes writes. Stop them right after the cut-over";
-            process.observer.warn(why);
+            process.warn(why);
         }
         if self.options.follows && self.options.compares {
             let mut first = server.connect(&topology.shards[0].host, &process.stop)?;
@@ -154,7 +145,7 @@ impl RedisTransfer<'_> {
             if let Err(Error::Refused(why)) = first.call(&[b"DUMP", b"rangekv:no-such-key"]) {
                 if !why.contains("MOVED") {
                     let why = format!("{why}. Allow DUMP, or the cut-over will need --force");
-                    process.observer.warn(&why);
+                    process.warn(&why);
                 }
             }
         }
@@ -190,10 +181,10 @@ impl RedisTransfer<'_> {
                     live.check_same(histories.collect())?;
                     return Ok(OpenedSource::Links(live, links));
                 }
-                Err(refusal) => process.observer.warn(&refusal),
+                Err(refusal) => process.warn(&refusal),
             }
         }
-        process.observer.warn(
+        process.warn(
             "reading by SCAN and DUMP. Each key is of another moment, and a key that is written meanwhile may be missed. The copy is exact \
              only after a pass during which nobody writes: a cut-over stops writes for one whole pass over all keys",
         );
@@ -225,9 +216,8 @@ impl RedisTransfer<'_> {
                     topology.again(live.server, &step.1.stop)?;
                 }
             }
-            OpenedSource::Scan(LiveSource {
-                server, topology, ..
-            }) => {
+            OpenedSource::Scan(live) => {
+                let (server, topology) = (live.server, &live.topology);
                 let only = self.options.database.map(|it| it.0);
                 let mut scanner = scan::SourceScanner::connect(server, topology, step.1)?;
                 let mut take = |at: usize, entry| {

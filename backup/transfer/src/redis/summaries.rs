@@ -66,10 +66,8 @@ impl<'a> Summarizer<'a> {
                     self.digest = Digest::default();
                 }
                 self.digest.add(chunk, self.now_ms);
-                let digest = chunk
-                    .is_last
-                    .then(|| std::mem::take(&mut self.digest).finish())
-                    .flatten();
+                let finish = || std::mem::take(&mut self.digest).finish();
+                let digest = chunk.is_last.then(finish).flatten();
                 let id = || {
                     let db = self.layout.database(chunk.name.db)?;
                     self.mapping.key(keys::record_key(db, &chunk.name.key))
@@ -115,13 +113,11 @@ pub fn key_of(id: &[u8]) -> Option<DatabaseKey> {
 
 /// What an id stands for, for people.
 pub fn name_of(id: &[u8]) -> String {
-    let library = || {
-        format!(
-            "the library \"{}\"",
-            id[keys::FUNCTIONS.len()..].escape_ascii()
-        )
-    };
-    key_of(id).map_or_else(library, |name| name.to_string())
+    let first_line = || id[keys::FUNCTIONS.len()..].escape_ascii();
+    match key_of(id) {
+        Some(name) => name.to_string(),
+        None => format!("the library \"{}\"", first_line()),
+    }
 }
 
 /// Makes the summaries of the destination, which has about `total` keys. `now_ms` is as in [`Summarizer`].
@@ -136,12 +132,10 @@ pub fn of_destination(
         pages: RefCell::default(),
         error: RefCell::default(),
     };
+    let process = &destination.process;
     let progress = |keys: u64, _| {
         if keys.is_multiple_of(1_024) {
-            destination
-                .process
-                .observer
-                .progress("comparing", ProgressUnit::Keys, keys, total);
+            process.progress("comparing", ProgressUnit::Keys, keys, total);
         }
     };
     let summarizer = Summarizer::new(engine, ComparisonSide::Destination, now_ms);
@@ -199,15 +193,12 @@ impl DestinationView<'_> {
         if key >= &everything().end[..] || self.error.borrow().is_some() {
             return None;
         }
-        let known = pages
-            .iter()
-            .position(|it| &it.0[..] <= key && key < &it.1 .1[..]);
+        let covers = |it: &Rc<(Bytes, RecordPage)>| &it.0[..] <= key && key < &it.1 .1[..];
+        let known = pages.iter().position(covers);
         let page = known.and_then(|at| pages.remove(at)).or_else(|| {
             let start = Bytes::copy_from_slice(key);
-            let read = self
-                .destination
-                .read(start.clone())
-                .map_err(|error| self.error.replace(Some(error)));
+            let read = self.destination.read(start.clone());
+            let read = read.map_err(|error| self.error.replace(Some(error)));
             Some(Rc::new((start, read.ok()?)))
         })?;
         pages.truncate(Self::PAGES_MAX - 1);
@@ -247,9 +238,6 @@ impl View for DestinationView<'_> {
             all.push((key.to_vec(), record.to_vec()));
             ControlFlow::Continue(())
         });
-        let _ = all
-            .iter()
-            .rev()
-            .try_for_each(|(key, record)| visit(key, record));
+        let _ = all.iter().rev().try_for_each(|it| visit(&it.0, &it.1));
     }
 }

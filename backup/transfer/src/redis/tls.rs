@@ -40,9 +40,8 @@ fn unusable(path: &Path, why: impl std::fmt::Display) -> Error {
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let all = all.map_err(|error| unusable(path, error))?;
-    Some(all)
-        .filter(|all| !all.is_empty())
-        .ok_or_else(|| unusable(path, "it holds no certificate in PEM"))
+    let empty = || unusable(path, "it holds no certificate in PEM");
+    Some(all).filter(|all| !all.is_empty()).ok_or_else(empty)
 }
 
 impl TlsFiles {
@@ -76,18 +75,15 @@ impl TlsFiles {
             return Ok(Arc::new(builder.with_no_client_auth()));
         };
         let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
-        let secret = provider
-            .key_provider
-            .load_private_key(secret)
-            .map_err(|error| unusable(key, error))?;
+        let secret = provider.key_provider.load_private_key(secret);
+        let secret = secret.map_err(|error| unusable(key, error))?;
         let own = CertifiedKey::new(certificates(certificate)?, secret);
         if of_version_1(&own.cert[0]).is_none() {
             own.keys_match()
                 .map_err(|error| unusable(certificate, error))?;
         }
-        Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(
-            SingleCertAndKey::from(own),
-        ))))
+        let resolver = Arc::new(SingleCertAndKey::from(own));
+        Ok(Arc::new(builder.with_client_cert_resolver(resolver)))
     }
 }
 
@@ -119,10 +115,7 @@ impl ServerCertVerifier for AnyNameVerifier {
             return Ok(ServerCertVerified::assertion());
         }
         if let Some(own) = of_version_1(own) {
-            let mut listed = self
-                .listed
-                .iter()
-                .filter_map(|it| parse_x509_certificate(it).ok());
+            let mut listed = self.listed.iter().flat_map(|it| parse_x509_certificate(it));
             if !listed.any(|(_, it)| own.verify_signature(Some(it.public_key())).is_ok()) {
                 return Err(CertificateError::UnknownIssuer.into());
             }
@@ -130,14 +123,8 @@ impl ServerCertVerifier for AnyNameVerifier {
                 return Err(CertificateError::Expired.into());
             }
         } else {
-            let own = ParsedCertificate::try_from(own)?;
-            verify_server_cert_signed_by_trust_anchor(
-                &own,
-                &self.roots,
-                chain,
-                now,
-                self.algorithms.all,
-            )?;
+            let (own, algorithms) = (ParsedCertificate::try_from(own)?, self.algorithms.all);
+            verify_server_cert_signed_by_trust_anchor(&own, &self.roots, chain, now, algorithms)?;
         }
         Ok(ServerCertVerified::assertion())
     }

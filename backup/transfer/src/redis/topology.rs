@@ -18,9 +18,7 @@ pub struct SourceShard {
 impl SourceShard {
     pub fn has(&self, slot: u16) -> bool {
         let after = self.slots.partition_point(|slots| slots.end <= slot);
-        self.slots
-            .get(after)
-            .is_some_and(|slots| slots.contains(&slot))
+        self.slots.get(after).is_some_and(|it| it.contains(&slot))
     }
 }
 
@@ -75,15 +73,11 @@ impl Topology {
         })?;
         let info = connection.parse_info(reply)?;
         if [info.text("redis_mode"), info.text("server_mode")].contains(&"sentinel") {
-            let name = info
-                .text("master0")
-                .trim_start_matches("name=")
-                .split(',')
-                .next();
-            let name = name.filter(|it| !it.is_empty()).unwrap_or("NAME");
-            return Err(Error::Refused(format!(
-                "{host} is a sentinel: type redis+sentinel://{host}/{name}"
-            )));
+            let master = info.text("master0").trim_start_matches("name=");
+            let name = master.split(',').next().filter(|it| !it.is_empty());
+            let name = name.unwrap_or("NAME");
+            let why = format!("{host} is a sentinel: type redis+sentinel://{host}/{name}");
+            return Err(Error::Refused(why));
         }
         if info.text("master_link_status") == "down" {
             return Err(Error::Unavailable(format!(
@@ -92,11 +86,7 @@ impl Topology {
         }
         let is_cluster = info.text("cluster_enabled") == "1";
         let is_valkey = info.text("server_name") == "valkey";
-        let version = info.text(if is_valkey {
-            "valkey_version"
-        } else {
-            "redis_version"
-        });
+        let product = if is_valkey { "valkey" } else { "redis" };
         let shards = if is_cluster {
             shards(server, connection, stop)?
         } else {
@@ -107,17 +97,14 @@ impl Topology {
             shards,
             is_cluster,
             is_valkey,
-            version: version.to_owned(),
+            version: info.text(&format!("{product}_version")).to_owned(),
         })
     }
 
     /// Whether it replicates expiry times as relative TTLs, and lacks `PEXPIRETIME` and functions.
     pub fn is_before_7(&self) -> bool {
-        self.version
-            .split('.')
-            .next()
-            .and_then(|it| it.parse().ok())
-            .is_some_and(|major: u32| major < 7)
+        let major = self.version.split('.').next().unwrap_or_default();
+        major.parse().is_ok_and(|major: u32| major < 7)
     }
 
     /// By how much an expiry time may be off that was read by `PTTL`, ms. Redis 6.2 has no better way.
@@ -129,10 +116,8 @@ impl Topology {
     pub fn again(&self, server: &SourceServer, stop: &StopFlag) -> Result<Topology> {
         let mut server = server.clone();
         if self.is_cluster {
-            server
-                .address
-                .hosts
-                .extend(self.shards.iter().map(|it| it.host.clone()));
+            let known = self.shards.iter().map(|it| it.host.clone());
+            server.address.hosts.extend(known);
         }
         let now = Topology::of(&server, stop)?;
         if !have_same_slots(&now.shards, &self.shards) {
@@ -200,20 +185,12 @@ fn masters(nodes: &str, asked: &str) -> Result<Vec<SourceShard>> {
             slots.push(first..last + 1);
         }
         // IP:PORT@BUS-PORT,NAME. A lone node does not know its own address.
-        let (ip, port) = address
-            .split('@')
-            .next()
-            .and_then(|it| it.rsplit_once(':'))
-            .unwrap_or_default();
-        let name = address
-            .split(',')
-            .nth(1)
-            .filter(|it| !it.is_empty() && !it.contains('='))
-            .unwrap_or(ip);
-        let host = if name.is_empty() {
-            asked.to_owned()
-        } else {
-            host_of(name, port)
+        let socket = address.split('@').next().unwrap_or_default();
+        let (ip, port) = socket.rsplit_once(':').unwrap_or_default();
+        let is_name = |it: &&str| !it.is_empty() && !it.contains('=');
+        let host = match address.split(',').nth(1).filter(is_name).unwrap_or(ip) {
+            "" => asked.to_owned(),
+            name => host_of(name, port),
         };
         shards.extend((!slots.is_empty()).then_some(SourceShard { host, slots }));
     }
@@ -240,10 +217,8 @@ fn shards(
     for shard in &shards {
         let theirs = ask(&mut server.connect(&shard.host, stop)?)?;
         if !have_same_slots(&theirs, &shards) {
-            return Err(moved(&format!(
-                "{} and {} disagree",
-                first.host, shard.host
-            )));
+            let how = format!("{} and {} disagree", first.host, shard.host);
+            return Err(moved(&how));
         }
     }
     Ok(shards)

@@ -3,7 +3,6 @@
 
 use rustix::fs::{chownat, openat, AtFlags, Dir, Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
-use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{self, File};
 use std::io;
@@ -121,19 +120,10 @@ fn give(dir: &Path, user: User, own_files: &[&str]) -> io::Result<()> {
         return Ok(());
     }
     // A wrong path shall not cost another program its files.
-    let ours = |name: &OsStr| own_files.iter().any(|own| name == *own);
-    let mut foreign = None;
-    for entry in fs::read_dir(dir)? {
-        let name = entry?.file_name();
-        if ours(&name) {
-            foreign = None;
-            break;
-        }
-        if name != "lost+found" {
-            foreign = Some(name);
-        }
-    }
-    if let Some(foreign) = foreign {
+    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
+    let names = names.collect::<io::Result<Vec<_>>>()?;
+    let is_ours = own_files.iter().any(|own| names.iter().any(|it| it == own));
+    if let Some(foreign) = names.iter().rfind(|it| !is_ours && *it != "lost+found") {
         return Err(io::Error::other(format!(
             "it holds {foreign:?}, so it may belong to another program"
         )));
@@ -190,12 +180,13 @@ pub fn noted_address() -> Result<(String, Option<PathBuf>), String> {
     let Some(file) = address_file() else {
         return Ok(local_node());
     };
-    let (bind, secure) = read_note(&file).map_err(|error| {
+    let failed = |error| {
         format!(
             "no address is given, and none in {}: {error}",
             file.display()
         )
-    })?;
+    };
+    let (bind, secure) = read_note(&file).map_err(failed)?;
     Ok((address_of(&bind), secure))
 }
 

@@ -163,10 +163,8 @@ fn choose_ports(args: &DemoArgs, dir: &Path) -> anyhow::Result<Vec<Ports>> {
     let mut held = Vec::new();
     let mut choose = |base: u16, what: &str, flag: &str| -> anyhow::Result<Vec<u16>> {
         let wanted = (0..args.nodes).map(|i| if base == 0 { 0 } else { base.saturating_add(i) });
-        let bound: Result<Vec<_>, _> = wanted
-            .map(|port| TcpListener::bind(("127.0.0.1", port)))
-            .collect();
-        let listeners = match bound {
+        let bound = wanted.map(|port| TcpListener::bind(("127.0.0.1", port)));
+        let listeners = match bound.collect::<Result<Vec<_>, _>>() {
             Ok(listeners) => listeners,
             Err(error) => {
                 println!("{what} ports from {base} on are not all free ({error}); taking others (see {flag})");
@@ -289,19 +287,15 @@ impl RedisProbe {
 
     /// Whether a read of the store's own frontend is answered, and not by an error.
     async fn serves(&self, port: u16) -> bool {
-        matches!(
-            tokio::time::timeout(PROBE_MAX, self.read(port)).await,
-            Ok(Ok(true))
-        )
+        let answer = tokio::time::timeout(PROBE_MAX, self.read(port)).await;
+        matches!(answer, Ok(Ok(true)))
     }
 
     async fn read(&self, port: u16) -> std::io::Result<bool> {
         let mut stream =
             BufReader::new(self.dialer.open(&format!("127.0.0.1:{port}"), None).await?);
-        let login = self
-            .password
-            .iter()
-            .map(|password| format!("AUTH default {password:?}\r\n"));
+        let login = self.password.iter();
+        let login = login.map(|password| format!("AUTH default {password:?}\r\n"));
         // Keys of three different slots, so most likely of three ranges.
         for command in login.chain(["a", "b", "c"].map(|key| format!("EXISTS {key}\r\n"))) {
             stream.write_all(command.as_bytes()).await?;
@@ -310,9 +304,8 @@ impl RedisProbe {
             stream.read_line(&mut reply).await?;
             if !reply.starts_with([':', '+']) {
                 // Somebody has changed the users of an earlier demo. The store knows them, so it runs.
-                return Ok(["-NOAUTH", "-WRONGPASS", "-NOPERM"]
-                    .iter()
-                    .any(|kind| reply.starts_with(kind)));
+                let refusals = ["-NOAUTH", "-WRONGPASS", "-NOPERM"];
+                return Ok(refusals.iter().any(|kind| reply.starts_with(kind)));
             }
         }
         Ok(true)
@@ -471,10 +464,8 @@ async fn stop(stores: &mut [DemoStore]) {
     ask_to_stop(stores);
     let mut hurried = false;
     loop {
-        let running = stores
-            .iter_mut()
-            .filter_map(|s| matches!(s.child.try_wait(), Ok(None)).then_some(s));
-        let running: Vec<&mut DemoStore> = running.collect();
+        let mut running = Vec::from_iter(stores.iter_mut());
+        running.retain_mut(|it| matches!(it.child.try_wait(), Ok(None)));
         if running.is_empty() {
             return;
         }

@@ -371,12 +371,8 @@ impl StartArgs {
         let dynamo = beside("--dynamo-address", &self.dynamo_address, DYNAMO_PORT)?;
         let kv_http = beside("--kv-http-address", &self.kv_http_address, KV_HTTP_PORT)?;
         let given_address = given(&self.advertise_address);
-        let advertised = address::advertised(
-            "--advertise-address",
-            given_address,
-            &grpc,
-            "10.0.0.11:50051",
-        )?;
+        let example = "10.0.0.11:50051";
+        let advertised = address::advertised("--advertise-address", given_address, &grpc, example)?;
         let redis_map = self.redis_map()?;
         let members = self.members()?;
         let join = self.join()?;
@@ -520,10 +516,7 @@ impl StartArgs {
                     .into(),
             ));
         }
-        let own = members
-            .iter()
-            .find(|member| Some(member.name.as_str()) == name);
-        match own {
+        match members.iter().find(|it| Some(it.name.as_str()) == name) {
             Some(InitialMember { name, address }) if *address != advertised.to_string() => {
                 Err(UsageError(format!(
                     "--bootstrap-members '{name}={address}': this store says that it is reached at \
@@ -554,9 +547,8 @@ impl StartArgs {
         for entry in entries(&self.bootstrap_members) {
             let malformed = || UsageError(format!("{FLAG} '{entry}': {EXPECTED}"));
             let (name, address) = entry.split_once('=').ok_or_else(malformed)?;
-            let address = address::check(FLAG, address)
-                .map_err(|_| malformed())?
-                .to_string();
+            let address = address::check(FLAG, address).map_err(|_| malformed())?;
+            let address = address.to_string();
             if name.is_empty() || name.contains(char::is_whitespace) {
                 return Err(malformed());
             }
@@ -666,17 +658,12 @@ impl StartArgs {
 
 /// A variable that is set to nothing is as good as absent.
 pub(super) fn given(value: &Option<String>) -> Option<&str> {
-    value
-        .as_deref()
-        .map(str::trim)
-        .filter(|text| !text.is_empty())
+    value.as_deref().map(str::trim).filter(|it| !it.is_empty())
 }
 
 pub(super) fn entries(list: &Option<String>) -> impl Iterator<Item = &str> {
     let list = given(list).unwrap_or_default();
-    list.split(',')
-        .map(str::trim)
-        .filter(|entry| !entry.is_empty())
+    list.split(',').map(str::trim).filter(|it| !it.is_empty())
 }
 
 #[cfg(test)]

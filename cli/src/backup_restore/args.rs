@@ -226,29 +226,23 @@ pub struct ContinuousBackupArgs {
 
 /// Accepts the name of a bucket, with the target that it stands for.
 pub fn bucket(typed: &str) -> Result<(String, String), String> {
-    let (name, target) = typed
-        .split_once('=')
-        .map_or((typed, format!("s3://{typed}")), |(name, target)| {
-            (name, target.to_owned())
-        });
-    if name.is_empty()
-        || !name
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
-    {
+    let (name, target) = match typed.split_once('=') {
+        Some((name, target)) => (name, target.to_owned()),
+        None => (typed, format!("s3://{typed}")),
+    };
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    if name.is_empty() || !name.chars().all(is_allowed) {
         return Err("expected the name of a bucket, or NAME=TARGET".into());
     }
-    target
-        .parse::<Location>()
-        .map(|_| (name.to_owned(), target))
+    target.parse::<Location>()?;
+    Ok((name.to_owned(), target))
 }
 
 /// Accepts a time with its unit. A bare 7 is not meant as seconds.
 fn keep(typed: &str) -> Result<Duration, String> {
     let has_unit = typed.ends_with(char::is_alphabetic);
-    let keep = parse_duration(typed)
-        .ok()
-        .filter(|keep| has_unit && keep.as_secs() >= 1);
+    let keep = parse_duration(typed).ok();
+    let keep = keep.filter(|keep| has_unit && keep.as_secs() >= 1);
     keep.ok_or_else(|| "expected a time of 1s or more with its unit, such as 36h or 7d".into())
 }
 
@@ -260,11 +254,8 @@ impl ContinuousBackupArgs {
         };
         let invalid = |why| UsageError(format!("--backup-to '{target}': {why}"));
         target.parse::<Location>().map_err(invalid)?;
-        check_encrypted(
-            is_secure,
-            self.backup_key.is_some(),
-            self.backup_unencrypted,
-        )?;
+        let has_key = self.backup_key.is_some();
+        check_encrypted(is_secure, has_key, self.backup_unencrypted)?;
         Ok(Some(BackupOptions {
             target,
             keep: self.backup_keep.unwrap_or(Duration::from_secs(7 * 86_400)),

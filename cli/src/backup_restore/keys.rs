@@ -46,10 +46,8 @@ impl KeyStateCounts {
         *count += 1;
         if let Some(note) = note {
             let key = name.escape_ascii().to_string();
-            display.say(
-                &format!("'{key}': {note}"),
-                &json!({ "key": key, "note": note }),
-            );
+            let json = json!({ "key": key, "note": note });
+            display.say(&format!("'{key}': {note}"), &json);
         }
         if *state == KeyState::Restored {
             display.set(self.restored, self.missing + self.different);
@@ -75,14 +73,13 @@ pub fn restore(
             report: &|name, state| counts.borrow_mut().add(name, &state, &display),
         };
         let work = async {
-            let point_ms = keys
-                .compare(archive, at_ms, &ProgressDisplay::new("reading", is_json))
-                .await?;
+            let reading = ProgressDisplay::new("reading", is_json);
+            let point_ms = keys.compare(archive, at_ms, &reading).await?;
+            drop(reading);
             let found = *counts.borrow();
             let overwrites = decide(args, found).await?;
-            keys.write(point_ms, overwrites)
-                .await
-                .map(|()| (point_ms, overwrites))
+            keys.write(point_ms, overwrites).await?;
+            Ok((point_ms, overwrites))
         };
         // The scratch directory is removed after Ctrl-C, too.
         let work = async {

@@ -61,11 +61,8 @@ impl ProgressDisplay {
 
     /// Says that something has failed, and is tried again.
     pub fn warn(&self, warning: &dyn std::fmt::Display) {
-        let warning = warning.to_string();
-        self.say(
-            &format!("warning: {warning}"),
-            &json!({ "warning": warning }),
-        );
+        let json = json!({ "warning": warning.to_string() });
+        self.say(&format!("warning: {warning}"), &json);
     }
 
     /// So much is done, of about `total`.
@@ -111,10 +108,8 @@ impl RestoreObserver for ProgressDisplay {
         } else {
             "restoring"
         };
-        self.say(
-            &format!("{how} the point of {time}"),
-            &json!({ "point": time, "resumes": resumes }),
-        );
+        let json = json!({ "point": time, "resumes": resumes });
+        self.say(&format!("{how} the point of {time}"), &json);
     }
 
     fn progress(&self, done_bytes: u64, total_bytes: u64) {

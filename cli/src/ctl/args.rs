@@ -90,27 +90,18 @@ impl ClusterArgs {
 }
 
 /// Exit statuses of `rangekv ctl`, as its help explains them; 2 is a wrong command line.
-pub struct ExitCodes {
+pub mod exit {
     /// The cluster refused, or failed.
-    pub refused: u8,
+    pub const REFUSED: u8 = 1;
     /// Nobody answered; nothing was changed.
-    pub unavailable: u8,
+    pub const UNAVAILABLE: u8 = 3;
     /// It may or may not have been done.
-    pub unknown: u8,
+    pub const UNKNOWN: u8 = 4;
     /// It is under way.
-    pub underway: u8,
+    pub const UNDERWAY: u8 = 5;
     /// The status has a critical check, or `range check` has found a wrong replica.
-    pub unhealthy: u8,
+    pub const UNHEALTHY: u8 = 6;
 }
-
-/// See [`ExitCodes`].
-pub const CTL_EXIT: ExitCodes = ExitCodes {
-    refused: 1,
-    unavailable: 3,
-    unknown: 4,
-    underway: 5,
-    unhealthy: 6,
-};
 
 /// Ends `rangekv ctl --help`.
 const AFTER_HELP: &str = "\
@@ -529,9 +520,8 @@ impl CtlSubcommand {
             Self::Schedulers => CtlCommand::SchedulerList,
             Self::Why { range } => CtlCommand::RangeWhy { range },
             Self::Recover(_) => {
-                return Err(UsageError(
-                    "recover works on data directories, not on a cluster".into(),
-                ))
+                let why = "recover works on data directories, not on a cluster";
+                return Err(UsageError(why.into()));
             }
         })
     }
@@ -567,11 +557,7 @@ impl StoreCommand {
                 store: old,
                 successor: new,
             },
-            Self::CanStop {
-                store,
-                dry_run: true,
-                ..
-            } => CtlCommand::StoreCheckStop { store },
+            Self::CanStop { store, dry_run, .. } if dry_run => CtlCommand::StoreCheckStop { store },
             Self::CanStop { store, .. } => CtlCommand::StoreCanStop { store },
             Self::Remove { store } => CtlCommand::StoreRemove { store },
         }
@@ -642,10 +628,8 @@ impl SplitArgs {
         }
         if let Some(slot) = self.slot {
             if slot >= keys::SLOTS {
-                return Err(UsageError(format!(
-                    "--slot {slot}: expected 0 to {}",
-                    keys::SLOTS - 1
-                )));
+                let last = keys::SLOTS - 1;
+                return Err(UsageError(format!("--slot {slot}: expected 0 to {last}")));
             }
             return Ok(match number {
                 0 => hex(&keys::slot_start(slot)),

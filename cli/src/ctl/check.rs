@@ -17,10 +17,8 @@ pub fn render(check: &ConsistencyCheck, names: &StoreNameMap) -> String {
             it.range, it.kind, it.facts
         )
     };
-    let skipped = check
-        .skipped
-        .iter()
-        .map(|why| format!("not compared: {why}\n"));
+    let skipped = check.skipped.iter();
+    let skipped = skipped.map(|why| format!("not compared: {why}\n"));
     let lines: String = check.findings.iter().map(line).chain(skipped).collect();
     let verdict = match check.findings.len() {
         0 if check.skipped.is_empty() => "no difference found".into(),

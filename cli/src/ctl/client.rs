@@ -1,7 +1,7 @@
 //! Asks the stores, one after the other, until one answers or the time is up. An order that takes its time is
 //! asked about again until it is done.
 
-use super::args::{CtlArgs, CtlSubcommand, ProbeArgs, CTL_EXIT};
+use super::args::{exit, CtlArgs, CtlSubcommand, ProbeArgs};
 use super::table::{self, StoreNameMap};
 use super::{recover, report};
 use crate::container::noted_address;
@@ -30,13 +30,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 fn fail(error: AdminError) -> ExitCode {
     eprintln!("rangekv: {error}");
     ExitCode::from(match error {
-        AdminError::Unavailable(_) => CTL_EXIT.unavailable,
-        AdminError::Unknown(_) => CTL_EXIT.unknown,
-        _ => CTL_EXIT.refused,
+        AdminError::Unavailable(_) => exit::UNAVAILABLE,
+        AdminError::Unknown(_) => exit::UNKNOWN,
+        _ => exit::REFUSED,
     })
 }
 
-/// Runs one command of `rangekv ctl`; see [`CTL_EXIT`].
+/// Runs one command of `rangekv ctl`; see [`exit`].
 pub fn ctl(args: &CtlArgs) -> ExitCode {
     if let CtlSubcommand::Recover(command) = &args.command {
         return recover::run(command);
@@ -67,7 +67,7 @@ async fn carry_out(args: &CtlArgs, command: &CtlCommand) -> Result<ExitCode, Adm
         names(args, login).await
     };
     print(args, command, &json, &names).map_err(AdminError::Refused)?;
-    let status = exit_status(command, &json).or((!done).then_some(CTL_EXIT.underway));
+    let status = exit_status(command, &json).or((!done).then_some(exit::UNDERWAY));
     Ok(status.map_or(ExitCode::SUCCESS, ExitCode::from))
 }
 
@@ -75,13 +75,11 @@ async fn carry_out(args: &CtlArgs, command: &CtlCommand) -> Result<ExitCode, Adm
 fn exit_status(command: &CtlCommand, json: &str) -> Option<u8> {
     let status = || serde_json::from_str::<wire::ClusterStatus>(json).ok();
     match command {
-        CtlCommand::Status if status()?.health == Some(Severity::Critical) => {
-            Some(CTL_EXIT.unhealthy)
-        }
+        CtlCommand::Status if status()?.health == Some(Severity::Critical) => Some(exit::UNHEALTHY),
         CtlCommand::RangeCheck { .. } => match serde_json::from_str::<ConsistencyCheck>(json) {
-            Ok(check) if !check.findings.is_empty() => Some(CTL_EXIT.unhealthy),
+            Ok(check) if !check.findings.is_empty() => Some(exit::UNHEALTHY),
             Ok(check) if check.skipped.is_empty() => None,
-            _ => Some(CTL_EXIT.refused),
+            _ => Some(exit::REFUSED),
         },
         _ => None,
     }
@@ -99,10 +97,8 @@ async fn write_report(
     };
     let (path, missing) = report::write(file, overview, ask).await?;
     if args.json {
-        return output::print(format_args!(
-            "{:#}",
-            serde_json::json!({ "file": path.to_string_lossy(), "missing": missing })
-        ));
+        let json = serde_json::json!({ "file": path.to_string_lossy(), "missing": missing });
+        return output::print(format_args!("{json:#}"));
     }
     missing.iter().for_each(|why| eprintln!("without {why}"));
     output::print(format_args!("wrote {}", path.display()))
@@ -222,11 +218,8 @@ async fn ask(
                 Err(status) => status,
             };
             if !may_be_asked_again(&status) {
-                let about = about(&endpoint, &status);
-                return Err(AdminError::Refused(format!(
-                    "{about} ({:?})",
-                    status.code()
-                )));
+                let (about, code) = (about(&endpoint, &status), status.code());
+                return Err(AdminError::Refused(format!("{about} ({code:?})")));
             }
             sent |= status.code() != Code::Unavailable;
             if let Some(leader) = hint(&status).filter(|leader| !endpoints.contains(leader)) {
@@ -261,9 +254,7 @@ async fn ask_one(
     json: &str,
     deadline: Instant,
 ) -> Result<pb::CtlReply, Status> {
-    let request = pb::CtlRequest {
-        json: json.to_owned(),
-    };
+    let request = pb::CtlRequest { json: json.into() };
     let late = |what: &str| Status::unavailable(format!("{endpoint}: {what}"));
     let client = tokio::time::timeout_at(deadline, login.dialer.dial(endpoint)).await;
     let mut client = client.map_err(|_| late("no connection"))??;
@@ -280,29 +271,19 @@ fn hint(status: &Status) -> Option<String> {
 
 /// What went wrong where; dialing says where by itself.
 fn about(endpoint: &str, status: &Status) -> String {
-    if status.message().starts_with(endpoint) {
-        status.message().to_owned()
-    } else if status.code() == Code::Unauthenticated {
-        format!(
-            "{endpoint}: {}; see --secure and --token-file",
-            status.message()
-        )
-    } else {
-        format!("{endpoint}: {}", status.message())
+    let why = status.message();
+    match status.code() {
+        _ if why.starts_with(endpoint) => why.to_owned(),
+        Code::Unauthenticated => format!("{endpoint}: {why}; see --secure and --token-file"),
+        _ => format!("{endpoint}: {why}"),
     }
 }
 
 /// Whether another endpoint, or the same one later, may answer. A connection that broke is
 /// `Unknown` or `Cancelled`; see [`rangekv_node::admin::wire`] for why repeating does no harm.
 fn may_be_asked_again(status: &Status) -> bool {
-    let again = [
-        Code::Unavailable,
-        Code::DeadlineExceeded,
-        Code::Unknown,
-        Code::Cancelled,
-        Code::Aborted,
-    ];
-    again.contains(&status.code())
+    use Code::{Aborted, Cancelled, DeadlineExceeded, Unavailable, Unknown};
+    [Unavailable, DeadlineExceeded, Unknown, Cancelled, Aborted].contains(&status.code())
 }
 
 fn not_understood(error: &serde_json::Error, json: &str) -> String {
@@ -343,22 +324,12 @@ async fn identify(
         let request = login.request(pb::ProbeRequest::default());
         Ok::<_, Status>(client.identify(request).await?.into_inner())
     };
-    match tokio::time::timeout(timeout, asking).await {
-        Ok(Ok(identity)) => Ok(identity),
-        Ok(Err(status))
-            if matches!(
-                status.code(),
-                Code::Unauthenticated | Code::PermissionDenied
-            ) =>
-        {
-            Err(about(address, &status))
-        }
-        Ok(Err(status)) => Err(format!(
-            "no RangeKV store answers: {}",
-            about(address, &status)
-        )),
-        Err(_) => Err(format!("{address}: no answer within {timeout:?}")),
-    }
+    let late = |_| format!("{address}: no answer within {timeout:?}");
+    let answer = tokio::time::timeout(timeout, asking).await.map_err(late)?;
+    answer.map_err(|status| match status.code() {
+        Code::Unauthenticated | Code::PermissionDenied => about(address, &status),
+        _ => format!("no RangeKV store answers: {}", about(address, &status)),
+    })
 }
 
 fn describe(address: &str, identity: &pb::Identity) -> String {

@@ -83,21 +83,14 @@ pub fn clients(load: &ClientLoad) -> String {
         (true, false) => "(hidden)".into(),
     };
     let slow = |it: &SlowCommand| {
-        let mut line = [std::slice::from_ref(&it.command), &it.args[..]]
-            .concat()
-            .join(" ");
+        let words = [std::slice::from_ref(&it.command), &it.args[..]];
+        let mut line = words.concat().join(" ");
         if let Some((end, _)) = line.char_indices().nth(COMMAND_CHARS_MAX) {
             line.replace_range(end.., "…");
         }
         let (at, took) = (time_text(it.at_ms), micros(it.took_us));
-        [
-            at,
-            took,
-            it.node.clone(),
-            named(&it.address),
-            named(&it.name),
-            line,
-        ]
+        let (client, name) = (named(&it.address), named(&it.name));
+        [at, took, it.node.clone(), client, name, line]
     };
     let client = |it: &ClientInfo| {
         [
@@ -198,10 +191,8 @@ pub fn timeline(timeline: &LoadTimeline) -> String {
         let bands = it.heat.iter();
         let hottest = bands.max_by_key(|(_, [reads, writes, ..])| reads + writes);
         let hottest = hottest.and_then(|(band, _)| timeline.bands.get(band));
-        let events = it
-            .events
-            .iter()
-            .map(|(what, ranges)| format!("{what:?} {ranges:?}").to_lowercase());
+        let events = it.events.iter();
+        let events = events.map(|(what, ranges)| format!("{what:?} {ranges:?}").to_lowercase());
         [
             time_text(it.start_ms),
             rate(it.requests),

@@ -52,13 +52,11 @@ impl LoginArgs {
                 authorization,
             });
         };
-        let stem = match &self.client {
-            Some(name) => Some(format!("client.{name}")),
-            None if self.of_node.is_some() => {
-                self.of_node.as_ref().map(|name| format!("node.{name}"))
-            }
-            None if authorization.is_some() => None,
-            None => dir.usual_stem()?,
+        let stem = match (&self.client, &self.of_node) {
+            (Some(name), _) => Some(format!("client.{name}")),
+            (_, Some(name)) => Some(format!("node.{name}")),
+            _ if authorization.is_some() => None,
+            _ => dir.usual_stem()?,
         };
         let tls = Tls::new(dir.pem(stem.as_deref())?.parse()?, false);
         Ok(ClientCredentials {

@@ -196,7 +196,9 @@ pub struct ExportArgs {
         long = "for",
         value_name = "SERVER",
         conflicts_with = "table",
-        default_value = "redis-7.2", value_parser = dialect_parser())]
+        default_value = "redis-7.2",
+        value_parser = dialect_parser()
+    )]
     pub reader: Dialect,
 
     /// Write only this database
@@ -241,18 +243,17 @@ pub struct ExportArgs {
 /// Accepts the values of `--for`.
 fn dialect_parser() -> impl TypedValueParser<Value = Dialect> {
     let all = [
-        (PossibleValue::new("redis-6.2"), Dialect::Redis6_2),
-        (PossibleValue::new("redis-7.0"), Dialect::Redis7_0),
-        (
-            PossibleValue::new("redis-7.2").alias("valkey-8"),
-            Dialect::Redis7_2,
-        ),
-        (PossibleValue::new("redis-7.4"), Dialect::Redis7_4),
-        (PossibleValue::new("redis-8.8"), Dialect::Redis8_8),
-        (PossibleValue::new("valkey-9"), Dialect::Valkey9),
+        ("redis-6.2", Dialect::Redis6_2),
+        ("redis-7.0", Dialect::Redis7_0),
+        ("redis-7.2", Dialect::Redis7_2),
+        ("redis-7.4", Dialect::Redis7_4),
+        ("redis-8.8", Dialect::Redis8_8),
+        ("valkey-9", Dialect::Valkey9),
     ];
-    PossibleValuesParser::new(all.clone().map(|it| it.0)).map(move |name| {
-        let found = all.iter().find(|it| it.0.matches(&name, false));
-        found.expect("one of the possible values").1
+    let alias = |dialect| (dialect == Dialect::Redis7_2).then_some("valkey-8");
+    let values = all.map(|(name, dialect)| PossibleValue::new(name).aliases(alias(dialect)));
+    PossibleValuesParser::new(values).map(move |name| {
+        let found = all.iter().find(|it| it.0 == name);
+        found.map_or(Dialect::Redis7_2, |it| it.1)
     })
 }

@@ -91,24 +91,18 @@ fn archive(
         let archive = open(&args.common, from)?;
         if let Some(at_ms) = args.at {
             let display = ProgressDisplay::new("waiting", args.common.json);
-            process
-                .runtime
-                .block_on(await_point(&archive, at_ms, &display));
+            let stored = await_point(&archive, at_ms, &display);
+            process.runtime.block_on(stored);
         }
         return Ok(Rc::new(archive));
     }
-    let target = Location::Directory(std::path::absolute(scratch.directory.join("archive"))?)
-        .open()
-        .map_err(Error::Refused)?;
+    let location = Location::Directory(std::path::absolute(scratch.directory.join("archive"))?);
+    let target = location.open().map_err(Error::Refused)?;
     let secret = BASE64_STANDARD.encode(rand::random::<[u8; 32]>());
     let keys = EncryptionKeys::parse(secret.as_bytes()).map_err(Error::Refused)?;
     let archive = Rc::new(Archive::new(Rc::new(target), keys));
     let remote = Rc::new(connect(&args.cluster)?);
-    let progress = |done, total| {
-        process
-            .observer
-            .progress("reading", ProgressUnit::Bytes, done, total)
-    };
+    let progress = |done, total| process.progress("reading", ProgressUnit::Bytes, done, total);
     process.runtime.block_on(async {
         tokio::select! {
             done = back_up(remote, archive.clone(), false, &progress) => done.map(drop).map_err(Error::from),
@@ -134,9 +128,8 @@ fn rdb(
         file.as_file().sync_all()?;
         let directory = file.path().parent().map(File::open);
         let size = file.persist(path)?.metadata()?.len();
-        directory
-            .map_or(Ok(()), |directory| directory?.sync_all())
-            .map(|()| size)
+        directory.map_or(Ok(()), |directory| directory?.sync_all())?;
+        Ok(size)
     };
     let size = keep().map_err(|error: std::io::Error| unwritable(path, &error))?;
     let readers = match written.version {
@@ -158,10 +151,8 @@ fn rdb(
 /// What the manifest says: as a node's job has it, or else of a new export.
 fn output(args: &ExportArgs) -> Result<ExportOutput> {
     if let Some(job) = &args.job {
-        let job = BASE64_STANDARD
-            .decode(job)
-            .ok()
-            .and_then(|bytes| TableTransfer::decode(&bytes[..]).ok());
+        let bytes = BASE64_STANDARD.decode(job).ok();
+        let job = bytes.and_then(|bytes| TableTransfer::decode(&bytes[..]).ok());
         let job = job.ok_or_else(|| Error::Refused("--job is no record of an export".into()))?;
         return ExportOutput::of(&job).map_err(|error| Error::Refused(error.message));
     }

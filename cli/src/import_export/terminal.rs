@@ -2,7 +2,7 @@
 
 use crate::backup_restore::commands::Report;
 use crate::backup_restore::progress::ProgressDisplay;
-use crate::ctl::args::CTL_EXIT;
+use crate::ctl::args::exit;
 use crate::terminal::output;
 use parking_lot::Mutex;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
@@ -86,7 +86,7 @@ fn heed_signals(stop: StopFlag) -> std::io::Result<()> {
                 _ = terminate.recv() => stop.set(),
             }
         }
-        std::process::exit(CTL_EXIT.refused.into());
+        std::process::exit(exit::REFUSED.into());
     });
     Ok(())
 }
@@ -128,18 +128,17 @@ pub fn run(
 pub fn finish(is_json: bool, outcome: Result<TransferReport>) -> ExitCode {
     let printed = outcome.and_then(|TransferReport { report, is_well }| {
         let (text, json) = report;
-        output::print(if is_json { format!("{json:#}") } else { text })
-            .map(|()| is_well)
-            .map_err(Error::Refused)
+        let printed = output::print(if is_json { format!("{json:#}") } else { text });
+        printed.map(|()| is_well).map_err(Error::Refused)
     });
     match printed {
         Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(CTL_EXIT.refused),
+        Ok(false) => ExitCode::from(exit::REFUSED),
         Err(error) => {
             eprintln!("rangekv: {error}");
             ExitCode::from(match error {
-                Error::Refused(_) => CTL_EXIT.refused,
-                Error::Unavailable(_) | Error::Gap(_) => CTL_EXIT.unavailable,
+                Error::Refused(_) => exit::REFUSED,
+                Error::Unavailable(_) | Error::Gap(_) => exit::UNAVAILABLE,
             })
         }
     }
@@ -163,10 +162,8 @@ pub fn with_scratch<T>(
     let failed = |error: &dyn std::fmt::Display| {
         Error::Refused(format!("--scratch '{}': {error}", parent.display()))
     };
-    for entry in std::fs::read_dir(&parent)
-        .map_err(|error| failed(&error))?
-        .flatten()
-    {
+    let entries = std::fs::read_dir(&parent).map_err(|error| failed(&error))?;
+    for entry in entries.flatten() {
         // A process locks its directory before it makes the engine there.
         let is_scratch = entry.file_name().to_string_lossy().starts_with(PREFIX)
             && entry.path().join(ENGINE_FOLDER).exists();

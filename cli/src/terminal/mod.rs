@@ -8,16 +8,9 @@ use std::fmt;
 use std::process::ExitCode;
 
 /// A command line that makes no sense; the message quotes what, and says what is expected.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct UsageError(pub String);
-
-impl fmt::Display for UsageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for UsageError {}
 
 impl UsageError {
     /// Prints the message as clap prints its own, with clap's exit status.

@@ -141,13 +141,8 @@ fn forget_lost(
     let registered = store.registered().into_iter();
     let mut records: BTreeMap<u64, StoreRecord> = registered.map(|r| (r.store, r)).collect();
     let mut counters = [keys::NEXT_ID, keys::CATALOG_VERSION].map(|key| {
-        let value = store.engine.get(key);
-        (
-            key,
-            value
-                .and_then(|v| counter(&v))
-                .unwrap_or(FIRST_ALLOCATED_ID),
-        )
+        let value = store.engine.get(key).and_then(|it| counter(&it));
+        (key, value.unwrap_or(FIRST_ALLOCATED_ID))
     });
     // Changes that are in the log but not yet applied.
     for entry in survivor.tail().filter(|e| !e.data.is_empty()) {

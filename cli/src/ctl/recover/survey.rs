@@ -79,11 +79,8 @@ impl StoppedStore {
 
     /// Records the contents of the store.
     pub fn survey(&self) -> anyhow::Result<StoreSurvey> {
-        let mut stores: BTreeMap<u64, String> = AddressBook::open(self.data.files.clone())?
-            .all()
-            .into_iter()
-            .map(|(id, entry)| (id.0, entry.name))
-            .collect();
+        let known = AddressBook::open(self.data.files.clone())?.all();
+        let mut stores = BTreeMap::from_iter(known.into_iter().map(|(id, it)| (id.0, it.name)));
         let registered = self.registered().into_iter();
         stores.extend(registered.map(|record| (record.store, record.name)));
         stores.insert(self.identity.store, self.identity.name.clone());
@@ -100,19 +97,16 @@ impl StoppedStore {
     }
 
     fn highest_id(&self, stores: &BTreeMap<u64, String>) -> u64 {
-        let buried = self
-            .tombstones
-            .iter()
-            .flat_map(|(range, t)| [range.0, t.replica.0]);
-        let ranges = self.survivors.values().flat_map(|survivor| {
-            let last = survivor.members().ok();
-            let all = [Some(survivor.descriptor.clone()), last]
-                .into_iter()
-                .flatten();
-            all.flat_map(|d| Vec::from_iter(d.replicas.iter().map(|r| r.id.0).chain([d.id.0])))
-        });
-        let stores = stores.keys().copied();
-        buried.chain(ranges).chain(stores).max().unwrap_or(0)
+        let mut ids = Vec::from_iter(stores.keys().copied());
+        for (range, tombstone) in &self.tombstones {
+            ids.extend([range.0, tombstone.replica.0]);
+        }
+        for survivor in self.survivors.values() {
+            for range in survivor.members().iter().chain([&survivor.descriptor]) {
+                ids.extend(range.replicas.iter().map(|it| it.id.0).chain([range.id.0]));
+            }
+        }
+        ids.into_iter().max().unwrap_or(0)
     }
 
     /// The registered stores, as far as this store has applied them. Empty if it holds no replica

@@ -53,11 +53,8 @@ impl Affinity {
         } else {
             let fits = qps < view.config.range_split_qps * 2 / 3
                 && self.overload.is_none_or(|it| qps < it.1);
-            if self.has_lasted(
-                now_ms,
-                fits && !is_overloaded && wait(WAITING_MS_MIN),
-                CROSSING_MS,
-            ) {
+            let is_due = fits && !is_overloaded && wait(WAITING_MS_MIN);
+            if self.has_lasted(now_ms, is_due, CROSSING_MS) {
                 self.colocated_until_ms = now_ms + QUIET_MS;
             }
         }
@@ -83,11 +80,8 @@ impl Affinity {
         self.members.retain(|_, ms| now_ms < *ms + QUIET_MS);
         let takes_part =
             |r: &RangeView| r.transactions.parts + r.transactions.cross_range_per_minute > 0;
-        let end = view
-            .ranges
-            .iter()
-            .rposition(takes_part)
-            .map_or(0, |at| at + 1);
+        let last = view.ranges.iter().rposition(takes_part);
+        let end = last.map_or(0, |at| at + 1);
         for range in view.ranges[..end].iter().skip_while(|r| !takes_part(r)) {
             if takes_part(range) || range.qps() < BURDEN_QPS_MIN && !range.reshaped {
                 self.members.insert(range.range.id, now_ms);

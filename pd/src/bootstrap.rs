@@ -110,12 +110,8 @@ impl Bootstrap {
 
         let placement = &stores[..ReplicationFactor::Auto.replicas(stores.len())];
         let data_start = Bytes::from_static(keys::PLACEMENT_END);
-        let mut ranges = vec![describe(
-            PLACEMENT_RANGE,
-            Bytes::new(),
-            data_start.clone(),
-            placement,
-        )];
+        let first = describe(PLACEMENT_RANGE, Bytes::new(), data_start.clone(), placement);
+        let mut ranges = vec![first];
 
         // The number of ranges that each store should lead. The first store leads range 1.
         let mut leads = vec![0usize; stores.len()];
@@ -157,26 +153,19 @@ impl Bootstrap {
         incarnation: u64,
     ) -> Option<pb::Initialise> {
         let (_, member) = self.stores.iter().find(|(id, _)| *id == store)?;
+        let own = self.ranges.iter().filter(|r| r.replica_on(store).is_some());
+        let address = |(id, m): &(StoreId, InitialMember)| pb::StoreAddress {
+            store: id.0,
+            name: m.name.clone(),
+            grpc_address: m.address.clone(),
+        };
         Some(pb::Initialise {
             cluster,
             store: store.0,
             name: member.name.clone(),
             incarnation,
-            ranges: self
-                .ranges
-                .iter()
-                .filter(|r| r.replica_on(store).is_some())
-                .map(Into::into)
-                .collect(),
-            stores: self
-                .stores
-                .iter()
-                .map(|(id, m)| pb::StoreAddress {
-                    store: id.0,
-                    name: m.name.clone(),
-                    grpc_address: m.address.clone(),
-                })
-                .collect(),
+            ranges: own.map(Into::into).collect(),
+            stores: self.stores.iter().map(address).collect(),
             cluster_version: version.0,
         })
     }

@@ -57,16 +57,12 @@ impl CatchUpTracker {
                 left_entries,
                 left_ms: left_ms.filter(|_| has_pace),
             };
-            if left_entries > 0 {
-                self.0.insert(
-                    store,
-                    Lag {
-                        most,
-                        fewest,
-                        progress,
-                    },
-                );
-            }
+            let lag = Lag {
+                most,
+                fewest,
+                progress,
+            };
+            self.0.extend((left_entries > 0).then_some((store, lag)));
         }
     }
 }

@@ -56,7 +56,7 @@ pub enum LaggingVoters {
     /// The placement driver has yet to hear of all ranges.
     #[default]
     Unknown,
-    /// So many. None = the store has caught up.
+    /// So many; 0 = the store has caught up.
     Voters(u64),
 }
 
@@ -162,10 +162,9 @@ impl HeartbeatState {
             .filter_map(|r| Some((r.range.as_ref()?.id, r)))
             .collect();
         let mut reported = self.acknowledged.keys().chain(&self.unacknowledged);
+        let is_old = |last_ms| now_ms.saturating_sub(last_ms) >= FULL_MS;
         let full = self.full_wanted
-            || self
-                .full_ms
-                .is_none_or(|last| now_ms.saturating_sub(last) >= FULL_MS)
+            || self.full_ms.is_none_or(is_old)
             || reported.any(|id| !led.contains_key(id));
         let has_changed = |id: &u64, report: &RangeReport| {
             let known = self.acknowledged.get(id);
@@ -232,15 +231,10 @@ impl HeartbeatState {
             self.catalog_version = self.catalog_version.max(reply.catalog_version);
             self.config = Config::from_pairs(&reply.config);
         }
-        let routes = reply.routes.iter();
-        let routes = routes.filter_map(|route| Route::try_from(route).ok());
         // Skip orders that this version doesn't know. The placement driver sends them again.
-        let orders = reply
-            .orders
-            .iter()
-            .filter_map(|o| StepOrder::try_from(o).ok());
+        let orders = reply.orders.iter().flat_map(StepOrder::try_from);
         Ok(HeartbeatUpdate {
-            routes: routes.collect(),
+            routes: reply.routes.iter().flat_map(Route::try_from).collect(),
             orders: orders.filter(|o| self.is_current(o)).collect(),
             gone: reply.gone.clone(),
             cluster_version: ClusterVersion(reply.cluster_version),
@@ -306,11 +300,8 @@ impl HeartbeatState {
 
     /// Whether `order` is based on what this store last reported.
     fn is_current(&self, order: &StepOrder) -> bool {
-        let range = self
-            .acknowledged
-            .get(&order.range.0)
-            .and_then(|r| r.range.as_ref());
-        range.is_some_and(|range| {
+        let report = self.acknowledged.get(&order.range.0);
+        report.and_then(|r| r.range.as_ref()).is_some_and(|range| {
             (range.conf_version, range.version) == (order.epoch.conf_version, order.epoch.version)
         })
     }

@@ -40,12 +40,9 @@ pub fn inform(hints: Option<&LayoutHints>, view: &mut ClusterView) {
 /// Whether a person has wanted `range` to begin where it does, less than `range-merge-after` ago.
 fn is_manual(hints: &LayoutHints, range: RangeId, config: &Config) -> bool {
     let has = |made: &ManualRanges| (made.first_id..made.end_id).contains(&range.0);
-    let is_recent = |made: &ManualRanges| age_ms(hints, made.made_ms) < config.range_merge_after_ms;
+    let age_ms = |made: &ManualRanges| hints.now_ms.saturating_sub(made.made_ms);
+    let is_recent = |made: &ManualRanges| age_ms(made) < config.range_merge_after_ms;
     hints.manual.iter().any(|made| has(made) && is_recent(made))
-}
-
-fn age_ms(hints: &LayoutHints, ms: u64) -> u64 {
-    hints.now_ms.saturating_sub(ms)
 }
 
 /// The hints as they are stored, to be read or changed at one time.

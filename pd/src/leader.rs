@@ -49,7 +49,7 @@ use crate::sentinel_master::SentinelMasters;
 use crate::slow_store::SlowStores;
 use crate::split_undo::HarmfulSplitDetector;
 use crate::state::{check_incarnation, StoreRole, StoreState};
-use crate::version::{self};
+use crate::version;
 use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
 use bytes::Bytes;
 use rangekv_proto::internal::{
@@ -57,8 +57,8 @@ use rangekv_proto::internal::{
     TransactionLoad,
 };
 use rangekv_proto::{
-    ClusterVersion, LeaderHint, RangeDescriptor, RangeId, ReplicaId, ReplicaRole, Route, StoreId,
-    PLACEMENT_RANGE,
+    ClusterVersion, LeaderHint, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, Route,
+    StoreId, PLACEMENT_RANGE,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -178,19 +178,17 @@ impl DriverLeaderState {
         state: &PlacementState,
     ) -> HeartbeatReply {
         self.enter(now_ms, term);
+        let refusal = |error, routes_term| HeartbeatReply {
+            error,
+            routes_term,
+            ..HeartbeatReply::default()
+        };
         if term < self.term {
             let why = format!("the placement driver's term is {}, not {term}", self.term);
-            return HeartbeatReply {
-                error: why,
-                ..HeartbeatReply::default()
-            };
+            return refusal(why, 0);
         }
-        if let Err(error) = check_sender(heartbeat, state) {
-            return HeartbeatReply {
-                error,
-                routes_term: term,
-                ..HeartbeatReply::default()
-            };
+        if let Err(why) = check_sender(heartbeat, state) {
+            return refusal(why, term);
         }
         let config = Config::of(state);
         let silent_ms = now_ms.saturating_sub(self.heard_ms.unwrap_or(now_ms));
@@ -206,10 +204,8 @@ impl DriverLeaderState {
         }
         self.heard_ms = Some(now_ms);
         self.receive(now_ms, heartbeat, &config);
-        if self
-            .round_ms
-            .is_none_or(|last| now_ms.saturating_sub(last) >= ROUND_MS)
-        {
+        let is_old = |last_ms| now_ms.saturating_sub(last_ms) >= ROUND_MS;
+        if self.round_ms.is_none_or(is_old) {
             self.round_ms = Some(now_ms);
             self.schedule(now_ms, state, &config);
         }
@@ -311,6 +307,11 @@ impl DriverLeaderState {
         !has_data || self.routes.cover_all_keys()
     }
 
+    fn replicas_on(&self, store: StoreId) -> u64 {
+        let holds = |route: &&Route| route.range.replica_on(store).is_some();
+        self.routes.iter().filter(holds).count() as u64
+    }
+
     /// Whether `store` may be removed from the registry. Refused while it may be up and may hold replicas.
     pub fn check_removal(
         &self,
@@ -321,11 +322,7 @@ impl DriverLeaderState {
         if !self.is_ready(state) {
             return Err(self.not_ready(state));
         }
-        let holds = self
-            .routes
-            .iter()
-            .filter(|r| r.range.replica_on(store).is_some())
-            .count();
+        let holds = self.replicas_on(store);
         let config = Config::of(state);
         let is_live = self.is_live(now_ms, store, &config);
         if holds > 0 && is_live {
@@ -457,7 +454,8 @@ impl DriverLeaderState {
             .leader
             .is_some_and(|l| self.is_loaded(l.store, reads + writes, config));
         let hot_ms = if self.undo.is_trying() { 0 } else { HOT_MS };
-        let stores = route.range.replicas.iter().map(|r| r.store);
+        let replicas = &route.range.replicas;
+        let stores = replicas.iter().map(|r| r.store);
         RangeView {
             indexing: stores.filter(|it| self.is_indexing(*it)).collect(),
             range: route.range.clone(),
@@ -473,11 +471,7 @@ impl DriverLeaderState {
             reshaped: !is_measured(since(status.reshaped_ms), config),
             is_loaded,
             was_needed: is_loaded || since(status.needed_ms) < config.range_merge_after_ms,
-            has_abandoned_learner: route
-                .range
-                .replicas
-                .iter()
-                .any(|r| r.role == ReplicaRole::Learner)
+            has_abandoned_learner: replicas.iter().any(|r| r.role == ReplicaRole::Learner)
                 && self.history().any(|o| o.range == id),
             lag_ms: status.lagging_since_ms.map_or(0, since),
             lagging: status.lagging,
@@ -494,10 +488,7 @@ impl DriverLeaderState {
     }
 
     fn is_loaded(&self, leader: StoreId, qps: u64, config: &Config) -> bool {
-        let busy_percent = self
-            .stores
-            .get(&leader)
-            .map_or(0, |s| s.report.busy_percent);
+        let busy_percent = self.store(leader).map_or(0, |s| s.report.busy_percent);
         is_loaded(qps, busy_percent, config.range_split_qps)
     }
 
@@ -537,11 +528,8 @@ impl DriverLeaderState {
             self.operators.outcome(now_ms, id, &outcome.error);
         }
         if heartbeat.full {
-            let led: BTreeSet<u64> = heartbeat
-                .ranges
-                .iter()
-                .filter_map(|r| Some(r.range.as_ref()?.id))
-                .collect();
+            let led = heartbeat.ranges.iter().flat_map(|r| &r.range);
+            let led = BTreeSet::from_iter(led.map(|range| range.id));
             for (id, status) in &mut self.ranges {
                 let leader = self.routes.get(*id).and_then(|r| r.leader);
                 if status.led && leader.is_some_and(|l| l.store == store) && !led.contains(&id.0) {
@@ -582,11 +570,7 @@ impl DriverLeaderState {
             self.operators.range_gone(now_ms, gone);
         }
         // Ignore load and lag from a leader that has been replaced.
-        if self
-            .routes
-            .get(range.id)
-            .is_some_and(|route| route.leader == Some(hint))
-        {
+        if self.routes.get(range.id).and_then(|route| route.leader) == Some(hint) {
             let known = self.ranges.get(&range.id);
             let busy = report.is_burden || report.reads + report.writes >= config.range_split_qps;
             let busy = busy && report.divided_percent <= DIVIDED_PERCENT_MAX;
@@ -605,6 +589,7 @@ impl DriverLeaderState {
             } else {
                 known.and_then(|s| s.handed_over)
             };
+            let missed = report.missed.iter();
             let status = RangeStatus {
                 needed_ms: needed_ms.max(absorbed_needed_ms.unwrap_or(0)),
                 handed_over,
@@ -616,11 +601,7 @@ impl DriverLeaderState {
                 reads: report.reads,
                 writes: report.writes,
                 lagging: report.lagging.iter().copied().map(ReplicaId).collect(),
-                missed: report
-                    .missed
-                    .iter()
-                    .map(|m| (ReplicaId(m.replica), m.entries))
-                    .collect(),
+                missed: missed.map(|m| (ReplicaId(m.replica), m.entries)).collect(),
                 load_key: report.load_key.clone(),
                 divided_percent: report.divided_percent,
                 transactions: report.transactions.unwrap_or_default(),
@@ -675,11 +656,8 @@ impl DriverLeaderState {
         let mut all_qps = 0;
         for (id, status) in self.ranges.iter().filter(|(_, s)| s.reads + s.writes > 0) {
             all_qps += status.reads + status.writes;
-            if let Some(sum) = self
-                .routes
-                .get(*id)
-                .and_then(|r| led.get_mut(&r.leader?.store))
-            {
+            let route = self.routes.get(*id);
+            if let Some(sum) = route.and_then(|r| led.get_mut(&r.leader?.store)) {
                 *sum += status.reads + status.writes;
             }
         }
@@ -793,10 +771,7 @@ impl DriverLeaderState {
         state: &PlacementState,
         config: &Config,
     ) -> Vec<StepOrder> {
-        let routes = self
-            .operators
-            .running()
-            .filter_map(|o| self.routes.get(o.range));
+        let routes = self.operators().filter_map(|o| self.routes.get(o.range));
         let ranges: Vec<RangeView> = routes
             .filter(|route| route.leader.is_some_and(|l| l.store == store))
             .map(|route| self.range_view(now_ms, route, config))
@@ -815,11 +790,9 @@ impl DriverLeaderState {
         let leader = |report: &RangeReport| {
             let range = RangeDescriptor::from(report.range.as_ref()?);
             let own = range.replica_on(StoreId(heartbeat.store))?.id;
-            let mut voters = range
-                .replicas
-                .iter()
-                .filter(|m| m.role != ReplicaRole::Learner);
-            voters.any(|m| m.id != own).then_some(ReplicaReport {
+            let is_other_voter = |m: &Replica| m.role != ReplicaRole::Learner && m.id != own;
+            let has_other_voter = range.replicas.iter().any(is_other_voter);
+            has_other_voter.then_some(ReplicaReport {
                 range: range.id.0,
                 replica: own.0,
                 conf_version: range.epoch.conf_version,
@@ -845,10 +818,8 @@ impl DriverLeaderState {
             let id = StoreId(s.store);
             self.complete.contains(&id) && self.stores.contains_key(&id)
         };
-        (
-            present(state).filter(complete).count(),
-            present(state).count() / 2 + 1,
-        )
+        let needed = present(state).count() / 2 + 1;
+        (present(state).filter(complete).count(), needed)
     }
 
     fn not_ready(&self, state: &PlacementState) -> String {

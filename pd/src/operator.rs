@@ -152,45 +152,34 @@ impl Scheduler {
 
     /// The name that is shown to people.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Manual => "manual",
-            Self::FinishJoint => "finish-joint",
-            Self::RelieveFull => "relieve-full",
-            Self::ReplaceLost => "replace-lost",
-            Self::AddMissing => "add-missing",
-            Self::RemoveExtra => "remove-extra",
-            Self::RelieveSlow => "relieve-slow",
-            Self::EvictLeaders => "evict-leaders",
-            Self::DrainReplicas => "drain-replicas",
-            Self::SpreadZones => "spread-zones",
-            Self::PreferZone => "prefer-zone",
-            Self::SplitRanges => "split-ranges",
-            Self::BalanceLeaders => "balance-leaders",
-            Self::BalanceReplicas => "balance-replicas",
-            Self::SpreadHotLeaders => "spread-hot-leaders",
-            Self::MergeRanges => "merge-ranges",
-            Self::ColocateRanges => "gather-ranges",
-        }
+        self.name_and_setting().0
     }
 
     /// The setting that switches the scheduler off; `None` = it can't be switched off.
     pub fn setting(self) -> Option<&'static str> {
-        Some(match self {
-            Self::Manual | Self::RelieveFull => return None,
-            Self::FinishJoint
-            | Self::ReplaceLost
-            | Self::AddMissing
-            | Self::RemoveExtra
-            | Self::SpreadZones => "replica-repair",
-            Self::RelieveSlow => "slow-store-relief",
-            Self::EvictLeaders | Self::DrainReplicas => "store-drain",
-            Self::SplitRanges => "range-split",
-            Self::PreferZone | Self::BalanceLeaders => "leader-balance",
-            Self::BalanceReplicas => "replica-balance",
-            Self::SpreadHotLeaders => "hot-leader-spread",
-            Self::MergeRanges => "range-merge",
-            Self::ColocateRanges => "range-gather",
-        })
+        self.name_and_setting().1
+    }
+
+    fn name_and_setting(self) -> (&'static str, Option<&'static str>) {
+        match self {
+            Self::Manual => ("manual", None),
+            Self::FinishJoint => ("finish-joint", Some("replica-repair")),
+            Self::RelieveFull => ("relieve-full", None),
+            Self::ReplaceLost => ("replace-lost", Some("replica-repair")),
+            Self::AddMissing => ("add-missing", Some("replica-repair")),
+            Self::RemoveExtra => ("remove-extra", Some("replica-repair")),
+            Self::RelieveSlow => ("relieve-slow", Some("slow-store-relief")),
+            Self::EvictLeaders => ("evict-leaders", Some("store-drain")),
+            Self::DrainReplicas => ("drain-replicas", Some("store-drain")),
+            Self::SpreadZones => ("spread-zones", Some("replica-repair")),
+            Self::PreferZone => ("prefer-zone", Some("leader-balance")),
+            Self::SplitRanges => ("split-ranges", Some("range-split")),
+            Self::MergeRanges => ("merge-ranges", Some("range-merge")),
+            Self::ColocateRanges => ("gather-ranges", Some("range-gather")),
+            Self::BalanceLeaders => ("balance-leaders", Some("leader-balance")),
+            Self::SpreadHotLeaders => ("spread-hot-leaders", Some("hot-leader-spread")),
+            Self::BalanceReplicas => ("balance-replicas", Some("replica-balance")),
+        }
     }
 
     /// Whether an operator of this source may be interrupted by one that repairs a range or empties
@@ -353,14 +342,15 @@ impl fmt::Display for OperatorGoal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lead(to) => write!(f, "leader to store {to}"),
-            Self::Place { voters, learners } => {
-                write!(f, "voters on {}", list(voters))?;
-                if learners.is_empty() {
-                    Ok(())
-                } else {
-                    write!(f, ", learners on {}", list(learners))
-                }
+            Self::Place { voters, learners } if learners.is_empty() => {
+                write!(f, "voters on {}", list(voters))
             }
+            Self::Place { voters, learners } => write!(
+                f,
+                "voters on {}, learners on {}",
+                list(voters),
+                list(learners)
+            ),
             Self::Split(key) if key.is_empty() => f.write_str("split in halves"),
             Self::Split(key) => write!(f, "split at {}", hex(key)),
             Self::Merge(right, _) => write!(f, "absorb range {right}"),

@@ -122,11 +122,8 @@ impl Operators {
 
     /// Stops the operator of a range that no longer exists, and forgets the range's failures.
     pub fn range_gone(&mut self, now_ms: u64, range: RangeId) {
-        self.end(
-            now_ms,
-            range,
-            OperatorState::Cancelled("the range is gone".into()),
-        );
+        let gone = OperatorState::Cancelled("the range is gone".into());
+        self.end(now_ms, range, gone);
         self.failures.remove(&range);
         self.leader_moved.remove(&range);
     }
@@ -180,13 +177,8 @@ impl Operators {
             };
             now_ms.saturating_sub(o.moved_ms) >= time_budget
         };
-        let late: Vec<(RangeId, String)> = self
-            .running
-            .values()
-            .filter(late)
-            .map(|o| (o.range, o.waits_for()))
-            .collect();
-        for (range, what) in late {
+        let late = self.running().filter(late);
+        for (range, what) in Vec::from_iter(late.map(|o| (o.range, o.waits_for()))) {
             self.end(now_ms, range, OperatorState::TimedOut(what));
         }
     }
@@ -248,10 +240,7 @@ impl Operator {
 
     /// Why another operator can't begin while this one runs, as text for people.
     pub fn under_way(&self) -> String {
-        let Operator {
-            id, goal, range, ..
-        } = self;
-        let waits_for = self.waits_for();
+        let (id, goal, range, waits_for) = (self.id, &self.goal, self.range, self.waits_for());
         format!("operator {id} ({goal}) is under way for range {range}: {waits_for}")
     }
 

@@ -83,18 +83,12 @@ fn place(
             NextStep::Step(PlannedStep::LeaveJoint)
         };
     }
-    if let Some(missing) = voters
-        .union(learners)
-        .find(|s| range.range.replica_on(**s).is_none())
-    {
-        return match find(stores, *missing) {
-            Some(store) if store.live => {
-                NextStep::Step(PlannedStep::Change(vec![MemberChange::AddLearner(
-                    *missing,
-                )]))
-            }
-            _ => NextStep::Fail(format!("{} is silent", name(stores, *missing))),
-        };
+    let is_missing = |s: &&StoreId| range.range.replica_on(**s).is_none();
+    if let Some(&missing) = voters.union(learners).find(is_missing) {
+        if !find(stores, missing).is_some_and(|store| store.live) {
+            return NextStep::Fail(format!("{} is silent", name(stores, missing)));
+        }
+        return NextStep::Step(PlannedStep::Change(vec![MemberChange::AddLearner(missing)]));
     }
     let promoted: Vec<&Replica> = replicas
         .iter()

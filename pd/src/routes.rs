@@ -157,12 +157,10 @@ impl ReportedRoutes {
 
     fn overlapping(&self, range: &RangeDescriptor) -> Vec<RangeId> {
         let start = &range.start[..];
-        let before = self
-            .by_start
-            .range::<[u8], _>((Unbounded, Excluded(start)))
-            .next_back();
+        let mut before = self.by_start.range::<[u8], _>((Unbounded, Excluded(start)));
         let from = self.by_start.range::<[u8], _>((Included(start), Unbounded));
         before
+            .next_back()
             .into_iter()
             .chain(from.take_while(|(start, _)| range.end.is_empty() || *start < &range.end))
             .map(|(_, id)| *id)

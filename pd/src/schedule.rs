@@ -201,19 +201,15 @@ impl RangeView {
         let cooling = (self.cooling || self.held).then_some(TransferObstacle::Cooling);
         let copying = self.is_copying.then_some(TransferObstacle::Copying);
         let colocated = self.is_colocated.then_some(TransferObstacle::Colocated);
-        [self.planned_obstacle(store), cooling, copying, colocated]
-            .into_iter()
-            .flatten()
-            .min()
+        let all = [self.planned_obstacle(store), cooling, copying, colocated];
+        all.into_iter().flatten().min()
     }
 
     /// What prevents a move to `store` that can wait.
     pub fn planned_obstacle(&self, store: StoreId) -> Option<TransferObstacle> {
-        let indexing = self
-            .indexing
-            .contains(&store)
-            .then_some(TransferObstacle::Indexing);
-        self.obstacle(store).or(indexing)
+        let is_indexing = self.indexing.contains(&store);
+        self.obstacle(store)
+            .or(is_indexing.then_some(TransferObstacle::Indexing))
     }
 
     /// What prevents the leader from moving to `store`, however urgent the move is. The store must

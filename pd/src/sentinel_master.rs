@@ -79,18 +79,14 @@ impl SentinelMaster {
         let best = scores
             .iter()
             .max_by_key(|(store, score)| (**score, Reverse(**store)));
-        let (own, most) = (
-            self.store.and_then(|store| scores.get(&store)),
-            best.map_or(0, |it| *it.1),
-        );
+        let own = self.store.and_then(|store| scores.get(&store));
+        let most = best.map_or(0, |it| *it.1);
         let is_outdone = own.is_some_and(|own| 2 * most > 3 * own);
         self.outdone_ms = is_outdone.then(|| self.outdone_ms.unwrap_or(now_ms));
-        if own.is_none()
-            || own == Some(&0) && is_outdone
-            || self
-                .outdone_ms
-                .is_some_and(|since| now_ms >= since + BETTER_FOR_MS)
-        {
+        let has_lasted = self
+            .outdone_ms
+            .is_some_and(|ms| now_ms >= ms + BETTER_FOR_MS);
+        if own.is_none() || own == Some(&0) && is_outdone || has_lasted {
             (self.store, self.outdone_ms) = (best.map(|it| *it.0), None);
         }
     }

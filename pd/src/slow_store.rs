@@ -134,11 +134,8 @@ impl SlowStores {
             self.suspects.entry(*store).or_insert(now_ms);
         }
         // A silent store leads nothing either. It is judged anew when it is back.
-        if self
-            .slow
-            .as_ref()
-            .is_none_or(|slow| !paces.contains_key(&slow.store))
-        {
+        let is_silent = |slow: &SlowStore| !paces.contains_key(&slow.store);
+        if self.slow.as_ref().is_none_or(is_silent) {
             self.find(now_ms, findings, config.slow_store_well_after_ms);
         }
     }

@@ -127,11 +127,7 @@ impl SplitTrial {
     fn goes_on(&mut self, now_ms: u64, view: &ClusterView, qps: u64, is_crossing: bool) -> bool {
         let before = self.before_qps;
         let is_new = |r: &&RangeView| r.range.id > self.newest_before;
-        let mut goals = view
-            .ranges
-            .iter()
-            .filter(is_new)
-            .filter_map(|r| r.goal.as_ref());
+        let mut goals = view.ranges.iter().filter(is_new).flat_map(|r| &r.goal);
         let is_moving = goals.any(|it| !matches!(it, OperatorGoal::Lead(_)));
         if let Some(failed_ms) = self.failed_ms {
             let is_merging = |r: &RangeView| r.goal_of == Some(Scheduler::MergeRanges);

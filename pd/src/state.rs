@@ -147,24 +147,13 @@ pub fn encode(kind: Kind) -> Bytes {
 /// Reads the whole state, except for the [`hints`] and the stop leases. The error names a record that this version can't read.
 pub fn read_state(view: &dyn View) -> Result<PlacementState, String> {
     let mut stores = Vec::new();
-    let mut unreadable = None;
-    view.scan(
-        keys::STORES,
-        keys::STORES_END,
-        &mut |key, value| match StoreRecord::decode(value) {
-            Ok(record) if keys::decode_store(key) == Some(StoreId(record.store)) => {
-                stores.push(record);
-                ControlFlow::Continue(())
-            }
-            _ => {
-                unreadable = Some(format!("the placement record {key:02x?} is unreadable"));
-                ControlFlow::Break(())
-            }
-        },
-    );
-    if let Some(why) = unreadable {
-        return Err(why);
-    }
+    view.scan(keys::STORES, keys::STORES_END, &mut |key, value| {
+        let is_own = |it: &StoreRecord| keys::decode_store(key) == Some(StoreId(it.store));
+        let record = StoreRecord::decode(value).ok().filter(is_own);
+        stores.push(record.ok_or_else(|| unreadable(key)));
+        ControlFlow::Continue(())
+    });
+    let stores = stores.into_iter().collect::<Result<_, _>>()?;
     let mut settings = Vec::new();
     view.scan(keys::CONFIG, keys::CONFIG_END, &mut |key, value| {
         // Skip a name or value that isn't text: no command writes one.
@@ -204,36 +193,27 @@ fn refused(why: impl Into<String>) -> PlacementReply {
 
 /// Executes a command. Each arm checks everything before it writes anything.
 fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply, String> {
-    let state = read_state(txn)?;
-    let (mut first_id, mut ranges) = (0, Vec::new());
+    let mut state = read_state(txn)?;
+    let mut reply = PlacementReply::default();
     match kind {
         Kind::ReadState(_) => {
-            let hints = hints::StoredHints::read(txn, now_ms)?.into_hints();
-            let stop_leases = stop_leases::read(txn, &state, now_ms)?;
-            return Ok(PlacementReply {
-                state: Some(PlacementState {
-                    hints,
-                    stop_leases,
-                    ..state
-                }),
-                ..Default::default()
-            });
+            state.hints = hints::StoredHints::read(txn, now_ms)?.into_hints();
+            state.stop_leases = stop_leases::read(txn, &state, now_ms)?;
+            reply.state = Some(state);
+            return Ok(reply);
         }
         Kind::AllocateIds(c) => {
             let hints = hints::StoredHints::read(txn, now_ms)?;
-            let first_id = allocate_ids(&state, c.count, txn)?;
+            reply.first_id = allocate_ids(&state, c.count, txn)?;
             if c.is_manual_split {
-                hints.note_manual(first_id..first_id + c.count, txn);
+                hints.note_manual(reply.first_id..reply.first_id + c.count, txn);
             }
-            return Ok(PlacementReply {
-                first_id,
-                ..Default::default()
-            });
+            return Ok(reply);
         }
         Kind::RegisterStore(c) => {
             let hints = hints::StoredHints::read(txn, now_ms)?;
-            (first_id, ranges) = register_store(&state, c, txn)?;
-            let given = ranges.iter().map(|range| range.id);
+            (reply.first_id, reply.ranges) = register_store(&state, c, txn)?;
+            let given = reply.ranges.iter().map(|range| range.id);
             hints.registered(state.next_id, given, state.stores.is_empty(), txn);
         }
         Kind::SetStoreState(c) => set_store_state(&state, c, now_ms, txn)?,
@@ -244,10 +224,8 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
         | Kind::RemoveTable(_)
         | Kind::RestoreTable(_)
         | Kind::ReadTables(_) => {
-            return Ok(PlacementReply {
-                tables: tables::execute(&state, kind, txn)?,
-                ..Default::default()
-            })
+            reply.tables = tables::execute(&state, kind, txn)?;
+            return Ok(reply);
         }
         Kind::ReadBackupRecords(c) => return Ok(backups::read(&c.prefix, txn)),
         Kind::WriteBackupRecord(c) => return backups::write(c, txn),
@@ -264,12 +242,8 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
             write_counter(txn, keys::CATALOG_VERSION, state.catalog_version + 1);
         }
     }
-    Ok(PlacementReply {
-        first_id,
-        ranges,
-        state: Some(read_state(txn)?),
-        ..Default::default()
-    })
+    reply.state = Some(read_state(txn)?);
+    Ok(reply)
 }
 
 pub(crate) fn allocate_ids(
@@ -330,15 +304,10 @@ fn set_store_state(
     }
     if record.state != c.state || record.successor != c.successor {
         let is_removed = c.state == StoreState::Removed as u32;
-        put_store(
-            txn,
-            &StoreRecord {
-                state: c.state,
-                successor: c.successor,
-                removed_ms: if is_removed { now_ms } else { 0 },
-                ..record.clone()
-            },
-        );
+        let mut changed = record.clone();
+        (changed.state, changed.successor) = (c.state, c.successor);
+        changed.removed_ms = if is_removed { now_ms } else { 0 };
+        put_store(txn, &changed);
     }
     Ok(())
 }
@@ -518,13 +487,15 @@ fn put_store(txn: &mut Txn<'_>, record: &StoreRecord) {
 }
 
 pub(crate) fn read_counter(view: &dyn View, key: &[u8], absent: u64) -> Result<u64, String> {
-    match view.get(key) {
-        None => Ok(absent),
-        Some(value) => value[..]
-            .try_into()
-            .map(u64::from_be_bytes)
-            .map_err(|_| format!("the placement record {key:02x?} is unreadable")),
-    }
+    let Some(value) = view.get(key) else {
+        return Ok(absent);
+    };
+    let bytes = value[..].try_into().map_err(|_| unreadable(key))?;
+    Ok(u64::from_be_bytes(bytes))
+}
+
+fn unreadable(key: &[u8]) -> String {
+    format!("the placement record {key:02x?} is unreadable")
 }
 
 pub(crate) fn write_counter(txn: &mut Txn<'_>, key: &'static [u8], value: u64) {

@@ -76,13 +76,11 @@ impl LatencyMeter {
         let trips = self.trips.values().map(|trips| trips.median(now_us));
         let mut trips: Vec<u64> = trips.filter(|us| *us > 0).collect();
         trips.sort_unstable();
+        let quicker_half = trips.get(trips.len().saturating_sub(1) / 2);
         internal::Pace {
             sync_us: self.syncs.median(now_us),
             wait_us: self.waits.median(now_us),
-            trip_us: trips
-                .get(trips.len().saturating_sub(1) / 2)
-                .copied()
-                .unwrap_or(0),
+            trip_us: quicker_half.copied().unwrap_or(0),
         }
     }
 

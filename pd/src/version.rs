@@ -60,10 +60,7 @@ pub(crate) fn check(
     store: &StoreRecord,
     supports: u32,
 ) -> Result<(), String> {
-    match unsupported(&store.name, ClusterVersion(supports), of(state)) {
-        Some(why) => refuse(why),
-        None => Ok(()),
-    }
+    unsupported(&store.name, ClusterVersion(supports), of(state)).map_or(Ok(()), Err)
 }
 
 /// The error for `store` if its program, which `supports` versions up to this one, can't be part of a

@@ -158,6 +158,12 @@ impl ClusterView {
         self.ranges.iter().filter(|r| r.range.id != PLACEMENT_RANGE)
     }
 
+    /// The ranges that have a replica on `store`.
+    pub fn ranges_on(&self, store: StoreId) -> impl Iterator<Item = &RangeView> {
+        let is_there = move |r: &&RangeView| r.range.replica_on(store).is_some();
+        self.ranges.iter().filter(is_there)
+    }
+
     /// The sum of a metric over the data ranges.
     pub fn sum(&self, metric: impl Fn(&RangeView) -> u64) -> u64 {
         self.data_ranges().map(metric).sum()
@@ -407,11 +413,8 @@ impl RangeView {
     pub fn may_send_large_snapshot(&self, stores: &[StoreView]) -> bool {
         let takes =
             |s: &StoreView| s.is_staging || s.spare_bytes > snapshot_disk_bytes(self.size_bytes);
-        let lagging = self
-            .range
-            .replicas
-            .iter()
-            .filter(|r| self.lagging.contains(&r.id));
+        let lags = |r: &&Replica| self.lagging.contains(&r.id);
+        let lagging = self.range.replicas.iter().filter(lags);
         let mut receivers = lagging.filter_map(|r| find(stores, r.store));
         self.is_large() && receivers.any(|s| s.live && takes(s))
     }
@@ -470,11 +473,7 @@ impl RangeView {
             let replica = self.range.replica_on(*s);
             replica.is_some_and(|r| r.role != ReplicaRole::Learner || !self.lagging.contains(&r.id))
         };
-        voters
-            .union(learners)
-            .filter(|s| !there(s))
-            .copied()
-            .collect()
+        Vec::from_iter(voters.union(learners).filter(|s| !there(s)).copied())
     }
 
     /// The voters. In a joint configuration: those of the incoming configuration.
@@ -502,10 +501,8 @@ impl RangeView {
 
     /// Whether `store` is live and its replica keeps up (healthy-means-caught-up).
     pub fn is_healthy(&self, stores: &[StoreView], store: StoreId) -> bool {
+        let keeps_up = |r: &Replica| !self.lagging.contains(&r.id);
         find(stores, store).is_some_and(|s| s.live)
-            && self
-                .range
-                .replica_on(store)
-                .is_some_and(|r| !self.lagging.contains(&r.id))
+            && self.range.replica_on(store).is_some_and(keeps_up)
     }
 }

@@ -57,11 +57,9 @@ impl ClusterView {
             return ZoneViolations::default();
         }
         let most = share_max(self.target(range));
+        let excess = counts.values().map(|count| count.saturating_sub(most));
         ZoneViolations {
-            crowded: counts
-                .values()
-                .map(|count| count.saturating_sub(most))
-                .sum(),
+            crowded: excess.sum(),
             lacks_leader_zone: range.range.id != PLACEMENT_RANGE
                 && !zone.is_empty()
                 && !counts.contains_key(zone),
@@ -90,18 +88,12 @@ impl ClusterView {
         }
         let all = self.ranges.len();
         let risk = |(zone, count)| {
-            format!(
-                "the loss of zone {zone} would stop {count} of {all} ranges{}",
-                self.remedy()
-            )
+            let remedy = self.remedy();
+            format!("the loss of zone {zone} would stop {count} of {all} ranges{remedy}")
         };
         let mut warnings = Vec::from_iter(at_risk.into_iter().map(risk));
-        let unzoned = Vec::from_iter(
-            self.stores
-                .iter()
-                .filter(|it| it.zone.is_empty())
-                .map(|it| &it.name[..]),
-        );
+        let unzoned = self.stores.iter().filter(|it| it.zone.is_empty());
+        let unzoned = Vec::from_iter(unzoned.map(|it| &it.name[..]));
         if self.has_zones() && !unzoned.is_empty() {
             warnings.push(format!(
                 "without --zone, and taken for zones of their own: {}",
@@ -122,12 +114,8 @@ impl ClusterView {
         let counts = self.by_zone(&stores);
         let unzoned = stores.len() - counts.values().sum::<usize>();
         let has_places = |voters| {
-            unzoned
-                + counts
-                    .values()
-                    .map(|it| share_max(voters).min(*it))
-                    .sum::<usize>()
-                >= voters
+            let places = counts.values().map(|it| share_max(voters).min(*it));
+            unzoned + places.sum::<usize>() >= voters
         };
         match self.config.replication_factor.replicas(stores.len()) {
             _ if !has_places(3) => ": it takes three zones to survive the loss of one",
@@ -157,14 +145,9 @@ impl ClusterView {
             ),
         }];
         let zone = &self.config.leader_zone;
-        if let Some(leader) = range
-            .leader
-            .filter(|_| !zone.is_empty() && range.range.id != PLACEMENT_RANGE)
-        {
-            all.push(format!(
-                "its leader is {}, and leader-zone is {zone}",
-                place(leader)
-            ));
+        let is_bound = !zone.is_empty() && range.range.id != PLACEMENT_RANGE;
+        if let Some(leader) = range.leader.filter(|_| is_bound).map(place) {
+            all.push(format!("its leader is {leader}, and leader-zone is {zone}"));
         }
         all
     }

@@ -133,10 +133,8 @@ impl DriverLeaderState {
         }
         // The replicas of these stores may be healthy only because this one passes their messages on.
         let relays_for = |other: &&StoreView| {
-            let mut relays = self
-                .store(other.id)
-                .into_iter()
-                .flat_map(|it| &it.report.relays);
+            let status = self.store(other.id);
+            let mut relays = status.into_iter().flat_map(|it| &it.report.relays);
             other.live && relays.any(|name| view.store(store).is_some_and(|it| it.name == *name))
         };
         let relayed = view.stores.iter().filter(relays_for);
@@ -178,14 +176,10 @@ fn survives(view: &ClusterView, range: &RangeView, store: StoreId) -> bool {
     let will_survive = expected.iter().filter(|s| stays(s)).count() > expected.len() / 2;
     will_survive
         && CONFIGURATIONS.iter().all(|roles| {
-            let voters = range.range.replicas.iter();
-            let voters: Vec<StoreId> = voters
-                .filter(|r| roles.contains(&r.role))
-                .map(|r| r.store)
-                .collect();
-            let left = voters
-                .iter()
-                .filter(|s| stays(s) && !range.indexing.contains(s));
+            let all = range.range.replicas.iter();
+            let voters = Vec::from_iter(all.filter(|r| roles.contains(&r.role)).map(|r| r.store));
+            let counts = |s: &&StoreId| stays(s) && !range.indexing.contains(s);
+            let left = voters.iter().filter(counts);
             let healthy = left.filter(|s| range.is_healthy(&view.stores, **s));
             healthy.count() > voters.len() / 2
         })

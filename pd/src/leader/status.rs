@@ -57,9 +57,8 @@ impl DriverLeaderState {
         let ready = self.is_ready(state) && self.knows_all_ranges(state);
         let draining = present(state).filter(|s| StoreState::of(s) == StoreState::Draining);
         let progress = |store: StoreId| {
-            let holds = |route: &&Route| route.range.replica_on(store).is_some();
             let leads = |route: &&Route| self.leader_of(route).is_some_and(|it| it.store == store);
-            let replicas = self.routes.iter().filter(holds).count() as u64;
+            let replicas = self.replicas_on(store);
             let at_first = self.drains.get(&store).copied().unwrap_or(0);
             DrainProgress {
                 store,
@@ -90,18 +89,12 @@ impl DriverLeaderState {
             say(Scheduler::Manual, self.not_ready(state));
         }
         if view.leader.is_none() {
-            say(
-                Scheduler::Manual,
-                "no store says that it leads the range".into(),
-            );
+            let text = "no store says that it leads the range";
+            say(Scheduler::Manual, text.into());
         }
         if let Some(o) = self.operators.of(range) {
-            let text = format!(
-                "operator {} is under way: {}; {}",
-                o.id,
-                o.goal,
-                o.waits_for()
-            );
+            let (id, goal, waits_for) = (o.id, &o.goal, o.waits_for());
+            let text = format!("operator {id} is under way: {goal}; {waits_for}");
             say(o.scheduler, text);
         }
         if view.backing_off {
@@ -138,11 +131,8 @@ impl DriverLeaderState {
 
     /// Records the largest number of replicas on each draining store.
     pub(super) fn note_drains(&mut self, state: &PlacementState) {
-        let progress = self.drain_progress(state);
-        self.drains = progress
-            .into_iter()
-            .map(|p| (p.store, p.replicas_at_first))
-            .collect();
+        let progress = self.drain_progress(state).into_iter();
+        self.drains = progress.map(|p| (p.store, p.replicas_at_first)).collect();
     }
 }
 

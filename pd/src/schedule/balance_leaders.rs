@@ -31,11 +31,8 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     let proposals_max = view.transfers_left();
     let mut view = view.clone();
     let text = loop {
-        let counts: Vec<String> = leaders
-            .iter()
-            .map(|(s, n)| format!("{} {n}", view.name(*s)))
-            .collect();
-        let counts = counts.join(", ");
+        let count = |(store, n): (&StoreId, &u64)| format!("{} {n}", view.name(*store));
+        let counts = Vec::from_iter(leaders.iter().map(count)).join(", ");
         let (sources, targets) = ranked(&leaders);
         let (most, least) = (sources[0], targets[0]);
         if leaders[&most] - leaders[&least] <= tolerance {
@@ -47,19 +44,11 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
         let loads = LeaderLoads::of(&view);
         let Some((range, from, to)) = best_move(&view, &loads, &leaders, tolerance) else {
             let stuck = tally(led_by(&view, most).filter_map(|r| obstacle(&loads, r, most, least)));
-            break format!(
-                "no leader can move from {} to {} ({stuck}): {counts}",
-                view.name(most),
-                view.name(least)
-            );
+            let (most, least) = (view.name(most), view.name(least));
+            break format!("no leader can move from {most} to {least} ({stuck}): {counts}");
         };
-        let reason = format!(
-            "{} leads {} ranges, {} leads {}",
-            view.name(from),
-            leaders[&from],
-            view.name(to),
-            leaders[&to]
-        );
+        let leads = |store| format!("{} leads {}", view.name(store), leaders[&store]);
+        let reason = format!("{} ranges, {}", leads(from), leads(to));
         output.propose(range.range.id, OperatorGoal::Lead(to), reason);
         *leaders.get_mut(&from).expect("a source") -= 1;
         *leaders.get_mut(&to).expect("a target") += 1;
@@ -79,19 +68,12 @@ fn best_move<'a>(
     let (sources, targets) = ranked(leaders);
     for &from in &sources {
         let led = Vec::from_iter(led_by(view, from));
-        for &to in targets
-            .iter()
-            .filter(|to| leaders[&from] > leaders[to] + tolerance)
-        {
-            let movable = led
-                .iter()
-                .copied()
-                .filter(|r| obstacle(loads, r, from, to).is_none());
+        let leads_less = |to: &&StoreId| leaders[&from] > leaders[to] + tolerance;
+        for &to in targets.iter().filter(leads_less) {
+            let is_free = |r: &&RangeView| obstacle(loads, r, from, to).is_none();
             // Take the least busy range, and rather one with data: spread_hot_leaders.rs balances load.
-            let busy = |r: &&RangeView| r.qps() / 100;
-            if let Some(range) =
-                movable.min_by_key(|r| (busy(r), r.size_bytes < 1 << 20, r.range.id))
-            {
+            let rank = |r: &&RangeView| (r.qps() / 100, r.size_bytes < 1 << 20, r.range.id);
+            if let Some(range) = led.iter().copied().filter(is_free).min_by_key(rank) {
                 return Some((range, from, to));
             }
         }
@@ -115,11 +97,7 @@ fn first_of_chain<'a>(
     let mut seen = BTreeSet::from_iter(leaders.keys().copied().filter(|s| leaders[s] == least));
     let mut queue = VecDeque::from_iter(seen.iter().map(|store| (*store, None)));
     while let Some((to, first)) = queue.pop_front() {
-        for range in view
-            .ranges
-            .iter()
-            .filter(|r| r.range.replica_on(to).is_some())
-        {
+        for range in view.ranges_on(to) {
             let can_give = |from: &StoreId| {
                 leaders.contains_key(from) && obstacle(loads, range, *from, to).is_none()
             };

@@ -20,12 +20,11 @@ use super::members::StoreChooser;
 use super::spread_zones::moved;
 use super::{ranked, SchedulerOutput};
 use crate::config::ReplicationFactor;
-use crate::operator::{OperatorGoal, Proposal, Scheduler};
-use crate::view::{ClusterView, DiskSpace, RangeView};
+use crate::operator::{OperatorGoal, Scheduler};
+use crate::view::{ClusterView, DiskSpace, RangeView, StoreView};
+use bytes::Bytes;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeMap;
-
-const ME: Scheduler = Scheduler::BalanceReplicas;
 
 /// Weight of an empty replica.
 const REPLICA_BYTES: u64 = 128 << 20;
@@ -48,11 +47,10 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     }
     let mut held = weights(view);
     if held.len() < 2 {
-        let text = format!(
-            "stores that can hold more: {}; balance takes two",
-            held.len()
-        );
-        return output.because(text);
+        let count = held.len();
+        return output.because(format!(
+            "stores that can hold more: {count}; balance takes two"
+        ));
     }
     if view.data_stores().count() < 3 && view.config.replication_factor == ReplicationFactor::Auto {
         // Ranges have a single replica here. A third store would undo any move.
@@ -76,17 +74,15 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
         if output.proposals.len() as u64 >= proposals_max {
             break format!("no more moves at a time: {shown}");
         }
-        let Some(best) = best_move(&view, &held, tolerance, |r| Some(r.size_bytes)) else {
-            output
-                .proposals
-                .extend(split(&view, &held, tolerance.max(mean / 5)));
+        let best = best_move(&view, &held, tolerance, |r| Some(r.size_bytes));
+        let Some((range, from, to)) = best else {
+            split(&view, &held, tolerance.max(mean / 5), output);
             break if view.arriving()[&least] >= view.config.store_snapshots_max {
                 format!("{} receives as many as it may: {shown}", view.name(least))
             } else {
                 format!("no replica that could move would make it more even: {shown}")
             };
         };
-        let ReplicaMove { range, from, to } = best;
         let weight = weight(range.size_bytes);
         let voters = moved(&range.expected_voters(), from, to);
         let reason = if is_short(from) {
@@ -110,38 +106,28 @@ pub(super) fn moves_left(view: &ClusterView) -> u64 {
     view.config.replica_moves_max.saturating_sub(moving)
 }
 
-/// The split of a range of which one half could move. It waits until all else is done, and leaves some splits for load.
-fn split(view: &ClusterView, held: &BTreeMap<StoreId, u64>, tolerance: u64) -> Option<Proposal> {
+/// Proposes the split of a range of which one half could move. It waits until all else is done, and leaves some splits for load.
+fn split(
+    view: &ClusterView,
+    held: &BTreeMap<StoreId, u64>,
+    tolerance: u64,
+    output: &mut SchedulerOutput,
+) {
     let shares = FairStoreShares::of(view);
+    let is_quiet = |r: &RangeView| r.goal.is_none() && r.lagging.is_empty();
     let may_split = shares.ranges_left > shares.stores as isize / 3
         && view.config.is_on("range-split")
-        && view
-            .ranges
-            .iter()
-            .all(|r| r.goal.is_none() && r.lagging.is_empty());
+        && view.ranges.iter().all(is_quiet);
     let half = |r: &RangeView| {
         (r.size_bytes >= shares.bytes * 2 / 3 && !r.is_unsplittable && shares.splits_data.covers(r))
             .then_some(r.size_bytes / 2)
     };
-    let ReplicaMove { range, from, to } =
-        may_split.then(|| best_move(view, held, tolerance, half))??;
-    Some(Proposal {
-        range: range.range.id,
-        goal: OperatorGoal::Split(Default::default()),
-        scheduler: ME,
-        reason: format!(
-            "{} has no range that fits {}",
-            view.name(from),
-            view.name(to)
-        ),
-    })
-}
-
-/// A replica that can move, and between which stores.
-struct ReplicaMove<'a> {
-    range: &'a RangeView,
-    from: StoreId,
-    to: StoreId,
+    let best = may_split.then(|| best_move(view, held, tolerance, half));
+    if let Some((range, from, to)) = best.flatten() {
+        let (from, to) = (view.name(from), view.name(to));
+        let reason = format!("{from} has no range that fits {to}");
+        output.propose(range.range.id, OperatorGoal::Split(Bytes::new()), reason);
+    }
 }
 
 /// Whether `range` is being repaired, or lacks voters that can be added.
@@ -163,11 +149,8 @@ pub(super) fn weight(size_bytes: u64) -> u64 {
 /// The weight of the replicas on each store that can give or take one. A successor first gets those of the store that it replaces.
 fn weights(view: &ClusterView) -> BTreeMap<StoreId, u64> {
     let replicas = view.replicas();
-    let replaced = || {
-        view.stores
-            .iter()
-            .filter(|s| !s.successor.is_empty() && replicas[&s.id] > 0)
-    };
+    let is_replaced = |s: &&StoreView| !s.successor.is_empty() && replicas[&s.id] > 0;
+    let replaced = || view.stores.iter().filter(is_replaced);
     let is_successor = |name: &str| replaced().any(|s| s.successor == name);
     let able = view.data_stores().filter(|s| s.live && !s.draining);
     let able = able.filter(|s| !is_successor(&s.name));
@@ -178,10 +161,7 @@ fn weights(view: &ClusterView) -> BTreeMap<StoreId, u64> {
 fn show(view: &ClusterView) -> String {
     let counts = view.replicas();
     let able = view.data_stores().filter(|s| s.live && !s.draining);
-    let parts: Vec<String> = able
-        .map(|s| format!("{} {}", s.name, counts[&s.id]))
-        .collect();
-    parts.join(", ")
+    Vec::from_iter(able.map(|s| format!("{} {}", s.name, counts[&s.id]))).join(", ")
 }
 
 /// The next replica to move: from the store with the greatest weight to the one with the least, if
@@ -192,7 +172,7 @@ fn best_move<'a>(
     held: &BTreeMap<StoreId, u64>,
     tolerance: u64,
     moved_bytes: impl Fn(&RangeView) -> Option<u64>,
-) -> Option<ReplicaMove<'a>> {
+) -> Option<(&'a RangeView, StoreId, StoreId)> {
     let chooser = StoreChooser::new(view);
     let (sources, targets) = ranked(held);
     for &from in &sources {
@@ -203,10 +183,8 @@ fn best_move<'a>(
         };
         let own = view.ranges.iter().filter(may_leave);
         let own = Vec::from_iter(own.filter_map(|r| Some((r, weight(moved_bytes(r)?)))));
-        for &to in targets
-            .iter()
-            .filter(|to| held[&from] > held[to] + tolerance)
-        {
+        let holds_less = |to: &&StoreId| held[&from] > held[to] + tolerance;
+        for &to in targets.iter().filter(holds_less) {
             let gap = held[&from] - held[&to];
             let small = own.iter().filter(|(_, weight)| gap >= weight * 5 / 4);
             let fits = |(r, _): &&(&RangeView, u64)| {
@@ -220,7 +198,7 @@ fn best_move<'a>(
                 (leads, gap.abs_diff(2 * weight), r.range.id)
             });
             if let Some(&(range, _)) = best {
-                return Some(ReplicaMove { range, from, to });
+                return Some((range, from, to));
             }
         }
     }

@@ -34,11 +34,8 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
             && !(r.held || r.led_by_hand || r.is_copying)
     };
     output.because(&reason);
-    for range in ranges
-        .into_iter()
-        .filter(may_move)
-        .take(view.transfers_left() as usize)
-    {
+    let movable = ranges.into_iter().filter(may_move);
+    for range in movable.take(view.transfers_left() as usize) {
         output.propose(range.range.id, OperatorGoal::Lead(to), reason.clone());
     }
 }

@@ -1,11 +1,10 @@
 //! Explains why the replicas of a draining or removed store stay where they are, and what a person can do about it.
 
-use super::members::{PlacementVeto, StoreChooser};
+use super::members::{PlacementVeto, Refusals, StoreChooser};
 use crate::config::ReplicationFactor;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::settings::{PLACEMENT_REPLICAS, REPLICATION_FACTOR};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
-use std::collections::BTreeMap;
 
 /// Why `store` can't be emptied until a person acts, with the commands that help; `None` = it can. The store need not be
 /// draining yet.
@@ -15,10 +14,7 @@ pub fn obstacle(view: &ClusterView, store: StoreId) -> Option<String> {
         leaving.draining = true;
     }
     let successor = view.store(store).map_or("", |s| &s.successor);
-    let holds_any = view
-        .ranges
-        .iter()
-        .any(|r| r.range.replica_on(store).is_some());
+    let holds_any = view.ranges_on(store).next().is_some();
     let stuck = stuck_ranges(&view, store);
     // The replicas of a lost store go to any store that can take them.
     let go_elsewhere = view.store(store).is_some_and(|s| s.lost) && stuck.is_empty();
@@ -61,7 +57,7 @@ pub fn obstacle(view: &ClusterView, store: StoreId) -> Option<String> {
 }
 
 /// A range, and why the stores that could hold it, and don't, refuse it.
-type StuckRange<'a> = (&'a RangeView, BTreeMap<StoreId, PlacementVeto>);
+type StuckRange<'a> = (&'a RangeView, Refusals);
 
 /// The ranges that need their voter on `store`, because no other store can take it.
 fn stuck_ranges(view: &ClusterView, store: StoreId) -> Vec<StuckRange<'_>> {
@@ -73,10 +69,8 @@ fn stuck_ranges(view: &ClusterView, store: StoreId) -> Vec<StuckRange<'_>> {
         }
         let mut refusals = chooser.choose(range, &voters).err()?;
         refusals.retain(|_, why| !matches!(why, PlacementVeto::Holds | PlacementVeto::Role));
-        let will_pass = refusals
-            .values()
-            .any(|why| matches!(why, PlacementVeto::Busy | PlacementVeto::Stopping));
-        (!will_pass).then_some((range, refusals))
+        let passes = |why: &_| matches!(why, PlacementVeto::Busy | PlacementVeto::Stopping);
+        (!refusals.values().any(passes)).then_some((range, refusals))
     });
     stuck.collect()
 }

@@ -41,6 +41,9 @@ impl fmt::Display for PlacementVeto {
     }
 }
 
+/// Why each of some stores can't get a replica of a range.
+pub type Refusals = BTreeMap<StoreId, PlacementVeto>;
+
 /// Chooses stores for replicas. Counts the replicas that each store holds and receives.
 #[derive(Debug)]
 pub struct StoreChooser<'a> {
@@ -116,7 +119,7 @@ impl<'a> StoreChooser<'a> {
         &self,
         range: &RangeView,
         taken: &BTreeSet<StoreId>,
-    ) -> Result<StoreId, BTreeMap<StoreId, PlacementVeto>> {
+    ) -> Result<StoreId, Refusals> {
         let mut refusals = BTreeMap::new();
         let free = self.view.stores.iter().map(|s| s.id).filter(|s| {
             let refusal = self.refusal(range, taken, *s);
@@ -130,22 +133,13 @@ impl<'a> StoreChooser<'a> {
             !view.is_lost(**s) && !view.is_draining(**s) && view.belongs(range.range.id, **s)
         };
         let violations = |s: &StoreId| {
-            view.zone_violations(
-                range,
-                &taken.iter().filter(stays).chain([s]).copied().collect(),
-            )
+            let voters = taken.iter().filter(stays).chain([s]).copied().collect();
+            view.zone_violations(range, &voters)
         };
-        let is_low = |s: &StoreId| view.store(*s).is_none_or(|it| it.disk != DiskSpace::Enough);
-        let best = free.min_by_key(|s| {
-            (
-                violations(s),
-                !has_learner(range, *s),
-                is_low(s),
-                self.weight(*s),
-                *s,
-            )
-        });
-        best.ok_or(refusals)
+        let is_low = |s: &StoreId| view.disk(*s) != DiskSpace::Enough;
+        let needs_copy = |s: &StoreId| !has_learner(range, *s);
+        let rank = |s: &StoreId| (violations(s), needs_copy(s), is_low(s), self.weight(*s), *s);
+        free.min_by_key(rank).ok_or(refusals)
     }
 
     /// The weight of the replicas that `store` has, or is about to.
@@ -169,7 +163,7 @@ impl<'a> StoreChooser<'a> {
 
     /// Formats refusals, for example "n1 and n2 holding one already, n4 silent". There are none if a voter waits for a
     /// store that does not exist yet.
-    pub fn explain(&self, refusals: &BTreeMap<StoreId, PlacementVeto>) -> String {
+    pub fn explain(&self, refusals: &Refusals) -> String {
         if refusals.is_empty() {
             return "its successor has not joined yet".into();
         }
@@ -178,11 +172,8 @@ impl<'a> StoreChooser<'a> {
             let name = self.view.name(*store);
             by_kind.entry(*refusal).or_default().push(name);
         }
-        let parts: Vec<String> = by_kind
-            .iter()
-            .map(|(refusal, names)| format!("{} {refusal}", names.join(" and ")))
-            .collect();
-        parts.join(", ")
+        let part = |(why, names): (_, Vec<String>)| format!("{} {why}", names.join(" and "));
+        Vec::from_iter(by_kind.into_iter().map(part)).join(", ")
     }
 
     /// Sort key for removing voters of `range`: the store with the greatest key goes first.
@@ -222,10 +213,8 @@ impl<'a> StoreChooser<'a> {
         most: usize,
     ) -> BTreeSet<StoreId> {
         while voters.len() > most.max(1) {
-            let worst = voters
-                .iter()
-                .max_by_key(|s| self.dispensable(range, &voters, **s));
-            let worst = *worst.expect("more than one");
+            let rank = |s: &&StoreId| self.dispensable(range, &voters, **s);
+            let worst = *voters.iter().max_by_key(rank).expect("more than one");
             voters.remove(&worst);
         }
         voters
@@ -257,7 +246,7 @@ impl<'a> StoreChooser<'a> {
         range: &RangeView,
         taken: &BTreeSet<StoreId>,
         store: StoreId,
-    ) -> Option<Result<StoreId, BTreeMap<StoreId, PlacementVeto>>> {
+    ) -> Option<Result<StoreId, Refusals>> {
         let old = self.view.store(store).filter(|s| !s.successor.is_empty())?;
         let Some(new) = self.view.store_named(&old.successor) else {
             return (!old.lost).then(|| Err(BTreeMap::new()));
@@ -277,7 +266,7 @@ impl<'a> StoreChooser<'a> {
         &mut self,
         range: &RangeView,
         leaving: &BTreeSet<StoreId>,
-    ) -> Result<BTreeSet<StoreId>, BTreeMap<StoreId, PlacementVeto>> {
+    ) -> Result<BTreeSet<StoreId>, Refusals> {
         let now = range.voter_stores();
         let staying: BTreeSet<StoreId> = now.difference(leaving).copied().collect();
         let target = self.view.target(range);

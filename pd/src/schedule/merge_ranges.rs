@@ -40,10 +40,8 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
     pairs.retain(|it| rules.reason(it).is_some());
     pairs.sort_by_cached_key(|it| {
         let copied = it.new_stores().len() as u64 * (it.moves.size_bytes + 1);
-        (
-            copied * 100 / (it.size_bytes() + 1),
-            it.left.leader != it.right.leader,
-        )
+        let percent = copied * 100 / (it.size_bytes() + 1);
+        (percent, it.left.leader != it.right.leader)
     });
     let mut chooser = StoreChooser::new(view);
     let mut taken = BTreeSet::from_iter(near_merges(view));

@@ -8,10 +8,8 @@ use crate::view::ClusterView;
 
 /// Keeps at most `leader-transfers-max` transfers running.
 pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
-    let (zone, stores) = (
-        &view.config.leader_zone,
-        Vec::from_iter(view.can_lead_in_zone()),
-    );
+    let zone = &view.config.leader_zone;
+    let stores = Vec::from_iter(view.can_lead_in_zone());
     if zone.is_empty() {
         return output.because("leader-zone is not set");
     }
@@ -27,12 +25,10 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
         }
         outside += 1;
         let (id, obstacle) = (range.range.id, |store| range.planned_obstacle(store));
-        let best = stores.iter().min_by_key(|it| {
-            (
-                obstacle(**it).map(|it| (it == TransferObstacle::NoVoter, it)),
-                leaders[it],
-            )
-        });
+        let hindrance = |store| obstacle(store).map(|it| (it == TransferObstacle::NoVoter, it));
+        let best = stores
+            .iter()
+            .min_by_key(|it| (hindrance(**it), leaders[it]));
         let to = *best.expect("there are some");
         match obstacle(to).or(range.is_copying.then_some(TransferObstacle::Copying)) {
             _ if range.held || range.led_by_hand => {

@@ -34,19 +34,10 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
             DiskSpace::Full => format!("the disk of {} is full", from.name),
             _ => format!("{} is low on disk space", from.name),
         };
-        let able = view
-            .stores
-            .iter()
-            .filter(|to| may_take(view, range, from, to));
-        let best = able.min_by_key(|to| {
-            let is_outside = !view.is_in_leader_zone(to);
-            (
-                !to.can_lead_but_for_disk(),
-                to.disk,
-                is_outside,
-                leaders[&to.id],
-                to.id,
-            )
+        let takes = |to: &&StoreView| may_take(view, range, from, to);
+        let best = view.stores.iter().filter(takes).min_by_key(|to| {
+            let (is_unfit, is_outside) = (!to.can_lead_but_for_disk(), !view.is_in_leader_zone(to));
+            (is_unfit, to.disk, is_outside, leaders[&to.id], to.id)
         });
         if let Some(to) = best {
             *leaders.get_mut(&to.id).expect("a store") += 1;

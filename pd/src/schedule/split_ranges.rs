@@ -122,24 +122,17 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
         let is_over_limit = range.size_bytes >= view.config.range_split_bytes
             || shares.is_too_large_to_copy(view, range);
         let (key, reason, kept) = if is_over_limit || shares.is_too_large(&[range]) {
-            (
-                bound_between_loads(range)
-                    .filter(|_| !is_over_limit)
-                    .unwrap_or_default(),
-                format!("it holds {} bytes", range.size_bytes),
-                0,
-            )
+            let key = bound_between_loads(range).filter(|_| !is_over_limit);
+            let reason = format!("it holds {} bytes", range.size_bytes);
+            (key.unwrap_or_default(), reason, 0)
         } else if is_too_busy(range, shares.qps / 2) {
             let kept = if range.qps() > shares.qps * 3 / 2 {
                 0
             } else {
                 kept_for_busier(range.qps())
             };
-            (
-                range.load_key.clone(),
-                format!("{} requests/s", range.qps()),
-                kept,
-            )
+            let reason = format!("{} requests/s", range.qps());
+            (range.load_key.clone(), reason, kept)
         } else {
             if let Some(veto) = SplitVeto::of(range) {
                 output.because_of(id, veto.text(range));
@@ -151,10 +144,8 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
             let text = format!("{reason}, and not split: two ranges for each store are the limit");
             output.because_of(id, text);
         } else if free && range.is_copying {
-            output.because_of(
-                id,
-                format!("{reason}, and not split while a replica catches up"),
-            );
+            let text = format!("{reason}, and not split while a replica catches up");
+            output.because_of(id, text);
             waiting += 1;
         } else if !free
             || range.backing_off

@@ -37,18 +37,14 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
             continue;
         }
         let Some((from, to)) = best_move(view, &chooser, range, violations) else {
-            output.because_of(
-                id,
-                "no store that can take a replica now would spread it better",
-            );
+            let text = "no store that can take a replica now would spread it better";
+            output.because_of(id, text);
             continue;
         };
         chooser.take(range, to);
+        let zone = &view.config.leader_zone;
         let reason = match violations.crowded {
-            0 => format!(
-                "no voter lies in the leader-zone {}",
-                view.config.leader_zone
-            ),
+            0 => format!("no voter lies in the leader-zone {zone}"),
             _ => "too many voters lie in one zone".into(),
         };
         let goal = OperatorGoal::only_voters(moved(&voters, from, to));
@@ -65,10 +61,8 @@ pub fn schedule(view: &ClusterView, output: &mut SchedulerOutput) {
 
 /// `voters` with `to` in place of `from`.
 pub(super) fn moved(voters: &BTreeSet<StoreId>, from: StoreId, to: StoreId) -> BTreeSet<StoreId> {
-    voters
-        .iter()
-        .map(|it| if *it == from { to } else { *it })
-        .collect()
+    let replaced = |it: &StoreId| if *it == from { to } else { *it };
+    voters.iter().map(replaced).collect()
 }
 
 /// The move that lessens `violations` most. It keeps the leader if it can, and goes from a store with many replicas to one with few.
@@ -79,22 +73,13 @@ fn best_move(
     violations: ZoneViolations,
 ) -> Option<(StoreId, StoreId)> {
     let voters = range.expected_voters();
-    let targets = view
-        .stores
-        .iter()
-        .map(|it| it.id)
-        .filter(|to| chooser.refusal(range, &voters, *to).is_none());
+    let takes = |to: &StoreId| chooser.refusal(range, &voters, *to).is_none();
+    let targets = view.stores.iter().map(|it| it.id).filter(takes);
     let moves = targets.flat_map(|to| voters.iter().map(move |from| (*from, to)));
     let judge = |(from, to)| {
         let after = view.zone_violations(range, &moved(&voters, from, to));
-        (
-            after,
-            range.leader == Some(from),
-            chooser.weight(to),
-            Reverse(chooser.weight(from)),
-            from,
-            to,
-        )
+        let weights = (chooser.weight(to), Reverse(chooser.weight(from)));
+        (after, range.leader == Some(from), weights, from, to)
     };
     let (after, .., from, to) = moves.map(judge).min()?;
     (after < violations).then_some((from, to))

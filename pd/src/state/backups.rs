@@ -49,12 +49,9 @@ pub(crate) fn write(write: WriteBackupRecord, txn: &mut Txn<'_>) -> Result<Place
         _ if value.is_empty() => txn.delete(key.clone()),
         _ => txn.put(key.clone(), value),
     }
+    let stored = txn.get(&key).map(|value| (name, value));
     Ok(PlacementReply {
-        backup_records: txn
-            .get(&key)
-            .map(|value| (name, value))
-            .into_iter()
-            .collect(),
+        backup_records: stored.into_iter().collect(),
         ..PlacementReply::default()
     })
 }

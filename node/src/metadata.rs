@@ -230,11 +230,8 @@ impl MetadataCache {
             newest = std::cmp::max_by_key(newest, set, |set| set.revision);
         }
         self.adopt_in_background(node, newest, confirms).await;
-        holders.extend(
-            self.known()
-                .is_on_disk()
-                .then_some(node.identity.store_id()),
-        );
+        let me = node.identity.store_id();
+        holders.extend(self.known().is_on_disk().then_some(me));
         let stores = BTreeMap::from_iter(with_registered(node.book.all(), registered));
         let lacking = Vec::from_iter(stores.keys().copied().filter(|it| !holders.contains(it)));
         is_sure_majority(&stores, &holders).then_some(lacking)

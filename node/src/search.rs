@@ -27,16 +27,13 @@ pub fn indexed_databases(node: &Node) -> Vec<Database> {
 pub async fn announce(node: &Arc<Node>) -> anyhow::Result<()> {
     let this = node.clone();
     for (db, is_indexed) in node.world.blocking(move || corrections(&this)).await? {
-        ClusterAdmin::of(node)
-            .change_metadata(|records| {
-                Ok(if is_indexed {
-                    records.insert(record_name(db), Bytes::new())
-                } else {
-                    records.remove(&record_name(db))
-                })
-            })
-            .await
-            .map_err(anyhow::Error::msg)?;
+        let cluster = ClusterAdmin::of(node);
+        let changed = cluster.change_metadata(|records| {
+            records.remove(&record_name(db));
+            records.extend(is_indexed.then(|| (record_name(db), Bytes::new())));
+            Ok(())
+        });
+        changed.await?;
     }
     Ok(())
 }

@@ -39,11 +39,8 @@ fn view(node: &Node, names: &[String]) -> SentinelView {
     }
     let masters = node.sentinel_masters(names);
     // Subscribers also learn of a master by asking, and so before it is announced.
-    node.heartbeats
-        .membership_state
-        .masters
-        .lock()
-        .clone_from(&masters);
+    let member = &node.heartbeats.membership_state;
+    member.masters.lock().clone_from(&masters);
     SentinelView { cluster, masters }
 }
 
@@ -94,13 +91,12 @@ pub async fn watch(node: Arc<Node>, frontend: Arc<RedisFrontend>) {
             waits_kept_since = node.world.uptime();
             frontend.clients.finish_waiting();
         }
-        node.world
-            .sleep(if is_used {
-                POLL_INTERVAL
-            } else {
-                UNUSED_POLL_INTERVAL
-            })
-            .await;
+        let pause = if is_used {
+            POLL_INTERVAL
+        } else {
+            UNUSED_POLL_INTERVAL
+        };
+        node.world.sleep(pause).await;
     }
 }
 

@@ -64,17 +64,10 @@ impl Node {
 
     /// For each master name, the store that this node's subscribers take for the master; 0 = it has none.
     pub(crate) fn announced_masters(&self) -> Vec<u64> {
-        let is_heard = self
-            .heartbeats
-            .membership_state
-            .has_subscribers
-            .load(Relaxed);
-        let masters = self.heartbeats.membership_state.masters.lock();
-        Vec::from_iter(
-            masters
-                .iter()
-                .map(|(_, it)| if is_heard { it.0 } else { 0 }),
-        )
+        let member = &self.heartbeats.membership_state;
+        let is_heard = member.has_subscribers.load(Relaxed);
+        let announced = |(_, it): &(String, StoreId)| if is_heard { it.0 } else { 0 };
+        member.masters.lock().iter().map(announced).collect()
     }
 
     /// Whether this node reaches neither a majority of the stores nor the placement driver.

@@ -65,11 +65,8 @@ impl DeletionRun {
         if ended.is_some() {
             (self.began, self.deletion.count, rate) = (began, recent - count, 0);
         }
-        self.began = self
-            .seconds
-            .iter()
-            .map(|it| it.1)
-            .fold(self.began, Ord::min);
+        let beginnings = self.seconds.iter().map(|it| it.1);
+        self.began = beginnings.fold(self.began, Ord::min);
         self.deletion.count += count;
         if recent >= RATE_MIN.max(rate / RATE_FACTOR) {
             self.until = now + PAUSE;
@@ -85,6 +82,9 @@ impl Node {
         let this = &mut *self.activity.deletions.lock();
         this.number += 1;
         let id = mix(mix(now_ms ^ (self.identity.store << 44)) ^ this.number) as u32;
+        // announced-before-deleted
+        let takes_newest = is_planted("flush_takes_newest_point");
+        let point_before = |began| this.points.iter().find(|it| it.0 < began || takes_newest);
         let entry = |id, began, count| Deletion {
             id,
             kind: series.0.into(),
@@ -93,12 +93,7 @@ impl Node {
             count,
             began_ms: now_ms.saturating_sub(now.saturating_sub(began).as_millis() as u64),
             ended_ms: now_ms,
-            // announced-before-deleted
-            before: this
-                .points
-                .iter()
-                .find(|it| it.0 < began || is_planted("flush_takes_newest_point"))
-                .map(|it| it.1),
+            before: point_before(began).map(|it| it.1),
         };
         if !is_burst(series.0) {
             return add(&mut this.list, entry(id, began, 0));

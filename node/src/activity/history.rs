@@ -167,15 +167,15 @@ impl History {
 
     fn join(&mut self, column: LoadInterval, length_ms: u64) {
         let start_ms = column.start_ms / length_ms * length_ms;
-        let sums = self
-            .columns
+        let empty = || LoadInterval {
+            start_ms,
+            length_ms,
+            ..LoadInterval::default()
+        };
+        self.columns
             .entry(start_ms)
-            .or_insert_with(|| LoadInterval {
-                start_ms,
-                length_ms,
-                ..LoadInterval::default()
-            });
-        sums.add(column);
+            .or_insert_with(empty)
+            .add(column);
     }
 }
 

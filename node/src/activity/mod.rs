@@ -120,13 +120,10 @@ impl StoreActivity {
             }
         }
         for (range, _) in node.led_data() {
-            let all = before
-                .get(&range.id)
-                .zip(recent.ranges.get(&range.id))
-                .map(|(before, now)| Vec::from_iter(events_between(before, now)));
-            all.into_iter()
-                .flatten()
-                .for_each(|what| recent.present.add_event(what, range.id.0));
+            let both = before.get(&range.id).zip(recent.ranges.get(&range.id));
+            for what in Vec::from_iter(both.into_iter().flat_map(|(a, b)| events_between(a, b))) {
+                recent.present.add_event(what, range.id.0);
+            }
         }
         if start_ms <= recent.present.start_ms {
             return false;

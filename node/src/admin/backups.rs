@@ -37,11 +37,8 @@ impl ClusterAdmin<'_> {
         let promote = |records: &mut _| {
             let follows = closed_scopes::promote(records);
             let loss = closed_scopes::promotion_loss(records);
-            Ok((
-                follows,
-                closed_scopes::restores(records).remove(CLUSTER),
-                loss,
-            ))
+            let restore = closed_scopes::restores(records).remove(CLUSTER);
+            Ok((follows, restore, loss))
         };
         let (follows, restore, loss) = self.change_metadata(promote).await?;
         let waits_for = match (follows, restore) {
@@ -52,10 +49,8 @@ impl ClusterAdmin<'_> {
             }
             (true, Some(it)) => {
                 let doing = if it.is_whole || it.is_staged {
-                    format!(
-                        "is at {}, and loads the last changes",
-                        time_text(it.point_ms)
-                    )
+                    let point = time_text(it.point_ms);
+                    format!("is at {point}, and loads the last changes")
                 } else {
                     "has no whole restore point yet".into()
                 };
@@ -98,10 +93,8 @@ impl ClusterAdmin<'_> {
             order::Kind::SetRestore(set) => {
                 let change = |records: &mut _| {
                     closed_scopes::set_restore(records, &set).map_err(AdminError::Refused)?;
-                    Ok((
-                        closed_scopes::restores(records),
-                        closed_scopes::ended(records),
-                    ))
+                    let restores = closed_scopes::restores(records);
+                    Ok((restores, closed_scopes::ended(records)))
                 };
                 (outcome.restores, outcome.ended) = self.change_metadata(change).await?;
             }
@@ -117,13 +110,10 @@ impl ClusterAdmin<'_> {
                 added.users.retain(|name, _| closed_scopes::is_user(name));
                 let add = |records: &mut closed_scopes::MetadataEntries| {
                     records.extend(added.users.clone());
-                    if (u32::from(settings::last_database(records)) + 2..=256)
-                        .contains(&added.databases)
-                    {
-                        records.insert(
-                            settings::DATABASES.record_name(),
-                            added.databases.to_string().into(),
-                        );
+                    let more = u32::from(settings::last_database(records)) + 2..=256;
+                    if more.contains(&added.databases) {
+                        let count = added.databases.to_string().into();
+                        records.insert(settings::DATABASES.record_name(), count);
                     }
                     Ok(())
                 };
@@ -156,12 +146,8 @@ impl ClusterAdmin<'_> {
         let args = if reads {
             vec![InternalCommand::Digest.arg(), key.name]
         } else {
-            vec![
-                InternalCommand::PutIf.arg(),
-                key.name,
-                key.value,
-                key.expected,
-            ]
+            let put = InternalCommand::PutIf.arg();
+            vec![put, key.name, key.value, key.expected]
         };
         let command = encode_command(Protocol::Resp2, db, &args);
         let command = RangeCommand::at(at, EvaluatorId::REDIS, reads, command);
@@ -242,18 +228,16 @@ impl ClusterAdmin<'_> {
             command: load.encode_to_vec().into(),
         };
         loop {
-            let leader = node
-                .client
-                .route(RouteTarget::Key(&start))
-                .and_then(|route| {
-                    let hint = route.leader.filter(|hint| hint.term > 0)?;
-                    Some(RequestTarget {
-                        range: route.range.id,
-                        version: route.range.epoch.version,
-                        store: hint.store,
-                        term: hint.term,
-                    })
-                });
+            let route = node.client.route(RouteTarget::Key(&start));
+            let leader = route.and_then(|route| {
+                let hint = route.leader.filter(|hint| hint.term > 0)?;
+                Some(RequestTarget {
+                    range: route.range.id,
+                    version: route.range.epoch.version,
+                    store: hint.store,
+                    term: hint.term,
+                })
+            });
             let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
             // A fenced leader must not even count: it may take a client's write after it has found the scope empty.
             let fenced = closed_scopes::fenced(&metadata.records);
@@ -318,10 +302,13 @@ pub fn backup_info(node: &Node) -> Option<BackupInfo> {
             .filter(|it| node.time_ms().abs_diff(it.incident_ms) < INCIDENT_SHOWN_MS)
             .map(|it| it.incident.clone()),
         failure: continuous
-            .map(|it| it.failure.clone())
-            .filter(|why| !why.is_empty())
+            .and_then(|it| unless_empty(it.failure.clone()))
             .or_else(|| node.jobs.failure()),
     })
+}
+
+fn unless_empty(text: String) -> Option<String> {
+    Some(text).filter(|it| !it.is_empty())
 }
 
 /// The restores and imports that this node heeds.
@@ -335,7 +322,7 @@ pub fn restore_infos(node: &Node) -> Vec<RestoreInfo> {
             lag_bytes: import.lag_bytes,
             lag_ms: import.lag_ms,
             differences: import.differences,
-            failure: Some(import.failure).filter(|why| !why.is_empty()),
+            failure: unless_empty(import.failure),
         }),
         what: restore.what,
         point_ms: restore.point_ms,
@@ -344,10 +331,7 @@ pub fn restore_infos(node: &Node) -> Vec<RestoreInfo> {
             0 => node.time_ms().saturating_sub(restore.point_ms),
             reached_ms => node.time_ms().saturating_sub(reached_ms),
         }),
-        failure: restore
-            .standby
-            .map(|it| it.failure)
-            .filter(|why| !why.is_empty()),
+        failure: restore.standby.and_then(|it| unless_empty(it.failure)),
     };
     let restores = node.backups.closed.restores();
     restores.into_iter().map(info).collect()

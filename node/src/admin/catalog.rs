@@ -27,6 +27,7 @@ pub struct RangeCatalog {
 }
 
 /// The catalog as it was last published.
+#[derive(PartialEq)]
 struct PublishedCatalog {
     term: u64,
     version: u64,
@@ -144,19 +145,17 @@ async fn publish(
     for _ in 0..TRIES_MAX {
         let seen = node.placement.inspect(read_table).await;
         let (term, table) = seen.map_err(NotPdLeader::Leads)??;
-        let ranges: Vec<RangeDescriptor> = table.entries.iter().map(|e| e.range.clone()).collect();
-        let known = published
-            .as_ref()
-            .is_some_and(|p| (p.term, p.version) == (term, table.version) && p.ranges == ranges);
-        if known {
+        let mut current = PublishedCatalog {
+            term,
+            version: table.version,
+            ranges: table.entries.iter().map(|e| e.range.clone()).collect(),
+        };
+        if published.as_ref() == Some(&current) {
             return Ok(table);
         }
         if let Some(version) = raise(node, table.version).await? {
-            *published = Some(PublishedCatalog {
-                term,
-                version,
-                ranges,
-            });
+            current.version = version;
+            *published = Some(current);
             return Ok(CatalogSnapshot { version, ..table });
         }
     }

@@ -22,120 +22,110 @@ pub async fn carry_out(
     report: impl Future<Output = NodeReport>,
     command: CtlCommand,
 ) -> Result<String, AdminError> {
+    use CtlCommand as Ctl;
     let cluster = ClusterAdmin::asked_by(node, passed_on);
     let id_of = |name: String| async move { cluster.find(&name, "").await.map(|it| it.0) };
     match command {
-        CtlCommand::Status => encode(cluster.status().await),
-        CtlCommand::Overview => encode(cluster.overview().await),
+        Ctl::Status => encode(cluster.status().await),
+        Ctl::Overview => encode(cluster.overview().await),
 
-        CtlCommand::Timeline => encode(Ok(cluster.timeline(0).await)),
-        CtlCommand::HotKeys { largest } => {
+        Ctl::Timeline => encode(Ok(cluster.timeline(0).await)),
+        Ctl::HotKeys { largest } => {
             encode(Ok(hot_keys::of_cluster(node, largest, may_read_keys).await))
         }
         // The client must not ask another endpoint, which would fail as well.
-        CtlCommand::NodeReport { store } if store == node.identity.store => {
-            encode(Ok(report.await))
-        }
-        CtlCommand::NodeReport { store } => {
+        Ctl::NodeReport { store } if store == node.identity.store => encode(Ok(report.await)),
+        Ctl::NodeReport { store } => {
             let report = cluster.ask_store::<NodeReport>(StoreId(store), command);
-            encode(
-                report
-                    .await
-                    .map_err(|it| AdminError::Refused(it.to_string())),
-            )
+            let refused = |failure: AdminError| AdminError::Refused(failure.to_string());
+            encode(report.await.map_err(refused))
         }
-        CtlCommand::NodeKeys { largest } => encode(Ok(hot_keys::of_node(node, largest).await)),
-        CtlCommand::Clients => encode(Ok(clients::of_cluster(node, may_read_keys).await)),
-        CtlCommand::NodeClients => encode(Ok(clients::of_node(node))),
-        CtlCommand::NodeHistory => encode(Ok(&*node.activity.history.lock())),
-        CtlCommand::NodeColumns { after_ms } => encode(Ok(node.activity.columns(after_ms))),
-        CtlCommand::StoreList => encode(cluster.stores().await),
-        CtlCommand::StoreShow { store } => encode(cluster.store(&store).await),
-        CtlCommand::StoreDrain { store, undo } => encode(cluster.drain(&store, undo).await),
-        CtlCommand::StoreReplace { store, successor } => {
-            encode(cluster.replace(&store, &successor).await)
-        }
-        CtlCommand::StoreCanStop { store } => encode(cluster.can_stop(store.as_deref()).await),
-        CtlCommand::StoreCheckStop { store } => encode(cluster.check_stop(store.as_deref()).await),
-        CtlCommand::StoreRemove { store } => encode(cluster.remove(&store).await),
+        Ctl::NodeKeys { largest } => encode(Ok(hot_keys::of_node(node, largest).await)),
+        Ctl::Clients => encode(Ok(clients::of_cluster(node, may_read_keys).await)),
+        Ctl::NodeClients => encode(Ok(clients::of_node(node))),
+        Ctl::NodeHistory => encode(Ok(&*node.activity.history.lock())),
+        Ctl::NodeColumns { after_ms } => encode(Ok(node.activity.columns(after_ms))),
+        Ctl::StoreList => encode(cluster.stores().await),
+        Ctl::StoreShow { store } => encode(cluster.store(&store).await),
+        Ctl::StoreDrain { store, undo } => encode(cluster.drain(&store, undo).await),
+        Ctl::StoreReplace { store, successor } => encode(cluster.replace(&store, &successor).await),
+        Ctl::StoreCanStop { store } => encode(cluster.can_stop(store.as_deref()).await),
+        Ctl::StoreCheckStop { store } => encode(cluster.check_stop(store.as_deref()).await),
+        Ctl::StoreRemove { store } => encode(cluster.remove(&store).await),
 
-        CtlCommand::KeyList => encode(cluster.keys().await),
-        CtlCommand::KeyCreate { id, name, allow } => {
-            encode(cluster.create_key(id, name, allow).await)
-        }
-        CtlCommand::KeySet { key, allow } => encode(cluster.set_key(&key, &allow).await),
-        CtlCommand::KeyDelete { key, open } => encode(cluster.delete_key(&key, open).await),
+        Ctl::KeyList => encode(cluster.keys().await),
+        Ctl::KeyCreate { id, name, allow } => encode(cluster.create_key(id, name, allow).await),
+        Ctl::KeySet { key, allow } => encode(cluster.set_key(&key, &allow).await),
+        Ctl::KeyDelete { key, open } => encode(cluster.delete_key(&key, open).await),
 
-        CtlCommand::RangeList => encode(cluster.ranges().await),
-        CtlCommand::RangeShow { range } => encode(cluster.range(RangeId(range)).await),
-        CtlCommand::RangeWhy { range } => encode(cluster.why(RangeId(range)).await),
-        CtlCommand::RangeSplit { range, key } => {
+        Ctl::RangeList => encode(cluster.ranges().await),
+        Ctl::RangeShow { range } => encode(cluster.range(RangeId(range)).await),
+        Ctl::RangeWhy { range } => encode(cluster.why(RangeId(range)).await),
+        Ctl::RangeSplit { range, key } => {
             let not_hex = || AdminError::Invalid(format!("{key:?} is not hex"));
             let key = cluster.in_layout(unhex(&key).ok_or_else(not_hex)?.into())?;
             encode(cluster.split(range.map(RangeId), &key).await)
         }
-        CtlCommand::RangeCheck {
+        Ctl::RangeCheck {
             id, again: true, ..
         } => encode(consistency::follow(node, id).await),
-        CtlCommand::RangeCheck {
+        Ctl::RangeCheck {
             range, id, trust, ..
         } => encode(consistency::check(node, range.map(RangeId), trust.as_deref(), id).await),
-        CtlCommand::NodeChecksum {
+        Ctl::NodeChecksum {
             range,
             index,
             check_id,
         } => encode(Ok(
             compare::answer(node, RangeId(range), index, check_id).await
         )),
-        CtlCommand::RangeMerge { range } => encode(cluster.merge(RangeId(range)).await),
-        CtlCommand::RangeTransferLeader { range, store } => {
+        Ctl::RangeMerge { range } => encode(cluster.merge(RangeId(range)).await),
+        Ctl::RangeTransferLeader { range, store } => {
             let store = cluster.find(&store, "").await?;
             encode(cluster.transfer_leader(RangeId(range), store).await)
         }
-        CtlCommand::RangeMove { range, from, to } => {
+        Ctl::RangeMove { range, from, to } => {
             let (from, to) = (id_of(from).await?, id_of(to).await?);
             let change = ManualChange::Move { from, to };
             encode(cluster.change(RangeId(range), change).await)
         }
-        CtlCommand::RangeChange { range, change } => {
-            encode(cluster.order(RangeId(range), change).await)
-        }
+        Ctl::RangeChange { range, change } => encode(cluster.order(RangeId(range), change).await),
 
-        CtlCommand::PlacementAdd { store, learner } => {
+        Ctl::PlacementAdd { store, learner } => {
             let (store, voter) = (id_of(store).await?, !learner);
             let change = ManualChange::Add { store, voter };
             encode(cluster.change(PLACEMENT_RANGE, change).await)
         }
-        CtlCommand::PlacementRemove { store } => {
+        Ctl::PlacementRemove { store } => {
             let store = id_of(store).await?;
             let change = ManualChange::Remove { store };
             encode(cluster.change(PLACEMENT_RANGE, change).await)
         }
 
-        CtlCommand::OperatorList => encode(cluster.operators().await),
-        CtlCommand::OperatorHistory => encode(cluster.history().await),
-        CtlCommand::OperatorShow { id } => encode(cluster.operator(id).await),
-        CtlCommand::OperatorCancel { id } => encode(cluster.cancel(id).await),
-        CtlCommand::SchedulerList => encode(cluster.schedulers().await),
+        Ctl::OperatorList => encode(cluster.operators().await),
+        Ctl::OperatorHistory => encode(cluster.history().await),
+        Ctl::OperatorShow { id } => encode(cluster.operator(id).await),
+        Ctl::OperatorCancel { id } => encode(cluster.cancel(id).await),
+        Ctl::SchedulerList => encode(cluster.schedulers().await),
 
-        CtlCommand::JobList => encode(jobs::list(node, cluster).await),
-        CtlCommand::JobCancel { job } => encode(jobs::cancel(node, &job).await),
-        CtlCommand::NodeJob { job, order } => encode(external::answer(node, &job, order).await),
+        Ctl::JobList => encode(jobs::list(node, cluster).await),
+        Ctl::JobCancel { job } => encode(jobs::cancel(node, &job).await),
+        Ctl::NodeJob { job, order } => encode(external::answer(node, &job, order).await),
 
-        CtlCommand::DatabaseList => encode(Ok(Tenants::of_cluster(node, may_read_keys).await)),
-        CtlCommand::NodeTenants => encode(Ok(Tenants::of_node(node, false).await)),
-        CtlCommand::DatabaseSet { database, settings } => {
+        Ctl::DatabaseList => encode(Ok(Tenants::of_cluster(node, may_read_keys).await)),
+        Ctl::NodeTenants => encode(Ok(Tenants::of_node(node, false).await)),
+        Ctl::DatabaseSet { database, settings } => {
             encode(cluster.set_database(&database, &settings).await)
         }
-        CtlCommand::UserSet { user, settings } => encode(cluster.set_user(&user, &settings).await),
-        CtlCommand::UserResetDefault => encode(cluster.reset_default_user().await),
-        CtlCommand::Promote => encode(cluster.promote().await),
-        CtlCommand::UpgradeStatus => encode(cluster.upgrade().await),
-        CtlCommand::UpgradeFinalize => encode(cluster.finalize_upgrade().await),
+        Ctl::UserSet { user, settings } => encode(cluster.set_user(&user, &settings).await),
+        Ctl::UserResetDefault => encode(cluster.reset_default_user().await),
+        Ctl::Promote => encode(cluster.promote().await),
+        Ctl::UpgradeStatus => encode(cluster.upgrade().await),
+        Ctl::UpgradeFinalize => encode(cluster.finalize_upgrade().await),
 
-        CtlCommand::ConfigList => encode(cluster.settings().await),
-        CtlCommand::ConfigGet { name } => encode(cluster.setting(&name).await),
-        CtlCommand::ConfigSet { name, value } => encode(cluster.set(&name, &value).await),
+        Ctl::ConfigList => encode(cluster.settings().await),
+        Ctl::ConfigGet { name } => encode(cluster.setting(&name).await),
+        Ctl::ConfigSet { name, value } => encode(cluster.set(&name, &value).await),
     }
 }
 

@@ -191,53 +191,17 @@ mod tests {
         let two = range(&[Voter, Learner]);
         let joint = range(&[Voter, DemotingVoter]);
         let order = ChangeStatus::Order;
+        let add = |store, voter| ManualChange::Add { store, voter };
         for (range, wanted, expected) in [
+            (&two, add(1, true), ChangeStatus::Met),
             (
                 &two,
-                ManualChange::Add {
-                    store: 1,
-                    voter: true,
-                },
-                ChangeStatus::Met,
-            ),
-            (
-                &two,
-                ManualChange::Add {
-                    store: 2,
-                    voter: true,
-                },
+                add(2, true),
                 order(ManualChange::Promote { store: 2 }),
             ),
-            (
-                &two,
-                ManualChange::Add {
-                    store: 3,
-                    voter: true,
-                },
-                order(ManualChange::Add {
-                    store: 3,
-                    voter: true,
-                }),
-            ),
-            (
-                &two,
-                ManualChange::Add {
-                    store: 2,
-                    voter: false,
-                },
-                ChangeStatus::Met,
-            ),
-            (
-                &two,
-                ManualChange::Add {
-                    store: 3,
-                    voter: false,
-                },
-                order(ManualChange::Add {
-                    store: 3,
-                    voter: false,
-                }),
-            ),
+            (&two, add(3, true), order(add(3, true))),
+            (&two, add(2, false), ChangeStatus::Met),
+            (&two, add(3, false), order(add(3, false))),
             (&two, ManualChange::Promote { store: 1 }, ChangeStatus::Met),
             (
                 &two,
@@ -270,10 +234,7 @@ mod tests {
             assert_eq!(change_status(wanted, range), expected, "{wanted:?}");
         }
         for wanted in [
-            ManualChange::Add {
-                store: 1,
-                voter: false,
-            },
+            add(1, false),
             ManualChange::Promote { store: 3 },
             ManualChange::Demote { store: 3 },
             ManualChange::Move { from: 3, to: 4 },

@@ -48,11 +48,10 @@ impl TableNameLookup {
     /// The name of a [band](crate::activity::history::band_of).
     pub fn band(&self, band: &str) -> String {
         match unhex(band).unwrap_or_default()[..] {
-            [_, high] => format!(
-                "Redis slots {} to {}",
-                u32::from(high) << 8,
-                u32::from(high) << 8 | 0xFF
-            ),
+            [_, high] => {
+                let first = u32::from(high) << 8;
+                format!("Redis slots {first} to {}", first | 0xFF)
+            }
             [_, _, db, slot] => format!("database {db}, quarter {}", 1 + (slot >> 6)),
             [_, a, b, c, d, hash] => format!(
                 "{}, quarter {}",

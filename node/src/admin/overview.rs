@@ -27,7 +27,7 @@ use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_pd::version;
 use rangekv_pd::view::ClusterView;
 use rangekv_proto::hex::{hex, unhex};
-use rangekv_proto::internal::{PlacementState, ReplicaStatus, StoreRecord};
+use rangekv_proto::internal::{Heartbeat, PlacementState, ReplicaStatus, StoreRecord};
 use rangekv_proto::{
     Epoch, LeaderHint, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, Route, StoreId,
     PLACEMENT_RANGE,
@@ -49,9 +49,8 @@ const REMOVED_SHOWN_MS: u64 = 10 * 60_000;
 impl ClusterAdmin<'_> {
     /// All that there is to see.
     pub async fn overview(self) -> Result<ClusterOverview, AdminError> {
-        let mut overview = self
-            .overview_part(CtlCommand::Overview, without_old_stores)
-            .await?;
+        let overview = self.overview_part(CtlCommand::Overview, without_old_stores);
+        let mut overview = overview.await?;
         facts::complete(self.node, &mut overview.status);
         overview.status.upgrade = Some(UpgradeProgress::at(self.node, &overview.status));
         Ok(overview)
@@ -250,10 +249,8 @@ fn of_node(node: &Node) -> ClusterOverview {
     let wanted = heard.config().replication_factor.replicas(data_stores);
     let is_healthy =
         |it: &&ReplicaInfo| it.role == role_name(ReplicaRole::Voter) && is_live(StoreId(it.store));
-    let data = overview
-        .ranges
-        .iter()
-        .filter(|it| it.id != PLACEMENT_RANGE.0);
+    let is_data = |it: &&RangeInfo| it.id != PLACEMENT_RANGE.0;
+    let data = overview.ranges.iter().filter(is_data);
     let short = data.filter(|it| it.replicas.iter().filter(is_healthy).count() < wanted);
     overview.status.ranges_under_replicated = short.count() as u64;
     overview.status.cluster = format!("{:016x}", node.identity.cluster);
@@ -299,7 +296,8 @@ fn store_info(
     };
     let leads = |range: &&RangeInfo| range.leader == Some(id);
     let holds = |range: &&RangeInfo| range.replicas.iter().any(|it| it.store == id);
-    let metrics = status.map(|it| it.report.clone()).unwrap_or_default();
+    let unheard = Heartbeat::default();
+    let metrics = status.map_or(&unheard, |it| &it.report);
     StoreInfo {
         id,
         name: record.name.clone(),
@@ -315,7 +313,7 @@ fn store_info(
         disk_free_bytes: metrics.disk_free_bytes,
         uptime_ms: metrics.uptime_ms,
         clock_ahead_ms: metrics.clock_ahead_ms,
-        failed_checks: metrics.failed_checks,
+        failed_checks: metrics.failed_checks.clone(),
         replicas_behind: 0,
         catching_up: None,
         removed_ms_ago: (StoreState::of(record) == StoreState::Removed)

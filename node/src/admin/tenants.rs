@@ -81,14 +81,12 @@ impl TenantInfo {
             errors: load.errors,
             latencies: load.latencies.to_vec(),
         };
-        (
-            id,
-            TenantInfo {
-                answered,
-                time_us: load.time_us,
-                ..TenantInfo::default()
-            },
-        )
+        let info = TenantInfo {
+            answered,
+            time_us: load.time_us,
+            ..TenantInfo::default()
+        };
+        (id, info)
     }
 
     fn add(&mut self, more: &TenantInfo) {

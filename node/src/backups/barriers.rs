@@ -13,7 +13,7 @@ use parking_lot::{Condvar, Mutex};
 use rangekv_backup::log_shipper::BARRIER_MAX_US;
 use rangekv_proto::backup::{Barrier, Held};
 use rangekv_proto::internal::admin_command::{Checksum, Kind};
-use rangekv_proto::{RangeDescriptor, RangeId};
+use rangekv_proto::RangeId;
 use rangekv_store::engine::AppliedState;
 use rangekv_store::metrics::{Histogram, DURATIONS_NS};
 use rangekv_store::worker::Worker;
@@ -129,14 +129,9 @@ pub(super) async fn enter(node: &Arc<Node>, barrier: Barrier) -> Result<Held, &'
     let held = held
         .await
         .map_err(|_| "the release came before the barrier began")?;
-    let new = held
-        .led
-        .iter()
-        .filter(|led| led.applied.is_some_and(|it| it.timeline == 0));
-    let new = Vec::from_iter(
-        new.flat_map(|led| &led.range)
-            .map(|it| RangeDescriptor::from(it).id),
-    );
+    let led = held.led.iter();
+    let new = led.filter(|led| led.applied.is_some_and(|it| it.timeline == 0));
+    let new = Vec::from_iter(new.flat_map(|led| &led.range).map(|it| RangeId(it.id)));
     if !new.is_empty() {
         node.world.spawn(seed_timelines(node.clone(), new));
     }
@@ -169,11 +164,8 @@ impl ActiveBarrier {
         let is_sent = self.report.take().is_some_and(|it| it.send(held).is_ok());
         // After the report, because this empties the write buffer.
         if is_sent && self.pins {
-            let oldest = pins
-                .values()
-                .map(|(used, _)| *used)
-                .min()
-                .filter(|_| pins.len() >= PINS_MAX);
+            let oldest = pins.values().map(|(used, _)| *used).min();
+            let oldest = oldest.filter(|_| pins.len() >= PINS_MAX);
             pins.retain(|_, (used, _)| Some(*used) != oldest);
             pins.insert(self.id, (self.node.world.uptime(), worker.led_states()));
         }

@@ -58,14 +58,11 @@ impl ContinuousBackupTask {
             self.run(&node).await;
             drop(alive)
         };
-        match world.spawn_thread("backup", Box::new(|| Box::pin(task()))) {
-            Ok(()) => {
-                ended
-                    .map(|_| anyhow::anyhow!("the backup's thread has ended"))
-                    .await
-            }
-            Err(error) => anyhow::anyhow!("a thread for the backup: {error}"),
+        if let Err(error) = world.spawn_thread("backup", Box::new(|| Box::pin(task()))) {
+            return anyhow::anyhow!("a thread for the backup: {error}");
         }
+        _ = ended.await;
+        anyhow::anyhow!("the backup's thread has ended")
     }
 
     async fn run(&self, node: &Node) {
@@ -163,13 +160,13 @@ impl ContinuousBackupTask {
                     ". Put the old key in the second line of the key file, or use a new target";
             }
             note_failure(next, Some(failure));
-            node.world
-                .sleep(if error.is_passing() {
-                    TARGET_PAUSE
-                } else {
-                    ENDED_PAUSE
-                })
-                .await;
+            let is_passing = error.is_passing();
+            let pause = if is_passing {
+                TARGET_PAUSE
+            } else {
+                ENDED_PAUSE
+            };
+            node.world.sleep(pause).await;
         }
     }
 

@@ -73,10 +73,8 @@ pub async fn answer(node: Arc<Node>, question: question::Kind) -> Result<answer:
 fn sums(node: &Node, wanted: ReadSums) -> Result<Sums, String> {
     let state = barriers::pinned(node, wanted.barrier, wanted.range);
     let state = state.ok_or("the state of that consistent point is no longer pinned")?;
-    let (mut found, span) = (
-        checksums::empty(wanted.excluded),
-        wanted.span.unwrap_or_default(),
-    );
+    let mut found = checksums::empty(wanted.excluded);
+    let span = wanted.span.unwrap_or_default();
     let mut read = Ok(Default::default());
     state(&mut |view| read = checksums::add_span(&mut found, view, &span, SUMS_BYTES));
     let ((end, bytes), sums) = (read?, found.sums);

@@ -135,23 +135,20 @@ impl ReplicaComparison {
 
     /// Takes in the answers for the span at `next`, and moves that on.
     fn add(&mut self, answers: &BTreeMap<StoreId, ChecksumAnswer>) {
-        let damaged = answers
-            .iter()
-            .filter_map(|(store, it)| Some((*store, it.damage.clone()?)));
-        self.wrong.extend(damaged);
-        let sums = answers
-            .iter()
-            .filter_map(|(store, it)| Some((*store, it.sum.as_ref()?)));
-        let sums = Vec::from_iter(sums);
+        let mut sums = Vec::new();
+        for (&store, answer) in answers {
+            self.wrong
+                .extend(answer.damage.clone().map(|it| (store, it)));
+            sums.extend(answer.sum.as_ref().map(|it| (store, it)));
+        }
         // majority-decides: a voter that can't read the span abstains.
         let stores = self.range.replicas.iter().map(|it| it.store);
         let abstains = |store: &StoreId| answers.get(store).is_some_and(|it| it.sum.is_none());
-        let voters = stores
-            .filter(|it| has_voter(&self.range, *it) && !abstains(it))
-            .count();
+        let is_voter = |store| has_voter(&self.range, store);
+        let voters = stores.filter(|it| is_voter(*it) && !abstains(it)).count();
         let votes = |sum: &SpanChecksum| {
             sums.iter()
-                .filter(|it| has_voter(&self.range, it.0) && it.1 == sum)
+                .filter(|it| is_voter(it.0) && it.1 == sum)
                 .count()
         };
         let all_agree = sums.windows(2).all(|two| two[0].1 == two[1].1);
@@ -174,16 +171,10 @@ impl ReplicaComparison {
         for (store, sum) in sums.iter().filter(|it| Some(it.1) != right && !all_agree) {
             let of =
                 |sum: &SpanChecksum| format!("{} bytes with the checksum {}", sum.bytes, sum.hash);
-            let facts = format!(
-                "from byte {} of the range on, it has {}",
-                self.bytes,
-                of(sum)
-            );
-            self.wrong.entry(*store).or_insert(match right {
-                Some(right) => (
-                    FindingKind::Differs,
-                    format!("{facts}, and {who} {}", of(right)),
-                ),
+            let (at, own) = (self.bytes, of(sum));
+            let facts = format!("from byte {at} of the range on, it has {own}");
+            self.wrong.entry(*store).or_insert(match right.map(of) {
+                Some(right) => (FindingKind::Differs, format!("{facts}, and {who} {right}")),
                 None => (FindingKind::NoMajority, facts),
             });
         }
@@ -210,10 +201,8 @@ pub(super) async fn range(
         }]);
         return Err(changes());
     }
-    let (epoch, mut time_min) = (
-        (range.epoch.conf_version, range.epoch.version),
-        RANGE_TIME_MIN,
-    );
+    let epoch = (range.epoch.conf_version, range.epoch.version);
+    let mut time_min = RANGE_TIME_MIN;
     let suspicions = record::update(node, |record| record.suspicions(&range)).await?;
     // Another check may have found a difference in the spans that are done.
     let is_known = |store| {
@@ -221,12 +210,10 @@ pub(super) async fn range(
             || comparison.suspicions.iter().any(|it| it.store == store)
     };
     if comparison.range != range || !suspicions.iter().all(|it| is_known(it.store)) {
+        let trust = check.trust.filter(|it| it.0 == id.0);
         *comparison = ReplicaComparison {
             next: Some(hex(&range.start)),
-            trusted: check
-                .trust
-                .filter(|it| it.0 == id.0)
-                .map(|it| StoreId(it.1)),
+            trusted: trust.map(|it| StoreId(it.1)),
             range,
             ..ReplicaComparison::default()
         };
@@ -254,12 +241,7 @@ pub(super) async fn range(
         let question = CtlCommand::NodeChecksum {
             range: id.0,
             index,
-            // All checks in the background have one id, but each its own time.
-            check_id: if check.id == BACKGROUND {
-                check.asked_ms
-            } else {
-                check.id
-            },
+            check_id: check.unique_id(),
         };
         let asked = join_all(stores.iter().map(|store| ask(node, *store, &question))).await;
         let mut answers = BTreeMap::new();
@@ -296,10 +278,8 @@ async fn ask(
 ) -> Result<ChecksumAnswer, AdminError> {
     let (began, mut pause, mut failures) = (node.world.uptime(), ASK_AGAIN.0, 0);
     while node.world.since(began) < ANSWER_TIME_MAX {
-        match ClusterAdmin::of(node)
-            .ask_store(store, question.clone())
-            .await
-        {
+        let answer = ClusterAdmin::of(node).ask_store(store, question.clone());
+        match answer.await {
             Ok(Some(answer)) => return Ok(answer),
             Err(error) if failures == 2 => return Err(error),
             answer => failures += u32::from(answer.is_err()),

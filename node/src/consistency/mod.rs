@@ -75,11 +75,8 @@ impl RangeCheckProgress {
         both: &'a mut [RangeCheckProgress; 2],
         check: &ConsistencyCheck,
     ) -> &'a mut RangeCheckProgress {
-        let (work, id) = match check.id {
-            BACKGROUND => (&mut both[0], check.asked_ms),
-            id => (&mut both[1], id),
-        };
-        let of = (id, check.next.clone());
+        let work = &mut both[usize::from(check.id != BACKGROUND)];
+        let of = (check.unique_id(), check.next.clone());
         if work.of != of {
             *work = RangeCheckProgress {
                 of,
@@ -95,12 +92,10 @@ impl RangeCheckProgress {
             (self.bytes_max, self.failures) = (self.comparison.bytes, 0);
         }
         self.failures += 1;
-        self.failures
-            < if self.bytes_max == 0 {
-                ATTEMPTS_MAX.0
-            } else {
-                ATTEMPTS_MAX.1
-            }
+        match self.bytes_max {
+            0 => self.failures < ATTEMPTS_MAX.0,
+            _ => self.failures < ATTEMPTS_MAX.1,
+        }
     }
 }
 
@@ -201,10 +196,8 @@ pub async fn run(node: Arc<Node>) {
 
 /// The cluster's settings. Fails unless this store leads range 1.
 async fn settings(node: &Node) -> Result<Config, AdminError> {
-    Ok(node
-        .placement
-        .inspect(|_, _, state| Config::of(state))
-        .await?)
+    let config = node.placement.inspect(|_, _, state| Config::of(state));
+    Ok(config.await?)
 }
 
 /// The settings, and the check that has its turn. It begins the one in the background if that is due.
@@ -221,10 +214,8 @@ async fn step(node: &Node, both: &mut [RangeCheckProgress; 2]) -> Result<bool, A
     let (config, Some(check)) = turn(node).await? else {
         return Ok(false);
     };
-    let (work, key) = (
-        RangeCheckProgress::of(both, &check),
-        unhex(&check.next).unwrap_or_default(),
-    );
+    let work = RangeCheckProgress::of(both, &check);
+    let key = unhex(&check.next).unwrap_or_default();
     let route = node.client.route(RouteTarget::Key(&key));
     let compared = match &route {
         Some(route) => {
@@ -232,10 +223,8 @@ async fn step(node: &Node, both: &mut [RangeCheckProgress; 2]) -> Result<bool, A
         }
         None => {
             node.stores.want_route(&key);
-            Err(AdminError::Unavailable(format!(
-                "no range is known at the key {:?}",
-                check.next
-            )))
+            let why = format!("no range is known at the key {:?}", check.next);
+            Err(AdminError::Unavailable(why))
         }
     };
     // A difference is recorded even if the range is never finished.
@@ -258,18 +247,14 @@ async fn step(node: &Node, both: &mut [RangeCheckProgress; 2]) -> Result<bool, A
             (comparison.range, comparison.bytes, skipped)
         }
         (Err(error), _) if work.retries() => return Err(error),
-        (Err(error), Some(route)) => (
-            route.range.clone(),
-            0,
-            format!("range {}: {error}", route.range.id),
-        ),
+        (Err(error), Some(route)) => {
+            let skipped = format!("range {}: {error}", route.range.id);
+            (route.range.clone(), 0, skipped)
+        }
         (Err(error), None) => {
-            let known = node.cache.snapshot();
-            (
-                gap(known.cache.routes().iter().map(|it| &it.range), &key),
-                0,
-                error.to_string(),
-            )
+            let known = node.client.routes();
+            let gap = gap(known.iter().map(|it| &it.range), &key);
+            (gap, 0, error.to_string())
         }
     };
     if !skipped.is_empty() {
@@ -339,10 +324,8 @@ async fn mend(
     config: &Config,
 ) -> Result<bool, AdminError> {
     let (range, mut is_unproven) = (&comparison.range, false);
-    let has_source = range
-        .replicas
-        .iter()
-        .any(|it| comparison.is_source(it.store));
+    let mut stores = range.replicas.iter().map(|it| it.store);
+    let has_source = stores.any(|it| comparison.is_source(it));
     for (store, (kind, _)) in &comparison.wrong {
         let name = store_name(node, *store);
         let refuse = |why: String| Err(AdminError::Refused(why));

@@ -24,11 +24,8 @@ pub(super) async fn rebuild(
     comparison: &ReplicaComparison,
     store: StoreId,
 ) -> Result<(), AdminError> {
-    let (range, id, began_ms) = (
-        comparison.range.id,
-        node.world.random(),
-        node.world.now_ms(),
-    );
+    let (range, id) = (comparison.range.id, node.world.random());
+    let began_ms = node.world.now_ms();
     let mut allowed_ms = began_ms;
     while node.world.now_ms() < began_ms + LONG_MS + comparison.bytes / BYTES_PER_MS {
         // one-rebuild-at-a-time: a deposed leader of range 1 gives no orders.
@@ -36,10 +33,7 @@ pub(super) async fn rebuild(
         let allowed = allowing_term(node, comparison, store).await;
         let term = *allowed.as_ref().unwrap_or(&0);
         let reply = ask(node, range, 0, store, Kind::Rebuild(Rebuild { id, term })).await;
-        if reply
-            .as_ref()
-            .is_ok_and(|it| bool::decode(it.clone()) == Ok(true))
-        {
+        if matches!(&reply, Ok(it) if bool::decode(&it[..]) == Ok(true)) {
             return Ok(());
         }
         match allowed.and(reply.map_err(AdminError::from)) {

@@ -129,6 +129,14 @@ pub struct ConsistencyCheck {
 }
 
 impl ConsistencyCheck {
+    /// A number that only this check has. All checks in the background have one id, but each its own time.
+    pub(super) fn unique_id(&self) -> u64 {
+        match self.id {
+            BACKGROUND => self.asked_ms,
+            id => id,
+        }
+    }
+
     /// One that has not begun, with the id of the one in the background.
     pub(super) fn between(next: String, end: String) -> ConsistencyCheck {
         ConsistencyCheck {
@@ -232,20 +240,15 @@ impl ConsistencyRecord {
     ) -> Option<ConsistencyCheck> {
         // A clock that was set far back must not make anything last.
         let is_over = |since_ms: u64, ms| now_ms.abs_diff(since_ms) >= ms;
-        let is_wanted = |it: &ConsistencyCheck| {
-            if it.id == BACKGROUND {
-                !it.done
-            } else {
-                !is_over(it.asked_ms, ASKED_MS)
-            }
+        let is_wanted = |it: &ConsistencyCheck| match it.id {
+            BACKGROUND => !it.done,
+            _ => !is_over(it.asked_ms, ASKED_MS),
         };
         self.checks.retain(is_wanted);
         self.findings
             .retain(|it| it.closed_ms.is_none_or(|ms| !is_over(ms, KEPT_MS)));
-        let asked = self
-            .checks
-            .iter()
-            .find(|it| it.id != BACKGROUND && !it.done);
+        let is_asked = |it: &&ConsistencyCheck| it.id != BACKGROUND && !it.done;
+        let asked = self.checks.iter().find(is_asked);
         if asked.is_some() || config.replica_check_rate == 0 {
             return asked.cloned();
         }
@@ -277,10 +280,8 @@ impl ConsistencyRecord {
         skipped: &str,
         now_ms: u64,
     ) {
-        let Some(check) = self
-            .check(was.id)
-            .filter(|it| it.next == was.next && !it.done)
-        else {
+        let check = self.check(was.id);
+        let Some(check) = check.filter(|it| it.next == was.next && !it.done) else {
             return;
         };
         check.next = hex(&range.end);
@@ -313,10 +314,8 @@ impl ConsistencyRecord {
         let is_suspicion = |it: &ReplicaFinding| it.is_open() && it.is_difference();
         for key in [hex(&range.start), hex(&range.end)] {
             let holds = |it: &ReplicaFinding| it.start < key && (it.end.is_empty() || key < it.end);
-            let cut = self
-                .findings
-                .iter_mut()
-                .filter(|it| is_suspicion(it) && holds(it));
+            let all = self.findings.iter_mut();
+            let cut = all.filter(|it| is_suspicion(it) && holds(it));
             let rests = Vec::from_iter(cut.map(|it| ReplicaFinding {
                 start: key.clone(),
                 end: std::mem::replace(&mut it.end, key.clone()),
@@ -348,13 +347,9 @@ pub(super) async fn update<T>(
         AdminError::Refused(format!("the record of replica checks is unreadable: {why}"))
     };
     for _ in 0..ATTEMPTS_MAX {
-        let stored = backups::read(node, NAME)
-            .await?
-            .remove(NAME)
-            .map(String::decode);
-        let stored = stored
-            .transpose()
-            .map_err(|it| unreadable(it.to_string()))?;
+        let stored = backups::read(node, NAME).await?.remove(NAME);
+        let stored = stored.map(String::decode).transpose();
+        let stored = stored.map_err(|it| unreadable(it.to_string()))?;
         let old = serde_json::from_str(stored.as_deref().unwrap_or("{}"));
         let old: ConsistencyRecord = old.map_err(|it| unreadable(it.to_string()))?;
         let mut new = old.clone();

@@ -90,11 +90,8 @@ impl AccessStatistics {
 
     /// The first call makes it, which may take a tenth of a second.
     pub fn table(&self) -> &[AtomicU32] {
-        self.table.get_or_init(|| {
-            (0..=u32::MAX >> self.shift)
-                .map(|_| AtomicU32::new(0))
-                .collect()
-        })
+        let entries = (0..=u32::MAX >> self.shift).map(|_| AtomicU32::new(0));
+        self.table.get_or_init(|| entries.collect())
     }
 
     fn entry(&self, hash: u32) -> &AtomicU32 {
@@ -152,11 +149,8 @@ impl AccessStatistics {
                 let odds = count.saturating_sub(COUNT_FIRST) * COUNT_FACTOR + 1;
                 (count + u32::from(keys::mix(seed).is_multiple_of(odds.into()))).min(0xFF)
             });
-        let after = KeyAccessStats {
-            tick: self.tick(),
-            count,
-        }
-        .encode();
+        let tick = self.tick();
+        let after = KeyAccessStats { tick, count }.encode();
         // Threads that read a hot key then share its cache line. A lost race loses one access.
         if after != before {
             self.entry(hash).store(after, Relaxed);
@@ -180,10 +174,8 @@ impl AccessStatistics {
         let mut both = [own.load(Relaxed), theirs].map(|it| (self.decode(it), it));
         both.sort_by_key(|(access, _)| access.map(|it| it.tick));
         let [(earlier, _), (_, later)] = both;
-        own.store(
-            later.max(later & !0xFF | earlier.map_or(0, |it| it.count)),
-            Relaxed,
-        );
+        let count = earlier.map_or(0, |it| it.count);
+        own.store(later.max(later & !0xFF | count), Relaxed);
     }
 
     /// Takes in the accesses of another store, whose table may have another size.
@@ -216,12 +208,8 @@ impl AccessStatistics {
 
     /// The used entries of the page that begins at this index, and its last entry in any case. `None` behind the table's end.
     pub fn page(&self, first: u32) -> Option<Accesses> {
-        let page = self
-            .table
-            .get()?
-            .get(first as usize..)?
-            .chunks(PAGE_ENTRIES)
-            .next()?;
+        let rest = self.table.get()?.get(first as usize..)?;
+        let page = rest.chunks(PAGE_ENTRIES).next()?;
         let entries = (u64::from(first)..)
             .zip(page)
             .map(|(at, entry)| (at, entry.load(Relaxed)));

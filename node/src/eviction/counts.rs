@@ -138,12 +138,7 @@ impl RangeByteCounts {
     pub fn measured(&self) -> Vec<Arc<RangeByteCount>> {
         let is_true =
             |it: &&Arc<RangeByteCount>| it.is_measured.load(SeqCst) && !it.is_lost.load(SeqCst);
-        self.0
-            .read_recursive()
-            .iter()
-            .filter(is_true)
-            .cloned()
-            .collect()
+        Vec::from_iter(self.0.read_recursive().iter().filter(is_true).cloned())
     }
 
     /// Counts these `databases` in the ranges that `node` leads now, and nothing else. Returns false if it must be called again for that.
@@ -151,22 +146,15 @@ impl RangeByteCounts {
         let layout = node.layout();
         let identity =
             |it: &RangeByteCount| (it.range.id, it.range.epoch.version, it.term, it.databases.0);
-        let mut old = BTreeMap::from_iter(
-            self.0
-                .read_recursive()
-                .iter()
-                .map(|it| (identity(it), it.clone())),
-        );
+        let keyed = |it: &Arc<RangeByteCount>| (identity(it), it.clone());
+        let mut old = BTreeMap::from_iter(self.0.read_recursive().iter().map(keyed));
         let outdated = old.values().filter(|it| it.layout != layout);
         outdated.for_each(|it| it.is_lost.store(true, SeqCst));
-        let led = node
-            .led_data()
-            .into_iter()
-            .filter(|_| !databases.is_empty());
+        let mut led = node.led_data();
+        led.retain(|_| !databases.is_empty());
+        let count = |(range, term)| RangeByteCount::new(range, term, layout, databases);
         let (mut all, mut new) = (Vec::new(), Vec::new());
-        for count in
-            led.filter_map(|(range, term)| RangeByteCount::new(range, term, layout, databases))
-        {
+        for count in led.into_iter().filter_map(count) {
             let kept = old.remove(&identity(&count));
             let kept = kept.filter(|it| !it.is_lost.load(SeqCst));
             new.extend(kept.is_none().then(|| count.clone()));

@@ -34,12 +34,7 @@ pub(super) async fn run(node: &Arc<Node>, pool: MaxmemoryPool) {
     let (eviction, world) = (&node.eviction, &node.world);
     let mut evicted_at = world.uptime();
     loop {
-        let excess = eviction
-            .state
-            .lock()
-            .usage
-            .bytes(pool)
-            .saturating_sub(pool.limit_bytes);
+        let excess = eviction.state.lock().usage.excess(pool);
         let is_urgent = excess > pool.limit_bytes / URGENT_DIVISOR && !eviction.is_full(pool);
         let is_due =
             excess > 0 && world.since(evicted_at) >= Duration::from_millis(REPORT_EVERY_MS);
@@ -60,12 +55,8 @@ async fn evict(node: &Arc<Node>, pool: MaxmemoryPool) {
     let ranges = eviction.own_usage(&counts);
     let (limits, excess, all) = {
         let state = eviction.state.lock();
-        let excess = state.usage.bytes(pool).saturating_sub(pool.limit_bytes);
-        (
-            state.limits.clone(),
-            excess,
-            state.usage.evictable(pool, &state.limits),
-        )
+        let all = state.usage.evictable(pool, &state.limits);
+        (state.limits.clone(), state.usage.excess(pool), all)
     };
     // What the other stores are evicting now is not reported yet.
     let excess = excess.min(excess / 2 + pool.limit_bytes / URGENT_DIVISOR + 1);
@@ -87,19 +78,13 @@ async fn evict(node: &Arc<Node>, pool: MaxmemoryPool) {
                 cutoff,
                 wanted: 0,
             };
-            hands.extend(
-                limits
-                    .policy(db.number)
-                    .map(|it| (ranks.bytes_up_to(cutoff), is_unknown, planned(it))),
-            );
+            let hand = |policy| (ranks.bytes_up_to(cutoff), is_unknown, planned(policy));
+            hands.extend(limits.policy(db.number).map(hand));
         }
     }
     // A hand evicts whole keys, so a small share is not divided.
-    let mut rest = share(
-        excess,
-        hands.iter().map(|it| it.0).sum(),
-        all.bytes_up_to(cutoff),
-    );
+    let own_bytes = hands.iter().map(|it| it.0).sum();
+    let mut rest = share(excess, own_bytes, all.bytes_up_to(cutoff));
     let most = PORTION_BYTES.max(rest / HANDS_MAX as u64);
     hands.sort_by_key(|it| Reverse(it.0));
     let Some(any) = (node.world.random() as usize).checked_rem(hands.len()) else {
@@ -132,38 +117,25 @@ struct EvictionStep {
 
 impl EvictionStep {
     async fn run(self, node: &Arc<Node>) {
-        let (
-            EvictionStep {
-                count,
-                db,
-                policy,
-                cutoff,
-                wanted,
-            },
-            this,
-        ) = (self.clone(), node.clone());
+        let (step, this, db) = (self.clone(), node.clone(), self.db);
         let (now_ms, seed) = (node.time_ms(), node.world.random());
-        let mut hand = count
-            .hands
-            .lock()
-            .get(&db.number)
-            .cloned()
-            .unwrap_or_default();
+        let hand = self.count.hands.lock().get(&db.number).cloned();
+        let mut hand = hand.unwrap_or_default();
         let choose = move || {
             let (view, statistics) = (&*this.engine as &dyn View, &this.eviction.statistics);
-            let ((start, end), own) = (count.span.clone(), db.span());
+            let ((start, end), own) = (step.count.span.clone(), db.span());
             let span = (start.max(own.start), end.min(own.end));
             let search = VictimSearch {
                 view,
                 statistics,
                 span: &span,
-                bytes: count.bytes(db.number),
-                policy,
-                cutoff,
+                bytes: step.count.bytes(db.number),
+                policy: step.policy,
+                cutoff: step.cutoff,
                 now_ms,
                 seed,
             };
-            (hand.choose(&search, wanted), hand)
+            (hand.choose(&search, step.wanted), hand)
         };
         let Ok((victims, hand)) = node.world.blocking(choose).await else {
             return;
@@ -181,33 +153,17 @@ impl EvictionStep {
     /// Evicts keys, and has their elements garbage-collected. If the range refuses, the next lap finds them again.
     async fn remove(&self, node: &Arc<Node>, victims: &[Victim]) {
         let RangeByteCount { range, term, .. } = &*self.count;
-        let existing = victims
-            .iter()
-            .filter(|it| it.exists)
-            .map(|it| it.key.clone());
-        let reply = node
-            .write_redis(
-                range,
-                *term,
-                cache::command(self.db.layout, self.policy, existing),
-            )
-            .await;
-        let Some(evicted) = reply.and_then(|it| cache::EvictionReply::parse(&it)) else {
+        let existing = victims.iter().filter(|it| it.exists);
+        let existing = existing.map(|it| it.key.clone());
+        let command = cache::command(self.db.layout, self.policy, existing);
+        let reply = node.write_redis(range, *term, command).await;
+        let Some(evicted) = reply.and_then(|it| cache::evicted_keys(&it)) else {
             return;
         };
-        *node
-            .eviction
-            .state
-            .lock()
-            .evicted_here
-            .entry(self.db.number)
-            .or_default() += evicted.keys;
-        let owners = Vec::from_iter(
-            victims
-                .iter()
-                .filter(|it| it.leaves_garbage())
-                .map(|it| it.key.clone()),
-        );
+        let (state, db) = (&node.eviction.state, self.db.number);
+        *state.lock().evicted_here.entry(db).or_default() += evicted;
+        let owners = victims.iter().filter(|it| it.leaves_garbage());
+        let owners = Vec::from_iter(owners.map(|it| it.key.clone()));
         while gc::collect_garbage(node, range, *term, &owners).await > 0 {}
     }
 }

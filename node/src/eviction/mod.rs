@@ -156,21 +156,13 @@ impl EvictionState {
     /// The keys that the running processes of the cluster have evicted.
     pub fn evicted_keys(&self) -> u64 {
         let state = self.state.lock();
-        state
-            .evicted_here
-            .values()
-            .chain(state.evicted_elsewhere.values())
-            .sum()
+        let elsewhere = state.evicted_elsewhere.values();
+        state.evicted_here.values().chain(elsewhere).sum()
     }
 
     /// The keys of a database that this process has evicted.
     pub fn evicted_here(&self, db: u8) -> u64 {
-        self.state
-            .lock()
-            .evicted_here
-            .get(&db)
-            .copied()
-            .unwrap_or(0)
+        *self.state.lock().evicted_here.get(&db).unwrap_or(&0)
     }
 
     /// A sentence about each bound that is not kept.
@@ -197,10 +189,8 @@ impl EvictionState {
         let report = EvictionReport::decode(&message[..])
             .map_err(|error| RequestError::Invalid(error.to_string()))?;
         if let Some(page) = report.wanted_page {
-            return Ok(self
-                .statistics
-                .page(page)
-                .map_or(Bytes::new(), |it| it.encode_to_vec().into()));
+            let page = self.statistics.page(page);
+            return Ok(page.map_or(Bytes::new(), |it| it.encode_to_vec().into()));
         }
         self.statistics.merge(&report.accesses.unwrap_or_default());
         let mut state = self.state.lock();
@@ -239,10 +229,8 @@ impl EvictionState {
                 full = full.union(pool.databases);
             }
             if state.usage.bytes(*pool) > pool.limit_bytes + pool.limit_bytes / 5 {
-                state
-                    .behind_since_ms
-                    .entry(pool.databases.0)
-                    .or_insert(state.now_ms);
+                let since_ms = state.behind_since_ms.entry(pool.databases.0);
+                since_ms.or_insert(state.now_ms);
             } else {
                 state.behind_since_ms.remove(&pool.databases.0);
             }
@@ -266,10 +254,9 @@ impl EvictionState {
     }
 
     fn forget_hands(&self, of: impl Fn(u8) -> bool) {
-        self.counts
-            .measured()
-            .iter()
-            .for_each(|it| it.hands.lock().retain(|db, _| !of(*db)));
+        for count in self.counts.measured() {
+            count.hands.lock().retain(|db, _| !of(*db));
+        }
     }
 
     /// Sends a report to all stores, and waits for none. The next one makes up for a lost one, except for its accesses.
@@ -286,12 +273,11 @@ impl EvictionState {
         };
         let message = Bytes::from(report.encode_to_vec());
         for store in peers(node) {
-            node.stores.call(
-                store,
+            let (call, (sink, _)) = (
                 PeerCall::Eviction(message.clone()),
-                &crate::responses::once().0,
-                0,
+                crate::responses::once(),
             );
+            node.stores.call(store, call, &sink, 0);
         }
     }
 
@@ -334,10 +320,8 @@ impl CacheState for EvictionState {
         if self.is_tracked(key, false) {
             return self.statistics.of(key).map_or(0, |it| it.count.into());
         }
-        self.node
-            .get()
-            .and_then(Weak::upgrade)
-            .map_or(0, |node| count_after(node.activity.accesses(key)))
+        let node = self.node.get().and_then(Weak::upgrade);
+        node.map_or(0, |node| count_after(node.activity.accesses(key)))
     }
 
     fn full_databases(&self) -> DatabaseSet {
@@ -358,10 +342,8 @@ impl WriteObserver for EvictionState {
 
 /// The other stores that can take a report.
 fn peers(node: &Node) -> impl Iterator<Item = StoreId> + '_ {
-    node.stores
-        .others()
-        .into_iter()
-        .filter(move |it| !node.stores.is_silent(*it))
+    let others = node.stores.others().into_iter();
+    others.filter(move |it| !node.stores.is_silent(*it))
 }
 
 /// Counts, reports and evicts for as long as the process lives.
@@ -404,12 +386,8 @@ async fn keep_reporting(node: Arc<Node>) {
 
 /// Gives a new process the access statistics of the other stores.
 async fn copy_statistics(node: Arc<Node>) {
-    while node
-        .metadata
-        .confirmed(&*node.world, Duration::from_secs(60))
-        .await
-        .is_none()
-    {}
+    let (metadata, world, minute) = (&node.metadata, &*node.world, Duration::from_secs(60));
+    while metadata.confirmed(world, minute).await.is_none() {}
     let has_statistics = || node.eviction.state.lock().has_statistics;
     while !node.eviction.tracked[1].load().is_empty()
         && !node.stores.others().is_empty()

@@ -41,20 +41,15 @@ impl MaxmemoryPool {
 impl EvictionLimits {
     pub fn new(records: &BTreeMap<String, Bytes>) -> EvictionLimits {
         let limit_bytes = SettingValues::new(records).number(&MEMORY_MAX) as u64;
-        let (mut pools, mut policies) = (
-            vec![MaxmemoryPool {
-                databases: DatabaseSet::NONE,
-                limit_bytes,
-            }],
-            Vec::new(),
-        );
+        let pool = |databases, limit_bytes| MaxmemoryPool {
+            databases,
+            limit_bytes,
+        };
+        let (mut pools, mut policies) = (vec![pool(DatabaseSet::NONE, limit_bytes)], Vec::new());
         for db in 0..=u8::MAX {
             let settings = DatabaseSettings::read(records, db);
             match settings.memory_max {
-                Some(limit_bytes) => pools.push(MaxmemoryPool {
-                    databases: DatabaseSet::from_iter([db]),
-                    limit_bytes,
-                }),
+                Some(own_bytes) => pools.push(pool(DatabaseSet::from_iter([db]), own_bytes)),
                 None => pools[0].databases.insert(db),
             }
             policies.push(settings.policy);
@@ -112,14 +107,16 @@ impl UsageReports {
     }
 
     fn of(&self, pool: MaxmemoryPool) -> impl Iterator<Item = &DatabaseUsage> {
-        self.0
-            .values()
-            .flat_map(|it| &it.0.databases)
-            .filter(move |it| pool.has(it.db))
+        let all = self.0.values().flat_map(|it| &it.0.databases);
+        all.filter(move |it| pool.has(it.db))
     }
 
     pub fn bytes(&self, pool: MaxmemoryPool) -> u64 {
         self.of(pool).map(|it| it.bytes).sum()
+    }
+
+    pub fn excess(&self, pool: MaxmemoryPool) -> u64 {
+        self.bytes(pool).saturating_sub(pool.limit_bytes)
     }
 
     /// Whether the pool would exceed its bound even without all keys that may be evicted.

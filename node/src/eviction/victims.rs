@@ -103,17 +103,11 @@ impl CandidatePage {
         let value = (prefix.len() == key.len()).then(|| ValueRecord::parse(record));
         let live = value.filter(|it| !it.is_expired(search.now_ms));
         let EvictionPolicy { is_volatile, order } = search.policy;
+        let (statistics, seed) = (search.statistics, search.seed);
         let rank = match live {
-            Some(it)
-                if it.kind == ValueKind::Unknown || is_volatile && it.expires_at_ms.is_none() =>
-            {
-                None
-            }
-            Some(it) => Some(
-                search
-                    .statistics
-                    .rank(order, key, it.expires_at_ms, search.seed),
-            ),
+            Some(it) if it.kind == ValueKind::Unknown => None,
+            Some(it) if is_volatile && it.expires_at_ms.is_none() => None,
+            Some(it) => Some(statistics.rank(order, key, it.expires_at_ms, seed)),
             // A value that is being uploaded has no metadata record yet, and stays.
             None => (!keys::is_upload(key)).then_some(0),
         };
@@ -185,21 +179,14 @@ impl ClockHand {
     /// What the other stores are told, if the database has so many `bytes` in the range now.
     pub fn usage(&mut self, db: u8, bytes: u64) -> DatabaseUsage {
         self.kept_bytes = self.kept_bytes.min(Some(bytes));
-        let ClockLap {
-            candidate_bytes,
-            kept_bytes,
-            ..
-        } = self.lap;
-        let estimate = share(bytes, kept_bytes, kept_bytes + candidate_bytes);
-        let evictable = self
-            .ranks
-            .scaled(bytes - self.kept_bytes.unwrap_or(estimate))
-            .0;
+        let lap = &self.lap;
+        let estimate = share(bytes, lap.kept_bytes, lap.kept_bytes + lap.candidate_bytes);
+        let evictable_bytes = bytes - self.kept_bytes.unwrap_or(estimate);
         DatabaseUsage {
             db: db.into(),
             bytes,
             kept_bytes: self.kept_bytes.unwrap_or(0),
-            evictable,
+            evictable: self.ranks.scaled(evictable_bytes).0,
         }
     }
 
@@ -235,11 +222,8 @@ impl ClockHand {
                 break;
             }
         }
-        let segments = self
-            .ahead
-            .iter()
-            .chain(&self.lap.segments)
-            .map(|it| &it.1 .0);
+        let segments = self.ahead.iter().chain(&self.lap.segments);
+        let segments = segments.map(|(_, ranks)| &ranks.0);
         self.ranks = RankHistogram::sum(segments.chain([&self.lap.rest.0])).quantiles();
         victims.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         victims

@@ -1,11 +1,6 @@
 //! Judges the cluster as a whole: a pure function from [`ClusterFacts`] to findings.
 
-use super::checks::{
-    BACKUP_FAILING, BACKUP_INCIDENT, BACKUP_OLD, BACKUP_UNVERIFIED, CLOCK, CLOSED, IMPORT_FAILING,
-    NO_BACKUP, NO_LEADER, NO_MAJORITY, NO_PLACEMENT_DRIVER, ONE_FAILURE_LEFT, REPLICA_REPLACED,
-    REPLICA_WRONG, RESTORE_ABANDONED, STANDBY_BEHIND, STORE_DOWN, UNDER_REPLICATED, WORKER_STUCK,
-    ZONE_AT_RISK,
-};
+use super::checks::*;
 use super::HealthFinding;
 use crate::admin::wire::{ClusterStatus, StoreInfo};
 use crate::consistency::record::FindingState;
@@ -183,25 +178,24 @@ fn of_replicas<'a>(
     facts: &'a ClusterFacts,
 ) -> impl Iterator<Item = HealthFinding> + 'a {
     status.findings.iter().filter_map(|it| {
-        let text = format!("its replica of range {} {}", it.range, it.kind);
+        let (replica, kind) = (format!("its replica of range {}", it.range), it.kind);
         let is_recent = it
             .closed_ms
             .is_some_and(|ms| facts.time_ms < ms + REPLACED_SHOWN_MS);
-        let finding = match it.state {
-            FindingState::Open => {
-                REPLICA_WRONG.of_store(it.store, format!("{text}, and waits for {}", it.waits_for))
-            }
-            FindingState::Replaced if is_recent => REPLICA_REPLACED.of_store(
-                it.store,
-                format!(
-                    "its replica of range {} was replaced, for the reason that it {}",
-                    it.range, it.kind
-                ),
+        let (check, text) = match it.state {
+            FindingState::Open => (
+                &REPLICA_WRONG,
+                format!("{kind}, and waits for {}", it.waits_for),
+            ),
+            FindingState::Replaced if is_recent => (
+                &REPLICA_REPLACED,
+                format!("was replaced, for the reason that it {kind}"),
             ),
             FindingState::Replaced | FindingState::Gone => return None,
         };
-        let ranges = vec![it.range];
-        Some(HealthFinding { ranges, ..finding })
+        let mut finding = check.of_store(it.store, format!("{replica} {text}"));
+        finding.ranges.push(it.range);
+        Some(finding)
     })
 }
 
@@ -222,14 +216,12 @@ fn of_backups(status: &ClusterStatus) -> Vec<HealthFinding> {
         found.extend(
             backup
                 .incident
-                .as_ref()
+                .iter()
                 .map(|it| BACKUP_INCIDENT.of_cluster(it)),
         );
         if backup.store.is_some() && backup.verification_age_ms > VERIFICATION_AGE_MAX_MS {
-            let text = format!(
-                "no restore point was verified for {}",
-                duration(backup.verification_age_ms)
-            );
+            let age = duration(backup.verification_age_ms);
+            let text = format!("no restore point was verified for {age}");
             found.push(BACKUP_UNVERIFIED.of_cluster(text));
         }
     } else if status.placement_leader.is_some() {
@@ -247,10 +239,8 @@ fn of_backups(status: &ClusterStatus) -> Vec<HealthFinding> {
             let fails = lag_ms > CONTINUOUS_AGE_MAX_MS || !why.is_empty();
             found.extend(fails.then(|| STANDBY_BEHIND.of_cluster(text)));
         } else if is_missed && silent_ms > ABANDONED_AFTER_MS {
-            let text = format!(
-                "the process that loads {into} was last heard {} ago",
-                duration(silent_ms)
-            );
+            let age = duration(silent_ms);
+            let text = format!("the process that loads {into} was last heard {age} ago");
             found.push(RESTORE_ABANDONED.of_cluster(text));
         }
         let Some(import) = &restore.import else {

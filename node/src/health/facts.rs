@@ -88,12 +88,8 @@ pub(crate) fn complete(node: &Node, status: &mut ClusterStatus) {
         replace_reports(status, found);
     }
     let mut found = node.health.findings();
-    found.extend(
-        node.eviction
-            .problems()
-            .into_iter()
-            .map(|it| OVER_MAXMEMORY.of_cluster(it)),
-    );
+    let problems = node.eviction.problems().into_iter();
+    found.extend(problems.map(|it| OVER_MAXMEMORY.of_cluster(it)));
     show(status, found);
 }
 

@@ -113,10 +113,8 @@ impl HealthFinding {
                     .is_none_or(|ms| ms >= RECONNECTED_WITHIN_MS)
                 && store.heartbeat_age_ms < Some(HEARD_WITHIN_MS)
         };
-        let (name, mut up) = (
-            self.text.strip_prefix(UNHEARD),
-            status.stores.iter().filter(is_up),
-        );
+        let name = self.text.strip_prefix(UNHEARD);
+        let mut up = status.stores.iter().filter(is_up);
         *self.kind == NO_LINK && !up.any(|store| Some(&store.name[..]) == name)
     }
 }

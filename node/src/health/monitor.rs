@@ -2,12 +2,7 @@
 //!
 //! Most signs come and go. So a check fails only when its sign has recurred for a while, and passes when the sign has stayed away.
 
-use super::checks::{
-    CheckKind, CERTIFICATE_ENDED, CERTIFICATE_ENDING, CLIENTS_WAIT, CLIENT_ERRORS, CLIENT_LATENCY,
-    DEAD_LINK, DISK_FILLING, DISK_FULL, DISK_FULL_SOON, ELECTIONS, GC_BEHIND, HOT_KEYS,
-    MEMORY_SHORT, NO_LINK, OLD_LOCKS, SEARCH_DEGRADED, SLOW_DISK, TOO_MANY_CLIENTS, WORKER_STUCK,
-    WRITES_STOPPED,
-};
+use super::checks::*;
 use super::forecast::DiskForecast;
 use super::{HealthFinding, UNHEARD};
 use crate::units::{bytes, duration};
@@ -188,6 +183,11 @@ impl TimingSummary {
         }
     }
 
+    /// Such as `3 of the last 100`.
+    fn share(self) -> String {
+        format!("{} of the last {}", self.slow, self.all)
+    }
+
     /// What was added since `before`, if at least `percent` of it was slow.
     fn slow_since(self, before: TimingSummary, percent: u64) -> Option<TimingSummary> {
         let added = TimingSummary {
@@ -253,12 +253,8 @@ impl HealthMonitor {
         self.last = sample;
         let mut findings = Vec::new();
         for streak in self.streaks.values().filter(|it| it.seen_ms >= it.fails_ms) {
-            findings.extend(
-                streak
-                    .texts
-                    .iter()
-                    .map(|it| streak.kind.of_store(store, it)),
-            );
+            let finding = |text| streak.kind.of_store(store, text);
+            findings.extend(streak.texts.iter().map(finding));
         }
         findings
     }
@@ -306,15 +302,10 @@ impl HealthMonitor {
         let now = &sample.readings;
         self.note(&DEAD_LINK, AT_ONCE, now.dead_links.clone());
         let since = |name| self.unheard_ms.get(name).map_or(self.now_ms, |ms| *ms);
-        let unheard = sample
-            .unheard
-            .iter()
-            .map(|name| (name.clone(), since(name)));
-        self.unheard_ms = unheard.collect();
-        let lasts = self
-            .unheard_ms
-            .iter()
-            .filter(|(_, ms)| self.now_ms >= *ms + UNHEARD_MS);
+        let dated = |name| (String::clone(name), since(name));
+        self.unheard_ms = sample.unheard.iter().map(dated).collect();
+        let has_lasted = |(_, ms): &(_, &u64)| self.now_ms >= *ms + UNHEARD_MS;
+        let lasts = self.unheard_ms.iter().filter(has_lasted);
         let unheard = Vec::from_iter(lasts.map(|(name, _)| format!("{UNHEARD}{name}")));
         self.note(&NO_LINK, AT_ONCE, unheard);
         let left_ms = now.certificate_ends_ms;
@@ -338,21 +329,15 @@ impl HealthMonitor {
         self.note(&MEMORY_SHORT, lasting(0, 5), short);
         let failures = &readings.search_failures;
         let degraded = |why| format!("{} of its search shards fail, one in {why}", failures.len());
-        self.note(
-            &SEARCH_DEGRADED,
-            lasting(0, 5),
-            failures.first().map(degraded),
-        );
+        let degraded = failures.first().map(degraded);
+        self.note(&SEARCH_DEGRADED, lasting(0, 5), degraded);
         let slow =
             (now.held_up > before.held_up).then_some("it runs a command that holds up others");
         let paused = readings
             .pauses_clients
             .then_some("its clients are held by CLIENT PAUSE");
-        self.note(
-            &CLIENTS_WAIT,
-            lasting(3, 2),
-            slow.into_iter().chain(paused).map(String::from),
-        );
+        let waits = slow.into_iter().chain(paused).map(String::from);
+        self.note(&CLIENTS_WAIT, lasting(3, 2), waits);
         let count = now.old_locks;
         let locks = || format!("it has the locks of {count} transactions that do not end");
         self.note(&OLD_LOCKS, AT_ONCE, (count > 0).then(locks));
@@ -361,8 +346,8 @@ impl HealthMonitor {
         self.note(&ELECTIONS, STEADY, elections);
         let syncs = now.syncs.slow_since(before.syncs, 1).map(|it| {
             format!(
-                "its disk has taken more than 100 ms for {} of the last {} syncs",
-                it.slow, it.all
+                "its disk has taken more than 100 ms for {} syncs",
+                it.share()
             )
         });
         self.note(&SLOW_DISK, STEADY, syncs);
@@ -383,11 +368,8 @@ impl HealthMonitor {
             .then(|| format!("it removes keys {} after their expiry", duration(lag_ms)));
         let uncounted =
             (slots > 0).then(|| format!("it has yet to count the keys of {slots} slots"));
-        self.note(
-            &GC_BEHIND,
-            lasting(3_600, 30),
-            late.into_iter().chain(uncounted),
-        );
+        let behind = late.into_iter().chain(uncounted);
+        self.note(&GC_BEHIND, lasting(3_600, 30), behind);
     }
 
     fn judge_clients(&mut self, now: &ProcessReadings, before: &ProcessReadings) {
@@ -412,8 +394,8 @@ impl HealthMonitor {
         let [now, before] = [now, before].map(|it| TimingSummary::of_requests(&it.latencies));
         let slow = now.slow_since(before, 1).map(|it| {
             format!(
-                "its clients have waited more than half a second for {} of the last {} requests",
-                it.slow, it.all
+                "its clients have waited more than half a second for {} requests",
+                it.share()
             )
         });
         self.note(&CLIENT_LATENCY, STEADY, slow);

@@ -5,6 +5,7 @@
 //! address itself, and the placement driver may go on naming the old one until the store has registered.
 
 use super::atomic_file::{self, DurableFileError};
+use super::FORMAT;
 use crate::rpc::Peer;
 use crate::world::DataDirFiles;
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
@@ -15,8 +16,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
-
-const FORMAT: u32 = 1;
 
 /// The addresses of a store. Empty addresses are unknown yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,11 +167,8 @@ impl AddressBook {
 
     /// Everyone.
     pub fn all(&self) -> BTreeMap<StoreId, StoreEntry> {
-        self.entries
-            .read()
-            .iter()
-            .map(|(id, e)| (StoreId(*id), e.clone()))
-            .collect()
+        let entries = self.entries.read();
+        BTreeMap::from_iter(entries.iter().map(|(id, e)| (StoreId(*id), e.clone())))
     }
 
     /// The ids of all stores but `me`.

@@ -16,7 +16,7 @@
 use super::atomic_file::{self, DurableFileError};
 use super::membership::{BootstrapPhase, Membership};
 use crate::bugs::is_planted;
-use crate::identity::{wiped, InitialMember};
+use crate::identity::{wiped, InitialMember, FORMAT};
 use crate::rpc::Peer;
 use crate::world::World;
 use crate::Node;
@@ -32,7 +32,6 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-const FORMAT: u32 = 1;
 /// A member that finds its cluster made by another is offered its membership within this.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
 /// The pause between two rounds of questions.
@@ -154,7 +153,7 @@ pub async fn found(
     atomic_file::write(&*membership.files, "bootstrap", FORMAT, &record)?;
     let (store, _) = plan.stores[mine];
     let version = membership.supports;
-    let offer = plan.initialise(cluster, version, store, membership.incarnation());
+    let offer = plan.initialise(cluster, version, store, membership.incarnation);
     let offer = offer.expect("the plan has a place for each member");
     membership.take(&offer).map_err(FoundingError::Membership)
 }
@@ -173,23 +172,19 @@ async fn ask_around(
         let (mut wait, mut silent) = (false, Vec::new());
         for (i, answer) in join_all(answers).await {
             // Two names may lead to this process.
-            let is_other = |it: &pb::Identity| it.incarnation != membership.incarnation();
+            let is_other = |it: &pb::Identity| it.incarnation != membership.incarnation;
             let Some(other) = answer.ok().filter(is_other) else {
                 silent.push(&members[i].name);
                 continue;
             };
-            match other.founding {
-                _ if other.cluster != 0 && !is_planted("wiped_founder_founds_again") => {
-                    return Ok(ProbeResult::Exists(other))
-                }
-                founding if founding == BootstrapPhase::Decided as u32 => {
-                    return Ok(ProbeResult::Another(other.name))
-                }
-                founding if founding == BootstrapPhase::Asking as u32 && i < mine => {
-                    return Ok(ProbeResult::Another(other.name))
-                }
-                founding => wait |= founding == BootstrapPhase::Asking as u32,
+            if other.cluster != 0 && !is_planted("wiped_founder_founds_again") {
+                return Ok(ProbeResult::Exists(other));
             }
+            let asks = other.founding == BootstrapPhase::Asking as u32;
+            if other.founding == BootstrapPhase::Decided as u32 || asks && i < mine {
+                return Ok(ProbeResult::Another(other.name));
+            }
+            wait |= asks;
         }
         if membership.identity().is_some() {
             return Ok(ProbeResult::Another("another member".into()));
@@ -219,7 +214,7 @@ pub async fn is_founder(world: &dyn World, membership: &Membership, addresses: &
             .iter()
             .map(|it| Peer::at(it).identify(world, None));
         let answers = join_all(asking).await;
-        let is_other = |it: &pb::Identity| it.incarnation != membership.incarnation();
+        let is_other = |it: &pb::Identity| it.incarnation != membership.incarnation;
         if answers.iter().take(1).flatten().any(is_other)
             || answers.iter().flatten().any(|it| it.cluster != 0)
             || membership.notice().is_some()
@@ -256,7 +251,8 @@ async fn register_members(node: Arc<Node>) -> Result<(), DurableFileError> {
     let Some(record) = record.filter(|it| it.cluster == node.identity.cluster) else {
         return Ok(());
     };
-    let Some(ranges) = record.ranges.iter().map(|r| decode_range(r)).collect() else {
+    let decode = |text: &String| RangeDescriptor::decode(&unhex(text)?).ok();
+    let Some(ranges) = record.ranges.iter().map(decode).collect() else {
         let why = "its ranges can't be read".into();
         return Err(DurableFileError::Damaged { path, why });
     };
@@ -264,14 +260,9 @@ async fn register_members(node: Arc<Node>) -> Result<(), DurableFileError> {
         stores: record.members.iter().map(planned).collect(),
         ranges,
     };
-    let founder = Arc::new(ClusterFounder {
-        node,
-        plan,
-        record: Mutex::new(record),
-    });
-    let count = founder.plan.stores.len();
-    let offers = (0..count).map(|i| founder.clone().register_member(i));
-    join_all(offers).await;
+    let (members, record) = (0..plan.stores.len(), Mutex::new(record));
+    let founder = ClusterFounder { node, plan, record };
+    join_all(members.map(|i| founder.register_member(i))).await;
     Ok(())
 }
 
@@ -284,7 +275,7 @@ struct ClusterFounder {
 
 impl ClusterFounder {
     /// Offers member `i` its membership until it is taken.
-    async fn register_member(self: Arc<Self>, i: usize) {
+    async fn register_member(&self, i: usize) {
         let (world, me) = (&*self.node.world, &self.node.membership);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
         let mut last_problem = String::new();
@@ -371,8 +362,4 @@ fn planned(member: &InvitedStore) -> (StoreId, InitialMember) {
         address: member.address.clone(),
     };
     (StoreId(member.store), planned)
-}
-
-fn decode_range(text: &str) -> Option<RangeDescriptor> {
-    RangeDescriptor::decode(&unhex(text)?).ok()
 }

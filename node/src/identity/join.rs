@@ -41,14 +41,13 @@ pub async fn join(
             data_ranges: data_ranges.unwrap_or(0) as u64,
         };
         let problem = match Peer::at(&address).join(world, request).await {
-            Ok(JoinReply { error, .. }) if !error.is_empty() => anyhow::bail!(error),
-            Ok(JoinReply {
-                initialise: Some(offer),
-                ..
-            }) => return membership.take(&offer).map_err(anyhow::Error::msg),
-            Ok(JoinReply { leader_address, .. }) => {
-                if !leader_address.is_empty() && !turn.contains(&leader_address) {
-                    turn.push_front(leader_address);
+            Ok(reply) if !reply.error.is_empty() => anyhow::bail!(reply.error),
+            Ok(reply) => {
+                if let Some(offer) = &reply.initialise {
+                    return membership.take(offer).map_err(anyhow::Error::msg);
+                }
+                if !reply.leader_address.is_empty() && !turn.contains(&reply.leader_address) {
+                    turn.push_front(reply.leader_address);
                 }
                 format!("{address} can't say yet")
             }
@@ -93,14 +92,11 @@ pub async fn answer(
     });
     let reply = client.placement(register, REGISTER_TIME_MAX).await;
     let reply = reply.map_err(|e| Status::unavailable(e.to_string()))?;
-    let state = match reply.state {
-        Some(state) if reply.error.is_empty() => state,
-        _ => {
-            return Ok(JoinReply {
-                error: reply.error,
-                ..JoinReply::default()
-            })
-        }
+    let Some(state) = reply.state.filter(|_| reply.error.is_empty()) else {
+        return Ok(JoinReply {
+            error: reply.error,
+            ..JoinReply::default()
+        });
     };
     if state.cluster == 0 {
         return Err(Status::unavailable(
@@ -203,7 +199,7 @@ async fn reaches_itself(world: &dyn World, membership: &Membership) -> bool {
     let answer = Peer::at(&membership.addresses().grpc)
         .identify(world, None)
         .await;
-    answer.is_ok_and(|who| who.incarnation == membership.incarnation())
+    answer.is_ok_and(|who| who.incarnation == membership.incarnation)
 }
 
 #[cfg(test)]

@@ -52,11 +52,12 @@ pub struct Membership {
     pub(crate) files: Arc<dyn DataDirFiles>,
     /// The newest cluster version that this program supports.
     pub supports: ClusterVersion,
-    incarnation: u64,
+    /// Of the data directory.
+    pub incarnation: u64,
     /// The name that the administrator has given this store, if any.
     pub(super) asked_name: Option<String>,
     default_name: String,
-    role: StoreRole,
+    pub role: StoreRole,
     addresses: Addresses,
     pub book: Arc<AddressBook>,
     /// Placement nodes that this one has met, itself among them, by incarnation.
@@ -101,11 +102,6 @@ impl Membership {
         self.files.path()
     }
 
-    /// Of the data directory.
-    pub fn incarnation(&self) -> u64 {
-        self.incarnation
-    }
-
     /// Who this store is, once it is a member.
     pub fn identity(&self) -> Option<Identity> {
         self.taken.borrow().clone()
@@ -126,11 +122,6 @@ impl Membership {
             (None, Some(name)) => name.clone(),
             (None, None) => self.default_name.clone(),
         }
-    }
-
-    /// What this store is for.
-    pub fn role(&self) -> StoreRole {
-        self.role
     }
 
     /// Where this store is reached.
@@ -339,21 +330,21 @@ mod tests {
         let incarnation = {
             let membership = membership(dir.path(), "n2");
             assert!(membership.identity().is_none());
-            membership.take(&offer(membership.incarnation())).unwrap();
+            membership.take(&offer(membership.incarnation)).unwrap();
             membership
-                .take(&offer(membership.incarnation()))
+                .take(&offer(membership.incarnation))
                 .expect("an offer may come twice");
             let other = pb::Initialise {
                 cluster: 8,
-                ..offer(membership.incarnation())
+                ..offer(membership.incarnation)
             };
             assert!(membership.take(&other).unwrap_err().contains("already"));
-            membership.incarnation()
+            membership.incarnation
         };
         let membership = membership(dir.path(), "n2");
         let identity = membership.identity().unwrap();
         assert_eq!((identity.cluster, identity.store), (7, 2));
-        assert_eq!(membership.incarnation(), incarnation);
+        assert_eq!(membership.incarnation, incarnation);
         assert_eq!(membership.book.grpc(StoreId(1)).as_deref(), Some("a:50051"));
     }
 
@@ -361,7 +352,7 @@ mod tests {
     fn the_start_after_the_one_that_took_the_membership_has_a_higher_number() {
         let dir = tempfile::tempdir().unwrap();
         let membership = membership(dir.path(), "n2");
-        let mut offer = offer(membership.incarnation());
+        let mut offer = offer(membership.incarnation);
         offer.stores.push(pb::StoreAddress {
             store: 2,
             name: "n2".into(),
@@ -380,7 +371,7 @@ mod tests {
         let refusal = |cluster_version| {
             let offer = pb::Initialise {
                 cluster_version,
-                ..offer(membership.incarnation())
+                ..offer(membership.incarnation)
             };
             membership.take(&offer).unwrap_err()
         };
@@ -405,14 +396,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let membership = membership(dir.path(), "n2");
         let why = membership
-            .take(&offer(membership.incarnation() ^ 1))
+            .take(&offer(membership.incarnation ^ 1))
             .unwrap_err();
         assert!(why.contains("ctl store remove 2"), "{why}");
         assert_eq!(membership.notice(), Some(why));
         let why = membership
             .take(&pb::Initialise {
                 name: "n3".into(),
-                ..offer(membership.incarnation())
+                ..offer(membership.incarnation)
             })
             .unwrap_err();
         assert!(why.contains("started as \"n2\", not as \"n3\""), "{why}");

@@ -69,7 +69,7 @@ pub async fn obtain(
         node = membership.name(),
         grpc = membership.addresses().grpc,
         redis = membership.addresses().redis,
-        role = membership.role().name(),
+        role = membership.role.name(),
         ?first_start,
         "the data directory is empty"
     );

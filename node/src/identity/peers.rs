@@ -48,9 +48,9 @@ impl PeerIntroduction {
         let names = membership.book.all().into_values().map(|it| it.name);
         PeerIntroduction {
             name: membership.name(),
-            role: membership.role().name().into(),
+            role: membership.role.name().into(),
             grpc_address: membership.addresses().grpc.clone(),
-            incarnation: hex_u64(membership.incarnation()),
+            incarnation: hex_u64(membership.incarnation),
             cluster: identity.as_ref().map(|i| hex_u64(i.cluster)),
             met: membership.met.lock().iter().copied().map(hex_u64).collect(),
             members: names.filter(|_| identity.is_some()).collect(),
@@ -85,7 +85,7 @@ pub async fn meet(
         if membership.identity().is_some() {
             return Ok(());
         }
-        let mut met = BTreeSet::from([membership.incarnation()]);
+        let mut met = BTreeSet::from([membership.incarnation]);
         let known = answers.iter().flatten();
         met.extend(known.filter_map(|a| u64::from_str_radix(&a.incarnation, 16).ok()));
         *membership.met.lock() = met;

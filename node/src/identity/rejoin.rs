@@ -152,7 +152,7 @@ mod tests {
             cluster: 7,
             store: 1,
             name: "n1".into(),
-            incarnation: membership.incarnation(),
+            incarnation: membership.incarnation,
             stores: vec![address(1, "a:1"), address(2, "b:1"), address(3, "c:1")],
             cluster_version: rangekv_proto::ClusterVersion::CURRENT.0,
             ..pb::Initialise::default()

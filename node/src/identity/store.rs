@@ -53,26 +53,22 @@ impl Identity {
     /// Refuses a caller that does not mean this store, or whose program does not support the cluster's
     /// `version`.
     pub fn check(&self, greeting: &StoreHandshake, version: ClusterVersion) -> Result<(), Status> {
-        if greeting.cluster != self.cluster {
-            return Err(Status::failed_precondition(format!(
-                "store {} ({}) belongs to cluster {:016x}, not to {:016x}",
-                self.store, self.name, self.cluster, greeting.cluster
-            )));
-        }
-        if greeting.to != self.store_id() {
-            return Err(Status::failed_precondition(format!(
-                "this is store {} ({}), not store {}",
-                self.store, self.name, greeting.to.0
-            )));
-        }
-        if greeting.to_incarnation != 0 && greeting.to_incarnation != self.incarnation {
-            return Err(Status::failed_precondition(wiped(&self.name, greeting.to)));
-        }
-        let caller = format!("store {}", greeting.from);
-        if let Some(why) = unsupported(&caller, greeting.supports, version) {
-            return Err(Status::failed_precondition(why));
-        }
-        Ok(())
+        let (store, name) = (self.store, &self.name);
+        let refusal = if greeting.cluster != self.cluster {
+            Some(format!(
+                "store {store} ({name}) belongs to cluster {:016x}, not to {:016x}",
+                self.cluster, greeting.cluster
+            ))
+        } else if greeting.to != self.store_id() {
+            let meant = greeting.to.0;
+            Some(format!("this is store {store} ({name}), not store {meant}"))
+        } else if greeting.to_incarnation != 0 && greeting.to_incarnation != self.incarnation {
+            Some(wiped(name, greeting.to))
+        } else {
+            let caller = format!("store {}", greeting.from);
+            unsupported(&caller, greeting.supports, version)
+        };
+        refusal.map_or(Ok(()), |why| Err(Status::failed_precondition(why)))
     }
 }
 

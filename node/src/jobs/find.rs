@@ -82,21 +82,15 @@ pub async fn all(ranges: &DynamoBackend) -> Result<Vec<JobSpec>, RouterError> {
     }
     let what = "forgetting the tokens of old transactions".into();
     // The job's id must stay as 0.2.0 shows it.
-    jobs.add(
-        "sweep",
-        "tokens",
-        what,
-        JobKind::Maintenance(MaintenanceJob::TokenGc),
-    );
+    let work = JobKind::Maintenance(MaintenanceJob::TokenGc);
+    jobs.add("sweep", "tokens", what, work);
     Ok(jobs.0)
 }
 
 /// Whether a table waits for an import or a backup that has no record. The request that has made it would delete it, but its node may fail.
 fn is_abandoned(table: &TableRecord, backups: &[TableBackup], imports: &[TableTransfer]) -> bool {
-    let mut loading = table
-        .restore
-        .iter()
-        .filter(|it| it.in_progress && it.is_job);
+    let restore = table.restore.iter();
+    let mut loading = restore.filter(|it| it.in_progress && it.is_job);
     !table.deleting
         && loading.any(|from| {
             !from.import.is_empty() && imports.iter().all(|it| it.id != from.import)
@@ -134,11 +128,8 @@ impl JobList {
             add("publish", "publishing the plan of", MaintenanceJob::Publish);
         }
         if streams::is_due(ranges, table) {
-            add(
-                "streams",
-                "rotating the streams of",
-                MaintenanceJob::Streams,
-            );
+            let doing = "rotating the streams of";
+            add("streams", doing, MaintenanceJob::Streams);
         }
         if table.deleting {
             if !table.gone {
@@ -147,11 +138,8 @@ impl JobList {
             return;
         }
         if !table.ttl_attribute.is_empty() {
-            add(
-                "expire",
-                "removing expired items of",
-                MaintenanceJob::Expire,
-            );
+            let doing = "removing expired items of";
+            add("expire", doing, MaintenanceJob::Expire);
         }
         // The indexes of a restored table are filled one after the other.
         let mut is_first = true;
@@ -179,15 +167,12 @@ impl JobList {
     }
 
     fn of_backup(&mut self, backup: TableBackup, tables: &[TableRecord]) {
-        let (kind, doing, work) = match backup.state() {
+        let (kind, doing, work): (_, _, fn(_) -> _) = match backup.state() {
             State::Available => return,
-            State::Creating => ("backup", "creating", ExternalJob::Backup(backup.clone())),
-            State::Deleted => (
-                "drop-backup",
-                "removing",
-                ExternalJob::Remove(backup.clone()),
-            ),
+            State::Creating => ("backup", "creating", ExternalJob::Backup),
+            State::Deleted => ("drop-backup", "removing", ExternalJob::Remove),
         };
+        let work = work(backup.clone());
         let is_needed = tables.iter().any(|table| needs_backup(table, &backup));
         let what = format!("{doing} the backup {}", backup.name);
         let job = self.add(kind, &backup.id, what, JobKind::External(work));
@@ -231,10 +216,8 @@ impl JobList {
         if table.iter().flat_map(|it| &it.restore).any(|it| it.is_job) {
             return;
         }
-        let (is_import, db) = (
-            restore.import.is_some(),
-            closed_scopes::databases(&scope).iter().next().unwrap_or(0),
-        );
+        let is_import = restore.import.is_some();
+        let db = closed_scopes::databases(&scope).iter().next().unwrap_or(0);
         let abort = match table {
             Some(it) if is_import => format!("rangekv import abort --table {}", it.name),
             Some(it) => format!("aws dynamodb delete-table --table-name {}", it.name),

@@ -76,13 +76,9 @@ impl MaintenanceJob {
             Self::Streams(table) => streams::tend(ranges, table).await,
             Self::TokenGc => {
                 let span = keys::table_start(keys::TOKENS)..keys::table_end(keys::TOKENS);
-                let max = GC_MAX;
+                let gc = |start| DynamoCommand::Gc { start, max: GC_MAX };
                 // As a read: it becomes a write where something is over.
-                table_maintenance::remove(ranges, span, true, |start| DynamoCommand::Gc {
-                    start,
-                    max,
-                })
-                .await
+                table_maintenance::remove(ranges, span, true, gc).await
             }
             Self::EndRestore(name, restore) => end_restore(ranges, name, restore).await,
             Self::Abandon(table) => table_maintenance::delete_if_loading(ranges, table)

@@ -193,13 +193,12 @@ impl JobRegistry {
                 JobKind::External(_) => Duration::ZERO,
                 JobKind::Command { .. } => continue,
             };
-            let owned = all
-                .entry(job.id.clone())
-                .or_insert(earlier.unwrap_or(OwnedJob {
-                    due: now + delay,
-                    is_external: matches!(job.work, JobKind::External(_)),
-                    ..OwnedJob::default()
-                }));
+            let owned = earlier.unwrap_or(OwnedJob {
+                due: now + delay,
+                is_external: matches!(job.work, JobKind::External(_)),
+                ..OwnedJob::default()
+            });
+            let owned = all.entry(job.id.clone()).or_insert(owned);
             if owned.attempt.is_none() && now >= owned.next_attempt() {
                 owned.due = now + delay;
                 let wake = self.wake.clone();
@@ -224,10 +223,7 @@ async fn attempt(ranges: DynamoBackend, job: JobSpec) -> Result<Duration, String
     };
     node.jobs.report(&job.id, node.identity.store_id(), None);
     let began = node.world.uptime();
-    let records = maintenance
-        .run(&ranges)
-        .await
-        .map_err(|error| error.message)?;
+    let records = maintenance.run(&ranges).await.map_err(|it| it.message)?;
     if records > 0 {
         tracing::info!(job = job.id, records, "{}", job.description);
     }

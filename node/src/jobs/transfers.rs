@@ -111,10 +111,8 @@ impl JobAttempt {
             return self.end(job, failed(job, "S3AccessDenied", why)).await;
         };
         let (storage, progress) = (&self.storage, &self.progress);
-        match storage
-            .export(job.clone(), target, progress, is_wanted)
-            .await
-        {
+        let exported = storage.export(job.clone(), target, progress, is_wanted);
+        match exported.await {
             Ok(done) => self.end(job, done).await,
             // It was stopped, and has not failed.
             Err(_) if !is_wanted() => Ok(()),

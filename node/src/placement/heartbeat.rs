@@ -179,12 +179,8 @@ impl HeartbeatSender {
 
 /// Sends heartbeats. Ends only if the store can't be measured.
 pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
-    let HeartbeatSender {
-        state,
-        membership_state,
-        trigger,
-        ..
-    } = &node.heartbeats;
+    let (state, trigger) = (&node.heartbeats.state, &node.heartbeats.trigger);
+    let registered = &node.heartbeats.membership_state.registered;
     let mut metrics = MetricsByRange::new();
     loop {
         node.learn_own_routes();
@@ -194,7 +190,7 @@ pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
         if trigger.take_missed_route() {
             state.lock().want_routes();
         }
-        if membership_state.registered.load(Relaxed) && state.lock().due(node.world.now_ms()) {
+        if registered.load(Relaxed) && state.lock().due(node.world.now_ms()) {
             // Sizes are found by reading: not on a thread that serves connections.
             let this = node.clone();
             let stuck = node.machine.is_stuck();
@@ -260,11 +256,8 @@ impl Node {
 
     /// Sends a heartbeat, and does not wait for the answer.
     fn report(self: &Arc<Self>, store_report: Heartbeat) {
-        let (ticket, heartbeat) = self
-            .heartbeats
-            .state
-            .lock()
-            .build(self.world.now_ms(), store_report);
+        let (state, now_ms) = (&self.heartbeats.state, self.world.now_ms());
+        let (ticket, heartbeat) = state.lock().build(now_ms, store_report);
         let sent = self.clone().send_heartbeat(ticket, heartbeat);
         let trigger = self.heartbeats.trigger.clone();
         self.world
@@ -272,15 +265,13 @@ impl Node {
     }
 
     async fn send_heartbeat(self: Arc<Self>, ticket: u64, heartbeat: Heartbeat) {
-        let (state, membership_state) = (&self.heartbeats.state, &self.heartbeats.membership_state);
-        let stopping = heartbeat.stopping && membership_state.stopping.load(Relaxed);
+        let (state, member) = (&self.heartbeats.state, &self.heartbeats.membership_state);
+        let stopping = heartbeat.stopping && member.stopping.load(Relaxed);
         let heartbeat = heartbeat.encode_to_vec().into();
         let within = Duration::from_millis(rangekv_pd::client::LOST_MS);
-        let reply = match self.heartbeats.reports.heartbeat(heartbeat, within).await {
-            Ok(bytes) => HeartbeatReply::decode(bytes).map_err(|e| e.to_string()),
-            Err(e) => Err(e.to_string()),
-        };
-        let reply = match reply {
+        let reply = self.heartbeats.reports.heartbeat(heartbeat, within).await;
+        let decode = |bytes| HeartbeatReply::decode(bytes).map_err(|e| e.to_string());
+        let reply = match reply.map_err(|e| e.to_string()).and_then(decode) {
             Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(error, "heartbeat failed");
@@ -290,16 +281,14 @@ impl Node {
         let update = state.lock().reply(self.world.now_ms(), ticket, &reply);
         match update {
             Ok(update) => {
-                membership_state
-                    .answered_ms
-                    .store(self.world.now_ms(), Relaxed);
-                membership_state.stop_is_known.fetch_or(stopping, Relaxed);
+                member.answered_ms.store(self.world.now_ms(), Relaxed);
+                member.stop_is_known.fetch_or(stopping, Relaxed);
                 self.learn(update, &reply.stores);
-                membership_state
+                member
                     .has_sentinel_clients
                     .fetch_or(reply.has_sentinel_clients, Relaxed);
                 if !reply.sentinel_masters.is_empty() {
-                    *membership_state.sentinel_masters.lock() = reply.sentinel_masters;
+                    *member.sentinel_masters.lock() = reply.sentinel_masters;
                 }
             }
             // Registration finds out whether that is final; one attempt at a time is enough.
@@ -308,9 +297,9 @@ impl Node {
     }
 
     fn learn_progress(&self, behind: LaggingVoters) {
-        let membership_state = &self.heartbeats.membership_state;
-        *membership_state.behind.lock() = behind;
-        if behind == LaggingVoters::Voters(0) && !membership_state.caught_up.swap(true, Relaxed) {
+        let member = &self.heartbeats.membership_state;
+        *member.behind.lock() = behind;
+        if behind == LaggingVoters::Voters(0) && !member.caught_up.swap(true, Relaxed) {
             tracing::info!(elapsed = ?self.world.uptime(), "all replicas of this store have caught up");
         }
     }
@@ -331,14 +320,12 @@ impl Node {
         });
         self.follow_election_timeout();
         self.check_zone(stores);
-        update
-            .orders
-            .into_iter()
-            .for_each(|order| self.begin_order(order));
-        update
-            .gone
-            .iter()
-            .for_each(|gone| self.remove_replica(gone));
+        for order in update.orders {
+            self.begin_order(order);
+        }
+        for gone in &update.gone {
+            self.remove_replica(gone);
+        }
     }
 
     /// A founder that never registers has no record that could mark it as removed, so majorities of stores would count it for ever.
@@ -358,8 +345,8 @@ impl Node {
 
     fn follow_election_timeout(&self) {
         let ms = self.heartbeats.state.lock().config().election_timeout_ms;
-        let membership_state = &self.heartbeats.membership_state;
-        if membership_state.election_timeout_ms.swap(ms, Relaxed) != ms {
+        let member = &self.heartbeats.membership_state;
+        if member.election_timeout_ms.swap(ms, Relaxed) != ms {
             self.machine.push(Event::ElectionTimeout(ms));
         }
     }
@@ -494,7 +481,7 @@ impl Node {
                 is_burden,
             }
         };
-        let membership_state = &self.heartbeats.membership_state;
+        let member = &self.heartbeats.membership_state;
         let findings = self.health.findings();
         Heartbeat {
             ranges: led.into_iter().map(report).collect(),
@@ -505,11 +492,11 @@ impl Node {
             supports: self.membership.supports.0,
             sealed: self.membership.versions().sealed.0,
             // A store with such damage refuses leaderships, and each transfer to it would stall a range.
-            stopping: membership_state.stopping.load(Relaxed)
+            stopping: member.stopping.load(Relaxed)
                 || self.engine.damage().is_some_and(|it| it.is_permanent),
             stuck,
-            is_indexing: membership_state.is_indexing.load(Relaxed),
-            has_sentinel_clients: membership_state.has_sentinel_clients.load(Relaxed),
+            is_indexing: member.is_indexing.load(Relaxed),
+            has_sentinel_clients: member.has_sentinel_clients.load(Relaxed),
             announced_masters: self.announced_masters(),
             ..of_machine
         }

@@ -10,12 +10,13 @@
 //!   split or merged meanwhile, and recovering it would give those keys two timelines.
 
 use super::survey::{StoreSurvey, SurveyedReplica, FORMAT};
+use anyhow::Context;
 use rangekv_proto::hex::hex;
 use rangekv_proto::{RangeDescriptor, StoreId, PLACEMENT_RANGE};
 use rangekv_store::recover::has_quorum;
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 
 /// The decisions for all survivors and ranges.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,16 +114,10 @@ pub fn plan(surveys: &[StoreSurvey], lost: &[String]) -> anyhow::Result<Recovery
         }
     }
     // The newest known descriptor of each range.
-    let newest: Vec<RangeDescriptor> = ranges
+    let newest = ranges
         .values()
-        .filter_map(|found| {
-            found
-                .iter()
-                .map(|f| &f.last)
-                .max_by_key(|d| d.epoch.version)
-        })
-        .cloned()
-        .collect();
+        .filter_map(|found| found.iter().max_by_key(|f| f.last.epoch.version));
+    let newest = Vec::from_iter(newest.map(|f| f.last.clone()));
     let mut planned = Vec::new();
     for (range, found) in &ranges {
         let (outcome, why) = decide(found, &alive, &newest);
@@ -135,20 +130,18 @@ pub fn plan(surveys: &[StoreSurvey], lost: &[String]) -> anyhow::Result<Recovery
             why,
         });
     }
+    let survivor = |s: &StoreSurvey| PlannedStore {
+        store: s.store,
+        name: s.name.clone(),
+        incarnation: s.incarnation.clone(),
+        fingerprint: s.fingerprint(),
+    };
     Ok(RecoveryPlan {
         format: FORMAT,
         cluster: surveys[0].cluster.clone(),
         lost,
         highest_id: surveys.iter().map(|s| s.highest_id).max().unwrap_or(0),
-        stores: surveys
-            .iter()
-            .map(|s| PlannedStore {
-                store: s.store,
-                name: s.name.clone(),
-                incarnation: s.incarnation.clone(),
-                fingerprint: s.fingerprint(),
-            })
-            .collect(),
+        stores: surveys.iter().map(survivor).collect(),
         ranges: planned,
     })
 }
@@ -156,9 +149,7 @@ pub fn plan(surveys: &[StoreSurvey], lost: &[String]) -> anyhow::Result<Recovery
 /// Checks that the surveys fit together. Returns the names of all stores that any of them knows.
 fn check_surveys(surveys: &[StoreSurvey]) -> anyhow::Result<BTreeMap<u64, String>> {
     let mut stores = BTreeMap::new();
-    let first = surveys
-        .first()
-        .ok_or_else(|| anyhow::anyhow!("no surveys"))?;
+    let first = surveys.first().context("no surveys")?;
     let mut seen = BTreeSet::new();
     for survey in surveys {
         anyhow::ensure!(
@@ -217,38 +208,24 @@ fn decide(
 ) -> (RangeOutcome, String) {
     if let Some(able) = found.iter().find(|f| has_quorum(&f.committed, alive)) {
         let voters = able.committed.replicas.len();
-        return (
-            RangeOutcome::Healthy,
-            format!("a majority of its {voters} replicas is left"),
-        );
+        let why = format!("a majority of its {voters} replicas is left");
+        return (RangeOutcome::Healthy, why);
     }
-    let best = found.iter().max_by_key(|f| {
-        (
-            f.replica.last_term,
-            f.replica.last,
-            std::cmp::Reverse(f.store.store),
-        )
-    });
-    let best = best.expect("found somewhere");
+    let rank =
+        |f: &&RecoveryCandidate<'_>| (f.replica.last_term, f.replica.last, Reverse(f.store.store));
+    let best = found.iter().max_by_key(rank).expect("found somewhere");
     let superseded = newest.iter().find(|d| {
         d.id != best.last.id && d.overlaps(&best.last) && d.epoch.version > best.last.epoch.version
     });
     if let Some(other) = superseded {
-        return (
-            RangeOutcome::Refused,
-            format!("range {} holds keys of it in a later version", other.id),
-        );
+        let why = format!("range {} holds keys of it in a later version", other.id);
+        return (RangeOutcome::Refused, why);
     }
     if !best.replica.refused.is_empty() {
-        return (
-            RangeOutcome::Refused,
-            format!("{}: {}", best.store.name, best.replica.refused),
-        );
+        let why = format!("{}: {}", best.store.name, best.replica.refused);
+        return (RangeOutcome::Refused, why);
     }
-    let others = found
-        .iter()
-        .map(|f| f.store.store)
-        .filter(|s| *s != best.store.store);
+    let stores = found.iter().map(|f| f.store.store);
     let SurveyedReplica {
         applied,
         committed,
@@ -258,18 +235,15 @@ fn decide(
     } = best.replica;
     let mut why = format!("its log ends with entry {last} of term {last_term}, applied {applied}");
     if last > committed {
-        let _ = write!(
-            why,
-            "; {} entries that are not known to be committed take effect",
-            last - committed
-        );
+        let count = last - committed;
+        why += &format!("; {count} entries that are not known to be committed take effect");
     }
     if best.replica.splits {
         why += "; one of them cuts it in two, and the new half must be surveyed after a start";
     }
     let outcome = RangeOutcome::Recovered {
         on: best.store.store,
-        ends_on: others.collect(),
+        ends_on: stores.filter(|s| *s != best.store.store).collect(),
     };
     (outcome, why)
 }
@@ -303,21 +277,13 @@ pub fn describe(plan: &RecoveryPlan, surveys: &[StoreSurvey]) -> String {
         let planned = plan.stores.iter().find(|s| s.store == id);
         planned.map_or(id.to_string(), |s| s.name.clone())
     };
-    let mut out = String::new();
-    let lost: Vec<&str> = plan.lost.values().map(String::as_str).collect();
-    let _ = writeln!(
-        out,
-        "cluster {}: {} gone for good",
-        plan.cluster,
-        lost.join(", ")
-    );
+    let lost = Vec::from_iter(plan.lost.values().map(String::as_str)).join(", ");
+    let mut out = format!("cluster {}: {lost} gone for good\n", plan.cluster);
     for range in &plan.ranges {
-        let bounds = surveys
-            .iter()
-            .flat_map(|s| &s.replicas)
-            .filter(|r| r.range == range.range);
-        let bounds = bounds
-            .filter_map(|r| r.final_range().ok())
+        let replicas = surveys.iter().flat_map(|s| &s.replicas);
+        let own = replicas.filter(|r| r.range == range.range);
+        let bounds = own
+            .flat_map(|r| r.final_range())
             .max_by_key(|d| d.epoch.version);
         let bounds = bounds.map_or(String::new(), |d| {
             let end = if d.end.is_empty() {
@@ -333,64 +299,43 @@ pub fn describe(plan: &RecoveryPlan, surveys: &[StoreSurvey]) -> String {
                 format!("LOST ITS MAJORITY, lives on on {}", name(*on))
             }
             RangeOutcome::Recovered { on, ends_on } => {
-                let ends: Vec<String> = ends_on.iter().map(|s| name(*s)).collect();
+                let ends = Vec::from_iter(ends_on.iter().map(|s| name(*s))).join(", ");
                 format!(
-                    "LOST ITS MAJORITY, lives on on {}, ends on {}",
-                    name(*on),
-                    ends.join(", ")
+                    "LOST ITS MAJORITY, lives on on {}, ends on {ends}",
+                    name(*on)
                 )
             }
             RangeOutcome::Refused => "LOST ITS MAJORITY, can't be recovered".into(),
         };
-        let _ = writeln!(
-            out,
-            "range {}{bounds}: {outcome}: {}",
-            range.range, range.why
-        );
+        out += &format!("range {}{bounds}: {outcome}: {}\n", range.range, range.why);
         for survey in surveys {
             for r in survey.replicas.iter().filter(|r| r.range == range.range) {
-                let _ = writeln!(
-                    out,
-                    "    {}: replica {}, term {}, last entry {} of term {}, committed {}, applied {}",
+                out += &format!(
+                    "    {}: replica {}, term {}, last entry {} of term {}, committed {}, applied {}\n",
                     survey.name, r.replica, r.term, r.last, r.last_term, r.committed, r.applied
                 );
             }
         }
     }
     for gap in gaps(surveys) {
-        let _ = writeln!(
-            out,
-            "NOBODY HOLDS the keys {gap}: they are lost, and stay unserved"
-        );
+        out += &format!("NOBODY HOLDS the keys {gap}: they are lost, and stay unserved\n");
     }
     let recovered = plan.recovered().count();
     if recovered == 0 {
         out += "nothing is to be recovered";
         return out;
     }
-    let _ = write!(
-        out,
+    out += &format!(
         "{recovered} ranges are recovered. What may be lost: every write to them that was \
          acknowledged and reached none of the survivors; their number is unknown. Writes that \
          were answered as \"outcome unknown\" may take effect."
     );
     if !plan.recovered().any(|r| r.range == PLACEMENT_RANGE.0) {
-        let _ = write!(
-            out,
-            " The registry (range 1) is not among them: when the survivors run, take each lost \
-             store out by `rangekv ctl store remove`."
-        );
+        out += " The registry (range 1) is not among them: when the survivors run, take each lost \
+             store out by `rangekv ctl store remove`.";
     }
-    let _ = write!(
-        out,
-        "\nApply this plan to every survivor ({}) before any of them starts.",
-        plan.stores
-            .iter()
-            .map(|s| s.name.as_str())
-            .collect::<Vec<_>>()
-            .join(", ")
-    );
-    out
+    let names = Vec::from_iter(plan.stores.iter().map(|s| s.name.as_str())).join(", ");
+    out + &format!("\nApply this plan to every survivor ({names}) before any of them starts.")
 }
 
 /// Key ranges of which no survivor has a replica.
@@ -404,11 +349,7 @@ fn gaps(surveys: &[StoreSurvey]) -> Vec<String> {
         if range.start > end {
             gaps.push(format!("[{}, {})", hex(&end), hex(&range.start)));
         }
-        reached = if range.end.is_empty() {
-            None
-        } else {
-            Some(end.max(range.end.clone()))
-        };
+        reached = (!range.end.is_empty()).then(|| end.max(range.end));
     }
     gaps.extend(reached.map(|end| format!("[{}, the end)", hex(&end))));
     gaps

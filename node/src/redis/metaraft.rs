@@ -69,14 +69,11 @@ async fn members(node: &Node, protocol: Protocol) -> Result<Bytes, AdminError> {
     reply.array(group.replicas.len());
     for member in &group.replicas {
         let address = node.book.grpc(member.store).unwrap_or_default();
+        let (node_id, name) = (view.node_id(member.store), store_name(node, member.store));
         reply.map(6);
         reply.bulk(b"id").int(member.store.0 as i64);
-        reply
-            .bulk(b"node")
-            .bulk(view.node_id(member.store).as_bytes());
-        reply
-            .bulk(b"name")
-            .bulk(store_name(node, member.store).as_bytes());
+        reply.bulk(b"node").bulk(node_id.as_bytes());
+        reply.bulk(b"name").bulk(name.as_bytes());
         reply.bulk(b"address").bulk(address.as_bytes());
         reply.bulk(b"role").bulk(role_name(member.role).as_bytes());
         reply.bulk(b"leader").boolean(member.id.0 == leader.replica);
@@ -88,6 +85,7 @@ async fn status(node: &Node, protocol: Protocol) -> Result<Bytes, AdminError> {
     let (status, group) = leader_status(node, PLACEMENT_RANGE, STATUS_TIME_MAX).await?;
     let leader = group.replicas.iter().find(|r| r.id.0 == status.replica);
     let leader = leader.map_or(StoreId(0), |r| r.store);
+    let name = store_name(node, leader);
     let address = node.book.grpc(leader).unwrap_or_default();
     let is_learner = |role| role == ReplicaRole::Learner;
     let learners = group.replicas.iter().filter(|r| is_learner(r.role)).count();
@@ -95,9 +93,7 @@ async fn status(node: &Node, protocol: Protocol) -> Result<Bytes, AdminError> {
     let mut reply = ReplyWriter::new(protocol);
     reply.map(10);
     reply.bulk(b"leader-id").int(number(leader.0));
-    reply
-        .bulk(b"leader-name")
-        .bulk(store_name(node, leader).as_bytes());
+    reply.bulk(b"leader-name").bulk(name.as_bytes());
     reply.bulk(b"leader-address").bulk(address.as_bytes());
     reply.bulk(b"term").int(number(status.term));
     reply.bulk(b"committed").int(number(status.committed));

@@ -111,7 +111,7 @@ impl Cluster {
 
     fn prepare_and_start(&mut self, node: usize, mut offer: Initialise) -> Result<(), String> {
         let membership = self.read_directory(node).map_err(|e| e.to_string())?;
-        offer.incarnation = membership.incarnation();
+        offer.incarnation = membership.incarnation;
         membership.take(&offer)?;
         self.start_node(node)
     }

@@ -74,12 +74,12 @@ fn block_on(options: NodeOptions) -> anyhow::Result<()> {
         });
         let (stop, stopped) = watch::channel(ShutdownMode::No);
         tokio::spawn(async move {
-            for wanted_change in [ShutdownMode::Gracefully, ShutdownMode::AtOnce] {
+            for mode in [ShutdownMode::Gracefully, ShutdownMode::AtOnce] {
                 tokio::select! {
                     _ = term.recv() => {}
                     _ = int.recv() => {}
                 }
-                stop.send_replace(wanted_change);
+                stop.send_replace(mode);
             }
         });
         run(options, stopped).await

@@ -112,8 +112,8 @@ pub async fn run(
     }
     let verifier = dynamo::SignatureVerifier::new(options.dynamo_credentials_file.as_deref())?;
     let pages = options.dynamo_pages.clone();
-    let dynamo = ports.dynamo.take().map(|gate| (gate, pages, verifier));
-    let kv = ports.kv.take().map(|gate| (gate, password.is_some()));
+    let dynamo = ports.dynamo.take().map(|port| (port, pages, verifier));
+    let kv = ports.kv.take().map(|port| (port, password.is_some()));
     let mut frontends = Frontends::over_http(dynamo, kv, &here, &site);
 
     if membership.identity().is_none() {

@@ -80,12 +80,9 @@ fn hosts(options: &NodeOptions) -> Vec<String> {
         &options.http,
         &options.kv_http,
     ];
-    let addresses = ports
-        .iter()
-        .filter_map(|listen| listen.advertised(0, false).ok());
-    let mut hosts: Vec<String> = addresses
-        .filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()))
-        .collect();
+    let addresses = ports.iter().flat_map(|listen| listen.advertised(0, false));
+    let host = |address: String| Some(address.rsplit_once(':')?.0.to_owned());
+    let mut hosts = Vec::from_iter(addresses.filter_map(host));
     hosts.dedup();
     hosts
 }
@@ -100,21 +97,16 @@ pub fn warn_if_open(options: &NodeOptions, ports: &OpenPorts) -> std::io::Result
         Some(_) => return Ok(()),
     };
     let mut open = Vec::new();
-    for (gate, what) in [
+    let [redis, dynamo, kv] = [&ports.redis, &ports.dynamo, &ports.kv].map(Option::as_ref);
+    for (port, what) in [
         (Some(&ports.grpc), "control the cluster and all its data"),
         (ports.http.as_ref(), "change settings"),
-        (
-            ports.kv.as_ref(),
-            "read and write all keys, unless Redis has a password",
-        ),
-        (ports.redis.as_ref(), "use Redis, unless it has a password"),
-        (
-            ports.dynamo.as_ref(),
-            "use DynamoDB, unless it has access keys",
-        ),
+        (kv, "read and write all keys, unless Redis has a password"),
+        (redis, "use Redis, unless it has a password"),
+        (dynamo, "use DynamoDB, unless it has access keys"),
     ] {
-        let Some(gate) = gate else { continue };
-        let address = gate.local_addr()?;
+        let Some(port) = port else { continue };
+        let address = port.local_addr()?;
         let who = if address.ip().is_loopback() {
             "any user of this machine"
         } else {

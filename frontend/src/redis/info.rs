@@ -108,15 +108,10 @@ impl NodeServices for NodeInfo {
         Some(bytes)
     }
 
-    fn run(
-        &self,
-        node_request: NodeRequest,
-        sink: Arc<dyn ReplySink>,
-        token: u64,
-    ) -> Option<Bytes> {
-        let (node, answer) = (self.node.clone(), Responder::new(sink, token));
-        self.runtime
-            .spawn(async move { answer.give(node_requests::run(node, node_request).await) });
+    fn run(&self, request: NodeRequest, sink: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+        let (node, mut responder) = (self.node.clone(), Responder(Some((sink, token))));
+        let work = async move { responder.complete(node_requests::run(node, request).await) };
+        self.runtime.spawn(work);
         None
     }
 

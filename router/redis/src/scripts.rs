@@ -59,10 +59,8 @@ impl ScriptCache {
         let mut usage = self.usage.lock();
         // A copy: a slice would keep the whole buffer in which it was received.
         let text = Bytes::copy_from_slice(source.text());
-        let (script, bytes_max) = (
-            CachedScript { text, is_loaded },
-            BYTES_MAX.min(memory_max()),
-        );
+        let script = CachedScript { text, is_loaded };
+        let bytes_max = BYTES_MAX.min(memory_max());
         let count = self.by_hash.len();
         if usage.bytes + script.bytes() > bytes_max {
             self.by_hash.retain(|_, script| script.is_loaded);

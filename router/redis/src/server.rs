@@ -79,9 +79,8 @@ pub async fn run(
         let stream = stream.into_socket()?;
         let mailbox = threads.mailbox();
         if let Some(connection) = RedisClientConnection::open(stream, &frontend, &mailbox, epoch) {
-            mailbox
-                .inbox
-                .send(ThreadMessage::Open(Box::new(connection)));
+            let open = ThreadMessage::Open(Box::new(connection));
+            mailbox.inbox.send(open);
         }
     }
     drop(gate);
@@ -108,9 +107,8 @@ pub fn admit(mut stream: MaybeTlsStream, visitor: &PeerInfo) -> Option<MaybeTlsS
     visitor.audit(None, "connect", "", AuditOutcome::Refused(&why));
     // The limits of an unauthenticated connection end this task. Nobody needs to know whether the client has listened.
     tokio::spawn(async move {
-        stream
-            .write_all(format!("-DENIED {why}\r\n").as_bytes())
-            .await?;
+        let error = format!("-DENIED {why}\r\n");
+        stream.write_all(error.as_bytes()).await?;
         stream.shutdown().await?;
         // Unread bytes would reset the connection before the client has the error.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await

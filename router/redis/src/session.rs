@@ -72,6 +72,7 @@ use rangekv_model_redis::table::plan::CrossRangePlan;
 use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_proto::ReplySink;
+use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::Dispatcher;
 use rangekv_router::stores::Stores;
 use rangekv_router::trace::Sampler;
@@ -214,9 +215,8 @@ impl Session {
             return;
         }
         let found = spec::lookup(&args[0]);
-        if !self.login.users.are_confirmed
-            && found.is_some_and(|spec| self.hold(spec, args, now_ms))
-        {
+        let are_confirmed = self.login.users.are_confirmed;
+        if !are_confirmed && found.is_some_and(|spec| self.hold(spec, args, now_ms)) {
             return;
         }
         let is_client =
@@ -239,7 +239,8 @@ impl Session {
         let context = self.context();
         self.state.skip_one = false;
         self.spend_caching(found);
-        self.telemetry.tally.command(found, &self.frontend.metrics);
+        let (command, metrics) = (counters::position(found), &self.frontend.metrics);
+        self.telemetry.tally.command(command, metrics);
         let mark = self.telemetry.sampler.mark();
         if mark.is_some() {
             self.begin_trace(mark, found);
@@ -247,7 +248,6 @@ impl Session {
         if found.is_none() && browser::is_http(&args[0]) {
             return self.cut_http(now_ms);
         }
-        let command = counters::position(found);
         let context = CommandContext { command, ..context };
         let checked = found.filter(|_| !self.login.is_free);
         let refusal = checked.and_then(|spec| self.refuse(spec, args));
@@ -261,8 +261,7 @@ impl Session {
         let began_us = self.start_lap();
         self.state.note_command(spec, args);
         if !spec.accepts(args.len()) {
-            let error = CommandError::Arity(spec.name.to_owned());
-            return self.answer_instead(context, error.to_reply());
+            return self.answer_instead(context, commands::arity(spec.name));
         }
         if spec.flags.contains(spec::CommandFlags::CONTAINER) {
             if let Err(error) = subcommands::check(spec, args) {
@@ -270,7 +269,8 @@ impl Session {
             }
             spec = subcommands::row(spec, args);
         }
-        if let Some(reply) = self.refusal_by_state(spec, args) {
+        let refusal = self.in_subscriber_mode(spec, args);
+        if let Some(reply) = refusal.or_else(|| self.out_of_memory(spec, args)) {
             return self.answer_instead(context, reply);
         }
         if self.frontend.pubsub.peer_subscriptions.is_monitored()
@@ -313,21 +313,14 @@ impl Session {
                 return self.answer_here(action, args, context, began_us, now_ms)
             }
             RouterAction::Server(action) => {
-                let reply = self.server_command(action, spec, args);
+                let (Ok(reply) | Err(reply)) = self.server_command(action, spec, args);
                 self.end_lap(began_us, args);
                 return self.push_reply(context, reply);
             }
             _ => {}
         }
         let mut command = self.pending(spec, args, self.tracked(context, spec), now_ms);
-        let joins_batch = self.expects_batch
-            && !self.input.is_last_received
-            && matches!(spec.action, RouterAction::Forward | RouterAction::Get);
-        let stage = if self.pipeline.is_next(command.number) && !joins_batch {
-            self.start(&mut command, now_ms, stores)
-        } else {
-            CommandStage::Waiting
-        };
+        let stage = self.start_if_next(&mut command, now_ms, stores);
         match stage {
             CommandStage::Done(reply) => {
                 *args = command.args;
@@ -344,11 +337,24 @@ impl Session {
         self.push(command, stage, args);
     }
 
-    /// The reply to a valid command that the state of the connection or of its database keeps from running.
+    /// Starts the command that is being taken in, unless it waits for earlier ones, or for a batch with later ones.
     #[inline]
-    fn refusal_by_state(&self, spec: &CommandSpec, args: &[Bytes]) -> Option<Bytes> {
-        self.in_subscriber_mode(spec, args)
-            .or_else(|| self.out_of_memory(spec, args))
+    fn start_if_next(
+        &mut self,
+        command: &mut PendingCommand,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> CommandStage {
+        let joins_batch = self.expects_batch
+            && !self.input.is_last_received
+            && matches!(
+                command.spec.action,
+                RouterAction::Forward | RouterAction::Get
+            );
+        if !self.pipeline.is_next(command.number) || joins_batch {
+            return CommandStage::Waiting;
+        }
+        self.start(command, now_ms, stores)
     }
 
     /// The error for a command that `maxmemory` refuses.
@@ -381,7 +387,7 @@ impl Session {
     #[inline]
     fn push(&mut self, command: PendingCommand, stage: CommandStage, next_args: &mut Vec<Bytes>) {
         self.pipeline
-            .push(command, stage, self.telemetry.tally.turn_us());
+            .push(command, stage, self.telemetry.tally.turn_us);
         *next_args = self.pipeline.spare_args();
     }
 
@@ -474,9 +480,7 @@ impl Session {
             let gauges = &self.client.gauges;
             gauges.is_throttled.store(self.is_throttled(), Relaxed);
         }
-        debug_assert!(!rangekv_router::bugs::active(
-            rangekv_router::bugs::Bug::FalseAssertion
-        ));
+        debug_assert!(!bugs::active(Bug::FalseAssertion));
         if cfg!(debug_assertions) {
             self.calls.check_invariants();
             self.pipeline.check_invariants();
@@ -486,7 +490,7 @@ impl Session {
     /// Begins a turn of the driver's loop. Inputs until [`end_turn`](Self::end_turn) are timed as
     /// of `now_us`, from any clock that does not go back.
     pub fn begin_turn(&mut self, now_us: u64) {
-        self.telemetry.tally.begin_turn(now_us);
+        self.telemetry.tally.turn_us = now_us;
         self.follow_users();
         // Messages published before a command was read precede its reply.
         self.take_messages(now_us / 1000);
@@ -494,14 +498,14 @@ impl Session {
 
     /// Takes in the time of the coming turn, so that the responses which precede it are timed as of `now_us`.
     pub(crate) fn note_time(&mut self, now_us: u64) {
-        self.telemetry.tally.begin_turn(now_us);
+        self.telemetry.tally.turn_us = now_us;
     }
 
     /// Ends the turn. Its replies are in [`replies`](Self::replies). `now_us` is called only if the
     /// turn has answered commands that it took in itself.
     pub fn end_turn(&mut self, now_us: impl FnOnce() -> u64) {
         let tally = &mut self.telemetry.tally;
-        let mut end_us = tally.turn_us();
+        let mut end_us = tally.turn_us;
         if tally.has_fresh() {
             end_us = now_us();
             tally.end_turn(end_us, &self.frontend.metrics);

@@ -1,4 +1,4 @@
-//! `CONFIG SET` changes the settings of [`Scope::Redis`], which Redis calls parameters. They hold for all nodes, and take the place of `redis.conf`.
+//! `CONFIG SET` changes the settings of [`SettingScope::Redis`], which Redis calls parameters. They hold for all nodes, and take the place of `redis.conf`.
 //!
 //! Each parameter that was set is a record beside those of the [users], and is replicated as they are. So one
 //! `CONFIG SET` changes all its parameters and `requirepass` in one write. A parameter without a record has its default.
@@ -24,7 +24,7 @@ pub struct SettingsChange {
 }
 
 impl SettingsChange {
-    /// As [`users::Change::apply`].
+    /// As [`users::AclChange::apply`].
     pub fn apply(&self, records: &mut MetadataByName) -> Result<Bytes, String> {
         if self.values.has(&DATABASES) {
             self.values.check_raises_databases(records).map_err(|why| {

@@ -72,9 +72,8 @@ impl TenantLoads {
         let mut all = BTreeMap::<u32, TenantRequestStats>::new();
         for stripe in &self.stripes {
             for (tenant, load) in stripe.0.lock().iter() {
-                all.entry(*tenant)
-                    .or_default()
-                    .combine(load, u64::saturating_add);
+                let sum = all.entry(*tenant).or_default();
+                sum.combine(load, u64::saturating_add);
             }
         }
         all
@@ -91,9 +90,8 @@ impl TenantLoads {
     pub fn last_minute(&self) -> BTreeMap<u32, TenantRequestStats> {
         let (mut all, snapshots) = (self.totals(), self.snapshots.lock());
         for (tenant, load) in snapshots.get(SNAPSHOTS - 1).into_iter().flatten() {
-            all.entry(*tenant)
-                .or_default()
-                .combine(load, u64::saturating_sub);
+            let sum = all.entry(*tenant).or_default();
+            sum.combine(load, u64::saturating_sub);
         }
         all.retain(|_, it| it.requests > 0);
         all

@@ -21,25 +21,17 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 /// As long as any command may take.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The one response to a token; given when dropped at the latest.
-pub struct Responder(Option<(Arc<dyn ReplySink>, u64)>);
+pub struct Responder(pub Option<(Arc<dyn ReplySink>, u64)>);
 
 impl Responder {
-    /// To `sink`, as the response to `token`.
-    pub fn new(sink: Arc<dyn ReplySink>, token: u64) -> Self {
-        Responder(Some((sink, token)))
-    }
-
-    /// Gives it.
-    pub fn give(mut self, reply: Bytes) {
-        self.complete(reply);
-    }
-
-    fn complete(&mut self, reply: Bytes) {
+    /// Gives the response, unless that is done.
+    pub fn complete(&mut self, reply: Bytes) {
         if let Some((sink, token)) = self.0.take() {
             sink.complete(token, Ok(reply));
         }
@@ -63,9 +55,9 @@ pub async fn run(node: Arc<RunningNode>, node_request: NodeRequest) -> Bytes {
             waiter,
             protocol,
         } => {
-            let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
+            let time_max = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
             let wanted = wait::RequiredAcks { replicas, local };
-            let held = wait::wait(&node, key, wanted, timeout, &waiter).await;
+            let held = wait::wait(&node, key, wanted, time_max, &waiter).await;
             return held.reply(local.is_some(), protocol);
         }
         NodeRequest::Metaraft(what, protocol) => within(metaraft::run(&node, what, protocol)).await,
@@ -91,7 +83,7 @@ pub async fn run(node: Arc<RunningNode>, node_request: NodeRequest) -> Bytes {
         }
         NodeRequest::Migrate(job) => return migrate::run(&node, &job).await,
         NodeRequest::Save => save(&node).await,
-        NodeRequest::Sleep { ms } => {
+        NodeRequest::Sleep(ms) => {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             return reply::ok();
         }
@@ -102,12 +94,10 @@ pub async fn run(node: Arc<RunningNode>, node_request: NodeRequest) -> Bytes {
 }
 
 async fn within(
-    node_request: impl Future<Output = Result<Bytes, AdminError>>,
+    work: impl Future<Output = Result<Bytes, AdminError>>,
 ) -> Result<Bytes, AdminError> {
     let late = |_| AdminError::Unknown(format!("it is not done after {TIME_MAX:?}"));
-    tokio::time::timeout(TIME_MAX, node_request)
-        .await
-        .map_err(late)?
+    timeout(TIME_MAX, work).await.map_err(late)?
 }
 
 /// What a Redis client is told.

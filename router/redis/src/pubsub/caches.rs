@@ -255,10 +255,8 @@ impl ClientCaches {
     pub(super) fn forget_all(&self) {
         let mut table = self.table.lock();
         table.stamp_all();
-        let readers: BTreeSet<u64> = std::mem::take(&mut table.keys)
-            .into_values()
-            .flatten()
-            .collect();
+        let keys = std::mem::take(&mut table.keys);
+        let readers: BTreeSet<u64> = keys.into_values().flatten().collect();
         for (id, tracker) in &table.clients {
             if tracker.prefixes.is_some() || readers.contains(id) {
                 tracker.client.leave_change(None);

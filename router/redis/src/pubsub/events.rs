@@ -191,12 +191,9 @@ impl PeerSubscriptions {
         let all = all.fold(0, |all, listener| all | listener.listens);
         let lock_keys = if all & CACHES != 0 { LOCK_KEYS } else { 0 };
         let calls = if all & COMMANDS != 0 { CALLS } else { 0 };
-        self.subscriptions.store(
-            known.classes.subscriptions() | lock_keys | calls,
-            Ordering::Relaxed,
-        );
-        self.is_monitored
-            .store(all & COMMANDS != 0, Ordering::Relaxed);
+        let subscriptions = known.classes.subscriptions() | lock_keys | calls;
+        self.subscriptions.store(subscriptions, Ordering::Relaxed);
+        self.is_monitored.store(calls != 0, Ordering::Relaxed);
     }
 }
 
@@ -204,11 +201,8 @@ impl PubSubHub {
     /// What this node says to the others now.
     pub fn greeting(&self) -> PubSubRequest {
         let caches = if self.caches.clients() > 0 { CACHES } else { 0 };
-        let commands = if self.monitors.lock().is_empty() {
-            0
-        } else {
-            COMMANDS
-        };
+        let has_monitors = !self.monitors.lock().is_empty();
+        let commands = if has_monitors { COMMANDS } else { 0 };
         PubSubRequest::Greet(self.peer_subscriptions.greeting(caches | commands))
     }
 }

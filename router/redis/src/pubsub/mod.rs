@@ -3,7 +3,7 @@
 //!
 //! A [`PubSubHub`] holds the subscriptions of one node's connections ([`registry`]). A message is encoded
 //! once and left in the [`outbox`] of each subscriber, whose own thread writes it. Other nodes get
-//! the message as an [`PubSubRequest`] and reply with an [`PeerAnswer`] ([`wire`]). They are asked for their
+//! the message as a [`PubSubRequest`] and reply with a [`PeerAnswer`] ([`wire`]). They are asked for their
 //! subscriptions in the same way.
 //!
 //! Delivery is at most once, as in Redis: nothing is kept for a client that is not connected, and a
@@ -48,8 +48,8 @@ pub(crate) const SWITCH_MASTER: &str = "+switch-master";
 /// The subscriptions of one node's connections, and what else frontends ask each other for.
 #[derive(Default)]
 pub struct PubSubHub {
-    // Read while a message is handed out, written when a connection subscribes.
-    registry: RwLock<SubscriptionRegistry<Arc<Outbox>>>,
+    // Read while a message is handed out, written when a connection subscribes. So no message follows the end of its subscription.
+    pub(crate) registry: RwLock<SubscriptionRegistry<Arc<Outbox>>>,
     counters: Arc<Counters>,
     /// This node's connections.
     pub(crate) clients: Arc<ClientRegistry>,
@@ -103,24 +103,6 @@ impl PubSubHub {
     /// Whether clients of this node wait for the end of a `CLIENT PAUSE` at this time.
     pub fn pauses_clients(&self, now_unix_ms: u64) -> bool {
         self.pause.holds_clients(now_unix_ms)
-    }
-
-    /// Subscribes connection `id`. Returns whether the subscription is new.
-    pub fn subscribe(
-        &self,
-        space: ChannelKind,
-        name: &[u8],
-        id: u64,
-        outbox: &Arc<Outbox>,
-    ) -> bool {
-        let mut registry = self.registry.write();
-        registry.subscribe(space, name, id, outbox.clone())
-    }
-
-    /// Ends a subscription. Returns whether it existed. Afterwards none of its messages reaches the
-    /// outbox.
-    pub fn unsubscribe(&self, space: ChannelKind, name: &[u8], id: u64) -> bool {
-        self.registry.write().unsubscribe(space, name, id)
     }
 
     /// An outbox whose messages this hub counts.

@@ -100,7 +100,7 @@ pub enum PubSubRequest {
     },
 }
 
-/// The answer to an [`PubSubRequest`].
+/// The answer to a [`PubSubRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerAnswer {
     /// Number of subscribers that got a message.

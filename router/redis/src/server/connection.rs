@@ -14,7 +14,7 @@ use rangekv_net::poll::ports::PollAction;
 use rangekv_net::poll::Readiness;
 use rangekv_net::socket::Socket;
 use rangekv_proto::reservation::{copies, overhead};
-use rangekv_proto::{ReplySink, Response};
+use rangekv_proto::ReplySink;
 use rangekv_router::stores::Stores;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, ErrorKind, Write};
@@ -102,12 +102,8 @@ impl RedisClientConnection {
             tracing::debug!(%error, %peer, "can't set options of a Redis connection");
         }
         let now_ms = epoch.elapsed().as_millis() as u64;
-        let clients_max = frontend.settings.clients_max();
-        let clients_max = if is_safe(0) {
-            clients_max
-        } else {
-            clients_max.min(CLIENTS_MIN)
-        };
+        let by_memory = if is_safe(0) { usize::MAX } else { CLIENTS_MIN };
+        let clients_max = frontend.settings.clients_max().min(by_memory);
         let (peer, local) = (peer.to_string(), local.to_string());
         let hang_up: Arc<dyn ConnectionControl> = mailbox.clone();
         let clients = &frontend.clients;
@@ -162,18 +158,6 @@ impl RedisClientConnection {
         if ready.ended {
             self.session.end_waits();
         }
-    }
-
-    pub(super) fn on_response(
-        &mut self,
-        token: u64,
-        response: Response,
-        now_us: u64,
-        stores: &dyn Stores,
-    ) {
-        let now_ms = now_us / 1000;
-        self.session.note_time(now_us);
-        self.session.on_response(token, response, now_ms, stores);
     }
 
     /// Executes the buffered commands and those that one read brings, starts what can be started,

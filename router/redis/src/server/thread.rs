@@ -21,9 +21,9 @@ use tokio::sync::oneshot;
 /// Most bytes of one read.
 const READ_BYTES_MAX: usize = 64 << 10;
 
-/// A thread looks at its ports at least this often: see [`Entrance::looks`].
+/// A thread looks at its ports at least this often: see [`PollRegistrar::polls`].
 ///
-/// [`Entrance::looks`]: rangekv_net::poll::ports::Entrance::looks
+/// [`PollRegistrar::polls`]: rangekv_net::poll::ports::PollRegistrar::polls
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 struct ServerThread {
@@ -129,7 +129,9 @@ impl ServerThread {
                 }
             }
             ThreadMessage::Response(id, token, response) => self.wake(id, |connection, stores| {
-                connection.on_response(token, response, now_us, stores);
+                let session = &mut connection.session;
+                session.note_time(now_us);
+                session.on_response(token, response, now_us / 1000, stores);
             }),
             ThreadMessage::Messages(id) => self.wake(id, |_, _| {}),
             ThreadMessage::HangUp(id) => self.close(id),
@@ -214,10 +216,8 @@ impl ServerThread {
     }
 
     fn until_timer(&self) -> Duration {
-        let at_ms = self
-            .timers
-            .peek()
-            .map_or(u64::MAX, |Reverse((at_ms, _))| *at_ms);
+        let first = self.timers.peek();
+        let at_ms = first.map_or(u64::MAX, |Reverse((at_ms, _))| *at_ms);
         Duration::from_millis(at_ms).saturating_sub(self.epoch.elapsed())
     }
 }

@@ -25,8 +25,8 @@ pub(super) struct SessionCounters {
     flushed: (u64, u64),
     /// Commands taken in and answered in this turn: the index of each name, and how many. Most turns have few names.
     fresh: Vec<(usize, u64)>,
-    /// When this turn began.
-    turn_us: u64,
+    /// When this turn of the driver's loop began.
+    pub turn_us: u64,
     /// The replies of this turn, for the counters of databases.
     replies: Vec<ReplyRun>,
 }
@@ -48,24 +48,9 @@ impl SessionCounters {
         }
     }
 
-    /// A turn of the driver's loop begins.
-    pub(super) fn begin_turn(&mut self, now_us: u64) {
-        self.turn_us = now_us;
-    }
-
-    /// When this turn began, in microseconds.
-    pub(super) fn turn_us(&self) -> u64 {
-        self.turn_us
-    }
-
-    /// Counts a command that was taken in; `None` = its name is unknown.
-    pub(super) fn command(
-        &mut self,
-        spec: Option<&'static CommandSpec>,
-        metrics: &FrontendMetrics,
-    ) {
+    /// Counts a command that was taken in, by its [`position`].
+    pub(super) fn command(&mut self, index: usize, metrics: &FrontendMetrics) {
         self.commands += 1;
-        let index = position(spec);
         if self.run.0 != index {
             self.end_run(metrics);
             self.run.0 = index;
@@ -73,14 +58,16 @@ impl SessionCounters {
         self.run.1 += 1;
     }
 
-    /// Counts the reply to the command at a [`position`] that was taken in at `began_us`.
+    /// Counts the reply to a command that was taken in at `began_us`.
     pub(super) fn replied(
         &mut self,
-        command: usize,
+        context: CommandContext,
         began_us: u64,
         reply: &[u8],
         metrics: &FrontendMetrics,
     ) {
+        self.replied_in(context, began_us, reply);
+        let command = context.command;
         if reply.first() == Some(&b'-') {
             let end = reply.iter().position(|b| matches!(b, b' ' | b'\r'));
             let kind = metrics.kind(&reply[1..end.unwrap_or(reply.len())]);
@@ -101,7 +88,7 @@ impl SessionCounters {
 
     /// Notes the same reply for the command's database.
     #[inline]
-    pub(super) fn replied_in(&mut self, context: CommandContext, began_us: u64, reply: &[u8]) {
+    fn replied_in(&mut self, context: CommandContext, began_us: u64, reply: &[u8]) {
         let row = spec::all().get(context.command);
         let is_timed = row.is_none_or(|it| !it.flags.contains(spec::CommandFlags::BLOCKING));
         let (db, began_us) = (context.db.number, is_timed.then_some(began_us));
@@ -214,19 +201,26 @@ mod tests {
         let metrics = metrics();
         let mut tally = SessionCounters::new(3);
         let (get, set) = (spec::lookup(b"GET"), spec::lookup(b"set"));
-        tally.begin_turn(1_000);
+        tally.turn_us = 1_000;
         for spec in [get, get, set, None] {
-            tally.command(spec, &metrics);
+            tally.command(position(spec), &metrics);
         }
         assert_eq!(tally.flush(&metrics), 4);
-        let [of_get, of_set] = [get, set].map(position);
+        let [of_get, of_set] = [get, set].map(|spec| CommandContext {
+            db: Default::default(),
+            protocol: Default::default(),
+            muted: false,
+            remembered: false,
+            is_tracked: false,
+            command: position(spec),
+        });
         tally.replied(of_get, 1_000, b"$-1\r\n", &metrics);
         tally.replied(of_get, 1_000, b"$-1\r\n", &metrics);
         let wrong = b"-WRONGTYPE Operation against a key\r\n";
         tally.replied(of_set, 1_000, wrong, &metrics);
         assert!(tally.has_fresh());
         tally.end_turn(1_015, &metrics);
-        tally.begin_turn(5_000);
+        tally.turn_us = 5_000;
         tally.replied(of_set, 1_000, b"+OK\r\n", &metrics);
         assert!(!tally.has_fresh());
         let snapshot = metrics.snapshot();

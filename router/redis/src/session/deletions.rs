@@ -1,4 +1,4 @@
-//! Tells the [node](super::Node::note_deletion) what a connection has flushed or deleted, and when that command was read.
+//! Tells the [node](super::NodeServices::note_deletion) what a connection has flushed or deleted, and when that command was read.
 
 use super::{RedisFrontend, Session};
 use crate::reply as parse;
@@ -47,7 +47,7 @@ impl Session {
             at: (self.pipeline.next_number(), place),
             what: (kind, db),
             count: spec::keys(spec, args).count().max(1) as u64,
-            began_us: self.telemetry.tally.turn_us(),
+            began_us: self.telemetry.tally.turn_us,
         });
     }
 
@@ -76,10 +76,8 @@ impl Session {
     /// Reports what a script has deleted. The script was read no earlier than the oldest command of the pipeline.
     pub(super) fn script_has_deleted(&self, what: (Kind, u8), count: u64) {
         let oldest = self.pipeline.get(self.pipeline.first());
-        let began_us = oldest.map_or(self.telemetry.tally.turn_us(), |it| it.began_us);
-        let user = &self.login.user.name;
-        self.frontend
-            .node
-            .note_deletion(what, user, count, began_us);
+        let began_us = oldest.map_or(self.telemetry.tally.turn_us, |it| it.began_us);
+        let (node, user) = (&self.frontend.node, &self.login.user.name);
+        node.note_deletion(what, user, count, began_us);
     }
 }

@@ -20,33 +20,21 @@ use std::sync::Arc;
 
 impl Session {
     /// Takes in the response of a store, of another node, or of this process.
-    pub fn on_response(
-        &mut self,
-        token: u64,
-        response: Response,
-        now_ms: u64,
-        stores: &dyn Stores,
-    ) {
+    pub fn on_response(&mut self, token: u64, answer: Response, now_ms: u64, stores: &dyn Stores) {
         if token & (token::NODE_REQUEST | token::QUESTION) != 0 {
-            return self.on_other_response(token, response, now_ms, stores);
+            return self.on_other(token, answer, now_ms, stores);
         }
-        if matches!(&response, Err(it) if *it == RequestError::AtWork || it.is_backpressure()) {
+        if matches!(&answer, Err(it) if *it == RequestError::AtWork || it.is_backpressure()) {
             // The commands behind it get more time as well.
             self.pipeline.renew_deadlines(now_ms);
         }
-        if let Some(outcome) = self.calls.on_response(token, response, now_ms, stores) {
+        if let Some(outcome) = self.calls.on_response(token, answer, now_ms, stores) {
             self.settle(outcome, now_ms, stores);
         }
     }
 
     /// Takes in a response that is not for the dispatcher.
-    fn on_other_response(
-        &mut self,
-        token: u64,
-        response: Response,
-        now_ms: u64,
-        stores: &dyn Stores,
-    ) {
+    fn on_other(&mut self, token: u64, response: Response, now_ms: u64, stores: &dyn Stores) {
         if token & txn::run::TOKENS == txn::run::TOKENS {
             // The token does not name a command. Each transaction knows its own tokens.
             return self.each_holder(|session, number| {
@@ -148,8 +136,7 @@ impl Session {
             JobStep::Reply(reply) => self.set_reply(number, reply, now_ms),
             JobStep::NodeReply(reply) => {
                 self.discount_wait(number);
-                self.pipeline
-                    .set_stage(number, CommandStage::Done(reply), now_ms);
+                self.pipeline.set_done(number, reply, now_ms);
             }
             JobStep::Stream(streamed) => {
                 self.log_if_slow(number);
@@ -203,9 +190,8 @@ impl Session {
         let replies = answer.and_then(|answer| {
             let replies = crate::reply::array(&self.reply_in(answer));
             let unreadable = || RouterError::ReplyLost("it can't be read".into());
-            replies
-                .filter(|it| it.len() == count)
-                .ok_or_else(unreadable)
+            let complete = replies.filter(|it| it.len() == count);
+            complete.ok_or_else(unreadable)
         });
         let replies = match replies {
             Ok(all) => all.into_iter().map(Ok).collect(),
@@ -246,7 +232,7 @@ impl Session {
                 && (it.spec.group == CommandGroup::Generic || may_block(it.spec, &it.args))
         });
         if waits {
-            let now_us = self.telemetry.tally.turn_us();
+            let now_us = self.telemetry.tally.turn_us;
             self.pipeline.begin_behind(number, now_us);
         }
         waits
@@ -268,13 +254,10 @@ impl Session {
                 (None, command) => command.iter().flat_map(|it| it.args.clone()).collect(),
             }
         };
-        let now_us = self.telemetry.tally.turn_us();
+        let now_us = self.telemetry.tally.turn_us;
         let began_us = if waits { now_us } else { entry.began_us };
-        self.log_time(
-            entry.context.db.number,
-            args,
-            now_us.saturating_sub(began_us),
-        );
+        let took_us = now_us.saturating_sub(began_us);
+        self.log_time(entry.context.db.number, args, took_us);
     }
 }
 

@@ -206,13 +206,7 @@ pub trait NodeServices: Send + Sync {
 
     /// Runs a command that needs more than this frontend. Returns the reply, or `None`; then the reply
     /// goes to `sink` later, once, as the response to `token`.
-    fn run(
-        &self,
-        node_request: NodeRequest,
-        sink: Arc<dyn ReplySink>,
-        token: u64,
-    ) -> Option<Bytes> {
-        let (_, _, _) = (node_request, sink, token);
+    fn run(&self, _: NodeRequest, _sink: Arc<dyn ReplySink>, _token: u64) -> Option<Bytes> {
         Some(reply::error("ERR this process is no part of a cluster"))
     }
 }

@@ -33,7 +33,6 @@ use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::table::spec::{self, CommandSpec};
 use rangekv_proto::Route;
-use rangekv_router::dispatch::Dispatcher;
 use rangekv_router::retry::RouterError;
 use std::collections::VecDeque;
 
@@ -204,10 +203,9 @@ impl CommandStage {
         match self {
             CommandStage::OneRange(job) => job.holds(),
             CommandStage::Running(job) => job.holds(),
-            CommandStage::Waiting
-            | CommandStage::Answered(_)
-            | CommandStage::Streaming(_)
-            | CommandStage::Done(_) => PipelineBarrier::Nothing,
+            Self::Waiting | Self::Answered(_) | Self::Streaming(_) | Self::Done(_) => {
+                PipelineBarrier::Nothing
+            }
         }
     }
 
@@ -287,30 +285,6 @@ impl Pipeline {
         self.next_waiting().is_none_or(|next| next >= number) && !self.holds_back(number)
     }
 
-    /// Whether the [next](Self::is_next) command may start as a job that waits for this. `calls` are the connection's.
-    #[inline]
-    pub fn may_start(
-        &self,
-        number: u64,
-        waits_for: StartCondition<'_>,
-        calls: &mut Dispatcher,
-    ) -> bool {
-        debug_assert!(self.is_next(number), "command {number} starts out of turn");
-        match waits_for {
-            StartCondition::RequestStream(route) => calls.admits(route),
-            StartCondition::OtherRanges(route) => calls.are_all_over(route),
-            StartCondition::RangesOf(keys) => {
-                let is_clear = |key: &Bytes| {
-                    let route = calls.lookup(key);
-                    calls.is_clear(route.as_ref().map(|route| &route.range))
-                };
-                calls.is_idle() || keys.iter().all(is_clear)
-            }
-            StartCondition::AllCalls => calls.is_idle(),
-            StartCondition::AllReplies => number == self.first,
-        }
-    }
-
     /// Whether a command that writes leaves the key alone that a `GET` [holds](PipelineBarrier::WritesToItsKey). `record_keys` is
     /// empty if the command has one key at most.
     #[inline]
@@ -349,11 +323,8 @@ impl Pipeline {
     /// The waiting command with this number, and those that follow it without a gap.
     pub fn waiting_from(&self, number: u64) -> impl Iterator<Item = &PendingCommand> {
         let entries = self.entries.iter().skip((number - self.first) as usize);
-        entries.map_while(|it| {
-            it.command
-                .as_ref()
-                .filter(|_| matches!(it.stage, CommandStage::Waiting))
-        })
+        let waiting = entries.take_while(|it| matches!(it.stage, CommandStage::Waiting));
+        waiting.map_while(|it| it.command.as_ref())
     }
 
     /// Takes in that `CLIENT PAUSE` holds the next command until this time.
@@ -458,6 +429,11 @@ impl Pipeline {
         while self.alarms.front().is_some_and(|(_, n)| !self.runs(*n)) {
             self.alarms.pop_front();
         }
+    }
+
+    /// Answers a command. The estimate of reply sizes leaves this reply out.
+    pub fn set_done(&mut self, number: u64, reply: Bytes, now_ms: u64) {
+        self.set_stage(number, CommandStage::Done(reply), now_ms);
     }
 
     /// Lets a command that has had no effect wait for its turn again.

@@ -40,9 +40,8 @@ impl ThroughputRates {
         let elapsed_ms = to_ms.saturating_sub(*from_ms);
         let rate = |i: usize| {
             let more = now[i].saturating_sub(before[i]);
-            more.saturating_mul(1000)
-                .checked_div(elapsed_ms)
-                .unwrap_or(0)
+            let rate = more.saturating_mul(1000).checked_div(elapsed_ms);
+            rate.unwrap_or(0)
         };
         std::array::from_fn(rate)
     }

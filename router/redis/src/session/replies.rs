@@ -81,18 +81,15 @@ impl Session {
         } else if self.frontend.node.has_memory_for(bytes) {
             self.output.buffer.extend_from_slice(&reply);
         } else if !std::mem::replace(&mut self.ending.is_cut, true) {
-            self.frontend
-                .clients
-                .count_short_of_memory(&self.client, bytes);
+            let clients = &self.frontend.clients;
+            clients.count_short_of_memory(&self.client, bytes);
         }
     }
 
     /// Counts the reply to a command, and adds it to the buffer.
     fn send_reply(&mut self, number: u64, context: CommandContext, began_us: u64, reply: Bytes) {
-        self.telemetry
-            .tally
-            .replied(context.command, began_us, &reply, &self.frontend.metrics);
-        self.telemetry.tally.replied_in(context, began_us, &reply);
+        let tally = &mut self.telemetry.tally;
+        tally.replied(context, began_us, &reply, &self.frontend.metrics);
         if self.calls.is_tracing() {
             self.end_trace(number, &reply);
         }
@@ -105,9 +102,8 @@ impl Session {
         if context.muted {
             return;
         }
-        if self.output.buffer.len() + reply.len()
-            > self.output.buffer.capacity().max(SMALL_BUFFER_BYTES)
-        {
+        let buffer = &self.output.buffer;
+        if buffer.len() + reply.len() > buffer.capacity().max(SMALL_BUFFER_BYTES) {
             return self.grow_buffer(reply);
         }
         self.output.buffer.extend_from_slice(&reply);
@@ -115,7 +111,7 @@ impl Session {
 
     /// Answers the command that is being taken in.
     pub(super) fn push_reply(&mut self, context: CommandContext, reply: Bytes) {
-        let began_us = self.telemetry.tally.turn_us();
+        let began_us = self.telemetry.tally.turn_us;
         if self.pipeline.is_empty() {
             let number = self.pipeline.pass();
             self.send_reply(number, context, began_us, reply);

@@ -39,15 +39,24 @@ impl Session {
         }
     }
 
-    /// Whether the next command may start as a job that waits for this.
+    /// Whether the next command may start as a job that waits for `condition`.
     #[inline]
-    pub(super) fn may_start(
-        &mut self,
-        command: &PendingCommand,
-        waits_for: StartCondition<'_>,
-    ) -> bool {
-        self.pipeline
-            .may_start(command.number, waits_for, &mut self.calls)
+    pub(super) fn may_start(&mut self, next: &PendingCommand, condition: StartCondition) -> bool {
+        let (number, pipeline, calls) = (next.number, &self.pipeline, &mut self.calls);
+        debug_assert!(pipeline.is_next(number), "command {number} is out of turn");
+        match condition {
+            StartCondition::RequestStream(route) => calls.admits(route),
+            StartCondition::OtherRanges(route) => calls.are_all_over(route),
+            StartCondition::RangesOf(keys) => {
+                let is_clear = |key: &Bytes| {
+                    let route = calls.lookup(key);
+                    calls.is_clear(route.as_ref().map(|route| &route.range))
+                };
+                calls.is_idle() || keys.iter().all(is_clear)
+            }
+            StartCondition::AllCalls => calls.is_idle(),
+            StartCondition::AllReplies => number == pipeline.first(),
+        }
     }
 
     fn start_job(
@@ -283,11 +292,9 @@ fn place(calls: &Dispatcher, spec: &CommandSpec, keys: &[Bytes], key: &Bytes) ->
         return calls.lookup(key).map_or_else(unknown, KeyPlacement::One);
     }
     // Most often the first key's range holds all keys.
-    let first = keys.first().and_then(|key| calls.lookup(key));
-    if let Some(route) = first {
-        if keys.iter().all(|key| route.range.contains(key)) {
-            return KeyPlacement::One(route);
-        }
+    let holds_all = |route: &Arc<Route>| keys.iter().all(|key| route.range.contains(key));
+    if let Some(route) = calls.lookup(&keys[0]).filter(holds_all) {
+        return KeyPlacement::One(route);
     }
     let groups = gather::group_all(calls.routes(), keys);
     let unknown = groups.iter().find(|(route, _)| route.is_none());

@@ -42,9 +42,7 @@ impl Drop for Throttle {
 impl Session {
     /// Whether the connection waits because of its user's limit. [`take_in`](Self::take_in) ends the wait.
     pub fn is_throttled(&self) -> bool {
-        self.throttle
-            .as_ref()
-            .is_some_and(|it| it.queued_ms.is_some())
+        matches!(&self.throttle, Some(it) if it.queued_ms.is_some())
     }
 
     /// Takes the limiter of the present user. A client that must still log in has none.
@@ -52,12 +50,9 @@ impl Session {
         let limiter = self.login.users.limiters.get(&self.login.user.name);
         let limiter = limiter.filter(|_| !self.is_unauthenticated()).cloned();
         if let Some(old) = &self.throttle {
+            let is_same = matches!(&limiter, Some(it) if Arc::ptr_eq(it, &old.limiter));
             // The earlier user pays for the replies to its commands.
-            if self.pipeline.first() < self.login.earlier_user_below
-                || limiter
-                    .as_ref()
-                    .is_some_and(|it| Arc::ptr_eq(it, &old.limiter))
-            {
+            if self.pipeline.first() < self.login.earlier_user_below || is_same {
                 return;
             }
             let now_ms = old.charged_ms;
@@ -101,9 +96,8 @@ impl Session {
                     return false;
                 }
                 Err(due_ms) => {
-                    it.ends_ms = it
-                        .ends_ms
-                        .or((!self.ending.may_wait()).then_some(now_ms + CLOSED_WAIT_MS));
+                    let ends_ms = (!self.ending.may_wait()).then_some(now_ms + CLOSED_WAIT_MS);
+                    it.ends_ms = it.ends_ms.or(ends_ms);
                     let due_ms = due_ms.into_iter().chain(it.ends_ms).min();
                     (it.queued_ms, it.due_ms) = (Some(now_ms), due_ms);
                     return false;
@@ -123,8 +117,7 @@ impl Session {
             + self.output.buffer.len().saturating_sub(it.replies_bytes);
         (it.credit, it.replies_bytes, it.charged_ms) = (0, self.output.buffer.len(), now_ms);
         let prepaid_ns = std::mem::take(&mut it.prepaid_ns);
-        it.limiter
-            .lock()
-            .charge(it.commands - taken, bytes as u64, prepaid_ns, now_ms);
+        let mut limiter = it.limiter.lock();
+        limiter.charge(it.commands - taken, bytes as u64, prepaid_ns, now_ms);
     }
 }

@@ -96,10 +96,8 @@ impl ClientUsageTable {
 
     /// Forgets the totals of deleted users.
     pub fn keep_users(&self, users: &Users) {
-        self.0
-            .lock()
-            .totals
-            .retain(|name, _| users.get(name).is_some());
+        let totals = &mut self.0.lock().totals;
+        totals.retain(|name, _| users.get(name).is_some());
     }
 
     /// All that was collected, by user.

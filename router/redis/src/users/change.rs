@@ -80,10 +80,8 @@ impl AclChange {
     pub fn apply(&self, records: &mut MetadataByName) -> Result<Bytes, String> {
         let (mut user, rules, required) = match &self.0 {
             Kind::Delete(names) => {
-                let removed = names
-                    .iter()
-                    .filter_map(|name| records.remove(&record_name(name)));
-                return Ok(reply::int(removed.count() as i64));
+                let remove = |name: &Bytes| records.remove(&record_name(name));
+                return Ok(reply::int(names.iter().filter_map(remove).count() as i64));
             }
             Kind::Set {
                 name,
@@ -93,9 +91,8 @@ impl AclChange {
             } => (stored(records, name, *incarnation), rules, required),
         };
         // Rules about passwords start from what the client sees. Other rules leave the node's password out of the record.
-        let required = required
-            .as_ref()
-            .filter(|_| rules.iter().any(is_about_passwords));
+        let changes_passwords = rules.iter().any(is_about_passwords);
+        let required = required.as_ref().filter(|_| changes_passwords);
         if let Some(hash) = required.filter(|_| user.takes_any_password) {
             user.add_password(hash.clone());
         }

@@ -44,19 +44,14 @@ impl RateLimit {
         };
         let mut user = user.ok_or_else(|| format!("there is no user {name:?}"))?;
         let value = if typed == "default" { "0" } else { typed };
+        let as_size = || MEMORY_MAX.check(value.as_bytes()).ok();
         let (field, digits, example) = match setting {
             "requests" => (&mut user.limit.requests, Some(value.to_owned()), "1000"),
-            "bytes" => (
-                &mut user.limit.bytes,
-                MEMORY_MAX.check(value.as_bytes()).ok(),
-                "10mb",
-            ),
+            "bytes" => (&mut user.limit.bytes, as_size(), "10mb"),
             _ => return Err(format!("{setting:?}: expected requests or bytes")),
         };
         let invalid = || format!("{setting} can't be {typed:?}: expected a value like {example}");
-        *field = digits
-            .and_then(|it| it.parse::<u64>().ok())
-            .ok_or_else(invalid)?;
+        *field = digits.and_then(|it| it.parse().ok()).ok_or_else(invalid)?;
         records.insert(key, user.encode());
         Ok(())
     }
@@ -162,8 +157,6 @@ impl RateLimiter {
 
 /// The time that `amount` takes at this rate; 0 if there is no limit.
 fn time_ns(amount: u64, per_second: u64) -> u64 {
-    amount
-        .saturating_mul(1_000 * MS_NS)
-        .checked_div(per_second)
-        .unwrap_or(0)
+    let scaled = amount.saturating_mul(1_000 * MS_NS);
+    scaled.checked_div(per_second).unwrap_or(0)
 }

@@ -1,6 +1,6 @@
 //! Redis's users, as one node knows them.
 //!
-//! Each user is a record of the cluster metadata. The process replicates the records, applies a [`AclChange`] to them,
+//! Each user is a record of the cluster metadata. The process replicates the records, applies an [`AclChange`] to them,
 //! and gives its frontend a new [`Users`] after each change.
 //!
 //! A node may be started with a password. The user `default` then needs this password on this node whenever the records
@@ -146,7 +146,6 @@ fn stored(records: &MetadataByName, name: &[u8], incarnation: u64) -> User {
         }
         return user;
     }
-    record
-        .and_then(User::decode)
-        .unwrap_or_else(|| User::new(name, incarnation))
+    let user = record.and_then(User::decode);
+    user.unwrap_or_else(|| User::new(name, incarnation))
 }

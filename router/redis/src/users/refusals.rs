@@ -103,23 +103,19 @@ impl AclLog {
         let mut reply = ReplyWriter::new(protocol);
         reply.array(count.min(log.entries.len()));
         for entry in log.entries.iter().take(count) {
-            let age_ms = unix_ms.saturating_sub(entry.updated_ms);
+            let refusal = &entry.refusal;
+            let (created_ms, updated_ms) = (entry.created_ms, entry.updated_ms);
+            let age_ms = unix_ms.saturating_sub(updated_ms);
             reply.map(10).bulk(b"count").int(entry.count);
-            reply.bulk(b"reason").bulk(entry.refusal.reason.as_bytes());
-            reply
-                .bulk(b"context")
-                .bulk(entry.refusal.context.as_bytes());
-            reply.bulk(b"object").bulk(&entry.refusal.object);
-            reply.bulk(b"username").bulk(&entry.refusal.user);
+            reply.bulk(b"reason").bulk(refusal.reason.as_bytes());
+            reply.bulk(b"context").bulk(refusal.context.as_bytes());
+            reply.bulk(b"object").bulk(&refusal.object);
+            reply.bulk(b"username").bulk(&refusal.user);
             reply.bulk(b"age-seconds").double(age_ms as f64 / 1000.0);
             reply.bulk(b"client-info").bulk(entry.client.as_bytes());
             reply.bulk(b"entry-id").int(entry.id);
-            reply
-                .bulk(b"timestamp-created")
-                .int(entry.created_ms as i64);
-            reply
-                .bulk(b"timestamp-last-updated")
-                .int(entry.updated_ms as i64);
+            reply.bulk(b"timestamp-created").int(created_ms as i64);
+            reply.bulk(b"timestamp-last-updated").int(updated_ms as i64);
         }
         reply.finish()
     }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::{decode_command, encode_command, Protocol};
 use rangekv_model_redis::layout::keys::Database;
+use rangekv_proto::hex::hex;
 use ring::digest::{digest, SHA256};
 use std::fmt;
 use subtle::ConstantTimeEq;
@@ -19,13 +20,7 @@ pub struct PasswordHash(pub(crate) Vec<u8>);
 impl PasswordHash {
     /// The hash of a password.
     pub fn of(password: &[u8]) -> Self {
-        let hash = digest(&SHA256, password);
-        let digits = hash.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        PasswordHash(
-            digits
-                .map(|digit| b"0123456789abcdef"[usize::from(digit)])
-                .collect(),
-        )
+        PasswordHash(hex(digest(&SHA256, password).as_ref()).into_bytes())
     }
 
     fn parse(digits: &[u8]) -> Result<Self, &'static str> {
@@ -133,19 +128,15 @@ impl User {
     }
 
     fn login_rules(&self) -> impl Iterator<Item = Bytes> + '_ {
-        let hashes = self
-            .passwords
-            .iter()
-            .map(|hash| [b"#", &hash.0[..]].concat().into());
+        let rule = |hash: &PasswordHash| [b"#", &hash.0[..]].concat().into();
+        let hashes = self.passwords.iter().map(rule);
         self.flags().into_iter().map(Bytes::from).chain(hashes)
     }
 
     /// The record: the name, the incarnation (8 bytes, big-endian), the rules and the limit if there is one, encoded as the arguments of a command.
     pub fn encode(&self) -> Bytes {
-        let mut words = vec![
-            self.name.clone(),
-            self.incarnation.to_be_bytes().to_vec().into(),
-        ];
+        let incarnation = self.incarnation.to_be_bytes().to_vec();
+        let mut words = vec![self.name.clone(), incarnation.into()];
         words.extend(self.login_rules().chain(self.rights.rules()));
         words.extend(self.limit.encode().map(Bytes::from));
         encode_command(Protocol::Resp2, Database::ZERO, &words)

@@ -32,16 +32,14 @@ impl Drop for AuditedCommand {
         if self.error.is_some() {
             self.words.truncate(1);
         }
+        let error = self.error.as_deref();
         audit::record(&Entry {
             frontend: FRONTEND,
             who: &self.who,
             from: &self.from,
             action: self.action,
             object: &String::from_utf8_lossy(&self.words.join(&b' ')),
-            outcome: self
-                .error
-                .as_deref()
-                .map_or(AuditOutcome::Done, AuditOutcome::Failed),
+            outcome: error.map_or(AuditOutcome::Done, AuditOutcome::Failed),
         });
     }
 }
@@ -56,10 +54,8 @@ impl Session {
                 NodeCommand::Migrate | NodeCommand::Search(SearchCommand::DropIndex)
             )
         );
-        if spec.group != CommandGroup::Server
-            && !spec.flags.contains(CommandFlags::CONTAINER)
-            && !removes_keys
-        {
+        let has_subcommands = spec.flags.contains(CommandFlags::CONTAINER);
+        if spec.group != CommandGroup::Server && !has_subcommands && !removes_keys {
             return;
         }
         if let Some((action, words)) = action(spec, args) {
@@ -105,13 +101,7 @@ impl Session {
         self.audit_now(who, action, object, AuditOutcome::Refused(why));
     }
 
-    pub(crate) fn audit_now(
-        &self,
-        who: &[u8],
-        action: &str,
-        object: &[u8],
-        outcome: AuditOutcome<'_>,
-    ) {
+    pub(crate) fn audit_now(&self, who: &[u8], action: &str, object: &[u8], outcome: AuditOutcome) {
         audit::record(&Entry {
             frontend: FRONTEND,
             who: &String::from_utf8_lossy(who),
@@ -126,10 +116,7 @@ impl Session {
 /// The name of a command and its arguments without secrets, if it is audited.
 fn action(spec: &CommandSpec, args: &[Bytes]) -> Option<(&'static str, Vec<Bytes>)> {
     let name = subcommands::named(spec, args).map_or(spec.name, |sub| sub.name);
-    let has = |word: &[u8]| {
-        args.get(2)
-            .is_some_and(|arg| arg.eq_ignore_ascii_case(word))
-    };
+    let has = |word: &[u8]| args.get(2).is_some_and(|it| it.eq_ignore_ascii_case(word));
     let words = match name {
         "acl|setuser" => {
             // If the name is forgotten, a password stands in its place.

@@ -126,10 +126,8 @@ impl Session {
             return self.log_out();
         }
         let old = self.login.user.clone();
-        let new = self.login.users.get(&old.name);
-        let new = new
-            .filter(|new| new.incarnation == old.incarnation)
-            .cloned();
+        let is_same = |new: &&Arc<User>| new.incarnation == old.incarnation;
+        let new = self.login.users.get(&old.name).filter(is_same).cloned();
         let is_deleted = new.is_none();
         let new = new.unwrap_or_else(|| Arc::new(User::new(&old.name, old.incarnation)));
         let has_changed = new.rights != old.rights;
@@ -174,17 +172,12 @@ impl Session {
         Ok(reply::ok())
     }
 
-    /// The error is the reply. The connection then keeps its user.
-    pub(crate) fn log_in(
-        &mut self,
-        command: &[u8],
-        name: &[u8],
-        password: &[u8],
-    ) -> Result<(), Bytes> {
+    /// `by` is the name of the command. The error is the reply. The connection then keeps its user.
+    pub(crate) fn log_in(&mut self, by: &[u8], name: &[u8], password: &[u8]) -> Result<(), Bytes> {
         let password = PasswordHash::of(password);
         let user = self.login.users.get(name);
         let Some(user) = user.filter(|user| user.accepts(&password)) else {
-            self.note_wrong_password(command, name);
+            self.note_wrong_password(by, name);
             return Err(reply::error(WRONG_PASSWORD));
         };
         self.change_user(user.clone(), true);
@@ -223,9 +216,7 @@ impl Session {
     /// Takes in nothing more until the users are confirmed. Returns whether the connection waits.
     pub(crate) fn await_users(&mut self, now_ms: u64) -> bool {
         let login = &mut self.login;
-        let has_given_up = login
-            .gave_up_ms
-            .is_some_and(|at_ms| now_ms < at_ms + GIVEN_UP_MS);
+        let has_given_up = login.gave_up_ms.is_some_and(|at| now_ms < at + GIVEN_UP_MS);
         let waits = !login.users.are_confirmed && !has_given_up;
         login.waits_until_ms = waits.then_some(now_ms + self.frontend.config.deadline_ms);
         waits

@@ -200,12 +200,11 @@ impl Session {
     }
 
     fn note_refusal(&self, refusal: AclDenial) {
-        let (frontend, now_ms) = (&self.frontend, self.telemetry.tally.turn_us() / 1000);
+        let (frontend, now_ms) = (&self.frontend, self.telemetry.tally.turn_us / 1000);
         self.client.update(&self.state, self.holdings(), now_ms);
         let (client, unix_ms) = (self.client.line(now_ms), frontend.node.unix_micros() / 1000);
-        frontend
-            .refusals
-            .add(refusal, client, unix_ms, frontend.settings.refusals_max());
+        let entries_max = frontend.settings.refusals_max();
+        frontend.refusals.add(refusal, client, unix_ms, entries_max);
     }
 
     fn log_context(&self) -> &'static str {

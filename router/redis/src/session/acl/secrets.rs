@@ -7,12 +7,12 @@ use bytes::Bytes;
 const REDACTED: Bytes = Bytes::from_static(b"(redacted)");
 
 /// Parameters of `CONFIG SET` whose values nobody may see.
-const PARAMETERS: [&[u8]; 5] = [
-    b"masterauth",
-    b"masteruser",
-    b"requirepass",
-    b"tls-client-key-file-pass",
-    b"tls-key-file-pass",
+const PARAMETERS: [&str; 5] = [
+    "masterauth",
+    "masteruser",
+    "requirepass",
+    "tls-client-key-file-pass",
+    "tls-key-file-pass",
 ];
 
 /// The arguments with their secrets replaced.
@@ -47,11 +47,7 @@ fn places(args: &[Bytes]) -> Vec<usize> {
             options.flat_map(|at| [at + 1, at + 2]).collect()
         }
         b"config" if is(1, "set") => {
-            let is_secret = |at: &usize| {
-                PARAMETERS
-                    .iter()
-                    .any(|name| args[*at].eq_ignore_ascii_case(name))
-            };
+            let is_secret = |at: &usize| PARAMETERS.iter().any(|name| is(*at, name));
             let names = (2..args.len()).filter(is_secret);
             names.map(|at| at + 1).collect()
         }

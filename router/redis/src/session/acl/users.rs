@@ -152,10 +152,8 @@ fn describe<'a>(reply: &'a mut ReplyWriter, user: &User) -> &'a mut ReplyWriter 
         }
     };
     let flags = user.flags();
-    reply
-        .map(6 + usize::from(has_databases))
-        .bulk(b"flags")
-        .set(flags.len());
+    reply.map(6 + usize::from(has_databases));
+    reply.bulk(b"flags").set(flags.len());
     for flag in flags {
         reply.bulk(flag.as_bytes());
     }

@@ -11,6 +11,9 @@ use crate::session::RedisFrontend;
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::layout::keys::Database;
+use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, AtomicUsize, Ordering::Relaxed};
@@ -36,6 +39,50 @@ pub(crate) fn may_own(store: StoreId, id: u64) -> bool {
 pub trait ConnectionControl: Send + Sync {
     /// Closes the connection soon. Called from any thread, never blocks.
     fn hang_up(&self);
+
+    /// Closes the connection when the commands that it has read are answered. Called from any
+    /// thread, never blocks.
+    fn finish(&self);
+
+    /// Gives the connection a turn, because Pub/Sub messages wait for it. Called from any thread,
+    /// never blocks.
+    fn wake(&self);
+}
+
+/// The state of a connection that commands change.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ClientState {
+    pub db: Database,
+    pub protocol: Protocol,
+    pub name: String,
+    pub lib_name: String,
+    pub lib_version: String,
+    pub no_evict: bool,
+    pub no_touch: bool,
+    /// `CLIENT CAPA redirect`.
+    pub follows_redirects: bool,
+    /// `CLIENT REPLY OFF`.
+    pub muted: bool,
+    /// `CLIENT REPLY SKIP`: the next reply is left out.
+    pub skip_one: bool,
+    pub last_command: &'static str,
+    /// Subcommand of `last_command`, in lower case; empty if it has none.
+    pub last_subcommand: String,
+    /// What `SYNC` is to send.
+    pub snapshot: crate::session::jobs::snapshot::ReplconfOptions,
+}
+
+impl ClientState {
+    /// Notes the last command, for `CLIENT LIST`.
+    pub fn note_command(&mut self, spec: &CommandSpec, args: &[Bytes]) {
+        self.last_command = spec.name;
+        self.last_subcommand.clear();
+        if spec.flags.contains(CommandFlags::CONTAINER) {
+            let sub = args.get(1).filter(|sub| is_word(sub));
+            let sub = sub.map(|sub| String::from_utf8_lossy(sub).to_ascii_lowercase());
+            self.last_subcommand = sub.unwrap_or_default();
+        }
+    }
 }
 
 /// Whether `text` may be the name of a subcommand.
@@ -545,11 +592,6 @@ impl Client {
         }
     }
 
-    /// Closes the connection when the commands that it has read are answered.
-    pub fn finish(&self) {
-        self.control.finish();
-    }
-
     /// How long the connection has been open.
     pub(crate) fn age_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.since_ms)
@@ -616,13 +658,8 @@ impl Client {
         let events = if unsent > 0 { "rw" } else { "r" };
         let kept = unread + holdings.held_bytes + queued_bytes + unsent + messages_bytes;
         let total = size_of::<crate::session::Session>() + kept;
-        let counters = [
-            &gauges.received,
-            &gauges.sent,
-            &gauges.reads,
-            &gauges.answered,
-        ];
-        let [received, sent, reads, answered] = counters.map(|it| it.load(Relaxed));
+        let [received, sent] = [&gauges.received, &gauges.sent].map(|it| it.load(Relaxed));
+        let [reads, answered] = [&gauges.reads, &gauges.answered].map(|it| it.load(Relaxed));
         let (taken, turns) = holdings.pipelines;
         let mut line = format!(
             "id={} addr={} laddr={} fd={socket} name={} age={} idle={} flags={flags} db={} sub={channels} psub={patterns} \

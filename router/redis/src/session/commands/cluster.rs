@@ -1,7 +1,7 @@
 //! `CLUSTER`, `WAIT` and `WAITAOF`, for cluster clients and administrators.
 //!
 //! What this node knows is answered here, from [`super::slots`]. A command that needs other stores
-//! becomes an [`NodeRequest`], which the process runs. The connection starts no other command meanwhile.
+//! becomes a [`NodeRequest`], which the process runs. The connection starts no other command meanwhile.
 //!
 //! Every node answers for every slot, so no client is ever told `MOVED`: a client with an outdated
 //! slot map pays one more hop. `READONLY` and `ASKING` change nothing, since reads are linearizable
@@ -83,11 +83,8 @@ pub enum NodeRequest {
     Migrate(Migration),
     /// Waits for a restore point, if the cluster has a continuous backup.
     Save,
-    /// Answers after a time, in milliseconds.
-    Sleep {
-        /// How long.
-        ms: u64,
-    },
+    /// Answers after so many milliseconds.
+    Sleep(u64),
     /// Ends this process. The connection is closed without a reply.
     Shutdown {
         /// Does not wait until other stores lead its ranges.
@@ -166,7 +163,7 @@ const MANAGED: &[&str] = &[
 ];
 
 impl Session {
-    /// Starts a command of `Scope::Node`.
+    /// Starts a command of `CommandScope::Node`.
     pub(crate) fn start_for_node(
         &mut self,
         action: NodeCommand,
@@ -383,7 +380,7 @@ impl Session {
     }
 }
 
-/// The way in which a command of `Scope::Node` is answered.
+/// The way in which a command of `CommandScope::Node` is answered.
 pub(crate) enum NodeCommandAction {
     Reply(Bytes),
     Scan(KeyspaceScan),
@@ -398,19 +395,15 @@ fn slot_number(arg: &[u8]) -> Result<Option<u16>, Bytes> {
 
 fn meet(host: &[u8], port: &[u8], bus: Option<&Bytes>) -> Result<NodeCommandAction, Bytes> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(256)]).into_owned();
-    let number = |arg: &[u8], what: &str| match number::parse_int(arg) {
-        Some(port) => Ok(u16::try_from(port).ok().filter(|port| *port > 0)),
-        None => Err(reply::error(&format!(
-            "ERR Invalid {what} specified: {}",
-            text(arg)
-        ))),
+    let number = |arg: &[u8], what: &str| {
+        let invalid = || reply::error(&format!("ERR Invalid {what} specified: {}", text(arg)));
+        let port = number::parse_int(arg).ok_or_else(invalid)?;
+        Ok::<_, Bytes>(u16::try_from(port).ok().filter(|port| *port > 0))
     };
     let bus_port = bus.map(|bus| number(bus, "bus port")).transpose()?;
     let invalid = || {
-        let (host, port) = (text(host), text(port));
-        reply::error(&format!(
-            "ERR Invalid node address specified: {host}:{port}"
-        ))
+        let address = format!("{}:{}", text(host), text(port));
+        reply::error(&format!("ERR Invalid node address specified: {address}"))
     };
     let port = number(port, "base port")?.ok_or_else(invalid)?;
     let bus_port = bus_port.map(|port| port.ok_or_else(invalid)).transpose()?;

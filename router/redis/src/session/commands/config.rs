@@ -176,42 +176,25 @@ impl Session {
         } else if values.is_empty() {
             return Ok(NodeCommandAction::Reply(reply::ok()));
         }
-        Ok(NodeCommandAction::Request(NodeRequest::Settings(
-            SettingsChange { values, password },
-        )))
+        let change = SettingsChange { values, password };
+        Ok(NodeCommandAction::Request(NodeRequest::Settings(change)))
     }
 
-    /// Answers a `CONFIG` of an executed transaction. `pending` collects the transaction's changes. Returns `None` if the
-    /// reply is that of [`store_settings`](Self::store_settings).
-    pub(crate) fn queued_config(
-        &self,
-        args: &[Bytes],
-        pending: &mut SettingValues,
-    ) -> Option<Bytes> {
+    /// Answers a `CONFIG` of an executed transaction. `new` collects the transaction's changes. Returns `None` if the
+    /// reply is that of the request which stores them.
+    pub(crate) fn queued_config(&self, args: &[Bytes], new: &mut SettingValues) -> Option<Bytes> {
         if !args[1].eq_ignore_ascii_case(b"set") {
-            let (Ok(reply) | Err(reply)) = self.config_command(args, pending);
+            let (Ok(reply) | Err(reply)) = self.config_command(args, new);
             return Some(reply);
         }
-        match self.config_set(&args[2..], pending) {
+        match self.config_set(&args[2..], new) {
             Ok(values) if values.is_empty() => Some(reply::ok()),
             Ok(values) => {
-                *pending = values;
+                *new = values;
                 None
             }
             Err(error) => Some(error),
         }
-    }
-
-    /// Stores the changes of transaction `number`. Returns the reply, or `None` if it comes later, for `place`.
-    pub(crate) fn store_settings(
-        &self,
-        number: u64,
-        place: usize,
-        values: SettingValues,
-    ) -> Option<Bytes> {
-        let password = None;
-        let node_request = NodeRequest::Settings(SettingsChange { values, password });
-        self.request(node_request, number, place)
     }
 
     /// Answers any subcommand but `SET`, as if the changes in `pending` were made.
@@ -242,6 +225,7 @@ impl Session {
         let is_cluster = config.cluster_mode == ClusterMode::Announced;
         let cluster_enabled = if is_cluster { "yes" } else { "no" };
         let bulk_max = config.limits.bulk_bytes_max;
+        let query_max = config.limits.request_bytes_max;
         let messages = config.messages_limit;
         // There are no replicas among the clients.
         let output_max = format!(
@@ -259,10 +243,7 @@ impl Session {
             ("appendfsync", "always".to_owned()),
             ("appendonly", "yes".to_owned()),
             ("client-output-buffer-limit", output_max),
-            (
-                "client-query-buffer-limit",
-                config.limits.request_bytes_max.to_string(),
-            ),
+            ("client-query-buffer-limit", query_max.to_string()),
             (BUSY_AFTER_ALIAS, settings.shown(&BUSY_AFTER, pending)),
             ("cluster-enabled", cluster_enabled.to_owned()),
             ("maxmemory-clients", config.clients_bytes_max().to_string()),
@@ -330,13 +311,11 @@ impl Session {
                 // Setting the current value changes nothing.
                 if pair[1].eq_ignore_ascii_case(current.as_bytes()) {
                     continue;
-                } else {
-                    return Err(failed(why_not(&name)));
                 }
+                return Err(failed(why_not(&name)));
             };
-            values
-                .set(parameter, &pair[1])
-                .map_err(|why| failed(&why))?;
+            let set = values.set(parameter, &pair[1]);
+            set.map_err(|why| failed(&why))?;
             if name == CLIENTS_MAX.name && values.number(parameter) as usize > possible {
                 return Err(failed(&format!(
                     "The operating system is not able to handle the specified number of clients, try with {possible}"

@@ -214,7 +214,7 @@ impl Session {
             }
             ("list", filter) => self.client_list(filter, now_ms),
             ("help", []) => Ok(help(self.state.protocol, "CLIENT", CLIENT_HELP)),
-            ("getredir", []) => Ok(self.client_redirect()),
+            ("getredir", []) => Ok(reply::int(self.tracking.redirect_id())),
             ("tracking", options @ [_, ..]) => self.client_tracking(options),
             ("trackinginfo", []) => Ok(self.tracking_info()),
             ("caching", [answer]) => self.client_caching(answer),
@@ -231,15 +231,13 @@ impl Session {
     }
 
     fn set_info(&mut self, attribute: &[u8], value: &[u8]) -> Result<Bytes, Bytes> {
-        let (field, name) = if attribute.eq_ignore_ascii_case(b"lib-name") {
-            (&mut self.state.lib_name, "lib-name")
-        } else if attribute.eq_ignore_ascii_case(b"lib-ver") {
-            (&mut self.state.lib_version, "lib-ver")
-        } else {
-            let attribute = String::from_utf8_lossy(attribute);
-            return Err(reply::error(&format!(
-                "ERR Unrecognized option '{attribute}'"
-            )));
+        let (field, name) = match &attribute.to_ascii_lowercase()[..] {
+            b"lib-name" => (&mut self.state.lib_name, "lib-name"),
+            b"lib-ver" => (&mut self.state.lib_version, "lib-ver"),
+            _ => {
+                let option = String::from_utf8_lossy(attribute);
+                return Err(reply::error(&format!("ERR Unrecognized option '{option}'")));
+            }
         };
         if !value.iter().all(u8::is_ascii_graphic) {
             let text = format!("ERR {name} cannot contain spaces, newlines or special characters.");
@@ -286,11 +284,9 @@ fn client_name(name: &[u8]) -> Result<String, Bytes> {
 }
 
 pub(crate) fn on_or_off(switch: &[u8]) -> Result<bool, Bytes> {
-    if switch.eq_ignore_ascii_case(b"on") {
-        Ok(true)
-    } else if switch.eq_ignore_ascii_case(b"off") {
-        Ok(false)
-    } else {
-        Err(CommandError::Syntax.to_reply())
+    match &switch.to_ascii_lowercase()[..] {
+        b"on" => Ok(true),
+        b"off" => Ok(false),
+        _ => Err(CommandError::Syntax.to_reply()),
     }
 }

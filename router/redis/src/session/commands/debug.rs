@@ -29,26 +29,24 @@ const HELP: &[&str] = &[
 /// How a `DEBUG` command is answered. `Err` is its reply.
 pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAction, Bytes> {
     let wrong = || CommandError::subcommand_syntax("DEBUG", &args[1]).to_reply();
-    Ok(match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
+    let reply = match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
         (b"sleep", [seconds]) => {
             // As in Redis, what is no number is no time.
             let seconds = std::str::from_utf8(seconds).ok();
             let seconds: f64 = seconds.and_then(|s| s.parse().ok()).unwrap_or(0.0);
             let ms = (seconds * 1000.0).clamp(0.0, SLEEP_MS_MAX) as u64;
-            if ms == 0 {
-                NodeCommandAction::Reply(reply::ok())
-            } else {
-                NodeCommandAction::Request(NodeRequest::Sleep { ms })
+            if ms > 0 {
+                return Ok(NodeCommandAction::Request(NodeRequest::Sleep(ms)));
             }
+            reply::ok()
         }
-        (b"error", [text]) => {
-            NodeCommandAction::Reply(reply::error(&String::from_utf8_lossy(text)))
-        }
-        (b"protocol", [kind]) => NodeCommandAction::Reply(sample(kind, protocol)?),
-        (b"set-active-expire", [_]) => NodeCommandAction::Reply(reply::ok()),
-        (b"help", []) => NodeCommandAction::Reply(help(protocol, "DEBUG", HELP)),
+        (b"error", [text]) => reply::error(&String::from_utf8_lossy(text)),
+        (b"protocol", [kind]) => sample(kind, protocol)?,
+        (b"set-active-expire", [_]) => reply::ok(),
+        (b"help", []) => help(protocol, "DEBUG", HELP),
         _ => return Err(wrong()),
-    })
+    };
+    Ok(NodeCommandAction::Reply(reply))
 }
 
 /// A value of each type, the same as Redis answers.

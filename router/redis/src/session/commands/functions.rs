@@ -53,10 +53,8 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<NodeCommandAct
     let mut sent = args.to_vec();
     sent[0] = InternalCommand::Function.arg();
     let command = encode_command(protocol, Database::ZERO, &sent);
-    Ok(NodeCommandAction::Request(NodeRequest::Functions {
-        command,
-        changes,
-    }))
+    let request = NodeRequest::Functions { command, changes };
+    Ok(NodeCommandAction::Request(request))
 }
 
 impl Session {
@@ -119,8 +117,7 @@ impl Session {
             return;
         };
         if let Err(error) = learning.learn(&self.frontend.pubsub.functions, reply) {
-            self.pipeline
-                .set_stage(number, CommandStage::Done(error), now_ms);
+            self.pipeline.set_done(number, error, now_ms);
         }
     }
 }

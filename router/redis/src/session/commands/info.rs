@@ -136,10 +136,8 @@ impl RedisFrontend {
 
 /// Whether an `INFO` with these arguments names the section.
 pub(crate) fn names(args: &[Bytes], section: &str) -> bool {
-    let section = section.as_bytes();
-    args[1..]
-        .iter()
-        .any(|arg| arg.eq_ignore_ascii_case(section))
+    let is_section = |arg: &Bytes| arg.eq_ignore_ascii_case(section.as_bytes());
+    args[1..].iter().any(is_section)
 }
 
 /// Whether an `INFO` with these arguments shows the section.
@@ -255,11 +253,9 @@ fn replication(view: &ClusterView, here: &str, lines: &mut InfoLines) {
 
 fn memory(frontend: &RedisFrontend, db: Option<u8>, lines: &mut InfoLines) {
     let (node, settings) = (&frontend.node, &frontend.settings);
+    let limit = || settings.text(&MEMORY_MAX).parse();
     let of_all = || MemoryQuota {
-        limit_bytes: settings
-            .text(&MEMORY_MAX)
-            .parse()
-            .expect("a checked number"),
+        limit_bytes: limit().expect("a checked number"),
         used_bytes: None,
         policy: settings.text(&POLICY),
     };

@@ -5,7 +5,7 @@
 use super::client_filter::{ClientFilter, FilterCommand};
 use super::clients::{may_own, owners, ClientRegistry};
 use super::integer;
-use super::pubsub::ReplyFormat;
+use super::pubsub::{QuestionOrReply, ReplyFormat};
 use crate::pubsub::PubSubRequest;
 use crate::session::Session;
 use bytes::Bytes;
@@ -59,7 +59,7 @@ impl Session {
         args: &[Bytes],
         others: &mut Vec<StoreId>,
         now_ms: u64,
-    ) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
+    ) -> QuestionOrReply {
         let is_old_form = args.len() == 3;
         let options = if is_old_form {
             vec!["addr".into(), args[2].clone(), "skipme".into(), "no".into()]
@@ -88,10 +88,7 @@ impl Session {
 }
 
 /// As [`Session::kill_question`], for `CLIENT UNBLOCK id [TIMEOUT|ERROR]`.
-pub(crate) fn unblock_question(
-    args: &[Bytes],
-    others: &mut Vec<StoreId>,
-) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
+pub(crate) fn unblock_question(args: &[Bytes], others: &mut Vec<StoreId>) -> QuestionOrReply {
     let with_error = match &args[3..] {
         [] => false,
         [how] if how.eq_ignore_ascii_case(b"timeout") => false,

@@ -121,13 +121,10 @@ impl Session {
             [] => spec::all().iter().collect(),
             names => names.iter().filter_map(|name| spec::lookup(name)).collect(),
         };
-        let counted = named.into_iter().map(|spec| {
-            let counts = metrics.latencies(counters::index(spec));
-            (spec.name, counts)
-        });
-        let counted: Vec<_> = counted
-            .filter(|(_, counts)| counts.iter().any(|count| *count > 0))
-            .collect();
+        let counts_of =
+            |spec: &&'static CommandSpec| (spec.name, metrics.latencies(counters::index(spec)));
+        let mut counted = Vec::from_iter(named.iter().map(counts_of));
+        counted.retain(|(_, counts)| counts.iter().any(|count| *count > 0));
         let mut reply = ReplyWriter::new(self.state.protocol);
         reply.map(counted.len());
         for (name, counts) in counted {
@@ -180,10 +177,8 @@ fn graph(name: &str, event: &LatencyEvent, now: i64) -> String {
     let latest = event.samples.iter().rev().take(LINES_MAX);
     let high = latest.clone().map(|(_, ms)| *ms).max().unwrap_or(0).max(1);
     let low = latest.clone().map(|(_, ms)| *ms).min().unwrap_or(0);
-    let mut text = format!(
-        "{name} - high {high} ms, low {low} ms (all time high {} ms)\n",
-        event.max_ms
-    );
+    let max = event.max_ms;
+    let mut text = format!("{name} - high {high} ms, low {low} ms (all time high {max} ms)\n");
     for (at, ms) in latest {
         let bar = "#".repeat((ms * WIDTH / high).max(1) as usize);
         text.push_str(&format!("{:>7} s ago {ms:>7} ms {bar}\n", now - at));

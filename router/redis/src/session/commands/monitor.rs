@@ -68,15 +68,9 @@ impl Session {
     }
 
     /// Shows a command to those who monitor the cluster.
-    pub(crate) fn show(
-        &self,
-        spec: &CommandSpec,
-        args: &[Bytes],
-        db: Database,
-        stores: &dyn Stores,
-    ) {
+    pub(crate) fn show(&self, spec: &CommandSpec, args: &[Bytes], db: Database, to: &dyn Stores) {
         if !is_hidden(spec, args) {
-            self.show_from(&self.client.address, args, db, stores);
+            self.show_from(&self.client.address, args, db, to);
         }
     }
 

@@ -5,7 +5,7 @@
 //! a pause of `ALL`. In Redis they wait too, so that not even `CLIENT UNPAUSE` gets through.
 
 use super::clients::ConnectionControl;
-use super::pubsub::ReplyFormat;
+use super::pubsub::{QuestionOrReply, ReplyFormat};
 use crate::functions::FunctionCache;
 use crate::pubsub::PubSubRequest;
 use crate::session::jobs::cross_range::is_exec;
@@ -85,9 +85,8 @@ impl ClientPause {
         let mut order = self.order.lock();
         let until_unix_ms = order.until_unix_ms;
         let left_ms = || until_unix_ms.saturating_sub(unix_ms());
-        let until_ms = *order
-            .until_ms
-            .get_or_insert_with(|| now_ms.saturating_add(left_ms()));
+        let end_ms = || now_ms.saturating_add(left_ms());
+        let until_ms = *order.until_ms.get_or_insert_with(end_ms);
         if until_ms <= now_ms {
             self.is_on.store(false, Ordering::Relaxed);
             order.held.clear();
@@ -101,12 +100,11 @@ impl Session {
     /// Whether a command must wait. If so, no waiting command times out before the pause ends.
     #[inline]
     pub(crate) fn is_held(&mut self, spec: &CommandSpec, args: &[Bytes], now_ms: u64) -> bool {
+        use BroadcastCommand::{Clients, Listen};
         // `CLIENT` may end the pause.
         let is_client = matches!(
             spec.action,
-            RouterAction::Broadcast(
-                BroadcastCommand::Clients | BroadcastCommand::Listen(LocalCommand::Client)
-            )
+            RouterAction::Broadcast(Clients | Listen(LocalCommand::Client))
         );
         self.frontend.pubsub.pause.is_on() && !is_client && self.hold_back(spec, args, now_ms)
     }
@@ -126,10 +124,7 @@ impl Session {
     }
 
     /// What `CLIENT PAUSE` or `CLIENT UNPAUSE` asks of all nodes. `Err` is the reply if it is wrong.
-    pub(crate) fn pause_question(
-        &self,
-        args: &[Bytes],
-    ) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
+    pub(crate) fn pause_question(&self, args: &[Bytes]) -> QuestionOrReply {
         let Some(timeout) = args.get(2) else {
             return Ok((PubSubRequest::Unpause, ReplyFormat::Flushed));
         };

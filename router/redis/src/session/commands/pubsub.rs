@@ -34,6 +34,7 @@ use rangekv_model_redis::table::spec::{CommandFlags, CommandSpec};
 use rangekv_proto::{PeerCall, Response, StoreId};
 use rangekv_router::stores::Stores;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::iter::repeat;
 use std::sync::Arc;
 
 /// Messages are moved to the buffer of replies until it holds this many bytes.
@@ -83,6 +84,9 @@ pub(crate) struct PeerQuery {
     reply_format: ReplyFormat,
 }
 
+/// The question of a command to all nodes and the form of its reply, or the reply itself if it asks nothing.
+pub(crate) type QuestionOrReply = Result<(PubSubRequest, ReplyFormat), Bytes>;
+
 /// The form of the reply that is made from an answer.
 pub(crate) enum ReplyFormat {
     Published,
@@ -122,12 +126,8 @@ impl Subscriptions {
 
     /// All subscriptions.
     pub(crate) fn all(&self) -> impl Iterator<Item = (ChannelKind, &Bytes)> {
-        let of = |space: ChannelKind| {
-            self.names[space as usize]
-                .iter()
-                .map(move |name| (space, name))
-        };
-        ChannelKind::ALL.into_iter().flat_map(of)
+        let spaces = ChannelKind::ALL.into_iter();
+        spaces.flat_map(|space| repeat(space).zip(&self.names[space as usize]))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -136,12 +136,10 @@ impl Subscriptions {
 
     /// The number in a confirmation: subscriptions to shard channels, or to channels and patterns.
     fn count(&self, space: ChannelKind) -> usize {
-        let len = |space: ChannelKind| self.names[space as usize].len();
+        let [channels, patterns, shard_channels] = self.counts();
         match space {
-            ChannelKind::Shard => len(ChannelKind::Shard),
-            ChannelKind::Channel | ChannelKind::Pattern => {
-                len(ChannelKind::Channel) + len(ChannelKind::Pattern)
-            }
+            ChannelKind::Shard => shard_channels,
+            ChannelKind::Channel | ChannelKind::Pattern => channels + patterns,
         }
     }
 
@@ -149,7 +147,7 @@ impl Subscriptions {
     pub(crate) fn end(&mut self) {
         for space in ChannelKind::ALL {
             for name in std::mem::take(&mut self.names[space as usize]) {
-                self.hub.unsubscribe(space, &name, self.id);
+                self.hub.registry.write().unsubscribe(space, &name, self.id);
             }
         }
     }
@@ -188,13 +186,10 @@ impl Session {
             reply.array(2).bulk(b"pong").bulk(text);
             return Some(reply.finish());
         }
-        if matches!(
-            spec.action,
-            RouterAction::Subscription(_)
-                | RouterAction::Local(
-                    LocalCommand::Ping | LocalCommand::Quit | LocalCommand::Reset
-                )
-        ) {
+        use LocalCommand::{Ping, Quit, Reset};
+        if let RouterAction::Subscription(_) | RouterAction::Local(Ping | Quit | Reset) =
+            spec.action
+        {
             return None;
         }
         let mut name = spec.name.to_owned();
@@ -286,7 +281,7 @@ impl Session {
         args: &[Bytes],
         others: &mut Vec<StoreId>,
         now_ms: u64,
-    ) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
+    ) -> QuestionOrReply {
         let protocol = self.state.protocol;
         match action {
             BroadcastCommand::Publish(_) if args[1] == SWITCH_MASTER => Err(reply::error(
@@ -345,11 +340,8 @@ impl Session {
         let pubsub = &mut self.pubsub;
         pubsub.left = left;
         pubsub.outbox.get_or_insert_with(|| outbox.clone());
-        pubsub.over_since_ms = if left > outbox.limit.soft_bytes {
-            pubsub.over_since_ms.or(Some(now_ms))
-        } else {
-            None
-        };
+        let since_ms = pubsub.over_since_ms.unwrap_or(now_ms);
+        pubsub.over_since_ms = (left > outbox.limit.soft_bytes).then_some(since_ms);
         if self.ending.is_closing {
             self.end_subscriptions();
         }
@@ -374,10 +366,8 @@ impl Session {
         if self.is_streaming() {
             self.pubsub.behind_reply.get_or_insert_default();
         }
-        self.pubsub
-            .behind_reply
-            .as_mut()
-            .unwrap_or(&mut self.output.buffer)
+        let behind_reply = self.pubsub.behind_reply.as_mut();
+        behind_reply.unwrap_or(&mut self.output.buffer)
     }
 
     /// Runs `SUBSCRIBE` or one of its relatives, and returns the confirmations. The caller writes them before it
@@ -411,11 +401,13 @@ impl Session {
             let known = &mut pubsub.names[space as usize];
             if matches!(action, SubscriptionCommand::End(_)) {
                 if known.remove(name) {
-                    pubsub.hub.unsubscribe(space, name, pubsub.id);
+                    let mut registry = pubsub.hub.registry.write();
+                    registry.unsubscribe(space, name, pubsub.id);
                 }
             } else if known.insert(Bytes::copy_from_slice(name)) {
                 let outbox = self.client.outbox(&self.frontend);
-                pubsub.hub.subscribe(space, name, pubsub.id, &outbox);
+                let mut registry = pubsub.hub.registry.write();
+                registry.subscribe(space, name, pubsub.id, outbox.clone());
                 pubsub.outbox = Some(outbox);
             }
             confirm(Some(name), pubsub.count(space));
@@ -560,10 +552,7 @@ impl ReplyFormat {
 }
 
 /// The question of a `PUBSUB` command to other nodes, or its reply if it asks none.
-pub(crate) fn introspection(
-    args: &[Bytes],
-    protocol: Protocol,
-) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
+pub(crate) fn introspection(args: &[Bytes], protocol: Protocol) -> QuestionOrReply {
     let lower = args[1].to_ascii_lowercase();
     let shard = lower.starts_with(b"shard");
     match (&lower[..], &args[2..]) {

@@ -1,6 +1,6 @@
 //! `EVALSHA`, `SCRIPT`, what scripts ask about nodes, and what others hear of scripts: messages, and for `MONITOR` the commands that they call.
 
-use super::pubsub::{introspection, ReplyFormat};
+use super::pubsub::{introspection, QuestionOrReply, ReplyFormat};
 use super::{arity, help, info, unknown_subcommand};
 use crate::pubsub::{PeerAnswer, PubSubHub, PubSubRequest};
 use crate::session::{token, RedisFrontend, Session};
@@ -63,11 +63,7 @@ pub(crate) fn resolve(hub: &PubSubHub, args: &mut [Bytes]) {
 }
 
 /// What a `SCRIPT` command asks of all nodes, or its reply if it asks nothing.
-pub(crate) fn question(
-    hub: &PubSubHub,
-    args: &[Bytes],
-    protocol: Protocol,
-) -> Result<(PubSubRequest, ReplyFormat), Bytes> {
+pub(crate) fn question(hub: &PubSubHub, args: &[Bytes], protocol: Protocol) -> QuestionOrReply {
     let lower = args[1].to_ascii_lowercase();
     match (&lower[..], &args[2..]) {
         (b"load", [text]) => {
@@ -108,31 +104,20 @@ pub(crate) fn question(
 }
 
 /// A command of a script that [asks about nodes](rangekv_model_redis::script::asks_nodes).
-pub(crate) enum ScriptNodeQuery {
-    /// This is its reply.
-    Answered(Bytes),
-    /// This node has given its answer, and the others have yet to.
-    Open {
-        ask: PubSubRequest,
-        answer: PeerAnswer,
-        reply_format: ReplyFormat,
-        protocol: Protocol,
-    },
+pub(crate) struct ScriptNodeQuery {
+    /// The question for other nodes and this node's answer, or else the reply.
+    asked: Result<(PubSubRequest, PeerAnswer, ReplyFormat), Bytes>,
+    protocol: Protocol,
 }
 
 impl ScriptNodeQuery {
     /// Lets this node answer the command.
-    pub(crate) fn new(
-        frontend: &RedisFrontend,
-        db: u8,
-        args: &[Bytes],
-        protocol: Protocol,
-    ) -> Self {
+    pub fn new(frontend: &RedisFrontend, db: u8, args: &[Bytes], protocol: Protocol) -> Self {
         let asked = match &args[0].to_ascii_lowercase()[..] {
-            b"info" => Err(info::reply(
-                &frontend.info_text(args, Some(db), "localhost"),
-                protocol,
-            )),
+            b"info" => {
+                let text = frontend.info_text(args, Some(db), "localhost");
+                Err(info::reply(&text, protocol))
+            }
             b"pubsub" => introspection(args, protocol),
             publish => {
                 let (shard, channel) = (publish == b"spublish", args[1].clone());
@@ -140,40 +125,28 @@ impl ScriptNodeQuery {
                 Ok((ask, ReplyFormat::Published))
             }
         };
-        asked.map_or_else(ScriptNodeQuery::Answered, |(ask, reply_format)| {
-            ScriptNodeQuery::Open {
-                answer: frontend.pubsub.answer(&ask),
-                ask,
-                reply_format,
-                protocol,
-            }
-        })
+        let asked = asked.map(|(ask, format)| {
+            let answer = frontend.pubsub.answer(&ask);
+            (ask, answer, format)
+        });
+        ScriptNodeQuery { asked, protocol }
     }
 
     /// The encoded question for other nodes, if there is one.
-    pub(crate) fn question(&self) -> Option<Bytes> {
-        match self {
-            ScriptNodeQuery::Answered(_) => None,
-            ScriptNodeQuery::Open { ask, .. } => Some(ask.encode()),
-        }
+    pub fn question(&self) -> Option<Bytes> {
+        self.asked.as_ref().ok().map(|(ask, ..)| ask.encode())
     }
 
     /// The reply, with the answers of those nodes that have given one.
-    pub(crate) fn reply(self, others: &[Bytes]) -> Bytes {
-        match self {
-            ScriptNodeQuery::Answered(reply) => reply,
-            ScriptNodeQuery::Open {
-                mut answer,
-                reply_format,
-                protocol,
-                ..
-            } => {
-                for other in others.iter().filter_map(PeerAnswer::decode) {
-                    answer.add(other);
-                }
-                reply_format.reply(&answer, protocol)
-            }
+    pub fn reply(self, others: &[Bytes]) -> Bytes {
+        let (_, mut answer, format) = match self.asked {
+            Ok(asked) => asked,
+            Err(reply) => return reply,
+        };
+        for other in others.iter().filter_map(PeerAnswer::decode) {
+            answer.add(other);
         }
+        format.reply(&answer, self.protocol)
     }
 }
 

@@ -48,10 +48,8 @@ impl SentinelView {
     }
 
     fn all_but(&self, store: Option<StoreId>) -> impl Iterator<Item = &StoreView> {
-        self.cluster
-            .stores
-            .iter()
-            .filter(move |it| Some(it.id) != store)
+        let stores = self.cluster.stores.iter();
+        stores.filter(move |it| Some(it.id) != store)
     }
 
     /// What masters, replicas and sentinels have in common. `here` is the host under which the client has reached this node.
@@ -145,9 +143,7 @@ impl Session {
     pub(crate) fn sentinel_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
         let names = self.frontend.master_names();
         let (view, here) = (self.frontend.node.sentinel(&names), &self.here());
-        let typed = args
-            .get(2)
-            .map_or("".into(), |it| String::from_utf8_lossy(it));
+        let typed = String::from_utf8_lossy(args.get(2).map_or(&[], |it| it));
         let master = view.master(&typed);
         let known = names.iter().find(|name| **name == typed);
         let name = known.ok_or_else(|| {

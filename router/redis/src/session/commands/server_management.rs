@@ -35,16 +35,6 @@ impl Session {
         action: ServerCommand,
         spec: &CommandSpec,
         args: &[Bytes],
-    ) -> Bytes {
-        self.try_server_command(action, spec, args)
-            .unwrap_or_else(|error| error)
-    }
-
-    fn try_server_command(
-        &mut self,
-        action: ServerCommand,
-        spec: &CommandSpec,
-        args: &[Bytes],
     ) -> Result<Bytes, Bytes> {
         let refused = |why: &str| {
             let name = spec.name.to_ascii_uppercase();
@@ -71,7 +61,11 @@ impl Session {
                 reply.array(3).bulk(b"master").int(0).array(0);
                 Ok(reply.finish())
             }
-            ServerCommand::ReplicaOf => self.replica_of(&args[1], &args[2], refused),
+            ServerCommand::ReplicaOf => match number::parse_int(&args[2]) {
+                _ if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") => Ok(reply::ok()),
+                Some(0..=65535) => refused("is not supported: every node takes writes, and the cluster places replicas by itself"),
+                _ => Err(reply::error("ERR Invalid master port")),
+            },
             ServerCommand::Failover => match args {
                 [_, how] if how.eq_ignore_ascii_case(b"abort") => {
                     Err(reply::error("ERR No failover in progress."))
@@ -97,23 +91,6 @@ impl Session {
         }
     }
 
-    fn replica_of(
-        &self,
-        host: &[u8],
-        port: &[u8],
-        refused: impl Fn(&str) -> Result<Bytes, Bytes>,
-    ) -> Result<Bytes, Bytes> {
-        if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
-            return Ok(reply::ok());
-        }
-        if !number::parse_int(port).is_some_and(|port| (0..=65535).contains(&port)) {
-            return Err(reply::error("ERR Invalid master port"));
-        }
-        refused(
-            "is not supported: every node takes writes, and the cluster places replicas by itself",
-        )
-    }
-
     /// Draws ranges that are split again and again, and answers the version. Any arguments are taken, as in Redis, except
     /// that a version must be a number.
     fn lolwut(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
@@ -125,12 +102,8 @@ impl Session {
         const WIDTH: usize = 64;
         let mut picture = String::new();
         for depth in 0..6 {
-            let width = WIDTH >> depth;
-            for _ in 0..1 << depth {
-                picture.push('|');
-                picture.push_str(&"-".repeat(width - 1));
-            }
-            picture.push_str("|\n");
+            let range = format!("|{}", "-".repeat((WIDTH >> depth) - 1));
+            picture.push_str(&(range.repeat(1 << depth) + "|\n"));
         }
         picture.push_str(&format!("\nRedis ver. {REDIS_VERSION}\n"));
         Ok(self.text(&picture))

@@ -84,11 +84,7 @@ pub fn node_id(cluster: u64, store: StoreId) -> String {
 /// The first slot whose first key is not below `bound`.
 fn slot_from(bound: &[u8]) -> u16 {
     let slot = keys::slot_at(bound);
-    if slot < SLOTS && keys::slot_start(slot)[..] < *bound {
-        slot + 1
-    } else {
-        slot
-    }
+    slot + u16::from(slot < SLOTS && keys::slot_start(slot)[..] < *bound)
 }
 
 impl ClusterView {
@@ -138,10 +134,9 @@ impl SlotMap {
         for route in routes {
             let range = &route.range;
             let first = slot_from(&range.start);
-            let end = if range.end.is_empty() {
-                SLOTS
-            } else {
-                slot_from(&range.end)
+            let end = match &range.end[..] {
+                [] => SLOTS,
+                end => slot_from(end),
             };
             if first >= end {
                 continue;
@@ -233,11 +228,8 @@ impl SlotMap {
 
     /// `CLUSTER SLOTS`.
     pub fn slots(&self, here: &str, protocol: Protocol) -> Bytes {
-        let owned: Vec<_> = self
-            .runs
-            .iter()
-            .filter_map(|run| Some((run, self.view.store(run.owner?)?)))
-            .collect();
+        let runs = self.runs.iter();
+        let owned = Vec::from_iter(runs.filter_map(|it| Some((it, self.view.store(it.owner?)?))));
         let mut reply = ReplyWriter::with_capacity(protocol, 64 + owned.len() * 256);
         reply.array(owned.len());
         for (run, owner) in owned {
@@ -262,10 +254,8 @@ impl SlotMap {
             let members = (run.owner, &run.replicas[..]);
             shards.entry(members).or_default().push(run);
         }
-        let seen: BTreeSet<StoreId> = shards
-            .keys()
-            .flat_map(|(owner, replicas)| owner.iter().chain(*replicas).copied())
-            .collect();
+        let seen = shards.keys().flat_map(|it| it.0.iter().chain(it.1));
+        let seen: BTreeSet<StoreId> = seen.copied().collect();
         for store in self.view.stores.iter().filter(|s| !seen.contains(&s.id)) {
             shards.insert((Some(store.id), &[]), Vec::new());
         }
@@ -281,11 +271,8 @@ impl SlotMap {
             reply.bulk(b"nodes").array(members.len());
             for store in members {
                 let host = store.host(here);
-                let role = if Some(store.id) == owner {
-                    "master"
-                } else {
-                    "replica"
-                };
+                let is_owner = Some(store.id) == owner;
+                let role = if is_owner { "master" } else { "replica" };
                 let health = if store.is_up { "online" } else { "fail" };
                 let id = self.view.node_id(store.id);
                 reply.map(6).bulk(b"id").bulk(id.as_bytes());

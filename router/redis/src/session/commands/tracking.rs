@@ -114,23 +114,10 @@ impl TrackingState {
         self.options.no_loop.then_some(self.id)
     }
 
-    /// Takes in the keys that a script has read; `None` = too many to name. Returns whether the client must forget all keys.
-    fn script_has_read(&mut self, keys: Option<&[Bytes]>) -> bool {
-        let Some(script) = &mut self.script else {
-            return false;
-        };
-        script.named.clear();
-        if let Some(keys) = keys {
-            self.hub.caches.has_read(self.id, keys, script.since);
-        }
-        keys.is_none()
-    }
-
     fn end_script(&mut self) {
         if let Some(TrackedScript { since, named, .. }) = self.script.take() {
-            self.hub
-                .caches
-                .has_read(self.id, &Vec::from_iter(named), since);
+            let named = Vec::from_iter(named);
+            self.hub.caches.has_read(self.id, &named, since);
         }
     }
 
@@ -148,9 +135,8 @@ impl TrackingState {
             });
             script.named.extend(keys.cloned());
         } else if spec.flags.contains(CommandFlags::READONLY) {
-            self.hub
-                .caches
-                .read(self.id, std::iter::once(db).collect(), keys);
+            let databases = std::iter::once(db).collect();
+            self.hub.caches.read(self.id, databases, keys);
         }
     }
 
@@ -162,6 +148,11 @@ impl TrackingState {
     /// The connection that hears of changes: `None` without tracking, 0 = this one.
     pub(crate) fn redirect(&self) -> Option<u64> {
         self.is_on.then_some(self.options.redirect)
+    }
+
+    /// The same as clients are told it: -1 without tracking.
+    pub(crate) fn redirect_id(&self) -> i64 {
+        self.redirect().map_or(-1, |id| id as i64)
     }
 }
 
@@ -311,11 +302,6 @@ impl Session {
         }
     }
 
-    /// `CLIENT GETREDIR`.
-    pub(crate) fn client_redirect(&self) -> Bytes {
-        reply::int(self.tracking.redirect().map_or(-1, |id| id as i64))
-    }
-
     /// `CLIENT TRACKINGINFO`.
     pub(crate) fn tracking_info(&self) -> Bytes {
         let (tracking, options) = (&self.tracking, &self.tracking.options);
@@ -338,7 +324,7 @@ impl Session {
         for flag in flags {
             info.bulk(flag.as_bytes());
         }
-        let redirect = self.tracking.redirect().map_or(-1, |id| id as i64);
+        let redirect = self.tracking.redirect_id();
         info.bulk(b"redirect").int(redirect).bulk(b"prefixes");
         info.bulks(&options.prefixes);
         info.finish()
@@ -349,14 +335,11 @@ impl Session {
     #[inline]
     pub(crate) fn spend_caching(&mut self, found: Option<&CommandSpec>) {
         if self.tracking.caching {
+            use RouterAction::{Local, Multi};
+            use TransactionCommand::{Begin, Discard, Exec};
             self.tracking.caching = match found.map(|spec| spec.action) {
-                Some(
-                    RouterAction::Local(LocalCommand::Client)
-                    | RouterAction::Multi(TransactionCommand::Begin),
-                ) => true,
-                Some(RouterAction::Multi(
-                    TransactionCommand::Exec | TransactionCommand::Discard,
-                )) => false,
+                Some(Local(LocalCommand::Client) | Multi(Begin)) => true,
+                Some(Multi(Exec | Discard)) => false,
                 _ => self.transaction.queued().is_some(),
             };
         }
@@ -403,8 +386,14 @@ impl Session {
 
     /// Takes in the keys that a script has read; `None` = too many to name.
     pub(crate) fn script_has_read(&mut self, keys: Option<&[Bytes]>) {
-        if self.tracking.script_has_read(keys) {
-            self.client.leave_change(None);
+        let Some(script) = &mut self.tracking.script else {
+            return;
+        };
+        script.named.clear();
+        let caches = &self.frontend.pubsub.caches;
+        match keys {
+            Some(keys) => caches.has_read(self.client.id, keys, script.since),
+            None => self.client.leave_change(None),
         }
     }
 

@@ -24,15 +24,14 @@ use crate::reply as parse;
 use crate::session::acl::rights::REFUSED;
 use crate::session::acl::users::changes_users;
 use crate::session::jobs::{CommandJob, JobContext, JobInput, JobStep};
-use crate::session::pipeline::{
-    CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier,
-};
-use crate::session::Session;
-use crate::settings::SettingValues;
+use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand, PipelineBarrier};
+use crate::session::{NodeRequest, Session};
+use crate::settings::{SettingValues, SettingsChange};
 use bytes::Bytes;
 use rangekv_model::memory::make;
 use rangekv_model_redis::codec::{encode_command, DecodedCommand, Protocol};
 use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::exec::COMMANDS_MAX;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_model_redis::table::action::{
@@ -99,10 +98,6 @@ impl CommandJob for ExecReplyJob {
     /// The connection takes in no command behind the `EXEC`, and all commands before it are answered.
     fn holds(&self) -> PipelineBarrier {
         PipelineBarrier::Nothing
-    }
-
-    fn uses(&self) -> KeysUsed {
-        KeysUsed::AnyKey
     }
 
     fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
@@ -198,10 +193,8 @@ impl Transaction {
 
     /// Bytes of the watched keys and their stamps.
     pub fn watched_bytes(&self) -> usize {
-        self.watched
-            .iter()
-            .map(|(key, stamp)| key.len() + stamp.len())
-            .sum()
+        let watched = self.watched.iter();
+        watched.map(|(key, stamp)| key.len() + stamp.len()).sum()
     }
 
     /// Number of watched keys.
@@ -269,15 +262,11 @@ impl Session {
         let transaction = &mut self.transaction;
         let bytes: usize = args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum();
         let bytes_max = self.frontend.config.limits.request_bytes_max;
+        let fits = transaction.queued.len() < COMMANDS_MAX
+            && transaction.queued_bytes + bytes <= bytes_max;
         let refusal = refusal.or_else(|| {
-            let many = transaction.queued.len() >= exec::COMMANDS_MAX;
-            let large = transaction.queued_bytes + bytes > bytes_max;
-            (many || large).then(|| {
-                reply::error(&format!(
-                    "ERR a transaction has at most {} commands and {bytes_max} bytes",
-                    exec::COMMANDS_MAX
-                ))
-            })
+            let limit = || format!("{COMMANDS_MAX} commands and {bytes_max} bytes");
+            (!fits).then(|| reply::error(&format!("ERR a transaction has at most {}", limit())))
         });
         if refusal.is_some() {
             transaction.failed = true;
@@ -502,8 +491,9 @@ impl Session {
             executed.places[place] = reply.unwrap_or_default();
         }
         if let Some(&place) = executed.configuring.first() {
-            let settings = std::mem::take(&mut executed.settings);
-            if let Some(reply) = self.store_settings(number, place, settings) {
+            let (values, password) = (std::mem::take(&mut executed.settings), None);
+            let store = NodeRequest::Settings(SettingsChange { values, password });
+            if let Some(reply) = self.request(store, number, place) {
                 executed.answered(place, reply);
             }
         }
@@ -569,7 +559,10 @@ impl Session {
                 Some(CommandError::DatabaseOutOfRange.to_reply())
             }
             Local(action) => Some(self.connection_command(action, args, now_ms)),
-            Server(action) => Some(self.server_command(action, row, args)),
+            Server(action) => {
+                let (Ok(reply) | Err(reply)) = self.server_command(action, row, args);
+                Some(reply)
+            }
             Node(_) | RouterAction::Forward | RouterAction::Get | RouterAction::Keyspace(_) => {
                 Some(not_allowed())
             }
@@ -591,6 +584,7 @@ fn is_never_queued(spec: &CommandSpec) -> bool {
 /// Why a command that exists cannot be part of a transaction.
 fn refusal(spec: &'static CommandSpec, args: &[Bytes], follows_search: bool) -> Option<Bytes> {
     let spec = subcommands::row(spec, args);
+    let refuse = |why: &str| Some(reply::error(&format!("ERR '{}' {why}", spec.name)));
     let replies = |subcommand: &Bytes| subcommand.eq_ignore_ascii_case(b"reply");
     match spec.action {
         // They change how replies are written, the transaction's own reply included.
@@ -603,20 +597,14 @@ fn refusal(spec: &'static CommandSpec, args: &[Bytes], follows_search: bool) -> 
         RouterAction::Node(NodeCommand::Wait) => None,
         RouterAction::Node(NodeCommand::Search(_)) if spec.is_readonly() => None,
         _ if follows_search && !spec.is_readonly() && !exec::is_answered_by_router(args) => {
-            Some(reply::error(&format!(
-                "ERR '{}' can't follow a search in a transaction, since it may write",
-                spec.name
-            )))
+            refuse("can't follow a search in a transaction, since it may write")
         }
         _ if changes_users(spec, args) => Some(reply::error(
             "ERR users and passwords can't be changed inside a transaction",
         )),
         RouterAction::Node(NodeCommand::ConfigSet) => None,
         // Their effects are not undone.
-        RouterAction::Node(_) => Some(reply::error(&format!(
-            "ERR '{}' can't be part of a transaction",
-            spec.name
-        ))),
+        RouterAction::Node(_) => refuse("can't be part of a transaction"),
         _ => None,
     }
 }

@@ -200,9 +200,8 @@ fn with_predictions(session: &Session, first: u64, now_ms: u64) -> Option<usize>
     let script = session.pipeline.command(first)?;
     let is_spread = || {
         let keys = record_keys(script);
-        let route = keys
-            .first()
-            .and_then(|key| session.calls.routes().lookup(key));
+        let routes = session.calls.routes();
+        let route = keys.first().and_then(|key| routes.lookup(key));
         route.is_some_and(|route| !keys.iter().all(|key| route.range.contains(key)))
     };
     let may_write = script.spec.plan == CrossRangePlan::Script && !script.spec.is_readonly();
@@ -213,10 +212,8 @@ fn with_predictions(session: &Session, first: u64, now_ms: u64) -> Option<usize>
         let name = member::name(command.spec, &command.args);
         name.is_none_or(|name| may_predict(session, &name, now_ms))
     };
-    let members = candidates(session, first)
-        .take(PREDICTED_MEMBERS_MAX)
-        .take_while(fits);
-    Some(members.count()).filter(|count| *count > 1)
+    let members = candidates(session, first).take(PREDICTED_MEMBERS_MAX);
+    Some(members.take_while(fits).count()).filter(|count| *count > 1)
 }
 
 /// The number of members that ranges evaluate whole, their record keys, and whether some are scripts.
@@ -244,12 +241,11 @@ fn in_their_ranges(
     (range_changes >= RANGE_CHANGES_MIN).then_some((members, keys, scripts))
 }
 
-/// The range of a command's first key, and its record keys. `None` if it has to go alone.
-fn place(
-    session: &Session,
-    command: &PendingCommand,
-    now_ms: u64,
-) -> Option<(RangeId, Vec<Bytes>)> {
+/// The range of a member's first key, and its record keys.
+type MemberPlace = (RangeId, Vec<Bytes>);
+
+/// `None` if the command has to go alone.
+fn place(session: &Session, command: &PendingCommand, now_ms: u64) -> Option<MemberPlace> {
     let state = command.state.as_ref();
     let may_join = state.is_none_or(|it| it.needs_own_transaction);
     let keys = may_join.then(|| record_keys(command))?;

@@ -19,7 +19,7 @@ use super::{blocking_read, gather, CommandJob, JobContext, JobInput, JobStep};
 use crate::cross_range::CrossRangeWait;
 use crate::session::commands::clients::{BlockedGuard, Client, UnblockMode};
 use crate::session::pipeline::{
-    CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
+    CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
 };
 use crate::session::recent_pushes::PushLocation;
 use crate::session::{LastWrite, Session};
@@ -117,17 +117,14 @@ impl BlockedWait {
         command: &mut PendingCommand,
         now_ms: u64,
     ) -> Option<CommandStage> {
-        let (spec, context) = (command.spec, command.context);
-        if kind_of(spec) == ValueKind::Stream
-            || command.state.is_some()
-            || !session.ending.may_wait()
-        {
+        let (spec, CommandContext { db, protocol, .. }) = (command.spec, command.context);
+        let reads_streams = kind_of(spec) == ValueKind::Stream;
+        if reads_streams || command.state.is_some() || !session.ending.may_wait() {
             return None;
         }
-        let keys = sources(spec, context.db, &command.args);
+        let keys = sources(spec, db, &command.args);
         let is_valid = |args: &[Bytes]| {
-            let reply =
-                records::evaluate_over(&BTreeMap::new(), context.protocol, context.db, args);
+            let reply = records::evaluate_over(&BTreeMap::new(), protocol, db, args);
             ReplyCategory::of(&reply) == ReplyCategory::Nothing
         };
         let is_own = |write: &LastWrite| match &write.pushed {
@@ -194,16 +191,10 @@ impl BlockedWait {
         let (spec, args) = (cx.command.spec, &cx.command.args);
         let keys = sources(spec, cx.command.context.db, args);
         let transactions = cx.frontend.transactions.clone();
-        let wait = CrossRangeWait::new(
-            keys,
-            kind_of(spec),
-            transactions.next_id(),
-            self.has_tried.then_some(cx.now_ms.saturating_sub(since_ms)),
-        );
+        let waited_ms = self.has_tried.then_some(cx.now_ms.saturating_sub(since_ms));
+        let wait = CrossRangeWait::new(keys, kind_of(spec), transactions.next_id(), waited_ms);
         let wait = blocking_read::for_entries(wait, spec, args);
-        self.timer_ms = self
-            .until_ms
-            .min(blocking_read::next_try_ms(args, cx.now_ms));
+        self.timer_ms = blocking_read::next_try_ms(args, cx.now_ms).min(self.until_ms);
         let run = TxnRun::new(transactions, Box::new(wait), self.timer_ms);
         self.run.insert(run).begin(cx.io())
     }

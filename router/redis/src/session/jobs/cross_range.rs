@@ -8,9 +8,7 @@ use super::batch::PipelineBatch;
 use super::independent::SubRequests;
 use super::{blocking_read, CommandJob, JobContext, JobInput, JobStep};
 use crate::cross_range::{member, CrossRangeCommands, KeyPosition, PositionsRead, TxnOrigin};
-use crate::session::pipeline::{
-    CommandContext, CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
-};
+use crate::session::pipeline::{CommandContext, CommandStage, PendingCommand, StartCondition};
 use crate::session::{router_error, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::RangeAnswer;
@@ -114,14 +112,6 @@ impl CrossRangeJob {
 }
 
 impl CommandJob for CrossRangeJob {
-    fn holds(&self) -> PipelineBarrier {
-        PipelineBarrier::AllCommands
-    }
-
-    fn uses(&self) -> KeysUsed {
-        KeysUsed::AnyKey
-    }
-
     fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let JobInput::Transaction(token, response) = heard else {
             return JobStep::Running;
@@ -155,11 +145,8 @@ fn work(
     } else if spec.action == RouterAction::Multi(TransactionCommand::Watch) {
         return Some(Box::new(PositionsRead::new(KeyPosition::Stamp, db, keys)));
     } else if blocking_read::has_open_end(spec, args) {
-        return Some(Box::new(PositionsRead::new(
-            KeyPosition::StreamEnd,
-            db,
-            keys,
-        )));
+        let ends = PositionsRead::new(KeyPosition::StreamEnd, db, keys);
+        return Some(Box::new(ends));
     } else {
         CrossRangeCommands::one(frontend, protocol, db, spec, args.clone(), origin)
     };
@@ -197,10 +184,8 @@ pub(super) fn may_predict(session: &Session, name: &WorkName, now_ms: u64) -> bo
 #[inline]
 pub(crate) fn reaches_out(session: &Session, command: &PendingCommand, now_ms: u64) -> bool {
     let is_contended = |name: WorkName| session.frontend.transactions.conflicts.has(&name, now_ms);
-    command
-        .state
-        .as_ref()
-        .is_some_and(|it| it.needs_other_ranges)
+    let state = command.state.as_ref();
+    state.is_some_and(|it| it.needs_other_ranges)
         || command.spec.plan == CrossRangePlan::Script
             && member::name(command.spec, &command.args).is_some_and(is_contended)
             && is_split(session, command.context.db)

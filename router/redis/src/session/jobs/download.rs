@@ -114,11 +114,7 @@ impl StringDownload {
 
     /// As [`start`](Self::start), for a `GET` behind which commands may have started.
     #[cold]
-    pub(crate) fn start_late(
-        pipeline: &Pipeline,
-        number: u64,
-        answer: DownloadReply,
-    ) -> CommandStage {
+    pub fn start_late(pipeline: &Pipeline, number: u64, answer: DownloadReply) -> CommandStage {
         let Some(get) = pipeline.command(number) else {
             return CommandStage::Done(unreadable());
         };
@@ -345,9 +341,8 @@ impl Session {
     /// it does, the string must not hold them up, and counts like any other reply.
     fn streamed_bytes(&self) -> usize {
         if self.is_followed() {
-            self.output
-                .turn_bytes_max
-                .min(self.frontend.config.replies_bytes)
+            let replies_bytes = self.frontend.config.replies_bytes;
+            replies_bytes.min(self.output.turn_bytes_max)
         } else {
             STREAMED_BYTES
         }
@@ -361,13 +356,10 @@ impl Session {
             return false;
         };
         let buffer = &mut self.output.buffer;
-        let is_complete = entry.context.muted
-            || entry
-                .streamed()
-                .is_some_and(|rest| rest.go_on(buffer, bytes_max));
+        let go_on = |rest: &mut StreamedReply| rest.go_on(buffer, bytes_max);
+        let is_complete = entry.context.muted || entry.streamed().is_some_and(go_on);
         if is_complete {
-            self.pipeline
-                .set_stage(first, CommandStage::Done(Bytes::new()), now_ms);
+            self.pipeline.set_done(first, Bytes::new(), now_ms);
         }
         is_complete
     }

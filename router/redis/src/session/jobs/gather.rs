@@ -131,24 +131,16 @@ impl ScatterGatherJob {
 
     /// Adds a sub-command over the keys with these indexes. Returns the arguments of its command.
     pub fn add(&mut self, of: Vec<u32>) -> Vec<Bytes> {
+        let keys = of.iter().map(|i| self.positions[*i as usize]);
+        let arg = |at: usize| self.args[at].clone();
         let args: Vec<Bytes> = match self.merge {
             // A sub-command of LCS has one key. LCS is not split if one range holds both keys.
-            ReplyMerge::Lcs => {
-                vec![
-                    Bytes::from_static(b"GET"),
-                    self.args[self.positions[of[0] as usize]].clone(),
-                ]
-            }
-            ReplyMerge::Records => {
-                let keys = of.iter().map(|i| self.positions[*i as usize]);
-                records::arguments(&self.args[0], keys.map(|at| self.args[at].clone()))
-            }
+            ReplyMerge::Lcs => vec!["GET".into(), arg(self.positions[of[0] as usize])],
+            ReplyMerge::Records => records::arguments(&self.args[0], keys.map(arg)),
             ReplyMerge::Array | ReplyMerge::Sum => {
-                let keys = of.iter().map(|i| self.positions[*i as usize]);
                 // The path of `JSON.MGET` follows its keys.
                 let rest = self.positions.last().map_or(1, |at| at + 1)..self.args.len();
-                let all = std::iter::once(0).chain(keys).chain(rest);
-                all.map(|at| self.args[at].clone()).collect()
+                Vec::from_iter([0].into_iter().chain(keys).chain(rest).map(arg))
             }
         };
         self.parts.push(SubCommand { of, reply: None });
@@ -175,14 +167,6 @@ impl ScatterGatherJob {
         Some(whole.unwrap_or_else(|| {
             reply::error("ERR a range answered with a reply that can't be merged")
         }))
-    }
-
-    fn records(&self) -> Option<BTreeMap<Bytes, Bytes>> {
-        let mut all = BTreeMap::new();
-        for part in &self.parts {
-            take_records(&mut all, part.reply.as_ref()?)?;
-        }
-        Some(all)
     }
 
     fn merged(&self) -> Option<Bytes> {
@@ -216,7 +200,10 @@ impl ScatterGatherJob {
                 Some(reply.finish())
             }
             ReplyMerge::Records => {
-                let (all, db) = (self.records()?, self.db);
+                let (mut all, db) = (BTreeMap::new(), self.db);
+                for part in &self.parts {
+                    take_records(&mut all, part.reply.as_ref()?)?;
+                }
                 Some(records::evaluate_over(&all, self.protocol, db, &self.args))
             }
             ReplyMerge::Lcs => {

@@ -8,7 +8,7 @@ use super::cross_range::{is_exec, origin};
 use super::{CommandJob, JobContext, JobInput, JobStep};
 use crate::cross_range::execution::{unreadable, CommandExecution, ExecutionStep};
 use crate::cross_range::member;
-use crate::session::pipeline::{CommandStage, KeysUsed, PendingCommand, PipelineBarrier};
+use crate::session::pipeline::{CommandStage, PendingCommand};
 use crate::session::{router_error, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::RangeAnswer;
@@ -242,11 +242,7 @@ impl IndependentJob {
     }
 
     /// The reply to each command, given those to all sub-requests.
-    fn merge(
-        &mut self,
-        replies: Vec<Bytes>,
-        cx: &JobContext<'_>,
-    ) -> Vec<Result<Bytes, RouterError>> {
+    fn merge(&mut self, replies: Vec<Bytes>, cx: &JobContext) -> Vec<Result<Bytes, RouterError>> {
         let mut replies = replies.into_iter();
         let merge = |division: CommandDivision| match division {
             CommandDivision::Whole => replies.next().filter(|it| !it.is_empty()),
@@ -268,14 +264,6 @@ impl IndependentJob {
 }
 
 impl CommandJob for IndependentJob {
-    fn holds(&self) -> PipelineBarrier {
-        PipelineBarrier::AllCommands
-    }
-
-    fn uses(&self) -> KeysUsed {
-        KeysUsed::AnyKey
-    }
-
     fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep {
         let JobInput::Transaction(token, response) = heard else {
             return JobStep::Running;

@@ -55,14 +55,13 @@ pub(crate) struct KeyspaceScan {
     at: Bytes,
     /// Where the scan ends.
     end: Bytes,
-    kind: KeyspaceScanKind,
+    kind: ScanKind,
 }
 
 #[derive(Debug)]
-enum KeyspaceScanKind {
-    Count {
-        keys: i64,
-    },
+enum ScanKind {
+    /// With the number of keys so far.
+    Count(i64),
     Keys {
         pattern: Bytes,
         count: usize,
@@ -113,14 +112,12 @@ impl KeyspaceScan {
     ) -> Result<Self, Bytes> {
         let Range { mut start, mut end } = db.span();
         let RouterAction::Keyspace(action) = spec.action else {
-            return Err(reply::error(&format!(
-                "ERR '{}' does not scan a keyspace",
-                spec.name
-            )));
+            let text = format!("ERR '{}' does not scan a keyspace", spec.name);
+            return Err(reply::error(&text));
         };
         let kind = match action {
-            KeyspaceCommand::DbSize => KeyspaceScanKind::Count { keys: 0 },
-            KeyspaceCommand::Keys => KeyspaceScanKind::Keys {
+            KeyspaceCommand::DbSize => ScanKind::Count(0),
+            KeyspaceCommand::Keys => ScanKind::Keys {
                 pattern: paging::pattern(&args[1]),
                 count: 0,
                 found: BytesMut::new(),
@@ -135,14 +132,14 @@ impl KeyspaceScan {
                 if all {
                     Range { start, end } = keys::all_databases();
                 }
-                KeyspaceScanKind::Flush {
+                ScanKind::Flush {
                     all,
                     names_end: false,
                 }
             }
             KeyspaceCommand::RandomKey => {
                 start = db.slot_start((seed % u64::from(keys::SLOTS)) as u16);
-                KeyspaceScanKind::Random {
+                ScanKind::Random {
                     origin: start.clone(),
                     wrapped: false,
                 }
@@ -150,13 +147,13 @@ impl KeyspaceScan {
             KeyspaceCommand::Scan => {
                 let scan = ScanCall::new(db, args)?;
                 start = scan.start();
-                KeyspaceScanKind::Scan(scan)
+                ScanKind::Scan(scan)
             }
         };
         Ok(Self::over(start..end, kind, db, protocol))
     }
 
-    fn over(span: Range<Bytes>, kind: KeyspaceScanKind, db: Database, protocol: Protocol) -> Self {
+    fn over(span: Range<Bytes>, kind: ScanKind, db: Database, protocol: Protocol) -> Self {
         KeyspaceScan {
             db,
             protocol,
@@ -179,13 +176,13 @@ impl KeyspaceScan {
 
     /// An `INFO` command with the section `keyspace`.
     pub fn info(metrics: KeyspaceMetrics, layout: DatabaseLayout, protocol: Protocol) -> Self {
-        let kind = KeyspaceScanKind::Info(metrics);
+        let kind = ScanKind::Info(metrics);
         Self::over(keys::all_databases(), kind, layout.first(), protocol)
     }
 
     /// `CLUSTER COUNTKEYSINSLOT slot`, or `CLUSTER GETKEYSINSLOT slot wanted`.
     pub fn slot(slot: u16, wanted: Option<usize>, db: Database, protocol: Protocol) -> Self {
-        let kind = KeyspaceScanKind::Slot {
+        let kind = ScanKind::Slot {
             slot,
             wanted: wanted.unwrap_or(usize::MAX),
             counts: wanted.is_none(),
@@ -198,14 +195,14 @@ impl KeyspaceScan {
     /// The command's name.
     pub fn name(&self) -> &'static str {
         match &self.kind {
-            KeyspaceScanKind::Count { .. } => "DBSIZE",
-            KeyspaceScanKind::Keys { .. } => "KEYS",
-            KeyspaceScanKind::Flush { all: false, .. } => "FLUSHDB",
-            KeyspaceScanKind::Flush { all: true, .. } => "FLUSHALL",
-            KeyspaceScanKind::Random { .. } => "RANDOMKEY",
-            KeyspaceScanKind::Scan(_) => "SCAN",
-            KeyspaceScanKind::Info(_) => "INFO",
-            KeyspaceScanKind::Slot { .. } => "CLUSTER",
+            ScanKind::Count(_) => "DBSIZE",
+            ScanKind::Keys { .. } => "KEYS",
+            ScanKind::Flush { all: false, .. } => "FLUSHDB",
+            ScanKind::Flush { all: true, .. } => "FLUSHALL",
+            ScanKind::Random { .. } => "RANDOMKEY",
+            ScanKind::Scan(_) => "SCAN",
+            ScanKind::Info(_) => "INFO",
+            ScanKind::Slot { .. } => "CLUSTER",
         }
     }
 
@@ -217,13 +214,13 @@ impl KeyspaceScan {
     /// Lets a scan that removes keys end at `key`, and returns a scan through the rest. `None` if there is no rest.
     /// `key` lies behind the scan's position, or is empty.
     pub(crate) fn split_off(&mut self, key: &Bytes) -> Option<KeyspaceScan> {
-        let KeyspaceScanKind::Flush { all, names_end } = &mut self.kind else {
+        let ScanKind::Flush { all, names_end } = &mut self.kind else {
             return None;
         };
         if key.is_empty() || *key >= self.end {
             return None;
         }
-        let kind = KeyspaceScanKind::Flush {
+        let kind = ScanKind::Flush {
             all: *all,
             names_end: std::mem::replace(names_end, true),
         };
@@ -242,20 +239,15 @@ impl KeyspaceScan {
             [&first[..], rest].concat()
         };
         let keys = |records, pattern: &Bytes, kind: &Bytes| {
-            page(
-                InternalCommand::Keys,
-                records,
-                &[pattern.clone(), kind.clone()],
-            )
+            let filters = [pattern.clone(), kind.clone()];
+            page(InternalCommand::Keys, records, &filters)
         };
         let any = &Bytes::new();
         let args = match &self.kind {
-            KeyspaceScanKind::Count { .. } => page(InternalCommand::Count, PAGE_RECORDS, &[]),
-            KeyspaceScanKind::Info(_) => {
-                page(InternalCommand::Metrics, PAGE_RECORDS, &["HASHES".into()])
-            }
-            KeyspaceScanKind::Keys { pattern, .. } => keys(PAGE_RECORDS, pattern, any),
-            KeyspaceScanKind::Flush { all, names_end } => {
+            ScanKind::Count(_) => page(InternalCommand::Count, PAGE_RECORDS, &[]),
+            ScanKind::Info(_) => page(InternalCommand::Metrics, PAGE_RECORDS, &["HASHES".into()]),
+            ScanKind::Keys { pattern, .. } => keys(PAGE_RECORDS, pattern, any),
+            ScanKind::Flush { all, names_end } => {
                 let mut args = page(InternalCommand::Flush, PAGE_RECORDS, &[]);
                 if *all || *names_end {
                     args.push(if *all { "ALL" } else { "ONE" }.into());
@@ -263,14 +255,14 @@ impl KeyspaceScan {
                 args.extend(names_end.then(|| self.end.clone()));
                 args
             }
-            KeyspaceScanKind::Slot { wanted, .. } => {
+            ScanKind::Slot { wanted, .. } => {
                 // Records behind the slot are read in vain.
                 let wanted = u32::try_from(*wanted).unwrap_or(u32::MAX);
                 keys(wanted.clamp(1, SLOT_PAGE_RECORDS), any, any)
             }
             // An empty start lets the range choose by its own seed.
-            KeyspaceScanKind::Random { .. } => vec![InternalCommand::Random.arg(), Bytes::new()],
-            KeyspaceScanKind::Scan(scan) => keys(scan.page_records(), &scan.pattern, &scan.kind),
+            ScanKind::Random { .. } => vec![InternalCommand::Random.arg(), Bytes::new()],
+            ScanKind::Scan(scan) => keys(scan.page_records(), &scan.pattern, &scan.kind),
         };
         encode_command(Protocol::Resp2, self.db, &args)
     }
@@ -278,7 +270,7 @@ impl KeyspaceScan {
     /// The most that a page may take, in milliseconds, if that is less than a command may take.
     pub fn time_budget_ms(&self) -> Option<u64> {
         match &self.kind {
-            KeyspaceScanKind::Info(metrics) => metrics.time_budget_ms(),
+            ScanKind::Info(metrics) => metrics.time_budget_ms(),
             _ => None,
         }
     }
@@ -286,7 +278,7 @@ impl KeyspaceScan {
     /// The reply when a page failed with `error`.
     pub fn fail(&self, error: Bytes) -> Bytes {
         match &self.kind {
-            KeyspaceScanKind::Info(metrics) => metrics.without(self.protocol).unwrap_or(error),
+            ScanKind::Info(metrics) => metrics.without(self.protocol).unwrap_or(error),
             _ => error,
         }
     }
@@ -296,16 +288,14 @@ impl KeyspaceScan {
         if parse::is_error(page) {
             return PageOutcome::Reply(self.fail(page.clone()));
         }
-        self.take(page, range_end).unwrap_or_else(|| {
-            PageOutcome::Reply(reply::error(
-                "ERR a range answered with a page that can't be read",
-            ))
-        })
+        let unreadable = || reply::error("ERR a range answered with a page that can't be read");
+        let outcome = self.take(page, range_end);
+        outcome.unwrap_or_else(|| PageOutcome::Reply(unreadable()))
     }
 
     /// Returns `None` if the page does not have the requested shape.
     fn take(&mut self, page: &Bytes, range_end: &Bytes) -> Option<PageOutcome> {
-        if matches!(self.kind, KeyspaceScanKind::Random { .. }) {
+        if matches!(self.kind, ScanKind::Random { .. }) {
             return self.take_random(page, range_end);
         }
         let parts = parse::array(page)?;
@@ -314,9 +304,9 @@ impl KeyspaceScan {
         };
         let mut next = next_start(&parse::bulk(next)??, range_end, &self.end);
         match &mut self.kind {
-            KeyspaceScanKind::Count { keys } => *keys += parse::int(found)?,
-            KeyspaceScanKind::Flush { .. } => _ = parse::int(found)?,
-            KeyspaceScanKind::Keys {
+            ScanKind::Count(keys) => *keys += parse::int(found)?,
+            ScanKind::Flush { .. } => _ = parse::int(found)?,
+            ScanKind::Keys {
                 count,
                 found: bytes,
                 bytes_max,
@@ -332,7 +322,7 @@ impl KeyspaceScan {
                     return Some(PageOutcome::Reply(reply::error(&text)));
                 }
             }
-            KeyspaceScanKind::Scan(scan) => {
+            ScanKind::Scan(scan) => {
                 let mut user_keys = Vec::new();
                 for element in parse::array(found)? {
                     user_keys.push(parse::bulk(&element)??);
@@ -342,7 +332,7 @@ impl KeyspaceScan {
                     ControlFlow::Continue(at) => next = Some(at),
                 }
             }
-            KeyspaceScanKind::Info(metrics) => {
+            ScanKind::Info(metrics) => {
                 let numbers = parse::array(found)?;
                 let numbers: Option<Vec<i64>> = numbers.iter().map(|n| parse::int(n)).collect();
                 metrics.add(&numbers?)?;
@@ -352,7 +342,7 @@ impl KeyspaceScan {
                         .filter(|next| *next < self.end);
                 }
             }
-            KeyspaceScanKind::Slot {
+            ScanKind::Slot {
                 slot,
                 wanted,
                 counts,
@@ -374,7 +364,7 @@ impl KeyspaceScan {
                     next = None;
                 }
             }
-            KeyspaceScanKind::Random { .. } => return None,
+            ScanKind::Random { .. } => return None,
         }
         if let Some(next) = next {
             self.at = next;
@@ -385,7 +375,7 @@ impl KeyspaceScan {
 
     /// Takes in what a range answered to `RANDOMKEY`: a key, or that it has none.
     fn take_random(&mut self, page: &Bytes, range_end: &Bytes) -> Option<PageOutcome> {
-        let KeyspaceScanKind::Random { origin, wrapped } = &mut self.kind else {
+        let ScanKind::Random { origin, wrapped } = &mut self.kind else {
             return None;
         };
         if parse::bulk(page)?.is_some() {
@@ -403,26 +393,22 @@ impl KeyspaceScan {
     /// The reply at the end of the scan; `None` if the last page gives it.
     fn reply(&self) -> Option<Bytes> {
         Some(match &self.kind {
-            KeyspaceScanKind::Count { keys } => reply::int(*keys),
-            KeyspaceScanKind::Keys { count, found, .. } => {
+            ScanKind::Count(keys) => reply::int(*keys),
+            ScanKind::Keys { count, found, .. } => {
                 let mut whole = BytesMut::with_capacity(found.len() + 16);
                 whole.extend_from_slice(format!("*{count}\r\n").as_bytes());
                 whole.extend_from_slice(found);
                 whole.freeze()
             }
-            KeyspaceScanKind::Flush { .. } => reply::ok(),
-            KeyspaceScanKind::Info(metrics) => metrics.reply(self.protocol),
-            KeyspaceScanKind::Slot {
-                counts: true,
-                count,
-                ..
-            } => reply::int(*count as i64),
-            KeyspaceScanKind::Slot { found, .. } => {
+            ScanKind::Flush { .. } => reply::ok(),
+            ScanKind::Info(metrics) => metrics.reply(self.protocol),
+            ScanKind::Slot { counts, count, .. } if *counts => reply::int(*count as i64),
+            ScanKind::Slot { found, .. } => {
                 let mut reply = ReplyWriter::new(self.protocol);
                 reply.bulks(found);
                 reply.finish()
             }
-            KeyspaceScanKind::Random { .. } | KeyspaceScanKind::Scan(_) => return None,
+            ScanKind::Random { .. } | ScanKind::Scan(_) => return None,
         })
     }
 }
@@ -471,7 +457,7 @@ impl KeyspaceScanJob {
         if !session.may_start(command, StartCondition::AllCalls) {
             return CommandStage::Waiting;
         }
-        if matches!(scan.kind, KeyspaceScanKind::Flush { .. }) {
+        if matches!(scan.kind, ScanKind::Flush { .. }) {
             session.tell_flushed(stores);
             return CommandStage::running(FlushJob::new(scan));
         }

@@ -64,14 +64,18 @@ pub(crate) trait CommandJob: Send {
     }
 
     /// The keys that the job may read or write, as far as an earlier `GET` can be in flight beside it.
-    fn uses(&self) -> KeysUsed;
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::AnyKey
+    }
 
     /// Takes in a response. A job ignores responses to requests that it has not sent.
     fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> JobStep;
 
-    /// When [`on_timer`](Self::on_timer) has something to do. `is_first`: all earlier commands are answered. A job that holds
-    /// nothing back is asked once, when it starts.
-    fn next_timer(&self, is_first: bool) -> Option<u64>;
+    /// When [`on_timer`](Self::on_timer) has something to do. `_is_first`: all earlier commands are answered. A job that holds
+    /// nothing back is asked once, when it starts. Some jobs leave their deadlines to the dispatcher or the process.
+    fn next_timer(&self, _is_first: bool) -> Option<u64> {
+        None
+    }
 
     /// Does what is due. It may be called at any time. A job that holds something back gets a call in each turn.
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep;

@@ -61,11 +61,6 @@ impl CommandJob for NodeRequestJob {
         })
     }
 
-    /// The process keeps the request's deadline.
-    fn next_timer(&self, _is_first: bool) -> Option<u64> {
-        None
-    }
-
     /// Lets a `WAIT` answer with what it has counted, if `CLIENT UNBLOCK` says so.
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> JobStep {
         if self.interruption(cx).is_some() {

@@ -128,11 +128,6 @@ impl CommandJob for SingleRangeJob {
         }
     }
 
-    /// The dispatcher keeps the call's timers.
-    fn next_timer(&self, _is_first: bool) -> Option<u64> {
-        None
-    }
-
     fn on_timer(&mut self, _: &mut JobContext<'_>) -> JobStep {
         JobStep::Running
     }

@@ -109,20 +109,14 @@ impl ScanCall {
         }
     }
 
-    /// Takes in a page, after which the scan would go on at `next` (`None` = the scan's end).
+    /// Takes in the user keys of a page, after which the scan would go on at `next` (`None` = the scan's end).
     /// Returns where it goes on, or the reply.
-    pub fn on_page(
-        &mut self,
-        user_keys: Vec<Bytes>,
-        next: Option<Bytes>,
-    ) -> ControlFlow<Bytes, Bytes> {
+    pub fn on_page(&mut self, page: Vec<Bytes>, next: Option<Bytes>) -> ControlFlow<Bytes, Bytes> {
         self.pages += 1;
-        let reached = next
-            .as_ref()
-            .map_or(keys::SLOTS, |next| self.db.slot_at(next));
+        let reached = next.as_ref().map_or(keys::SLOTS, |at| self.db.slot_at(at));
         match &mut self.order {
             ScanOrder::Slots(found) => {
-                found.extend(user_keys);
+                found.extend(page);
                 if reached > self.slot {
                     let enough = found.len() >= self.count || self.pages >= PAGES_MAX;
                     if enough || next.is_none() {
@@ -143,7 +137,7 @@ impl ScanCall {
                 found,
                 count,
             } => {
-                for key in user_keys {
+                for key in page {
                     let hash = hash(&key);
                     if keys::slot(&key) == self.slot && (*from..*below).contains(&hash) {
                         let hash = cursor::at_or_before(hash);

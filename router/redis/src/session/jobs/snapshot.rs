@@ -3,9 +3,7 @@
 //! No stream of writes follows the file. So a client must have said that it wants none: a replica would ask for files without end.
 
 use super::{CommandJob, JobContext, JobInput, JobStep};
-use crate::session::pipeline::{
-    CommandStage, KeysUsed, PendingCommand, PipelineBarrier, StartCondition,
-};
+use crate::session::pipeline::{CommandStage, KeysUsed, PendingCommand, StartCondition};
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
@@ -37,10 +35,8 @@ impl ReplconfOptions {
             return Err(CommandError::Syntax.to_reply());
         };
         for [name, value] in pairs {
-            match (
-                &name.to_ascii_lowercase()[..],
-                &value.to_ascii_lowercase()[..],
-            ) {
+            let [name, value] = [name, value].map(|it| it.to_ascii_lowercase());
+            match (&name[..], &value[..]) {
                 // A file with its length needs no capability.
                 (b"capa", _) => {}
                 (b"rdb-only", flag @ (b"0" | b"1")) => self.is_only_file = flag == b"1",
@@ -80,10 +76,6 @@ impl SnapshotJob {
 }
 
 impl CommandJob for SnapshotJob {
-    fn holds(&self) -> PipelineBarrier {
-        PipelineBarrier::AllCommands
-    }
-
     fn uses(&self) -> KeysUsed {
         KeysUsed::NoKey
     }

@@ -14,7 +14,7 @@
 use super::page_call;
 use crate::reply as parse;
 use crate::resp::{ParseStep, Parser, ProtocolError};
-use crate::session::{router_error, Session};
+use crate::session::{counters, router_error, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::upload::{self, UploadReference};
@@ -342,13 +342,11 @@ impl Session {
         };
         let mut refusal = None;
         let result = outcome.result.and_then(|reply| {
-            let upload = parse::bulk(&reply).flatten();
-            upload
-                .and_then(|upload| UploadReference::parse(&upload))
-                .ok_or_else(|| {
-                    refusal = Some(reply);
-                    RouterError::Invalid("the range has refused a part of the value".into())
-                })
+            let upload = parse::bulk(&reply).and_then(|it| UploadReference::parse(&it?));
+            upload.ok_or_else(|| {
+                refusal = Some(reply);
+                RouterError::Invalid("the range has refused a part of the value".into())
+            })
         });
         if let Err(error) = arriving.ended(result) {
             refusal.get_or_insert_with(|| router_error(&error));
@@ -378,7 +376,8 @@ impl Session {
         }
         let context = self.context();
         self.state.skip_one = false;
-        self.telemetry.tally.command(found, &self.frontend.metrics);
+        let (command, metrics) = (counters::position(found), &self.frontend.metrics);
+        self.telemetry.tally.command(command, metrics);
         self.transaction.fail();
         self.push_reply(context, uploads.refusal.unwrap_or_default());
     }

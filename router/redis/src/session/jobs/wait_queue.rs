@@ -176,9 +176,8 @@ impl WaitTicket {
             state.watchers += 1;
             self.role = WaiterRole::Watches;
         } else {
-            state
-                .standby
-                .insert(self.arrived, (client.clone(), since_ms));
+            let waiter = (client.clone(), since_ms);
+            state.standby.insert(self.arrived, waiter);
             self.role = WaiterRole::StandsBy;
         }
     }

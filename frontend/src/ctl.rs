@@ -20,11 +20,8 @@ pub async fn answer(
         Err(e) => return Ok(Err(AdminError::Invalid(format!("{UNKNOWN_COMMAND}: {e}")))),
     };
     let (may_read_keys, report) = (caller.has(Role::Kv), super::report::of(node));
-    if let CtlCommand::NodeReport { .. }
-    | CtlCommand::NodeKeys { .. }
-    | CtlCommand::NodeClients
-    | CtlCommand::NodeTenants = command
-    {
+    use CtlCommand::{NodeClients, NodeKeys, NodeReport, NodeTenants};
+    if let NodeReport { .. } | NodeKeys { .. } | NodeClients | NodeTenants = command {
         // Each of them may name keys or users.
         caller.require(Role::Operator, "ctl report")?;
     }

@@ -49,8 +49,7 @@ pub async fn read(
             return Err(error);
         }
         if length > FREE_BYTES {
-            let more = memory_budget
-                .map(|memory_budget| memory_budget.try_acquire_many(data.len() as u32));
+            let more = memory_budget.map(|it| it.try_acquire_many(data.len() as u32));
             let Some(more) = more.transpose().ok().filter(|_| reserve(data.len())) else {
                 drop((bytes, taken));
                 discard(body).await;
@@ -85,9 +84,8 @@ pub fn decode(request: &Parts, sent: Vec<u8>, chain: Option<SignatureChain>) -> 
         Some(UNSIGNED_CHUNKS) => unchunk(&sent, None)?,
         Some(other) => return Err(unsupported(PAYLOAD, other)),
     };
-    let encodings = header(request, "content-encoding")
-        .unwrap_or_default()
-        .to_ascii_lowercase();
+    let encodings = header(request, "content-encoding").unwrap_or_default();
+    let encodings = encodings.to_ascii_lowercase();
     let mut is_gzip = false;
     for encoding in encodings.split(',').map(str::trim) {
         match encoding {
@@ -101,12 +99,9 @@ pub fn decode(request: &Parts, sent: Vec<u8>, chain: Option<SignatureChain>) -> 
         return Ok(bytes);
     }
     let mut plain = Vec::new();
-    let read = MultiGzDecoder::new(&bytes[..])
-        .take(REQUEST_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut plain);
-    check_length(
-        read.map_err(|why| DynamoError::serialization(format!("the body is not gzip: {why}")))?,
-    )?;
+    let mut decoder = MultiGzDecoder::new(&bytes[..]).take(REQUEST_BYTES_MAX as u64 + 1);
+    let broken = |why| DynamoError::serialization(format!("the body is not gzip: {why}"));
+    check_length(decoder.read_to_end(&mut plain).map_err(broken)?)?;
     Ok(plain)
 }
 
@@ -116,10 +111,8 @@ fn unchunk(mut rest: &[u8], mut chain: Option<SignatureChain>) -> Result<Vec<u8>
         || DynamoError::serialization("the body is not a complete sequence of aws-chunked chunks");
     let mut joined = Vec::new();
     loop {
-        let end = rest
-            .windows(2)
-            .position(|two| two == b"\r\n")
-            .ok_or_else(broken)?;
+        let end = rest.windows(2).position(|two| two == b"\r\n");
+        let end = end.ok_or_else(broken)?;
         let line = std::str::from_utf8(&rest[..end]).map_err(|_| broken())?;
         let (size, signature) = line.split_once(";chunk-signature=").unwrap_or((line, ""));
         let size = usize::from_str_radix(size, 16).map_err(|_| broken())?;

@@ -54,14 +54,10 @@ impl ContentCoding {
 
     /// Compresses `body`, for speed rather than size.
     pub async fn compress(self, body: &[u8]) -> io::Result<Vec<u8>> {
-        let level = Compression::fast();
+        let (out, level) = (Vec::new(), Compression::fast());
         match self {
-            ContentCoding::Gzip => feed(GzEncoder::new(Vec::new(), level), body)
-                .await?
-                .finish(),
-            ContentCoding::Deflate => feed(ZlibEncoder::new(Vec::new(), level), body)
-                .await?
-                .finish(),
+            Self::Gzip => feed(GzEncoder::new(out, level), body).await?.finish(),
+            Self::Deflate => feed(ZlibEncoder::new(out, level), body).await?.finish(),
         }
     }
 

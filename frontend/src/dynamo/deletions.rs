@@ -43,9 +43,7 @@ fn array(json: &Json) -> impl Iterator<Item = &Json> {
 /// The table of PartiQL's `DELETE FROM table`.
 fn deleted_from(part: &Json) -> Option<&str> {
     let mut words = part["Statement"].as_str()?.split_whitespace();
-    words
-        .next()
-        .filter(|it| it.eq_ignore_ascii_case("DELETE"))?;
+    words.next()?.eq_ignore_ascii_case("DELETE").then_some(())?;
     let table = words.nth(1)?.trim_matches('"');
     check_table_name(table).ok()
 }

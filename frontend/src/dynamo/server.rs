@@ -7,12 +7,11 @@ use super::compression::{self, ContentCoding};
 use super::memory_budget::ParseBudget;
 use super::verifier::SignatureVerifier;
 use super::{audit, deletions, signature};
-use crate::http::server::{CountedListener, FrontendCounters};
+use crate::http::server::FrontendCounters;
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use axum::http::{Method, Response, StatusCode};
 use rangekv_net::acceptor::{Acceptor, PeerInfo};
 use rangekv_net::audit::AuditOutcome;
-use rangekv_node::identity::membership::Membership;
 use rangekv_node::request_memory;
 use rangekv_node::tables::{memory_budget, uuid, with_used_tables, DynamoBackend};
 use rangekv_proto::reservation::Reservation;
@@ -40,8 +39,7 @@ const CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
 
 /// What requests need.
 struct DynamoFrontend {
-    membership: Arc<Membership>,
-    node: Arc<OnceLock<Arc<RunningNode>>>,
+    here: LocalStoreHandle,
     ranges: OnceLock<DynamoBackend>,
     counters: Arc<FrontendCounters>,
     pages: AllowedOrigins,
@@ -52,20 +50,19 @@ struct DynamoFrontend {
 impl DynamoFrontend {
     /// The cluster, once this store is a member of one.
     fn ranges(&self) -> Result<(&RunningNode, &DynamoBackend), DynamoError> {
-        let why = match self.node.get() {
+        let membership = &self.here.membership;
+        let why = match self.here.running.get() {
             Some(node) if node.backups.closed.has_cluster() => {
                 "RangeKV is restoring the dataset from a backup".into()
             }
             Some(node) => {
-                let ranges = self
-                    .ranges
-                    .get_or_init(|| DynamoBackend::new(node.node.clone()));
-                return Ok((node, ranges));
+                let backend = || DynamoBackend::new(node.node.clone());
+                return Ok((node, self.ranges.get_or_init(backend)));
             }
-            None if self.membership.identity().is_some() => {
-                format!("{} is starting", self.membership.name())
+            None if membership.identity().is_some() => {
+                format!("{} is starting", membership.name())
             }
-            None => why_waiting(&self.membership),
+            None => why_waiting(membership),
         };
         Err(DynamoError::new(Exception::Unavailable, why))
     }
@@ -91,20 +88,16 @@ pub async fn run(
 ) -> std::io::Result<()> {
     let memory_budget =
         u32::try_from(2 * MemoryBudgets::of_this_process(None).replies).unwrap_or(u32::MAX);
-    let frontend = DynamoFrontend {
+    let frontend = Arc::new(DynamoFrontend {
         memory_budget: ParseBudget::new(memory_budget),
-        membership: here.membership,
-        node: here.running,
+        here,
         ranges: OnceLock::new(),
         counters: counters.clone(),
         pages,
         verifier,
-    };
-    let frontend = Arc::new(frontend);
+    });
     let handle = move |visitor, request| serve(frontend.clone(), visitor, request);
-    CountedListener::new(gate, counters)
-        .serve_by(handle, closing)
-        .await;
+    counters.serve_by(gate, handle, closing).await;
     Ok(())
 }
 
@@ -142,29 +135,22 @@ async fn respond(
             ));
         }
     }
-    let of_a_page = origin.is_some();
+    let target = request.headers().get(TARGET);
     let mut response = match *request.method() {
         // A task of its own goes on if the client hangs up. So no change of a table misses the audit log.
-        Method::POST
-            if request
-                .headers()
-                .get(TARGET)
-                .is_some_and(|target| audit::is_change(target.as_bytes())) =>
-        {
+        Method::POST if target.is_some_and(|it| audit::is_change(it.as_bytes())) => {
             let (frontend, visitor) = (frontend.clone(), visitor.clone());
             match tokio::spawn(async move { post(&frontend, &visitor, request).await }).await {
                 Ok(response) => response,
                 Err(ended) => {
                     let error = DynamoError::new(Exception::Internal, ended.to_string());
-                    response(
-                        StatusCode::INTERNAL_SERVER_ERROR,
-                        error.to_json().to_string(),
-                    )
+                    let body = error.to_json().to_string();
+                    response(StatusCode::INTERNAL_SERVER_ERROR, body)
                 }
             }
         }
         Method::POST => post(frontend, visitor, request).await,
-        Method::OPTIONS if of_a_page => preflight(request.headers()),
+        Method::OPTIONS if origin.is_some() => preflight(request.headers()),
         Method::OPTIONS => Response::new(Body::default()),
         Method::GET => {
             let host = text(request.headers(), &header::HOST);
@@ -203,35 +189,30 @@ fn denied(why: &str) -> Response<Body> {
 fn preflight(asked: &HeaderMap) -> Response<Body> {
     let mut response = Response::new(Body::default());
     let headers = response.headers_mut();
-    headers.insert(
-        header::ACCESS_CONTROL_ALLOW_METHODS,
-        HeaderValue::from_static("GET, HEAD, PUT, POST, DELETE, OPTIONS"),
-    );
+    let methods = HeaderValue::from_static("GET, HEAD, PUT, POST, DELETE, OPTIONS");
+    headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
     if let Some(names) = asked.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
         headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
     }
-    headers.insert(
-        header::ACCESS_CONTROL_MAX_AGE,
-        HeaderValue::from_static("172800"),
-    );
+    headers.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from(172_800));
     response
 }
 
 async fn post(frontend: &DynamoFrontend, visitor: &PeerInfo, request: Request) -> Response<Body> {
+    let (running, metrics) = (&frontend.here.running, &frontend.counters.metrics);
     let (parts, body) = request.into_parts();
     let body = axum::body::Body::new(body);
+    let host = signature::header(&parts, "host").unwrap_or_default();
     let mut caller = Caller {
         access: None,
         region: region(text(&parts.headers, &header::AUTHORIZATION)),
-        host: signature::header(&parts, "host")
-            .unwrap_or_default()
-            .to_owned(),
+        host: host.to_owned(),
     };
     let target = text(&parts.headers, &TARGET);
     let began = Instant::now();
     // Spreads connections over the stripes of the counters. Linux gives clients even ports.
     let connection = u64::from(visitor.address.port() / 2);
-    let stripe = frontend.counters.metrics.stripe(connection);
+    let stripe = metrics.stripe(connection);
     let operation = target.rsplit('.').next().unwrap_or_default();
     let index = OPERATIONS.iter().position(|known| *known == operation);
     stripe.requests(index.unwrap_or(usize::MAX), 1);
@@ -239,10 +220,8 @@ async fn post(frontend: &DynamoFrontend, visitor: &PeerInfo, request: Request) -
     let work = async {
         let (node, ranges) = frontend.ranges()?;
         let work = async {
-            let admitted = frontend
-                .verifier
-                .admit(node, visitor, &parts, body, &mut caller.access)
-                .await?;
+            let (verifier, access) = (&frontend.verifier, &mut caller.access);
+            let admitted = verifier.admit(node, visitor, &parts, body, access).await?;
             visitor.trust();
             let _permit = frontend.memory_budget.take(&admitted).await?;
             json = admitted;
@@ -251,48 +230,33 @@ async fn post(frontend: &DynamoFrontend, visitor: &PeerInfo, request: Request) -
         // Pinned here, so that the futures around it don't each hold a copy.
         request_memory::run(Reservation::new(node.stores.memory.clone()), pin!(work)).await
     };
-    let tracer = frontend.node.get().and_then(|node| node.tracer.as_ref());
+    let tracer = running.get().and_then(|node| node.tracer.as_ref());
     let name = index.map_or("unknown", |index| OPERATIONS[index]);
     let word = |error: &DynamoError| error.kind.short_name();
     let (answered, tables) =
         with_used_tables(Tracer::sampled(tracer, "dynamodb", name, word, pin!(work))).await;
-    audit::record(
-        visitor.address,
-        name,
-        &json,
-        caller.access.as_ref(),
-        answered.as_ref().err(),
-    );
-    let may_have_effect = answered
-        .as_ref()
-        .err()
-        .is_none_or(|it| it.kind == Exception::Internal);
-    if let Some(node) = frontend.node.get().filter(|_| may_have_effect) {
+    let (access, error) = (caller.access.as_ref(), answered.as_ref().err());
+    audit::record(visitor.address, name, &json, access, error);
+    let may_have_effect = error.is_none_or(|it| it.kind == Exception::Internal);
+    if let Some(node) = running.get().filter(|_| may_have_effect) {
         deletions::each(name, &json, |kind, table| {
-            let user = caller.access.as_ref().map_or("", |it| it.name());
+            let user = access.map_or("", |it| it.name());
             let series = (kind, table.into(), user.into());
             node.note_deletion(series, 1, began - node.process.started);
         });
     }
     let took_us = began.elapsed().as_micros() as u64;
     stripe.answered(index.unwrap_or(usize::MAX), took_us, 1);
-    if let Some(node) = frontend.node.get() {
+    if let Some(node) = running.get() {
         let (loads, errors) = (&node.activity.tables, u64::from(answered.is_err()));
         for table in tables {
             loads.count(connection, table, 1, errors, Some(took_us));
         }
     }
-    if let Err(error) = &answered {
-        stripe.error(
-            frontend
-                .counters
-                .metrics
-                .kind(error.kind.short_name().as_bytes()),
-        );
-    }
     let (status, body) = match answered {
         Ok(body) => (StatusCode::OK, body),
         Err(error) => {
+            stripe.error(metrics.kind(error.kind.short_name().as_bytes()));
             if error.kind == Exception::Internal {
                 tracing::warn!(target, error = error.message, "a DynamoDB request failed");
             }
@@ -314,10 +278,8 @@ async fn encoded_response(asked: &HeaderMap, status: StatusCode, body: String) -
     match coding.compress(body.as_bytes()).await {
         Ok(compressed) => {
             let mut response = response(status, compressed);
-            let name = HeaderValue::from_static(coding.name());
-            response
-                .headers_mut()
-                .insert(header::CONTENT_ENCODING, name);
+            let (headers, name) = (response.headers_mut(), coding.name());
+            headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(name));
             response
         }
         Err(error) => {
@@ -333,10 +295,9 @@ fn response(status: StatusCode, body: impl Into<bytes::Bytes>) -> Response<Body>
     let checksum = HeaderValue::from(crc32fast::hash(&body));
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, CONTENT_TYPE);
-    response.headers_mut().insert(CRC32, checksum);
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, CONTENT_TYPE);
+    headers.insert(CRC32, checksum);
     response
 }
 
@@ -350,10 +311,8 @@ fn region(authorization: &str) -> String {
     let mut words = authorization.split([',', ' ']);
     let scope = words.find_map(|word| word.strip_prefix("Credential="));
     let region = scope.and_then(|scope| scope.split('/').nth(2));
-    match region {
-        Some(region) if !region.is_empty() => region.to_owned(),
-        _ => "us-east-1".to_owned(),
-    }
+    let region = region.filter(|it| !it.is_empty());
+    region.unwrap_or("us-east-1").to_owned()
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub struct SignatureChain {
 }
 
 impl<'a> UnverifiedSignature<'a> {
-    /// Reads the claim from the head of a request. `now_s` is in seconds since the Unix epoch.
+    /// Reads the signature from the head of a request. `now_s` is in seconds since the Unix epoch.
     pub fn of(request: &'a Parts, now_s: i64) -> Result<UnverifiedSignature<'a>> {
         if request.uri.query().is_some_and(|query| !query.is_empty()) {
             return Err(incomplete("Presigned requests and query strings are not supported. Sign with the Authorization header."));
@@ -84,19 +84,14 @@ impl<'a> UnverifiedSignature<'a> {
     pub fn verify(&self, secret: &str, payload: &str) -> Result<SignatureChain> {
         let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
         let derive = |from: hmac::Key, part: &str| key(hmac::sign(&from, part.as_bytes()).as_ref());
+        let first = key(format!("AWS4{secret}").as_bytes());
         let mut chain = SignatureChain {
-            key: self
-                .scope
-                .split('/')
-                .fold(key(format!("AWS4{secret}").as_bytes()), derive),
+            key: self.scope.split('/').fold(first, derive),
             time_and_scope: format!("{}\n{}", self.time, self.scope),
             last: String::new(),
         };
-        chain.extend(
-            "",
-            &sha256(&[&self.head, payload.as_bytes()].concat()),
-            self.signature,
-        )?;
+        let request = sha256(&[&self.head, payload.as_bytes()].concat());
+        chain.extend("", &request, self.signature)?;
         Ok(chain)
     }
 }
@@ -110,13 +105,8 @@ impl SignatureChain {
 
     fn extend(&mut self, kind: &str, signed: &str, signature: &str) -> Result<()> {
         let text = format!("{ALGORITHM}{kind}\n{}\n{signed}", self.time_and_scope);
-        if hmac::verify(
-            &self.key,
-            text.as_bytes(),
-            &unhex(signature).unwrap_or_default(),
-        )
-        .is_err()
-        {
+        let tag = unhex(signature).unwrap_or_default();
+        if hmac::verify(&self.key, text.as_bytes(), &tag).is_err() {
             return Err(invalid("The request signature we calculated does not match the signature you provided. Check your AWS Secret Access Key and signing method. Consult the service documentation for details."));
         }
         self.last = signature.to_owned();
@@ -147,9 +137,8 @@ fn canonical_head(request: &Parts, signed: &str) -> Result<Vec<u8>> {
         }
     }
     // A repeated name would multiply the work.
-    if !signed.split(';').is_sorted_by(|a, b| a < b)
-        || signed.contains(|c: char| c.is_ascii_uppercase())
-    {
+    let is_sorted = signed.split(';').is_sorted_by(|a, b| a < b);
+    if !is_sorted || signed.contains(|c: char| c.is_ascii_uppercase()) {
         return Err(incomplete(
             "SignedHeaders must be sorted, distinct and in lower case.",
         ));
@@ -157,12 +146,8 @@ fn canonical_head(request: &Parts, signed: &str) -> Result<Vec<u8>> {
     let path = utf8_percent_encode(request.uri.path(), ENCODED);
     let mut head = format!("{}\n{path}\n\n", request.method).into_bytes();
     for name in signed.split(';') {
-        let mut values: Vec<Vec<u8>> = request
-            .headers
-            .get_all(name)
-            .iter()
-            .map(|value| squeezed(value.as_bytes()))
-            .collect();
+        let values = request.headers.get_all(name).into_iter();
+        let mut values = Vec::from_iter(values.map(|value| squeezed(value.as_bytes())));
         if values.is_empty() {
             values.extend(header(request, name).map(Vec::from));
         }
@@ -174,10 +159,8 @@ fn canonical_head(request: &Parts, signed: &str) -> Result<Vec<u8>> {
 
 /// `value` with one blank between its words, and none around them.
 fn squeezed(value: &[u8]) -> Vec<u8> {
-    let words = value
-        .split(u8::is_ascii_whitespace)
-        .filter(|word| !word.is_empty());
-    words.collect::<Vec<_>>().join(&b' ')
+    let words = value.split(u8::is_ascii_whitespace);
+    Vec::from_iter(words.filter(|word| !word.is_empty())).join(&b' ')
 }
 
 /// SDKs recognise these messages, and correct their clocks.
@@ -201,27 +184,18 @@ fn check_time(time: &str, now_s: i64) -> Result<()> {
 /// Reads what [`written`] writes, and nothing else.
 fn seconds(time: &str) -> Option<i64> {
     let two = |at: usize| time.get(at..at + 2)?.parse::<u8>().ok();
-    let date = Date::from_calendar_date(
-        time.get(..4)?.parse().ok()?,
-        two(4)?.try_into().ok()?,
-        two(6)?,
-    )
-    .ok()?;
-    let seconds = date
-        .with_hms(two(9)?, two(11)?, two(13)?)
-        .ok()?
-        .assume_utc()
-        .unix_timestamp();
+    let (year, month) = (time.get(..4)?.parse().ok()?, two(4)?.try_into().ok()?);
+    let date = Date::from_calendar_date(year, month, two(6)?).ok()?;
+    let moment = date.with_hms(two(9)?, two(11)?, two(13)?).ok()?;
+    let seconds = moment.assume_utc().unix_timestamp();
     (written(seconds) == time).then_some(seconds)
 }
 
 fn written(seconds: i64) -> String {
     let time = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
-    format!(
-        "{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z",
-        u8::from(month)
-    )
+    let month = u8::from(month);
+    format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
 }
 
 fn incomplete(why: impl Into<String>) -> DynamoError {

@@ -83,10 +83,8 @@ impl SignatureVerifier {
                 return Err(error);
             }
         };
-        *access = Some(RequestPermissions::new(
-            key.name.clone(),
-            key.grants.clone(),
-        ));
+        let (name, grants) = (key.name.clone(), key.grants.clone());
+        *access = Some(RequestPermissions::new(name, grants));
         // The signature covers the body. From here on `memory_budget` bounds the bytes.
         visitor.read_on();
         let sent = body::read(body, Some(&self.memory_budget), request::reserve).await?;
@@ -119,10 +117,7 @@ impl SignatureVerifier {
     /// The keys of `metadata` or of a later revision, and those of the file.
     fn keys(&self, metadata: &MetadataSet) -> Arc<AccessKeyMap> {
         let mut all = self.all.lock();
-        if let Some((_, keys)) = all
-            .as_ref()
-            .filter(|(revision, _)| *revision >= metadata.revision)
-        {
+        if let Some((_, keys)) = all.as_ref().filter(|it| it.0 >= metadata.revision) {
             return keys.clone();
         }
         let mut keys = AccessKeyMap::new();
@@ -151,9 +146,7 @@ fn profiles(text: &str) -> anyhow::Result<AccessKeyMap> {
         if line.is_empty() || line.starts_with(['#', ';']) {
             continue;
         }
-        let name = line
-            .strip_prefix('[')
-            .and_then(|line| line.strip_suffix(']'));
+        let name = line.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
         match (name, line.split_once('='), profiles.last_mut()) {
             (Some(name), ..) => profiles.push((name, HashMap::new())),
             (_, Some((name, value)), Some((_, values))) => {
@@ -166,20 +159,16 @@ fn profiles(text: &str) -> anyhow::Result<AccessKeyMap> {
     let mut keys = AccessKeyMap::new();
     for (name, values) in profiles {
         let value = |wanted: &str| {
-            let value = values.get(wanted).filter(|value| !value.is_empty());
-            value
-                .map(|value| value.to_string())
-                .with_context(|| format!("[{name}] has no {wanted}"))
+            let value = values.get(wanted).copied().filter(|it| !it.is_empty());
+            value.with_context(|| format!("[{name}] has no {wanted}"))
         };
         let key = SigningCredential {
             name: name.into(),
-            secret: value("aws_secret_access_key")?,
+            secret: value("aws_secret_access_key")?.into(),
             grants: [everything.clone()].into(),
         };
-        if keys
-            .insert(value("aws_access_key_id")?, Some(key.into()))
-            .is_some()
-        {
+        let id = value("aws_access_key_id")?;
+        if keys.insert(id.into(), Some(key.into())).is_some() {
             bail!("[{name}] has the aws_access_key_id of another profile");
         }
     }

@@ -20,10 +20,8 @@ impl BackupService {
         let node = self.0.running()?;
         let me = &node.identity;
         if ![0, me.cluster].contains(&cluster) || ![0, me.store].contains(&store) {
-            let why = format!(
-                "this is another store: {} of cluster {:016x}",
-                me.name, me.cluster
-            );
+            let (name, cluster) = (&me.name, me.cluster);
+            let why = format!("this is another store: {name} of cluster {cluster:016x}");
             return Err(Status::unavailable(why));
         }
         Ok(node)
@@ -36,9 +34,8 @@ impl Backup for BackupService {
         let (caller, question) = (caller(&request)?, request.into_inner());
         let node = self.node(question.cluster, question.store)?.node.clone();
         let question = question.kind.ok_or_else(unknown)?;
-        if let question::Kind::Page(_) | question::Kind::Entries(_) | question::Kind::Sums(_) =
-            &question
-        {
+        use question::Kind::{Entries, Page, Sums};
+        if let Page(_) | Entries(_) | Sums(_) = &question {
             caller.audit_bulk("backup or export", "read all data");
         }
         let change = match &question {

@@ -2,7 +2,7 @@
 //! on.
 
 use self::CallEffect::{Order, Question};
-use super::status;
+use super::{status, Answer};
 use futures::Stream;
 use rangekv_node::admin::catalog::{CatalogRange, CatalogSnapshot, RangeCatalog};
 use rangekv_node::admin::failure::AdminError;
@@ -13,6 +13,11 @@ use rangekv_proto::admin as pb;
 use rangekv_proto::admin::distribution_client::DistributionClient;
 use rangekv_proto::admin::distribution_server::Distribution;
 use rangekv_proto::admin::watch_catalog_event::Payload;
+use rangekv_proto::admin::{
+    GetRouteRequest, GetRouteResponse, ListRoutesRequest, ListRoutesResponse, MergeRangeRequest,
+    MergeRangeResponse, MoveReplicaRequest, MoveReplicaResponse, SplitRangeRequest,
+    SplitRangeResponse, TransferLeaderRequest, TransferLeaderResponse, WatchCatalogRequest,
+};
 use rangekv_proto::RangeId;
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use rangekv_runtime::world::{passed_on, PASSED_ON};
@@ -40,10 +45,8 @@ pub struct DistributionService {
 /// A client of the placement driver's leader.
 type PdLeaderClient = DistributionClient<Channel>;
 
-type Answer<T> = Result<Response<T>, Status>;
-
 /// What a watcher gets.
-type CatalogEventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchCatalogEvent, Status>> + Send>>;
+type CatalogEvents = Pin<Box<dyn Stream<Item = Result<pb::WatchCatalogEvent, Status>> + Send>>;
 
 /// The kind of a call: a question, or an order that changes something. A question may be asked again if the leader did not answer.
 #[derive(Clone, Copy, PartialEq)]
@@ -98,25 +101,19 @@ impl DistributionService {
 
 #[tonic::async_trait]
 impl Distribution for DistributionService {
-    async fn list_routes(
-        &self,
-        request: Request<pb::ListRoutesRequest>,
-    ) -> Answer<pb::ListRoutesResponse> {
+    async fn list_routes(&self, call: Request<ListRoutesRequest>) -> Answer<ListRoutesResponse> {
         let (node, catalog) = (self.here.running()?, &self.catalog);
         let here = || async { Ok(listed(node, &catalog.table(node).await?)) };
         let there = |mut leader: PdLeaderClient, it| async move { leader.list_routes(it).await };
-        self.answer(Question, &request, here, there).await
+        self.answer(Question, &call, here, there).await
     }
 
-    async fn get_route(
-        &self,
-        request: Request<pb::GetRouteRequest>,
-    ) -> Answer<pb::GetRouteResponse> {
-        let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
+    async fn get_route(&self, call: Request<GetRouteRequest>) -> Answer<GetRouteResponse> {
+        let (node, catalog, asked) = (self.here.running()?, &self.catalog, call.get_ref());
         let here = || async {
             let table = catalog.table(node).await?;
             let route = route(node, table.holder(&asked.key));
-            Ok(pb::GetRouteResponse {
+            Ok(GetRouteResponse {
                 start: route.start.clone(),
                 end: route.end.clone(),
                 raft_group_id: route.raft_group_id,
@@ -125,100 +122,88 @@ impl Distribution for DistributionService {
             })
         };
         let there = |mut leader: PdLeaderClient, it| async move { leader.get_route(it).await };
-        self.answer(Question, &request, here, there).await
+        self.answer(Question, &call, here, there).await
     }
 
-    async fn split_range(
-        &self,
-        request: Request<pb::SplitRangeRequest>,
-    ) -> Answer<pb::SplitRangeResponse> {
-        let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
+    async fn split_range(&self, call: Request<SplitRangeRequest>) -> Answer<SplitRangeResponse> {
+        let (node, catalog, asked) = (self.here.running()?, &self.catalog, call.get_ref());
         let here = || async {
             let id = RangeId(asked.route_id);
             let version = asked.expected_catalog_version;
             let done =
                 versioned_changes::split(node, catalog, version, id, &asked.split_key).await?;
             let (table, left, right) = done;
-            Ok(pb::SplitRangeResponse {
+            Ok(SplitRangeResponse {
                 catalog_version: table.version,
                 left: Some(route(node, table.range(left)?)),
                 right: Some(route(node, table.range(right)?)),
             })
         };
         let there = |mut leader: PdLeaderClient, it| async move { leader.split_range(it).await };
-        self.answer(Order, &request, here, there).await
+        self.answer(Order, &call, here, there).await
     }
 
-    async fn merge_range(
-        &self,
-        request: Request<pb::MergeRangeRequest>,
-    ) -> Answer<pb::MergeRangeResponse> {
-        let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
+    async fn merge_range(&self, call: Request<MergeRangeRequest>) -> Answer<MergeRangeResponse> {
+        let (node, catalog, asked) = (self.here.running()?, &self.catalog, call.get_ref());
         let here = || async {
             let id = RangeId(asked.route_id);
             let table =
                 versioned_changes::merge(node, catalog, asked.expected_catalog_version, id).await?;
-            Ok(pb::MergeRangeResponse {
+            Ok(MergeRangeResponse {
                 catalog_version: table.version,
                 merged: Some(route(node, table.range(id)?)),
             })
         };
         let there = |mut leader: PdLeaderClient, it| async move { leader.merge_range(it).await };
-        self.answer(Order, &request, here, there).await
+        self.answer(Order, &call, here, there).await
     }
 
-    async fn move_replica(
-        &self,
-        request: Request<pb::MoveReplicaRequest>,
-    ) -> Answer<pb::MoveReplicaResponse> {
-        let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
+    async fn move_replica(&self, call: Request<MoveReplicaRequest>) -> Answer<MoveReplicaResponse> {
+        let (node, catalog, asked) = (self.here.running()?, &self.catalog, call.get_ref());
         let here = || async {
             let id = RangeId(asked.route_id);
             let version = asked.expected_catalog_version;
             let stores = (&asked.from[..], &asked.to[..]);
             let table = versioned_changes::move_replica(node, catalog, version, id, stores).await?;
-            Ok(pb::MoveReplicaResponse {
+            Ok(MoveReplicaResponse {
                 catalog_version: table.version,
                 route: Some(route(node, table.range(id)?)),
             })
         };
         let there = |mut leader: PdLeaderClient, it| async move { leader.move_replica(it).await };
-        self.answer(Order, &request, here, there).await
+        self.answer(Order, &call, here, there).await
     }
 
     async fn transfer_leader(
         &self,
-        request: Request<pb::TransferLeaderRequest>,
-    ) -> Answer<pb::TransferLeaderResponse> {
-        let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
+        call: Request<TransferLeaderRequest>,
+    ) -> Answer<TransferLeaderResponse> {
+        let (node, catalog, asked) = (self.here.running()?, &self.catalog, call.get_ref());
         let here = || async {
             let id = RangeId(asked.route_id);
             let entry = versioned_changes::transfer_leader(node, catalog, id, &asked.to).await?;
-            Ok(pb::TransferLeaderResponse {
+            Ok(TransferLeaderResponse {
                 route: entry.map(|entry| route(node, &entry)),
             })
         };
         let there =
             |mut leader: PdLeaderClient, it| async move { leader.transfer_leader(it).await };
-        self.answer(Order, &request, here, there).await
+        self.answer(Order, &call, here, there).await
     }
 
-    type WatchCatalogStream = CatalogEventStream;
+    type WatchCatalogStream = CatalogEvents;
 
-    async fn watch_catalog(
-        &self,
-        request: Request<pb::WatchCatalogRequest>,
-    ) -> Answer<CatalogEventStream> {
+    async fn watch_catalog(&self, call: Request<WatchCatalogRequest>) -> Answer<CatalogEvents> {
         let (node, catalog) = (self.here.running()?, &self.catalog);
         let here = || async {
             let first = catalog.table(node).await?;
             Ok(watch(node.clone(), catalog.clone(), first))
         };
         let there = |mut leader: PdLeaderClient, it| async move {
-            let events: CatalogEventStream = Box::pin(leader.watch_catalog(it).await?.into_inner());
+            let events: CatalogEvents = Box::pin(leader.watch_catalog(it).await?.into_inner());
             Ok(Response::new(events))
         };
-        self.answer(Question, &request, here, there).await
+        self.answer(Question, &call, here, there).await
     }
 }
 
@@ -226,7 +211,7 @@ fn watch(
     node: Arc<RunningNode>,
     catalog: Arc<RangeCatalog>,
     first: CatalogSnapshot,
-) -> CatalogEventStream {
+) -> CatalogEvents {
     let (sender, receiver) = mpsc::channel(WATCH_BEHIND_MAX);
     tokio::spawn(async move {
         let event = |payload| pb::WatchCatalogEvent {
@@ -253,9 +238,8 @@ fn watch(
                     }
                     Err(NotPdLeader::Failed(failure)) => break Err(status(failure)),
                     Err(NotPdLeader::Leads(why)) => {
-                        break Err(Status::unavailable(format!(
-                            "the placement driver's leader has moved; watch again: {why}"
-                        )))
+                        let moved = "the placement driver's leader has moved; watch again";
+                        break Err(Status::unavailable(format!("{moved}: {why}")));
                     }
                 }
             };
@@ -299,8 +283,8 @@ fn difference<'a>(
     (changed, removed)
 }
 
-fn listed(node: &RunningNode, table: &CatalogSnapshot) -> pb::ListRoutesResponse {
-    pb::ListRoutesResponse {
+fn listed(node: &RunningNode, table: &CatalogSnapshot) -> ListRoutesResponse {
+    ListRoutesResponse {
         catalog_version: table.version,
         routes: table.entries.iter().map(|e| route(node, e)).collect(),
     }

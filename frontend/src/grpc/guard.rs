@@ -75,9 +75,8 @@ fn show<M: prost::Message + Default + std::fmt::Debug>(message: &[u8]) -> String
 /// Puts the guard before all of `routes`.
 pub fn guarded(routes: Routes, access: Arc<AccessControl>) -> Routes {
     let guard = |State(access): State<Arc<AccessControl>>, request: Request, next: Next| async move {
-        pass(&access, request, next)
-            .await
-            .unwrap_or_else(Status::into_http)
+        let passed = pass(&access, request, next).await;
+        passed.unwrap_or_else(Status::into_http)
     };
     let guard = from_fn_with_state(access, guard);
     routes.into_axum_router().layer(guard).into()
@@ -115,13 +114,11 @@ async fn pass(access: &AccessControl, request: Request, next: Next) -> Result<Re
     let body = to_bytes(body, PREFIX_BYTES + ORDER_BYTES_MAX).await;
     let body = body.map_err(|error| Status::out_of_range(format!("the message: {error}")))?;
     // With bytes behind the message, the log could say something else than the service reads.
-    let message = match body.split_first_chunk::<PREFIX_BYTES>() {
-        Some(([_, length @ ..], message))
-            if u32::from_be_bytes(*length) as usize == message.len() =>
-        {
-            message
-        }
-        _ => return Err(Status::invalid_argument("expected one whole message")),
+    let is_whole = |([_, length @ ..], message): &(&[u8; PREFIX_BYTES], &[u8])| {
+        u32::from_be_bytes(*length) as usize == message.len()
+    };
+    let Some((_, message)) = body.split_first_chunk().filter(is_whole) else {
+        return Err(Status::invalid_argument("expected one whole message"));
     };
     let mut object = show(message);
     if let Some(group) = head.headers.get(super::group::HEADER) {

@@ -42,11 +42,8 @@ pub fn bounded(routes: Routes) -> Routes {
 
 async fn count(request: Request, next: Next) -> Response {
     // A snapshot is a long stream of short messages, of which the receiver keeps none.
-    let factor = if request.uri().path().ends_with("/SendSnapshot") {
-        0
-    } else {
-        copies::MESSAGE
-    };
+    let is_snapshot = request.uri().path().ends_with("/SendSnapshot");
+    let factor = if is_snapshot { 0 } else { copies::MESSAGE };
     let mut received = 0;
     let check = move |data: Result<bytes::Bytes, axum::Error>| {
         let data = data.map_err(|error| Status::from_error(error.into_inner()))?;

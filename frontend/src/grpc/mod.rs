@@ -18,6 +18,8 @@ mod operations;
 use rangekv_node::admin::failure::AdminError;
 use tonic::Status;
 
+type Answer<T> = Result<tonic::Response<T>, Status>;
+
 /// A failure in gRPC's words.
 fn status(failure: AdminError) -> Status {
     let message = failure.message().to_owned();

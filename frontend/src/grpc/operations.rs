@@ -47,11 +47,7 @@ impl OperationRegistry {
 
     /// Waits for the end of an operation; `None` = the token is not known here.
     pub async fn wait(&self, token: &str) -> Outcome {
-        let receiver = {
-            let kept = self.kept.lock();
-            let found = kept.iter().find(|(known, _)| known == token);
-            found.map(|(_, receiver)| receiver.clone())?
-        };
+        let receiver = self.kept.lock().iter().find(|it| it.0 == token)?.1.clone();
         Some(end_of(receiver).await)
     }
 

@@ -2,7 +2,7 @@
 
 use super::group::group as group_of;
 use super::operations::OperationRegistry;
-use super::status;
+use super::{status, Answer};
 use rangekv_node::admin::failure::AdminError;
 use rangekv_node::admin::groups::{
     ask_leader_here, best_successor, is_here, leader_address, leader_status, not_here, own_status,
@@ -32,8 +32,6 @@ pub struct RaftAdminService {
     here: LocalStoreHandle,
     operations: OperationRegistry,
 }
-
-type Answer<T> = Result<Response<T>, Status>;
 
 /// The group that a request is about, as the store that was asked sees it.
 struct RaftGroupView {
@@ -189,9 +187,9 @@ impl RaftAdmin for RaftAdminService {
 
     async fn applied_index(
         &self,
-        request: Request<AppliedIndexRequest>,
+        call: Request<AppliedIndexRequest>,
     ) -> Answer<AppliedIndexResponse> {
-        let group = self.asked(&request, request.get_ref().group_id)?;
+        let group = self.asked(&call, call.get_ref().group_id)?;
         let index = group.replica().await?.0.applied;
         Ok(Response::new(AppliedIndexResponse { index }))
     }
@@ -202,11 +200,8 @@ impl RaftAdmin for RaftAdminService {
         Ok(Response::new(LastIndexResponse { index }))
     }
 
-    async fn last_contact(
-        &self,
-        request: Request<LastContactRequest>,
-    ) -> Answer<LastContactResponse> {
-        let group = self.asked(&request, request.get_ref().group_id)?;
+    async fn last_contact(&self, call: Request<LastContactRequest>) -> Answer<LastContactResponse> {
+        let group = self.asked(&call, call.get_ref().group_id)?;
         let ago = Duration::from_millis(group.replica().await?.0.last_contact_ms);
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let at = since.unwrap_or_default().saturating_sub(ago);
@@ -246,9 +241,9 @@ impl RaftAdmin for RaftAdminService {
 
     async fn configuration(
         &self,
-        request: Request<ConfigurationRequest>,
+        call: Request<ConfigurationRequest>,
     ) -> Answer<ConfigurationResponse> {
-        let group = self.asked(&request, request.get_ref().group_id)?;
+        let group = self.asked(&call, call.get_ref().group_id)?;
         let member = |member: &rangekv_proto::Replica| RaftAdminMember {
             id: group.name(member.store),
             address: group.address(member.store),
@@ -327,11 +322,8 @@ impl RaftAdmin for RaftAdminService {
             .await
     }
 
-    async fn leadership_transfer(
-        &self,
-        request: Request<LeadershipTransferRequest>,
-    ) -> Answer<Begun> {
-        let group = self.asked(&request, request.get_ref().group_id)?;
+    async fn leadership_transfer(&self, call: Request<LeadershipTransferRequest>) -> Answer<Begun> {
+        let group = self.asked(&call, call.get_ref().group_id)?;
         self.transfer(group, "", "").await
     }
 
@@ -355,10 +347,8 @@ impl RaftAdmin for RaftAdminService {
     ) -> Answer<TransferLeadershipResponse> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        let begun = self
-            .transfer(group, &r.target_id, &r.target_address)
-            .await?;
-        match begun.into_inner().index {
+        let begun = self.transfer(group, &r.target_id, &r.target_address);
+        match begun.await?.into_inner().index {
             0 => Err(Status::deadline_exceeded("the transfer goes on")),
             _ => Ok(Response::new(TransferLeadershipResponse {})),
         }
@@ -406,7 +396,7 @@ impl RaftGroupView {
             "Candidate" | "PreCandidate" => RaftAdminState::Candidate,
             _ => RaftAdminState::Unknown,
         };
-        let store_of = |id: u64| range.store_of(rangekv_proto::ReplicaId(id));
+        let transferee = range.store_of(rangekv_proto::ReplicaId(replica.transferee));
         let peer = |peer: &rangekv_proto::internal::PeerProgress| status_response::Peer {
             id: self.name(StoreId(peer.store)),
             replica_id: peer.replica,
@@ -437,9 +427,7 @@ impl RaftGroupView {
             lease_remaining_ms: replica.lease_remaining_ms,
             log_bytes: replica.log_bytes,
             size_bytes: replica.size_bytes,
-            transfer_target: store_of(replica.transferee)
-                .map(|store| self.name(store))
-                .unwrap_or_default(),
+            transfer_target: transferee.map(|store| self.name(store)).unwrap_or_default(),
             peers: replica.peers.iter().map(peer).collect(),
         }
     }
@@ -457,6 +445,7 @@ fn stats(
         (_, Some(_)) => format!("{}ms", replica.last_contact_ms),
     };
     let members = range.replicas.iter();
+    let conf_version = status.conf_version;
     let voters = members.filter(|r| r.role != ReplicaRole::Learner);
     vec![
         ("state", replica.role.clone()),
@@ -468,10 +457,7 @@ fn stats(
         ("last_log_term", status.last_log_term.to_string()),
         ("last_snapshot_index", replica.truncated.to_string()),
         ("last_snapshot_term", replica.truncated_term.to_string()),
-        (
-            "latest_configuration_index",
-            status.conf_version.to_string(),
-        ),
+        ("latest_configuration_index", conf_version.to_string()),
         ("last_contact", contact),
         ("num_peers", status.num_peers.to_string()),
         ("num_voters", voters.count().to_string()),

@@ -6,6 +6,7 @@
 //! With TLS, a store can speak only under the name in its certificate, and under the id that belongs to this name.
 
 use super::guard::caller;
+use super::Answer;
 use crate::ctl;
 use rangekv_net::acceptor::PeerInfo;
 use rangekv_net::dial::CONNECT_TIME_MAX;
@@ -57,18 +58,14 @@ impl InterStoreService {
     }
 
     /// The caller, if it is of this cluster and means this store.
-    fn greeted(
-        &self,
-        caller: &Caller,
-        greeting: &StoreHandshake,
-    ) -> Result<&Arc<RunningNode>, Status> {
+    fn greeted(&self, caller: &Caller, by: &StoreHandshake) -> Result<&Arc<RunningNode>, Status> {
         if self.here.membership.identity().is_none() {
-            self.here.membership.was_called(greeting);
+            self.here.membership.was_called(by);
         }
         let running = self.here.running()?;
         let version = running.shared.cluster_version();
-        running.identity.check(greeting, version)?;
-        check_id(caller, running, greeting.from)?;
+        running.identity.check(by, version)?;
+        check_id(caller, running, by.from)?;
         Ok(running)
     }
 
@@ -79,9 +76,8 @@ impl InterStoreService {
             return tracing::debug!("a link without a greeting");
         };
         let caller = self.here.access.admit(visitor, None, "link", Role::Store);
-        let greeted = caller
-            .map_err(Status::from)
-            .and_then(|caller| self.greeted(&caller, &greeting));
+        let caller = caller.map_err(Status::from);
+        let greeted = caller.and_then(|caller| self.greeted(&caller, &greeting));
         if let (Ok(running), Some(target)) = (&greeted, target) {
             let relayed = running.stores.transport.relay(stream, target);
             let ended = tokio::select! {
@@ -184,16 +180,14 @@ impl Internal for InterStoreService {
     async fn send_snapshot(
         &self,
         request: Request<Streaming<SnapshotChunk>>,
-    ) -> Result<Response<SnapshotAck>, Status> {
-        let running = self.greeted(
-            &caller(&request)?,
-            &StoreHandshake::read(request.metadata())?,
-        )?;
+    ) -> Answer<SnapshotAck> {
+        let caller = caller(&request)?;
+        let running = self.greeted(&caller, &StoreHandshake::read(request.metadata())?)?;
         let ack = running.snapshots.receive(request.into_inner()).await?;
         Ok(Response::new(ack))
     }
 
-    async fn identify(&self, request: Request<ProbeRequest>) -> Result<Response<Identity>, Status> {
+    async fn identify(&self, request: Request<ProbeRequest>) -> Answer<Identity> {
         let (membership, caller) = (&self.here.membership, caller(&request)?);
         // A caller that describes itself changes its address in the book.
         let claimed = request.into_inner().caller;
@@ -210,41 +204,30 @@ impl Internal for InterStoreService {
         Ok(Response::new(identity))
     }
 
-    async fn initialise_store(
-        &self,
-        request: Request<Initialise>,
-    ) -> Result<Response<InitialiseReply>, Status> {
+    async fn initialise_store(&self, request: Request<Initialise>) -> Answer<InitialiseReply> {
         let (membership, offer) = (self.here.membership.clone(), request.into_inner());
         let reply = tokio::task::spawn_blocking(move || membership.answer(&offer)).await;
-        reply
-            .map(Response::new)
-            .map_err(|e| Status::internal(e.to_string()))
+        let reply = reply.map_err(|e| Status::internal(e.to_string()))?;
+        Ok(Response::new(reply))
     }
 
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+    async fn join(&self, request: Request<JoinRequest>) -> Answer<JoinReply> {
         let running = self.here.running()?;
         let (caller, request) = (caller(&request)?, request.into_inner());
-        let Identity {
-            name, grpc_address, ..
-        } = request.identity.clone().unwrap_or_default();
+        let identity = request.identity.clone().unwrap_or_default();
+        let (name, grpc_address) = (identity.name, identity.grpc_address);
         caller.require_store(&name, "Join")?;
         let change = caller.begin("Join", format!("{name} at {grpc_address}"));
         let reply = join::answer(&running.client, &running.book, request).await;
-        let failure = reply
-            .as_ref()
-            .map_or_else(Status::message, |reply| &reply.error);
+        let failure = reply.as_ref().map_or_else(Status::message, |it| &it.error);
         change.end(Some(failure).filter(|why| !why.is_empty()));
         reply.map(Response::new)
     }
 
-    async fn ctl(&self, request: Request<CtlRequest>) -> Result<Response<CtlReply>, Status> {
+    async fn ctl(&self, request: Request<CtlRequest>) -> Answer<CtlReply> {
         let passed_on = request.metadata().contains_key(PASSED_ON);
-        let answer = ctl::answer(
-            (self.here.running()?, passed_on),
-            &caller(&request)?,
-            &request.get_ref().json,
-        )
-        .await?;
+        let (node, caller) = (self.here.running()?, caller(&request)?);
+        let answer = ctl::answer((node, passed_on), &caller, &request.get_ref().json).await?;
         let reply = commands::reply(answer).map_err(|why| self.unavailable(why))?;
         Ok(Response::new(reply))
     }

@@ -6,7 +6,7 @@
 
 use axum::body::Body;
 use axum::http::{header, HeaderMap, HeaderValue, Method, StatusCode};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde_json::{json, Value};
 
@@ -71,10 +71,11 @@ impl HttpError {
     pub fn word(&self) -> &'static str {
         self.kind().1
     }
+}
 
-    /// The HTTP response for this failure.
-    pub fn response(&self) -> Response {
-        let message = match self {
+impl IntoResponse for HttpError {
+    fn into_response(self) -> Response {
+        let message = match &self {
             HttpError::MethodNotAllowed { asked, allowed } => {
                 format!("{asked}: this path takes {allowed}")
             }
@@ -87,7 +88,7 @@ impl HttpError {
             | HttpError::Unavailable { why, .. } => why.clone(),
         };
         let mut body = json!({ "success": false, "error": self.word(), "message": message });
-        if let HttpError::Unavailable { leader, .. } = self {
+        if let HttpError::Unavailable { leader, .. } = &self {
             body["leader"] = leader.clone().unwrap_or(Value::Null);
         }
         let mut response = bytes_response(self.kind().0, JSON, encode(&body));
@@ -176,24 +177,18 @@ pub fn bytes_response(status: StatusCode, content_type: &'static str, body: Vec<
 
 /// Sixteen hex digits that differ if the bytes do, except by chance.
 pub fn digest(bytes: &[u8]) -> String {
-    let half = bytes.len() / 2;
-    let (left, right) = (&bytes[..half], &bytes[half..]);
-    format!(
-        "{:08x}{:08x}",
-        crc32fast::hash(bytes),
-        crc32fast::hash(left) ^ crc32fast::hash(right).rotate_left(7)
-    )
+    let (left, right) = bytes.split_at(bytes.len() / 2);
+    let halves = crc32fast::hash(left) ^ crc32fast::hash(right).rotate_left(7);
+    format!("{:08x}{halves:08x}", crc32fast::hash(bytes))
 }
 
 /// Whether the client already has the content with this ETag.
 fn has(headers: &HeaderMap, etag: &str) -> bool {
     let weak = |tag: &str| tag.trim().trim_start_matches("W/").to_owned();
-    let asked = headers.get_all(header::IF_NONE_MATCH);
-    asked
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .any(|tag| tag.trim() == "*" || weak(tag) == weak(etag))
+    let values = headers.get_all(header::IF_NONE_MATCH).into_iter();
+    let lists = values.filter_map(|value| value.to_str().ok());
+    let mut tags = lists.flat_map(|list| list.split(','));
+    tags.any(|tag| tag.trim() == "*" || weak(tag) == weak(etag))
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -248,14 +243,15 @@ mod tests {
             asked: "DELETE /health".into(),
             allowed: "GET, HEAD",
         };
-        let response = not_allowed.response();
+        let response = not_allowed.into_response();
         assert_eq!(response.status(), 405);
         assert_eq!(response.headers()[header::ALLOW], "GET, HEAD");
         let unavailable = HttpError::Unavailable {
             why: "range 1 has no leader".into(),
             leader: Some(json!({ "store": 2 })),
         };
-        assert_eq!(unavailable.response().status(), 503);
-        assert_eq!(unavailable.response().headers()[header::RETRY_AFTER], "1");
+        let response = unavailable.into_response();
+        assert_eq!(response.status(), 503);
+        assert_eq!(response.headers()[header::RETRY_AFTER], "1");
     }
 }

@@ -105,6 +105,7 @@ fn is_own_name(name: &str, own: &Addresses) -> bool {
 mod tests {
     use super::*;
     use axum::http::{HeaderName, HeaderValue};
+    use axum::response::IntoResponse;
 
     /// The status of the refusal; 200 if the request is accepted.
     fn asked(method: Method, host: &str, more: &[(&'static str, &str)]) -> u16 {
@@ -122,7 +123,7 @@ mod tests {
         }
         match check(&method, &Uri::from_static("/kv/set"), &headers, &own) {
             Ok(()) => 200,
-            Err(failure) => failure.response().status().as_u16(),
+            Err(failure) => failure.into_response().status().as_u16(),
         }
     }
 

@@ -45,7 +45,7 @@ pub async fn follow(State(site): State<Arc<StatusSite>>) -> Response {
     };
     if viewers >= VIEWERS_MAX {
         let why = format!("{VIEWERS_MAX} pages follow this store already; try another store");
-        return HttpError::unavailable(why).response();
+        return HttpError::unavailable(why).into_response();
     }
     Sse::new(events(viewer)).into_response()
 }
@@ -74,11 +74,7 @@ impl EventSubscriber {
         let ranges = snapshot.overview.ranges.len();
         self.turn = turn(ranges);
         let page = snapshot.page();
-        if self
-            .seen
-            .as_ref()
-            .is_some_and(|seen| Arc::ptr_eq(seen, &page))
-        {
+        if matches!(&self.seen, Some(seen) if Arc::ptr_eq(seen, &page)) {
             let tick = json!({ "taken_ms": snapshot.taken_ms });
             return Event::default().event("tick").data(tick.to_string());
         }

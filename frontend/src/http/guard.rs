@@ -6,7 +6,7 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::http::Method;
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use rangekv_net::tls::Role;
 use rangekv_runtime::secure::access::{AccessControl, AccessRefusal, Caller, PublicEndpoint};
 use std::sync::Arc;
@@ -56,7 +56,7 @@ async fn pass(
             request.extensions_mut().insert::<Caller>(caller);
             next.run(request).await
         }
-        Err(refusal) => HttpError::from(refusal).response(),
+        Err(refusal) => HttpError::from(refusal).into_response(),
     }
 }
 

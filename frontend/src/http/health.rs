@@ -20,7 +20,7 @@ use rangekv_node::health::checks::CERTIFICATE_ENDED;
 use rangekv_node::health::Severity;
 use rangekv_pd::client::LaggingVoters;
 use rangekv_proto::internal::ReplicaStatus;
-use rangekv_proto::{RangeId, PLACEMENT_RANGE};
+use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
 use rangekv_runtime::running_node::RunningNode;
 use serde_json::{json, Value};
 use std::sync::atomic::Ordering;
@@ -80,12 +80,9 @@ impl LocalStatus {
 
     /// Why the store can't work; empty = healthy.
     fn ailments(&self) -> Vec<String> {
-        let mut ailments = Vec::new();
-        if self.stuck {
-            ailments.push("the worker is stuck, most likely in the disk".to_owned());
-        }
-        ailments.extend(self.disk_full.clone());
-        ailments
+        let stuck = "the worker is stuck, most likely in the disk";
+        let stuck = self.stuck.then(|| stuck.to_owned());
+        stuck.into_iter().chain(self.disk_full.clone()).collect()
     }
 
     /// Why clients should not use the store; empty = ready.
@@ -183,6 +180,14 @@ pub async fn detailed(
     let disk = &node.disk;
     let stores = node.book.all();
     let others = stores.keys().filter(|store| **store != me);
+    let stream = |store: &StoreId| {
+        json!({
+            "store": store.0,
+            "node": snapshot.map(|s| s.name(store.0)),
+            "connected": node.stores.transport.is_connected(*store),
+            "reach": snapshot.and_then(|s| s.store(store.0)).map(hint),
+        })
+    };
     let details = json!({
         "health": health,
         "checks": snapshot.map(|s| &s.overview.status.checks),
@@ -202,18 +207,11 @@ pub async fn detailed(
             "free_bytes": disk.free_bytes(),
             "full": local_status.disk_full.is_some(),
         },
-        "streams": others
-            .map(|store| {
-                json!({
-                    "store": store.0,
-                    "node": snapshot.map(|s| s.name(store.0)),
-                    "connected": node.stores.transport.is_connected(*store),
-                    "reach": snapshot.and_then(|s| s.store(store.0)).map(hint),
-                })
-            })
-            .collect::<Vec<_>>(),
+        "streams": Value::from_iter(others.map(stream)),
     });
-    merge(&mut body, details);
+    if let (Some(body), Value::Object(details)) = (body.as_object_mut(), details) {
+        body.extend(details);
+    }
     with_reasons(&why, &body)
 }
 
@@ -230,12 +228,6 @@ fn group(id: RangeId, status: &Result<ReplicaStatus, String>) -> Value {
             "lag": status.committed.saturating_sub(status.applied),
             "last_index": status.last_index,
         }),
-    }
-}
-
-fn merge(body: &mut Value, more: Value) {
-    if let (Value::Object(body), Value::Object(more)) = (body, more) {
-        body.extend(more);
     }
 }
 

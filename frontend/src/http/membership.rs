@@ -8,7 +8,7 @@ use super::answer::{HttpError, JsonResponse};
 use super::query::Query;
 use super::snapshot::{hint, range, StatusSnapshot};
 use rangekv_model_redis::layout::keys;
-use rangekv_node::admin::wire::{RangeInfo, StoreInfo};
+use rangekv_node::admin::wire::{RangeInfo, ReplicaInfo, StoreInfo};
 use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::PLACEMENT_RANGE;
 use serde_json::{json, Value};
@@ -82,21 +82,17 @@ pub fn partitions(snapshot: &StatusSnapshot) -> JsonResponse {
 }
 
 fn partition(snapshot: &StatusSnapshot, info: &RangeInfo) -> Value {
-    let replicas: Vec<Value> = info
-        .replicas
-        .iter()
-        .map(|replica| {
-            let store = snapshot.store(replica.store);
-            json!({
-                "id": replica.id,
-                "node": replica.store,
-                "name": snapshot.name(replica.store),
-                "role": replica.role,
-                "status": store.map_or("unknown", activity),
-                "lagging": replica.lagging,
-            })
+    let replica = |replica: &ReplicaInfo| {
+        let store = snapshot.store(replica.store);
+        json!({
+            "id": replica.id,
+            "node": replica.store,
+            "name": snapshot.name(replica.store),
+            "role": replica.role,
+            "status": store.map_or("unknown", activity),
+            "lagging": replica.lagging,
         })
-        .collect();
+    };
     json!({
         "id": info.id,
         "start_key": info.start,
@@ -105,7 +101,7 @@ fn partition(snapshot: &StatusSnapshot, info: &RangeInfo) -> Value {
         "leader": info.leader.and_then(|id| snapshot.store(id)).map(hint),
         "term": info.term,
         "epoch": { "conf_version": info.conf_version, "version": info.version },
-        "replicas": replicas,
+        "replicas": Value::from_iter(info.replicas.iter().map(replica)),
         "size_bytes": info.size_bytes,
         "reads_per_second": info.reads,
         "writes_per_second": info.writes,
@@ -115,29 +111,27 @@ fn partition(snapshot: &StatusSnapshot, info: &RangeInfo) -> Value {
 /// Totals per node, and the number of ranges with problems.
 pub fn stats(snapshot: &StatusSnapshot) -> JsonResponse {
     let ranges = &snapshot.overview.ranges;
-    let nodes: Vec<Value> = snapshot
-        .present()
-        .map(|store| {
-            let led = || ranges.iter().filter(|r| r.leader == Some(store.id));
-            let held = || {
-                let holds = |r: &&RangeInfo| r.replicas.iter().any(|p| p.store == store.id);
-                ranges.iter().filter(holds)
-            };
-            let sum = |metric: fn(&RangeInfo) -> u64| led().map(metric).sum::<u64>();
-            json!({
-                "id": store.id,
-                "name": store.name,
-                "status": activity(store),
-                "partitions": held().count(),
-                "leaders": led().count(),
-                "size_bytes": held().map(|r| r.size_bytes).sum::<u64>(),
-                "reads_per_second": sum(|r| r.reads),
-                "writes_per_second": sum(|r| r.writes),
-                "disk_used_bytes": store.disk_used_bytes,
-                "disk_free_bytes": store.disk_free_bytes,
-            })
+    let node = |store: &StoreInfo| {
+        let led = || ranges.iter().filter(|r| r.leader == Some(store.id));
+        let held = || {
+            let holds = |r: &&RangeInfo| r.replicas.iter().any(|p| p.store == store.id);
+            ranges.iter().filter(holds)
+        };
+        let sum = |metric: fn(&RangeInfo) -> u64| led().map(metric).sum::<u64>();
+        json!({
+            "id": store.id,
+            "name": store.name,
+            "status": activity(store),
+            "partitions": held().count(),
+            "leaders": led().count(),
+            "size_bytes": held().map(|r| r.size_bytes).sum::<u64>(),
+            "reads_per_second": sum(|r| r.reads),
+            "writes_per_second": sum(|r| r.writes),
+            "disk_used_bytes": store.disk_used_bytes,
+            "disk_free_bytes": store.disk_free_bytes,
         })
-        .collect();
+    };
+    let nodes = Value::from_iter(snapshot.present().map(node));
     let status = &snapshot.overview.status;
     let operators = snapshot.overview.operators.iter();
     let moves = snapshot
@@ -160,6 +154,7 @@ pub fn stats(snapshot: &StatusSnapshot) -> JsonResponse {
 /// The range of a key. The query names a Redis key by `key` and its database by `db`, or a key of
 /// the keyspace in hex by `raw_key`.
 pub fn of_key(snapshot: &StatusSnapshot, query: &Query) -> Result<JsonResponse, HttpError> {
+    let bad = |why: &str| Err(HttpError::BadRequest(why.into()));
     let (record, slot) = match (query.bytes("key"), query.text("raw_key")) {
         (Some(key), None) => {
             let layout = snapshot.layout;
@@ -173,25 +168,17 @@ pub fn of_key(snapshot: &StatusSnapshot, query: &Query) -> Result<JsonResponse, 
             let slot = keys::slot_and_database(&record).map(|(slot, _)| slot);
             (record, slot)
         }
-        (Some(_), Some(_)) => {
-            return Err(HttpError::BadRequest(
-                "key and raw_key: expected one of them".into(),
-            ))
-        }
+        (Some(_), Some(_)) => return bad("key and raw_key: expected one of them"),
         (None, None) => {
-            return Err(HttpError::BadRequest(
+            return bad(
                 "no key: expected ?key=… (a Redis key, with &db= if it is not in database 0) \
-                 or ?raw_key=… (hex)"
-                    .into(),
-            ))
+                 or ?raw_key=… (hex)",
+            )
         }
     };
-    let found = snapshot.range_of(&record).ok_or_else(|| {
-        HttpError::unavailable(format!(
-            "the range that holds {} is not known yet",
-            hex(&record)
-        ))
-    })?;
+    let unknown = || format!("the range that holds {} is not known yet", hex(&record));
+    let found = snapshot.range_of(&record);
+    let found = found.ok_or_else(|| HttpError::unavailable(unknown()))?;
     let replicas = found.replicas.iter();
     let nodes = replicas.filter_map(|r| snapshot.store(r.store)).map(hint);
     Ok(JsonResponse::json(&json!({

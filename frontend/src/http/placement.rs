@@ -98,32 +98,24 @@ pub struct SetConfigBody {
 /// can't send that without a preflight request, which is never granted here.
 pub fn set_config(content_type: Option<&str>, body: &[u8]) -> Result<SetConfigBody, HttpError> {
     let expected = r#"expected {"name":"replication-factor","value":"3"}"#;
-    let essence = content_type
-        .and_then(|t| t.split(';').next())
-        .map(str::trim);
-    if !essence.is_some_and(|t| t.eq_ignore_ascii_case("application/json")) {
-        return Err(HttpError::UnsupportedMediaType(format!(
-            "Content-Type {:?}: expected application/json",
-            content_type.unwrap_or_default()
-        )));
+    let content_type = content_type.unwrap_or_default();
+    let essence = content_type.split(';').next().unwrap_or_default();
+    if !essence.trim().eq_ignore_ascii_case("application/json") {
+        let why = format!("Content-Type {content_type:?}: expected application/json");
+        return Err(HttpError::UnsupportedMediaType(why));
     }
-    match serde_json::from_slice(body) {
-        Ok(set) => Ok(set),
-        Err(error) => Err(HttpError::BadRequest(format!(
-            "{:?}: {error}; {expected}",
-            String::from_utf8_lossy(&body[..body.len().min(200)])
-        ))),
-    }
+    serde_json::from_slice(body).map_err(|error| {
+        let body = String::from_utf8_lossy(&body[..body.len().min(200)]);
+        HttpError::BadRequest(format!("{body:?}: {error}; {expected}"))
+    })
 }
 
 /// Parses the id in `/pd/api/v1/ranges/{id}`.
 pub fn range_id(text: &str) -> Result<u64, HttpError> {
     let digits = text.bytes().all(|b| b.is_ascii_digit());
-    text.parse().ok().filter(|_| digits).ok_or_else(|| {
-        HttpError::BadRequest(format!(
-            "range {text:?}: expected a number; /pd/api/v1/ranges lists them"
-        ))
-    })
+    let why = || format!("range {text:?}: expected a number; /pd/api/v1/ranges lists them");
+    let id = text.parse().ok().filter(|_| digits);
+    id.ok_or_else(|| HttpError::BadRequest(why()))
 }
 
 fn select(snapshot: &StatusSnapshot, running: bool) -> Vec<&OperatorInfo> {

@@ -41,15 +41,12 @@ impl Query {
             return Ok(None);
         };
         let digits = text.bytes().all(|b| b.is_ascii_digit());
-        match text.parse() {
-            Ok(number) if digits && number <= max => Ok(Some(number)),
-            _ if max == u64::MAX => Err(HttpError::BadRequest(format!(
-                "{name}={text:?}: expected a number"
-            ))),
-            _ => Err(HttpError::BadRequest(format!(
-                "{name}={text:?}: expected a number from 0 to {max}"
-            ))),
-        }
+        let why = match text.parse() {
+            Ok(number) if digits && number <= max => return Ok(Some(number)),
+            _ if max == u64::MAX => format!("{name}={text:?}: expected a number"),
+            _ => format!("{name}={text:?}: expected a number from 0 to {max}"),
+        };
+        Err(HttpError::BadRequest(why))
     }
 }
 

@@ -19,11 +19,8 @@ pub async fn state(
     group: u64,
 ) -> Result<JsonResponse, HttpError> {
     let route = node.client.route(RouteTarget::Range(RangeId(group)));
-    let route = route.ok_or_else(|| {
-        HttpError::NotFound(format!(
-            "group={group}: there is no such group; /pd/api/v1/ranges lists them"
-        ))
-    })?;
+    let why = || format!("group={group}: there is no such group; /pd/api/v1/ranges lists them");
+    let route = route.ok_or_else(|| HttpError::NotFound(why()))?;
     let me = node.identity.store_id();
     let leader = route.leader.map(|hint| hint.store);
     let replicas = route.range.replicas.iter().map(|r| r.store);

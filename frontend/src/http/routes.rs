@@ -141,11 +141,9 @@ impl StatusSite {
         Box::new(move || {
             let site = site.clone();
             Box::pin(async move {
-                let families = metrics::gather(&site, true)
-                    .await
-                    .map_err(|error| error.to_string());
-                let text =
-                    families.and_then(|it| metrics::text(it).map_err(|error| error.to_string()));
+                let families = metrics::gather(&site, true).await;
+                let families = families.map_err(|it| it.to_string());
+                let text = families.and_then(|it| metrics::text(it).map_err(|it| it.to_string()));
                 text.unwrap_or_else(|why| format!("# {why}\n"))
             })
         })
@@ -163,12 +161,9 @@ impl StatusSite {
 
     fn node(&self) -> Result<&Arc<RunningNode>, HttpError> {
         self.running().ok_or_else(|| {
-            let notice = self.here.membership.notice().map(|n| format!(": {n}"));
-            HttpError::unavailable(format!(
-                "{} waits for its place in a cluster{}",
-                self.here.membership.name(),
-                notice.unwrap_or_default()
-            ))
+            let (name, notice) = (self.here.membership.name(), self.here.membership.notice());
+            let notice = notice.map(|it| format!(": {it}")).unwrap_or_default();
+            HttpError::unavailable(format!("{name} waits for its place in a cluster{notice}"))
         })
     }
 
@@ -196,6 +191,7 @@ impl StatusSite {
 pub fn routes(site: Arc<StatusSite>) -> Router {
     let access = site.here.access.clone();
     let pd = |name: &str| format!("/pd/api/v1/{name}");
+    let config = of(|s, _| placement::config(s));
     Router::new()
         .route("/", get(page::index))
         .route("/assets/{name}", get(page::asset))
@@ -204,15 +200,9 @@ pub fn routes(site: Arc<StatusSite>) -> Router {
         .route("/hot-keys", get(get_hot_keys))
         .route("/clients", get(get_clients))
         .route("/databases", get(get_databases))
-        .route(
-            "/health",
-            of_store(|site| health::health(&site.local_status())),
-        )
+        .route("/health", get(get_health))
         .route("/ready", get(ready))
-        .route(
-            "/identity",
-            of_store(|site| JsonResponse::json(&PeerIntroduction::of(&site.here.membership))),
-        )
+        .route("/identity", get(identity))
         .route("/health/detailed", get(health_detailed))
         .route("/metrics", get(get_metrics))
         .route("/cluster", of(|s, _| Ok(membership::cluster(s))))
@@ -227,12 +217,7 @@ pub fn routes(site: Arc<StatusSite>) -> Router {
         .route(&pd("operators"), of(|s, _| placement::operators(s)))
         .route(&pd("history"), of(|s, _| placement::history(s)))
         .route(&pd("schedulers"), of(|s, _| placement::schedulers(s)))
-        .route(
-            &pd("config"),
-            of(|s, _| placement::config(s))
-                .post(set_config)
-                .put(set_config),
-        )
+        .route(&pd("config"), config.post(set_config).put(set_config))
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(not_found)
         .layer(middleware::from_fn_with_state(access, guard::status))
@@ -242,33 +227,25 @@ pub fn routes(site: Arc<StatusSite>) -> Router {
 
 /// A handler that shows the cluster.
 fn of(
-    show: impl Fn(&StatusSnapshot, &Query) -> Result<JsonResponse, HttpError>
-        + Clone
-        + Send
-        + Sync
-        + 'static,
+    show: fn(&StatusSnapshot, &Query) -> Result<JsonResponse, HttpError>,
 ) -> MethodRouter<Arc<StatusSite>> {
-    get(|State(site): SiteState, head: Parts| async move {
+    get(move |State(site): SiteState, head: Parts| async move {
         let snapshot = site.snapshot().await?;
         reply(&head, show(&snapshot, &Query::parse(head.uri.query()))?)
     })
-}
-
-/// A handler that shows this store.
-fn of_store(
-    show: impl Fn(&StatusSite) -> JsonResponse + Clone + Send + Sync + 'static,
-) -> MethodRouter<Arc<StatusSite>> {
-    get(|State(site): SiteState, head: Parts| async move { reply(&head, show(&site)) })
 }
 
 fn reply(head: &Parts, answer: JsonResponse) -> Reply {
     Ok(answer.response(&head.method, &head.headers))
 }
 
-impl IntoResponse for HttpError {
-    fn into_response(self) -> Response {
-        self.response()
-    }
+async fn get_health(State(site): SiteState, head: Parts) -> Reply {
+    reply(&head, health::health(&site.local_status()))
+}
+
+async fn identity(State(site): SiteState, head: Parts) -> Reply {
+    let introduction = PeerIntroduction::of(&site.here.membership);
+    reply(&head, JsonResponse::json(&introduction))
 }
 
 async fn ready(State(site): SiteState, head: Parts) -> Reply {
@@ -339,12 +316,9 @@ async fn set_config(
     head: Parts,
     body: Body,
 ) -> Reply {
-    let body = axum::body::to_bytes(body, BODY_BYTES_MAX)
-        .await
-        .map_err(|error| {
-            let why = format!("the body: {error}; expected {BODY_BYTES_MAX} bytes at most");
-            HttpError::BadRequest(why)
-        })?;
+    let bad = |error| format!("the body: {error}; expected {BODY_BYTES_MAX} bytes at most");
+    let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await;
+    let body = body.map_err(|error| HttpError::BadRequest(bad(error)))?;
     let content_type = head.headers.get(header::CONTENT_TYPE);
     let content_type = content_type.and_then(|value| value.to_str().ok());
     let SetConfigBody { name, value } = placement::set_config(content_type, &body)?;
@@ -394,9 +368,8 @@ fn wants_text(format: Option<&str>, accept: Option<&str>) -> Result<bool, HttpEr
         Some("prometheus" | "openmetrics" | "text") => return Ok(true),
         Some("json") => return Ok(false),
         Some(other) => {
-            return Err(HttpError::BadRequest(format!(
-                "format={other:?}: expected prometheus or json"
-            )))
+            let why = format!("format={other:?}: expected prometheus or json");
+            return Err(HttpError::BadRequest(why));
         }
         None => {}
     }
@@ -414,15 +387,12 @@ fn wants_text(format: Option<&str>, accept: Option<&str>) -> Result<bool, HttpEr
 }
 
 async fn method_not_allowed(method: Method, matched: Option<MatchedPath>, uri: Uri) -> HttpError {
-    let takes_settings = matched.is_some_and(|path| path.as_str().ends_with("/config"));
-    HttpError::MethodNotAllowed {
-        asked: format!("{method} {}", uri.path()),
-        allowed: if takes_settings {
-            "GET, HEAD, POST, PUT"
-        } else {
-            "GET, HEAD"
-        },
-    }
+    let allowed = match matched {
+        Some(path) if path.as_str().ends_with("/config") => "GET, HEAD, POST, PUT",
+        _ => "GET, HEAD",
+    };
+    let asked = format!("{method} {}", uri.path());
+    HttpError::MethodNotAllowed { asked, allowed }
 }
 
 async fn not_found(uri: Uri) -> HttpError {
@@ -450,7 +420,7 @@ async fn count(State(site): SiteState, request: Request, next: Next) -> Response
         let own = site.here.membership.addresses();
         match browsers::check(request.method(), request.uri(), request.headers(), own) {
             Ok(()) => next.run(request).await,
-            Err(failure) => failure.response(),
+            Err(failure) => failure.into_response(),
         }
     };
     let status = response.status();
@@ -471,18 +441,9 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 fn not_grpc(site: &StatusSite) -> Response {
     let grpc = &site.here.membership.addresses().grpc;
     let message = format!("this is the HTTP port of a RangeKV store; gRPC is at {grpc}");
-    let mut response = Response::new(Body::empty());
-    let headers = response.headers_mut();
-    for (name, value) in [
-        ("content-type", "application/grpc"),
-        ("grpc-status", "12"),
-        ("grpc-message", &message),
-    ] {
-        if let Ok(value) = HeaderValue::from_str(value) {
-            headers.insert(name, value);
-        }
-    }
-    response
+    let code = [("content-type", "application/grpc"), ("grpc-status", "12")];
+    let message = HeaderValue::try_from(message).ok();
+    (code, message.map(|it| [("grpc-message", it)]), ()).into_response()
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use super::routes::{self, StatusSite};
 use axum::extract::ConnectInfo;
 use axum::http::header::{HeaderValue, CONNECTION};
+use axum::http::HeaderMap;
 use axum::Router;
 use bytes::Bytes;
 use futures::TryFutureExt;
@@ -57,10 +58,8 @@ pub struct FrontendCounters {
 impl FrontendCounters {
     /// Counters of the status port, with one request counter for each of `paths`.
     pub fn status(paths: Vec<&'static str>) -> Arc<Self> {
-        let metrics = FrontendMetrics::new(
-            paths,
-            &["400", "401", "403", "404", "405", "415", "421", "503"],
-        );
+        let errors = &["400", "401", "403", "404", "405", "415", "421", "503"];
+        let metrics = FrontendMetrics::new(paths, errors);
         Self::new(metrics, STATUS_CONNECTIONS_MAX)
     }
 
@@ -94,10 +93,8 @@ impl FrontendCounters {
 
 /// Serves the site until the future is dropped.
 pub async fn serve(gate: Acceptor, site: Arc<StatusSite>) -> anyhow::Result<()> {
-    let counted = CountedListener::new(gate, site.http.clone());
-    counted
-        .serve(routes::routes(site), std::future::pending())
-        .await;
+    let (counters, closing) = (site.http.clone(), std::future::pending());
+    counters.serve(gate, routes::routes(site), closing).await;
     Ok(())
 }
 
@@ -105,50 +102,48 @@ pub async fn serve(gate: Acceptor, site: Arc<StatusSite>) -> anyhow::Result<()> 
 #[derive(Clone)]
 pub struct RequestConnection(pub Arc<PeerInfo>);
 
-/// A port whose connections are counted.
-pub struct CountedListener {
-    gate: Acceptor,
-    counters: Arc<FrontendCounters>,
-}
-
-impl CountedListener {
-    /// Counts the connections of `gate` in `counters`.
-    pub fn new(gate: Acceptor, counters: Arc<FrontendCounters>) -> Self {
-        CountedListener { gate, counters }
-    }
-
-    /// Serves `app` until [`CLOSE_DELAY`] after `closing` ends; requests that were read are answered. The app must check each [`RequestConnection`].
-    pub async fn serve(self, app: Router, closing: impl Future<Output = ()>) {
+/// Serving a port, whose connections are counted here.
+impl FrontendCounters {
+    /// Serves `app` until [`CLOSE_DELAY`] after `end`; requests that were read are answered. The app must check each [`RequestConnection`].
+    pub async fn serve(
+        self: Arc<Self>,
+        gate: Acceptor,
+        app: Router,
+        end: impl Future<Output = ()>,
+    ) {
         let handle = move |visitor, mut request: Request<Incoming>| {
-            request
-                .extensions_mut()
-                .insert(ConnectInfo(RequestConnection(visitor)));
+            let connection = ConnectInfo(RequestConnection(visitor));
+            request.extensions_mut().insert(connection);
             app.clone().oneshot(request)
         };
-        self.serve_by(handle, closing).await;
+        self.serve_by(gate, handle, end).await;
     }
 
     /// As [`serve`](Self::serve), for a frontend with one handler. Axum's router, layers and extractors would add to the time
     /// of each request. The handler must check each visitor.
-    pub async fn serve_by<H, F, B>(mut self, handle: H, closing: impl Future<Output = ()>)
-    where
+    pub async fn serve_by<H, F, B>(
+        self: Arc<Self>,
+        mut gate: Acceptor,
+        handle: H,
+        end: impl Future<Output = ()>,
+    ) where
         H: Fn(Arc<PeerInfo>, Request<Incoming>) -> F + Clone + Send + 'static,
         F: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: std::error::Error + Send + Sync,
     {
-        let (counters, is_closing) = (self.counters.clone(), Arc::<AtomicBool>::default());
+        let is_closing = Arc::<AtomicBool>::default();
         let closing = async {
-            closing.await;
+            end.await;
             is_closing.store(true, Ordering::Relaxed);
-            if counters.accepted() > 0 {
+            if self.accepted() > 0 {
                 tokio::time::sleep(CLOSE_DELAY).await;
             }
         };
         let (mut closing, close) = (pin!(closing), watch::Sender::new(()));
         loop {
             let (stream, visitor) = tokio::select! {
-                accepted = self.accept() => accepted,
+                accepted = self.accept(&mut gate) => accepted,
                 () = &mut closing => break,
             };
             let (handle, is_closing) = (handle.clone(), is_closing.clone());
@@ -156,7 +151,10 @@ impl CountedListener {
                 let (visitor, version) = (visitor.clone(), request.version());
                 let responds = handle(visitor.clone(), request);
                 let is_last = is_closing.load(Ordering::Relaxed);
-                responds.map_ok(move |response| see_off(&visitor, version, is_last, response))
+                responds.map_ok(move |mut response| {
+                    see_off(&visitor, version, is_last, response.headers_mut());
+                    response
+                })
             });
             let mut closes = close.subscribe();
             tokio::spawn(async move {
@@ -175,30 +173,28 @@ impl CountedListener {
                 }
             });
         }
-        drop(self);
+        drop(gate);
         close.send_replace(());
         close.closed().await;
     }
 
     /// The next connection that there is room for.
-    async fn accept(&mut self) -> (CountedStream, Arc<PeerInfo>) {
-        let counters = &self.counters;
+    async fn accept(self: &Arc<Self>, gate: &mut Acceptor) -> (CountedStream, Arc<PeerInfo>) {
         loop {
-            let (stream, visitor) = self.gate.next().await;
-            let connections = counters.connections();
-            if connections >= counters.connections_max
-                || connections >= CONNECTIONS_MIN && !is_safe(0)
+            let (stream, visitor) = gate.next().await;
+            let connections = self.connections();
+            if connections >= self.connections_max || connections >= CONNECTIONS_MIN && !is_safe(0)
             {
-                counters.refused.fetch_add(1, Ordering::Relaxed);
+                self.refused.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
             if visitor.is_at_open_port() {
                 visitor.trust();
             }
-            let number = counters.accepted.fetch_add(1, Ordering::Relaxed);
+            let number = self.accepted.fetch_add(1, Ordering::Relaxed);
             let counted = CountedStream {
                 stream,
-                counters: counters.clone(),
+                counters: self.clone(),
                 number,
                 unanswered_bytes: 0,
             };
@@ -208,17 +204,10 @@ impl CountedListener {
 }
 
 /// Ends a connection with its answer if that `is_last`, or if it is unauthenticated. Otherwise its end could cut a later request.
-fn see_off<B>(
-    visitor: &PeerInfo,
-    version: Version,
-    is_last: bool,
-    mut response: Response<B>,
-) -> Response<B> {
+fn see_off(visitor: &PeerInfo, version: Version, is_last: bool, headers: &mut HeaderMap) {
     if (is_last || !visitor.is_trusted()) && version < Version::HTTP_2 {
-        let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    response
 }
 
 /// A connection whose bytes are counted.

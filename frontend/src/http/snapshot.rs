@@ -86,8 +86,12 @@ impl StatusSnapshot {
     async fn take(node: &RunningNode) -> Result<Self, HttpError> {
         let overview = ClusterAdmin::of(node).overview().await;
         let overview = overview.map_err(|failure| HttpError::unavailable(failure.to_string()))?;
-        let mut snapshot =
-            StatusSnapshot::new(me(node), rangekv_runtime::clock::wall_ms(), overview);
+        let me = AnsweringStore {
+            store: node.identity.store,
+            name: node.identity.name.clone(),
+            version: env!("CARGO_PKG_VERSION"),
+        };
+        let mut snapshot = Self::new(me, rangekv_runtime::clock::wall_ms(), overview);
         snapshot.layout = node.layout();
         if snapshot.is_of_leader() {
             snapshot.backfills = backfills(node).await;
@@ -184,9 +188,8 @@ impl StatusSnapshot {
 
 /// The indexes that are being filled. The page does without them if the catalog does not answer at once.
 async fn backfills(node: &RunningNode) -> Vec<Value> {
-    let read = node
-        .client
-        .placement(Kind::ReadTables(ReadTables {}), AGE_MAX);
+    let question = Kind::ReadTables(ReadTables {});
+    let read = node.client.placement(question, AGE_MAX);
     let tables = read.await.map_or(Vec::new(), |reply| reply.tables);
     let mut all = Vec::new();
     for table in tables.iter().filter(|table| !table.deleting) {
@@ -227,10 +230,9 @@ fn databases(range: &RangeInfo) -> Option<[(u8, u16); 2]> {
         .filter(|db| db.slot_at(&start) < keys::SLOTS && is_before_end(&db.header(0)));
     let first = held.next()?;
     let last = held.next_back().unwrap_or(first);
-    let after = if end.is_empty() {
-        keys::SLOTS
-    } else {
-        last.slot_at(&end)
+    let after = match &end[..] {
+        [] => keys::SLOTS,
+        end => last.slot_at(end),
     };
     let is_shared = after < keys::SLOTS && is_before_end(&last.header(after));
     Some([
@@ -258,11 +260,7 @@ fn slots(range: &RangeInfo) -> Value {
             after.saturating_sub(1)
         }
     };
-    if first <= last && first < keys::SLOTS {
-        json!([first, last])
-    } else {
-        Value::Null
-    }
+    json!((first <= last && first < keys::SLOTS).then_some([first, last]))
 }
 
 /// The name and addresses of a store. Part of errors that another store may be able to avoid.
@@ -273,15 +271,6 @@ pub fn hint(store: &StoreInfo) -> Value {
         "grpc_address": store.grpc_address,
         "http_address": store.http_address,
     })
-}
-
-/// Describes this store as the answerer.
-pub fn me(node: &RunningNode) -> AnsweringStore {
-    AnsweringStore {
-        store: node.identity.store,
-        name: node.identity.name.clone(),
-        version: env!("CARGO_PKG_VERSION"),
-    }
 }
 
 #[cfg(test)]

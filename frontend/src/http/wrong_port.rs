@@ -5,7 +5,7 @@ use super::answer::HttpError;
 use axum::extract::{Request, State};
 use axum::http::Version;
 use axum::middleware::{from_fn_with_state, Next};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use std::sync::Arc;
 use tonic::service::Routes;
 
@@ -23,7 +23,7 @@ pub fn tell_http_clients(routes: Routes, scheme: &str, http: &str) -> Routes {
 
 async fn answer(State(message): State<Arc<str>>, request: Request, next: Next) -> Response {
     if request.version() < Version::HTTP_2 {
-        HttpError::Misdirected(message.to_string()).response()
+        HttpError::Misdirected(message.to_string()).into_response()
     } else {
         next.run(request).await
     }

@@ -54,12 +54,9 @@ fn field(fields: &mut Map<String, Value>, name: &str) -> Result<Bytes, String> {
 
 /// The key that a query names.
 pub fn key(query: &Query) -> Result<Bytes, HttpError> {
-    match query.bytes("key") {
-        Some(key) => Ok(Bytes::copy_from_slice(key)),
-        None => Err(HttpError::BadRequest(
-            "which key? Expected ?key=…, percent-encoded".into(),
-        )),
-    }
+    let missing = || "which key? Expected ?key=…, percent-encoded".into();
+    let key = query.bytes("key").map(Bytes::copy_from_slice);
+    key.ok_or_else(|| HttpError::BadRequest(missing()))
 }
 
 /// Adds bytes to an answer under `name`, or in Base64 under its other name.

@@ -4,16 +4,18 @@ use super::request::{key, pair, put};
 use crate::http::answer::{HttpError, JsonResponse};
 use crate::http::body::next_bytes;
 use crate::http::query::Query;
-use crate::http::server::{CountedListener, FrontendCounters};
+use crate::http::server::FrontendCounters;
 use crate::http::{browsers, guard};
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{Method, Response};
 use axum::middleware::from_fn_with_state;
+use axum::response::IntoResponse;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
 use rangekv_net::acceptor::Acceptor;
 use rangekv_node::redis::strings;
+use rangekv_node::redis::strings::StringRequestError;
 use rangekv_node::request_memory::{self as memory, tree_bytes, FREE_BYTES, NO_MEMORY};
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::reservation::copies;
@@ -57,9 +59,7 @@ pub async fn run(
         .layer(from_fn_with_state(here.access.clone(), guard::kv))
         .with_state(Arc::new(KvFrontend { here, has_password }));
     let counters = FrontendCounters::new(FrontendMetrics::new(Vec::new(), &[]), CONNECTIONS_MAX);
-    CountedListener::new(gate, counters)
-        .serve(app, closing)
-        .await;
+    counters.serve(gate, app, closing).await;
     Ok(())
 }
 
@@ -67,7 +67,7 @@ async fn serve(State(frontend): State<Arc<KvFrontend>>, request: Request) -> Res
     let (method, headers) = (request.method().clone(), request.headers().clone());
     match traced(&frontend, request).await {
         Ok(value) => JsonResponse::json(&value).response(&method, &headers),
-        Err(failure) => failure.response(),
+        Err(failure) => failure.into_response(),
     }
 }
 
@@ -99,16 +99,13 @@ async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, HttpEr
         "/kv/set" | "/kv/delete" => (Method::POST, "POST"),
         "/kv/get" | "/kv/list" => (Method::GET, "GET"),
         _ => {
-            return Err(HttpError::NotFound(format!(
-                "{path:?}: expected /kv/set, /kv/get, /kv/delete or /kv/list"
-            )))
+            let why = format!("{path:?}: expected /kv/set, /kv/get, /kv/delete or /kv/list");
+            return Err(HttpError::NotFound(why));
         }
     };
     if parts.method != method {
-        return Err(HttpError::MethodNotAllowed {
-            asked: format!("{} {path}", parts.method),
-            allowed,
-        });
+        let asked = format!("{} {path}", parts.method);
+        return Err(HttpError::MethodNotAllowed { asked, allowed });
     }
     let caller = parts.extensions.get::<Caller>();
     if let Some(anybody) = caller.filter(|caller| caller.principal.is_none()) {
@@ -120,17 +117,16 @@ async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, HttpEr
             let node = frontend.node()?;
             let (key, value) = pair(&read(body).await?)?;
             strings::set(node, &key, &value).await?;
-            Ok(success(&key, |_| ()))
+            Ok(success(&key).into())
         }
         "/kv/get" => {
             let key = key(&query)?;
-            match strings::get(frontend.node()?, &key).await? {
-                Some(value) => Ok(success(&key, |answer| put(answer, "value", &value))),
-                None => Err(HttpError::NotFound(format!(
-                    "there is no key {:?}",
-                    String::from_utf8_lossy(&key)
-                ))),
-            }
+            let value = strings::get(frontend.node()?, &key).await?;
+            let absent = || format!("there is no key {:?}", String::from_utf8_lossy(&key));
+            let value = value.ok_or_else(|| HttpError::NotFound(absent()))?;
+            let mut answer = success(&key);
+            put(&mut answer, "value", &value);
+            Ok(answer.into())
         }
         "/kv/delete" => {
             let key = key(&query)?;
@@ -140,9 +136,9 @@ async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, HttpEr
             let user = caller.and_then(|it| Some(it.principal.as_ref()?.name.to_string()));
             let series = (Kind::Keys, "0".into(), user.unwrap_or_default());
             node.note_deletion(series, deleted.into(), began);
-            Ok(success(&key, |answer| {
-                answer.insert("deleted".into(), deleted.into());
-            }))
+            let mut answer = success(&key);
+            answer.insert("deleted".into(), deleted.into());
+            Ok(answer.into())
         }
         _ => {
             let limit = query.number("limit", KEYS_MAX)?.unwrap_or(KEYS_DEFAULT);
@@ -206,12 +202,10 @@ async fn read(mut body: Body) -> Result<Vec<u8>, HttpError> {
     }
 }
 
-fn success(key: &[u8], more: impl FnOnce(&mut Map<String, Value>)) -> Value {
-    let mut answer = Map::new();
-    answer.insert("status".into(), "success".into());
+fn success(key: &[u8]) -> Map<String, Value> {
+    let mut answer = Map::from_iter([("status".into(), "success".into())]);
     put(&mut answer, "key", key);
-    more(&mut answer);
-    Value::Object(answer)
+    answer
 }
 
 impl KvFrontend {
@@ -236,13 +230,11 @@ impl KvFrontend {
     }
 }
 
-impl From<strings::StringRequestError> for HttpError {
-    fn from(failure: strings::StringRequestError) -> Self {
+impl From<StringRequestError> for HttpError {
+    fn from(failure: StringRequestError) -> Self {
         match failure {
-            strings::StringRequestError::Invalid(why) => HttpError::BadRequest(why),
-            strings::StringRequestError::Unavailable { why, leader } => {
-                HttpError::Unavailable { why, leader }
-            }
+            StringRequestError::Invalid(why) => Self::BadRequest(why),
+            StringRequestError::Unavailable { why, leader } => Self::Unavailable { why, leader },
         }
     }
 }

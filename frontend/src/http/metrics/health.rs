@@ -29,10 +29,8 @@ pub(super) fn of(failing: &[FailingCheck]) -> MetricFamily {
     series.extend(failing);
     for (name, (severity, value)) in series {
         let (name, severity) = (name.to_owned().into(), severity.name().into());
-        family.add(
-            [("check", name), ("severity", severity)],
-            SampleValue::Whole(value),
-        );
+        let labels = [("check", name), ("severity", severity)];
+        family.add(labels, SampleValue::Whole(value));
     }
     family
 }

@@ -9,18 +9,14 @@ const SILENT_MS: u64 = 5_000;
 /// Each import among `loads` has a value in each family of imports.
 pub(super) fn of(loads: &[RestoreInfo]) -> [MetricFamily; 5] {
     let family = |name, help, value: fn(&ImportInfo, u64) -> SampleValue| {
-        let imports = loads
-            .iter()
-            .filter_map(|load| Some((load, load.import.as_ref()?)));
-        imports.fold(gauge(name, help), |family, (load, import)| {
-            let silent_ms = Some(load.heard_ms_ago)
-                .filter(|ms| *ms > SILENT_MS)
-                .unwrap_or(0);
-            family.with_labels(
-                [("into", load.into.clone().into())],
-                value(import, silent_ms),
-            )
-        })
+        let mut family = gauge(name, help);
+        for load in loads {
+            let Some(import) = &load.import else { continue };
+            let silent_ms = Some(load.heard_ms_ago).filter(|ms| *ms > SILENT_MS);
+            let value = value(import, silent_ms.unwrap_or(0));
+            family.add([("into", load.into.clone().into())], value);
+        }
+        family
     };
     let lags = loads.iter().filter_map(|it| it.lag_ms);
     [

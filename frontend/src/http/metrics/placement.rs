@@ -47,6 +47,7 @@ impl PlacementGauges {
             (name, of_it.count() as u64)
         };
         let names = status.iter().map(|s| s.scheduler.name());
+        let proposals = status.iter().map(|s| s.proposed_in_all);
         let stores = state.stores.iter().map(|record| StoreId(record.store));
         let lags = stores.filter_map(|store| leader.catching_up(store));
         let view = leader.view(now_ms(), state);
@@ -56,11 +57,8 @@ impl PlacementGauges {
             catching_up: lags.fold((0, 0), |(entries, ms), lag| {
                 (entries + lag.left_entries, ms.max(lag.left_ms.unwrap_or(0)))
             }),
-            running: names.chain(["manual"]).map(running).collect(),
-            proposed: status
-                .iter()
-                .map(|s| (s.scheduler.name(), s.proposed_in_all))
-                .collect(),
+            running: names.clone().chain(["manual"]).map(running).collect(),
+            proposed: names.zip(proposals).collect(),
             under_replicated: view.under_replicated() as u64,
             moves: leader.moves().unwrap_or_default(),
         }

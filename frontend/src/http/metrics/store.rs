@@ -30,20 +30,16 @@ pub(super) fn of(
         "1 if the stream to that store is up, else 0.",
     );
     for (store, is_up) in streams {
-        up.add(
-            [("store", store.0.to_string().into())],
-            SampleValue::Whole(is_up.into()),
-        );
+        let labels = [("store", store.0.to_string().into())];
+        up.add(labels, SampleValue::Whole(is_up.into()));
     }
     let label = |read: fn(&RunningNode) -> String| node.map(read).unwrap_or_default().into();
+    let cluster = label(|it| format!("{:016x}", it.identity.cluster));
     let labels = [
         ("version", env!("CARGO_PKG_VERSION").into()),
         ("node", label(|it| it.identity.name.clone())),
         ("store", label(|it| it.identity.store.to_string())),
-        (
-            "cluster",
-            label(|it| format!("{:016x}", it.identity.cluster)),
-        ),
+        ("cluster", cluster),
     ];
     let ahead_ms = node.map_or(0, |it| it.shared.own_clock_ahead_ms());
     let routes = node.map(|it| it.client.routes()).unwrap_or_default();

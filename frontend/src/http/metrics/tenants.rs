@@ -23,22 +23,14 @@ pub(super) fn of(all: &Tenants) -> Vec<MetricFamily> {
         MetricUnit::Seconds,
         "Latency of the requests that do not block, by database or table.",
     );
-    let databases = all
-        .databases
-        .iter()
-        .map(|(db, it)| ("database", db.to_string(), it));
+    let databases = all.databases.iter();
+    let databases = databases.map(|(db, it)| ("database", db.to_string(), it));
     let tables = all.tables.values().map(|it| ("table", it.name.clone(), it));
     for (label, name, it) in databases.chain(tables.take(SERIES_MAX)) {
         let labels = [(label, Cow::from(name))];
         let (load, bound) = (&it.answered, it.maxmemory.unwrap_or(0));
-        let values = [
-            it.keys,
-            it.bytes,
-            load.requests,
-            load.errors,
-            it.evictions,
-            bound,
-        ];
+        let (requests, errors) = (load.requests, load.errors);
+        let values = [it.keys, it.bytes, requests, errors, it.evictions, bound];
         for (family, value) in sums.iter_mut().zip(values) {
             family.add(labels.clone(), SampleValue::Whole(value));
         }
@@ -53,22 +45,16 @@ pub(super) fn of(all: &Tenants) -> Vec<MetricFamily> {
     ];
     for (name, it) in all.users.iter().take(SERIES_MAX) {
         let waited = SampleValue::Number(it.throttled_ms as f64 / 1e3);
-        let values = [
-            SampleValue::Whole(it.requests),
-            SampleValue::Whole(it.bytes),
-            waited,
-        ];
-        for (family, value) in users.iter_mut().zip(values) {
+        let [requests, bytes] = [it.requests, it.bytes].map(SampleValue::Whole);
+        for (family, value) in users.iter_mut().zip([requests, bytes, waited]) {
             family.add([("user", Cow::from(name.clone()))], value);
         }
     }
-    let evicted = counter(
+    let evicted = MetricFamily::counter(
         "rangekv_evicted_keys_total",
         "Keys that this store has evicted for maxmemory.",
-    );
-    let evicted = evicted.with(SampleValue::Whole(
         all.databases.values().map(|it| it.evictions).sum(),
-    ));
+    );
     let families = sums.into_iter().chain(users).chain([latency, evicted]);
     families.filter(|it| !it.samples.is_empty()).collect()
 }

@@ -66,25 +66,24 @@ fn encode_value(
     kind: MetricKind,
     value: &SampleValue,
 ) -> Result<(), fmt::Error> {
-    match (kind, value) {
-        (MetricKind::Counter, SampleValue::Whole(n)) => {
-            encoder.encode_counter::<NoLabelSet, _, u64>(n, None)
-        }
-        (MetricKind::Counter, SampleValue::Number(n)) => {
-            encoder.encode_counter::<NoLabelSet, _, u64>(n, None)
-        }
-        (MetricKind::Gauge, SampleValue::Whole(n)) => encoder.encode_gauge(n),
-        (MetricKind::Gauge, SampleValue::Number(n)) => encoder.encode_gauge(n),
+    use MetricKind::{Counter, Gauge};
+    use SampleValue::{Histogram, Number, Whole};
+    match (value, kind) {
+        (Whole(n), Counter) => encoder.encode_counter::<NoLabelSet, _, u64>(n, None),
+        (Number(n), Counter) => encoder.encode_counter::<NoLabelSet, _, u64>(n, None),
+        (Whole(n), Gauge) => encoder.encode_gauge(n),
+        (Number(n), Gauge) => encoder.encode_gauge(n),
+        (Whole(_) | Number(_), MetricKind::Histogram) => Err(fmt::Error),
         (
-            _,
-            SampleValue::Histogram {
+            Histogram {
                 at_most,
                 count,
                 sum,
             },
+            _,
         ) => {
             let mut below = 0;
-            let mut buckets: Vec<(f64, u64)> = Vec::with_capacity(at_most.len() + 1);
+            let mut buckets = Vec::with_capacity(at_most.len() + 1);
             for (bound, cumulative) in at_most {
                 buckets.push((*bound, cumulative - below));
                 below = *cumulative;
@@ -92,6 +91,5 @@ fn encode_value(
             buckets.push((f64::INFINITY, count - below));
             encoder.encode_histogram::<NoLabelSet>(*sum, *count, &buckets, None)
         }
-        (MetricKind::Histogram, SampleValue::Whole(_) | SampleValue::Number(_)) => Err(fmt::Error),
     }
 }

@@ -4,7 +4,7 @@
 use super::answer::{bytes_response, digest, with_etag, HttpError};
 use axum::extract::Path;
 use axum::http::{header, HeaderMap, HeaderValue, StatusCode};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
      img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
@@ -67,10 +67,8 @@ pub async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
         None => {
             let known: Vec<&str> = ASSETS.iter().map(|file| file.name).collect();
             let known = known.join(", ");
-            HttpError::NotFound(format!(
-                "{name:?} is no file of the page; there are {known}"
-            ))
-            .response()
+            let why = format!("{name:?} is no file of the page; there are {known}");
+            HttpError::NotFound(why).into_response()
         }
     }
 }

@@ -86,11 +86,8 @@ pub(super) async fn meet(
         AdminError::Unknown(format!("whether it took its place: {}", status.message()))
     })?;
     let reply = reply.into_inner();
-    if reply.accepted {
-        Ok(reply::ok())
-    } else {
-        Err(AdminError::Refused(reply.reason))
-    }
+    let refused = AdminError::Refused(reply.reason);
+    reply.accepted.then(reply::ok).ok_or(refused)
 }
 
 /// Where the store takes a place, and who it is.
@@ -117,9 +114,8 @@ async fn find(
 async fn grpc_by_redis(dialer: &Dialer, address: &str) -> std::io::Result<Option<String>> {
     let ask = async {
         let mut stream = dialer.open(address, None).await?;
-        stream
-            .write_all(b"*2\r\n$4\r\nINFO\r\n$6\r\nserver\r\n")
-            .await?;
+        let info = b"*2\r\n$4\r\nINFO\r\n$6\r\nserver\r\n";
+        stream.write_all(info).await?;
         stream.flush().await?;
         let mut said = Vec::new();
         while said.len() < INFO_BYTES_MAX && stream.read_buf(&mut said).await? > 0 {

@@ -57,6 +57,8 @@ enum MigrateError {
     Server(Bytes),
 }
 
+type Result<T> = std::result::Result<T, MigrateError>;
+
 /// Carries out a `MIGRATE`; its reply.
 pub async fn run(node: &RunningNode, job: &Migration) -> Bytes {
     let mut moving = MigrationRun {
@@ -67,9 +69,8 @@ pub async fn run(node: &RunningNode, job: &Migration) -> Bytes {
         first_error: None,
     };
     for some in job.keys.chunks(KEYS_AT_ONCE) {
-        if let Err(MigrateError::Key(error) | MigrateError::Server(error)) =
-            moving.move_some(some).await
-        {
+        let moved = moving.move_some(some).await;
+        if let Err(MigrateError::Key(error) | MigrateError::Server(error)) = moved {
             return error;
         }
     }
@@ -103,7 +104,7 @@ struct DumpedKey {
 
 impl MigrationRun<'_> {
     /// Sends keys together, overwriting nothing. Then sends those again, one by one, that must overwrite something.
-    async fn move_some(&mut self, keys: &[Bytes]) -> Result<(), MigrateError> {
+    async fn move_some(&mut self, keys: &[Bytes]) -> Result<()> {
         let mut values = Vec::new();
         for read in join_all(keys.iter().map(|key| self.read(key))).await {
             values.extend(self.note(read)?.flatten());
@@ -139,11 +140,7 @@ impl MigrationRun<'_> {
     }
 
     /// Moves a key that the target has, too. `sent` is the value that this command has put there, if any.
-    async fn replace(
-        &mut self,
-        key: &Bytes,
-        mut sent: Option<DumpedKey>,
-    ) -> Result<(), MigrateError> {
+    async fn replace(&mut self, key: &Bytes, mut sent: Option<DumpedKey>) -> Result<()> {
         let stays = |why: &str| {
             let key = String::from_utf8_lossy(key);
             MigrateError::Key(reply::error(&format!("ERR '{key}' {why}, and stays here")))
@@ -194,7 +191,7 @@ impl MigrationRun<'_> {
     }
 
     /// Keeps an error that concerns one key for the reply, and gives `None` for it.
-    fn note<T>(&mut self, outcome: Result<T, MigrateError>) -> Result<Option<T>, MigrateError> {
+    fn note<T>(&mut self, outcome: Result<T>) -> Result<Option<T>> {
         if let Err(MigrateError::Key(error)) = outcome {
             self.first_error.get_or_insert(error);
             return Ok(None);
@@ -203,7 +200,7 @@ impl MigrationRun<'_> {
     }
 
     /// The idle connection, or a new one. Dropping it ends its transaction.
-    async fn connection(&mut self) -> Result<TargetConnection, MigrateError> {
+    async fn connection(&mut self) -> Result<TargetConnection> {
         match self.idle.take() {
             Some(server) => Ok(server),
             None => TargetConnection::connect(self.job, self.node.identity.cluster).await,
@@ -211,7 +208,7 @@ impl MigrationRun<'_> {
     }
 
     /// The key's current value; `None` if there is no such key.
-    async fn read(&self, key: &Bytes) -> Result<Option<DumpedKey>, MigrateError> {
+    async fn read(&self, key: &Bytes) -> Result<Option<DumpedKey>> {
         let record_key = keys::record_key(self.job.from_db, key);
         let lock_keys =
             [migrate::mark(&record_key), record_key].map(|lock_key| (lock_key, Bytes::new()));
@@ -250,16 +247,14 @@ impl MigrationRun<'_> {
     }
 
     /// Removes a key that the target has taken, unless it is only copied. `false` if it may have changed, and stays.
-    async fn finish(&self, value: &DumpedKey) -> Result<bool, MigrateError> {
+    async fn finish(&self, value: &DumpedKey) -> Result<bool> {
         if self.job.copies {
             return Ok(true);
         }
         let key = &value.key;
         let watched = [(keys::record_key(self.job.from_db, key), value.stamp.clone())];
-        let commands = [
-            command("DEL", key),
-            vec![InternalCommand::Migrated.arg(), key.clone()],
-        ];
+        let mark = vec![InternalCommand::Migrated.arg(), key.clone()];
+        let commands = [command("DEL", key), mark];
         let args = exec::arguments(&watched, commands.map(|args| self.encode(&args)).to_vec());
         let done = self.evaluate(key, false, &args).await?;
         let Some(replies) = parse::array(&done) else {
@@ -272,7 +267,7 @@ impl MigrationRun<'_> {
     }
 
     /// Whether a `MIGRATE` has removed the key since this value was read, or the leader can't tell.
-    async fn may_have_migrated(&self, value: &DumpedKey) -> Result<bool, MigrateError> {
+    async fn may_have_migrated(&self, value: &DumpedKey) -> Result<bool> {
         let mark = migrate::mark(&keys::record_key(self.job.from_db, &value.key));
         let check = exec::arguments(&[(mark, value.stamp.clone())], Vec::new());
         let unchanged = self.evaluate(&value.key, true, &check).await?;
@@ -284,12 +279,7 @@ impl MigrationRun<'_> {
     }
 
     /// Evaluates a command in the range of `key`.
-    async fn evaluate(
-        &self,
-        key: &[u8],
-        reads: bool,
-        args: &[Bytes],
-    ) -> Result<Bytes, MigrateError> {
+    async fn evaluate(&self, key: &[u8], reads: bool, args: &[Bytes]) -> Result<Bytes> {
         let record_key = keys::record_key(self.job.from_db, key);
         let command = RangeCommand::at(record_key, EvaluatorId::REDIS, reads, self.encode(args));
         let answer = self.node.client.within(TIME_MAX).command(command).await;
@@ -325,7 +315,7 @@ impl DumpedKey {
     }
 
     /// Whether the target has this value, with this expiry.
-    async fn is_at(&self, server: &mut TargetConnection) -> Result<bool, MigrateError> {
+    async fn is_at(&self, server: &mut TargetConnection) -> Result<bool> {
         let Some((payload, ttl_ms)) = server.read(&self.key).await? else {
             return Ok(false);
         };

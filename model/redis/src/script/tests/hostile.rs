@@ -1,8 +1,8 @@
 //! Scripts that try to end the process, or to leave something behind for the next user. A failure here may be a signal.
 
 use crate::harness::Keyspace;
-use crate::script::*;
 use crate::layout::keys::Database;
+use crate::script::*;
 use std::collections::BTreeSet;
 
 /// Makes `t`, a small table that stands for 100 GiB.

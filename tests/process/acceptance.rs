@@ -34,12 +34,12 @@ macro_rules! drills {
 drills! {
     #[ignore = "long tier"] backups,
     compose,
+    #[ignore = "long tier"] disk_space,
     #[ignore = "long tier"] docker,
     #[ignore = "long tier"] faults,
     guides,
     image,
     #[ignore = "long tier"] placement,
-    #[ignore = "long tier"] disk_space,
     #[ignore = "long tier"] six,
     upgrade,
     vms,

@@ -18,6 +18,7 @@ pub mod config;
 pub mod consistent_read;
 pub mod engine;
 pub mod event;
+pub mod inspection;
 pub mod journal;
 pub mod locks;
 pub mod log;

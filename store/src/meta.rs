@@ -9,7 +9,8 @@
 //! - `00 | range id, 8 bytes big-endian | 'g'`: the range's role in a merge, [`MergeRole`], if it has one;
 //! - `00 | range id, 8 bytes big-endian | 'x'`: instead of all these: the range that absorbed this one, [`MergeTombstone`].
 //!
-//! Range 0, which does not exist, stands for the store: its record 'l' names the store's raft log (u64, big-endian).
+//! Range 0, which does not exist, stands for the store: its record 'l' names the store's raft log, and 'c' counts its splits and merges
+//! (each u64, big-endian).
 
 use crate::codec::{get_byte, get_varint, put_varints, CorruptBytes};
 use crate::engine::WriteBatch;
@@ -236,6 +237,22 @@ pub fn merging_key(range: RangeId) -> Bytes {
 /// Key of the number that the store's raft log has.
 pub fn log_key() -> Bytes {
     key(RangeId(0), b'l')
+}
+
+/// Key of [`bounds_changes`].
+pub fn bounds_changes_key() -> Bytes {
+    key(RangeId(0), b'c')
+}
+
+/// The number of splits and merges that the store has counted. It never falls in a durable state.
+pub fn bounds_changes(view: &dyn View) -> u64 {
+    decode_number(view.get(&bounds_changes_key()))
+}
+
+/// The number in one of the store's records; 0 if there is no such record.
+pub fn decode_number(record: Option<Bytes>) -> u64 {
+    let bytes = record.and_then(|record| record.first_chunk().copied());
+    bytes.map_or(0, u64::from_be_bytes)
 }
 
 /// Key of [`MergeTombstone`].

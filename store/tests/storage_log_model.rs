@@ -513,6 +513,9 @@ fn a_missing_segment_is_noticed() {
     let error = SegmentedLog::open(disk.clone(), config).err().unwrap();
     assert!(matches!(error, LogError::Missing(2)), "{error}");
     disk.remove(1).unwrap();
+    let error = SegmentedLog::open(disk.clone(), config).err().unwrap();
+    assert!(matches!(error, LogError::Missing(1)), "{error}");
+    disk.write_mark(b"").unwrap();
     let error = SegmentedLog::open(disk, config).err().unwrap();
     assert!(
         matches!(error, LogError::Gap { truncated: 0, .. }),
@@ -561,7 +564,7 @@ fn a_lying_disk_yields_an_old_state_or_a_refusal() {
     println!("refused: {refused}");
 }
 
-/// A flipped bit is noticed, or costs only records at the very end that no durable record vouches for.
+/// A flipped bit is noticed, or costs nothing.
 #[test]
 fn flipped_bits_are_noticed() {
     for seed in seeds(100) {
@@ -574,9 +577,6 @@ fn flipped_bits_are_noticed() {
             for _ in 0..60 {
                 for _ in 0..1 + rng.below(4) {
                     operate(rng, &mut log, &mut model);
-                }
-                if log.has_staged() {
-                    model.records.push(model.now.clone());
                 }
                 log.write().unwrap();
                 log.sync().unwrap();
@@ -593,13 +593,7 @@ fn flipped_bits_are_noticed() {
                 match SegmentedLog::open(disk.fork(), config) {
                     Err(LogError::Corrupt { .. } | LogError::Format { .. }) => {}
                     Err(error) => panic!("segment {id} byte {offset}: {error}"),
-                    Ok((_, recovered)) => {
-                        let newest = model.records.len() - 2;
-                        assert!(
-                            model.records[newest..].contains(&recovered) || recovered == model.now,
-                            "segment {id} byte {offset}: more than the last record is lost"
-                        );
-                    }
+                    Ok((_, found)) => assert!(found == model.now, "segment {id} byte {offset}"),
                 }
                 disk.flip(id, offset, mask);
             }
@@ -638,6 +632,12 @@ impl LogDisk for Stubborn {
     }
     fn reader(&mut self, id: u64) -> io::Result<Box<dyn SegmentReader>> {
         self.disk.reader(id)
+    }
+    fn write_mark(&mut self, mark: &[u8]) -> io::Result<()> {
+        self.disk.write_mark(mark)
+    }
+    fn read_mark(&mut self) -> io::Result<Vec<u8>> {
+        self.disk.read_mark()
     }
     fn retire(&mut self, id: u64) -> io::Result<()> {
         self.disk.retire(id)

@@ -20,6 +20,7 @@ use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::statistics::{RecentWrites, StatisticsEngine};
 use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use rangekv_store::engine::StateEngine;
+use rangekv_store::inspection::inspect;
 use rangekv_store::journal::StoreJournals;
 use rangekv_store::log::disk::FileDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
@@ -65,7 +66,8 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
         .identity()
         .context("a store that is no member holds no data")?;
     let (state, log) = membership.with_data(|data| (data.state(), data.log()));
-    // First: it locks its directory, the log does not.
+    let records = inspect(&state, &log)?;
+    membership.with_data(|data| data.check_state(&records))?;
     let records_bytes = (memory.cache / 4).min(RECORDS_BYTES_MAX);
     let recent_bytes = records_bytes / 8;
     let config = RocksConfig {
@@ -74,7 +76,6 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
         ..RocksConfig::default()
     };
     let rocks = Arc::new(RocksEngine::open(&state, &config)?);
-    membership.with_data(|data| data.check_state(&*rocks))?;
     let shared = Arc::new(StoreShared::default());
     let recent = RecentWrites::new(usize::try_from(recent_bytes)?, rand::random());
     let statistics = Arc::new(StatisticsEngine::open(rocks, &RedisModel).with_cache(recent));

@@ -20,7 +20,7 @@ pub mod threads;
 mod tuning;
 mod view;
 
-pub use open::{open_files_max, OpenError, RocksConfig};
+pub use open::{open_files_max, read_local_records, OpenError, RocksConfig};
 
 use super::tombstone_spans::TombstoneSpans;
 use super::{

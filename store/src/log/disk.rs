@@ -59,6 +59,12 @@ pub trait LogDisk: Send {
     /// perhaps later.
     fn remove(&mut self, id: u64) -> io::Result<()>;
 
+    /// Replaces the sync mark, a few bytes that lie apart from the segments. A power cut may bring an earlier one back.
+    fn write_mark(&mut self, mark: &[u8]) -> io::Result<()>;
+
+    /// Reads the sync mark. It is empty if there is none.
+    fn read_mark(&mut self) -> io::Result<Vec<u8>>;
+
     /// Frees the space that is kept for further segments, except that of the next one.
     fn trim_spares(&mut self) -> io::Result<()> {
         Ok(())

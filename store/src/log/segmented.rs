@@ -16,12 +16,14 @@
 //!   torn tail. Segments are removed oldest first.
 //! - A rewritten copy says only what was true at its place in the sequence. The group's later
 //!   operations follow it, so a copy never overrides a newer truncation.
+//! - A log that has less than its [sync mark](sync_mark) says is not opened, and not changed.
 //! - Bytes after the tail of the last segment are erased before anything is appended there.
 
 mod codec;
 mod entry_locations;
 mod index;
 mod replay;
+mod sync_mark;
 
 use super::disk::LogDisk;
 use super::{entry_bytes, GroupLog, RaftLog, ReadWork, RecoveredLog, SyncJob, Tombstone};
@@ -33,6 +35,7 @@ use rangekv_proto::RangeId;
 use replay::Replay;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use sync_mark::SyncMark;
 
 /// Capacity of the staging buffer that is kept between rounds, bytes.
 const STAGED_CAPACITY_MAX: usize = 1 << 20;
@@ -67,12 +70,8 @@ pub enum LogError {
     /// The disk returned an error.
     #[error("raft log: {0}")]
     Io(#[from] io::Error),
-    /// Synced data is damaged. This store's copy of the log can no longer be trusted: its replicas
-    /// are to be removed, and created again on an empty store.
-    #[error(
-        "raft log segment {segment:016x} is damaged at byte {offset} ({detail}): \
-         replace this store by an empty one, its replicas live on elsewhere"
-    )]
+    /// Synced data is damaged.
+    #[error("raft log segment {segment:016x}.log is damaged at byte {offset} ({detail})")]
     Corrupt {
         /// The segment, which is a file name in hexadecimal.
         segment: u64,
@@ -82,15 +81,12 @@ pub enum LogError {
         detail: String,
     },
     /// A segment is gone.
-    #[error(
-        "raft log segment {0:016x} is missing: restore the file, or replace this store by an \
-         empty one, its replicas live on elsewhere"
-    )]
+    #[error("raft log segment {0:016x}.log is missing")]
     Missing(u64),
     /// Entries of a group are gone.
     #[error(
         "raft log of range {group}: truncated at {truncated}, but entries begin at {first}: \
-         a segment is missing; replace this store by an empty one"
+         a segment is missing"
     )]
     Gap {
         /// The range whose log has the gap.
@@ -165,6 +161,11 @@ fn entry_size(entry: &Entry) -> u32 {
     u32::try_from(entry_bytes(entry)).unwrap_or(u32::MAX)
 }
 
+/// Reads the log from the disk as [`SegmentedLog::open`] does, but changes nothing.
+pub fn read(disk: &mut impl LogDisk) -> Result<RecoveredLog, LogError> {
+    Replay::all(disk)?.finish()
+}
+
 impl<D: LogDisk> SegmentedLog<D> {
     /// Reads the log from the disk, erases a torn tail, and makes the rest durable.
     pub fn open(mut disk: D, config: LogConfig) -> Result<(Self, RecoveredLog), LogError> {
@@ -172,45 +173,33 @@ impl<D: LogDisk> SegmentedLog<D> {
             config.segment_bytes > 0 && config.target_bytes > 0,
             "sizes are positive: {config:?}"
         );
-        let ids = disk.list()?;
-        let mut replay = Replay::default();
-        let last = ids.last().copied();
-        // The very first segment begins at sequence 1. A later segment is the first on disk only if
-        // its own beginning is known to be durable.
-        let mut expected = (ids.first() == Some(&1)).then_some(1);
-        for (i, &id) in ids.iter().enumerate() {
-            if id != ids[0] + i as u64 {
-                return Err(LogError::Missing(ids[0] + i as u64));
-            }
-            let bytes = disk.read(id)?;
-            let is_last = Some(id) == last;
-            let scanned = replay.segment(id, &bytes, expected, is_last)?;
-            expected = Some(scanned.next_sequence);
-            if !is_last {
-                continue;
-            }
-            let tail = &bytes[scanned.end as usize..];
-            if tail.iter().any(|&byte| byte != 0) {
+        let mut replay = Replay::all(&mut disk)?;
+        let recovered = replay.finish()?;
+        let active = replay
+            .segments
+            .last_key_value()
+            .map(|(id, it)| (*id, it.bytes));
+        match active {
+            Some((segment, offset)) if replay.has_torn_tail => {
                 tracing::info!(
-                    segment = id,
-                    offset = scanned.end,
+                    segment,
+                    offset,
                     "raft log: erasing what follows the last record"
                 );
-                disk.erase_from(id, scanned.end)?;
-            } else {
-                // A killed process may have left the last writes unsynced in the operating system.
-                disk.sync(id)?;
+                disk.erase_from(segment, offset)?;
             }
+            // A killed process may have left the last writes unsynced in the operating system.
+            Some((segment, _)) => disk.sync(segment)?,
+            None => {}
         }
-        let recovered = replay.finish()?;
-        let sequence = expected.map_or(0, |next| next - 1);
-        let log = SegmentedLog {
+        let sequence = replay.sequence;
+        let mut log = SegmentedLog {
             disk,
             config,
             groups: replay.groups,
             tombstones: replay.tombstones,
             segments: replay.segments,
-            active: last.unwrap_or(0),
+            active: active.map_or(0, |(segment, _)| segment),
             staged: vec![0; RECORD_HEADER_BYTES],
             staged_segment: 0,
             written: sequence,
@@ -224,6 +213,7 @@ impl<D: LogDisk> SegmentedLog<D> {
             poisoned: None,
         };
         log.check_invariants();
+        log.note_durable(sequence)?;
         Ok((log, recovered))
     }
 
@@ -324,16 +314,27 @@ impl<D: LogDisk> SegmentedLog<D> {
         if self.synced < self.written {
             let synced = self.disk.sync(self.active);
             synced.map_err(|error| self.poison("sync", error))?;
-            self.note_durable(self.written);
+            self.note_durable(self.written)?;
         }
         Ok(())
     }
 
     /// Notes that all records up to `sequence` are durable.
-    fn note_durable(&mut self, sequence: u64) {
+    fn note_durable(&mut self, sequence: u64) -> io::Result<()> {
         self.synced = self.synced.max(sequence);
         while let Some((_, vouched)) = pop_front_if(&mut self.vouches, |it| it.0 <= self.synced) {
             self.vouched = vouched;
+        }
+        // synced-is-marked
+        let oldest = self.segments.keys().next().copied().unwrap_or(1);
+        let mark = SyncMark {
+            sequence: self.synced,
+            oldest_segment: self.dead_through().map_or(oldest, |dead| dead + 1),
+        };
+        match self.disk.write_mark(&mark.encode()) {
+            // An earlier mark is still true, and a store on a full disk must go on to free space.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+            written => written.map_err(|error| self.poison("writing the sync mark", error)),
         }
     }
 
@@ -623,7 +624,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
             "record {sequence} of {} is durable",
             self.written
         );
-        self.note_durable(sequence);
+        self.note_durable(sequence)?;
         self.collect_garbage()
     }
 

@@ -284,6 +284,7 @@ impl Worker {
 
     /// Starts this store's replica of a range that a split in this round created.
     pub(super) fn start_split_off(&mut self, now: ClockReading, descriptor: RangeDescriptor) {
+        self.count_bounds_change();
         let range = descriptor.id;
         let store = self.config.store;
         let Some(id) = descriptor.replica_on(store).map(|r| r.id) else {
@@ -503,6 +504,7 @@ impl Worker {
 
     /// Stages a tombstone, which is kept for ever (ids-never-reused). The caller syncs it.
     pub(super) fn bury(&mut self, range: RangeId, tombstone: Tombstone) {
+        self.log_durable_bounds_changes();
         self.log.lock().destroy(range, tombstone);
         self.tombstones.insert(range, tombstone);
     }

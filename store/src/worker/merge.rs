@@ -491,6 +491,7 @@ impl Worker {
         self.dormant.insert(source, s.raw.store().to_group_log());
         self.merged.insert(source, merged);
         self.unburied.insert(source);
+        self.count_bounds_change();
     }
 
     /// Whether `snapshot` may remove this store's replica of `range`, because that range was absorbed before the

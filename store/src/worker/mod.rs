@@ -7,7 +7,7 @@
 //! [`sync_later`](Worker::sync_later) can replace the sync. Then other threads sync, and rounds go
 //! on. [`crate::replica::ready`] lists the steps of a round.
 //!
-//! Files: `lifecycle` (messages, creation and destruction of replicas), `merge`, `recovery`,
+//! Files: `lifecycle` (messages, creation and destruction of replicas), `merge`, `start_check`, `recovery`,
 //! `truncate` (log truncation), `measure`, `quiesce` (quiescence of groups, liveness of stores), `assignments` (secondary workers on
 //! other threads), `backup` (what a backup asks).
 //!
@@ -23,10 +23,11 @@ mod merge;
 mod quiesce;
 mod recovery;
 pub mod stall;
+mod start_check;
 mod truncate;
 
 pub use assignments::{AssignedRound, SecondaryWorker};
-pub use recovery::StartError;
+pub use start_check::{check_start, StartError};
 
 use self::assignments::Assignments;
 use self::measure::{lap, observe};

@@ -1,20 +1,15 @@
-//! Starts a worker over the data that a crash, or a clean stop, has left.
-//!
-//! A log has a number, drawn when the store first starts, and the state engine remembers it. So a store
-//! whose log was lost or exchanged refuses to start, whatever its ranges have applied: it may have
-//! voted, and would not remember it (votes-never-forgotten, I7). The log keeps its number as the vote of
-//! a group that does not exist, which older versions leave alone.
+//! Starts a worker over the data that a crash, or a clean stop, has left. [`check_start`] has ruled out that any of it is lost.
 //!
 //! The state engine says how far each range has applied. The log has its term, vote and entries.
 //! There are five cases:
 //! - The log has the applied entry: go on from there. Raft applies the committed entries after it again.
 //! - The log ends below the applied entry: a snapshot was installed, and a crash came before the
 //!   log was reset. The state is right, and the log begins anew.
-//! - The log knows nothing of the range. This is fine at the initial index (a split-off range that
-//!   never voted). Otherwise a part of the log is lost, and the store refuses to start.
+//! - The log knows nothing of the range: it was split off, and has never voted.
 //! - The log has a tombstone of this replica: its destruction is finished.
 //! - The state says that the range was merged into another: its log gets its tombstone.
 
+use super::start_check::{check_start, StartError, STORE_GROUP};
 use super::{Assignments, Evaluators, EventCounts, RoundDurability, Worker};
 use crate::clocks::ClusterClock;
 use crate::config::{Config, ElectionTimeoutSource};
@@ -31,34 +26,6 @@ use raft::eraftpb::HardState;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, INITIAL_INDEX, INITIAL_TERM};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-
-/// The group in the log whose vote is the log's number.
-const NUMBER: RangeId = RangeId(0);
-
-/// Why a store can't start over its data.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The store's local records in the state engine don't decode.
-    #[error("the state engine is damaged: {0}; replace this store")]
-    State(String),
-    /// The log is not the one that this store has written.
-    #[error(
-        "the raft log does not belong to the state engine: the log directory was lost or replaced, and this \
-         store could vote twice; replace this store"
-    )]
-    OtherLog,
-    /// The log has lost the votes that this store may have given in a range.
-    #[error(
-        "the raft log has no term and vote for range {range}, whose state has applied entry {applied}: \
-         a part of the log was lost, and this store could vote twice; replace this store"
-    )]
-    Amnesia {
-        /// The range whose term and vote are missing.
-        range: RangeId,
-        /// Its applied index.
-        applied: u64,
-    },
-}
 
 impl Worker {
     /// A worker without replicas.
@@ -140,8 +107,8 @@ impl Worker {
         now: ClockReading,
     ) -> Result<Worker, StartError> {
         let next_tick_ns = now.mono_ns + config.tick_ms * 1_000_000;
-        let is_empty = recovered.groups.is_empty() && recovered.tombstones.is_empty();
-        let number = recovered.groups.remove(&NUMBER);
+        check_start(&*engine, &recovered)?;
+        let number = recovered.groups.remove(&STORE_GROUP);
         let number = number.map(|group| group.hard_state.vote);
         let log = Arc::new(SharedLog::new(log));
         let mut worker = Worker {
@@ -152,18 +119,12 @@ impl Worker {
         };
         worker.use_secondary_workers(0);
         let ranges = meta::all_ranges(&*worker.engine).map_err(StartError::State)?;
-        match worker.engine.get(&meta::log_key()) {
-            Some(expected) if number.is_none_or(|n| n.to_be_bytes() != expected[..]) => {
-                return Err(StartError::OtherLog);
-            }
-            Some(_) => {}
-            // Written by a version that gave logs no number.
-            None if is_empty && !ranges.is_empty() => return Err(StartError::OtherLog),
-            None => worker.number_log(number),
+        if worker.engine.get(&meta::log_key()).is_none() {
+            worker.number_log(number);
         }
         let merged = meta::all_merged(&*worker.engine).map_err(StartError::State)?;
         worker.recover_merged(merged);
-        let latest_ms = worker.start_ranges(now, ranges)?;
+        let latest_ms = worker.start_ranges(now, ranges);
         worker.ban_votes(now);
         worker.clocks = ClusterClock::new(now, latest_ms);
         worker
@@ -180,7 +141,7 @@ impl Worker {
         &mut self,
         now: ClockReading,
         ranges: Vec<(ReplicaId, RangeDescriptor, ApplyState)>,
-    ) -> Result<u64, StartError> {
+    ) -> u64 {
         let mut latest_ms = 0;
         // Only ranges with a descriptor start; other logs stay dormant (descriptor-before-start, I6).
         for (id, descriptor, applied) in ranges {
@@ -199,12 +160,6 @@ impl Worker {
                 continue;
             }
             let log = self.dormant.remove(&range).unwrap_or_default();
-            if log.hard_state.term == 0 {
-                return Err(StartError::Amnesia {
-                    range,
-                    applied: applied.index,
-                });
-            }
             let truncated = (log.truncated_index, log.truncated_term);
             let log = self.repair(range, log, applied);
             let is_anew = truncated != (log.truncated_index, log.truncated_term);
@@ -219,19 +174,14 @@ impl Worker {
                     .sync_before_speaking();
             }
         }
-        Ok(latest_ms)
+        latest_ms
     }
 
     /// Gives the log a number, if it has none, and has the state engine remember it. The state engine
     /// never names a number that the log may lose.
     fn number_log(&mut self, number: Option<u64>) {
         let number = number.unwrap_or_else(|| {
-            let hard_state = HardState {
-                term: INITIAL_TERM,
-                vote: self.config.boot_id,
-                ..HardState::default()
-            };
-            self.log.lock().set_hard_state(NUMBER, &hard_state);
+            self.log_store_group(self.config.boot_id, 0);
             self.write_and_sync();
             self.config.boot_id
         });
@@ -242,6 +192,35 @@ impl Worker {
         );
         self.engine.write(&batch);
         self.engine.flush();
+    }
+
+    fn log_store_group(&self, number: u64, bounds_changes: u64) {
+        let hard_state = HardState {
+            term: INITIAL_TERM,
+            vote: number,
+            commit: bounds_changes,
+            ..HardState::default()
+        };
+        self.log.lock().set_hard_state(STORE_GROUP, &hard_state);
+    }
+
+    /// Counts a split or a merge that the state engine has been given.
+    pub(super) fn count_bounds_change(&self) {
+        let count = meta::bounds_changes(&*self.engine) + 1;
+        let mut batch = WriteBatch::default();
+        batch.put(meta::bounds_changes_key(), count.to_be_bytes().to_vec());
+        self.engine.write(&batch);
+    }
+
+    /// Stages in the log how many splits and merges are durable. The log of a replica is about to go, which could have repeated them.
+    pub(super) fn log_durable_bounds_changes(&self) {
+        let durable = |key: Bytes| meta::decode_number(self.engine.get_durable(&key));
+        if let (number @ 1.., count @ 1..) = (
+            durable(meta::log_key()),
+            durable(meta::bounds_changes_key()),
+        ) {
+            self.log_store_group(number, count);
+        }
     }
 
     fn repair(&mut self, range: RangeId, mut log: GroupLog, applied: ApplyState) -> GroupLog {
@@ -262,13 +241,7 @@ impl Worker {
                 .lock()
                 .reset(range, applied.index, applied.term, &log.hard_state);
         }
-        let last = log.last_index();
         log.hard_state.commit = log.hard_state.commit.max(applied.index);
-        assert!(
-            log.hard_state.commit <= last,
-            "range {range}: commit {} beyond the log's end {last}",
-            log.hard_state.commit
-        );
         log
     }
 }

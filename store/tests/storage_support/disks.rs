@@ -180,6 +180,14 @@ impl LogDisk for CrashDisk {
         self.inner.lock().disk().reader(id)
     }
 
+    fn write_mark(&mut self, mark: &[u8]) -> io::Result<()> {
+        self.inner.lock().disk().write_mark(mark)
+    }
+
+    fn read_mark(&mut self) -> io::Result<Vec<u8>> {
+        self.inner.lock().disk().read_mark()
+    }
+
     fn retire(&mut self, id: u64) -> io::Result<()> {
         let mut inner = self.inner.lock();
         inner.check()?;

@@ -10,6 +10,7 @@ use rangekv_proto::hex::hex;
 use rangekv_proto::internal::StoreRecord;
 use rangekv_proto::RangeId;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
+use rangekv_store::inspection::inspect;
 use rangekv_store::log::disk::FileDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::Tombstone;
@@ -51,8 +52,8 @@ impl StoppedStore {
             "{} has never run: its first ranges are not made yet",
             identity.name
         );
+        data.check_state(&inspect(&data.state(), &data.log())?)?;
         let engine = RocksEngine::open(&data.state(), &RocksConfig::default())?;
-        data.check_state(&engine)?;
         let (log, mut recovered) =
             SegmentedLog::open(FileDisk::open(&data.log())?, LogConfig::default())?;
         let mut survivors = BTreeMap::new();

@@ -2,9 +2,12 @@
 
 use super::damage::DamagedFiles;
 use super::threads::CompactionThreads;
+use crate::engine::mem::MemEngine;
+use crate::engine::{StateEngine, WriteBatch};
+use crate::meta;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, InfoLogger, LruCacheOptions,
-    Options, DB,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, ErrorKind, InfoLogger,
+    LruCacheOptions, Options, ReadOptions, DB,
 };
 use rustix::process::{getrlimit, Resource};
 use std::fs;
@@ -60,8 +63,16 @@ pub enum OpenError {
         /// What RocksDB said.
         message: String,
     },
+    /// The machine lacks something else, such as file descriptors. The files may be sound.
+    #[error("the state engine in {path} cannot be opened now ({message})")]
+    Unavailable {
+        /// The engine's directory.
+        path: PathBuf,
+        /// What RocksDB said.
+        message: String,
+    },
     /// The directory's content is damaged, or is not RangeKV's.
-    #[error("the state engine in {path} cannot be opened ({message}): if its files are damaged, replace this store by an empty one, its replicas live on elsewhere")]
+    #[error("the state engine in {path} cannot be opened ({message})")]
     Damaged {
         /// The engine's directory.
         path: PathBuf,
@@ -100,7 +111,13 @@ impl OpenError {
                 source: io::Error::new(io::ErrorKind::PermissionDenied, message),
             };
         }
-        OpenError::Damaged { path, message }
+        let is_damage = error.kind() == ErrorKind::Corruption
+            || text.contains("no such file")
+            || text.contains("input/output error");
+        match is_damage {
+            true => OpenError::Damaged { path, message },
+            false => OpenError::Unavailable { path, message },
+        }
     }
 }
 
@@ -203,6 +220,49 @@ fn options(config: &RocksConfig, cache: &Cache) -> Result<Options, rocksdb::Erro
     options.get_options_from_string(others.join(";"))
 }
 
+/// Whether `data` holds a database. Fails if it has lost the file `CURRENT`: RocksDB would begin a new one, and delete all tables.
+fn has_database(dir: &Path, data: &Path) -> Result<bool, OpenError> {
+    let paths = fs::read_dir(data).and_then(|files| files.map(|file| Ok(file?.path())).collect());
+    let paths: Vec<PathBuf> = match paths {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        paths => paths.map_err(|error| OpenError::io(dir, error))?,
+    };
+    let current = data.join("CURRENT");
+    let has_records = |path: &PathBuf| {
+        path.extension()
+            .is_some_and(|it| it == "sst" || it == "blob")
+    };
+    if !paths.contains(&current) && paths.iter().any(has_records) {
+        return Err(OpenError::Damaged {
+            path: dir.into(),
+            message: format!("{} is missing", current.display()),
+        });
+    }
+    Ok(paths.contains(&current))
+}
+
+/// A copy of the store's [local records](crate::meta) in the engine of `dir`, which may be new. Changes no file.
+pub fn read_local_records(dir: &Path) -> Result<MemEngine, OpenError> {
+    let (data, records) = (dir.join("db"), MemEngine::new());
+    if !has_database(dir, &data)? {
+        return Ok(records);
+    }
+    let read = || {
+        let options = options(&RocksConfig::default(), &block_cache(1 << 20))?;
+        let db = DB::open_for_read_only(&options, &data, false)?;
+        let bounds = (&[0][..], meta::DERIVED.0);
+        let mut iterator = super::view::seek(&db, ReadOptions::default(), bounds, false);
+        let mut batch = WriteBatch::default();
+        while let Some((key, value)) = iterator.item() {
+            batch.put(key.to_vec(), value.to_vec());
+            iterator.next();
+        }
+        iterator.status().map(|()| batch)
+    };
+    records.write(&read().map_err(|error| OpenError::rocks(dir, &error))?);
+    Ok(records)
+}
+
 /// The database of `dir`, the threads that compact it, its empty staging directory, and the files that are known to be damaged.
 pub(super) fn open(
     dir: &Path,
@@ -211,6 +271,7 @@ pub(super) fn open(
     logger: InfoLogger,
 ) -> Result<(DB, CompactionThreads, PathBuf, DamagedFiles), OpenError> {
     let (data, staging) = (dir.join("db"), dir.join("staging"));
+    has_database(dir, &data)?;
     let usable = || {
         fs::create_dir_all(&data)?;
         fs::create_dir_all(&staging)?;

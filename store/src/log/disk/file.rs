@@ -5,6 +5,8 @@
 //! 2,000 of each kind interleaved, on ext4: append 41 µs, `fallocate` 40 µs, overwrite of zeros 29
 //! µs, overwrite of recycled data 29 µs (medians).
 //!
+//! The sync mark lies beside the directory, as `log.synced` for `log/`. So it also shows if all of the directory is set back.
+//!
 //! The directory is not locked. The state engine of the same store locks its own directory, and is
 //! opened first.
 
@@ -46,52 +48,50 @@ pub struct FileDisk {
     /// Prepares one spare file, so that a new segment need not wait for it.
     filling: Option<JoinHandle<io::Result<PathBuf>>>,
     next_spare: u64,
+    /// The file of the sync mark, once it has been written.
+    mark: Option<File>,
 }
 
 impl FileDisk {
-    /// Opens the directory. Creates it if there is none.
+    /// Opens the directory, and removes the files that no start needs. Creates it if there is none.
     pub fn open(dir: &Path) -> io::Result<Self> {
-        let context = |what: &str, error: io::Error| {
-            io::Error::new(
-                error.kind(),
-                format!("{what} log directory {}: {error}", dir.display()),
-            )
-        };
-        fs::create_dir_all(dir).map_err(|error| context("cannot make", error))?;
-        let mut file_jobs =
-            FileJobThread::start(dir).map_err(|error| context("cannot read", error))?;
-        let mut spares = Vec::new();
-        let mut next_spare = 0;
-        for item in fs::read_dir(dir).map_err(|error| context("cannot read", error))? {
+        let mut disk = FileDisk::open_read_only(dir)?;
+        for item in fs::read_dir(dir).map_err(failed("cannot read", dir))? {
             let path = item?.path();
-            let name = path
-                .file_name()
-                .and_then(|name| name.to_str())
-                .unwrap_or_default();
+            let name = path.file_name().and_then(|name| name.to_str());
+            let name = name.unwrap_or_default();
             if name.ends_with(RETIRED) {
                 // There may be gigabytes of them.
-                file_jobs.give(FileJob::Remove(path))?;
+                disk.file_jobs.give(FileJob::Remove(path))?;
             } else if name.ends_with(".tmp") {
-                fs::remove_file(&path).map_err(|error| context("cannot write in", error))?;
-            } else if let Some(n) = name
-                .strip_prefix("spare-")
-                .and_then(|n| n.parse::<u64>().ok())
-            {
-                next_spare = next_spare.max(n + 1);
-                spares.push((0, path));
+                fs::remove_file(&path).map_err(failed("cannot write in", dir))?;
+            } else if let Some(Ok(n)) = name.strip_prefix("spare-").map(str::parse::<u64>) {
+                disk.next_spare = disk.next_spare.max(n + 1);
+                disk.spares.push((0, path));
             }
         }
-        spares.sort();
+        disk.spares.sort();
+        Ok(disk)
+    }
+
+    /// Opens the directory only to read its segments and its mark. Creates it if there is none.
+    pub(crate) fn open_read_only(dir: &Path) -> io::Result<Self> {
+        fs::create_dir_all(dir).map_err(failed("cannot make", dir))?;
         Ok(FileDisk {
             dir: dir.to_owned(),
             open: HashMap::new(),
             retired: HashSet::new(),
-            spares,
-            file_jobs,
+            spares: Vec::new(),
+            file_jobs: FileJobThread::start(dir).map_err(failed("cannot read", dir))?,
             unlisted_through: 0,
             filling: None,
-            next_spare,
+            next_spare: 0,
+            mark: None,
         })
+    }
+
+    fn mark_path(&self) -> PathBuf {
+        self.dir.with_extension("synced")
     }
 
     fn path(&self, id: u64) -> PathBuf {
@@ -145,6 +145,14 @@ impl FileDisk {
         self.file_jobs.wait()?;
         let path = self.spare_path();
         fill(path, capacity, FillMode::Foreground)
+    }
+}
+
+/// Adds the directory to an error.
+fn failed<'a>(what: &'a str, dir: &'a Path) -> impl Fn(io::Error) -> io::Error + 'a {
+    move |error| {
+        let message = format!("{what} log directory {}: {error}", dir.display());
+        io::Error::new(error.kind(), message)
     }
 }
 
@@ -295,6 +303,23 @@ impl LogDisk for FileDisk {
             self.file_jobs.give(FileJob::Remove(path))?;
         }
         Ok(())
+    }
+
+    fn write_mark(&mut self, mark: &[u8]) -> io::Result<()> {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(false);
+        let file = match self.mark.take() {
+            Some(file) => file,
+            None => options.open(self.mark_path())?,
+        };
+        self.mark.insert(file).write_all_at(mark, 0)
+    }
+
+    fn read_mark(&mut self) -> io::Result<Vec<u8>> {
+        match fs::read(self.mark_path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            read => read,
+        }
     }
 
     fn trim_spares(&mut self) -> io::Result<()> {

@@ -41,6 +41,8 @@ struct DiskContents {
     unsynced: Vec<UnsyncedWrite>,
     /// Contents of a removed segment, for the next one.
     spare: Option<Vec<u8>>,
+    /// The sync mark, and the one before it, which a crash brings back unless it keeps a write.
+    marks: [Vec<u8>; 2],
     lying: bool,
     failing: bool,
     bytes_max: Option<u64>,
@@ -97,6 +99,9 @@ impl SimDisk {
     /// Loses power. The worker that used the disk must be gone.
     pub fn crash(&self, crash: Crash) {
         let mut state = self.state.lock();
+        if crash.keep == 0 {
+            state.marks[0] = state.marks[1].clone();
+        }
         let mut unsynced = std::mem::take(&mut state.unsynced);
         for write in unsynced.iter().rev() {
             let file = state.file(write.id).expect("a removal drops its writes");
@@ -120,10 +125,11 @@ impl SimDisk {
 
     /// Creates another disk with the same content, all of it durable.
     pub fn fork(&self) -> SimDisk {
-        let files = self.state.lock().files.clone();
+        let state = self.state.lock();
         SimDisk {
             state: Arc::new(Mutex::new(DiskContents {
-                files,
+                files: state.files.clone(),
+                marks: [state.marks[0].clone(), state.marks[0].clone()],
                 ..DiskContents::default()
             })),
         }
@@ -258,6 +264,18 @@ impl LogDisk for SimDisk {
         let retired = state.retired.get(&id).cloned();
         let bytes = retired.map_or_else(|| state.file(id).cloned(), Ok)?;
         Ok(Box::new(Cursor::new(bytes)))
+    }
+
+    fn write_mark(&mut self, mark: &[u8]) -> io::Result<()> {
+        let mut state = self.state.lock();
+        if !state.lying {
+            state.marks[1] = std::mem::replace(&mut state.marks[0], mark.to_vec());
+        }
+        Ok(())
+    }
+
+    fn read_mark(&mut self) -> io::Result<Vec<u8>> {
+        Ok(self.state.lock().marks[0].clone())
     }
 
     fn retire(&mut self, id: u64) -> io::Result<()> {

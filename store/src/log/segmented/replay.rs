@@ -9,7 +9,9 @@ use super::codec::{
     self, LogOperation, LogOperationReader, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES,
 };
 use super::index::{GroupIndex, Segments};
+use super::sync_mark::SyncMark;
 use super::{entry_size, LogError, SegmentInfo};
+use crate::log::disk::LogDisk;
 use crate::log::{GroupLog, RecoveredLog, Tombstone};
 use raft::eraftpb::Entry;
 use rangekv_proto::RangeId;
@@ -18,14 +20,6 @@ use std::collections::{BTreeMap, VecDeque};
 /// How far a record's sequence may be ahead of the expected one, when it serves as proof of a loss.
 /// This is more than a log ever leaves unsynced.
 const SEQUENCES_AHEAD_MAX: u64 = 1 << 20;
-
-/// The valid part of a segment.
-pub(super) struct SegmentScan {
-    /// End of the valid part, bytes; 0 if not even the header is intact.
-    pub(super) end: u64,
-    /// Sequence of the next record.
-    pub(super) next_sequence: u64,
-}
 
 /// What the segments read so far contain. The log continues with it.
 #[derive(Default)]
@@ -36,17 +30,65 @@ pub(super) struct Replay {
     /// Tombstones, with the segment that each was last written to.
     pub(super) tombstones: BTreeMap<RangeId, (Tombstone, u64)>,
     pub(super) segments: Segments,
+    /// Sequence of the last record.
+    pub(super) sequence: u64,
+    /// The highest sequence that a record says is durable.
+    vouched: u64,
+    /// Whether anything but zeros follows the last record.
+    pub(super) has_torn_tail: bool,
 }
 
 impl Replay {
-    /// Replays one segment. `expected` is the sequence of its first record, if known.
-    pub(super) fn segment(
+    /// Replays all segments. Fails if they lack something that was durable.
+    pub(super) fn all(disk: &mut impl LogDisk) -> Result<Replay, LogError> {
+        let ids = disk.list()?;
+        let mut replay = Replay::default();
+        // The very first segment begins at sequence 1. A later segment is the first on disk only if
+        // its own beginning is known to be durable.
+        let mut expected = (ids.first() == Some(&1)).then_some(1);
+        for (i, &id) in ids.iter().enumerate() {
+            if id != ids[0] + i as u64 {
+                return Err(LogError::Missing(ids[0] + i as u64));
+            }
+            let (bytes, is_last) = (disk.read(id)?, i + 1 == ids.len());
+            let next_sequence = replay.segment(id, &bytes, expected, is_last)?;
+            (expected, replay.sequence) = (Some(next_sequence), next_sequence - 1);
+            let tail = &bytes[replay.segments[&id].bytes as usize..];
+            replay.has_torn_tail = is_last && tail.iter().any(|&byte| byte != 0);
+        }
+        match SyncMark::decode(&disk.read_mark()?) {
+            Some(mark) => replay.check_mark(mark).map(|()| replay),
+            None => Ok(replay),
+        }
+    }
+
+    fn check_mark(&self, mark: SyncMark) -> Result<(), LogError> {
+        let oldest = self.segments.keys().next();
+        let is_current = mark.sequence > 0 && self.vouched <= mark.sequence;
+        if is_current && oldest.is_none_or(|oldest| *oldest > mark.oldest_segment) {
+            return Err(LogError::Missing(mark.oldest_segment));
+        }
+        match self.segments.last_key_value() {
+            Some((&segment, info)) if self.sequence < mark.sequence => Err(LogError::Corrupt {
+                segment,
+                offset: info.bytes,
+                detail: format!(
+                    "the log ends with record {}, but record {} was synced; or a later segment is missing",
+                    self.sequence, mark.sequence
+                ),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Replays one segment. `expected` is the sequence of its first record, if known. Returns the sequence of the next record.
+    fn segment(
         &mut self,
         id: u64,
         bytes: &[u8],
         expected: Option<u64>,
         is_last: bool,
-    ) -> Result<SegmentScan, LogError> {
+    ) -> Result<u64, LogError> {
         self.segments.insert(id, SegmentInfo::default());
         let corrupt = |offset: u64, detail: String| LogError::Corrupt {
             segment: id,
@@ -58,10 +100,7 @@ impl Replay {
                 return Err(corrupt(0, "bad segment header".into()));
             };
             refuse_loss(id, bytes, 0, next_sequence)?;
-            return Ok(SegmentScan {
-                end: 0,
-                next_sequence,
-            });
+            return Ok(next_sequence);
         };
         if let Some(expected) = expected.filter(|&expected| expected != first_sequence) {
             // The segment before this one was synced before this one was made.
@@ -91,15 +130,13 @@ impl Replay {
             }
             end += RECORD_HEADER_BYTES + record.payload.len();
             next_sequence += 1;
+            self.vouched = self.vouched.max(record.synced);
         }
         if is_last {
             refuse_loss(id, bytes, end, next_sequence)?;
         }
         self.segments.get_mut(&id).expect("inserted above").bytes = end as u64;
-        Ok(SegmentScan {
-            end: end as u64,
-            next_sequence,
-        })
+        Ok(next_sequence)
     }
 
     fn group(&mut self, group: RangeId, segment: u64) -> (&mut GroupIndex, &mut Segments) {

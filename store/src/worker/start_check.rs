@@ -1,0 +1,112 @@
+//! Checks that a store's state and log fit each other, before a start changes either of them.
+//!
+//! Each is the witness of the other. The state names its log, and the log shows what the state once had durably: it forgets entries
+//! and replicas only after that (durable-before-truncated, destroyed-in-order). The log keeps what it knows of the state as the hard state of
+//! a range that does not exist, [`STORE_GROUP`].
+//!
+//! Invariant forgetful-never-starts: a store that is known to have lost something durable does not start, so it never votes.
+
+use crate::log::{GroupLog, RecoveredLog};
+use crate::meta::{self, ApplyState};
+use rangekv_model::eval::View;
+use rangekv_proto::{RangeId, INITIAL_INDEX};
+use std::collections::BTreeSet;
+
+/// Its vote is the log's number, drawn at the store's first start. Its commit index is the least [`meta::bounds_changes`] of the state.
+pub(super) const STORE_GROUP: RangeId = RangeId(0);
+
+/// Why a store can't start over its data.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The store's local records in the state engine don't decode.
+    #[error("the state engine is damaged: {0}")]
+    State(String),
+    /// The log is not the one that this store has written.
+    #[error(
+        "the raft log does not belong to the state engine: the log directory was lost or replaced, and this \
+         store could vote twice"
+    )]
+    OtherLog,
+    /// The log has lost the votes that this store may have given in a range.
+    #[error(
+        "the raft log has no term and vote for range {range}, whose state has applied entry {applied}: \
+         a part of the log was lost, and this store could vote twice"
+    )]
+    Amnesia {
+        /// The range whose term and vote are missing.
+        range: RangeId,
+        /// Its applied index.
+        applied: u64,
+    },
+    /// The log has lost entries that it knows to be committed.
+    #[error("the raft log of range {range} ends at entry {last}, but entry {commit} is committed: a part of the log was lost")]
+    LostEntries {
+        /// The range whose entries are missing.
+        range: RangeId,
+        /// The index of its last entry.
+        last: u64,
+        /// Its commit index.
+        commit: u64,
+    },
+    /// The state has lost writes that the log no longer has. The text says which.
+    #[error("the state engine is older than the raft log, and has lost {0}: its MANIFEST was cut short, or older files were put back")]
+    OldState(String),
+}
+
+/// Fails if `state` or `log` has lost something that was durable. Reads only the store's local records.
+pub fn check_start(state: &dyn View, log: &RecoveredLog) -> Result<(), StartError> {
+    let ranges = meta::all_ranges(state).map_err(StartError::State)?;
+    let merged = meta::all_merged(state).map_err(StartError::State)?;
+    let promised = log.groups.get(&STORE_GROUP).map(|group| &group.hard_state);
+    let is_own_log = match state.get(&meta::log_key()) {
+        Some(number) => promised.is_some_and(|it| it.vote.to_be_bytes() == number[..]),
+        None => ranges.is_empty(),
+    };
+    if !is_own_log {
+        return Err(StartError::OtherLog);
+    }
+    if promised.is_some_and(|it| it.commit > meta::bounds_changes(state)) {
+        return Err(StartError::OldState("a split or a merge".into()));
+    }
+    let mut known = BTreeSet::from_iter(merged.iter().map(|it| it.source.id));
+    for (replica, descriptor, applied) in ranges {
+        let range = descriptor.id;
+        let tombstone = log.tombstones.get(&range);
+        if tombstone.is_none_or(|it| it.replica < replica) {
+            known.insert(range);
+            check_replica(range, applied, log.groups.get(&range))?;
+        }
+    }
+    // Without a descriptor, a range is uninitialised, or waits for its split to be applied again.
+    let mut unknown = log.groups.iter().filter(|(id, _)| !known.contains(id));
+    match unknown.find(|(_, log)| log.truncated_index > INITIAL_INDEX) {
+        Some((range, _)) => Err(StartError::OldState(format!("all of range {range}"))),
+        None => Ok(()),
+    }
+}
+
+fn check_replica(
+    range: RangeId,
+    ApplyState { index: applied, .. }: ApplyState,
+    log: Option<&GroupLog>,
+) -> Result<(), StartError> {
+    // A range that was split off has no log until its first round is synced.
+    if applied == INITIAL_INDEX && log.is_none_or(|log| log.truncated_index == 0) {
+        return Ok(());
+    }
+    let log = log.filter(|log| log.hard_state.term > 0);
+    let log = log.ok_or(StartError::Amnesia { range, applied })?;
+    let (truncated, last, commit) = (log.truncated_index, log.last_index(), log.hard_state.commit);
+    if applied < truncated {
+        let lost = format!("entries {} to {truncated} of range {range}", applied + 1);
+        return Err(StartError::OldState(lost));
+    }
+    if commit > last {
+        return Err(StartError::LostEntries {
+            range,
+            last,
+            commit,
+        });
+    }
+    Ok(())
+}

@@ -7,6 +7,7 @@ mod crashing;
 mod damage;
 mod drill;
 mod full_disk;
+mod half_broken;
 mod hung_disk;
 mod limping;
 mod long;

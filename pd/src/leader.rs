@@ -30,6 +30,7 @@ mod disks;
 mod manual;
 mod status;
 
+pub use can_stop::StopCheck;
 pub use disks::{BALANCE_SPARE_BYTES, DISK_FREE_BYTES_MIN, LOW_BYTES as DISK_LOW_BYTES};
 pub use manual::STOPPED_BY_HAND;
 pub use status::{DrainProgress, SchedulerStatus};
@@ -313,6 +314,7 @@ impl DriverLeaderState {
     }
 
     /// Whether `store` may be removed from the registry. Refused while it may be up and may hold replicas.
+    /// Whether its ranges can spare it is the question of [`stop_check`](Self::stop_check).
     pub fn check_removal(
         &self,
         now_ms: u64,
@@ -328,7 +330,7 @@ impl DriverLeaderState {
         if holds > 0 && is_live {
             let obstacle = schedule::drain_status::obstacle(&self.view(now_ms, state), store);
             return Err(format!(
-                "store {store} is up and holds {holds} replicas; drain it first, or stop it{}",
+                "store {store} is up and holds {holds} replicas; drain it first, or stop it when `rangekv ctl store can-stop` allows that{}",
                 obstacle.map_or(String::new(), |why| format!(". Note that {why}"))
             ));
         }

@@ -10,7 +10,7 @@
 //! 5. Remove the demoted replicas, which are now learners. A voter is never removed directly.
 //!
 //! Step 3 is safe: afterwards there are at least as many healthy voters as before, or all voters
-//! are healthy. In any case a majority of them is.
+//! are healthy. In any case a majority of them is, and has no stop lease.
 
 use crate::operator::{MemberChange, OperatorGoal, PlannedStep};
 use crate::view::{find, name, RangeView, StoreView};
@@ -167,6 +167,10 @@ fn exchange(
             "only {after} of the {} that are to vote are healthy",
             voters.len()
         ));
+    }
+    let stays = |s: &&StoreId| healthy(s) && find(stores, **s).is_some_and(|s| !s.has_stop_lease);
+    if voters.iter().filter(stays).count() * 2 <= voters.len() {
+        return wait("the majority would need a store that has been allowed to stop".into());
     }
     let demote = demoted.into_iter().map(|r| MemberChange::Demote(*r));
     NextStep::Step(PlannedStep::Change(promote().chain(demote).collect()))

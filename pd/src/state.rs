@@ -179,6 +179,11 @@ pub fn store_named<'a>(state: &'a PlacementState, name: &str) -> Option<&'a Stor
     present(state).find(|s| s.name == name)
 }
 
+/// The number of stores that have ever been removed.
+pub fn removed_count(state: &PlacementState) -> u64 {
+    (state.stores.len() - present(state).count()) as u64
+}
+
 /// Refuses a command. The error becomes that of the reply.
 pub(crate) fn refuse<T>(why: impl Into<String>) -> Result<T, String> {
     Err(why.into())
@@ -298,6 +303,12 @@ fn set_store_state(
     }
     if StoreState::of(record) == StoreState::Removed && c.state != StoreState::Removed as u32 {
         return refuse(was_removed(record));
+    }
+    // Of two removals that were decided without knowing of each other, one is refused.
+    if c.expected_removed
+        .is_some_and(|it| it != removed_count(state))
+    {
+        return refuse("another store has just been removed; ask again");
     }
     if !c.successor.is_empty() {
         check_successor(state, record, &c)?;

@@ -245,10 +245,13 @@ pub enum StoreCommand {
               default_missing_value = "1h", value_name = "DURATION")]
         wait: Option<Duration>,
     },
-    /// Remove a store from the cluster permanently. It must be down or empty
+    /// Remove a store from the cluster permanently. It must be down or empty, and each range must have a majority without it
     Remove {
         /// Name or number of the store
         store: String,
+        /// Remove it even if ranges lose their majority, and perhaps data. The refusal without this flag names them
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -559,7 +562,7 @@ impl StoreCommand {
             },
             Self::CanStop { store, dry_run, .. } if dry_run => CtlCommand::StoreCheckStop { store },
             Self::CanStop { store, .. } => CtlCommand::StoreCanStop { store },
-            Self::Remove { store } => CtlCommand::StoreRemove { store },
+            Self::Remove { store, force } => CtlCommand::StoreRemove { store, force },
         }
     }
 }
@@ -675,7 +678,10 @@ mod tests {
             ("store list", CtlCommand::StoreList),
             (
                 "store remove n5",
-                CtlCommand::StoreRemove { store: "n5".into() },
+                CtlCommand::StoreRemove {
+                    store: "n5".into(),
+                    force: false,
+                },
             ),
             ("range list", CtlCommand::RangeList),
             ("range show 7", CtlCommand::RangeShow { range: 7 }),

@@ -51,7 +51,7 @@ pub async fn carry_out(
         Ctl::StoreReplace { store, successor } => encode(cluster.replace(&store, &successor).await),
         Ctl::StoreCanStop { store } => encode(cluster.can_stop(store.as_deref()).await),
         Ctl::StoreCheckStop { store } => encode(cluster.check_stop(store.as_deref()).await),
-        Ctl::StoreRemove { store } => encode(cluster.remove(&store).await),
+        Ctl::StoreRemove { store, force } => encode(cluster.remove(&store, force).await),
 
         Ctl::KeyList => encode(cluster.keys().await),
         Ctl::KeyCreate { id, name, allow } => encode(cluster.create_key(id, name, allow).await),

@@ -7,15 +7,16 @@ use super::wire::{
     CanStopReply, ClusterOverview, CtlCommand, DrainReply, ReplicaInfo, StoreDetail, StoreInfo,
 };
 use super::{placement_state, read_state, ClusterAdmin};
+use crate::placement::majority;
 use crate::Node;
 use rangekv_pd::leader::DriverLeaderState;
 use rangekv_pd::schedule::drain_status;
-use rangekv_pd::state::{store_named, StoreState};
+use rangekv_pd::state::{removed_count, store_named, StoreState};
 use rangekv_proto::internal::placement_command::{Kind, SetStoreState};
 use rangekv_proto::internal::{PlacementState, StoreRecord};
 use rangekv_proto::{ReplicaRole, StoreId};
 
-/// A request for a stop lease is decided so often, if other requests keep coming first. Then its caller repeats it.
+/// A request for a stop lease or a removal is decided so often, if other requests keep coming first. Then its caller repeats it.
 const GRANT_ATTEMPTS_MAX: usize = 8;
 
 impl ClusterAdmin<'_> {
@@ -116,12 +117,15 @@ impl ClusterAdmin<'_> {
         .await
     }
 
-    /// Takes a store out of the cluster for ever. A store that is up and holds replicas is refused.
-    pub async fn remove(self, store: &str) -> Result<StoreInfo, AdminError> {
+    /// Takes a store out of the cluster for ever. A store that is up and holds replicas is refused. So is one that a range needs for
+    /// its majority, unless `force`: then the last of the reply's `failed_checks` says what that costs.
+    pub async fn remove(self, store: &str, force: bool) -> Result<StoreInfo, AdminError> {
         let command = CtlCommand::StoreRemove {
             store: store.into(),
+            force,
         };
-        self.of_leader(command, || remove(self.node, store)).await
+        self.of_leader(command, || remove(self.node, store, force))
+            .await
     }
 }
 
@@ -191,15 +195,17 @@ async fn drain(
 async fn take_stop_lease(node: &Node, store: &str) -> Result<CanStopReply, NotPdLeader> {
     let mut refusal = String::new();
     for _ in 0..GRANT_ATTEMPTS_MAX {
-        let (record, grant) = inspect(node, |leader, state| {
+        let (record, grant, check) = inspect(node, |leader, state| {
             let record = find_store(state, store)?;
-            let grant = leader.stop_lease(node.world.now_ms(), StoreId(record.store), state);
-            Ok((record.clone(), grant))
+            let (now_ms, id) = (node.world.now_ms(), StoreId(record.store));
+            let grant = leader.stop_lease(now_ms, id, state);
+            Ok((record.clone(), grant, leader.stop_check(now_ms, id, state)))
         })
         .await?;
+        let obstacles = majority::obstacles(node, check).await;
         let grant = match grant {
-            Ok(grant) => Kind::GrantStopLease(grant),
-            Err(obstacles) => return Ok(stopping(&record, &obstacles)),
+            Ok(grant) if obstacles.is_empty() => Kind::GrantStopLease(grant),
+            _ => return Ok(stopping(&record, &obstacles)),
         };
         match placement_state(node, grant).await {
             Ok(_) => return Ok(stopping(&record, &[])),
@@ -220,21 +226,74 @@ fn stopping(record: &StoreRecord, obstacles: &[String]) -> CanStopReply {
     }
 }
 
-async fn remove(node: &Node, store: &str) -> Result<StoreInfo, NotPdLeader> {
-    let record = inspect(node, |leader, state| {
-        let record = find_store(state, store)?;
-        if StoreState::of(record) != StoreState::Removed {
-            let check = leader.check_removal(node.world.now_ms(), StoreId(record.store), state);
-            check.map_err(AdminError::Refused)?;
+async fn remove(node: &Node, store: &str, force: bool) -> Result<StoreInfo, NotPdLeader> {
+    let mut refusal = String::new();
+    for _ in 0..GRANT_ATTEMPTS_MAX {
+        let (record, decision) = inspect(node, |leader, state| {
+            let record = find_store(state, store)?;
+            if StoreState::of(record) == StoreState::Removed {
+                return Ok((record.clone(), None));
+            }
+            let (now_ms, id) = (node.world.now_ms(), StoreId(record.store));
+            let is_idle = leader.check_removal(now_ms, id, state);
+            is_idle.map_err(AdminError::Refused)?;
+            let check = leader.stop_check(now_ms, id, state);
+            Ok((record.clone(), Some((check, removed_count(state)))))
+        })
+        .await?;
+        let Some((check, removed)) = decision else {
+            return removed_store(node, &record, None).await;
+        };
+        let obstacles = majority::obstacles(node, check).await;
+        let cost = (!obstacles.is_empty()).then(|| removal_cost(&obstacles));
+        if let Some(cost) = cost.as_ref().filter(|_| !force) {
+            return Err(AdminError::Refused(format!(
+                "{} is not removed: {cost}. Start the stores that are down, or try again in a moment. If a majority is \
+                 lost for good, run `rangekv ctl recover` first. --force removes the store anyway",
+                record.name
+            ))
+            .into());
         }
-        Ok(record.clone())
+        let set = SetStoreState {
+            store: record.store,
+            state: StoreState::Removed as u32,
+            successor: String::new(),
+            expected_removed: Some(removed),
+        };
+        match placement_state(node, Kind::SetStoreState(set)).await {
+            Ok(_) => return removed_store(node, &record, cost).await,
+            // Another removal came first. Decide anew.
+            Err(AdminError::Refused(why)) => refusal = why,
+            Err(failure) => return Err(failure.into()),
+        }
+    }
+    Err(AdminError::Unavailable(refusal).into())
+}
+
+/// Says what is lost if a store is removed in spite of `obstacles`.
+fn removal_cost(obstacles: &[String]) -> String {
+    format!(
+        "{}. A removed store never returns, so such ranges may stay without a majority. Their keys are then not served, and \
+         acknowledged writes that no other store has are lost",
+        obstacles.join("; ")
+    )
+}
+
+/// The reply to a removal. `cost` is that of a forced one.
+async fn removed_store(
+    node: &Node,
+    record: &StoreRecord,
+    cost: Option<String>,
+) -> Result<StoreInfo, NotPdLeader> {
+    if let Some(cost) = &cost {
+        tracing::warn!(store = record.name, cost, "a store was removed by force");
+    }
+    let mut info = inspect(node, |leader, state| {
+        of_status(of_leader(node, leader, state).status.stores, record)
     })
     .await?;
-    set_state(node, &record, StoreState::Removed, "").await?;
-    inspect(node, |leader, state| {
-        of_status(of_leader(node, leader, state).status.stores, &record)
-    })
-    .await
+    info.failed_checks.extend(cost);
+    Ok(info)
 }
 
 async fn set_state(
@@ -248,6 +307,7 @@ async fn set_state(
             store: store.store,
             state: state as u32,
             successor: successor.into(),
+            expected_removed: None,
         };
         placement_state(node, Kind::SetStoreState(set)).await?;
     }

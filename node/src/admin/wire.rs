@@ -80,7 +80,12 @@ pub enum CtlCommand {
     },
     /// Takes a store that is down, or holds nothing, out of the cluster for ever.
     /// → [`StoreInfo`]
-    StoreRemove { store: String },
+    StoreRemove {
+        store: String,
+        /// Even if a range needs it for its majority. Left out if false, because release 0.2.0 refuses unknown fields.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
+    },
     /// → `Vec<`[`AccessKey`]`>`, by name.
     KeyList,
     /// Makes an access key. The fields are those of [`AccessKey`]. → [`SecretKey`]

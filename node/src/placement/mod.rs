@@ -2,6 +2,7 @@
 //! that come back. The store that leads range 1 answers heartbeats ([`leader`]).
 
 pub mod heartbeat;
+pub(crate) mod majority;
 pub mod orders;
 
 pub mod leader;

@@ -4,6 +4,7 @@
 //! An order becomes an admin request to this store's own replica, with ids from range 1 if it needs any. The
 //! replica compares epochs, and refuses an order that has been overtaken.
 
+use super::majority;
 use crate::Node;
 use bytes::Bytes;
 use prost::Message;
@@ -33,6 +34,9 @@ impl Node {
             if key.is_empty() {
                 *key = self.middle(range).await?;
             }
+        }
+        if let PlannedStep::Change(changes) = &order.step {
+            majority::prove_change(self, order.range, changes).await?;
         }
         let replicas = range.replicas.len();
         let first_id = match order.ids_needed(replicas) {

@@ -15,7 +15,7 @@ use crate::view::{ClusterView, RangeView, StoreView};
 use rangekv_proto::internal::placement_command::GrantStopLease;
 use rangekv_proto::internal::{PlacementState, StoreRecord};
 use rangekv_proto::{RangeId, ReplicaRole, StoreId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Most ranges that an obstacle names.
 const NAMED_MAX: usize = 5;
@@ -26,7 +26,32 @@ const CONFIGURATIONS: [[ReplicaRole; 2]; 2] = [
     [ReplicaRole::Voter, ReplicaRole::DemotingVoter],
 ];
 
+/// Whether a store can be spared, as far as heartbeats tell. The ranges must confirm a yes (`node/src/placement/majority.rs`).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StopCheck {
+    /// The [obstacles](DriverLeaderState::obstacles_to_stop).
+    pub obstacles: Vec<String>,
+    /// The store's ranges. One stands for all that have the same leader and members, so their number does not grow with the data.
+    pub ranges: Vec<RangeId>,
+    /// The other stores that are live and have no stop lease.
+    pub staying: BTreeSet<StoreId>,
+}
+
 impl DriverLeaderState {
+    /// Decides whether `store` can be spared, for a while or for good.
+    pub fn stop_check(&self, now_ms: u64, store: StoreId, state: &PlacementState) -> StopCheck {
+        let view = self.view(now_ms, state);
+        let mut seen = BTreeSet::new();
+        let is_new = |r: &&RangeView| seen.insert((r.leader, r.voter_stores(), r.stores()));
+        let ranges = view.ranges_on(store).filter(is_new);
+        let stays = |s: &&StoreView| s.id != store && s.live && !s.has_stop_lease;
+        StopCheck {
+            obstacles: self.obstacles_to_stop(now_ms, store, state),
+            ranges: ranges.map(|r| r.range.id).collect(),
+            staying: view.stores.iter().filter(stays).map(|s| s.id).collect(),
+        }
+    }
+
     /// Voters by store that lag behind their leaders. Stores without any are left out.
     pub fn voters_behind(&self) -> BTreeMap<StoreId, u64> {
         let behind = self.entries_behind().into_iter();
@@ -111,10 +136,10 @@ impl DriverLeaderState {
         let (mut leaderless, mut alone, mut at_risk) = (Vec::new(), Vec::new(), Vec::new());
         for range in held {
             let leads = |s: StoreId| view.store(s).is_some_and(|s| s.live);
-            if !range.leader.is_some_and(leads) {
-                leaderless.push(range.range.id);
-            } else if range.voters().all(|r| r.store == store) {
+            if range.voters().all(|r| r.store == store) {
                 alone.push(range.range.id);
+            } else if !range.leader.is_some_and(leads) {
+                leaderless.push(range.range.id);
             } else if !survives(&view, range, store) {
                 at_risk.push(range.range.id);
             }

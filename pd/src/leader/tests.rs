@@ -458,7 +458,8 @@ fn a_store_that_serves_is_not_removed() {
     leader.heartbeat(0, 7, &full(2, 6, &[]), &state);
     assert_eq!(
         check(&leader, 100, 2).unwrap_err(),
-        "store 2 is up and holds 2 replicas; drain it first, or stop it. Note that no store can take 2 of its replicas. \
+        "store 2 is up and holds 2 replicas; drain it first, or stop it when `rangekv ctl store can-stop` allows that. \
+         Note that no store can take 2 of its replicas. \
          Add a store with `rangekv start --join`, or keep a single copy, which survives no failure: \
          `rangekv ctl config set replication-factor 1`"
     );

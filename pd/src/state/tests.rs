@@ -37,6 +37,7 @@ impl View for Range1 {
 
 const RANGE_1: Context<'_> = Context {
     now_ms: 0,
+    uncertainty_ms: 0,
     latest_ms: 0,
     seed: 0,
     start: b"",
@@ -106,7 +107,7 @@ pub(crate) fn set_state(store: u64, state: StoreState) -> Kind {
     Kind::SetStoreState(SetStoreState {
         store,
         state: state as u32,
-        successor: String::new(),
+        ..SetStoreState::default()
     })
 }
 
@@ -530,7 +531,7 @@ fn any_kind() -> impl Strategy<Value = Kind> {
     prop_oneof![
         8 => any_register(),
         3 => (id, 0u32..4).prop_map(|(store, state)| {
-            Kind::SetStoreState(SetStoreState { store, state, successor: String::new() })
+            Kind::SetStoreState(SetStoreState { store, state, ..SetStoreState::default() })
         }),
         2 => prop_oneof![0u64..4, Just(u64::MAX), Just(ALLOCATE_IDS_MAX)]
             .prop_map(|count| Kind::AllocateIds(AllocateIds { count, ..AllocateIds::default() })),
@@ -698,6 +699,7 @@ fn a_successor_outlasts_a_restart_and_ends_with_the_drain() {
             store,
             state: StoreState::Draining as u32,
             successor: successor.into(),
+            expected_removed: None,
         })
     };
     assert!(range.run(replace(1, "n1")).error.contains("itself"));
@@ -706,4 +708,22 @@ fn a_successor_outlasts_a_restart_and_ends_with_the_drain() {
     let successor = |reply: PlacementReply| reply.state.unwrap().stores[0].successor.clone();
     assert_eq!(successor(range.register(store(1, "n1", 7, "b:1"))), "n6");
     assert_eq!(successor(range.run(set_state(1, StoreState::Up))), "");
+}
+
+#[test]
+fn of_two_removals_that_were_decided_at_once_one_is_refused() {
+    let mut range = Range1::default();
+    range.register(store(1, "n1", 7, "a:1"));
+    range.register(store(2, "n2", 8, "a:2"));
+    let remove = |store, expected_removed| {
+        Kind::SetStoreState(SetStoreState {
+            store,
+            state: StoreState::Removed as u32,
+            successor: String::new(),
+            expected_removed: Some(expected_removed),
+        })
+    };
+    assert_eq!(range.run(remove(1, 0)).error, "");
+    assert!(range.run(remove(2, 0)).error.contains("just been removed"));
+    assert_eq!(range.run(remove(2, 1)).error, "");
 }

@@ -71,6 +71,7 @@ pub(crate) fn ids_asked(call: &PeerCall) -> Option<u64> {
 pub(crate) fn read(state: &dyn View, kind: Kind) -> Bytes {
     let context = Context {
         now_ms: 1,
+        uncertainty_ms: 0,
         latest_ms: 1,
         seed: 0,
         start: b"",
@@ -135,7 +136,7 @@ impl Cluster {
         self.administrate(Kind::SetStoreState(SetStoreState {
             store,
             state,
-            successor: String::new(),
+            ..SetStoreState::default()
         }));
     }
 

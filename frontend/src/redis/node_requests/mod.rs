@@ -136,7 +136,7 @@ async fn save(node: &RunningNode) -> Result<Bytes, AdminError> {
 /// Takes `store` out of the cluster, if that hurts nobody.
 async fn forget(node: &RunningNode, store: StoreId) -> Result<Bytes, AdminError> {
     let name = store_name(node, store);
-    ClusterAdmin::of(node).remove(&name).await?;
+    ClusterAdmin::of(node).remove(&name, false).await?;
     Ok(reply::ok())
 }
 

@@ -41,6 +41,8 @@ pub struct LogEnd {
 pub struct SurvivorState {
     /// Its id, which no other replica of the range has.
     pub id: ReplicaId,
+    /// The store that holds it.
+    pub store: StoreId,
     /// The range's descriptor at the applied index.
     pub descriptor: RangeDescriptor,
     /// The applied state.
@@ -68,15 +70,12 @@ pub enum RecoveryRefusal {
         /// What is wrong.
         why: String,
     },
-    /// The replica is no member of the range.
-    #[error("replica {0} is no member of the range by its own log")]
-    NoMember(ReplicaId),
 }
 
 impl SurvivorState {
     /// Creates a survivor from a replica's log and state.
     pub fn new(
-        id: ReplicaId,
+        (id, store): (ReplicaId, StoreId),
         descriptor: RangeDescriptor,
         applied: ApplyState,
         merging: bool,
@@ -94,6 +93,7 @@ impl SurvivorState {
         log.hard_state.commit = log.hard_state.commit.max(applied.index);
         SurvivorState {
             id,
+            store,
             descriptor,
             applied,
             merging,
@@ -133,6 +133,17 @@ impl SurvivorState {
         self.tail().any(split)
     }
 
+    /// Whether the replica is part of a merge, or becomes so by an unapplied entry.
+    pub fn is_merging(&self) -> bool {
+        let merges = |e: &Entry| {
+            matches!(
+                decode(e),
+                Ok(Some(EntryPayload::Merge(_) | EntryPayload::MergeCommit(_)))
+            )
+        };
+        self.merging || self.tail().any(merges)
+    }
+
     /// The range's descriptor after the whole log is applied.
     pub fn members(&self) -> Result<RangeDescriptor, RecoveryRefusal> {
         self.members_at(u64::MAX)
@@ -159,19 +170,7 @@ impl SurvivorState {
                 descriptor = changed(&descriptor, &change);
                 continue;
             }
-            match decode(entry).map_err(damaged)? {
-                Some(EntryPayload::Merge(_) | EntryPayload::MergeCommit(_)) => {
-                    return Err(RecoveryRefusal::Merging(range))
-                }
-                Some(
-                    EntryPayload::Data { .. }
-                    | EntryPayload::Clear { .. }
-                    | EntryPayload::Chunk(_)
-                    | EntryPayload::Checksum(_)
-                    | EntryPayload::Split(_),
-                )
-                | None => {}
-            }
+            decode(entry).map_err(damaged)?;
         }
         Ok(descriptor)
     }
@@ -183,10 +182,10 @@ impl SurvivorState {
         log: &mut dyn RaftLog,
         writes: Option<Vec<u8>>,
     ) -> Result<RangeDescriptor, RecoveryRefusal> {
-        if self.merging {
+        if self.is_merging() {
             return Err(RecoveryRefusal::Merging(self.descriptor.id));
         }
-        let (changes, alone) = departures(&self.members()?, self.id)?;
+        let (changes, alone) = departures(&self.members()?, self.id, self.store);
         let position = self.position();
         let term = self.term().max(position.term) + 1;
         let mut entries = Vec::new();
@@ -251,7 +250,8 @@ pub fn has_quorum(range: &RangeDescriptor, stores: &BTreeSet<StoreId>) -> bool {
 fn departures(
     range: &RangeDescriptor,
     me: ReplicaId,
-) -> Result<(Vec<ChangeReplicas>, RangeDescriptor), RecoveryRefusal> {
+    store: StoreId,
+) -> (Vec<ChangeReplicas>, RangeDescriptor) {
     let (mut range, mut all) = (range.clone(), Vec::new());
     let mut step = |range: &mut RangeDescriptor, changes: Vec<Change>| {
         let change = ChangeReplicas {
@@ -270,8 +270,18 @@ fn departures(
     if range.is_joint() {
         step(&mut range, Vec::new());
     }
-    let mine = range.replicas.iter().find(|r| r.id == me);
-    let mine = *mine.ok_or(RecoveryRefusal::NoMember(me))?;
+    // A replica that was removed a moment ago may have the most advanced log. It becomes a member again.
+    let mine = range.replicas.iter().find(|r| r.id == me).copied();
+    let mine = mine.unwrap_or_else(|| {
+        let role = ReplicaRole::Learner;
+        let mine = Replica {
+            id: me,
+            store,
+            role,
+        };
+        step(&mut range, vec![change(ChangeKind::AddLearner, &mine)]);
+        mine
+    });
     let mut voters = Vec::new();
     if mine.role == ReplicaRole::Learner {
         voters.push(change(ChangeKind::Promote, &mine));
@@ -292,7 +302,7 @@ fn departures(
         range.replicas.len() == 1 && range.replicas[0].role == ReplicaRole::Voter,
         "{range:?} of replica {me} alone"
     );
-    Ok((all, range))
+    (all, range)
 }
 
 /// Decodes an entry; `None` if it is empty or changes members.

@@ -2,18 +2,18 @@
 //!
 //! - Every member of a range without a survey must be named as lost. A store that was merely
 //!   forgotten could still vote.
-//! - A range is left alone if it can elect a leader, judging by the members that any of its
-//!   survivors knows to be committed.
+//! - A range is left alone if its survivors can elect a leader (`election.rs`).
 //! - The survivor with the most advanced log is chosen: by the term of the last entry, then by its
-//!   index, then by the smaller store id.
+//!   index, then a member before a removed replica, then by the smaller store id.
+//! - A range has the newest bounds that any of its survivors knows.
 //! - A range is not recovered if another range holds some of its keys in a greater version. It was
 //!   split or merged meanwhile, and recovering it would give those keys two timelines.
 
+use super::election::{awaiting_split, goes_on, is_superseded_by, RecoveryCandidate};
 use super::survey::{StoreSurvey, SurveyedReplica, FORMAT};
 use anyhow::Context;
 use rangekv_proto::hex::hex;
-use rangekv_proto::{RangeDescriptor, StoreId, PLACEMENT_RANGE};
-use rangekv_store::recover::has_quorum;
+use rangekv_proto::{RangeDescriptor, RangeId, StoreId, PLACEMENT_RANGE};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +61,7 @@ pub struct PlannedRange {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RangeOutcome {
-    /// The range can elect a leader, and is left alone.
+    /// The range is left alone: it can elect a leader, or other ranges have all its keys.
     Healthy,
     /// The replica on one store lives on as the only member. Those on other stores end.
     Recovered {
@@ -88,20 +88,12 @@ impl RecoveryPlan {
     }
 }
 
-/// One surviving replica of a range.
-struct RecoveryCandidate<'a> {
-    store: &'a StoreSurvey,
-    replica: &'a SurveyedReplica,
-    committed: RangeDescriptor,
-    last: RangeDescriptor,
-}
-
 /// Makes the plan.
 pub fn plan(surveys: &[StoreSurvey], lost: &[String]) -> anyhow::Result<RecoveryPlan> {
     let stores = check_surveys(surveys)?;
     let alive: BTreeSet<StoreId> = surveys.iter().map(StoreSurvey::store_id).collect();
     let lost = find_lost(lost, &stores, &alive)?;
-    let mut ranges: BTreeMap<u64, Vec<RecoveryCandidate<'_>>> = BTreeMap::new();
+    let mut ranges: BTreeMap<RangeId, Vec<RecoveryCandidate<'_>>> = BTreeMap::new();
     for store in surveys {
         for replica in &store.replicas {
             let found = RecoveryCandidate {
@@ -110,25 +102,24 @@ pub fn plan(surveys: &[StoreSurvey], lost: &[String]) -> anyhow::Result<Recovery
                 committed: replica.committed_range()?,
                 last: replica.final_range()?,
             };
-            ranges.entry(replica.range).or_default().push(found);
+            ranges
+                .entry(RangeId(replica.range))
+                .or_default()
+                .push(found);
         }
     }
-    // The newest known descriptor of each range.
-    let newest = ranges
-        .values()
-        .filter_map(|found| found.iter().max_by_key(|f| f.last.epoch.version));
-    let newest = Vec::from_iter(newest.map(|f| f.last.clone()));
-    let mut planned = Vec::new();
-    for (range, found) in &ranges {
-        let (outcome, why) = decide(found, &alive, &newest);
-        if outcome != RangeOutcome::Healthy {
-            check_members(*range, found, &alive, &lost, &stores)?;
-        }
-        planned.push(PlannedRange {
-            range: *range,
-            outcome,
-            why,
-        });
+    let planned = decide_all(&ranges, &newest(surveys));
+    for it in planned
+        .iter()
+        .filter(|it| it.outcome != RangeOutcome::Healthy)
+    {
+        check_members(
+            it.range,
+            &ranges[&RangeId(it.range)],
+            &alive,
+            &lost,
+            &stores,
+        )?;
     }
     let survivor = |s: &StoreSurvey| PlannedStore {
         store: s.store,
@@ -167,6 +158,11 @@ fn check_surveys(surveys: &[StoreSurvey]) -> anyhow::Result<BTreeMap<u64, String
             survey.cluster
         );
         anyhow::ensure!(seen.insert(survey.store), "two surveys of {}", survey.name);
+        anyhow::ensure!(
+            surveys.iter().all(|it| !it.removed.contains(&survey.store)),
+            "{} was removed from the cluster, and can't run again: leave its survey out, and add it to --lost",
+            survey.name
+        );
         stores.extend(survey.stores.clone());
     }
     Ok(stores)
@@ -201,23 +197,65 @@ fn find_lost(
     Ok(found)
 }
 
+/// The descriptor with the newest bounds of each range, in the order of ids.
+fn newest(surveys: &[StoreSurvey]) -> Vec<RangeDescriptor> {
+    let replicas = surveys.iter().flat_map(|s| &s.replicas);
+    let mut all = Vec::from_iter(replicas.flat_map(SurveyedReplica::final_range));
+    all.sort_by_key(|d| (d.id, Reverse(d.epoch.version)));
+    all.dedup_by_key(|d| d.id);
+    all
+}
+
+/// The outcome for a range depends on whether its parent is served. So all are decided again until no more are served.
+fn decide_all(
+    ranges: &BTreeMap<RangeId, Vec<RecoveryCandidate<'_>>>,
+    newest: &[RangeDescriptor],
+) -> Vec<PlannedRange> {
+    let mut served = BTreeSet::new();
+    loop {
+        let (mut planned, before) = (Vec::new(), served.clone());
+        for range in newest {
+            let newer = newest.iter().filter(|d| is_superseded_by(range, d));
+            let newer = Vec::from_iter(newer.cloned());
+            let awaited = awaiting_split(range, ranges.values().flatten(), &before);
+            let (outcome, why) = if !newer.is_empty() && uncovered(range, newer.clone()).is_empty()
+            {
+                let why = "it no longer exists, and other ranges have all its keys";
+                (RangeOutcome::Healthy, why.into())
+            } else {
+                let decision = decide(&ranges[&range.id], &awaited, newer.first());
+                served.extend((decision.0 != RangeOutcome::Refused).then_some(range.id));
+                decision
+            };
+            planned.push(PlannedRange {
+                range: range.id.0,
+                outcome,
+                why,
+            });
+        }
+        if served == before {
+            return planned;
+        }
+    }
+}
+
+/// `newer` is a range that has got some of the keys.
 fn decide(
     found: &[RecoveryCandidate<'_>],
-    alive: &BTreeSet<StoreId>,
-    newest: &[RangeDescriptor],
+    awaited: &BTreeSet<StoreId>,
+    newer: Option<&RangeDescriptor>,
 ) -> (RangeOutcome, String) {
-    if let Some(able) = found.iter().find(|f| has_quorum(&f.committed, alive)) {
-        let voters = able.committed.replicas.len();
-        let why = format!("a majority of its {voters} replicas is left");
+    let rank = |f: &&RecoveryCandidate<'_>| {
+        let is_member = f.role_in(&f.last).is_some();
+        (f.log_end(), is_member, Reverse(f.store.store))
+    };
+    let best = found.iter().max_by_key(rank).expect("found somewhere");
+    if goes_on(found, awaited) {
+        let replicas = best.last.replicas.len();
+        let why = format!("a majority of its {replicas} replicas is left");
         return (RangeOutcome::Healthy, why);
     }
-    let rank =
-        |f: &&RecoveryCandidate<'_>| (f.replica.last_term, f.replica.last, Reverse(f.store.store));
-    let best = found.iter().max_by_key(rank).expect("found somewhere");
-    let superseded = newest.iter().find(|d| {
-        d.id != best.last.id && d.overlaps(&best.last) && d.epoch.version > best.last.epoch.version
-    });
-    if let Some(other) = superseded {
+    if let Some(other) = newer {
         let why = format!("range {} holds keys of it in a later version", other.id);
         return (RangeOutcome::Refused, why);
     }
@@ -279,20 +317,10 @@ pub fn describe(plan: &RecoveryPlan, surveys: &[StoreSurvey]) -> String {
     };
     let lost = Vec::from_iter(plan.lost.values().map(String::as_str)).join(", ");
     let mut out = format!("cluster {}: {lost} gone for good\n", plan.cluster);
+    let newest = newest(surveys);
     for range in &plan.ranges {
-        let replicas = surveys.iter().flat_map(|s| &s.replicas);
-        let own = replicas.filter(|r| r.range == range.range);
-        let bounds = own
-            .flat_map(|r| r.final_range())
-            .max_by_key(|d| d.epoch.version);
-        let bounds = bounds.map_or(String::new(), |d| {
-            let end = if d.end.is_empty() {
-                "the end".into()
-            } else {
-                hex(&d.end)
-            };
-            format!(" [{}, {end})", hex(&d.start))
-        });
+        let known = newest.iter().find(|d| d.id.0 == range.range);
+        let bounds = known.map_or(String::new(), |d| format!(" {}", span(&d.start, &d.end)));
         let outcome = match &range.outcome {
             RangeOutcome::Healthy => "left alone".into(),
             RangeOutcome::Recovered { on, ends_on } if ends_on.is_empty() => {
@@ -317,13 +345,21 @@ pub fn describe(plan: &RecoveryPlan, surveys: &[StoreSurvey]) -> String {
             }
         }
     }
-    for gap in gaps(surveys) {
+    let gaps = gaps(surveys);
+    for gap in &gaps {
         out += &format!("NOBODY HOLDS the keys {gap}: they are lost, and stay unserved\n");
+    }
+    if surveys.iter().flat_map(|s| &s.replicas).any(|r| r.splits) {
+        out += "A log holds a split that is not applied, so a range may be missing here. If keys are not served when the \
+             survivors run, stop them with SIGTERM and recover again.\n";
     }
     let recovered = plan.recovered().count();
     if recovered == 0 {
-        out += "nothing is to be recovered";
-        return out;
+        let is_left_alone = |r: &PlannedRange| r.outcome == RangeOutcome::Healthy;
+        if gaps.is_empty() && plan.ranges.iter().all(is_left_alone) {
+            return out + "nothing is to be recovered";
+        }
+        return out + "SOME KEYS STAY UNSERVED, and no range can be recovered from these stores";
     }
     out += &format!(
         "{recovered} ranges are recovered. What may be lost: every write to them that was \
@@ -338,21 +374,35 @@ pub fn describe(plan: &RecoveryPlan, surveys: &[StoreSurvey]) -> String {
     out + &format!("\nApply this plan to every survivor ({names}) before any of them starts.")
 }
 
-/// Key ranges of which no survivor has a replica.
+/// The spans of keys that lie in no range of a survivor.
 fn gaps(surveys: &[StoreSurvey]) -> Vec<String> {
-    let replicas = surveys.iter().flat_map(|s| &s.replicas);
-    let mut ranges: Vec<RangeDescriptor> = replicas.filter_map(|r| r.final_range().ok()).collect();
+    uncovered(&RangeDescriptor::default(), newest(surveys))
+}
+
+/// The spans of keys of `whole` that lie in none of `ranges`, all of which overlap it.
+fn uncovered(whole: &RangeDescriptor, mut ranges: Vec<RangeDescriptor>) -> Vec<String> {
     ranges.sort_by(|a, b| a.start.cmp(&b.start));
-    let (mut gaps, mut reached) = (Vec::new(), Some(bytes::Bytes::new()));
+    let (mut gaps, mut reached) = (Vec::new(), whole.start.clone());
     for range in ranges {
-        let Some(end) = reached.clone() else { break };
-        if range.start > end {
-            gaps.push(format!("[{}, {})", hex(&end), hex(&range.start)));
+        if range.start > reached {
+            gaps.push(span(&reached, &range.start));
         }
-        reached = (!range.end.is_empty()).then(|| end.max(range.end));
+        if range.end.is_empty() {
+            return gaps;
+        }
+        reached = reached.max(range.end);
     }
-    gaps.extend(reached.map(|end| format!("[{}, the end)", hex(&end))));
+    if whole.contains(&reached) {
+        gaps.push(span(&reached, &whole.end));
+    }
     gaps
+}
+
+fn span(start: &[u8], end: &[u8]) -> String {
+    match end {
+        [] => format!("[{}, the end)", hex(start)),
+        _ => format!("[{}, {})", hex(start), hex(end)),
+    }
 }
 
 #[cfg(test)]

@@ -21,6 +21,9 @@ pub struct StoreSurvey {
     pub incarnation: String,
     /// Names of all stores that this one knows, by id, including itself.
     pub stores: BTreeMap<u64, String>,
+    /// Ids of the stores that this one knows to be removed from the cluster. Release 0.2.0 does not record them.
+    #[serde(default)]
+    pub removed: Vec<u64>,
     /// The greatest id of a range, replica or store that this store knows.
     pub highest_id: u64,
     /// The store's replicas, in the order of their ranges.

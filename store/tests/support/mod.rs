@@ -12,7 +12,7 @@ use rangekv_proto::internal::{admin_command as admin, AdminCommand, AdminReply, 
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::{FileDamage, StateEngine};
+use rangekv_store::engine::{FileDamage, StateEngine, WriteBatch};
 use rangekv_store::event::{ClockReading, Event, Outbox, SnapshotToSend};
 use rangekv_store::log::disk::SimDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
@@ -50,6 +50,8 @@ struct Node {
     shared: Arc<StoreShared>,
     inbox: Vec<(StoreId, Bytes)>,
     boots: u64,
+    /// The records that `keep-state` has copied.
+    kept: WriteBatch,
 }
 
 /// The cluster that a script drives.
@@ -247,6 +249,11 @@ impl Cluster {
                 let node = self.nodes.get_mut(&store(s)).expect("a store");
                 node.disk = SimDisk::new();
             }
+            ["keep-state", s] => self.keep_state(store(s), &[]),
+            ["keep-state", s, "without-ranges"] => {
+                self.keep_state(store(s), &meta::applied_key(RangeId(1)));
+            }
+            ["set-state-back", s] => self.set_state_back(store(s)),
             ["flush", s] => self.nodes[&store(s)].engine.flush(),
             // Looks into the state engine, whatever ranges the store has.
             ["holds", s, k] => {
@@ -436,6 +443,7 @@ impl Cluster {
                 shared: Arc::default(),
                 inbox: Vec::new(),
                 boots: 0,
+                kept: WriteBatch::default(),
             };
             self.nodes.insert(StoreId(i), node);
             self.start(StoreId(i));
@@ -499,6 +507,23 @@ impl Cluster {
         }
     }
 
+    /// Copies the records of a store's state engine, up to the key `end`.
+    fn keep_state(&mut self, id: StoreId, end: &[u8]) {
+        let node = self.nodes.get_mut(&id).expect("a store of the cluster");
+        node.kept = WriteBatch::default();
+        node.engine.scan(&[], end, &mut |key, value| {
+            node.kept.put(key.to_vec(), value.to_vec());
+            ControlFlow::Continue(())
+        });
+    }
+
+    fn set_state_back(&mut self, id: StoreId) {
+        let node = self.nodes.get_mut(&id).expect("a store of the cluster");
+        node.engine = Arc::new(MemEngine::new());
+        node.engine.write(&node.kept);
+        node.engine.flush();
+    }
+
     fn crash(&mut self, id: StoreId) {
         let node = self.nodes.get_mut(&id).expect("a store of the cluster");
         node.worker = None;
@@ -521,7 +546,7 @@ impl Cluster {
                 let merging = node.engine.get(&meta::merging_key(d.id)).is_some();
                 let log = recovered.groups.remove(&d.id);
                 let range = d.id;
-                let survivor = SurvivorState::new(replica, d, applied, merging, log);
+                let survivor = SurvivorState::new((replica, *id), d, applied, merging, log);
                 found.entry(range).or_default().push((*id, survivor));
             }
         }

@@ -6,6 +6,7 @@ use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::{DataDir, Identity};
 use rangekv_node::recover::survey::{StoreSurvey, SurveyedReplica, FORMAT};
 use rangekv_pd::keys;
+use rangekv_pd::state::StoreState;
 use rangekv_proto::hex::hex;
 use rangekv_proto::internal::StoreRecord;
 use rangekv_proto::RangeId;
@@ -65,7 +66,8 @@ impl StoppedStore {
             }
             let merging = engine.get(&meta::merging_key(range)).is_some();
             let log = recovered.groups.remove(&range);
-            let survivor = SurvivorState::new(id, descriptor, applied, merging, log);
+            let survivor =
+                SurvivorState::new((id, identity.store_id()), descriptor, applied, merging, log);
             survivors.insert(range, survivor);
         }
         Ok(StoppedStore {
@@ -85,7 +87,10 @@ impl StoppedStore {
         let registered = self.registered().into_iter();
         stores.extend(registered.map(|record| (record.store, record.name)));
         stores.insert(self.identity.store, self.identity.name.clone());
+        let mut removed = self.registered();
+        removed.retain(|record| StoreState::of(record) == StoreState::Removed);
         Ok(StoreSurvey {
+            removed: removed.iter().map(|record| record.store).collect(),
             format: FORMAT,
             cluster: format!("{:016x}", self.identity.cluster),
             store: self.identity.store,
@@ -127,10 +132,12 @@ impl StoppedStore {
 fn found(survivor: &SurvivorState) -> SurveyedReplica {
     let committed = survivor.committed_members();
     let committed = committed.unwrap_or_else(|_| survivor.descriptor.clone());
-    let (members, refused) = match (survivor.members(), survivor.merging) {
-        (Ok(members), false) => (members, String::new()),
-        (Ok(members), true) => (members, "it was being merged with a neighbour".into()),
-        (Err(why), _) => (survivor.descriptor.clone(), why.to_string()),
+    let (members, refused) = match survivor.members() {
+        Ok(members) if survivor.is_merging() => {
+            (members, "it was being merged with a neighbour".into())
+        }
+        Ok(members) => (members, String::new()),
+        Err(why) => (survivor.descriptor.clone(), why.to_string()),
     };
     let position = survivor.position();
     SurveyedReplica {

@@ -55,6 +55,7 @@ fn survey(store: u64, replicas: Vec<SurveyedReplica>) -> StoreSurvey {
         name: format!("n{store}"),
         incarnation: format!("{store}"),
         stores: (1..=5).map(|id| (id, format!("n{id}"))).collect(),
+        removed: Vec::new(),
         highest_id: 10 * store,
         replicas,
     }
@@ -189,4 +190,102 @@ fn a_lost_name_includes_the_store_that_has_replaced_it() {
     let replacement = BTreeSet::from([StoreId(9)]);
     let lost = find_lost(&["n2".to_owned()], &stores, &replacement).unwrap();
     assert_eq!(lost.into_keys().collect::<Vec<u64>>(), [2]);
+}
+
+fn recovered(on: u64, ends_on: &[u64]) -> RangeOutcome {
+    let ends_on = ends_on.to_vec();
+    RangeOutcome::Recovered { on, ends_on }
+}
+
+/// The outcomes for a replica on n1 and some on n3, after the loss of all other stores.
+fn of_two(first: Vec<SurveyedReplica>, third: Vec<SurveyedReplica>) -> Vec<(u64, RangeOutcome)> {
+    let surveys = [survey(1, first), survey(3, third)];
+    outcomes(&plan(&surveys, &names("n2,n4,n5")).unwrap())
+}
+
+#[test]
+fn a_survivor_with_stale_members_makes_no_majority() {
+    let (old, moved) = (range(2, ALL, 1, &[1, 2, 3]), range(2, ALL, 1, &[1, 2, 4]));
+    let with_stale = |first| of_two(vec![first], vec![replica(&old, 3, 5, 9)]);
+    let lost = [(2, recovered(1, &[3]))];
+    assert_eq!(with_stale(replica(&moved, 1, 5, 20)), lost);
+
+    // n1 does not know that the move is committed. It would be elected, and then find out.
+    let mut unsure = replica(&moved, 1, 5, 20);
+    unsure.committed_range = hex(&old.encode());
+    assert_eq!(with_stale(unsure), lost);
+
+    // The replica has moved back, but n3 still has the one from before.
+    let mut back = old.clone();
+    back.replicas[2].id = ReplicaId(99);
+    assert_eq!(with_stale(replica(&back, 1, 5, 20)), lost);
+
+    // n3 has been removed from n1's range, or the other way round.
+    assert_eq!(
+        of_two(vec![], vec![replica(&old, 3, 5, 9)]),
+        [(2, recovered(3, &[]))]
+    );
+
+    // A member that has only missed the move of another one still counts.
+    let other = range(2, ALL, 1, &[1, 3, 4]);
+    assert_eq!(
+        with_stale(replica(&other, 1, 5, 20)),
+        [(2, RangeOutcome::Healthy)]
+    );
+}
+
+#[test]
+fn a_store_that_has_missed_a_split_counts_if_the_parent_is_served() {
+    let whole = replica(&range(2, ALL, 1, &[1, 2, 3]), 3, 5, 9);
+    let left = replica(&range(2, ("", "m"), 2, &[1, 2, 3]), 1, 5, 20);
+    let right = replica(&range(3, ("m", ""), 2, &[1, 2, 3]), 1, 6, 8);
+    assert_eq!(
+        of_two(vec![left.clone(), right.clone()], vec![whole.clone()]),
+        [(2, RangeOutcome::Healthy), (3, RangeOutcome::Healthy)]
+    );
+    assert_eq!(
+        of_two(vec![right], vec![whole.clone()]),
+        [(2, RangeOutcome::Refused), (3, recovered(1, &[]))]
+    );
+    // The stale bounds don't hide that the right half is gone.
+    let surveys = [survey(1, vec![left]), survey(3, vec![whole])];
+    let text = describe(&plan(&surveys, &names("n2")).unwrap(), &surveys);
+    assert!(
+        text.contains("NOBODY HOLDS the keys [6d, the end)"),
+        "{text}"
+    );
+    assert!(!text.contains("nothing is to be recovered"), "{text}");
+}
+
+#[test]
+fn the_best_log_lives_on_although_its_split_is_not_applied() {
+    let all = [1, 2, 3, 4, 5];
+    let mut whole = replica(&range(2, ALL, 1, &all), 3, 5, 30);
+    whole.splits = true;
+    let left = replica(&range(2, ("", "m"), 2, &all), 1, 5, 20);
+    let right = replica(&range(3, ("m", ""), 2, &all), 1, 6, 8);
+    assert_eq!(
+        of_two(vec![left, right], vec![whole]),
+        [(2, recovered(3, &[1])), (3, recovered(1, &[]))]
+    );
+}
+
+#[test]
+fn a_range_that_was_merged_away_is_not_reported_as_lost() {
+    let merged = replica(&range(2, ALL, 3, &[1, 2, 4]), 1, 5, 20);
+    let left = replica(&range(2, ("", "m"), 2, &[1, 2, 3]), 3, 5, 9);
+    let right = replica(&range(3, ("m", ""), 2, &[1, 2, 3]), 3, 5, 9);
+    assert_eq!(
+        of_two(vec![merged], vec![left, right]),
+        [(2, recovered(1, &[3])), (3, RangeOutcome::Healthy)]
+    );
+}
+
+#[test]
+fn a_removed_store_is_no_survivor() {
+    let r2 = range(2, ALL, 1, &[1, 2, 3]);
+    let mut surveys = [1, 3].map(|store| survey(store, vec![replica(&r2, store, 5, 9)]));
+    surveys[0].removed = vec![3];
+    let error = plan(&surveys, &names("n2")).unwrap_err().to_string();
+    assert!(error.contains("n3 was removed"), "{error}");
 }

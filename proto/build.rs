@@ -17,8 +17,17 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("descriptors.bin"), served.encode_to_vec())?;
     // Reflection leaves out the service of backups, which is not for people, and etcd's, of which the load generator is a
     // client.
-    let unlisted = ["proto/backup.proto", "proto/etcd.proto"];
-    let all = protox::compile(files.iter().chain(&unlisted), ["proto"])?;
+    let public = [files[1], files[2], "proto/etcd.proto"];
+    builder().compile_fds(protox::compile(public, ["proto"])?)?;
+    // Only the messages between our own processes have checksums.
+    let checked = [files[0], "proto/backup.proto"];
+    builder()
+        .codec_path("crate::checked_codec::CheckedCodec")
+        .compile_fds(protox::compile(checked, ["proto"])?)?;
+    Ok(())
+}
+
+fn builder() -> tonic_prost_build::Builder {
     tonic_prost_build::configure()
         .bytes(".")
         // Encode maps in a fixed order, so that replies to equal commands have equal bytes.
@@ -26,7 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // The timeline travels as JSON.
         .message_attribute(".rangekv.backup.Deletion", SERDE)
         .message_attribute(".rangekv.backup.PointId", SERDE)
+        // Stores keep these in small files.
+        .message_attribute(".rangekv.internal.RunMark", SERDE)
         .boxed(".rangekv.backup.Answer.kind.continuous")
-        .compile_fds(all)?;
-    Ok(())
 }

@@ -12,6 +12,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
 
 /// Connecting, and the answer to the first call of a connection, take no longer.
@@ -34,7 +35,7 @@ pub struct Dialer {
     tls: Option<Arc<Tls>>,
     /// The name that the other side's certificate must have; `None` = that of any store.
     store: Option<String>,
-    relays: Arc<Relays>,
+    pub(crate) relays: Arc<Relays>,
 }
 
 impl Dialer {
@@ -47,9 +48,9 @@ impl Dialer {
     }
 
     /// From now on, this dialer and all that were made of it go through [relays](crate::relay) where the direct way fails. Only the
-    /// first call counts.
-    pub fn use_relays(&self, find: RelayFinder) {
-        self.relays.find.get_or_init(|| find);
+    /// first call counts. Probes run on `runtime`.
+    pub fn use_relays(&self, runtime: Handle, find: RelayFinder) {
+        self.relays.find.get_or_init(|| (find, runtime));
     }
 
     /// A dialer that accepts only the certificate of the store `name`.

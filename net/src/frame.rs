@@ -3,15 +3,18 @@
 //! ```text
 //! link     = MAGIC | greeting | frame*                      (from the store that opens it)
 //! answer   = refused:u8 | length:u32 | text | frame*        (from the other)
-//! frame    = raft:u32 | requests:u32 | responses:u32 | bytes of each
+//! frame    = raft:u32 | requests:u32 | responses:u32 | checksums | bytes of each
+//! checksums = of_body:u32 | of_header:u32                   (none on a link with release 0.2.0)
 //! ```
-//! The integers are lengths, little-endian. The text of a refusal is its reason. Any other answer's text
+//! The other integers are lengths, and all are little-endian. [`crate::checksum`] says how the ends agree on checksums.
+//! The text of a refusal is its reason. Any other answer's text
 //! lists, between commas, the optional features that the store has. `store/src/wire/mod.rs` encodes Raft envelopes, and
 //! `proto/src/frame.rs` requests and responses. An empty frame is a heartbeat.
 //!
 //! Links share the port with gRPC. Without TLS, `MAGIC` tells them apart: a gRPC connection begins with the `P` of
 //! HTTP/2's preface. With TLS, the handshake names the protocol.
 
+use super::checksum::seal_header;
 use bytes::{Buf, Bytes, BytesMut};
 use rangekv_proto::frame::put_reply_head;
 use rangekv_proto::{PeerCall, Request, RequestBody};
@@ -22,6 +25,8 @@ use std::io::{self, IoSlice, Write};
 pub const MAGIC: &[u8; 8] = b"\xa7RKVLNK\x02";
 /// The first bytes of a request to a [relay](crate::relay).
 pub const MAGIC_RELAY: &[u8; 8] = b"\xa7RKVRLY\x01";
+/// The first bytes of a [probe](crate::relay::probe).
+pub const MAGIC_PROBE: &[u8; 8] = b"\xa7RKVPRB\x01";
 /// A frame is closed once it holds this much. One message more may exceed it.
 pub const FRAME_BYTES: usize = 4 << 20;
 /// No single message is larger: both ends accept frames of [`FRAME_BYTES`] plus one of these.
@@ -105,7 +110,12 @@ impl<const FULL_BYTES: usize> MessageQueue<FULL_BYTES> {
 }
 
 /// A frame on its way into the socket.
-pub struct FrameBuffers(VecDeque<Bytes>);
+pub struct FrameBuffers {
+    /// The header, and then the body.
+    parts: VecDeque<Bytes>,
+    /// Its number on its link, if it has yet to get checksums. The first write computes them, outside of all locks.
+    pub(crate) number: Option<u32>,
+}
 
 impl FrameBuffers {
     /// A frame of these messages; the buffers of each kind follow one another.
@@ -128,7 +138,10 @@ impl FrameBuffers {
         let header = lengths.map(|bytes| (bytes as u32).to_le_bytes());
         let header = Bytes::copy_from_slice(header.as_flattened());
         let parts = std::iter::once(header).chain(buffers);
-        FrameBuffers(parts.filter(|part| !part.is_empty()).collect())
+        FrameBuffers {
+            parts: parts.filter(|part| !part.is_empty()).collect(),
+            number: None,
+        }
     }
 
     /// A frame of nothing.
@@ -138,13 +151,19 @@ impl FrameBuffers {
 
     /// Writes what the socket takes; whether that was all.
     pub fn write(&mut self, mut link: impl Write) -> io::Result<bool> {
-        while !self.0.is_empty() {
+        if let Some(number) = self.number.take() {
+            let mut body = crc32fast::Hasher::new();
+            self.parts.range(1..).for_each(|part| body.update(part));
+            let header = seal_header(&self.parts[0], body.finalize(), number);
+            self.parts[0] = Bytes::copy_from_slice(&header);
+        }
+        while !self.parts.is_empty() {
             // More buffers than one call takes are rare.
             let mut slices = [IoSlice::new(&[]); 16];
-            for (slice, part) in slices.iter_mut().zip(&self.0) {
+            for (slice, part) in slices.iter_mut().zip(&self.parts) {
                 *slice = IoSlice::new(part);
             }
-            let count = self.0.len().min(slices.len());
+            let count = self.parts.len().min(slices.len());
             match link.write_vectored(&slices[..count]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => self.advance(written),
@@ -157,12 +176,12 @@ impl FrameBuffers {
     }
 
     fn advance(&mut self, mut written: usize) {
-        while let Some(first) = self.0.front_mut() {
+        while let Some(first) = self.parts.front_mut() {
             if written < first.len() {
                 return first.advance(written);
             }
             written -= first.len();
-            self.0.pop_front();
+            self.parts.pop_front();
         }
     }
 }
@@ -190,7 +209,7 @@ mod tests {
     impl FrameBuffers {
         /// Bytes not yet written.
         pub fn bytes(&self) -> usize {
-            self.0.iter().map(Bytes::len).sum()
+            self.parts.iter().map(Bytes::len).sum()
         }
     }
 

@@ -20,7 +20,7 @@ pub struct StoreHandshake {
     pub cluster: u64,
     /// The store that calls.
     pub from: StoreId,
-    /// The caller's incarnation.
+    /// The number of the caller's process, its *run*. Release 0.2.0 and requests to relays name the caller's incarnation instead.
     pub incarnation: u64,
     /// Whom it means to call.
     pub to: StoreId,
@@ -46,7 +46,8 @@ impl StoreHandshake {
         ]
     }
 
-    /// As it stands on a link: the fields in their order, little-endian.
+    /// As it stands on a link: the fields in their order, little-endian. The last four bytes are zeros, and take the
+    /// [checksum](crate::checksum).
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         for (place, (_, field)) in bytes.chunks_exact_mut(8).zip(self.fields()) {

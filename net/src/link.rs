@@ -9,8 +9,9 @@
 //! Both ends send something twice a second, and give up an end that is silent. So a store that hangs is noticed
 //! within [`SILENCE_MAX`], and sooner if the caller suspects it already.
 
+use super::checksum::{seal_greeting, FrameFormat};
 use super::dial::{Dialer, CONNECT_TIME_MAX};
-use super::frame::{Frame, FRAME_BYTES, MAGIC, MAGIC_RELAY};
+use super::frame::{Frame, FRAME_BYTES, MAGIC, MAGIC_PROBE, MAGIC_RELAY};
 use super::greeting::StoreHandshake;
 use super::reader::FrameReader;
 use crate::poll::ports::{PollAction, PollRegistrar, PolledSocket};
@@ -26,7 +27,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 
 /// An end of which nothing is heard for this long hangs, or is gone.
@@ -35,15 +36,23 @@ pub const SILENCE_MAX: Duration = Duration::from_millis(2500);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// [`SILENCE_MAX`] for an end that is suspected.
-const SUSPECTED_SILENCE_MAX: Duration = Duration::from_millis(750);
+pub const SUSPECTED_SILENCE_MAX: Duration = Duration::from_millis(750);
 
 /// A thread that reads links looks at them at least this often, unless it is busy.
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes of a reason to refuse a link.
 const WHY_BYTES_MAX: u32 = 64 << 10;
 
-/// Said by a store that accepts a link. Release 0.2.0 sends traced requests only to a store that says it.
-const TRACES: &str = "traces";
+/// The purpose of a connection that begins with a greeting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// It carries frames.
+    Link,
+    /// It asks for a [relay](crate::relay) to this store.
+    Tunnel(StoreId),
+    /// It is a [probe](crate::relay::probe), whose greeting names nobody.
+    Probe,
+}
 
 /// Opens a link; an error says why there is none.
 pub async fn open(
@@ -63,7 +72,7 @@ pub(crate) async fn greet(
 ) -> io::Result<Result<MaybeTlsStream, String>> {
     let opening = async {
         let mut stream = connecting.await?;
-        stream.write_all(hello).await?;
+        stream.write_all(&seal_greeting(hello.to_vec())).await?;
         stream.flush().await?;
         Ok::<_, io::Error>(stream)
     };
@@ -77,34 +86,39 @@ pub(crate) async fn greet(
     let answer = tokio::time::timeout(CONNECT_TIME_MAX, read_answer(&mut stream))
         .await
         .map_err(|_| late("connected, but no answer"))??;
-    Ok(answer.map(|()| stream))
+    Ok(answer.map(|format| {
+        stream.format = format;
+        stream
+    }))
 }
 
-/// Reads what [`open`] sends, on a connection that [is a link](MaybeTlsStream::is_link). A request to a [relay](crate::relay) also has its target.
-pub async fn read_greeting(
-    stream: &mut (impl AsyncRead + Unpin),
-) -> io::Result<(StoreHandshake, Option<StoreId>)> {
+/// Reads what [`open`] sends, on a connection that [is a link](MaybeTlsStream::is_link).
+pub async fn read_greeting(stream: &mut MaybeTlsStream) -> io::Result<(StoreHandshake, Purpose)> {
     let mut magic = [0; MAGIC.len()];
     stream.read_exact(&mut magic).await?;
-    if !matches!(&magic, MAGIC | MAGIC_RELAY) {
+    if !matches!(&magic, MAGIC | MAGIC_RELAY | MAGIC_PROBE) {
         let why = format!("a link of another version: {magic:02x?}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     let mut greeting = [0; StoreHandshake::BYTES];
     stream.read_exact(&mut greeting).await?;
-    let target = match &magic {
-        MAGIC_RELAY => Some(StoreId(stream.read_u64_le().await?)),
-        _ => None,
+    let mut hello = [&magic[..], &greeting].concat();
+    let purpose = match &magic {
+        MAGIC_RELAY => {
+            let target = stream.read_u64_le().await?;
+            hello.extend(target.to_le_bytes());
+            Purpose::Tunnel(StoreId(target))
+        }
+        MAGIC_PROBE => Purpose::Probe,
+        _ => Purpose::Link,
     };
-    Ok((StoreHandshake::from_bytes(&greeting), target))
+    stream.format = FrameFormat::of_greeting(&hello)?;
+    Ok((StoreHandshake::from_bytes(&greeting), purpose))
 }
 
 /// Accepts a link, or says why not.
-pub async fn answer(
-    stream: &mut (impl AsyncWrite + Unpin),
-    refusal: Option<&str>,
-) -> io::Result<()> {
-    let text = refusal.unwrap_or(TRACES);
+pub async fn answer(stream: &mut MaybeTlsStream, refusal: Option<&str>) -> io::Result<()> {
+    let text = refusal.map_or_else(|| stream.format.answer(), str::to_owned);
     let mut bytes = vec![u8::from(refusal.is_some())];
     bytes.extend_from_slice(&(text.len() as u32).to_le_bytes());
     bytes.extend_from_slice(text.as_bytes());
@@ -112,8 +126,8 @@ pub async fn answer(
     stream.flush().await
 }
 
-/// Reads whether the other end accepts the link, or why it refuses it.
-async fn read_answer(stream: &mut MaybeTlsStream) -> io::Result<Result<(), String>> {
+/// Reads the format in which the other end accepts the link, or why it refuses it.
+async fn read_answer(stream: &mut MaybeTlsStream) -> io::Result<Result<FrameFormat, String>> {
     let refused = stream.read_u8().await? != 0;
     let length = stream.read_u32_le().await?;
     if length > WHY_BYTES_MAX {
@@ -122,7 +136,11 @@ async fn read_answer(stream: &mut MaybeTlsStream) -> io::Result<Result<(), Strin
     let mut text = vec![0; length as usize];
     stream.read_exact(&mut text).await?;
     let text = String::from_utf8_lossy(&text).into_owned();
-    Ok(if refused { Err(text) } else { Ok(()) })
+    Ok(if refused {
+        Err(text)
+    } else {
+        Ok(FrameFormat::of_answer(&text)?)
+    })
 }
 
 /// The sending end of a link: requests and Raft's messages, or responses.
@@ -273,6 +291,7 @@ impl PolledSocket for LinkPort {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::acceptor::pre_auth::LimitedTcpStream;
     use rangekv_proto::{ClusterVersion, StoreId};
     use tokio::net::TcpListener;
 
@@ -290,7 +309,8 @@ mod tests {
         };
         for refusal in [None, Some("who are you")] {
             let answering = async {
-                let (mut stream, _) = listener.accept().await.unwrap();
+                let (tcp, _) = listener.accept().await.unwrap();
+                let mut stream = MaybeTlsStream::plain(LimitedTcpStream::trusted(tcp));
                 let greeted = read_greeting(&mut stream).await.unwrap().0;
                 answer(&mut stream, refusal).await.unwrap();
                 (greeted, stream)
@@ -299,7 +319,8 @@ mod tests {
             let (opened, (greeted, _stream)) =
                 tokio::join!(open(&dialer, &address, &greeting), answering);
             assert_eq!(greeted, greeting);
-            assert_eq!(opened.err().as_deref(), refusal);
+            let expected = refusal.map_or(Ok(FrameFormat::Checked), |why| Err(why.into()));
+            assert_eq!(opened.map(|it| it.format), expected);
         }
     }
 

@@ -7,6 +7,7 @@
 //! Invariants: at most one thread writes at a time. Frames leave in the order in which they were taken.
 //! Nothing of one connection is written to its successor.
 
+use super::checksum::FrameFormat;
 use super::frame::FrameBuffers;
 use super::link::LinkSender;
 use crate::socket::Socket;
@@ -43,6 +44,8 @@ pub struct FrameSenderState<S> {
     writable: u64,
     /// The other side is to hear something.
     heartbeat: bool,
+    /// The number of the connection's next frame; `None` = its frames have no checksums.
+    number: Option<u32>,
 }
 
 impl<S> Deref for FrameSenderState<S> {
@@ -67,7 +70,10 @@ impl<S: FrameSource> FrameSenderState<S> {
     fn next(&mut self) -> Option<FrameBuffers> {
         let heartbeat = std::mem::take(&mut self.heartbeat);
         let next = self.source.take();
-        next.or_else(|| heartbeat.then(FrameBuffers::heartbeat))
+        let mut next = next.or_else(|| heartbeat.then(FrameBuffers::heartbeat))?;
+        next.number = self.number;
+        self.number = self.number.map(|number| number.wrapping_add(1));
+        Some(next)
     }
 }
 
@@ -126,7 +132,7 @@ impl<S: FrameSource> FrameSender<S> {
     }
 
     /// Begins to write to a new connection, which does not block; returns the session's number.
-    pub fn open(&self, link: Arc<Socket>) -> u64 {
+    pub fn open(&self, link: Arc<Socket>, format: FrameFormat) -> u64 {
         let mut state = self.state.lock();
         assert!(
             state.link.is_none(),
@@ -134,6 +140,7 @@ impl<S: FrameSource> FrameSender<S> {
         );
         state.session += 1;
         state.link = Some(link);
+        state.number = (format == FrameFormat::Checked).then_some(0);
         state.writing = false;
         state.rest = None;
         state.session
@@ -196,7 +203,7 @@ mod tests {
             Arc::new(Socket::from(near)),
             FrameSender::<Numbers>::default(),
         );
-        let session = outlet.open(near.clone());
+        let session = outlet.open(near.clone(), FrameFormat::Checked);
         let frame = Bytes::from(vec![3; 1 << 20]);
         for _ in 0..64 {
             let mut state = outlet.lock();
@@ -222,6 +229,6 @@ mod tests {
         assert!(was_open && state.0.is_empty());
         drop(state);
         drop(near);
-        assert_eq!(reading.join().unwrap(), 64 * (12 + frame.len()));
+        assert_eq!(reading.join().unwrap(), 64 * (20 + frame.len()));
     }
 }

@@ -3,7 +3,8 @@
 //! The store that makes a reply does not know how much memory the asking store has. So a large reply travels in a frame
 //! of its own, and the reader reserves memory for it first. Without memory it skips the reply, and the link goes on.
 
-use super::frame::{Frame, FRAME_BYTES, FRAME_BYTES_MAX, HEADER_BYTES};
+use super::checksum::{check_header, damaged, FrameFormat};
+use super::frame::{Frame, FRAME_BYTES, FRAME_BYTES_MAX};
 use super::replies::COPIED_BYTES_MAX;
 use bytes::{Buf, Bytes, BytesMut};
 use rangekv_proto::frame::{get_reply_head, REPLY_HEAD_BYTES_MAX};
@@ -25,8 +26,21 @@ pub struct FrameReader {
     reserve: Option<ReplyReserver>,
     /// For the large reply that is arriving.
     reservation: Option<Reservation>,
-    /// Bytes of a skipped reply that have yet to arrive.
-    to_skip: usize,
+    skipped: Option<SkippedReply>,
+    format: FrameFormat,
+    /// The number of the frame that is arriving.
+    number: u32,
+}
+
+/// A reply whose bytes are checked and dropped as they arrive.
+struct SkippedReply {
+    token: u64,
+    bytes: usize,
+    /// Bytes that have yet to arrive.
+    missing: usize,
+    /// Of the frame's body so far.
+    checksum: crc32fast::Hasher,
+    expected: Option<u32>,
 }
 
 impl FrameReader {
@@ -38,10 +52,19 @@ impl FrameReader {
         }
     }
 
+    /// This reader, for a link whose ends have agreed on `format`.
+    pub fn of_format(self, format: FrameFormat) -> Self {
+        FrameReader { format, ..self }
+    }
+
     /// Adds what was received.
-    pub fn push(&mut self, received: &[u8]) {
-        let (skipped, received) = received.split_at(self.to_skip.min(received.len()));
-        self.to_skip -= skipped.len();
+    pub fn push(&mut self, mut received: &[u8]) {
+        if let Some(reply) = &mut self.skipped {
+            let dropped;
+            (dropped, received) = received.split_at(reply.missing.min(received.len()));
+            reply.missing -= dropped.len();
+            reply.checksum.update(dropped);
+        }
         if self.buffer.capacity() - self.buffer.len() < received.len() {
             let more = match self.buffer.len() {
                 0..BLOCK_BYTES => BLOCK_BYTES,
@@ -52,24 +75,38 @@ impl FrameReader {
         self.buffer.extend_from_slice(received);
     }
 
-    /// The next frame, if it is whole or skipped. An error: this is no link of ours.
+    /// The next frame, if it is whole or skipped. An error: bytes are damaged, or this is no link of ours.
     pub fn next_frame(&mut self) -> io::Result<Option<Frame>> {
-        let Some(header) = self.buffer.first_chunk::<HEADER_BYTES>() else {
+        if let Some(reply) = self.skipped.take_if(|reply| reply.missing == 0) {
+            self.finish_frame(reply.expected, || reply.checksum.finalize())?;
+            return Ok(Some(Frame {
+                skipped: Some((reply.token, reply.bytes)),
+                ..Frame::default()
+            }));
+        }
+        let header_bytes = self.format.header_bytes();
+        let Some(header) = self.buffer.get(..header_bytes) else {
             return Ok(None);
+        };
+        let expected = match self.format {
+            FrameFormat::Plain => None,
+            FrameFormat::Checked => Some(check_header(header, self.number)?),
         };
         let length = |at: usize| {
             let bytes = header[at..at + 4].try_into().expect("four bytes");
             u32::from_le_bytes(bytes) as usize
         };
         let (raft, requests, responses) = (length(0), length(4), length(8));
-        let all = HEADER_BYTES + raft + requests + responses;
-        if all > HEADER_BYTES + FRAME_BYTES_MAX {
+        let all = header_bytes + raft + requests + responses;
+        if all > header_bytes + FRAME_BYTES_MAX {
             let why = format!("a frame of {all} bytes");
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         if self.buffer.len() < all {
-            let is_large = raft + requests == 0 && responses > COPIED_BYTES_MAX;
-            return Ok(is_large.then(|| self.reserve_or_skip(all)).flatten());
+            if raft + requests == 0 && responses > COPIED_BYTES_MAX {
+                self.skipped = self.reserve_or_skip(all, expected);
+            }
+            return Ok(None);
         }
         let mut bytes = self.buffer.split_to(all).freeze();
         self.reservation = None;
@@ -77,7 +114,8 @@ impl FrameReader {
             // Later frames must not keep the large block alive.
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
-        bytes.advance(HEADER_BYTES);
+        bytes.advance(header_bytes);
+        self.finish_frame(expected, || crc32fast::hash(&bytes))?;
         Ok(Some(Frame {
             raft: bytes.split_to(raft),
             requests: bytes.split_to(requests),
@@ -88,18 +126,32 @@ impl FrameReader {
 
     /// Whether part of a frame is there.
     pub fn is_cut_short(&self) -> bool {
-        !self.buffer.is_empty() || self.to_skip > 0
+        !self.buffer.is_empty() || self.skipped.is_some()
     }
 
-    /// Reserves memory for the frame of `all` bytes that has begun, if it is one reply. Returns the frame if it is skipped.
+    /// Compares the checksum of a frame's body with the `expected` one, if the frame has one.
+    fn finish_frame(
+        &mut self,
+        expected: Option<u32>,
+        found: impl FnOnce() -> u32,
+    ) -> io::Result<()> {
+        if expected.is_some_and(|expected| expected != found()) {
+            return Err(damaged("a frame"));
+        }
+        self.number = self.number.wrapping_add(1);
+        Ok(())
+    }
+
+    /// Reserves memory for the frame of `all` bytes that has begun, if it is one reply. Returns the reply if it is skipped.
     #[cold]
-    fn reserve_or_skip(&mut self, all: usize) -> Option<Frame> {
+    fn reserve_or_skip(&mut self, all: usize, expected: Option<u32>) -> Option<SkippedReply> {
         let reserve = self
             .reserve
             .as_ref()
             .filter(|_| self.reservation.is_none())?;
-        let head_end = HEADER_BYTES + REPLY_HEAD_BYTES_MAX;
-        let mut head = Bytes::copy_from_slice(self.buffer.get(HEADER_BYTES..head_end)?);
+        let header_bytes = self.format.header_bytes();
+        let head_end = header_bytes + REPLY_HEAD_BYTES_MAX;
+        let mut head = Bytes::copy_from_slice(self.buffer.get(header_bytes..head_end)?);
         let (token, length) = get_reply_head(&mut head)?;
         let reply_bytes = all - (head_end - head.len());
         if length != reply_bytes as u64 {
@@ -114,11 +166,15 @@ impl FrameReader {
             }
             return None;
         }
+        let mut checksum = crc32fast::Hasher::new();
+        checksum.update(&self.buffer[header_bytes..]);
         self.buffer.clear();
-        self.to_skip = missing;
-        Some(Frame {
-            skipped: Some((token, reply_bytes)),
-            ..Frame::default()
+        Some(SkippedReply {
+            token,
+            bytes: reply_bytes,
+            missing,
+            checksum,
+            expected,
         })
     }
 }
@@ -126,7 +182,7 @@ impl FrameReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::FrameBuffers;
+    use crate::frame::{FrameBuffers, HEADER_BYTES};
     use rangekv_proto::frame::{get_response, put_response};
     use rangekv_proto::reservation::FixedPool;
 

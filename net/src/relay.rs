@@ -8,7 +8,11 @@
 //! tunnel = MAGIC_RELAY | greeting | target:u64 | the target's bytes      (the answer is that of a link)
 //! ```
 //!
+//! The direct way fails if it accepts no connection, or if a [`probe`] finds that it carries no data.
+//!
 //! Invariant: a relay connects only to a store of its cluster, and only directly. So a tunnel has one relay, and makes no loop.
+
+pub mod probe;
 
 use crate::dial::{tcp, Dialer, CONNECT_TIME_MAX};
 use crate::frame::MAGIC_RELAY;
@@ -25,6 +29,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tokio::io::{copy_buf, BufReader};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -56,7 +61,8 @@ pub type RelayFinder = Box<dyn Fn(&str) -> Vec<Relay> + Send + Sync>;
 /// The relays that the dialers of one process know. At first there are none.
 #[derive(Default)]
 pub(crate) struct Relays {
-    pub find: OnceLock<RelayFinder>,
+    pub find: OnceLock<(RelayFinder, Handle)>,
+    ways: probe::SuspectWays,
     /// When all relays have last failed, by the address of the target.
     failed: Mutex<BTreeMap<String, Instant>>,
 }
@@ -69,6 +75,14 @@ impl Relays {
         address: &str,
     ) -> io::Result<(TcpStream, Option<String>)> {
         let (mut direct, mut tunnel) = (pin!(tcp(address)), pin!(self.tunnel(dialer, address)));
+        // A dead way may accept connections, so there the relays have the head start.
+        if dialer.is_way_dead(address) {
+            match timeout(CONNECT_TIME_MAX / 2, &mut tunnel).await {
+                Ok(Some(tunnel)) => return Ok(tunnel),
+                Ok(None) => return Ok((direct.await?, None)),
+                Err(_) => tracing::debug!(address, "the relays are slow"),
+            }
+        }
         let ended = match timeout(HEAD_START, &mut direct).await {
             Ok(ended) => ended,
             Err(_) => tokio::select! {
@@ -93,7 +107,7 @@ impl Relays {
             return None;
         }
         let mut asked = JoinSet::new();
-        for relay in self.find.get()?(address) {
+        for relay in self.find.get()?.0(address) {
             asked.spawn(open(dialer.expecting(&relay.name), relay));
         }
         while let Some(opened) = asked.join_next().await {
@@ -141,10 +155,10 @@ pub async fn serve(mut stream: MaybeTlsStream, address: &str) -> io::Result<()> 
     ended.map(drop)
 }
 
-/// Ends when the direct way to `address` has worked for some seconds.
-pub async fn direct_way_mended(address: &str) {
+/// Ends when the direct way to `address` has worked for some seconds, and is not dead.
+pub async fn direct_way_mended(dialer: &Dialer, address: &str) {
     let mut successes = 0;
-    while successes < PROBES {
+    while successes < PROBES || dialer.is_way_dead(address) {
         sleep(PROBE_EVERY).await;
         let works = matches!(timeout(PROBE_EVERY / 4, tcp(address)).await, Ok(Ok(_)));
         successes = if works { successes + 1 } else { 0 };

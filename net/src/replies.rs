@@ -96,7 +96,7 @@ mod tests {
     use std::sync::Arc;
 
     fn open(replies: &Arc<ResponseSender>) -> FarEnd {
-        opened(replies.clone(), |link| replies.open(link))
+        opened(replies.clone(), |link, format| replies.open(link, format))
     }
 
     #[test]

@@ -354,7 +354,9 @@ mod tests {
     }
 
     fn open(send_queue: &Arc<SendQueue>) -> FarEnd {
-        opened(send_queue.clone(), |link| send_queue.open(link))
+        opened(send_queue.clone(), |link, format| {
+            send_queue.open(link, format)
+        })
     }
 
     #[test]

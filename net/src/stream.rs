@@ -4,6 +4,7 @@
 use crate::acceptor::http2::FrameTracker;
 use crate::acceptor::pre_auth::LimitedTcpStream;
 use crate::acceptor::PeerInfo;
+use crate::checksum::FrameFormat;
 use crate::frame::MAGIC;
 use crate::socket::Socket;
 use crate::tls::{Principal, LINK};
@@ -28,6 +29,8 @@ pub struct MaybeTlsStream {
     frames: FrameTracker,
     /// The name of the [relay](crate::relay) through which it was opened; `None` = it is direct, or was accepted.
     pub relay: Option<String>,
+    /// The format of its frames, once it is a link and the greeting has been read or answered.
+    pub format: FrameFormat,
 }
 
 enum Kind {
@@ -53,6 +56,7 @@ impl MaybeTlsStream {
             peer: None,
             frames: FrameTracker::default(),
             relay: None,
+            format: FrameFormat::Plain,
         }
     }
 
@@ -81,7 +85,7 @@ impl MaybeTlsStream {
     /// Takes the connection out of tokio's epoll, and out of its port's pre-authentication limit. It stays non-blocking.
     pub fn into_socket(self) -> io::Result<Socket> {
         let (tcp, connection) = match self.kind {
-            Kind::Plain(tcp) => return Ok(tcp.into_tcp().into_std()?.into()),
+            Kind::Plain(tcp) => return tcp.into_socket(None),
             Kind::Tls(tls) => match *tls {
                 TlsStream::Client(tls) => {
                     let (tcp, connection) = tls.into_inner();
@@ -93,7 +97,7 @@ impl MaybeTlsStream {
                 }
             },
         };
-        Ok(Socket::with_tls(tcp.into_tcp().into_std()?, connection))
+        tcp.into_socket(Some(connection))
     }
 
     /// The connection below TLS. Neither end may have sent bytes that the other has not read.

@@ -1,5 +1,6 @@
 //! The other end of a link, for the tests of its sending ends.
 
+use crate::checksum::FrameFormat;
 use crate::frame::Frame;
 use crate::link::LinkSender;
 use crate::reader::FrameReader;
@@ -51,12 +52,15 @@ impl Drop for FarEnd {
 }
 
 /// Gives a connection to `open`, and resumes `sending` whatever its socket says.
-pub fn opened(sending: Arc<dyn LinkSender>, open: impl FnOnce(Arc<Socket>) -> u64) -> FarEnd {
+pub fn opened(
+    sending: Arc<dyn LinkSender>,
+    open: impl FnOnce(Arc<Socket>, FrameFormat) -> u64,
+) -> FarEnd {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     near.set_nonblocking(true).unwrap();
     let near = Arc::new(Socket::from(near));
-    let session = open(near.clone());
+    let session = open(near.clone(), FrameFormat::Checked);
     let over = Arc::new(AtomicBool::new(false));
     let until = over.clone();
     let resuming = std::thread::spawn(move || {
@@ -68,7 +72,7 @@ pub fn opened(sending: Arc<dyn LinkSender>, open: impl FnOnce(Arc<Socket>) -> u6
     FarEnd {
         near,
         stream: listener.accept().unwrap().0,
-        reader: FrameReader::default(),
+        reader: FrameReader::default().of_format(FrameFormat::Checked),
         over,
         resuming: Some(resuming),
     }

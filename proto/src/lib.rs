@@ -5,6 +5,7 @@
 //! encoding of numbers ([`varint`]). All crates reserve memory by one type ([`reservation`]).
 
 mod bugs;
+pub mod checked_codec;
 pub mod cluster_version;
 pub mod convert;
 pub mod database_settings;

@@ -14,6 +14,7 @@ use super::worker_threads::mailbox::Mailbox;
 use super::world::RealWorld;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use rangekv_net::checksum::is_damage;
 use rangekv_net::dial::Backoff;
 use rangekv_net::frame::Frame;
 use rangekv_net::link::{self, OpenLink};
@@ -24,18 +25,22 @@ use rangekv_net::send_queue::SendQueue;
 use rangekv_net::stream::MaybeTlsStream;
 use rangekv_net::OutgoingCall;
 use rangekv_node::identity::address_book::{AddressBook, StoreEntry};
-use rangekv_node::identity::Identity;
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::identity::{witness, Identity};
+use rangekv_node::rpc;
 use rangekv_proto::{RequestError, StoreId};
 use rangekv_store::event::Event;
 use rangekv_store::shared::{PeerLiveness, StoreShared};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// The worker hears of a store's lost messages at most this often.
 const UNREACHABLE_EVERY_NS: u64 = 200_000_000;
+/// A damaged frame is reported for so long.
+const DAMAGE_REPORTED_NS: u64 = 600_000_000_000;
 
 /// Whose link to use: the worker's, that of the heartbeats, or that of a thread of the Redis frontend.
 pub type LinkIndex = usize;
@@ -49,6 +54,8 @@ pub const FRONTENDS: LinkIndex = 2;
 /// Links to the other stores, opened when first needed.
 pub struct Transport {
     me: Identity,
+    /// The place of this store in its cluster.
+    pub membership: Arc<Membership>,
     book: Arc<AddressBook>,
     mailbox: Arc<Mailbox>,
     shared: Arc<StoreShared>,
@@ -59,6 +66,8 @@ pub struct Transport {
     peers: RwLock<BTreeMap<StoreId, Arc<Peer>>>,
     /// Stores that have opened a stream to this one since the start. Watchers also wake when a link of this store comes up.
     callers: watch::Sender<BTreeSet<StoreId>>,
+    /// For each store: how many of its frames have arrived damaged, and when the last one did.
+    damage: Mutex<BTreeMap<StoreId, (u64, u64)>>,
 }
 
 struct Peer {
@@ -81,7 +90,7 @@ impl Transport {
     /// the threads that read responses, by [`LinkIndex`].
     pub fn new(
         me: Identity,
-        book: Arc<AddressBook>,
+        membership: Arc<Membership>,
         (mailbox, shared): (Arc<Mailbox>, Arc<StoreShared>),
         process: Arc<RealWorld>,
         readers: Vec<Arc<PollRegistrar>>,
@@ -89,7 +98,8 @@ impl Transport {
     ) -> Arc<Self> {
         let transport = Arc::new(Transport {
             me,
-            book,
+            book: membership.book.clone(),
+            membership,
             mailbox,
             shared,
             process,
@@ -97,10 +107,12 @@ impl Transport {
             memory,
             peers: RwLock::default(),
             callers: watch::Sender::default(),
+            damage: Mutex::default(),
         });
         let this = Arc::downgrade(&transport);
         let find = move |address: &str| this.upgrade().map_or(Vec::new(), |it| it.relays(address));
-        transport.process.dialer.use_relays(Box::new(find));
+        let runtime = transport.process.runtime.clone();
+        transport.process.dialer.use_relays(runtime, Box::new(find));
         transport
     }
 
@@ -122,16 +134,43 @@ impl Transport {
     }
 
     fn is_direct(&self, store: StoreId) -> bool {
-        self.peers
+        let is_direct = self
+            .peers
             .read()
             .get(&store)
-            .is_some_and(|it| it.is_direct())
+            .is_some_and(|it| it.is_direct());
+        is_direct && !self.book.get(store).is_some_and(|it| self.is_way_dead(&it))
+    }
+
+    fn is_way_dead(&self, to: &StoreEntry) -> bool {
+        self.process.dialer.is_way_dead(&to.grpc)
+    }
+
+    /// The stores to which the direct way is dead, with or without a relay around it.
+    pub fn dead_ways(&self) -> Vec<StoreEntry> {
+        let all = self.book.all().into_values();
+        all.filter(|it| self.is_way_dead(it)).collect()
+    }
+
+    /// A connection with `store` has failed: has the direct way to it [probed](relay::probe).
+    pub fn suspect(&self, store: StoreId) {
+        if let Some(StoreEntry { name, grpc, .. }) = self.book.get(store) {
+            self.process.dialer.expecting(&name).suspect(&grpc);
+        }
     }
 
     /// Passes the bytes of another store on to `target`, if this store reaches that directly.
     pub async fn relay(&self, mut stream: MaybeTlsStream, target: StoreId) -> std::io::Result<()> {
         match self.book.grpc(target).filter(|_| self.is_direct(target)) {
-            Some(address) => relay::serve(stream, &address).await,
+            Some(address) => {
+                let began = Instant::now();
+                let ended = relay::serve(stream, &address).await;
+                // It may have stalled between here and its target. A short one, as of a probe, must not cause more probes.
+                if began.elapsed() >= link::SUSPECTED_SILENCE_MAX {
+                    self.suspect(target);
+                }
+                ended
+            }
             None => link::answer(&mut stream, Some("it has no direct link to that store")).await,
         }
     }
@@ -145,6 +184,31 @@ impl Transport {
         };
         let peers = Vec::from_iter(self.peers.read().values().cloned());
         peers.iter().filter_map(relayed).collect()
+    }
+
+    /// Takes note of the end of a link to or from `store`, and returns the reason as text.
+    pub fn link_ended(&self, store: StoreId, error: &std::io::Error) -> String {
+        self.suspect(store);
+        if is_damage(error) {
+            tracing::warn!(%store, %error, "a link ends because of damaged bytes");
+            let mut damage = self.damage.lock();
+            let (count, last_ns) = damage.entry(store).or_default();
+            (*count, *last_ns) = (*count + 1, crate::clock::mono_ns());
+        }
+        error.to_string()
+    }
+
+    /// Counts the frames that have arrived damaged since the start.
+    pub fn damaged_frames(&self) -> u64 {
+        self.damage.lock().values().map(|(count, _)| count).sum()
+    }
+
+    /// The stores from which a damaged frame has arrived in the last ten minutes, each with its count since the start.
+    pub fn recent_damage(&self) -> Vec<(StoreEntry, u64)> {
+        let (mut damage, now) = (self.damage.lock().clone(), crate::clock::mono_ns());
+        damage.retain(|_, (_, last_ns)| now < *last_ns + DAMAGE_REPORTED_NS);
+        let named = |(store, (count, _))| Some((self.book.get(store)?, count));
+        damage.into_iter().filter_map(named).collect()
     }
 
     /// Sends encoded envelopes, or drops them: whether they are on their way.
@@ -311,14 +375,26 @@ impl Transport {
         };
         let registered = self.book.get(peer.store).map_or(0, |e| e.incarnation);
         let greeting = self.me.greeting(peer.store, registered);
+        let greeting = self.membership.witness.sign(greeting);
         let name = self.book.get(peer.store).unwrap_or_default().name;
-        let opened = link::open(&self.process.dialer.expecting(&name), &address, &greeting).await;
+        let dialer = self.process.dialer.expecting(&name);
+        let mut opened = link::open(&dialer, &address, &greeting).await;
+        if opened.as_ref().is_err_and(|it| it == witness::UNKNOWN_RUN) {
+            let store = rpc::Peer::named(&name, &address);
+            opened = match witness::introduce(&*self.process, &self.membership, store).await {
+                Ok(_) => link::open(&dialer, &address, &greeting).await,
+                Err(status) => Err(status.message().into()),
+            };
+        }
         let stream = match opened {
             Ok(stream) => stream,
-            Err(why) => return why,
+            Err(why) => {
+                self.suspect(peer.store);
+                return why;
+            }
         };
         let revoked = self.process.dialer.revoked(stream.principal());
-        let relay = stream.relay.clone();
+        let (relay, format) = (stream.relay.clone(), stream.format);
         if way == MAIN {
             peer.relay.lock().clone_from(&relay);
         }
@@ -327,9 +403,9 @@ impl Transport {
             Err(error) => return error.to_string(),
         };
         let send_queue = peer.send_queues[way].clone();
-        let session = send_queue.open(stream.clone());
+        let session = send_queue.open(stream.clone(), format);
         self.callers.send_modify(|_| {});
-        tracing::info!(store = %peer.store, way, address, relay, tls = stream.is_tls(), "link to store is up");
+        tracing::info!(store = %peer.store, way, address, relay, tls = stream.is_tls(), ?format, "link to store is up");
         let link = OpenLink {
             stream,
             sending: send_queue.clone(),
@@ -338,17 +414,26 @@ impl Transport {
         let (memory, asked) = (self.memory.clone(), send_queue.clone());
         let reader = FrameReader::new(Box::new(move |token, bytes| {
             memory.reserve_for_reply(bytes, || asked.is_write(token))
-        }));
+        }))
+        .of_format(format);
         let take = move |frame: Frame| match frame.skipped {
             Some((token, bytes)) => send_queue.complete_skipped(token, bytes),
             None => send_queue.complete(frame.responses),
         };
         // Its ranges get other leaders then, and the requests that wait here should go there.
         let is_silent = || self.shared.presence(peer.store) == Some(PeerLiveness::Silent);
-        tokio::select! {
-            ended = link::run(link, &self.readers[way], reader, take, is_silent) => ended.to_string(),
+        let dialer = &self.process.dialer;
+        let why = tokio::select! {
+            ended = link::run(link, &self.readers[way], reader, take, is_silent) => self.link_ended(peer.store, &ended),
             why = revoked => why,
-            () = relay::direct_way_mended(&address), if relay.is_some() => "the direct way works again".into(),
+            () = relay::direct_way_mended(dialer, &address), if relay.is_some() => "the direct way works again".into(),
+            () = dialer.relay_needed(&address), if relay.is_none() => "the direct way carries no data".into(),
+        };
+        // The fault may lie between this store and the relay.
+        let mut stores = relay.iter().flat_map(|_| self.book.all());
+        if let Some((store, _)) = stores.find(|(_, it)| Some(&it.name) == relay.as_ref()) {
+            self.suspect(store);
         }
+        why
     }
 }

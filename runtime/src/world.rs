@@ -102,7 +102,15 @@ impl World for RealWorld {
         rpc: Rpc,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, Status>> {
-        Box::pin(call(self.dialer_of(&peer), peer.address, rpc, within))
+        let (dialer, is_grpc) = (self.dialer_of(&peer), !matches!(rpc, Rpc::Introduce));
+        Box::pin(async move {
+            let reply = call(dialer.clone(), peer.address.clone(), rpc, within).await;
+            reply.inspect_err(|_| {
+                if is_grpc {
+                    dialer.suspect(&peer.address);
+                }
+            })
+        })
     }
 }
 

@@ -12,8 +12,9 @@ use rangekv_net::acceptor::PeerInfo;
 use rangekv_net::dial::CONNECT_TIME_MAX;
 use rangekv_net::frame::Frame;
 use rangekv_net::greeting::StoreHandshake;
-use rangekv_net::link::{self, OpenLink};
+use rangekv_net::link::{self, OpenLink, Purpose};
 use rangekv_net::reader::FrameReader;
+use rangekv_net::relay::probe;
 use rangekv_net::replies::ResponseSender;
 use rangekv_net::stream::MaybeTlsStream;
 use rangekv_net::tls::Role;
@@ -21,8 +22,8 @@ use rangekv_net::OutgoingCall;
 use rangekv_node::admin::commands;
 use rangekv_node::admin::wire::LEADER_HINT;
 use rangekv_node::client::RouteTarget;
-use rangekv_node::identity::join;
-use rangekv_node::identity::rejoin;
+use rangekv_node::identity::address_book::AddressBook;
+use rangekv_node::identity::{join, rejoin, witness};
 use rangekv_proto::frame::get_call;
 use rangekv_proto::internal::internal_server::Internal;
 use rangekv_proto::internal::{
@@ -59,26 +60,39 @@ impl InterStoreService {
 
     /// The caller, if it is of this cluster and means this store.
     fn greeted(&self, caller: &Caller, by: &StoreHandshake) -> Result<&Arc<RunningNode>, Status> {
-        if self.here.membership.identity().is_none() {
-            self.here.membership.was_called(by);
-        }
+        self.here.membership.was_called(by);
         let running = self.here.running()?;
         let version = running.shared.cluster_version();
         running.identity.check(by, version)?;
-        check_id(caller, running, by.from)?;
+        check_id(caller, &running.book, by.from)?;
+        running.membership.witness.check(by)?;
         Ok(running)
     }
 
     /// Serves a connection that began as a link until it ends.
     pub async fn link(self, mut stream: MaybeTlsStream, visitor: &Arc<PeerInfo>) {
         let greeting = tokio::time::timeout(CONNECT_TIME_MAX, link::read_greeting(&mut stream));
-        let Ok(Ok((greeting, target))) = greeting.await else {
-            return tracing::debug!("a link without a greeting");
+        let (greeting, purpose) = match greeting.await.unwrap_or_else(|late| Err(late.into())) {
+            Ok(greeting) => greeting,
+            Err(error) => return tracing::debug!(%error, "a link without a greeting"),
         };
         let caller = self.here.access.admit(visitor, None, "link", Role::Store);
         let caller = caller.map_err(Status::from);
+        if purpose == Purpose::Probe && caller.is_ok() {
+            let ended = probe::echo(stream).await;
+            return tracing::debug!(?ended, "a probe has ended");
+        }
         let greeted = caller.and_then(|caller| self.greeted(&caller, &greeting));
-        if let (Ok(running), Some(target)) = (&greeted, target) {
+        // A tunnel has a second connection.
+        let descriptors = 1 + usize::from(purpose != Purpose::Link);
+        let permits = greeted.is_ok().then(|| visitor.admit_link(descriptors));
+        let greeted = match &permits {
+            Some(None) => Err(Status::resource_exhausted(
+                "its limit of open files allows no more links",
+            )),
+            _ => greeted,
+        };
+        if let (Ok(running), Purpose::Tunnel(target)) = (&greeted, purpose) {
             let relayed = running.stores.transport.relay(stream, target);
             let ended = tokio::select! {
                 ended = relayed => format!("{ended:?}"),
@@ -97,12 +111,14 @@ impl InterStoreService {
             running.heartbeats.report_soon();
         }
         let running = running.clone();
+        let (format, transport) = (stream.format, running.stores.transport.clone());
         let stream = match stream.into_socket() {
             Ok(socket) => Arc::new(socket),
             Err(error) => return tracing::warn!(%error, "a link's socket"),
         };
         let replies = Arc::new(ResponseSender::default());
-        let session = replies.open(stream.clone());
+        let session = replies.open(stream.clone(), format);
+        let reader = FrameReader::default().of_format(format);
         let link = OpenLink {
             stream,
             sending: replies.clone(),
@@ -116,8 +132,9 @@ impl InterStoreService {
             sink: replies.clone(),
         };
         let ended = tokio::select! {
-            ended = link::run(link, &worker, FrameReader::default(), move |frame| receiver.take(frame), || false) => ended.to_string(),
+            ended = link::run(link, &worker, reader, move |frame| receiver.take(frame), || false) => transport.link_ended(greeting.from, &ended),
             why = dialer.revoked(visitor.principal.clone()) => why,
+            () = self.here.membership.witness.superseded(&greeting) => "another process speaks for its store".into(),
         };
         tracing::debug!(from = %greeting.from, %ended, "link from store ended");
         replies.close();
@@ -125,9 +142,9 @@ impl InterStoreService {
 }
 
 /// Refuses a caller whose certificate is not that of `store`.
-fn check_id(caller: &Caller, running: &RunningNode, store: StoreId) -> Result<(), Status> {
+fn check_id(caller: &Caller, book: &AddressBook, store: StoreId) -> Result<(), Status> {
     match &caller.principal {
-        Some(principal) if !running.book.may_be(store, &principal.name) => {
+        Some(principal) if !book.may_be(store, &principal.name) => {
             let why = format!(
                 "the caller speaks for store {store}, but its certificate is that of {principal}"
             );
@@ -191,16 +208,17 @@ impl Internal for InterStoreService {
         let (membership, caller) = (&self.here.membership, caller(&request)?);
         // A caller that describes itself changes its address in the book.
         let claimed = request.into_inner().caller;
-        let identity = match self.here.running.get() {
-            Some(running) => {
-                if let Some(claimed) = &claimed {
-                    caller.require_store(&claimed.name, "Identify")?;
-                    check_id(&caller, running, StoreId(claimed.store))?;
-                }
-                rejoin::answer(membership, &running.book, claimed.as_ref())
-            }
+        let mut refusal = None;
+        if let Some(claimed) = &claimed {
+            caller.require_store(&claimed.name, "Identify")?;
+            check_id(&caller, &membership.book, StoreId(claimed.store))?;
+            refusal = witness::judge(&*self.here.process, membership, claimed).await;
+        }
+        let mut identity = match self.here.running.get() {
+            Some(running) => rejoin::answer(membership, &running.book, claimed.as_ref()),
             None => membership.describe(),
         };
+        identity.refusal = refusal.unwrap_or_default();
         Ok(Response::new(identity))
     }
 

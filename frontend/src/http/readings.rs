@@ -6,11 +6,22 @@ use rangekv_node::identity::address_book::StoreEntry;
 use rangekv_runtime::running_node::RunningNode;
 
 /// The present readings. It waits for neither the worker nor the disk.
-pub fn of(node: &RunningNode, site: &StatusSite) -> ProcessReadings {
+pub fn of(node: &RunningNode, site: &StatusSite, exhausted_quotas: Vec<String>) -> ProcessReadings {
     let dead_link = |(StoreEntry { name, grpc, .. }, relay)| {
         format!("it reaches {name} only through {relay}: mend the network to {grpc}")
     };
+    let damaged_link = |(StoreEntry { name, grpc, .. }, count)| {
+        format!(
+            "its link with {name} has damaged frames, {count} so far: test the network to {grpc}"
+        )
+    };
+    let damaged = node.stores.transport.recent_damage();
     let relayed = node.stores.transport.relayed();
+    let mut stalled = node.stores.transport.dead_ways();
+    stalled.retain(|it| relayed.iter().all(|(entry, _)| entry.grpc != it.grpc));
+    let stalled = stalled.into_iter().map(|StoreEntry { name, grpc, .. }| {
+        format!("its link to {name} carries no large packets, and has no relay: mend the network to {grpc}")
+    });
     let (answered, redis) = (site.answered(), site.redis());
     let mut errors = site.dynamo.metrics.errors();
     errors.extend(redis.iter().flat_map(|it| it.metrics.errors()));
@@ -21,9 +32,13 @@ pub fn of(node: &RunningNode, site: &StatusSite) -> ProcessReadings {
         memory_short: node.stores.memory.failure(),
         search_failures: node.search.indexes.failures(),
         write_stop: node.disk.write_stop(),
-        dead_links: relayed.into_iter().map(dead_link).collect(),
+        dead_links: relayed.into_iter().map(dead_link).chain(stalled).collect(),
+        damaged_links: damaged.into_iter().map(damaged_link).collect(),
+        shut_out: node.membership.witness.refusals(node.world.uptime()),
         certificate_ends_ms: site.certificate_ends_ms(),
-        refused_connections: redis.map_or(0, |it| it.clients.counts().refused),
+        refused_connections: redis.map_or(0, |it| it.clients.counts().refused)
+            + site.dynamo.refused(),
+        exhausted_quotas,
         pauses_clients: node.hub.pauses_clients(node.time_ms()),
         requests: answered.requests,
         errors: errors.into_iter().collect(),

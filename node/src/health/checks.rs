@@ -110,8 +110,8 @@ checks! {
         "writes get `OOM` if too few keys may be evicted; otherwise the data outgrows its bound",
         "delete keys, or set a higher `maxmemory` or another policy, by `rangekv ctl database set` or `CONFIG SET`";
     TOO_MANY_CLIENTS = "too-many-clients", Critical,
-        "a node has refused Redis connections for three seconds",
-        "new connections get `ERR max number of clients reached`",
+        "for three seconds, a node has refused connections, or has had all that its limit of open files allows",
+        "new connections get `ERR max number of clients reached`, or HTTP status 503. A full gRPC or status port closes its idlest connection",
         "`redis-cli CLIENT LIST` shows who leaks connections. Or raise `maxclients`, and the limit of open files";
     CLIENT_ERRORS = "client-errors", Critical,
         "for three seconds or more, a node has answered that it is unavailable, or has refused a hundredth of its requests",
@@ -133,6 +133,10 @@ checks! {
         "a replica differs from the others or has a damaged file, and is not replaced yet",
         "wrong answers, if it leads",
         "give it what it waits for. `rangekv ctl range check RANGE` checks again";
+    STORE_MENDING = "store-mending", Urgent,
+        "a node has found its files damaged at its start, has joined as a new store, and still copies its replicas",
+        "nothing yet",
+        "wait, and stop no other store. Then test the disk of its machine";
     RESTORE_ABANDONED = "restore-abandoned", Urgent,
         "the process of a restore or an import has not been heard for a minute",
         "its data stays closed",
@@ -177,10 +181,18 @@ checks! {
         "a replica that differed or had a damaged file was replaced in the last day",
         "nothing any more",
         "test the disk and the memory of its machine. If it happens again: `rangekv ctl store replace STORE NEW`";
+    DAMAGED_FRAMES = "damaged-frames", Warning,
+        "a frame from another store has failed its checksum in the last ten minutes",
+        "requests that were under way on that link were repeated, or have failed",
+        "test the network cards, cables, switches and memory between the two stores";
+    STORE_SHUT_OUT = "store-shut-out", Warning,
+        "in the last hour, a store has refused a second process of another store, or one whose data directory is an older copy",
+        "nothing: that process stops",
+        "find out who has started the copy. If the original is gone: `rangekv ctl store remove`, and let an empty node join";
     DEAD_LINK = "dead-link", Warning,
-        "a store reaches another one only through a third",
-        "some requests take a little longer",
-        "mend the network, or the firewall of the gRPC port";
+        "a store reaches another one only through a third, or only with small packets",
+        "some requests take a little longer. Without a relay, they fail",
+        "mend the network or its MTU, or the firewall of the gRPC port";
     SLOW_STORE = "slow-store", Warning,
         "a store is several times slower than the others, and so leads no data",
         "its own clients may wait longer",

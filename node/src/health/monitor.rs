@@ -48,12 +48,18 @@ pub struct ProcessReadings {
     pub search_failures: Vec<String>,
     /// Why the state engine takes no writes; `None` = it does.
     pub write_stop: Option<&'static str>,
-    /// A sentence for each store that this one reaches through a relay.
+    /// A sentence for each store that this one reaches through a relay, or only with small packets.
     pub dead_links: Vec<String>,
+    /// A sentence for each store of which this one has lately shut out a process.
+    pub shut_out: Vec<String>,
+    /// A sentence for each store whose frames have lately arrived damaged.
+    pub damaged_links: Vec<String>,
     /// When the node's certificate ends, in ms since the Unix epoch; `None` = it has none.
     pub certificate_ends_ms: Option<u64>,
-    /// Redis connections beyond `maxclients`.
+    /// Connections of Redis and DynamoDB that were refused.
     pub refused_connections: u64,
+    /// A sentence for each quota of connections that is used up.
+    pub exhausted_quotas: Vec<String>,
     /// Clients wait for the end of a `CLIENT PAUSE`.
     pub pauses_clients: bool,
     /// Requests of clients.
@@ -66,12 +72,22 @@ pub struct ProcessReadings {
 
 /// The present findings about this store.
 #[derive(Default)]
-pub struct LocalFindings(Mutex<Vec<HealthFinding>>);
+pub struct LocalFindings {
+    measured: Mutex<Vec<HealthFinding>>,
+    replacement: Mutex<Option<HealthFinding>>,
+}
 
 impl LocalFindings {
     /// They are at most a second old.
     pub fn findings(&self) -> Vec<HealthFinding> {
-        self.0.lock().clone()
+        let mut findings = self.measured.lock().clone();
+        findings.extend(self.replacement.lock().clone());
+        findings
+    }
+
+    /// Says how far this store has replaced one with damaged files; `None` = there is nothing to tell.
+    pub fn set_replacement(&self, finding: Option<HealthFinding>) {
+        *self.replacement.lock() = finding;
     }
 }
 
@@ -88,7 +104,7 @@ pub async fn watch(node: Arc<Node>, read: impl Fn() -> ProcessReadings) {
             readings: read(),
         };
         let findings = monitor.judge(node.identity.store, sample);
-        let before = std::mem::replace(&mut *node.health.0.lock(), findings.clone());
+        let before = std::mem::replace(&mut *node.health.measured.lock(), findings.clone());
         let is_new = |it: &&HealthFinding| before.iter().all(|known| known.kind != it.kind);
         for HealthFinding { kind, text, .. } in findings.iter().filter(is_new) {
             tracing::warn!(
@@ -300,6 +316,8 @@ impl HealthMonitor {
 
     fn judge_process(&mut self, sample: &HealthSample) {
         let now = &sample.readings;
+        self.note(&DAMAGED_FRAMES, AT_ONCE, now.damaged_links.clone());
+        self.note(&STORE_SHUT_OUT, AT_ONCE, now.shut_out.clone());
         self.note(&DEAD_LINK, AT_ONCE, now.dead_links.clone());
         let since = |name| self.unheard_ms.get(name).map_or(self.now_ms, |ms| *ms);
         let dated = |name| (String::clone(name), since(name));
@@ -389,7 +407,10 @@ impl HealthMonitor {
         // A client that waits for each deadline gets an error every five seconds.
         self.note(&CLIENT_ERRORS, lasting(3, 8), errors);
         let has_refused = now.refused_connections > before.refused_connections;
-        let refused = has_refused.then(|| "it refuses new Redis connections".into());
+        let refused = match &now.exhausted_quotas[..] {
+            [] => has_refused.then(|| "it refuses new connections".into()),
+            quotas => Some(quotas.join(", and ")),
+        };
         self.note(&TOO_MANY_CLIENTS, lasting(3, 8), refused);
         let [now, before] = [now, before].map(|it| TimingSummary::of_requests(&it.latencies));
         let slow = now.slow_since(before, 1).map(|it| {

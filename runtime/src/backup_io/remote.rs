@@ -116,7 +116,8 @@ impl RemoteCluster {
         let mut client = self.client(address).await?;
         let answer = client
             .ask(self.0.login.request(question))
-            .await?
+            .await
+            .inspect_err(|_| self.0.login.dialer.suspect(address))?
             .into_inner();
         answer
             .kind

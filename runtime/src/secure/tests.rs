@@ -114,19 +114,22 @@ async fn tls_goes_through_a_relay_to_the_store_that_is_meant() {
         loop {
             let (mut stream, _) = between.next().await;
             let (_, wanted) = link::read_greeting(&mut stream).await.unwrap();
-            assert_eq!(wanted, Some(StoreId(2)));
+            assert_eq!(wanted, link::Purpose::Tunnel(StoreId(2)));
             drop(relay::serve(stream, &to_target).await);
         }
     });
     let dialer = Dialer::new(ours.tls("store/n1", false));
-    dialer.use_relays(Box::new(move |_| {
-        vec![Relay {
-            name: "n3".into(),
-            address: to_relay.clone(),
-            greeting: StoreHandshake::from_bytes(&[0; StoreHandshake::BYTES]),
-            target: StoreId(2),
-        }]
-    }));
+    dialer.use_relays(
+        tokio::runtime::Handle::current(),
+        Box::new(move |_| {
+            vec![Relay {
+                name: "n3".into(),
+                address: to_relay.clone(),
+                greeting: StoreHandshake::from_bytes(&[0; StoreHandshake::BYTES]),
+                target: StoreId(2),
+            }]
+        }),
+    );
     for name in ["n2", "n3"] {
         let dialer = dialer.expecting(name);
         let (near, (mut far, visitor)) =

@@ -220,6 +220,7 @@ impl SnapshotLink for GrpcLink<'_> {
         let entry = node.book.get(to).filter(|e| !e.grpc.is_empty());
         let entry = entry.ok_or("the receiver's address is unknown")?;
         let greeting = node.identity.greeting(to, entry.incarnation);
+        let greeting = node.membership.witness.sign(greeting);
         let dialer = node.process.dialer.expecting(&entry.name);
         let dial = runtime.spawn(async move { dialer.dial(&entry.grpc).await });
         let client = runtime.block_on(dial).map_err(|lost| lost.to_string())?;
@@ -244,6 +245,9 @@ impl SnapshotLink for GrpcLink<'_> {
         // The timer is made inside: this is no thread of the runtime.
         let ended = runtime.block_on(async { tokio::time::timeout(wait, &mut call).await });
         call.abort();
+        if !matches!(ended, Ok(Ok(Ok(_)))) {
+            node.stores.transport.suspect(to);
+        }
         match ended {
             Ok(Ok(Ok(ack))) => Ok(ack.into_inner()),
             Ok(Ok(Err(status))) => Err(status.message().to_string()),

@@ -11,6 +11,7 @@ mod frontends;
 mod health;
 mod imports;
 mod json;
+mod network;
 mod placement;
 mod process;
 mod pubsub;
@@ -57,6 +58,7 @@ pub async fn gather(
             let barriers = &node.backups.barriers.lengths;
             families.extend(backups::of(backup_info(node).as_ref(), barriers));
             families.extend(imports::of(&restore_infos(node)));
+            families.push(network::of(node.stores.transport.damaged_frames()));
             families.extend(pubsub::of(&node.hub.metrics()));
             families.extend(search::of(Some(&node.search.indexes)));
             families.extend(transactions::of(&node.transactions.metrics));

@@ -86,6 +86,7 @@ fn all() -> Vec<MetricFamily> {
         users: [("default".to_owned(), Default::default())].into(),
         missing: Vec::new(),
     }));
+    families.push(network::of(0));
     families.extend(pubsub::of(&Default::default()));
     families.extend(search::of(None));
     families.extend(transactions::of(&Default::default()));

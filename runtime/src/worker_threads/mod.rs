@@ -5,8 +5,11 @@
 //! durable beside it, [`disk_reads`] reads the disk for it, [`evaluations`] run slow commands, [`catch_up`] serves replicas that lag,
 //! [`store_latency`] measures how quick the store is, and
 //! [`watchdog`] stands in for a worker that is stuck. [`disk`] and its [`ballast`] keep space for deletions.
+//! `directory_watch` ends the process if its files are taken away.
+//! [`damaged_files`] keeps those of a store that was replaced.
 //! [`mean`] averages the times of rounds and syncs.
 
+pub mod damaged_files;
 pub mod storage;
 
 pub mod driver;
@@ -24,4 +27,5 @@ pub mod syncers;
 pub mod watchdog;
 
 pub mod ballast;
+mod directory_watch;
 pub mod disk;

@@ -1,5 +1,6 @@
 //! Opens a store's data: the state engine, the raft log, and the worker over both.
 
+use super::directory_watch;
 use crate::clock;
 use crate::memory::MemoryBudgets;
 use crate::search::SearchService;
@@ -12,6 +13,7 @@ use rangekv_model_redis::RedisModel;
 use rangekv_node::create_initial_ranges;
 use rangekv_node::eviction::EvictionState;
 use rangekv_node::identity::membership::Membership;
+use rangekv_node::identity::replacement::Replacement;
 use rangekv_node::placement::writes::NotifyingPlacementModel;
 use rangekv_proto::{EvaluatorId, StoreId};
 use rangekv_store::config::{Config, ElectionTimeoutSource};
@@ -22,7 +24,7 @@ use rangekv_store::engine::write_buffer::{BufferedEngine, MemtableLimits};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::inspection::inspect;
 use rangekv_store::journal::StoreJournals;
-use rangekv_store::log::disk::FileDisk;
+use rangekv_store::log::disk::{FileDisk, PinnedFiles};
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
@@ -82,7 +84,12 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
     let engine = with_write_buffer(statistics.clone())?;
     let engine: Arc<dyn StateEngine> =
         Arc::new(CachedEngine::new(engine, records_bytes, rand::random()));
-    let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;
+    let (mut disk, pins) = (FileDisk::open(&log)?, PinnedFiles::default());
+    disk.pin_segments(pins.clone())
+        .context("opening the log's segments")?;
+    let (log, recovered) = SegmentedLog::open(disk, LogConfig::default())?;
+    let witness = &membership.witness;
+    witness.begin(membership, log.durable_sequence())?;
     let (closed, placement_writes) = (Arc::<ClosedScopes>::default(), Arc::<Notify>::default());
     let journals = StoreJournals {
         shared: shared.clone(),
@@ -121,7 +128,10 @@ pub fn open(membership: &Membership, memory: MemoryBudgets) -> anyhow::Result<Op
         evaluators.clone(),
         clock::now(),
     )?;
+    membership.with_data(|data| Replacement::forget(&*data.files))?;
     let is_new = create_initial_ranges(&mut worker, membership, &shared, clock::now)?;
+    // Last, because a start that finds damage may set the files aside (files-stay-in-place).
+    directory_watch::start(pins, membership).context("watching the data directory")?;
     Ok(OpenedStore {
         worker,
         engine,

@@ -5,10 +5,12 @@
 //! one at first, so a reader must be able to tell them apart.
 
 mod file;
+mod pinned;
 mod segment_cleaner;
 mod sim;
 
 pub use file::FileDisk;
+pub use pinned::{LostFile, PinnedFiles};
 pub use sim::{Crash, SimDisk, TornWrite};
 
 use std::io::{self, Read, Seek};

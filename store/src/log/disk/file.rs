@@ -16,12 +16,13 @@
 )]
 
 use super::segment_cleaner::{FileJob, FileJobThread};
-use super::{LogDisk, SegmentReader, SyncWork};
+use super::{LogDisk, PinnedFiles, SegmentReader, SyncWork};
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 /// Spare files that are kept for recycling.
@@ -37,7 +38,9 @@ const RETIRED: &str = ".old";
 pub struct FileDisk {
     dir: PathBuf,
     /// Files in use, opened.
-    open: HashMap<u64, File>,
+    open: HashMap<u64, Arc<File>>,
+    /// Has the open segments that are listed.
+    pins: PinnedFiles,
     /// Segments that are no longer listed, but can be read.
     retired: HashSet<u64>,
     /// Files that can become segments, filled and synced, each with the number of the background job that gives it its name.
@@ -80,6 +83,7 @@ impl FileDisk {
         Ok(FileDisk {
             dir: dir.to_owned(),
             open: HashMap::new(),
+            pins: PinnedFiles::default(),
             retired: HashSet::new(),
             spares: Vec::new(),
             file_jobs: FileJobThread::start(dir).map_err(failed("cannot read", dir))?,
@@ -88,6 +92,14 @@ impl FileDisk {
             next_spare: 0,
             mark: None,
         })
+    }
+
+    /// Keeps all listed segments in `pins` from now on. To be called before the first write.
+    pub fn pin_segments(&mut self, pins: PinnedFiles) -> io::Result<()> {
+        self.pins = pins;
+        self.list()?
+            .into_iter()
+            .try_for_each(|id| self.file(id).map(drop))
     }
 
     fn mark_path(&self) -> PathBuf {
@@ -109,6 +121,10 @@ impl FileDisk {
                 .read(true)
                 .write(true)
                 .open(self.path(id))?;
+            let file = Arc::new(file);
+            if !self.retired.contains(&id) {
+                self.pins.pin(self.path(id), file.clone())?;
+            }
             self.open.insert(id, file);
         }
         Ok(&self.open[&id])
@@ -223,7 +239,9 @@ impl LogDisk for FileDisk {
     fn create(&mut self, id: u64, capacity: u64) -> io::Result<()> {
         let path = self.path(id);
         assert!(!path.exists(), "segment {id} exists");
-        let spare = self.take_spare(capacity)?;
+        let spare = self
+            .take_spare(capacity)
+            .map_err(|error| self.pins.explain(error))?;
         fs::rename(spare, path)?;
         File::open(&self.dir)?.sync_all()?;
         self.file(id)?;
@@ -257,7 +275,7 @@ impl LogDisk for FileDisk {
     fn sync_work(&mut self, id: u64) -> io::Result<SyncWork> {
         // Each job opens the file itself. The kernel reports a failed write once per open file
         // description, so two concurrent syncs both see the error.
-        let file = File::open(self.path(id))?;
+        let file = File::open(self.path(id)).map_err(|error| self.pins.explain(error))?;
         Ok(Box::new(move || file.sync_data()))
     }
 
@@ -282,6 +300,7 @@ impl LogDisk for FileDisk {
 
     fn retire(&mut self, id: u64) -> io::Result<()> {
         self.open.remove(&id);
+        self.pins.unpin(&self.path(id));
         self.unlisted_through = self.unlisted_through.max(id);
         let path = self.path(id);
         self.retired.insert(id);
@@ -292,6 +311,7 @@ impl LogDisk for FileDisk {
 
     fn remove(&mut self, id: u64) -> io::Result<()> {
         self.open.remove(&id);
+        self.pins.unpin(&self.path(id));
         self.unlisted_through = self.unlisted_through.max(id);
         let path = self.path(id);
         self.retired.remove(&id);

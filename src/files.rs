@@ -1,34 +1,60 @@
-//! How many clients the system's limit of open files allows.
+//! Divides the system's limit of open files between storage, the ports, and all else (connections-have-a-budget).
 
+use rangekv_frontend::http::server::STATUS_CONNECTIONS_MAX;
+use rangekv_net::acceptor::budget::ConnectionQuota;
 use rangekv_store::engine::rocks::open_files_max;
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
-/// For segments of the log, links, and the other frontends.
-const OTHERS: u64 = 512;
+/// Linux allows no process more, unless it is told to.
+const FILES_MAX: u64 = 1 << 20;
 
-/// Raises the limit as far as the system allows; how many Redis clients there can be then.
-pub fn clients_possible() -> usize {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
-    let files = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => limit.maximum,
-        Err(error) => {
-            tracing::warn!(%error, "can't raise the limit of open files");
-            limit.current
-        }
-    };
-    files.map_or(usize::MAX, clients_of)
+/// The connections that the ports may have at the same time.
+#[derive(Clone, Copy, Debug)]
+pub struct DescriptorBudget {
+    /// Redis, DynamoDB and KV together, with the links of other stores.
+    pub clients: usize,
+    /// See [`ConnectionQuota::shared`].
+    pub margin: usize,
+    /// The gRPC port, without its links.
+    pub grpc: usize,
+    /// The status port.
+    pub status: usize,
 }
 
-/// Where there are few files, clients have half of them.
-fn clients_of(files: u64) -> usize {
-    let clients = files
-        .saturating_sub(OTHERS + open_files_max(files))
-        .max(files / 2);
-    usize::try_from(clients).unwrap_or(usize::MAX)
+impl DescriptorBudget {
+    /// Raises the limit as far as the system allows, and divides it.
+    pub fn of_this_process() -> Self {
+        let limit = getrlimit(Resource::Nofile);
+        let raised = Rlimit {
+            current: limit.maximum,
+            ..limit
+        };
+        let files = match setrlimit(Resource::Nofile, raised) {
+            Ok(()) => limit.maximum,
+            Err(error) => {
+                tracing::warn!(%error, "can't raise the limit of open files");
+                limit.current
+            }
+        };
+        Self::of(files.unwrap_or(FILES_MAX))
+    }
+
+    fn of(files: u64) -> Self {
+        let tables = open_files_max(files) as usize;
+        let files = usize::try_from(files).unwrap_or(usize::MAX);
+        // Segments of the log, small files, epolls, and outgoing connections.
+        let others = (files / 8).clamp(96, 2048);
+        let grpc = (files / 16).clamp(1, 1024);
+        let status = (files / 32).clamp(1, STATUS_CONNECTIONS_MAX);
+        let margin = (files / 64).clamp(1, 128);
+        let kept = tables + others + grpc + status + ConnectionQuota::MARGINS * margin;
+        DescriptorBudget {
+            clients: files.saturating_sub(kept).max(1),
+            margin,
+            grpc,
+            status,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -37,7 +63,7 @@ mod tests {
 
     #[test]
     fn clients_leave_files_for_others() {
-        let clients = [256, 1024, 4096, 65_536].map(clients_of);
-        assert_eq!(clients, [128, 512, 2560, 48_640]);
+        let clients = [256, 1024, 2048, 65_536].map(|files| DescriptorBudget::of(files).clients);
+        assert_eq!(clients, [52, 464, 928, 44_928]);
     }
 }

@@ -1,6 +1,6 @@
 //! The frontends for clients: opened one by one, closed together.
 
-use super::files;
+use super::files::DescriptorBudget;
 use anyhow::Context;
 use futures::future::{maybe_done, try_join_all};
 use rangekv_frontend::http::routes::StatusSite;
@@ -100,6 +100,10 @@ impl Frontends {
             frontend.tracer = Some(tracer.clone());
         }
         let frontend = Arc::new(frontend);
+        let (follower, world) = (frontend.clone(), node.world.clone());
+        node.metadata.watch_lease(Box::new(move |lease| {
+            follower.renew_users(lease, world.uptime().as_millis() as u64);
+        }));
         let follower = frontend.clone();
         node.metadata.watch(Box::new(move |set, is_confirmed| {
             // Before the users, whose confirmation lets the first commands in.
@@ -158,7 +162,7 @@ impl Frontends {
 /// The settings of the Redis frontend. Up to `replies_bytes` may wait for one client.
 pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Config {
     let usual = session::Config::default();
-    let clients_possible = files::clients_possible();
+    let clients_possible = DescriptorBudget::of_this_process().clients;
     if clients_possible < usual.clients_max {
         tracing::warn!(
             clients_possible,

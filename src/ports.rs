@@ -1,7 +1,7 @@
 //! The ports of a node, opened before anything else, and the addresses that others are told.
 
-use super::files;
-use rangekv_frontend::http::server::STATUS_UNAUTHENTICATED_MAX;
+use super::files::DescriptorBudget;
+use rangekv_net::acceptor::budget::ConnectionQuota;
 use rangekv_net::acceptor::{Acceptor, ConnectionRules};
 use rangekv_net::listen::{bind, ListenAddress};
 use rangekv_net::tls::{Tls, HTTP1, HTTP2, LINK};
@@ -28,6 +28,22 @@ pub struct OpenPorts {
     pub addresses: Addresses,
     /// Where `kv` is reached: told to whoever starts the node, and to no other store.
     pub kv_address: Option<String>,
+    /// Their quotas of connections.
+    pub quotas: PortQuotas,
+}
+
+/// The quotas of connections, each with the name of those who use it.
+pub struct PortQuotas([(&'static str, Arc<ConnectionQuota>); 3]);
+
+impl PortQuotas {
+    /// A sentence for each quota that is used up.
+    pub fn exhausted(&self) -> Vec<String> {
+        let describe = |(whose, quota): &(&str, Arc<ConnectionQuota>)| {
+            let limit = quota.exhausted()?;
+            Some(format!("all {limit} connections for {whose} are in use"))
+        };
+        self.0.iter().filter_map(describe).collect()
+    }
 }
 
 impl OpenPorts {
@@ -72,6 +88,11 @@ impl OpenPorts {
         });
         let [of_grpc, of_redis, of_http, of_dynamo, of_kv] = rules(options, tls);
         Ok(OpenPorts {
+            quotas: PortQuotas([
+                ("clients", of_redis.quota.clone()),
+                ("gRPC", of_grpc.quota.clone()),
+                ("the status port", of_http.quota.clone()),
+            ]),
             grpc: Acceptor::new(grpc, of_grpc),
             redis: redis.map(|port| Acceptor::new(port, of_redis)),
             http: http.map(|port| Acceptor::new(port, of_http)),
@@ -85,36 +106,41 @@ impl OpenPorts {
 
 /// The rules of the ports, in the order of [`OpenPorts`].
 fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [ConnectionRules; 5] {
-    // The unauthenticated connections of all ports together leave most file descriptors to others.
+    let budget = DescriptorBudget::of_this_process();
+    let [links, redis, dynamo, kv] = ConnectionQuota::shared(budget.clients, budget.margin);
+    // Unauthenticated connections leave most of a quota to others.
     let unauthenticated_max =
-        (files::clients_possible() / 16).clamp(1, ConnectionRules::default().unauthenticated_max);
+        (budget.clients / 16).clamp(1, ConnectionRules::default().unauthenticated_max);
     let needs_certificate = options.secure.iter().any(|s| s.client_certificates);
-    let usual = |frontend| ConnectionRules {
+    let usual = |frontend, quota| ConnectionRules {
         frontend,
         tls: tls.clone(),
         protocols: &[HTTP1, HTTP2],
         unauthenticated_max,
+        quota,
+        links: links.clone(),
         ..ConnectionRules::default()
+    };
+    let evicting = |frontend, limit: usize| ConnectionRules {
+        unauthenticated_max: limit.div_ceil(2),
+        ..usual(frontend, ConnectionQuota::evicting(limit))
     };
     [
         ConnectionRules {
             protocols: &[LINK, HTTP2, HTTP1],
-            ..usual("grpc")
+            ..evicting("grpc", budget.grpc)
         },
         ConnectionRules {
             protocols: &[],
             needs_certificate,
-            ..usual("redis")
+            ..usual("redis", redis)
         },
-        ConnectionRules {
-            unauthenticated_max: unauthenticated_max.min(STATUS_UNAUTHENTICATED_MAX),
-            ..usual("http")
-        },
+        evicting("http", budget.status),
         ConnectionRules {
             needs_certificate,
-            ..usual("dynamodb")
+            ..usual("dynamodb", dynamo)
         },
-        usual("kv"),
+        usual("kv", kv),
     ]
 }
 

@@ -2,14 +2,16 @@
 //!
 //! A connection comes out unauthenticated, with the limits of `pre_auth`, unless its certificate has rights. Its frontend
 //! must call [`PeerInfo::check`] before it serves anything. The gate does not hang up on a client without TLS itself,
-//! so that the frontend can say why in the client's own protocol.
+//! so that the frontend can say why in the client's own protocol. The same holds for a connection that [is over the budget](PeerInfo::is_over_budget).
 
+pub mod budget;
 pub(crate) mod http2;
 pub(crate) mod pre_auth;
 
 use crate::audit::{self, AuditOutcome, Entry};
 use crate::stream::MaybeTlsStream;
 use crate::tls::{Principal, Protocol, Role, Tls};
+use budget::{ConnectionQuota, Permit};
 use parking_lot::Mutex;
 use pre_auth::{LimitedTcpStream, PreAuthLimit, PreAuthTicket};
 use std::collections::BTreeMap;
@@ -18,7 +20,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -26,6 +28,8 @@ use tokio::task::JoinSet;
 const HANDSHAKE: u8 = 22;
 /// Pause while the pre-authentication limit is reached, or the process has no file descriptor left.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Pause while the port's quota is full. An evicted connection closes within about this time.
+const EVICTION_PAUSE: Duration = Duration::from_millis(2);
 
 /// The requirements of a port for its connections.
 #[derive(Clone)]
@@ -42,11 +46,18 @@ pub struct ConnectionRules {
     pub unauthenticated_max: usize,
     /// How long a connection may stay unauthenticated.
     pub unauthenticated_time_max: Duration,
+    /// The port's part of the process's file descriptors.
+    pub quota: Arc<ConnectionQuota>,
+    /// The quota in which a connection counts once it is a link.
+    pub links: Arc<ConnectionQuota>,
 }
 
 impl Default for ConnectionRules {
     fn default() -> Self {
+        let [links, quota, ..] = ConnectionQuota::shared(usize::MAX, 0);
         ConnectionRules {
+            quota,
+            links,
             frontend: "",
             tls: None,
             protocols: &[],
@@ -71,6 +82,8 @@ pub struct PeerInfo {
     pub address: SocketAddr,
     /// Whom its verified certificate names; `None` = it has shown none.
     pub principal: Option<Principal>,
+    /// The process has no file descriptor to spare. The frontend must refuse this connection, or close another one.
+    pub is_over_budget: bool,
     is_tls: bool,
     rules: Arc<ConnectionRules>,
     pub(crate) ticket: PreAuthTicket,
@@ -121,12 +134,16 @@ impl Acceptor {
                 accepted = accept(&self.listener, &self.pre_auth, &self.rules) => accepted,
             };
             let rules = self.rules.clone();
-            let (tcp, ticket) =
-                self.pre_auth
-                    .enter(tcp, address.ip(), rules.unauthenticated_time_max);
+            let Some(permit) = rules.quota.admit() else {
+                continue;
+            };
+            let (is_over_budget, time_max) =
+                (permit.is_over_budget, rules.unauthenticated_time_max);
+            let (tcp, ticket) = self.pre_auth.enter(tcp, permit, address.ip(), time_max);
             let peer = PeerInfo {
                 address,
                 principal: None,
+                is_over_budget,
                 is_tls: false,
                 rules,
                 ticket,
@@ -149,6 +166,10 @@ async fn accept(
     use ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     loop {
         if pre_auth.evict_if_full(rules.unauthenticated_max) {
+            // connections-have-a-budget
+            while !rules.quota.evict_if_full(Instant::now()) {
+                tokio::time::sleep(EVICTION_PAUSE).await;
+            }
             match listener.accept().await {
                 Ok((tcp, address)) => {
                     if let Err(error) = tcp.set_nodelay(true) {
@@ -185,6 +206,13 @@ impl PeerInfo {
     /// Whether the port serves connections without TLS.
     pub fn is_at_open_port(&self) -> bool {
         self.rules.tls.as_ref().is_none_or(|tls| tls.allows_plain())
+    }
+
+    /// Counts so many `descriptors` of a link until the result is dropped; `None` = the process can't spare them.
+    pub fn admit_link(&self, descriptors: usize) -> Option<Vec<Permit>> {
+        (0..descriptors)
+            .map(|_| self.rules.links.admit_link())
+            .collect()
     }
 
     /// Lifts the pre-authentication limits.

@@ -8,6 +8,7 @@
 //! It asks two things in return. The first read must not wait for an event, because bytes may have come with the
 //! handshake. After `WouldBlock`, the next write must begin with the same bytes, because they are encrypted already.
 
+use crate::acceptor::budget::Permit;
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
@@ -22,6 +23,7 @@ pub struct Socket {
     tcp: TcpStream,
     /// Held for one read or one write of about 64 KiB, which never blocks.
     tls: Option<Box<Mutex<TlsSession>>>,
+    _permit: Option<Permit>,
 }
 
 struct TlsSession {
@@ -36,20 +38,28 @@ struct TlsSession {
 
 impl From<TcpStream> for Socket {
     fn from(tcp: TcpStream) -> Self {
-        Socket { tcp, tls: None }
+        Socket::new(tcp, None, None)
     }
 }
 
 impl Socket {
-    pub(crate) fn with_tls(tcp: TcpStream, connection: rustls::Connection) -> Self {
-        let session = TlsSession {
+    pub(crate) fn new(
+        tcp: TcpStream,
+        tls: Option<rustls::Connection>,
+        permit: Option<Permit>,
+    ) -> Self {
+        let session = |connection| TlsSession {
             connection,
             received: BytesMut::new(),
             ended: false,
             taken: 0,
         };
-        let tls = Some(Box::new(Mutex::new(session)));
-        Socket { tcp, tls }
+        let tls = tls.map(|it| Box::new(Mutex::new(session(it))));
+        Socket {
+            tcp,
+            tls,
+            _permit: permit,
+        }
     }
 
     /// For addresses and options, not for reading or writing.

@@ -32,13 +32,17 @@ use tokio::sync::watch;
 use tower::ServiceExt;
 
 /// Greatest number of simultaneous connections to the status port, which has few readers.
-const STATUS_CONNECTIONS_MAX: u64 = 512;
-/// Unauthenticated connections get half of them, so that they can't keep readers out.
-pub const STATUS_UNAUTHENTICATED_MAX: usize = STATUS_CONNECTIONS_MAX as usize / 2;
+pub const STATUS_CONNECTIONS_MAX: usize = 512;
 
 /// A frontend that has been used goes on serving for so long after it was told to close. Load balancers see meanwhile that the node is not
 /// ready: deploy/haproxy takes one second.
 pub const CLOSE_DELAY: Duration = Duration::from_secs(2);
+
+/// The answer to a connection for which there is no room. DynamoDB's SDKs retry it.
+const TOO_MANY: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\n\
+    content-type: application/json\r\ncontent-length: 73\r\n\r\n\
+    {\"__type\":\"ServiceUnavailable\",\"message\":\"max number of clients reached\"}";
 
 /// So many connections are accepted whatever memory is left.
 const CONNECTIONS_MIN: u64 = 64;
@@ -60,7 +64,8 @@ impl FrontendCounters {
     pub fn status(paths: Vec<&'static str>) -> Arc<Self> {
         let errors = &["400", "401", "403", "404", "405", "415", "421", "503"];
         let metrics = FrontendMetrics::new(paths, errors);
-        Self::new(metrics, STATUS_CONNECTIONS_MAX)
+        // The port's quota makes room for each new connection.
+        Self::new(metrics, u64::MAX)
     }
 
     /// New counters. Connections beyond `connections_max` at the same time are refused.
@@ -183,9 +188,12 @@ impl FrontendCounters {
         loop {
             let (stream, visitor) = gate.next().await;
             let connections = self.connections();
-            if connections >= self.connections_max || connections >= CONNECTIONS_MIN && !is_safe(0)
-            {
+            let lacks_memory = connections >= CONNECTIONS_MIN && !is_safe(0);
+            if visitor.is_over_budget || connections >= self.connections_max || lacks_memory {
                 self.refused.fetch_add(1, Ordering::Relaxed);
+                if let Err(error) = refuse(stream) {
+                    tracing::debug!(%error, "a refused HTTP client was not told why");
+                }
                 continue;
             }
             if visitor.is_at_open_port() {
@@ -201,6 +209,11 @@ impl FrontendCounters {
             return (counted, visitor);
         }
     }
+}
+
+/// Answers a connection for which there is no room, and closes it, without waiting for its request.
+fn refuse(stream: MaybeTlsStream) -> io::Result<()> {
+    io::Write::write_all(&mut &stream.into_socket()?, TOO_MANY)
 }
 
 /// Ends a connection with its answer if that `is_last`, or if it is unauthenticated. Otherwise its end could cut a later request.

@@ -9,6 +9,7 @@ use rangekv_node::identity::membership::Membership;
 use rangekv_router_redis::resp::{Parser, RequestLimits};
 use rangekv_router_redis::server::admit;
 use rangekv_runtime::running_node::why_waiting;
+use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
@@ -18,15 +19,22 @@ const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 /// Serves until `membership` is taken.
 pub async fn serve(gate: &mut Acceptor, membership: &Arc<Membership>) {
+    tokio::select! {
+        _ = membership.taken() => {}
+        never = refuse_all(gate, membership) => match never {},
+    }
+}
+
+/// Serves until it is dropped, which ends all connections.
+pub async fn refuse_all(gate: &mut Acceptor, membership: &Arc<Membership>) -> Infallible {
     let mut clients = JoinSet::new();
     loop {
         tokio::select! {
-            _ = membership.taken() => return, // Dropping the set ends all connections.
             (stream, visitor) = gate.next() => {
                 if visitor.is_at_open_port() {
                     visitor.trust();
                 }
-                if let Some(stream) = admit(stream, &visitor) {
+                if let Some(stream) = admit(stream, &visitor).filter(|_| !visitor.is_over_budget) {
                     clients.spawn(refuse(stream, membership.clone()));
                 }
             }

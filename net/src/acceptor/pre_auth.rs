@@ -4,6 +4,8 @@
 //! whatever those would buffer. A port admits only so many such connections. If it is full, the oldest connection of the
 //! address with the most connections is closed. So one host can't keep the others out.
 
+use super::budget::Permit;
+use crate::socket::Socket;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -89,6 +91,7 @@ impl PreAuthLimit {
     pub fn enter(
         self: &Arc<Self>,
         tcp: TcpStream,
+        permit: Permit,
         host: IpAddr,
         time_max: Duration,
     ) -> (LimitedTcpStream, PreAuthTicket) {
@@ -121,7 +124,15 @@ impl PreAuthLimit {
             deadline: Box::pin(tokio::time::sleep(time_max)),
             bytes_left: BYTES_MAX,
         });
-        (LimitedTcpStream { tcp, auth_state }, ticket)
+        let permit = Some(permit);
+        (
+            LimitedTcpStream {
+                tcp,
+                auth_state,
+                permit,
+            },
+            ticket,
+        )
     }
 }
 
@@ -179,6 +190,8 @@ impl PreAuthTicket {
 pub(crate) struct LimitedTcpStream {
     tcp: TcpStream,
     auth_state: AuthState,
+    /// Of a connection that was accepted.
+    permit: Option<Permit>,
 }
 
 enum AuthState {
@@ -205,16 +218,27 @@ impl LimitedTcpStream {
     /// A connection without limits.
     pub fn trusted(tcp: TcpStream) -> Self {
         let auth_state = AuthState::Trusted;
-        LimitedTcpStream { tcp, auth_state }
+        LimitedTcpStream {
+            tcp,
+            auth_state,
+            permit: None,
+        }
     }
 
-    /// The same connection without limits, even if its time is over.
-    pub fn without_limits(self) -> Self {
-        LimitedTcpStream::trusted(self.tcp)
+    /// The same connection without pre-authentication limits, even if its time is over.
+    pub fn without_limits(mut self) -> Self {
+        self.auth_state = AuthState::Trusted;
+        self
     }
 
     pub fn into_tcp(self) -> TcpStream {
         self.tcp
+    }
+
+    /// For a thread that polls the connection itself. Nothing can evict it there, so a link has [other permits](super::PeerInfo::admit_link).
+    pub fn into_socket(self, tls: Option<rustls::Connection>) -> io::Result<Socket> {
+        let permit = self.permit.filter(|permit| !permit.is_evictable());
+        Ok(Socket::new(self.tcp.into_std()?, tls, permit))
     }
 
     /// Waits for the first byte, and leaves it unread.
@@ -233,6 +257,14 @@ impl LimitedTcpStream {
 
     /// Fails with `TimeoutPanic` once an unauthenticated connection has to go. The task is woken when the state of its authentication changes.
     fn watch(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if self
+            .permit
+            .as_mut()
+            .is_some_and(|it| it.is_evicted(context))
+        {
+            let why = "the port is full, and this was its idlest connection";
+            return Err(io::Error::new(ErrorKind::ConnectionAborted, why));
+        }
         if let AuthState::Unauthenticated(limits) = &mut self.auth_state {
             if let Some(Poll::Ready(sent)) =
                 limits.reads_on.as_mut().map(|r| Pin::new(r).poll(context))
@@ -267,8 +299,12 @@ impl AsyncRead for LimitedTcpStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.watch(context)?;
-        let LimitedTcpStream { tcp, auth_state } = &mut *self;
-        match auth_state {
+        let LimitedTcpStream {
+            tcp,
+            auth_state,
+            permit,
+        } = &mut *self;
+        let read = match auth_state {
             // The rest waits in the kernel: the bytes so far may yet prove who the client is.
             AuthState::Unauthenticated(PreAuthState { bytes_left: 0, .. }) => Poll::Pending,
             AuthState::Unauthenticated(PreAuthState { bytes_left, .. }) => {
@@ -278,7 +314,11 @@ impl AsyncRead for LimitedTcpStream {
                 read
             }
             _ => Pin::new(tcp).poll_read(context, buffer),
+        };
+        if let (Poll::Ready(_), Some(permit)) = (&read, permit) {
+            permit.note_activity();
         }
+        read
     }
 }
 

@@ -285,7 +285,7 @@ fn errors_count_if_they_last_and_are_the_fault_of_the_cluster() {
 #[test]
 fn each_lasting_sign_fails_its_check() {
     type Sign = fn(&mut HealthSample);
-    let signs: [(&str, Sign); 17] = [
+    let signs: [(&str, Sign); 18] = [
         ("search-degraded", |it| {
             it.readings.search_failures = vec!["why".into()]
         }),
@@ -295,6 +295,9 @@ fn each_lasting_sign_fails_its_check() {
         ("too-many-clients", |it| {
             it.readings.refused_connections += 1
         }),
+        ("too-many-clients", |it| {
+            it.readings.exhausted_quotas = vec!["why".into()]
+        }),
         ("disk-full", |it| it.readings.is_disk_full = true),
         ("disk-filling", |it| it.readings.disk_used_percent = 93),
         ("disk-filling", |it| it.readings.disk_free_bytes = GIB / 3),
@@ -302,6 +305,9 @@ fn each_lasting_sign_fails_its_check() {
         ("writes-stopped", |it| it.readings.write_stop = Some("why")),
         ("dead-link", |it| {
             it.readings.dead_links = vec!["why".into()]
+        }),
+        ("store-shut-out", |it| {
+            it.readings.shut_out = vec!["why".into()]
         }),
         ("no-link", |it| it.unheard = vec!["n2".into()]),
         ("old-locks", |it| it.counters.old_locks = 1),

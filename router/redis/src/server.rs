@@ -78,7 +78,8 @@ pub async fn run(
         };
         let stream = stream.into_socket()?;
         let mailbox = threads.mailbox();
-        if let Some(connection) = RedisClientConnection::open(stream, &frontend, &mailbox, epoch) {
+        let opened = RedisClientConnection::open(stream, &visitor, &frontend, &mailbox, epoch);
+        if let Some(connection) = opened {
             let open = ThreadMessage::Open(Box::new(connection));
             mailbox.inbox.send(open);
         }

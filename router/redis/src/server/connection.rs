@@ -10,6 +10,7 @@ use crate::resp::Parser;
 use crate::session::{Client, ConnectionControl, RedisFrontend, Session};
 use bytes::{Buf, Bytes, BytesMut};
 use rangekv_model::memory::is_safe;
+use rangekv_net::acceptor::PeerInfo;
 use rangekv_net::poll::ports::PollAction;
 use rangekv_net::poll::Readiness;
 use rangekv_net::socket::Socket;
@@ -90,6 +91,7 @@ impl RedisClientConnection {
     /// Opens a connection. Returns `None` if there are too many, or if the client is already gone.
     pub(super) fn open(
         stream: Socket,
+        visitor: &PeerInfo,
         frontend: &Arc<RedisFrontend>,
         mailbox: &Arc<Mailbox>,
         epoch: Instant,
@@ -103,7 +105,10 @@ impl RedisClientConnection {
         }
         let now_ms = epoch.elapsed().as_millis() as u64;
         let by_memory = if is_safe(0) { usize::MAX } else { CLIENTS_MIN };
-        let clients_max = frontend.settings.clients_max().min(by_memory);
+        let mut clients_max = frontend.settings.clients_max().min(by_memory);
+        if visitor.is_over_budget {
+            clients_max = clients_max.min(frontend.clients.count());
+        }
         let (peer, local) = (peer.to_string(), local.to_string());
         let hang_up: Arc<dyn ConnectionControl> = mailbox.clone();
         let clients = &frontend.clients;

@@ -92,7 +92,7 @@ impl OpenError {
         }
     }
 
-    fn rocks(path: &Path, error: &rocksdb::Error) -> Self {
+    pub(super) fn rocks(path: &Path, error: &rocksdb::Error) -> Self {
         let path = path.to_owned();
         let message = error.to_string();
         let text = message.to_lowercase();
@@ -114,10 +114,10 @@ impl OpenError {
         let is_damage = error.kind() == ErrorKind::Corruption
             || text.contains("no such file")
             || text.contains("input/output error");
-        match is_damage {
-            true => OpenError::Damaged { path, message },
-            false => OpenError::Unavailable { path, message },
+        if is_damage {
+            return OpenError::Damaged { path, message };
         }
+        OpenError::Unavailable { path, message }
     }
 }
 
@@ -131,7 +131,7 @@ const TOMBSTONES_WINDOW: usize = 2048;
 
 /// How many files the engine keeps open, if the process may have `limit`.
 pub fn open_files_max(limit: u64) -> u64 {
-    (limit / 4).clamp(512, 16_384)
+    (limit / 4).clamp(32, 16_384)
 }
 
 /// Options for writing tables, used by flushes, compactions and received snapshots.
@@ -247,9 +247,11 @@ pub fn read_local_records(dir: &Path) -> Result<MemEngine, OpenError> {
     if !has_database(dir, &data)? {
         return Ok(records);
     }
+    let db = options(&RocksConfig::default(), &block_cache(1 << 20))
+        .and_then(|options| DB::open_for_read_only(&options, &data, false))
+        .map_err(|error| OpenError::rocks(dir, &error))?;
+    super::tables::check_sizes(dir, &db)?;
     let read = || {
-        let options = options(&RocksConfig::default(), &block_cache(1 << 20))?;
-        let db = DB::open_for_read_only(&options, &data, false)?;
         let bounds = (&[0][..], meta::DERIVED.0);
         let mut iterator = super::view::seek(&db, ReadOptions::default(), bounds, false);
         let mut batch = WriteBatch::default();

@@ -14,8 +14,10 @@ mod process;
 mod audit;
 mod files;
 mod frontends;
+mod lone_founder;
 mod password;
 mod ports;
+mod replacement;
 mod security;
 
 use rangekv_cli::config::ConfigFile;

@@ -2,12 +2,14 @@
 //!
 //! 1. Lock the data directory and open the ports, so that other stores can ask who this store is.
 //! 2. If the store has no membership, get one or wait for one. Redis clients are told to come again.
-//! 3. Open the data, start the worker, register, and report.
+//! 3. Open the data, start the worker, register, and report. Damaged data leads to a [`replacement`] instead.
 //! 4. When asked to stop: answer what clients have sent, hand leaderships over, flush, and exit. This takes
 //!    at most 8 s.
 
 use super::frontends::Frontends;
-use super::ports::OpenPorts;
+use super::lone_founder;
+use super::ports::{OpenPorts, PortQuotas};
+use super::replacement::{self, open_data_dir};
 use super::security;
 use anyhow::Context;
 use rangekv_cli::terminal::output;
@@ -19,10 +21,10 @@ use rangekv_net::acceptor::Acceptor;
 use rangekv_net::dial::Dialer;
 use rangekv_node::admin::history;
 use rangekv_node::health::monitor;
-use rangekv_node::identity;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::membership::{Addresses, Membership};
 use rangekv_node::identity::{is_loopback, DataDir, FirstStartMode, Identity};
+use rangekv_node::world::World;
 use rangekv_proto::StoreId;
 use rangekv_runtime::backup_io::storage::{backup_task, BackupTarget};
 use rangekv_runtime::files::TimedFiles;
@@ -30,6 +32,7 @@ use rangekv_runtime::options::NodeOptions;
 use rangekv_runtime::prepare::{forever, prepare, spawn_all};
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use rangekv_runtime::secure::access::AccessControl;
+use rangekv_runtime::worker_threads::damaged_files::delete_when_repaired;
 use rangekv_runtime::world::RealWorld;
 use rangekv_store::event::Event;
 use rangekv_store::worker::Worker;
@@ -79,7 +82,7 @@ pub async fn run(
     let started = Instant::now();
     security::use_secrets(&mut options);
     let running = Arc::default();
-    let (data, book) = open_directory(&options, &running)?;
+    let (data, book) = open_directory(&mut options, &running)?;
     let mut background: JoinSet<anyhow::Result<()>> = JoinSet::new();
     let mut access = Arc::<AccessControl>::default();
     if let Some(watch) = security::open(&options, &data, &book)? {
@@ -99,10 +102,13 @@ pub async fn run(
     security::warn_if_open(&options, &ports)?;
     let here = LocalStoreHandle {
         membership: membership(data, &options, &ports, Arc::new(book)),
+        process: process.clone(),
         access,
         running,
     };
     let membership = &here.membership;
+    background.spawn(lone_founder::watch(membership)?);
+    membership.witness.open(membership, process.random())?;
     let (health, serving) =
         port::serve(ports.grpc, here.clone(), &membership.addresses().http).await?;
     background.spawn(serving);
@@ -119,14 +125,18 @@ pub async fn run(
     if membership.identity().is_none() {
         tokio::select! {
             () = &mut shutdown => return Ok(()),
-            obtained = identity::obtain(&*process, membership, &options.first_start, options.data_ranges) => obtained?,
+            obtained = lone_founder::obtain(&process, membership, &options) => obtained?,
             // Returns when the membership is taken.
             () = wait(ports.redis.as_mut(), membership) => {}
             ended = background.join_next() => return Err(failed(ended)),
         }
     }
 
-    let mut prepared = prepare(membership, &options, &process, &mut background).await?;
+    let (store, redis) = ((&*process, membership, &options), ports.redis.as_mut());
+    let mut prepared = match prepare(membership, &options, &process, &mut background).await {
+        Ok(prepared) => prepared,
+        Err(error) => return replacement::handle(error, store, redis, shutdown).await,
+    };
     let node = prepared.running.clone();
     if here.running.set(node.clone()).is_err() {
         unreachable!("a store starts once");
@@ -141,7 +151,7 @@ pub async fn run(
         let config = super::frontends::redis_config(&options, replies_bytes);
         frontends.open_redis(listener, &node, &site, places, config, password)?;
     }
-    start_background_work((&node, &site), backup, &mut background);
+    start_background_work((&node, &site), backup, ports.quotas, &mut background);
     announce(&node, &here.access, ports.kv_address.as_deref());
 
     let outcome = tokio::select! {
@@ -166,27 +176,29 @@ pub async fn run(
 fn start_background_work(
     (node, site): (&Arc<RunningNode>, &Arc<StatusSite>),
     backup: Option<BackupTarget>,
+    quotas: PortQuotas,
     background: &mut JoinSet<anyhow::Result<()>>,
 ) {
     spawn_all(vec![backup_task(node.clone(), backup)], background);
     spawn_all(node.data_tasks(), background);
+    background.spawn(forever(delete_when_repaired(node.clone())));
     background.spawn(rangekv_runtime::search::run(node.clone()));
     let counters = site.clone();
     background.spawn(forever(history::keep(node.node.clone(), move || {
         counters.answered()
     })));
     let (running, counters) = (node.clone(), site.clone());
-    let read = move || http::readings::of(&running, &counters);
+    let read = move || http::readings::of(&running, &counters, quotas.exhausted());
     background.spawn(forever(monitor::watch(node.node.clone(), read)));
     node.metrics.get_or_init(|| site.gatherer());
 }
 
 /// Locks the data directory, if it belongs to the node that `options` describe, and reads the address book.
 fn open_directory(
-    options: &NodeOptions,
+    options: &mut NodeOptions,
     running: &Arc<OnceLock<Arc<RunningNode>>>,
 ) -> anyhow::Result<(DataDir, AddressBook)> {
-    let (mut data, running) = (DataDir::open(&options.data_dir)?, Arc::downgrade(running));
+    let (mut data, running) = (open_data_dir(options)?, Arc::downgrade(running));
     let is_stuck = move || Some(running.upgrade()?.get()?.machine.is_stuck());
     data.files = Arc::new(TimedFiles::new(data.files, Box::new(is_stuck)));
     if let Some(name) = &options.name {

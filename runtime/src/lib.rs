@@ -36,6 +36,7 @@ mod cpu;
 pub mod exports;
 mod fair_share;
 pub mod files;
+pub mod interfaces;
 pub mod log;
 pub mod memory;
 mod notices;

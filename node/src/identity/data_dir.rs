@@ -8,8 +8,10 @@
 //! INITIAL     ranges to create on the first start; removed when they are durable
 //! OPENED      `log/` and `state/` have had content, so the store may have voted
 //! BOOTSTRAP   on the bootstrapping store: which member was initialised in which incarnation
-//! STORES      addresses of the cluster's stores, as last heard
-//! log/        raft log
+//! FOUNDED     on a store that may have founded its cluster: where and when (lone-founder-yields)
+//! STORES      addresses of the cluster's stores, as last heard; STORES.copy stands in if it is damaged
+//! REPLACEMENT while a store with damaged files is replaced; its files then go to `damaged-ID/`
+//! log/        raft log; `log.synced` says how much of it is durable
 //! state/      state engine
 //! ```
 //!
@@ -48,7 +50,7 @@ pub enum DataDirError {
     #[error("{0} holds data but no IDENTITY file, so it is unknown whose votes it remembers: restore the file, or remove the whole directory and replace the store")]
     NoIdentity(PathBuf),
     /// An identity without its data.
-    #[error("{0} has lost its state/, so this store has forgotten what it acknowledged, and must not vote again: mount its disk, or remove the whole directory and replace the store")]
+    #[error("{0} has lost its state/, or its disk is not mounted, so this store has forgotten what it acknowledged")]
     NoData(PathBuf),
     /// Initialised for someone else.
     #[error("{path} belongs to store {found:?}, but this process was started as {asked:?}: check --data-dir and the node's name")]
@@ -262,7 +264,11 @@ impl DataDir {
     }
 
     fn was_opened(&self) -> Result<bool, DurableFileError> {
-        Ok(atomic_file::read(&*self.files, "opened", FORMAT)? == Some(true))
+        match atomic_file::read(&*self.files, "opened", FORMAT) {
+            // It is only ever written with this value.
+            Err(DurableFileError::Damaged { .. }) => Ok(true),
+            read => Ok(read? == Some(true)),
+        }
     }
 
     /// Ranges to create, if they are not known to be durable yet.

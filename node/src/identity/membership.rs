@@ -7,6 +7,7 @@
 //!   have voted, and this one does not have its votes.
 
 use super::address_book::{AddressBook, StoreEntry};
+use super::witness::Witness;
 use crate::identity::{wiped, DataDir, DataDirError, DataDirVersions, Identity, FORMAT};
 use crate::world::DataDirFiles;
 use parking_lot::Mutex;
@@ -60,6 +61,8 @@ pub struct Membership {
     pub role: StoreRole,
     addresses: Addresses,
     pub book: Arc<AddressBook>,
+    /// Knows which process may speak for each store.
+    pub witness: Arc<Witness>,
     /// Placement nodes that this one has met, itself among them, by incarnation.
     pub(super) met: Mutex<BTreeSet<u64>>,
     /// What this empty store is about to do.
@@ -67,6 +70,8 @@ pub struct Membership {
     taken: watch::Sender<Option<Identity>>,
     /// Why this store waits in vain, if somebody has said so.
     notice: Mutex<Option<String>>,
+    /// The latest call of another cluster that has had a store at this address.
+    foreign_call: watch::Sender<Option<StoreHandshake>>,
 }
 
 impl Membership {
@@ -91,9 +96,11 @@ impl Membership {
             role,
             addresses,
             book,
+            witness: Arc::default(),
             met: Mutex::default(),
             founding: Mutex::new(BootstrapPhase::No),
             notice: Mutex::default(),
+            foreign_call: watch::Sender::default(),
         })
     }
 
@@ -137,7 +144,7 @@ impl Membership {
     /// The answer to "who are you?".
     pub fn describe(&self) -> pb::Identity {
         let identity = self.identity();
-        pb::Identity {
+        self.witness.describe(pb::Identity {
             cluster: identity.as_ref().map_or(0, |i| i.cluster),
             store: identity.as_ref().map_or(0, |i| i.store),
             name: self.name(),
@@ -150,9 +157,9 @@ impl Membership {
             founding: *self.founding.lock() as u32,
             role: self.role as u32,
             supports: self.supports.0,
-            others: Vec::new(),
             starts: self.book.starts(),
-        }
+            ..pb::Identity::default()
+        })
     }
 
     /// What the registry should know of this store, as store `id` (0 = give me one).
@@ -164,12 +171,24 @@ impl Membership {
         }
     }
 
-    /// A store of the cluster called this empty one. If it knows another data directory in
-    /// this place, this one was wiped.
+    /// A store has called this one. If it knows another data directory in this place, this one may have been wiped.
     pub fn was_called(&self, greeting: &StoreHandshake) {
-        if greeting.to_incarnation != 0 && greeting.to_incarnation != self.incarnation {
-            self.warn(wiped(&self.name(), greeting.to));
+        if greeting.to_incarnation == 0 || greeting.to_incarnation == self.incarnation {
+            return;
         }
+        match self.identity() {
+            None => self.warn(wiped(&self.name(), greeting.to)),
+            Some(me) if me.cluster == greeting.cluster => {}
+            Some(_) => _ = self.foreign_call.send_replace(Some(*greeting)),
+        }
+    }
+
+    /// Waits until another cluster expects one of its stores at this member's address.
+    pub async fn foreign_call(&self) -> StoreHandshake {
+        let mut calls = self.foreign_call.subscribe();
+        let call = calls.wait_for(Option::is_some).await;
+        let call = *call.expect("the sender lives in self");
+        call.expect("waited for")
     }
 
     /// Takes the membership that is offered, or says why not. Blocks on the disk.
@@ -268,7 +287,7 @@ impl Membership {
     }
 
     /// Logs a notice when it is new.
-    fn warn(&self, why: String) {
+    pub(super) fn warn(&self, why: String) {
         let mut notice = self.notice.lock();
         if notice.as_ref() != Some(&why) {
             tracing::error!("{why}");

@@ -91,3 +91,23 @@ fn no_command_takes_a_store_that_a_majority_needs() {
 fn a_recovery_does_not_count_stale_survivors_as_members() {
     check("../faults/stale_survivors.py");
 }
+
+#[test]
+fn a_sample_of_damaged_files_loses_no_write() {
+    check("../faults/damaged_files.py one:*MANIFEST*:cut one:*CURRENT:missing one:log/*newest:cut one:STORES:bit");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn no_damaged_file_of_a_single_store_loses_a_write() {
+    check("../faults/damaged_files.py one:*");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn no_damaged_file_loses_a_write_while_another_store_lags() {
+    // Each run must end within the time budget of a script.
+    for files in ["log*", "state*", "[A-Za]*"] {
+        check(&format!("../faults/damaged_files.py three:{files}"));
+    }
+}

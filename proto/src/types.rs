@@ -399,7 +399,7 @@ pub enum PeerCall {
     Quarantine(Bytes),
     /// `internal::EvictionReport`, encoded.
     Eviction(Bytes),
-    /// Is answered at once. It measures the round trip.
+    /// Is answered at once, with an `internal::RunMark` or with nothing. It measures the round trip.
     Ping,
     /// A transaction for the other node's sequencer: `internal::SequencerRequest`, encoded.
     Sequencer(Bytes),

@@ -34,6 +34,7 @@ use crossbeam::channel::{unbounded, Receiver};
 use rangekv_model_redis::script::busy;
 use rangekv_net::poll::ports::{PollRegistrar, PolledSockets};
 use rangekv_node::identity::membership::Membership;
+use rangekv_node::identity::witness;
 use rangekv_node::placement::PlacementServer;
 use rangekv_node::sequencer::{SequencerDriver, SequencerMail, SequencerMailbox};
 use rangekv_node::{Node, NodeParts, Task};
@@ -127,6 +128,7 @@ pub async fn prepare(
     rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
     let (member, reserve) = (membership.clone(), options.disk_reserve_bytes);
     let opened = tokio::task::spawn_blocking(move || open(&member, memory, reserve)).await??;
+    witness::confirm_start(&**process, membership, &options.contacts).await?;
     assemble((opened, memory), membership, options, process, background)
 }
 
@@ -175,6 +177,7 @@ fn assemble(
     node.engine
         .throttle_compactions(Box::new(move |bytes, least| compactions.wait(bytes, least)));
     spawn_all(node.membership_tasks(options.contacts.clone()), background);
+    spawn_all(vec![Box::pin(witness::keep(node.clone()))], background);
     background.spawn(forever(stores.memory.clone().run()));
     background.spawn(forever(machine.disk.clone().run(
         mailbox.clone(),
@@ -321,7 +324,7 @@ struct Transports {
 /// Makes the transports, and starts the thread that reads the answers to heartbeats.
 fn transports(
     options: &NodeOptions,
-    membership: &Membership,
+    membership: &Arc<Membership>,
     process: &Arc<RealWorld>,
     opened: &OpenedStore,
     (worker, mailbox): (&PolledSockets, &Arc<Mailbox>),
@@ -352,7 +355,7 @@ fn transports(
     let evaluations = EvaluationPool::start(memory.clone(), job_bytes);
     let transport = Transport::new(
         identity,
-        membership.book.clone(),
+        membership.clone(),
         (mailbox.clone(), shared.clone()),
         process.clone(),
         readers,

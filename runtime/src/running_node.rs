@@ -58,6 +58,8 @@ pub struct LocalStoreHandle {
     pub membership: Arc<Membership>,
     /// The permissions at the node's ports.
     pub access: Arc<AccessControl>,
+    /// The world of the process.
+    pub process: Arc<RealWorld>,
     /// Set once it runs.
     pub running: Arc<OnceLock<Arc<RunningNode>>>,
 }

@@ -219,7 +219,7 @@ impl NodeStores {
         let for_worker = calls.filter_map(|(call, sink, token)| match call {
             PeerCall::Range(request) => Some((request, sink, token)),
             PeerCall::Ping => {
-                sink.complete(token, Ok(Bytes::new()));
+                sink.complete(token, Ok(self.transport.membership.witness.progress()));
                 None
             }
             PeerCall::Heartbeat(heartbeat) => {

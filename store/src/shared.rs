@@ -221,6 +221,8 @@ pub struct StoreShared {
     cluster_version: AtomicU32,
     /// The time by a majority's clocks, ms ahead of the monotonic clock.
     time: AtomicI64,
+    /// The latest time that may be true, in the same unit. It is no distance to `time`, so the two need not change together.
+    time_max: AtomicI64,
     /// How far this store's clock is ahead of the majority's, ms.
     own_clock_ahead: AtomicI64,
     presence: RwLock<BTreeMap<StoreId, PeerLiveness>>,
@@ -238,6 +240,8 @@ pub struct StoreShared {
     pub metrics: Arc<Metrics>,
     /// Who wants to know of writes. Set at the start, if at all.
     pub notices: OnceLock<WriteNotifier>,
+    /// Says which leader has found that the log lacks acknowledged entries. The store then takes no more messages, and its process must end.
+    pub lost_entries: OnceLock<String>,
 }
 
 impl StoreShared {
@@ -327,17 +331,22 @@ impl StoreShared {
         self.presence(store) == Some(PeerLiveness::Heard)
     }
 
-    /// Publishes the time by a majority's clocks, ms ahead of the monotonic clock, and how far this store's clock is
-    /// ahead of it, ms.
-    pub fn set_time(&self, time: i64, own_clock_ahead_ms: i64) {
-        self.time.store(time, Ordering::Relaxed);
+    /// Publishes the time by a majority's clocks, and how far this store's clock is ahead of it.
+    pub fn set_time(&self, clocks: &clocks::ClusterClock) {
+        self.time_max.store(clocks.time_max(), Ordering::Relaxed);
+        self.time.store(clocks.time(), Ordering::Relaxed);
         self.own_clock_ahead
-            .store(own_clock_ahead_ms, Ordering::Relaxed);
+            .store(clocks.own_ahead_ms(), Ordering::Relaxed);
     }
 
     /// The time by the clocks of a majority of stores, ms since the Unix epoch; see [`crate::clocks`].
     pub fn time_ms(&self, now: ClockReading) -> u64 {
         clocks::time_ms(now, self.time.load(Ordering::Relaxed))
+    }
+
+    /// The latest time that may be true, ms since the Unix epoch. It is [`time_ms`](Self::time_ms) once a majority has decided.
+    pub fn time_max_ms(&self, now: ClockReading) -> u64 {
+        clocks::time_ms(now, self.time_max.load(Ordering::Relaxed))
     }
 
     /// How far this store's clock is ahead of the majority's, ms.

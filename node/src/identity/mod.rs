@@ -3,7 +3,7 @@
 //! [`data_dir`] keeps a store's identity on disk, with [`address_book`] (the other stores' addresses); both write
 //! their small files through [`atomic_file`]. An empty store gets its [`membership`] from the founder of a new
 //! cluster ([`bootstrap`], [`peers`]) or from a running one ([`join`]). [`rejoin`] finds the others again
-//! after many have moved.
+//! after many have moved. [`witness`] shuts out copies of a data directory. A store with damaged files gets a [`replacement`].
 
 pub mod address_book;
 pub mod atomic_file;
@@ -16,6 +16,8 @@ pub mod join;
 pub mod membership;
 pub mod peers;
 pub mod rejoin;
+pub mod replacement;
+pub mod witness;
 
 pub use data_dir::{DataDir, DataDirError, DataDirVersions, FORMAT};
 pub use rangekv_pd::bootstrap::InitialMember;

@@ -12,8 +12,9 @@
 
 use super::address_book::{store_address, AddressBook, StoreEntry};
 use super::membership::{record_of, Membership};
-use crate::identity::SeedAddresses;
+use crate::identity::{witness, SeedAddresses};
 use crate::rpc::Peer;
+use crate::world::World;
 use crate::Node;
 use rangekv_proto::internal as pb;
 use rangekv_proto::StoreId;
@@ -30,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub async fn run(node: Arc<Node>, contacts: SeedAddresses) {
     loop {
         if node.heartbeats.silence() >= SILENCE_MAX {
-            ask_around(&node, &contacts).await;
+            ask_around(&*node.world, &node.membership, &contacts).await;
             node.machine.connect_all();
         }
         node.world.sleep(PAUSE).await;
@@ -38,8 +39,12 @@ pub async fn run(node: Arc<Node>, contacts: SeedAddresses) {
 }
 
 /// Asks at all known places, and at those that the answers name.
-async fn ask_around(node: &Node, contacts: &SeedAddresses) {
-    let (world, membership, book) = (&*node.world, &node.membership, &node.book);
+pub(super) async fn ask_around(
+    world: &dyn World,
+    membership: &Membership,
+    contacts: &SeedAddresses,
+) {
+    let book = &membership.book;
     let asking = contacts.http.iter().map(|a| Peer::at(a).introduce(world));
     let told = futures::future::join_all(asking).await;
     let mut places: BTreeSet<String> = told.into_iter().flatten().map(|i| i.grpc_address).collect();
@@ -52,10 +57,9 @@ async fn ask_around(node: &Node, contacts: &SeedAddresses) {
         if new.is_empty() {
             return;
         }
-        let me = membership.describe();
         let asking = new
             .iter()
-            .map(|place| Peer::at(place).identify(world, Some(me.clone())));
+            .map(|place| witness::introduce(world, membership, Peer::at(place)));
         let answers = futures::future::join_all(asking).await;
         asked.extend(new);
         let mut answers = Vec::from_iter(answers.into_iter().flatten());
@@ -101,6 +105,10 @@ fn meet(
     let is_known = known.incarnation == 0 || known.incarnation == other.incarnation;
     if other.cluster != me.cluster || other.store == me.store || !is_known {
         return false;
+    }
+    if !membership.witness.is_accepted(other) {
+        // It may be a copy, whose address must not replace that of the original.
+        return true;
     }
     let entry = StoreEntry::from(&record_of(other.clone()));
     match book.update([(StoreId(other.store), entry)]) {

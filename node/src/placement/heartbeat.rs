@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::health::HealthFinding;
 use crate::identity::address_book::{AddressBook, StoreEntry};
 use crate::identity::atomic_file::DurableFileError;
-use crate::identity::{DataDirVersions, Identity};
+use crate::identity::{witness, DataDirVersions, Identity};
 use crate::Node;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -225,10 +225,11 @@ pub(crate) async fn measure_round_trips(node: Arc<Node>) {
         for store in node.stores.others() {
             let this = node.clone();
             node.world.spawn(async move {
-                let began = this.world.uptime();
+                let (began, mark) = (this.world.uptime(), this.membership.witness.mark(store));
                 let answer = this.heartbeats.reports.ask(store, PeerCall::Ping).await;
-                if answer.is_ok() {
+                if let Ok(answer) = answer {
                     this.machine.note_round_trip(store, this.world.since(began));
+                    witness::note_ping(&this, store, mark, answer).await;
                 }
             });
         }

@@ -35,6 +35,8 @@ use rangekv_proto::RangeId;
 use replay::Replay;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 use sync_mark::SyncMark;
 
 /// Capacity of the staging buffer that is kept between rounds, bytes.
@@ -143,6 +145,8 @@ pub struct SegmentedLog<D> {
     written: u64,
     /// Sequence of the last durable record.
     synced: u64,
+    /// The same, for other threads.
+    durable: Arc<AtomicU64>,
     /// The sequence that the last durable record says is durable.
     vouched: u64,
     /// The same of written records that are not yet durable, with their own sequences.
@@ -204,6 +208,7 @@ impl<D: LogDisk> SegmentedLog<D> {
             staged_segment: 0,
             written: sequence,
             synced: sequence,
+            durable: Arc::default(),
             vouched: 0,
             vouches: VecDeque::new(),
             doomed: None,
@@ -215,6 +220,11 @@ impl<D: LogDisk> SegmentedLog<D> {
         log.check_invariants();
         log.note_durable(sequence)?;
         Ok((log, recovered))
+    }
+
+    /// Follows the sequence of the last durable record. That never falls, not even over a power cut.
+    pub fn durable_sequence(&self) -> Arc<AtomicU64> {
+        self.durable.clone()
     }
 
     /// Panics if the log's index is inconsistent. For tests: looks at all groups.
@@ -322,6 +332,7 @@ impl<D: LogDisk> SegmentedLog<D> {
     /// Notes that all records up to `sequence` are durable.
     fn note_durable(&mut self, sequence: u64) -> io::Result<()> {
         self.synced = self.synced.max(sequence);
+        self.durable.store(self.synced, Ordering::Relaxed);
         while let Some((_, vouched)) = pop_front_if(&mut self.vouches, |it| it.0 <= self.synced) {
             self.vouched = vouched;
         }

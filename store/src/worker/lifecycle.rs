@@ -43,6 +43,9 @@ impl Worker {
         if self.installing.contains(&e.range) && self.is_replica(e.range, Replica::is_installing) {
             return self.drop_message(MessageDrop::NoReplica);
         }
+        if self.has_lost_entries(from_store, &e) {
+            return self.drop_message(MessageDrop::Raft);
+        }
         match e.payload {
             EnvelopePayload::Gone => return self.gone(now, &e),
             EnvelopePayload::AskFrozen { source, begun } => {
@@ -134,6 +137,29 @@ impl Worker {
         let replica = self.replicas.get_mut(&e.range).expect("seen above");
         replica.step(now, message);
         self.after_event(now, e.range, Wake::Message);
+    }
+
+    /// Whether this message or an earlier one shows that the log has lost acknowledged entries: a heartbeat commits only what its receiver
+    /// has acknowledged. Raft would panic at such a heartbeat, after each restart again.
+    fn has_lost_entries(&self, from_store: StoreId, e: &Envelope) -> bool {
+        let heartbeat = match &e.payload {
+            EnvelopePayload::Raft(it) if it.get_msg_type() == MessageType::MsgHeartbeat => Some(it),
+            _ => None,
+        };
+        let replica = heartbeat.and_then(|_| self.replicas.get(&e.range));
+        if let Some((heartbeat, replica)) = heartbeat.zip(replica.filter(|it| it.id == e.to)) {
+            let (range, commit, raft) = (e.range, heartbeat.commit, &replica.raw.raft);
+            let last = raft.raft_log.last_index();
+            if heartbeat.term >= raft.term && commit > last {
+                self.shared.lost_entries.get_or_init(|| {
+                    format!(
+                        "store {from_store} says that it has acknowledged entry {commit} of range {range}, \
+                         but its log ends at entry {last}"
+                    )
+                });
+            }
+        }
+        self.shared.lost_entries.get().is_some()
     }
 
     /// Whether a leader may rely on it that this store does not vote for the sender of `request`.
@@ -520,6 +546,7 @@ impl Worker {
         batch.delete(meta::descriptor_key(d.id));
         batch.delete(meta::applied_key(d.id));
         batch.delete(meta::merging_key(d.id));
+        batch.delete(meta::copy_mark_key(d.id));
         let write = || self.engine.write(&batch);
         self.shared.journals.during(&batch, write);
     }

@@ -10,9 +10,12 @@
 //! - **closed-until-confirmed**: a process that starts may have missed changes. Its copy counts only after range 1, or a
 //!   node whose copy counts, or a majority of the stores has answered. A change is acknowledged when such a majority has
 //!   it on disk. Stores that were all down or cut off while the cluster grew may take themselves for one, until they reach a newer store.
+//!   So users and access keys also need a [`lease`].
 //! - A new store keeps no copy on disk, and so is part of no majority, until it has registered and then read range 1. The others may have
 //!   acknowledged changes without counting it, so it would else help a stale copy to a majority. A change counts all stores that
 //!   had registered when it was written.
+
+pub mod lease;
 
 use super::identity::atomic_file::{self, DurableFileError};
 use crate::admin::ClusterAdmin;
@@ -22,6 +25,7 @@ use crate::world::{DataDirFiles, World};
 use crate::Node;
 use bytes::Bytes;
 use futures::future::join_all;
+use lease::{LeaseWatcher, Quorum};
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_proto::hex::{hex, unhex};
@@ -29,9 +33,10 @@ use rangekv_proto::internal::placement_command::{Kind, ReadMetadata, WriteMetada
 use rangekv_proto::internal::{MetadataCopy, MetadataSet, StoreRecord};
 use rangekv_proto::{PeerCall, RequestError, Response, StoreId};
 use rangekv_router::retry::RouterError;
+use rangekv_router_redis::users::MetadataLease;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -52,6 +57,11 @@ pub struct MetadataCache {
     known: watch::Sender<CachedMetadata>,
     /// Locked while the copy is replaced, so that file and watchers get the revisions in order.
     watchers: Mutex<Vec<MetadataWatcher>>,
+    lease: watch::Sender<MetadataLease>,
+    /// The clock of the lease, once [`run`](Self::run) has begun.
+    world: OnceLock<Arc<dyn World>>,
+    /// Locked while the lease is renewed, so that they get the leases in order.
+    lease_watchers: Mutex<Vec<LeaseWatcher>>,
 }
 
 #[derive(Clone, Default)]
@@ -75,7 +85,8 @@ impl MetadataCache {
     pub fn open(files: Arc<dyn DataDirFiles>) -> Result<Arc<Self>, DurableFileError> {
         let path = atomic_file::path(&*files, KIND);
         let mut known = CachedMetadata::default();
-        if let Some(text) = atomic_file::read::<String>(&*files, KIND, FORMAT)? {
+        // Without its copy, this store is part of no majority until it has read range 1, like a new one.
+        if let Some(text) = atomic_file::read_expendable::<String>(&*files, KIND, FORMAT)? {
             let set = unhex(&text).and_then(|bytes| MetadataSet::decode(&bytes[..]).ok());
             let Some(set) = set else {
                 let why = "it holds no metadata".into();
@@ -90,6 +101,9 @@ impl MetadataCache {
             is_kept: AtomicBool::new(known.written.is_some()),
             known: watch::Sender::new(known),
             watchers: Mutex::default(),
+            lease: watch::Sender::new(MetadataLease::default()),
+            world: OnceLock::new(),
+            lease_watchers: Mutex::default(),
         }))
     }
 
@@ -130,7 +144,8 @@ impl MetadataCache {
 
     /// Keeps the copy up to date until the process ends.
     pub async fn run(node: Arc<Node>) {
-        let this = &node.metadata;
+        let (this, mut was_usable) = (&node.metadata, false);
+        this.world.get_or_init(|| node.world.clone());
         loop {
             let began = node.world.uptime();
             if let Err(error) = this.read(&node, PERIOD).await {
@@ -141,6 +156,12 @@ impl MetadataCache {
                 }
             } else if let Err(error) = ClusterAdmin::of(&node).end_own_fence().await {
                 tracing::warn!(%error, "this store stays fenced for a restore");
+            }
+            let is_usable = this.is_usable(&*node.world);
+            if std::mem::replace(&mut was_usable, is_usable) && !is_usable {
+                tracing::warn!(
+                    "too few nodes answer: users and access keys let nobody in until more do"
+                );
             }
             node.world
                 .sleep(PERIOD.saturating_sub(node.world.since(began)))
@@ -172,7 +193,7 @@ impl MetadataCache {
         within: Duration,
     ) -> Result<Arc<MetadataSet>, RouterError> {
         let mine = self.known().set;
-        let known = mine.revision;
+        let (known, asked) = (mine.revision, node.world.uptime());
         let read = Kind::ReadMetadata(ReadMetadata { known });
         let reply = node.client.read_placement(read, within).await?;
         let Some(stored) = reply.metadata else {
@@ -182,7 +203,11 @@ impl MetadataCache {
             let set = MetadataSet::clone(&mine);
             self.write(node, stored.revision, set, within).await?;
         } else {
+            let revision = stored.revision;
             self.adopt_in_background(node, stored, true).await;
+            if self.latest().revision >= revision {
+                self.renew(Quorum::PlacementRange, asked);
+            }
         }
         Ok(self.known().set)
     }
@@ -213,7 +238,7 @@ impl MetadataCache {
         node: &Node,
         registered: &[StoreRecord],
     ) -> Option<Vec<StoreId>> {
-        let message = Bytes::from(self.copy_above(0));
+        let (message, began) = (Bytes::from(self.copy_above(0)), node.world.uptime());
         let ask = |store| {
             let asked = node.client.ask(store, PeerCall::Metadata(message.clone()));
             async move {
@@ -223,18 +248,29 @@ impl MetadataCache {
         };
         let answers = join_all(node.stores.others().into_iter().map(ask)).await;
         let (mut holders, mut newest, mut confirms) = (Vec::new(), MetadataSet::default(), false);
+        let mut has_lease = false;
         for (store, copy) in answers.into_iter().flatten() {
             holders.extend(copy.on_disk.then_some(store));
             confirms |= copy.confirmed;
+            has_lease |= copy.confirmed && !copy.lease_ended;
             let set = copy.set.unwrap_or_default();
             newest = std::cmp::max_by_key(newest, set, |set| set.revision);
         }
+        let revision = newest.revision;
         self.adopt_in_background(node, newest, confirms).await;
         let me = node.identity.store_id();
         holders.extend(self.known().is_on_disk().then_some(me));
         let stores = BTreeMap::from_iter(with_registered(node.book.all(), registered));
         let lacking = Vec::from_iter(stores.keys().copied().filter(|it| !holders.contains(it)));
-        is_sure_majority(&stores, &holders).then_some(lacking)
+        if !is_sure_majority(&stores, &holders) || self.latest().revision < revision {
+            return None;
+        }
+        if lacking.iter().any(|it| stores[it].is_counted()) {
+            self.renew(Quorum::Majority { has_lease }, began);
+        } else {
+            self.renew(Quorum::AllStores, began);
+        }
+        Some(lacking)
     }
 
     /// Answers another node's [`spread`](Self::spread). May wait for the disk.
@@ -258,6 +294,7 @@ impl MetadataCache {
             set: (known.set.revision > revision).then(|| MetadataSet::clone(&known.set)),
             confirmed: known.is_confirmed,
             on_disk: known.is_on_disk(),
+            lease_ended: !self.world.get().is_some_and(|it| self.is_usable(&**it)),
         };
         copy.encode_to_vec()
     }

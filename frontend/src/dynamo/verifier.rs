@@ -102,7 +102,16 @@ impl SignatureVerifier {
             let why = "this node has not reached the cluster since it started, and does not know the access keys";
             return Err(DynamoError::new(Exception::Unavailable, why));
         };
-        let keys = self.keys(&metadata);
+        let mut keys = self.keys(&metadata);
+        if !keys.is_empty() && !node.metadata.is_usable(&*node.world) {
+            // credentials-are-leased
+            let Some(metadata) = node.metadata.usable(&*node.world, KEYS_TIME_MAX).await else {
+                let why =
+                    "this node reaches too few others to know that its access keys are current";
+                return Err(DynamoError::new(Exception::Unavailable, why));
+            };
+            keys = self.keys(&metadata);
+        }
         if keys.is_empty() {
             return Ok(None);
         }

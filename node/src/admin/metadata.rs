@@ -2,6 +2,7 @@
 
 use super::failure::AdminError;
 use super::{read_state, ClusterAdmin, CALL_TIME_MAX, POLL_INTERVAL};
+use crate::metadata::lease;
 use bytes::Bytes;
 use rangekv_proto::internal::MetadataSet;
 use rangekv_router_redis::users;
@@ -24,6 +25,7 @@ impl ClusterAdmin<'_> {
     ) -> Result<T, AdminError> {
         let (node, metadata) = (self.node, &self.node.metadata);
         let began = node.world.uptime();
+        let mut changes_a_user = false;
         let edited = loop {
             let old = metadata.read(node, CALL_TIME_MAX).await?;
             let mut new = MetadataSet {
@@ -32,6 +34,7 @@ impl ClusterAdmin<'_> {
             };
             let edited = edit(&mut new.records)?;
             let is_same = new.records == old.records;
+            changes_a_user |= users::changes_a_user(&old.records, &new.records);
             let write = || metadata.write(node, old.revision, new, CALL_TIME_MAX);
             if is_same || write().await? {
                 break edited;
@@ -41,15 +44,24 @@ impl ClusterAdmin<'_> {
                 return Err(AdminError::Unavailable(why.into()));
             }
         };
+        let written = node.world.uptime();
         let unknown = |why: &str| AdminError::Unknown(format!("the change is stored, but {why}"));
         // A store that registers after this reads the change from range 1.
         let state = read_state(node).await;
         let state = state.map_err(|failure| unknown(failure.message()))?;
-        while metadata.spread(node, &state.stores).await.is_none() {
+        let lacking = loop {
+            if let Some(lacking) = metadata.spread(node, &state.stores).await {
+                break lacking;
+            }
             if node.world.since(began) > CALL_TIME_MAX {
                 return Err(unknown("no majority of the stores has confirmed it"));
             }
             node.world.sleep(POLL_INTERVAL).await;
+        };
+        // late-logins-are-provisional: a store that lacks the change must no longer take its copy for current.
+        if changes_a_user && !lacking.is_empty() {
+            let rest = lease::CURRENT.saturating_sub(node.world.since(written));
+            node.world.sleep(rest).await;
         }
         Ok(edited)
     }

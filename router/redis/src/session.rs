@@ -159,7 +159,7 @@ impl Session {
             output: ReplyBuffer::new(),
             ending: CloseState::new(),
             state: ClientState::default(),
-            login: LoginState::new(&frontend, client.id),
+            login: LoginState::new(&frontend, client.id, client.since_ms),
             throttle: None,
             transaction: Transaction::default(),
             pubsub: Subscriptions::new(frontend.pubsub.clone(), client.id),
@@ -215,8 +215,8 @@ impl Session {
             return;
         }
         let found = spec::lookup(&args[0]);
-        let are_confirmed = self.login.users.are_confirmed;
-        if !are_confirmed && found.is_some_and(|spec| self.hold(spec, args, now_ms)) {
+        let are_usable = self.login.users.are_usable(now_ms);
+        if !are_usable && found.is_some_and(|spec| self.hold(spec, args, now_ms)) {
             return;
         }
         let is_client =
@@ -249,7 +249,8 @@ impl Session {
             return self.cut_http(now_ms);
         }
         let context = CommandContext { command, ..context };
-        let checked = found.filter(|_| !self.login.is_free);
+        self.login.now_ms = now_ms;
+        let checked = found.filter(|_| !self.login.is_free || !self.login.users.are_usable(now_ms));
         let refusal = checked.and_then(|spec| self.refuse(spec, args));
         if let Some(reply) = refusal.or_else(|| self.queue(found, args)) {
             return self.answer_instead(context, reply);

@@ -7,11 +7,13 @@
 //! would let `default` in without one. So such a node is never open.
 
 mod change;
+mod lease;
 pub(crate) mod limit;
 pub(crate) mod refusals;
 mod user;
 
 pub use change::AclChange;
+pub use lease::MetadataLease;
 pub use limit::RateLimit;
 pub use user::PasswordHash;
 pub(crate) use user::User;
@@ -19,6 +21,7 @@ pub(crate) use user::User;
 use bytes::Bytes;
 use limit::{RateLimiter, SharedLimiter};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::Arc;
 
 /// The cluster metadata by name. Those of Redis's users begin with `redis/`.
@@ -38,6 +41,11 @@ pub struct Users {
     pub(crate) required: Option<PasswordHash>,
     /// If not, the node has just started, and may have missed changes.
     pub(crate) are_confirmed: bool,
+    /// Everybody may do everything without a password, so these users need no lease.
+    are_unrestricted: bool,
+    /// The [`MetadataLease`]. It is renewed only while these are the frontend's users.
+    current_until_ms: AtomicU64,
+    usable_until_ms: AtomicU64,
 }
 
 impl Users {
@@ -58,6 +66,8 @@ impl Users {
         if let Some(hash) = required.clone().filter(|_| default.takes_any_password) {
             default.add_password(hash);
         }
+        let are_unrestricted =
+            default.is_on && default.takes_any_password && default.rights.allow_everything();
         by_name.insert(default.name.clone(), Arc::new(default));
         let limited = by_name
             .values()
@@ -70,7 +80,29 @@ impl Users {
             limiters,
             required,
             are_confirmed,
+            are_unrestricted,
+            current_until_ms: u64::MAX.into(),
+            usable_until_ms: u64::MAX.into(),
         }
+    }
+
+    /// The lease, which has no end until one is set.
+    pub(crate) fn lease(&self) -> MetadataLease {
+        MetadataLease {
+            current_until_ms: self.current_until_ms.load(SeqCst),
+            usable_until_ms: self.usable_until_ms.load(SeqCst),
+        }
+    }
+
+    pub(crate) fn set_lease(&self, lease: MetadataLease) {
+        self.current_until_ms.store(lease.current_until_ms, SeqCst);
+        self.usable_until_ms.store(lease.usable_until_ms, SeqCst);
+    }
+
+    /// Whether commands may be checked by these users at this time.
+    #[inline]
+    pub(crate) fn are_usable(&self, now_ms: u64) -> bool {
+        self.are_confirmed && (self.are_unrestricted || now_ms < self.usable_until_ms.load(SeqCst))
     }
 
     /// The users that have a limit, and how many milliseconds their connections have waited for it.
@@ -122,6 +154,13 @@ impl Default for Users {
 /// The name of a user's record. Without its record, `default` is as in a new cluster.
 pub fn record_name(user: &[u8]) -> String {
     format!("{PREFIX}{}", user.escape_ascii())
+}
+
+/// Whether a user that exists in `old` is changed or deleted in `new`.
+pub fn changes_a_user(old: &MetadataByName, new: &MetadataByName) -> bool {
+    let differs = |name: &String| old.get(name) != new.get(name);
+    let mut names = old.keys().filter(|name| name.starts_with(PREFIX));
+    differs(&record_name(DEFAULT)) || names.any(differs)
 }
 
 /// Whether `records` let `default` do everything without a password, as in a new cluster.

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::acl::{script_rights, Rights};
 use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_router_redis::resp::{Parser, RequestLimits};
-use rangekv_router_redis::users::{MetadataByName, PasswordHash, Users};
+use rangekv_router_redis::users::{MetadataByName, MetadataLease, PasswordHash, Users};
 
 const OK: &str = "+OK\r\n";
 const NO_KEY: &str = "-NOPERM No permissions to access a key\r\n";
@@ -219,6 +219,73 @@ fn a_node_that_has_just_started_serves_no_data_by_the_users_that_it_remembers() 
             .set_users(Users::new(&MetadataByName::new(), password, true));
         assert_eq!(replies(&mut world), [expected]);
     }
+}
+
+/// Gives the users a lease that ends after so many milliseconds from now.
+fn lease(world: &World, current_ms: u64, usable_ms: u64) {
+    let lease = MetadataLease {
+        current_until_ms: world.now + current_ms,
+        usable_until_ms: world.now + usable_ms,
+    };
+    world.frontend.renew_users(lease, world.now);
+}
+
+#[test]
+fn a_login_outlasts_its_password_only_if_the_users_were_current() {
+    let users = |password: Option<&[u8]>| {
+        Users::new(&MetadataByName::new(), password.map(PasswordHash::of), true)
+    };
+    // The old password, the new one, whether the old users are shown to be current after the login, and whether the connection ends.
+    for (old, new, were_current, ends) in [
+        (Some(&b"old"[..]), &b"new"[..], false, true),
+        (Some(b"old"), b"new", true, false),
+        (Some(b"old"), b"old", false, false),
+        (None, b"new", false, true),
+        (None, b"new", true, false),
+    ] {
+        let mut world = World::new(5, 3, Faults::default());
+        world.frontend.set_users(users(old));
+        lease(&world, 0, 60_000);
+        assert_eq!(world.ask("RESET"), "+RESET\r\n");
+        if old.is_some() {
+            assert_eq!(world.ask("AUTH old"), OK);
+        }
+        if were_current {
+            lease(&world, 1, 60_000);
+        }
+        world.frontend.set_users(users(Some(new)));
+        // The lease of the new users says nothing about the old ones.
+        lease(&world, 60_000, 60_000);
+        world.step();
+        assert_eq!(
+            world.session.is_cut(),
+            ends,
+            "{old:?} {new:?} {were_current}"
+        );
+    }
+}
+
+#[test]
+fn users_that_restrict_anybody_serve_only_while_their_lease_lasts() {
+    let mut world = World::new(5, 3, Faults::default());
+    lease(&world, 0, 0);
+    assert_eq!(world.ask("GET a"), "$-1\r\n");
+    let password = Some(PasswordHash::of(b"p"));
+    let users = Users::new(&MetadataByName::new(), password, true);
+    lease(&world, 60_000, 60_000);
+    world.frontend.set_users(users);
+    assert_eq!(world.ask("AUTH p"), OK);
+    world.now += 60_000;
+    assert_eq!(world.ask("PING"), "+PONG\r\n");
+    for command in ["GET a", "AUTH p"] {
+        assert!(world.ask(command).starts_with("-CLUSTERDOWN"), "{command}");
+    }
+    world.now += 1000;
+    world.send("GET a");
+    (0..50).for_each(|_| world.step());
+    assert!(!world.session.accepts_more());
+    lease(&world, 0, 60_000);
+    assert_eq!(replies(&mut world), ["$-1\r\n"]);
 }
 
 /// As in Redis 8.8.

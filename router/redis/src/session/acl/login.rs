@@ -4,9 +4,12 @@
 //! - A command or message is handled by the latest users of this node. The connection compares one number before each.
 //! - **closed-until-confirmed**: until the node's users are confirmed, nobody logs in, and only commands that neither
 //!   touch data nor change the node are answered. Other commands wait.
+//! - **credentials-are-leased**: the same holds while the [lease](MetadataLease) on the users has ended, unless they restrict nobody.
+//! - **late-logins-are-provisional**: a login at a time for which the users were never shown to be current is repeated with
+//!   the next users. If these refuse it, the connection ends. Any other login outlasts its password, as in Redis.
 
 use crate::session::{router_error, RedisFrontend, Session};
-use crate::users::{PasswordHash, User, Users, DEFAULT};
+use crate::users::{MetadataLease, PasswordHash, User, Users, DEFAULT};
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;
@@ -35,6 +38,11 @@ pub(crate) struct LoginState {
     pub tag: UserTag,
     /// The client has given a password, or none was needed when it connected.
     pub is_logged_in: bool,
+    /// When it logged in, and with which password.
+    logged_in_ms: u64,
+    password: Option<PasswordHash>,
+    /// The time of the latest command.
+    pub now_ms: u64,
     /// The client must log in first.
     is_unauthenticated: bool,
     /// Nothing needs to be checked.
@@ -53,7 +61,7 @@ pub(crate) struct LoginState {
 }
 
 impl LoginState {
-    pub fn new(frontend: &RedisFrontend, client_id: u64) -> Self {
+    pub fn new(frontend: &RedisFrontend, client_id: u64, now_ms: u64) -> Self {
         let generation = frontend.users_generation.load(Ordering::Acquire);
         let users = frontend.users();
         let mut login = LoginState {
@@ -62,6 +70,9 @@ impl LoginState {
             tag: UserTag::default(),
             users,
             is_logged_in: false,
+            logged_in_ms: now_ms,
+            password: None,
+            now_ms,
             is_unauthenticated: true,
             is_free: false,
             outdated_below: 0,
@@ -74,6 +85,15 @@ impl LoginState {
         login.set(login.user.clone(), login.users.are_open());
         frontend.pubsub.confined.set(client_id, &login.user);
         login
+    }
+
+    /// Whether the login, which `before` had allowed so far, holds for `user` (late-logins-are-provisional).
+    fn holds(&self, before: &Users, user: &User) -> bool {
+        let is_accepted = match &self.password {
+            Some(password) => user.accepts(password),
+            None => self.users.are_open(),
+        };
+        !self.is_logged_in || is_accepted || self.logged_in_ms < before.lease().current_until_ms
     }
 
     fn set(&mut self, user: Arc<User>, is_logged_in: bool) {
@@ -95,8 +115,27 @@ impl RedisFrontend {
     pub fn set_users(&self, mut users: Users) {
         users.keep_limiters(&self.users());
         self.clients.usages.keep_users(&users);
-        *self.users.lock() = Arc::new(users);
+        let mut latest = self.users.lock();
+        users.set_lease(latest.lease());
+        *latest = Arc::new(users);
+        drop(latest);
         self.users_generation.fetch_add(1, Ordering::Release);
+        self.wake_clients();
+    }
+
+    /// Gives the users, and those that replace them, a new lease. Until the first call their lease has no end.
+    pub fn renew_users(&self, lease: MetadataLease, now_ms: u64) {
+        let users = self.users.lock();
+        // A connection may have read the clock after the caller.
+        let were_usable = users.are_usable(now_ms + 1_000);
+        users.set_lease(lease);
+        drop(users);
+        if !were_usable {
+            self.wake_clients();
+        }
+    }
+
+    fn wake_clients(&self) {
         for client in self.clients.all() {
             client.control.wake();
         }
@@ -128,14 +167,15 @@ impl Session {
         let old = self.login.user.clone();
         let is_same = |new: &&Arc<User>| new.incarnation == old.incarnation;
         let new = self.login.users.get(&old.name).filter(is_same).cloned();
-        let is_deleted = new.is_none();
+        let new = new.filter(|new| self.login.holds(&before, new));
+        let is_revoked = new.is_none();
         let new = new.unwrap_or_else(|| Arc::new(User::new(&old.name, old.incarnation)));
         let has_changed = new.rights != old.rights;
         if has_changed || self.pipeline.first() < self.login.earlier_user_below {
             self.login.outdated_below = self.pipeline.next_number();
         }
         self.set_user(new, self.login.is_logged_in);
-        if is_deleted || !self.may_listen() {
+        if is_revoked || !self.may_listen() {
             // A client that has done this to itself still gets the reply.
             self.ending.is_cut |= self.login.changing != Some(self.pipeline.first());
             self.revoke();
@@ -180,17 +220,18 @@ impl Session {
             self.note_wrong_password(by, name);
             return Err(reply::error(WRONG_PASSWORD));
         };
-        self.change_user(user.clone(), true);
+        self.change_user(user.clone(), true, Some(password));
         Ok(())
     }
 
     /// Gives the connection the user of a new one.
     pub(crate) fn log_out(&mut self) {
         let users = &self.login.users;
-        self.change_user(users.default_user().clone(), users.are_open());
+        self.change_user(users.default_user().clone(), users.are_open(), None);
     }
 
-    fn change_user(&mut self, user: Arc<User>, is_logged_in: bool) {
+    fn change_user(&mut self, user: Arc<User>, is_logged_in: bool, password: Option<PasswordHash>) {
+        (self.login.logged_in_ms, self.login.password) = (self.login.now_ms, password);
         if self.login.user.name != DEFAULT {
             self.frontend.clients.usages.collect(&self.client);
         }
@@ -206,7 +247,7 @@ impl Session {
     /// Keeps a command back until the users are confirmed. Returns whether it does.
     #[cold]
     pub(crate) fn hold(&mut self, spec: &CommandSpec, args: &mut Vec<Bytes>, now_ms: u64) -> bool {
-        let waits = self.unconfirmed(spec, args).is_some() && self.await_users(now_ms);
+        let waits = !is_harmless(spec, args) && self.await_users(now_ms);
         if waits {
             self.login.held = std::mem::take(args);
         }
@@ -217,7 +258,7 @@ impl Session {
     pub(crate) fn await_users(&mut self, now_ms: u64) -> bool {
         let login = &mut self.login;
         let has_given_up = login.gave_up_ms.is_some_and(|at| now_ms < at + GIVEN_UP_MS);
-        let waits = !login.users.are_confirmed && !has_given_up;
+        let waits = !login.users.are_usable(now_ms) && !has_given_up;
         login.waits_until_ms = waits.then_some(now_ms + self.frontend.config.deadline_ms);
         waits
     }
@@ -225,7 +266,7 @@ impl Session {
     /// Ends the wait if the users are confirmed or the time is over.
     pub(crate) fn resume(&mut self, now_ms: u64, stores: &dyn Stores) {
         let login = &mut self.login;
-        let is_over = |until_ms: &mut u64| login.users.are_confirmed || *until_ms <= now_ms;
+        let is_over = |until_ms: &mut u64| login.users.are_usable(now_ms) || *until_ms <= now_ms;
         if login.waits_until_ms.take_if(is_over).is_none() {
             return;
         }
@@ -238,11 +279,14 @@ impl Session {
 
     /// The error for a command that needs confirmed users while there are none.
     pub(crate) fn unconfirmed(&self, spec: &CommandSpec, args: &[Bytes]) -> Option<Bytes> {
-        if self.login.users.are_confirmed || is_harmless(spec, args) {
+        if self.login.users.are_usable(self.login.now_ms) || is_harmless(spec, args) {
             return None;
         }
-        let why =
-            "this node has just started, and has not yet reached a majority to learn the users";
+        let why = if self.login.users.are_confirmed {
+            "this node reaches too few others to know that its users are current"
+        } else {
+            "this node has just started, and has not yet reached a majority to learn the users"
+        };
         Some(router_error(&RouterError::Unavailable(why.into())))
     }
 }

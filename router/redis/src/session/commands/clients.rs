@@ -122,7 +122,7 @@ pub struct Client {
     pub address: String,
     /// The address it connected to.
     pub local_address: String,
-    since_ms: u64,
+    pub(in crate::session) since_ms: u64,
     /// Reaches the connection's thread.
     pub control: Arc<dyn ConnectionControl>,
     // Copied by its own session once per batch, read by `CLIENT LIST`: hardly ever contended.

@@ -7,6 +7,7 @@
 
 use crate::engine::Snapshot;
 use crate::meta::{self, ApplyState};
+use crate::replica::copy_mark;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::View;
@@ -67,6 +68,8 @@ pub type SpanChecksumResult = Result<(Checksum, Option<Bytes>), String>;
 pub struct PinnedState {
     /// With its bounds at that entry.
     pub range: RangeDescriptor,
+    /// The replica's [copy mark](copy_mark) at that entry.
+    pub copy_mark: Option<u64>,
     applied: ApplyState,
     wanted: admin_command::Checksum,
     since_ns: u64,
@@ -108,12 +111,14 @@ impl ChecksumPins {
         state: Snapshot,
         now_ns: u64,
     ) {
+        let copy_mark = copy_mark::get(&*state, range.id);
         let mut pinned = self.pinned.lock();
         if pinned.len() == PINNED_MAX {
             pinned.pop_front();
         }
         pinned.push_back(Arc::new(PinnedState {
             range,
+            copy_mark,
             applied,
             wanted,
             since_ns: now_ns,

@@ -7,6 +7,7 @@
 //! - `00 | range id, 8 bytes big-endian | 'm'`: this store's replica id (u64, big-endian), then the descriptor
 //!   (protobuf);
 //! - `00 | range id, 8 bytes big-endian | 'g'`: the range's role in a merge, [`MergeRole`], if it has one;
+//! - `00 | range id, 8 bytes big-endian | 'o'`: the replica's [copy mark](crate::replica::copy_mark), if it has one (u64, big-endian);
 //! - `00 | range id, 8 bytes big-endian | 'x'`: instead of all these: the range that absorbed this one, [`MergeTombstone`].
 //!
 //! Range 0, which does not exist, stands for the store: its record 'l' names the store's raft log, and 'c' counts its splits and merges
@@ -196,6 +197,7 @@ impl MergeTombstone {
         batch.delete(descriptor_key(range));
         batch.delete(applied_key(range));
         batch.delete(merging_key(range));
+        batch.delete(copy_mark_key(range));
         batch.put(merged_key(range), self.encode());
     }
 
@@ -232,6 +234,11 @@ pub fn descriptor_key(range: RangeId) -> Bytes {
 /// Key of [`MergeRole`].
 pub fn merging_key(range: RangeId) -> Bytes {
     key(range, b'g')
+}
+
+/// Key of the replica's [copy mark](crate::replica::copy_mark).
+pub fn copy_mark_key(range: RangeId) -> Bytes {
+    key(range, b'o')
 }
 
 /// Key of the number that the store's raft log has.

@@ -1,4 +1,7 @@
 //! Compares the replicas of one range, span by span. Both ends are here: the question, and a store's [`answer`].
+//!
+//! Invariant (**copies-are-no-witnesses**): a majority overrules a replica only if at least two of its members are not copies, and
+//! more of them than agree with that replica. A copy is a replica that has got a snapshot since all replicas were last found equal.
 
 use super::record::{self, ConsistencyCheck, FindingKind, ReplicaFinding, BACKGROUND};
 use crate::admin::failure::AdminError;
@@ -42,6 +45,20 @@ pub struct ChecksumAnswer {
     sum: Option<SpanChecksum>,
     /// The error of a damaged file that has keys of the range.
     damage: Option<(FindingKind, String)>,
+    #[serde(default)]
+    origin: ReplicaOrigin,
+}
+
+/// The source of a replica's records, since all replicas were last found equal.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum ReplicaOrigin {
+    /// Its store runs release 0.2.0, so it may be a copy.
+    #[default]
+    Unknown,
+    /// It has only applied the log.
+    Independent,
+    /// It has got a snapshot, and has this copy mark.
+    Copy(u64),
 }
 
 /// Equal replicas have equal sums.
@@ -62,6 +79,7 @@ pub async fn answer(
 ) -> Option<ChecksumAnswer> {
     let (pinned, own) = (node.shared.checksums.find(range, index)?, node.clone());
     let range = pinned.range.clone();
+    let origin = (pinned.copy_mark).map_or(ReplicaOrigin::Independent, ReplicaOrigin::Copy);
     let read = node.world.blocking(move || {
         // A cached block would hide the damage of its file.
         if own.consistency.last_check.swap(check_id, Relaxed) != check_id {
@@ -87,7 +105,12 @@ pub async fn answer(
         rest: rest.map(|key| hex(&key)),
     });
     let epoch = (range.epoch.conf_version, range.epoch.version);
-    Some(ChecksumAnswer { epoch, sum, damage })
+    Some(ChecksumAnswer {
+        epoch,
+        sum,
+        damage,
+        origin,
+    })
 }
 
 /// The result of comparing a range's spans so far.
@@ -110,6 +133,8 @@ pub(super) struct ReplicaComparison {
     pub trusted: Option<StoreId>,
     /// Each span was decided, up to the range's end.
     is_whole: bool,
+    /// As of the first span. Records that came later were not compared in all spans.
+    origins: BTreeMap<StoreId, ReplicaOrigin>,
 }
 
 impl ReplicaComparison {
@@ -128,15 +153,29 @@ impl ReplicaComparison {
         let store = StoreId(finding.store);
         let is_gone = self.range.replica_on(store).is_none() || self.is_sound(store);
         // suspects-last
-        let all_agree = self.is_whole && self.wrong.is_empty() && self.silent.is_empty();
         let is_decided = self.is_whole && self.trusted.is_some();
-        is_gone && (!finding.is_difference() || all_agree || is_decided)
+        is_gone && (!finding.is_difference() || self.all_agree() || is_decided)
+    }
+
+    /// Whether all replicas are equal in all of the range.
+    fn all_agree(&self) -> bool {
+        self.is_whole && self.wrong.is_empty() && self.silent.is_empty()
+    }
+
+    /// The copy marks that this comparison removes: whatever differs from now on has not come with those snapshots.
+    pub fn proven_copies(&self) -> Vec<(StoreId, u64)> {
+        let mark = |(store, origin): (&StoreId, &ReplicaOrigin)| match origin {
+            ReplicaOrigin::Copy(mark) if self.all_agree() => Some((*store, *mark)),
+            _ => None,
+        };
+        self.origins.iter().filter_map(mark).collect()
     }
 
     /// Takes in the answers for the span at `next`, and moves that on.
     fn add(&mut self, answers: &BTreeMap<StoreId, ChecksumAnswer>) {
         let mut sums = Vec::new();
         for (&store, answer) in answers {
+            self.origins.entry(store).or_insert(answer.origin);
             self.wrong
                 .extend(answer.damage.clone().map(|it| (store, it)));
             sums.extend(answer.sum.as_ref().map(|it| (store, it)));
@@ -162,8 +201,20 @@ impl ReplicaComparison {
         };
         let is_one_missed = self.silent.keys().any(|it| self.wrong.contains_key(it));
         let overrules_none = all_agree && sums.len() == answers.len() && !is_one_missed;
-        let decides =
-            |sum: &&SpanChecksum| 2 * votes(sum) > voters && (overrules_none || !is_suspected(sum));
+        // copies-are-no-witnesses. Copies alone stand for one source, which has left.
+        let witnesses = |sum: &SpanChecksum| {
+            let is_independent = |store| answers[store].origin == ReplicaOrigin::Independent;
+            let all = sums
+                .iter()
+                .filter(|it| it.1 == sum && is_independent(&it.0));
+            all.count().max(1)
+        };
+        let is_witnessed = |sum: &SpanChecksum| {
+            (sums.iter()).all(|it| it.1 == sum || witnesses(it.1) < witnesses(sum))
+        };
+        let decides = |sum: &&SpanChecksum| {
+            2 * votes(sum) > voters && is_witnessed(sum) && (overrules_none || !is_suspected(sum))
+        };
         let (right, who) = match self.trusted {
             Some(store) => (sum_of(store), "the trusted replica"),
             None => (sums.iter().map(|it| it.1).find(decides), "the majority"),
@@ -172,7 +223,10 @@ impl ReplicaComparison {
             let of =
                 |sum: &SpanChecksum| format!("{} bytes with the checksum {}", sum.bytes, sum.hash);
             let (at, own) = (self.bytes, of(sum));
-            let facts = format!("from byte {at} of the range on, it has {own}");
+            let mut facts = format!("from byte {at} of the range on, it has {own}");
+            if right.is_none() && matches!(answers[store].origin, ReplicaOrigin::Copy(_)) {
+                facts += "; it is a recent copy of another replica, and so no witness";
+            }
             self.wrong.entry(*store).or_insert(match right.map(of) {
                 Some(right) => (FindingKind::Differs, format!("{facts}, and {who} {right}")),
                 None => (FindingKind::NoMajority, facts),
@@ -298,7 +352,7 @@ mod tests {
     use rangekv_proto::ReplicaRole;
     use rangekv_proto::{Replica, ReplicaId};
 
-    /// A span has a letter for each voter's checksum, `!` for a damaged file, and `-` for silence.
+    /// A span has a letter for each voter's checksum, `!` for a damaged file, and `-` for silence. A copy has a capital letter.
     fn compare(
         spans: &[&str],
         suspicions: Vec<ReplicaFinding>,
@@ -320,7 +374,7 @@ mod tests {
             let mut answers = BTreeMap::<_, ChecksumAnswer>::new();
             for (store, sign) in stores().zip(span.chars()) {
                 let rest = (n + 1 < spans.len()).then(String::new);
-                let (hash, bytes) = (sign.into(), 1);
+                let (hash, bytes) = (sign.to_ascii_lowercase().into(), 1);
                 match sign {
                     '-' => drop(comparison.silent.insert(store, String::new())),
                     '!' => {
@@ -328,8 +382,13 @@ mod tests {
                             Some((FindingKind::Damaged, hash))
                     }
                     _ => {
-                        answers.entry(store).or_default().sum =
-                            Some(SpanChecksum { hash, bytes, rest })
+                        let answer = answers.entry(store).or_default();
+                        answer.sum = Some(SpanChecksum { hash, bytes, rest });
+                        answer.origin = if sign.is_uppercase() {
+                            ReplicaOrigin::Copy(n as u64)
+                        } else {
+                            ReplicaOrigin::Independent
+                        };
                     }
                 }
             }
@@ -383,6 +442,40 @@ mod tests {
                 "{kind:?} {store} {trusted:?} {span}"
             );
         }
+    }
+
+    #[test]
+    fn copies_are_no_witnesses_until_all_replicas_were_equal() {
+        // The spans, the verdict, and the marks that are removed.
+        let cases: [(&[&str], &str, &[u64]); 12] = [
+            (&["abA"], "nnn", &[]),
+            (&["AbA"], "nnn", &[]),
+            (&["aBA"], "nnn", &[]),
+            (&["aaB"], "ssd", &[]),
+            (&["aAAbb"], "nnnnn", &[]),
+            (&["aaAbb"], "nnnnn", &[]),
+            (&["aaAbB"], "sssdd", &[]),
+            (&["aaa", "bcB"], "nnn", &[]),
+            (&["aA-"], "ss-", &[]),
+            (&["aA!"], "ss!", &[]),
+            (&["aAA"], "sss", &[0, 0]),
+            (&["aaA", "bBB"], "sss", &[0]),
+        ];
+        for (spans, expected, marks) in cases {
+            let comparison = compare(spans, Vec::new(), None);
+            let removed = Vec::from_iter(comparison.proven_copies().iter().map(|it| it.1));
+            let found = (&verdict(&comparison)[..], &removed[..]);
+            assert_eq!(found, (expected, marks), "{spans:?}");
+        }
+        let trusted = compare(&["abA"], Vec::new(), Some(StoreId(1)));
+        assert_eq!(verdict(&trusted), "dsd");
+    }
+
+    #[test]
+    fn a_store_of_the_last_release_is_no_witness() {
+        let answer = r#"{"epoch":[1,1],"sum":null,"damage":null}"#;
+        let answer: ChecksumAnswer = serde_json::from_str(answer).unwrap();
+        assert_eq!(answer.origin, ReplicaOrigin::Unknown);
     }
 
     #[test]

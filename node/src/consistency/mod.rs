@@ -11,16 +11,17 @@ pub mod record;
 
 use crate::activity::history::RangeEvent;
 use crate::admin::failure::AdminError;
-use crate::admin::groups::has_voter;
+use crate::admin::groups::{ask, has_voter};
 use crate::admin::ranges::known_route;
 use crate::admin::stores::store_name;
-use crate::admin::ClusterAdmin;
+use crate::admin::{ClusterAdmin, CALL_TIME_MAX};
 use crate::client::RouteTarget;
 use crate::Node;
 use compare::ReplicaComparison;
 use parking_lot::Mutex;
 use rangekv_pd::config::Config;
 use rangekv_proto::hex::{hex, unhex};
+use rangekv_proto::internal::admin_command::Kind;
 use rangekv_proto::settings::REPLICA_REPAIR;
 use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
 use rangekv_store::meta::spans;
@@ -236,6 +237,7 @@ async fn step(node: &Node, both: &mut [RangeCheckProgress; 2]) -> Result<bool, A
         (Ok(true), _) => {
             let (of, is_repeated) = (work.of.clone(), work.is_repeated);
             let comparison = std::mem::take(work).comparison;
+            remove_copy_marks(node, &comparison).await;
             if mend(node, &comparison, &config).await? && !is_repeated {
                 (work.of, work.is_repeated) = (of, true);
                 return Ok(true);
@@ -315,6 +317,24 @@ async fn report(
         node.activity.note(RangeEvent::Mismatch, range.id);
     }
     Ok(())
+}
+
+/// Makes witnesses of the copies that were equal to all other replicas. The next check repeats what fails.
+async fn remove_copy_marks(node: &Node, comparison: &ReplicaComparison) {
+    let range = comparison.range.id;
+    for (store, mark) in comparison.proven_copies() {
+        let asked = ask(node, range, 0, store, Kind::RemoveCopyMark(mark));
+        let reply = node.world.timeout(CALL_TIME_MAX, asked).await;
+        if !matches!(reply, Some(Ok(_))) {
+            let store = store_name(node, store);
+            tracing::info!(
+                range = range.0,
+                store,
+                ?reply,
+                "a replica keeps its copy mark"
+            );
+        }
+    }
 }
 
 /// Replaces the wrong replicas, one at a time, or records why not. Returns whether a replacement waits for a second comparison.

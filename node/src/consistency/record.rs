@@ -59,7 +59,7 @@ pub enum FindingKind {
     Damaged,
     /// Its store has a damaged file that it can't get rid of.
     DamagedStore,
-    /// The replicas differ, and no majority of them agrees.
+    /// The replicas differ, and no majority of them agrees, or only one that is made of copies.
     NoMajority,
 }
 
@@ -80,7 +80,9 @@ impl fmt::Display for FindingKind {
             Self::Differs => "differs from the majority",
             Self::Damaged => "has a damaged file",
             Self::DamagedStore => "lies on a store with a damaged file that can't be removed",
-            Self::NoMajority => "differs from others, and no majority agrees",
+            Self::NoMajority => {
+                "differs from others, and no majority of independent replicas agrees"
+            }
         })
     }
 }

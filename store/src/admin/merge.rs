@@ -39,7 +39,7 @@ use crate::event::ClockReading;
 use crate::meta::{self, MergeRole, MergeTombstone};
 use crate::payload;
 use crate::replica::ready::RoundOutput;
-use crate::replica::{Completions, Replica, ReplicaContext, Waiter};
+use crate::replica::{copy_mark, Completions, Replica, ReplicaContext, Waiter};
 use rangekv_proto::internal::{self as pb, merge_entry as step, merge_entry::Step};
 use rangekv_proto::{
     Epoch, RangeDescriptor, RangeId, ReplicaRole, RequestError, StoreId, INITIAL_INDEX,
@@ -526,6 +526,12 @@ impl Replica {
         self.set_merging(None);
         batch.delete(meta::merging_key(self.range));
         meta::put_descriptor(batch, self.id, &union);
+        copy_mark::inherit(
+            &**ctx.engine,
+            batch,
+            [source.id, self.range],
+            self.applied.index,
+        );
         batch.put(meta::applied_key(self.range), self.applied.encode());
         if let Some(waiter) = self.take_merge_waiter() {
             completions.push((waiter.sink, waiter.token, Ok(ranges_reply(&[&union]))));

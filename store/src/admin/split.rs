@@ -16,7 +16,7 @@ use crate::bugs::{self, Bug};
 use crate::meta::{self, ApplyState};
 use crate::payload;
 use crate::replica::ready::RoundOutput;
-use crate::replica::{Replica, ReplicaContext, Waiter};
+use crate::replica::{copy_mark, Replica, ReplicaContext, Waiter};
 use bytes::Bytes;
 use rangekv_proto::internal::admin_command::Split;
 use rangekv_proto::{
@@ -60,7 +60,12 @@ impl Replica {
         }
     }
 
-    pub(crate) fn apply_split(&mut self, split: &Split, round: &mut RoundOutput<'_>) {
+    pub(crate) fn apply_split(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        split: &Split,
+        round: &mut RoundOutput<'_>,
+    ) {
         let parent = self.expect_descriptor().clone();
         let (left, right) = divide(&parent, split);
         assert!(
@@ -91,6 +96,8 @@ impl Replica {
                 round
                     .batch
                     .put(meta::applied_key(right.id), applied.encode());
+                let ranges = [self.range, right.id];
+                copy_mark::inherit(&**ctx.engine, &mut round.batch, ranges, INITIAL_INDEX);
                 round.born.push(right);
             }
             // The right replica has come and gone already: before a crash, or by a snapshot of its own.

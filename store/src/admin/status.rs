@@ -13,6 +13,7 @@ impl Replica {
         match AdminCommand::decode(command.clone()).ok()?.kind? {
             Kind::Status(_) => {}
             Kind::Compact(_) => self.compact_wanted = true,
+            Kind::RemoveCopyMark(seen) => self.remove_copy_mark(ctx, seen),
             Kind::Rebuild(order) => return Some(self.rebuild(ctx, order).encode_to_vec().into()),
             _ => return None,
         }

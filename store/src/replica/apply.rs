@@ -205,7 +205,7 @@ impl Replica {
                 false
             }
             EntryPayload::Split(split) => {
-                self.apply_split(&split, round);
+                self.apply_split(ctx, &split, round);
                 true
             }
             EntryPayload::Merge(step) => {

@@ -137,6 +137,7 @@ impl Replica {
         let mut puts = WriteBatch::default();
         puts.put(meta::applied_key(self.range), applied.encode());
         meta::put_descriptor(&mut puts, self.id, &data.descriptor);
+        super::copy_mark::put(&mut puts, self.range, index);
         match &data.merging {
             Some(m) => puts.put(meta::merging_key(self.range), m.encode()),
             None => puts.delete(meta::merging_key(self.range)),

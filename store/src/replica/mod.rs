@@ -16,6 +16,7 @@ mod blocked_requests;
 pub mod catch_up;
 mod check;
 mod clear;
+pub mod copy_mark;
 mod election;
 pub mod evaluate;
 mod heartbeat;
@@ -206,6 +207,8 @@ pub struct ReplicaContext<'a> {
     pub now: ClockReading,
     /// The time by a majority's clocks, ms since the Unix epoch.
     pub time_ms: u64,
+    /// The latest time that may be true, in the same unit.
+    pub time_max_ms: u64,
     /// Settings.
     pub config: &'a Config,
     /// What is applied.

@@ -46,6 +46,9 @@ pub fn change_records(seed: u64) -> Result<Time, String> {
         (0..RECORDS).for_each(|n| cluster.tamper(node, &key(2 * n), Some(VALUE)));
     }
 
+    // Replicas that came as snapshots are no witnesses before this.
+    cluster.check(None, None)?;
+
     let n = 2 * cluster.rng.random_range(0..RECORDS);
     let (record, wrong) = match seed % 3 {
         0 => (key(n), None),

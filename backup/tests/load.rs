@@ -58,6 +58,7 @@ impl Store {
     fn evaluate(&mut self, model: &dyn Evaluator, command: Bytes) -> Bytes {
         let context = Context {
             now_ms: self.now_ms,
+            uncertainty_ms: 0,
             latest_ms: 1,
             seed: 0,
             start: b"",

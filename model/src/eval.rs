@@ -189,6 +189,8 @@ pub struct Context<'a> {
     /// Milliseconds since the Unix epoch, by the clocks of a majority of stores. It decides which
     /// keys have expired. It may run backwards, because clocks are set and leaders change.
     pub now_ms: u64,
+    /// The true time may be so much later than `now_ms`. It is 0 unless the clocks disagree, and no majority has decided between them.
+    pub uncertainty_ms: u64,
     /// The latest time at which this range has written, or `now_ms` if that is later. It never runs
     /// backwards within a range. Use it only for numbers that must not repeat.
     pub latest_ms: u64,
@@ -206,6 +208,11 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// The time from which a new TTL counts: the latest that may be true. So the key stays if `now_ms` turns out to be behind.
+    pub fn ttl_start_ms(&self) -> u64 {
+        self.now_ms + self.uncertainty_ms
+    }
+
     /// The context of a sub-command, after those before it have taken so many [seeds](Txn::take_seeds).
     pub fn for_sub_command(mut self, seeds: u64) -> Self {
         self.seed = self.seed.wrapping_add(SEED_STEP.wrapping_mul(seeds));

@@ -356,6 +356,7 @@ impl Cluster {
     fn command(&mut self, kind: Kind) -> PlacementReply {
         let context = Context {
             now_ms: self.second * 1_000,
+            uncertainty_ms: 0,
             latest_ms: self.second * 1_000,
             seed: 0,
             start: &[],

@@ -11,12 +11,15 @@
 //! - A leader has heard the clocks of the stores that elected it: they arrive with the votes.
 //! - Only the time at the evaluation decides. A range replicates no time for later leaders;
 //!   [`Context::latest_ms`](rangekv_model::eval::Context::latest_ms) numbers versions.
+//! - never-expires-early: while the wrong clocks are a minority, and a majority has been heard, the true time lies between
+//!   [`ClusterClock::time`] and [`ClusterClock::time_max`]. Keys expire by the first, and a new TTL counts from the second.
 //!
-//! If no majority agrees (two clocks differ, and the third is unheard), the time stays with the clock that has not
-//! jumped. A process that has never seen a majority agree takes a clock that a second clock supports.
-//! Failing that, it takes the one that is nearest to the latest write of its ranges. That tends to be the earlier one, which
-//! is safer: a record that lives too long can still be removed. A store without neighbours uses its own clock, but
-//! does not come to trust it: every store that joins a cluster begins that way.
+//! The two differ only if no majority agrees (two clocks differ, and the third is unheard). A process that has seen a majority agree
+//! stays with the clock that has not jumped since. Any other process can't know which clock is right: a quick restart beside a fast clock
+//! looks like a long outage beside a clock that stood still. So it keeps an interval, like Spanner's TrueTime. The interval ends at the latest
+//! clock that may be the median. It begins at the one that is nearest to the latest write, which is never later than a right clock.
+//! Keys may then live too long. A store without neighbours uses its own clock, but does not come to trust it: every store that joins a
+//! cluster begins that way.
 
 use crate::bugs::{self, Bug};
 use crate::event::ClockReading;
@@ -49,12 +52,14 @@ enum PeerClock {
 #[derive(Debug, Default)]
 pub struct ClusterClock {
     others: BTreeMap<StoreId, PeerClock>,
-    /// The time when a majority was last known, ms ahead of the monotonic clock. `None` until a majority has agreed.
+    /// The time when a majority last agreed, ms ahead of the monotonic clock. `None` until a majority has agreed.
     reckoned: Option<i64>,
     /// Until then: the latest time that a write of this store's ranges or a choice between clocks has shown, in the same unit.
     at_least: i64,
     /// The current time, ms ahead of the monotonic clock.
     time: i64,
+    /// The latest time that may be true, in the same unit.
+    time_max: i64,
     /// How far this store's clock is ahead of the majority's, ms.
     own_ahead: i64,
     /// This store's clock is off, and ignored.
@@ -116,14 +121,18 @@ impl ClusterClock {
         }
         clocks.sort_unstable();
         let (majority, known) = (stores / 2 + 1, clocks.len());
-        // Whatever the unheard clocks show, the median of all clocks is one of these, or lies between them.
-        let median = &clocks[known.saturating_sub(majority)..known.min(majority)];
+        // A minority may be wrong, all too late or all too early. So the true time is one of these clocks, or lies between them.
+        let minority = stores - majority;
+        let (low, high) = (known.saturating_sub(minority + 1), minority.min(known - 1));
+        let median = &clocks[low.min(high)..=low.max(high)];
         let agreeing = |with: i64| clocks.iter().filter(|c| c.abs_diff(with) <= OFF_MS).count();
-        let best = median.iter().min_by_key(|clock| {
-            let distance = clock.abs_diff(self.reckoned.unwrap_or(self.at_least));
-            let has_jumped = self.reckoned.is_some() && distance > JUMP_MS;
-            let is_alone = agreeing(**clock) == 1;
-            (has_jumped, is_alone, distance)
+        let reckoned = self.reckoned;
+        let is_steady = |clock: i64| reckoned.is_some_and(|it| it.abs_diff(clock) <= JUMP_MS);
+        let best = median.iter().min_by_key(|&&clock| {
+            // Two clocks may be wrong together, so their agreement counts only near a known time.
+            let is_supported = is_steady(clock) && agreeing(clock) > 1;
+            let distance = clock.abs_diff(reckoned.unwrap_or(self.at_least));
+            (!is_supported, distance)
         });
         let agreed = *best.expect("a majority is more than half");
         self.own_ahead = own - agreed;
@@ -137,14 +146,16 @@ impl ClusterClock {
             // Otherwise the time is kept steady, since message delays vary.
             self.time = agreed;
         }
+        self.time_max = match median.last() {
+            Some(&latest) if !is_steady(agreed) && latest > agreed => latest.max(self.time),
+            _ => self.time,
+        };
         // One clock alone confirms nothing.
         let enough = majority.max(2);
-        if known >= enough {
-            if self.reckoned.is_some() || agreeing(agreed) >= enough {
-                self.reckoned = Some(self.time);
-            } else {
-                self.at_least = self.at_least.max(self.time);
-            }
+        if agreeing(agreed) >= enough {
+            self.reckoned = Some(self.time);
+        } else if known >= enough {
+            self.at_least = self.at_least.max(self.time);
         }
         self.is_off != was_off
     }
@@ -152,6 +163,16 @@ impl ClusterClock {
     /// The time, ms ahead of the monotonic clock.
     pub fn time(&self) -> i64 {
         self.time
+    }
+
+    /// The latest time that may be true, ms ahead of the monotonic clock.
+    pub fn time_max(&self) -> i64 {
+        self.time_max
+    }
+
+    /// Whether the clocks disagree, and nothing decides between them.
+    pub fn is_uncertain(&self) -> bool {
+        self.time_max.abs_diff(self.time) > JUMP_MS
     }
 
     /// How far this store's clock is ahead of the majority's, ms.
@@ -174,6 +195,15 @@ pub fn time_ms(now: ClockReading, ahead: i64) -> u64 {
         now.wall_ms
     } else {
         time
+    }
+}
+
+/// How much later than `time_ms` the true time may be, if it is at most `time_max_ms`. A second or less counts as nothing, so that
+/// message delays lengthen no TTL.
+pub fn uncertainty_ms(time_ms: u64, time_max_ms: u64) -> u64 {
+    match time_max_ms.saturating_sub(time_ms) {
+        0..=JUMP_MS => 0,
+        more => more,
     }
 }
 
@@ -263,6 +293,47 @@ mod tests {
                 store.clocks.own_ahead_ms(),
                 own - if own == wrong { 0 } else { wrong }
             );
+        }
+    }
+
+    #[test]
+    fn the_true_time_lies_in_the_interval_in_any_order_of_starts() {
+        const ERRORS: [i64; 5] = [0, -HOUR, HOUR, -3 * HOUR, HOUR / 2];
+        for (stores, age) in [(3, 10), (3, HOUR), (4, HOUR), (5, 10), (5, HOUR)] {
+            for number in 0..ERRORS.len().pow(stores) {
+                let digit = |n| ERRORS[number / ERRORS.len().pow(n) % ERRORS.len()];
+                let errors = Vec::from_iter((0..stores).map(digit));
+                if errors.iter().filter(|it| **it != 0).count() * 2 >= errors.len() {
+                    continue;
+                }
+                let mut store = Store::new(errors[0], -age).shares_with(2..=stores.into());
+                for (heard, error) in (2..).zip(&errors[1..]) {
+                    store.wrong_after(10);
+                    store.hears(heard, *error, 0);
+                    let early = store.wrong_after(10);
+                    let late = early + store.clocks.time_max() - store.clocks.time();
+                    let what = format!("{errors:?}, {heard} heard, age {age}: {early}..{late}");
+                    if heard * 2 > stores.into() {
+                        assert!(early <= 0 && 0 <= late, "{what}");
+                    }
+                    if heard == u64::from(stores) {
+                        assert_eq!((early, late), (0, 0), "{what}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn one_of_two_clocks_that_creeps_does_not_drag_the_time_along() {
+        for step in [100, -100] {
+            let mut store = Store::new(0, 0).shares_with([2, 3]);
+            store.hears(2, 0, 0);
+            for _ in 0..100 {
+                assert!(store.wrong_after(10).unsigned_abs() <= JUMP_MS, "{step}");
+                assert!(!store.clocks.is_uncertain(), "{step}");
+                store.own += step;
+            }
         }
     }
 

@@ -145,6 +145,7 @@ impl LocalReader {
         let context = Context {
             now_ms,
             // A read creates no versions. Commands that write go to the worker.
+            uncertainty_ms: 0,
             latest_ms: now_ms,
             seed: self
                 .seed

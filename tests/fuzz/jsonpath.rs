@@ -22,6 +22,7 @@ pub fn check(input: &[u8]) -> bool {
     let [path, document, value] = [(); 3].map(|()| parts.next().unwrap_or(b"1"));
     let context = Context {
         now_ms: 1,
+        uncertainty_ms: 0,
         latest_ms: 1,
         seed: 1,
         start: &[],

@@ -20,6 +20,7 @@ pub fn check(input: &[u8]) -> bool {
     let command = encode_command(Protocol::Resp2, Database::new(0), &args);
     let context = Context {
         now_ms: 1,
+        uncertainty_ms: 0,
         latest_ms: 1,
         seed: 1,
         start: &[],

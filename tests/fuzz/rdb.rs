@@ -35,6 +35,7 @@ fn load(input: &mut dyn Read) -> Result<(BTreeMap<Bytes, Bytes>, Values), RdbFil
         seed += 1;
         let context = Context {
             now_ms: 0,
+            uncertainty_ms: 0,
             latest_ms: 1,
             seed,
             start: &[],

@@ -204,6 +204,7 @@ impl KeyRestore<'_> {
     ) -> Result<Bytes, String> {
         let context = Context {
             now_ms,
+            uncertainty_ms: 0,
             latest_ms: now_ms,
             seed: 0,
             start: b"",

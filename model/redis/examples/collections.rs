@@ -27,6 +27,7 @@ impl Keyspace {
         self.seed += 1;
         let context = Context {
             now_ms: 1_000_000,
+            uncertainty_ms: 0,
             latest_ms: 1_000_000,
             seed: self.seed,
             start: &[],

@@ -31,6 +31,7 @@ impl Keyspace {
         self.evaluations += 1;
         let context = Context {
             now_ms: 1_700_000_000_000,
+            uncertainty_ms: 0,
             latest_ms: 1_700_000_000_000,
             seed: self.evaluations,
             start: b"",

@@ -436,6 +436,7 @@ mod tests {
         }
         let context = Context {
             now_ms: 1,
+            uncertainty_ms: 0,
             latest_ms: 1,
             seed: 0,
             start: &keyspace.start,
@@ -471,6 +472,7 @@ mod tests {
         let ask = |now_ms, command: &Bytes, memory: Option<&Only>| {
             let context = Context {
                 now_ms,
+                uncertainty_ms: 0,
                 latest_ms: now_ms,
                 seed: 0,
                 start: &keys::slot_start(0),

@@ -173,6 +173,7 @@ mod tests {
                 {
                     let context = Context {
                         now_ms: 10,
+                        uncertainty_ms: 0,
                         latest_ms: 10,
                         seed: 0,
                         start,

@@ -444,6 +444,7 @@ mod tests {
         let view = std::collections::BTreeMap::new();
         let context = Context {
             now_ms: 0,
+            uncertainty_ms: 0,
             latest_ms: 0,
             seed: 0,
             start: b"",

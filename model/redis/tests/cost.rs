@@ -100,6 +100,7 @@ impl Keyspace {
         self.view.cost.set(Cost::default());
         let context = Context {
             now_ms: 1_000_000,
+            uncertainty_ms: 0,
             latest_ms: 1_000_000,
             seed: self.seed,
             start: &keys::slot_start(0),

@@ -26,6 +26,7 @@ impl Records {
         self.1 += 1;
         let context = Context {
             now_ms: 1_000_000,
+            uncertainty_ms: 0,
             latest_ms: 1,
             seed: self.1,
             start: &[],

@@ -191,6 +191,7 @@ mod tests {
     fn run(records: &mut BTreeMap<Bytes, Bytes>, kind: Kind) -> Result<Vec<TableRecord>, String> {
         let context = Context {
             now_ms: 1,
+            uncertainty_ms: 0,
             latest_ms: 1,
             seed: 0,
             start: b"",

@@ -67,6 +67,7 @@ const BEGAN_MS: u64 = 1_700_000_000_000;
 pub fn context<'a>(start: &'a [u8], end: &'a [u8], now_ms: u64) -> Context<'a> {
     Context {
         now_ms,
+        uncertainty_ms: 0,
         latest_ms: now_ms,
         seed: 1,
         start,

@@ -45,6 +45,7 @@ impl State {
         self.evaluations += 1;
         let context = Context {
             now_ms: 1_700_000_000_000,
+            uncertainty_ms: 0,
             latest_ms: 1_700_000_000_000,
             seed: self.evaluations.wrapping_mul(SEED_STEP),
             start: &range.start,

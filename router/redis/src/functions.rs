@@ -137,6 +137,7 @@ mod tests {
         use rangekv_model_redis::layout::keys::Database;
         let context = Context {
             now_ms: 0,
+            uncertainty_ms: 0,
             latest_ms: 0,
             seed: 0,
             start: b"",

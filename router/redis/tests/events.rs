@@ -127,6 +127,7 @@ impl Node {
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
         let context = Context {
             now_ms: 1,
+            uncertainty_ms: 0,
             latest_ms: 1,
             seed: 0,
             start: b"",

@@ -33,6 +33,7 @@ impl<F: Fn()> View for Calls<F> {
 fn eval(script: &'static str, steps: u64, on_read: impl Fn()) -> String {
     let context = Context {
         now_ms: 1,
+        uncertainty_ms: 0,
         latest_ms: 1,
         seed: 1,
         start: b"",

@@ -46,6 +46,7 @@ fn evaluate(data: &Mutex<Map>, command: &Bytes) -> Bytes {
     let mut data = data.lock();
     let context = Context {
         now_ms: 1_700_000_000_000,
+        uncertainty_ms: 0,
         latest_ms: 1_700_000_000_000,
         seed: 4,
         start: &[],

@@ -283,6 +283,7 @@ impl Cluster {
         let reply = model.evaluate(
             &Context {
                 now_ms,
+                uncertainty_ms: 0,
                 latest_ms: now_ms,
                 seed,
                 start,

@@ -58,6 +58,13 @@ pub(super) struct Evaluation {
     pub author: u64,
 }
 
+impl ReplicaContext<'_> {
+    /// See [`Context::uncertainty_ms`].
+    pub(super) fn uncertainty_ms(&self) -> u64 {
+        crate::clocks::uncertainty_ms(self.time_ms, self.time_max_ms)
+    }
+}
+
 /// What an evaluation at the leader may depend on besides the state.
 pub(super) fn context<'a>(
     descriptor: &'a RangeDescriptor,
@@ -67,6 +74,7 @@ pub(super) fn context<'a>(
 ) -> Context<'a> {
     Context {
         now_ms: ctx.time_ms,
+        uncertainty_ms: ctx.uncertainty_ms(),
         latest_ms,
         seed,
         start: crate::meta::user_start(&descriptor.start),

@@ -88,6 +88,7 @@ pub struct SlowEvaluation {
     model: Arc<dyn Evaluator>,
     work: SlowTask,
     now_ms: u64,
+    uncertainty_ms: u64,
     latest_ms: u64,
     seed: u64,
     start: Bytes,
@@ -154,6 +155,7 @@ impl SlowEvaluation {
         let (range, term, _) = self.of;
         let context = Context {
             now_ms: self.now_ms,
+            uncertainty_ms: self.uncertainty_ms,
             latest_ms: self.latest_ms,
             seed: self.seed,
             start: crate::meta::user_start(&self.start),
@@ -523,6 +525,7 @@ impl Replica {
                 model,
                 work,
                 now_ms: ctx.time_ms,
+                uncertainty_ms: ctx.uncertainty_ms(),
                 latest_ms,
                 seed: (*ctx.counter - SEEDS + 1).wrapping_mul(SEED_STEP),
                 start: descriptor.start.clone(),

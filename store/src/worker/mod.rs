@@ -270,6 +270,7 @@ macro_rules! ctx {
         ReplicaContext {
             now: $now,
             time_ms: $self.shared.time_ms($now),
+            time_max_ms: $self.shared.time_max_ms($now),
             config: &$self.config,
             engine: &$self.engine,
             evaluators: &$self.evaluators,

@@ -262,6 +262,7 @@ impl Worker {
             return;
         }
         self.reckoned_ns = now.mono_ns;
+        let was_uncertain = self.clocks.is_uncertain();
         if self.clocks.reckon(now) {
             let (ahead_ms, node) = (self.clocks.own_ahead_ms(), self.config.store);
             if self.clocks.is_off() {
@@ -274,8 +275,18 @@ impl Worker {
                 tracing::info!(%node, ahead_ms, "this store's clock is right again")
             }
         }
-        self.shared
-            .set_time(self.clocks.time(), self.clocks.own_ahead_ms());
+        match (was_uncertain, self.clocks.is_uncertain()) {
+            (false, true) => tracing::warn!(
+                node = %self.config.store,
+                uncertainty_ms = self.clocks.time_max() - self.clocks.time(),
+                "the clocks disagree, and no majority decides: keys may live too long until another store starts or the wrong clock is set"
+            ),
+            (true, false) => {
+                tracing::info!(node = %self.config.store, "a majority of the clocks has decided the time")
+            }
+            _ => {}
+        }
+        self.shared.set_time(&self.clocks);
     }
 
     /// This store is about to stop. Tells the other stores, so that they hand it no leadership.

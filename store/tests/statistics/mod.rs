@@ -54,6 +54,7 @@ fn evaluate(txn: &mut Txn<'_>, (start, end): &Span, now_ms: u64, command: &Bytes
     RedisModel.evaluate(
         &Context {
             now_ms,
+            uncertainty_ms: 0,
             latest_ms: now_ms,
             seed: now_ms,
             start,

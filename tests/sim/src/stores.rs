@@ -9,7 +9,8 @@ use crate::world::random::exponential;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::Rng;
-use rangekv_proto::{RequestError, StoreId};
+use rangekv_proto::{RequestError, Route, StoreId};
+use rangekv_store::clocks::uncertainty_ms;
 use rangekv_store::event::{Event as StoreEvent, OffloadedWork, Outbox};
 use rangekv_store::wire;
 use std::collections::BTreeMap;
@@ -287,6 +288,7 @@ impl Cluster {
                 ));
             }
         }
+        self.note_uncertainty(node);
         self.note_catalog(node);
         self.check_fence(node);
         self.point_after_election();
@@ -322,6 +324,19 @@ impl Cluster {
             self.respond(node, token, response)?;
         }
         Ok(())
+    }
+
+    /// Tells the checker of expiry if a store leads a range while it can't know the time.
+    fn note_uncertainty(&mut self, node: usize) {
+        let machine = &mut self.nodes[node];
+        let (now, store) = (machine.now(self.schedule.now()), machine.store);
+        let shared = machine.process().shared();
+        let ms = uncertainty_ms(shared.time_ms(now), shared.time_max_ms(now)) as i64;
+        let greatest = &mut self.history.clocks.uncertainty_ms;
+        let leads = |route: &Route| route.leader.is_some_and(|it| it.store == store);
+        if ms > *greatest && shared.routes().iter().any(leads) {
+            *greatest = ms;
+        }
     }
 
     /// Sends one frame to each store, with its envelopes in order.

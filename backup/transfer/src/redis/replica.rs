@@ -106,6 +106,7 @@ impl<'a> ScratchReplica<'a> {
         let context = Context {
             now_ms,
             // The versions of collections come from it. Those that the cluster makes later are greater.
+            uncertainty_ms: 0,
             latest_ms: cluster_ms.unwrap_or_else(crate::wall_ms),
             seed: self.seed,
             start: &[keys::TAG],

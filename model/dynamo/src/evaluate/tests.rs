@@ -54,6 +54,7 @@ fn within_at(
 ) -> DynamoReply {
     let context = Context {
         now_ms,
+        uncertainty_ms: 0,
         latest_ms: now_ms,
         seed: 0,
         start,
@@ -556,6 +557,7 @@ fn transactions_and_effects_use_several_keys_and_batches_do_not() {
     let uses_several = |records: &Records, command: &DynamoCommand| {
         let context = Context {
             now_ms: NOW_MS,
+            uncertainty_ms: 0,
             latest_ms: NOW_MS,
             seed: 0,
             start: b"",

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 const CONTEXT: Context<'static> = Context {
     now_ms: 1,
+    uncertainty_ms: 0,
     latest_ms: 1,
     seed: 1,
     start: &[],

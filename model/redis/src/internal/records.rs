@@ -105,6 +105,7 @@ pub(crate) fn evaluate_in(
     // Expired keys were left out. If the command makes a value, the range that stores it chooses the version.
     let context = Context {
         now_ms: 0,
+        uncertainty_ms: 0,
         latest_ms: 1,
         seed: 0,
         start: b"",

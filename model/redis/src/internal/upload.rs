@@ -354,6 +354,7 @@ mod tests {
         assert_eq!(keyspace.writes, 0);
         let context = Context {
             now_ms: 1,
+            uncertainty_ms: 0,
             latest_ms: 1,
             seed: 0,
             start: b"",

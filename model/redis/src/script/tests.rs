@@ -215,6 +215,7 @@ fn a_script_that_takes_too_long_is_given_up_and_begins_anew() {
     let view = std::collections::BTreeMap::new();
     let context = Context {
         now_ms: 0,
+        uncertainty_ms: 0,
         latest_ms: 0,
         seed: 0,
         start: b"",

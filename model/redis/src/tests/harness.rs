@@ -153,6 +153,7 @@ impl Keyspace {
     fn context(&self) -> Context<'_> {
         Context {
             now_ms: self.now_ms,
+            uncertainty_ms: 0,
             latest_ms: self.now_ms,
             seed: self.seed,
             start: &self.start,

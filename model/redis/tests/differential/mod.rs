@@ -142,6 +142,7 @@ impl Model {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let context = Context {
             now_ms: since_epoch.as_millis() as u64,
+            uncertainty_ms: 0,
             latest_ms: since_epoch.as_millis() as u64,
             seed: self.seed,
             start: &keys::slot_start(0),

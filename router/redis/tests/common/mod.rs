@@ -605,6 +605,7 @@ impl Inner {
     fn context<'a>(&self, range: &'a Range) -> Context<'a> {
         Context {
             now_ms: (self.clock)(self.now),
+            uncertainty_ms: 0,
             latest_ms: (self.clock)(self.now),
             seed: self.seeds.wrapping_mul(SEED_STEP),
             start: &range.descriptor.start,

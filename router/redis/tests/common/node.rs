@@ -49,6 +49,7 @@ fn change_records(token: u64, apply: impl FnOnce(&mut MetadataByName) -> Result<
 fn alone(map: &mut Map, command: &Bytes) -> Bytes {
     let context = Context {
         now_ms: 0,
+        uncertainty_ms: 0,
         latest_ms: 0,
         seed: 0,
         start: b"",

@@ -23,6 +23,7 @@ impl Keyspace {
     fn evaluate(&mut self, command: &Bytes) -> Bytes {
         let context = Context {
             now_ms: 1,
+            uncertainty_ms: 0,
             latest_ms: 1,
             seed: self.records.len() as u64,
             start: b"",

@@ -45,6 +45,7 @@ impl Keyspace {
     fn evaluate(&mut self, command: &Bytes) -> Bytes {
         let context = Context {
             now_ms: 1,
+            uncertainty_ms: 0,
             latest_ms: 1,
             seed: self.0.len() as u64,
             start: b"",

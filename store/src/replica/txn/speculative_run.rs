@@ -125,6 +125,8 @@ impl ParticipantOutcome {
     pub(super) fn next_context<'a>(&self, first: &Context<'a>) -> Context<'a> {
         Context {
             now_ms: self.now_ms,
+            // The time may have jumped since the attempt began.
+            uncertainty_ms: crate::clocks::uncertainty_ms(self.now_ms, first.ttl_start_ms()),
             seed: first.seed.wrapping_add(SEED_STEP.wrapping_mul(self.seeds)),
             ..*first
         }

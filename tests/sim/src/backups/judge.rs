@@ -91,6 +91,7 @@ pub(super) fn has_point_after(shared: &Shared, from_ms: u64) -> Result<(), Error
 fn evaluate(model: &dyn Evaluator, state: &dyn View, command: &Bytes) -> Bytes {
     let context = Context {
         now_ms: 1,
+        uncertainty_ms: 0,
         latest_ms: 1,
         seed: 0,
         start: b"",

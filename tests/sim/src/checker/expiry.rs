@@ -87,6 +87,8 @@ struct Step {
     least: i64,
     /// The latest time, in ms.
     greatest: i64,
+    /// A TTL may count from so much later, in ms.
+    uncertainty: i64,
 }
 
 /// The operations of one key's history.
@@ -130,6 +132,7 @@ impl ExpiryModel {
                     seen,
                     least: clocks.least(record.called_at, end),
                     greatest,
+                    uncertainty: clocks.uncertainty_ms,
                 }
             })
             .collect();
@@ -234,7 +237,7 @@ impl Step {
     fn expiry(&self, ms: i64) -> Expiry {
         Expiry {
             not_before: self.least + ms,
-            at_latest: self.greatest.saturating_add(ms),
+            at_latest: self.greatest.saturating_add(self.uncertainty + ms),
         }
     }
 }

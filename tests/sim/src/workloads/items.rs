@@ -277,6 +277,7 @@ mod tests {
             let mut txn = Txn::new(&before);
             let context = Context {
                 now_ms: 1,
+                uncertainty_ms: 0,
                 latest_ms: 1,
                 seed: 0,
                 start: b"",

@@ -78,6 +78,8 @@ pub struct WallBounds {
     offsets: Vec<(Time, i64, i64)>,
     /// How far the time may be below and above these bounds, in ms.
     pub allowed_ms: (i64, i64),
+    /// The greatest uncertainty of the time that a leader has had, in ms. Keys may live so much longer, but no shorter.
+    pub uncertainty_ms: i64,
 }
 
 impl WallBounds {

@@ -55,7 +55,7 @@ pub(crate) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let expires_at_ms = match expiry {
         0 => None,
         at if absolute => Some(at),
-        after => Some(call.context.now_ms.saturating_add(after)),
+        after => Some(call.context.ttl_start_ms().saturating_add(after)),
     };
     let payload = &call.args[3];
     call.txn.spend((payload.len() / BYTES_PER_STEP) as u64);

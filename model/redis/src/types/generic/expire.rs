@@ -52,7 +52,7 @@ pub(crate) fn moment_ms(
         ExpiryUnit::Milliseconds => number,
     };
     match origin {
-        TimeOrigin::Now => number.checked_add(i64::try_from(call.context.now_ms).ok()?),
+        TimeOrigin::Now => number.checked_add(i64::try_from(call.context.ttl_start_ms()).ok()?),
         TimeOrigin::Epoch => Some(number),
     }
 }

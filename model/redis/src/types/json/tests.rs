@@ -55,6 +55,7 @@ fn resp3_differs_in_types_and_numbers() {
     let keyspace = with(r#"{"a":1,"b":1.5,"c":"x"}"#);
     let context = Context {
         now_ms: 1,
+        uncertainty_ms: 0,
         latest_ms: 1,
         seed: 0,
         start: &[],

@@ -418,6 +418,7 @@ mod tests {
         let mut txn = Txn::new(&keyspace.records);
         let context = Context {
             now_ms: keyspace.now_ms,
+            uncertainty_ms: 0,
             latest_ms: keyspace.now_ms,
             seed: 0,
             start: &keyspace.start,

@@ -106,6 +106,10 @@ rangekv_proto::declare_bugs! {
         ForgottenIsAbsent = "forgotten_is_absent",
         /// A memtable of the write buffer reaches the engine in two batches.
         MemtableInHalves = "memtable_in_halves",
+        /// A log is opened although it has less than its sync mark says.
+        SyncMarkIgnored = "sync_mark_ignored",
+        /// A state that is older than the log's first entry is taken for a snapshot, and the log is discarded.
+        OldStateTakenForSnapshot = "old_state_taken_for_snapshot",
     }
 
     /// Those that only backups can show. Most lie in the crate `rangekv-backup`.
@@ -150,6 +154,9 @@ rangekv_proto::declare_bugs! {
 }
 
 impl Bug {
+    /// Those that only a harmed disk can show.
+    pub const OF_DISKS: [Bug; 2] = [Bug::SyncMarkIgnored, Bug::OldStateTakenForSnapshot];
+
     /// Those that only transactions across ranges can show.
     pub const OF_TRANSACTIONS: [Bug; 18] = [
         Bug::LocksNotRead,

@@ -103,6 +103,17 @@ impl MemEngine {
         lost
     }
 
+    /// Creates another engine with the records that are durable in this one.
+    pub fn fork(&self) -> MemEngine {
+        let (fork, durable) = (MemEngine::new(), self.state.read().durable.clone());
+        *fork.state.write() = State {
+            newest: durable.clone(),
+            durable,
+            ..State::default()
+        };
+        fork
+    }
+
     /// While full, snapshots cannot be staged.
     pub fn set_full(&self, full: bool) {
         self.full.store(full, Ordering::Relaxed);

@@ -6,6 +6,7 @@
 //!
 //! Invariant forgetful-never-starts: a store that is known to have lost something durable does not start, so it never votes.
 
+use crate::bugs::{self, Bug};
 use crate::log::{GroupLog, RecoveredLog};
 use crate::meta::{self, ApplyState};
 use rangekv_model::eval::View;
@@ -48,6 +49,9 @@ pub enum StartError {
         /// Its commit index.
         commit: u64,
     },
+    /// The state has no range, but the log has their entries.
+    #[error("the store has lost its state/, or the beginning of it: its disk is not mounted, or its MANIFEST was cut short")]
+    NoState,
     /// The state has lost writes that the log no longer has. The text says which.
     #[error("the state engine is older than the raft log, and has lost {0}: its MANIFEST was cut short, or older files were put back")]
     OldState(String),
@@ -64,6 +68,13 @@ pub fn check_start(state: &dyn View, log: &RecoveredLog) -> Result<(), StartErro
     };
     if !is_own_log {
         return Err(StartError::OtherLog);
+    }
+    // Only a replica with a descriptor gets entries. That descriptor is durable, or follows from a durable one by splits.
+    let was_merged = |range: &RangeId| merged.iter().any(|it| it.source.id == *range);
+    let has_entries =
+        |(range, log): (_, &GroupLog)| log.last_index() > INITIAL_INDEX && !was_merged(range);
+    if ranges.is_empty() && log.groups.iter().any(has_entries) {
+        return Err(StartError::NoState);
     }
     if promised.is_some_and(|it| it.commit > meta::bounds_changes(state)) {
         return Err(StartError::OldState("a split or a merge".into()));
@@ -97,11 +108,12 @@ fn check_replica(
     let log = log.filter(|log| log.hard_state.term > 0);
     let log = log.ok_or(StartError::Amnesia { range, applied })?;
     let (truncated, last, commit) = (log.truncated_index, log.last_index(), log.hard_state.commit);
-    if applied < truncated {
+    if applied < truncated && !bugs::active(Bug::OldStateTakenForSnapshot) {
         let lost = format!("entries {} to {truncated} of range {range}", applied + 1);
         return Err(StartError::OldState(lost));
     }
-    if commit > last {
+    // The log of a replica may end before a snapshot that it has installed.
+    if commit > last.max(applied) {
         return Err(StartError::LostEntries {
             range,
             last,

@@ -39,6 +39,8 @@ pub fn all() -> Vec<(&'static str, RunParameters)> {
     let of_store = StoreBug::ALL.map(|bug| {
         if StoreBug::OF_TRANSACTIONS.contains(&bug) {
             (bug.name(), Clients::CrossRange)
+        } else if StoreBug::OF_DISKS.contains(&bug) {
+            (bug.name(), Clients::Disks)
         } else {
             (bug.name(), Clients::Plain)
         }

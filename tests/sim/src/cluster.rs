@@ -277,6 +277,12 @@ pub struct Counts {
     pub joins: u64,
     /// Founders that were started again without their directories.
     pub wiped_founders: u64,
+    /// Harms to a disk after which its store would refuse to start.
+    pub refused_harms: u64,
+    /// Stores that have started on a harmed disk.
+    pub harmed_starts: u64,
+    /// States that were set back over a split or a merge.
+    pub reshaped_states: u64,
     /// Restore points that were judged,
     pub points: u64,
     /// and their full backups.

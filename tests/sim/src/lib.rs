@@ -20,6 +20,7 @@
 //!   the placement comes to rest, with transactions across ranges and without. [`zones`](measures::zones) loses whole zones.
 //!   [`outage`](measures::outage) holds each fault that stops clients, until the health checks must name it.
 //! - [`consistency`](measures::consistency) has replicas compared in each run, and changes records behind Raft's back.
+//! - [`harmed_disks`](measures::harmed_disks) loses, damages and sets back the files of a crashed store.
 //! - [`scripted`](measures::scripted) lets a test send its own commands, and counts what they cost.
 //! - [`run`] runs seeds, and reduces failing ones.
 //!

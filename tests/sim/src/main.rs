@@ -71,6 +71,9 @@ struct Args {
     /// Let the nodes run the continuous backup, and back up, restore, import and export tables.
     #[arg(long, group = "clients", conflicts_with = "backup")]
     table_jobs: bool,
+    /// Lose, damage and set back the files of a crashed store while another store lags.
+    #[arg(long, group = "clients", conflicts_with_all = ["backup", "millis"])]
+    disks: bool,
     /// Run a continuous backup beside the clients, and judge each restore point as a read of all keys.
     #[arg(long)]
     backup: bool,
@@ -105,6 +108,7 @@ impl Args {
             (self.cache, Clients::Cache),
             (self.restore, Clients::Restore),
             (self.table_jobs, Clients::TableJobs),
+            (self.disks, Clients::Disks),
         ];
         RunParameters {
             seed,

@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, Counts};
 use crate::faults::{Class, Faults};
+use crate::measures::harmed_disks;
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
 use std::any::Any;
@@ -22,6 +23,7 @@ pub enum Clients {
     Cache,
     Restore,
     TableJobs,
+    Disks,
 }
 
 impl Clients {
@@ -48,6 +50,7 @@ impl Clients {
             Clients::Cache => "cache",
             Clients::Restore => "restore",
             Clients::TableJobs => "table-jobs",
+            Clients::Disks => "disks",
         })
     }
 
@@ -98,6 +101,9 @@ impl RunParameters {
 
     /// The faults of this run.
     pub fn faults(&self) -> Faults {
+        if self.clients == Clients::Disks {
+            return harmed_disks::faults(self.seed, &self.without);
+        }
         let mut without = self.without.clone();
         if ![Clients::Plain, Clients::Items].contains(&self.clients) || self.backup {
             // The plain workload covers upgrades.
@@ -204,6 +210,7 @@ pub fn run(run: &RunParameters) -> Report {
             Clients::Items => Workload::items(run.seed),
             Clients::CrossRange => Workload::cross_range(run.seed),
             Clients::Queues => Workload::queues(run.seed),
+            Clients::Disks => harmed_disks::workload(),
             _ => Workload::beside_tables(run.seed),
         };
         let new = Cluster::with_workload(run.seed, run.faults(), workload, run.trace)?;
@@ -214,7 +221,11 @@ pub fn run(run: &RunParameters) -> Report {
         if run.backup {
             cluster.begin_backups();
         }
-        cluster.begin_comparing();
+        match run.clients {
+            // A replica that is being replaced would be a second fault of its range.
+            Clients::Disks => cluster.harm_disks()?,
+            _ => cluster.begin_comparing(),
+        }
         cluster.run()?;
         cluster.judge_comparisons()
     }));
@@ -274,7 +285,8 @@ pub fn reduce(
             // In whole milliseconds, because the printed command must repeat exactly this run.
             let shorter = best.faults().duration * numerator / denominator / MS * MS;
             candidate.duration = Some(shorter);
-            if shorter < SEC / 2 {
+            // Harms to disks take their own time.
+            if shorter < SEC / 2 || best.clients == Clients::Disks {
                 continue;
             }
             let result = run(&candidate);

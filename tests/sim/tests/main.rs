@@ -383,6 +383,23 @@ fn fixed_seeds_of_queues() {
     ]);
 }
 
+/// A store whose disk was harmed refuses to start, or has lost nothing.
+#[test]
+fn fixed_seeds_of_harmed_disks() {
+    let sum = sums(6, |seed| Clients::Disks.run(seed));
+    at_least(&[
+        ("refused harms", sum(|r| r.counts.refused_harms), 120),
+        ("starts after a harm", sum(|r| r.counts.harmed_starts), 4),
+        (
+            "states from before a split or a merge",
+            sum(|r| r.counts.reshaped_states),
+            30,
+        ),
+        ("merges", sum(|r| r.counts.merges), 6),
+        ("snapshots", sum(|r| r.counts.snapshots), 12),
+    ]);
+}
+
 /// The control of the check of leases: a lease is too long if the clocks' rates differ by much more than 25 %.
 #[test]
 fn a_lease_that_outlasts_its_promises_is_found() {
@@ -619,6 +636,7 @@ mod seeds {
         cache: 2_500 of |seed| Clients::Cache.run(seed),
         restore: 3_000 of |seed| Clients::Restore.run(seed),
         table_jobs: 2_000 of |seed| Clients::TableJobs.run(seed),
+        disks: 2_000 of |seed| Clients::Disks.run(seed),
         backups: 3_000 of RunParameters::of_backups,
     }
 
@@ -732,7 +750,14 @@ mod planted {
 
     #[test]
     #[ignore = "long tier"]
+    fn disks() {
+        all_are_found(|run| run.clients == Clients::Disks);
+    }
+
+    #[test]
+    #[ignore = "long tier"]
     fn others() {
-        all_are_found(|run| ![Clients::Plain, Clients::CrossRange].contains(&run.clients));
+        let apart = [Clients::Plain, Clients::CrossRange, Clients::Disks];
+        all_are_found(|run| !apart.contains(&run.clients));
     }
 }

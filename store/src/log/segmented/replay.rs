@@ -11,6 +11,7 @@ use super::codec::{
 use super::index::{GroupIndex, Segments};
 use super::sync_mark::SyncMark;
 use super::{entry_size, LogError, SegmentInfo};
+use crate::bugs::{self, Bug};
 use crate::log::disk::LogDisk;
 use crate::log::{GroupLog, RecoveredLog, Tombstone};
 use raft::eraftpb::Entry;
@@ -54,9 +55,10 @@ impl Replay {
             let next_sequence = replay.segment(id, &bytes, expected, is_last)?;
             (expected, replay.sequence) = (Some(next_sequence), next_sequence - 1);
             let tail = &bytes[replay.segments[&id].bytes as usize..];
-            replay.has_torn_tail = is_last && tail.iter().any(|&byte| byte != 0);
+            replay.has_torn_tail = is_last && written_bytes(tail) > 0;
         }
         match SyncMark::decode(&disk.read_mark()?) {
+            Some(_) if bugs::active(Bug::SyncMarkIgnored) => Ok(replay),
             Some(mark) => replay.check_mark(mark).map(|()| replay),
             None => Ok(replay),
         }
@@ -229,8 +231,8 @@ impl Replay {
 fn refuse_loss(segment: u64, bytes: &[u8], end: usize, expected: u64) -> Result<(), LogError> {
     let sequences = expected..=expected + SEQUENCES_AHEAD_MAX;
     let tail = bytes.get(end..).unwrap_or_default();
-    let mut at = 0;
-    while at + RECORD_HEADER_BYTES < tail.len() {
+    let (mut at, written) = (0, written_bytes(tail));
+    while at < written {
         match codec::decode_record(&tail[at..], segment, &sequences) {
             Some(record) if record.synced >= expected => {
                 return Err(LogError::Corrupt {
@@ -247,4 +249,12 @@ fn refuse_loss(segment: u64, bytes: &[u8], end: usize, expected: u64) -> Result<
         }
     }
     Ok(())
+}
+
+/// A length from which on `bytes` has only zeros, in whole blocks; 0 = it has nothing else.
+fn written_bytes(bytes: &[u8]) -> usize {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    let mut blocks = bytes.chunks(ZEROS.len());
+    let last = blocks.rposition(|block| *block != ZEROS[..block.len()]);
+    last.map_or(0, |last| bytes.len().min((last + 1) * ZEROS.len()))
 }

@@ -5,6 +5,7 @@ pub mod consistency;
 pub mod dead_link;
 pub mod failover;
 pub mod full_disk;
+pub mod harmed_disks;
 pub mod hung_disk;
 pub mod limp;
 pub mod maintenance;

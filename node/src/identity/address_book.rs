@@ -102,7 +102,7 @@ pub struct AddressBook {
 impl AddressBook {
     /// Reads what was kept in `files`.
     pub fn open(files: Arc<dyn DataDirFiles>) -> Result<Self, DurableFileError> {
-        let entries = atomic_file::read(&*files, "stores", FORMAT)?.unwrap_or_default();
+        let entries = atomic_file::read_or_copy(&*files, "stores", FORMAT)?.unwrap_or_default();
         Ok(AddressBook {
             files,
             entries: RwLock::new(entries),

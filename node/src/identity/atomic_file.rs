@@ -72,14 +72,61 @@ pub fn read<T: DeserializeOwned>(
     Ok(read.map(|(_, value)| value))
 }
 
-/// The same, with the format in which it was written.
+/// As [`read`], for a file whose loss is harmless. A damaged one counts as absent.
+pub fn read_expendable<T: DeserializeOwned>(
+    files: &dyn DataDirFiles,
+    kind: &str,
+    known: u32,
+) -> Result<Option<T>, DurableFileError> {
+    match read(files, kind, known) {
+        Err(DurableFileError::Damaged { path, why }) => {
+            tracing::warn!(path = %path.display(), why, "a damaged file is ignored");
+            Ok(None)
+        }
+        read => read,
+    }
+}
+
+/// As [`read`], for a file that the directory keeps twice. The copy stands in if the file is damaged or absent.
+pub fn read_or_copy<T: DeserializeOwned>(
+    files: &dyn DataDirFiles,
+    kind: &str,
+    known: u32,
+) -> Result<Option<T>, DurableFileError> {
+    let first = read(files, kind, known);
+    if !matches!(first, Ok(None) | Err(DurableFileError::Damaged { .. })) {
+        return first;
+    }
+    let name = copy_name(&kind.to_uppercase());
+    let Some((_, value)) = read_named(files, &name, kind, known)? else {
+        return first;
+    };
+    tracing::warn!(path = %path(files, kind).display(), "a file is damaged or missing; its copy is used");
+    Ok(Some(value))
+}
+
+/// The name of the copy of the file `name`.
+pub(super) fn copy_name(name: &str) -> String {
+    format!("{name}.copy")
+}
+
+/// As [`read`], with the format in which the file was written.
 pub fn read_with_format<T: DeserializeOwned>(
     files: &dyn DataDirFiles,
     kind: &str,
     known: u32,
 ) -> Result<Option<(u32, T)>, DurableFileError> {
-    let path = &path(files, kind);
-    let read = files.read(&kind.to_uppercase());
+    read_named(files, &kind.to_uppercase(), kind, known)
+}
+
+fn read_named<T: DeserializeOwned>(
+    files: &dyn DataDirFiles,
+    name: &str,
+    kind: &str,
+    known: u32,
+) -> Result<Option<(u32, T)>, DurableFileError> {
+    let path = &files.path().join(name);
+    let read = files.read(name);
     let Some(text) = read.map_err(|e| DurableFileError::from_io(path, e))? else {
         return Ok(None);
     };

@@ -247,7 +247,8 @@ async fn register_members(node: Arc<Node>) -> Result<(), DurableFileError> {
     let files = &*node.membership.files;
     let path = atomic_file::path(files, "bootstrap");
     // A founder that ended before it took its own membership may have entered another member's cluster.
-    let record = atomic_file::read::<BootstrapRecord>(files, "bootstrap", FORMAT)?;
+    // Without the record no offer is made, so nobody gets a second one.
+    let record = atomic_file::read_expendable::<BootstrapRecord>(files, "bootstrap", FORMAT)?;
     let Some(record) = record.filter(|it| it.cluster == node.identity.cluster) else {
         return Ok(());
     };

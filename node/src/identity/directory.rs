@@ -1,6 +1,6 @@
 //! A data directory on a real disk. No other file of this crate touches the file system.
 
-use super::atomic_file::DurableFileError;
+use super::atomic_file::{copy_name, DurableFileError};
 use super::data_dir::read_owner;
 use super::{DataDir, DataDirError};
 use crate::world::DataDirFiles;
@@ -10,6 +10,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// The file that is kept twice. A store can't learn the address book again, because it trusts only the stores in it. An empty
+/// book would also make it a majority by itself.
+const KEPT_TWICE: &str = "STORES";
 
 struct DataDirectory {
     path: PathBuf,
@@ -80,6 +84,9 @@ impl DataDirFiles for DataDirectory {
         file.write_all(contents)?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;
+        if name == KEPT_TWICE {
+            return self.write(&copy_name(name), contents);
+        }
         File::open(&self.path)?.sync_all()
     }
 

@@ -16,6 +16,7 @@ mod reclaim;
 mod shrink;
 mod sorted_reads;
 mod span_cache;
+mod tables;
 pub mod threads;
 mod tuning;
 mod view;

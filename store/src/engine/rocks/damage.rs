@@ -85,8 +85,15 @@ fn write_note(db: &DB, error: &rocksdb::Error) -> bool {
 
 /// Ends the process, as [`crate::fatal`]. The next one knows of a damaged file (damage-is-noted).
 pub(super) fn fatal(db: &DB, doing: &str, error: &rocksdb::Error) -> ! {
-    write_note(db, error);
-    crate::fatal(doing, error)
+    if !write_note(db, error) {
+        crate::fatal(doing, error)
+    }
+    let advice = format!(
+        "{error}. A file in {} is damaged. Start this store again, and it gets the data from other replicas. If there are none, \
+         each read of that data ends the process: put the file back from a copy, or restore a backup",
+        db.path().display()
+    );
+    crate::fatal(doing, &advice)
 }
 
 fn set_compactions(db: &DB, are_on: bool) {

@@ -349,7 +349,9 @@ fn redis_advertised(
 impl StartArgs {
     /// Whether the data directory belongs to a cluster already.
     pub fn is_member(&self) -> bool {
-        self.data_dir().join("IDENTITY").exists()
+        // The successor of a damaged store joins whatever its flags say.
+        let exists = |name: &&str| self.data_dir().join(name).exists();
+        ["IDENTITY", "REPLACEMENT"].iter().any(exists)
     }
 
     fn data_dir(&self) -> PathBuf {

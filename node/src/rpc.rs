@@ -23,6 +23,7 @@ pub enum Rpc {
     Initialise(Initialise),
     Join(JoinRequest),
     Ctl(String),
+    AskCluster(String),
 }
 
 /// Another process.
@@ -94,6 +95,12 @@ impl Peer {
         within: Duration,
     ) -> Result<CtlReply, Status> {
         self.call(world, Rpc::Ctl(json), within).await
+    }
+
+    /// Sends a command as `rangekv ctl` does, so the other store may pass it on to the placement driver's leader.
+    pub async fn ask_cluster(self, world: &dyn World, json: String) -> Result<CtlReply, Status> {
+        self.call(world, Rpc::AskCluster(json), CHANGE_TIME_MAX)
+            .await
     }
 
     async fn call<M: Message + Default>(

@@ -143,6 +143,11 @@ async fn call(
             let request = request(CtlRequest { json }, within);
             encode(client.await?.ctl(request).await?)
         }
+        Rpc::AskCluster(json) => {
+            let mut request = Request::new(CtlRequest { json });
+            request.set_timeout(within);
+            encode(client.await?.ctl(request).await?)
+        }
         Rpc::Introduce => tokio::time::timeout(within, introduce(&dialer, &address))
             .await
             .map_err(|_| Status::unavailable(format!("nothing within {within:?}")))?

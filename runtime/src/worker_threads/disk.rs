@@ -219,7 +219,7 @@ fn space(path: &Path) -> std::io::Result<(u64, u64)> {
 }
 
 /// Files come and go while they are counted: what can't be read counts nothing.
-fn directory_bytes(path: &Path) -> u64 {
+pub(super) fn directory_bytes(path: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(path) else {
         return 0;
     };

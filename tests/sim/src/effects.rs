@@ -407,6 +407,7 @@ impl Cluster {
                     .map_err(|it| Status::unavailable(it.to_string())),
                 (_, None) => Err(Status::unavailable("it waits to be initialised")),
                 (Store(Rpc::Introduce), _) => unreachable!("no run has placement nodes"),
+                (Store(Rpc::AskCluster(_)), _) => unreachable!("no run replaces a damaged store"),
             };
             world.emit(Effect::RpcReply(from, sender, reply.map(Bytes::from)));
         });

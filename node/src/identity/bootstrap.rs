@@ -95,6 +95,7 @@ struct InvitedStore {
 }
 
 /// The result of asking the other members for a cluster.
+#[allow(clippy::large_enum_variant, reason = "a start makes only one")]
 enum ProbeResult {
     /// Nobody else makes a cluster.
     Nobody,

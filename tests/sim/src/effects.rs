@@ -56,6 +56,7 @@ pub(crate) enum RpcRequest {
 }
 
 /// A message of a call to an address.
+#[allow(clippy::large_enum_variant, reason = "such calls are rare")]
 pub(crate) enum RpcMessage {
     Request(RpcRequest),
     Reply(Result<Bytes, Status>),

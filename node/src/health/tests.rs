@@ -285,7 +285,7 @@ fn errors_count_if_they_last_and_are_the_fault_of_the_cluster() {
 #[test]
 fn each_lasting_sign_fails_its_check() {
     type Sign = fn(&mut HealthSample);
-    let signs: [(&str, Sign); 18] = [
+    let signs: [(&str, Sign); 19] = [
         ("search-degraded", |it| {
             it.readings.search_failures = vec!["why".into()]
         }),

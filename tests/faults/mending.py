@@ -180,8 +180,10 @@ def founder():
     def ctl(words):
         return n2.ctl(f"{words} --secure certs")
 
-    until("all ranges have three voters", lambda: all([it["role"] for it in range_["replicas"]] == ["voter"] * 3
-                                                      for range_ in json.loads(ctl("range list --json"))))
+    def roles():
+        return {range_["id"]: [it["role"] for it in range_["replicas"]] for range_ in json.loads(ctl("range list --json"))}
+
+    until("both ranges have three voters", lambda: roles() == dict.fromkeys([1, 2], ["voter"] * 3))
     values = write(n1.redis(), "a")
     n1.kill()
     cut_log(n1)

@@ -152,14 +152,13 @@ def check():
     pd.ctl("key delete app")
     with frozen(pd, n1, n4, n5):
         start(n2, n3)
-        stale = [until("it listens", lambda: Connection(node)) for node in (n2, n3)]
-        for client in stale * 2:
-            said = client.ask("AUTH old")
+        for node in n2, n3, n2:
+            said = until("it answers", lambda: Connection(node).ask("AUTH old"))
             assert said.startswith("-CLUSTERDOWN"), said
         assert list_tables(n2, key) == "ServiceUnavailableException"
-    for node, client in zip((n2, n3), stale):
+    for node in n2, n3:
         log_in(node, "new")
-        assert not client.ask("EXISTS secret").startswith(":")
+        assert Connection(node).ask("AUTH old").startswith("-WRONGPASS")
         assert list_tables(node, key) == "UnrecognizedClientException"
 
 

@@ -35,6 +35,7 @@ scripts!(
     lost_replies_are_found_out,
     newcomer_wakes_its_leader,
     log_is_lost,
+    state_is_set_back,
     replace_a_replica,
     removed_under_a_long_timeout,
     removed_while_it_leads_quiesced,

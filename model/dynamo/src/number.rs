@@ -117,18 +117,6 @@ impl Number {
         self.coefficient == 0
     }
 
-    /// The digits of the coefficient, most significant first; none for zero.
-    fn digits(&self) -> Vec<u8> {
-        let mut digits = Vec::with_capacity(DIGITS_MAX as usize);
-        let mut rest = self.coefficient;
-        while rest > 0 {
-            digits.push((rest % 10) as u8);
-            rest /= 10;
-        }
-        digits.reverse();
-        digits
-    }
-
     /// Decimal exponent of the first digit; only for numbers other than zero.
     fn magnitude(&self) -> i32 {
         i32::from(self.exponent) + self.length() as i32 - 1
@@ -170,7 +158,7 @@ impl Number {
         }
         let exponent = self.exponent.min(other.exponent);
         let aligned = |n: &Number| {
-            let mut digits = n.digits();
+            let mut digits = digits_of(n.coefficient);
             digits.resize(digits.len() + (n.exponent - exponent) as usize, 0);
             digits
         };
@@ -197,7 +185,7 @@ impl Number {
         out.push(if self.negative { 0 } else { 2 });
         let body = out.len();
         out.extend(((self.magnitude() + 0x4000) as u16).to_be_bytes());
-        for pair in self.digits().chunks(2) {
+        for pair in digits_of(self.coefficient).chunks(2) {
             out.push(pair[0] * 10 + pair.get(1).unwrap_or(&0) + 1);
         }
         out.push(0);
@@ -278,9 +266,14 @@ impl Number {
 
 impl From<usize> for Number {
     fn from(count: usize) -> Number {
-        let digits: Vec<u8> = count.to_string().bytes().map(|b| b - b'0').collect();
+        let digits = digits_of(count as u128);
         Number::normal(false, &digits, 0).expect("a count has fewer digits than a number may have")
     }
+}
+
+/// The decimal digits, most significant first.
+fn digits_of(n: u128) -> Vec<u8> {
+    Vec::from_iter(itoa::Buffer::new().format(n).bytes().map(|b| b - b'0'))
 }
 
 fn sum(a: &[u8], b: &[u8]) -> Vec<u8> {
@@ -320,23 +313,17 @@ impl PartialOrd for Number {
 
 impl Ord for Number {
     fn cmp(&self, other: &Self) -> Ordering {
-        let class = |n: &Number| match (n.is_zero(), n.negative) {
-            (true, _) => 0,
-            (_, true) => -1,
-            _ => 1,
+        let sign = |n: &Number| (!n.negative, !n.is_zero());
+        if sign(self) != sign(other) || self.is_zero() {
+            return sign(self).cmp(&sign(other));
+        }
+        let (a, b) = if self.negative {
+            (other, self)
+        } else {
+            (self, other)
         };
-        class(self).cmp(&class(other)).then_with(|| {
-            if self.is_zero() {
-                return Ordering::Equal;
-            }
-            let magnitude = self.magnitude().cmp(&other.magnitude());
-            let order = magnitude.then_with(|| self.digits().cmp(&other.digits()));
-            if self.negative {
-                order.reverse()
-            } else {
-                order
-            }
-        })
+        let magnitude = a.magnitude().cmp(&b.magnitude());
+        magnitude.then_with(|| digits_of(a.coefficient).cmp(&digits_of(b.coefficient)))
     }
 }
 

@@ -62,15 +62,12 @@ pub async fn index(headers: HeaderMap) -> Response {
 
 /// `GET /assets/{name}`
 pub async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
-    match ASSETS.iter().find(|file| file.name == name) {
-        Some(file) => file.response(&headers),
-        None => {
-            let known: Vec<&str> = ASSETS.iter().map(|file| file.name).collect();
-            let known = known.join(", ");
-            let why = format!("{name:?} is no file of the page; there are {known}");
-            HttpError::NotFound(why).into_response()
-        }
+    if let Some(file) = ASSETS.iter().find(|file| file.name == name) {
+        return file.response(&headers);
     }
+    let known = Vec::from_iter(ASSETS.iter().map(|file| file.name)).join(", ");
+    let why = format!("{name:?} is no file of the page; there are {known}");
+    HttpError::NotFound(why).into_response()
 }
 
 impl StaticFile {

@@ -12,10 +12,10 @@ use crate::pb::{Cutover, Restore, Scope, SetRestore};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use prost::Message;
-use rangekv_model::cache::CacheState;
 use rangekv_model::database::{ClosedDatabases, Database, DatabaseLayout, DatabaseSet};
-use rangekv_model::eval::{Context, Evaluator, LockKeyChange, Txn};
-use rangekv_model::keyspace::TABLE_TAG;
+use rangekv_model::eval::{EvalContext, Evaluator, LockKeyChange, Txn};
+use rangekv_model::eviction::KeyAccessStatistics;
+use rangekv_model::hashed_spans::TABLE_TAG;
 use rangekv_model_dynamo::keys as items;
 use rangekv_model_redis::closed_databases as redis;
 use rangekv_model_redis::layout::keys::{self, FUNCTIONS};
@@ -304,11 +304,14 @@ impl ClosedScopes {
 }
 
 /// The Redis model of a store, behind its [`ClosedScopes`], and with its node's access statistics.
-pub struct GuardedRedis(pub Arc<ClosedScopes>, pub Option<Arc<dyn CacheState>>);
+pub struct ScopeGuardedRedis(
+    pub Arc<ClosedScopes>,
+    pub Option<Arc<dyn KeyAccessStatistics>>,
+);
 
-impl Evaluator for GuardedRedis {
-    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
-        let context = &Context {
+impl Evaluator for ScopeGuardedRedis {
+    fn evaluate(&self, context: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+        let context = &EvalContext {
             cache: self.1.as_deref(),
             ..*context
         };

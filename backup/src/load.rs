@@ -10,7 +10,7 @@ use crate::pb::{Load, Loaded, Scope, Span};
 use crate::writes;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View};
+use rangekv_model::eval::{continue_if, EvalContext, Evaluator, Txn, View};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::ValueRecord;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ pub const RECORDS_MAX: usize = 1_000;
 pub const BYTES_MAX: usize = 200 << 10;
 
 /// Commands are `Load`, replies `Loaded`, both in protobuf.
-pub struct LoadModel(pub Arc<ClosedScopes>);
+pub struct BulkLoadModel(pub Arc<ClosedScopes>);
 
-impl Evaluator for LoadModel {
-    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+impl Evaluator for BulkLoadModel {
+    fn evaluate(&self, context: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let load = Load::decode(command.clone()).map_err(|error| error.to_string());
         let loaded = load.and_then(|load| self.execute(context, load, txn));
         let loaded = loaded.unwrap_or_else(|refusal| {
@@ -48,10 +48,10 @@ impl Evaluator for LoadModel {
     }
 }
 
-impl LoadModel {
+impl BulkLoadModel {
     fn execute(
         &self,
-        context: &Context<'_>,
+        context: &EvalContext<'_>,
         load: Load,
         txn: &mut Txn<'_>,
     ) -> Result<Loaded, String> {

@@ -15,8 +15,8 @@ use crate::replay::{ArchiveReplay, KeyMapping, ReplayedChanges};
 use crate::restore::{closed_databases, everything, is_whole};
 use crate::{checksums, time_text, Error};
 use rangekv_model::eval::{continue_if, View};
-use rangekv_model_dynamo::codec::decode_item;
-use rangekv_model_dynamo::index::Index;
+use rangekv_model_dynamo::index::SecondaryIndex;
+use rangekv_model_dynamo::item_codec::decode_item;
 use rangekv_model_dynamo::keys::{self, table_end, table_start};
 use rangekv_model_dynamo::schema::KeySchema;
 use rangekv_model_redis::layout::check::check_all;
@@ -27,7 +27,7 @@ use std::ops::{ControlFlow, RangeBounds};
 
 /// The result of a deep check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DeepCheckSummary {
+pub struct DeepVerifySummary {
     /// The time of the restore point, ms since the Unix epoch.
     pub time_ms: u64,
     /// Redis keys, expired ones included.
@@ -45,7 +45,7 @@ pub struct DeepCheckSummary {
 }
 
 /// The key schema of a table, and its complete indexes.
-pub type TableSchemas = (KeySchema, Vec<Index>);
+pub type TableSchemas = (KeySchema, Vec<SecondaryIndex>);
 
 /// Reads a table's record. The error says what is wrong with it.
 pub type SchemaParser<'a> = &'a dyn Fn(&TableRecord) -> Result<TableSchemas, String>;
@@ -220,7 +220,7 @@ pub async fn verify_deep(
     contents: &ArchiveContents,
     (scratch, layout_of): (&dyn StateEngine, SchemaParser<'_>),
     progress: ProgressCallback<'_>,
-) -> Result<DeepCheckSummary, Error> {
+) -> Result<DeepVerifySummary, Error> {
     beside_retention(archive, contents, async |contents| {
         replay_newest(archive, contents, (scratch, layout_of), progress).await
     })
@@ -232,7 +232,7 @@ async fn replay_newest(
     contents: &ArchiveContents,
     (scratch, layout_of): (&dyn StateEngine, SchemaParser<'_>),
     progress: ProgressCallback<'_>,
-) -> Result<DeepCheckSummary, Error> {
+) -> Result<DeepVerifySummary, Error> {
     let point = archive.point(&contents.listing, None).await?;
     point.check_age()?;
     let verified = archive.checksums(&contents.newest.object, &point).await?;
@@ -277,7 +277,7 @@ async fn replay_newest(
             "it has other records than a replay from the previous full backup".into(),
         ));
     }
-    Ok(DeepCheckSummary {
+    Ok(DeepVerifySummary {
         time_ms: point.time_ms,
         is_compared: earlier.is_some(),
         checksums_ms: verified.map(|(verification, _)| verification.time_ms),
@@ -296,12 +296,12 @@ pub fn check(
     view: &dyn View,
     catalog: &Catalog,
     layout_of: SchemaParser<'_>,
-) -> Result<DeepCheckSummary, String> {
-    let mut checked = DeepCheckSummary {
+) -> Result<DeepVerifySummary, String> {
+    let mut checked = DeepVerifySummary {
         // Half a restore has half collections.
         keys: check_all(view, closed_databases(catalog))?,
         excluded: crate::restore::excluded(catalog, &KeyMapping::Cluster.scope()),
-        ..DeepCheckSummary::default()
+        ..DeepVerifySummary::default()
     };
     for table in catalog.tables.iter().filter(|table| is_whole(table)) {
         let counts = layout_of(table).and_then(|layout| check_table(view, table.id, &layout));

@@ -3,14 +3,14 @@
 use super::memory::Records;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_backup::closed_scopes::{self, ClosedScopes, GuardedRedis};
-use rangekv_backup::load::LoadModel;
+use rangekv_backup::closed_scopes::{self, ClosedScopes, ScopeGuardedRedis};
+use rangekv_backup::load::BulkLoadModel;
 use rangekv_backup::replay::KeyMapping;
 use rangekv_backup::spans::span;
 use rangekv_backup::writes;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 use rangekv_model_redis::blocking::await_command;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::internal::gc;
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
 use rangekv_proto::backup::load::Kind;
@@ -56,7 +56,7 @@ impl Store {
     }
 
     fn evaluate(&mut self, model: &dyn Evaluator, command: Bytes) -> Bytes {
-        let context = Context {
+        let context = EvalContext {
             now_ms: self.now_ms,
             uncertainty_ms: 0,
             latest_ms: 1,
@@ -78,8 +78,8 @@ impl Store {
     fn redis(&mut self, db: u8, words: &[&'static str]) -> String {
         let args: Vec<Bytes> = words.iter().map(|word| Bytes::from(*word)).collect();
         let reply = self.evaluate(
-            &GuardedRedis(self.closed.clone(), None),
-            encode_command(Protocol::Resp2, Database::new(db), &args),
+            &ScopeGuardedRedis(self.closed.clone(), None),
+            encode_command(RespVersion::Resp2, Database::new(db), &args),
         );
         String::from_utf8_lossy(&reply).into_owned()
     }
@@ -91,7 +91,10 @@ impl Store {
             span: Some(span(vec![0], vec![0xff])),
             kind: Some(kind),
         };
-        let reply = self.evaluate(&LoadModel(self.closed.clone()), load.encode_to_vec().into());
+        let reply = self.evaluate(
+            &BulkLoadModel(self.closed.clone()),
+            load.encode_to_vec().into(),
+        );
         Loaded::decode(reply).unwrap().refusal.is_empty()
     }
 }
@@ -166,7 +169,7 @@ fn gc_passes_a_closed_database_by() {
     store.hand_over(0, 7).unwrap();
     store.now_ms = 100;
     store.evaluate(
-        &GuardedRedis(store.closed.clone(), None),
+        &ScopeGuardedRedis(store.closed.clone(), None),
         gc::command(DatabaseLayout::DEFAULT, &Bytes::new(), 100),
     );
     assert_eq!(
@@ -181,7 +184,7 @@ fn a_wait_is_judged_by_the_database_of_its_keys() {
     store.hand_over(0, 7).unwrap();
     for db in [0, 3] {
         let wait = await_command(&"name".into(), 0, [record_key(db, b"queue")].into_iter());
-        let reply = store.evaluate(&GuardedRedis(store.closed.clone(), None), wait);
+        let reply = store.evaluate(&ScopeGuardedRedis(store.closed.clone(), None), wait);
         assert_eq!(reply.starts_with(b"-LOADING"), db == 0, "{reply:?}");
     }
 }
@@ -254,7 +257,7 @@ fn reads_of_large_records_end_early_and_go_on() {
                 kind: Some(kind.clone()),
             };
             let reply = store.evaluate(
-                &LoadModel(store.closed.clone()),
+                &BulkLoadModel(store.closed.clone()),
                 load.encode_to_vec().into(),
             );
             let (loaded, mut page) = (Loaded::decode(reply).unwrap(), Vec::new());

@@ -1,7 +1,7 @@
 //! The command line of `rangekv bench`, and checks that clap can't make.
 
-use super::keys::Distribution;
-use super::load::Op;
+use super::keys::KeyDistribution;
+use super::workload::Op;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use std::time::Duration;
@@ -69,8 +69,8 @@ pub struct BenchArgs {
     pub key_prefix: Option<String>,
 
     /// How requests spread over the keys.
-    #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
-    pub distribution: Distribution,
+    #[arg(long, value_enum, default_value_t = KeyDistribution::Uniform)]
+    pub distribution: KeyDistribution,
 
     /// Steepness of --distribution zipf.
     #[arg(long, value_name = "EXPONENT", default_value_t = 0.99)]
@@ -180,7 +180,7 @@ impl BenchArgs {
         at_least_one("--threads", self.threads as u64)?;
         at_least_one("--connections", self.connections.unwrap_or(1) as u64)?;
         at_least_one("--requests", self.requests.unwrap_or(1))?;
-        if self.keys > super::load::KEYS_MAX {
+        if self.keys > super::workload::KEYS_MAX {
             return Err(format!("--keys {}: twelve digits are the most", self.keys));
         }
         if self.cluster && self.protocol != Protocol::Resp {
@@ -311,7 +311,7 @@ mod tests {
     fn custom_words_become_one_request() {
         let flags = "-k 2 -d 0 --distribution sequential -- A {__key__}x ; B __other__ v__value__";
         let args = BenchArgs::parse(flags).unwrap();
-        let mut requests = crate::load::RequestGenerator::new(&args, 0, 1);
+        let mut requests = crate::workload::RequestGenerator::new(&args, 0, 1);
         let (drawn, mut out) = (requests.draw(), Vec::new());
         requests.encode_resp(drawn, &mut out);
         assert_eq!(

@@ -2,8 +2,8 @@
 //! over HTTP/1.1 with one connection per client. Requests carry an Authorization header like an
 //! SDK's, but without a valid signature.
 
-use super::load::Op;
-use super::tasks::{Client, FailedRequest, CONNECT_DEADLINE};
+use super::task_driver::{BenchClient, FailedRequest, CONNECT_DEADLINE};
+use super::workload::Op;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{self, SendRequest};
@@ -119,7 +119,7 @@ impl DynamoConnection {
     }
 }
 
-impl Client for DynamoConnection {
+impl BenchClient for DynamoConnection {
     async fn send(&mut self, op: Op, key: Bytes, value: Bytes) -> Result<bool, FailedRequest> {
         let key = String::from_utf8_lossy(&key);
         let value = String::from_utf8_lossy(&value);

@@ -1,8 +1,8 @@
 //! The same loads on etcd: Put, Txn and linearizable Range over gRPC. Clients share HTTP/2 connections,
 //! as etcd's own clients do.
 
-use super::load::Op;
-use super::tasks::{Client, FailedRequest, CONNECT_DEADLINE};
+use super::task_driver::{BenchClient, FailedRequest, CONNECT_DEADLINE};
+use super::workload::Op;
 use bytes::Bytes;
 use rangekv_proto::etcd::kv_client::KvClient;
 use rangekv_proto::etcd::{PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -20,7 +20,7 @@ pub async fn connect(endpoints: Vec<String>) -> Result<Vec<KvClient<Channel>>, S
     Ok(clients)
 }
 
-impl Client for KvClient<Channel> {
+impl BenchClient for KvClient<Channel> {
     async fn send(&mut self, op: Op, key: Bytes, value: Bytes) -> Result<bool, FailedRequest> {
         let sent = match op {
             Op::Set => self.put(PutRequest { key, value }).await.map(|_| true),

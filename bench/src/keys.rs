@@ -8,7 +8,7 @@ use rand::Rng;
 
 /// How requests spread over the keys.
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Distribution {
+pub enum KeyDistribution {
     /// Every key equally often.
     Uniform,
     /// A few keys very often, see --zipf-exponent.
@@ -19,10 +19,10 @@ pub enum Distribution {
     Sequential,
 }
 
-/// Draws keys from a [`Distribution`]. Where some keys are hotter than others, key 0 is the hottest.
+/// Draws keys from a [`KeyDistribution`]. Where some keys are hotter than others, key 0 is the hottest.
 pub struct KeyChooser {
     keys: u64,
-    distribution: Distribution,
+    distribution: KeyDistribution,
     zipf: Zipf,
     hot_share: f64,
     /// The next key of a sequence.
@@ -44,10 +44,10 @@ impl KeyChooser {
     /// The next key, in `0..keys`.
     pub fn next(&mut self, rng: &mut SmallRng) -> u64 {
         match self.distribution {
-            Distribution::Zipf => self.zipf.sample(rng) - 1,
-            Distribution::Hot if rng.random::<f64>() < self.hot_share => 0,
-            Distribution::Hot | Distribution::Uniform => rng.random_range(0..self.keys),
-            Distribution::Sequential => {
+            KeyDistribution::Zipf => self.zipf.sample(rng) - 1,
+            KeyDistribution::Hot if rng.random::<f64>() < self.hot_share => 0,
+            KeyDistribution::Hot | KeyDistribution::Uniform => rng.random_range(0..self.keys),
+            KeyDistribution::Sequential => {
                 let key = self.next;
                 self.next = if key + 1 == self.keys { 0 } else { key + 1 };
                 key

@@ -1,9 +1,9 @@
 //! `rangekv bench`: a load generator for RangeKV, Redis, etcd and DynamoDB-compatible servers.
 //!
-//! The requests ([`load`], [`keys`]), their timing ([`pace`]) and the evaluation of replies
-//! ([`resp`], [`tally`], [`report`]) are pure code. [`driver`], [`etcd`] and [`dynamodb`] own the
+//! The requests ([`workload`], [`keys`]), their timing ([`pace`]) and the evaluation of replies
+//! ([`resp`], [`results`], [`report`]) are pure code. [`resp_driver`], [`etcd`] and [`dynamodb`] own the
 //! sockets and the clock. The generator is cheap, because it shares the machine with the servers
-//! that it measures: see [`driver`].
+//! that it measures: see [`resp_driver`].
 
 #![allow(
     clippy::disallowed_methods,
@@ -12,32 +12,32 @@
 
 pub mod args;
 mod cluster;
-mod driver;
 mod dynamodb;
 mod etcd;
 mod keys;
-mod load;
 mod pace;
 mod report;
 mod resp;
-mod tally;
-mod tasks;
+mod resp_driver;
+mod results;
+mod task_driver;
+mod workload;
 
 pub use args::BenchArgs;
 
 use args::Protocol;
 use cluster::SlotOwners;
-use keys::Distribution;
-use load::{Op, RequestGenerator};
+use keys::KeyDistribution;
 use pace::{RequestPacer, StopCondition};
 use report::Report;
+use results::BenchResults;
 use rustix::time::{clock_gettime, ClockId};
 use std::fmt::Display;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tally::BenchResults;
+use workload::{Op, RequestGenerator};
 
 /// Requests in flight per client while `--preload` writes the keys.
 const PRELOAD_PIPELINE: usize = 32;
@@ -76,7 +76,7 @@ fn run(args: &BenchArgs) -> Result<Report, String> {
 fn preload(args: &BenchArgs) -> Result<(), String> {
     let args = BenchArgs {
         command: Some(args.command.map_or(Op::Set, Op::writer)),
-        distribution: Distribution::Sequential,
+        distribution: KeyDistribution::Sequential,
         warmup: Duration::ZERO,
         pipeline: PRELOAD_PIPELINE,
         requests: Some(args.keys),
@@ -132,7 +132,7 @@ fn connect(
     let rate = args.rate.map(|rate| rate / args.threads as f64);
     let pace = RequestPacer::new(args.warmup, stop, rate);
     let (timeout, pipeline) = (args.timeout, args.pipeline);
-    let tasks = |requests, pace| tasks::TaskDriver {
+    let tasks = |requests, pace| task_driver::TaskDriver {
         count: clients * pipeline,
         requests,
         pace,
@@ -144,7 +144,7 @@ fn connect(
                 Some(owners) => owners.nodes.repeat(clients),
                 None => deal(&resolve(&args.endpoints)?, clients, thread),
             };
-            let driver = driver::RespDriver {
+            let driver = resp_driver::RespDriver {
                 database: args.database,
                 endpoints,
                 owners,
@@ -161,12 +161,12 @@ fn connect(
             let connections = args.connections.unwrap_or(args.endpoints.len());
             let connections = connections.div_ceil(args.threads);
             let endpoints = deal(&args.endpoints, connections, thread);
-            tasks::connect(tasks(requests, pace), etcd::connect(endpoints))
+            task_driver::connect(tasks(requests, pace), etcd::connect(endpoints))
         }
         Protocol::Dynamodb => {
             let endpoints = deal(&args.endpoints, clients * pipeline, thread);
             let connecting = dynamodb::connect(endpoints, args.table.clone());
-            tasks::connect(tasks(requests, pace), connecting)
+            task_driver::connect(tasks(requests, pace), connecting)
         }
     }
 }
@@ -203,10 +203,10 @@ fn describe(args: &BenchArgs) -> String {
         Some(op) => op.name().into(),
     };
     let spread = match args.distribution {
-        Distribution::Uniform => "uniform".into(),
-        Distribution::Sequential => "sequential".into(),
-        Distribution::Zipf => format!("zipf {}", args.zipf_exponent),
-        Distribution::Hot => format!("{:.0} % on one key", args.hot_share * 100.0),
+        KeyDistribution::Uniform => "uniform".into(),
+        KeyDistribution::Sequential => "sequential".into(),
+        KeyDistribution::Zipf => format!("zipf {}", args.zipf_exponent),
+        KeyDistribution::Hot => format!("{:.0} % on one key", args.hot_share * 100.0),
     };
     let pace = match args.rate {
         Some(rate) => format!("open loop at {rate}/s"),

@@ -1,7 +1,7 @@
 //! The results of a run, as text and as JSON.
 
-use super::load::Op;
-use super::tally::{BenchResults, ErrorCount, SecondResults};
+use super::results::{BenchResults, ErrorCount, PerSecondResults};
+use super::workload::Op;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ pub struct Report {
     /// CPU time of the generator, as a share of its threads' time.
     pub generator_busy: f64,
     /// Results of each second.
-    pub timeline: Vec<SecondResults>,
+    pub timeline: Vec<PerSecondResults>,
 }
 
 /// Latency of successful requests, in milliseconds.

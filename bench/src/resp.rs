@@ -13,7 +13,7 @@ const LENGTH_BYTES_MAX: usize = 20;
 
 /// The kind of a complete reply.
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
-pub enum ScannedReply<'a> {
+pub enum RespReplyKind<'a> {
     /// Anything but an error or a null.
     Value,
     /// Null bulk, null array, or RESP3 null.
@@ -25,16 +25,16 @@ pub enum ScannedReply<'a> {
 /// The state between two reads of one connection.
 #[derive(Default)]
 pub struct ReplyScanner {
-    state: ScanState,
+    state: RespScanState,
     /// Number of elements still missing from the current reply; 0 = between replies.
     pending: u64,
     /// The kind of the current reply, given by its outermost element.
-    outcome: ScanOutcome,
+    outcome: RespScanOutcome,
     error: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Default)]
-enum ScanState {
+enum RespScanState {
     #[default]
     Type,
     /// A line of text. `keep` is set for the text of an outermost error.
@@ -57,7 +57,7 @@ struct LengthLine {
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
-enum ScanOutcome {
+enum RespScanOutcome {
     #[default]
     Value,
     Null,
@@ -67,22 +67,22 @@ enum ScanOutcome {
 impl ReplyScanner {
     /// Whether no reply is partly read.
     pub fn is_between_replies(&self) -> bool {
-        self.pending == 0 && matches!(self.state, ScanState::Type)
+        self.pending == 0 && matches!(self.state, RespScanState::Type)
     }
 
     /// Consumes received bytes, and calls `on_reply` for each reply that they complete. Fails if they are not RESP.
     pub fn feed(
         &mut self,
         mut bytes: &[u8],
-        mut on_reply: impl FnMut(ScannedReply<'_>),
+        mut on_reply: impl FnMut(RespReplyKind<'_>),
     ) -> Result<(), String> {
         while let Some(&byte) = bytes.first() {
             match self.state {
-                ScanState::Type => {
+                RespScanState::Type => {
                     bytes = &bytes[1..];
                     self.begin_element(byte)?;
                 }
-                ScanState::Text { keep } => {
+                RespScanState::Text { keep } => {
                     let end = bytes.iter().position(|&b| b == b'\n');
                     let line = &bytes[..end.unwrap_or(bytes.len())];
                     if keep {
@@ -96,7 +96,7 @@ impl ReplyScanner {
                         }
                     }
                 }
-                ScanState::Length(mut line) => {
+                RespScanState::Length(mut line) => {
                     bytes = &bytes[1..];
                     match byte {
                         b'-' if line.digits == 0 && !line.negative => line.negative = true,
@@ -105,21 +105,21 @@ impl ReplyScanner {
                             line.digits += 1;
                         }
                         b'\r' if line.digits > 0 => {
-                            self.state = ScanState::LengthEnd(line);
+                            self.state = RespScanState::LengthEnd(line);
                             continue;
                         }
                         _ => return Err(unexpected("a length", byte)),
                     }
-                    self.state = ScanState::Length(line);
+                    self.state = RespScanState::Length(line);
                 }
-                ScanState::LengthEnd(line) => {
+                RespScanState::LengthEnd(line) => {
                     bytes = &bytes[1..];
                     if byte != b'\n' {
                         return Err(unexpected("a line feed", byte));
                     }
                     self.begin_sized(line, &mut on_reply);
                 }
-                ScanState::Skip { left, keep } => {
+                RespScanState::Skip { left, keep } => {
                     let taken = left.min(bytes.len() as u64) as usize;
                     if keep {
                         self.keep_error(&bytes[..taken]);
@@ -129,7 +129,7 @@ impl ReplyScanner {
                         self.end_element(&mut on_reply);
                     } else {
                         let left = left - taken as u64;
-                        self.state = ScanState::Skip { left, keep };
+                        self.state = RespScanState::Skip { left, keep };
                     }
                 }
             }
@@ -142,16 +142,16 @@ impl ReplyScanner {
         if outermost {
             self.pending = 1;
             self.outcome = match kind {
-                b'-' | b'!' => ScanOutcome::Error,
-                b'_' => ScanOutcome::Null,
-                _ => ScanOutcome::Value,
+                b'-' | b'!' => RespScanOutcome::Error,
+                b'_' => RespScanOutcome::Null,
+                _ => RespScanOutcome::Value,
             };
             self.error.clear();
         }
-        let keep = outermost && self.outcome == ScanOutcome::Error;
+        let keep = outermost && self.outcome == RespScanOutcome::Error;
         self.state = match kind {
-            b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(' => ScanState::Text { keep },
-            b'$' | b'*' | b'%' | b'~' | b'=' | b'!' => ScanState::Length(LengthLine {
+            b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(' => RespScanState::Text { keep },
+            b'$' | b'*' | b'%' | b'~' | b'=' | b'!' => RespScanState::Length(LengthLine {
                 of: kind,
                 ..LengthLine::default()
             }),
@@ -160,11 +160,11 @@ impl ReplyScanner {
         Ok(())
     }
 
-    fn begin_sized(&mut self, line: LengthLine, on_reply: &mut impl FnMut(ScannedReply<'_>)) {
+    fn begin_sized(&mut self, line: LengthLine, on_reply: &mut impl FnMut(RespReplyKind<'_>)) {
         let (of, value, outermost) = (line.of, line.value, self.pending == 1);
         if line.negative {
             if outermost && matches!(of, b'$' | b'*') {
-                self.outcome = ScanOutcome::Null;
+                self.outcome = RespScanOutcome::Null;
             }
             return self.end_element(on_reply);
         }
@@ -172,8 +172,8 @@ impl ReplyScanner {
             b'$' | b'=' | b'!' => {
                 // Two more bytes for the line end.
                 let left = value.saturating_add(2);
-                let keep = of == b'!' && self.outcome == ScanOutcome::Error;
-                self.state = ScanState::Skip { left, keep };
+                let keep = of == b'!' && self.outcome == RespScanOutcome::Error;
+                self.state = RespScanState::Skip { left, keep };
             }
             _ => {
                 let elements = value.saturating_mul(if of == b'%' { 2 } else { 1 });
@@ -183,14 +183,14 @@ impl ReplyScanner {
         }
     }
 
-    fn end_element(&mut self, on_reply: &mut impl FnMut(ScannedReply<'_>)) {
-        self.state = ScanState::Type;
+    fn end_element(&mut self, on_reply: &mut impl FnMut(RespReplyKind<'_>)) {
+        self.state = RespScanState::Type;
         self.pending -= 1;
         if self.pending == 0 {
             on_reply(match self.outcome {
-                ScanOutcome::Value => ScannedReply::Value,
-                ScanOutcome::Null => ScannedReply::Null,
-                ScanOutcome::Error => ScannedReply::Error(self.error.trim_ascii()),
+                RespScanOutcome::Value => RespReplyKind::Value,
+                RespScanOutcome::Null => RespReplyKind::Null,
+                RespScanOutcome::Error => RespReplyKind::Error(self.error.trim_ascii()),
             });
         }
     }
@@ -209,11 +209,11 @@ fn unexpected(expected: &str, byte: u8) -> String {
 mod tests {
     use super::*;
 
-    fn name(reply: ScannedReply<'_>) -> String {
+    fn name(reply: RespReplyKind<'_>) -> String {
         match reply {
-            ScannedReply::Value => "value".into(),
-            ScannedReply::Null => "null".into(),
-            ScannedReply::Error(text) => format!("error {}", String::from_utf8_lossy(text)),
+            RespReplyKind::Value => "value".into(),
+            RespReplyKind::Null => "null".into(),
+            RespReplyKind::Error(text) => format!("error {}", String::from_utf8_lossy(text)),
         }
     }
 

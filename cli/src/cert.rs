@@ -6,7 +6,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use rangekv_net::tls::{Principal, Role};
 use rangekv_runtime::secure::dir::{stem, SecureDir, CA};
-use rangekv_runtime::secure::issue::{self, AUTHORITY_DAYS, DAYS};
+use rangekv_runtime::secure::issue_certs::{self, AUTHORITY_DAYS, DAYS};
 use rangekv_runtime::with_causes;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -105,7 +105,7 @@ pub fn cert(args: CertArgs) -> ExitCode {
 fn run(command: CertCommand) -> anyhow::Result<String> {
     Ok(match command {
         CertCommand::CreateCa { dir } => {
-            issue::create_authority(&SecureDir(dir.clone()))?;
+            issue_certs::create_authority(&SecureDir(dir.clone()))?;
             format!(
                 "{0} now holds:
   ca.crt                  the authority, which nodes and clients trust
@@ -126,7 +126,7 @@ Next, for each node: rangekv cert create-node {0} NAME HOST --out OTHER",
         CertCommand::CreateToken { dir, name, role } => {
             let dir = SecureDir(dir);
             let file =
-                issue::create_token(&dir, &Principal::new(role, &name).map_err(Error::msg)?)?;
+                issue_certs::create_token(&dir, &Principal::new(role, &name).map_err(Error::msg)?)?;
             format!(
                 "{} holds the token. Copy it to the directory of every node.",
                 dir.path(&file).display()
@@ -134,7 +134,7 @@ Next, for each node: rangekv cert create-node {0} NAME HOST --out OTHER",
         }
         CertCommand::RotateCa { dir } => {
             let dir = SecureDir(dir);
-            issue::rotate_authority(&dir)?;
+            issue_certs::rotate_authority(&dir)?;
             format!(
                 "{} has a new authority. Copy it to every node and client first. Then renew all certificates, and run `rangekv cert retire-ca`.",
                 dir.path(CA).display()
@@ -142,7 +142,7 @@ Next, for each node: rangekv cert create-node {0} NAME HOST --out OTHER",
         }
         CertCommand::RetireCa { dir } => {
             let dir = SecureDir(dir);
-            let count = issue::retire_authorities(&dir)?;
+            let count = issue_certs::retire_authorities(&dir)?;
             format!("{} holds the newest authority alone ({count} removed). Copy it to every node and client.", dir.path(CA).display())
         }
     })
@@ -152,7 +152,7 @@ impl CertificateArgs {
     fn create(self, role: Role, hosts: &[String]) -> anyhow::Result<String> {
         let principal = Principal::new(role, &self.name).map_err(Error::msg)?;
         let out = SecureDir(self.out.unwrap_or_else(|| self.dir.clone()));
-        issue::create_certificate(&SecureDir(self.dir), &out, &principal, hosts, self.days)?;
+        issue_certs::create_certificate(&SecureDir(self.dir), &out, &principal, hosts, self.days)?;
         Ok(format!(
             "{}.crt and .key are those of {principal}, for {} days",
             out.path(&stem(&principal)).display(),

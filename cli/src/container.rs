@@ -24,25 +24,25 @@ const DEFAULT_ADDRESS: &str = "127.0.0.1:50051";
 
 /// A user and a group by number: an image needs no list of names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct User {
+pub struct UnixUser {
     uid: u32,
     gid: u32,
 }
 
-impl std::str::FromStr for User {
+impl std::str::FromStr for UnixUser {
     type Err = String;
 
     /// `UID` or `UID:GID`; the group is the user's number if it is absent.
     fn from_str(text: &str) -> Result<Self, String> {
         let (uid, gid) = text.split_once(':').unwrap_or((text, text));
         match (uid.parse(), gid.parse()) {
-            (Ok(uid), Ok(gid)) => Ok(User { uid, gid }),
+            (Ok(uid), Ok(gid)) => Ok(UnixUser { uid, gid }),
             _ => Err("expected UID or UID:GID as numbers, for example 65532:65532".into()),
         }
     }
 }
 
-impl fmt::Display for User {
+impl fmt::Display for UnixUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.uid, self.gid)
     }
@@ -53,7 +53,7 @@ impl fmt::Display for User {
 /// to do.
 ///
 /// Errors: the directory can't be given away, or holds what is not ours.
-pub fn become_user(user: User, data_dir: &Path, backups: Option<&Path>) -> Result<(), String> {
+pub fn become_user(user: UnixUser, data_dir: &Path, backups: Option<&Path>) -> Result<(), String> {
     if !rustix::process::geteuid().is_root() || user.uid == 0 {
         return Ok(());
     }
@@ -102,7 +102,7 @@ pub fn give_back(data_dir: &Path) -> io::Result<()> {
     if uid == 0 {
         return Ok(());
     }
-    give_all(&data_dir, User { uid, gid })
+    give_all(&data_dir, UnixUser { uid, gid })
 }
 
 /// Whether `dir` exists, or would be made on another file system than that of `/`. Otherwise its volume was forgotten, and a backup
@@ -114,7 +114,7 @@ fn is_provided(dir: &Path) -> bool {
 }
 
 /// Makes the directory if need be, and `user` the owner of it and of all that it holds. It must be empty, or hold one of `own_files`.
-fn give(dir: &Path, user: User, own_files: &[&str]) -> io::Result<()> {
+fn give(dir: &Path, user: UnixUser, own_files: &[&str]) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     if fs::metadata(dir)?.uid() == user.uid {
         return Ok(());
@@ -133,7 +133,7 @@ fn give(dir: &Path, user: User, own_files: &[&str]) -> io::Result<()> {
 
 /// Follows no link below `dir`, even if the user makes one meanwhile: each name is looked up in a directory that is already open.
 /// The directory itself comes last: if this is interrupted, the next start begins again.
-fn give_all(dir: &File, user: User) -> io::Result<()> {
+fn give_all(dir: &File, user: UnixUser) -> io::Result<()> {
     let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
@@ -254,7 +254,10 @@ mod tests {
             ("-1", None),
             ("", None),
         ] {
-            let user = text.parse::<User>().ok().map(|user| (user.uid, user.gid));
+            let user = text
+                .parse::<UnixUser>()
+                .ok()
+                .map(|user| (user.uid, user.gid));
             assert_eq!(user, expected, "{text:?}");
         }
     }
@@ -264,7 +267,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("letters"), "").unwrap();
         let other = rustix::process::geteuid().as_raw() + 1;
-        let user = User {
+        let user = UnixUser {
             uid: other,
             gid: other,
         };
@@ -296,7 +299,7 @@ mod tests {
         for (link, to) in [("name", "data"), ("data/out", "other")] {
             std::os::unix::fs::symlink(at(to), at(link)).unwrap();
         }
-        give(&at("name"), User { uid: 7, gid: 7 }, &["LOCK"]).unwrap();
+        give(&at("name"), UnixUser { uid: 7, gid: 7 }, &["LOCK"]).unwrap();
         let names = ["data", "data/log", "data/log/1", "other", "other/secret"];
         let owners = names.map(|name| fs::metadata(at(name)).unwrap().uid());
         assert_eq!(owners, [7, 7, 7, 0, 0]);

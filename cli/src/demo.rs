@@ -7,11 +7,11 @@
 use super::DemoArgs;
 use anyhow::{bail, Context};
 use rangekv_net::dial::Dialer;
-use rangekv_net::tls::Tls;
+use rangekv_net::tls::TlsContext;
 use rangekv_runtime::options::ENDS_WITH_PARENT;
 use rangekv_runtime::options::{NodeOptions, CACHE_BYTES_MIN};
 use rangekv_runtime::secure::dir::{SecureDir, CA, REDIS_PASSWORD};
-use rangekv_runtime::secure::issue;
+use rangekv_runtime::secure::issue_certs;
 use rangekv_runtime::with_causes;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -37,7 +37,7 @@ const CERTS: &str = "certs";
 
 /// Ports of one store; kept, because the stores know each other by them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Ports {
+struct DemoStorePorts {
     redis: u16,
     grpc: u16,
     /// 0 = the system chooses at each start.
@@ -53,7 +53,7 @@ struct Ports {
 
 struct DemoStore {
     name: String,
-    ports: Ports,
+    ports: DemoStorePorts,
     log: PathBuf,
     child: Child,
 }
@@ -110,7 +110,7 @@ async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<DemoStore>) -> anyh
     } else {
         RedisProbe::default()
     };
-    let member = |(n, ports): (u32, &Ports)| format!("n{n}=127.0.0.1:{}", ports.grpc);
+    let member = |(n, ports): (u32, &DemoStorePorts)| format!("n{n}=127.0.0.1:{}", ports.grpc);
     let members = Vec::from_iter((1..).zip(&ports).map(member));
     for (i, ports) in ports.iter().enumerate() {
         let store = start_store(args, dir, i, *ports, &members.join(","))?;
@@ -144,11 +144,11 @@ async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<DemoStore>) -> anyh
 }
 
 /// Ports that the stores of `dir` have, or new ones.
-fn choose_ports(args: &DemoArgs, dir: &Path) -> anyhow::Result<Vec<Ports>> {
+fn choose_ports(args: &DemoArgs, dir: &Path) -> anyhow::Result<Vec<DemoStorePorts>> {
     let nodes = usize::from(args.nodes);
     let file = dir.join("ports.json");
     if let Ok(kept) = fs::read(&file) {
-        let kept: Vec<Ports> = serde_json::from_slice(&kept)
+        let kept: Vec<DemoStorePorts> = serde_json::from_slice(&kept)
             .with_context(|| format!("{} was not written by a demo", file.display()))?;
         if kept.len() != nodes {
             bail!(
@@ -182,7 +182,7 @@ fn choose_ports(args: &DemoArgs, dir: &Path) -> anyhow::Result<Vec<Ports>> {
     let http = choose(args.http_port, "HTTP", "--http-port")?;
     let dynamo = choose(args.dynamo_port, "DynamoDB", "--dynamo-port")?;
     let kv_http = choose(args.kv_http_port, "KV", "--kv-http-port")?;
-    let ports = Vec::from_iter((0..nodes).map(|i| Ports {
+    let ports = Vec::from_iter((0..nodes).map(|i| DemoStorePorts {
         redis: redis[i],
         grpc: grpc[i],
         http: http[i],
@@ -209,7 +209,7 @@ fn start_store(
     args: &DemoArgs,
     dir: &Path,
     i: usize,
-    ports: Ports,
+    ports: DemoStorePorts,
     members: &str,
 ) -> anyhow::Result<DemoStore> {
     let name = format!("n{}", i + 1);
@@ -277,10 +277,10 @@ impl RedisProbe {
     /// Makes the authority in `certs`, unless an earlier demo has. The stores make their own certificates.
     fn secure(certs: &SecureDir) -> anyhow::Result<Self> {
         if !certs.has(CA)? {
-            issue::create_authority(certs)?;
+            issue_certs::create_authority(certs)?;
         }
         Ok(RedisProbe {
-            dialer: Dialer::new(Some(Tls::new(certs.pem(None)?.parse()?, false))),
+            dialer: Dialer::new(Some(TlsContext::new(certs.pem(None)?.parse()?, false))),
             password: Some(certs.read(REDIS_PASSWORD)?.trim().to_owned()),
         })
     }
@@ -345,7 +345,7 @@ fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[DemoStore], elapsed: D
             0 => "see its log".to_owned(),
             port => format!("{before}127.0.0.1:{port}{after}"),
         };
-        let Ports { redis, grpc, .. } = store.ports;
+        let DemoStorePorts { redis, grpc, .. } = store.ports;
         let [redis, grpc, dynamo] = [redis, grpc, store.ports.dynamo].map(|it| shown(it, "", ""));
         let http = shown(store.ports.http, scheme, "/");
         println!(
@@ -397,7 +397,11 @@ fn quoted(text: &str) -> String {
     }
 }
 
-fn print_commands(rangekv: &str, Ports { redis, grpc, .. }: Ports, last: Ports) {
+fn print_commands(
+    rangekv: &str,
+    DemoStorePorts { redis, grpc, .. }: DemoStorePorts,
+    last: DemoStorePorts,
+) {
     println!("\nWrite through one store, read through another:");
     println!("  redis-cli -p {redis} SET greeting hello");
     println!("  redis-cli -p {} GET greeting", last.redis);
@@ -413,7 +417,7 @@ fn print_commands(rangekv: &str, Ports { redis, grpc, .. }: Ports, last: Ports) 
 fn print_backup_commands(
     rangekv: &str,
     target: &str,
-    Ports { redis, grpc, .. }: Ports,
+    DemoStorePorts { redis, grpc, .. }: DemoStorePorts,
     is_secure: bool,
 ) {
     let target = match std::path::absolute(target) {
@@ -435,8 +439,8 @@ fn print_backup_commands(
     );
 }
 
-fn print_secure_commands(rangekv: &str, certs: &Path, first: Ports, last: Ports) {
-    let Ports { redis, grpc, .. } = first;
+fn print_secure_commands(rangekv: &str, certs: &Path, first: DemoStorePorts, last: DemoStorePorts) {
+    let DemoStorePorts { redis, grpc, .. } = first;
     let (other, dynamo, kv_http) = (last.redis, last.dynamo, last.kv_http);
     let certs = std::path::absolute(certs).unwrap_or_else(|_| certs.to_owned());
     let certs = quoted(&certs.to_string_lossy());

@@ -7,7 +7,7 @@
 use super::secure::SecureArgs;
 use super::start::{entries, given, hide_env_value, StartOptions};
 use super::trace::TraceArgs;
-use crate::container::User;
+use crate::container::UnixUser;
 use crate::terminal::address::{self, Address};
 use crate::terminal::UsageError;
 use clap::Args;
@@ -75,7 +75,7 @@ pub struct PdArgs {
     /// If started by root, give the data directory to this user and run as that user. The image
     /// uses 65532. The flag has no effect unless root starts the node.
     #[arg(long, value_name = "UID[:GID]", env = "RANGEKV_USER")]
-    pub user: Option<User>,
+    pub user: Option<UnixUser>,
 
     /// TLS and roles.
     #[command(flatten)]

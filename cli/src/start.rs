@@ -11,7 +11,7 @@ use super::redis_flags::RedisModeArgs;
 use super::secure::SecureArgs;
 use super::trace::TraceArgs;
 use crate::backup_restore::args::ContinuousBackupArgs;
-use crate::container::{self, User};
+use crate::container::{self, UnixUser};
 use crate::terminal::address::{self, Address};
 use crate::terminal::UsageError;
 use clap::builder::RangedU64ValueParser;
@@ -20,7 +20,7 @@ use rangekv_net::listen::ListenAddress;
 use rangekv_node::identity::DataDir;
 use rangekv_node::identity::{FirstStartMode, InitialMember};
 use rangekv_proto::settings;
-use rangekv_runtime::backup_io::target::Location;
+use rangekv_runtime::backup_io::target::ArchiveLocation;
 use rangekv_runtime::cors::AllowedOrigins;
 use rangekv_runtime::log::LogFormat;
 use rangekv_runtime::options::{NodeOptions, CACHE_BYTES_MIN};
@@ -212,7 +212,7 @@ pub struct StartArgs {
     /// If started by root, give the data directory and an empty directory of --backup-to to this user, and run as that user.
     /// The image uses 65532. The flag has no effect unless root starts the store.
     #[arg(long, value_name = "UID[:GID]", env = "RANGEKV_USER")]
-    pub user: Option<User>,
+    pub user: Option<UnixUser>,
 
     /// TLS and roles.
     #[command(flatten)]
@@ -244,7 +244,7 @@ pub struct StartOptions {
     /// How to write the log.
     pub log_format: LogFormat,
     /// The user that the process runs as if root starts it.
-    pub user: Option<User>,
+    pub user: Option<UnixUser>,
 }
 
 impl StartOptions {
@@ -261,8 +261,8 @@ impl StartOptions {
             checked.map_err(|error| with_causes(&error.into()))?;
         }
         let backup = self.options.backup.as_ref();
-        let backups = match backup.map(|backup| backup.target.parse::<Location>()) {
-            Some(Ok(Location::Directory(dir))) => Some(dir),
+        let backups = match backup.map(|backup| backup.target.parse::<ArchiveLocation>()) {
+            Some(Ok(ArchiveLocation::Directory(dir))) => Some(dir),
             _ => None,
         };
         container::become_user(user, &self.options.data_dir, backups.as_deref())

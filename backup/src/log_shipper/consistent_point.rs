@@ -17,7 +17,7 @@ use futures::future::{join_all, select, Either};
 use futures::stream::{FuturesUnordered, StreamExt};
 use rangekv_proto::{RangeDescriptor, StoreId};
 use rangekv_store::bugs::{self, Bug};
-use rangekv_store::recover::has_quorum;
+use rangekv_store::unsafe_recovery::has_quorum;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The applied indexes that all ranges had at one instant. The default has no range.

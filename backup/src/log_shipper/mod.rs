@@ -134,7 +134,7 @@ pub struct LogShipperMetrics {
 
 /// The times at which the periodic steps are next due, monotonic µs.
 #[derive(Default)]
-struct DueTimes {
+struct ShipperSchedule {
     point_us: u64,
     /// The earliest time of the next consistent point.
     hurried_point_us: u64,
@@ -157,7 +157,7 @@ pub struct LogShipper {
     unread: DisjointSpans,
     /// The rest of the checkpoint: its consistent point and its spans are empty.
     full_backups: Checkpoint,
-    due: DueTimes,
+    due: ShipperSchedule,
     barrier_us: u64,
     /// Tries in a row that gave no consistent point.
     failures: u32,
@@ -234,7 +234,7 @@ impl LogShipper {
             unread: full_backups.unread.drain(..).collect(),
             seen: seen.map(|it| (it.range, it.index, it.timeline)).collect(),
             full_backups,
-            due: DueTimes::default(),
+            due: ShipperSchedule::default(),
             barrier_us: BARRIER_MIN_US,
             failures: 0,
             metrics: LogShipperMetrics::default(),

@@ -14,14 +14,14 @@ use crate::writes::{self, Write};
 use crate::Error;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::keyspace::STREAM_TAG;
+use rangekv_model::hashed_spans::STREAM_TAG;
 use rangekv_pd::keys::{METADATA, PLACEMENT_END, TABLES, TABLES_END};
 use rangekv_proto::internal::{LockRecord, MetadataSet, TableRecord};
 use rangekv_proto::settings::last_database;
 use rangekv_store::bugs::{self, Bug};
-use rangekv_store::locks::{self, Attempt};
 use rangekv_store::meta::{LOCKS_START, USER_END, USER_START};
 use rangekv_store::payload;
+use rangekv_store::txn_records::{self, Attempt};
 use std::collections::BTreeMap;
 
 /// Sends clients' writes to the archive, and keeps locks and range 1 in memory.
@@ -156,21 +156,21 @@ impl ArchiveSink {
 fn committed(memory: &BTreeMap<Bytes, Bytes>) -> Result<Vec<Write>, Error> {
     let mut attempts: BTreeMap<Attempt, Vec<LockRecord>> = BTreeMap::new();
     for (key, record) in memory.range(Bytes::from(LOCKS_START)..Bytes::from(USER_START)) {
-        let lock = locks::parse(key).zip(locks::decode(record.clone()).ok());
+        let lock = txn_records::parse(key).zip(txn_records::decode(record.clone()).ok());
         let ((lock_key, attempt, _), mut record) = lock.ok_or_else(|| damaged("a lock"))?;
-        let packed = locks::unpack(&key.slice_ref(lock_key), &mut record).into_iter();
+        let packed = txn_records::unpack(&key.slice_ref(lock_key), &mut record).into_iter();
         let of_attempt = attempts.entry(attempt).or_default();
         of_attempt.extend(packed.map(|(_, lock)| lock).chain([record]));
     }
     let mut values = Vec::new();
     for (attempt, records) in attempts {
         let is_there = |anchor: &Bytes| {
-            let record = memory.get(&locks::key(anchor, attempt, 0));
-            let record = record.and_then(|record| locks::decode(record.clone()).ok());
+            let record = memory.get(&txn_records::key(anchor, attempt, 0));
+            let record = record.and_then(|record| txn_records::decode(record.clone()).ok());
             record.is_some_and(|record| record.participant.is_some())
         };
         let anchors = records.iter().filter_map(|it| it.participant.as_ref());
-        let mut lists = anchors.map(locks::participants);
+        let mut lists = anchors.map(txn_records::participants);
         let listed = lists.find(|all| !all.as_ref().is_ok_and(Vec::is_empty));
         let all = listed.transpose().map_err(|_| damaged("a lock"))?;
         let all = all.unwrap_or_default();
@@ -222,8 +222,8 @@ mod tests {
             number: Attempt::GROUP,
         };
         (
-            locks::key(&anchor.lock_key, group, 0),
-            locks::encode(&record),
+            txn_records::key(&anchor.lock_key, group, 0),
+            txn_records::encode(&record),
         )
     }
 

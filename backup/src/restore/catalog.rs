@@ -3,7 +3,7 @@
 //! Invariant (plans-are-made-anew): plans lie where ranges begin, so none is loaded. A table is `creating` until its plan is
 //! published. An index that was being filled begins again, and a stream begins anew under a new ARN.
 
-use super::loader::{BulkLoader, RestoreSite};
+use super::loader::{BulkLoader, RestoreTarget};
 use crate::archive::points::RestorePoint;
 use crate::closed_scopes::{databases, scope_of_databases, whole_cluster, STAGING_TABLE};
 use crate::pb::{order, Catalog, Scope};
@@ -22,7 +22,7 @@ pub(super) fn command(kind: Kind) -> order::Kind {
 }
 
 /// All records in the destination's catalog.
-pub async fn tables(site: RestoreSite<'_>) -> Result<Vec<TableRecord>, Error> {
+pub async fn tables(site: RestoreTarget<'_>) -> Result<Vec<TableRecord>, Error> {
     let read = command(Kind::ReadTables(ReadTables {}));
     Ok(site.order(read).await?.tables)
 }
@@ -79,7 +79,7 @@ pub(super) fn make_plan(table: &mut TableRecord) {
 }
 
 /// Waits until clients can use these tables. The leader of range 1 publishes their plans.
-pub(super) async fn published(site: RestoreSite<'_>, ids: &[u32]) -> Result<(), Error> {
+pub(super) async fn published(site: RestoreTarget<'_>, ids: &[u32]) -> Result<(), Error> {
     let read_catalog = || async {
         let mut tables = tables(site).await?.into_iter();
         let creating = tables.find(|it| it.creating && !it.deleting && ids.contains(&it.id));
@@ -120,7 +120,7 @@ fn revived(table: &TableRecord, now_ms: u64) -> TableRecord {
 
 /// Removes the records that clients could not see, and adds the tables. Returns their names. It may be repeated.
 pub(super) async fn restore(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     loader: &mut BulkLoader<'_>,
     catalog: &Catalog,
 ) -> Result<Vec<String>, Error> {

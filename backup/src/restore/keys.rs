@@ -7,15 +7,15 @@
 //! - only-what-was-compared: a key whose value or expiry is no longer that of the comparison stays as it is.
 //! - sent-once: no write is sent again. A client may have removed the restored key meanwhile, as a worker takes a job.
 
-use super::{check_database, check_whole, find, RestoreObserver, RestoreSite};
+use super::{check_database, check_whole, find, RestoreObserver, RestoreTarget};
 use crate::archive::{bytes_of, Archive};
 use crate::pb::{order, restore_keys::Key, RestoreKeys};
 use crate::replay::{ArchiveReplay, KeyMapping};
 use crate::spans::successor;
 use crate::{time_text, verify, Error};
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, Context, Evaluator, Txn};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{continue_if, EvalContext, Evaluator, Txn};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::internal::{serialized_value, InternalCommand};
 use rangekv_model_redis::layout::keys::{self, Database};
 use rangekv_model_redis::reply::{self, parse};
@@ -31,7 +31,7 @@ const COMPARED: u8 = keys::TAG + 1;
 
 /// What the comparison has found out about a key of the backup, or what became of it afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyState {
+pub enum KeyRestoreState {
     /// Its expiry time has passed. It is not restored.
     Expired,
     /// The cluster has the same value and expiry.
@@ -51,7 +51,7 @@ pub enum KeyState {
 /// A restore of some keys into a Redis database that goes on serving.
 pub struct KeyRestore<'a> {
     /// The cluster.
-    pub site: RestoreSite<'a>,
+    pub site: RestoreTarget<'a>,
     /// It is empty at first.
     pub scratch: &'a dyn StateEngine,
     /// As in `KEYS`. A key must match one of them.
@@ -59,7 +59,7 @@ pub struct KeyRestore<'a> {
     /// The number of the database in the archive, and in the cluster.
     pub databases: (u8, u8),
     /// Hears the name and the state of each key, in both steps.
-    pub report: &'a dyn Fn(&[u8], KeyState),
+    pub report: &'a dyn Fn(&[u8], KeyRestoreState),
 }
 
 impl KeyRestore<'_> {
@@ -101,12 +101,12 @@ impl KeyRestore<'_> {
                 let stored = self.evaluate(InternalCommand::Digest, name, now_ms);
                 let live = bulk(&live).map_err(Error::Refused)?;
                 let state = match stored.map_err(Error::Refused)? {
-                    stored if stored.is_empty() => KeyState::Expired,
-                    stored if stored == live => KeyState::Same,
-                    _ if live.is_empty() => KeyState::Missing,
-                    _ => KeyState::Different,
+                    stored if stored.is_empty() => KeyRestoreState::Expired,
+                    stored if stored == live => KeyRestoreState::Same,
+                    _ if live.is_empty() => KeyRestoreState::Missing,
+                    _ => KeyRestoreState::Different,
                 };
-                if matches!(state, KeyState::Missing | KeyState::Different) {
+                if matches!(state, KeyRestoreState::Missing | KeyRestoreState::Different) {
                     let key = [&[COMPARED], &name[..]].concat();
                     compared.puts.push((key.into(), Some(live)));
                 }
@@ -138,12 +138,14 @@ impl KeyRestore<'_> {
                     break;
                 }
                 match self.evaluate(InternalCommand::Take, &key.name, now_ms) {
-                    Ok(value) if value.is_empty() => (self.report)(&key.name, KeyState::Expired),
+                    Ok(value) if value.is_empty() => {
+                        (self.report)(&key.name, KeyRestoreState::Expired)
+                    }
                     Ok(value) => {
                         bytes += value.len();
                         ready.push(Key { value, ..key });
                     }
-                    Err(why) => (self.report)(&key.name, KeyState::Failed(why)),
+                    Err(why) => (self.report)(&key.name, KeyRestoreState::Failed(why)),
                 }
             }
             // sent-once
@@ -156,9 +158,9 @@ impl KeyRestore<'_> {
             for (key, reply) in ready.iter().zip(replies) {
                 let state = match parse::int(&reply) {
                     // only-what-was-compared
-                    Some(0) => KeyState::Changed,
-                    Some(_) => KeyState::Restored,
-                    None => KeyState::Failed(error_text(&reply)),
+                    Some(0) => KeyRestoreState::Changed,
+                    Some(_) => KeyRestoreState::Restored,
+                    None => KeyRestoreState::Failed(error_text(&reply)),
                 };
                 (self.report)(&key.name, state);
             }
@@ -202,7 +204,7 @@ impl KeyRestore<'_> {
         name: &Bytes,
         now_ms: u64,
     ) -> Result<Bytes, String> {
-        let context = Context {
+        let context = EvalContext {
             now_ms,
             uncertainty_ms: 0,
             latest_ms: now_ms,
@@ -213,7 +215,7 @@ impl KeyRestore<'_> {
             cache: None,
         };
         let args = [command.arg(), name.clone()];
-        let command = encode_command(Protocol::Resp2, Database::new(self.databases.1), &args);
+        let command = encode_command(RespVersion::Resp2, Database::new(self.databases.1), &args);
         bulk(&RedisModel.evaluate(&context, &command, &mut Txn::new(self.scratch)))
     }
 }

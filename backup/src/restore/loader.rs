@@ -65,7 +65,7 @@ pub fn everything() -> Span {
 
 /// For how long the process of `record` has not written it, in ms, at the cluster's time `now_ms`.
 ///
-/// A record from the future counts as old, too: its process may have found no [agreed time](RestoreSite::agreed_time_ms).
+/// A record from the future counts as old, too: its process may have found no [agreed time](RestoreTarget::agreed_time_ms).
 /// If that process is in fact alive, it is fenced when another one takes over.
 pub fn silent_ms(record: &Restore, now_ms: u64) -> u64 {
     now_ms.abs_diff(record.noted_ms)
@@ -106,14 +106,14 @@ fn undecodable() -> Error {
 
 /// The place where a restore goes.
 #[derive(Clone, Copy)]
-pub struct RestoreSite<'a> {
+pub struct RestoreTarget<'a> {
     /// The cluster that is restored into.
     pub destination: &'a dyn DestinationCluster,
     /// The clock of this process.
     pub world: &'a dyn BackupEnvironment,
 }
 
-impl RestoreSite<'_> {
+impl RestoreTarget<'_> {
     /// Describes the destination. Fails if its version is too old for this program.
     pub async fn describe(self) -> Result<Description, Error> {
         log_shipper::describe(self.destination).await
@@ -281,7 +281,7 @@ impl RestoreSite<'_> {
 
     /// Counts the Redis keys of `scope`. Unless `all`, it ends soon after the first one.
     pub(super) async fn count(self, scope: &Scope, all: bool) -> Result<Loaded, Error> {
-        let end = rangekv_model::keyspace::TABLE_TAG;
+        let end = rangekv_model::hashed_spans::TABLE_TAG;
         let mut ranges = each_range(PLACEMENT_END.into()..vec![end].into());
         let (mut sum, kind) = (Loaded::default(), Kind::Count(scope.clone()));
         while !ranges.is_done() && (all || sum.keys == 0) {
@@ -297,7 +297,7 @@ impl RestoreSite<'_> {
 
 /// The process that owns a restore or an import.
 pub struct BulkLoader<'a> {
-    site: RestoreSite<'a>,
+    site: RestoreTarget<'a>,
     name: String,
     /// As it was last written, or is to be.
     pub record: Restore,
@@ -313,7 +313,7 @@ pub struct BulkLoader<'a> {
 impl<'a> BulkLoader<'a> {
     /// Writes `record` under a new owner. Its present owner is the one in the destination, or 0.
     pub async fn take_over(
-        site: RestoreSite<'a>,
+        site: RestoreTarget<'a>,
         name: &str,
         record: Restore,
     ) -> Result<BulkLoader<'a>, Error> {

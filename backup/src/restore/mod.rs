@@ -1,4 +1,4 @@
-//! Restores a whole cluster, or one Redis database; [`table`] restores one table. Imports use the same records ([`closing`]).
+//! Restores a whole cluster, or one Redis database; [`table`] restores one table. Imports use the same records ([`imports`]).
 //!
 //! 1. Find the restore point, and check that its objects are there.
 //! 2. Check that the destination is empty, close it, have each store confirm that or fence it, and check again.
@@ -9,7 +9,7 @@
 //! A restore that was interrupted leaves its record in the destination. The same command without `--at` goes on from there.
 
 mod catalog;
-pub mod closing;
+pub mod imports;
 pub mod keys;
 mod loader;
 pub mod standby;
@@ -17,7 +17,7 @@ pub mod table;
 
 pub use catalog::{check_whole, excluded, new_stream, tables};
 pub(crate) use catalog::{closed_databases, is_whole};
-pub use loader::{everything, silent_ms, BulkLoader, RestoreSite};
+pub use loader::{everything, silent_ms, BulkLoader, RestoreTarget};
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, ObjectSizes, StoredObject};
@@ -101,7 +101,7 @@ impl RestoreScope {
 
 /// The last point that is not after `at_ms`, if it passes its [checks](Archive::checked_point) and the destination can read its records.
 pub async fn find(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     archive: &Archive,
     at_ms: Option<u64>,
 ) -> Result<(RestorePoint, ObjectSizes), Error> {
@@ -124,7 +124,7 @@ async fn point_at(
 
 /// The point of an interrupted restore. Its time alone may name another one, because clocks can go back.
 async fn find_again(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     archive: &Archive,
     record: &Restore,
 ) -> Result<(RestorePoint, ObjectSizes), Error> {
@@ -138,7 +138,7 @@ async fn find_again(
 }
 
 /// old-archives-restore
-async fn check_version(site: RestoreSite<'_>, point: &RestorePoint) -> Result<(), Error> {
+async fn check_version(site: RestoreTarget<'_>, point: &RestorePoint) -> Result<(), Error> {
     let version = site.describe().await?.cluster_version;
     point.check_age()?;
     if version < point.cluster_version {
@@ -177,7 +177,7 @@ pub fn check_layout(destination: &Description, mapping: &KeyMapping) -> Result<(
 /// Restores a cluster or a database from the last point that is not after `at_ms`. Without a time, that is the newest point, or that of
 /// the restore which is taken up.
 pub async fn restore(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     archive: &Archive,
     (part, at_ms): (RestoreScope, Option<u64>),
     observer: &dyn RestoreObserver,
@@ -238,7 +238,7 @@ pub async fn restore(
 
 /// Opens a destination whose point is loaded. It needs no archive, and may be repeated.
 async fn finish(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     mut loader: BulkLoader<'_>,
     part: RestoreScope,
 ) -> Result<RestoreOutcome, Error> {
@@ -270,7 +270,7 @@ async fn finish(
 
 /// Closes the destination, or takes over the `earlier` restore that has closed it.
 async fn close<'a>(
-    site: RestoreSite<'a>,
+    site: RestoreTarget<'a>,
     part: RestoreScope,
     earlier: Option<Restore>,
     point: &RestorePoint,
@@ -325,7 +325,7 @@ async fn close<'a>(
     loader.confirm_empty(check_empty(site, part)).await
 }
 
-async fn check_empty(site: RestoreSite<'_>, part: RestoreScope) -> Result<(), Error> {
+async fn check_empty(site: RestoreTarget<'_>, part: RestoreScope) -> Result<(), Error> {
     let scope = part.mapping().scope();
     let mut found = site.some_data(&scope).await?;
     if found.is_none() && scope.is_cluster {
@@ -343,7 +343,7 @@ async fn check_empty(site: RestoreSite<'_>, part: RestoreScope) -> Result<(), Er
 }
 
 /// Removes what a restore into the cluster, or into this database, has loaded. Then opens it.
-pub async fn abort(site: RestoreSite<'_>, database: Option<u8>) -> Result<(), Error> {
+pub async fn abort(site: RestoreTarget<'_>, database: Option<u8>) -> Result<(), Error> {
     site.describe().await?;
     let part = database.map_or(RestoreScope::Cluster { users: false }, |to| {
         RestoreScope::Database { from: to, to }

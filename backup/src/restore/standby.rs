@@ -3,7 +3,7 @@
 //! A command [begins](begin) it, and a job of the cluster [follows](follow) the archive. A promotion needs no archive, because a cluster
 //! that has one point can always reach a whole point by itself (whole-stays-whole, in `loader.rs`).
 
-use super::loader::{BulkLoader, RestoreSite, PAUSE_US};
+use super::loader::{BulkLoader, RestoreTarget, PAUSE_US};
 use super::{check_version, close, excluded, find, finish, RestoreObserver, RestoreScope};
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, ObjectSizes};
@@ -28,7 +28,7 @@ const REMEDY: &str = ". The standby stays closed until its nodes have that key o
 
 /// Makes an empty cluster a standby, or gives a standby new settings. Waits until its job has loaded a point, and returns the time of that.
 pub async fn begin(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     archive: &Archive,
     standby: Standby,
     observer: &dyn RestoreObserver,
@@ -70,7 +70,7 @@ pub async fn begin(
 /// `gave_up_at` is the time of the point at which this node has last given up. Its own mount may be at fault, and the job goes from node to
 /// node. So a promotion does without the archive only when the job has come back with that same point (failed-job-moves-on).
 pub async fn follow(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     open: impl FnOnce(&Standby) -> Result<Archive, Error>,
     gave_up_at: &AtomicU64,
     observer: &dyn RestoreObserver,
@@ -127,7 +127,7 @@ pub async fn follow(
 
 /// Loads the newest point that can be read. `seen` has the newest objects, if all their points are loaded.
 async fn catch_up(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     archive: &Archive,
     loader: &mut BulkLoader<'_>,
     seen: &mut Option<ObjectSizes>,
@@ -170,7 +170,7 @@ fn is_at(loader: &BulkLoader<'_>, time_ms: u64) -> bool {
 }
 
 async fn advance(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     archive: &Archive,
     loader: &mut BulkLoader<'_>,
     (point, listing): (RestorePoint, ObjectSizes),

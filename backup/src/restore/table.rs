@@ -4,7 +4,7 @@
 //! entries from the archive if it was complete there, and by a backfill otherwise. Deleting the table aborts its restore.
 
 use super::catalog::{self, command, ids, is_whole};
-use super::loader::{everything, silent_ms, BulkLoader, RestoreSite};
+use super::loader::{everything, silent_ms, BulkLoader, RestoreTarget};
 use super::{find, RestoreObserver, RestoreOutcome};
 use crate::archive::points::RestorePoint;
 use crate::archive::writer::ArchiveWriter;
@@ -49,7 +49,7 @@ pub fn source<'a>(
 
 /// Restores the table `name` as the new table `new_name`, or takes up such a restore. `uuid` is for the new table.
 pub async fn restore(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     archive: &Archive,
     (name, new_name, uuid): (&str, &str, String),
     at_ms: Option<u64>,
@@ -94,7 +94,7 @@ pub async fn restore(
 
 /// Loads a table that DynamoDB's frontend has made for a restore.
 pub async fn restore_job(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     archive: &Archive,
     table: &TableRecord,
     observer: &dyn RestoreObserver,
@@ -123,7 +123,7 @@ pub fn is_left_over(restore: &Restore, tables: &[TableRecord], now_ms: u64) -> b
 }
 
 async fn load(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     archive: &Archive,
     (point, listing): (&RestorePoint, &ObjectSizes),
     table: &TableRecord,
@@ -171,7 +171,7 @@ async fn load(
 }
 
 /// Adds a table to the catalog. Returns its record, with its ids.
-pub async fn create(site: RestoreSite<'_>, table: TableRecord) -> Result<TableRecord, Error> {
+pub async fn create(site: RestoreTarget<'_>, table: TableRecord) -> Result<TableRecord, Error> {
     let record = Some(table);
     let create = command(Kind::CreateTable(CreateTable { record }));
     let mut created = site.order_once(create).await?.tables;
@@ -179,14 +179,14 @@ pub async fn create(site: RestoreSite<'_>, table: TableRecord) -> Result<TableRe
 }
 
 /// The record of the table with this id; `None` if it was deleted.
-pub async fn current(site: RestoreSite<'_>, id: u32) -> Result<Option<TableRecord>, Error> {
+pub async fn current(site: RestoreTarget<'_>, id: u32) -> Result<Option<TableRecord>, Error> {
     let mut tables = catalog::tables(site).await?.into_iter();
     Ok(tables.find(|it| it.id == id && !it.deleting))
 }
 
 /// Changes the record of a table that is being loaded. Returns false if the table was deleted.
 pub async fn amend(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     id: u32,
     edit: impl Fn(&mut TableRecord),
 ) -> Result<bool, Error> {
@@ -209,7 +209,7 @@ pub async fn amend(
 
 /// Gives a loaded table to its clients. `complete` makes its record one of a table that is not loading.
 pub async fn open(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     mut loader: BulkLoader<'_>,
     table: &TableRecord,
     complete: impl Fn(&mut TableRecord),

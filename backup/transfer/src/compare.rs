@@ -52,21 +52,21 @@ impl ValueSummary {
 }
 
 /// Collects the summaries of one side.
-pub struct SummaryCollector<'a> {
+pub struct ValueSummaryWriter<'a> {
     engine: &'a dyn StateEngine,
     side: ComparisonSide,
     batch: WriteBatch,
     bytes: usize,
 }
 
-impl<'a> SummaryCollector<'a> {
+impl<'a> ValueSummaryWriter<'a> {
     /// Forgets the earlier summaries of `side`.
     pub fn new(engine: &'a dyn StateEngine, side: ComparisonSide) -> Self {
         let mut batch = WriteBatch::default();
         if !page(engine, side as u8, &[]).is_empty() {
             batch.clear(vec![side as u8].into(), vec![side as u8 + 1].into());
         }
-        SummaryCollector {
+        ValueSummaryWriter {
             engine,
             side,
             batch,
@@ -122,7 +122,7 @@ pub fn records(engine: &dyn StateEngine, tag: u8) -> impl Iterator<Item = (Bytes
 }
 
 /// A value as both sides have it.
-pub struct SummaryPair {
+pub struct ValueSummaryPair {
     pub id: Bytes,
     pub source: Option<ValueSummary>,
     pub destination: Option<ValueSummary>,
@@ -137,7 +137,7 @@ pub struct ExpiryTolerance {
     pub now_ms: u64,
 }
 
-impl SummaryPair {
+impl ValueSummaryPair {
     /// What differs, as the end of a sentence about the value; `None` = nothing does.
     pub fn difference(&self, tolerance: ExpiryTolerance) -> Option<String> {
         let is_live = |it: &&ValueSummary| it.expires_at_ms.is_none_or(|at| at > tolerance.now_ms);
@@ -173,7 +173,7 @@ impl SummaryPair {
 }
 
 /// All values of both sides, in order.
-pub fn pairs(engine: &dyn StateEngine) -> impl Iterator<Item = SummaryPair> + '_ {
+pub fn pairs(engine: &dyn StateEngine) -> impl Iterator<Item = ValueSummaryPair> + '_ {
     let mut source = records(engine, ComparisonSide::Source as u8).peekable();
     let mut ours = records(engine, ComparisonSide::Destination as u8).peekable();
     let decode = |it: (Bytes, Bytes)| ValueSummary::decode(&it.1).expect("we have written it");
@@ -186,7 +186,7 @@ pub fn pairs(engine: &dyn StateEngine) -> impl Iterator<Item = SummaryPair> + '_
         let source = source.next_if(|_| order.is_le());
         let ours = ours.next_if(|_| order.is_ge());
         let id = source.as_ref().or(ours.as_ref())?.0.clone();
-        Some(SummaryPair {
+        Some(ValueSummaryPair {
             id,
             source: source.map(decode),
             destination: ours.map(decode),
@@ -293,7 +293,7 @@ mod tests {
                 "",
             ),
         ] {
-            let found = SummaryPair {
+            let found = ValueSummaryPair {
                 id: Bytes::new(),
                 source,
                 destination,
@@ -315,7 +315,7 @@ mod tests {
             (ComparisonSide::Source, 2),
             (ComparisonSide::Destination, 3),
         ] {
-            let mut summaries = SummaryCollector::new(&engine, side);
+            let mut summaries = ValueSummaryWriter::new(&engine, side);
             for n in (0..30_000u32).step_by(step).rev() {
                 summaries.add(&n.to_be_bytes(), &summary("set", None, 0).unwrap());
             }

@@ -3,7 +3,7 @@
 //! The request is a part of an import's record. It lapses unless it is renewed. So a command that was interrupted causes no cut-over later.
 
 use crate::{Error, ImportCluster, Result};
-use rangekv_backup::restore::closing::{self, ImportSelection, HOLDS_MS, SILENT_MS};
+use rangekv_backup::restore::imports::{self, ImportSelection, HOLDS_MS, SILENT_MS};
 use rangekv_backup::restore::{silent_ms, BulkLoader};
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::{order, Cutover, Restore};
@@ -26,8 +26,8 @@ fn obstacle(record: &Restore, (before_ms, after_ms): (u64, u64)) -> Option<(Stri
             let why =
                 last.unwrap_or_else(|| "its process has ended, or can't reach the cluster".into());
             let advice = match &record.cutover {
-                _ if closing::may_open_alone(record) => closing::MAY_OPEN,
-                Some(it) if !it.writes_stopped && closing::is_redis(record) => {
+                _ if imports::may_open_alone(record) => imports::MAY_OPEN,
+                Some(it) if !it.writes_stopped && imports::is_redis(record) => {
                     "Start it again. If it has left the source paused, CLIENT UNPAUSE ends that"
                 }
                 _ => "Start it again",
@@ -54,9 +54,9 @@ pub fn cut_over(
 ) -> Result<Vec<Restore>> {
     let ImportCluster { site, process } = cluster;
     let waiting = loop {
-        let now_ms = || cluster.wait(closing::time_ms(site));
+        let now_ms = || cluster.wait(imports::time_ms(site));
         let before_ms = now_ms()?;
-        let all = cluster.wait(closing::find(site, chosen))?;
+        let all = cluster.wait(imports::find(site, chosen))?;
         let between = (before_ms, now_ms()?);
         let obstacles = all.values().filter_map(|it| obstacle(it, between));
         match obstacles.min_by_key(|it| it.1) {
@@ -84,7 +84,7 @@ pub fn cut_over(
     })?;
     for (name, record) in &waiting {
         let late = |why| format!("the cut-over is done, but clients may have to wait: {why}");
-        let served = cluster.wait(closing::wait_until_served(site, name, record));
+        let served = cluster.wait(imports::wait_until_served(site, name, record));
         served.map_err(|error| error.reworded(late))?;
     }
     Ok(done)
@@ -92,7 +92,7 @@ pub fn cut_over(
 
 /// Renews `request` for the imports that are `waiting`, until each has opened its destination or has refused.
 ///
-/// The end of a record means that its destination is open, if the request still holds: [`closing::discard`] waits until it does not.
+/// The end of a record means that its destination is open, if the request still holds: [`imports::discard`] waits until it does not.
 fn await_all(
     cluster: ImportCluster<'_>,
     mut waiting: BTreeMap<String, Restore>,
@@ -104,7 +104,7 @@ fn await_all(
     let unknown = |error: Error| error.reworded(|why| format!("{why}. {UNKNOWN}"));
     let (mut renewed, mut done, mut refusals) =
         (None::<Instant>, Vec::<Restore>::new(), Vec::new());
-    let time_ms = || cluster.wait(closing::time_ms(site)).map_err(unknown);
+    let time_ms = || cluster.wait(imports::time_ms(site)).map_err(unknown);
     let mut now_ms = time_ms()?;
     while !waiting.is_empty() {
         process.stop.check().map_err(unknown)?;
@@ -162,8 +162,8 @@ pub fn open_without_source(
     cluster: ImportCluster<'_>,
     chosen: &ImportSelection,
 ) -> Result<Vec<Restore>> {
-    let all = cluster.wait(closing::find(cluster.site, chosen))?;
-    if let Some(record) = all.values().find(|it| !closing::may_open_alone(it)) {
+    let all = cluster.wait(imports::find(cluster.site, chosen))?;
+    if let Some(record) = all.values().find(|it| !imports::may_open_alone(it)) {
         return Err(Error::Refused(format!(
             "the import from {} has no copy that can be opened. --source-lost is for a complete copy of a Redis, whose importer has \
              stopped by itself. It does so a minute after the source has gone",

@@ -8,7 +8,7 @@ use crate::{join, Error, ImportCluster, Result, TransferContext};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_backup::replay::ReplayedChanges;
-use rangekv_backup::restore::{closing, everything, last_database, table, BulkLoader};
+use rangekv_backup::restore::{everything, imports, last_database, table, BulkLoader};
 use rangekv_backup::writes::Write;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::load::Kind;
@@ -42,7 +42,7 @@ pub(crate) use or_refuse;
 /// Some records, and the key up to which there are no others.
 pub type RecordPage = (Vec<Write>, Bytes);
 
-enum DestinationRequest {
+enum ImportIoRequest {
     Change(ReplayedChanges),
     /// Writes the import's record at once.
     Note,
@@ -66,7 +66,7 @@ pub struct ImportDestination<'a> {
     pub process: TransferContext<'a>,
     /// The highest Redis database that its clients could select when the work began.
     pub last_database: u8,
-    requests: Sender<(DestinationRequest, Sender<RecordPage>)>,
+    requests: Sender<(ImportIoRequest, Sender<RecordPage>)>,
     /// The end of the last write.
     written: Cell<Option<Receiver<RecordPage>>>,
     shared: Arc<Mutex<SharedImportState>>,
@@ -79,7 +79,7 @@ fn time_ms((then_ms, then): (u64, Instant)) -> u64 {
 }
 
 impl ImportDestination<'_> {
-    fn send(&self, request: DestinationRequest) -> Receiver<RecordPage> {
+    fn send(&self, request: ImportIoRequest) -> Receiver<RecordPage> {
         let (sender, answer) = mpsc::channel();
         // If nobody serves any more, the answer fails.
         drop(self.requests.send((request, sender)));
@@ -100,7 +100,7 @@ impl ImportDestination<'_> {
                 ..ReplayedChanges::default()
             };
             self.written
-                .set(Some(self.send(DestinationRequest::Change(changes))));
+                .set(Some(self.send(ImportIoRequest::Change(changes))));
         }
         Ok(())
     }
@@ -119,19 +119,19 @@ impl ImportDestination<'_> {
             ..ReplayedChanges::default()
         };
         // The record first: nobody must take the rest for a complete copy.
-        Self::answer(self.send(DestinationRequest::Note))?;
-        Self::answer(self.send(DestinationRequest::Change(changes))).map(drop)
+        Self::answer(self.send(ImportIoRequest::Note))?;
+        Self::answer(self.send(ImportIoRequest::Change(changes))).map(drop)
     }
 
     /// The first records from `start` on. A page may be empty. The last one ends where [`everything`] does.
     pub fn read(&self, start: Bytes) -> Result<RecordPage> {
-        Self::answer(self.send(DestinationRequest::Read(start)))
+        Self::answer(self.send(ImportIoRequest::Read(start)))
     }
 
     /// The records with these keys, which are in order.
     pub fn get(&self, keys: impl Iterator<Item = Bytes>) -> Result<Vec<Write>> {
         let keys = keys.map(|key| (key, None)).collect();
-        Ok(Self::answer(self.send(DestinationRequest::Get(keys)))?.0)
+        Ok(Self::answer(self.send(ImportIoRequest::Get(keys)))?.0)
     }
 
     /// The time of the cluster, ms since the Unix epoch. It never runs backwards.
@@ -155,7 +155,7 @@ impl ImportDestination<'_> {
             status.set_phase(Phase::Following);
             status.differences = differences;
         });
-        Self::answer(self.send(DestinationRequest::Note))?;
+        Self::answer(self.send(ImportIoRequest::Note))?;
         let text = match differences {
             0 => "ready for `rangekv import cutover`; following the source until then".to_owned(),
             n => format!("{n} keys or items differ: only `rangekv import cutover --force` goes on; following the source until then"),
@@ -228,7 +228,7 @@ pub fn serve<T: Send>(
         shared: shared.clone(),
         clock: (time_ms, Instant::now()),
     };
-    let mut server = DestinationServer {
+    let mut server = ImportIoHandler {
         cluster,
         scope,
         loader,
@@ -250,7 +250,7 @@ pub fn serve<T: Send>(
     })
 }
 
-struct DestinationServer<'a, 'l> {
+struct ImportIoHandler<'a, 'l> {
     cluster: ImportCluster<'a>,
     scope: &'a Scope,
     loader: Option<&'a mut BulkLoader<'l>>,
@@ -260,9 +260,9 @@ struct DestinationServer<'a, 'l> {
     looked: Instant,
 }
 
-impl DestinationServer<'_, '_> {
+impl ImportIoHandler<'_, '_> {
     /// Ends when the work has ended.
-    fn run(&mut self, queue: Receiver<(DestinationRequest, Sender<RecordPage>)>) -> Result<()> {
+    fn run(&mut self, queue: Receiver<(ImportIoRequest, Sender<RecordPage>)>) -> Result<()> {
         loop {
             match queue.recv_timeout(POLL_INTERVAL / 4) {
                 // Nobody waits if the work has failed meanwhile.
@@ -285,7 +285,7 @@ impl DestinationServer<'_, '_> {
         self.shared.lock().status.phase() == Phase::Following
     }
 
-    fn persist(&mut self, request: &DestinationRequest) -> Result<RecordPage> {
+    fn persist(&mut self, request: &ImportIoRequest) -> Result<RecordPage> {
         loop {
             match self.try_once(request) {
                 Err(Error::Unavailable(why)) if self.waits_for_cluster() => {
@@ -297,18 +297,18 @@ impl DestinationServer<'_, '_> {
         }
     }
 
-    fn try_once(&mut self, request: &DestinationRequest) -> Result<RecordPage> {
+    fn try_once(&mut self, request: &ImportIoRequest) -> Result<RecordPage> {
         let ImportCluster { site, process } = self.cluster;
         match request {
-            DestinationRequest::Read(start) => {
+            ImportIoRequest::Read(start) => {
                 let kind = Kind::Read(self.scope.clone());
                 let mut ranges = each_range(start.clone()..everything().end);
                 let records = process.wait(site.read(&mut ranges, &kind))?;
                 Ok((records, ranges.rest.start))
             }
-            DestinationRequest::Get(keys) => Ok((process.wait(site.get(keys))?, Bytes::new())),
-            DestinationRequest::Note => self.note().map(|()| RecordPage::default()),
-            DestinationRequest::Change(changes) => {
+            ImportIoRequest::Get(keys) => Ok((process.wait(site.get(keys))?, Bytes::new())),
+            ImportIoRequest::Note => self.note().map(|()| RecordPage::default()),
+            ImportIoRequest::Change(changes) => {
                 let loader = self.loader.as_mut().expect("only an import writes");
                 process.wait(loader.apply(changes, self.scope))?;
                 Ok(RecordPage::default())
@@ -361,7 +361,7 @@ impl SharedImportState {
 /// Ends an import that has failed. Half a copy is removed. A complete one stays closed, since its source may be lost.
 pub fn give_up(cluster: ImportCluster<'_>, mut loader: BulkLoader<'_>, error: Error) -> Error {
     const STAYS: &str = "The destination stays closed. Run the command again to begin anew, or `rangekv import abort` to give up";
-    let may_open = closing::may_open_alone(&loader.record);
+    let may_open = imports::may_open_alone(&loader.record);
     let status = loader.record.import.get_or_insert_default();
     let after = if status.phase() == Phase::Following {
         status.failure = match &error {
@@ -369,10 +369,10 @@ pub fn give_up(cluster: ImportCluster<'_>, mut loader: BulkLoader<'_>, error: Er
             Error::Refused(_) => "it has stopped: the output of `rangekv import` says why".into(),
             _ => format!("it has stopped: {error}"),
         };
-        let advice = if may_open { closing::MAY_OPEN } else { STAYS };
+        let advice = if may_open { imports::MAY_OPEN } else { STAYS };
         cluster.wait(loader.note()).map(|()| advice)
     } else {
-        let discarded = cluster.wait(closing::discard(cluster.site, loader));
+        let discarded = cluster.wait(imports::discard(cluster.site, loader));
         discarded.map(|()| "Nothing was imported")
     };
     error.reworded(|why| match after {

@@ -15,15 +15,15 @@ use rangekv_backup::replay::{ArchiveReplay, KeyMapping};
 use rangekv_backup::restore::table;
 use rangekv_backup::{time_text, verify};
 use rangekv_model::eval::{continue_if, View};
-use rangekv_model_dynamo::codec::decode_item;
+use rangekv_model_dynamo::item_codec::decode_item;
 use rangekv_model_dynamo::keys::{is_plan, table_end, table_start};
 use rangekv_model_dynamo::value::item_size;
 use rangekv_model_redis::layout::keys::{FUNCTIONS, SLOTS};
-use rangekv_model_redis::rdb::file::{self, ExportSelection, FileSummary, RdbFileError};
-use rangekv_model_redis::rdb::Dialect;
+use rangekv_model_redis::rdb::file::{self, ExportSelection, RdbFileError, RdbFileSummary};
+use rangekv_model_redis::rdb::RdbDialect;
 use rangekv_proto::hex::hex;
 use rangekv_proto::ClusterVersion;
-use rangekv_router_dynamo::json::ItemText;
+use rangekv_router_dynamo::json::ItemSerializer;
 use rangekv_router_dynamo::transfers::{manifest_folder, ExportOutput};
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
@@ -46,14 +46,14 @@ pub(crate) const MANIFESTS: [&str; 7] = [
 const FILE_BYTES: usize = 32 << 20;
 
 /// A bucket, or a directory that stands for one.
-pub struct Bucket {
+pub struct ObjectStoreDir {
     /// Its objects.
     pub store: Arc<dyn ObjectStore>,
     /// All its names begin with this.
     pub root: Path,
 }
 
-impl Bucket {
+impl ObjectStoreDir {
     /// The object of this name. Fails for names such as `..`.
     pub(crate) fn path(&self, name: &str) -> Result<Path> {
         let inner = Path::parse(name).map_err(|error| Error::Refused(error.to_string()))?;
@@ -62,7 +62,7 @@ impl Bucket {
 }
 
 /// A restore point that is exported.
-pub struct PointExport<'a> {
+pub struct RestorePointExport<'a> {
     archive: &'a Archive,
     point: RestorePoint,
     /// The size of the objects that it needs.
@@ -84,7 +84,7 @@ pub enum RdbScope {
 
 /// The manifest and the totals of a table's exported files.
 #[derive(Clone, Debug, Default)]
-pub struct TableFiles {
+pub struct TableExportManifest {
     /// The key of `manifest-summary.json`.
     pub manifest: String,
     /// The number of items.
@@ -93,7 +93,7 @@ pub struct TableFiles {
     pub bytes: u64,
 }
 
-impl<'a> PointExport<'a> {
+impl<'a> RestorePointExport<'a> {
     /// The last point that is not after `at_ms`, or the newest one.
     pub fn of(
         archive: &'a Archive,
@@ -110,7 +110,7 @@ impl<'a> PointExport<'a> {
             )));
         }
         let bytes = bytes_of(&listing, point.start.object..=point.end.object);
-        Ok(PointExport {
+        Ok(RestorePointExport {
             archive,
             point,
             bytes,
@@ -125,7 +125,7 @@ impl<'a> PointExport<'a> {
     }
 
     fn replay(&self, mapping: &KeyMapping) -> Result<()> {
-        let (PointExport { point, process, .. }, mut done) = (self, 0);
+        let (RestorePointExport { point, process, .. }, mut done) = (self, 0);
         let mut replay = ArchiveReplay::of_point(self.archive, point, mapping, point.start)?;
         while let Some(changes) = process.wait(replay.next())? {
             process.stop.check()?;
@@ -137,7 +137,12 @@ impl<'a> PointExport<'a> {
     }
 
     /// Writes a part of Redis's data to an empty file. It has the oldest version that holds the data, and none that `dialect` can't read.
-    pub fn rdb(&self, part: RdbScope, dialect: Dialect, out: &mut File) -> Result<FileSummary> {
+    pub fn rdb(
+        &self,
+        part: RdbScope,
+        dialect: RdbDialect,
+        out: &mut File,
+    ) -> Result<RdbFileSummary> {
         let mapping = match part {
             RdbScope::Database(db) => KeyMapping::Database { from: db, to: db },
             RdbScope::All | RdbScope::Functions => KeyMapping::Redis,
@@ -179,7 +184,12 @@ impl<'a> PointExport<'a> {
     }
 
     /// Writes a table in DynamoDB's JSON, with its manifests. Writing the same export again gives the same items in the same files.
-    pub fn table(&self, name: &str, bucket: &Bucket, output: &ExportOutput) -> Result<TableFiles> {
+    pub fn table(
+        &self,
+        name: &str,
+        bucket: &ObjectStoreDir,
+        output: &ExportOutput,
+    ) -> Result<TableExportManifest> {
         let table = table::source(&self.point, name, |it| it.name == name)?;
         let folder = manifest_folder(&output.prefix, &output.id);
         let put = |name: &str, bytes: Vec<u8>| {
@@ -198,7 +208,7 @@ impl<'a> PointExport<'a> {
         put("_started", Vec::new())?;
         self.replay(&KeyMapping::Tables(vec![(table.id, table.id)]))?;
 
-        let mut files = TableFiles::default();
+        let mut files = TableExportManifest::default();
         let (mut list, engine) = (Vec::new(), self.scratch.engine);
         let mut next = Some(table_start(table.id));
         while let Some(start) = next.take() {
@@ -254,7 +264,7 @@ impl<'a> PointExport<'a> {
 fn write_item(out: &mut impl Write, key: &[u8], record: &[u8]) -> Result<u64> {
     let undecodable = || format!("the item at {} does not decode", key.escape_ascii());
     let item = decode_item(record).ok_or_else(|| Error::Refused(undecodable()))?;
-    let text = serde_json::to_string(&ItemText(&item)).map_err(std::io::Error::from)?;
+    let text = serde_json::to_string(&ItemSerializer(&item)).map_err(std::io::Error::from)?;
     out.write_all(format!("{{\"Item\":{text}}}\n").as_bytes())?;
     Ok(item_size(&item) as u64)
 }

@@ -4,7 +4,7 @@
 //! a fencing token. So it can repeat any write, whatever has failed.
 //!
 //! In reading order:
-//! - [`closing`](rangekv_backup::restore::closing) closes the scope of an import, and opens it. [`destination`] is how the import's thread reaches it meanwhile.
+//! - [`imports`](rangekv_backup::restore::imports) closes the scope of an import, and opens it. [`destination`] is how the import's thread reaches it meanwhile.
 //! - [`redis`] and [`dynamo`] read the sources. [`spool`] keeps their changes until they are applied, and [`compare`] finds what
 //!   differs afterwards.
 //! - [`cutover`] ends an import from another process.
@@ -25,7 +25,7 @@ pub mod export;
 
 pub use compare::ComparisonResult;
 
-use rangekv_backup::restore::RestoreSite;
+use rangekv_backup::restore::RestoreTarget;
 use rangekv_backup::Error as BackupError;
 use rangekv_model_redis::rdb::file::RdbFileError;
 use rangekv_store::engine::StateEngine;
@@ -195,7 +195,7 @@ impl TransferContext<'_> {
 #[derive(Clone, Copy)]
 pub struct ImportCluster<'a> {
     /// Its stores.
-    pub site: RestoreSite<'a>,
+    pub site: RestoreTarget<'a>,
     /// Who talks to them.
     pub process: &'a TransferContext<'a>,
 }

@@ -24,12 +24,12 @@ const HEADER_BYTES: usize = 12;
 /// A queue of bytes on the disk, between a thread that receives them and one that applies them. One thread writes.
 pub struct Spool {
     directory: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<SpoolState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct SpoolState {
     /// With their lengths, oldest first.
     files: VecDeque<(Arc<File>, u64)>,
     /// Bytes so far that have arrived, and those whose effects are durable.
@@ -130,7 +130,7 @@ impl Spool {
 }
 
 /// The reading end of a spool. A read waits for bytes.
-pub struct Reader {
+pub struct SpoolReader {
     pub spool: Arc<Spool>,
     /// The file that a [peek](Self::peek) has reached. Other reads are in the oldest one.
     peeked: Option<usize>,
@@ -142,15 +142,15 @@ pub struct Reader {
     writer: StopFlag,
 }
 
-impl Reader {
+impl SpoolReader {
     /// An empty spool with its files in `directory`. Its writer heeds `writer`.
-    pub fn new(directory: &Path, writer: StopFlag) -> Reader {
+    pub fn new(directory: &Path, writer: StopFlag) -> SpoolReader {
         let spool = Spool {
             directory: directory.to_owned(),
             state: Mutex::default(),
             changed: Condvar::new(),
         };
-        Reader {
+        SpoolReader {
             spool: Arc::new(spool),
             peeked: None,
             at: 0,
@@ -167,7 +167,8 @@ impl Reader {
 
     /// Whether a read would return at once. If not, it waits up to `time_max` for that.
     pub fn is_ready(&self, time_max: Duration) -> bool {
-        let is_empty = |state: &mut State| state.received == self.mark.bytes && state.end.is_none();
+        let is_empty =
+            |state: &mut SpoolState| state.received == self.mark.bytes && state.end.is_none();
         let mut state = self.spool.state.lock();
         if is_empty(&mut state) && !time_max.is_zero() {
             let changed = &self.spool.changed;
@@ -215,13 +216,13 @@ impl Reader {
     }
 }
 
-impl Drop for Reader {
+impl Drop for SpoolReader {
     fn drop(&mut self) {
         self.writer.set();
     }
 }
 
-impl BufRead for Reader {
+impl BufRead for SpoolReader {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.frame.fill_buf()?.is_empty() && self.next_frame()? {}
         self.frame.fill_buf()
@@ -233,7 +234,7 @@ impl BufRead for Reader {
     }
 }
 
-impl Read for Reader {
+impl Read for SpoolReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let bytes = self.fill_buf()?.read(out)?;
         self.consume(bytes);
@@ -247,7 +248,7 @@ mod tests {
 
     #[test]
     fn bytes_keep_their_order_over_several_files_and_the_error_comes_last() {
-        let mut reader = Reader::new(&std::env::temp_dir(), StopFlag::default());
+        let mut reader = SpoolReader::new(&std::env::temp_dir(), StopFlag::default());
         let (spool, byte) = (reader.spool.clone(), |at: u64| (at % 251) as u8);
         let frames = (0..480).map(|n: u64| n * n * 7 % 800_000);
         let total: u64 = frames.clone().sum();

@@ -1,10 +1,10 @@
 //! The command lines of `rangekv backup` and `rangekv restore`, and a node's flags for backups.
 
-use crate::ctl::args::ClusterArgs;
+use crate::ctl::args::ConnectionArgs;
 use crate::terminal::UsageError;
 use clap::{Args, Subcommand};
 use rangekv_bench::args::parse_duration;
-use rangekv_runtime::backup_io::target::Location;
+use rangekv_runtime::backup_io::target::ArchiveLocation;
 use rangekv_runtime::options::BackupOptions;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,7 +23,7 @@ Exit status: 0 done; 1 refused, or the archive is damaged; 2 wrong command line;
 #[command(after_long_help = AFTER_HELP)]
 pub struct BackupArgs {
     #[command(flatten)]
-    pub common: CommonArgs,
+    pub common: BackupCommonArgs,
 
     #[command(subcommand)]
     pub command: BackupCommand,
@@ -31,7 +31,7 @@ pub struct BackupArgs {
 
 // This is no doc comment: clap would show it as the help of each command that has these flags.
 #[derive(Args, Debug)]
-pub struct CommonArgs {
+pub struct BackupCommonArgs {
     /// File with the archive's key, as from `openssl rand -hex 32`. The first line encrypts. Further lines are older keys
     #[arg(
         long,
@@ -55,26 +55,26 @@ pub enum BackupCommand {
         /// A directory, or s3://BUCKET/PREFIX. It may hold earlier backups of this cluster. Without it, or with the nodes' --backup-to,
         /// the continuous backup makes a new full backup
         #[arg(long, value_name = "TARGET")]
-        to: Option<Location>,
+        to: Option<ArchiveLocation>,
 
         /// Allow a backup without --backup-key under --secure. It holds the secrets of access keys
         #[arg(long, conflicts_with = "backup_key")]
         backup_unencrypted: bool,
 
         #[command(flatten)]
-        cluster: ClusterArgs,
+        cluster: ConnectionArgs,
     },
     /// Show which times can be restored. Needs no cluster
     List {
         /// A directory, or s3://BUCKET/PREFIX
         #[arg(long, value_name = "TARGET")]
-        from: Location,
+        from: ArchiveLocation,
     },
     /// Read all objects, and check their checksums and their order. Needs no cluster
     Verify {
         /// A directory, or s3://BUCKET/PREFIX
         #[arg(long, value_name = "TARGET")]
-        from: Location,
+        from: ArchiveLocation,
 
         /// Also restore the newest point on this machine, and check its keys, items, indexes and the cluster's checksums
         #[arg(long)]
@@ -88,7 +88,7 @@ pub enum BackupCommand {
     Prune {
         /// A directory, or s3://BUCKET/PREFIX
         #[arg(long, value_name = "TARGET")]
-        from: Location,
+        from: ArchiveLocation,
 
         /// How far back restores must still reach, such as 36h or 7d
         #[arg(long, value_name = "DURATION", value_parser = keep)]
@@ -99,7 +99,7 @@ pub enum BackupCommand {
     /// Nodes with --backup-to go on with the archive that they find, or begin a new one.
     Reset {
         #[command(flatten)]
-        cluster: ClusterArgs,
+        cluster: ConnectionArgs,
     },
 }
 
@@ -113,7 +113,7 @@ pub enum BackupCommand {
 pub struct RestoreArgs {
     /// A directory, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "TARGET", required_unless_present = "abort")]
-    pub from: Option<Location>,
+    pub from: Option<ArchiveLocation>,
 
     /// Take the last restore point that is not after this time: 2026-03-01T14:02:59Z, '2026-03-01 14:02:59' or 14:02:59 in
     /// this machine's time zone, '10m ago', or @SECONDS since 1970 [default: the newest point]
@@ -172,10 +172,10 @@ pub struct RestoreArgs {
     pub abort: bool,
 
     #[command(flatten)]
-    pub common: CommonArgs,
+    pub common: BackupCommonArgs,
 
     #[command(flatten)]
-    pub cluster: ClusterArgs,
+    pub cluster: ConnectionArgs,
 }
 
 /// Accepts the number of a Redis database.
@@ -234,7 +234,7 @@ pub fn bucket(typed: &str) -> Result<(String, String), String> {
     if name.is_empty() || !name.chars().all(is_allowed) {
         return Err("expected the name of a bucket, or NAME=TARGET".into());
     }
-    target.parse::<Location>()?;
+    target.parse::<ArchiveLocation>()?;
     Ok((name.to_owned(), target))
 }
 
@@ -253,7 +253,7 @@ impl ContinuousBackupArgs {
             return Ok(None);
         };
         let invalid = |why| UsageError(format!("--backup-to '{target}': {why}"));
-        target.parse::<Location>().map_err(invalid)?;
+        target.parse::<ArchiveLocation>().map_err(invalid)?;
         let has_key = self.backup_key.is_some();
         check_encrypted(is_secure, has_key, self.backup_unencrypted)?;
         Ok(Some(BackupOptions {

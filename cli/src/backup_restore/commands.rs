@@ -1,8 +1,8 @@
 //! Carries out `rangekv backup` and `rangekv restore`, and prints their results.
 
-use super::args::{self, BackupArgs, BackupCommand, CommonArgs, RestoreArgs};
+use super::args::{self, BackupArgs, BackupCommand, BackupCommonArgs, RestoreArgs};
 use super::progress::ProgressDisplay;
-use crate::ctl::args::ClusterArgs;
+use crate::ctl::args::ConnectionArgs;
 use crate::ctl::table::{bytes, duration, table};
 use crate::import_export::terminal::finish;
 use crate::terminal::UsageError;
@@ -23,7 +23,7 @@ use rangekv_proto::StoreId;
 use rangekv_router_dynamo::request::check_table_name;
 use rangekv_router_dynamo::table::layout;
 use rangekv_runtime::backup_io::remote::RemoteCluster;
-use rangekv_runtime::backup_io::target::{self, Location};
+use rangekv_runtime::backup_io::target::{self, ArchiveLocation};
 use rangekv_runtime::backup_io::world::TokioEnvironment;
 use rangekv_runtime::clock;
 use rangekv_runtime::with_causes;
@@ -94,7 +94,10 @@ pub fn restore(args: &RestoreArgs) -> ExitCode {
     }
 }
 
-fn run(common: &CommonArgs, command: impl Future<Output = Result<Report, Error>>) -> ExitCode {
+fn run(
+    common: &BackupCommonArgs,
+    command: impl Future<Output = Result<Report, Error>>,
+) -> ExitCode {
     // The connections have a thread of their own, since this one compresses.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -110,14 +113,17 @@ fn run(common: &CommonArgs, command: impl Future<Output = Result<Report, Error>>
     finish(common.json, report.map(Into::into).map_err(Into::into))
 }
 
-pub(crate) fn open(common: &CommonArgs, location: &Location) -> Result<Archive, Error> {
+pub(crate) fn open(
+    common: &BackupCommonArgs,
+    location: &ArchiveLocation,
+) -> Result<Archive, Error> {
     let keys = target::keys(common.backup_key.as_deref()).map_err(Error::Refused)?;
     let (target, json) = (location.open().map_err(Error::Refused)?, common.json);
     let warn = move |warning| ProgressDisplay::new("", json).warn(&warning);
     Ok(Archive::new(Rc::new(target), keys).with_warnings(warn))
 }
 
-pub(crate) fn connect(cluster: &ClusterArgs) -> Result<RemoteCluster, Error> {
+pub(crate) fn connect(cluster: &ConnectionArgs) -> Result<RemoteCluster, Error> {
     let (login, endpoints) = (cluster.log_in(), cluster.endpoints());
     let login = login.map_err(|error| Error::Refused(with_causes(&error)))?;
     Ok(RemoteCluster::new(login, endpoints, cluster.timeout))
@@ -230,9 +236,9 @@ async fn renew(remote: &RemoteCluster, display: &ProgressDisplay) -> Result<Repo
 }
 
 async fn create(
-    common: &CommonArgs,
-    to: Option<&Location>,
-    cluster: &ClusterArgs,
+    common: &BackupCommonArgs,
+    to: Option<&ArchiveLocation>,
+    cluster: &ConnectionArgs,
 ) -> Result<Report, Error> {
     let (remote, began) = (Rc::new(connect(cluster)?), Instant::now());
     let description = log_shipper::describe(&*remote).await?;
@@ -270,7 +276,7 @@ async fn create(
 }
 
 /// The times that can be restored, what they need, and what is lost.
-fn contents_report(from: &Location, contents: &ArchiveContents) -> Report {
+fn contents_report(from: &ArchiveLocation, contents: &ArchiveContents) -> Report {
     let (index, now_ms) = (&contents.newest.object, clock::wall_ms());
     let mut runs: Vec<Window> = Vec::new();
     for window in &contents.windows {
@@ -354,7 +360,7 @@ fn contents_report(from: &Location, contents: &ArchiveContents) -> Report {
     (text, json)
 }
 
-async fn list(common: &CommonArgs, from: &Location) -> Result<Report, Error> {
+async fn list(common: &BackupCommonArgs, from: &ArchiveLocation) -> Result<Report, Error> {
     let contents = open(common, from)?.contents().await?;
     let mut deletions = contents.newest.object.deletions.clone();
     let oldest = contents.listing.keys().next();
@@ -368,7 +374,11 @@ async fn list(common: &CommonArgs, from: &Location) -> Result<Report, Error> {
     Ok((text, json))
 }
 
-async fn prune(common: &CommonArgs, from: &Location, keep: Duration) -> Result<Report, Error> {
+async fn prune(
+    common: &BackupCommonArgs,
+    from: &ArchiveLocation,
+    keep: Duration,
+) -> Result<Report, Error> {
     let archive = open(common, from)?;
     let display = ProgressDisplay::new("checking what stays", common.json);
     let now_ms = clock::wall_ms();
@@ -387,7 +397,7 @@ async fn prune(common: &CommonArgs, from: &Location, keep: Duration) -> Result<R
     Ok((format!("{text}\n{left}"), json))
 }
 
-async fn reset(cluster: &ClusterArgs) -> Result<Report, Error> {
+async fn reset(cluster: &ConnectionArgs) -> Result<Report, Error> {
     let remote = connect(cluster)?;
     let site = remote.site();
     site.describe().await?;
@@ -398,7 +408,10 @@ async fn reset(cluster: &ClusterArgs) -> Result<Report, Error> {
 }
 
 /// Reads the backups of tables. Returns the ids of the sound ones, and of those that have no restore point.
-async fn verify_tables(common: &CommonArgs, from: &Location) -> Result<[Vec<String>; 2], Error> {
+async fn verify_tables(
+    common: &BackupCommonArgs,
+    from: &ArchiveLocation,
+) -> Result<[Vec<String>; 2], Error> {
     let target = from.open().map_err(Error::Refused)?;
     let (mut sound, mut incomplete) = (Vec::new(), Vec::new());
     for id in target.table_backups().await.map_err(Error::Target)? {
@@ -415,8 +428,8 @@ async fn verify_tables(common: &CommonArgs, from: &Location) -> Result<[Vec<Stri
 
 /// With a directory for the `scratch` engine, the check is deep.
 async fn verify(
-    common: &CommonArgs,
-    from: &Location,
+    common: &BackupCommonArgs,
+    from: &ArchiveLocation,
     scratch: Option<&Path>,
 ) -> Result<Report, Error> {
     let archive = open(common, from)?;

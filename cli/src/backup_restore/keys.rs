@@ -5,8 +5,8 @@ use super::commands::Report;
 use super::progress::ProgressDisplay;
 use crate::import_export::terminal::with_scratch;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::restore::keys::{KeyRestore, KeyState};
-use rangekv_backup::restore::RestoreSite;
+use rangekv_backup::restore::keys::{KeyRestore, KeyRestoreState};
+use rangekv_backup::restore::RestoreTarget;
 use rangekv_backup::{time_text, Error};
 use rangekv_transfer::ProgressUnit;
 use serde_json::json;
@@ -16,9 +16,9 @@ use std::io::{stdin, IsTerminal};
 /// So many of the keys that would be overwritten are named.
 const NAMED_MAX: u64 = 20;
 
-/// Keys by [`KeyState`].
+/// Keys by [`KeyRestoreState`].
 #[derive(Clone, Copy, Default, serde::Serialize)]
-struct KeyStateCounts {
+struct KeyRestoreCounts {
     expired: u64,
     same: u64,
     missing: u64,
@@ -28,20 +28,20 @@ struct KeyStateCounts {
     failed: u64,
 }
 
-impl KeyStateCounts {
-    fn add(&mut self, name: &[u8], state: &KeyState, display: &ProgressDisplay) {
+impl KeyRestoreCounts {
+    fn add(&mut self, name: &[u8], state: &KeyRestoreState, display: &ProgressDisplay) {
         let differs = (self.different < NAMED_MAX).then_some("differs from the backup");
         let (count, note) = match state {
-            KeyState::Expired => (&mut self.expired, None),
-            KeyState::Same => (&mut self.same, None),
-            KeyState::Missing => (&mut self.missing, None),
-            KeyState::Different => (&mut self.different, differs),
-            KeyState::Restored => (&mut self.restored, None),
-            KeyState::Changed => (
+            KeyRestoreState::Expired => (&mut self.expired, None),
+            KeyRestoreState::Same => (&mut self.same, None),
+            KeyRestoreState::Missing => (&mut self.missing, None),
+            KeyRestoreState::Different => (&mut self.different, differs),
+            KeyRestoreState::Restored => (&mut self.restored, None),
+            KeyRestoreState::Changed => (
                 &mut self.changed,
                 Some("was written meanwhile, or a field has expired: it stays"),
             ),
-            KeyState::Failed(why) => (&mut self.failed, Some(&why[..])),
+            KeyRestoreState::Failed(why) => (&mut self.failed, Some(&why[..])),
         };
         *count += 1;
         if let Some(note) = note {
@@ -49,7 +49,7 @@ impl KeyStateCounts {
             let json = json!({ "key": key, "note": note });
             display.say(&format!("'{key}': {note}"), &json);
         }
-        if *state == KeyState::Restored {
+        if *state == KeyRestoreState::Restored {
             display.set(self.restored, self.missing + self.different);
         }
     }
@@ -58,11 +58,11 @@ impl KeyStateCounts {
 /// Restores the keys that `args` name, from the first of `databases` into the second.
 pub fn restore(
     args: &RestoreArgs,
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     (archive, at_ms): (&Archive, Option<u64>),
     databases: (u8, u8),
 ) -> Result<Report, Error> {
-    let (counts, is_json) = (RefCell::new(KeyStateCounts::default()), args.common.json);
+    let (counts, is_json) = (RefCell::new(KeyRestoreCounts::default()), args.common.json);
     let display = ProgressDisplay::counting("restoring", ProgressUnit::Keys, is_json);
     let done = with_scratch(args.scratch.as_deref(), |scratch| {
         let keys = KeyRestore {
@@ -108,7 +108,7 @@ pub fn restore(
 }
 
 /// Whether keys are overwritten.
-async fn decide(args: &RestoreArgs, found: KeyStateCounts) -> Result<bool, Error> {
+async fn decide(args: &RestoreArgs, found: KeyRestoreCounts) -> Result<bool, Error> {
     let refuse = |why: &str| Err(Error::Refused(format!("{why}. Nothing was changed")));
     let (missing, different) = (found.missing, found.different);
     if missing + different + found.same + found.expired == 0 {

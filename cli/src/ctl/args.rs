@@ -1,6 +1,6 @@
 //! The command line of `rangekv ctl` and `rangekv probe`.
 
-use super::keys::KeyCommand;
+use super::access_keys::KeyCommand;
 use super::login::LoginArgs;
 use super::recover::RecoverCommand;
 use crate::container::{check_only_local_node, local_node};
@@ -24,7 +24,7 @@ use std::time::Duration;
 pub struct CtlArgs {
     /// How to reach the cluster.
     #[command(flatten)]
-    pub cluster: ClusterArgs,
+    pub cluster: ConnectionArgs,
 
     /// Print JSON instead of tables.
     #[arg(long, global = true)]
@@ -37,7 +37,7 @@ pub struct CtlArgs {
 
 // How a command finds a cluster. This is no doc comment: clap would show it as the help of each such command.
 #[derive(Args, Debug)]
-pub struct ClusterArgs {
+pub struct ConnectionArgs {
     /// gRPC addresses of any of the cluster's stores. If one does not answer, the next is asked.
     /// If none answers, all are asked again at intervals that grow from 100 ms to 2 s.
     /// Required if a demo runs beside the systemd unit's node
@@ -61,7 +61,7 @@ pub struct ClusterArgs {
     pub timeout: Duration,
 }
 
-impl ClusterArgs {
+impl ConnectionArgs {
     /// The addresses that were given, else that of this machine's node.
     pub fn endpoints(&self) -> Vec<String> {
         if self.endpoints.is_empty() {

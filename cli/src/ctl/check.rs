@@ -1,16 +1,18 @@
 //! `rangekv ctl range check`: its result for people.
 
 use super::table::{bytes, name, StoreNameMap};
-use rangekv_node::consistency::record::{ConsistencyCheck, FindingState, ReplicaFinding};
+use rangekv_node::consistency::record::{ConsistencyCheck, ReplicaFault, ReplicaFaultState};
 
 /// A line for each finding and each range that was left out, then the sum.
 pub fn render(check: &ConsistencyCheck, names: &StoreNameMap) -> String {
-    let line = |it: &ReplicaFinding| {
+    let line = |it: &ReplicaFault| {
         let store = name(names, it.store);
         let state = match it.state {
-            FindingState::Open => format!("that is NOT mended, and waits for {}", it.waits_for),
-            FindingState::Replaced => "it was replaced".into(),
-            FindingState::Gone => "that is no longer so".into(),
+            ReplicaFaultState::Open => {
+                format!("that is NOT mended, and waits for {}", it.waits_for)
+            }
+            ReplicaFaultState::Replaced => "it was replaced".into(),
+            ReplicaFaultState::Gone => "that is no longer so".into(),
         };
         format!(
             "range {}: the replica on {store} {}; {state}\n  {}\n",

@@ -3,7 +3,7 @@
 use anyhow::{ensure, Context};
 use clap::Args;
 use rangekv_net::dial::Dialer;
-use rangekv_net::tls::Tls;
+use rangekv_net::tls::TlsContext;
 use rangekv_runtime::secure::dir::SecureDir;
 use rangekv_runtime::secure::login::ClientCredentials;
 use std::path::PathBuf;
@@ -58,7 +58,7 @@ impl LoginArgs {
             _ if authorization.is_some() => None,
             _ => dir.usual_stem()?,
         };
-        let tls = Tls::new(dir.pem(stem.as_deref())?.parse()?, false);
+        let tls = TlsContext::new(dir.pem(stem.as_deref())?.parse()?, false);
         Ok(ClientCredentials {
             dialer: Dialer::new(Some(tls)),
             authorization,

@@ -4,11 +4,11 @@
 //! What both sides say to each other is [`rangekv_node::admin::wire`]. [`recover`] asks nobody: it works on the
 //! directories of stores that don't run.
 
+mod access_keys;
 pub mod args;
 mod check;
 mod client;
-mod keys;
-mod load;
+mod load_tables;
 pub mod login;
 mod report;
 pub mod table;

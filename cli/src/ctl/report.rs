@@ -5,7 +5,7 @@
 use super::table::{self, StoreNameMap};
 use flate2::write::GzEncoder;
 use futures::future::join_all;
-use rangekv_node::admin::wire::NodeReport;
+use rangekv_node::admin::wire::NodeDiagnostics;
 use rangekv_node::admin::wire::{ClusterOverview, CtlCommand};
 use std::future::Future;
 use std::io;
@@ -44,7 +44,8 @@ where
     for (store, report) in stores.iter().zip(reports) {
         let is_special = |it: char| !it.is_ascii_alphanumeric();
         let folder = format!("{}-{}", store.id, store.name.replace(is_special, "_"));
-        match report.and_then(|json| serde_json::from_str::<NodeReport>(&json).map_err(unexpected))
+        match report
+            .and_then(|json| serde_json::from_str::<NodeDiagnostics>(&json).map_err(unexpected))
         {
             Ok(report) => {
                 files.push((format!("{folder}/about.txt"), report.about));

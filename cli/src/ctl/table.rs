@@ -1,6 +1,6 @@
 //! Answers as tables for people.
 
-use super::load;
+use super::load_tables;
 use comfy_table::{presets, CellAlignment, ContentArrangement, Table};
 use rangekv_backup::time_text;
 use rangekv_model_redis::layout::keys;
@@ -10,7 +10,7 @@ use rangekv_node::admin::wire::{
     JobProgress, LeaderTransferSummary, MemberChangeReply, MoveProgress, OperatorInfo,
     PlacementReason, PromotionProgress, RaftState, RangeDetail, RangeInfo, ReplicaInfo,
     ReplicaState, SchedulerInfo, SecretKey, Setting, SplitSummary, StoreDetail, StoreInfo,
-    VersionBlocker,
+    UpgradeBlocker,
 };
 use rangekv_proto::hex::unhex;
 use serde_json::from_str as parse;
@@ -34,9 +34,9 @@ pub fn render(
             let ranges = ranges(&all.ranges, names);
             format!("{}\n\n{ranges}", status(&all.status, names))
         }
-        CtlCommand::Timeline => load::timeline(&parse(json)?),
-        CtlCommand::HotKeys { largest } => load::hot_keys(&parse(json)?, *largest),
-        CtlCommand::Clients => load::clients(&parse(json)?),
+        CtlCommand::Timeline => load_tables::timeline(&parse(json)?),
+        CtlCommand::HotKeys { largest } => load_tables::hot_keys(&parse(json)?, *largest),
+        CtlCommand::Clients => load_tables::clients(&parse(json)?),
         CtlCommand::NodeReport { .. }
         | CtlCommand::NodeClients
         | CtlCommand::NodeTenants
@@ -99,7 +99,7 @@ pub fn render(
         CtlCommand::JobList => jobs(parse(json)?, names),
         CtlCommand::JobCancel { .. } => jobs(vec![parse(json)?], names),
         CtlCommand::SchedulerList => schedulers(&parse::<Vec<SchedulerInfo>>(json)?),
-        CtlCommand::DatabaseList => load::tenants(&parse(json)?),
+        CtlCommand::DatabaseList => load_tables::tenants(&parse(json)?),
         CtlCommand::DatabaseSet { database, .. } => format!("database {database} is configured"),
         CtlCommand::UserSet { user, .. } => format!("the limits of {user} are set, for each node"),
         CtlCommand::UserResetDefault => "the user default is as in a new cluster".into(),
@@ -130,7 +130,7 @@ fn status(status: &ClusterStatus, names: &StoreNameMap) -> String {
         Some(store) => format!("led by {}", name(names, store)),
         None => "does not answer".into(),
     };
-    let named = |held: &VersionBlocker| format!("{} ({})", name(names, held.store), held.why);
+    let named = |held: &UpgradeBlocker| format!("{} ({})", name(names, held.store), held.why);
     let held_back = Vec::from_iter(status.version_held_back.iter().map(named));
     let held_back = match &held_back[..] {
         [] => String::new(),
@@ -673,7 +673,7 @@ mod tests {
                 remedy: "start it".into(),
             }],
             cluster_version: 1,
-            version_held_back: vec![VersionBlocker {
+            version_held_back: vec![UpgradeBlocker {
                 store: 3,
                 why: "it has not been heard".into(),
             }],

@@ -1,12 +1,12 @@
 //! The command lines of `rangekv import` and `rangekv export`.
 
-use crate::backup_restore::args::{database, CommonArgs};
-use crate::ctl::args::ClusterArgs;
+use crate::backup_restore::args::{database, BackupCommonArgs};
+use crate::ctl::args::ConnectionArgs;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, Subcommand};
 use rangekv_bench::args::parse_duration;
-use rangekv_model_redis::rdb::Dialect;
-use rangekv_runtime::backup_io::target::Location;
+use rangekv_model_redis::rdb::RdbDialect;
+use rangekv_runtime::backup_io::target::ArchiveLocation;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -69,10 +69,10 @@ pub struct ImportArgs {
     pub renamed: Option<String>,
 
     #[command(flatten)]
-    pub redis: RedisArgs,
+    pub redis: RedisImportArgs,
 
     #[command(flatten)]
-    pub dynamo: DynamoArgs,
+    pub dynamo: DynamoImportArgs,
 
     /// Where to keep temporary files. Following a Redis takes as much space as its data [default: the directory for temporary files]
     #[arg(long, value_name = "DIR")]
@@ -83,7 +83,7 @@ pub struct ImportArgs {
     pub json: bool,
 
     #[command(flatten)]
-    pub cluster: ClusterArgs,
+    pub cluster: ConnectionArgs,
 
     #[command(subcommand)]
     pub command: Option<ImportCommand>,
@@ -91,7 +91,7 @@ pub struct ImportArgs {
 
 // This is no doc comment: clap would show it as the command's help.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
-pub struct RedisArgs {
+pub struct RedisImportArgs {
     /// Import only this database, and no functions. The other databases of RangeKV serve meanwhile
     #[arg(long, value_name = "N", value_parser = database, help_heading = REDIS)]
     pub database: Option<u8>,
@@ -119,7 +119,7 @@ pub struct RedisArgs {
 
 // This is no doc comment, as above.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
-pub struct DynamoArgs {
+pub struct DynamoImportArgs {
     /// The URL of another server than Amazon's
     #[arg(long, value_name = "URL", help_heading = DYNAMO)]
     pub source_endpoint: Option<String>,
@@ -141,7 +141,7 @@ pub enum ImportCommand {
     /// applications to RangeKV meanwhile. DynamoDB can't be paused, so stop its writers first.
     Cutover {
         #[command(flatten)]
-        which: ImportFilterArgs,
+        which: ImportJobSelector,
 
         /// How long Redis stays paused when RangeKV is open. `CLIENT UNPAUSE` ends that
         #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
@@ -164,12 +164,12 @@ pub enum ImportCommand {
         source_lost: bool,
     },
     /// Give up imports: remove what they have loaded, and open their destinations
-    Abort(ImportFilterArgs),
+    Abort(ImportJobSelector),
 }
 
 // This is no doc comment, as above.
 #[derive(Args, Debug)]
-pub struct ImportFilterArgs {
+pub struct ImportJobSelector {
     /// Only the import into this Redis database [default: all imports]
     #[arg(long, value_name = "N", value_parser = database)]
     pub database: Option<u8>,
@@ -199,7 +199,7 @@ pub struct ExportArgs {
         default_value = "redis-7.2",
         value_parser = dialect_parser()
     )]
-    pub reader: Dialect,
+    pub reader: RdbDialect,
 
     /// Write only this database
     #[arg(long, value_name = "N", value_parser = database, conflicts_with = "table")]
@@ -215,11 +215,11 @@ pub struct ExportArgs {
 
     /// Where the table's files go: a directory, or s3://BUCKET/PREFIX. They lie in AWSDynamoDB/ID/ there
     #[arg(long, value_name = "TARGET", conflicts_with = "rdb")]
-    pub to: Option<Location>,
+    pub to: Option<ArchiveLocation>,
 
     /// Read this backup, not the cluster: a directory, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "TARGET")]
-    pub from: Option<Location>,
+    pub from: Option<ArchiveLocation>,
 
     /// Take the last restore point that is not after this time, as in `rangekv restore` [default: the newest point]
     #[arg(long, value_name = "TIME", requires = "from", value_parser = |typed: &str| crate::backup_restore::times::parse(typed, &chrono::Local::now()))]
@@ -234,26 +234,26 @@ pub struct ExportArgs {
     pub job: Option<String>,
 
     #[command(flatten)]
-    pub common: CommonArgs,
+    pub common: BackupCommonArgs,
 
     #[command(flatten)]
-    pub cluster: ClusterArgs,
+    pub cluster: ConnectionArgs,
 }
 
 /// Accepts the values of `--for`.
-fn dialect_parser() -> impl TypedValueParser<Value = Dialect> {
+fn dialect_parser() -> impl TypedValueParser<Value = RdbDialect> {
     let all = [
-        ("redis-6.2", Dialect::Redis6_2),
-        ("redis-7.0", Dialect::Redis7_0),
-        ("redis-7.2", Dialect::Redis7_2),
-        ("redis-7.4", Dialect::Redis7_4),
-        ("redis-8.8", Dialect::Redis8_8),
-        ("valkey-9", Dialect::Valkey9),
+        ("redis-6.2", RdbDialect::Redis6_2),
+        ("redis-7.0", RdbDialect::Redis7_0),
+        ("redis-7.2", RdbDialect::Redis7_2),
+        ("redis-7.4", RdbDialect::Redis7_4),
+        ("redis-8.8", RdbDialect::Redis8_8),
+        ("valkey-9", RdbDialect::Valkey9),
     ];
-    let alias = |dialect| (dialect == Dialect::Redis7_2).then_some("valkey-8");
+    let alias = |dialect| (dialect == RdbDialect::Redis7_2).then_some("valkey-8");
     let values = all.map(|(name, dialect)| PossibleValue::new(name).aliases(alias(dialect)));
     PossibleValuesParser::new(values).map(move |name| {
         let found = all.iter().find(|it| it.0 == name);
-        found.map_or(Dialect::Redis7_2, |it| it.1)
+        found.map_or(RdbDialect::Redis7_2, |it| it.1)
     })
 }

@@ -11,9 +11,9 @@ use rangekv_backup::archive::{Archive, EncryptionKeys};
 use rangekv_backup::time_text;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_router_dynamo::transfers::{new_id, ExportOutput};
-use rangekv_runtime::backup_io::target::Location;
+use rangekv_runtime::backup_io::target::ArchiveLocation;
 use rangekv_runtime::clock;
-use rangekv_transfer::export::{PointExport, RdbScope};
+use rangekv_transfer::export::{RdbScope, RestorePointExport};
 use rangekv_transfer::{Error, ProgressUnit, Result, ScratchSpace, TransferContext};
 use rustix::process::{set_parent_process_death_signal, Signal};
 use serde_json::json;
@@ -33,7 +33,7 @@ pub fn export(args: &ExportArgs) -> ExitCode {
         let file = args.rdb.as_deref().map(beside).transpose()?;
         let file = args.rdb.as_deref().zip(file);
         let mut to = args.to.clone();
-        if let (Some(Location::S3 { prefix, .. }), None) = (&mut to, &args.job) {
+        if let (Some(ArchiveLocation::S3 { prefix, .. }), None) = (&mut to, &args.job) {
             // Manifests name files by their whole keys.
             *prefix = Default::default();
         }
@@ -41,7 +41,7 @@ pub fn export(args: &ExportArgs) -> ExitCode {
         let bucket = bucket.map_err(Error::Refused)?;
         with_scratch(args.scratch.as_deref(), |scratch| {
             let archive = archive(args, scratch, process)?;
-            let export = PointExport::of(&archive, args.at, scratch, process)?;
+            let export = RestorePointExport::of(&archive, args.at, scratch, process)?;
             let (mut text, mut json) = match (file, bucket.zip(to).zip(args.table.as_deref())) {
                 (Some((path, file)), _) => rdb(args, &export, path, file)?,
                 (_, Some(((bucket, to), name))) => {
@@ -96,7 +96,8 @@ fn archive(
         }
         return Ok(Rc::new(archive));
     }
-    let location = Location::Directory(std::path::absolute(scratch.directory.join("archive"))?);
+    let location =
+        ArchiveLocation::Directory(std::path::absolute(scratch.directory.join("archive"))?);
     let target = location.open().map_err(Error::Refused)?;
     let secret = BASE64_STANDARD.encode(rand::random::<[u8; 32]>());
     let keys = EncryptionKeys::parse(secret.as_bytes()).map_err(Error::Refused)?;
@@ -114,7 +115,7 @@ fn archive(
 
 fn rdb(
     args: &ExportArgs,
-    export: &PointExport<'_>,
+    export: &RestorePointExport<'_>,
     path: &Path,
     mut file: NamedTempFile,
 ) -> Result<Report> {
@@ -157,7 +158,7 @@ fn output(args: &ExportArgs) -> Result<ExportOutput> {
         return ExportOutput::of(&job).map_err(|error| Error::Refused(error.message));
     }
     let (bucket, prefix) = match &args.to {
-        Some(Location::S3 { bucket, prefix, .. }) => (bucket.clone(), prefix.to_string()),
+        Some(ArchiveLocation::S3 { bucket, prefix, .. }) => (bucket.clone(), prefix.to_string()),
         _ => Default::default(),
     };
     let started_ms = clock::wall_ms();

@@ -1,16 +1,18 @@
 //! Carries out `rangekv import`, and words its results.
 
-use super::args::{DynamoArgs, ImportArgs, ImportCommand, ImportFilterArgs, RedisArgs};
+use super::args::{
+    DynamoImportArgs, ImportArgs, ImportCommand, ImportJobSelector, RedisImportArgs,
+};
 use super::terminal::{run, with_scratch, TransferReport};
 use crate::backup_restore::args;
 use crate::backup_restore::commands::{connect, new_uuid, Report};
 use crate::ctl::table::duration;
 use crate::terminal::UsageError;
-use rangekv_backup::restore::closing::{self, ImportSelection};
+use rangekv_backup::restore::imports::{self, ImportSelection};
 use rangekv_proto::backup::Cutover;
 use rangekv_router_dynamo::request::{check_table_name, table_of_arn};
 use rangekv_transfer::redis::address::{without_password, RedisUrl};
-use rangekv_transfer::redis::{Options, RedisSource, SourceCounts, SourceServer, TlsFiles};
+use rangekv_transfer::redis::{Options, RedisImportCounts, RedisSource, SourceServer, TlsFiles};
 use rangekv_transfer::{
     cutover, dynamo, redis, ComparisonResult, ImportCluster, Result, ScratchSpace,
 };
@@ -21,7 +23,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 /// What the command line asks for.
-enum ImportPlan<'a> {
+enum ImportAction<'a> {
     Command(&'a ImportCommand),
     Redis(RedisSource, Options),
     /// The table's names in the source, and here.
@@ -42,30 +44,30 @@ pub fn import(args: &ImportArgs) -> ExitCode {
         };
         let scratch = args.scratch.as_deref();
         match plan {
-            ImportPlan::Command(command) => end(cluster, command).map(TransferReport::from),
-            ImportPlan::Redis(source, options) => with_scratch(scratch, |scratch| {
-                let run = redis::RedisTransfer {
+            ImportAction::Command(command) => end(cluster, command).map(TransferReport::from),
+            ImportAction::Redis(source, options) => with_scratch(scratch, |scratch| {
+                let run = redis::RedisImporter {
                     source: &source,
                     options: &options,
                     scratch,
                 };
                 from_redis(args, cluster, &run)
             }),
-            ImportPlan::Table(name, new_name) => with_scratch(scratch, |scratch| {
+            ImportAction::Table(name, new_name) => with_scratch(scratch, |scratch| {
                 from_table(args, cluster, (name, new_name), scratch)
             }),
         }
     })
 }
 
-fn plan(args: &ImportArgs) -> Result<ImportPlan<'_>, String> {
-    let has_redis_flags = args.redis != RedisArgs::default();
-    let has_dynamo_flags = args.dynamo != DynamoArgs::default();
+fn plan(args: &ImportArgs) -> Result<ImportAction<'_>, String> {
+    let has_redis_flags = args.redis != RedisImportArgs::default();
+    let has_dynamo_flags = args.dynamo != DynamoImportArgs::default();
     let has_mode = args.follow || args.check || args.compare;
     let has_flags = has_redis_flags || has_dynamo_flags || has_mode;
     let typed = match (&args.source, &args.command) {
         (Some(source), None) => source,
-        (None, Some(command)) if !has_flags => return Ok(ImportPlan::Command(command)),
+        (None, Some(command)) if !has_flags => return Ok(ImportAction::Command(command)),
         _ => {
             let why = "`cutover` and `abort` take no source, and their flags stand behind them";
             return Err(why.into());
@@ -81,7 +83,7 @@ fn plan(args: &ImportArgs) -> Result<ImportPlan<'_>, String> {
         let check =
             |name| check_table_name(name).map_err(|error| format!("'{name}': {}", error.message));
         let name = check(table_of_arn(table))?;
-        return Ok(ImportPlan::Table(name, check(renamed.unwrap_or(name))?));
+        return Ok(ImportAction::Table(name, check(renamed.unwrap_or(name))?));
     }
     if has_dynamo_flags {
         return Err(format!(
@@ -116,10 +118,10 @@ fn plan(args: &ImportArgs) -> Result<ImportPlan<'_>, String> {
         skips: flags.skip_unsupported,
         compares: !args.no_compare,
     };
-    Ok(ImportPlan::Redis(source, options))
+    Ok(ImportAction::Redis(source, options))
 }
 
-fn server(mut address: RedisUrl, args: &RedisArgs) -> Result<SourceServer, String> {
+fn server(mut address: RedisUrl, args: &RedisImportArgs) -> Result<SourceServer, String> {
     let is_set = |it: &Vec<u8>| !it.is_empty();
     let variable = |name| var_os(name).map(OsStringExt::into_vec).filter(is_set);
     if let Some(password) = variable("RANGEKV_SOURCE_PASSWORD") {
@@ -145,14 +147,14 @@ fn server(mut address: RedisUrl, args: &RedisArgs) -> Result<SourceServer, Strin
 }
 
 fn end(cluster: ImportCluster<'_>, command: &ImportCommand) -> Result<Report> {
-    let chosen = |which: &ImportFilterArgs| match (which.database, &which.table) {
+    let chosen = |which: &ImportJobSelector| match (which.database, &which.table) {
         (Some(db), _) => ImportSelection::Database(db),
         (_, Some(table)) => ImportSelection::Table(table.clone()),
         _ => ImportSelection::All,
     };
     match *command {
         ImportCommand::Abort(ref which) => {
-            let sources = cluster.wait(closing::abort(cluster.site, &chosen(which)))?;
+            let sources = cluster.wait(imports::abort(cluster.site, &chosen(which)))?;
             let line = |source| {
                 format!("the import from {source} is given up: what it had loaded is removed")
             };
@@ -190,7 +192,7 @@ fn end(cluster: ImportCluster<'_>, command: &ImportCommand) -> Result<Report> {
             let done = cutover::cut_over(cluster, &chosen(which), &wanted, wait)?;
             let line = |source| format!("RangeKV has all data of {source}, and is open.");
             let mut lines = Vec::from_iter(done.iter().map(|it| line(&it.what)));
-            let is_paused = !writes_stopped && pause_ms > 0 && done.iter().any(closing::is_redis);
+            let is_paused = !writes_stopped && pause_ms > 0 && done.iter().any(imports::is_redis);
             lines.push(
                 "Point your applications to it now: a write to the source no longer arrives here."
                     .into(),
@@ -253,9 +255,9 @@ fn imported(
 fn from_redis(
     args: &ImportArgs,
     cluster: ImportCluster<'_>,
-    run: &redis::RedisTransfer<'_>,
+    run: &redis::RedisImporter<'_>,
 ) -> Result<TransferReport> {
-    let counted = |it: SourceCounts| {
+    let counted = |it: RedisImportCounts| {
         let (keys, libraries, commands) = (it.keys, it.libraries, it.commands);
         let mut text = format!("{keys} keys");
         text.extend((libraries > 0).then(|| format!(", {libraries} libraries of functions")));
@@ -270,7 +272,7 @@ fn from_redis(
     }
     if args.check {
         let tally = run.check(cluster)?;
-        let (text, json) = counted(SourceCounts {
+        let (text, json) = counted(RedisImportCounts {
             skipped: 0,
             ..tally
         });
@@ -305,7 +307,7 @@ fn from_table(
     let flags = &args.dynamo;
     let (endpoint, region) = (&flags.source_endpoint, &flags.source_region);
     let client = dynamo::Client::new(endpoint.as_deref(), region.as_deref())?;
-    let run = dynamo::DynamoTransfer {
+    let run = dynamo::DynamoImporter {
         client: &client,
         name,
         new_name,

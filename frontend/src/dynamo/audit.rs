@@ -3,7 +3,7 @@
 use rangekv_net::audit::{self, AuditOutcome, Entry};
 use rangekv_router_dynamo::access::{table_of, RequestPermissions};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
-use rangekv_router_dynamo::request::Parameters;
+use rangekv_router_dynamo::request::RequestParams;
 use std::net::SocketAddr;
 
 const CHANGES: [&str; 13] = [
@@ -54,7 +54,7 @@ pub fn record(
 ) {
     let table = || {
         let json = serde_json::from_slice(json).ok()?;
-        let mut object = table_of(operation, &Parameters::of(&json).ok()?).ok()??;
+        let mut object = table_of(operation, &RequestParams::of(&json).ok()?).ok()??;
         for pointer in PLACES {
             if let Some(place) = json.pointer(pointer).and_then(|it| it.as_str()) {
                 // Cut, so that a long parameter can't push another one out of the line.

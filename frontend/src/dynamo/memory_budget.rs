@@ -11,17 +11,17 @@ use rangekv_router_dynamo::error::{DynamoError, Exception};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The memory budget of all requests of a node together.
-pub struct ParseBudget {
+pub struct RequestMemoryBudget {
     bytes: usize,
     /// A permit for each byte.
     free: Semaphore,
 }
 
-impl ParseBudget {
+impl RequestMemoryBudget {
     /// A budget of so many bytes.
     pub fn new(bytes: u32) -> Self {
         let (bytes, free) = (bytes as usize, Semaphore::new(bytes as usize));
-        ParseBudget { bytes, free }
+        RequestMemoryBudget { bytes, free }
     }
 
     /// Waits until the budget covers `json`. Fails if it can never fit, if others hold the budget for too long, or if
@@ -60,7 +60,7 @@ mod tests {
 
     #[tokio::test]
     async fn objects_count_and_text_that_looks_like_them_does_not() {
-        let memory_budget = ParseBudget::new(1 << 20);
+        let memory_budget = RequestMemoryBudget::new(1 << 20);
         let objects = format!("[{}0]", r#"{"":0},"#.repeat(2_000));
         assert!(memory_budget.take(objects.as_bytes()).await.is_err());
         let text = serde_json::to_vec(&objects).unwrap();

@@ -4,7 +4,7 @@
 //! since the header `X-Amz-Target` names the operation, and no HTML form can send it.
 
 use super::compression::{self, ContentCoding};
-use super::memory_budget::ParseBudget;
+use super::memory_budget::RequestMemoryBudget;
 use super::verifier::SignatureVerifier;
 use super::{audit, deletions, signature};
 use crate::http::server::FrontendCounters;
@@ -16,7 +16,7 @@ use rangekv_node::request_memory;
 use rangekv_node::tables::{memory_budget, uuid, with_used_tables, DynamoBackend};
 use rangekv_proto::reservation::Reservation;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
-use rangekv_router_dynamo::{answer, Caller, OPERATIONS};
+use rangekv_router_dynamo::{answer, CallerContext, OPERATIONS};
 use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_runtime::cors::AllowedOrigins;
 use rangekv_runtime::memory::MemoryBudgets;
@@ -44,7 +44,7 @@ struct DynamoFrontend {
     counters: Arc<FrontendCounters>,
     pages: AllowedOrigins,
     verifier: SignatureVerifier,
-    memory_budget: ParseBudget,
+    memory_budget: RequestMemoryBudget,
 }
 
 impl DynamoFrontend {
@@ -89,7 +89,7 @@ pub async fn run(
     let memory_budget =
         u32::try_from(2 * MemoryBudgets::of_this_process(None).replies).unwrap_or(u32::MAX);
     let frontend = Arc::new(DynamoFrontend {
-        memory_budget: ParseBudget::new(memory_budget),
+        memory_budget: RequestMemoryBudget::new(memory_budget),
         here,
         ranges: OnceLock::new(),
         counters: counters.clone(),
@@ -203,7 +203,7 @@ async fn post(frontend: &DynamoFrontend, visitor: &PeerInfo, request: Request) -
     let (parts, body) = request.into_parts();
     let body = axum::body::Body::new(body);
     let host = signature::header(&parts, "host").unwrap_or_default();
-    let mut caller = Caller {
+    let mut caller = CallerContext {
         access: None,
         region: region(text(&parts.headers, &header::AUTHORIZATION)),
         host: host.to_owned(),

@@ -1,7 +1,7 @@
 //! The service `Distribution`. The placement driver's leader answers it, and all other stores pass its calls
 //! on.
 
-use self::CallEffect::{Order, Question};
+use self::RpcMutability::{Order, Question};
 use super::{status, Answer};
 use futures::Stream;
 use rangekv_node::admin::catalog::{CatalogRange, CatalogSnapshot, RangeCatalog};
@@ -50,7 +50,7 @@ type CatalogEvents = Pin<Box<dyn Stream<Item = Result<pb::WatchCatalogEvent, Sta
 
 /// The kind of a call: a question, or an order that changes something. A question may be asked again if the leader did not answer.
 #[derive(Clone, Copy, PartialEq)]
-enum CallEffect {
+enum RpcMutability {
     Question,
     Order,
 }
@@ -68,7 +68,7 @@ impl DistributionService {
     /// The leader runs `here`. Any other store passes the request on by `there`.
     async fn answer<C: Clone, T, H, R>(
         &self,
-        call: CallEffect,
+        call: RpcMutability,
         request: &Request<C>,
         here: impl Fn() -> H,
         there: impl Fn(PdLeaderClient, Request<C>) -> R,

@@ -22,15 +22,15 @@ const PREFIX_BYTES: usize = 5;
 /// As tonic's own limit for a message.
 const ORDER_BYTES_MAX: usize = 4 << 20;
 
-enum MethodPolicy {
+enum RpcAuthPolicy {
     /// It needs this role.
     For(Role),
     /// An administrator changes the cluster. The function describes the message.
     Order(fn(&[u8]) -> String),
 }
 
-fn method(service: &str, name: &str) -> MethodPolicy {
-    use MethodPolicy::{For, Order};
+fn method(service: &str, name: &str) -> RpcAuthPolicy {
+    use RpcAuthPolicy::{For, Order};
     match (service, name) {
         (
             HEALTH
@@ -102,12 +102,12 @@ async fn pass(access: &AccessControl, request: Request, next: Next) -> Result<Re
     }
     let method = method(service, name);
     let needed = match method {
-        MethodPolicy::For(role) => role,
-        MethodPolicy::Order(_) => Role::Operator,
+        RpcAuthPolicy::For(role) => role,
+        RpcAuthPolicy::Order(_) => Role::Operator,
     };
     let caller = access.admit(&visitor, authorization, &action, needed)?;
     let (mut head, body) = request.into_parts();
-    let MethodPolicy::Order(show) = method else {
+    let RpcAuthPolicy::Order(show) = method else {
         head.extensions.insert(caller);
         return Ok(next.run(Request::from_parts(head, body)).await);
     };

@@ -22,9 +22,9 @@ const REQUEST_BYTES_MIN: usize = 4 << 10;
 
 /// The open connections for gRPC.
 #[derive(Default)]
-pub struct Connections(Mutex<Vec<Weak<PeerInfo>>>);
+pub struct GrpcConnections(Mutex<Vec<Weak<PeerInfo>>>);
 
-impl Connections {
+impl GrpcConnections {
     /// Counts a new connection, unless there is no memory for it. Returns whether it did.
     pub fn admit(&self, visitor: &Arc<PeerInfo>) -> bool {
         let mut open = self.0.lock();

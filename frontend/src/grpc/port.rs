@@ -4,7 +4,7 @@
 use crate::grpc::backup::BackupService;
 use crate::grpc::distribution::DistributionService;
 use crate::grpc::guard::guarded;
-use crate::grpc::memory_budget::{bounded, Connections};
+use crate::grpc::memory_budget::{bounded, GrpcConnections};
 use crate::grpc::raft_admin::RaftAdminService;
 use crate::grpc::stores::InterStoreService;
 use crate::http::wrong_port::tell_http_clients;
@@ -108,7 +108,7 @@ pub async fn serve(
 
 /// Deals out connections: gRPC's to `grpc`, links to the service itself.
 async fn accept(mut gate: Acceptor, service: InterStoreService, grpc: mpsc::Sender<AcceptResult>) {
-    let (mut connections, open) = (JoinSet::new(), Arc::<Connections>::default());
+    let (mut connections, open) = (JoinSet::new(), Arc::<GrpcConnections>::default());
     loop {
         tokio::select! {
             (stream, visitor) = gate.next() => {
@@ -127,7 +127,7 @@ async fn serve_one(
     visitor: Arc<PeerInfo>,
     service: InterStoreService,
     grpc: mpsc::Sender<AcceptResult>,
-    open: Arc<Connections>,
+    open: Arc<GrpcConnections>,
 ) {
     match tokio::time::timeout(CONNECT_TIME_MAX, stream.is_link()).await {
         Ok(Ok(true)) => service.link(stream, &visitor).await,

@@ -4,13 +4,13 @@ use super::group::group as group_of;
 use super::operations::OperationRegistry;
 use super::{status, Answer};
 use rangekv_node::admin::failure::AdminError;
-use rangekv_node::admin::groups::{
+use rangekv_node::admin::members::{check_version, MemberChangePhase};
+use rangekv_node::admin::raft_state::{
     ask_leader_here, best_successor, is_here, leader_address, leader_status, not_here, own_status,
     truncate_log,
 };
-use rangekv_node::admin::members::{check_version, ChangeProgress};
 use rangekv_node::admin::stores::{role_name, store_name};
-use rangekv_node::admin::wire::ManualChange::{self, Add, Demote, Promote, Remove};
+use rangekv_node::admin::wire::ManualConfChange::{self, Add, Demote, Promote, Remove};
 use rangekv_node::admin::{ClusterAdmin, CALL_TIME_MAX};
 use rangekv_proto::admin::raft_admin_server::RaftAdmin;
 use rangekv_proto::admin::{Future as Begun, *};
@@ -79,7 +79,7 @@ impl RaftAdminService {
         group: RaftGroupView,
         (id, address): (&str, &str),
         previous_index: u64,
-        wanted_change: impl FnOnce(u64) -> ManualChange,
+        wanted_change: impl FnOnce(u64) -> ManualConfChange,
     ) -> Answer<Begun> {
         let (_, range) = group.leader().await?;
         check_version(&range, previous_index).map_err(status)?;
@@ -89,8 +89,8 @@ impl RaftAdminService {
             let cluster = ClusterAdmin::of(&group.node);
             let progress = cluster.pursue(group.range, wanted_change, CHANGE_TIME_MAX);
             match progress.await? {
-                ChangeProgress::Met(range) => Ok(range.epoch.conf_version),
-                ChangeProgress::UnderWay(what) => Err(AdminError::Unknown(format!(
+                MemberChangePhase::Met(range) => Ok(range.epoch.conf_version),
+                MemberChangePhase::UnderWay(what) => Err(AdminError::Unknown(format!(
                     "not done after {CHANGE_TIME_MAX:?}: {what}"
                 ))),
             }
@@ -472,6 +472,6 @@ fn stats(
 }
 
 /// The change that adds a voter, or a learner, on a store.
-fn adding(voter: bool) -> impl FnOnce(u64) -> ManualChange {
+fn adding(voter: bool) -> impl FnOnce(u64) -> ManualConfChange {
     move |store| Add { store, voter }
 }

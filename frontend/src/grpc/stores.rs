@@ -12,10 +12,10 @@ use rangekv_net::acceptor::PeerInfo;
 use rangekv_net::dial::CONNECT_TIME_MAX;
 use rangekv_net::frame::Frame;
 use rangekv_net::greeting::StoreHandshake;
-use rangekv_net::link::{self, OpenLink, Purpose};
+use rangekv_net::link::{self, ConnectionKind, OpenLink};
 use rangekv_net::reader::FrameReader;
 use rangekv_net::relay::probe;
-use rangekv_net::replies::ResponseSender;
+use rangekv_net::reply_queue::ResponseSender;
 use rangekv_net::stream::MaybeTlsStream;
 use rangekv_net::tls::Role;
 use rangekv_net::OutgoingCall;
@@ -24,14 +24,14 @@ use rangekv_node::admin::wire::LEADER_HINT;
 use rangekv_node::client::RouteTarget;
 use rangekv_node::identity::address_book::AddressBook;
 use rangekv_node::identity::{join, rejoin, witness};
-use rangekv_proto::frame::get_call;
 use rangekv_proto::internal::internal_server::Internal;
 use rangekv_proto::internal::{
     CtlReply, CtlRequest, Identity, Initialise, InitialiseReply, JoinReply, JoinRequest,
     ProbeRequest, SnapshotAck, SnapshotChunk,
 };
-use rangekv_proto::{ReplySink, StoreId};
-use rangekv_runtime::pubsub::IncomingLink;
+use rangekv_proto::request_codec::get_call;
+use rangekv_proto::{PeerCall, ReplySink, StoreId};
+use rangekv_runtime::pubsub::PubSubLink;
 use rangekv_runtime::running_node::{LocalStoreHandle, RunningNode};
 use rangekv_runtime::secure::access::Caller;
 use rangekv_runtime::world::PASSED_ON;
@@ -78,13 +78,13 @@ impl InterStoreService {
         };
         let caller = self.here.access.admit(visitor, None, "link", Role::Store);
         let caller = caller.map_err(Status::from);
-        if purpose == Purpose::Probe && caller.is_ok() {
+        if purpose == ConnectionKind::Probe && caller.is_ok() {
             let ended = probe::echo(stream).await;
             return tracing::debug!(?ended, "a probe has ended");
         }
         let greeted = caller.and_then(|caller| self.greeted(&caller, &greeting));
         // A tunnel has a second connection.
-        let descriptors = 1 + usize::from(purpose != Purpose::Link);
+        let descriptors = 1 + usize::from(purpose != ConnectionKind::Link);
         let permits = greeted.is_ok().then(|| visitor.admit_link(descriptors));
         let greeted = match &permits {
             Some(None) => Err(Status::resource_exhausted(
@@ -92,7 +92,7 @@ impl InterStoreService {
             )),
             _ => greeted,
         };
-        if let (Ok(running), Purpose::Tunnel(target)) = (&greeted, purpose) {
+        if let (Ok(running), ConnectionKind::Tunnel(target)) = (&greeted, purpose) {
             let relayed = running.stores.transport.relay(stream, target);
             let ended = tokio::select! {
                 ended = relayed => format!("{ended:?}"),
@@ -159,7 +159,7 @@ struct LinkReceiver {
     from: StoreId,
     running: Arc<RunningNode>,
     /// Begins with the first Pub/Sub message: they all come on one of a store's links.
-    messages: Option<IncomingLink>,
+    messages: Option<PubSubLink>,
     sink: Arc<dyn ReplySink>,
 }
 
@@ -173,6 +173,11 @@ impl LinkReceiver {
         let (mut requests, mut calls): (_, Vec<OutgoingCall>) = (frame.requests, Vec::new());
         while !requests.is_empty() {
             match get_call(&mut requests) {
+                // It comes on the heartbeats' link, which must not supersede the link of Pub/Sub.
+                Ok((token, list @ PeerCall::Quarantine(_))) => {
+                    let link = running.pubsub.unordered_link();
+                    link.push(list, &self.sink, token);
+                }
                 Ok((token, message)) if message.message().is_some() => {
                     let link = || running.pubsub.link(self.from);
                     let messages = self.messages.get_or_insert_with(link);

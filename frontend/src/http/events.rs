@@ -6,7 +6,7 @@
 //! connection is broken.
 
 use super::answer::HttpError;
-use super::routes::StatusSite;
+use super::routes::StatusServerState;
 use axum::extract::State;
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
@@ -22,7 +22,7 @@ const VIEWERS_MAX: usize = 64;
 
 /// A page that follows the events.
 struct EventSubscriber {
-    site: Arc<StatusSite>,
+    site: Arc<StatusServerState>,
     turn: Duration,
     first: bool,
     seen: Option<Arc<str>>,
@@ -35,7 +35,7 @@ impl Drop for EventSubscriber {
 }
 
 /// `GET /events`
-pub async fn follow(State(site): State<Arc<StatusSite>>) -> Response {
+pub async fn follow(State(site): State<Arc<StatusServerState>>) -> Response {
     let viewers = site.viewers.fetch_add(1, Ordering::Relaxed);
     let viewer = EventSubscriber {
         site,

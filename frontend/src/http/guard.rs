@@ -1,7 +1,7 @@
 //! Checks the caller of every request to the status and key-value ports, before the body is read.
 
 use super::answer::HttpError;
-use super::server::RequestConnection;
+use super::server::HttpConnectionInfo;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::http::Method;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// [`Caller`] among the request's extensions, except on paths that are open.
 pub async fn status(
     State(access): State<Arc<AccessControl>>,
-    ConnectInfo(guest): ConnectInfo<RequestConnection>,
+    ConnectInfo(guest): ConnectInfo<HttpConnectionInfo>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -35,7 +35,7 @@ pub async fn status(
 /// The guard of the key-value port.
 pub async fn kv(
     State(access): State<Arc<AccessControl>>,
-    ConnectInfo(guest): ConnectInfo<RequestConnection>,
+    ConnectInfo(guest): ConnectInfo<HttpConnectionInfo>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -44,7 +44,7 @@ pub async fn kv(
 
 async fn pass(
     access: &AccessControl,
-    RequestConnection(visitor): &RequestConnection,
+    HttpConnectionInfo(visitor): &HttpConnectionInfo,
     needed: Role,
     mut request: Request,
     next: Next,

@@ -15,10 +15,10 @@ use super::answer::JsonResponse;
 use super::snapshot::{hint, StatusSnapshot};
 use axum::http::StatusCode;
 use futures::future::join_all;
-use rangekv_node::admin::groups::replica_status;
+use rangekv_node::admin::raft_state::replica_status;
 use rangekv_node::health::checks::CERTIFICATE_ENDED;
 use rangekv_node::health::Severity;
-use rangekv_pd::client::LaggingVoters;
+use rangekv_pd::heartbeat::LaggingVoters;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
 use rangekv_runtime::running_node::RunningNode;
@@ -31,7 +31,7 @@ const GROUPS_MAX: usize = 256;
 
 /// The facts that decide whether a store is healthy and ready.
 #[derive(Clone, Debug, Default)]
-pub struct LocalStatus {
+pub struct ReadinessState {
     /// Name of the store.
     pub node: String,
     /// Store id. `None` = the store has no place in a cluster yet.
@@ -58,11 +58,11 @@ pub struct LocalStatus {
     pub notice: Option<String>,
 }
 
-impl LocalStatus {
+impl ReadinessState {
     /// The facts about a store that has its place in a cluster.
-    pub fn of(node: &RunningNode, stopping: bool) -> LocalStatus {
+    pub fn of(node: &RunningNode, stopping: bool) -> ReadinessState {
         let (findings, state) = (node.health.findings(), &node.heartbeats.membership_state);
-        LocalStatus {
+        ReadinessState {
             node: node.identity.name.clone(),
             store: Some(node.identity.store),
             uptime_ms: node.process.started.elapsed().as_millis() as u64,
@@ -74,7 +74,7 @@ impl LocalStatus {
             catching_up: (!state.caught_up.load(Ordering::Relaxed)).then(|| *state.behind.lock()),
             ranges_known: node.cache.snapshot().cache.routes().len(),
             stopping,
-            ..LocalStatus::default()
+            ..ReadinessState::default()
         }
     }
 
@@ -131,13 +131,13 @@ impl LocalStatus {
 }
 
 /// `/health`, and `/health/detailed` of a store without a place in a cluster.
-pub fn health(local_status: &LocalStatus) -> JsonResponse {
+pub fn health(local_status: &ReadinessState) -> JsonResponse {
     let why = local_status.ailments();
     with_reasons(&why, &local_status.body("healthy", "unhealthy", &why))
 }
 
 /// `/ready`. With `strictly`, it is `/ready?strict=1` of that node, for load balancers. A node that is cut off or drained then fails.
-pub fn ready(local_status: &LocalStatus, strictly: Option<&RunningNode>) -> JsonResponse {
+pub fn ready(local_status: &ReadinessState, strictly: Option<&RunningNode>) -> JsonResponse {
     let mut why = local_status.obstacles();
     if let Some(node) = strictly {
         if node.is_cut_off() {
@@ -153,7 +153,7 @@ pub fn ready(local_status: &LocalStatus, strictly: Option<&RunningNode>) -> Json
 /// `/health/detailed`
 pub async fn detailed(
     node: &RunningNode,
-    local_status: &LocalStatus,
+    local_status: &ReadinessState,
     snapshot: Option<&StatusSnapshot>,
 ) -> JsonResponse {
     let me = node.identity.store_id();
@@ -252,17 +252,17 @@ mod tests {
 
     #[test]
     fn what_makes_a_store_unhealthy_or_not_ready() {
-        let well = LocalStatus {
+        let well = ReadinessState {
             node: "n1".into(),
             store: Some(1),
             registered: true,
             ranges_known: 3,
-            ..LocalStatus::default()
+            ..ReadinessState::default()
         };
         for (local_status, healthy, is_ready) in [
             (well.clone(), true, true),
             (
-                LocalStatus {
+                ReadinessState {
                     stuck: true,
                     ..well.clone()
                 },
@@ -270,7 +270,7 @@ mod tests {
                 false,
             ),
             (
-                LocalStatus {
+                ReadinessState {
                     disk_full: Some("the disk is almost full: 5 bytes are free".into()),
                     ..well.clone()
                 },
@@ -278,7 +278,7 @@ mod tests {
                 false,
             ),
             (
-                LocalStatus {
+                ReadinessState {
                     memory_short: Some("memory is short: 350 of 400 MiB are in use".into()),
                     ..well.clone()
                 },
@@ -286,7 +286,7 @@ mod tests {
                 false,
             ),
             (
-                LocalStatus {
+                ReadinessState {
                     store: None,
                     ..well.clone()
                 },
@@ -294,7 +294,7 @@ mod tests {
                 false,
             ),
             (
-                LocalStatus {
+                ReadinessState {
                     registered: false,
                     ..well.clone()
                 },
@@ -302,7 +302,7 @@ mod tests {
                 false,
             ),
             (
-                LocalStatus {
+                ReadinessState {
                     ranges_known: 0,
                     ..well.clone()
                 },
@@ -310,7 +310,7 @@ mod tests {
                 false,
             ),
             (
-                LocalStatus {
+                ReadinessState {
                     catching_up: Some(LaggingVoters::Voters(17)),
                     ..well.clone()
                 },
@@ -318,7 +318,7 @@ mod tests {
                 false,
             ),
             (
-                LocalStatus {
+                ReadinessState {
                     stopping: true,
                     ..well.clone()
                 },
@@ -342,12 +342,12 @@ mod tests {
 
     #[test]
     fn a_store_whose_certificate_has_ended_is_not_ready() {
-        let local_status = LocalStatus {
+        let local_status = ReadinessState {
             store: Some(1),
             registered: true,
             ranges_known: 3,
             certificate_ended: true,
-            ..LocalStatus::default()
+            ..ReadinessState::default()
         };
         assert_eq!(local_status.obstacles(), ["its certificate has ended"]);
         assert_eq!(status(health(&local_status)), 200);
@@ -355,16 +355,16 @@ mod tests {
 
     #[test]
     fn the_words_of_the_answer() {
-        let local_status = LocalStatus {
+        let local_status = ReadinessState {
             node: "n1".into(),
-            ..LocalStatus::default()
+            ..ReadinessState::default()
         };
         let body = local_status.body("healthy", "unhealthy", &[]);
         assert_eq!(
             (&body["success"], &body["message"]),
             (&json!(true), &json!("healthy"))
         );
-        let waits = LocalStatus {
+        let waits = ReadinessState {
             notice: Some("wiped".into()),
             ..local_status
         }

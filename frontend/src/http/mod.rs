@@ -2,7 +2,7 @@
 //!
 //! In reading order: [`server`] counts and limits connections, and [`wrong_port`] answers HTTP
 //! clients at the gRPC port. [`routes`] maps paths to handlers, [`answer`] defines what handlers
-//! return, and [`browsers`] decides which requests of web pages are accepted.
+//! return, and [`cross_origin`] decides which requests of web pages are accepted.
 //!
 //! Most handlers are pure functions of a [`snapshot`] of the cluster: [`placement`] (`/pd/api/v1`)
 //! and [`membership`] (`/cluster`, `/partitions`). Any store gets the snapshot from the placement
@@ -23,7 +23,7 @@ pub mod answer;
 pub mod query;
 
 pub mod body;
-pub mod browsers;
+pub mod cross_origin;
 
 pub mod snapshot;
 

@@ -10,18 +10,6 @@ use rangekv_node::admin::wire::{OperatorInfo, RangeDetail};
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
-/// All paths of this module.
-pub const PATHS: &[&str] = &[
-    "/pd/api/v1/status",
-    "/pd/api/v1/stores",
-    "/pd/api/v1/ranges",
-    "/pd/api/v1/ranges/{id}",
-    "/pd/api/v1/operators",
-    "/pd/api/v1/history",
-    "/pd/api/v1/schedulers",
-    "/pd/api/v1/config",
-];
-
 /// An overview of the cluster.
 pub fn status(snapshot: &StatusSnapshot) -> JsonResponse {
     answer(snapshot, "status", &snapshot.overview.status)

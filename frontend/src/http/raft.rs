@@ -3,7 +3,7 @@
 
 use super::answer::{HttpError, JsonResponse};
 use super::snapshot::{hint, StatusSnapshot};
-use rangekv_node::admin::groups::replica_status;
+use rangekv_node::admin::raft_state::replica_status;
 use rangekv_node::admin::stores::role_name;
 use rangekv_node::client::RouteTarget;
 use rangekv_proto::hex::hex;

@@ -1,16 +1,20 @@
 //! What the [health monitor](rangekv_node::health::monitor) is told of this process: its gauges, and the counters of its frontends.
 
-use super::routes::StatusSite;
-use rangekv_node::health::monitor::ProcessReadings;
-use rangekv_node::identity::address_book::StoreEntry;
+use super::routes::StatusServerState;
+use rangekv_node::health::monitor::ProcessMetrics;
+use rangekv_node::identity::address_book::AddressBookEntry;
 use rangekv_runtime::running_node::RunningNode;
 
 /// The present readings. It waits for neither the worker nor the disk.
-pub fn of(node: &RunningNode, site: &StatusSite, exhausted_quotas: Vec<String>) -> ProcessReadings {
-    let dead_link = |(StoreEntry { name, grpc, .. }, relay)| {
+pub fn of(
+    node: &RunningNode,
+    site: &StatusServerState,
+    exhausted_quotas: Vec<String>,
+) -> ProcessMetrics {
+    let dead_link = |(AddressBookEntry { name, grpc, .. }, relay)| {
         format!("it reaches {name} only through {relay}: mend the network to {grpc}")
     };
-    let damaged_link = |(StoreEntry { name, grpc, .. }, count)| {
+    let damaged_link = |(AddressBookEntry { name, grpc, .. }, count)| {
         format!(
             "its link with {name} has damaged frames, {count} so far: test the network to {grpc}"
         )
@@ -19,13 +23,13 @@ pub fn of(node: &RunningNode, site: &StatusSite, exhausted_quotas: Vec<String>) 
     let relayed = node.stores.transport.relayed();
     let mut stalled = node.stores.transport.dead_ways();
     stalled.retain(|it| relayed.iter().all(|(entry, _)| entry.grpc != it.grpc));
-    let stalled = stalled.into_iter().map(|StoreEntry { name, grpc, .. }| {
+    let stalled = stalled.into_iter().map(|AddressBookEntry { name, grpc, .. }| {
         format!("its link to {name} carries no large packets, and has no relay: mend the network to {grpc}")
     });
     let (answered, redis) = (site.answered(), site.redis());
     let mut errors = site.dynamo.metrics.errors();
     errors.extend(redis.iter().flat_map(|it| it.metrics.errors()));
-    ProcessReadings {
+    ProcessMetrics {
         is_disk_full: node.disk.is_full(),
         disk_free_bytes: node.disk.free_bytes(),
         disk_used_percent: node.disk.used_percent(),

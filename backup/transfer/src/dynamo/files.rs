@@ -2,7 +2,7 @@
 
 use super::items::{ItemLayout, ItemWriter};
 use crate::destination::{self, ImportDestination};
-use crate::export::{Bucket, MANIFESTS};
+use crate::export::{ObjectStoreDir, MANIFESTS};
 use crate::{Error, ImportCluster, Result, TransferContext};
 use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
@@ -12,7 +12,7 @@ use rangekv_model_dynamo::value::Item;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::json;
-use rangekv_router_dynamo::transfers::{Compression, Format, ImportInput};
+use rangekv_router_dynamo::transfers::{Compression, ImportFormat, ImportInput};
 use serde_json::{json, Value as Json};
 use std::io::{self, BufRead, BufReader, Read};
 
@@ -30,7 +30,7 @@ const LOGGED_MAX: u64 = 100;
 pub fn load(
     cluster: ImportCluster<'_>,
     (table, loader): (&TableRecord, &mut BulkLoader<'_>),
-    (bucket, input): (&Bucket, &ImportInput),
+    (bucket, input): (&ObjectStoreDir, &ImportInput),
     job: TableTransfer,
 ) -> Result<Result<TableTransfer>> {
     let scope = loader.record.scope.clone().unwrap_or_default();
@@ -58,7 +58,7 @@ struct FileImporter<'a> {
 }
 
 impl FileImporter<'_> {
-    fn read_all(&mut self, bucket: &Bucket) -> Result<()> {
+    fn read_all(&mut self, bucket: &ObjectStoreDir) -> Result<()> {
         let (process, prefix) = (&self.destination.process, &self.input.prefix);
         // A prefix may end inside a name.
         let (folder, start) = prefix.rsplit_once('/').unwrap_or(("", prefix));
@@ -100,7 +100,7 @@ impl FileImporter<'_> {
             Compression::Gzip => Box::new(flate2::read::MultiGzDecoder::new(download)),
             Compression::Zstd => Box::new(zstd::Decoder::new(download)?),
         });
-        if let Format::Csv { delimiter, header } = &self.input.format {
+        if let ImportFormat::Csv { delimiter, header } = &self.input.format {
             return self.read_csv(file, name, *delimiter, header.clone());
         }
         let mut line = Vec::new();
@@ -218,7 +218,7 @@ fn parse(item: &Json) -> Result<Item, String> {
 
 /// A file of a bucket, fetched range by range.
 struct FileDownload<'a> {
-    bucket: &'a Bucket,
+    bucket: &'a ObjectStoreDir,
     file: &'a ObjectMeta,
     process: &'a TransferContext<'a>,
     /// The version of the first part.

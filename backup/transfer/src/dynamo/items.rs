@@ -5,8 +5,8 @@
 use crate::destination::{ImportDestination, BATCH_BYTES, RECORD_BYTES};
 use crate::{Error, Result};
 use bytes::Bytes;
-use rangekv_model_dynamo::codec::{decode_item, encode_item};
-use rangekv_model_dynamo::index::Index;
+use rangekv_model_dynamo::index::SecondaryIndex;
+use rangekv_model_dynamo::item_codec::{decode_item, encode_item};
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::KeySchema;
 use rangekv_model_dynamo::value::{item_size, item_values, Item, ITEM_BYTES_MAX};
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 pub struct ItemLayout {
     pub id: u32,
     pub schema: KeySchema,
-    pub indexes: Vec<Index>,
+    pub indexes: Vec<SecondaryIndex>,
 }
 
 impl ItemLayout {

@@ -4,17 +4,17 @@
 //! says, whatever the scan has seen.
 
 use super::items::{ItemLayout, ItemWriter};
-use super::stream::{StreamProgress, StreamReader};
-use super::{elements, DynamoTransfer, TableImportSummary};
+use super::stream::{DynamoStreamReader, StreamProgress};
+use super::{elements, DynamoImporter, TableImportSummary};
 use crate::compare::{
-    self, ComparisonResult, ComparisonSide, ExpiryTolerance, SummaryCollector, ValueSummary,
+    self, ComparisonResult, ComparisonSide, ExpiryTolerance, ValueSummary, ValueSummaryWriter,
 };
 use crate::destination::{or_refuse, ImportDestination};
-use crate::spool::Reader;
+use crate::spool::SpoolReader;
 use crate::{join, Error, ProgressUnit, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model_dynamo::codec::encode_item;
+use rangekv_model_dynamo::item_codec::encode_item;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::value::Item;
 use rangekv_proto::backup::import::Phase;
@@ -36,7 +36,7 @@ const IDLE: Duration = Duration::from_millis(20);
 
 /// A table of the source, on its way into a table here.
 pub struct TableCopy<'a> {
-    pub run: &'a DynamoTransfer<'a>,
+    pub run: &'a DynamoImporter<'a>,
     /// About how many items the source has.
     pub items: u64,
     pub layout: &'a ItemLayout,
@@ -60,8 +60,8 @@ fn item_of(layout: &ItemLayout, json: &Json) -> Result<(Bytes, Item)> {
 }
 
 impl TableCopy<'_> {
-    fn collector(&self, side: ComparisonSide) -> SummaryCollector<'_> {
-        SummaryCollector::new(self.run.scratch.engine, side)
+    fn collector(&self, side: ComparisonSide) -> ValueSummaryWriter<'_> {
+        ValueSummaryWriter::new(self.run.scratch.engine, side)
     }
 
     /// Passes all items of the source to `take`, by consistent reads. Returns their number.
@@ -108,7 +108,7 @@ impl TableCopy<'_> {
     fn copy(
         &self,
         items: &mut ItemWriter<'_>,
-        mut summaries: Option<&mut SummaryCollector<'_>>,
+        mut summaries: Option<&mut ValueSummaryWriter<'_>>,
     ) -> Result<u64> {
         let count = self.scan("copying", |key, item| {
             if let Some(summaries) = &mut summaries {
@@ -117,7 +117,7 @@ impl TableCopy<'_> {
             self.destination.report(|status| status.keys += 1);
             items.set(key, Some(item))
         })?;
-        summaries.into_iter().for_each(SummaryCollector::flush);
+        summaries.into_iter().for_each(ValueSummaryWriter::flush);
         items.flush().map(|()| count)
     }
 
@@ -186,8 +186,8 @@ impl TableCopy<'_> {
     /// Copies the table, and applies the stream with this ARN until a cut-over finds it quiet.
     pub fn follow(&self, arn: &str) -> Result<TableImportSummary> {
         let process = &self.destination.process.child();
-        let stream_reader = StreamReader::begin(self.run.client, arn, process)?;
-        let records = Reader::new(self.run.scratch.directory, process.stop.clone());
+        let stream_reader = DynamoStreamReader::begin(self.run.client, arn, process)?;
+        let records = SpoolReader::new(self.run.scratch.directory, process.stop.clone());
         let spool = records.spool.clone();
         let reached = &Mutex::new(StreamProgress {
             as_of: Instant::now(),
@@ -216,7 +216,7 @@ impl TableCopy<'_> {
 struct TableFollower<'a> {
     copy: &'a TableCopy<'a>,
     items: ItemWriter<'a>,
-    records: Reader,
+    records: SpoolReader,
     reached: &'a Mutex<StreamProgress>,
     /// Records so far.
     changes: u64,

@@ -16,15 +16,15 @@ use crate::compare::ComparisonResult;
 use crate::destination::{self, ImportDestination};
 use crate::{Error, ImportCluster, Result, ScratchSpace, TransferContext};
 use rangekv_backup::replay::KeyMapping;
-use rangekv_backup::restore::{self, closing, table};
+use rangekv_backup::restore::{self, imports, table};
 use rangekv_model_dynamo::restore_record::awaiting_import;
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::define_table;
-use rangekv_router_dynamo::request::Parameters;
+use rangekv_router_dynamo::request::RequestParams;
 use serde_json::{json, Value as Json};
 
 /// One run of a command.
-pub struct DynamoTransfer<'a> {
+pub struct DynamoImporter<'a> {
     /// Reaches the source.
     pub client: &'a Client,
     /// The table's name in the source.
@@ -110,7 +110,7 @@ fn creation(table: &Json, name: &str) -> Json {
     request
 }
 
-impl DynamoTransfer<'_> {
+impl DynamoImporter<'_> {
     /// The source, for people.
     pub fn source(&self) -> String {
         format!("dynamodb://{} at {}", self.name, self.client.endpoint())
@@ -140,7 +140,7 @@ impl DynamoTransfer<'_> {
             }
         }
         request["Tags"] = (!tags.is_empty()).then_some(tags).into();
-        let record = Parameters::of(&request)
+        let record = RequestParams::of(&request)
             .and_then(|request| define_table(&request, self.uuid.clone(), now_ms));
         let refused = |why| format!("RangeKV can't have the table {}: {why}", self.name);
         let mut record = record.map_err(|error| Error::Refused(refused(error.message)))?;
@@ -186,14 +186,14 @@ impl DynamoTransfer<'_> {
     /// Creates the table, copies, follows if that is wanted, and opens.
     pub fn import(&self, cluster: ImportCluster<'_>) -> Result<TableImportSummary> {
         let (ImportCluster { site, process }, source) = (cluster, self.source());
-        let old = self.describe(process, process.wait(closing::time_ms(site))?)?;
+        let old = self.describe(process, process.wait(imports::time_ms(site))?)?;
         let stream = self.follows.then_some(old.stream).transpose();
         let (stream, record) = (stream.map_err(Error::Refused)?, old.record);
-        let table = match cluster.wait(closing::check_free(cluster.site, self.new_name, &source))? {
+        let table = match cluster.wait(imports::check_free(cluster.site, self.new_name, &source))? {
             Some(earlier) => earlier,
             None => process.wait(table::create(site, awaiting_import(&record, &source)))?,
         };
-        let mut loader = cluster.wait(closing::close_table(cluster.site, &table, &source))?;
+        let mut loader = cluster.wait(imports::close_table(cluster.site, &table, &source))?;
         let layout = ItemLayout::of(&table)?;
         let mut imported = TableImportSummary::default();
         // Otherwise an earlier process has ended in the middle of the cut-over.
@@ -215,7 +215,7 @@ impl DynamoTransfer<'_> {
                 }
             };
         }
-        process.wait(closing::open_table(site, loader, &table, &record))?;
+        process.wait(imports::open_table(site, loader, &table, &record))?;
         Ok(imported)
     }
 
@@ -228,7 +228,7 @@ impl DynamoTransfer<'_> {
         found.extend(scanned.err().map(|(_, why)| why));
         let described = process.wait(site.describe());
         match described
-            .and_then(|_| process.wait(closing::check_free(site, self.new_name, &source)))
+            .and_then(|_| process.wait(imports::check_free(site, self.new_name, &source)))
         {
             Err(Error::Refused(why)) => found.push(why),
             Err(error) => process.warn(&format!("the destination was not checked: {error}")),
@@ -244,7 +244,7 @@ impl DynamoTransfer<'_> {
     /// differ.
     pub fn compare(&self, cluster: ImportCluster<'_>) -> Result<ComparisonResult> {
         let (ImportCluster { site, process }, name) = (cluster, self.new_name);
-        let old = self.describe(process, process.wait(closing::time_ms(site))?)?;
+        let old = self.describe(process, process.wait(imports::time_ms(site))?)?;
         let tables = process.wait(restore::tables(site))?;
         let table = tables.iter().find(|it| it.name == name && !it.deleting);
         let missing = || Error::Refused(format!("RangeKV has no table {name}"));

@@ -47,27 +47,27 @@ struct ShardCursor {
 }
 
 /// Reads the stream of a source table into a spool.
-pub struct StreamReader<'a> {
-    stream: StreamClient<'a>,
+pub struct DynamoStreamReader<'a> {
+    stream: DynamoStreamsClient<'a>,
     shards: BTreeMap<String, ShardCursor>,
 }
 
 #[derive(Clone, Copy)]
-struct StreamClient<'a> {
+struct DynamoStreamsClient<'a> {
     client: &'a Client,
     arn: &'a str,
     process: &'a TransferContext<'a>,
 }
 
-impl<'a> StreamReader<'a> {
+impl<'a> DynamoStreamReader<'a> {
     /// When it returns, each later write of the table is going to be read.
     pub fn begin(
         client: &'a Client,
         arn: &'a str,
         process: &'a TransferContext<'a>,
     ) -> Result<Self> {
-        let mut reader = StreamReader {
-            stream: StreamClient {
+        let mut reader = DynamoStreamReader {
+            stream: DynamoStreamsClient {
                 client,
                 arn,
                 process,
@@ -158,7 +158,7 @@ impl<'a> StreamReader<'a> {
     }
 }
 
-impl StreamClient<'_> {
+impl DynamoStreamsClient<'_> {
     fn ask(&self, operation: &str, request: &Json) -> Result<ApiAnswer> {
         self.client.ask(self.process, operation, request)
     }

@@ -7,7 +7,7 @@
 //! a round finds it equal, or it is deleted.
 
 use super::scan::SourceScanner;
-use super::summaries::{self, Summarizer};
+use super::summaries::{self, RdbSummarizer};
 use crate::compare::{self, ComparisonResult, ComparisonSide, ExpiryTolerance};
 use crate::destination::{BATCH_BYTES, RECORD_BYTES};
 use crate::{Error, Result, TransferObserver};
@@ -113,7 +113,7 @@ impl<'a> ChangedKeys<'a> {
                 }
             }
             let both = MemEngine::default();
-            let side = |side| Summarizer::new(&both, side, tolerance.now_ms);
+            let side = |side| RdbSummarizer::new(&both, side, tolerance.now_ms);
             let mut source = side(ComparisonSide::Source);
             let names = ids.iter().filter_map(|id| summaries::key_of(id));
             masters.read(&Vec::from_iter(names), &mut |_, entry| {

@@ -60,14 +60,14 @@ impl Write for TlsSocket {
 /// Makes the bytes that a connection sends while it reads; none = nothing is due.
 pub type HeartbeatFn = Box<dyn FnMut() -> Vec<u8> + Send>;
 
-pub struct Socket {
+pub struct SourceSocket {
     stream: Box<dyn ReadWriteStream>,
     pub stop: StopFlag,
     pub silence_max: Duration,
     pub heartbeat: Option<HeartbeatFn>,
 }
 
-impl Read for Socket {
+impl Read for SourceSocket {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let began = Instant::now();
         loop {
@@ -91,7 +91,7 @@ impl Read for Socket {
 pub struct SourceConnection {
     /// `HOST:PORT`.
     pub host: String,
-    pub stream: BufReader<Socket>,
+    pub stream: BufReader<SourceSocket>,
     /// Commands that wait for [`flush`](Self::flush).
     queued: Vec<u8>,
 }
@@ -125,7 +125,7 @@ impl SourceServer {
     /// Connects to a server at `host`, without logging in.
     pub(super) fn dial(&self, host: &str, stop: &StopFlag) -> Result<SourceConnection> {
         let stream = self.stream(host).map_err(|error| broken(host, error))?;
-        let socket = Socket {
+        let socket = SourceSocket {
             stream,
             stop: stop.clone(),
             silence_max: SILENCE_MAX,

@@ -6,13 +6,13 @@
 use super::changed_keys::ChangedKeys;
 use super::replica::{EvaluationResult, ScratchReplica};
 use super::topology::{moved, SourceShard};
-use super::{resp, RedisTransfer, SourceCounts};
+use super::{resp, RedisImportCounts, RedisImporter};
 use crate::destination::ImportDestination;
 use crate::{Error, Result, TransferObserver};
 use bytes::Bytes;
 use rangekv_model_redis::import::{self, ReplicatedCommandKind};
 use rangekv_model_redis::layout::keys::{self, Database, DatabaseLayout};
-use rangekv_model_redis::rdb::file::{DatabaseKey, Entry};
+use rangekv_model_redis::rdb::file::{DatabaseKey, RdbEntry};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ enum UnsupportedPolicy {
 /// Copies, skips or refuses each entry of a snapshot and each command of the replication stream.
 pub struct EntryCopier<'a> {
     pub replica: ScratchReplica<'a>,
-    pub tally: SourceCounts,
+    pub tally: RedisImportCounts,
     /// `None` = changed keys are not compared, or not yet.
     pub changed: Option<ChangedKeys<'a>>,
     /// Of a snapshot. They are all that a comparison may miss: no summary is made of other things that are skipped.
@@ -66,7 +66,7 @@ fn check_slot(shard: Option<&SourceShard>, name: &DatabaseKey) -> Result<()> {
 impl<'a> EntryCopier<'a> {
     /// Without a `destination`, it only lists what is unsupported. `last_database` is that of the cluster.
     pub fn new(
-        run: &RedisTransfer<'a>,
+        run: &RedisImporter<'a>,
         destination: Option<&'a ImportDestination<'a>>,
         last_database: u8,
         follows: bool,
@@ -80,7 +80,7 @@ impl<'a> EntryCopier<'a> {
         };
         EntryCopier {
             replica: ScratchReplica::new(destination, options.mapping(), engine, follows),
-            tally: SourceCounts::default(),
+            tally: RedisImportCounts::default(),
             changed: None,
             skipped_libraries: 0,
             layout: options.layout(last_database),
@@ -123,9 +123,9 @@ impl<'a> EntryCopier<'a> {
     }
 
     /// Takes an entry of a snapshot. `shard` is that of a Redis Cluster.
-    pub fn take(&mut self, entry: Entry, shard: Option<&SourceShard>) -> Result<()> {
+    pub fn take(&mut self, entry: RdbEntry, shard: Option<&SourceShard>) -> Result<()> {
         match entry {
-            Entry::Chunk(chunk) => {
+            RdbEntry::Chunk(chunk) => {
                 let (name, is_wanted) = (chunk.name.clone(), self.is_wanted(chunk.name.db));
                 let db = self.layout.database(name.db);
                 self.tally.excluded += u64::from(chunk.is_first && !is_wanted);
@@ -150,8 +150,8 @@ impl<'a> EntryCopier<'a> {
                     _ => {}
                 }
             }
-            Entry::Library(_) if self.only.is_some() => self.tally.excluded += 1,
-            Entry::Library(code) => {
+            RdbEntry::Library(_) if self.only.is_some() => self.tally.excluded += 1,
+            RdbEntry::Library(code) => {
                 let first = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
                 let first = String::from_utf8_lossy(first).into_owned();
                 // Each shard has the same libraries.
@@ -165,7 +165,7 @@ impl<'a> EntryCopier<'a> {
                     }
                 }
             }
-            Entry::Unsupported { key, what } => match key {
+            RdbEntry::Unsupported { key, what } => match key {
                 Some(name) if !self.is_wanted(name.db) => {
                     self.tally.excluded += 1;
                     self.lost.insert(name.db);
@@ -173,16 +173,16 @@ impl<'a> EntryCopier<'a> {
                 Some(name) => self.unsupported(format!("{name} is {what}, {CANNOT_HOLD}"))?,
                 None => self.unsupported(format!("the source has {what}, {CANNOT_HOLD}"))?,
             },
-            Entry::StreamDatabase(_) => {}
+            RdbEntry::StreamDatabase(_) => {}
         }
         self.replica.send_if_full()
     }
 
     /// Takes an entry of a source that is only compared: it is not stored, unless it can't be.
-    pub fn check(&mut self, entry: Entry) -> Result<()> {
+    pub fn check(&mut self, entry: RdbEntry) -> Result<()> {
         match &entry {
-            Entry::Chunk(chunk) if self.layout.database(chunk.name.db).is_some() => Ok(()),
-            Entry::Library(_) => Ok(()),
+            RdbEntry::Chunk(chunk) if self.layout.database(chunk.name.db).is_some() => Ok(()),
+            RdbEntry::Library(_) => Ok(()),
             _ => self.take(entry, None),
         }
     }

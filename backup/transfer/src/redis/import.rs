@@ -1,31 +1,31 @@
 //! The course of an import: close the destination, copy, compare or follow, and open.
 
 use super::copy::EntryCopier;
-use super::passes::RescanFollower;
 use super::pause::{WritePause, STAYS_PAUSED};
 use super::replication::PsyncFollower;
+use super::rescan::RescanFollower;
 use super::source::OpenedSource;
-use super::summaries::{self, Summarizer};
-use super::topology::Topology;
-use super::{RedisImportSummary, RedisTransfer};
+use super::summaries::{self, RdbSummarizer};
+use super::topology::SourceTopology;
+use super::{RedisImportSummary, RedisImporter};
 use crate::compare::{ComparisonResult, ExpiryTolerance};
 use crate::destination::{self, ImportDestination};
 use crate::{Error, ImportCluster, Result};
 use parking_lot::Mutex;
-use rangekv_backup::restore::closing;
-use rangekv_model_redis::rdb::file::Entry;
+use rangekv_backup::restore::imports;
+use rangekv_model_redis::rdb::file::RdbEntry;
 use rangekv_proto::backup::import::Phase;
 
 /// An import begins anew so many times in a row at most.
 const RESTARTS_MAX: usize = 3;
 
-impl RedisTransfer<'_> {
+impl RedisImporter<'_> {
     /// Closes the destination, copies, follows if that is wanted, and opens. The destination must be empty.
     pub fn import(&self, cluster: ImportCluster<'_>) -> Result<RedisImportSummary> {
         let (process, mapping) = (cluster.process, self.options.mapping());
         let mut topology = self.reach(process)?;
         let (source, scope) = (self.source.to_string(), mapping.scope());
-        let mut loader = cluster.wait(closing::close_databases(cluster.site, &mapping, &source))?;
+        let mut loader = cluster.wait(imports::close_databases(cluster.site, &mapping, &source))?;
         let done = destination::serve(cluster, (&scope, Some(&mut loader)), |destination| {
             let (histories, mut restarts) = (Mutex::default(), 0);
             loop {
@@ -62,7 +62,7 @@ impl RedisTransfer<'_> {
     /// Copies from the beginning.
     fn attempt(
         &self,
-        topology: Option<Topology>,
+        topology: Option<SourceTopology>,
         histories: &Mutex<Vec<String>>,
         destination: &ImportDestination<'_>,
     ) -> Result<(RedisImportSummary, Option<WritePause>)> {
@@ -80,10 +80,11 @@ impl RedisTransfer<'_> {
         let mut copier = EntryCopier::new(self, Some(destination), last, follows, process.observer);
         let compares_now = options.compares && !options.follows;
         let mut summarizer =
-            compares_now.then(|| Summarizer::of_source(engine, options, destination, 0));
+            compares_now.then(|| RdbSummarizer::of_source(engine, options, destination, 0));
         let step = ("copying", process);
         let others = self.read(&mut opened, step, &mut |shard, at, entry| {
-            if let (Entry::StreamDatabase(db), Some(selected)) = (&entry, databases.get_mut(at)) {
+            if let (RdbEntry::StreamDatabase(db), Some(selected)) = (&entry, databases.get_mut(at))
+            {
                 *selected = *db;
             }
             summarizer.iter_mut().for_each(|it| it.add(&entry));
@@ -130,7 +131,7 @@ impl RedisTransfer<'_> {
     /// Fails unless the destination has exactly the values that `source` has seen.
     fn verify(
         &self,
-        source: Summarizer<'_>,
+        source: RdbSummarizer<'_>,
         destination: &ImportDestination<'_>,
         copier: &EntryCopier<'_>,
     ) -> Result<ComparisonResult> {

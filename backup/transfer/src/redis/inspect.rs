@@ -2,21 +2,21 @@
 
 use super::copy::EntryCopier;
 use super::source::{LiveSource, OpenedSource};
-use super::summaries::{self, Summarizer};
-use super::topology::{SourceShard, Topology};
-use super::{RedisTransfer, SourceCounts};
+use super::summaries::{self, RdbSummarizer};
+use super::topology::{SourceShard, SourceTopology};
+use super::{RedisImportCounts, RedisImporter};
 use crate::compare::{self, ComparisonResult, ExpiryTolerance};
 use crate::{destination, wall_ms, Error, ImportCluster, Result, TransferContext};
 use parking_lot::Mutex;
-use rangekv_backup::restore::{check_layout, closing, last_database};
+use rangekv_backup::restore::{check_layout, imports, last_database};
 use rangekv_model_redis::import::has_command;
 use rangekv_model_redis::layout::keys::DatabaseLayout;
-use rangekv_model_redis::rdb::file::Entry;
+use rangekv_model_redis::rdb::file::RdbEntry;
 
-impl RedisTransfer<'_> {
-    /// Reads the source as an import would, and tells the observer all that would stop it. Changes nothing. [`SourceCounts::skipped`] counts
+impl RedisImporter<'_> {
+    /// Reads the source as an import would, and tells the observer all that would stop it. Changes nothing. [`RedisImportCounts::skipped`] counts
     /// these things.
-    pub fn check(&self, cluster: ImportCluster<'_>) -> Result<SourceCounts> {
+    pub fn check(&self, cluster: ImportCluster<'_>) -> Result<RedisImportCounts> {
         let (process, histories) = (cluster.process, Mutex::default());
         let mapping = self.options.mapping();
         let described = cluster.wait(cluster.site.describe());
@@ -39,7 +39,7 @@ impl RedisTransfer<'_> {
         }
         match described.and_then(|described| {
             check_layout(&described, &mapping)?;
-            cluster.wait(closing::check_empty(cluster.site, &mapping.scope()))
+            cluster.wait(imports::check_empty(cluster.site, &mapping.scope()))
         }) {
             Err(Error::Refused(why)) => copier.fatal(why)?,
             Err(error) => process.warn(&format!("the destination was not checked: {error}")),
@@ -53,17 +53,18 @@ impl RedisTransfer<'_> {
     pub fn compare(&self, cluster: ImportCluster<'_>) -> Result<ComparisonResult> {
         let (engine, mapping) = (self.scratch.engine, self.options.mapping());
         let (topology, histories) = (self.reach(cluster.process)?, Mutex::default());
-        let expiry_ms = topology.as_ref().map_or(0, Topology::ttl_error_ms);
+        let expiry_ms = topology.as_ref().map_or(0, SourceTopology::ttl_error_ms);
         check_layout(&cluster.wait(cluster.site.describe())?, &mapping)?;
         destination::serve(cluster, (&mapping.scope(), None), |destination| {
             let (process, last) = (&destination.process, destination.last_database);
             let opened = self.open(topology, &histories, false, process);
             let mut opened = opened.map_err(|error| self.about(error))?;
             let (began_ms, mut keys) = (wall_ms(), 0);
-            let mut summarizer = Summarizer::of_source(engine, self.options, destination, began_ms);
+            let mut summarizer =
+                RdbSummarizer::of_source(engine, self.options, destination, began_ms);
             let mut copier = EntryCopier::new(self, None, last, false, process.observer);
             let read = self.read(&mut opened, ("reading", process), &mut |_, _, entry| {
-                keys += u64::from(matches!(&entry, Entry::Chunk(chunk) if chunk.is_first));
+                keys += u64::from(matches!(&entry, RdbEntry::Chunk(chunk) if chunk.is_first));
                 summarizer.add(&entry);
                 copier.check(entry)
             });

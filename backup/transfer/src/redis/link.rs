@@ -5,8 +5,8 @@
 
 use super::connection::{broken, SourceConnection, SourceServer};
 use super::resp::{self, SourceReply};
-use super::topology::Topology;
-use crate::spool::{Reader, Spool};
+use super::topology::SourceTopology;
+use crate::spool::{Spool, SpoolReader};
 use crate::{Error, Result, StopFlag};
 use parking_lot::Mutex;
 use rangekv_model_redis::number::parse_int;
@@ -24,7 +24,7 @@ const ACKNOWLEDGE_EVERY: [Duration; 2] = [Duration::from_millis(100), Duration::
 
 /// The facts that a link's thread has learned from the source.
 #[derive(Default)]
-pub struct LinkStatus {
+pub struct PsyncStatus {
     /// The replication id: it names the history in which offsets count.
     pub history: String,
     /// The length of the snapshot; 0 = it was not announced.
@@ -35,20 +35,20 @@ pub struct LinkStatus {
 
 /// A replica's link to one shard, which receives a snapshot and then all changes by `PSYNC`. Dropping it ends the link.
 pub struct ReplicationLink {
-    pub snapshot: Reader,
-    pub stream: Reader,
+    pub snapshot: SpoolReader,
+    pub stream: SpoolReader,
     /// The offset of the snapshot, at which the stream begins.
     pub start: u64,
     /// The source's time less that of this machine, ms.
     pub clock_ms: i64,
-    pub known: Arc<Mutex<LinkStatus>>,
+    pub known: Arc<Mutex<PsyncStatus>>,
 }
 
 /// The server that a link goes to.
 #[derive(Clone)]
-pub struct LinkTarget {
+pub struct PsyncTarget {
     pub server: SourceServer,
-    pub topology: Topology,
+    pub topology: SourceTopology,
     /// An index into its shards.
     pub shard: usize,
 }
@@ -82,7 +82,7 @@ fn psync(
 impl ReplicationLink {
     /// Asks for a snapshot. The inner error is the reply of a server that does not serve `PSYNC`.
     pub fn open(
-        peer: LinkTarget,
+        peer: PsyncTarget,
         only_snapshot: bool,
         directory: &Path,
         stop: &StopFlag,
@@ -102,13 +102,13 @@ impl ReplicationLink {
             return Err(broken(host, resp::not_resp(words.join(" ").as_bytes())));
         };
         let link = ReplicationLink {
-            snapshot: Reader::new(directory, stop.clone()),
-            stream: Reader::new(directory, stop.clone()),
+            snapshot: SpoolReader::new(directory, stop.clone()),
+            stream: SpoolReader::new(directory, stop.clone()),
             start,
             clock_ms,
-            known: Arc::new(Mutex::new(LinkStatus {
+            known: Arc::new(Mutex::new(PsyncStatus {
                 history,
-                ..LinkStatus::default()
+                ..PsyncStatus::default()
             })),
         };
         let (snapshot, stream) = (link.snapshot.spool.clone(), link.stream.spool.clone());
@@ -146,10 +146,10 @@ impl ReplicationLink {
 }
 
 struct PsyncReceiver {
-    peer: LinkTarget,
+    peer: PsyncTarget,
     stream: Arc<Spool>,
     start: u64,
-    known: Arc<Mutex<LinkStatus>>,
+    known: Arc<Mutex<PsyncStatus>>,
     stop: StopFlag,
 }
 

@@ -1,7 +1,7 @@
 //! Imports from Redis and Valkey: from an RDB file, or from running servers.
 //!
 //! [`import`] is the course of an import, and [`inspect`] that of `--check` and `--compare`. A [`source`] gives *entries*: a file and the [`link`] of a replica by the reader of snapshots, a server that refuses `PSYNC` by [`scan`].
-//! [`copy`] decides what becomes of them, and the [`replica`] makes records. [`replication`] and [`passes`] keep the copy up to date until the
+//! [`copy`] decides what becomes of them, and the [`replica`] makes records. [`replication`] and [`rescan`] keep the copy up to date until the
 //! cut-over, for which they [`pause`] the source. [`summaries`] and [`changed_keys`] serve the comparison. [`address`], [`tls`], [`resp`], [`connection`] and
 //! [`topology`] reach the servers.
 
@@ -23,9 +23,9 @@ mod copy;
 mod replica;
 mod summaries;
 
-mod passes;
 mod pause;
 mod replication;
+mod rescan;
 
 pub use connection::SourceServer;
 pub use tls::TlsFiles;
@@ -85,7 +85,7 @@ impl Options {
 
 /// Counts of the keys, libraries and commands read from a source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SourceCounts {
+pub struct RedisImportCounts {
     /// Keys of its snapshot.
     pub keys: u64,
     /// Libraries of functions.
@@ -102,7 +102,7 @@ pub struct SourceCounts {
 #[derive(Clone, Debug, Default)]
 pub struct RedisImportSummary {
     /// What was copied.
-    pub tally: SourceCounts,
+    pub tally: RedisImportCounts,
     /// `None` = nothing was compared.
     pub compared: Option<ComparisonResult>,
     /// From the pause of the source until the destination was open; `None` = it was not paused.
@@ -110,7 +110,7 @@ pub struct RedisImportSummary {
 }
 
 /// One run of a command.
-pub struct RedisTransfer<'a> {
+pub struct RedisImporter<'a> {
     /// Where the data is.
     pub source: &'a RedisSource,
     /// What is wanted.

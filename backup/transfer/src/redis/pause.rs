@@ -4,7 +4,7 @@
 //! `CLIENT UNPAUSE` is never sent: it would also end the pause of another import from the same server.
 
 use super::connection::{SourceConnection, SourceServer};
-use super::topology::{master_of, Topology};
+use super::topology::{master_of, SourceTopology};
 use crate::{Error, Result, StopFlag};
 use parking_lot::Mutex;
 use rangekv_proto::backup::Cutover;
@@ -27,7 +27,7 @@ pub struct MasterConnections(Vec<SourceConnection>);
 impl MasterConnections {
     pub fn connect(
         server: &SourceServer,
-        topology: &Topology,
+        topology: &SourceTopology,
         stop: &StopFlag,
     ) -> Result<MasterConnections> {
         let connect = |host| {

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use rangekv_backup::replay::KeyMapping;
 use rangekv_backup::restore::everything;
 use rangekv_backup::spans::successor;
-use rangekv_model::eval::{merge_scan, Context, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::eval::{merge_scan, EvalContext, Txn, View, Visitor, SEED_STEP};
 use rangekv_model_redis::import;
 use rangekv_model_redis::layout::keys::{self, Database};
-use rangekv_model_redis::rdb::file::Chunk;
+use rangekv_model_redis::rdb::file::RdbValueChunk;
 use rangekv_proto::ClusterVersion;
 use rangekv_store::engine::{StateEngine, WriteBatch};
 use std::collections::BTreeMap;
@@ -100,10 +100,10 @@ impl<'a> ScratchReplica<'a> {
     pub fn evaluate(
         &mut self,
         now_ms: u64,
-        evaluation: impl FnOnce(&Context<'_>, &mut Txn<'_>) -> EvaluationResult,
+        evaluation: impl FnOnce(&EvalContext<'_>, &mut Txn<'_>) -> EvaluationResult,
     ) -> EvaluationResult {
         let cluster_ms = self.destination.map(ImportDestination::time_ms);
-        let context = Context {
+        let context = EvalContext {
             now_ms,
             // The versions of collections come from it. Those that the cluster makes later are greater.
             uncertainty_ms: 0,
@@ -127,7 +127,7 @@ impl<'a> ScratchReplica<'a> {
     }
 
     /// Stores a chunk of a value of the database `db`.
-    pub fn put(&mut self, db: Database, chunk: Chunk) -> EvaluationResult {
+    pub fn put(&mut self, db: Database, chunk: RdbValueChunk) -> EvaluationResult {
         if !self.keeps_all && chunk.is_first != chunk.is_last {
             let key = || keys::record_key(db, &chunk.name.key);
             let ended = std::mem::replace(&mut self.unfinished, chunk.is_first.then(key));
@@ -166,7 +166,7 @@ impl<'a> ScratchReplica<'a> {
     pub fn collect_garbage(&mut self) {
         let mut next = std::mem::take(&mut self.gc_cursor);
         let records = self.records_since_gc.clamp(STEP_RECORDS, 32 * STEP_RECORDS);
-        let step = |context: &Context<'_>, txn: &mut Txn<'_>| {
+        let step = |context: &EvalContext<'_>, txn: &mut Txn<'_>| {
             next = import::collect_garbage(context, &next, records as u32, txn);
             Ok(())
         };

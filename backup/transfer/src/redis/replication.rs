@@ -11,9 +11,9 @@ use super::link::{other_history, ReplicationLink};
 use super::pause::{MasterConnections, PauseOptions, WritePause};
 use super::scan::SourceScanner;
 use super::source::{read_snapshot, LiveSource};
-use super::summaries::{self, Summarizer};
-use super::topology::{master_of, Topology};
-use super::{resp, RedisTransfer};
+use super::summaries::{self, RdbSummarizer};
+use super::topology::{master_of, SourceTopology};
+use super::{resp, RedisImporter};
 use crate::compare::{ComparisonResult, ExpiryTolerance};
 use crate::destination::{or_refuse, ImportDestination};
 use crate::spool::SpoolPosition;
@@ -50,7 +50,7 @@ const EXPIRES_SOON_MS: u64 = 5_000;
 
 /// Follows a Redis as its replica: applies the streams of all shards, compares, and cuts over.
 pub(super) struct PsyncFollower<'a> {
-    run: &'a RedisTransfer<'a>,
+    run: &'a RedisImporter<'a>,
     live: &'a LiveSource<'a>,
     destination: &'a ImportDestination<'a>,
     pub copier: EntryCopier<'a>,
@@ -65,7 +65,7 @@ pub(super) struct PsyncFollower<'a> {
 impl<'a> PsyncFollower<'a> {
     /// `copier` has the snapshots of `links`.
     pub fn new(
-        run: &'a RedisTransfer<'a>,
+        run: &'a RedisImporter<'a>,
         live: &'a LiveSource<'a>,
         destination: &'a ImportDestination<'a>,
         copier: EntryCopier<'a>,
@@ -250,7 +250,7 @@ impl<'a> PsyncFollower<'a> {
         }
         let offsets = Vec::from_iter(snapshots.iter().map(|it| it.start));
         self.reach(&offsets, None, true)?;
-        let mut summarizer = Summarizer::of_source(scratch.engine, options, self.destination, 0);
+        let mut summarizer = RdbSummarizer::of_source(scratch.engine, options, self.destination, 0);
         for mut snapshot in snapshots {
             let step = ("reading a second snapshot", &destination.process);
             read_snapshot(&mut snapshot, step, &mut |entry| {
@@ -323,7 +323,7 @@ impl<'a> PsyncFollower<'a> {
     /// Catches up until that takes no longer than [`NEAR`]. The inner error says why it has not.
     fn approach(
         &mut self,
-        now: &Topology,
+        now: &SourceTopology,
         time_max: Duration,
     ) -> Result<Result<MasterConnections, String>> {
         let (stop, give_up) = (&self.destination.process.stop, Instant::now() + time_max);
@@ -344,7 +344,7 @@ impl<'a> PsyncFollower<'a> {
     /// Compares the changed keys once. The last round, in which the source takes no writes, fails if any of them differs.
     fn compare_changed(
         &mut self,
-        masters: &Topology,
+        masters: &SourceTopology,
         request: &Cutover,
         is_last: bool,
     ) -> Result<()> {

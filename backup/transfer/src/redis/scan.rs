@@ -4,12 +4,12 @@
 
 use super::connection::{broken, SourceConnection, SourceServer};
 use super::resp::{self, SourceReply};
-use super::topology::Topology;
+use super::topology::SourceTopology;
 use crate::{wall_ms, Error, ProgressUnit, Result, TransferContext};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number::parse_int;
-use rangekv_model_redis::rdb::file::{self, DatabaseKey, Entry};
+use rangekv_model_redis::rdb::file::{self, DatabaseKey, RdbEntry};
 use std::io::{self, Read};
 
 /// Keys that are asked for at once. The source holds their payloads in its memory until they are read.
@@ -19,11 +19,11 @@ const KEYS_AT_ONCE: usize = 100;
 const NO_KEY: i64 = -2;
 
 /// Takes an entry of the shard with this index.
-pub type ScanCallback<'a> = &'a mut dyn FnMut(usize, Entry) -> Result<()>;
+pub type ScanCallback<'a> = &'a mut dyn FnMut(usize, RdbEntry) -> Result<()>;
 
 /// Connections to all shards of a source.
 pub struct SourceScanner<'a> {
-    topology: &'a Topology,
+    topology: &'a SourceTopology,
     shards: Vec<ShardClient>,
 }
 
@@ -38,7 +38,7 @@ struct ShardClient {
 impl<'a> SourceScanner<'a> {
     pub fn connect(
         server: &SourceServer,
-        topology: &'a Topology,
+        topology: &'a SourceTopology,
         process: &TransferContext<'_>,
     ) -> Result<Self> {
         let mut shards = Vec::new();
@@ -118,10 +118,10 @@ impl<'a> SourceScanner<'a> {
                 SourceReply::Error(error) if error.starts_with("ERR unknown command") => {}
                 SourceReply::Error(error) => {
                     let what = format!("functions that can't be read ({error})");
-                    take(shard, Entry::Unsupported { key: None, what })?;
+                    take(shard, RdbEntry::Unsupported { key: None, what })?;
                 }
                 all => all.items().iter().try_for_each(|it| {
-                    take(shard, Entry::Library(it.field("library_code").bytes()))
+                    take(shard, RdbEntry::Library(it.field("library_code").bytes()))
                 })?,
             }
         }
@@ -160,9 +160,9 @@ impl ShardClient {
 
     fn read(
         &mut self,
-        topology: &Topology,
+        topology: &SourceTopology,
         keys: &[Bytes],
-        take: &mut dyn FnMut(Entry) -> Result<()>,
+        take: &mut dyn FnMut(RdbEntry) -> Result<()>,
     ) -> Result<()> {
         // The expiry times come first and together, so that times from now on are read without delay.
         let (command, since_ms): (&[u8], _) = if topology.is_before_7() {
@@ -201,7 +201,7 @@ impl ShardClient {
         &mut self,
         key: (DatabaseKey, Option<u64>),
         is_valkey: bool,
-        take: &mut dyn FnMut(Entry) -> Result<()>,
+        take: &mut dyn FnMut(RdbEntry) -> Result<()>,
     ) -> Result<()> {
         let SourceConnection { host, stream, .. } = &mut self.connection;
         let line = resp::line(stream).map_err(|error| broken(host, error))?;
@@ -215,7 +215,7 @@ impl ShardClient {
             }
             _ => return Err(broken(host, resp::not_resp(&line))),
         };
-        let mut payload = ExactReader(stream.take(length), host);
+        let mut payload = FixedLengthReader(stream.take(length), host);
         file::read_payload(&mut payload, key, is_valkey, take)?;
         // The rest of a value that is passed over, and the end of its line.
         payload.0.set_limit(payload.0.limit() + 2);
@@ -224,9 +224,9 @@ impl ShardClient {
 }
 
 /// So many bytes of the connection to a host. Fewer are an error of the connection, not of the payload.
-struct ExactReader<'a, R>(io::Take<R>, &'a str);
+struct FixedLengthReader<'a, R>(io::Take<R>, &'a str);
 
-impl<R: Read> Read for ExactReader<'_, R> {
+impl<R: Read> Read for FixedLengthReader<'_, R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let read = match self.0.read(out) {
             Ok(0) if self.0.limit() > 0 && !out.is_empty() => Err(resp::closed()),

@@ -1,11 +1,11 @@
 //! Opens a source and reads its entries, whether it is a file, serves `PSYNC`, or must be scanned.
 
-use super::link::{other_history, LinkTarget, ReplicationLink};
-use super::topology::{self, Topology};
-use super::{scan, RedisSource, RedisTransfer, SourceServer};
+use super::link::{other_history, PsyncTarget, ReplicationLink};
+use super::topology::{self, SourceTopology};
+use super::{scan, RedisImporter, RedisSource, SourceServer};
 use crate::{join, Error, ProgressUnit, Result, StopFlag, TransferContext};
 use parking_lot::Mutex;
-use rangekv_model_redis::rdb::file::{self, Entry};
+use rangekv_model_redis::rdb::file::{self, RdbEntry};
 use serde_json::json;
 use std::io::{self, Read};
 use std::path::Path;
@@ -13,7 +13,7 @@ use std::path::Path;
 /// Running servers.
 pub(super) struct LiveSource<'a> {
     pub(super) server: &'a SourceServer,
-    pub(super) topology: Topology,
+    pub(super) topology: SourceTopology,
     /// What the servers were known by when they were first read.
     pub(super) histories: &'a Mutex<Vec<String>>,
 }
@@ -26,7 +26,7 @@ impl LiveSource<'_> {
         directory: &Path,
         stop: &StopFlag,
     ) -> Result<Result<Vec<ReplicationLink>, String>> {
-        let peer = |shard| LinkTarget {
+        let peer = |shard| PsyncTarget {
             server: self.server.clone(),
             topology: self.topology.clone(),
             shard,
@@ -54,7 +54,7 @@ impl LiveSource<'_> {
     }
 
     /// The source as it is now, for a scan. Fails if it has other slots or other processes than before.
-    pub(super) fn again(&self, stop: &StopFlag) -> Result<Topology> {
+    pub(super) fn again(&self, stop: &StopFlag) -> Result<SourceTopology> {
         let mut topology = self.topology.again(self.server, stop)?;
         let mut names = Vec::new();
         for shard in &mut topology.shards {
@@ -112,7 +112,7 @@ pub(super) fn read_snapshot(
 
 /// Takes an entry, with its shard if the source is a cluster, and with that shard's index.
 type EntryCallback<'a> =
-    &'a mut dyn FnMut(Option<&topology::SourceShard>, usize, Entry) -> Result<()>;
+    &'a mut dyn FnMut(Option<&topology::SourceShard>, usize, RdbEntry) -> Result<()>;
 
 /// A source that is about to be read.
 pub(super) enum OpenedSource<'a> {
@@ -121,9 +121,9 @@ pub(super) enum OpenedSource<'a> {
     Scan(LiveSource<'a>),
 }
 
-impl RedisTransfer<'_> {
+impl RedisImporter<'_> {
     /// Finds the servers, so that a wrong address or password closes nothing.
-    pub(super) fn reach(&self, process: &TransferContext<'_>) -> Result<Option<Topology>> {
+    pub(super) fn reach(&self, process: &TransferContext<'_>) -> Result<Option<SourceTopology>> {
         let server = match self.source {
             RedisSource::Server(server) => server,
             RedisSource::File(path) => {
@@ -131,7 +131,7 @@ impl RedisTransfer<'_> {
                 return Ok(None);
             }
         };
-        let topology = Topology::of(server, &process.stop)?;
+        let topology = SourceTopology::of(server, &process.stop)?;
         let json = json!({ "source": topology.to_string(), "shards": topology.shards.len() });
         let text = format!("the source is {topology}");
         process.observer.event(&text, json);
@@ -158,7 +158,7 @@ impl RedisTransfer<'_> {
 
     pub(super) fn open<'a>(
         &'a self,
-        topology: Option<Topology>,
+        topology: Option<SourceTopology>,
         histories: &'a Mutex<Vec<String>>,
         follows: bool,
         process: &TransferContext<'_>,

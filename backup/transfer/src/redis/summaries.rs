@@ -3,7 +3,7 @@
 //! The destination's records are written as a snapshot and read again. So both sides pass the same reader.
 
 use super::Options;
-use crate::compare::{ComparisonSide, SummaryCollector, ValueSummary};
+use crate::compare::{ComparisonSide, ValueSummary, ValueSummaryWriter};
 use crate::destination::{ImportDestination, RecordPage};
 use crate::{join, Error, ProgressUnit, Result};
 use bytes::Bytes;
@@ -12,9 +12,9 @@ use rangekv_backup::restore::everything;
 use rangekv_backup::spans::successor;
 use rangekv_model::eval::{View, Visitor};
 use rangekv_model_redis::layout::keys::{self, DatabaseLayout};
-use rangekv_model_redis::rdb::digest::Digest;
-use rangekv_model_redis::rdb::file::{self, DatabaseKey, Entry, ExportSelection};
-use rangekv_model_redis::rdb::Dialect;
+use rangekv_model_redis::rdb::digest::ValueDigest;
+use rangekv_model_redis::rdb::file::{self, DatabaseKey, ExportSelection, RdbEntry};
+use rangekv_model_redis::rdb::RdbDialect;
 use rangekv_store::engine::StateEngine;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -22,26 +22,26 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 /// Makes the summaries of the entries of snapshots.
-pub struct Summarizer<'a> {
-    summaries: SummaryCollector<'a>,
+pub struct RdbSummarizer<'a> {
+    summaries: ValueSummaryWriter<'a>,
     mapping: KeyMapping,
     /// Keys of other databases are skipped.
     layout: DatabaseLayout,
     /// Fields that have expired at this time don't count, ms since the Unix epoch.
     now_ms: u64,
     /// Of the value that lacks chunks.
-    digest: Digest,
+    digest: ValueDigest,
 }
 
-impl<'a> Summarizer<'a> {
+impl<'a> RdbSummarizer<'a> {
     /// All keys and libraries count.
     pub fn new(engine: &'a dyn StateEngine, side: ComparisonSide, now_ms: u64) -> Self {
-        Summarizer {
-            summaries: SummaryCollector::new(engine, side),
+        RdbSummarizer {
+            summaries: ValueSummaryWriter::new(engine, side),
             mapping: KeyMapping::Redis,
             layout: DatabaseLayout::WIDEST,
             now_ms,
-            digest: Digest::default(),
+            digest: ValueDigest::default(),
         }
     }
 
@@ -52,18 +52,18 @@ impl<'a> Summarizer<'a> {
         destination: &ImportDestination<'_>,
         now_ms: u64,
     ) -> Self {
-        Summarizer {
+        RdbSummarizer {
             mapping: options.mapping(),
             layout: options.layout(destination.last_database),
-            ..Summarizer::new(engine, ComparisonSide::Source, now_ms)
+            ..RdbSummarizer::new(engine, ComparisonSide::Source, now_ms)
         }
     }
 
-    pub fn add(&mut self, entry: &Entry) {
+    pub fn add(&mut self, entry: &RdbEntry) {
         match entry {
-            Entry::Chunk(chunk) => {
+            RdbEntry::Chunk(chunk) => {
                 if chunk.is_first {
-                    self.digest = Digest::default();
+                    self.digest = ValueDigest::default();
                 }
                 self.digest.add(chunk, self.now_ms);
                 let finish = || std::mem::take(&mut self.digest).finish();
@@ -81,13 +81,13 @@ impl<'a> Summarizer<'a> {
                     self.summaries.add(&id, &summary);
                 }
             }
-            Entry::Library(code) if self.mapping.scope().functions => {
+            RdbEntry::Library(code) if self.mapping.scope().functions => {
                 // The first line has the library's name.
                 let first = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
                 let summary = ValueSummary {
                     kind: "library".into(),
                     expires_at_ms: None,
-                    digest: Digest::of_text(code),
+                    digest: ValueDigest::of_text(code),
                 };
                 self.summaries
                     .add(&[keys::FUNCTIONS, first].concat(), &summary);
@@ -120,14 +120,14 @@ pub fn name_of(id: &[u8]) -> String {
     }
 }
 
-/// Makes the summaries of the destination, which has about `total` keys. `now_ms` is as in [`Summarizer`].
+/// Makes the summaries of the destination, which has about `total` keys. `now_ms` is as in [`RdbSummarizer`].
 pub fn of_destination(
     destination: &ImportDestination<'_>,
     engine: &dyn StateEngine,
     now_ms: u64,
     total: u64,
 ) -> Result<()> {
-    let view = DestinationView {
+    let view = ImportedRecordsView {
         destination,
         pages: RefCell::default(),
         error: RefCell::default(),
@@ -138,7 +138,7 @@ pub fn of_destination(
             process.progress("comparing", ProgressUnit::Keys, keys, total);
         }
     };
-    let summarizer = Summarizer::new(engine, ComparisonSide::Destination, now_ms);
+    let summarizer = RdbSummarizer::new(engine, ComparisonSide::Destination, now_ms);
     let made = of_view(&view, None, summarizer, &progress);
     view.error.take().map_or(made, Err)
 }
@@ -147,7 +147,7 @@ pub fn of_destination(
 pub fn of_view(
     view: &dyn View,
     only: Option<&[Bytes]>,
-    mut summarizer: Summarizer<'_>,
+    mut summarizer: RdbSummarizer<'_>,
     progress: &dyn Fn(u64, u16),
 ) -> Result<()> {
     let (mut reader, writer) = std::io::pipe()?;
@@ -161,7 +161,7 @@ pub fn of_view(
         });
         let selection = ExportSelection {
             view,
-            dialect: Dialect::Redis8_8,
+            dialect: RdbDialect::Redis8_8,
             now_ms: 0,
             progress,
         };
@@ -176,7 +176,7 @@ pub fn of_view(
 }
 
 /// The destination's records. It keeps the last few pages, since a value is read in a few places at once.
-struct DestinationView<'a> {
+struct ImportedRecordsView<'a> {
     destination: &'a ImportDestination<'a>,
     /// With the keys at which they begin, the newest first.
     pages: RefCell<VecDeque<Rc<(Bytes, RecordPage)>>>,
@@ -184,7 +184,7 @@ struct DestinationView<'a> {
     error: RefCell<Option<Error>>,
 }
 
-impl DestinationView<'_> {
+impl ImportedRecordsView<'_> {
     const PAGES_MAX: usize = 8;
 
     /// A page that covers `key`.
@@ -207,7 +207,7 @@ impl DestinationView<'_> {
     }
 }
 
-impl View for DestinationView<'_> {
+impl View for ImportedRecordsView<'_> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         let mut found = None;
         self.scan(key, &successor(key), &mut |_, record| {

@@ -24,7 +24,7 @@ impl SourceShard {
 
 /// A source as it is now.
 #[derive(Clone, Debug)]
-pub struct Topology {
+pub struct SourceTopology {
     /// In the order of their first slots. They have all slots.
     pub shards: Vec<SourceShard>,
     pub is_cluster: bool,
@@ -48,17 +48,17 @@ pub fn moved(how: &str) -> Error {
     ))
 }
 
-impl Topology {
+impl SourceTopology {
     /// Asks the source.
-    pub fn of(server: &SourceServer, stop: &StopFlag) -> Result<Topology> {
+    pub fn of(server: &SourceServer, stop: &StopFlag) -> Result<SourceTopology> {
         let mut found = Err(Error::Refused("the source has no address".into()));
         for host in &server.address.hosts {
-            found = found.or_else(|_| Topology::at(server, host, stop));
+            found = found.or_else(|_| SourceTopology::at(server, host, stop));
         }
         found
     }
 
-    fn at(server: &SourceServer, host: &str, stop: &StopFlag) -> Result<Topology> {
+    fn at(server: &SourceServer, host: &str, stop: &StopFlag) -> Result<SourceTopology> {
         let host = match &server.address.master_name {
             Some(name) => behind_sentinel(server, host, name, stop)?,
             None => host.to_owned(),
@@ -93,7 +93,7 @@ impl Topology {
             let slots = std::iter::once(0..SLOTS).collect();
             vec![SourceShard { host, slots }]
         };
-        Ok(Topology {
+        Ok(SourceTopology {
             shards,
             is_cluster,
             is_valkey,
@@ -113,13 +113,13 @@ impl Topology {
     }
 
     /// Asks the source again. Fails if a shard has other slots by now.
-    pub fn again(&self, server: &SourceServer, stop: &StopFlag) -> Result<Topology> {
+    pub fn again(&self, server: &SourceServer, stop: &StopFlag) -> Result<SourceTopology> {
         let mut server = server.clone();
         if self.is_cluster {
             let known = self.shards.iter().map(|it| it.host.clone());
             server.address.hosts.extend(known);
         }
-        let now = Topology::of(&server, stop)?;
+        let now = SourceTopology::of(&server, stop)?;
         if !have_same_slots(&now.shards, &self.shards) {
             return Err(moved(
                 "its shards have other slots than when the import began",
@@ -129,7 +129,7 @@ impl Topology {
     }
 }
 
-impl std::fmt::Display for Topology {
+impl std::fmt::Display for SourceTopology {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let server = if self.is_valkey { "Valkey" } else { "Redis" };
         write!(f, "{server} {}", self.version)?;

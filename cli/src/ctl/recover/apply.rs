@@ -1,12 +1,12 @@
 //! Carries out one survivor's part of a plan.
 
 use super::survey::StoppedStore;
-use super::ApplyArgs;
+use super::RecoverApplyArgs;
 use anyhow::Context;
 use prost::Message;
 use rangekv_model::eval::View;
 use rangekv_node::identity::atomic_file;
-use rangekv_node::recover::plan::{RangeOutcome, RecoveryPlan};
+use rangekv_node::recover::plan::{RangeRecovery, RecoveryPlan};
 use rangekv_node::recover::survey::FORMAT;
 use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
 use rangekv_pd::keys;
@@ -15,19 +15,19 @@ use rangekv_proto::internal::StoreRecord;
 use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
 use rangekv_store::log::RaftLog;
 use rangekv_store::payload::{self, EntryPayload, Writes};
-use rangekv_store::recover::SurvivorState;
+use rangekv_store::unsafe_recovery::SurvivingReplica;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
 
 /// The ranges that live on or end on this store.
 #[derive(Default)]
-struct LocalRangePlan {
+struct LocalRecoveryPlan {
     alone: Vec<RangeId>,
     ends: Vec<RangeId>,
 }
 
 /// Carries out the plan after the administrator has agreed.
-pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
+pub fn run(args: &RecoverApplyArgs) -> anyhow::Result<String> {
     let plan: RecoveryPlan = super::read(&args.plan, "plan")?;
     anyhow::ensure!(
         plan.format == FORMAT,
@@ -68,7 +68,7 @@ pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
 }
 
 /// Checks that the plan fits this store, and returns the store's part. `None` = it is already done.
-fn check(plan: &RecoveryPlan, store: &StoppedStore) -> anyhow::Result<Option<LocalRangePlan>> {
+fn check(plan: &RecoveryPlan, store: &StoppedStore) -> anyhow::Result<Option<LocalRecoveryPlan>> {
     let me = &store.identity;
     let survey = store.survey()?;
     let planned = plan.stores.iter().find(|s| s.store == me.store);
@@ -78,9 +78,9 @@ fn check(plan: &RecoveryPlan, store: &StoppedStore) -> anyhow::Result<Option<Loc
         "{} was not surveyed for this plan: survey it, and plan again",
         me.name
     );
-    let mut part = LocalRangePlan::default();
+    let mut part = LocalRecoveryPlan::default();
     for range in &plan.ranges {
-        let RangeOutcome::Recovered { on, ends_on } = &range.outcome else {
+        let RangeRecovery::Recovered { on, ends_on } = &range.outcome else {
             continue;
         };
         if *on == me.store {
@@ -135,7 +135,7 @@ const IDS_FORGOTTEN_MAX: u64 = 1_000_000;
 fn forget_lost(
     plan: &RecoveryPlan,
     store: &StoppedStore,
-    survivor: &SurvivorState,
+    survivor: &SurvivingReplica,
 ) -> anyhow::Result<Vec<u8>> {
     let mut clock_ms = survivor.applied.clock_ms;
     let registered = store.registered().into_iter();

@@ -36,14 +36,14 @@ pub enum RecoverCommand {
         data_dir: PathBuf,
     },
     /// Show which ranges would be recovered from which store, and what may be lost; changes nothing
-    Plan(PlanArgs),
+    Plan(RecoverPlanArgs),
     /// Carry out a plan on the data directory of a stopped store
-    Apply(ApplyArgs),
+    Apply(RecoverApplyArgs),
 }
 
 /// See [`RecoverCommand::Plan`].
 #[derive(Args, Clone, Debug)]
-pub struct PlanArgs {
+pub struct RecoverPlanArgs {
     /// The surveys of all surviving stores
     #[arg(required = true, value_name = "SURVEY")]
     pub surveys: Vec<PathBuf>,
@@ -57,7 +57,7 @@ pub struct PlanArgs {
 
 /// See [`RecoverCommand::Apply`].
 #[derive(Args, Clone, Debug)]
-pub struct ApplyArgs {
+pub struct RecoverApplyArgs {
     /// The store's data directory
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
@@ -81,7 +81,7 @@ pub fn run(command: &RecoverCommand) -> ExitCode {
 }
 
 /// Reads the surveys, makes and describes the plan, and writes it to a file if asked to.
-fn make_plan(args: &PlanArgs) -> anyhow::Result<String> {
+fn make_plan(args: &RecoverPlanArgs) -> anyhow::Result<String> {
     let surveys = args.surveys.iter().map(|path| read(path, "survey"));
     let surveys = surveys.collect::<anyhow::Result<Vec<StoreSurvey>>>()?;
     let plan = plan::plan(&surveys, &args.lost)?;

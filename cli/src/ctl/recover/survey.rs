@@ -3,7 +3,7 @@
 use anyhow::Context;
 use rangekv_model::eval::View;
 use rangekv_node::identity::address_book::AddressBook;
-use rangekv_node::identity::{DataDir, Identity};
+use rangekv_node::identity::{witness, DataDir, Identity};
 use rangekv_node::recover::survey::{StoreSurvey, SurveyedReplica, FORMAT};
 use rangekv_pd::keys;
 use rangekv_pd::state::StoreState;
@@ -14,9 +14,9 @@ use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::inspection::inspect;
 use rangekv_store::log::disk::FileDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
-use rangekv_store::log::Tombstone;
+use rangekv_store::log::ReplicaTombstone;
 use rangekv_store::meta;
-use rangekv_store::recover::SurvivorState;
+use rangekv_store::unsafe_recovery::SurvivingReplica;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -31,9 +31,9 @@ pub struct StoppedStore {
     /// Raft log.
     pub log: SegmentedLog<FileDisk>,
     /// The store's replicas.
-    pub survivors: BTreeMap<RangeId, SurvivorState>,
+    pub survivors: BTreeMap<RangeId, SurvivingReplica>,
     /// Tombstones of replicas that were removed from this store.
-    pub tombstones: BTreeMap<RangeId, Tombstone>,
+    pub tombstones: BTreeMap<RangeId, ReplicaTombstone>,
 }
 
 impl StoppedStore {
@@ -47,6 +47,12 @@ impl StoppedStore {
         );
         let data = DataDir::open(path)?;
         let identity = data.identity().cloned().context("it has no identity")?;
+        if let Some(why) = witness::read_verdict(&*data.files, data.incarnation())? {
+            anyhow::bail!(
+                "{} is shut out and does not start again, so it counts as lost: {why}. The runbook `store-shut-out` has more",
+                path.display()
+            );
+        }
         let initial = data.initial_ranges()?;
         anyhow::ensure!(
             initial.is_empty(),
@@ -67,7 +73,7 @@ impl StoppedStore {
             let merging = engine.get(&meta::merging_key(range)).is_some();
             let log = recovered.groups.remove(&range);
             let survivor =
-                SurvivorState::new((id, identity.store_id()), descriptor, applied, merging, log);
+                SurvivingReplica::new((id, identity.store_id()), descriptor, applied, merging, log);
             survivors.insert(range, survivor);
         }
         Ok(StoppedStore {
@@ -129,7 +135,7 @@ impl StoppedStore {
     }
 }
 
-fn found(survivor: &SurvivorState) -> SurveyedReplica {
+fn found(survivor: &SurvivingReplica) -> SurveyedReplica {
     let committed = survivor.committed_members();
     let committed = committed.unwrap_or_else(|_| survivor.descriptor.clone());
     let (members, refused) = match survivor.members() {

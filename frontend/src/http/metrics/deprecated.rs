@@ -5,7 +5,7 @@ use super::MetricFamily;
 
 /// A label that was renamed together with its metric.
 #[derive(Clone, Copy)]
-pub(super) enum LabelChange {
+pub(super) enum MetricLabelRename {
     /// The label has another name.
     Name {
         new: &'static str,
@@ -18,19 +18,19 @@ pub(super) enum LabelChange {
     },
 }
 
-const FRONTEND: Option<LabelChange> = Some(LabelChange::Name {
+const FRONTEND: Option<MetricLabelRename> = Some(MetricLabelRename::Name {
     new: "frontend",
     old: "door",
 });
 
-const PENDING_WRITES: Option<LabelChange> = Some(LabelChange::Value {
+const PENDING_WRITES: Option<MetricLabelRename> = Some(MetricLabelRename::Value {
     new: "pending_writes",
     old: "overlay",
 });
 
 /// The new name, the old name and the renamed label of each renamed metric.
 #[rustfmt::skip]
-pub(super) const RENAMED: &[(&str, &str, Option<LabelChange>)] = &[
+pub(super) const RENAMED: &[(&str, &str, Option<MetricLabelRename>)] = &[
     ("rangekv_backup_barrier_seconds", "rangekv_backup_hold_seconds", None),
     ("rangekv_backup_failing", "rangekv_backup_trouble", None),
     ("rangekv_frontend_connections", "rangekv_door_connections", FRONTEND),
@@ -74,8 +74,8 @@ pub(super) fn aliases(families: &[MetricFamily]) -> Vec<MetricFamily> {
         };
         for (label, value) in alias.samples.iter_mut().flat_map(|it| &mut it.labels) {
             match change {
-                Some(LabelChange::Name { new, old }) if *label == new => *label = old,
-                Some(LabelChange::Value { new, old }) if *value == new => *value = old.into(),
+                Some(MetricLabelRename::Name { new, old }) if *label == new => *label = old,
+                Some(MetricLabelRename::Value { new, old }) if *value == new => *value = old.into(),
                 _ => {}
             }
         }

@@ -1,14 +1,14 @@
 //! Metrics of this store's frontends: requests by name, errors by kind, latencies, bytes.
 
 use super::{counter, gauge, labelled, MetricFamily, MetricKind, MetricUnit, SampleValue};
-use crate::http::routes::StatusSite;
+use crate::http::routes::StatusServerState;
 use crate::http::server::FrontendCounters;
 use rangekv_router_redis::metrics::{FrontendMetricsSnapshot, LATENCY_BOUNDS_US};
 use std::borrow::Cow;
 
 /// The counters of one frontend at one moment.
 #[derive(Default)]
-pub(super) struct CounterSnapshot {
+pub(super) struct FrontendCounts {
     pub(super) frontend: &'static str,
     pub(super) snapshot: FrontendMetricsSnapshot,
     pub(super) connections: u64,
@@ -20,8 +20,8 @@ pub(super) struct CounterSnapshot {
 }
 
 /// The metrics of all open frontends.
-pub fn families(site: &StatusSite) -> Vec<MetricFamily> {
-    let seen = |frontend, counters: &FrontendCounters| CounterSnapshot {
+pub fn families(site: &StatusServerState) -> Vec<MetricFamily> {
+    let seen = |frontend, counters: &FrontendCounters| FrontendCounts {
         frontend,
         snapshot: counters.metrics.snapshot(),
         connections: counters.connections(),
@@ -31,7 +31,7 @@ pub fn families(site: &StatusSite) -> Vec<MetricFamily> {
     };
     let mut frontends = vec![seen("http", &site.http), seen("dynamodb", &site.dynamo)];
     if let Some(redis) = site.redis() {
-        frontends.push(CounterSnapshot {
+        frontends.push(FrontendCounts {
             frontend: "redis",
             snapshot: redis.metrics.snapshot(),
             connections: redis.clients.count() as u64,
@@ -44,7 +44,7 @@ pub fn families(site: &StatusSite) -> Vec<MetricFamily> {
 }
 
 /// The metrics made from `frontends`.
-pub(super) fn of(frontends: &[CounterSnapshot]) -> Vec<MetricFamily> {
+pub(super) fn of(frontends: &[FrontendCounts]) -> Vec<MetricFamily> {
     let mut requests = counter(
         "rangekv_frontend_requests_total",
         "Requests received, by frontend and command. other: commands that the frontend does not have.",
@@ -72,14 +72,14 @@ pub(super) fn of(frontends: &[CounterSnapshot]) -> Vec<MetricFamily> {
         let times = histogram(&seen.snapshot.latency_buckets, seen.snapshot.latency_sum_us);
         latency.add([frontend()], times);
     }
-    let each = |family, read: fn(&CounterSnapshot) -> Option<u64>| {
+    let each = |family, read: fn(&FrontendCounts) -> Option<u64>| {
         let series = frontends
             .iter()
             .filter_map(|it| Some((it.frontend, read(it)?)));
         labelled(family, "frontend", series)
     };
     let count =
-        |name, help, read: fn(&CounterSnapshot) -> Option<u64>| each(counter(name, help), read);
+        |name, help, read: fn(&FrontendCounts) -> Option<u64>| each(counter(name, help), read);
     let connections = gauge(
         "rangekv_frontend_connections",
         "Open connections, by frontend.",

@@ -1,7 +1,7 @@
 //! Encodes metrics as JSON: `{"rangekv_…": {"help", "kind", "samples": [{"labels", "value"}]}}`.
 
 use super::{MetricFamily, SampleValue};
-use rangekv_store::metrics::Sample;
+use rangekv_store::metrics::MetricSample;
 use serde_json::{json, Value as Json};
 
 /// A JSON object with all `families` by name.
@@ -14,7 +14,7 @@ pub fn json(families: &[MetricFamily]) -> Json {
     }))
 }
 
-fn sample(sample: &Sample) -> Json {
+fn sample(sample: &MetricSample) -> Json {
     let labels = Json::from_iter(sample.labels.iter().cloned());
     match &sample.value {
         SampleValue::Whole(n) => json!({ "labels": labels, "value": n }),

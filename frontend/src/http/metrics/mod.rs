@@ -27,9 +27,9 @@ mod tests;
 pub use json::json;
 pub use text::{text, CONTENT_TYPE};
 
-use super::routes::StatusSite;
+use super::routes::StatusServerState;
 use rangekv_node::admin::backups::{backup_info, restore_infos};
-use rangekv_node::admin::tenants::Tenants;
+use rangekv_node::admin::tenants::TenantReport;
 use rangekv_store::metrics::{MetricFamily, MetricKind, MetricUnit, SampleValue};
 use std::sync::Arc;
 use tokio::task::JoinError;
@@ -37,16 +37,16 @@ use tokio::task::JoinError;
 /// Collects all metrics, sorted by name. While the store has no place in a cluster, the metrics
 /// that depend on it are missing. Users are told apart only `with_names`. A renamed metric appears under its old name too.
 pub async fn gather(
-    site: &Arc<StatusSite>,
+    site: &Arc<StatusServerState>,
     with_names: bool,
 ) -> Result<Vec<MetricFamily>, JoinError> {
     let (placement, health, load) = match site.running() {
         Some(node) => tokio::join!(
             placement::collect(node),
             health::collect(node),
-            Tenants::totals(node, with_names)
+            TenantReport::totals(node, with_names)
         ),
-        None => (None, None, Tenants::default()),
+        None => (None, None, TenantReport::default()),
     };
     let site = site.clone();
     // The engine's metrics and those from /proc need blocking reads.

@@ -2,7 +2,7 @@
 
 use super::{counter, gauge, labelled, MetricFamily, SampleValue};
 use rangekv_pd::leader::DriverLeaderState;
-use rangekv_pd::moves::MoveProgress;
+use rangekv_pd::move_progress::MoveProgress;
 use rangekv_pd::schedule::split_ranges::SplitVeto;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::StoreId;

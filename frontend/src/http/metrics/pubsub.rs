@@ -1,10 +1,10 @@
 //! Metrics of Pub/Sub: subscriptions, messages, and lost messages.
 
 use super::{counter, gauge, labelled, MetricFamily};
-use rangekv_router_redis::pubsub::HubMetrics;
+use rangekv_router_redis::pubsub::PubSubMetrics;
 
 /// The metric families of this node's Pub/Sub.
-pub(super) fn of(metrics: &HubMetrics) -> Vec<MetricFamily> {
+pub(super) fn of(metrics: &PubSubMetrics) -> Vec<MetricFamily> {
     let subscriptions = gauge(
         "rangekv_pubsub_subscriptions",
         "Subscriptions of this node's connections, by kind.",

@@ -2,7 +2,7 @@
 //! state engine.
 
 use super::{counter, gauge, MetricFamily, SampleValue};
-use rangekv_pd::client::LaggingVoters;
+use rangekv_pd::heartbeat::LaggingVoters;
 use rangekv_proto::StoreId;
 use rangekv_runtime::running_node::RunningNode;
 

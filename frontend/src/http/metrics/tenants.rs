@@ -2,13 +2,13 @@
 
 use super::frontends::histogram;
 use super::{counter, gauge, MetricFamily, MetricKind, MetricUnit, SampleValue};
-use rangekv_node::admin::tenants::Tenants;
+use rangekv_node::admin::tenants::TenantReport;
 use std::borrow::Cow;
 
 /// So many tables have series, and so many users.
 const SERIES_MAX: usize = 256;
 
-pub(super) fn of(all: &Tenants) -> Vec<MetricFamily> {
+pub(super) fn of(all: &TenantReport) -> Vec<MetricFamily> {
     let mut sums = [
         gauge("rangekv_tenant_keys", "Keys of a database or items of a table, in the ranges that this store leads. An estimate."),
         gauge("rangekv_tenant_bytes", "Data of a database or table before compression, in the ranges that this store leads. An estimate."),

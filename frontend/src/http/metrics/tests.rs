@@ -1,6 +1,6 @@
 //! Tests of the metrics as text, and of the page that lists them.
 
-use super::deprecated::LabelChange;
+use super::deprecated::MetricLabelRename;
 use super::*;
 use rangekv_router_redis::metrics::{FrontendMetrics, RESP_ERRORS};
 use rangekv_store::engine::record_cache::CachedEngine;
@@ -42,8 +42,10 @@ fn markdown(families: &[MetricFamily]) -> String {
     );
     for (new, old, label) in deprecated::RENAMED {
         let label = match label {
-            Some(LabelChange::Name { new, old }) => format!("`{old}` is now `{new}`"),
-            Some(LabelChange::Value { new, old }) => format!("the value `{old}` is now `{new}`"),
+            Some(MetricLabelRename::Name { new, old }) => format!("`{old}` is now `{new}`"),
+            Some(MetricLabelRename::Value { new, old }) => {
+                format!("the value `{old}` is now `{new}`")
+            }
             None => String::new(),
         };
         text.push_str(&format!("| `{old}` | `{new}` | {label} |\n"));
@@ -61,7 +63,7 @@ fn all() -> Vec<MetricFamily> {
     );
     let engine = CachedEngine::new(std::sync::Arc::new(engine), 1 << 16, 0);
     let stream = (rangekv_proto::StoreId(2), true);
-    let seen = frontends::CounterSnapshot {
+    let seen = frontends::FrontendCounts {
         frontend: "redis",
         snapshot: FrontendMetrics::new(vec!["get"], RESP_ERRORS).snapshot(),
         cut_off: Some(0),
@@ -80,7 +82,7 @@ fn all() -> Vec<MetricFamily> {
         ..Default::default()
     }]));
     families.push(health::of(&[]));
-    families.extend(tenants::of(&Tenants {
+    families.extend(tenants::of(&TenantReport {
         databases: [(0, Default::default())].into(),
         tables: [(1, Default::default())].into(),
         users: [("default".to_owned(), Default::default())].into(),

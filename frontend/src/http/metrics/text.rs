@@ -13,16 +13,16 @@ pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; cha
 /// The text of all `families`.
 pub fn text(families: Vec<MetricFamily>) -> Result<String, fmt::Error> {
     let mut registry = registry::Registry::default();
-    registry.register_collector(Box::new(GatheredFamilies(families)));
+    registry.register_collector(Box::new(MetricsCollector(families)));
     let mut text = String::new();
     encode(&mut text, &registry)?;
     Ok(text)
 }
 
 #[derive(Debug)]
-struct GatheredFamilies(Vec<MetricFamily>);
+struct MetricsCollector(Vec<MetricFamily>);
 
-impl Collector for GatheredFamilies {
+impl Collector for MetricsCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         for family in &self.0 {
             let (name, unit) = stem(family);

@@ -2,11 +2,11 @@
 
 use super::{counter, labelled, MetricFamily};
 use rangekv_router::ambiguous_result;
-use rangekv_router::txn::Metrics;
+use rangekv_router::txn::TxnMetrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The metrics made from the gateway's counters.
-pub(super) fn of(metrics: &Metrics) -> Vec<MetricFamily> {
+pub(super) fn of(metrics: &TxnMetrics) -> Vec<MetricFamily> {
     let ended = counter("rangekv_gateway_transactions_total",
         "Transactions of this node's clients that locked keys in several ranges, by outcome. refused: a condition did not hold, \
          outside a batch; unknown: a range did not answer in time.",
@@ -36,7 +36,7 @@ fn count(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
-fn of_batches(metrics: &Metrics) -> [MetricFamily; 9] {
+fn of_batches(metrics: &TxnMetrics) -> [MetricFamily; 9] {
     [
         (
             "rangekv_gateway_groups_total",
@@ -88,7 +88,9 @@ fn of_batches(metrics: &Metrics) -> [MetricFamily; 9] {
 }
 
 /// The metrics made from the counters of writes whose outcome was unknown.
-pub(super) fn of_ambiguous_results(metrics: &ambiguous_result::Metrics) -> Vec<MetricFamily> {
+pub(super) fn of_ambiguous_results(
+    metrics: &ambiguous_result::AmbiguityMetrics,
+) -> Vec<MetricFamily> {
     let asked = MetricFamily::counter(
         "rangekv_gateway_outcomes_asked_total",
         "Writes of this node's clients whose leader was lost before it answered, so that the gateway began to ask what \

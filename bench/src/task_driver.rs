@@ -4,9 +4,9 @@
 //! Tokio's timer has a resolution of 1 ms. An open loop may therefore send a request up to 1 ms
 //! after it was due, and this delay counts as latency.
 
-use super::load::{Op, RequestGenerator};
 use super::pace::{nanos, AdmittedRequest, RequestPacer};
-use super::tally::BenchResults;
+use super::results::BenchResults;
+use super::workload::{Op, RequestGenerator};
 use super::ThreadBody;
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -33,7 +33,7 @@ impl FailedRequest {
 }
 
 /// One connection, or a share in one, with one request at a time.
-pub trait Client: Send + 'static {
+pub trait BenchClient: Send + 'static {
     /// Sends one request. Returns false if a read found nothing, else true.
     async fn send(&mut self, op: Op, key: Bytes, value: Bytes) -> Result<bool, FailedRequest>;
 }
@@ -51,7 +51,7 @@ pub struct TaskDriver {
 
 /// Awaits `connecting`, and assigns its connections to the clients in turn. The clients run when
 /// the returned function is called with the start of the run, from which all threads count time.
-pub fn connect<C: Client + Clone>(
+pub fn connect<C: BenchClient + Clone>(
     clients: TaskDriver,
     connecting: impl Future<Output = Result<Vec<C>, String>>,
 ) -> Result<ThreadBody, String> {
@@ -61,7 +61,7 @@ pub fn connect<C: Client + Clone>(
         .map_err(|error| format!("can't start a runtime: {error}"))?;
     let connections = runtime.block_on(connecting)?;
     Ok(Box::new(move |start| {
-        let shared = Rc::new(Shared {
+        let shared = Rc::new(TaskDriverState {
             start,
             timeout: clients.timeout,
             tally: RefCell::new(BenchResults::new(clients.pace.warm_at())),
@@ -85,7 +85,7 @@ pub fn connect<C: Client + Clone>(
     }))
 }
 
-struct Shared {
+struct TaskDriverState {
     start: Instant,
     timeout: Duration,
     requests: RefCell<RequestGenerator>,
@@ -95,7 +95,7 @@ struct Shared {
     turn: tokio::sync::Mutex<()>,
 }
 
-async fn run(shared: Rc<Shared>, mut client: impl Client) {
+async fn run(shared: Rc<TaskDriverState>, mut client: impl BenchClient) {
     while let Some(request) = shared.next_admitted().await {
         let (op, key, value) = shared.requests.borrow_mut().next();
         let sending = client.send(op, key, value);
@@ -105,7 +105,7 @@ async fn run(shared: Rc<Shared>, mut client: impl Client) {
     }
 }
 
-impl Shared {
+impl TaskDriverState {
     fn now(&self) -> u64 {
         nanos(self.start.elapsed())
     }

@@ -9,11 +9,11 @@
 //! run can therefore measure a failover instead of ending with it.
 
 use super::cluster::SlotOwners;
-use super::load::{Op, RequestGenerator};
 use super::pace::{nanos, AdmittedRequest, RequestPacer};
-use super::resp::{ReplyScanner, ScannedReply};
-use super::tally::BenchResults;
-use super::tasks::CONNECT_DEADLINE;
+use super::resp::{ReplyScanner, RespReplyKind};
+use super::results::BenchResults;
+use super::task_driver::CONNECT_DEADLINE;
+use super::workload::{Op, RequestGenerator};
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::Timespec;
@@ -55,14 +55,14 @@ pub struct RespDriver {
 }
 
 /// Established connections, and the state of their run.
-pub struct ConnectedDriver {
+pub struct RespEventLoop {
     driver: RespDriver,
     poll: Poll,
     connections: Vec<RespConnection>,
     tally: BenchResults,
     start: Instant,
     housekeeping_at: u64,
-    clients: Vec<Client>,
+    clients: Vec<RespClientState>,
     /// Clients that can send a request, the longest-waiting first.
     idle: VecDeque<usize>,
 }
@@ -80,10 +80,10 @@ struct RespConnection {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Client {
+struct RespClientState {
     /// Number of requests in flight on all of the client's connections.
     in_flight: usize,
-    /// Whether the client is in the queue `ConnectedDriver::idle`.
+    /// Whether the client is in the queue `RespEventLoop::idle`.
     queued: bool,
 }
 
@@ -127,7 +127,7 @@ impl RespDriver {
     }
 
     /// Opens all connections. An error names the server that can't be reached.
-    pub fn connect(self) -> Result<ConnectedDriver, String> {
+    pub fn connect(self) -> Result<RespEventLoop, String> {
         let poll = Poll::new().map_err(|error| format!("can't make an epoll: {error}"))?;
         let mut connections = Vec::new();
         for (index, &endpoint) in self.endpoints.iter().enumerate() {
@@ -145,10 +145,10 @@ impl RespDriver {
                 watches_write: false,
             });
         }
-        Ok(ConnectedDriver {
+        Ok(RespEventLoop {
             tally: BenchResults::new(self.pace.warm_at()),
             idle: VecDeque::with_capacity(connections.len()),
-            clients: vec![Client::default(); connections.len() / self.per_client()],
+            clients: vec![RespClientState::default(); connections.len() / self.per_client()],
             driver: self,
             poll,
             connections,
@@ -158,7 +158,7 @@ impl RespDriver {
     }
 }
 
-impl ConnectedDriver {
+impl RespEventLoop {
     /// Runs the load. Times count from `start`, which all threads of a run share.
     pub fn run(mut self, start: Instant) -> Result<BenchResults, String> {
         self.start = start;
@@ -255,7 +255,7 @@ impl ConnectedDriver {
         let is_up = |c: &RespConnection| matches!(c.link, SocketState::Up(_));
         let own = self.connections_of(client);
         let up = self.connections[own].iter().all(is_up);
-        let Client { in_flight, queued } = &mut self.clients[client];
+        let RespClientState { in_flight, queued } = &mut self.clients[client];
         let room = if self.driver.open_loop {
             *in_flight < self.driver.pipeline
         } else {
@@ -341,7 +341,7 @@ impl ConnectedDriver {
         let client = index / self.driver.per_client();
         let client_in_flight = &mut self.clients[client].in_flight;
         let mut surplus = false;
-        let on_reply = |reply: ScannedReply<'_>| match in_flight.pop_front() {
+        let on_reply = |reply: RespReplyKind<'_>| match in_flight.pop_front() {
             Some(mut sent) if sent.replies_left > 1 => {
                 sent.replies_left -= 1;
                 in_flight.push_front(sent);
@@ -479,16 +479,16 @@ impl ConnectedDriver {
     }
 }
 
-fn record(tally: &mut BenchResults, sent: &InFlightRequest, reply: ScannedReply<'_>, now: u64) {
+fn record(tally: &mut BenchResults, sent: &InFlightRequest, reply: RespReplyKind<'_>, now: u64) {
     if !sent.request.measured {
         return;
     }
     match reply {
-        ScannedReply::Value | ScannedReply::Null => {
-            tally.nulls += u64::from(reply == ScannedReply::Null);
+        RespReplyKind::Value | RespReplyKind::Null => {
+            tally.nulls += u64::from(reply == RespReplyKind::Null);
             tally.succeeded(sent.op, sent.request.due_at, now);
         }
-        ScannedReply::Error(text) => {
+        RespReplyKind::Error(text) => {
             let text = String::from_utf8_lossy(text);
             let kind = text.split(' ').next().unwrap_or_default();
             tally.failed(kind, &text, now);

@@ -18,7 +18,7 @@
 
 use super::answer::HttpError;
 use axum::http::{header, HeaderMap, Method, Uri};
-use rangekv_node::identity::membership::Addresses;
+use rangekv_node::identity::membership::StoreAddresses;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Endings of names that nobody can register (RFC 6761; RFC 6762, appendix G; RFC 8375), and of
@@ -42,7 +42,7 @@ pub fn check(
     method: &Method,
     uri: &Uri,
     headers: &HeaderMap,
-    own: &Addresses,
+    own: &StoreAddresses,
 ) -> Result<(), HttpError> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or(""));
     let called = text(header::HOST.as_str())
@@ -86,7 +86,7 @@ fn host(address: &str) -> &str {
 
 /// Whether `name` is an IP address, a name that nobody can register, or one of this store's own
 /// names.
-fn is_own_name(name: &str, own: &Addresses) -> bool {
+fn is_own_name(name: &str, own: &StoreAddresses) -> bool {
     let name = name.to_ascii_lowercase();
     let ends_with = |end: &&str| {
         let rest = name.strip_suffix(*end);
@@ -109,7 +109,7 @@ mod tests {
 
     /// The status of the refusal; 200 if the request is accepted.
     fn asked(method: Method, host: &str, more: &[(&'static str, &str)]) -> u16 {
-        let own = Addresses {
+        let own = StoreAddresses {
             zone: String::new(),
             grpc: "n1.db.example.com:50051".into(),
             redis: "10.0.0.11:6379".into(),

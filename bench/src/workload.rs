@@ -240,7 +240,7 @@ fn custom_template(commands: &[&[String]], value_bytes: usize) -> Vec<TemplateSe
 
 /// A request whose value has not been drawn yet.
 #[derive(Clone, Copy, Debug)]
-pub struct DrawnRequest {
+pub struct RequestSpec {
     pub op: Op,
     /// Number of the key or element.
     n: u64,
@@ -298,7 +298,7 @@ impl RequestGenerator {
     }
 
     /// The hash slot of the request's key.
-    pub fn slot(&mut self, DrawnRequest { op, n }: DrawnRequest) -> u16 {
+    pub fn slot(&mut self, RequestSpec { op, n }: RequestSpec) -> u16 {
         let of = |word: &TemplateWord| match word {
             TemplateWord::Key => Some(n),
             TemplateWord::Collection => Some(n % self.collections),
@@ -311,7 +311,7 @@ impl RequestGenerator {
     }
 
     /// Appends a request to `out`, encoded in RESP.
-    pub fn encode_resp(&mut self, DrawnRequest { op, n }: DrawnRequest, out: &mut Vec<u8>) {
+    pub fn encode_resp(&mut self, RequestSpec { op, n }: RequestSpec, out: &mut Vec<u8>) {
         for segment in &self.templates[op as usize] {
             match segment {
                 TemplateSegment::Bytes(bytes) => out.extend_from_slice(bytes),
@@ -338,7 +338,7 @@ impl RequestGenerator {
 
     /// The next request: command, key, and value. The value is empty if the command writes none.
     pub fn next(&mut self) -> (Op, Bytes, Bytes) {
-        let DrawnRequest { op, n } = self.draw();
+        let RequestSpec { op, n } = self.draw();
         let value = if op.writes_value() {
             let at = self.rng.random_range(0..VALUE_BLOCK_BYTES);
             self.values.slice(at..at + self.value_bytes)
@@ -350,14 +350,14 @@ impl RequestGenerator {
     }
 
     /// Draws the command and key of the next request.
-    pub fn draw(&mut self) -> DrawnRequest {
+    pub fn draw(&mut self) -> RequestSpec {
         let op = match self.op {
             Some(op) => op,
             None if self.rng.random::<f64>() < self.reads => Op::Get,
             None => Op::Set,
         };
         let n = self.keys.next(&mut self.rng);
-        DrawnRequest { op, n }
+        RequestSpec { op, n }
     }
 }
 

@@ -16,14 +16,14 @@ pub enum KeyCommand {
         /// Errors and the audit log call the key by this name
         name: String,
         #[command(flatten)]
-        grants: GrantArgs,
+        grants: KeyPermissionArgs,
     },
     /// Replace the permissions of a key, at once and on every store
     Set {
         /// Name or id of the key
         key: String,
         #[command(flatten)]
-        grants: GrantArgs,
+        grants: KeyPermissionArgs,
     },
     /// Delete a key, at once and on every store
     Delete {
@@ -37,7 +37,7 @@ pub enum KeyCommand {
 
 /// What a key may do.
 #[derive(Args, Clone, Debug)]
-pub struct GrantArgs {
+pub struct KeyPermissionArgs {
     /// A permission, such as read,write:orders or 'all:*'; may be repeated.
     ///
     /// ACTIONS are read, write, manage, backup, all, or IAM's names, such as GetItem and PartiQLSelect. TABLE is a name, or the
@@ -49,7 +49,7 @@ pub struct GrantArgs {
 impl KeyCommand {
     /// What to ask the cluster.
     pub fn command(self) -> CtlCommand {
-        let texts = |grants: GrantArgs| grants.allow.iter().map(Grant::to_string).collect();
+        let texts = |grants: KeyPermissionArgs| grants.allow.iter().map(Grant::to_string).collect();
         match self {
             Self::List => CtlCommand::KeyList,
             Self::Create { name, grants } => CtlCommand::KeyCreate {

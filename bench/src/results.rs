@@ -1,6 +1,6 @@
 //! Results of requests: latencies, errors by kind, and progress per second.
 
-use super::load::Op;
+use super::workload::Op;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ pub struct BenchResults {
     /// Errors by kind, such as the first word of an error reply.
     pub errors: BTreeMap<String, ErrorCount>,
     /// One element per second of the measurement.
-    pub seconds: Vec<SecondResults>,
+    pub seconds: Vec<PerSecondResults>,
     /// Time of the last measured reply, in nanoseconds since the run began.
     pub last_at: u64,
     /// Time at which the measurement began, in the same unit.
@@ -37,7 +37,7 @@ pub struct ErrorCount {
 
 /// Results within one second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct SecondResults {
+pub struct PerSecondResults {
     /// Requests that succeeded.
     pub succeeded: u64,
     /// Requests that did not.
@@ -104,7 +104,7 @@ impl BenchResults {
             }
         }
         let seconds = self.seconds.len().max(other.seconds.len());
-        self.seconds.resize(seconds, SecondResults::default());
+        self.seconds.resize(seconds, PerSecondResults::default());
         for (mine, theirs) in self.seconds.iter_mut().zip(&other.seconds) {
             mine.succeeded += theirs.succeeded;
             mine.failed += theirs.failed;
@@ -118,11 +118,11 @@ impl BenchResults {
         self.latency.iter().map(Histogram::len).sum()
     }
 
-    fn second(&mut self, now: u64) -> &mut SecondResults {
+    fn second(&mut self, now: u64) -> &mut PerSecondResults {
         self.last_at = self.last_at.max(now);
         let index = (now.saturating_sub(self.warm_at) / 1_000_000_000) as usize;
         if self.seconds.len() <= index {
-            self.seconds.resize(index + 1, SecondResults::default());
+            self.seconds.resize(index + 1, PerSecondResults::default());
         }
         &mut self.seconds[index]
     }
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(tally.succeeded_total(), 0);
         assert_eq!(
             tally.seconds[1],
-            SecondResults {
+            PerSecondResults {
                 succeeded: 0,
                 failed: 1,
                 max_micros: 0

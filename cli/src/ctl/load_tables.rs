@@ -2,10 +2,10 @@
 
 use super::table::{bytes, duration, table};
 use rangekv_backup::time_text;
-use rangekv_node::admin::clients::{ClientInfo, ClientLoad, SlowCommand};
+use rangekv_node::admin::clients::{ClientGroupStats, ClientLoadReport, SlowCommand};
 use rangekv_node::admin::history::{LoadPeriod, LoadTimeline};
-use rangekv_node::admin::hot_keys::{HotKeys, KeyInfo};
-use rangekv_node::admin::tenants::{TenantInfo, Tenants};
+use rangekv_node::admin::hot_keys::{HotKeyStats, HotKeys};
+use rangekv_node::admin::tenants::{TenantInfo, TenantReport};
 
 /// Longer commands are cut off after so many characters. `--json` has all that `SLOWLOG` has.
 const COMMAND_CHARS_MAX: usize = 100;
@@ -38,7 +38,7 @@ fn micros(us: u64) -> String {
 
 /// `largest`: those were asked for.
 pub fn hot_keys(keys: &HotKeys, largest: bool) -> String {
-    let row = |it: &KeyInfo| {
+    let row = |it: &HotKeyStats| {
         let unnamed = if keys.has_names { "-" } else { "(hidden)" };
         let key = it.key.clone().unwrap_or_else(|| unnamed.into());
         let range = it.range.map_or("?".into(), |it| it.to_string());
@@ -58,7 +58,7 @@ pub fn hot_keys(keys: &HotKeys, largest: bool) -> String {
     let header = [
         "KEY", "IN", "RANGE", "READS", "WRITES", "TIME", "TRAFFIC", "WAITED", "SIZE",
     ];
-    let list = |title: &str, keys: &[KeyInfo]| {
+    let list = |title: &str, keys: &[HotKeyStats]| {
         titled(title, header, &[2, 3, 4, 5, 6, 7, 8], keys.iter().map(row))
     };
     let mut parts = vec![
@@ -76,7 +76,7 @@ pub fn hot_keys(keys: &HotKeys, largest: bool) -> String {
     parts.join("\n\n")
 }
 
-pub fn clients(load: &ClientLoad) -> String {
+pub fn clients(load: &ClientLoadReport) -> String {
     let named = |name: &String| match (name.is_empty(), load.has_names) {
         (false, _) => name.clone(),
         (true, true) => "-".into(),
@@ -92,7 +92,7 @@ pub fn clients(load: &ClientLoad) -> String {
         let (client, name) = (named(&it.address), named(&it.name));
         [at, took, it.node.clone(), client, name, line]
     };
-    let client = |it: &ClientInfo| {
+    let client = |it: &ClientGroupStats| {
         [
             named(&it.address),
             named(&it.name),
@@ -105,7 +105,7 @@ pub fn clients(load: &ClientLoad) -> String {
     };
     let header = ["CLIENT", "NAME", "USER", "NODE", "COMMANDS", "IN", "OUT"];
     let list =
-        |title, all: &[ClientInfo]| titled(title, header, &[4, 5, 6], all.iter().map(client));
+        |title, all: &[ClientGroupStats]| titled(title, header, &[4, 5, 6], all.iter().map(client));
     let mut parts = vec![
         titled(
             "slowest commands of the last hour",
@@ -122,7 +122,7 @@ pub fn clients(load: &ClientLoad) -> String {
     parts.join("\n\n")
 }
 
-pub fn tenants(all: &Tenants) -> String {
+pub fn tenants(all: &TenantReport) -> String {
     let or = |text: &str, empty: &str| String::from(if text.is_empty() { empty } else { text });
     let bound = |max: u64, text: String| if max == 0 { "none".to_owned() } else { text };
     let row = |what: String, it: &TenantInfo, unset: &str| {

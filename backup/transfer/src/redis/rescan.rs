@@ -7,8 +7,8 @@ use super::copy::EntryCopier;
 use super::pause::{MasterConnections, PauseOptions, WritePause};
 use super::scan::SourceScanner;
 use super::source::LiveSource;
-use super::summaries::{self, Summarizer};
-use super::RedisTransfer;
+use super::summaries::{self, RdbSummarizer};
+use super::RedisImporter;
 use crate::compare::{self, ComparisonResult, ExpiryTolerance};
 use crate::destination::{or_refuse, ImportDestination};
 use crate::{Error, Result};
@@ -31,7 +31,7 @@ const REPAIRED_AT_ONCE: usize = 1_000;
 
 /// Follows a Redis that refuses `PSYNC`, by comparing all keys repeatedly and copying those that differ.
 pub(super) struct RescanFollower<'a> {
-    pub run: &'a RedisTransfer<'a>,
+    pub run: &'a RedisImporter<'a>,
     pub live: &'a LiveSource<'a>,
     pub destination: &'a ImportDestination<'a>,
     pub copier: EntryCopier<'a>,
@@ -80,7 +80,7 @@ impl RescanFollower<'_> {
         let (process, copier) = (&destination.process, &mut self.copier);
         let topology = self.live.again(&process.stop)?;
         let mut scanner = SourceScanner::connect(self.live.server, &topology, process)?;
-        let mut summarizer = Summarizer::of_source(scratch.engine, options, destination, 0);
+        let mut summarizer = RdbSummarizer::of_source(scratch.engine, options, destination, 0);
         let tally = copier.tally;
         copier.tally.skipped = 0;
         let only = options.database.map(|it| it.0);

@@ -6,7 +6,7 @@
 use super::loader::PAUSE_US;
 use crate::closed_scopes::databases;
 use crate::replay::KeyMapping;
-use crate::restore::{self, everything, table, BulkLoader, RestoreSite};
+use crate::restore::{self, everything, table, BulkLoader, RestoreTarget};
 use crate::Error;
 use rangekv_model_dynamo::restore_record::is_loading;
 use rangekv_proto::backup::import::Phase;
@@ -38,13 +38,13 @@ pub enum ImportSelection {
 }
 
 /// The time of the cluster, ms since the Unix epoch.
-pub async fn time_ms(site: RestoreSite<'_>) -> Result<u64> {
+pub async fn time_ms(site: RestoreTarget<'_>) -> Result<u64> {
     Ok(site.describe().await?.time_ms)
 }
 
 /// The records of the chosen imports, by name. Fails if there is none.
 pub async fn find(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     chosen: &ImportSelection,
 ) -> Result<BTreeMap<String, Restore>> {
     let mut all = site.records().await?;
@@ -87,7 +87,7 @@ fn is_job(table: &TableRecord) -> bool {
 }
 
 /// Fails if the process of the record `name` still writes it. That takes some seconds to find out.
-async fn check_ended(site: RestoreSite<'_>, name: &str, record: &Restore) -> Result<()> {
+async fn check_ended(site: RestoreTarget<'_>, name: &str, record: &Restore) -> Result<()> {
     // A record from the future says nothing of its age, so it is watched for the whole time.
     let age_ms = time_ms(site).await?.saturating_sub(record.noted_ms);
     let until_us = site.world.now_us() + SILENT_MS.saturating_sub(age_ms) * 1_000;
@@ -104,7 +104,7 @@ async fn check_ended(site: RestoreSite<'_>, name: &str, record: &Restore) -> Res
 
 /// Writes the record `name` of an import from `source`, or takes the record over from an earlier process.
 async fn take_over<'a>(
-    site: RestoreSite<'a>,
+    site: RestoreTarget<'a>,
     name: &str,
     scope: Scope,
     source: &str,
@@ -136,7 +136,7 @@ async fn take_over<'a>(
 }
 
 /// Fails if the Redis databases of `scope` have data.
-pub async fn check_empty(site: RestoreSite<'_>, scope: &Scope) -> Result<()> {
+pub async fn check_empty(site: RestoreTarget<'_>, scope: &Scope) -> Result<()> {
     match site.some_data(scope).await? {
         None => Ok(()),
         Some(found) => Err(Error::Refused(format!(
@@ -147,7 +147,7 @@ pub async fn check_empty(site: RestoreSite<'_>, scope: &Scope) -> Result<()> {
 
 /// Closes the Redis databases of `mapping`, which must be empty.
 pub async fn close_databases<'a>(
-    site: RestoreSite<'a>,
+    site: RestoreTarget<'a>,
     mapping: &KeyMapping,
     source: &str,
 ) -> Result<BulkLoader<'a>> {
@@ -173,7 +173,7 @@ pub async fn close_databases<'a>(
 
 /// Fails if a table of this name exists, unless it waits for an import from `source`. Returns that table.
 pub async fn check_free(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     name: &str,
     source: &str,
 ) -> Result<Option<TableRecord>> {
@@ -191,7 +191,7 @@ pub async fn check_free(
 
 /// Becomes the one who loads a table that waits for its items.
 pub async fn close_table<'a>(
-    site: RestoreSite<'a>,
+    site: RestoreTarget<'a>,
     table: &TableRecord,
     source: &str,
 ) -> Result<BulkLoader<'a>> {
@@ -206,7 +206,7 @@ pub async fn close_table<'a>(
 }
 
 /// Removes what an import has loaded, and its table. Then opens the destination.
-pub async fn discard(site: RestoreSite<'_>, mut loader: BulkLoader<'_>) -> Result<()> {
+pub async fn discard(site: RestoreTarget<'_>, mut loader: BulkLoader<'_>) -> Result<()> {
     let scope = loader.record.scope.clone().unwrap_or_default();
     // A cut-over takes the end of a record for its success. So it must see first that this import can't be opened.
     let import = loader.record.import.get_or_insert_default();
@@ -228,7 +228,7 @@ pub async fn discard(site: RestoreSite<'_>, mut loader: BulkLoader<'_>) -> Resul
 }
 
 /// Gives up the chosen imports, whether their processes run or not. Returns their sources.
-pub async fn abort(site: RestoreSite<'_>, chosen: &ImportSelection) -> Result<Vec<String>> {
+pub async fn abort(site: RestoreTarget<'_>, chosen: &ImportSelection) -> Result<Vec<String>> {
     let (now_ms, found) = (time_ms(site).await?, find(site, chosen).await?);
     if found.values().any(|record| is_asked(record, now_ms)) {
         // The request of a cut-over that has ended lapses.
@@ -258,7 +258,11 @@ pub async fn abort(site: RestoreSite<'_>, chosen: &ImportSelection) -> Result<Ve
 }
 
 /// Waits until all frontends serve the scope of the record `name`, which another process has ended.
-pub async fn wait_until_served(site: RestoreSite<'_>, name: &str, record: &Restore) -> Result<()> {
+pub async fn wait_until_served(
+    site: RestoreTarget<'_>,
+    name: &str,
+    record: &Restore,
+) -> Result<()> {
     site.wait_for_stores(name).await?;
     super::catalog::published(site, &record.scope.clone().unwrap_or_default().tables).await
 }
@@ -271,7 +275,7 @@ fn is_asked(record: &Restore, now_ms: u64) -> bool {
 
 /// Gives a table that has all its items the other settings of `wanted`, and opens it.
 pub async fn open_table(
-    site: RestoreSite<'_>,
+    site: RestoreTarget<'_>,
     loader: BulkLoader<'_>,
     table: &TableRecord,
     wanted: &TableRecord,

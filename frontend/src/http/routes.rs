@@ -8,7 +8,7 @@ use super::placement::SetConfigBody;
 use super::query::Query;
 use super::server::FrontendCounters;
 use super::snapshot::{StatusCache, StatusSnapshot};
-use super::{browsers, events, guard, health, membership, metrics, page, placement, raft};
+use super::{cross_origin, events, guard, health, membership, metrics, page, placement, raft};
 use axum::body::Body;
 use axum::extract::{MatchedPath, Path, Request, State};
 use axum::http::request::Parts;
@@ -19,11 +19,11 @@ use axum::routing::{get, MethodRouter};
 use axum::{Extension, Router};
 use rangekv_model_redis::table::spec;
 use rangekv_net::tls::Role;
-use rangekv_node::activity::history::AnswerStats;
+use rangekv_node::activity::history::ResponseStats;
 use rangekv_node::admin::failure::AdminError as AdminFailure;
-use rangekv_node::admin::tenants::Tenants;
+use rangekv_node::admin::tenants::TenantReport;
 use rangekv_node::admin::{clients, hot_keys, ClusterAdmin};
-use rangekv_node::identity::peers::PeerIntroduction;
+use rangekv_node::identity::discovery::PeerIdentityReply;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::metrics::FrontendMetrics;
 use rangekv_router_redis::session::RedisFrontend;
@@ -37,30 +37,11 @@ use std::time::{Duration, Instant};
 /// Greatest length of a request's body. A setting needs far less.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// All paths except [`placement::PATHS`].
-const PATHS: &[&str] = &[
-    "/",
-    "/assets/{name}",
-    "/events",
-    "/timeline",
-    "/hot-keys",
-    "/clients",
-    "/databases",
-    "/health",
-    "/health/detailed",
-    "/ready",
-    "/identity",
-    "/metrics",
-    "/cluster",
-    "/partitions",
-    "/partitions/stats",
-    "/partitions/key",
-    "/raft/state",
-];
-
 /// State shared by all requests.
-pub struct StatusSite {
+pub struct StatusServerState {
     here: LocalStoreHandle,
+    /// The paths of [`handlers`], in the order of their counters.
+    paths: Vec<&'static str>,
     redis: OnceLock<Arc<RedisFrontend>>,
     snapshots: StatusCache,
     stopping: AtomicBool,
@@ -73,20 +54,22 @@ pub struct StatusSite {
     pub viewers: AtomicUsize,
 }
 
-type SiteState = State<Arc<StatusSite>>;
+type SiteState = State<Arc<StatusServerState>>;
+type Handler = MethodRouter<Arc<StatusServerState>>;
 type Reply = Result<Response, HttpError>;
 
-impl StatusSite {
+impl StatusServerState {
     /// Creates the site of the store that is `here`. Some handlers are available only once it runs.
     pub fn new(here: &LocalStoreHandle, started: Instant) -> Arc<Self> {
-        let paths = PATHS.iter().chain(placement::PATHS).copied();
-        Arc::new(StatusSite {
+        let paths = Vec::from_iter(handlers().into_iter().map(|(path, _)| path));
+        Arc::new(StatusServerState {
             here: here.clone(),
             redis: OnceLock::new(),
             snapshots: StatusCache::default(),
             stopping: AtomicBool::new(false),
             started,
-            http: FrontendCounters::status(paths.collect()),
+            http: FrontendCounters::status(paths.clone()),
+            paths,
             dynamo: crate::dynamo::counters(),
             viewers: AtomicUsize::new(0),
         })
@@ -115,10 +98,10 @@ impl StatusSite {
     }
 
     /// What the Redis and DynamoDB frontends have answered so far.
-    pub fn answered(&self) -> AnswerStats {
+    pub fn answered(&self) -> ResponseStats {
         let of = |metrics: &FrontendMetrics, is_timed: fn(&str) -> bool| {
             let snapshot = metrics.snapshot();
-            AnswerStats {
+            ResponseStats {
                 requests: snapshot.latency_buckets.iter().sum(),
                 errors: snapshot.errors.iter().map(|it| it.1).sum(),
                 latencies: metrics.latencies_where(is_timed),
@@ -172,52 +155,27 @@ impl StatusSite {
         self.snapshots.get(self.node()?).await
     }
 
-    fn local_status(&self) -> health::LocalStatus {
+    fn local_status(&self) -> health::ReadinessState {
         let stopping = self.stopping.load(Ordering::Relaxed);
         match self.running() {
-            Some(node) => health::LocalStatus::of(node, stopping),
-            None => health::LocalStatus {
+            Some(node) => health::ReadinessState::of(node, stopping),
+            None => health::ReadinessState {
                 node: self.here.membership.name(),
                 uptime_ms: self.uptime().as_millis() as u64,
                 stopping,
                 notice: self.here.membership.notice(),
-                ..health::LocalStatus::default()
+                ..health::ReadinessState::default()
             },
         }
     }
 }
 
 /// The router for all paths.
-pub fn routes(site: Arc<StatusSite>) -> Router {
+pub fn routes(site: Arc<StatusServerState>) -> Router {
     let access = site.here.access.clone();
-    let pd = |name: &str| format!("/pd/api/v1/{name}");
-    let config = of(|s, _| placement::config(s));
-    Router::new()
-        .route("/", get(page::index))
-        .route("/assets/{name}", get(page::asset))
-        .route("/events", get(events::follow))
-        .route("/timeline", get(timeline))
-        .route("/hot-keys", get(get_hot_keys))
-        .route("/clients", get(get_clients))
-        .route("/databases", get(get_databases))
-        .route("/health", get(get_health))
-        .route("/ready", get(ready))
-        .route("/identity", get(identity))
-        .route("/health/detailed", get(health_detailed))
-        .route("/metrics", get(get_metrics))
-        .route("/cluster", of(|s, _| Ok(membership::cluster(s))))
-        .route("/partitions", of(|s, _| Ok(membership::partitions(s))))
-        .route("/partitions/stats", of(|s, _| Ok(membership::stats(s))))
-        .route("/partitions/key", of(membership::of_key))
-        .route("/raft/state", get(raft_state))
-        .route(&pd("status"), of(|s, _| Ok(placement::status(s))))
-        .route(&pd("stores"), of(|s, _| Ok(placement::stores(s))))
-        .route(&pd("ranges"), of(|s, _| Ok(placement::ranges(s))))
-        .route(&pd("ranges/{id}"), get(one_range))
-        .route(&pd("operators"), of(|s, _| placement::operators(s)))
-        .route(&pd("history"), of(|s, _| placement::history(s)))
-        .route(&pd("schedulers"), of(|s, _| placement::schedulers(s)))
-        .route(&pd("config"), config.post(set_config).put(set_config))
+    let add = |router: Router<_>, (path, handler)| router.route(path, handler);
+    let router = handlers().into_iter().fold(Router::new(), add);
+    router
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(not_found)
         .layer(middleware::from_fn_with_state(access, guard::status))
@@ -225,10 +183,40 @@ pub fn routes(site: Arc<StatusSite>) -> Router {
         .with_state(site)
 }
 
+/// All paths, each with its handler.
+fn handlers() -> Vec<(&'static str, Handler)> {
+    let config = of(|s, _| placement::config(s));
+    vec![
+        ("/", get(page::index)),
+        ("/assets/{name}", get(page::asset)),
+        ("/events", get(events::follow)),
+        ("/timeline", get(timeline)),
+        ("/hot-keys", get(get_hot_keys)),
+        ("/clients", get(get_clients)),
+        ("/databases", get(get_databases)),
+        ("/health", get(get_health)),
+        ("/health/detailed", get(health_detailed)),
+        ("/ready", get(ready)),
+        ("/identity", get(identity)),
+        ("/metrics", get(get_metrics)),
+        ("/cluster", of(|s, _| Ok(membership::cluster(s)))),
+        ("/partitions", of(|s, _| Ok(membership::partitions(s)))),
+        ("/partitions/stats", of(|s, _| Ok(membership::stats(s)))),
+        ("/partitions/key", of(membership::of_key)),
+        ("/raft/state", get(raft_state)),
+        ("/pd/api/v1/status", of(|s, _| Ok(placement::status(s)))),
+        ("/pd/api/v1/stores", of(|s, _| Ok(placement::stores(s)))),
+        ("/pd/api/v1/ranges", of(|s, _| Ok(placement::ranges(s)))),
+        ("/pd/api/v1/ranges/{id}", get(one_range)),
+        ("/pd/api/v1/operators", of(|s, _| placement::operators(s))),
+        ("/pd/api/v1/history", of(|s, _| placement::history(s))),
+        ("/pd/api/v1/schedulers", of(|s, _| placement::schedulers(s))),
+        ("/pd/api/v1/config", config.post(set_config).put(set_config)),
+    ]
+}
+
 /// A handler that shows the cluster.
-fn of(
-    show: fn(&StatusSnapshot, &Query) -> Result<JsonResponse, HttpError>,
-) -> MethodRouter<Arc<StatusSite>> {
+fn of(show: fn(&StatusSnapshot, &Query) -> Result<JsonResponse, HttpError>) -> Handler {
     get(move |State(site): SiteState, head: Parts| async move {
         let snapshot = site.snapshot().await?;
         reply(&head, show(&snapshot, &Query::parse(head.uri.query()))?)
@@ -244,7 +232,7 @@ async fn get_health(State(site): SiteState, head: Parts) -> Reply {
 }
 
 async fn identity(State(site): SiteState, head: Parts) -> Reply {
-    let introduction = PeerIntroduction::of(&site.here.membership);
+    let introduction = PeerIdentityReply::of(&site.here.membership);
     reply(&head, JsonResponse::json(&introduction))
 }
 
@@ -276,7 +264,7 @@ async fn get_clients(State(site): SiteState, caller: Extension<Caller>, head: Pa
 }
 
 async fn get_databases(State(site): SiteState, caller: Extension<Caller>, head: Parts) -> Reply {
-    let tenants = Tenants::of_cluster(site.node()?, caller.has(Role::Kv)).await;
+    let tenants = TenantReport::of_cluster(site.node()?, caller.has(Role::Kv)).await;
     reply(&head, JsonResponse::json(&json!(tenants)))
 }
 
@@ -395,8 +383,8 @@ async fn method_not_allowed(method: Method, matched: Option<MatchedPath>, uri: U
     HttpError::MethodNotAllowed { asked, allowed }
 }
 
-async fn not_found(uri: Uri) -> HttpError {
-    let mut paths: Vec<&str> = PATHS.iter().chain(placement::PATHS).copied().collect();
+async fn not_found(State(site): SiteState, uri: Uri) -> HttpError {
+    let mut paths = site.paths.clone();
     paths.retain(|path| !path.starts_with("/assets/"));
     let (path, paths) = (uri.path(), paths.join(", "));
     HttpError::NotFound(format!(
@@ -409,16 +397,13 @@ async fn count(State(site): SiteState, request: Request, next: Next) -> Response
     let began = Instant::now();
     let stripe = site.http.metrics.stripe(0);
     let matched = request.extensions().get::<MatchedPath>();
-    let known = matched.and_then(|path| {
-        let mut paths = PATHS.iter().chain(placement::PATHS);
-        paths.position(|known| *known == path.as_str())
-    });
+    let known = matched.and_then(|path| site.paths.iter().position(|it| *it == path.as_str()));
     stripe.requests(known.unwrap_or(usize::MAX), 1);
     let response = if is_grpc(request.headers()) {
         not_grpc(&site)
     } else {
         let own = site.here.membership.addresses();
-        match browsers::check(request.method(), request.uri(), request.headers(), own) {
+        match cross_origin::check(request.method(), request.uri(), request.headers(), own) {
             Ok(()) => next.run(request).await,
             Err(failure) => failure.into_response(),
         }
@@ -438,7 +423,7 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 /// The answer to a gRPC call: UNIMPLEMENTED, with a message that names the right port.
-fn not_grpc(site: &StatusSite) -> Response {
+fn not_grpc(site: &StatusServerState) -> Response {
     let grpc = &site.here.membership.addresses().grpc;
     let message = format!("this is the HTTP port of a RangeKV store; gRPC is at {grpc}");
     let code = [("content-type", "application/grpc"), ("grpc-status", "12")];

@@ -3,7 +3,7 @@
 //! People and scripts use HTTP/1.1. HTTP/2 is accepted as well, so that a gRPC client at the wrong
 //! port gets an answer that it understands.
 
-use super::routes::{self, StatusSite};
+use super::routes::{self, StatusServerState};
 use axum::extract::ConnectInfo;
 use axum::http::header::{HeaderValue, CONNECTION};
 use axum::http::HeaderMap;
@@ -97,7 +97,7 @@ impl FrontendCounters {
 }
 
 /// Serves the site until the future is dropped.
-pub async fn serve(gate: Acceptor, site: Arc<StatusSite>) -> anyhow::Result<()> {
+pub async fn serve(gate: Acceptor, site: Arc<StatusServerState>) -> anyhow::Result<()> {
     let (counters, closing) = (site.http.clone(), std::future::pending());
     counters.serve(gate, routes::routes(site), closing).await;
     Ok(())
@@ -105,11 +105,11 @@ pub async fn serve(gate: Acceptor, site: Arc<StatusSite>) -> anyhow::Result<()> 
 
 /// The connection that a request came on. Handlers get it as `ConnectInfo`.
 #[derive(Clone)]
-pub struct RequestConnection(pub Arc<PeerInfo>);
+pub struct HttpConnectionInfo(pub Arc<PeerInfo>);
 
 /// Serving a port, whose connections are counted here.
 impl FrontendCounters {
-    /// Serves `app` until [`CLOSE_DELAY`] after `end`; requests that were read are answered. The app must check each [`RequestConnection`].
+    /// Serves `app` until [`CLOSE_DELAY`] after `end`; requests that were read are answered. The app must check each [`HttpConnectionInfo`].
     pub async fn serve(
         self: Arc<Self>,
         gate: Acceptor,
@@ -117,7 +117,7 @@ impl FrontendCounters {
         end: impl Future<Output = ()>,
     ) {
         let handle = move |visitor, mut request: Request<Incoming>| {
-            let connection = ConnectInfo(RequestConnection(visitor));
+            let connection = ConnectInfo(HttpConnectionInfo(visitor));
             request.extensions_mut().insert(connection);
             app.clone().oneshot(request)
         };

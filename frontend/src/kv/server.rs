@@ -5,7 +5,7 @@ use crate::http::answer::{HttpError, JsonResponse};
 use crate::http::body::next_bytes;
 use crate::http::query::Query;
 use crate::http::server::FrontendCounters;
-use crate::http::{browsers, guard};
+use crate::http::{cross_origin, guard};
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{Method, Response};
@@ -15,7 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
 use rangekv_net::acceptor::Acceptor;
 use rangekv_node::redis::strings;
-use rangekv_node::redis::strings::StringRequestError;
+use rangekv_node::redis::strings::KvRequestError;
 use rangekv_node::request_memory::{self as memory, tree_bytes, FREE_BYTES, NO_MEMORY};
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::reservation::copies;
@@ -93,7 +93,7 @@ async fn traced(frontend: &KvFrontend, request: Request) -> Result<Value, HttpEr
 async fn answer(frontend: &KvFrontend, request: Request) -> Result<Value, HttpError> {
     let (parts, body) = request.into_parts();
     let own = frontend.here.membership.addresses();
-    browsers::check(&parts.method, &parts.uri, &parts.headers, own)?;
+    cross_origin::check(&parts.method, &parts.uri, &parts.headers, own)?;
     let path = parts.uri.path();
     let (method, allowed) = match path {
         "/kv/set" | "/kv/delete" => (Method::POST, "POST"),
@@ -230,11 +230,11 @@ impl KvFrontend {
     }
 }
 
-impl From<StringRequestError> for HttpError {
-    fn from(failure: StringRequestError) -> Self {
+impl From<KvRequestError> for HttpError {
+    fn from(failure: KvRequestError) -> Self {
         match failure {
-            StringRequestError::Invalid(why) => Self::BadRequest(why),
-            StringRequestError::Unavailable { why, leader } => Self::Unavailable { why, leader },
+            KvRequestError::Invalid(why) => Self::BadRequest(why),
+            KvRequestError::Unavailable { why, leader } => Self::Unavailable { why, leader },
         }
     }
 }

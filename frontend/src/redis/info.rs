@@ -1,17 +1,17 @@
 //! Facts about the node for its Redis frontend: its part of `INFO`, the time for `TIME`, and the stores for `CLUSTER`.
 
-use crate::redis::node_requests::{self, Responder};
+use crate::redis::node_requests::{self, ResponseGuard};
 use bytes::Bytes;
 use rand::Rng;
-use rangekv_model::cache::CacheState;
 use rangekv_model::database::DatabaseSet;
+use rangekv_model::eviction::KeyAccessStatistics;
 use rangekv_node::backups;
 use rangekv_node::eviction::MemoryQuota;
 use rangekv_node::sentinel::{self, cluster_view};
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::{ClusterVersion, ReplySink};
 use rangekv_router_redis::session::{
-    human_bytes, ClusterView, LookupTotals, NodeRequest, NodeServices, SentinelView,
+    human_bytes, ClusterView, LocalNodeTask, LookupTotals, NodeServices, SentinelView,
 };
 use rangekv_runtime::procfs;
 use rangekv_runtime::running_node::RunningNode;
@@ -20,20 +20,20 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// The node's answers to Redis commands such as `INFO`, `TIME` and `CLUSTER`.
-pub struct NodeInfo {
+pub struct RedisInfoProvider {
     node: Arc<RunningNode>,
     runtime: Handle,
 }
 
-impl NodeInfo {
+impl RedisInfoProvider {
     /// Node requests run on this thread's runtime.
     pub fn new(node: Arc<RunningNode>) -> Self {
         let runtime = Handle::current();
-        NodeInfo { node, runtime }
+        RedisInfoProvider { node, runtime }
     }
 }
 
-impl NodeServices for NodeInfo {
+impl NodeServices for RedisInfoProvider {
     fn note_deletion(&self, (kind, db): (Kind, u8), user: &[u8], count: u64, began_us: u64) {
         let series = (kind, db.to_string(), String::from_utf8_lossy(user).into());
         self.node
@@ -108,8 +108,8 @@ impl NodeServices for NodeInfo {
         Some(bytes)
     }
 
-    fn run(&self, request: NodeRequest, sink: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
-        let (node, mut responder) = (self.node.clone(), Responder(Some((sink, token))));
+    fn run(&self, request: LocalNodeTask, sink: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+        let (node, mut responder) = (self.node.clone(), ResponseGuard(Some((sink, token))));
         let work = async move { responder.complete(node_requests::run(node, request).await) };
         self.runtime.spawn(work);
         None

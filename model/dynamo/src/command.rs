@@ -3,15 +3,16 @@
 //! Expressions travel as text with their placeholders, because all versions understand this text. The frontend
 //! has already parsed them, so a parse error here means that the frontend and the leader are of different versions.
 
-use super::codec::{put_bytes, put_length, put_map, DecodeCursor};
-use super::effects::SideEffect;
+use super::derived_writes::DerivedWrite;
 use super::encoded_items::EncodedItems;
+use super::idempotency::IdempotencyToken;
+use super::item_codec::{put_bytes, put_length, DecodeCursor};
 use super::keys::{self, TOKENS};
-use super::plan::TableWritePlan;
 use super::schema::{InvalidOperation, KeyAttribute, KeySchema, KeyType};
 use super::stream::StreamShard;
-use super::token::IdempotencyToken;
 use super::value::{DynamoValue, Item};
+use super::wire::{put_fields, put_variant, Wire};
+use super::write_plan::TableWritePlan;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -48,7 +49,7 @@ impl TableInfo {
 
 /// Expressions of one operation, with the placeholders that they share.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Expressions {
+pub struct OperationExpressions {
     /// `ConditionExpression`, or of a page `FilterExpression`.
     pub condition: Option<String>,
     /// `UpdateExpression`.
@@ -90,7 +91,7 @@ pub struct ItemOperation {
     /// The key attributes; for [`ItemAction::Put`] the whole item.
     pub item: Item,
     /// Conditions and the like.
-    pub expressions: Expressions,
+    pub expressions: OperationExpressions,
     /// Whether to answer the item as it was before the operation.
     pub want_old: bool,
     /// Whether to answer the item as it is after the operation.
@@ -101,7 +102,7 @@ pub struct ItemOperation {
 
 /// A scan over items in key order.
 #[derive(Clone, PartialEq, Debug)]
-pub struct PageRequest {
+pub struct ScanPageRequest {
     /// The table that the items belong to.
     pub table: TableInfo,
     /// First key of the scan.
@@ -115,7 +116,7 @@ pub struct PageRequest {
     /// The scan stops after the item with which so many bytes were looked at.
     pub bytes_max: u32,
     /// The condition is the filter.
-    pub expressions: Expressions,
+    pub expressions: OperationExpressions,
     /// Whether to answer only the number of items.
     pub count_only: bool,
 }
@@ -137,7 +138,7 @@ pub enum DynamoCommand {
     /// Whether items, given by their keys, are unchanged since these stamps of [`DynamoReply::Stamped`].
     AreUnchanged(Vec<(Bytes, Bytes)>),
     /// Reads one page of items.
-    Page(PageRequest),
+    Page(ScanPageRequest),
     /// Removes at most `max` records of a deleted table.
     Drop {
         /// The table's id.
@@ -155,7 +156,7 @@ pub enum DynamoCommand {
     /// A command that writes items, as a step of a transaction: its effects in other ranges are answered.
     WithEffects(Box<DynamoCommand>),
     /// Writes effects of items in other ranges.
-    Apply(Vec<SideEffect>),
+    Apply(Vec<DerivedWrite>),
     /// Gives the range the plan of the table with this id.
     Publish(u32, TableWritePlan),
     /// Makes the changes of a shard so far final.
@@ -211,7 +212,7 @@ pub struct OperationOutput {
 
 /// The result of a scan.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct PageResult {
+pub struct ScanPageResult {
     /// The items that passed the filter, projected.
     pub items: EncodedItems,
     /// The number of items that passed the filter, even if only this number was asked for.
@@ -243,14 +244,14 @@ pub enum DynamoReply {
     /// To [`DynamoCommand::AreUnchanged`].
     Unchanged(bool),
     /// To [`DynamoCommand::Page`].
-    Page(PageResult),
+    Page(ScanPageResult),
     /// To [`DynamoCommand::Drop`] and [`DynamoCommand::Gc`]: the number of records removed, and where
     /// to continue. This is a key within the range, or the end of the range or the table, whichever comes first.
     Removed(u32, Bytes),
     /// The command has effects in other ranges, and needs a transaction. Nothing was written.
     NeedsOtherRanges,
     /// To [`DynamoCommand::WithEffects`], if it was not refused: the results, and the effects in other ranges.
-    WithEffects(Vec<OperationResult>, Vec<SideEffect>),
+    WithEffects(Vec<OperationResult>, Vec<DerivedWrite>),
     /// To [`DynamoCommand::Publish`]: the end of the range or the table, whichever comes first.
     Published(Bytes),
     /// To [`DynamoCommand::Seal`]: the time of the seal, in milliseconds since the Unix epoch.
@@ -272,129 +273,59 @@ pub(super) fn begin() -> Vec<u8> {
     out
 }
 
-pub(super) fn flag(out: &mut Vec<u8>, flag: bool) {
-    out.push(u8::from(flag));
+fn encode(message: &impl Wire) -> Bytes {
+    let mut out = begin();
+    message.put(&mut out);
+    out.into()
 }
 
-pub(super) fn optional<T: ?Sized>(
-    out: &mut Vec<u8>,
-    value: Option<&T>,
-    put: impl Fn(&mut Vec<u8>, &T),
-) {
-    flag(out, value.is_some());
-    if let Some(value) = value {
-        put(out, value);
-    }
+fn decode<T: Wire>(encoded: &[u8]) -> Option<T> {
+    let mut input = DecodeCursor(encoded.strip_prefix(&[FORMAT])?);
+    input.field().filter(|_| input.0.is_empty())
 }
 
-pub(super) fn text(out: &mut Vec<u8>, text: &String) {
-    put_bytes(out, text.as_bytes());
-}
-
-pub(super) fn list<T>(out: &mut Vec<u8>, all: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
-    put_length(out, all.len() as u128);
-    all.iter().for_each(|one| put(out, one));
-}
-
-impl KeyAttribute {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        text(out, &self.name);
+impl Wire for KeyAttribute {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.name.put(out);
         put_bytes(out, self.kind.name().as_bytes());
     }
 
-    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<KeyAttribute> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
         let name = input.text()?;
         let kind = KeyType::named(std::str::from_utf8(input.bytes()?).ok()?)?;
         Some(KeyAttribute { name, kind })
     }
 }
 
-impl TableInfo {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        put_length(out, self.id.into());
-        self.schema.partition.put(out);
-        optional(out, self.schema.sort.as_ref(), |out, sort| sort.put(out));
-    }
-
-    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<TableInfo> {
-        let id = small(input)?;
-        let partition = KeyAttribute::get(input)?;
-        let sort = maybe(input, KeyAttribute::get)?;
-        Some(TableInfo {
-            id,
-            schema: KeySchema { partition, sort },
-        })
-    }
-}
-
-pub(super) fn maybe<T>(
-    input: &mut DecodeCursor<'_>,
-    get: impl Fn(&mut DecodeCursor<'_>) -> Option<T>,
-) -> Option<Option<T>> {
-    if truth(input)? {
-        get(input).map(Some)
-    } else {
-        Some(None)
-    }
-}
-
-pub(super) fn truth(input: &mut DecodeCursor<'_>) -> Option<bool> {
-    match input.byte()? {
-        0 => Some(false),
-        1 => Some(true),
-        _ => None,
-    }
-}
-
-pub(super) fn small(input: &mut DecodeCursor<'_>) -> Option<u32> {
-    u32::try_from(input.number()?).ok()
-}
-
-pub(super) fn many<T>(
-    input: &mut DecodeCursor<'_>,
-    get: impl Fn(&mut DecodeCursor<'_>) -> Option<T>,
-) -> Option<Vec<T>> {
-    let count = input.count()?;
-    // The count is the sender's word.
-    let mut all = Vec::with_capacity(count.min(128));
-    for _ in 0..count {
-        all.push(get(input)?);
-    }
-    Some(all)
-}
-
-fn item(input: &mut DecodeCursor<'_>) -> Option<Item> {
-    input.map(0)
-}
-
-pub(super) fn bytes(input: &mut DecodeCursor<'_>) -> Option<Bytes> {
-    Some(Bytes::copy_from_slice(input.bytes()?))
-}
-
-impl Expressions {
+impl Wire for TableInfo {
     fn put(&self, out: &mut Vec<u8>) {
-        for expression in [&self.condition, &self.update, &self.projection] {
-            optional(out, expression.as_ref(), text);
-        }
+        put_fields(out, &[&self.id, &self.schema.partition, &self.schema.sort]);
+    }
+
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
+        let (id, partition, sort) = (input.field()?, input.field()?, input.field()?);
+        let schema = KeySchema { partition, sort };
+        Some(TableInfo { id, schema })
+    }
+}
+
+impl Wire for OperationExpressions {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_fields(out, &[&self.condition, &self.update, &self.projection]);
         put_length(out, self.names.len() as u128);
         for (placeholder, name) in &self.names {
-            text(out, placeholder);
-            text(out, name);
+            put_fields(out, &[placeholder, name]);
         }
-        put_map(out, &self.values);
+        self.values.put(out);
     }
 
-    fn get(input: &mut DecodeCursor<'_>) -> Option<Expressions> {
-        let condition = maybe(input, |i| i.text())?;
-        let update = maybe(input, |i| i.text())?;
-        let projection = maybe(input, |i| i.text())?;
-        let names = many(input, |input| Some((input.text()?, input.text()?)))?;
-        Some(Expressions {
-            condition,
-            update,
-            projection,
-            names: names.into_iter().collect(),
-            values: item(input)?,
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
+        Some(OperationExpressions {
+            condition: input.field()?,
+            update: input.field()?,
+            projection: input.field()?,
+            names: BTreeMap::from_iter(input.field::<Vec<(String, String)>>()?),
+            values: input.field()?,
         })
     }
 }
@@ -409,13 +340,13 @@ const VERBS: [ItemAction; 7] = [
     ItemAction::Fill,
 ];
 
-impl ItemAction {
-    pub(super) fn put(self, out: &mut Vec<u8>) {
-        let verb = VERBS.iter().position(|v| *v == self);
+impl Wire for ItemAction {
+    fn put(&self, out: &mut Vec<u8>) {
+        let verb = VERBS.iter().position(|v| v == self);
         out.push(verb.expect("all verbs are listed") as u8);
     }
 
-    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<ItemAction> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
         VERBS.get(usize::from(input.byte()?)).copied()
     }
 }
@@ -427,7 +358,7 @@ impl ItemOperation {
             verb,
             table,
             item,
-            expressions: Expressions::default(),
+            expressions: OperationExpressions::default(),
             want_old: false,
             want_new: false,
             want_failed: false,
@@ -450,42 +381,28 @@ impl ItemOperation {
     pub fn decode(encoded: &[u8]) -> Option<ItemOperation> {
         ItemOperation::get(&mut DecodeCursor(encoded))
     }
+}
 
+impl Wire for ItemOperation {
     fn put(&self, out: &mut Vec<u8>) {
-        self.verb.put(out);
-        self.table.put(out);
-        put_map(out, &self.item);
-        self.expressions.put(out);
-        flag(out, self.want_old);
-        flag(out, self.want_new);
-        flag(out, self.want_failed);
+        put_fields(
+            out,
+            &[&self.verb, &self.table, &self.item, &self.expressions],
+        );
+        put_fields(out, &[&self.want_old, &self.want_new, &self.want_failed]);
     }
 
-    fn get(input: &mut DecodeCursor<'_>) -> Option<ItemOperation> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
         Some(ItemOperation {
-            verb: ItemAction::get(input)?,
-            table: TableInfo::get(input)?,
-            item: item(input)?,
-            expressions: Expressions::get(input)?,
-            want_old: truth(input)?,
-            want_new: truth(input)?,
-            want_failed: truth(input)?,
+            verb: input.field()?,
+            table: input.field()?,
+            item: input.field()?,
+            expressions: input.field()?,
+            want_old: input.field()?,
+            want_new: input.field()?,
+            want_failed: input.field()?,
         })
     }
-}
-
-fn pair(out: &mut Vec<u8>, (first, second): &(Bytes, Bytes)) {
-    put_bytes(out, first);
-    put_bytes(out, second);
-}
-
-fn read_pair(input: &mut DecodeCursor<'_>) -> Option<(Bytes, Bytes)> {
-    Some((bytes(input)?, bytes(input)?))
-}
-
-/// Appends the encoding of some operations.
-pub(super) fn encode_operations(out: &mut Vec<u8>, operations: &[ItemOperation]) {
-    list(out, operations, |out, operation| operation.put(out));
 }
 
 impl DynamoCommand {
@@ -498,148 +415,87 @@ impl DynamoCommand {
 
     /// The encoding for the wire.
     pub fn encode(&self) -> Bytes {
-        let mut out = begin();
-        match self {
-            DynamoCommand::One(one) => {
-                out.push(ONE);
-                one.put(&mut out);
-            }
-            DynamoCommand::Each(each) => {
-                out.push(EACH);
-                encode_operations(&mut out, each);
-            }
-            DynamoCommand::All(all) => {
-                out.push(3);
-                encode_operations(&mut out, all);
-            }
-            DynamoCommand::Page(page) => {
-                out.push(4);
-                page.table.put(&mut out);
-                put_bytes(&mut out, &page.start);
-                put_bytes(&mut out, &page.end);
-                flag(&mut out, page.reverse);
-                put_length(&mut out, page.items_max.into());
-                put_length(&mut out, page.bytes_max.into());
-                page.expressions.put(&mut out);
-                flag(&mut out, page.count_only);
-            }
-            DynamoCommand::Drop { table, max } => {
-                out.push(5);
-                put_length(&mut out, (*table).into());
-                put_length(&mut out, (*max).into());
-            }
-            DynamoCommand::Claim(all, token) => {
-                out.push(11);
-                encode_operations(&mut out, all);
-                token.put(&mut out);
-            }
-            DynamoCommand::OptimisticRead(all) => {
-                out.push(9);
-                encode_operations(&mut out, all);
-            }
-            DynamoCommand::AreUnchanged(items) => {
-                out.push(10);
-                list(&mut out, items, pair);
-            }
-            DynamoCommand::Gc { start, max } => {
-                out.push(8);
-                put_length(&mut out, TOKENS.into());
-                put_bytes(&mut out, start);
-                put_length(&mut out, (*max).into());
-            }
-            DynamoCommand::WithEffects(command) => {
-                out.push(12);
-                out.extend(&command.encode()[1..]);
-            }
-            DynamoCommand::Apply(effects) => {
-                out.push(13);
-                list(&mut out, effects, |out, effect| effect.put(out));
-            }
-            DynamoCommand::Publish(table, plan) => {
-                out.push(14);
-                put_length(&mut out, (*table).into());
-                plan.put(&mut out);
-            }
-            DynamoCommand::Seal { shard, closes } => {
-                out.push(15);
-                shard.put(&mut out);
-                flag(&mut out, *closes);
-            }
-            DynamoCommand::Changes {
-                span,
-                max,
-                bytes_max,
-            } => {
-                out.push(16);
-                put_bytes(&mut out, &span.start);
-                put_bytes(&mut out, &span.end);
-                put_length(&mut out, (*max).into());
-                put_length(&mut out, (*bytes_max).into());
-            }
-            DynamoCommand::Trim { generation, max } => {
-                out.push(17);
-                put_length(&mut out, (*generation).into());
-                put_length(&mut out, (*max).into());
-            }
-        }
-        out.into()
+        encode(self)
     }
 
     /// Reads what [`encode`](Self::encode) wrote; `None` if it is of another version.
     pub fn decode(encoded: &[u8]) -> Option<DynamoCommand> {
-        let mut input = DecodeCursor(encoded.strip_prefix(&[FORMAT])?);
-        let command = Self::get(&mut input)?;
-        input.0.is_empty().then_some(command)
+        decode(encoded)
+    }
+}
+
+impl Wire for DynamoCommand {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::One(one) => put_variant(out, ONE, &[one]),
+            Self::Each(each) => put_variant(out, EACH, &[each]),
+            Self::All(all) => put_variant(out, 3, &[all]),
+            Self::Page(page) => {
+                put_variant(out, 4, &[&page.table, &page.start, &page.end]);
+                put_fields(out, &[&page.reverse, &page.items_max, &page.bytes_max]);
+                put_fields(out, &[&page.expressions, &page.count_only]);
+            }
+            Self::Drop { table, max } => put_variant(out, 5, &[table, max]),
+            Self::Gc { start, max } => put_variant(out, 8, &[&TOKENS, start, max]),
+            Self::OptimisticRead(all) => put_variant(out, 9, &[all]),
+            Self::AreUnchanged(items) => put_variant(out, 10, &[items]),
+            Self::Claim(all, token) => put_variant(out, 11, &[all, token]),
+            Self::WithEffects(command) => put_variant(out, 12, &[&**command]),
+            Self::Apply(effects) => put_variant(out, 13, &[effects]),
+            Self::Publish(table, plan) => put_variant(out, 14, &[table, plan]),
+            Self::Seal { shard, closes } => put_variant(out, 15, &[shard, closes]),
+            Self::Changes {
+                span,
+                max,
+                bytes_max,
+            } => put_variant(out, 16, &[&span.start, &span.end, max, bytes_max]),
+            Self::Trim { generation, max } => put_variant(out, 17, &[generation, max]),
+        }
     }
 
-    fn get(input: &mut DecodeCursor<'_>) -> Option<DynamoCommand> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
         Some(match input.byte()? {
-            ONE => DynamoCommand::One(ItemOperation::get(input)?),
-            EACH => DynamoCommand::Each(many(input, ItemOperation::get)?),
-            3 => DynamoCommand::All(many(input, ItemOperation::get)?),
-            4 => DynamoCommand::Page(PageRequest {
-                table: TableInfo::get(input)?,
-                start: bytes(input)?,
-                end: bytes(input)?,
-                reverse: truth(input)?,
-                items_max: small(input)?,
-                bytes_max: small(input)?,
-                expressions: Expressions::get(input)?,
-                count_only: truth(input)?,
+            ONE => Self::One(input.field()?),
+            EACH => Self::Each(input.field()?),
+            3 => Self::All(input.field()?),
+            4 => Self::Page(ScanPageRequest {
+                table: input.field()?,
+                start: input.field()?,
+                end: input.field()?,
+                reverse: input.field()?,
+                items_max: input.field()?,
+                bytes_max: input.field()?,
+                expressions: input.field()?,
+                count_only: input.field()?,
             }),
-            5 => DynamoCommand::Drop {
-                table: small(input)?,
-                max: small(input)?,
+            5 => Self::Drop {
+                table: input.field()?,
+                max: input.field()?,
             },
             // 6 and 7 were used below cluster version 8.
-            8 if small(input)? == TOKENS => DynamoCommand::Gc {
-                start: bytes(input)?,
-                max: small(input)?,
+            8 if u32::get(input)? == TOKENS => Self::Gc {
+                start: input.field()?,
+                max: input.field()?,
             },
-            9 => DynamoCommand::OptimisticRead(many(input, ItemOperation::get)?),
-            10 => DynamoCommand::AreUnchanged(many(input, read_pair)?),
-            11 => DynamoCommand::Claim(
-                many(input, ItemOperation::get)?,
-                IdempotencyToken::get(input)?,
-            ),
+            9 => Self::OptimisticRead(input.field()?),
+            10 => Self::AreUnchanged(input.field()?),
+            11 => Self::Claim(input.field()?, input.field()?),
             // One within another is refused, so that no input makes this recurse without a bound.
-            12 if input.0.first() != Some(&12) => {
-                DynamoCommand::WithEffects(Box::new(Self::get(input)?))
-            }
-            13 => DynamoCommand::Apply(many(input, SideEffect::get)?),
-            14 => DynamoCommand::Publish(small(input)?, TableWritePlan::get(input)?),
-            15 => DynamoCommand::Seal {
-                shard: StreamShard::get(input)?,
-                closes: truth(input)?,
+            12 if input.0.first() != Some(&12) => Self::WithEffects(Box::new(input.field()?)),
+            13 => Self::Apply(input.field()?),
+            14 => Self::Publish(input.field()?, input.field()?),
+            15 => Self::Seal {
+                shard: input.field()?,
+                closes: input.field()?,
             },
-            16 => DynamoCommand::Changes {
-                span: bytes(input)?..bytes(input)?,
-                max: small(input)?,
-                bytes_max: small(input)?,
+            16 => Self::Changes {
+                span: input.field()?..input.field()?,
+                max: input.field()?,
+                bytes_max: input.field()?,
             },
-            17 => DynamoCommand::Trim {
-                generation: small(input)?,
-                max: small(input)?,
+            17 => Self::Trim {
+                generation: input.field()?,
+                max: input.field()?,
             },
             _ => return None,
         })
@@ -651,53 +507,38 @@ impl OperationResult {
     pub fn is_done(&self) -> bool {
         matches!(self, OperationResult::Done(_))
     }
+}
 
+impl Wire for OperationResult {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            OperationResult::Done(done) => {
+            Self::Done(done) => {
                 // The first form is for tables without indexes.
-                out.push(if done.entries.is_empty() { DONE } else { 4 });
-                optional(out, done.old.as_ref(), put_map);
-                optional(out, done.new.as_ref(), put_map);
-                put_length(out, done.old_bytes.into());
-                put_length(out, done.new_bytes.into());
-                if !done.entries.is_empty() {
-                    list(out, &done.entries, |out, (index, bytes)| {
-                        put_length(out, (*index).into());
-                        put_length(out, (*bytes).into());
-                    });
+                let form = if done.entries.is_empty() { DONE } else { 4 };
+                put_variant(out, form, &[&done.old, &done.new]);
+                put_fields(out, &[&done.old_bytes, &done.new_bytes]);
+                if form != DONE {
+                    done.entries.put(out);
                 }
             }
-            OperationResult::ConditionFailed(item) => {
-                out.push(2);
-                optional(out, item.as_ref(), put_map);
-            }
-            OperationResult::Invalid(InvalidOperation::Other(why)) => {
-                out.push(3);
-                text(out, why);
-            }
-            OperationResult::Invalid(InvalidOperation::EmptyKey(why)) => {
-                out.push(5);
-                text(out, why);
-            }
+            Self::ConditionFailed(item) => put_variant(out, 2, &[item]),
+            Self::Invalid(InvalidOperation::Other(why)) => put_variant(out, 3, &[why]),
+            Self::Invalid(InvalidOperation::EmptyKey(why)) => put_variant(out, 5, &[why]),
         }
     }
 
-    fn get(input: &mut DecodeCursor<'_>) -> Option<OperationResult> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
         Some(match input.byte()? {
-            form @ (DONE | 4) => OperationResult::Done(OperationOutput {
-                old: maybe(input, item)?,
-                new: maybe(input, item)?,
-                old_bytes: small(input)?,
-                new_bytes: small(input)?,
-                entries: match form {
-                    DONE => Vec::new(),
-                    _ => many(input, |i| Some((small(i)?, small(i)?)))?,
-                },
+            form @ (DONE | 4) => Self::Done(OperationOutput {
+                old: input.field()?,
+                new: input.field()?,
+                old_bytes: input.field()?,
+                new_bytes: input.field()?,
+                entries: if form == DONE { vec![] } else { input.field()? },
             }),
-            2 => OperationResult::ConditionFailed(maybe(input, item)?),
-            3 => OperationResult::Invalid(InvalidOperation::Other(input.text()?)),
-            5 => OperationResult::Invalid(InvalidOperation::EmptyKey(input.text()?)),
+            2 => Self::ConditionFailed(input.field()?),
+            3 => Self::Invalid(InvalidOperation::Other(input.field()?)),
+            5 => Self::Invalid(InvalidOperation::EmptyKey(input.field()?)),
             _ => return None,
         })
     }
@@ -706,105 +547,63 @@ impl OperationResult {
 impl DynamoReply {
     /// The encoding for the wire.
     pub fn encode(&self) -> Bytes {
-        let mut out = begin();
-        let ended =
-            |out: &mut Vec<u8>, all: &[OperationResult]| list(out, all, |out, e| e.put(out));
-        match self {
-            DynamoReply::Ended(all) => {
-                out.push(ENDED);
-                ended(&mut out, all);
-            }
-            DynamoReply::Cancelled(all) => {
-                out.push(2);
-                ended(&mut out, all);
-            }
-            DynamoReply::Page(found) => {
-                out.push(3);
-                found.items.put(&mut out);
-                for n in [found.count, found.scanned, found.bytes] {
-                    put_length(&mut out, n.into());
-                }
-                optional(&mut out, found.stopped_at.as_deref(), put_bytes);
-                put_bytes(&mut out, &found.covered_to);
-            }
-            DynamoReply::Removed(count, next) => {
-                out.push(4);
-                put_length(&mut out, (*count).into());
-                put_bytes(&mut out, next);
-            }
-            DynamoReply::OutsideRange => out.push(5),
-            DynamoReply::Failed(why) => {
-                out.push(6);
-                text(&mut out, why);
-            }
-            DynamoReply::Repeated => out.push(7),
-            DynamoReply::OtherContent => out.push(8),
-            DynamoReply::Stamped(stamp, all) => {
-                out.push(9);
-                put_bytes(&mut out, stamp);
-                ended(&mut out, all);
-            }
-            DynamoReply::Unchanged(all) => {
-                out.push(10);
-                flag(&mut out, *all);
-            }
-            DynamoReply::NeedsOtherRanges => out.push(12),
-            DynamoReply::WithEffects(all, effects) => {
-                out.push(13);
-                ended(&mut out, all);
-                list(&mut out, effects, |out, effect| effect.put(out));
-            }
-            DynamoReply::Published(end) => {
-                out.push(14);
-                put_bytes(&mut out, end);
-            }
-            DynamoReply::Sealed(time_ms) => {
-                out.push(15);
-                put_length(&mut out, (*time_ms).into());
-            }
-            DynamoReply::Changes(found, end) => {
-                out.push(16);
-                list(&mut out, found, pair);
-                put_bytes(&mut out, end);
-            }
-        }
-        out.into()
+        encode(self)
     }
 
     /// Reads what [`encode`](Self::encode) wrote; `None` if it is of another version.
     pub fn decode(encoded: &[u8]) -> Option<DynamoReply> {
-        let mut input = DecodeCursor(encoded.strip_prefix(&[FORMAT])?);
-        let reply = Self::get(&mut input)?;
-        input.0.is_empty().then_some(reply)
+        decode(encoded)
+    }
+}
+
+impl Wire for DynamoReply {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Ended(all) => put_variant(out, ENDED, &[all]),
+            Self::Cancelled(all) => put_variant(out, 2, &[all]),
+            Self::Page(found) => {
+                put_variant(out, 3, &[&found.items, &found.count, &found.scanned]);
+                put_fields(out, &[&found.bytes, &found.stopped_at, &found.covered_to]);
+            }
+            Self::Removed(count, next) => put_variant(out, 4, &[count, next]),
+            Self::OutsideRange => out.push(5),
+            Self::Failed(why) => put_variant(out, 6, &[why]),
+            Self::Repeated => out.push(7),
+            Self::OtherContent => out.push(8),
+            Self::Stamped(stamp, all) => put_variant(out, 9, &[stamp, all]),
+            Self::Unchanged(all) => put_variant(out, 10, &[all]),
+            Self::NeedsOtherRanges => out.push(12),
+            Self::WithEffects(all, effects) => put_variant(out, 13, &[all, effects]),
+            Self::Published(end) => put_variant(out, 14, &[end]),
+            Self::Sealed(time_ms) => put_variant(out, 15, &[time_ms]),
+            Self::Changes(found, end) => put_variant(out, 16, &[found, end]),
+        }
     }
 
-    fn get(input: &mut DecodeCursor<'_>) -> Option<DynamoReply> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
         Some(match input.byte()? {
-            ENDED => DynamoReply::Ended(many(input, OperationResult::get)?),
-            2 => DynamoReply::Cancelled(many(input, OperationResult::get)?),
-            3 => DynamoReply::Page(PageResult {
-                items: EncodedItems::get(input)?,
-                count: small(input)?,
-                scanned: small(input)?,
-                bytes: small(input)?,
-                stopped_at: maybe(input, bytes)?,
-                covered_to: bytes(input)?,
+            ENDED => Self::Ended(input.field()?),
+            2 => Self::Cancelled(input.field()?),
+            3 => Self::Page(ScanPageResult {
+                items: input.field()?,
+                count: input.field()?,
+                scanned: input.field()?,
+                bytes: input.field()?,
+                stopped_at: input.field()?,
+                covered_to: input.field()?,
             }),
-            4 => DynamoReply::Removed(small(input)?, bytes(input)?),
-            5 => DynamoReply::OutsideRange,
-            6 => DynamoReply::Failed(input.text()?),
-            7 => DynamoReply::Repeated,
-            8 => DynamoReply::OtherContent,
-            9 => DynamoReply::Stamped(bytes(input)?, many(input, OperationResult::get)?),
-            10 => DynamoReply::Unchanged(truth(input)?),
-            12 => DynamoReply::NeedsOtherRanges,
-            13 => DynamoReply::WithEffects(
-                many(input, OperationResult::get)?,
-                many(input, SideEffect::get)?,
-            ),
-            14 => DynamoReply::Published(bytes(input)?),
-            15 => DynamoReply::Sealed(input.number()?.try_into().ok()?),
-            16 => DynamoReply::Changes(many(input, read_pair)?, bytes(input)?),
+            4 => Self::Removed(input.field()?, input.field()?),
+            5 => Self::OutsideRange,
+            6 => Self::Failed(input.field()?),
+            7 => Self::Repeated,
+            8 => Self::OtherContent,
+            9 => Self::Stamped(input.field()?, input.field()?),
+            10 => Self::Unchanged(input.field()?),
+            12 => Self::NeedsOtherRanges,
+            13 => Self::WithEffects(input.field()?, input.field()?),
+            14 => Self::Published(input.field()?),
+            15 => Self::Sealed(input.field()?),
+            16 => Self::Changes(input.field()?, input.field()?),
             _ => return None,
         })
     }

@@ -8,17 +8,17 @@
 //! since (`DynamoCommand::AreUnchanged`).
 
 use super::command::{DynamoReply, ItemOperation};
-use super::effects::SideEffects;
-use super::evaluate::{all_or_none, check_inside, invalid_key, CommandAbort};
+use super::derived_writes::DerivedWrites;
+use super::evaluate::{all_or_none, check_inside, invalid_key, CommandAbort, Result};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Txn, View};
+use rangekv_model::eval::{EvalContext, Txn, View};
 
 /// Reads items, and watches them from now on.
 pub(super) fn optimistic_read(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     operations: &[ItemOperation],
     txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     let mut stamp = None;
     for one in operations {
         stamp = txn.watch(one.key().ok_or_else(invalid_key)?);
@@ -26,7 +26,7 @@ pub(super) fn optimistic_read(
     let Some(stamp) = stamp else {
         return Err(CommandAbort::Failed("only a leader can watch items".into()));
     };
-    match all_or_none(context, operations, &mut SideEffects::default(), txn)? {
+    match all_or_none(context, operations, &mut DerivedWrites::default(), txn)? {
         DynamoReply::Ended(ended) => Ok(DynamoReply::Stamped(stamp, ended)),
         other => Ok(other),
     }
@@ -34,10 +34,10 @@ pub(super) fn optimistic_read(
 
 /// Whether items are unchanged since their stamps.
 pub(super) fn are_unchanged(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     items: &[(Bytes, Bytes)],
     txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     let mut all = true;
     for (key, stamp) in items {
         check_inside(context, key)?;

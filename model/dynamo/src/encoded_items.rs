@@ -1,10 +1,11 @@
-//! Items that stay in their [encoding](super::codec).
+//! Items that stay in their [encoding](super::item_codec).
 //!
 //! To decode an item takes an allocation for each name and value. Most items of a page only pass through: from their
 //! records to the reply, and from there to JSON. So they are only measured on the way.
 
-use super::codec::{map_of, put_length, put_map, DecodeCursor, ValueHeader};
+use super::item_codec::{map_of, put_length, put_map, DecodeCursor, ValueHeader};
 use super::value::Item;
+use super::wire::Wire;
 use rangekv_model::memory::make;
 
 /// Items in order.
@@ -71,15 +72,17 @@ impl EncodedItems {
         self.count += other.count;
         self.values += other.values;
     }
+}
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+impl Wire for EncodedItems {
+    fn put(&self, out: &mut Vec<u8>) {
         put_length(out, self.count as u128);
         // A few numbers and keys follow.
         out.reserve(self.maps.len() + 256);
         out.extend_from_slice(&self.maps);
     }
 
-    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
         let count = input.count()?;
         let (all, mut values) = (input.0, 0);
         for _ in 0..count {
@@ -152,7 +155,7 @@ fn sum(count: usize, mut next: impl FnMut() -> Option<usize>) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::codec::{encode_item, tests::items};
+    use super::super::item_codec::{encode_item, tests::items};
     use super::super::value::{item_size, item_values};
     use super::*;
     use proptest::prelude::*;

@@ -6,27 +6,27 @@
 //! - [`DynamoCommand::Claim`] writes its items and the record that identifies a repetition together, or neither of them.
 //! - A page never leaves its range. It says where it stopped, or how far the range reaches.
 
-use super::codec::{decode_item, encode_item};
 use super::command::{
-    DynamoCommand, DynamoReply, Expressions, ItemAction, ItemOperation, OperationOutput,
-    OperationResult, PageRequest, PageResult,
+    DynamoCommand, DynamoReply, ItemAction, ItemOperation, OperationExpressions, OperationOutput,
+    OperationResult, ScanPageRequest, ScanPageResult,
 };
 use super::cross_range;
-use super::effects::{self, SideEffect, SideEffects};
+use super::derived_writes::{self, DerivedWrite, DerivedWrites};
 use super::encoded_items::measure;
-use super::expr::ast::Update;
+use super::expr::ast::ParsedUpdate;
 use super::expr::path::project;
 use super::expr::{condition, parse_condition, parse_projection, parse_update, update};
 use super::expr::{ExpressionKind, Placeholders};
 use super::fast_path;
+use super::idempotency::{self, IdempotencyToken};
+use super::item_codec::{decode_item, encode_item};
 use super::keys;
-use super::plan;
 use super::schema::InvalidOperation;
 use super::stream::{self, StreamShard};
-use super::token::{self, IdempotencyToken};
 use super::value::{item_size, Item, DEPTH_MAX, ITEM_BYTES_MAX};
+use super::write_plan;
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, Context, Evaluator, Txn, View};
+use rangekv_model::eval::{continue_if, EvalContext, Evaluator, Txn, View};
 use rangekv_model::quarantine;
 use std::ops::{ControlFlow, Range};
 
@@ -43,7 +43,7 @@ pub const NESTED_TOO_DEEP: &str =
 pub struct DynamoModel;
 
 impl Evaluator for DynamoModel {
-    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+    fn evaluate(&self, context: &EvalContext<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let reply = quarantine::evaluating(command, || {
             let reply = fast_path::evaluate(context, command, txn);
             reply.unwrap_or_else(|| evaluate_generally(context, command, txn))
@@ -82,12 +82,12 @@ impl Evaluator for DynamoModel {
 
     fn before_split(
         &self,
-        context: &Context<'_>,
+        context: &EvalContext<'_>,
         cut: &[u8],
         txn: &mut Txn<'_>,
     ) -> Result<(), String> {
         stream::before_split(context, cut, txn)?;
-        plan::before_split(context, cut, txn)
+        write_plan::before_split(context, cut, txn)
     }
 
     /// An item is written by its table's plan, and a change above its shard's seal.
@@ -132,7 +132,7 @@ impl Evaluator for DynamoModel {
     /// The record of a transaction's token does not count: it is small, and gone after ten minutes.
     fn may_grow(&self, command: &Bytes) -> bool {
         DynamoCommand::decode(command).is_some_and(|command| match command.bare() {
-            DynamoCommand::Apply(effects) => effects.iter().any(SideEffect::may_grow),
+            DynamoCommand::Apply(effects) => effects.iter().any(DerivedWrite::may_grow),
             DynamoCommand::OptimisticRead(_) => false,
             other => other.operations().iter().any(ItemOperation::may_grow),
         })
@@ -160,11 +160,11 @@ impl DynamoCommand {
 }
 
 /// The lock keys of effects that write theirs.
-fn written(effects: &[SideEffect]) -> impl Iterator<Item = (Bytes, bool)> + '_ {
-    effects.iter().map(SideEffect::lock_key).filter(|it| it.1)
+fn written(effects: &[DerivedWrite]) -> impl Iterator<Item = (Bytes, bool)> + '_ {
+    effects.iter().map(DerivedWrite::lock_key).filter(|it| it.1)
 }
 
-impl Expressions {
+impl OperationExpressions {
     fn placeholders(&self) -> Placeholders {
         Placeholders::new(self.names.clone(), self.values.clone())
     }
@@ -174,7 +174,7 @@ impl Expressions {
 fn parsed<T>(
     text: &Option<String>,
     parse: impl FnOnce(&str) -> Result<T, String>,
-) -> Result<Option<T>, CommandAbort> {
+) -> Result<Option<T>> {
     let parsed = text.as_deref().map(parse).transpose();
     parsed.map_err(CommandAbort::Failed)
 }
@@ -194,6 +194,8 @@ impl ItemOperation {
     }
 }
 
+pub(super) type Result<T, E = CommandAbort> = std::result::Result<T, E>;
+
 /// Why a command as a whole has no result.
 pub(super) enum CommandAbort {
     OutsideRange,
@@ -203,14 +205,14 @@ pub(super) enum CommandAbort {
 
 /// Evaluates any command, and returns the reply.
 pub(super) fn evaluate_generally(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     command: &[u8],
     txn: &mut Txn<'_>,
-) -> Result<Bytes, CommandAbort> {
+) -> Result<Bytes> {
     let unknown = || CommandAbort::Failed("a DynamoDB command of another version".into());
     let command = DynamoCommand::decode(command).ok_or_else(unknown)?;
     let returns_effects = matches!(command, DynamoCommand::WithEffects(_));
-    let mut effects = SideEffects::default();
+    let mut effects = DerivedWrites::default();
     let reply = carry_out(context, command, &mut effects, txn)?;
     let elsewhere = effects.end(context, txn)?;
     match reply {
@@ -224,11 +226,11 @@ pub(super) fn evaluate_generally(
 }
 
 fn carry_out(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     command: DynamoCommand,
-    effects: &mut SideEffects,
+    effects: &mut DerivedWrites,
     txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     match command {
         DynamoCommand::One(operation) => Ok(DynamoReply::Ended(vec![operate(
             context, &operation, effects, txn,
@@ -248,9 +250,9 @@ fn carry_out(
         DynamoCommand::Gc { start, max } => collect_garbage(context, &start, max, txn),
         DynamoCommand::WithEffects(command) => carry_out(context, *command, effects, txn),
         DynamoCommand::Apply(all) => {
-            effects::apply(context, all, txn).map(|()| DynamoReply::Ended(Vec::new()))
+            derived_writes::apply(context, all, txn).map(|()| DynamoReply::Ended(Vec::new()))
         }
-        DynamoCommand::Publish(table, plan) => plan::publish(context, table, &plan, txn),
+        DynamoCommand::Publish(table, plan) => write_plan::publish(context, table, &plan, txn),
         DynamoCommand::Seal { shard, closes } => stream::seal(context, shard, closes, txn),
         DynamoCommand::Changes {
             span,
@@ -264,11 +266,11 @@ fn carry_out(
 }
 
 pub(super) fn all_or_none(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     all: &[ItemOperation],
-    effects: &mut SideEffects,
+    effects: &mut DerivedWrites,
     txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     for key in all.iter().filter_map(ItemOperation::key) {
         txn.uses(&key);
     }
@@ -285,19 +287,19 @@ pub(super) fn all_or_none(
 
 /// Carries out the operations, unless their token was claimed before.
 fn claim(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     all: &[ItemOperation],
     token: &IdempotencyToken,
-    effects: &mut SideEffects,
+    effects: &mut DerivedWrites,
     txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     let at = keys::token(&token.text);
     check_inside(context, &at)?;
     txn.uses(&at);
     // The token comes before the items, because some of the items may lie in another range by now.
     if let Some(record) = txn.get(&at) {
-        let (at_ms, seen) = token::read(&record).ok_or_else(|| unreadable(&at))?;
-        if seen.text == token.text && !token::is_over(at_ms, context.now_ms) {
+        let (at_ms, seen) = idempotency::read(&record).ok_or_else(|| unreadable(&at))?;
+        if seen.text == token.text && !idempotency::is_over(at_ms, context.now_ms) {
             txn.refuse();
             return Ok(if seen.digest == token.digest {
                 DynamoReply::Repeated
@@ -321,22 +323,22 @@ pub(super) fn unreadable(key: &[u8]) -> CommandAbort {
     CommandAbort::Failed(format!("the record at {key:02x?} is unreadable"))
 }
 
-pub(super) fn is_inside(context: &Context<'_>, key: &[u8]) -> bool {
+pub(super) fn is_inside(context: &EvalContext<'_>, key: &[u8]) -> bool {
     key >= context.start && (context.end.is_empty() || key < context.end)
 }
 
 /// Refuses a key that lies in another range.
-pub(super) fn check_inside(context: &Context<'_>, key: &[u8]) -> Result<(), CommandAbort> {
+pub(super) fn check_inside(context: &EvalContext<'_>, key: &[u8]) -> Result<()> {
     let inside = is_inside(context, key).then_some(());
     inside.ok_or(CommandAbort::OutsideRange)
 }
 
 fn operate(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     one: &ItemOperation,
-    effects: &mut SideEffects,
+    effects: &mut DerivedWrites,
     txn: &mut Txn<'_>,
-) -> Result<OperationResult, CommandAbort> {
+) -> Result<OperationResult> {
     let key = one.key().ok_or_else(invalid_key)?;
     check_inside(context, &key)?;
     let record = txn.get(&key);
@@ -434,9 +436,9 @@ fn too_large() -> OperationResult {
 /// The item that an update leaves in place of `old`; `None` = there is still none. The error is for the client.
 fn updated(
     one: &ItemOperation,
-    changes: Option<&Update>,
+    changes: Option<&ParsedUpdate>,
     old: Option<&Item>,
-    effects: &SideEffects,
+    effects: &DerivedWrites,
 ) -> Result<Option<Item>, InvalidOperation> {
     let before = old.unwrap_or(&one.item);
     let after = match changes {
@@ -461,7 +463,7 @@ fn replace(
     old: Option<&[u8]>,
     new: &Item,
     txn: &mut Txn<'_>,
-) -> Result<OperationResult, CommandAbort> {
+) -> Result<OperationResult> {
     let measured = old.map_or(Some((0, 0)), measure);
     let (old_bytes, _) = measured.ok_or_else(|| unreadable(&key))?;
     let new_bytes = item_size(new);
@@ -478,7 +480,7 @@ fn replace(
 
 /// The part of `[start, end)` that lies within the range.
 pub(super) fn clip<'a>(
-    context: &Context<'a>,
+    context: &EvalContext<'a>,
     start: &'a [u8],
     end: &'a [u8],
 ) -> (&'a [u8], &'a [u8]) {
@@ -491,10 +493,10 @@ pub(super) fn clip<'a>(
 }
 
 fn scan_page(
-    context: &Context<'_>,
-    page: &PageRequest,
+    context: &EvalContext<'_>,
+    page: &ScanPageRequest,
     txn: &Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     // A scan that began in another range would leave out the items in between.
     let begins_here = if page.reverse {
         context.end.is_empty() || (&page.end[..] <= context.end && !page.end.is_empty())
@@ -510,13 +512,13 @@ fn scan_page(
     let parse = |text: &str| parse_condition(ExpressionKind::Filter, text, &placeholders);
     let filter = parsed(&e.condition, parse)?;
     let paths = parsed(&e.projection, |text| parse_projection(text, &placeholders))?;
-    let mut found = PageResult {
+    let mut found = ScanPageResult {
         covered_to: Bytes::copy_from_slice(if page.reverse { start } else { end }),
-        ..PageResult::default()
+        ..ScanPageResult::default()
     };
     let mut stop = None;
     // Takes the item of a record in, and returns its size.
-    let take = |found: &mut PageResult, record: &[u8]| {
+    let take = |found: &mut ScanPageResult, record: &[u8]| {
         if filter.is_none() && paths.is_none() {
             found.count += 1;
             if page.count_only {
@@ -535,7 +537,7 @@ fn scan_page(
         Some(item_size(&item))
     };
     let mut visit = |key: &[u8], record: &[u8]| {
-        if plan::is_plan(record) {
+        if write_plan::is_plan(record) {
             return ControlFlow::Continue(());
         }
         let Some(size) = take(&mut found, record) else {
@@ -557,11 +559,11 @@ fn scan_page(
 }
 
 fn drop_records(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     span: Range<Bytes>,
     max: u32,
     txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     let (start, end) = clip(context, &span.start, &span.end);
     if let Some(reply) = clear(start, end, txn) {
         return Ok(reply);
@@ -587,14 +589,19 @@ fn clear(start: &[u8], end: &[u8], txn: &mut Txn<'_>) -> Option<DynamoReply> {
 }
 
 fn collect_garbage(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     from: &[u8],
     max: u32,
     txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     let tokens = keys::table_span(keys::TOKENS);
     let (start, end) = clip(context, from.max(&tokens.start), &tokens.end);
-    let is_over = |record: &[u8]| Some(token::is_over(token::read(record)?.0, context.now_ms));
+    let is_over = |record: &[u8]| {
+        Some(idempotency::is_over(
+            idempotency::read(record)?.0,
+            context.now_ms,
+        ))
+    };
     remove_some(start..end, max, is_over, txn)
 }
 
@@ -604,7 +611,7 @@ fn remove_some(
     max: u32,
     is_doomed: impl Fn(&[u8]) -> Option<bool>,
     txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     let (mut seen, mut doomed) = (0, Vec::new());
     let mut next = Bytes::copy_from_slice(end);
     let mut stop = None;

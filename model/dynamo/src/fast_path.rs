@@ -1,21 +1,22 @@
 //! The fast path for plain operations: a whole item is read, replaced or removed, without expressions.
 //!
-//! Most requests are plain. Their items stay [encoded](super::codec) from the frontend to the record and back, which saves an
+//! Most requests are plain. Their items stay [encoded](super::item_codec) from the frontend to the record and back, which saves an
 //! allocation for each name and value at each step.
 //!
 //! Invariant (plain-is-the-same): commands, writes and replies are byte for byte those of the general path. Whatever
 //! is unusual or invalid is left to that path.
 
-use super::codec::{map_of, put_length, put_map, record_of, DecodeCursor, ValueHeader};
-use super::command::{begin, flag, small, ItemAction, TableInfo, DONE, EACH, ENDED, FORMAT, ONE};
+use super::command::{begin, ItemAction, TableInfo, DONE, EACH, ENDED, FORMAT, ONE};
 use super::encoded_items::{measure, pass_entries, pass_value};
-use super::evaluate::{is_inside, unreadable, CommandAbort};
+use super::evaluate::{is_inside, unreadable, Result};
+use super::item_codec::{map_of, put_length, put_map, record_of, DecodeCursor, ValueHeader};
 use super::keys;
-use super::plan::{self, TableWritePlan};
 use super::schema::{KeyAttribute, KeyType, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use super::value::{Item, ITEM_BYTES_MAX};
+use super::wire::Wire;
+use super::write_plan::{self, TableWritePlan};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Txn, View};
+use rangekv_model::eval::{EvalContext, Txn, View};
 
 /// The end of a plain operation: three absent expressions, no names, no values, and no item is wanted back.
 const NOTHING_ELSE: [u8; 8] = [0; 8];
@@ -41,7 +42,8 @@ impl EncodedItem {
     /// The key of the item's record. `None` unless this is a valid item of `table` for [`ItemAction::Put`], or a valid key for
     /// another verb.
     pub fn key(&self, verb: ItemAction, table: &TableInfo) -> Option<Bytes> {
-        PlainOperation::read(&mut DecodeCursor(&self.0), verb, table).map(|operation| operation.key)
+        FastPathOperation::read(&mut DecodeCursor(&self.0), verb, table)
+            .map(|operation| operation.key)
     }
 
     /// The encoding of a plain operation on this item, for [`DynamoCommand::encode_each`](super::command::DynamoCommand::encode_each).
@@ -67,7 +69,7 @@ impl EncodedItem {
 
 /// The result of a plain operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PlainResult<'a> {
+pub struct FastPathResult<'a> {
     /// For [`ItemAction::Get`]: the encoded item, if it exists.
     pub item: Option<&'a [u8]>,
     /// Bytes of the item before the operation; 0 = it did not exist.
@@ -76,7 +78,7 @@ pub struct PlainResult<'a> {
     pub new_bytes: u32,
 }
 
-impl<'a> PlainResult<'a> {
+impl<'a> FastPathResult<'a> {
     /// Reads the reply to [`EncodedItem::command`]. `None` unless it says that the operation was carried out, and has
     /// written no entry of an index.
     pub fn read(reply: &'a [u8]) -> Option<Self> {
@@ -90,25 +92,25 @@ impl<'a> PlainResult<'a> {
             }
         };
         input.0 = input.0.strip_prefix(&[0])?;
-        Some(PlainResult {
+        Some(FastPathResult {
             item,
-            old_bytes: small(&mut input)?,
-            new_bytes: small(&mut input)?,
+            old_bytes: input.field()?,
+            new_bytes: input.field()?,
         })
     }
 
     fn put(self, out: &mut Vec<u8>) {
         out.push(DONE);
-        flag(out, self.item.is_some());
+        self.item.is_some().put(out);
         out.extend_from_slice(self.item.unwrap_or_default());
-        flag(out, false);
+        false.put(out);
         put_length(out, self.old_bytes.into());
         put_length(out, self.new_bytes.into());
     }
 }
 
 /// A plain operation that fits its table.
-struct PlainOperation<'a> {
+struct FastPathOperation<'a> {
     verb: ItemAction,
     key: Bytes,
     map: &'a [u8],
@@ -116,7 +118,7 @@ struct PlainOperation<'a> {
     bytes: usize,
 }
 
-impl<'a> PlainOperation<'a> {
+impl<'a> FastPathOperation<'a> {
     /// Reads the item.
     fn read(input: &mut DecodeCursor<'a>, verb: ItemAction, table: &TableInfo) -> Option<Self> {
         let (all, count, schema) = (input.0, input.count()?, &table.schema);
@@ -140,7 +142,7 @@ impl<'a> PlainOperation<'a> {
             let sort = sort.filter(|s| fits(s, attribute, SORT_KEY_BYTES_MAX))?;
             encode(sort, &mut key);
         }
-        (bytes <= ITEM_BYTES_MAX).then(|| PlainOperation {
+        (bytes <= ITEM_BYTES_MAX).then(|| FastPathOperation {
             verb,
             key: key.into(),
             map: &all[..all.len() - input.0.len()],
@@ -169,7 +171,7 @@ fn encode(value: ValueHeader<'_>, key: &mut Vec<u8>) {
 }
 
 /// The table's id and the operations of a command, if all are plain and in one table.
-fn operations(command: &[u8]) -> Option<(u32, Vec<PlainOperation<'_>>)> {
+fn operations(command: &[u8]) -> Option<(u32, Vec<FastPathOperation<'_>>)> {
     // Most other commands end here.
     command.ends_with(&NOTHING_ELSE).then_some(())?;
     let mut input = DecodeCursor(command.strip_prefix(&[FORMAT])?);
@@ -190,7 +192,7 @@ fn operations(command: &[u8]) -> Option<(u32, Vec<PlainOperation<'_>>)> {
             matches!(verb, ItemAction::Get | ItemAction::Put | ItemAction::Delete)
         })?;
         input.0 = input.0.strip_prefix(encoded_table)?;
-        all.push(PlainOperation::read(&mut input, verb, &table)?);
+        all.push(FastPathOperation::read(&mut input, verb, &table)?);
         input.0 = input.0.strip_prefix(&NOTHING_ELSE)?;
     }
     input.0.is_empty().then_some((table.id, all))
@@ -198,10 +200,10 @@ fn operations(command: &[u8]) -> Option<(u32, Vec<PlainOperation<'_>>)> {
 
 /// Evaluates a command of plain operations. `None` if the general path must do it; nothing is written then.
 pub(super) fn evaluate(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     command: &[u8],
     txn: &mut Txn<'_>,
-) -> Option<Result<Bytes, CommandAbort>> {
+) -> Option<Result<Bytes>> {
     let (table, operations) = operations(command)?;
     if !operations.iter().all(|one| is_inside(context, &one.key)) {
         return None;
@@ -214,14 +216,14 @@ pub(super) fn evaluate(
         // Before the plan: the first key that is read stands for the load of the range.
         let old = txn.get(&one.key);
         if one.verb != ItemAction::Get && !may_write {
-            let plan = plan::read(context, table, txn).ok();
+            let plan = write_plan::read(context, table, txn).ok();
             plan.filter(TableWritePlan::is_empty)?;
             may_write = true;
         }
         let Some((old_bytes, _)) = old.as_deref().map_or(Some((0, 0)), measure) else {
             return Some(Err(unreadable(&one.key)));
         };
-        let mut found = PlainResult {
+        let mut found = FastPathResult {
             item: None,
             old_bytes: old_bytes as u32,
             new_bytes: 0,

@@ -8,7 +8,7 @@
 //!
 //! The record of an entry is an item with the projected attributes. So a page reads an index as it reads a table.
 
-use super::expr::ast::{SetOperand, Update};
+use super::expr::ast::{ParsedUpdate, SetOperand};
 use super::keys;
 use super::schema::{check_key_sizes, InvalidOperation, KeyAttribute, KeySchema, EMPTY_KEY};
 use super::schema::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 /// The definition of a secondary index, as evaluation needs it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Index {
+pub struct SecondaryIndex {
     /// Stands for a table in the keys of its entries.
     pub id: u32,
     /// Errors name it.
@@ -33,7 +33,7 @@ pub struct Index {
 }
 
 /// Why a value can't be a key of an index.
-enum InvalidKey {
+enum InvalidIndexKey {
     Type,
     /// `string` or `binary`.
     Empty(&'static str),
@@ -41,7 +41,10 @@ enum InvalidKey {
     Size(usize),
 }
 
-impl Index {
+/// A key attribute, a value that does not fit it, and the reason.
+type InvalidValue<'a> = (&'a KeyAttribute, &'a DynamoValue, InvalidIndexKey);
+
+impl SecondaryIndex {
     /// The key attributes, those of the partition key first.
     pub fn attributes(&self) -> impl Iterator<Item = &KeyAttribute> {
         self.partition.iter().chain(&self.sort)
@@ -79,13 +82,13 @@ impl Index {
     /// Refuses a whole item with a value that can't be a key of this index. Errors here and below are in DynamoDB's words.
     pub fn check(&self, item: &Item) -> Result<(), InvalidOperation> {
         match self.invalid_keys(|name| item.get(name)).next() {
-            Some((key, value, invalid_key)) => Err(self.refusal(key, value, &invalid_key)),
+            Some(found) => Err(self.refusal(found)),
             None => self.check_sums(item),
         }
     }
 
     /// Refuses an update that assigns a value of the wrong type or size to a key attribute. This needs no item.
-    pub fn check_assignments(&self, update: &Update) -> Result<(), InvalidOperation> {
+    pub fn check_assignments(&self, update: &ParsedUpdate) -> Result<(), InvalidOperation> {
         let assigned = |name: &str| {
             update.set.iter().find_map(|(path, operand)| match operand {
                 SetOperand::Value(value) if path.attribute == name && path.steps.is_empty() => {
@@ -95,8 +98,10 @@ impl Index {
             })
         };
         let mut invalid_keys = self.invalid_keys(assigned);
-        match invalid_keys.find(|(.., invalid_key)| !matches!(invalid_key, InvalidKey::Empty(_))) {
-            Some((key, value, invalid_key)) => Err(self.refusal(key, value, &invalid_key)),
+        match invalid_keys
+            .find(|(.., invalid_key)| !matches!(invalid_key, InvalidIndexKey::Empty(_)))
+        {
+            Some(found) => Err(self.refusal(found)),
             None => Ok(()),
         }
     }
@@ -118,11 +123,11 @@ impl Index {
             ))
         };
         match self.invalid_keys(changed).next().map(|(.., invalid_key)| invalid_key) {
-            Some(InvalidKey::Type) => Err(format!("{ATTEMPTED} the secondary index key to unsupported type").into()),
-            Some(InvalidKey::Empty(what)) => Err(InvalidOperation::EmptyKey(format!(
+            Some(InvalidIndexKey::Type) => Err(format!("{ATTEMPTED} the secondary index key to unsupported type").into()),
+            Some(InvalidIndexKey::Empty(what)) => Err(InvalidOperation::EmptyKey(format!(
                 "One or more parameter values are not valid. {ATTEMPTED} a secondary index key to a value that is not supported. {EMPTY_KEY} {what} value."
             ))),
-            Some(InvalidKey::Size(_)) => Err(too_large()),
+            Some(InvalidIndexKey::Size(_)) => Err(too_large()),
             None if self.attributes().all(|key| changed(&key.name).is_none()) => Ok(()),
             // An item with an older value that does not fit gets no entry.
             None if self.invalid_keys(|name| item.get(name)).next().is_some() => Ok(()),
@@ -149,38 +154,33 @@ impl Index {
     fn invalid_keys<'a>(
         &'a self,
         value_of: impl Fn(&str) -> Option<&'a DynamoValue> + 'a,
-    ) -> impl Iterator<Item = (&'a KeyAttribute, &'a DynamoValue, InvalidKey)> {
+    ) -> impl Iterator<Item = InvalidValue<'a>> {
         let partition = self.partition.iter().map(|a| (a, PARTITION_KEY_BYTES_MAX));
         let sort = self.sort.iter().map(|a| (a, SORT_KEY_BYTES_MAX));
         partition.chain(sort).filter_map(move |(key, bytes_max)| {
             let value = value_of(&key.name)?;
             let invalid_key = match value.empty_kind() {
-                _ if !key.kind.fits(value) => InvalidKey::Type,
-                Some(kind) => InvalidKey::Empty(kind),
-                None if value.size() > bytes_max => InvalidKey::Size(bytes_max),
+                _ if !key.kind.fits(value) => InvalidIndexKey::Type,
+                Some(kind) => InvalidIndexKey::Empty(kind),
+                None if value.size() > bytes_max => InvalidIndexKey::Size(bytes_max),
                 None => return None,
             };
             Some((key, value, invalid_key))
         })
     }
 
-    fn refusal(
-        &self,
-        key: &KeyAttribute,
-        value: &DynamoValue,
-        invalid_key: &InvalidKey,
-    ) -> InvalidOperation {
+    fn refusal(&self, (key, value, invalid_key): InvalidValue<'_>) -> InvalidOperation {
         let (index, name) = (&self.name, &key.name);
         match invalid_key {
-            InvalidKey::Type => InvalidOperation::Other(format!(
+            InvalidIndexKey::Type => InvalidOperation::Other(format!(
                 "One or more parameter values were invalid: Type mismatch for Index Key {name} Expected: {} Actual: {} IndexName: {index}",
                 key.kind.name(),
                 value.type_name()
             )),
-            InvalidKey::Empty(what) => InvalidOperation::EmptyKey(format!(
+            InvalidIndexKey::Empty(what) => InvalidOperation::EmptyKey(format!(
                 "One or more parameter values are not valid. A value specified for a secondary index key is not supported. {EMPTY_KEY} {what} value. IndexName: {index}, IndexKey: {name}"
             )),
-            InvalidKey::Size(bytes_max) => InvalidOperation::Other(format!(
+            InvalidIndexKey::Size(bytes_max) => InvalidOperation::Other(format!(
                 "One or more parameter values were invalid: Size limit exceeded for Index Key {name} Actual Size: {} bytes Max Size: {bytes_max} bytes IndexName: {index}",
                 value.size()
             )),

@@ -12,13 +12,13 @@
 //!
 //! The type of a key attribute is not stored: the table's schema has it.
 //!
-//! The record of a transaction's token (`token.rs`) lies where table 0 would lie. No table has this id:
+//! The record of a transaction's token (`idempotency.rs`) lies where table 0 would lie. No table has this id:
 //!
 //! ```text
 //! 0x40 | 0, 4 bytes | hash of the token, 2 bytes | digest of the token, 16 bytes
 //! ```
 //!
-//! Secondary indexes have table ids of their own (`index.rs`). The record of a table's plan (`plan.rs`) lies at the
+//! Secondary indexes have table ids of their own (`index.rs`). The record of a table's plan (`write_plan.rs`) lies at the
 //! table's first key. In a range that begins inside the table, it lies at:
 //!
 //! ```text
@@ -32,7 +32,7 @@ use bytes::Bytes;
 use std::ops::Range;
 
 /// First byte of every key of this model, except those of [streams](super::stream).
-pub const TAG: u8 = rangekv_model::keyspace::TABLE_TAG;
+pub const TAG: u8 = rangekv_model::hashed_spans::TABLE_TAG;
 
 /// Bytes before the partition key: tag, table, hash.
 pub const PREFIX: usize = 7;
@@ -264,7 +264,7 @@ pub fn digest(bytes: &[u8]) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::tests::decimals;
+    use crate::item_codec::tests::decimals;
     use crate::schema::KeySchema;
     use proptest::prelude::*;
 

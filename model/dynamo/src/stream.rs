@@ -17,18 +17,19 @@
 //!   never runs backwards.
 //! - tail-with-the-seal: all positions that may still be given lie in the seal's range.
 
-use super::codec::{put_length, put_map, DecodeCursor};
-use super::command::{maybe, optional, DynamoReply};
-use super::effects::SideEffect;
-use super::evaluate::{check_inside, clip, is_inside, unreadable, CommandAbort};
+use super::command::DynamoReply;
+use super::derived_writes::DerivedWrite;
+use super::evaluate::{check_inside, clip, is_inside, unreadable, CommandAbort, Result};
+use super::item_codec::DecodeCursor;
 use super::keys;
 use super::value::Item;
+use super::wire::{put_fields, Wire};
 use bytes::Bytes;
-use rangekv_model::eval::{continue_if, Context, Txn, View};
+use rangekv_model::eval::{continue_if, EvalContext, Txn, View};
 use std::ops::{ControlFlow, Range};
 
 /// First byte of the keys of all shards.
-pub const TAG: u8 = rangekv_model::keyspace::STREAM_TAG;
+pub const TAG: u8 = rangekv_model::hashed_spans::STREAM_TAG;
 
 /// The seal of a closed shard: a time that never comes.
 pub const CLOSED_MS: u64 = 1 << 47;
@@ -101,11 +102,11 @@ impl StreamSettings {
     }
 
     /// The effect that appends a change of the item with this stored key.
-    pub(super) fn effect(&self, item: &[u8], change: &ItemChangeRecord) -> SideEffect {
+    pub(super) fn effect(&self, item: &[u8], change: &ItemChangeRecord) -> DerivedWrite {
         let shard = self.shard(item);
         let digest = (keys::digest(item) % 0xff_ffff) as u32;
         let item = u32::from(shard.number) << 24 | digest;
-        SideEffect::Change(shard, item, change.encode())
+        DerivedWrite::Change(shard, item, change.encode())
     }
 }
 
@@ -129,12 +130,14 @@ impl StreamShard {
     pub fn of(key: &[u8]) -> Option<StreamShard> {
         StreamShard::get(&mut DecodeCursor(key.strip_prefix(&[TAG])?))
     }
+}
 
-    pub(super) fn put(self, out: &mut Vec<u8>) {
+impl Wire for StreamShard {
+    fn put(&self, out: &mut Vec<u8>) {
         out.extend(&self.with(&[])[1..]);
     }
 
-    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<StreamShard> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<StreamShard> {
         let (id, rest) = input.0.split_first_chunk()?;
         input.0 = rest;
         Some(StreamShard {
@@ -147,10 +150,7 @@ impl StreamShard {
 impl ItemChangeRecord {
     fn encode(&self) -> Bytes {
         let mut out = vec![FORMAT, self.event as u8];
-        put_length(&mut out, self.at_ms.into());
-        put_map(&mut out, &self.key);
-        optional(&mut out, self.old.as_ref(), put_map);
-        optional(&mut out, self.new.as_ref(), put_map);
+        put_fields(&mut out, &[&self.at_ms, &self.key, &self.old, &self.new]);
         out.into()
     }
 
@@ -159,10 +159,10 @@ impl ItemChangeRecord {
         let input = &mut DecodeCursor(record.get(2..)?);
         Some(ItemChangeRecord {
             event: event_of(record)?,
-            at_ms: input.number()?.try_into().ok()?,
-            key: input.map(0)?,
-            old: maybe(input, |input| input.map(0))?,
-            new: maybe(input, |input| input.map(0))?,
+            at_ms: input.field()?,
+            key: input.field()?,
+            old: input.field()?,
+            new: input.field()?,
         })
     }
 }
@@ -201,11 +201,7 @@ pub(super) fn cut_at(key: &[u8]) -> &[u8] {
     key.get(..TIME_END).or(key.get(..SHARD_END)).unwrap_or(key)
 }
 
-fn sealed_ms(
-    context: &Context<'_>,
-    shard: StreamShard,
-    txn: &Txn<'_>,
-) -> Result<u64, CommandAbort> {
+fn sealed_ms(context: &EvalContext<'_>, shard: StreamShard, txn: &Txn<'_>) -> Result<u64> {
     let key = shard.seal();
     check_inside(context, &key)?;
     let record = txn.get(&key);
@@ -215,12 +211,12 @@ fn sealed_ms(
 
 /// Adds a change of `item` to a shard.
 pub(super) fn append(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     shard: StreamShard,
     item: u32,
     change: Bytes,
     txn: &mut Txn<'_>,
-) -> Result<(), CommandAbort> {
+) -> Result<()> {
     // nothing-below-the-seal
     let time_ms = sealed_ms(context, shard, txn)?.max(context.latest_ms);
     if time_ms >= CLOSED_MS {
@@ -242,11 +238,11 @@ pub(super) fn append(
 
 /// Raises the seal above all changes so far, or `closes` the shard. If nothing is new, nothing is written.
 pub(super) fn seal(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     shard: StreamShard,
     closes: bool,
     txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     let before = sealed_ms(context, shard, txn)?;
     let open = shard.key(position_at(before)).slice(..TIME_END);
     let has_updates = &open[..] < context.start || txn.first_key(&open, &shard.seal()).is_some();
@@ -263,12 +259,12 @@ pub(super) fn seal(
 
 /// Reads the changes of `span` that lie in this range, until there are `max` of them or `bytes_max` bytes.
 pub(super) fn read(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     span: &Range<Bytes>,
     max: u32,
     bytes_max: u32,
     txn: &Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     check_inside(context, &span.start)?;
     let (start, end) = clip(context, &span.start, &span.end);
     let (mut found, mut bytes) = (Vec::new(), 0);
@@ -285,7 +281,7 @@ pub(super) fn read(
 
 /// Refuses a split that would separate a seal from positions that may still be given (tail-with-the-seal).
 pub(super) fn before_split(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     cut: &[u8],
     txn: &mut Txn<'_>,
 ) -> Result<(), String> {

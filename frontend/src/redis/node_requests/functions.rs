@@ -9,7 +9,7 @@ use rangekv_node::admin::failure::AdminError;
 use rangekv_proto::{EvaluatorId, PeerCall};
 use rangekv_router::client::ClusterClient;
 use rangekv_router::dispatch::RangeCommand;
-use rangekv_router::stores::Stores;
+use rangekv_router::stores::StoreSender;
 use rangekv_router_redis::functions::FRESH_MS;
 use rangekv_router_redis::pubsub::PubSubRequest;
 use rangekv_runtime::running_node::RunningNode;

@@ -14,7 +14,7 @@ use rangekv_node::admin::ClusterAdmin;
 use rangekv_node::redis::{metaraft, wait};
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
 use rangekv_router::retry::RouterError;
-use rangekv_router_redis::session::NodeRequest;
+use rangekv_router_redis::session::LocalNodeTask;
 use rangekv_runtime::running_node::RunningNode;
 use rustix::process::Signal;
 use std::future::Future;
@@ -27,9 +27,9 @@ use tokio::time::timeout;
 const TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The one response to a token; given when dropped at the latest.
-pub struct Responder(pub Option<(Arc<dyn ReplySink>, u64)>);
+pub struct ResponseGuard(pub Option<(Arc<dyn ReplySink>, u64)>);
 
-impl Responder {
+impl ResponseGuard {
     /// Gives the response, unless that is done.
     pub fn complete(&mut self, reply: Bytes) {
         if let Some((sink, token)) = self.0.take() {
@@ -38,16 +38,16 @@ impl Responder {
     }
 }
 
-impl Drop for Responder {
+impl Drop for ResponseGuard {
     fn drop(&mut self) {
         self.complete(error(&AdminError::Unknown("the node stops".into())));
     }
 }
 
 /// Runs a node request, and returns its reply.
-pub async fn run(node: Arc<RunningNode>, node_request: NodeRequest) -> Bytes {
+pub async fn run(node: Arc<RunningNode>, node_request: LocalNodeTask) -> Bytes {
     let done = match node_request {
-        NodeRequest::Wait {
+        LocalNodeTask::Wait {
             key,
             replicas,
             local,
@@ -60,35 +60,37 @@ pub async fn run(node: Arc<RunningNode>, node_request: NodeRequest) -> Bytes {
             let held = wait::wait(&node, key, wanted, time_max, &waiter).await;
             return held.reply(local.is_some(), protocol);
         }
-        NodeRequest::Metaraft(what, protocol) => within(metaraft::run(&node, what, protocol)).await,
-        NodeRequest::Meet {
+        LocalNodeTask::Metaraft(what, protocol) => {
+            within(metaraft::run(&node, what, protocol)).await
+        }
+        LocalNodeTask::Meet {
             host,
             port,
             bus_port,
         } => within(cluster_meet::meet(&node, &host, port, bus_port)).await,
-        NodeRequest::Forget(store) => within(forget(&node, store)).await,
-        NodeRequest::Functions { command, changes } => {
+        LocalNodeTask::Forget(store) => within(forget(&node, store)).await,
+        LocalNodeTask::Functions { command, changes } => {
             within(functions::run(&node, command, changes)).await
         }
-        NodeRequest::Users(change) => {
+        LocalNodeTask::Users(change) => {
             let edit = |records: &mut _| change.apply(records).map_err(AdminError::Invalid);
             ClusterAdmin::of(&node).change_metadata(edit).await
         }
-        NodeRequest::Settings(change) => {
+        LocalNodeTask::Settings(change) => {
             let edit = |records: &mut _| change.apply(records).map_err(AdminError::Invalid);
             ClusterAdmin::of(&node).change_metadata(edit).await
         }
-        NodeRequest::Search(command, user, reader) => {
+        LocalNodeTask::Search(command, user, reader) => {
             return rangekv_runtime::search::answer(&node, &command, user, reader).await
         }
-        NodeRequest::Migrate(job) => return migrate::run(&node, &job).await,
-        NodeRequest::Save => save(&node).await,
-        NodeRequest::Sleep(ms) => {
+        LocalNodeTask::Migrate(job) => return migrate::run(&node, &job).await,
+        LocalNodeTask::Save => save(&node).await,
+        LocalNodeTask::Sleep(ms) => {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             return reply::ok();
         }
-        NodeRequest::Shutdown { now } => return end(now),
-        NodeRequest::Failover => within(take_over(&node)).await,
+        LocalNodeTask::Shutdown { now } => return end(now),
+        LocalNodeTask::Failover => within(take_over(&node)).await,
     };
     done.unwrap_or_else(|failure| error(&failure))
 }

@@ -1,7 +1,7 @@
 //! Commands and replies are read back from their encodings.
 
 use super::*;
-use crate::codec::tests::items;
+use crate::item_codec::tests::items;
 use proptest::prelude::*;
 
 fn tables() -> impl Strategy<Value = TableInfo> {
@@ -34,7 +34,7 @@ fn operations() -> impl Strategy<Value = ItemOperation> {
                 verb: VERBS[verb],
                 table,
                 item,
-                expressions: Expressions {
+                expressions: OperationExpressions {
                     condition,
                     update,
                     projection: None,
@@ -52,7 +52,7 @@ proptest! {
     #[test]
     fn commands_are_read_back(one in operations(), more in prop::collection::vec(operations(), 0..3), page in any::<(bool, u32, u32, bool)>()) {
         let commands = [
-            DynamoCommand::Page(PageRequest {
+            DynamoCommand::Page(ScanPageRequest {
                 table: one.table.clone(),
                 start: Bytes::from_static(b"a"),
                 end: Bytes::from_static(b"\xff"),
@@ -81,7 +81,7 @@ proptest! {
     fn replies_are_read_back(old in prop::option::of(items()), found in prop::collection::vec(items(), 0..4), n in any::<u32>()) {
         let done = OperationOutput { old: old.clone(), new: None, old_bytes: n, new_bytes: 0, entries: vec![(n, 7); found.len()] };
         let ended = vec![OperationResult::Done(done), OperationResult::ConditionFailed(old), OperationResult::Invalid(InvalidOperation::Other("why".into())), OperationResult::Invalid(InvalidOperation::EmptyKey("why".into()))];
-        let page = PageResult { items: found.iter().collect(), count: n, scanned: n, bytes: n, stopped_at: Some(Bytes::from_static(b"k")), covered_to: Bytes::new() };
+        let page = ScanPageResult { items: found.iter().collect(), count: n, scanned: n, bytes: n, stopped_at: Some(Bytes::from_static(b"k")), covered_to: Bytes::new() };
         let replies = [
             DynamoReply::Ended(ended.clone()),
             DynamoReply::Cancelled(ended),

@@ -1,5 +1,5 @@
 use super::*;
-use crate::command::Expressions;
+use crate::command::OperationExpressions;
 use crate::command::TableInfo;
 use crate::number::Number;
 use crate::schema::{KeyAttribute, KeySchema, KeyType};
@@ -52,7 +52,7 @@ fn within_at(
     end: &[u8],
     now_ms: u64,
 ) -> DynamoReply {
-    let context = Context {
+    let context = EvalContext {
         now_ms,
         uncertainty_ms: 0,
         latest_ms: now_ms,
@@ -78,15 +78,15 @@ fn run(records: &mut Records, command: &DynamoCommand) -> DynamoReply {
     within(records, command, b"", b"")
 }
 
-fn page(start: Bytes, end: Bytes) -> PageRequest {
-    PageRequest {
+fn page(start: Bytes, end: Bytes) -> ScanPageRequest {
+    ScanPageRequest {
         table: table(),
         start,
         end,
         reverse: false,
         items_max: 100,
         bytes_max: 1 << 20,
-        expressions: Expressions::default(),
+        expressions: OperationExpressions::default(),
         count_only: false,
     }
 }
@@ -253,7 +253,7 @@ fn pages_keep_order_limits_and_their_range() {
     };
     let reply = run(&mut records, &DynamoCommand::Page(all.clone()));
     assert_eq!(sorts(&reply), [-3, 0, 5, 7, 40].map(n));
-    let backwards = PageRequest {
+    let backwards = ScanPageRequest {
         reverse: true,
         items_max: 2,
         ..all.clone()
@@ -280,7 +280,7 @@ fn pages_keep_order_limits_and_their_range() {
         (found.covered_to.clone(), found.stopped_at.clone()),
         (key(5), None)
     );
-    let mut filtered = PageRequest {
+    let mut filtered = ScanPageRequest {
         count_only: true,
         ..all
     };
@@ -363,7 +363,7 @@ fn a_transaction_with_a_token_is_done_once_for_ten_minutes() {
     let later = |records: &mut Records, command: &DynamoCommand, ms: u64| {
         within_at(records, command, b"", b"", NOW_MS + ms)
     };
-    for ms in [0, 1, token::WINDOW_MS - 1] {
+    for ms in [0, 1, idempotency::WINDOW_MS - 1] {
         assert_eq!(later(&mut records, &transaction, ms), DynamoReply::Repeated);
     }
     let other = count_once(&[1, 3], "t");
@@ -375,11 +375,11 @@ fn a_transaction_with_a_token_is_done_once_for_ten_minutes() {
         later(&mut records, &another, 5),
         DynamoReply::Ended(_)
     ));
-    let over = later(&mut records, &transaction, token::WINDOW_MS);
+    let over = later(&mut records, &transaction, idempotency::WINDOW_MS);
     assert!(matches!(over, DynamoReply::Ended(_)));
     assert_eq!(counters(&mut records), [1, 2].map(|sk| (n(sk), n(3))));
     // The token counts from its last execution on.
-    let again = later(&mut records, &transaction, 2 * token::WINDOW_MS - 1);
+    let again = later(&mut records, &transaction, 2 * idempotency::WINDOW_MS - 1);
     assert_eq!(again, DynamoReply::Repeated);
 }
 
@@ -395,7 +395,7 @@ fn a_claimed_token_is_known_whatever_the_items_are() {
     let later = |records: &mut Records, command: &DynamoCommand, ms: u64| {
         within_at(records, command, b"", b"", NOW_MS + ms)
     };
-    for ms in [0, token::WINDOW_MS - 1] {
+    for ms in [0, idempotency::WINDOW_MS - 1] {
         assert_eq!(later(&mut records, &transaction, ms), DynamoReply::Repeated);
         for other in [&[3][..], &[2, 1], &[1], &[1, 2, 3]] {
             let other = count_once(other, "t");
@@ -404,7 +404,7 @@ fn a_claimed_token_is_known_whatever_the_items_are() {
     }
     assert_eq!(records, after);
     let other = count_once(&[3], "t");
-    let over = later(&mut records, &other, token::WINDOW_MS);
+    let over = later(&mut records, &other, idempotency::WINDOW_MS);
     assert!(matches!(over, DynamoReply::Ended(_)));
     let counted = [(n(1), n(1)), (n(2), n(1)), (n(3), n(1))];
     assert_eq!(counters(&mut records), counted);
@@ -463,7 +463,7 @@ fn a_transaction_that_fails_is_not_remembered() {
 fn what_is_remembered_is_collected_when_it_is_over() {
     let mut records = Records::new();
     run(&mut records, &count_once(&[1, 2], "old"));
-    let half = NOW_MS + token::WINDOW_MS / 2;
+    let half = NOW_MS + idempotency::WINDOW_MS / 2;
     within_at(&mut records, &count_once(&[2], "new"), b"", b"", half);
     let collect_garbage = |records: &mut Records, now_ms: u64, max: u32| {
         let (mut start, mut collected) = (Bytes::new(), 0);
@@ -476,11 +476,11 @@ fn what_is_remembered_is_collected_when_it_is_over() {
         }
         collected
     };
-    let over = NOW_MS + token::WINDOW_MS;
+    let over = NOW_MS + idempotency::WINDOW_MS;
     assert_eq!(collect_garbage(&mut records, over - 1, 100), 0);
     assert_eq!(collect_garbage(&mut records, over, 1), 1);
     assert_eq!(collect_garbage(&mut records, over, 2), 0);
-    let later = over + token::WINDOW_MS / 2;
+    let later = over + idempotency::WINDOW_MS / 2;
     assert_eq!(collect_garbage(&mut records, later, 100), 1);
     assert_eq!(records.len(), 2);
     assert_eq!(counters(&mut records), [(n(1), n(1)), (n(2), n(2))]);
@@ -555,7 +555,7 @@ fn commands_that_free_disk_space_are_told_from_those_that_may_grow() {
 #[test]
 fn transactions_and_effects_use_several_keys_and_batches_do_not() {
     let uses_several = |records: &Records, command: &DynamoCommand| {
-        let context = Context {
+        let context = EvalContext {
             now_ms: NOW_MS,
             uncertainty_ms: 0,
             latest_ms: NOW_MS,
@@ -586,7 +586,7 @@ fn transactions_and_effects_use_several_keys_and_batches_do_not() {
         has_old: false,
         has_new: false,
     };
-    let plan = plan::TableWritePlan {
+    let plan = write_plan::TableWritePlan {
         version: 1,
         indexes: Vec::new(),
         stream: Some(stream),

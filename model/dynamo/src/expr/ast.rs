@@ -1,17 +1,17 @@
 //! Parsed expressions.
 
-use super::path::Path;
+use super::path::DocumentPath;
 use crate::value::DynamoValue;
 
 /// An operand of a condition.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Operand {
     /// An attribute, or a part of one.
-    Path(Path),
+    Path(DocumentPath),
     /// A `:placeholder`.
     Value(DynamoValue),
     /// `size(path)`.
-    Size(Path),
+    Size(DocumentPath),
 }
 
 /// The operator of a comparison. See [`symbol`](Self::symbol).
@@ -61,9 +61,9 @@ pub enum Condition {
     /// `a IN (b, c)`.
     In(Operand, Vec<Operand>),
     /// `attribute_exists(path)`.
-    Exists(Path),
+    Exists(DocumentPath),
     /// `attribute_not_exists(path)`.
-    NotExists(Path),
+    NotExists(DocumentPath),
     /// `attribute_type(a, :type)`; the type's name.
     Type(Operand, String),
     /// `begins_with(a, b)`.
@@ -80,7 +80,7 @@ pub enum Condition {
 
 impl Condition {
     /// Calls `see` with the path of each operand.
-    pub fn paths<'a>(&'a self, see: &mut dyn FnMut(&'a Path)) {
+    pub fn paths<'a>(&'a self, see: &mut dyn FnMut(&'a DocumentPath)) {
         let mut operands = |all: &[&'a Operand]| {
             for operand in all {
                 if let Operand::Path(path) | Operand::Size(path) = operand {
@@ -112,11 +112,11 @@ impl Condition {
 #[derive(Clone, PartialEq, Debug)]
 pub enum SetOperand {
     /// An attribute, or a part of one.
-    Path(Path),
+    Path(DocumentPath),
     /// A `:placeholder`.
     Value(DynamoValue),
     /// `if_not_exists(path, otherwise)`.
-    IfNotExists(Path, Box<SetOperand>),
+    IfNotExists(DocumentPath, Box<SetOperand>),
     /// `list_append(a, b)`.
     ListAppend(Box<SetOperand>, Box<SetOperand>),
     /// `a + b`.
@@ -127,25 +127,25 @@ pub enum SetOperand {
 
 /// An update. All right-hand sides see the item as it was.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Update {
+pub struct ParsedUpdate {
     /// `SET path = operand`.
-    pub set: Vec<(Path, SetOperand)>,
+    pub set: Vec<(DocumentPath, SetOperand)>,
     /// `REMOVE path`.
-    pub remove: Vec<Path>,
+    pub remove: Vec<DocumentPath>,
     /// `ADD path :value`: numbers and sets.
-    pub add: Vec<(Path, DynamoValue)>,
+    pub add: Vec<(DocumentPath, DynamoValue)>,
     /// `DELETE path :value`: sets.
-    pub delete: Vec<(Path, DynamoValue)>,
+    pub delete: Vec<(DocumentPath, DynamoValue)>,
 }
 
-impl Update {
+impl ParsedUpdate {
     /// Whether it adds anything to an item, rather than only removing.
     pub fn gives(&self) -> bool {
         !self.set.is_empty() || !self.add.is_empty()
     }
 
     /// All paths that it changes.
-    pub fn targets(&self) -> impl Iterator<Item = &Path> {
+    pub fn targets(&self) -> impl Iterator<Item = &DocumentPath> {
         let set = self.set.iter().map(|(path, _)| path);
         let add = self.add.iter().map(|(path, _)| path);
         let delete = self.delete.iter().map(|(path, _)| path);

@@ -13,9 +13,9 @@ mod reserved_words;
 pub mod update;
 
 use super::value::DynamoValue;
-use ast::{Condition, Update};
+use ast::{Condition, ParsedUpdate};
 use parser::Parser;
-use path::Path;
+use path::DocumentPath;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -141,12 +141,15 @@ pub fn parse_condition(
 }
 
 /// Parses an `UpdateExpression`. The error is DynamoDB's message.
-pub fn parse_update(text: &str, placeholders: &Placeholders) -> Result<Update, String> {
+pub fn parse_update(text: &str, placeholders: &Placeholders) -> Result<ParsedUpdate, String> {
     parser::parse(ExpressionKind::Update, text, placeholders, Parser::update)
 }
 
 /// Parses a `ProjectionExpression`. The error is DynamoDB's message.
-pub fn parse_projection(text: &str, placeholders: &Placeholders) -> Result<Vec<Path>, String> {
+pub fn parse_projection(
+    text: &str,
+    placeholders: &Placeholders,
+) -> Result<Vec<DocumentPath>, String> {
     let kind = ExpressionKind::Projection;
     parser::parse(kind, text, placeholders, Parser::projection)
 }

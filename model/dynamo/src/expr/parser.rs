@@ -4,9 +4,9 @@
 //! in DynamoDB's order: first reserved words, then errors in the order of the text, last paths that
 //! clash. An error of a function comes after those of its operands.
 
-use super::ast::{Comparator, Condition, Operand, SetOperand, Update};
+use super::ast::{Comparator, Condition, Operand, ParsedUpdate, SetOperand};
 use super::lexer::{tokens, Token, TokenKind};
-use super::path::{Path, PathConflict, PathStep};
+use super::path::{DocumentPath, PathConflict, PathStep};
 use super::reserved_words::is_reserved;
 use super::{ExpressionKind, Placeholders, BYTES_MAX, OPERATORS_MAX};
 use crate::number::Number;
@@ -22,7 +22,7 @@ const IN_MAX: usize = 100;
 
 /// The kind of an error, in the order in which errors are reported.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ErrorPriority {
+enum ParseErrorPriority {
     Reserved,
     Meaning,
     Clash,
@@ -57,10 +57,8 @@ struct ParenthesisGroup {
     nots: usize,
 }
 
-/// Why an expression can't be parsed. A syntax error has its whole text here.
-pub struct ExpressionError(String);
-
-type ExpressionResult<T> = Result<T, ExpressionError>;
+/// The error says why an expression can't be parsed. A syntax error has its whole text there.
+type Result<T> = std::result::Result<T, String>;
 
 /// A recursive descent parser for one expression.
 pub struct Parser<'a> {
@@ -69,7 +67,7 @@ pub struct Parser<'a> {
     next: usize,
     placeholders: &'a Placeholders,
     nesting: usize,
-    problem: Option<(ErrorPriority, String)>,
+    problem: Option<(ParseErrorPriority, String)>,
 }
 
 /// Parses all of `text` by `rule`.
@@ -77,8 +75,8 @@ pub fn parse<'a, T>(
     kind: ExpressionKind,
     text: &'a str,
     placeholders: &'a Placeholders,
-    rule: impl Fn(&mut Parser<'a>) -> ExpressionResult<T>,
-) -> Result<T, String> {
+    rule: impl Fn(&mut Parser<'a>) -> Result<T>,
+) -> Result<T> {
     let invalid = |why: String| format!("Invalid {}: {why}", kind.name());
     if text.is_empty() {
         return Err(invalid("The expression can not be empty;".into()));
@@ -100,7 +98,7 @@ pub fn parse<'a, T>(
     });
     match (parsed, parser.problem) {
         (Ok(parsed), None) => Ok(parsed),
-        (Err(ExpressionError(why)), _) | (_, Some((_, why))) => Err(invalid(why)),
+        (Err(why), _) | (_, Some((_, why))) => Err(invalid(why)),
     }
 }
 
@@ -140,7 +138,7 @@ impl<'a> Parser<'a> {
         word
     }
 
-    fn symbol(&mut self, symbol: &str) -> ExpressionResult<()> {
+    fn symbol(&mut self, symbol: &str) -> Result<()> {
         if self.accept(symbol) {
             Ok(())
         } else {
@@ -161,10 +159,7 @@ impl<'a> Parser<'a> {
     }
 
     /// One element or more, with commas between them.
-    fn separated<T>(
-        &mut self,
-        mut element: impl FnMut(&mut Self) -> ExpressionResult<T>,
-    ) -> ExpressionResult<Vec<T>> {
+    fn separated<T>(&mut self, mut element: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         let mut all = vec![element(self)?];
         while self.accept(",") {
             all.push(element(self)?);
@@ -173,7 +168,7 @@ impl<'a> Parser<'a> {
     }
 
     /// The error at the next token, with its neighbours.
-    fn syntax(&self) -> ExpressionError {
+    fn syntax(&self) -> String {
         let token = match self.peek().kind {
             TokenKind::End => "<EOF>",
             _ => self.word(),
@@ -181,21 +176,16 @@ impl<'a> Parser<'a> {
         let from = self.tokens[self.next.saturating_sub(1)].at.start;
         let behind = &self.tokens[(self.next + 1).min(self.tokens.len() - 1)];
         let near = &self.text[from..behind.at.end];
-        ExpressionError(format!(
-            "Syntax error; token: \"{token}\", near: \"{near}\""
-        ))
+        format!("Syntax error; token: \"{token}\", near: \"{near}\"")
     }
 
-    fn note(&mut self, grade: ErrorPriority, why: String) {
+    fn note(&mut self, grade: ParseErrorPriority, why: String) {
         if !matches!(self.problem, Some((worst, _)) if worst <= grade) {
             self.problem = Some((grade, why));
         }
     }
 
-    fn nested<T>(
-        &mut self,
-        rule: impl FnOnce(&mut Self) -> ExpressionResult<T>,
-    ) -> ExpressionResult<T> {
+    fn nested<T>(&mut self, rule: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         if self.nesting == NESTING_MAX {
             return Err(too_deep(NESTING_MAX));
         }
@@ -209,7 +199,7 @@ impl<'a> Parser<'a> {
 
     /// `a OR b`, `a AND b`, `NOT a`, and everything that binds more tightly. Open parentheses are kept in a list:
     /// hundreds of them would not fit on the stack.
-    pub fn condition(&mut self) -> ExpressionResult<Condition> {
+    pub fn condition(&mut self) -> Result<Condition> {
         let mut outer = Vec::new();
         let mut group = ParenthesisGroup::default();
         loop {
@@ -257,10 +247,7 @@ impl<'a> Parser<'a> {
         Some(right)
     }
 
-    fn parentheses<T>(
-        &mut self,
-        rule: impl FnOnce(&mut Self) -> ExpressionResult<T>,
-    ) -> ExpressionResult<T> {
+    fn parentheses<T>(&mut self, rule: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let open = self.next;
         self.symbol("(")?;
         let inner = self.nested(rule)?;
@@ -269,13 +256,12 @@ impl<'a> Parser<'a> {
     }
 
     /// Closes the parenthesis at token `open`, and refuses `(( … ))`.
-    fn close(&mut self, open: usize) -> ExpressionResult<()> {
+    fn close(&mut self, open: usize) -> Result<()> {
         let close = self.next;
         self.symbol(")")?;
         let doubled = self.text_of(open + 1) == "(" && self.text_of(close - 1) == ")";
         if doubled && self.closes(open + 1) == close - 1 {
-            let why = "The expression has redundant parentheses;";
-            return Err(ExpressionError(why.into()));
+            return Err("The expression has redundant parentheses;".into());
         }
         Ok(())
     }
@@ -316,7 +302,7 @@ impl<'a> Parser<'a> {
             && !self.is_keyword("IN")
     }
 
-    fn predicate(&mut self) -> ExpressionResult<Condition> {
+    fn predicate(&mut self) -> Result<Condition> {
         let left = self.term()?;
         if self.keyword("BETWEEN") {
             let left = self.as_operand(left);
@@ -334,7 +320,7 @@ impl<'a> Parser<'a> {
             if list.len() > IN_MAX {
                 let count = list.len();
                 let why = format!("The IN operator is provided with too many operands; number of operands: {count}");
-                self.note(ErrorPriority::Meaning, why);
+                self.note(ParseErrorPriority::Meaning, why);
             }
             list.iter()
                 .for_each(|other| self.distinct("IN", &left, other));
@@ -363,14 +349,14 @@ impl<'a> Parser<'a> {
     }
 
     /// `(a, b, …)`, at least one.
-    fn arguments(&mut self) -> ExpressionResult<Vec<Operand>> {
+    fn arguments(&mut self) -> Result<Vec<Operand>> {
         self.symbol("(")?;
         let arguments = self.separated(Self::operand)?;
         self.symbol(")")?;
         Ok(arguments)
     }
 
-    fn call(&mut self) -> ExpressionResult<ConditionTerm<'a>> {
+    fn call(&mut self) -> Result<ConditionTerm<'a>> {
         let name = self.take();
         let arguments = self.nested(Self::arguments)?;
         let count = arguments.len();
@@ -415,35 +401,35 @@ impl<'a> Parser<'a> {
         } else {
             format!("Invalid function name; function: {name}")
         };
-        self.note(ErrorPriority::Meaning, why);
+        self.note(ParseErrorPriority::Meaning, why);
     }
 
     fn misused(&mut self, name: &str) {
         let why = format!(
             "The function is not allowed to be used this way in an expression; function: {name}"
         );
-        self.note(ErrorPriority::Meaning, why);
+        self.note(ParseErrorPriority::Meaning, why);
     }
 
     fn wrong_count(&mut self, name: &str, count: usize) {
         let why = format!(
             "Incorrect number of operands for operator or function; operator or function: {name}, number of operands: {count}"
         );
-        self.note(ErrorPriority::Meaning, why);
+        self.note(ParseErrorPriority::Meaning, why);
     }
 
-    fn path_argument(&mut self, name: &str, operand: Operand) -> Path {
+    fn path_argument(&mut self, name: &str, operand: Operand) -> DocumentPath {
         if let Operand::Path(path) = operand {
             return path;
         }
         self.needs_path(name);
-        Path::of("")
+        DocumentPath::of("")
     }
 
     fn needs_path(&mut self, name: &str) {
         let why =
             format!("Operator or function requires a document path; operator or function: {name}");
-        self.note(ErrorPriority::Meaning, why);
+        self.note(ParseErrorPriority::Meaning, why);
     }
 
     fn type_name(&mut self, operand: &Operand) -> String {
@@ -456,12 +442,12 @@ impl<'a> Parser<'a> {
                     "Invalid attribute type name found; type: {name}, valid types: {{{}}}",
                     TYPE_NAMES.join(",")
                 );
-                self.note(ErrorPriority::Meaning, why);
+                self.note(ParseErrorPriority::Meaning, why);
             }
             Operand::Path(_) => {
                 // DynamoDB names all its types, even those that no client can write.
                 let why = "Incorrect operand type for operator or function; operator or function: attribute_type, operand type: {S,SS,N,NS,B,BS,BOOL,NULL,L,M,HD,DOUBLE,FLOAT,HDS,FS,DOUBLESET,DICT,DECIMAL,INT,DECIMALSET,INTSET}";
-                self.note(ErrorPriority::Meaning, why.into());
+                self.note(ParseErrorPriority::Meaning, why.into());
             }
             other => self.check_type("attribute_type", other, &["S"]),
         }
@@ -482,7 +468,7 @@ impl<'a> Parser<'a> {
             let why = format!(
                 "Incorrect operand type for operator or function; operator or function: {name}, operand type: {found}"
             );
-            self.note(ErrorPriority::Meaning, why);
+            self.note(ParseErrorPriority::Meaning, why);
         }
     }
 
@@ -500,7 +486,7 @@ impl<'a> Parser<'a> {
         };
         let (a, b) = (shown(a), shown(b));
         let why = format!("The BETWEEN operator requires {wanted}; lower bound operand: AttributeValue: {a}, upper bound operand: AttributeValue: {b}");
-        self.note(ErrorPriority::Meaning, why);
+        self.note(ParseErrorPriority::Meaning, why);
     }
 
     fn distinct(&mut self, name: &str, first: &Operand, other: &Operand) {
@@ -508,11 +494,11 @@ impl<'a> Parser<'a> {
             let why = format!(
                 "The first operand must be distinct from the remaining operands for this operator or function; operator: {name}, first operand: {path}"
             );
-            self.note(ErrorPriority::Meaning, why);
+            self.note(ParseErrorPriority::Meaning, why);
         }
     }
 
-    fn operand(&mut self) -> ExpressionResult<Operand> {
+    fn operand(&mut self) -> Result<Operand> {
         let term = self.term()?;
         Ok(self.as_operand(term))
     }
@@ -522,13 +508,13 @@ impl<'a> Parser<'a> {
             ConditionTerm::Operand(operand) | ConditionTerm::Size(operand) => operand,
             ConditionTerm::Test(name, _) => {
                 self.misused(name);
-                Operand::Path(Path::of(""))
+                Operand::Path(DocumentPath::of(""))
             }
         }
     }
 
     /// A path, a placeholder or a function, perhaps in parentheses.
-    fn term(&mut self) -> ExpressionResult<ConditionTerm<'a>> {
+    fn term(&mut self) -> Result<ConditionTerm<'a>> {
         if self.is_symbol("(") {
             return self.parentheses(Self::term);
         }
@@ -553,7 +539,7 @@ impl<'a> Parser<'a> {
         Operand::Value(DynamoValue::N(Number::from(value.length().unwrap_or(0))))
     }
 
-    fn value(&mut self) -> ExpressionResult<DynamoValue> {
+    fn value(&mut self) -> Result<DynamoValue> {
         if self.peek().kind != TokenKind::Value {
             return Err(self.syntax());
         }
@@ -562,15 +548,15 @@ impl<'a> Parser<'a> {
             Some(value) => value.clone(),
             None => {
                 let why = format!("An expression attribute value used in expression is not defined; attribute value: {placeholder}");
-                self.note(ErrorPriority::Meaning, why);
+                self.note(ParseErrorPriority::Meaning, why);
                 // All checks accept this type.
                 DynamoValue::S(String::new())
             }
         })
     }
 
-    fn path(&mut self) -> ExpressionResult<Path> {
-        let mut path = Path::of(self.name()?);
+    fn path(&mut self) -> Result<DocumentPath> {
+        let mut path = DocumentPath::of(self.name()?);
         loop {
             if self.accept(".") {
                 path.steps.push(PathStep::Name(self.name()?));
@@ -590,19 +576,19 @@ impl<'a> Parser<'a> {
         if levels > DEPTH_MAX {
             let why =
                 format!("The document path has too many nesting levels; nesting levels: {levels}");
-            self.note(ErrorPriority::Meaning, why);
+            self.note(ParseErrorPriority::Meaning, why);
         }
         Ok(path)
     }
 
-    fn name(&mut self) -> ExpressionResult<String> {
+    fn name(&mut self) -> Result<String> {
         match self.peek().kind {
             TokenKind::Word => {
                 let name = self.take();
                 if is_reserved(name) {
                     let why =
                         format!("Attribute name is a reserved keyword; reserved keyword: {name}");
-                    self.note(ErrorPriority::Reserved, why);
+                    self.note(ParseErrorPriority::Reserved, why);
                 }
                 Ok(name.to_owned())
             }
@@ -612,7 +598,7 @@ impl<'a> Parser<'a> {
                     Some(name) => Ok(name.clone()),
                     None => {
                         let why = format!("An expression attribute name used in the document path is not defined; attribute name: {placeholder}");
-                        self.note(ErrorPriority::Meaning, why);
+                        self.note(ParseErrorPriority::Meaning, why);
                         Ok(placeholder.to_owned())
                     }
                 }
@@ -624,13 +610,13 @@ impl<'a> Parser<'a> {
     // ---- Projections
 
     /// `path, path, …`.
-    pub fn projection(&mut self) -> ExpressionResult<Vec<Path>> {
+    pub fn projection(&mut self) -> Result<Vec<DocumentPath>> {
         let paths = self.separated(Self::path)?;
         self.check_clashes(&paths.iter().collect::<Vec<_>>());
         Ok(paths)
     }
 
-    fn check_clashes(&mut self, paths: &[&Path]) {
+    fn check_clashes(&mut self, paths: &[&DocumentPath]) {
         for (i, one) in paths.iter().enumerate() {
             for two in &paths[i + 1..] {
                 let clash = match one.clash(two) {
@@ -639,7 +625,7 @@ impl<'a> Parser<'a> {
                     None => continue,
                 };
                 let why = format!("Two document paths {clash} with each other; must remove or rewrite one of these paths; path one: {one}, path two: {two}");
-                return self.note(ErrorPriority::Clash, why);
+                return self.note(ParseErrorPriority::Clash, why);
             }
         }
     }
@@ -647,8 +633,8 @@ impl<'a> Parser<'a> {
     // ---- Updates
 
     /// `SET …`, `REMOVE …`, `ADD …`, `DELETE …`, each once, in any order.
-    pub fn update(&mut self) -> ExpressionResult<Update> {
-        let mut update = Update::default();
+    pub fn update(&mut self) -> Result<ParsedUpdate> {
+        let mut update = ParsedUpdate::default();
         let mut seen = Vec::new();
         while self.peek().kind != TokenKind::End {
             let section = self.word().to_ascii_uppercase();
@@ -663,19 +649,19 @@ impl<'a> Parser<'a> {
                 let why = format!(
                     "The \"{section}\" section can only be used once in an update expression;"
                 );
-                self.note(ErrorPriority::Meaning, why);
+                self.note(ParseErrorPriority::Meaning, why);
             }
             seen.push(section);
         }
         if seen.is_empty() {
             return Err(self.syntax());
         }
-        let targets: Vec<&Path> = update.targets().collect();
+        let targets: Vec<&DocumentPath> = update.targets().collect();
         self.check_clashes(&targets);
         Ok(update)
     }
 
-    fn clause(&mut self, section: &str, update: &mut Update) -> ExpressionResult<()> {
+    fn clause(&mut self, section: &str, update: &mut ParsedUpdate) -> Result<()> {
         let path = self.path()?;
         match section {
             "SET" => {
@@ -692,7 +678,7 @@ impl<'a> Parser<'a> {
                         "Incorrect operand type for operator or function; operator: {section}, operand type: {}, typeSet: ALLOWED_FOR_{section}_OPERAND",
                         long_type(&value),
                     );
-                    self.note(ErrorPriority::Meaning, why);
+                    self.note(ParseErrorPriority::Meaning, why);
                 }
                 match section {
                     "ADD" => update.add.push((path, value)),
@@ -703,7 +689,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    fn set_value(&mut self) -> ExpressionResult<SetOperand> {
+    fn set_value(&mut self) -> Result<SetOperand> {
         let left = self.set_operand()?;
         let symbol = match self.word() {
             symbol @ ("+" | "-") => symbol,
@@ -732,7 +718,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn set_operand(&mut self) -> ExpressionResult<SetOperand> {
+    fn set_operand(&mut self) -> Result<SetOperand> {
         if self.is_symbol("(") {
             return self.parentheses(Self::set_value);
         }
@@ -775,15 +761,13 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn too_deep(allowed: usize) -> ExpressionError {
-    ExpressionError(format!(
-        "The expression is nested too deeply; allowed: {allowed}"
-    ))
+fn too_deep(allowed: usize) -> String {
+    format!("The expression is nested too deeply; allowed: {allowed}")
 }
 
 /// Takes the place of a condition with an error that was already noted.
 fn unread() -> Condition {
-    Condition::Exists(Path::of(""))
+    Condition::Exists(DocumentPath::of(""))
 }
 
 fn comparator(symbol: &str) -> Option<Comparator> {

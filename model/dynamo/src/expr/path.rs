@@ -14,7 +14,7 @@ pub enum PathStep {
 
 /// A document path: the attribute's name and further steps.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Path {
+pub struct DocumentPath {
     /// Name of a top-level attribute.
     pub attribute: String,
     /// Steps into its value.
@@ -30,10 +30,10 @@ pub enum PathConflict {
     Conflict,
 }
 
-impl Path {
+impl DocumentPath {
     /// An attribute as a whole.
-    pub fn of(attribute: impl Into<String>) -> Path {
-        Path {
+    pub fn of(attribute: impl Into<String>) -> DocumentPath {
+        DocumentPath {
             attribute: attribute.into(),
             steps: Vec::new(),
         }
@@ -53,7 +53,7 @@ impl Path {
     }
 
     /// How the paths conflict; `None` if both may be in one update or projection.
-    pub fn clash(&self, other: &Path) -> Option<PathConflict> {
+    pub fn clash(&self, other: &DocumentPath) -> Option<PathConflict> {
         if self.attribute != other.attribute {
             return None;
         }
@@ -70,7 +70,7 @@ impl Path {
 }
 
 /// The form that errors show: `[a, b, [3]]`.
-impl fmt::Display for Path {
+impl fmt::Display for DocumentPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "[{}", self.attribute)?;
         for step in &self.steps {
@@ -84,7 +84,7 @@ impl fmt::Display for Path {
 }
 
 /// The parts of `item` that `paths` lead to. Selected elements of a list keep their order, without gaps.
-pub fn project(item: &Item, paths: &[Path]) -> Item {
+pub fn project(item: &Item, paths: &[DocumentPath]) -> Item {
     let mut tree = PathTree::default();
     for path in paths {
         let mut node = tree.child(PathStep::Name(path.attribute.clone()));

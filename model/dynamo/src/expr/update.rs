@@ -2,8 +2,8 @@
 //!
 //! All right-hand sides see the item as it was. An update that can't be carried out changes nothing.
 
-use super::ast::{SetOperand, Update};
-use super::path::{Path, PathStep};
+use super::ast::{ParsedUpdate, SetOperand};
+use super::path::{DocumentPath, PathStep};
 use crate::number::NumberError;
 use crate::value::{DynamoValue, Item, ITEM_BYTES_MAX};
 use std::collections::BTreeMap;
@@ -28,11 +28,13 @@ pub enum UpdateError {
     Number(#[from] NumberError),
 }
 
+type Result<T> = std::result::Result<T, UpdateError>;
+
 /// The item that `update` makes of `item`.
-pub fn apply(update: &Update, item: &Item) -> Result<Item, UpdateError> {
-    let mut puts: Vec<(&Path, DynamoValue)> = Vec::new();
-    let mut gone: Vec<&Path> = update.remove.iter().collect();
-    let mut budget = CopyBudget(2 * ITEM_BYTES_MAX);
+pub fn apply(update: &ParsedUpdate, item: &Item) -> Result<Item> {
+    let mut puts: Vec<(&DocumentPath, DynamoValue)> = Vec::new();
+    let mut gone: Vec<&DocumentPath> = update.remove.iter().collect();
+    let mut budget = UpdateCopyBudget(2 * ITEM_BYTES_MAX);
     for (path, value) in &update.set {
         puts.push((path, evaluate(value, item, &mut budget)?));
     }
@@ -66,10 +68,10 @@ pub fn apply(update: &Update, item: &Item) -> Result<Item, UpdateError> {
 
 /// Bytes that an update may still copy. Nearly all of them end in the new item, so an update that copies twice the most
 /// of an item would be refused anyway. It must be refused before it has made the copies.
-struct CopyBudget(usize);
+struct UpdateCopyBudget(usize);
 
-impl CopyBudget {
-    fn copy(&mut self, value: &DynamoValue) -> Result<DynamoValue, UpdateError> {
+impl UpdateCopyBudget {
+    fn copy(&mut self, value: &DynamoValue) -> Result<DynamoValue> {
         let left = self.0.checked_sub(value.size());
         self.0 = left.ok_or(UpdateError::TooLarge)?;
         Ok(value.clone())
@@ -79,8 +81,8 @@ impl CopyBudget {
 fn evaluate(
     operand: &SetOperand,
     item: &Item,
-    budget: &mut CopyBudget,
-) -> Result<DynamoValue, UpdateError> {
+    budget: &mut UpdateCopyBudget,
+) -> Result<DynamoValue> {
     Ok(match operand {
         SetOperand::Value(value) => budget.copy(value)?,
         SetOperand::Path(path) => budget.copy(path.find(item).ok_or(UpdateError::Missing)?)?,
@@ -108,7 +110,7 @@ fn evaluate(
     })
 }
 
-fn add(old: Option<&DynamoValue>, value: &DynamoValue) -> Result<DynamoValue, UpdateError> {
+fn add(old: Option<&DynamoValue>, value: &DynamoValue) -> Result<DynamoValue> {
     Ok(match (old, value) {
         (None, value) => value.clone(),
         (Some(DynamoValue::N(a)), DynamoValue::N(b)) => DynamoValue::N(a.plus(*b)?),
@@ -120,7 +122,7 @@ fn add(old: Option<&DynamoValue>, value: &DynamoValue) -> Result<DynamoValue, Up
 }
 
 /// `None` if no element is left, because there are no empty sets.
-fn subtract(old: &DynamoValue, value: &DynamoValue) -> Result<Option<DynamoValue>, UpdateError> {
+fn subtract(old: &DynamoValue, value: &DynamoValue) -> Result<Option<DynamoValue>> {
     let rest = match (old, value) {
         (DynamoValue::Ss(a), DynamoValue::Ss(b)) => DynamoValue::Ss(a - b),
         (DynamoValue::Ns(a), DynamoValue::Ns(b)) => DynamoValue::Ns(a - b),
@@ -136,7 +138,7 @@ enum ParentContainer<'a> {
     List(&'a mut Vec<DynamoValue>, usize),
 }
 
-fn parent<'a>(item: &'a mut Item, path: &'a Path) -> Result<ParentContainer<'a>, UpdateError> {
+fn parent<'a>(item: &'a mut Item, path: &'a DocumentPath) -> Result<ParentContainer<'a>> {
     let Some((last, through)) = path.steps.split_last() else {
         return Ok(ParentContainer::Map(item, &path.attribute));
     };
@@ -156,11 +158,11 @@ fn parent<'a>(item: &'a mut Item, path: &'a Path) -> Result<ParentContainer<'a>,
     }
 }
 
-fn check_parent(item: &Item, path: &Path) -> Result<(), UpdateError> {
+fn check_parent(item: &Item, path: &DocumentPath) -> Result<()> {
     let Some((last, through)) = path.steps.split_last() else {
         return Ok(());
     };
-    let parent = Path {
+    let parent = DocumentPath {
         attribute: path.attribute.clone(),
         steps: through.to_vec(),
     };
@@ -171,7 +173,7 @@ fn check_parent(item: &Item, path: &Path) -> Result<(), UpdateError> {
     }
 }
 
-fn put(item: &mut Item, path: &Path, value: DynamoValue) -> Result<(), UpdateError> {
+fn put(item: &mut Item, path: &DocumentPath, value: DynamoValue) -> Result<()> {
     match parent(item, path)? {
         ParentContainer::Map(map, name) => {
             map.insert(name.to_owned(), value);
@@ -183,7 +185,7 @@ fn put(item: &mut Item, path: &Path, value: DynamoValue) -> Result<(), UpdateErr
 }
 
 /// An attribute that does not exist can be removed, but its parent must exist.
-fn remove(item: &mut Item, path: &Path) -> Result<(), UpdateError> {
+fn remove(item: &mut Item, path: &DocumentPath) -> Result<()> {
     match parent(item, path)? {
         ParentContainer::Map(map, name) => {
             map.remove(name);

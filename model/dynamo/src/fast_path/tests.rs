@@ -1,16 +1,16 @@
 //! plain-is-the-same
 
 use super::*;
-use crate::codec::tests::{items, values};
 use crate::command::{DynamoCommand, DynamoReply, ItemOperation as General, OperationResult};
 use crate::evaluate::evaluate_generally;
+use crate::item_codec::tests::{items, values};
 use crate::schema::KeySchema;
 use crate::value::DynamoValue;
 use proptest::prelude::*;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
 
-const CONTEXT: Context<'static> = Context {
+const CONTEXT: EvalContext<'static> = EvalContext {
     now_ms: 1,
     uncertainty_ms: 0,
     latest_ms: 1,
@@ -77,7 +77,7 @@ proptest! {
             let Some(DynamoReply::Ended(ended)) = DynamoReply::decode(&reply) else { panic!() };
             let [OperationResult::Done(done)] = &ended[..] else { panic!() };
             let old = done.old.as_ref().map(EncodedItem::from);
-            let found = PlainResult::read(&reply).unwrap();
+            let found = FastPathResult::read(&reply).unwrap();
             prop_assert_eq!(found.item, old.as_ref().map(|old| &old.0[..]));
             prop_assert_eq!((found.old_bytes, found.new_bytes), (done.old_bytes, done.new_bytes));
         }

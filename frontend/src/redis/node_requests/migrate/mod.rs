@@ -19,10 +19,10 @@ mod server;
 use super::error;
 use bytes::Bytes;
 use futures::future::join_all;
-use rangekv_model_redis::answer::RangeAnswer;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::internal::{migrate, InternalCommand};
 use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::range_answer::RangeAnswer;
 use rangekv_model_redis::types::generic::dump;
 use rangekv_model_redis::{exec, reply};
 use rangekv_proto::EvaluatorId;
@@ -61,7 +61,7 @@ type Result<T> = std::result::Result<T, MigrateError>;
 
 /// Carries out a `MIGRATE`; its reply.
 pub async fn run(node: &RunningNode, job: &Migration) -> Bytes {
-    let mut moving = MigrationRun {
+    let mut moving = KeyMigration {
         node,
         job,
         idle: None,
@@ -81,7 +81,7 @@ pub async fn run(node: &RunningNode, job: &Migration) -> Bytes {
     }
 }
 
-struct MigrationRun<'a> {
+struct KeyMigration<'a> {
     node: &'a RunningNode,
     job: &'a Migration,
     /// A connection with no open transaction. The first is made when a key is found.
@@ -102,7 +102,7 @@ struct DumpedKey {
     read_at: Instant,
 }
 
-impl MigrationRun<'_> {
+impl KeyMigration<'_> {
     /// Sends keys together, overwriting nothing. Then sends those again, one by one, that must overwrite something.
     async fn move_some(&mut self, keys: &[Bytes]) -> Result<()> {
         let mut values = Vec::new();
@@ -275,7 +275,7 @@ impl MigrationRun<'_> {
     }
 
     fn encode(&self, args: &[Bytes]) -> Bytes {
-        encode_command(Protocol::Resp2, self.job.from_db, args)
+        encode_command(RespVersion::Resp2, self.job.from_db, args)
     }
 
     /// Evaluates a command in the range of `key`.

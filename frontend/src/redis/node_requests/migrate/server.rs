@@ -5,7 +5,7 @@
 
 use super::MigrateError;
 use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::command_codec::RespVersion;
 use rangekv_model_redis::number::parse_int;
 use rangekv_model_redis::reply::{self, ReplyWriter};
 use rangekv_router_redis::session::Migration;
@@ -30,7 +30,7 @@ pub(super) struct TargetConnection {
 
 /// A reply in RESP2.
 #[derive(PartialEq, Eq, Debug)]
-enum ServerReply {
+enum MigrateTargetReply {
     Ok,
     Queued,
     Error(String),
@@ -73,23 +73,23 @@ impl TargetConnection {
         if !job.auth.is_empty() {
             self.send(&[&[Bytes::from_static(b"AUTH")], &job.auth[..]].concat())
                 .await?;
-            self.expect(ServerReply::Ok).await?;
+            self.expect(MigrateTargetReply::Ok).await?;
         }
         self.send(&command("SELECT", &job.to_db.to_string().into()))
             .await?;
-        self.expect(ServerReply::Ok).await?;
+        self.expect(MigrateTargetReply::Ok).await?;
         self.send(&command("INFO", &Bytes::from_static(b"server")))
             .await?;
         match self.answer().await? {
-            ServerReply::Bulk(info) => Ok(String::from_utf8_lossy(&info).into_owned()),
-            ServerReply::Error(_) => Ok(String::new()),
+            MigrateTargetReply::Bulk(info) => Ok(String::from_utf8_lossy(&info).into_owned()),
+            MigrateTargetReply::Error(_) => Ok(String::new()),
             _ => Err(not_redis()),
         }
     }
 
     /// Sends a command, and reads no reply.
     pub async fn send(&mut self, command: &[Bytes]) -> Result<(), MigrateError> {
-        let mut out = ReplyWriter::new(Protocol::Resp2);
+        let mut out = ReplyWriter::new(RespVersion::Resp2);
         out.bulks(command);
         for bytes in out.finish().chunks(BYTES_AT_ONCE) {
             let written = within(self.time_max, self.stream.write_all(bytes)).await;
@@ -101,8 +101,8 @@ impl TargetConnection {
     /// Reads the reply to a `RESTORE`. `false` if the name is taken.
     pub async fn restored(&mut self) -> Result<bool, MigrateError> {
         match self.answer().await? {
-            ServerReply::Ok => Ok(true),
-            ServerReply::Error(error) if error.starts_with("BUSYKEY") => Ok(false),
+            MigrateTargetReply::Ok => Ok(true),
+            MigrateTargetReply::Error(error) if error.starts_with("BUSYKEY") => Ok(false),
             other => Err(unexpected(other)),
         }
     }
@@ -110,7 +110,7 @@ impl TargetConnection {
     /// Lets the next [`commit`](Self::commit) fail if anybody writes the key from now on.
     pub async fn watch(&mut self, key: &Bytes) -> Result<(), MigrateError> {
         self.send(&command("WATCH", key)).await?;
-        self.expect(ServerReply::Ok).await
+        self.expect(MigrateTargetReply::Ok).await
     }
 
     /// What `DUMP` and `PTTL` answer for a key; `None` if there is no such key.
@@ -118,43 +118,45 @@ impl TargetConnection {
         self.send(&command("DUMP", key)).await?;
         self.send(&command("PTTL", key)).await?;
         match (self.answer().await?, self.answer().await?) {
-            (ServerReply::Bulk(payload), ServerReply::Int(ttl_ms)) => Ok(Some((payload, ttl_ms))),
-            (ServerReply::Nil, ServerReply::Int(_)) => Ok(None),
-            (other, ServerReply::Int(_)) | (_, other) => Err(unexpected(other)),
+            (MigrateTargetReply::Bulk(payload), MigrateTargetReply::Int(ttl_ms)) => {
+                Ok(Some((payload, ttl_ms)))
+            }
+            (MigrateTargetReply::Nil, MigrateTargetReply::Int(_)) => Ok(None),
+            (other, MigrateTargetReply::Int(_)) | (_, other) => Err(unexpected(other)),
         }
     }
 
     /// Begins a transaction. Its command must not be sent before this has succeeded, or it would run unguarded.
     pub async fn begin(&mut self) -> Result<(), MigrateError> {
         self.send(&[Bytes::from_static(b"MULTI")]).await?;
-        self.expect(ServerReply::Ok).await
+        self.expect(MigrateTargetReply::Ok).await
     }
 
     /// Ends the transaction with its one command, a `RESTORE` or a `DEL`. `false` if the watched key was written.
     pub async fn commit(&mut self, command: &[Bytes]) -> Result<bool, MigrateError> {
         self.send(command).await?;
         self.send(&[Bytes::from_static(b"EXEC")]).await?;
-        self.expect(ServerReply::Queued).await?;
+        self.expect(MigrateTargetReply::Queued).await?;
         match self.answer().await? {
-            ServerReply::Nil => return Ok(false),
-            ServerReply::OneElement => {}
+            MigrateTargetReply::Nil => return Ok(false),
+            MigrateTargetReply::OneElement => {}
             other => return Err(unexpected(other)),
         }
         match self.answer().await? {
-            ServerReply::Ok => Ok(true),
-            ServerReply::Int(_) if command[0] == "DEL" => Ok(true),
+            MigrateTargetReply::Ok => Ok(true),
+            MigrateTargetReply::Int(_) if command[0] == "DEL" => Ok(true),
             other => Err(unexpected(other)),
         }
     }
 
-    async fn expect(&mut self, expected: ServerReply) -> Result<(), MigrateError> {
+    async fn expect(&mut self, expected: MigrateTargetReply) -> Result<(), MigrateError> {
         match self.answer().await? {
             answer if answer == expected => Ok(()),
             other => Err(unexpected(other)),
         }
     }
 
-    async fn answer(&mut self) -> Result<ServerReply, MigrateError> {
+    async fn answer(&mut self) -> Result<MigrateTargetReply, MigrateError> {
         let mut line = Vec::new();
         let mut limited = (&mut self.stream).take(BYTES_AT_ONCE as u64);
         let read = within(self.time_max, limited.read_until(b'\n', &mut line)).await;
@@ -162,15 +164,19 @@ impl TargetConnection {
             return Err(broken(READING));
         }
         Ok(match line.strip_suffix(b"\r\n").ok_or_else(not_redis)? {
-            b"+OK" => ServerReply::Ok,
-            b"+QUEUED" => ServerReply::Queued,
-            b"$-1" | b"*-1" => ServerReply::Nil,
-            b"*1" => ServerReply::OneElement,
-            [b'-', error @ ..] => ServerReply::Error(String::from_utf8_lossy(error).into_owned()),
-            [b':', number @ ..] => ServerReply::Int(parse_int(number).ok_or_else(not_redis)?),
+            b"+OK" => MigrateTargetReply::Ok,
+            b"+QUEUED" => MigrateTargetReply::Queued,
+            b"$-1" | b"*-1" => MigrateTargetReply::Nil,
+            b"*1" => MigrateTargetReply::OneElement,
+            [b'-', error @ ..] => {
+                MigrateTargetReply::Error(String::from_utf8_lossy(error).into_owned())
+            }
+            [b':', number @ ..] => {
+                MigrateTargetReply::Int(parse_int(number).ok_or_else(not_redis)?)
+            }
             [b'$', length @ ..] => {
                 let length = parse_int(length).filter(|n| (0..=BULK_BYTES_MAX).contains(n));
-                ServerReply::Bulk(self.bulk(length.ok_or_else(not_redis)? as usize).await?)
+                MigrateTargetReply::Bulk(self.bulk(length.ok_or_else(not_redis)? as usize).await?)
             }
             _ => return Err(not_redis()),
         })
@@ -197,13 +203,13 @@ pub(super) fn command(name: &'static str, argument: &Bytes) -> Vec<Bytes> {
 
 /// The refusal of a key whose name the target has already.
 pub(super) fn name_is_taken() -> MigrateError {
-    unexpected(ServerReply::Error(
+    unexpected(MigrateTargetReply::Error(
         "BUSYKEY Target key name already exists.".into(),
     ))
 }
 
-fn unexpected(answer: ServerReply) -> MigrateError {
-    let ServerReply::Error(error) = answer else {
+fn unexpected(answer: MigrateTargetReply) -> MigrateError {
+    let MigrateTargetReply::Error(error) = answer else {
         return not_redis();
     };
     MigrateError::Key(reply::error(&format!(

@@ -8,9 +8,10 @@
 //!
 //! A record is the format byte 0x02, then time, token and digest.
 
-use super::codec::{put_bytes, put_length, DecodeCursor};
-use super::command::{encode_operations, ItemOperation};
+use super::command::ItemOperation;
+use super::item_codec::DecodeCursor;
 use super::keys;
+use super::wire::{put_fields, put_list, Wire};
 
 const FORMAT: u8 = 2;
 
@@ -30,7 +31,7 @@ impl IdempotencyToken {
     /// The token `text` of a transaction that consists of `operations`.
     pub fn of(text: &str, operations: &[ItemOperation]) -> IdempotencyToken {
         let mut encoded = Vec::new();
-        encode_operations(&mut encoded, operations);
+        put_list(&mut encoded, operations);
         IdempotencyToken {
             text: text.to_owned(),
             digest: keys::digest(&encoded),
@@ -40,17 +41,18 @@ impl IdempotencyToken {
     /// The record of a transaction that is carried out at `now_ms`.
     pub fn record(&self, now_ms: u64) -> Vec<u8> {
         let mut out = vec![FORMAT];
-        put_length(&mut out, now_ms.into());
-        self.put(&mut out);
+        put_fields(&mut out, &[&now_ms, self]);
         out
     }
+}
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        put_bytes(out, self.text.as_bytes());
+impl Wire for IdempotencyToken {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.text.put(out);
         out.extend(self.digest.to_be_bytes());
     }
 
-    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<IdempotencyToken> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<IdempotencyToken> {
         let text = input.text()?;
         let digest = u128::from_be_bytes(input.0.split_off(..16)?.try_into().ok()?);
         Some(IdempotencyToken { text, digest })
@@ -60,9 +62,7 @@ impl IdempotencyToken {
 /// When the transaction was carried out, and its token; `None` if the record is damaged.
 pub fn read(record: &[u8]) -> Option<(u64, IdempotencyToken)> {
     let mut input = DecodeCursor(record.strip_prefix(&[FORMAT])?);
-    let at_ms = u64::try_from(input.number()?).ok()?;
-    let token = IdempotencyToken::get(&mut input)?;
-    input.0.is_empty().then_some((at_ms, token))
+    input.field().filter(|_| input.0.is_empty())
 }
 
 /// Whether a transaction that was carried out at `at_ms` no longer counts.

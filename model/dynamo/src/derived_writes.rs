@@ -6,66 +6,60 @@
 //!
 //! Invariant (effects-with-the-item): an item and its effects are written by one evaluation, or by one transaction.
 
-use super::codec::{encode_item, put_bytes, put_length, DecodeCursor};
-use super::command::{bytes, maybe, optional, small, ItemAction, ItemOperation};
-use super::evaluate::{check_inside, is_inside, CommandAbort};
-use super::index::Index;
-use super::plan::{self, TableWritePlan};
+use super::command::{ItemAction, ItemOperation};
+use super::evaluate::{check_inside, is_inside, Result};
+use super::index::SecondaryIndex;
+use super::item_codec::{encode_item, DecodeCursor};
 use super::schema::InvalidOperation;
 use super::stream::{self, ItemChangeRecord, ItemEventKind, StreamShard};
 use super::value::{item_size, Item};
+use super::wire::{put_variant, Wire};
+use super::write_plan::{self, TableWritePlan};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Txn};
+use rangekv_model::eval::{EvalContext, Txn};
 
 /// A write that accompanies the write of an item: an index entry or a stream record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum SideEffect {
+pub enum DerivedWrite {
     /// The key of an entry of an index, and its new record; `None` removes the entry.
     Entry(Bytes, Option<Bytes>),
     /// A shard, the item's part of the position there, and the record of a change.
     Change(StreamShard, u32, Bytes),
 }
 
-impl SideEffect {
+impl DerivedWrite {
     /// A lock key in the range where the effect belongs, and whether the effect writes it.
     pub fn lock_key(&self) -> (Bytes, bool) {
         match self {
-            SideEffect::Entry(key, _) => (key.clone(), true),
-            SideEffect::Change(shard, ..) => (shard.seal(), false),
+            DerivedWrite::Entry(key, _) => (key.clone(), true),
+            DerivedWrite::Change(shard, ..) => (shard.seal(), false),
         }
     }
 
     pub(super) fn may_grow(&self) -> bool {
         match self {
-            SideEffect::Entry(_, record) => record.is_some(),
+            DerivedWrite::Entry(_, record) => record.is_some(),
             // Items must be removable from a full disk.
-            SideEffect::Change(.., record) => matches!(
+            DerivedWrite::Change(.., record) => matches!(
                 stream::event_of(record),
                 Some(ItemEventKind::Insert | ItemEventKind::Modify)
             ),
         }
     }
+}
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+impl Wire for DerivedWrite {
+    fn put(&self, out: &mut Vec<u8>) {
         match self {
-            SideEffect::Entry(key, record) => {
-                out.push(1);
-                put_bytes(out, key);
-                optional(out, record.as_deref(), put_bytes);
-            }
-            SideEffect::Change(shard, item, record) => {
-                out.push(2);
-                shard.put(out);
-                put_length(out, (*item).into());
-                put_bytes(out, record);
-            }
+            Self::Entry(key, record) => put_variant(out, 1, &[key, record]),
+            Self::Change(shard, item, record) => put_variant(out, 2, &[shard, item, record]),
         }
     }
 
-    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<SideEffect> {
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
         Some(match input.byte()? {
-            1 => SideEffect::Entry(bytes(input)?, maybe(input, bytes)?),
-            2 => SideEffect::Change(StreamShard::get(input)?, small(input)?, bytes(input)?),
+            1 => Self::Entry(input.field()?, input.field()?),
+            2 => Self::Change(input.field()?, input.field()?, input.field()?),
             _ => return None,
         })
     }
@@ -73,23 +67,18 @@ impl SideEffect {
 
 /// Collects the effects of one command.
 #[derive(Default)]
-pub(super) struct SideEffects {
+pub(super) struct DerivedWrites {
     /// The table whose plan was read last, and this plan.
     table: Option<u32>,
     plan: TableWritePlan,
-    all: Vec<SideEffect>,
+    all: Vec<DerivedWrite>,
 }
 
-impl SideEffects {
+impl DerivedWrites {
     /// The next item belongs to `table`.
-    pub fn begin(
-        &mut self,
-        context: &Context<'_>,
-        table: u32,
-        txn: &Txn<'_>,
-    ) -> Result<(), CommandAbort> {
+    pub fn begin(&mut self, context: &EvalContext<'_>, table: u32, txn: &Txn<'_>) -> Result<()> {
         if self.table.replace(table) != Some(table) {
-            self.plan = plan::read(context, table, txn)?;
+            self.plan = write_plan::read(context, table, txn)?;
         }
         Ok(())
     }
@@ -99,10 +88,10 @@ impl SideEffects {
         self.plan.is_empty()
     }
 
-    /// Runs one of the checks of [`Index`] for all indexes.
+    /// Runs one of the checks of [`SecondaryIndex`] for all indexes.
     pub fn check(
         &self,
-        check: impl Fn(&Index) -> Result<(), InvalidOperation>,
+        check: impl Fn(&SecondaryIndex) -> Result<(), InvalidOperation>,
     ) -> Result<(), InvalidOperation> {
         self.plan.indexes.iter().try_for_each(check)
     }
@@ -116,7 +105,7 @@ impl SideEffects {
         new: Option<&Item>,
     ) -> Vec<(u32, u32)> {
         let schema = &one.table.schema;
-        let entry = |index: &Index, item: Option<&Item>| {
+        let entry = |index: &SecondaryIndex, item: Option<&Item>| {
             Some((index.key_of(schema, item?)?, index.project(schema, item?)))
         };
         let mut written = Vec::new();
@@ -136,14 +125,14 @@ impl SideEffects {
                 }
                 Some((key, item)) => {
                     written.push((index.id, item_size(&item) as u32));
-                    self.all.push(SideEffect::Entry(key, None));
+                    self.all.push(DerivedWrite::Entry(key, None));
                 }
                 None => {}
             }
             if let Some((key, item)) = new {
                 written.push((index.id, item_size(&item).max(replaced) as u32));
                 self.all
-                    .push(SideEffect::Entry(key, Some(encode_item(&item).into())));
+                    .push(DerivedWrite::Entry(key, Some(encode_item(&item).into())));
             }
         }
         written
@@ -179,15 +168,11 @@ impl SideEffects {
     }
 
     /// Writes the effects that lie in this range, and returns the others. A command that was refused has none.
-    pub fn end(
-        self,
-        context: &Context<'_>,
-        txn: &mut Txn<'_>,
-    ) -> Result<Vec<SideEffect>, CommandAbort> {
+    pub fn end(self, context: &EvalContext<'_>, txn: &mut Txn<'_>) -> Result<Vec<DerivedWrite>> {
         if txn.is_refused() {
             return Ok(Vec::new());
         }
-        let is_here = |effect: &SideEffect| is_inside(context, &effect.lock_key().0);
+        let is_here = |effect: &DerivedWrite| is_inside(context, &effect.lock_key().0);
         let (here, elsewhere) = self.all.into_iter().partition(is_here);
         apply(context, here, txn)?;
         Ok(elsewhere)
@@ -196,18 +181,18 @@ impl SideEffects {
 
 /// Writes effects, all of which must lie in this range.
 pub(super) fn apply(
-    context: &Context<'_>,
-    all: Vec<SideEffect>,
+    context: &EvalContext<'_>,
+    all: Vec<DerivedWrite>,
     txn: &mut Txn<'_>,
-) -> Result<(), CommandAbort> {
+) -> Result<()> {
     for effect in all {
         let (lock_key, _) = effect.lock_key();
         check_inside(context, &lock_key)?;
         txn.uses(&lock_key);
         match effect {
-            SideEffect::Entry(key, Some(record)) => txn.put(key, record),
-            SideEffect::Entry(key, None) => txn.delete(key),
-            SideEffect::Change(shard, item, record) => {
+            DerivedWrite::Entry(key, Some(record)) => txn.put(key, record),
+            DerivedWrite::Entry(key, None) => txn.delete(key),
+            DerivedWrite::Change(shard, item, record) => {
                 stream::append(context, shard, item, record, txn)?
             }
         }

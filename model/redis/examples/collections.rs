@@ -5,8 +5,8 @@
 //! `cargo run --release --locked -p rangekv-model-redis --example collections`
 
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
@@ -25,7 +25,7 @@ impl Keyspace {
     /// Evaluates a command and applies its writes; returns their number of bytes.
     fn run(&mut self, command: &Bytes) -> usize {
         self.seed += 1;
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1_000_000,
             uncertainty_ms: 0,
             latest_ms: 1_000_000,
@@ -51,7 +51,7 @@ impl Keyspace {
 
 fn encode(line: &str) -> Bytes {
     let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-    encode_command(Protocol::Resp2, Database::new(0), &args)
+    encode_command(RespVersion::Resp2, Database::new(0), &args)
 }
 
 /// The CPU time of this thread, whatever else the machine does.

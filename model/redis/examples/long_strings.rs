@@ -8,8 +8,8 @@
 #![allow(clippy::disallowed_methods, reason = "measures time")]
 
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn};
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
+use rangekv_model_redis::command_codec::{encode_command, RespVersion};
 use rangekv_model_redis::layout::keys::Database;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::ClusterVersion;
@@ -29,7 +29,7 @@ impl Keyspace {
     /// Runs a command. Returns the time of its evaluation, and the bytes of keys and values that it wrote.
     fn run(&mut self, args: &[Bytes]) -> (Duration, usize) {
         self.evaluations += 1;
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1_700_000_000_000,
             uncertainty_ms: 0,
             latest_ms: 1_700_000_000_000,
@@ -39,7 +39,7 @@ impl Keyspace {
             cluster: ClusterVersion::CURRENT,
             cache: None,
         };
-        let command = encode_command(Protocol::Resp2, Database::new(0), args);
+        let command = encode_command(RespVersion::Resp2, Database::new(0), args);
         let begun = Instant::now();
         let mut txn = Txn::new(&self.records);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);

@@ -5,7 +5,7 @@
 //! has been written (`store/src/replica/blocked_requests.rs`). That decides nothing, so a lost answer loses no element.
 
 use super::call::{CommandCall, CommandResult};
-use super::codec::DecodedCommand;
+use super::command_codec::DecodedCommand;
 use super::error::CommandError;
 use super::float;
 use super::number::parse_int;
@@ -15,15 +15,15 @@ use crate::layout::keys::{self, Database};
 use crate::layout::meta::CollectionMeta;
 use crate::layout::position::ListEnd;
 use crate::layout::value::{ValueKind, ValueRecord};
-use crate::table::key_specs::{KeyUses, MovableKeys, TAKES};
-use crate::table::plan::CrossRangePlan;
+use crate::table::cross_range_plan::CrossRangePlan;
+use crate::table::key_specs::{KeyAccessModes, MovableKeys, TAKES};
 use crate::table::spec::{self, CommandFlags, CommandGroup, CommandSpec};
 use crate::types::list;
 use crate::types::stream::blocking_read::BlockingReadArgs;
 use crate::types::stream::{self, RedisStream};
 use crate::types::zset::zset_pop;
 use bytes::Bytes;
-use rangekv_model::eval::{LockKeyChange, WaitRequest, WakeGroup, WOKEN};
+use rangekv_model::eval::{KeyWaitRequest, LockKeyChange, WaitersToWake, WOKEN};
 
 /// The name of a wait for a value of this type. No other wait has this `id`.
 pub fn wait_name(kind: ValueKind, id: &[u8]) -> Bytes {
@@ -87,7 +87,7 @@ pub fn pops(spec: &CommandSpec) -> bool {
     matches!(spec.group, CommandGroup::List | CommandGroup::SortedSet)
         && matches!(
             spec.uses,
-            KeyUses::All(TAKES) | KeyUses::FirstThen(TAKES, _)
+            KeyAccessModes::All(TAKES) | KeyAccessModes::FirstThen(TAKES, _)
         )
 }
 
@@ -210,13 +210,13 @@ pub(crate) fn zpop(call: &mut CommandCall<'_, '_>, highest: bool) -> CommandResu
 }
 
 /// `\0AWAIT name waited-ms record-key …`: 1 if one of the keys has the type that the [name](wait_name) asks for, and more
-/// than earlier clients will take. Otherwise the leader answers later, see [`WaitRequest::Wait`]. Without keys, it ends the wait of this name.
+/// than earlier clients will take. Otherwise the leader answers later, see [`KeyWaitRequest::Wait`]. Without keys, it ends the wait of this name.
 pub(crate) fn wait(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let [_, name, _, keys @ ..] = call.args else {
         return Err(CommandError::Syntax);
     };
     if keys.is_empty() {
-        call.txn.park(WaitRequest::Leave(name.clone()));
+        call.txn.park(KeyWaitRequest::Leave(name.clone()));
         return Ok(reply::int(0));
     }
     let is_named = |kind: &ValueKind| name.starts_with(kind.name().as_bytes());
@@ -235,14 +235,14 @@ pub(crate) fn wait(call: &mut CommandCall<'_, '_>) -> CommandResult {
         }
     }
     // A client that waits for a sorted set must not use up the turn of one that waits for a list.
-    let group = WakeGroup::One((wanted == Some(ValueKind::SortedSet)).into());
+    let group = WaitersToWake::One((wanted == Some(ValueKind::SortedSet)).into());
     park(call, group, found)
 }
 
 /// Lets the leader answer later. The first arguments are the wait's name, and for how long its client has waited before.
 pub(super) fn park(
     call: &mut CommandCall<'_, '_>,
-    line: WakeGroup,
+    line: WaitersToWake,
     found: Vec<(Bytes, u64)>,
 ) -> CommandResult {
     let [_, name, waited_ms, ..] = call.args else {
@@ -255,7 +255,7 @@ pub(super) fn park(
         return Ok(WOKEN);
     }
     let reply = reply::int((!found.is_empty()).into());
-    call.txn.park(WaitRequest::Wait {
+    call.txn.park(KeyWaitRequest::Wait {
         name: name.clone(),
         waited_ms,
         line,

@@ -4,23 +4,23 @@
 //! - An expired record counts as absent, and the command that meets it removes it. So do fields that have expired.
 //! - Nothing outside the range is read or written. A command that tries has no effect.
 
-use super::codec::Protocol;
+use super::command_codec::RespVersion;
 use super::error::CommandError;
 use super::events::{self, EventClasses};
 use crate::layout::keys::{self, Database};
-use crate::layout::text::StoredString;
+use crate::layout::strings::StoredString;
 use crate::layout::value::ValueRecord;
 use crate::types::hash::hash_expiry;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, KeyLookupCounts, Txn, View};
+use rangekv_model::eval::{EvalContext, KeyLookupCounts, Txn, View};
 
 /// A command's reply or error.
 pub(crate) type CommandResult = Result<Bytes, CommandError>;
 
 /// A command being evaluated.
 pub(crate) struct CommandCall<'a, 'v> {
-    pub context: &'a Context<'a>,
-    pub protocol: Protocol,
+    pub context: &'a EvalContext<'a>,
+    pub protocol: RespVersion,
     pub db: Database,
     /// The command's name in lower case, for error messages.
     pub name: &'static str,
@@ -42,8 +42,8 @@ pub(crate) struct CommandCall<'a, 'v> {
 impl<'a, 'v> CommandCall<'a, 'v> {
     /// A command that has not been looked up yet.
     pub fn new(
-        context: &'a Context<'a>,
-        protocol: Protocol,
+        context: &'a EvalContext<'a>,
+        protocol: RespVersion,
         db: Database,
         args: &'a [Bytes],
         txn: &'a mut Txn<'v>,
@@ -94,7 +94,7 @@ impl CommandCall<'_, '_> {
     /// The value at a record key, if it exists now. Removes it if it has expired.
     pub fn read(&mut self, key: &Bytes) -> Option<ValueRecord<Bytes>> {
         let value = self.inspect(key)?;
-        crate::cache::touch(self.context, key, self.writes);
+        crate::eviction::touch(self.context, key, self.writes);
         Some(value)
     }
 
@@ -156,7 +156,7 @@ impl CommandCall<'_, '_> {
 
     /// Whether a key lies in the range; if not, the command has no effect.
     pub fn contains(&mut self, key: &[u8]) -> bool {
-        let Context { start, end, .. } = *self.context;
+        let EvalContext { start, end, .. } = *self.context;
         let inside = key >= start && (end.is_empty() || key < end);
         self.outside |= !inside;
         self.txn.uses(key);

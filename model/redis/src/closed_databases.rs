@@ -3,13 +3,13 @@
 //! Invariant (closed-while-loading): no command reads or writes a record of a closed database, and garbage collection passes it by.
 //! A command that runs there, or names a key there, gets `LOADING`, as from a Redis that reads its file.
 
-use crate::codec::{self, DecodedCommand};
+use crate::command_codec::{self, DecodedCommand};
 use crate::error::CommandError;
 use crate::internal::{flush, InternalCommand};
 use crate::layout::keys::{self, ClosedDatabases};
 use crate::{exec, RedisModel};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 
 const REFUSAL: CommandError =
     CommandError::Of("LOADING RangeKV is loading the dataset: a restore or an import is under way");
@@ -18,7 +18,7 @@ const REFUSAL: CommandError =
 #[inline]
 pub fn evaluate(
     closed: ClosedDatabases,
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     command: &Bytes,
     txn: &mut Txn<'_>,
 ) -> Bytes {
@@ -31,11 +31,11 @@ pub fn evaluate(
 #[cold]
 fn evaluate_checked(
     closed: ClosedDatabases,
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     command: &Bytes,
     txn: &mut Txn<'_>,
 ) -> Bytes {
-    if !codec::decode_command(command).is_ok_and(|command| touches(closed, &command)) {
+    if !command_codec::decode_command(command).is_ok_and(|command| touches(closed, &command)) {
         txn.close(closed);
         let reply = RedisModel.evaluate(context, command, txn);
         // Scripts find their keys by themselves.
@@ -102,7 +102,7 @@ mod tests {
         }
         keyspace.run("DEL l");
         let before = keyspace.records.clone();
-        keyspace.layout = Some(codec::SHORT_HEADER_LAYOUT);
+        keyspace.layout = Some(command_codec::SHORT_HEADER_LAYOUT);
         for line in [
             "\0FLUSH  10 ALL",
             "COPY k l DB 3 REPLACE",

@@ -90,12 +90,12 @@ pub enum CommandError {
     /// The command would write more than one entry of the log may hold.
     #[error("ERR the command would write more than 256 MiB of elements at once; take smaller ranges or counts")]
     TooMuch,
-    /// A key lies outside the range that was asked. The router hears [`NeedsOtherRanges`](crate::answer::RangeAnswer).
-    #[error("{}", crate::answer::NEEDS_OTHER_RANGES[1..].trim_end())]
+    /// A key lies outside the range that was asked. The router hears [`NeedsOtherRanges`](crate::range_answer::RangeAnswer).
+    #[error("{}", crate::range_answer::NEEDS_OTHER_RANGES[1..].trim_end())]
     OutsideRange,
     /// The bytes of a command could not be decoded: a defect of the sender.
     #[error("ERR malformed command: {0}")]
-    Malformed(#[from] super::codec::CodecError),
+    Malformed(#[from] super::command_codec::CommandDecodeError),
 }
 
 impl CommandError {

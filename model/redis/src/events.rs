@@ -217,7 +217,7 @@ impl CommandCall<'_, '_> {
     /// Emits the events of a key whose metadata record is about to be set.
     #[inline]
     pub(crate) fn before_put(&mut self, key: &[u8]) {
-        crate::cache::touch(self.context, key, true);
+        crate::eviction::touch(self.context, key, true);
         if self.is_subscribed(EventClasses(EventClasses::NEW.0 | EventClasses::EXPIRED.0))
             && !self.overwrites(key)
         {
@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(run(&mut keyspace, "SADD s a b"), "new s, sadd s");
         keyspace.now_ms += 10;
         let page = [InternalCommand::Gc.name(), b"", b"100"].map(Bytes::from_static);
-        let collected = gc::GcPage::parse(&keyspace.run_args(&page)).expect("a page");
+        let collected = gc::GcPageResult::parse(&keyspace.run_args(&page)).expect("a page");
         assert_eq!(
             (collected.removed, told(&mut keyspace)),
             (1, "expired k".into())

@@ -6,7 +6,7 @@
 //! \0EXEC | number of watched keys | (record key | stamp) × number | (command) × any number
 //! ```
 //!
-//! Each command is encoded as if it were sent alone ([`codec`]), with its own database and
+//! Each command is encoded as if it were sent alone ([`command_codec`]), with its own database and
 //! protocol. The reply has a null in the place of each command that the router answers itself.
 //!
 //! If the keys lie in several ranges, each gets its share of the commands, and the router puts the replies together. Two
@@ -45,19 +45,19 @@
 //! [`WatchTracker`]: rangekv_model::eval::WatchTracker
 
 use super::call::{CommandCall, CommandResult};
-use super::codec::{self, DecodedCommand};
+use super::command_codec::{self, DecodedCommand};
 use super::error::CommandError;
 use super::number::parse_int;
 use super::reply::{self, ReplyWriter};
-use super::{RunOutcome, WRITTEN_BYTES_MAX};
+use super::{CommandRunResult, WRITTEN_BYTES_MAX};
 use crate::closed_databases;
 use crate::internal::InternalCommand;
 use crate::layout::keys::Database;
 use crate::layout::value::ValueRecord;
 use crate::table::action::{RouterAction, TransactionCommand};
-use crate::table::key_specs::{KeyUses, MovableKeys, CHANGES};
-use crate::table::plan::CrossRangePlan;
-use crate::table::row;
+use crate::table::cross_range_plan::CrossRangePlan;
+use crate::table::key_specs::{KeyAccessModes, MovableKeys, CHANGES};
+use crate::table::row_builders;
 use crate::table::spec::{self, CommandFlags, CommandGroup, CommandScope, CommandSpec};
 use crate::table::subcommands;
 use bytes::Bytes;
@@ -78,10 +78,10 @@ pub static READS: CommandSpec = sent_as(CommandFlags::READONLY);
 pub static WRITES: CommandSpec = sent_as(CommandFlags::WRITE);
 
 const fn sent_as(flags: CommandFlags) -> CommandSpec {
-    let keys = row::movable(
-        row::NOWHERE,
+    let keys = row_builders::movable(
+        row_builders::NOWHERE,
         MovableKeys::Transaction,
-        KeyUses::All(CHANGES),
+        KeyAccessModes::All(CHANGES),
         CrossRangePlan::BySession,
     );
     let docs = (
@@ -89,7 +89,7 @@ const fn sent_as(flags: CommandFlags) -> CommandSpec {
         "1.2.0",
         "A transaction on its way to a range.",
     );
-    row::in_range("exec", -2, flags, keys, evaluate, docs)
+    row_builders::in_range("exec", -2, flags, keys, evaluate, docs)
         .with_action(RouterAction::Multi(TransactionCommand::Exec))
 }
 
@@ -144,7 +144,7 @@ pub fn watched(args: &[Bytes]) -> Option<Vec<(Bytes, Bytes)>> {
 /// The commands in [`arguments`]; `None` if they are malformed.
 pub fn commands(args: &[Bytes]) -> Option<Vec<DecodedCommand>> {
     let (_, commands) = parts(args)?;
-    let decode = |command| codec::decode_command(command).ok();
+    let decode = |command| command_codec::decode_command(command).ok();
     commands.iter().map(decode).collect()
 }
 
@@ -158,7 +158,7 @@ pub(crate) fn may_grow(args: &[Bytes]) -> bool {
 pub fn has(args: &[Bytes], kind: impl Fn(&'static CommandSpec, &[u8]) -> bool) -> bool {
     let (_, commands) = parts(args).unwrap_or_default();
     commands.iter().any(|command| {
-        codec::beginning(command).is_some_and(|(_, _, name, first)| {
+        command_codec::beginning(command).is_some_and(|(_, _, name, first)| {
             spec::lookup(name).is_some_and(|spec| kind(spec, first))
         })
     })
@@ -181,7 +181,7 @@ pub(crate) fn record_keys(_: Database, args: &[Bytes]) -> Vec<Bytes> {
             }
             continue;
         }
-        let Ok(command) = codec::decode_command(command) else {
+        let Ok(command) = command_codec::decode_command(command) else {
             return Vec::new();
         };
         if !is_answered_by_router(&command.args) {
@@ -194,7 +194,7 @@ pub(crate) fn record_keys(_: Database, args: &[Bytes]) -> Vec<Bytes> {
 
 /// Database and name of the key, if a range evaluates the command, and it has no other key.
 fn only_key(command: &[u8]) -> Option<(Database, &[u8])> {
-    let (db, count, name, key) = codec::beginning(command)?;
+    let (db, count, name, key) = command_codec::beginning(command)?;
     let spec = spec::lookup(name)?;
     let is_simple = spec.scope == CommandScope::Data
         && spec.first_key == 1
@@ -282,7 +282,7 @@ fn execute(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut bytes = 0;
     // Decoded one by one: a worker that gives up a large transaction has not looked at all of it.
     for command in commands {
-        let Ok(command) = codec::decode_command(command) else {
+        let Ok(command) = command_codec::decode_command(command) else {
             call.txn.clear();
             return Err(MALFORMED);
         };
@@ -296,7 +296,7 @@ fn execute(call: &mut CommandCall<'_, '_>) -> CommandResult {
         // A script takes more than one.
         seeds += u64::from(txn.seeds());
         let done = txn.into_done();
-        let RunOutcome::Done(reply) = ran else {
+        let CommandRunResult::Done(reply) = ran else {
             call.outside = true;
             return Err(CommandError::OutsideRange);
         };
@@ -338,13 +338,13 @@ mod tests {
     use super::super::RedisModel;
     use super::*;
     use crate::layout::keys;
-    use codec::{encode_command, Protocol};
-    use rangekv_model::eval::{attempt, Context, Evaluator, Txn, WatchTracker};
+    use command_codec::{encode_command, RespVersion};
+    use rangekv_model::eval::{attempt, EvalContext, Evaluator, Txn, WatchTracker};
     use std::collections::{BTreeMap, BTreeSet};
 
     fn encoded(line: &str) -> Bytes {
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-        encode_command(Protocol::Resp2, Database::new(0), &args)
+        encode_command(RespVersion::Resp2, Database::new(0), &args)
     }
 
     fn exec(keyspace: &mut Keyspace, lines: &[&str]) -> String {
@@ -387,7 +387,7 @@ mod tests {
                 if is_answered_by_router(&args) {
                     wanted.clear();
                 }
-                let command = encode_command(Protocol::Resp2, Database::new(3), &args);
+                let command = encode_command(RespVersion::Resp2, Database::new(3), &args);
                 // The second one, in a row with the first, adds nothing.
                 let twice = arguments(&[], vec![command.clone(), command]);
                 let mut found = record_keys(Database::new(0), &twice);
@@ -434,7 +434,7 @@ mod tests {
         for line in ["SADD {k}s x", "HSET {k}h x 1", "ZADD {k}z 1 x", &a, &b] {
             keyspace.run(line);
         }
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1,
             uncertainty_ms: 0,
             latest_ms: 1,
@@ -454,7 +454,7 @@ mod tests {
             let transaction = arguments(&[], vec![command.clone()]);
             for command in [
                 command,
-                encode_command(Protocol::Resp2, Database::new(0), &transaction),
+                encode_command(RespVersion::Resp2, Database::new(0), &transaction),
             ] {
                 let mut txn = Txn::new(&keyspace.records).with_steps(1000);
                 let reply = attempt(|| RedisModel.evaluate(&context, &command, &mut txn));
@@ -470,7 +470,7 @@ mod tests {
         let expiring = crate::layout::value::string(0, Some(1000), &[b"x"]);
         let records = BTreeMap::from([(key("k"), expiring)]);
         let ask = |now_ms, command: &Bytes, memory: Option<&Only>| {
-            let context = Context {
+            let context = EvalContext {
                 now_ms,
                 uncertainty_ms: 0,
                 latest_ms: now_ms,
@@ -509,7 +509,7 @@ mod tests {
                 .map(|(name, stamp)| (key(name), Bytes::copy_from_slice(stamp.as_bytes())))
                 .collect();
             let args = arguments(&watched, vec![encoded("SET m 1")]);
-            encode_command(Protocol::Resp2, Database::new(0), &args)
+            encode_command(RespVersion::Resp2, Database::new(0), &args)
         };
         for (now_ms, watched, done) in [
             (999, &[("k", "now")][..], true),

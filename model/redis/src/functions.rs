@@ -14,11 +14,11 @@
 //! - Each library could be loaded when it was written, and registers the functions that stand behind it.
 
 use super::call::{CommandCall, CommandResult};
-use super::codec::Protocol;
+use super::command_codec::RespVersion;
 use super::error::CommandError;
 use super::glob;
 use super::rdb::kind::LIBRARY;
-use super::rdb::{self, Reader, Writer};
+use super::rdb::{self, RdbReader, RdbWriter};
 use super::reply::{self, ReplyWriter};
 use super::script::{RegisteredFunction, ScriptSource, FLAGS};
 use crate::layout::keys;
@@ -33,7 +33,7 @@ const BYTES_MAX: usize = 16 << 20;
 
 /// A library with its functions.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Library {
+pub struct FunctionLibrary {
     /// Unique.
     pub name: String,
     /// The whole text.
@@ -43,9 +43,9 @@ pub struct Library {
 }
 
 /// Reads what `\0LIBRARIES` answered. `None` if it is damaged.
-pub fn read(record: &Bytes) -> Option<Vec<Library>> {
+pub fn read(record: &Bytes) -> Option<Vec<FunctionLibrary>> {
     let no_cost = |_| {};
-    let mut reader = Reader::new(record.clone(), &no_cost);
+    let mut reader = RdbReader::new(record.clone(), &no_cost);
     let mut libraries = Vec::new();
     while !reader.is_empty() {
         if reader.byte().ok()? != LIBRARY {
@@ -66,7 +66,7 @@ pub fn read(record: &Bytes) -> Option<Vec<Library>> {
                 flags: reader.byte().ok()?,
             });
         }
-        libraries.push(Library {
+        libraries.push(FunctionLibrary {
             name: name.library_name().to_owned(),
             code,
             functions,
@@ -75,8 +75,8 @@ pub fn read(record: &Bytes) -> Option<Vec<Library>> {
     Some(libraries)
 }
 
-fn write(libraries: &[Library]) -> Bytes {
-    let mut record = Writer::default();
+fn write(libraries: &[FunctionLibrary]) -> Bytes {
+    let mut record = RdbWriter::default();
     for library in libraries {
         record.byte(LIBRARY).text(&library.code);
         record.length(library.functions.len());
@@ -108,7 +108,7 @@ pub(crate) fn record(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// Evaluates `\0FUNCTION`.
 pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (key, before) = (keys::FUNCTIONS, stored(call)?);
-    let mut libraries = Libraries {
+    let mut libraries = FunctionLibraries {
         all: read(&before).ok_or(CommandError::Of(
             "ERR the functions were written by another version",
         ))?,
@@ -135,8 +135,8 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// The libraries while a command changes them. Errors are replies to the client, and undo all changes.
-struct Libraries {
-    all: Vec<Library>,
+struct FunctionLibraries {
+    all: Vec<FunctionLibrary>,
     /// Steps that a library may take while it is loaded.
     steps: u64,
 }
@@ -145,8 +145,8 @@ fn refuse<T>(why: impl AsRef<str>) -> Result<T, Bytes> {
     Err(reply::error(&format!("ERR {}", why.as_ref())))
 }
 
-impl Libraries {
-    fn run(&mut self, args: &[Bytes], protocol: Protocol) -> Result<Bytes, Bytes> {
+impl FunctionLibraries {
+    fn run(&mut self, args: &[Bytes], protocol: RespVersion) -> Result<Bytes, Bytes> {
         let name = args[0].to_ascii_lowercase();
         match (&name[..], &args[1..]) {
             (b"load", options @ [.., code]) => {
@@ -186,7 +186,7 @@ impl Libraries {
             (b"list", options) => self.list(options, protocol),
             (b"stats", []) => Ok(self.stats(protocol)),
             (b"dump", []) => {
-                let mut payload = Writer::default();
+                let mut payload = RdbWriter::default();
                 for library in &self.all {
                     payload.byte(LIBRARY).text(&library.code);
                 }
@@ -208,13 +208,13 @@ impl Libraries {
         self.all.iter().position(|library| library.name == name)
     }
 
-    fn load(&self, code: Bytes) -> Result<Library, Bytes> {
+    fn load(&self, code: Bytes) -> Result<FunctionLibrary, Bytes> {
         let source = ScriptSource::of_library(code.clone())?;
         let functions = source.load(self.steps)?;
         if functions.is_empty() {
             return refuse("No functions registered");
         }
-        Ok(Library {
+        Ok(FunctionLibrary {
             name: source.library_name().to_owned(),
             code,
             functions,
@@ -222,7 +222,7 @@ impl Libraries {
     }
 
     /// Adds a library, in the place of the one with its name.
-    fn add(&mut self, library: Library) -> Result<(), Bytes> {
+    fn add(&mut self, library: FunctionLibrary) -> Result<(), Bytes> {
         let at = self.find(&library.name);
         let others = self.all.iter().filter(|other| other.name != library.name);
         let mut taken = others.flat_map(|other| &other.functions);
@@ -249,7 +249,7 @@ impl Libraries {
         }
         let (payload, _) = rdb::check(payload).map_err(|error| error.to_reply())?;
         let no_cost = |_| {};
-        let mut reader = Reader::new(payload, &no_cost);
+        let mut reader = RdbReader::new(payload, &no_cost);
         let mut restored = Vec::new();
         while !reader.is_empty() {
             match reader.byte() {
@@ -274,7 +274,7 @@ impl Libraries {
         Ok(reply::ok())
     }
 
-    fn list(&self, options: &[Bytes], protocol: Protocol) -> Result<Bytes, Bytes> {
+    fn list(&self, options: &[Bytes], protocol: RespVersion) -> Result<Bytes, Bytes> {
         let (mut pattern, mut with_code) = (None, false);
         let mut rest = options.iter();
         while let Some(option) = rest.next() {
@@ -291,11 +291,11 @@ impl Libraries {
             }
         }
         let pattern = pattern.map(|pattern| pattern.to_ascii_lowercase());
-        let wanted = |library: &&Library| {
+        let wanted = |library: &&FunctionLibrary| {
             let name = library.name.as_bytes().to_ascii_lowercase();
             pattern.as_ref().is_none_or(|it| glob::matches(it, &name))
         };
-        let shown: Vec<&Library> = self.all.iter().filter(wanted).collect();
+        let shown: Vec<&FunctionLibrary> = self.all.iter().filter(wanted).collect();
         let mut reply = ReplyWriter::new(protocol);
         reply.array(shown.len());
         for library in shown {
@@ -313,7 +313,7 @@ impl Libraries {
         Ok(reply.finish())
     }
 
-    fn stats(&self, protocol: Protocol) -> Bytes {
+    fn stats(&self, protocol: RespVersion) -> Bytes {
         let functions: usize = self.all.iter().map(|it| it.functions.len()).sum();
         let mut reply = ReplyWriter::new(protocol);
         reply.map(2).bulk(b"running_script").nil();
@@ -369,7 +369,7 @@ mod tests {
             .replace("\r\n", " ")
     }
 
-    fn libraries(keyspace: &mut Keyspace) -> Vec<Library> {
+    fn libraries(keyspace: &mut Keyspace) -> Vec<FunctionLibrary> {
         let reply = run(keyspace, &[InternalCommand::Libraries.name()]);
         let start = reply.iter().position(|byte| *byte == b'\n').unwrap() + 1;
         read(&reply.slice(start..reply.len() - 2)).unwrap()
@@ -379,7 +379,7 @@ mod tests {
     fn call(keyspace: &mut Keyspace, line: &str) -> String {
         let mut args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
         let name = String::from_utf8_lossy(&args[1]).into_owned();
-        let has = |library: &&Library| {
+        let has = |library: &&FunctionLibrary| {
             let mut functions = library.functions.iter();
             functions.any(|function| function.name.eq_ignore_ascii_case(&name))
         };

@@ -5,13 +5,13 @@
 //!
 //! Invariant: the bytes of the request, the reply, the steps and the lookups are those of the general path.
 
-use super::codec::{self, Protocol};
+use super::command_codec::{self, RespVersion};
 use super::reply;
 use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database};
 use crate::layout::value::{ValueKind, ValueRecord};
 use bytes::{Bytes, BytesMut};
-use rangekv_model::eval::{Context, KeyLookupCounts, Txn, View, BYTES_PER_STEP};
+use rangekv_model::eval::{EvalContext, KeyLookupCounts, Txn, View, BYTES_PER_STEP};
 
 /// The length of a key takes one byte up to this.
 const KEY_BYTES_MAX: usize = 127;
@@ -37,15 +37,15 @@ impl GetRequestWriter {
         with_record_key(db, key, |record_key| self.write([record_key]))
     }
 
-    /// `\0GET key whole_max`, [encoded](super::codec); `None` if the key is not short.
+    /// `\0GET key whole_max`, [encoded](super::command_codec); `None` if the key is not short.
     pub fn request(
         &mut self,
-        protocol: Protocol,
+        protocol: RespVersion,
         db: Database,
         key: &[u8],
         whole_max: [u8; 4],
     ) -> Option<Bytes> {
-        let (head, length) = (codec::header(protocol, db), [key.len() as u8]);
+        let (head, length) = (command_codec::header(protocol, db), [key.len() as u8]);
         let parts = [&head[..], &NAME, &length, key, &[4], &whole_max];
         (key.len() <= KEY_BYTES_MAX).then(|| self.write(parts))
     }
@@ -69,8 +69,8 @@ fn with_record_key<T>(db: Database, key: &[u8], then: impl FnOnce(&[u8]) -> T) -
 }
 
 /// The reply to an encoded command; `None` if it has to take the general path.
-pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> Option<Bytes> {
-    let (protocol, db, at) = codec::read_header(encoded).ok()?;
+pub(super) fn evaluate(context: &EvalContext<'_>, encoded: &[u8], txn: &Txn<'_>) -> Option<Bytes> {
+    let (protocol, db, at) = command_codec::read_header(encoded).ok()?;
     let (length, rest) = encoded[at..].strip_prefix(&NAME)?.split_first()?;
     let (key, rest) = rest.split_at_checked(usize::from(*length))?;
     let whole_max = u32::from_be_bytes(rest.strip_prefix(&[4])?.try_into().ok()?);
@@ -94,7 +94,7 @@ pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> 
         let missed = u32::from(found.is_none());
         let reply = found.unwrap_or_else(|| Some(reply::nil(protocol)))?;
         if missed == 0 {
-            crate::cache::touch(context, key, false);
+            crate::eviction::touch(context, key, false);
         }
         txn.spend(1 + (bytes / BYTES_PER_STEP) as u64);
         txn.count(KeyLookupCounts {
@@ -146,8 +146,8 @@ mod tests {
         ];
         let (mut writer, whole_max) = (GetRequestWriter::default(), 5u32.to_be_bytes());
         for (protocol, db) in [
-            (Protocol::Resp2, Database::ZERO),
-            (Protocol::Resp3, Database::new(255)),
+            (RespVersion::Resp2, Database::ZERO),
+            (RespVersion::Resp3, Database::new(255)),
         ] {
             for (key, is_short) in names {
                 let record_key = keys::record_key(db, key);
@@ -155,7 +155,7 @@ mod tests {
                     writer.record_key(db, key),
                     is_short.then(|| record_key.clone())
                 );
-                let encoded = codec::encode_slices(
+                let encoded = command_codec::encode_slices(
                     protocol,
                     db,
                     &[InternalCommand::Get.name(), key, &whole_max],
@@ -171,7 +171,7 @@ mod tests {
                 for ((record, is_plain), (start, end, is_inside)) in
                     records.iter().flat_map(|r| bounds.map(|b| (*r, b)))
                 {
-                    let context = Context {
+                    let context = EvalContext {
                         now_ms: 10,
                         uncertainty_ms: 0,
                         latest_ms: 10,
@@ -183,13 +183,13 @@ mod tests {
                     };
                     let view = Everywhere(record);
                     let (short, mut general) = (Txn::new(&view), Txn::new(&view));
-                    let command = codec::decode_command(&encoded).unwrap();
+                    let command = command_codec::decode_command(&encoded).unwrap();
                     let expected = match run(&context, &command, &mut general) {
-                        crate::RunOutcome::Done(reply) => {
+                        crate::CommandRunResult::Done(reply) => {
                             assert!(is_inside);
                             (is_short && is_plain).then(|| (reply, general.lookups()))
                         }
-                        crate::RunOutcome::NeedsOtherRanges => None,
+                        crate::CommandRunResult::NeedsOtherRanges => None,
                     };
                     let found = evaluate(&context, &encoded, &short);
                     assert_eq!(

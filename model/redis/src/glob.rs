@@ -9,13 +9,13 @@ use std::borrow::Cow;
 
 /// Whether the whole of `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    Pattern::new(pattern).matches(text, &|_| {})
+    GlobPattern::new(pattern).matches(text, &|_| {})
 }
 
 /// Whether `pattern` matches every text that begins with `prefix`: it matches the prefix, and ends with a star.
 /// Only `*` covers the empty prefix. Some other patterns that would do, such as `*?`, are not recognized.
 pub fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
-    let read = Pattern::new(pattern);
+    let read = GlobPattern::new(pattern);
     let (mut rest, mut ends_with_star) = (&read.0[..], false);
     while let Some(first) = rest.first() {
         ends_with_star = *first == b'*';
@@ -29,13 +29,13 @@ pub fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
 ///
 /// No star follows another one. A class is written as `[`, the number of its spans, and these spans: two bytes each,
 /// ascending, with a gap between any two.
-pub struct Pattern<'p>(Cow<'p, [u8]>);
+pub struct GlobPattern<'p>(Cow<'p, [u8]>);
 
-impl<'p> Pattern<'p> {
+impl<'p> GlobPattern<'p> {
     /// Reads a pattern as clients write it.
     pub fn new(typed: &'p [u8]) -> Self {
         if !typed.contains(&b'[') && memmem::find(typed, b"**").is_none() {
-            return Pattern(Cow::Borrowed(typed));
+            return GlobPattern(Cow::Borrowed(typed));
         }
         let (mut rest, mut pattern) = (typed, Vec::with_capacity(typed.len()));
         let mut after_star = false;
@@ -59,7 +59,7 @@ impl<'p> Pattern<'p> {
             after_star = *first == b'*';
             rest = &rest[length..];
         }
-        Pattern(Cow::Owned(pattern))
+        GlobPattern(Cow::Owned(pattern))
     }
 
     /// Whether the whole of `text` matches. A slow search reports its [steps](rangekv_model::eval::Txn::spend) to `spend`.
@@ -261,7 +261,7 @@ fn read_class(typed: &[u8]) -> (usize, [bool; 256]) {
     (at, class)
 }
 
-/// Appends a class as [`Pattern`] has it.
+/// Appends a class as [`GlobPattern`] has it.
 fn write_class(class: &[bool; 256], pattern: &mut Vec<u8>) {
     let count_at = pattern.len() + 1;
     pattern.extend([b'[', 0]);
@@ -282,7 +282,7 @@ fn write_class(class: &[bool; 256], pattern: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{covers, matches, GlobSegment, Pattern};
+    use super::{covers, matches, GlobPattern, GlobSegment};
     use proptest::prelude::*;
     use std::cell::Cell;
 
@@ -368,7 +368,7 @@ mod tests {
         let class = format!("*[{}]b", "a-c".repeat(1 << 18));
         let stars = "*".repeat(1 << 20) + "b" + &"*".repeat(1 << 20) + "b";
         for typed in [class, stars] {
-            let pattern = Pattern::new(typed.as_bytes());
+            let pattern = GlobPattern::new(typed.as_bytes());
             assert!(pattern.0.len() <= 8, "{:?}", pattern.0);
             assert!(pattern.matches(b"xab", &|_| {}) == typed.contains('['));
             assert!(pattern.matches(b"xbb", &|_| {}));
@@ -380,7 +380,7 @@ mod tests {
         let (pattern, text) = (format!("*?{}b*", "a".repeat(1000)), "a".repeat(10_000));
         let steps = Cell::new(0);
         let spend = |more| steps.set(steps.get() + more);
-        assert!(!Pattern::new(pattern.as_bytes()).matches(text.as_bytes(), &spend));
+        assert!(!GlobPattern::new(pattern.as_bytes()).matches(text.as_bytes(), &spend));
         // 1002 elements are 16 words.
         let least = 10_000 * 16 / 256;
         assert!((least..least + 10).contains(&steps.get()), "{steps:?}");
@@ -443,7 +443,7 @@ mod tests {
             pattern in bytes(b"aaaaaaaaaaaa?[]", 200),
             text in bytes(b"aaaaaaaaaaaaaaaaaaaaaaaab]", 400),
         ) {
-            let pattern = Pattern::new(&pattern);
+            let pattern = GlobPattern::new(&pattern);
             if let Some(part) = GlobSegment::first(&pattern.0, text.len()) {
                 let mut places = 0..=text.len() - part.length;
                 let expected = places.find(|at| part.fits(&text[*at..]));

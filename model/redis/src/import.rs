@@ -8,21 +8,22 @@
 //! whose renewal is still on its way would be lost for good.
 
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::error::CommandError;
 use crate::internal::{gc, InternalCommand};
 use crate::layout::keys::{self, ClosedDatabases, Database, DatabaseLayout, DatabaseSet};
 use crate::number::parse_int;
-use crate::rdb::file::Chunk;
+use crate::rdb::file::RdbValueChunk;
 use crate::table::action::{
-    BroadcastCommand, KeyspaceCommand, LocalCommand, NodeCommand, RouterAction, ServerCommand,
+    BroadcastCommand, ConnectionCommand, CrossNodeCommand, KeyspaceCommand, RouterAction,
+    ServerCommand,
 };
-use crate::table::plan::{CrossRangePlan, KeyTransfer};
+use crate::table::cross_range_plan::{CrossRangePlan, ValueTransferKind};
 use crate::table::spec;
 use crate::types::data_type;
 use crate::types::stream::replication_forms;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 
 /// The kind of a command in the replication stream.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,10 +62,10 @@ pub fn meaning(args: &[Bytes]) -> ReplicatedCommandKind {
             let keys = spec::record_keys(spec, DatabaseLayout::WIDEST.first(), args);
             Keys(keys.iter().filter_map(name).collect())
         }
-        RouterAction::Local(LocalCommand::Select) => one().map_or(Unsupported, Select),
+        RouterAction::Local(ConnectionCommand::Select) => one().map_or(Unsupported, Select),
         RouterAction::Keyspace(KeyspaceCommand::FlushDb) => FlushDatabase,
         RouterAction::Keyspace(KeyspaceCommand::FlushAll) => FlushAll,
-        RouterAction::Node(NodeCommand::Function) => Functions,
+        RouterAction::Node(CrossNodeCommand::Function) => Functions,
         RouterAction::Server(ServerCommand::SwapDb) if args[1] == args[2] => Nothing,
         RouterAction::Server(ServerCommand::SwapDb) => match (one(), other()) {
             (Some(one), Some(other)) => Swap([one, other]),
@@ -72,7 +73,7 @@ pub fn meaning(args: &[Bytes]) -> ReplicatedCommandKind {
         },
         // Clients load their scripts again after `NOSCRIPT`.
         RouterAction::Broadcast(BroadcastCommand::Publish(_) | BroadcastCommand::Scripts)
-        | RouterAction::Local(LocalCommand::Ping)
+        | RouterAction::Local(ConnectionCommand::Ping)
         | RouterAction::Server(ServerCommand::ReplConf)
         | RouterAction::Multi(_) => Nothing,
         _ => Unsupported,
@@ -86,8 +87,8 @@ fn database(typed: &[u8]) -> Option<u64> {
 /// The database to which a command takes a value, if it names one.
 pub fn other_database(args: &[Bytes]) -> Option<u64> {
     match spec::lookup(&args[0])?.plan {
-        CrossRangePlan::Transfer(KeyTransfer::Move) => database(args.get(2)?),
-        CrossRangePlan::Transfer(KeyTransfer::Copy) => {
+        CrossRangePlan::Transfer(ValueTransferKind::Move) => database(args.get(2)?),
+        CrossRangePlan::Transfer(ValueTransferKind::Copy) => {
             let mut options = args.get(3..)?.windows(2);
             let option = options.rfind(|it| it[0].eq_ignore_ascii_case(b"db"))?;
             database(&option[1])
@@ -107,14 +108,14 @@ pub fn has_command(name: &[u8]) -> bool {
         !matches!(
             spec.action,
             RouterAction::Server(ServerCommand::SwapDb)
-                | RouterAction::Node(NodeCommand::Search(_))
+                | RouterAction::Node(CrossNodeCommand::Search(_))
         ) || spec.is_readonly()
     })
 }
 
 /// The error is the text of the reply. The caller then drops the writes.
 fn evaluate(
-    (context, txn): (&Context<'_>, &mut Txn<'_>),
+    (context, txn): (&EvalContext<'_>, &mut Txn<'_>),
     (db, args): (Database, &[Bytes]),
     handler: impl FnOnce(&mut CommandCall<'_, '_>) -> CommandResult,
 ) -> Result<(), String> {
@@ -126,7 +127,7 @@ fn evaluate(
         loading: DatabaseSet::ALL,
         ..ClosedDatabases::default()
     });
-    let mut call = CommandCall::new(context, Protocol::Resp2, db, args, txn);
+    let mut call = CommandCall::new(context, RespVersion::Resp2, db, args, txn);
     let outcome = handler(&mut call);
     match &outcome.unwrap_or_else(|error| CommandError::to_reply(&error))[..] {
         [b'-', error @ ..] => Err(String::from_utf8_lossy(error.trim_ascii_end()).into_owned()),
@@ -136,7 +137,7 @@ fn evaluate(
 
 /// Runs a command on keys of the database `db`. Times in it count from `context.now_ms`. The error is the text of the reply.
 pub fn run(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     db: Database,
     args: &[Bytes],
     txn: &mut Txn<'_>,
@@ -151,7 +152,7 @@ pub fn run(
 
 /// Runs `FUNCTION` with these arguments, of which the first is the subcommand.
 pub fn run_function(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     args: &[Bytes],
     txn: &mut Txn<'_>,
 ) -> Result<(), String> {
@@ -161,9 +162,9 @@ pub fn run_function(
 
 /// Stores a chunk of a value in the database `db`. The first chunk replaces whatever is there.
 pub fn put(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     db: Database,
-    chunk: Chunk,
+    chunk: RdbValueChunk,
     txn: &mut Txn<'_>,
 ) -> Result<(), String> {
     evaluate((context, txn), (db, &[]), |call| {
@@ -180,16 +181,16 @@ pub fn put(
 /// Removes the elements of deleted values among so many records from `start` on. Returns where to go on; empty = from the
 /// beginning.
 pub fn collect_garbage(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     start: &Bytes,
     records: u32,
     txn: &mut Txn<'_>,
 ) -> Bytes {
-    let context = Context {
+    let context = EvalContext {
         now_ms: 0,
         ..*context
     };
     let command = gc::command(DatabaseLayout::WIDEST, start, records);
-    let page = gc::GcPage::parse(&crate::RedisModel.evaluate(&context, &command, txn));
+    let page = gc::GcPageResult::parse(&crate::RedisModel.evaluate(&context, &command, txn));
     page.expect("garbage collection has no errors").next
 }

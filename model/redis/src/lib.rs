@@ -1,6 +1,6 @@
 //! The Redis model: commands as pure functions over an ordered view of records.
 //!
-//! A command arrives in the encoding of [`codec`]. Its reply is RESP in the client's own protocol version
+//! A command arrives in the encoding of [`command_codec`]. Its reply is RESP in the client's own protocol version
 //! ([`reply`]), so the router forwards it without parsing. Behaviour, error texts and their precedence are
 //! those of Redis 7.4.
 //!
@@ -8,7 +8,7 @@
 //! - A key is absent from the millisecond of its expiry on ([`value`](layout::value)). A command on a key removes the key's
 //!   expired record, even if the command only reads.
 //! - `GET` of a short value reads one record; `SET` of a short value, without options, reads none.
-//! - Changing or reading a part of a large string costs as much as the part ([`text`](layout::text)).
+//! - Changing or reading a part of a large string costs as much as the part ([`text`](layout::strings)).
 //! - A command that replies with an error has written nothing, except that it may have removed expired
 //!   records.
 //! - All records of one user key are neighbours ([`keys`]), and a split never separates them.
@@ -20,15 +20,14 @@
 //!   later.
 
 pub mod acl;
-pub mod answer;
 pub mod blocking;
-pub mod cache;
 mod call;
 pub mod closed_databases;
-pub mod codec;
+pub mod command_codec;
 pub mod documents;
 pub mod error;
 pub mod events;
+pub mod eviction;
 pub mod exec;
 mod float;
 pub mod functions;
@@ -40,6 +39,7 @@ pub mod layout;
 mod long_double;
 pub mod number;
 mod random;
+pub mod range_answer;
 pub mod rdb;
 pub mod reply;
 pub mod script;
@@ -53,12 +53,12 @@ use crate::internal::InternalCommand;
 use bytes::Bytes;
 use call::{CommandCall, CommandResult};
 use error::CommandError;
-use internal::{accesses, migrate};
+use internal::{hot_keys, migrate};
 use layout::keys::{self, Database};
 use rangekv_model::database::HEADER_BYTES;
-use rangekv_model::eval::{continue_if, Context, Evaluator, LockKeyChange, Txn, LOCK_KEYS};
+use rangekv_model::eval::{continue_if, EvalContext, Evaluator, LockKeyChange, Txn, LOCK_KEYS};
 use rangekv_model::quarantine;
-use table::plan::CrossRangePlan;
+use table::cross_range_plan::CrossRangePlan;
 use table::spec::{CommandFlags, CommandSpec};
 use table::{spec, subcommands};
 pub use types::generic::object::BOUNDS;
@@ -69,12 +69,14 @@ pub use types::string::lcs::lcs;
 pub struct RedisModel;
 
 impl Evaluator for RedisModel {
-    fn evaluate(&self, context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+    fn evaluate(&self, context: &EvalContext<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let evaluation = || evaluate(context, encoded, txn);
-        quarantine::evaluating(codec::split_author(encoded).1, evaluation).unwrap_or_else(|| {
-            txn.refuse();
-            quarantined()
-        })
+        quarantine::evaluating(command_codec::split_author(encoded).1, evaluation).unwrap_or_else(
+            || {
+                txn.refuse();
+                quarantined()
+            },
+        )
     }
 
     fn lock_key<'k>(&self, record: &'k [u8]) -> &'k [u8] {
@@ -88,7 +90,7 @@ impl Evaluator for RedisModel {
     }
 
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
-        let command = codec::decode_command(command);
+        let command = command_codec::decode_command(command);
         command.map_or(Vec::new(), |command| record_keys(command.db, &command.args))
     }
 
@@ -98,7 +100,7 @@ impl Evaluator for RedisModel {
         lock_key: &Bytes,
         records: [Option<Bytes>; 2],
     ) -> LockKeyChange {
-        let command = codec::decode_command(command);
+        let command = command_codec::decode_command(command);
         command.map_or(LockKeyChange::Other, |command| {
             blocking::change(&command, lock_key, records)
         })
@@ -109,22 +111,22 @@ impl Evaluator for RedisModel {
     }
 
     fn parts(&self, command: &Bytes, reply: &Bytes) -> Vec<(Bytes, Bytes)> {
-        let command = codec::decode_command(command);
-        command.map_or(Vec::new(), |command| accesses::parts(&command, reply))
+        let command = command_codec::decode_command(command);
+        command.map_or(Vec::new(), |command| hot_keys::parts(&command, reply))
     }
 
     fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
-        let command = codec::decode_command(command);
-        command.map_or(Vec::new(), |command| accesses::of(&command, writes))
+        let command = command_codec::decode_command(command);
+        command.map_or(Vec::new(), |command| hot_keys::of(&command, writes))
     }
 
     fn scans_keyspace(&self, command: &Bytes) -> bool {
-        let command = codec::decode_command(command);
+        let command = command_codec::decode_command(command);
         command.is_ok_and(|command| scans_keyspace(&command.args))
     }
 
     fn may_grow(&self, command: &Bytes) -> bool {
-        let command = codec::decode_command(command);
+        let command = command_codec::decode_command(command);
         command.is_ok_and(|command| may_grow(&command.args))
     }
 }
@@ -134,25 +136,25 @@ fn quarantined() -> Bytes {
     reply::error(&format!("ERR {}", quarantine::REFUSAL))
 }
 
-fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+fn evaluate(context: &EvalContext<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes {
     if let Some(reply) = get_fast_path::evaluate(context, encoded, txn) {
         return reply;
     }
-    let command = match codec::decode_command(encoded) {
+    let command = match command_codec::decode_command(encoded) {
         Ok(command) => command,
         Err(error) => return CommandError::from(error).to_reply(),
     };
     // Arguments are parsed, hashed and answered even if they lead to no record.
     txn.spend(command.args.len() as u64 / 8);
     if txn.subscriptions() & LOCK_KEYS != 0 {
-        txn.set_author(codec::split_author(encoded).0);
+        txn.set_author(command_codec::split_author(encoded).0);
     }
     let size_max = (WRITTEN_RECORDS_FREE, WRITTEN_BYTES_MAX);
     match txn.bounded(size_max, |txn| run(context, &command, txn)) {
-        Some(RunOutcome::Done(reply)) => answer::done(&txn.take_messages(), reply),
-        Some(RunOutcome::NeedsOtherRanges) => {
+        Some(CommandRunResult::Done(reply)) => range_answer::done(&txn.take_messages(), reply),
+        Some(CommandRunResult::NeedsOtherRanges) => {
             txn.hand_back();
-            answer::needs_other_ranges(
+            range_answer::needs_other_ranges(
                 spec::lookup(&command.args[0]).is_some_and(CommandSpec::is_sort),
             )
         }
@@ -215,21 +217,25 @@ const WRITTEN_BYTES_MAX: usize = 256 << 20;
 const WRITTEN_RECORDS_FREE: usize = 1000;
 
 /// The result of a command.
-enum RunOutcome {
+enum CommandRunResult {
     /// Its reply.
     Done(Bytes),
     /// It uses a key outside this range, and has had no effect.
     NeedsOtherRanges,
 }
 
-fn run(context: &Context<'_>, command: &codec::DecodedCommand, txn: &mut Txn<'_>) -> RunOutcome {
+fn run(
+    context: &EvalContext<'_>,
+    command: &command_codec::DecodedCommand,
+    txn: &mut Txn<'_>,
+) -> CommandRunResult {
     let mut call = CommandCall::new(context, command.protocol, command.db, &command.args, txn);
     let outcome = dispatch(&mut call);
     if call.outside {
         call.txn.clear();
-        return RunOutcome::NeedsOtherRanges;
+        return CommandRunResult::NeedsOtherRanges;
     }
-    RunOutcome::Done(outcome.unwrap_or_else(|error| error.to_reply()))
+    CommandRunResult::Done(outcome.unwrap_or_else(|error| error.to_reply()))
 }
 
 fn dispatch(call: &mut CommandCall<'_, '_>) -> CommandResult {
@@ -371,7 +377,11 @@ mod tests {
     fn commands_that_free_disk_space_are_told_from_those_that_may_grow() {
         let encode = |line: &str| {
             let args: Vec<Bytes> = line.split(' ').map(|w| w.to_owned().into()).collect();
-            codec::encode_command(codec::Protocol::Resp2, Database::new(0), &args)
+            command_codec::encode_command(
+                command_codec::RespVersion::Resp2,
+                Database::new(0),
+                &args,
+            )
         };
         let writes = spec::all()
             .iter()
@@ -391,11 +401,16 @@ mod tests {
         let transaction = |lines: &[&str]| {
             let commands = lines.iter().map(|line| encode(line)).collect();
             let args = exec::arguments(&[], commands);
-            codec::encode_command(codec::Protocol::Resp2, Database::new(0), &args)
+            command_codec::encode_command(
+                command_codec::RespVersion::Resp2,
+                Database::new(0),
+                &args,
+            )
         };
         let start = Bytes::new();
-        let encode_args =
-            |args: &[Bytes]| codec::encode_command(codec::Protocol::Resp2, Database::new(0), args);
+        let encode_args = |args: &[Bytes]| {
+            command_codec::encode_command(command_codec::RespVersion::Resp2, Database::new(0), args)
+        };
         let part = upload::part(&Bytes::from("k"), None, 0, Bytes::from("value"));
         let set = upload::name_with(std::iter::once(2), "set");
         let set = [set, Bytes::from("k"), Bytes::from_static(&[0; 16])];
@@ -438,11 +453,15 @@ mod tests {
             assert_eq!(keyspace.run(line), expected);
         }
         let args = [Bytes::from("GET")];
-        let mut short =
-            codec::encode_command(codec::Protocol::Resp2, Database::new(0), &args).to_vec();
+        let mut short = command_codec::encode_command(
+            command_codec::RespVersion::Resp2,
+            Database::new(0),
+            &args,
+        )
+        .to_vec();
         short.pop();
         let view = std::collections::BTreeMap::new();
-        let context = Context {
+        let context = EvalContext {
             now_ms: 0,
             uncertainty_ms: 0,
             latest_ms: 0,

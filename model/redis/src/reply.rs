@@ -6,7 +6,7 @@
 
 pub mod parse;
 
-use super::codec::Protocol;
+use super::command_codec::RespVersion;
 use super::float;
 use bytes::Bytes;
 use rangekv_model::memory::make;
@@ -58,41 +58,44 @@ pub fn bulk(payload: &[u8]) -> Bytes {
 }
 
 /// The null of RESP3, the null bulk string of RESP2.
-pub fn nil(protocol: Protocol) -> Bytes {
+pub fn nil(protocol: RespVersion) -> Bytes {
     Bytes::from_static(match protocol {
-        Protocol::Resp2 => b"$-1\r\n",
-        Protocol::Resp3 => b"_\r\n",
+        RespVersion::Resp2 => b"$-1\r\n",
+        RespVersion::Resp3 => b"_\r\n",
     })
 }
 
 /// The null of RESP3, the null array of RESP2.
-pub fn nil_array(protocol: Protocol) -> Bytes {
+pub fn nil_array(protocol: RespVersion) -> Bytes {
     Bytes::from_static(match protocol {
-        Protocol::Resp2 => b"*-1\r\n",
-        Protocol::Resp3 => b"_\r\n",
+        RespVersion::Resp2 => b"*-1\r\n",
+        RespVersion::Resp3 => b"_\r\n",
     })
 }
 
 /// A double: see [`ReplyWriter::double`].
-pub(crate) fn double(protocol: Protocol, value: f64) -> Bytes {
+pub(crate) fn double(protocol: RespVersion, value: f64) -> Bytes {
     let mut reply = ReplyWriter::with_capacity(protocol, 32);
     reply.double(value);
     reply.finish()
 }
 
 /// An array of statuses, such as the lines of a help text.
-pub fn lines(protocol: Protocol, lines: &[&str]) -> Bytes {
+pub fn lines(protocol: RespVersion, lines: &[&str]) -> Bytes {
     array_of(protocol, lines, |reply, line| reply.simple(line))
 }
 
 /// An array of bulk strings.
-pub(crate) fn bulks(protocol: Protocol, all: impl ExactSizeIterator<Item: AsRef<[u8]>>) -> Bytes {
+pub(crate) fn bulks(
+    protocol: RespVersion,
+    all: impl ExactSizeIterator<Item: AsRef<[u8]>>,
+) -> Bytes {
     array_of(protocol, all, |reply, it| reply.bulk(it.as_ref()))
 }
 
 /// An array of bulk strings and nulls.
 pub(crate) fn bulks_or_nils(
-    protocol: Protocol,
+    protocol: RespVersion,
     all: impl ExactSizeIterator<Item = Option<Bytes>>,
 ) -> Bytes {
     array_of(protocol, all, ReplyWriter::bulk_or_nil)
@@ -100,7 +103,7 @@ pub(crate) fn bulks_or_nils(
 
 /// An array with an element for each of `all`, which `write` writes.
 pub(crate) fn array_of<T>(
-    protocol: Protocol,
+    protocol: RespVersion,
     all: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
     mut write: impl FnMut(&mut ReplyWriter, T) -> &mut ReplyWriter,
 ) -> Bytes {
@@ -129,18 +132,18 @@ pub fn error(message: &str) -> Bytes {
 /// before its elements, and then writes just as many.
 #[derive(Debug)]
 pub struct ReplyWriter {
-    protocol: Protocol,
+    protocol: RespVersion,
     out: Vec<u8>,
 }
 
 impl ReplyWriter {
     /// An empty reply.
-    pub fn new(protocol: Protocol) -> Self {
+    pub fn new(protocol: RespVersion) -> Self {
         Self::with_capacity(protocol, 64)
     }
 
     /// As [`new`](Self::new), with room for `bytes`.
-    pub fn with_capacity(protocol: Protocol, bytes: usize) -> Self {
+    pub fn with_capacity(protocol: RespVersion, bytes: usize) -> Self {
         make(bytes);
         let out = Vec::with_capacity(bytes);
         ReplyWriter { protocol, out }
@@ -155,16 +158,16 @@ impl ReplyWriter {
     /// as many elements.
     pub fn map(&mut self, pairs: usize) -> &mut Self {
         match self.protocol {
-            Protocol::Resp2 => self.header(b'*', pairs * 2),
-            Protocol::Resp3 => self.header(b'%', pairs),
+            RespVersion::Resp2 => self.header(b'*', pairs * 2),
+            RespVersion::Resp3 => self.header(b'%', pairs),
         }
     }
 
     /// Begins a set of `length` elements; in RESP2 an array.
     pub fn set(&mut self, length: usize) -> &mut Self {
         match self.protocol {
-            Protocol::Resp2 => self.header(b'*', length),
-            Protocol::Resp3 => self.header(b'~', length),
+            RespVersion::Resp2 => self.header(b'*', length),
+            RespVersion::Resp3 => self.header(b'~', length),
         }
     }
 
@@ -172,7 +175,7 @@ impl ReplyWriter {
     /// [`pair`](Self::pair) begins. In RESP2, pairs are not arrays of their own.
     pub fn pairs(&mut self, length: usize, paired: bool) -> &mut Self {
         match self.protocol {
-            Protocol::Resp2 if paired => self.array(length * 2),
+            RespVersion::Resp2 if paired => self.array(length * 2),
             _ => self.array(length),
         }
     }
@@ -180,7 +183,7 @@ impl ReplyWriter {
     /// Begins an element of [`pairs`](Self::pairs).
     pub fn pair(&mut self, paired: bool) -> &mut Self {
         match self.protocol {
-            Protocol::Resp3 if paired => self.array(2),
+            RespVersion::Resp3 if paired => self.array(2),
             _ => self,
         }
     }
@@ -188,8 +191,8 @@ impl ReplyWriter {
     /// Begins an out-of-band message of `length` elements; in RESP2 an array.
     pub fn push(&mut self, length: usize) -> &mut Self {
         match self.protocol {
-            Protocol::Resp2 => self.header(b'*', length),
-            Protocol::Resp3 => self.header(b'>', length),
+            RespVersion::Resp2 => self.header(b'*', length),
+            RespVersion::Resp3 => self.header(b'>', length),
         }
     }
 
@@ -251,8 +254,8 @@ impl ReplyWriter {
     pub fn nil(&mut self) -> &mut Self {
         self.reserve(0);
         self.out.extend_from_slice(match self.protocol {
-            Protocol::Resp2 => b"$-1\r\n",
-            Protocol::Resp3 => b"_\r\n",
+            RespVersion::Resp2 => b"$-1\r\n",
+            RespVersion::Resp3 => b"_\r\n",
         });
         self
     }
@@ -260,8 +263,8 @@ impl ReplyWriter {
     /// A null; in RESP2 a null array.
     pub fn nil_array(&mut self) -> &mut Self {
         self.out.extend_from_slice(match self.protocol {
-            Protocol::Resp2 => b"*-1\r\n",
-            Protocol::Resp3 => b"_\r\n",
+            RespVersion::Resp2 => b"*-1\r\n",
+            RespVersion::Resp3 => b"_\r\n",
         });
         self
     }
@@ -269,10 +272,10 @@ impl ReplyWriter {
     /// A boolean; in RESP2 the integer 1 or 0.
     pub fn boolean(&mut self, value: bool) -> &mut Self {
         self.out.extend_from_slice(match (self.protocol, value) {
-            (Protocol::Resp2, true) => b":1\r\n",
-            (Protocol::Resp2, false) => b":0\r\n",
-            (Protocol::Resp3, true) => b"#t\r\n",
-            (Protocol::Resp3, false) => b"#f\r\n",
+            (RespVersion::Resp2, true) => b":1\r\n",
+            (RespVersion::Resp2, false) => b":0\r\n",
+            (RespVersion::Resp3, true) => b"#t\r\n",
+            (RespVersion::Resp3, false) => b"#f\r\n",
         });
         self
     }
@@ -286,24 +289,24 @@ impl ReplyWriter {
     /// A double whose digits are chosen already; in RESP2 a bulk string of them.
     pub(crate) fn number(&mut self, text: &str) -> &mut Self {
         match self.protocol {
-            Protocol::Resp2 => self.bulk(text.as_bytes()),
-            Protocol::Resp3 => self.line(b',', text),
+            RespVersion::Resp2 => self.bulk(text.as_bytes()),
+            RespVersion::Resp3 => self.line(b',', text),
         }
     }
 
     /// An integer of any size, in decimal digits; in RESP2 a bulk string.
     pub fn big_number(&mut self, digits: &str) -> &mut Self {
         match self.protocol {
-            Protocol::Resp2 => self.bulk(digits.as_bytes()),
-            Protocol::Resp3 => self.line(b'(', digits),
+            RespVersion::Resp2 => self.bulk(digits.as_bytes()),
+            RespVersion::Resp3 => self.line(b'(', digits),
         }
     }
 
     /// A text with a three-letter format (`txt`, `mkd`); in RESP2 a bulk string of the text.
     pub fn verbatim(&mut self, format: &[u8; 3], text: &[u8]) -> &mut Self {
         match self.protocol {
-            Protocol::Resp2 => self.bulk(text),
-            Protocol::Resp3 => {
+            RespVersion::Resp2 => self.bulk(text),
+            RespVersion::Resp3 => {
                 push_line(&mut self.out, b'=', text.len() as i64 + 4);
                 self.out.extend_from_slice(format);
                 self.out.push(b':');
@@ -410,7 +413,7 @@ pub(crate) fn push_int(out: &mut Vec<u8>, value: i64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Protocol::{Resp2, Resp3};
+    use RespVersion::{Resp2, Resp3};
 
     #[test]
     fn single_replies() {

@@ -9,7 +9,7 @@ pub mod script_rights;
 mod selector;
 
 pub use databases::AllowedDatabases;
-pub use selector::{has_blank, Selector};
+pub use selector::{has_blank, AclSelector};
 
 use super::reply;
 use crate::table::spec::{self, CommandSpec};
@@ -18,11 +18,11 @@ use required_rights::CommandToAuthorize;
 
 /// The rights of a user. A command is allowed if one selector allows all of it. The default allows nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rights {
+pub struct AclRights {
     /// The rules outside of parentheses.
-    pub root: Selector,
+    pub root: AclSelector,
     /// The rules of each pair of parentheses.
-    pub others: Vec<Selector>,
+    pub others: Vec<AclSelector>,
 }
 
 /// The kind of right that a user lacks, in the order in which they are checked.
@@ -40,19 +40,19 @@ pub enum MissingRight {
 
 /// Why a command is not allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Denial {
+pub struct PermissionDenial {
     /// The kind of `object`.
     pub lack: MissingRight,
     /// The name of the command, key or channel, or the number of the database.
     pub object: Bytes,
 }
 
-impl Rights {
+impl AclRights {
     /// Applies one rule of `ACL SETUSER`. A selector in parentheses is one rule. The error is Redis's explanation.
     pub fn apply(&mut self, rule: &[u8]) -> Result<(), &'static str> {
         match rule {
             [b'(', inner @ .., b')'] => {
-                let mut selector = Selector::default();
+                let mut selector = AclSelector::default();
                 for word in inner.split(u8::is_ascii_whitespace) {
                     selector.apply(word)?;
                 }
@@ -66,7 +66,7 @@ impl Rights {
 
     /// Rules that give exactly these rights to a new user.
     pub fn rules(&self) -> Vec<Bytes> {
-        let enclose = |other: &Selector| [b"(", &other.rules().join(&b' ')[..], b")"].concat();
+        let enclose = |other: &AclSelector| [b"(", &other.rules().join(&b' ')[..], b")"].concat();
         let others = self.others.iter().map(enclose);
         let all = self.root.rules().into_iter().chain(others);
         all.map(Bytes::from).collect()
@@ -98,7 +98,12 @@ impl Rights {
     }
 
     /// Checks a command in database `db`. If all selectors refuse it, the denial is that of the selector that came furthest.
-    pub fn check(&self, spec: &'static CommandSpec, db: u8, args: &[Bytes]) -> Result<(), Denial> {
+    pub fn check(
+        &self,
+        spec: &'static CommandSpec,
+        db: u8,
+        args: &[Bytes],
+    ) -> Result<(), PermissionDenial> {
         let needs = CommandToAuthorize::of(spec, args);
         let mut furthest = (false, MissingRight::Database, 0);
         for selector in self.selectors() {
@@ -114,15 +119,15 @@ impl Rights {
             0 => needs.name().into(),
             _ => args[at].clone(),
         };
-        Err(Denial { lack, object })
+        Err(PermissionDenial { lack, object })
     }
 
     /// Only the selectors that allow a command, which finds its keys as it runs.
-    pub fn narrowed(&self, spec: &'static CommandSpec, db: u8, args: &[Bytes]) -> Rights {
+    pub fn narrowed(&self, spec: &'static CommandSpec, db: u8, args: &[Bytes]) -> AclRights {
         let needs = CommandToAuthorize::of(spec, args);
-        let allows = |it: &&Selector| it.check(&needs, db).is_ok();
+        let allows = |it: &&AclSelector| it.check(&needs, db).is_ok();
         let mut kept = self.selectors().filter(allows).cloned();
-        Rights {
+        AclRights {
             root: kept.next().unwrap_or_default(),
             others: kept.collect(),
         }
@@ -170,10 +175,10 @@ impl Rights {
 
     /// Whether the user may read all keys.
     pub fn read_all(&self) -> bool {
-        self.selectors().any(Selector::reads_all)
+        self.selectors().any(AclSelector::reads_all)
     }
 
-    fn selectors(&self) -> impl Iterator<Item = &Selector> {
+    fn selectors(&self) -> impl Iterator<Item = &AclSelector> {
         std::iter::once(&self.root).chain(&self.others)
     }
 }
@@ -198,7 +203,7 @@ impl MissingRight {
     }
 }
 
-impl Denial {
+impl PermissionDenial {
     /// What the refused user is told. It names no key and no channel.
     pub fn text(&self, user: &[u8]) -> String {
         match self.lack {

@@ -5,12 +5,12 @@
 use super::AllowedDatabases;
 use crate::layout::keys::DatabaseLayout;
 use crate::number;
-use crate::table::action::{BroadcastCommand, LocalCommand, RouterAction};
+use crate::table::action::{BroadcastCommand, ConnectionCommand, RouterAction};
 use crate::table::key_specs::{self, MovableKeys};
 use crate::table::spec::{
     self, ChannelArguments, CommandFlags, CommandGroup, CommandScope, CommandSpec,
 };
-use crate::table::subcommands::{self, Subcommand};
+use crate::table::subcommands::{self, SubcommandSpec};
 use crate::types::generic::keyspace;
 use bytes::Bytes;
 use std::ops::Range;
@@ -23,7 +23,7 @@ pub(super) const WRITE: u8 = 2;
 /// A command that is checked. It may have too few arguments.
 pub(super) struct CommandToAuthorize<'a> {
     pub spec: &'static CommandSpec,
-    sub: Option<&'static Subcommand>,
+    sub: Option<&'static SubcommandSpec>,
     pub args: &'a [Bytes],
 }
 
@@ -60,7 +60,7 @@ impl<'a> CommandToAuthorize<'a> {
         // A number that no cluster has as a database gets the command's own error.
         let layout = DatabaseLayout::WIDEST;
         let (at, named) = match (spec.action, spec.movable) {
-            (RouterAction::Local(LocalCommand::Select), _) => {
+            (RouterAction::Local(ConnectionCommand::Select), _) => {
                 (1, keyspace::parse_database(layout, args.get(1)?).ok()?)
             }
             (_, MovableKeys::SameInDatabase) => (2, keyspace::move_destination(layout, args)?),

@@ -10,8 +10,8 @@
 //! A script without such an argument may do everything. Invariant: a client can't forge the argument. Only the last
 //! argument counts, and the frontend appends one whenever the user is restricted or the client's last argument looks like one.
 
-use super::Rights;
-use crate::codec::{decode_command, encode_command, Protocol};
+use super::AclRights;
+use crate::command_codec::{decode_command, encode_command, RespVersion};
 use crate::layout::keys::{Database, DatabaseSet};
 use crate::table::spec::{self, CommandGroup};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ pub struct ScriptCaller {
     /// The user's name.
     pub name: Bytes,
     /// What the script may do.
-    pub rights: Rights,
+    pub rights: AclRights,
     /// The client wants to hear which keys the script has [read](crate::script::messages::ScriptMessage::Read).
     pub is_tracking: bool,
     /// The databases whose writes were refused for `maxmemory` when the script was sent.
@@ -35,7 +35,7 @@ pub struct ScriptCaller {
 pub fn attach(
     args: &mut Vec<Bytes>,
     name: &Bytes,
-    rights: &Rights,
+    rights: &AclRights,
     is_tracking: bool,
     full: DatabaseSet,
 ) {
@@ -48,7 +48,7 @@ pub fn attach(
             words.push([&[0][..], &bits.to_be_bytes()].concat().into());
         }
         let flag = Database::new(is_tracking.into());
-        let encoded = encode_command(Protocol::Resp2, flag, &words);
+        let encoded = encode_command(RespVersion::Resp2, flag, &words);
         args.push([MARK, &encoded].concat().into());
     }
 }
@@ -66,7 +66,7 @@ pub fn caller(args: &[Bytes]) -> Option<ScriptCaller> {
         let mut encoded = attached[MARK.len()..].to_vec();
         let is_tracking = std::mem::take(encoded.get_mut(1)?) == 1;
         let words = decode_command(&encoded.into()).ok()?.args;
-        let (name, mut rights) = (words[0].clone(), Rights::default());
+        let (name, mut rights) = (words[0].clone(), AclRights::default());
         let mut full = DatabaseSet::NONE;
         for (behind, rule) in words[1..].iter().rev().enumerate().rev() {
             match &rule[..] {
@@ -115,7 +115,13 @@ mod tests {
         for numbers in [&[3][..], &[32], &[0, 70, 255]] {
             let full = DatabaseSet::from_iter(numbers.iter().copied());
             let mut args = ["EVAL", "", "0"].map(Bytes::from).to_vec();
-            attach(&mut args, &"user".into(), &Rights::default(), false, full);
+            attach(
+                &mut args,
+                &"user".into(),
+                &AclRights::default(),
+                false,
+                full,
+            );
             assert_eq!(caller(&args).unwrap().full, full);
         }
     }

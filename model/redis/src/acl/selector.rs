@@ -21,11 +21,11 @@ const ABSENT: [&str; 2] = ["pfdebug", "pfselftest"];
 
 /// One set of ACL rules about commands, keys, channels and databases. The default allows nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Selector {
+pub struct AclSelector {
     /// Whether a command is allowed that no rule names.
     all_commands: bool,
     /// Each with whether it is allowed.
-    commands: Vec<(CommandMatcher, bool)>,
+    commands: Vec<(AclRuleTarget, bool)>,
     all_keys: bool,
     /// Patterns, each with the bits of its rights.
     keys: Vec<(Vec<u8>, u8)>,
@@ -37,7 +37,7 @@ pub struct Selector {
 
 /// The commands that a rule names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum CommandMatcher {
+enum AclRuleTarget {
     /// By its index in [`CATEGORIES`].
     Category(usize),
     /// One command, with all its subcommands.
@@ -52,15 +52,15 @@ pub fn has_blank(word: &[u8]) -> bool {
         .any(|byte| matches!(byte, 0 | b' ' | b'\t'..=b'\r'))
 }
 
-impl Selector {
+impl AclSelector {
     /// The rules about commands, as `ACL GETUSER` shows them.
     pub fn command_rules(&self) -> Vec<Vec<u8>> {
         let sign = |allows| if allows { &b"+"[..] } else { b"-" };
         let rules = self.commands.iter().map(|(commands, allows)| {
             let parts: &[&[u8]] = match commands {
-                CommandMatcher::Category(index) => &[b"@", CATEGORIES[*index].as_bytes()],
-                CommandMatcher::Whole(name) => &[name.as_bytes()],
-                CommandMatcher::With(name, word) => &[name.as_bytes(), b"|", word],
+                AclRuleTarget::Category(index) => &[b"@", CATEGORIES[*index].as_bytes()],
+                AclRuleTarget::Whole(name) => &[name.as_bytes()],
+                AclRuleTarget::With(name, word) => &[name.as_bytes(), b"|", word],
             };
             [sign(*allows), &parts.concat()].concat()
         });
@@ -128,7 +128,7 @@ impl Selector {
             [b'&', ..] => self.channels.push(rule[1..].to_vec()),
             [sign @ (b'+' | b'-'), name @ ..] => {
                 let allows = *sign == b'+';
-                let named = CommandMatcher::parse(name, allows)?;
+                let named = AclRuleTarget::parse(name, allows)?;
                 self.commands
                     .retain(|(earlier, _)| !named.replaces(earlier));
                 self.commands.push((named, allows));
@@ -224,17 +224,17 @@ impl Selector {
     }
 }
 
-impl CommandMatcher {
+impl AclRuleTarget {
     /// `name` is a rule in lower case without its sign.
     fn parse(name: &[u8], allows: bool) -> Result<Self, &'static str> {
         if let Some(category) = name.strip_prefix(b"@") {
             let index = CATEGORIES.iter().position(|it| it.as_bytes() == category);
-            return index.map(CommandMatcher::Category).ok_or(UNKNOWN);
+            return index.map(AclRuleTarget::Category).ok_or(UNKNOWN);
         }
         let Some(bar) = name.iter().rposition(|byte| *byte == b'|') else {
             let absent = ABSENT.into_iter().find(|absent| absent.as_bytes() == name);
             let known = spec::lookup(name).map(|spec| spec.name).or(absent);
-            return known.map(CommandMatcher::Whole).ok_or(UNKNOWN);
+            return known.map(AclRuleTarget::Whole).ok_or(UNKNOWN);
         };
         let (command, word) = (&name[..bar], &name[bar + 1..]);
         if allows && subcommands::lookup(command).is_some() {
@@ -249,22 +249,22 @@ impl CommandMatcher {
         if !is_first_argument && subcommands::lookup(name).is_none() {
             return Err(UNKNOWN);
         }
-        Ok(CommandMatcher::With(spec.name, word.to_vec()))
+        Ok(AclRuleTarget::With(spec.name, word.to_vec()))
     }
 
     /// Whether a rule about these commands takes the place of an earlier rule.
-    fn replaces(&self, earlier: &CommandMatcher) -> bool {
+    fn replaces(&self, earlier: &AclRuleTarget) -> bool {
         match (self, earlier) {
-            (CommandMatcher::Whole(name), CommandMatcher::With(other, _)) => name == other,
+            (AclRuleTarget::Whole(name), AclRuleTarget::With(other, _)) => name == other,
             _ => self == earlier,
         }
     }
 
     fn include(&self, needs: &CommandToAuthorize<'_>) -> bool {
         match self {
-            CommandMatcher::Category(index) => command_docs::is_in_category(needs.name(), *index),
-            CommandMatcher::Whole(name) => *name == needs.spec.name,
-            CommandMatcher::With(name, word) => {
+            AclRuleTarget::Category(index) => command_docs::is_in_category(needs.name(), *index),
+            AclRuleTarget::Whole(name) => *name == needs.spec.name,
+            AclRuleTarget::With(name, word) => {
                 let first = needs.args.get(1);
                 *name == needs.spec.name && first.is_some_and(|arg| arg.eq_ignore_ascii_case(word))
             }

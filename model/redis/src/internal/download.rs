@@ -19,7 +19,7 @@
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::layout::text::{trimmed, StoredString, CHUNK_BYTES};
+use crate::layout::strings::{trimmed, StoredString, CHUNK_BYTES};
 use crate::layout::value::ValueKind;
 use crate::number::parse_int;
 use crate::reply;

@@ -33,7 +33,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
         Some(option) if option.eq_ignore_ascii_case(b"ONE") => false,
         Some(_) => return Err(CommandError::Syntax),
     };
-    if all && call.db.layout == crate::codec::SHORT_HEADER_LAYOUT {
+    if all && call.db.layout == crate::command_codec::SHORT_HEADER_LAYOUT {
         return Err(crate::closed_databases::refuse(call.txn));
     }
     let limit = limit(call)?;

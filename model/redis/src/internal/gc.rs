@@ -3,7 +3,7 @@
 //!
 //! `\0SWEEP start limit [metadata record …]` goes through a range's records of its layout's databases from a record key on (empty = the start of
 //! the range), or only through those of the named keys, which are in order. It looks at no more than `limit` records, and removes those
-//! that no command can see any more. It answers a [`GcPage`]. A store sends the command only to itself, so it needs no cluster version.
+//! that no command can see any more. It answers a [`GcPageResult`]. A store sends the command only to itself, so it needs no cluster version.
 //!
 //! Garbage collection needs only the records themselves. So a `SET` over a huge collection stays a blind write of one record. The store's
 //! [statistics](rangekv_model::statistics) notice such writes, and name the keys.
@@ -25,7 +25,7 @@ use crate::types::hash::hash_expiry;
 use crate::RedisModel;
 use bytes::Bytes;
 use rangekv_model::eval::{KeyLookupCounts, View};
-use rangekv_model::statistics::RecordModel;
+use rangekv_model::statistics::RecordSummarizer;
 
 /// The command for a page, in the model's encoding.
 pub fn command(layout: DatabaseLayout, start: &Bytes, records_max: u32) -> Bytes {
@@ -45,15 +45,15 @@ pub fn command_for(
 
 /// The result of a page.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GcPage {
+pub struct GcPageResult {
     /// Where to continue; empty = the range is finished.
     pub next: Bytes,
     /// Records removed.
     pub removed: u64,
 }
 
-impl GcPage {
-    /// The first byte of the encoding. No other [answer](crate::answer) begins with it.
+impl GcPageResult {
+    /// The first byte of the encoding. No other [answer](crate::range_answer) begins with it.
     const TAG: u8 = 2;
 
     fn encode(&self) -> Bytes {
@@ -62,9 +62,9 @@ impl GcPage {
     }
 
     /// Reads a reply; `None` if it is an error.
-    pub fn parse(reply: &Bytes) -> Option<GcPage> {
+    pub fn parse(reply: &Bytes) -> Option<GcPageResult> {
         let (removed, next) = reply.strip_prefix(&[Self::TAG])?.split_first_chunk()?;
-        Some(GcPage {
+        Some(GcPageResult {
             next: reply.slice_ref(next),
             removed: u64::from_be_bytes(*removed),
         })
@@ -208,7 +208,7 @@ impl GarbageCollector {
     }
 }
 
-/// As [`RecordModel::has_garbage`]. An upload counts, because it may never be adopted.
+/// As [`RecordSummarizer::has_garbage`]. An upload counts, because it may never be adopted.
 pub(crate) fn has_garbage(view: &dyn View, owner: &[u8]) -> bool {
     let is_found = |it: &GarbageCollector| it.has_upload || !it.doomed.is_empty();
     let span = (Bytes::copy_from_slice(owner), keys::after_user_key(owner));
@@ -267,7 +267,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
             removed += hash_expiry::remove_due(call, &key, &hash, FIELDS_MAX);
         }
     }
-    let page = GcPage {
+    let page = GcPageResult {
         next: next.unwrap_or_default(),
         removed: removed as u64,
     };
@@ -287,7 +287,7 @@ mod tests {
         loop {
             let limit = Bytes::from(limit.to_string());
             let args = [InternalCommand::Gc.arg(), start.clone(), limit];
-            let page = GcPage::parse(&keyspace.run_args(&args)).expect("a page");
+            let page = GcPageResult::parse(&keyspace.run_args(&args)).expect("a page");
             assert_eq!(page.removed as usize, keyspace.writes);
             removed += keyspace.writes;
             let next = page.next;
@@ -367,11 +367,14 @@ mod tests {
         }
         keyspace.run("SET z v PXAT 5000000");
         let request = [InternalCommand::Gc.name(), b"", b"100"].map(Bytes::from_static);
-        let expected = GcPage {
+        let expected = GcPageResult {
             next: Bytes::new(),
             removed: 0,
         };
-        assert_eq!(GcPage::parse(&keyspace.run_args(&request)), Some(expected));
+        assert_eq!(
+            GcPageResult::parse(&keyspace.run_args(&request)),
+            Some(expected)
+        );
     }
 
     #[test]

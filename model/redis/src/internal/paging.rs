@@ -20,16 +20,16 @@
 //! read-only.
 
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::error::CommandError;
-use crate::glob::Pattern;
+use crate::glob::GlobPattern;
 use crate::layout::keys;
 use crate::layout::value::ValueRecord;
 use crate::number;
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use rangekv_model::statistics::{RecordCounts, SumQuery};
+use rangekv_model::statistics::{RecordCounts, RecordCountsQuery};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
@@ -60,12 +60,12 @@ pub(super) fn page_of_keys(call: &mut CommandCall<'_, '_>) -> CommandResult {
     };
     let pattern = match &pattern[..] {
         b"" => None,
-        ONLY_EMPTY => Some(Pattern::new(b"")),
-        pattern => Some(Pattern::new(pattern)),
+        ONLY_EMPTY => Some(GlobPattern::new(b"")),
+        pattern => Some(GlobPattern::new(pattern)),
     };
     let mut found = Vec::new();
     let next = scan_page(call, start, limit(call)?, &mut |_, user_key, value| {
-        let is_match = |p: &Pattern<'_>| p.matches(&user_key, &|steps| call.txn.spend(steps));
+        let is_match = |p: &GlobPattern<'_>| p.matches(&user_key, &|steps| call.txn.spend(steps));
         let wanted = (kind.is_empty() || kind.eq_ignore_ascii_case(value.kind.name().as_bytes()))
             && pattern.as_ref().is_none_or(is_match);
         if wanted {
@@ -74,7 +74,7 @@ pub(super) fn page_of_keys(call: &mut CommandCall<'_, '_>) -> CommandResult {
         ControlFlow::Continue(())
     });
     let bytes = found.iter().map(|key| key.len() + 16).sum::<usize>();
-    let mut reply = ReplyWriter::with_capacity(Protocol::Resp2, next.len() + bytes + 32);
+    let mut reply = ReplyWriter::with_capacity(RespVersion::Resp2, next.len() + bytes + 32);
     reply.array(2).bulk(&next).bulks(&found);
     Ok(reply.finish())
 }
@@ -109,7 +109,7 @@ fn count_page(
     while start < end && reads < limit {
         let mut rest = (start.clone(), end.clone());
         if let Some(applied) = &statistics {
-            let sum = SumQuery {
+            let sum = RecordCountsQuery {
                 now_ms,
                 wants: &|prefix| database(prefix).is_some(),
                 may_read: &mut || {
@@ -152,7 +152,7 @@ pub(super) fn metrics(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (next, visited, databases) = count_page(call, true, 0)?;
     let databases = Vec::from_iter((0..).zip(databases).filter(|it| it.1.keys > 0));
     let mut reply =
-        ReplyWriter::with_capacity(Protocol::Resp2, next.len() + 32 + 64 * databases.len());
+        ReplyWriter::with_capacity(RespVersion::Resp2, next.len() + 32 + 64 * databases.len());
     reply.array(2).bulk(&next).array(1 + 5 * databases.len());
     reply.int(visited as i64);
     for (db, it) in databases {
@@ -186,7 +186,7 @@ pub(super) fn random(call: &mut CommandCall<'_, '_>) -> Bytes {
     };
     match found.as_deref().and_then(keys::decode) {
         Some((_, _, user_key)) => reply::bulk(&user_key),
-        None => reply::nil(Protocol::Resp2),
+        None => reply::nil(RespVersion::Resp2),
     }
 }
 
@@ -304,7 +304,7 @@ pub(crate) fn limit(call: &CommandCall<'_, '_>) -> Result<usize, CommandError> {
 }
 
 pub(crate) fn page_of_number(next: &[u8], number: usize) -> Bytes {
-    let mut reply = ReplyWriter::with_capacity(Protocol::Resp2, next.len() + 48);
+    let mut reply = ReplyWriter::with_capacity(RespVersion::Resp2, next.len() + 48);
     reply.array(2).bulk(next).int(number as i64);
     reply.finish()
 }
@@ -554,7 +554,7 @@ mod tests {
                 keyspace.seed = n.wrapping_mul(0x9E37_79B9_7F4A_7C15);
                 found.insert(random(keyspace, b""));
             }
-            assert!(!found.contains(&reply::nil(Protocol::Resp2)));
+            assert!(!found.contains(&reply::nil(RespVersion::Resp2)));
             found.len()
         };
         assert!(distinct(&mut keyspace) > 100);
@@ -567,7 +567,7 @@ mod tests {
         let first = random(&mut keyspace, &keys::record_key(Database::new(0), b"foo"));
         assert!(first.starts_with(b"$"));
         keyspace.db = 9;
-        assert_eq!(random(&mut keyspace, b""), reply::nil(Protocol::Resp2));
+        assert_eq!(random(&mut keyspace, b""), reply::nil(RespVersion::Resp2));
     }
 
     #[test]

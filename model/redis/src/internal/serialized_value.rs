@@ -26,18 +26,18 @@
 //! Invariant: the range that stores a value gives it a version of its own. So its elements are never mistaken for
 //! garbage that is still there, nor the other way round.
 
-use super::records;
+use super::raw_reads;
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::keys::{self, Database};
-use crate::layout::text::{StoredString, WHOLE_BYTES_MAX};
+use crate::layout::strings::{StoredString, WHOLE_BYTES_MAX};
 use crate::layout::value::{string, ValueRecord};
 use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
-use crate::table::plan::{CrossRangePlan, KeyTransfer};
+use crate::table::cross_range_plan::{CrossRangePlan, ValueTransferKind};
 use crate::table::spec;
 use crate::types::data_type::StoredValue;
 use bytes::{Buf, Bytes};
@@ -57,7 +57,7 @@ const DAMAGED: CommandError = CommandError::Of("ERR a value from another range c
 
 /// The effect of a command on its destination key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum StoreEffect {
+pub enum DestinationEffect {
     /// The key stays as it is.
     Nothing,
     /// The key is removed, because the result is empty.
@@ -66,33 +66,33 @@ pub enum StoreEffect {
     Value(Bytes),
 }
 
-impl StoreEffect {
+impl DestinationEffect {
     /// What a command has done to a key, given all its writes.
-    pub(crate) fn of(txn: &Txn<'_>, key: &Bytes) -> Result<StoreEffect, CommandError> {
+    pub(crate) fn of(txn: &Txn<'_>, key: &Bytes) -> Result<DestinationEffect, CommandError> {
         if !txn.has_written(key) {
-            return Ok(StoreEffect::Nothing);
+            return Ok(DestinationEffect::Nothing);
         }
         match txn.get(key) {
-            Some(record) => Ok(StoreEffect::Value(pack(txn, key, record)?)),
-            None => Ok(StoreEffect::Removed),
+            Some(record) => Ok(DestinationEffect::Value(pack(txn, key, record)?)),
+            None => Ok(DestinationEffect::Removed),
         }
     }
 }
 
-/// Evaluates a command over the [`records`] of its sources, whichever ranges they came from. Returns its
+/// Evaluates a command over the [`raw_reads`] of its sources, whichever ranges they came from. Returns its
 /// reply, and what it does to the record key `destination`.
 pub fn store_over(
     records: &BTreeMap<Bytes, Bytes>,
-    protocol: Protocol,
+    protocol: RespVersion,
     db: Database,
     args: &[Bytes],
     destination: &Bytes,
-) -> (Bytes, StoreEffect) {
+) -> (Bytes, DestinationEffect) {
     let mut txn = Txn::new(records);
-    let reply = records::evaluate_in(&mut txn, protocol, db, args);
-    match StoreEffect::of(&txn, destination) {
+    let reply = raw_reads::evaluate_in(&mut txn, protocol, db, args);
+    match DestinationEffect::of(&txn, destination) {
         Ok(stored) => (reply, stored),
-        Err(error) => (error.to_reply(), StoreEffect::Nothing),
+        Err(error) => (error.to_reply(), DestinationEffect::Nothing),
     }
 }
 
@@ -163,9 +163,9 @@ fn arrive(call: &mut CommandCall<'_, '_>, key: &Bytes) -> CommandResult {
     if let Some(CrossRangePlan::Transfer(transfer)) = plan {
         call.replace(key, |call| unpack(call, key.clone()))?;
         let event = match transfer {
-            KeyTransfer::Rename | KeyTransfer::RenameIfAbsent => "rename_to",
-            KeyTransfer::Copy => "copy_to",
-            KeyTransfer::Move => "move_to",
+            ValueTransferKind::Rename | ValueTransferKind::RenameIfAbsent => "rename_to",
+            ValueTransferKind::Copy => "copy_to",
+            ValueTransferKind::Move => "move_to",
         };
         call.notify_key(EventClasses::GENERIC, event, key);
         call.notify_overwritten(key, before);
@@ -274,10 +274,10 @@ pub(crate) fn make(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let outcome = crate::dispatch(&mut inner);
     (call.name, call.outside) = (inner.name, inner.outside);
     let reply = outcome?;
-    let (kind, serialized) = match StoreEffect::of(&txn, &key)? {
-        StoreEffect::Nothing => (0, None),
-        StoreEffect::Removed => (1, None),
-        StoreEffect::Value(serialized) => (2, Some(serialized)),
+    let (kind, serialized) = match DestinationEffect::of(&txn, &key)? {
+        DestinationEffect::Nothing => (0, None),
+        DestinationEffect::Removed => (1, None),
+        DestinationEffect::Value(serialized) => (2, Some(serialized)),
     };
     let bytes = serialized.as_ref().map_or(0, Bytes::len) + 64;
     let mut whole = ReplyWriter::with_capacity(call.protocol, bytes);

@@ -12,7 +12,7 @@
 //! length so far, 8 bytes | time of its last chunk, 8 bytes, ms since epoch   the mark
 //! ```
 //!
-//! The bytes are stored as [chunk records](crate::layout::text) beside the key, under a fresh version that no key has. The command then
+//! The bytes are stored as [chunk records](crate::layout::strings) beside the key, under a fresh version that no key has. The command then
 //! *adopts* them: it writes the key's metadata record with that version, and removes the mark.
 //!
 //! Invariants:
@@ -29,7 +29,7 @@ use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database, DatabaseSet};
-use crate::layout::text::{self, LargeStringMeta};
+use crate::layout::strings::{self, LargeStringMeta};
 use crate::number::parse_int;
 use crate::table::spec;
 use crate::types::string::STRING_BYTES_MAX;
@@ -174,7 +174,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if (offset..end).contains(&upload.length) {
         let fresh = &bytes[(upload.length - offset) as usize..];
         let UploadReference { version, length } = upload;
-        text::add_chunks(call, &key, LargeStringMeta { version, length }, fresh)?;
+        strings::add_chunks(call, &key, LargeStringMeta { version, length }, fresh)?;
         upload.length = end;
         let now_ms = call.context.now_ms;
         let mark = [end.to_be_bytes(), now_ms.to_be_bytes()].concat();
@@ -222,18 +222,18 @@ impl CommandCall<'_, '_> {
         }
         self.txn.delete(mark_key(&key, version));
         let meta = LargeStringMeta { version, length };
-        text::put_chunks(self, key, expires_at_ms, meta)
+        strings::put_chunks(self, key, expires_at_ms, meta)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::gc::GcPage;
+    use super::super::gc::GcPageResult;
     use super::*;
-    use crate::codec::{encode_command, Protocol};
+    use crate::command_codec::{encode_command, RespVersion};
     use crate::harness::Keyspace;
     use crate::{exec, RedisModel};
-    use rangekv_model::eval::{Context, Evaluator, Txn};
+    use rangekv_model::eval::{EvalContext, Evaluator, Txn};
 
     const PART: usize = 100_000;
 
@@ -282,9 +282,9 @@ mod tests {
         reply.slice(header..reply.len().saturating_sub(2).max(header))
     }
 
-    fn collect_garbage(keyspace: &mut Keyspace) -> GcPage {
+    fn collect_garbage(keyspace: &mut Keyspace) -> GcPageResult {
         let args = [InternalCommand::Gc.name(), b"", b"1000000"].map(Bytes::from_static);
-        GcPage::parse(&keyspace.run_args(&args)).expect("a page")
+        GcPageResult::parse(&keyspace.run_args(&args)).expect("a page")
     }
 
     #[test]
@@ -347,12 +347,12 @@ mod tests {
         let [l, one, k] = ["l", "1", "k"].map(Bytes::from);
         let mset = [name, l.clone(), one.clone(), k, gone.to_bytes()];
         let set = [Bytes::from("SET"), l, one];
-        let encode = |args: &[Bytes]| encode_command(Protocol::Resp2, Database::new(0), args);
+        let encode = |args: &[Bytes]| encode_command(RespVersion::Resp2, Database::new(0), args);
         let commands = vec![encode(&set), encode(&mset)];
         let reply = keyspace.run_args(&exec::arguments(&[], commands));
         assert!(reply.starts_with(b"-TRYAGAIN "), "{reply:?}");
         assert_eq!(keyspace.writes, 0);
-        let context = Context {
+        let context = EvalContext {
             now_ms: 1,
             uncertainty_ms: 0,
             latest_ms: 1,

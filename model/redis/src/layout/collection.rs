@@ -18,7 +18,7 @@
 //!   says so, which saves reading them in vain each time.
 
 use super::keys;
-use super::meta::{CollectionMeta, Encoding, NO_VERSION};
+use super::meta::{CollectionMeta, ObjectEncoding, NO_VERSION};
 use super::packed::{self, ElementOrder, PackedElements};
 use super::value::{ValueKind, ValueRecord};
 use crate::call::CommandCall;
@@ -346,7 +346,7 @@ impl Collection {
     fn order(&self, member: &[u8]) -> ElementOrder {
         match (self.meta.kind, self.meta.encoding) {
             (ValueKind::SortedSet, _) => ElementOrder::Scores,
-            (ValueKind::Set, Encoding::Integers) if parse_int(member).is_some() => {
+            (ValueKind::Set, ObjectEncoding::Integers) if parse_int(member).is_some() => {
                 ElementOrder::Integers
             }
             _ => ElementOrder::Arrival,
@@ -435,7 +435,7 @@ impl Collection {
     /// If `large`, notes that Redis would no longer store the collection as a `listpack`.
     pub fn grow_if(&mut self, large: bool) {
         if large {
-            self.meta.encoding = Encoding::Large;
+            self.meta.encoding = ObjectEncoding::Large;
         }
     }
 

@@ -40,7 +40,7 @@
 //!   ([`score_bytes`]), then the member.
 //! - `41` and above: numbers of members from one place to another; see [`rank`](super::rank).
 //! - `4f`: the mark of a value that is still arriving; see [`upload`](crate::internal::upload).
-//! - `50`: chunks of a large string; see [`text`](super::text).
+//! - `50`: chunks of a large string; see [`text`](super::strings).
 //! - `60` to `63`: entries, groups and producers of streams; see [`stream`](crate::types::stream).
 //! - `70`, `71`: when fields of hashes expire; see [`hash_expiry`](crate::types::hash::hash_expiry).
 //! - `80`: entries of suggestion dictionaries.

@@ -28,7 +28,7 @@ use bytes::Bytes;
 
 /// How Redis would have stored the collection: what `OBJECT ENCODING` answers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Encoding {
+pub(crate) enum ObjectEncoding {
     /// `listpack`.
     Small = 0,
     /// `hashtable`, `skiplist` or `quicklist`.
@@ -52,7 +52,7 @@ pub(crate) const NO_VERSION: u64 = 0;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct CollectionMeta {
     pub kind: ValueKind,
-    pub encoding: Encoding,
+    pub encoding: ObjectEncoding,
     pub expires_at_ms: Option<u64>,
     /// The version in the sub-keys of its elements. It was never used before under the same user
     /// key. [`NO_VERSION`] if the elements are in the key's metadata record.
@@ -80,8 +80,8 @@ impl CollectionMeta {
         CollectionMeta {
             kind,
             encoding: match kind {
-                ValueKind::Set => Encoding::Integers,
-                _ => Encoding::Small,
+                ValueKind::Set => ObjectEncoding::Integers,
+                _ => ObjectEncoding::Small,
             },
             expires_at_ms: None,
             version,
@@ -132,9 +132,9 @@ impl CollectionMeta {
             _ => {}
         }
         meta.encoding = match value.flags >> ENCODING_SHIFT & 3 {
-            0 => Encoding::Small,
-            1 => Encoding::Large,
-            2 => Encoding::Integers,
+            0 => ObjectEncoding::Small,
+            1 => ObjectEncoding::Large,
+            2 => ObjectEncoding::Integers,
             _ => return None,
         };
         meta.fractional = value.flags & FRACTIONAL != 0;
@@ -210,9 +210,9 @@ mod tests {
             Just(ValueKind::SortedSet)
         ];
         let encoding = prop_oneof![
-            Just(Encoding::Small),
-            Just(Encoding::Large),
-            Just(Encoding::Integers)
+            Just(ObjectEncoding::Small),
+            Just(ObjectEncoding::Large),
+            Just(ObjectEncoding::Integers)
         ];
         let numbers = (
             any::<u64>(),
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn layout_is_as_documented() {
         let mut meta = CollectionMeta::new(ValueKind::SortedSet, 0x0102);
-        (meta.encoding, meta.size, meta.salt, meta.height) = (Encoding::Large, 3, 4, 2);
+        (meta.encoding, meta.size, meta.salt, meta.height) = (ObjectEncoding::Large, 3, 4, 2);
         let number = |last: [u8; 2]| [[0; 6].as_slice(), &last].concat();
         let numbers = [number([1, 2]), number([0, 3]), number([0, 4])].concat();
         let record = |height: u8| [&[0x05, 0x02][..], &numbers, &[height]].concat();

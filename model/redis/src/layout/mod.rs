@@ -7,6 +7,6 @@ pub mod meta;
 pub mod packed;
 pub mod position;
 pub mod rank;
+pub mod strings;
 mod summary;
-pub mod text;
 pub mod value;

@@ -46,7 +46,7 @@ pub(crate) struct PackedElements {
 }
 
 /// A member or field with its value, and its place in the record.
-pub(crate) struct Element<'p> {
+pub(crate) struct PackedElement<'p> {
     pub member: &'p [u8],
     /// The field's value in a hash, the score's bits in a sorted set, empty in a set.
     pub value: &'p [u8],
@@ -74,7 +74,7 @@ impl PackedElements {
         }
     }
 
-    fn find(&self, member: &[u8]) -> Option<Element<'_>> {
+    fn find(&self, member: &[u8]) -> Option<PackedElement<'_>> {
         // Names often differ only in their last byte, and calling a comparison takes longer than looking at it.
         let is_it = |it: &[u8]| it.last() == member.last() && it == member;
         self.elements().find(|element| is_it(element.member))
@@ -186,9 +186,9 @@ pub(crate) struct PackedIter<'p> {
 }
 
 impl<'p> Iterator for PackedIter<'p> {
-    type Item = Element<'p>;
+    type Item = PackedElement<'p>;
 
-    fn next(&mut self) -> Option<Element<'p>> {
+    fn next(&mut self) -> Option<PackedElement<'p>> {
         if self.rest.is_empty() {
             return None;
         }
@@ -200,7 +200,7 @@ impl<'p> Iterator for PackedIter<'p> {
             _ => &[],
         };
         let at = start..self.end - self.rest.len();
-        Some(Element { member, value, at })
+        Some(PackedElement { member, value, at })
     }
 }
 

@@ -30,7 +30,7 @@
 
 use super::collection::Collection;
 use super::keys::{self, COUNTS, LEVELS, SCORES};
-use super::packed::Element;
+use super::packed::PackedElement;
 use crate::continue_if;
 use crate::types::zset;
 use bytes::Bytes;
@@ -173,7 +173,8 @@ fn sum_between(set: &Collection, view: &dyn View, level: u8, from: &[u8], to: &[
 /// How many members stand before a place.
 pub(crate) fn rank_of(set: &Collection, view: &dyn View, place: &[u8]) -> u64 {
     if let Some(elements) = set.packed() {
-        let is_before = |e: &Element<'_>| is_before(zset::score_from(e.value), e.member, place);
+        let is_before =
+            |e: &PackedElement<'_>| is_before(zset::score_from(e.value), e.member, place);
         return elements.elements().take_while(is_before).count() as u64;
     }
     let mut rank = 0;

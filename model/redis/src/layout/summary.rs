@@ -3,14 +3,14 @@
 use super::collection::position_bytes;
 use super::keys::{self, VERSION_BYTES};
 use super::meta::CollectionMeta;
-use super::text::LargeStringMeta;
+use super::strings::LargeStringMeta;
 use super::value::{ValueKind, ValueRecord};
 use crate::internal::gc;
 use crate::RedisModel;
 use rangekv_model::eval::View;
-use rangekv_model::statistics::{ElementExtent, RecordCounts, RecordModel, RecordSummary};
+use rangekv_model::statistics::{ElementExtent, RecordCounts, RecordSummarizer, RecordSummary};
 
-impl RecordModel for RedisModel {
+impl RecordSummarizer for RedisModel {
     fn summarize(&self, key: &[u8], record: &[u8]) -> RecordSummary {
         let mut summary = match keys::user_key_prefix(key).map(|own| &key[own.len()..]) {
             None => RecordSummary::default(),

@@ -6,7 +6,7 @@
 //!
 //! - Type:
 //!   - `01`: string; the payload is the string.
-//!   - `21`: string in chunks, which are records of their own; see [`text`](super::text).
+//!   - `21`: string in chunks, which are records of their own; see [`text`](super::strings).
 //!   - `02` hash, `03` list, `04` set, `05` sorted set: the payload is in [`meta`](super::meta), and the
 //!     elements are records of their own.
 //!   - `06` stream: the payload is in [`stream`](crate::types::stream).

@@ -4,13 +4,13 @@
 //! consumers, consumers without pending entries, and when and how often a pending entry was delivered. The order of the
 //! members of a JSON object is left out, too: Redis may change it when it removes one.
 
-use super::file::Chunk;
-use super::ValueContent;
+use super::file::RdbValueChunk;
+use super::RdbValue;
 use sha1::{Digest as _, Sha1};
 
 /// A digest of a value's content that does not depend on the server that wrote the value.
 #[derive(Default)]
-pub struct Digest {
+pub struct ValueDigest {
     /// Of the elements that have an order.
     ordered: Sha1,
     /// The sum of the hashes of the others.
@@ -29,40 +29,40 @@ fn add_parts<'a>(hash: &mut Sha1, parts: impl IntoIterator<Item = &'a [u8]>) {
     }
 }
 
-impl Digest {
+impl ValueDigest {
     /// The digest of a library's text.
     pub fn of_text(text: &[u8]) -> u128 {
         number(Sha1::new_with_prefix(text))
     }
 
     /// Adds the next chunk of the value. Fields that have expired at `now_ms` don't count.
-    pub fn add(&mut self, chunk: &Chunk, now_ms: u64) {
+    pub fn add(&mut self, chunk: &RdbValueChunk, now_ms: u64) {
         match &chunk.content {
-            ValueContent::String(bytes) => {
+            RdbValue::String(bytes) => {
                 self.has_elements = true;
                 self.ordered.update(bytes);
             }
-            ValueContent::List(elements) => self.add_ordered(elements.iter().map(|it| &it[..])),
-            ValueContent::Set(members) => members.iter().for_each(|it| self.add_unordered(&[it])),
-            ValueContent::Hash(fields) => {
+            RdbValue::List(elements) => self.add_ordered(elements.iter().map(|it| &it[..])),
+            RdbValue::Set(members) => members.iter().for_each(|it| self.add_unordered(&[it])),
+            RdbValue::Hash(fields) => {
                 for field in fields.iter().filter(|field| field.is_live(now_ms)) {
                     let expiry = field.expiry_ms.unwrap_or(0).to_le_bytes();
                     self.add_unordered(&[&field.name, &field.value, &expiry]);
                 }
             }
-            ValueContent::SortedSet(members) => {
+            RdbValue::SortedSet(members) => {
                 for (member, score) in members {
                     // A small sorted set of Redis turns -0 into 0.
                     self.add_unordered(&[member, &(score + 0.0).to_le_bytes()]);
                 }
             }
-            ValueContent::Suggestions(all) => {
+            RdbValue::Suggestions(all) => {
                 for it in all {
                     self.add_unordered(&[&it.text, &it.score.to_le_bytes(), &it.payload]);
                 }
             }
-            ValueContent::Stream(saved) => saved.add_to(self),
-            ValueContent::Json(text) => {
+            RdbValue::Stream(saved) => saved.add_to(self),
+            RdbValue::Json(text) => {
                 let sorted = crate::types::json::parse(text).map(|mut document| {
                     document.sort_all_objects();
                     document.to_string()

@@ -9,11 +9,13 @@
 //! F7 | module | data of the module
 //! ```
 //!
-//! Invariant (nothing-skipped): each entry that holds data becomes an [`Entry`], or else the reading fails. Entries come before the
+//! Invariant (nothing-skipped): each entry that holds data becomes an [`RdbEntry`], or else the reading fails. Entries come before the
 //! checksum is known, so nobody may rely on them until [`read`] has succeeded.
 
 use super::write::{version_of, RdbOutput};
-use super::{checksum, kind, module, Dialect, Reader, ValueContent, Writer, BAD, VALKEY_VERSION};
+use super::{
+    checksum, kind, module, RdbDialect, RdbReader, RdbValue, RdbWriter, BAD, VALKEY_VERSION,
+};
 use crate::error::CommandError;
 use crate::functions;
 use crate::layout::keys;
@@ -48,9 +50,9 @@ const VERSION_MIN: u16 = 9;
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A part of a file.
-pub enum Entry {
+pub enum RdbEntry {
     /// A chunk of a value. The chunks of a key follow each other.
-    Chunk(Chunk),
+    Chunk(RdbValueChunk),
     /// The text of a library of functions.
     Library(Bytes),
     /// The database that is selected where the replication stream goes on behind this file.
@@ -83,7 +85,7 @@ impl std::fmt::Display for DatabaseKey {
 }
 
 /// Some elements of a value, or some bytes of a string.
-pub struct Chunk {
+pub struct RdbValueChunk {
     /// The value's key.
     pub name: DatabaseKey,
     /// When the key expires, ms since the Unix epoch.
@@ -92,10 +94,10 @@ pub struct Chunk {
     pub is_first: bool,
     /// It ends the value.
     pub is_last: bool,
-    pub(crate) content: ValueContent,
+    pub(crate) content: RdbValue,
 }
 
-impl Chunk {
+impl RdbValueChunk {
     /// What `TYPE` answers for its key.
     pub fn type_name(&self) -> &'static str {
         self.content.kind().name()
@@ -108,16 +110,16 @@ pub enum RdbFileError {
     /// The bytes can't be had, or can't be passed on.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// The bytes are damaged, or the data is beyond RangeKV or the [`Dialect`].
+    /// The bytes are damaged, or the data is beyond RangeKV or the [`RdbDialect`].
     #[error("{0}")]
     Data(String),
 }
 
 /// Takes the next entry. An error ends the reading.
-pub type EntrySink<'a, E> = &'a mut dyn FnMut(Entry) -> Result<(), E>;
+pub type EntrySink<'a, E> = &'a mut dyn FnMut(RdbEntry) -> Result<(), E>;
 
-struct Parser<'a, 't, E> {
-    reader: Reader<'a>,
+struct RdbFileParser<'a, 't, E> {
+    reader: RdbReader<'a>,
     is_of_valkey: bool,
     take: EntrySink<'t, E>,
     /// The error of `take`.
@@ -128,7 +130,7 @@ struct Parser<'a, 't, E> {
 
 /// Reads a whole file.
 pub fn read<E: From<RdbFileError>>(source: &mut dyn Read, take: EntrySink<'_, E>) -> Result<(), E> {
-    let mut parser = Parser::new(source, false, take);
+    let mut parser = RdbFileParser::new(source, false, take);
     let parsed = parser.file();
     parser.end(parsed)
 }
@@ -140,7 +142,7 @@ pub fn read_payload<E: From<RdbFileError>>(
     is_of_valkey: bool,
     take: EntrySink<'_, E>,
 ) -> Result<(), E> {
-    let mut parser = Parser::new(source, is_of_valkey, take);
+    let mut parser = RdbFileParser::new(source, is_of_valkey, take);
     let parsed = parser.reader.byte().and_then(|kind| {
         parser.value(kind, name, expires_at_ms)?;
         parser.reader.take(2)?;
@@ -149,10 +151,10 @@ pub fn read_payload<E: From<RdbFileError>>(
     parser.end(parsed)
 }
 
-impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
+impl<'a, 't, E: From<RdbFileError>> RdbFileParser<'a, 't, E> {
     fn new(source: &'a mut dyn Read, is_of_valkey: bool, take: EntrySink<'t, E>) -> Self {
-        Parser {
-            reader: Reader::of_file(source),
+        RdbFileParser {
+            reader: RdbReader::of_file(source),
             is_of_valkey,
             take,
             refusal: None,
@@ -186,7 +188,7 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
         Err(RdbFileError::Data(format!("{why} (at byte {offset}{place})")).into())
     }
 
-    fn emit(&mut self, entry: Entry) -> RdbResult<()> {
+    fn emit(&mut self, entry: RdbEntry) -> RdbResult<()> {
         self.refusal = (self.take)(entry).err();
         self.refusal.is_none().then_some(()).ok_or(BAD)
     }
@@ -249,17 +251,17 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
                     let (name, value) = (reader.text()?, reader.text()?);
                     let db = parse_int(&value).and_then(|db| u64::try_from(db).ok());
                     if let Some(db) = db.filter(|_| name == "repl-stream-db") {
-                        self.emit(Entry::StreamDatabase(db))?;
+                        self.emit(RdbEntry::StreamDatabase(db))?;
                     }
                 }
                 kind::LIBRARY => {
                     let code = reader.text()?;
-                    self.emit(Entry::Library(code))?;
+                    self.emit(RdbEntry::Library(code))?;
                 }
                 MODULE_DATA => {
                     if let Some(id) = module::pass_keyless(reader, CHUNK_BYTES)? {
                         let what = format!("data of the module {id}");
-                        self.emit(Entry::Unsupported { key: None, what })?;
+                        self.emit(RdbEntry::Unsupported { key: None, what })?;
                     }
                 }
                 0xF0.. => {
@@ -279,7 +281,7 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
         self.last = Some((name.clone(), true));
         let chunk = |content, is_first, is_last| {
             let name = name.clone();
-            Entry::Chunk(Chunk {
+            RdbEntry::Chunk(RdbValueChunk {
                 name,
                 expires_at_ms,
                 is_first,
@@ -304,7 +306,7 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
         };
         let last = if let Some(what) = unsupported {
             let key = Some(name.clone());
-            Some(Entry::Unsupported { key, what })
+            Some(RdbEntry::Unsupported { key, what })
         } else {
             // A chunk waits until it is known whether another one follows.
             let (mut held, mut is_first) = (None, true);
@@ -349,7 +351,7 @@ impl<'a, 't, E: From<RdbFileError>> Parser<'a, 't, E> {
 
 /// A summary of a written file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FileSummary {
+pub struct RdbFileSummary {
     /// Keys of all databases.
     pub keys: u64,
     /// Libraries of functions.
@@ -363,7 +365,7 @@ pub struct ExportSelection<'a> {
     /// The records, in the separate layout. It must allow reads while it is scanned.
     pub view: &'a dyn View,
     /// Who must be able to read the file.
-    pub dialect: Dialect,
+    pub dialect: RdbDialect,
     /// Keys that have expired at this time are left out, ms since the Unix epoch.
     pub now_ms: u64,
     /// Hears the number of keys so far, and the slot that is reached in the present database.
@@ -382,7 +384,7 @@ fn header(version: u16) -> String {
 pub fn write(
     selection: &ExportSelection<'_>,
     sink: Box<dyn Write>,
-) -> Result<FileSummary, RdbFileError> {
+) -> Result<RdbFileSummary, RdbFileError> {
     write_keys(selection, None, sink)
 }
 
@@ -391,13 +393,13 @@ pub fn write_keys(
     selection: &ExportSelection<'_>,
     only: Option<&[Bytes]>,
     sink: Box<dyn Write>,
-) -> Result<FileSummary, RdbFileError> {
+) -> Result<RdbFileSummary, RdbFileError> {
     let ExportSelection { view, dialect, .. } = *selection;
-    let mut file = FileWriter {
+    let mut file = RdbFileWriter {
         selection,
-        out: Writer::default(),
+        out: RdbWriter::default(),
         db: None,
-        written: FileSummary::default(),
+        written: RdbFileSummary::default(),
     };
     file.written.version = VERSION_MIN;
     (file.out.dialect, file.out.now_ms) = (dialect, selection.now_ms);
@@ -445,19 +447,19 @@ pub fn write_keys(
     Ok(file.written)
 }
 
-struct FileWriter<'a> {
+struct RdbFileWriter<'a> {
     selection: &'a ExportSelection<'a>,
-    out: Writer,
+    out: RdbWriter,
     /// The database that is selected.
     db: Option<u8>,
-    written: FileSummary,
+    written: RdbFileSummary,
 }
 
 fn unreadable(what: &dyn std::fmt::Display) -> RdbFileError {
     RdbFileError::Data(format!("{what} was written by a later version of RangeKV"))
 }
 
-impl FileWriter<'_> {
+impl RdbFileWriter<'_> {
     /// Writes the value whose metadata record this is.
     fn key(&mut self, key: &[u8], record: &[u8]) -> Result<(), RdbFileError> {
         let key = Bytes::copy_from_slice(key);
@@ -495,7 +497,7 @@ impl FileWriter<'_> {
         let version = version_of(kind);
         self.written.version = self.written.version.max(version);
         let needed = match version {
-            _ if kind == kind::MODULE && self.selection.dialect != Dialect::Redis8_8 => {
+            _ if kind == kind::MODULE && self.selection.dialect != RdbDialect::Redis8_8 => {
                 "is a JSON document or a suggestion dictionary, which needs Redis 8"
             }
             _ if self.selection.dialect.reads(version) => return Ok(()),
@@ -507,7 +509,7 @@ impl FileWriter<'_> {
     }
 }
 
-/// Gives a file the [version](FileSummary::version) that it needs, so that older servers read it. This reads the file once.
+/// Gives a file the [version](RdbFileSummary::version) that it needs, so that older servers read it. This reads the file once.
 pub fn lower_version(file: &mut (impl Read + Write + Seek), version: u16) -> io::Result<()> {
     let mut left = file.seek(SeekFrom::End(-8))?;
     file.rewind()?;

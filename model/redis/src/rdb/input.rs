@@ -1,4 +1,4 @@
-//! The bytes of a file that a [`Reader`](super::Reader) has yet to get, and the checksum of those that it has taken.
+//! The bytes of a file that a [`Reader`](super::RdbReader) has yet to get, and the checksum of those that it has taken.
 
 use super::checksum;
 use bytes::Bytes;

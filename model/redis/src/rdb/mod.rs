@@ -19,11 +19,11 @@
 //! [`BUDGET_BYTES`](read::BUDGET_BYTES) beyond its own length.
 
 mod checksum;
-mod compact;
 pub mod digest;
-pub(crate) mod expiries;
+pub(crate) mod field_ttls;
 pub mod file;
 mod input;
+mod listpack;
 mod lzf;
 pub(crate) mod module;
 mod read;
@@ -31,10 +31,10 @@ mod write;
 
 use super::error::CommandError;
 use bytes::Bytes;
-pub(crate) use compact::Listpack;
-pub(crate) use read::{ContentSink, RdbResult, Reader, ValueContent, BAD};
-pub use write::Dialect;
-pub(crate) use write::Writer;
+pub(crate) use listpack::Listpack;
+pub(crate) use read::{ContentSink, RdbReader, RdbResult, RdbValue, BAD};
+pub use write::RdbDialect;
+pub(crate) use write::RdbWriter;
 
 /// Valkey counts its versions from here on, since Valkey 9. Above 21, its types are not those of Redis.
 const VALKEY_VERSION: u16 = 80;
@@ -56,17 +56,17 @@ pub(crate) mod kind {
 
 /// A field of a hash.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Field {
+pub(crate) struct HashField {
     pub name: Bytes,
     pub value: Bytes,
     /// When it expires, in milliseconds since the Unix epoch; below 2^63.
     pub expiry_ms: Option<u64>,
 }
 
-impl Field {
+impl HashField {
     /// A field without an expiry time.
-    fn lasting([name, value]: [Bytes; 2]) -> Field {
-        Field {
+    fn lasting([name, value]: [Bytes; 2]) -> HashField {
+        HashField {
             name,
             value,
             expiry_ms: None,
@@ -95,9 +95,9 @@ pub(crate) fn check(payload: &Bytes) -> Result<(Bytes, u16), CommandError> {
 pub(crate) fn value(
     payload: &Bytes,
     spend: read::WorkCallback<'_>,
-) -> Result<ValueContent, CommandError> {
+) -> Result<RdbValue, CommandError> {
     let (payload, version) = check(payload)?;
-    let mut reader = Reader::new(payload, spend);
+    let mut reader = RdbReader::new(payload, spend);
     let (kind, mut whole) = (reader.byte()?, None);
     reader.value(kind, version >= VALKEY_VERSION, &mut |content| {
         whole = Some(content);

@@ -9,7 +9,7 @@
 //! A dictionary is a count, and for each entry a text, a score and a payload. In encoding 2, a number follows each entry.
 //! Its strings end with a zero byte.
 
-use super::{kind, ContentSink, Reader, ValueContent, Writer, BAD};
+use super::{kind, ContentSink, RdbReader, RdbValue, RdbWriter, BAD};
 use crate::error::CommandError;
 use crate::rdb::RdbResult;
 use bytes::Bytes;
@@ -74,7 +74,7 @@ impl std::fmt::Display for ModuleId {
     }
 }
 
-fn begin(name: &str, encoding: u64, out: &mut Writer) {
+fn begin(name: &str, encoding: u64, out: &mut RdbWriter) {
     let bits = |letter| LETTERS.iter().take_while(|it| **it != letter).count() as u64;
     let name = name
         .bytes()
@@ -84,20 +84,24 @@ fn begin(name: &str, encoding: u64, out: &mut Writer) {
 }
 
 /// Writes a document in encoding 3.
-pub(crate) fn write_document(text: &[u8], out: &mut Writer) {
+pub(crate) fn write_document(text: &[u8], out: &mut RdbWriter) {
     begin(JSON, 3, out);
     out.number(STRING).text(text).number(END);
 }
 
 /// Writes a dictionary in encoding 1. `entries` calls [`write_suggestion`] `count` times.
-pub(crate) fn write_dictionary(count: u64, out: &mut Writer, entries: impl FnOnce(&mut Writer)) {
+pub(crate) fn write_dictionary(
+    count: u64,
+    out: &mut RdbWriter,
+    entries: impl FnOnce(&mut RdbWriter),
+) {
     begin(DICTIONARY, 1, out);
     entries(out.number(UNSIGNED).number(count));
     out.number(END);
 }
 
-pub(crate) fn write_suggestion(text: &[u8], score: f32, payload: &[u8], out: &mut Writer) {
-    let string = |out: &mut Writer, bytes: &[u8]| {
+pub(crate) fn write_suggestion(text: &[u8], score: f32, payload: &[u8], out: &mut RdbWriter) {
+    let string = |out: &mut RdbWriter, bytes: &[u8]| {
         out.number(STRING).length(bytes.len() + 1);
         out.raw(bytes).byte(0);
     };
@@ -107,16 +111,20 @@ pub(crate) fn write_suggestion(text: &[u8], score: f32, payload: &[u8], out: &mu
 }
 
 /// Reads a value behind its id.
-pub(super) fn read(id: ModuleId, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
+pub(super) fn read(
+    id: ModuleId,
+    reader: &mut RdbReader<'_>,
+    emit: ContentSink<'_>,
+) -> RdbResult<()> {
     if !id.is_supported() {
         return Err(UNSUPPORTED);
     }
     if id.name() == JSON {
         let text = tagged(reader, STRING)?.text()?;
         pass(reader, None)?;
-        return emit(ValueContent::Json(text));
+        return emit(RdbValue::Json(text));
     }
-    tagged(reader, UNSIGNED)?.parts((ValueContent::Suggestions, emit), |reader, all| {
+    tagged(reader, UNSIGNED)?.parts((RdbValue::Suggestions, emit), |reader, all| {
         all.push(Suggestion {
             text: terminated(reader)?,
             score: tagged(reader, DOUBLE)?.score(true)? as f32,
@@ -131,19 +139,19 @@ pub(super) fn read(id: ModuleId, reader: &mut Reader<'_>, emit: ContentSink<'_>)
 }
 
 /// The reader behind the next tag, which must be `tag`.
-fn tagged<'r, 'a>(reader: &'r mut Reader<'a>, tag: u64) -> RdbResult<&'r mut Reader<'a>> {
+fn tagged<'r, 'a>(reader: &'r mut RdbReader<'a>, tag: u64) -> RdbResult<&'r mut RdbReader<'a>> {
     (reader.number()? == tag).then_some(reader).ok_or(BAD)
 }
 
 /// A string without the zero byte at its end.
-fn terminated(reader: &mut Reader<'_>) -> RdbResult<Bytes> {
+fn terminated(reader: &mut RdbReader<'_>) -> RdbResult<Bytes> {
     let string = tagged(reader, STRING)?.element()?;
     Ok(string.slice(..string.len().checked_sub(1).ok_or(BAD)?))
 }
 
 /// Passes over data that belongs to no key. Returns its module, unless the data only says that there are no indexes.
 pub(super) fn pass_keyless(
-    reader: &mut Reader<'_>,
+    reader: &mut RdbReader<'_>,
     chunk_bytes: usize,
 ) -> RdbResult<Option<ModuleId>> {
     let id = ModuleId(reader.number()?);
@@ -158,7 +166,7 @@ pub(super) fn pass_keyless(
 
 /// Passes over the rest of a module's data. Returns whether it has nothing but zeros. In a file, each string is read in
 /// chunks of `chunk_bytes`.
-pub(super) fn pass(reader: &mut Reader<'_>, chunk_bytes: Option<usize>) -> RdbResult<bool> {
+pub(super) fn pass(reader: &mut RdbReader<'_>, chunk_bytes: Option<usize>) -> RdbResult<bool> {
     let mut is_empty = true;
     loop {
         if let Some(bytes) = chunk_bytes {

@@ -1,9 +1,9 @@
 //! Reads values in all forms that Redis has written since its first version.
 //!
-//! A value comes in *chunks*. Each is a [`ValueContent`] with some of its elements, or of a string's bytes. A payload is one chunk.
+//! A value comes in *chunks*. Each is a [`RdbValue`] with some of its elements, or of a string's bytes. A payload is one chunk.
 
 use super::input::RdbInput;
-use super::{compact, expiries, lzf, module, Field};
+use super::{field_ttls, listpack, lzf, module, HashField};
 use crate::error::CommandError;
 use crate::float;
 use crate::layout::value::ValueKind;
@@ -12,40 +12,38 @@ use bytes::{Buf, Bytes};
 
 /// A value that was read, or a chunk of one.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum ValueContent {
+pub(crate) enum RdbValue {
     String(Bytes),
     List(Vec<Bytes>),
     Set(Vec<Bytes>),
-    Hash(Vec<Field>),
+    Hash(Vec<HashField>),
     SortedSet(Vec<(Bytes, f64)>),
-    Stream(stream::SavedStream),
+    Stream(stream::RdbStream),
     /// The text of a whole document, not yet checked.
     Json(Bytes),
     Suggestions(Vec<module::Suggestion>),
 }
 
-impl ValueContent {
+impl RdbValue {
     /// The kind of value that holds it.
     pub fn kind(&self) -> ValueKind {
         match self {
-            ValueContent::String(_) => ValueKind::String,
-            ValueContent::List(_) => ValueKind::List,
-            ValueContent::Set(_) => ValueKind::Set,
-            ValueContent::Hash(_) => ValueKind::Hash,
-            ValueContent::SortedSet(_) => ValueKind::SortedSet,
-            ValueContent::Stream(_) => ValueKind::Stream,
-            ValueContent::Json(_) => ValueKind::Json,
-            ValueContent::Suggestions(_) => ValueKind::Suggestions,
+            RdbValue::String(_) => ValueKind::String,
+            RdbValue::List(_) => ValueKind::List,
+            RdbValue::Set(_) => ValueKind::Set,
+            RdbValue::Hash(_) => ValueKind::Hash,
+            RdbValue::SortedSet(_) => ValueKind::SortedSet,
+            RdbValue::Stream(_) => ValueKind::Stream,
+            RdbValue::Json(_) => ValueKind::Json,
+            RdbValue::Suggestions(_) => ValueKind::Suggestions,
         }
     }
 
     pub(super) fn emit_unless_empty(self, emit: ContentSink<'_>) -> RdbResult<()> {
         match &self {
-            ValueContent::List(elements) | ValueContent::Set(elements) if elements.is_empty() => {
-                Ok(())
-            }
-            ValueContent::Hash(fields) if fields.is_empty() => Ok(()),
-            ValueContent::SortedSet(members) if members.is_empty() => Ok(()),
+            RdbValue::List(elements) | RdbValue::Set(elements) if elements.is_empty() => Ok(()),
+            RdbValue::Hash(fields) if fields.is_empty() => Ok(()),
+            RdbValue::SortedSet(members) if members.is_empty() => Ok(()),
             _ => emit(self),
         }
     }
@@ -53,14 +51,11 @@ impl ValueContent {
     /// Sorts what has no order, and drops what has expired at `now_ms`. Equal values then have equal contents.
     pub fn normalize(&mut self, now_ms: u64) {
         match self {
-            ValueContent::String(_)
-            | ValueContent::List(_)
-            | ValueContent::Stream(_)
-            | ValueContent::Json(_) => {}
-            ValueContent::Set(members) => members.sort_unstable(),
-            ValueContent::Suggestions(all) => all.sort_unstable_by(|a, b| a.text.cmp(&b.text)),
-            ValueContent::SortedSet(members) => members.sort_unstable_by(|a, b| a.0.cmp(&b.0)),
-            ValueContent::Hash(fields) => {
+            RdbValue::String(_) | RdbValue::List(_) | RdbValue::Stream(_) | RdbValue::Json(_) => {}
+            RdbValue::Set(members) => members.sort_unstable(),
+            RdbValue::Suggestions(all) => all.sort_unstable_by(|a, b| a.text.cmp(&b.text)),
+            RdbValue::SortedSet(members) => members.sort_unstable_by(|a, b| a.0.cmp(&b.0)),
+            RdbValue::Hash(fields) => {
                 fields.retain(|field| field.is_live(now_ms));
                 fields.sort_unstable();
             }
@@ -91,7 +86,7 @@ const ELEMENT_BYTES: usize = 40;
 const TEXT_BYTES_MAX: usize = 64 << 20;
 
 /// Takes the next chunk of a value. An error ends the reading.
-pub(crate) type ContentSink<'a> = &'a mut dyn FnMut(ValueContent) -> RdbResult<()>;
+pub(crate) type ContentSink<'a> = &'a mut dyn FnMut(RdbValue) -> RdbResult<()>;
 
 /// Called with a number of bytes before they are worked on.
 pub(crate) type WorkCallback<'a> = &'a dyn Fn(usize);
@@ -123,7 +118,7 @@ impl ElementBuffer<'_> {
 }
 
 /// A reader of the rest of a payload or a file.
-pub(crate) struct Reader<'a> {
+pub(crate) struct RdbReader<'a> {
     pub(super) rest: Bytes,
     /// The bytes behind `rest`.
     pub(super) input: Option<RdbInput<'a>>,
@@ -136,12 +131,12 @@ pub(crate) struct Reader<'a> {
 const COMPRESSED: u8 = 3;
 
 /// A length, or the kind of a string that does not begin with its length.
-enum LengthPrefix {
+enum RdbLengthPrefix {
     Length(u64),
     Special(u8),
 }
 
-impl<'a> Reader<'a> {
+impl<'a> RdbReader<'a> {
     /// Reads a payload without its footer.
     pub fn new(payload: Bytes, spend: WorkCallback<'a>) -> Self {
         let elements = ElementBuffer {
@@ -150,7 +145,7 @@ impl<'a> Reader<'a> {
             chunk_bytes: usize::MAX,
             spend,
         };
-        Reader {
+        RdbReader {
             rest: payload,
             input: None,
             chunk_bytes: usize::MAX,
@@ -160,9 +155,9 @@ impl<'a> Reader<'a> {
 
     /// Reads a file.
     pub(super) fn of_file(source: &'a mut dyn std::io::Read) -> Self {
-        Reader {
+        RdbReader {
             input: Some(RdbInput::new(source)),
-            ..Reader::new(Bytes::new(), &|_| {})
+            ..RdbReader::new(Bytes::new(), &|_| {})
         }
     }
 
@@ -208,21 +203,21 @@ impl<'a> Reader<'a> {
         Ok(self.take(1)?[0])
     }
 
-    fn prefix(&mut self) -> RdbResult<LengthPrefix> {
+    fn prefix(&mut self) -> RdbResult<RdbLengthPrefix> {
         let first = self.byte()?;
         let low = first & 0x3F;
         let more = match (first >> 6, low) {
-            (0, _) => return Ok(LengthPrefix::Length(u64::from(low))),
+            (0, _) => return Ok(RdbLengthPrefix::Length(u64::from(low))),
             (1, _) => {
                 let length = u64::from(low) << 8 | u64::from(self.byte()?);
-                return Ok(LengthPrefix::Length(length));
+                return Ok(RdbLengthPrefix::Length(length));
             }
             (2, 0) => 4,
             (2, 1) => 8,
-            (3, _) => return Ok(LengthPrefix::Special(low)),
+            (3, _) => return Ok(RdbLengthPrefix::Special(low)),
             _ => return Err(BAD),
         };
-        Ok(LengthPrefix::Length(self.take(more)?.get_uint(more)))
+        Ok(RdbLengthPrefix::Length(self.take(more)?.get_uint(more)))
     }
 
     pub fn length(&mut self) -> RdbResult<usize> {
@@ -232,8 +227,8 @@ impl<'a> Reader<'a> {
     /// A number that may have 64 bits.
     pub fn number(&mut self) -> RdbResult<u64> {
         match self.prefix()? {
-            LengthPrefix::Length(length) => Ok(length),
-            LengthPrefix::Special(_) => Err(BAD),
+            RdbLengthPrefix::Length(length) => Ok(length),
+            RdbLengthPrefix::Special(_) => Err(BAD),
         }
     }
 
@@ -249,7 +244,7 @@ impl<'a> Reader<'a> {
 
     /// The elements of a `listpack`.
     pub fn listpack(&mut self) -> RdbResult<Vec<Bytes>> {
-        self.all_of(compact::listpack)
+        self.all_of(listpack::listpack)
     }
 
     pub fn text(&mut self) -> RdbResult<Bytes> {
@@ -257,18 +252,18 @@ impl<'a> Reader<'a> {
         self.text_after(prefix)
     }
 
-    fn text_after(&mut self, prefix: LengthPrefix) -> RdbResult<Bytes> {
+    fn text_after(&mut self, prefix: RdbLengthPrefix) -> RdbResult<Bytes> {
         match prefix {
-            LengthPrefix::Length(length) => self.take(usize::try_from(length).map_err(|_| BAD)?),
-            LengthPrefix::Special(COMPRESSED) => {
+            RdbLengthPrefix::Length(length) => self.take(usize::try_from(length).map_err(|_| BAD)?),
+            RdbLengthPrefix::Special(COMPRESSED) => {
                 let (from, to) = (self.length()?, self.length()?);
                 self.decompress(from, to)
             }
-            LengthPrefix::Special(width @ 0..3) => {
+            RdbLengthPrefix::Special(width @ 0..3) => {
                 let number = self.take(1 << width)?.get_int_le(1 << width);
                 Ok(number.to_string().into())
             }
-            LengthPrefix::Special(_) => Err(BAD),
+            RdbLengthPrefix::Special(_) => Err(BAD),
         }
     }
 
@@ -281,19 +276,19 @@ impl<'a> Reader<'a> {
     /// A string of any length.
     fn string(&mut self, emit: ContentSink<'_>) -> RdbResult<()> {
         match self.prefix()? {
-            LengthPrefix::Length(mut left) if left > self.chunk_bytes as u64 => {
+            RdbLengthPrefix::Length(mut left) if left > self.chunk_bytes as u64 => {
                 while left > 0 {
                     let chunk = self.take(left.min(self.chunk_bytes as u64) as usize)?;
                     left -= chunk.len() as u64;
-                    emit(ValueContent::String(chunk))?;
+                    emit(RdbValue::String(chunk))?;
                 }
                 Ok(())
             }
-            LengthPrefix::Special(COMPRESSED) => match (self.length()?, self.length()?) {
+            RdbLengthPrefix::Special(COMPRESSED) => match (self.length()?, self.length()?) {
                 (from, to) if to > self.chunk_bytes => self.decompress_in_chunks(from, to, emit),
-                (from, to) => emit(ValueContent::String(self.decompress(from, to)?)),
+                (from, to) => emit(RdbValue::String(self.decompress(from, to)?)),
             },
-            prefix => emit(ValueContent::String(self.text_after(prefix)?)),
+            prefix => emit(RdbValue::String(self.text_after(prefix)?)),
         }
     }
 
@@ -319,19 +314,19 @@ impl<'a> Reader<'a> {
                 let later = output.split_off(self.chunk_bytes);
                 let chunk = std::mem::replace(&mut output, later);
                 to = to.checked_sub(chunk.len()).ok_or(BAD)?;
-                emit(ValueContent::String(chunk.into()))?;
+                emit(RdbValue::String(chunk.into()))?;
             }
         }
         if output.len() != to {
             return Err(BAD);
         }
-        emit(ValueContent::String(output.into()))
+        emit(RdbValue::String(output.into()))
     }
 
     /// A number, and so many parts of a collection. `part` reads one of them, and adds its elements.
     pub(super) fn parts<T>(
         &mut self,
-        (content, emit): (fn(Vec<T>) -> ValueContent, ContentSink<'_>),
+        (content, emit): (fn(Vec<T>) -> RdbValue, ContentSink<'_>),
         mut part: impl FnMut(&mut Self, &mut Vec<T>) -> RdbResult<()>,
     ) -> RdbResult<()> {
         let mut elements = Vec::new();
@@ -368,37 +363,37 @@ impl<'a> Reader<'a> {
     ) -> RdbResult<()> {
         let element = |this: &mut Self, all: &mut Vec<Bytes>| this.element().map(|it| all.push(it));
         let whole = match kind {
-            expiries::KIND_VALKEY if is_of_valkey => return expiries::read_valkey(self, emit),
+            field_ttls::KIND_VALKEY if is_of_valkey => return field_ttls::read_valkey(self, emit),
             22.. if is_of_valkey => return Err(UNKNOWN),
             0 => return self.string(emit),
-            1 => return self.parts((ValueContent::List, emit), element),
-            2 => return self.parts((ValueContent::Set, emit), element),
+            1 => return self.parts((RdbValue::List, emit), element),
+            2 => return self.parts((RdbValue::Set, emit), element),
             3 | 5 => {
                 let member = |this: &mut Self, all: &mut Vec<_>| {
                     all.push((this.element()?, this.score(kind == 5)?));
                     Ok(())
                 };
-                return self.parts((ValueContent::SortedSet, emit), member);
+                return self.parts((RdbValue::SortedSet, emit), member);
             }
             4 => {
                 let field = |this: &mut Self, all: &mut Vec<_>| {
-                    all.push(Field::lasting([this.element()?, this.element()?]));
+                    all.push(HashField::lasting([this.element()?, this.element()?]));
                     Ok(())
                 };
-                return self.parts((ValueContent::Hash, emit), field);
+                return self.parts((RdbValue::Hash, emit), field);
             }
             6 => return Err(module::UNSUPPORTED),
             7 => return module::read(module::ModuleId(self.number()?), self, emit),
-            9 => hash_of(&self.all_of(compact::zipmap)?)?,
-            10 => ValueContent::List(self.all_of(compact::ziplist)?),
-            11 => ValueContent::Set(self.all_of(compact::intset)?),
-            12 => sorted_set_of(&self.all_of(compact::ziplist)?)?,
-            13 => hash_of(&self.all_of(compact::ziplist)?)?,
+            9 => hash_of(&self.all_of(listpack::zipmap)?)?,
+            10 => RdbValue::List(self.all_of(listpack::ziplist)?),
+            11 => RdbValue::Set(self.all_of(listpack::intset)?),
+            12 => sorted_set_of(&self.all_of(listpack::ziplist)?)?,
+            13 => hash_of(&self.all_of(listpack::ziplist)?)?,
             14 => {
                 let node = |this: &mut Self, all: &mut Vec<_>| {
-                    this.all_of(compact::ziplist).map(|it| all.extend(it))
+                    this.all_of(listpack::ziplist).map(|it| all.extend(it))
                 };
-                return self.parts((ValueContent::List, emit), node);
+                return self.parts((RdbValue::List, emit), node);
             }
             16 => hash_of(&self.listpack()?)?,
             17 => sorted_set_of(&self.listpack()?)?,
@@ -409,11 +404,11 @@ impl<'a> Reader<'a> {
                     2 => this.listpack().map(|it| all.extend(it)),
                     _ => Err(BAD),
                 };
-                return self.parts((ValueContent::List, emit), node);
+                return self.parts((RdbValue::List, emit), node);
             }
-            20 => ValueContent::Set(self.listpack()?),
+            20 => RdbValue::Set(self.listpack()?),
             15 | 19 | 21 | 26 | 27 => return stream::read(kind, self, emit),
-            22..=25 => return expiries::read(kind, self, emit),
+            22..=25 => return field_ttls::read(kind, self, emit),
             28 => return Err(ARRAY),
             _ => return Err(UNKNOWN),
         };
@@ -437,22 +432,22 @@ impl<'a> Reader<'a> {
 }
 
 /// The sorted set of members that are each followed by the text of their score.
-fn sorted_set_of(texts: &[Bytes]) -> RdbResult<ValueContent> {
+fn sorted_set_of(texts: &[Bytes]) -> RdbResult<RdbValue> {
     let (pairs, []) = texts.as_chunks() else {
         return Err(BAD);
     };
     let scored = pairs
         .iter()
         .map(|[member, score]| Ok((member.clone(), float::parse(score).ok_or(BAD)?)));
-    Ok(ValueContent::SortedSet(scored.collect::<RdbResult<_>>()?))
+    Ok(RdbValue::SortedSet(scored.collect::<RdbResult<_>>()?))
 }
 
 /// The hash of fields that are each followed by their value.
-fn hash_of(texts: &[Bytes]) -> RdbResult<ValueContent> {
+fn hash_of(texts: &[Bytes]) -> RdbResult<RdbValue> {
     let (pairs, []) = texts.as_chunks() else {
         return Err(BAD);
     };
-    Ok(ValueContent::Hash(
-        pairs.iter().cloned().map(Field::lasting).collect(),
+    Ok(RdbValue::Hash(
+        pairs.iter().cloned().map(HashField::lasting).collect(),
     ))
 }

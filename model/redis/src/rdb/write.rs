@@ -1,6 +1,6 @@
 //! Writes values in their plain forms: as the payload of a `DUMP`, or into a [file](super::file).
 
-use super::{checksum, expiries, kind, VALKEY_VERSION};
+use super::{checksum, field_ttls, kind, VALKEY_VERSION};
 use crate::float;
 use crate::number::parse_int;
 use crate::types::data_type::DUMP_BYTES_MAX;
@@ -13,7 +13,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// The oldest server that must be able to read what is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Dialect {
+pub enum RdbDialect {
     /// No functions. Streams lose their counters, and consumers their time of activity.
     Redis6_2,
     /// Consumers lose their time of activity.
@@ -29,17 +29,17 @@ pub enum Dialect {
     Valkey9,
 }
 
-impl Dialect {
+impl RdbDialect {
     /// Whether it reads files of this version.
     pub(super) fn reads(self, version: u16) -> bool {
         version
             <= match self {
-                Dialect::Redis6_2 => 9,
-                Dialect::Redis7_0 => 10,
-                Dialect::Valkey9 if version == VALKEY_VERSION => version,
-                Dialect::Redis7_2 | Dialect::Valkey9 => 11,
-                Dialect::Redis7_4 => 12,
-                Dialect::Redis8_8 => 14,
+                RdbDialect::Redis6_2 => 9,
+                RdbDialect::Redis7_0 => 10,
+                RdbDialect::Valkey9 if version == VALKEY_VERSION => version,
+                RdbDialect::Redis7_2 | RdbDialect::Valkey9 => 11,
+                RdbDialect::Redis7_4 => 12,
+                RdbDialect::Redis8_8 => 14,
             }
     }
 }
@@ -52,10 +52,10 @@ pub(super) fn version_of(kind: u8) -> u16 {
         kind::MODULE => 8,
         stream::KIND_5_0 => 9,
         stream::KIND_7_2 => 11,
-        expiries::KIND => 12,
+        field_ttls::KIND => 12,
         stream::KIND_8_6 => 13,
         stream::KIND_8_8 => 14,
-        expiries::KIND_VALKEY => VALKEY_VERSION,
+        field_ttls::KIND_VALKEY => VALKEY_VERSION,
         // Redis 7.0: its streams, and libraries of functions.
         _ => 10,
     }
@@ -63,9 +63,9 @@ pub(super) fn version_of(kind: u8) -> u16 {
 
 /// A payload or a file that is being written. The default is a payload.
 #[derive(Default)]
-pub(crate) struct Writer {
+pub(crate) struct RdbWriter {
     bytes: Vec<u8>,
-    pub dialect: Dialect,
+    pub dialect: RdbDialect,
     /// Idempotent ids that have expired at this time are left out, ms since the Unix epoch.
     pub now_ms: u64,
     pub(super) file: Option<Box<RdbOutput>>,
@@ -83,7 +83,7 @@ pub(super) struct RdbOutput {
     pub kind: u8,
 }
 
-impl Writer {
+impl RdbWriter {
     /// Begins a value with its type byte.
     pub fn begin(&mut self, kind: u8) -> &mut Self {
         self.byte(kind);

@@ -4,10 +4,10 @@
 //! `tests/hostile.rs` walks through all that a script can reach.
 //!
 //! The interpreter's functions are written in C, and nothing interrupts them. These are their bounds:
-//! - Time: the [`CallTimeBound`] of each. Work is [counted](work) before it is done, so the script can be given up or killed.
+//! - Time: the [`LuaCallTimeBound`] of each. Work is [counted](work) before it is done, so the script can be given up or killed.
 //! - Stack: the interpreter nests at most 200 calls in C. Only patterns, JSON and MessagePack nest below them, and each
 //!   of these limits its depth. A script's [stack](super::coroutines) has room for all of that.
-//! - Memory: the interpreter's [limit](super::limit_memory). What Rust builds for it has [one too](super::fault).
+//! - Memory: the interpreter's [limit](super::limit_memory). What Rust builds for it has [one too](super::lua_function).
 
 use super::interpreter::{memory_max, spend_compiling, work, WORK_PER_STEP};
 use super::metering::{self, CostCheck, CostCheckResult, LuaStack};
@@ -16,7 +16,7 @@ use mlua::{Lua, Table, Value};
 
 /// The mechanism that limits the time of one call.
 #[derive(Clone, Copy)]
-pub enum CallTimeBound {
+pub enum LuaCallTimeBound {
     /// It takes no longer than one instruction may, which copies or compares one string.
     Instruction,
     /// A check counts its work first, or refuses the call.
@@ -31,10 +31,10 @@ pub enum CallTimeBound {
     Own,
 }
 
-use CallTimeBound::{Checked as By, Instruction, Iterator, Own, Search, Sort};
+use LuaCallTimeBound::{Checked as By, Instruction, Iterator, Own, Search, Sort};
 
 /// The names of the functions of a library, by their bound. The library `_G` has the global functions.
-pub const ALLOWED: &[(&str, CallTimeBound, &str)] = &[
+pub const ALLOWED: &[(&str, LuaCallTimeBound, &str)] = &[
     ("_G", Instruction, "assert error getmetatable ipairs next rawequal select tonumber tostring type"),
     // `prelude.lua` puts functions of its own before these.
     ("_G", Instruction, "pairs pcall rawget rawset setmetatable xpcall"),
@@ -102,8 +102,8 @@ pub fn apply(lua: &Lua) -> mlua::Result<()> {
     Ok(())
 }
 
-fn bound_of(library: &str, function: &str) -> Option<&'static CallTimeBound> {
-    let is_it = |(of, _, names): &&(&str, CallTimeBound, &str)| {
+fn bound_of(library: &str, function: &str) -> Option<&'static LuaCallTimeBound> {
+    let is_it = |(of, _, names): &&(&str, LuaCallTimeBound, &str)| {
         *of == library && names.split(' ').any(|name| name == function)
     };
     ALLOWED.iter().find(is_it).map(|(_, bound, _)| bound)

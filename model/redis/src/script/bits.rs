@@ -1,6 +1,6 @@
 //! The library `bit`: operations on 32 bits, as in Lua BitOp (Mike Pall, 2012).
 
-use super::fault::{native, Arguments, NativeResult};
+use super::lua_function::{native, LuaArguments, NativeResult};
 use mlua::{Lua, Table};
 
 /// Operations by their names in Lua.
@@ -24,7 +24,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
         ("bswap", u32::swap_bytes),
     ];
     for (name, f) in unary {
-        let f = move |lua: &Lua, args: Arguments<'_>| -> NativeResult<i64> {
+        let f = move |lua: &Lua, args: LuaArguments<'_>| -> NativeResult<i64> {
             Ok(signed(f(bits(args.number(lua, 0)?))))
         };
         library.raw_set(name, native(lua, name, f)?)?;
@@ -35,7 +35,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
         ("bxor", |a, b| a ^ b),
     ];
     for (name, f) in folds {
-        let f = move |lua: &Lua, args: Arguments<'_>| -> NativeResult<i64> {
+        let f = move |lua: &Lua, args: LuaArguments<'_>| -> NativeResult<i64> {
             let mut all = bits(args.number(lua, 0)?);
             for index in 1..args.len() {
                 all = f(all, bits(args.number(lua, index)?));
@@ -52,7 +52,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
         ("ror", u32::rotate_right),
     ];
     for (name, f) in shifts {
-        let f = move |lua: &Lua, args: Arguments<'_>| -> NativeResult<i64> {
+        let f = move |lua: &Lua, args: LuaArguments<'_>| -> NativeResult<i64> {
             let (x, by) = (args.number(lua, 0)?, args.number(lua, 1)?);
             Ok(signed(f(bits(x), bits(by) & 31)))
         };
@@ -63,7 +63,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
 }
 
 /// `tohex(x [, digits])`: the lowest digits, in capitals if their number is negative.
-fn hexadecimal(lua: &Lua, args: Arguments<'_>) -> NativeResult<String> {
+fn hexadecimal(lua: &Lua, args: LuaArguments<'_>) -> NativeResult<String> {
     let x = bits(args.number(lua, 0)?);
     let digits = args.integer_or(lua, 1, 8)?;
     let count = digits.unsigned_abs().min(8) as usize;

@@ -1,6 +1,6 @@
 //! `busy-reply-threshold`: commands that wait for the keys of a long script get `BUSY`.
 
-use crate::codec::decode_command;
+use crate::command_codec::decode_command;
 use crate::internal::InternalCommand;
 use crate::table::spec::{self, CommandGroup, CommandSpec};
 use crate::{exec, reply};

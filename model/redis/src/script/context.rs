@@ -2,15 +2,15 @@
 
 use super::messages::ScriptMessage;
 use super::publish_counts;
-use super::source::Invocation;
+use super::source::ScriptInvocation;
 use crate::acl::script_rights::{self, ScriptCaller};
-use crate::codec::{encode_command, Protocol};
+use crate::command_codec::{encode_command, RespVersion};
 use crate::error::CommandError;
 use crate::layout::keys::{Database, DatabaseSet};
 use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
 use crate::table::spec::{
-    self, CommandFlags, CommandGroup, CommandScope, CommandSpec, ScriptBehavior,
+    self, CommandFlags, CommandGroup, CommandScope, CommandSpec, InScriptPolicy,
 };
 use crate::table::subcommands;
 use crate::wait::WaitTarget;
@@ -60,7 +60,7 @@ const DELETED_KEYS_MIN: u64 = 10;
 impl ScriptContext {
     pub(super) fn new(
         args: &[Bytes],
-        asked: &Invocation<'_>,
+        asked: &ScriptInvocation<'_>,
         db: Database,
         now_us: u64,
         is_monitored: bool,
@@ -120,7 +120,7 @@ impl ScriptContext {
     pub(super) fn answer(
         &mut self,
         args: &[Bytes],
-        protocol: Protocol,
+        protocol: RespVersion,
     ) -> Result<Bytes, &'static CommandSpec> {
         let answered = self.answer_alone(args, protocol);
         match answered {
@@ -148,7 +148,7 @@ impl ScriptContext {
     fn answer_alone(
         &mut self,
         args: &[Bytes],
-        protocol: Protocol,
+        protocol: RespVersion,
     ) -> Result<Bytes, &'static CommandSpec> {
         let refuse = |why| Ok(reply::error(why));
         let Some(spec) = spec::lookup(&args[0]) else {
@@ -167,7 +167,7 @@ impl ScriptContext {
         if self.is_read_only && writes() {
             return refuse("ERR Write commands are not allowed from read-only scripts.");
         }
-        if let Some(error) = crate::cache::refusal(self.full, self.db, spec, args) {
+        if let Some(error) = crate::eviction::refusal(self.full, self.db, spec, args) {
             return Ok(error);
         }
         // As in Redis, a script goes on after its first write command, even if that has changed nothing.
@@ -175,17 +175,17 @@ impl ScriptContext {
             self.full = DatabaseSet::NONE;
         }
         match spec.in_script {
-            ScriptBehavior::Time => Ok(self.time(protocol)),
-            ScriptBehavior::AsksNodes => match subcommands::check(spec, args) {
+            InScriptPolicy::Time => Ok(self.time(protocol)),
+            InScriptPolicy::AsksNodes => match subcommands::check(spec, args) {
                 Ok(()) => Err(spec),
                 Err(CommandError::Arity(_)) => refuse(WRONG_ARITY),
                 Err(_) => refuse(UNKNOWN_COMMAND),
             },
-            ScriptBehavior::Select => Ok(self.select(&args[1])),
-            ScriptBehavior::Wait => Ok(wait(args, protocol)),
-            ScriptBehavior::Echo if args.len() == 1 => Ok(reply::simple("PONG")),
-            ScriptBehavior::Echo => Ok(reply::bulk(&args[1])),
-            ScriptBehavior::Publish { is_shard } => {
+            InScriptPolicy::Select => Ok(self.select(&args[1])),
+            InScriptPolicy::Wait => Ok(wait(args, protocol)),
+            InScriptPolicy::Echo if args.len() == 1 => Ok(reply::simple("PONG")),
+            InScriptPolicy::Echo => Ok(reply::bulk(&args[1])),
+            InScriptPolicy::Publish { is_shard } => {
                 self.messages.push(ScriptMessage::Published {
                     is_shard,
                     channel: args[1].clone(),
@@ -230,7 +230,7 @@ impl ScriptContext {
         Some(caller.is_none_or(|caller| caller.rights.check(spec, self.db.number, args).is_ok()))
     }
 
-    fn time(&self, protocol: Protocol) -> Bytes {
+    fn time(&self, protocol: RespVersion) -> Bytes {
         let (seconds, rest_us) = (self.now_us / 1_000_000, self.now_us % 1_000_000);
         let mut time = ReplyWriter::new(protocol);
         time.array(2).bulk(seconds.to_string().as_bytes());
@@ -253,7 +253,7 @@ impl ScriptContext {
 }
 
 /// `WAIT` and `WAITAOF` answer at once, as in Redis. No disk has a script's writes before the script has ended.
-fn wait(args: &[Bytes], protocol: Protocol) -> Bytes {
+fn wait(args: &[Bytes], protocol: RespVersion) -> Bytes {
     let mut counts = ReplyWriter::new(protocol);
     match WaitTarget::parse(args) {
         Ok(WaitTarget { local: None, .. }) => counts.int(0),

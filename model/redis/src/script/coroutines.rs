@@ -28,7 +28,7 @@ pub(super) type ScriptYielder = Yielder<Option<Bytes>, ScriptProgress>;
 
 /// Reserves a place for one try of a script. Dropping it ends the suspended script.
 #[derive(Debug, Default)]
-pub(super) struct SuspensionPermit(Arc<()>);
+pub(super) struct CoroutinePermit(Arc<()>);
 
 struct SuspendedScript {
     ticket: Weak<()>,
@@ -46,15 +46,15 @@ thread_local! {
 /// Runs a script that is never suspended on a stack that is large enough for any script.
 pub(super) fn on_own_stack<T>(script: impl FnOnce() -> T) -> T {
     /// Is kept for the next script, also if this one is given up.
-    struct BorrowedStack(Option<DefaultStack>);
-    impl Drop for BorrowedStack {
+    struct CoroutineStack(Option<DefaultStack>);
+    impl Drop for CoroutineStack {
         fn drop(&mut self) {
             STACKS.with_borrow_mut(|stacks| stacks.extend(self.0.take()));
         }
     }
     let spare = STACKS.with_borrow_mut(Vec::pop);
     let new = || DefaultStack::new(STACK_BYTES).expect("the process is out of memory");
-    let mut borrowed = BorrowedStack(spare);
+    let mut borrowed = CoroutineStack(spare);
     corosensei::on_stack(borrowed.0.get_or_insert_with(new), script)
 }
 
@@ -73,7 +73,7 @@ pub fn forget_all() {
     WAITING.with_borrow_mut(|waiting| waiting.shrink_to_fit());
 }
 
-impl SuspensionPermit {
+impl CoroutinePermit {
     /// Lets the script go on with those of `replies` that it has not seen on this thread. `None`: it does not wait here.
     pub fn resume(&self, replies: &[Bytes]) -> Option<ScriptProgress> {
         let mut suspended = self.take()?;
@@ -123,7 +123,7 @@ impl SuspensionPermit {
     }
 }
 
-impl Drop for SuspensionPermit {
+impl Drop for CoroutinePermit {
     fn drop(&mut self) {
         if let Some(suspended) = self.take() {
             suspended.end();

@@ -1,12 +1,12 @@
 //! A script that the router runs. It stops at each command on keys, and goes on with the replies that the ranges have given.
 
 use super::context::ScriptContext;
-use super::coroutines::{on_own_stack, ScriptYielder, SuspensionPermit, COMMANDS_FEW};
+use super::coroutines::{on_own_stack, CoroutinePermit, ScriptYielder, COMMANDS_FEW};
 use super::interpreter::{self, ScriptHost, ScriptInput, ScriptOutcome};
 use super::kill::{SlowScriptGuard, SlowScriptStart};
 use super::source::asked;
 use super::{messages, KILLED, TOO_MANY};
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::exec::COMMANDS_MAX;
 use crate::layout::keys::Database;
 use crate::reply::{self, ReplyWriter};
@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 /// A script that the router runs, because its keys lie in several ranges. See [`CrossRangeScript::go_on`].
 #[derive(Clone, Debug)]
 pub struct CrossRangeScript {
-    protocol: Protocol,
+    protocol: RespVersion,
     db: Database,
     args: Vec<Bytes>,
     now_us: u64,
@@ -32,7 +32,7 @@ pub struct RecordedReplies {
     pub(super) all: Vec<Bytes>,
     /// Of all of them.
     bytes: usize,
-    ticket: SuspensionPermit,
+    ticket: CoroutinePermit,
     slow: OnceLock<SlowScriptGuard>,
 }
 
@@ -50,7 +50,7 @@ pub enum ScriptProgress {
     /// It calls this command, whose keys may lie in several ranges, or which [`asks_nodes`](super::asks_nodes).
     Calls {
         /// The script's protocol at this moment.
-        protocol: Protocol,
+        protocol: RespVersion,
         /// The database that the script has selected.
         db: Database,
         /// Name and arguments of the command.
@@ -77,7 +77,13 @@ const SLOW_COMMANDS: usize = 256;
 
 impl CrossRangeScript {
     /// The script of an `EVAL`, whose arguments these are. `now_us` counts from the Unix epoch.
-    pub fn new(protocol: Protocol, db: Database, args: Vec<Bytes>, now_us: u64, seed: u64) -> Self {
+    pub fn new(
+        protocol: RespVersion,
+        db: Database,
+        args: Vec<Bytes>,
+        now_us: u64,
+        seed: u64,
+    ) -> Self {
         CrossRangeScript {
             protocol,
             db,
@@ -166,7 +172,7 @@ impl CrossRangeScript {
         } else {
             STEPS_BESIDE_OTHERS
         };
-        let mut host = ReplayHost {
+        let mut host = ReplayScriptHost {
             own: ScriptContext::new(&self.args, &asked, self.db, self.now_us, self.is_monitored),
             replies: replies.iter(),
             pause,
@@ -203,7 +209,7 @@ impl CrossRangeScript {
     }
 }
 
-struct ReplayHost<'a> {
+struct ReplayScriptHost<'a> {
     own: ScriptContext,
     replies: std::slice::Iter<'a, Bytes>,
     pause: Option<&'a ScriptYielder>,
@@ -212,8 +218,8 @@ struct ReplayHost<'a> {
     next: Option<ScriptProgress>,
 }
 
-impl ScriptHost for ReplayHost<'_> {
-    fn call(&mut self, args: Vec<Bytes>, protocol: Protocol) -> Bytes {
+impl ScriptHost for ReplayScriptHost<'_> {
+    fn call(&mut self, args: Vec<Bytes>, protocol: RespVersion) -> Bytes {
         if let Ok(reply) = self.own.answer(&args, protocol) {
             return reply;
         }

@@ -6,14 +6,14 @@
 //!   error that the script catches. So the end is also noted. Such a script calls no further command, and its result is void.
 
 use super::allowlist;
+use super::cjson;
 use super::context::ScriptContext;
 use super::convert;
 use super::coroutines::SPARES_MAX;
 use super::cross_range::STEPS_BESIDE_OTHERS;
-use super::json;
 use super::kill::SlowScriptStart;
 use super::ScriptSource;
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::layout::keys::DatabaseSet;
 use crate::reply::{self, ReplyWriter};
 use crate::types::generic::sort;
@@ -24,7 +24,7 @@ use mlua::{
 };
 use rangekv_model::eval::{give_up, is_given_up, BYTES_PER_STEP};
 use rangekv_model::memory::make;
-use rangekv_model::time_budget::{self, Stopwatch};
+use rangekv_model::time_budget::{self, EvaluationTimer};
 use sha1::{Digest, Sha1};
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -81,7 +81,7 @@ const LATE: &str = "ERR Error registering functions: ERR FUNCTION LOAD timeout";
 /// The interface through which a script calls the server.
 pub(super) trait ScriptHost {
     /// Carries out a command, and returns the reply in the protocol that the script has chosen.
-    fn call(&mut self, args: Vec<Bytes>, protocol: Protocol) -> Bytes;
+    fn call(&mut self, args: Vec<Bytes>, protocol: RespVersion) -> Bytes;
 
     /// What the script may do.
     fn context(&mut self) -> &mut ScriptContext;
@@ -117,9 +117,9 @@ struct ScriptRunState {
     steps: Cell<u64>,
     /// The units of [`work`] that it has done, with its instructions.
     worked: Cell<u64>,
-    ending: Cell<Option<AbortReason>>,
+    ending: Cell<Option<ScriptAbortReason>>,
     /// Runs while others wait for the thread. One instruction can take long.
-    stopwatch: Cell<Stopwatch>,
+    stopwatch: Cell<EvaluationTimer>,
     /// Steps that are left to load a library, and the [time](time_budget::now_ns) at which it is too late.
     loading: Cell<Option<(u64, u64)>>,
     /// See [`ScriptInput::slow`].
@@ -131,7 +131,7 @@ struct ScriptRunState {
     random: Cell<u64>,
 }
 
-struct Interpreter {
+struct LuaInterpreter {
     lua: Lua,
     globals: Table,
     natives: Table,
@@ -140,7 +140,7 @@ struct Interpreter {
     /// By their hashes, with the steps that their compilation costs.
     scripts: BTreeMap<[u8; 20], (Function, u64)>,
     now: Rc<ScriptRunState>,
-    json: Rc<Cell<json::CjsonSettings>>,
+    json: Rc<Cell<cjson::CjsonSettings>>,
 }
 
 /// The outcome of a script.
@@ -155,7 +155,7 @@ pub enum ScriptOutcome {
 
 /// Why a script must end, unless it is [given up](give_up). This is also the payload of its unwinding.
 #[derive(Clone, Copy)]
-enum AbortReason {
+enum ScriptAbortReason {
     Abandoned,
     Killed,
     /// A library takes too long to load.
@@ -174,11 +174,11 @@ pub fn memory_max() -> usize {
 
 /// Ends the running script, from within [`ScriptHost::call`].
 pub fn abandon() -> ! {
-    NOW.with(Rc::clone).end(AbortReason::Abandoned)
+    NOW.with(Rc::clone).end(ScriptAbortReason::Abandoned)
 }
 
 thread_local! {
-    static IDLE: RefCell<Vec<Interpreter>> = const { RefCell::new(Vec::new()) };
+    static IDLE: RefCell<Vec<LuaInterpreter>> = const { RefCell::new(Vec::new()) };
     static NOW: Rc<ScriptRunState> = Rc::default();
 }
 
@@ -268,7 +268,7 @@ pub(super) fn run(
     start: ScriptInput<'_>,
     host: &mut dyn ScriptHost,
 ) -> ScriptOutcome {
-    let mut interpreter = match Interpreter::take() {
+    let mut interpreter = match LuaInterpreter::take() {
         Ok(interpreter) => interpreter,
         Err(reply) => return ScriptOutcome::Replied(reply),
     };
@@ -278,14 +278,16 @@ pub(super) fn run(
     }
     match ran.unwrap_or_else(|payload| resume_unwind(payload)) {
         Ok(Ok(reply) | Err(ScriptFailure(reply))) => ScriptOutcome::Replied(reply),
-        Err(AbortReason::Abandoned) => ScriptOutcome::Abandoned,
-        Err(AbortReason::Killed) => ScriptOutcome::Killed,
-        Err(AbortReason::Late) => ScriptOutcome::Replied(reply::error(LATE)),
+        Err(ScriptAbortReason::Abandoned) => ScriptOutcome::Abandoned,
+        Err(ScriptAbortReason::Killed) => ScriptOutcome::Killed,
+        Err(ScriptAbortReason::Late) => ScriptOutcome::Replied(reply::error(LATE)),
     }
 }
 
 /// Runs Lua. What ends it early counts even if the script has caught that. The outer error is an unwinding to be resumed.
-fn to_its_end<T>(lua: impl FnOnce() -> T) -> Result<Result<T, AbortReason>, Box<dyn Any + Send>> {
+fn to_its_end<T>(
+    lua: impl FnOnce() -> T,
+) -> Result<Result<T, ScriptAbortReason>, Box<dyn Any + Send>> {
     let ran = catch_unwind(AssertUnwindSafe(|| {
         let result = lua();
         NOW.with(Rc::clone).stay_ended();
@@ -293,13 +295,15 @@ fn to_its_end<T>(lua: impl FnOnce() -> T) -> Result<Result<T, AbortReason>, Box<
     }));
     match ran {
         Ok(result) => Ok(Ok(result)),
-        Err(payload) => payload.downcast::<AbortReason>().map(|ending| Err(*ending)),
+        Err(payload) => payload
+            .downcast::<ScriptAbortReason>()
+            .map(|ending| Err(*ending)),
     }
 }
 
 /// Checks that a script can be compiled. The error is the reply to the client.
 pub fn compile(source: &ScriptSource) -> Result<(), Bytes> {
-    let mut interpreter = Interpreter::take()?;
+    let mut interpreter = LuaInterpreter::take()?;
     interpreter.now.begin(u64::MAX, None);
     let compiled = interpreter.compile(source);
     interpreter.put_back();
@@ -309,7 +313,7 @@ pub fn compile(source: &ScriptSource) -> Result<(), Bytes> {
 /// Loads a library; returns the functions that it registers. The error is the reply to the client. `steps` are as in
 /// [`ScriptInput`].
 pub fn load(source: &ScriptSource, steps: u64) -> Result<Vec<RegisteredFunction>, Bytes> {
-    let mut interpreter = Interpreter::take()?;
+    let mut interpreter = LuaInterpreter::take()?;
     let loaded = to_its_end(|| {
         interpreter.begin(steps, None)?;
         interpreter.load(source)
@@ -325,7 +329,7 @@ pub fn load(source: &ScriptSource, steps: u64) -> Result<Vec<RegisteredFunction>
 }
 
 impl ScriptRunState {
-    fn end(&self, ending: AbortReason) -> ! {
+    fn end(&self, ending: ScriptAbortReason) -> ! {
         self.ending.set(Some(ending));
         resume_unwind(Box::new(ending))
     }
@@ -343,13 +347,13 @@ impl ScriptRunState {
     fn spend(&self, steps: u64) {
         self.stay_ended();
         if self.slow.get().is_some_and(SlowScriptStart::is_killed) {
-            self.end(AbortReason::Killed);
+            self.end(ScriptAbortReason::Killed);
         }
         if let Some((left, until_ns)) = self.loading.get() {
             let left = left.checked_sub(steps);
             self.loading.set(left.map(|left| (left, until_ns)));
             if left.is_none() || time_budget::now_ns() > until_ns {
-                self.end(AbortReason::Late);
+                self.end(ScriptAbortReason::Late);
             }
         }
         let Some(left) = self.steps.get().checked_sub(steps) else {
@@ -394,8 +398,8 @@ fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
 }
 
-impl Interpreter {
-    fn new() -> mlua::Result<Interpreter> {
+impl LuaInterpreter {
+    fn new() -> mlua::Result<LuaInterpreter> {
         let libraries = StdLib::MATH | StdLib::STRING | StdLib::TABLE;
         let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(false))?;
         lua.set_memory_limit(memory_max())?;
@@ -403,11 +407,15 @@ impl Interpreter {
         let natives = natives(&lua, &now, &json)?;
         allowlist::apply(&lua)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=redis");
-        let parts = (natives.clone(), super::fault::lift(&lua)?, Value::NULL);
+        let parts = (
+            natives.clone(),
+            super::lua_function::lift(&lua)?,
+            Value::NULL,
+        );
         let (globals, run, load) = prelude.call::<(Table, Function, Function)>(parts)?;
         // What scripts load at run time sees the same globals as they do.
         lua.set_globals(globals.raw_get("_G")?)?;
-        Ok(Interpreter {
+        Ok(LuaInterpreter {
             lua,
             globals,
             natives,
@@ -420,9 +428,9 @@ impl Interpreter {
     }
 
     /// An idle interpreter of this thread, or a new one. The error is the reply to the client.
-    fn take() -> Result<Interpreter, Bytes> {
+    fn take() -> Result<LuaInterpreter, Bytes> {
         let idle = IDLE.with_borrow_mut(Vec::pop);
-        idle.map_or_else(|| Interpreter::new().map_err(|error| failed(&error)), Ok)
+        idle.map_or_else(|| LuaInterpreter::new().map_err(|error| failed(&error)), Ok)
     }
 
     /// Keeps the interpreter for the next script. Of those beside the first, only small ones are kept.
@@ -554,7 +562,7 @@ impl Interpreter {
             None => self.compile(code.source).map_err(ScriptFailure)?,
             Some(name) => self.function(code, name, host)?,
         };
-        let Interpreter { lua, now, .. } = &*self;
+        let LuaInterpreter { lua, now, .. } = &*self;
         let strings = |all: &[Bytes]| -> mlua::Result<Table> {
             let bytes = all.iter().map(Bytes::len).sum::<usize>();
             spend((all.len() / 4 + bytes / BYTES_PER_STEP) as u64);
@@ -579,7 +587,7 @@ impl Interpreter {
                 (keys, args).into_lua_multi(lua)?
             }
         };
-        self.json.set(json::CjsonSettings::default());
+        self.json.set(cjson::CjsonSettings::default());
         now.random.set(start.seed >> 16);
         let host = RefCell::new(host);
         let mut reply = start.reply;
@@ -623,9 +631,9 @@ impl Interpreter {
 /// Carries out a command of a script, which sees no set in a random order.
 fn call(host: &mut dyn ScriptHost, args: Vec<Bytes>, resp3: bool) -> Bytes {
     let protocol = if resp3 {
-        Protocol::Resp3
+        RespVersion::Resp3
     } else {
-        Protocol::Resp2
+        RespVersion::Resp2
     };
     if let Some(sorted) = sort::of_open_order(&args) {
         let kind = vec![Bytes::from_static(b"TYPE"), args[1].clone()];
@@ -702,7 +710,7 @@ fn error_text(error: &Value, title: Option<&str>) -> mlua::Result<String> {
 fn natives(
     lua: &Lua,
     now: &Rc<ScriptRunState>,
-    json: &Rc<Cell<json::CjsonSettings>>,
+    json: &Rc<Cell<cjson::CjsonSettings>>,
 ) -> mlua::Result<Table> {
     let natives = lua.create_table()?;
     for (server, [major, minor, patch]) in [("redis", VERSION), ("valkey", VALKEY_VERSION)] {
@@ -712,9 +720,9 @@ fn natives(
         natives.raw_set(format!("{server}_version_number"), number)?;
     }
     natives.raw_set("bit", super::bits::library(lua)?)?;
-    natives.raw_set("cjson", super::json::library(lua, json)?)?;
+    natives.raw_set("cjson", super::cjson::library(lua, json)?)?;
     natives.raw_set("cmsgpack", super::msgpack::library(lua)?)?;
-    natives.raw_set("struct", super::packing::library(lua)?)?;
+    natives.raw_set("struct", super::struct_pack::library(lua)?)?;
     natives.raw_set("setfenv", lua.globals().raw_get::<Function>("setfenv")?)?;
     natives.raw_set("blame", lua.create_function(blame)?)?;
     let sha1hex = |lua: &Lua, text: Value| {
@@ -772,12 +780,15 @@ fn natives(
     };
     natives.raw_set("setresp", lua.create_function(setresp)?)?;
     let set = now.clone();
-    let seed = move |lua: &Lua, args: super::fault::Arguments<'_>| {
+    let seed = move |lua: &Lua, args: super::lua_function::LuaArguments<'_>| {
         let seed = args.number(lua, 0)? as i64 as u32;
         set.random.set(u64::from(seed) << 16 | 0x330e);
         Ok(Value::Nil)
     };
-    natives.raw_set("randomseed", super::fault::native(lua, "randomseed", seed)?)?;
+    natives.raw_set(
+        "randomseed",
+        super::lua_function::native(lua, "randomseed", seed)?,
+    )?;
     let set = now.clone();
     let random = move |_: &Lua, (): ()| {
         // The generator of POSIX's `lrand48`, as in Redis.

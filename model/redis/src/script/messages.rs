@@ -15,7 +15,7 @@
 //! only sent to those who [subscribe](crate::events::CALLS) to it, and keys to those who
 //! [track](crate::acl::script_rights::ScriptCaller::is_tracking) them. Turns never leave the router.
 
-use crate::acl::{Denial, MissingRight};
+use crate::acl::{MissingRight, PermissionDenial};
 use bytes::{Buf, Bytes};
 use rangekv_proto::backup::deletion::Kind;
 use rangekv_proto::varint;
@@ -49,7 +49,7 @@ pub enum ScriptMessage {
     /// The script has flushed this database, or has named so many of its keys for deletion.
     Deleted(Kind, u8, u64),
     /// The script has called a command that its user may not run.
-    Denied(Denial),
+    Denied(PermissionDenial),
     /// Here a transaction has a command that the session answers. The messages behind it wait for that command.
     Turn,
     /// The script has read these keys; `None` = too many to name.
@@ -96,10 +96,10 @@ impl ScriptMessage {
     }
 }
 
-/// Encodes a reply and its messages as a [`RangeAnswer`](crate::answer::RangeAnswer).
+/// Encodes a reply and its messages as a [`RangeAnswer`](crate::range_answer::RangeAnswer).
 pub fn wrap(messages: &[ScriptMessage], reply: Bytes) -> Bytes {
     let encoded: Vec<Bytes> = messages.iter().map(ScriptMessage::encode).collect();
-    crate::answer::done(&encoded, reply)
+    crate::range_answer::done(&encoded, reply)
 }
 
 /// Puts [encoded](ScriptMessage::encode) messages before a reply, even if there are none.
@@ -136,7 +136,7 @@ pub(crate) fn unwrap(mut reply: Bytes) -> Option<(Vec<ScriptMessage>, Bytes)> {
                     _ => ScriptMessage::Called(command),
                 }
             }
-            DENIED => ScriptMessage::Denied(Denial {
+            DENIED => ScriptMessage::Denied(PermissionDenial {
                 lack: *MissingRight::ALL.get(take_number(&mut reply)? as usize)?,
                 object: take_text(&mut reply)?,
             }),

@@ -1,4 +1,4 @@
-//! Puts a function of the interpreter behind its [`CallTimeBound`].
+//! Puts a function of the interpreter behind its [`LuaCallTimeBound`].
 //!
 //! The check runs in the function's own call. It sees the same arguments, and the function's errors name the script's line.
 //!
@@ -7,7 +7,7 @@
 
 #![allow(unsafe_code)]
 
-use super::allowlist::{work_on, CallTimeBound};
+use super::allowlist::{work_on, LuaCallTimeBound};
 use super::interpreter::work;
 use mlua::ffi::{self, lua_State};
 use mlua::{Function, LightUserData, Lua};
@@ -118,7 +118,7 @@ impl LuaStack {
 pub fn bind(
     lua: &Lua,
     function: Function,
-    bound: &'static CallTimeBound,
+    bound: &'static LuaCallTimeBound,
 ) -> mlua::Result<Function> {
     let bound = LightUserData(std::ptr::from_ref(bound).cast_mut().cast());
     // SAFETY: the stack holds the function and its bound, as `enclose` needs.
@@ -148,22 +148,22 @@ unsafe fn enclose(state: *mut lua_State, outer: ffi::lua_CFunction) {
 unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
     unsafe {
         match bound(state) {
-            CallTimeBound::Checked(how) => check(state, how),
-            CallTimeBound::Search(how) => {
+            LuaCallTimeBound::Checked(how) => check(state, how),
+            LuaCallTimeBound::Search(how) => {
                 // Numbers become strings, as they will in the function.
                 for at in 1..=ffi::lua_gettop(state).min(2) {
                     ffi::lua_tolstring(state, at, std::ptr::null_mut());
                 }
                 check(state, how);
             }
-            CallTimeBound::Iterator(_) => {
+            LuaCallTimeBound::Iterator(_) => {
                 go_on(state);
                 ffi::lua_pushvalue(state, LuaStack::upvalue(BOUND));
                 enclose(state, iterate);
                 return 1;
             }
             // Any other second argument is an error.
-            CallTimeBound::Sort
+            LuaCallTimeBound::Sort
                 if ffi::lua_isnoneornil(state, 2) != 0 || ffi::lua_isfunction(state, 2) != 0 =>
             {
                 if ffi::lua_gettop(state) > 0 {
@@ -171,7 +171,7 @@ unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
                     ffi::lua_pushcclosure(state, compare, 1);
                 }
             }
-            CallTimeBound::Sort | CallTimeBound::Instruction | CallTimeBound::Own => {}
+            LuaCallTimeBound::Sort | LuaCallTimeBound::Instruction | LuaCallTimeBound::Own => {}
         }
         go_on(state)
     }
@@ -179,7 +179,7 @@ unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
 
 unsafe extern "C-unwind" fn iterate(state: *mut lua_State) -> c_int {
     unsafe {
-        if let CallTimeBound::Iterator(how) = bound(state) {
+        if let LuaCallTimeBound::Iterator(how) = bound(state) {
             check(state, how);
         }
         go_on(state)
@@ -206,8 +206,8 @@ unsafe extern "C-unwind" fn compare(state: *mut lua_State) -> c_int {
     }
 }
 
-unsafe fn bound(state: *mut lua_State) -> CallTimeBound {
-    unsafe { *ffi::lua_touserdata(state, LuaStack::upvalue(BOUND)).cast::<CallTimeBound>() }
+unsafe fn bound(state: *mut lua_State) -> LuaCallTimeBound {
+    unsafe { *ffi::lua_touserdata(state, LuaStack::upvalue(BOUND)).cast::<LuaCallTimeBound>() }
 }
 
 /// Runs the function in this call's frame.

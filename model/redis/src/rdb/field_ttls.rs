@@ -10,7 +10,7 @@
 //!
 //! Expiry times are milliseconds since the Unix epoch.
 
-use super::{ContentSink, Dialect, Field, Reader, ValueContent, Writer, BAD};
+use super::{ContentSink, HashField, RdbDialect, RdbReader, RdbValue, RdbWriter, BAD};
 use crate::number::parse_int;
 use crate::rdb::RdbResult;
 use bytes::Bytes;
@@ -23,9 +23,9 @@ pub(crate) const KIND_VALKEY: u8 = 22;
 const NEVER: u64 = u64::MAX;
 
 /// Begins a hash of so many fields, none of which expires before `earliest_ms`.
-pub(crate) fn begin(out: &mut Writer, fields: usize, earliest_ms: u64) {
+pub(crate) fn begin(out: &mut RdbWriter, fields: usize, earliest_ms: u64) {
     match out.dialect {
-        Dialect::Valkey9 => out.begin(KIND_VALKEY).length(fields),
+        RdbDialect::Valkey9 => out.begin(KIND_VALKEY).length(fields),
         _ => out
             .begin(KIND)
             .raw(&earliest_ms.to_le_bytes())
@@ -34,8 +34,8 @@ pub(crate) fn begin(out: &mut Writer, fields: usize, earliest_ms: u64) {
 }
 
 /// Writes a field of that hash.
-pub(crate) fn write(out: &mut Writer, field: &Field, earliest_ms: u64) {
-    if out.dialect == Dialect::Valkey9 {
+pub(crate) fn write(out: &mut RdbWriter, field: &HashField, earliest_ms: u64) {
+    if out.dialect == RdbDialect::Valkey9 {
         out.text(&field.name).text(&field.value);
         out.raw(&field.expiry_ms.unwrap_or(NEVER).to_le_bytes());
     } else {
@@ -45,12 +45,12 @@ pub(crate) fn write(out: &mut Writer, field: &Field, earliest_ms: u64) {
 }
 
 /// Reads the fields after Redis's type byte `kind`, 22 to 25.
-pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
+pub(super) fn read(kind: u8, reader: &mut RdbReader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
     let earliest_ms = if kind >= KIND { reader.time()? } else { 1 };
     if matches!(kind, 23 | 25) {
-        return ValueContent::Hash(of_listpack(&reader.listpack()?)?).emit_unless_empty(emit);
+        return RdbValue::Hash(of_listpack(&reader.listpack()?)?).emit_unless_empty(emit);
     }
-    reader.parts((ValueContent::Hash, emit), |reader, fields| {
+    reader.parts((RdbValue::Hash, emit), |reader, fields| {
         let later_ms = reader.number()?.checked_sub(1);
         let expiry_ms = later_ms.map(|later_ms| earliest_ms.saturating_add(later_ms));
         fields.push(field(reader.element()?, reader.element()?, expiry_ms)?);
@@ -59,8 +59,8 @@ pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> 
 }
 
 /// Reads the fields after [`KIND_VALKEY`].
-pub(super) fn read_valkey(reader: &mut Reader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
-    reader.parts((ValueContent::Hash, emit), |reader, fields| {
+pub(super) fn read_valkey(reader: &mut RdbReader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
+    reader.parts((RdbValue::Hash, emit), |reader, fields| {
         let (name, value) = (reader.element()?, reader.element()?);
         let expiry_ms = Some(reader.time()?).filter(|at| *at != NEVER);
         fields.push(field(name, value, expiry_ms)?);
@@ -68,7 +68,7 @@ pub(super) fn read_valkey(reader: &mut Reader<'_>, emit: ContentSink<'_>) -> Rdb
     })
 }
 
-fn of_listpack(elements: &[Bytes]) -> RdbResult<Vec<Field>> {
+fn of_listpack(elements: &[Bytes]) -> RdbResult<Vec<HashField>> {
     let (triples, []) = elements.as_chunks() else {
         return Err(BAD);
     };
@@ -80,11 +80,11 @@ fn of_listpack(elements: &[Bytes]) -> RdbResult<Vec<Field>> {
 }
 
 /// Refuses an expiry time that is negative as a signed number.
-fn field(name: Bytes, value: Bytes, expiry_ms: Option<u64>) -> RdbResult<Field> {
+fn field(name: Bytes, value: Bytes, expiry_ms: Option<u64>) -> RdbResult<HashField> {
     if expiry_ms.is_some_and(|at| i64::try_from(at).is_err()) {
         return Err(BAD);
     }
-    Ok(Field {
+    Ok(HashField {
         name,
         value,
         expiry_ms,

@@ -1,10 +1,10 @@
 //! The library `cjson`, as in Lua CJSON 2.1.0 (Mark Pulford), which Redis has: the same texts, the same errors.
 
 use super::allowlist::work_on;
-use super::fault::{
-    native, reserve, type_name, Arguments, LuaFunctionError, NativeResult, BUILT_BYTES_MAX,
-};
 use super::interpreter::{spend, work, WORK_PER_STEP};
+use super::lua_function::{
+    native, reserve, type_name, LuaArguments, LuaFunctionError, NativeResult, BUILT_BYTES_MAX,
+};
 use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -53,14 +53,14 @@ impl Default for CjsonSettings {
     }
 }
 
-type CjsonFunction = fn(&Lua, &Arguments<'_>, &mut CjsonSettings) -> NativeResult<MultiValue>;
+type CjsonFunction = fn(&Lua, &LuaArguments<'_>, &mut CjsonSettings) -> NativeResult<MultiValue>;
 
 /// Makes the library's functions.
 pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let add = |name, f: CjsonFunction| {
         let settings = settings.clone();
-        let f = move |lua: &Lua, args: Arguments<'_>| {
+        let f = move |lua: &Lua, args: LuaArguments<'_>| {
             let mut now = settings.get();
             let result = f(lua, &args, &mut now);
             settings.set(now);
@@ -83,7 +83,7 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Ta
         let text = args.string(lua, 0)?;
         let text = text.as_bytes();
         work_on(text.len());
-        let value = Reader::new(&text, *settings).read_all(lua)?;
+        let value = CjsonParser::new(&text, *settings).read_all(lua)?;
         Ok(value.into_lua_multi(lua)?)
     })?;
     add("encode_sparse_array", |lua, args, settings| {
@@ -138,7 +138,7 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<CjsonSettings>>) -> mlua::Result<Ta
     Ok(library)
 }
 
-fn flag(args: &Arguments<'_>, index: usize, now: bool) -> NativeResult<bool> {
+fn flag(args: &LuaArguments<'_>, index: usize, now: bool) -> NativeResult<bool> {
     match args.value(index) {
         Value::Nil => Ok(now),
         Value::Boolean(flag) => Ok(flag),
@@ -148,7 +148,13 @@ fn flag(args: &Arguments<'_>, index: usize, now: bool) -> NativeResult<bool> {
     }
 }
 
-fn count(lua: &Lua, args: &Arguments<'_>, index: usize, least: i64, now: i64) -> NativeResult<i64> {
+fn count(
+    lua: &Lua,
+    args: &LuaArguments<'_>,
+    index: usize,
+    least: i64,
+    now: i64,
+) -> NativeResult<i64> {
     let count = args.integer_or(lua, index, now)?;
     let most = i64::from(i32::MAX);
     if !(least..=most).contains(&count) {
@@ -311,7 +317,7 @@ fn encode_text(text: &[u8], out: &mut Vec<u8>) -> NativeResult<()> {
 }
 
 /// A token of JSON text.
-enum Token {
+enum CjsonToken {
     Begin(u8),
     End(u8),
     Colon,
@@ -324,26 +330,26 @@ enum Token {
     Error(&'static str),
 }
 
-impl Token {
+impl CjsonToken {
     fn name(&self) -> &'static str {
         match self {
-            Token::Begin(b'{') => "T_OBJ_BEGIN",
-            Token::Begin(_) => "T_ARR_BEGIN",
-            Token::End(b'}') => "T_OBJ_END",
-            Token::End(_) => "T_ARR_END",
-            Token::Colon => "T_COLON",
-            Token::Comma => "T_COMMA",
-            Token::Text(_) => "T_STRING",
-            Token::Number(_) => "T_NUMBER",
-            Token::Boolean(_) => "T_BOOLEAN",
-            Token::Null => "T_NULL",
-            Token::Over => "T_END",
-            Token::Error(why) => why,
+            CjsonToken::Begin(b'{') => "T_OBJ_BEGIN",
+            CjsonToken::Begin(_) => "T_ARR_BEGIN",
+            CjsonToken::End(b'}') => "T_OBJ_END",
+            CjsonToken::End(_) => "T_ARR_END",
+            CjsonToken::Colon => "T_COLON",
+            CjsonToken::Comma => "T_COMMA",
+            CjsonToken::Text(_) => "T_STRING",
+            CjsonToken::Number(_) => "T_NUMBER",
+            CjsonToken::Boolean(_) => "T_BOOLEAN",
+            CjsonToken::Null => "T_NULL",
+            CjsonToken::Over => "T_END",
+            CjsonToken::Error(why) => why,
         }
     }
 }
 
-struct Reader<'a> {
+struct CjsonParser<'a> {
     text: &'a [u8],
     at: usize,
     /// Where the last token began, or was wrong.
@@ -352,9 +358,9 @@ struct Reader<'a> {
     settings: CjsonSettings,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> CjsonParser<'a> {
     fn new(text: &'a [u8], settings: CjsonSettings) -> Self {
-        Reader {
+        CjsonParser {
             text,
             at: 0,
             began: 0,
@@ -371,26 +377,26 @@ impl<'a> Reader<'a> {
         let first = self.next();
         let value = self.value(lua, first)?;
         match self.next() {
-            Token::Over => Ok(value),
+            CjsonToken::Over => Ok(value),
             other => Err(self.unexpected("the end", &other)),
         }
     }
 
-    fn unexpected(&self, expected: &str, found: &Token) -> LuaFunctionError {
+    fn unexpected(&self, expected: &str, found: &CjsonToken) -> LuaFunctionError {
         let (found, at) = (found.name(), self.began + 1);
         LuaFunctionError::Text(format!(
             "Expected {expected} but found {found} at character {at}"
         ))
     }
 
-    fn value(&mut self, lua: &Lua, token: Token) -> NativeResult<Value> {
+    fn value(&mut self, lua: &Lua, token: CjsonToken) -> NativeResult<Value> {
         spend(1);
         Ok(match token {
-            Token::Text(text) => Value::String(lua.create_string(text)?),
-            Token::Number(number) => Value::Number(number),
-            Token::Boolean(is) => Value::Boolean(is),
-            Token::Null => Value::NULL,
-            Token::Begin(kind) => {
+            CjsonToken::Text(text) => Value::String(lua.create_string(text)?),
+            CjsonToken::Number(number) => Value::Number(number),
+            CjsonToken::Boolean(is) => Value::Boolean(is),
+            CjsonToken::Null => Value::NULL,
+            CjsonToken::Begin(kind) => {
                 self.depth += 1;
                 if self.depth > self.settings.decode_depth.min(DEPTH_MAX) {
                     let (depth, at) = (self.depth, self.at);
@@ -411,23 +417,23 @@ impl<'a> Reader<'a> {
     fn object(&mut self, lua: &Lua) -> NativeResult<Table> {
         let table = lua.create_table()?;
         let mut token = self.next();
-        if matches!(token, Token::End(b'}')) {
+        if matches!(token, CjsonToken::End(b'}')) {
             return Ok(table);
         }
         loop {
-            let Token::Text(key) = token else {
+            let CjsonToken::Text(key) = token else {
                 return Err(self.unexpected("object key string", &token));
             };
             let key = lua.create_string(key)?;
             match self.next() {
-                Token::Colon => {}
+                CjsonToken::Colon => {}
                 other => return Err(self.unexpected("colon", &other)),
             }
             let next = self.next();
             table.raw_set(key, self.value(lua, next)?)?;
             match self.next() {
-                Token::End(b'}') => return Ok(table),
-                Token::Comma => token = self.next(),
+                CjsonToken::End(b'}') => return Ok(table),
+                CjsonToken::Comma => token = self.next(),
                 other => return Err(self.unexpected("comma or object end", &other)),
             }
         }
@@ -436,33 +442,33 @@ impl<'a> Reader<'a> {
     fn array(&mut self, lua: &Lua) -> NativeResult<Table> {
         let table = lua.create_table()?;
         let mut token = self.next();
-        if matches!(token, Token::End(b']')) {
+        if matches!(token, CjsonToken::End(b']')) {
             return Ok(table);
         }
         for at in 1.. {
             table.raw_set(at, self.value(lua, token)?)?;
             match self.next() {
-                Token::End(b']') => break,
-                Token::Comma => token = self.next(),
+                CjsonToken::End(b']') => break,
+                CjsonToken::Comma => token = self.next(),
                 other => return Err(self.unexpected("comma or array end", &other)),
             }
         }
         Ok(table)
     }
 
-    fn next(&mut self) -> Token {
+    fn next(&mut self) -> CjsonToken {
         while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
             self.at += 1;
         }
         self.began = self.at;
         let Some(byte) = self.text.get(self.at) else {
-            return Token::Over;
+            return CjsonToken::Over;
         };
         let single = match byte {
-            b'{' | b'[' => Token::Begin(*byte),
-            b'}' | b']' => Token::End(*byte),
-            b':' => Token::Colon,
-            b',' => Token::Comma,
+            b'{' | b'[' => CjsonToken::Begin(*byte),
+            b'}' | b']' => CjsonToken::End(*byte),
+            b':' => CjsonToken::Colon,
+            b',' => CjsonToken::Comma,
             b'"' => return self.string(),
             b'-' | b'0'..=b'9' => return self.number(),
             _ => return self.word(),
@@ -471,12 +477,12 @@ impl<'a> Reader<'a> {
         single
     }
 
-    fn word(&mut self) -> Token {
+    fn word(&mut self) -> CjsonToken {
         let rest = &self.text[self.at..];
         for (word, token) in [
-            (&b"true"[..], Token::Boolean(true)),
-            (b"false", Token::Boolean(false)),
-            (b"null", Token::Null),
+            (&b"true"[..], CjsonToken::Boolean(true)),
+            (b"false", CjsonToken::Boolean(false)),
+            (b"null", CjsonToken::Null),
         ] {
             if rest.starts_with(word) {
                 self.at += word.len();
@@ -492,15 +498,15 @@ impl<'a> Reader<'a> {
             ] {
                 if lower.starts_with(word) {
                     self.at += word.len();
-                    return Token::Number(number);
+                    return CjsonToken::Number(number);
                 }
             }
         }
-        Token::Error("invalid token")
+        CjsonToken::Error("invalid token")
     }
 
     /// A number as C's `strtod` reads it.
-    fn number(&mut self) -> Token {
+    fn number(&mut self) -> CjsonToken {
         let rest = &self.text[self.at..];
         let (sign, digits) = match rest {
             [b'-', rest @ ..] => (-1.0, rest),
@@ -511,7 +517,7 @@ impl<'a> Reader<'a> {
         let is_leading = matches!(digits, [b'0', b'0'..=b'9', ..]);
         let is_odd = is_leading || lower.starts_with(b"0x") || lower.starts_with(b"inf");
         if is_odd && !self.settings.decode_invalid {
-            return Token::Error("invalid number");
+            return CjsonToken::Error("invalid number");
         }
         if lower.starts_with(b"0x") {
             let hex = digits[2..].iter().take_while(|b| b.is_ascii_hexdigit());
@@ -523,25 +529,25 @@ impl<'a> Reader<'a> {
             }
             if count > 0 {
                 self.at += of_sign + 2 + count;
-                return Token::Number(sign * value);
+                return CjsonToken::Number(sign * value);
             }
         }
         for word in [&b"infinity"[..], b"inf"] {
             if lower.starts_with(word) {
                 self.at += of_sign + word.len();
-                return Token::Number(sign * f64::INFINITY);
+                return CjsonToken::Number(sign * f64::INFINITY);
             }
         }
         let count = decimal_length(digits);
         let text = std::str::from_utf8(&digits[..count]).expect("digits");
         let Ok(value) = text.parse::<f64>() else {
-            return Token::Error("invalid number");
+            return CjsonToken::Error("invalid number");
         };
         self.at += of_sign + count;
-        Token::Number(sign * value)
+        CjsonToken::Number(sign * value)
     }
 
-    fn string(&mut self) -> Token {
+    fn string(&mut self) -> CjsonToken {
         let mut text = Vec::new();
         let mut at = self.at + 1;
         let why = loop {
@@ -549,7 +555,7 @@ impl<'a> Reader<'a> {
                 [] => break "unexpected end of string",
                 [b'"', ..] => {
                     self.at = at + 1;
-                    return Token::Text(text);
+                    return CjsonToken::Text(text);
                 }
                 [b'\\', byte @ (b'"' | b'\\' | b'/'), ..] => (char::from(*byte), 2),
                 [b'\\', b'b', ..] => ('\x08', 2),
@@ -572,7 +578,7 @@ impl<'a> Reader<'a> {
             at += length;
         };
         self.began = at;
-        Token::Error(why)
+        CjsonToken::Error(why)
     }
 }
 

@@ -47,12 +47,12 @@ impl From<&str> for LuaFunctionError {
 pub type NativeResult<T> = Result<T, LuaFunctionError>;
 
 /// The arguments of a call to the function `name`.
-pub struct Arguments<'a> {
+pub struct LuaArguments<'a> {
     name: &'a str,
     values: &'a MultiValue,
 }
 
-impl<'a> Arguments<'a> {
+impl<'a> LuaArguments<'a> {
     /// How many there are.
     pub fn len(&self) -> usize {
         self.values.len()
@@ -144,10 +144,10 @@ pub fn type_name(value: &Value) -> &'static str {
 pub fn native<R: mlua::IntoLuaMulti>(
     lua: &Lua,
     name: &'static str,
-    f: impl Fn(&Lua, Arguments<'_>) -> NativeResult<R> + 'static,
+    f: impl Fn(&Lua, LuaArguments<'_>) -> NativeResult<R> + 'static,
 ) -> mlua::Result<Function> {
     lua.create_function(move |lua, values: MultiValue| {
-        let arguments = Arguments {
+        let arguments = LuaArguments {
             name,
             values: &values,
         };

@@ -11,15 +11,15 @@
 //!
 //! A record is the format byte 0x03, then the plan. It is not an item, and scans skip it.
 
-use super::codec::{put_length, DecodeCursor};
-use super::command::{flag, list, many, maybe, optional, small, text, truth, DynamoReply};
-use super::evaluate::{clip, is_inside, unreadable, CommandAbort};
-use super::index::Index;
+use super::command::DynamoReply;
+use super::evaluate::{clip, is_inside, unreadable, CommandAbort, Result};
+use super::index::SecondaryIndex;
+use super::item_codec::DecodeCursor;
 use super::keys;
-use super::schema::KeyAttribute;
 use super::stream::StreamSettings;
+use super::wire::{put_fields, Wire};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Txn, View};
+use rangekv_model::eval::{EvalContext, Txn, View};
 
 const FORMAT: u8 = 3;
 
@@ -29,7 +29,7 @@ pub struct TableWritePlan {
     /// Grows with each change; 0 = the table has never had a plan.
     pub version: u32,
     /// The indexes that writes keep up to date.
-    pub indexes: Vec<Index>,
+    pub indexes: Vec<SecondaryIndex>,
     /// Where writes leave their changes.
     pub stream: Option<StreamSettings>,
 }
@@ -39,49 +39,53 @@ impl TableWritePlan {
     pub fn is_empty(&self) -> bool {
         self.indexes.is_empty() && self.stream.is_none()
     }
+}
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        put_length(out, self.version.into());
-        list(out, &self.indexes, |out, index| {
-            put_length(out, index.id.into());
-            text(out, &index.name);
-            list(out, &index.partition, |out, a| a.put(out));
-            list(out, &index.sort, |out, a| a.put(out));
-            optional(out, index.included.as_deref(), |out, names| {
-                list(out, names, text)
-            });
-            flag(out, index.is_filling);
-        });
-        optional(out, self.stream.as_ref(), |out, stream| {
-            put_length(out, stream.generation.into());
-            out.push(stream.shards);
-            flag(out, stream.has_old);
-            flag(out, stream.has_new);
-        });
+impl Wire for TableWritePlan {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_fields(out, &[&self.version, &self.indexes, &self.stream]);
     }
 
-    pub(super) fn get(input: &mut DecodeCursor<'_>) -> Option<TableWritePlan> {
-        let index = |input: &mut DecodeCursor<'_>| {
-            Some(Index {
-                id: small(input)?,
-                name: input.text()?,
-                partition: many(input, KeyAttribute::get)?,
-                sort: many(input, KeyAttribute::get)?,
-                included: maybe(input, |input| many(input, |input| input.text()))?,
-                is_filling: truth(input)?,
-            })
-        };
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
         Some(TableWritePlan {
-            version: small(input)?,
-            indexes: many(input, index)?,
-            stream: maybe(input, |input| {
-                Some(StreamSettings {
-                    generation: small(input)?,
-                    shards: input.byte()?,
-                    has_old: truth(input)?,
-                    has_new: truth(input)?,
-                })
-            })?,
+            version: input.field()?,
+            indexes: input.field()?,
+            stream: input.field()?,
+        })
+    }
+}
+
+impl Wire for SecondaryIndex {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_fields(out, &[&self.id, &self.name, &self.partition, &self.sort]);
+        put_fields(out, &[&self.included, &self.is_filling]);
+    }
+
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
+        Some(SecondaryIndex {
+            id: input.field()?,
+            name: input.field()?,
+            partition: input.field()?,
+            sort: input.field()?,
+            included: input.field()?,
+            is_filling: input.field()?,
+        })
+    }
+}
+
+impl Wire for StreamSettings {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.generation.put(out);
+        out.push(self.shards);
+        put_fields(out, &[&self.has_old, &self.has_new]);
+    }
+
+    fn get(input: &mut DecodeCursor<'_>) -> Option<Self> {
+        Some(StreamSettings {
+            generation: input.field()?,
+            shards: input.byte()?,
+            has_old: input.field()?,
+            has_new: input.field()?,
         })
     }
 }
@@ -93,10 +97,10 @@ pub(super) fn is_plan(record: &[u8]) -> bool {
 
 /// The plan of a table in this range.
 pub(super) fn read(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     table: u32,
     view: &dyn View,
-) -> Result<TableWritePlan, CommandAbort> {
+) -> Result<TableWritePlan> {
     let key = keys::plan(table, context.start);
     let Some(record) = is_inside(context, &key).then(|| view.get(&key)).flatten() else {
         return Ok(TableWritePlan::default());
@@ -109,11 +113,11 @@ pub(super) fn read(
 
 /// Keeps `plan` in this range, unless it has a later one.
 pub(super) fn publish(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     table: u32,
     plan: &TableWritePlan,
     txn: &mut Txn<'_>,
-) -> Result<DynamoReply, CommandAbort> {
+) -> Result<DynamoReply> {
     let (first, last) = (keys::table_start(table), keys::table_end(table));
     let (start, end) = clip(context, &first, &last);
     if start >= end {
@@ -135,7 +139,7 @@ pub(super) fn publish(
 
 /// Copies the plan of the table in which `cut` lies to the right half of a split.
 pub(super) fn before_split(
-    context: &Context<'_>,
+    context: &EvalContext<'_>,
     cut: &[u8],
     txn: &mut Txn<'_>,
 ) -> Result<(), String> {

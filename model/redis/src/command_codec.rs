@@ -20,7 +20,7 @@ use rangekv_proto::varint::{self, VarintError};
 
 /// The version of RESP that a client speaks (`HELLO`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
-pub enum Protocol {
+pub enum RespVersion {
     /// RESP2, which every connection begins with.
     #[default]
     Resp2,
@@ -28,12 +28,12 @@ pub enum Protocol {
     Resp3,
 }
 
-impl Protocol {
+impl RespVersion {
     /// The version number, as in `HELLO 3`.
     pub fn version(self) -> u8 {
         match self {
-            Protocol::Resp2 => 2,
-            Protocol::Resp3 => 3,
+            RespVersion::Resp2 => 2,
+            RespVersion::Resp3 => 3,
         }
     }
 }
@@ -48,7 +48,7 @@ pub type Args = smallvec::SmallVec<[Bytes; INLINE_ARGS]>;
 #[derive(Clone, Debug)]
 pub struct DecodedCommand {
     /// The protocol version of the reply.
-    pub protocol: Protocol,
+    pub protocol: RespVersion,
     /// The connection's database.
     pub db: Database,
     /// The command's name and its arguments; never empty.
@@ -57,7 +57,7 @@ pub struct DecodedCommand {
 
 /// Why bytes are not a command. Only a defect of the sender can cause it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum CodecError {
+pub enum CommandDecodeError {
     /// The bytes end in the middle of a command.
     #[error("command is cut short at byte {at}")]
     Truncated {
@@ -87,12 +87,12 @@ pub enum CodecError {
 /// Encodes a command in one allocation of exactly its size.
 ///
 /// `args` begins with the command's name and is not empty.
-pub fn encode_command(protocol: Protocol, db: Database, args: &[Bytes]) -> Bytes {
+pub fn encode_command(protocol: RespVersion, db: Database, args: &[Bytes]) -> Bytes {
     encode_slices(protocol, db, args)
 }
 
 /// As [`encode_command`], for arguments of any type.
-pub fn encode_slices(protocol: Protocol, db: Database, args: &[impl AsRef<[u8]>]) -> Bytes {
+pub fn encode_slices(protocol: RespVersion, db: Database, args: &[impl AsRef<[u8]>]) -> Bytes {
     debug_assert!(!args.is_empty());
     let header = header(protocol, db);
     let args = args.iter().map(AsRef::as_ref);
@@ -118,25 +118,31 @@ pub(crate) const SHORT_HEADER_LAYOUT: DatabaseLayout = DatabaseLayout::up_to(0);
 
 /// The header of a command.
 #[inline]
-pub(crate) fn header(protocol: Protocol, db: Database) -> [u8; 3] {
+pub(crate) fn header(protocol: RespVersion, db: Database) -> [u8; 3] {
     [LONG | protocol.version(), db.number, db.layout.last()]
 }
 
 /// What the [`header`] of a command without an author says, and its length.
 #[inline]
-pub(crate) fn read_header(bytes: &[u8]) -> Result<(Protocol, Database, usize), CodecError> {
+pub(crate) fn read_header(
+    bytes: &[u8],
+) -> Result<(RespVersion, Database, usize), CommandDecodeError> {
     let (first, number, layout, length) = match *bytes {
         [first, number, ..] if first & LONG == 0 => (first, number, SHORT_HEADER_LAYOUT, 2),
         [first, number, last, ..] => (first, number, DatabaseLayout::up_to(last), 3),
-        _ => return Err(CodecError::Truncated { at: bytes.len() }),
+        _ => return Err(CommandDecodeError::Truncated { at: bytes.len() }),
     };
     let protocol = match first & !LONG {
-        2 => Protocol::Resp2,
-        3 => Protocol::Resp3,
-        _ => return Err(CodecError::Protocol(first)),
+        2 => RespVersion::Resp2,
+        3 => RespVersion::Resp3,
+        _ => return Err(CommandDecodeError::Protocol(first)),
     };
     let db = layout.database(number);
-    Ok((protocol, db.ok_or(CodecError::Database(number))?, length))
+    Ok((
+        protocol,
+        db.ok_or(CommandDecodeError::Database(number))?,
+        length,
+    ))
 }
 
 /// First byte of a command that names its author.
@@ -161,29 +167,29 @@ pub fn split_author(command: &[u8]) -> (u64, &[u8]) {
 }
 
 /// Decodes what [`encode_command`] wrote; the arguments share the memory of `bytes`.
-pub fn decode_command(bytes: &Bytes) -> Result<DecodedCommand, CodecError> {
+pub fn decode_command(bytes: &Bytes) -> Result<DecodedCommand, CommandDecodeError> {
     let (_, command) = split_author(bytes);
     let (protocol, db, header_bytes) = read_header(command)?;
     let mut at = bytes.len() - command.len() + header_bytes;
     let count = read_length(bytes, &mut at)?;
     if count == 0 {
-        return Err(CodecError::Empty);
+        return Err(CommandDecodeError::Empty);
     }
     // Each argument takes at least one byte, so the size of the request bounds the allocation.
     if count > bytes.len() - at {
-        return Err(CodecError::Truncated { at: bytes.len() });
+        return Err(CommandDecodeError::Truncated { at: bytes.len() });
     }
     let mut args = Args::with_capacity(count);
     for _ in 0..count {
         let length = read_length(bytes, &mut at)?;
         if length > bytes.len() - at {
-            return Err(CodecError::Truncated { at: bytes.len() });
+            return Err(CommandDecodeError::Truncated { at: bytes.len() });
         }
         args.push(bytes.slice(at..at + length));
         at += length;
     }
     if at != bytes.len() {
-        return Err(CodecError::Trailing(bytes.len() - at));
+        return Err(CommandDecodeError::Trailing(bytes.len() - at));
     }
     Ok(DecodedCommand { protocol, db, args })
 }
@@ -204,12 +210,12 @@ pub fn beginning(bytes: &[u8]) -> Option<(Database, usize, &[u8], &[u8])> {
     Some((db, count, name, behind))
 }
 
-fn read_length(bytes: &[u8], at: &mut usize) -> Result<usize, CodecError> {
+fn read_length(bytes: &[u8], at: &mut usize) -> Result<usize, CommandDecodeError> {
     let (value, size) = varint::get(&bytes[*at..]).map_err(|error| match error {
-        VarintError::CutShort => CodecError::Truncated { at: bytes.len() },
-        VarintError::TooLarge => CodecError::Varint { at: *at },
+        VarintError::CutShort => CommandDecodeError::Truncated { at: bytes.len() },
+        VarintError::TooLarge => CommandDecodeError::Varint { at: *at },
     })?;
-    let length = usize::try_from(value).map_err(|_| CodecError::Varint { at: *at })?;
+    let length = usize::try_from(value).map_err(|_| CommandDecodeError::Varint { at: *at })?;
     *at += size;
     Ok(length)
 }
@@ -222,7 +228,7 @@ mod tests {
     #[test]
     fn layout_is_as_documented() {
         let args = [Bytes::from("GET"), Bytes::from(vec![b'k'; 200])];
-        let encoded = encode_command(Protocol::Resp3, Database::new(7), &args);
+        let encoded = encode_command(RespVersion::Resp3, Database::new(7), &args);
         assert_eq!(&encoded[..10], b"\x13\x07\x0F\x02\x03GET\xC8\x01");
         assert_eq!(encoded.len(), 10 + 200);
     }
@@ -232,7 +238,7 @@ mod tests {
         let command = decode_command(&Bytes::from_static(b"\x03\x00\x01\x04PING")).unwrap();
         assert_eq!(
             (command.protocol, command.db),
-            (Protocol::Resp3, Database::ZERO)
+            (RespVersion::Resp3, Database::ZERO)
         );
         assert_eq!(command.db.layout.database(1), None);
     }
@@ -240,21 +246,24 @@ mod tests {
     #[test]
     fn what_is_no_command_is_refused() {
         for (bytes, expected) in [
-            (&b""[..], CodecError::Truncated { at: 0 }),
-            (b"\x02\x00", CodecError::Truncated { at: 2 }),
-            (b"\x04\x00\x01\x00", CodecError::Protocol(4)),
-            (b"\x02\x01\x01\x00", CodecError::Database(1)),
-            (b"\x12\x20\x1F\x01\x00", CodecError::Database(32)),
-            (b"\x02\x00\x00", CodecError::Empty),
-            (b"\x02\x00\x01\x03GE", CodecError::Truncated { at: 6 }),
-            (b"\x02\x00\x01\x03GETx", CodecError::Trailing(1)),
+            (&b""[..], CommandDecodeError::Truncated { at: 0 }),
+            (b"\x02\x00", CommandDecodeError::Truncated { at: 2 }),
+            (b"\x04\x00\x01\x00", CommandDecodeError::Protocol(4)),
+            (b"\x02\x01\x01\x00", CommandDecodeError::Database(1)),
+            (b"\x12\x20\x1F\x01\x00", CommandDecodeError::Database(32)),
+            (b"\x02\x00\x00", CommandDecodeError::Empty),
+            (
+                b"\x02\x00\x01\x03GE",
+                CommandDecodeError::Truncated { at: 6 },
+            ),
+            (b"\x02\x00\x01\x03GETx", CommandDecodeError::Trailing(1)),
             (
                 b"\x02\x00\xFF\xFF\xFF\xFF\x7F",
-                CodecError::Truncated { at: 7 },
+                CommandDecodeError::Truncated { at: 7 },
             ),
             (
                 b"\x02\x00\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF\x7F",
-                CodecError::Varint { at: 2 },
+                CommandDecodeError::Varint { at: 2 },
             ),
         ] {
             let bytes = Bytes::from_static(bytes);
@@ -269,7 +278,7 @@ mod tests {
             db in any::<u8>().prop_map(Database::new),
             args in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..300), 1..12),
         ) {
-            let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+            let protocol = if resp3 { RespVersion::Resp3 } else { RespVersion::Resp2 };
             let args: Vec<Bytes> = args.into_iter().map(Bytes::from).collect();
             let command = decode_command(&encode_command(protocol, db, &args)).unwrap();
             prop_assert_eq!(command.protocol, protocol);

@@ -275,7 +275,7 @@ enum StringSource {
 
 /// A chunk of a string that is being edited.
 #[derive(Default, Debug)]
-struct Chunk {
+struct StringChunk {
     /// The zeros at its end may be missing.
     bytes: Vec<u8>,
     changed: bool,
@@ -288,7 +288,7 @@ pub(crate) struct StringEdit {
     source: StringSource,
     expires_at_ms: Option<u64>,
     length: u64,
-    chunks: BTreeMap<u32, Chunk>,
+    chunks: BTreeMap<u32, StringChunk>,
 }
 
 impl StringEdit {
@@ -317,7 +317,7 @@ impl StringEdit {
         self.length
     }
 
-    fn chunk(&mut self, view: &dyn View, number: u32) -> &mut Chunk {
+    fn chunk(&mut self, view: &dyn View, number: u32) -> &mut StringChunk {
         let (key, source) = (&self.key, &self.source);
         self.chunks.entry(number).or_insert_with(|| {
             let bytes = match source {
@@ -328,7 +328,7 @@ impl StringEdit {
                 }
             };
             let changed = false;
-            Chunk { bytes, changed }
+            StringChunk { bytes, changed }
         })
     }
 
@@ -576,7 +576,7 @@ impl CommandCall<'_, '_> {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
-    use crate::internal::gc::GcPage;
+    use crate::internal::gc::GcPageResult;
     use crate::internal::InternalCommand;
     use crate::layout::keys::Database;
     use crate::RedisModel;
@@ -636,7 +636,10 @@ mod tests {
     fn collect_garbage(keyspace: &mut Keyspace) -> usize {
         let before = keyspace.records.len();
         let reply = keyspace.run_args(&command(&[InternalCommand::Gc.name(), b"", b"1000000"]));
-        assert!(GcPage::parse(&reply).unwrap().next.is_empty(), "one page");
+        assert!(
+            GcPageResult::parse(&reply).unwrap().next.is_empty(),
+            "one page"
+        );
         before - keyspace.records.len()
     }
 
@@ -748,7 +751,7 @@ mod tests {
         let mut keyspace = Keyspace::new();
         keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * CHUNK, 1)]));
         let page = keyspace.run_args(&command(&[InternalCommand::Gc.name(), b"", b"2"]));
-        let page = GcPage::parse(&page).unwrap();
+        let page = GcPageResult::parse(&page).unwrap();
         assert_eq!((page.next.len(), page.removed), (0, 0));
     }
 

@@ -1,12 +1,12 @@
 //! Finds the clients' commands and keys in a request to a range, for the lists of hot keys.
 
 use super::InternalCommand;
-use crate::answer::RangeAnswer;
-use crate::codec::{encode_slices, DecodedCommand};
+use crate::command_codec::{encode_slices, DecodedCommand};
 use crate::exec;
 use crate::layout::keys::record_key;
+use crate::range_answer::RangeAnswer;
 use crate::reply::parse::array;
-use crate::table::plan::CrossRangePlan;
+use crate::table::cross_range_plan::CrossRangePlan;
 use crate::table::spec::{self, CommandSpec};
 use bytes::Bytes;
 

@@ -17,20 +17,20 @@
 //! across ranges.
 
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::{encode_command, Protocol};
+use crate::command_codec::{encode_command, RespVersion};
 use crate::error::CommandError;
 use crate::internal::InternalCommand;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, Database};
 use crate::layout::meta::{CollectionMeta, NO_VERSION};
-use crate::layout::text::StoredString;
+use crate::layout::strings::StoredString;
 use crate::layout::value::{self, ValueKind, ValueRecord, RAW};
 use crate::reply::ReplyWriter;
 use crate::table::spec::{self, CommandGroup};
 use crate::types::generic::sort;
 use crate::RedisModel;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Txn, View};
+use rangekv_model::eval::{EvalContext, Evaluator, Txn, View};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -88,7 +88,7 @@ pub fn named_arguments<'a>(pairs: impl Iterator<Item = &'a (Bytes, Bytes)>) -> V
 /// Evaluates a command over the records of its keys, whichever ranges they came from.
 pub fn evaluate_over(
     records: &BTreeMap<Bytes, Bytes>,
-    protocol: Protocol,
+    protocol: RespVersion,
     db: Database,
     args: &[Bytes],
 ) -> Bytes {
@@ -98,12 +98,12 @@ pub fn evaluate_over(
 /// Evaluates a command in a transaction over such records.
 pub(crate) fn evaluate_in(
     txn: &mut Txn<'_>,
-    protocol: Protocol,
+    protocol: RespVersion,
     db: Database,
     args: &[Bytes],
 ) -> Bytes {
     // Expired keys were left out. If the command makes a value, the range that stores it chooses the version.
-    let context = Context {
+    let context = EvalContext {
         now_ms: 0,
         uncertainty_ms: 0,
         latest_ms: 1,
@@ -223,7 +223,7 @@ fn records(found: &BTreeMap<Bytes, Bytes>, bytes: usize) -> CommandResult {
     if bytes > BYTES_MAX {
         return Err(TOO_LARGE);
     }
-    let mut reply = ReplyWriter::with_capacity(Protocol::Resp2, bytes + 32 * found.len() + 16);
+    let mut reply = ReplyWriter::with_capacity(RespVersion::Resp2, bytes + 32 * found.len() + 16);
     reply.array(2 * found.len());
     for (key, record) in found {
         reply.bulk(key).bulk(record);
@@ -321,7 +321,7 @@ mod tests {
                 .map(|at| names[at])
                 .collect();
             let records = gathered(&mut keyspace, spec.name, &user_keys);
-            let whole = evaluate_over(&records, Protocol::Resp2, Database::new(0), &args);
+            let whole = evaluate_over(&records, RespVersion::Resp2, Database::new(0), &args);
             assert_eq!(whole, keyspace.run_args(&args), "{line}");
         }
     }

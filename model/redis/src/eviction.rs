@@ -6,11 +6,11 @@ use crate::events::{self, EventClasses};
 use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database, DatabaseLayout, DatabaseSet};
 use crate::layout::value::ValueRecord;
-use crate::table::plan::CrossRangePlan;
+use crate::table::cross_range_plan::CrossRangePlan;
 use crate::table::spec::{self, CommandFlags, CommandSpec};
 use crate::table::subcommands;
 use bytes::Bytes;
-use rangekv_model::eval::{Context, View};
+use rangekv_model::eval::{EvalContext, View};
 
 /// The order in which keys are evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ fn is_refused(full: DatabaseSet, db: Database, spec: &CommandSpec, args: &[Bytes
 
 /// Notes an access to the key with this record key.
 #[inline]
-pub(crate) fn touch(context: &Context<'_>, key: &[u8], writes: bool) {
+pub(crate) fn touch(context: &EvalContext<'_>, key: &[u8], writes: bool) {
     if let Some(cache) = context.cache {
         cache.touch(key, writes, context.seed);
     }
@@ -115,7 +115,7 @@ pub fn command(
     InternalCommand::Evict.encode(layout.first(), [which.into()].into_iter().chain(keys))
 }
 
-/// The first byte of the reply to [`command`]. No other [answer](crate::answer) begins with it. A store sends that command only to
+/// The first byte of the reply to [`command`]. No other [answer](crate::range_answer) begins with it. A store sends that command only to
 /// itself, so the encoding needs no cluster version.
 const EVICTED: u8 = 3;
 

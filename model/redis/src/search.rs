@@ -1,7 +1,7 @@
 //! A command `FT.*` on its way from a session to the crate `router/search`, which carries it out.
 
-use crate::acl::Rights;
-use crate::codec::Protocol;
+use crate::acl::AclRights;
+use crate::command_codec::RespVersion;
 use crate::layout::keys::Database;
 use crate::table::action::SearchCommand;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ pub struct SearchInvocation {
     /// The connection's database.
     pub db: Database,
     /// The version of the reply.
-    pub protocol: Protocol,
+    pub protocol: RespVersion,
     /// Its user's rights; `None` = the user may do everything.
-    pub rights: Option<Rights>,
+    pub rights: Option<AclRights>,
 }

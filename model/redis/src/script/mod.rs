@@ -16,7 +16,7 @@
 //! Files: [`source`] reads a script's first line, [`context`] checks its commands, and [`cross_range`] runs it at the router.
 //! [`interpreter`] runs scripts, [`convert`] turns replies into values and back, `prelude.lua` has what scripts see.
 //! [`allowlist`] has the functions that scripts can reach, and [`metering`] enforces their bounds. [`mod@kill`] ends slow scripts.
-//! The libraries are [`bits`], [`json`], [`msgpack`] and [`packing`].
+//! The libraries are [`bits`], [`cjson`], [`msgpack`] and [`struct_pack`].
 //!
 //! Invariants:
 //! - A script is a function of its source, its arguments, the seed, the time, and the replies to its commands. So it can be
@@ -27,30 +27,30 @@
 mod allowlist;
 mod bits;
 pub mod busy;
+mod cjson;
 mod context;
 mod convert;
 mod coroutines;
 mod cross_range;
-mod fault;
 mod interpreter;
-mod json;
 mod kill;
+mod lua_function;
 pub mod messages;
 mod metering;
 mod msgpack;
-mod packing;
 mod patterns;
 mod publish_counts;
+pub mod quoted_words;
 mod source;
-pub mod words;
+mod struct_pack;
 
 use super::call::{CommandCall, CommandResult};
-use super::codec::{Args, DecodedCommand, Protocol};
+use super::command_codec::{Args, DecodedCommand, RespVersion};
 use super::error::CommandError;
 use super::events::CALLS;
 use super::exec::COMMANDS_MAX;
 use super::reply::{self, ReplyWriter};
-use crate::table::spec::{CommandSpec, ScriptBehavior};
+use crate::table::spec::{CommandSpec, InScriptPolicy};
 use bytes::Bytes;
 use context::ScriptContext;
 use coroutines::on_own_stack;
@@ -61,7 +61,7 @@ use interpreter::{ScriptHost, ScriptInput, ScriptOutcome};
 pub use kill::kill;
 use kill::SlowScriptGuard;
 use messages::ScriptMessage;
-use rangekv_model::eval::{Context, Txn};
+use rangekv_model::eval::{EvalContext, Txn};
 use source::asked;
 pub use source::{called, calls_function, ScriptSource};
 
@@ -72,14 +72,14 @@ const TOO_MANY: &str = "ERR a script may call 131072 commands on keys";
 pub fn asks_nodes(spec: &CommandSpec) -> bool {
     matches!(
         spec.in_script,
-        ScriptBehavior::AsksNodes | ScriptBehavior::Publish { .. }
+        InScriptPolicy::AsksNodes | InScriptPolicy::Publish { .. }
     )
 }
 
 /// A script at the leader of its range.
-struct RangeHost<'e, 'v> {
+struct LeaderScriptHost<'e, 'v> {
     own: ScriptContext,
-    context: &'e Context<'e>,
+    context: &'e EvalContext<'e>,
     txn: &'e mut Txn<'v>,
     commands: u64,
     /// The script has asked for a key of another range, or about nodes.
@@ -88,8 +88,8 @@ struct RangeHost<'e, 'v> {
     is_refused: bool,
 }
 
-impl ScriptHost for RangeHost<'_, '_> {
-    fn call(&mut self, args: Vec<Bytes>, protocol: Protocol) -> Bytes {
+impl ScriptHost for LeaderScriptHost<'_, '_> {
+    fn call(&mut self, args: Vec<Bytes>, protocol: RespVersion) -> Bytes {
         match self.own.answer(&args, protocol) {
             Ok(reply) => return reply,
             Err(spec) if asks_nodes(spec) => {
@@ -121,7 +121,7 @@ impl ScriptHost for RangeHost<'_, '_> {
         };
         let mut part = self.txn.nested();
         let ran = super::run(&context, &command, &mut part);
-        let super::RunOutcome::Done(reply) = ran else {
+        let super::CommandRunResult::Done(reply) = ran else {
             self.is_outside = true;
             interpreter::abandon();
         };
@@ -145,7 +145,7 @@ pub(crate) fn eval(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let context = call.context;
     let is_monitored = call.txn.subscriptions() & CALLS != 0;
     let now_us = context.now_ms * 1_000 + call.txn.micros();
-    let mut host = RangeHost {
+    let mut host = LeaderScriptHost {
         own: ScriptContext::new(call.args, &asked, call.db, now_us, is_monitored),
         context,
         txn: &mut *call.txn,

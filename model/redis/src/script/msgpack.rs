@@ -1,8 +1,10 @@
 //! The library `cmsgpack`, as lua-cmsgpack 0.4.0 in Redis: MessagePack, with each number in the fewest bytes.
 
 use super::allowlist::work_on;
-use super::fault::{native, push_result, reserve, Arguments, LuaFunctionError, NativeResult};
 use super::interpreter::spend;
+use super::lua_function::{
+    native, push_result, reserve, LuaArguments, LuaFunctionError, NativeResult,
+};
 use bytes::Buf;
 use mlua::{Lua, MultiValue, Table, Value};
 
@@ -15,14 +17,14 @@ const MISSING: &str = "Missing bytes in input.";
 pub fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("pack", native(lua, "pack", pack)?)?;
-    let all = |lua: &Lua, args: Arguments<'_>| unpack(lua, &args, 0, 0);
+    let all = |lua: &Lua, args: LuaArguments<'_>| unpack(lua, &args, 0, 0);
     library.raw_set("unpack", native(lua, "unpack", all)?)?;
-    let one = |lua: &Lua, args: Arguments<'_>| {
+    let one = |lua: &Lua, args: LuaArguments<'_>| {
         let from = args.integer_or(lua, 1, 0)?;
         unpack(lua, &args, 1, from)
     };
     library.raw_set("unpack_one", native(lua, "unpack_one", one)?)?;
-    let some = |lua: &Lua, args: Arguments<'_>| {
+    let some = |lua: &Lua, args: LuaArguments<'_>| {
         let limit = args.number(lua, 1)? as i64;
         let from = args.integer_or(lua, 2, 0)?;
         unpack(lua, &args, limit, from)
@@ -31,7 +33,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
-fn pack(lua: &Lua, args: Arguments<'_>) -> NativeResult<mlua::LuaString> {
+fn pack(lua: &Lua, args: LuaArguments<'_>) -> NativeResult<mlua::LuaString> {
     if args.len() == 0 {
         return Err("bad argument #0 to 'pack' (MessagePack pack needs input.)".into());
     }
@@ -142,7 +144,7 @@ fn encode_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> NativeResult<
 
 /// Decodes up to `limit` values (0 = all) from the byte `from` on. With a limit, the first result says where the next value
 /// begins; -1 = there is none.
-fn unpack(lua: &Lua, args: &Arguments<'_>, limit: i64, from: i64) -> NativeResult<MultiValue> {
+fn unpack(lua: &Lua, args: &LuaArguments<'_>, limit: i64, from: i64) -> NativeResult<MultiValue> {
     let text = args.string(lua, 0)?;
     let text = text.as_bytes();
     if from < 0 || limit < 0 {

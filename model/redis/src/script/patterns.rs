@@ -22,7 +22,7 @@ const REPLACED_BYTES_MAX: usize = 1 << 30;
 
 /// Why a search ends early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum MatchError {
+enum LuaPatternError {
     /// It needs too many frames.
     TooComplex,
     /// The pattern is wrong.
@@ -31,7 +31,7 @@ enum MatchError {
 
 /// The matches that a function looks for.
 #[derive(Clone, Copy)]
-struct MatchRequest {
+struct LuaMatchMode {
     /// The offset in the text at which the search begins.
     from: usize,
     matches: usize,
@@ -69,7 +69,7 @@ pub fn first(stack: &LuaStack) -> CostCheckResult {
     let (Some(text), Some(pattern)) = (stack.text(1), stack.text(2)) else {
         return Ok(());
     };
-    let wanted = MatchRequest {
+    let wanted = LuaMatchMode {
         from: start(stack, text),
         matches: 1,
         may_anchor: true,
@@ -80,7 +80,7 @@ pub fn first(stack: &LuaStack) -> CostCheckResult {
 /// The check of the iterator of `string.gmatch`. Its upvalues are the text, the pattern and the offset.
 pub fn next(stack: &LuaStack) -> CostCheckResult {
     let text = |number| stack.text(LuaStack::upvalue(number)).unwrap_or_default();
-    let wanted = MatchRequest {
+    let wanted = LuaMatchMode {
         from: stack.integer(LuaStack::upvalue(3)).unwrap_or(0) as usize,
         matches: 1,
         may_anchor: false,
@@ -93,7 +93,7 @@ pub fn gsub(stack: &LuaStack) -> CostCheckResult {
     let (Some(text), Some(pattern)) = (stack.text(1), stack.text(2)) else {
         return Ok(());
     };
-    let wanted = MatchRequest {
+    let wanted = LuaMatchMode {
         from: 0,
         matches: stack
             .int(4)
@@ -123,10 +123,10 @@ fn until_zero(pattern: &[u8]) -> &[u8] {
     &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())]
 }
 
-type MatchResult = Result<Option<usize>, MatchError>;
+type MatchResult = Result<Option<usize>, LuaPatternError>;
 
 #[derive(Clone, Copy)]
-struct Capture {
+struct LuaCapture {
     start: usize,
     /// `None` while it is open.
     length: Option<usize>,
@@ -134,10 +134,10 @@ struct Capture {
     is_position: bool,
 }
 
-struct PatternMatcher<'a> {
+struct LuaPatternMatcher<'a> {
     text: &'a [u8],
     pattern: &'a [u8],
-    captures: Vec<Capture>,
+    captures: Vec<LuaCapture>,
     /// Not yet [counted](work).
     comparisons: Cell<u64>,
     depth: usize,
@@ -147,11 +147,11 @@ struct PatternMatcher<'a> {
 fn search(
     text: &[u8],
     pattern: &[u8],
-    wanted: MatchRequest,
+    wanted: LuaMatchMode,
 ) -> Result<usize, &'static std::ffi::CStr> {
     let pattern = until_zero(pattern);
     let is_anchored = wanted.may_anchor && pattern.first() == Some(&b'^');
-    let mut search = PatternMatcher {
+    let mut search = LuaPatternMatcher {
         text,
         pattern,
         captures: Vec::new(),
@@ -163,8 +163,8 @@ fn search(
         search.captures.clear();
         let found = match search.matches(at, usize::from(is_anchored)) {
             Ok(found) => found,
-            Err(MatchError::TooComplex) => return Err(c"pattern too complex"),
-            Err(MatchError::Wrong) => break,
+            Err(LuaPatternError::TooComplex) => return Err(c"pattern too complex"),
+            Err(LuaPatternError::Wrong) => break,
         };
         matches += usize::from(found.is_some());
         at = found.filter(|end| *end > at).unwrap_or(at + 1);
@@ -176,7 +176,7 @@ fn search(
     Ok(matches)
 }
 
-impl PatternMatcher<'_> {
+impl LuaPatternMatcher<'_> {
     /// Counts one comparison with so many bytes of the pattern or of a capture.
     fn count(&self, bytes: usize) {
         let comparisons = self.comparisons.get() + 1 + (bytes / SET_BYTES_PER_WORK) as u64;
@@ -189,7 +189,7 @@ impl PatternMatcher<'_> {
     /// Where the rest of the pattern, from `p` on, stops to match the text from `at` on.
     fn matches(&mut self, at: usize, p: usize) -> MatchResult {
         if self.depth == DEPTH_MAX {
-            return Err(MatchError::TooComplex);
+            return Err(LuaPatternError::TooComplex);
         }
         self.count(0);
         self.depth += 1;
@@ -218,7 +218,7 @@ impl PatternMatcher<'_> {
                 Some(b'%') if next == Some(&b'f') => {
                     let set = p + 2;
                     if self.pattern.get(set) != Some(&b'[') {
-                        return Err(MatchError::Wrong);
+                        return Err(LuaPatternError::Wrong);
                     }
                     let end = self.end_of_item(set)?;
                     self.count(end - set);
@@ -288,7 +288,7 @@ impl PatternMatcher<'_> {
     }
 
     fn open(&mut self, at: usize, p: usize, is_position: bool) -> MatchResult {
-        self.captures.push(Capture {
+        self.captures.push(LuaCapture {
             start: at,
             length: is_position.then_some(0),
             is_position,
@@ -302,7 +302,7 @@ impl PatternMatcher<'_> {
 
     fn close(&mut self, at: usize, p: usize) -> MatchResult {
         let open = self.captures.iter().rposition(|c| c.length.is_none());
-        let open = open.ok_or(MatchError::Wrong)?;
+        let open = open.ok_or(LuaPatternError::Wrong)?;
         self.captures[open].length = Some(at - self.captures[open].start);
         let found = self.matches(at, p)?;
         if found.is_none() {
@@ -314,7 +314,7 @@ impl PatternMatcher<'_> {
     /// `%b`: from an opening character to the one that closes it.
     fn balance(&mut self, at: usize, p: usize) -> MatchResult {
         let [open, close, ..] = self.pattern[p..] else {
-            return Err(MatchError::Wrong);
+            return Err(LuaPatternError::Wrong);
         };
         if self.text.get(at) != Some(&open) {
             return Ok(None);
@@ -339,8 +339,8 @@ impl PatternMatcher<'_> {
     fn again(&mut self, at: usize, digit: u8) -> MatchResult {
         let capture = usize::from(digit - b'0').checked_sub(1);
         let capture = capture.and_then(|index| self.captures.get(index));
-        let capture = capture.ok_or(MatchError::Wrong)?;
-        let length = capture.length.ok_or(MatchError::Wrong)?;
+        let capture = capture.ok_or(LuaPatternError::Wrong)?;
+        let length = capture.length.ok_or(LuaPatternError::Wrong)?;
         if capture.is_position {
             return Ok(None);
         }
@@ -350,8 +350,8 @@ impl PatternMatcher<'_> {
     }
 
     /// The end of the single character, class or set at `p`.
-    fn end_of_item(&self, p: usize) -> Result<usize, MatchError> {
-        let byte = |at: usize| self.pattern.get(at).copied().ok_or(MatchError::Wrong);
+    fn end_of_item(&self, p: usize) -> Result<usize, LuaPatternError> {
+        let byte = |at: usize| self.pattern.get(at).copied().ok_or(LuaPatternError::Wrong);
         match byte(p)? {
             b'%' => byte(p + 1).map(|_| p + 2),
             b'[' => {
@@ -451,7 +451,7 @@ mod tests {
                 let find = lua.load("local _, last = string.find(...) return last");
                 find.call((text.as_str(), format!("^{pattern}")))
             });
-            let mut search = PatternMatcher {
+            let mut search = LuaPatternMatcher {
                 text: text.as_bytes(),
                 pattern: pattern.as_bytes(),
                 captures: Vec::new(),

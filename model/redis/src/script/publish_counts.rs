@@ -5,7 +5,7 @@
 
 /// A word, a sign, or the content of a string.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Token<'a> {
+enum LuaToken<'a> {
     Word(&'a [u8]),
     Sign(u8),
     Text(&'a [u8]),
@@ -24,14 +24,14 @@ pub(super) fn are_dropped(code: &[u8]) -> bool {
     for (at, token) in tokens.iter().enumerate() {
         let before = &tokens[..at];
         let callee = match (token, before) {
-            (Token::Text(name), _) if is_publish(name) => match before {
-                [callee @ .., Token::Sign(b'(')] => callee,
+            (LuaToken::Text(name), _) if is_publish(name) => match before {
+                [callee @ .., LuaToken::Sign(b'(')] => callee,
                 _ => return false,
             },
-            (Token::Text(_), _) => continue,
+            (LuaToken::Text(_), _) => continue,
             // The name of the command is computed.
-            (_, [.., Token::Word(b"call" | b"pcall"), Token::Sign(b'(')])
-                if at > 2 && tokens[at - 3] == Token::Sign(b'.') =>
+            (_, [.., LuaToken::Word(b"call" | b"pcall"), LuaToken::Sign(b'(')])
+                if at > 2 && tokens[at - 3] == LuaToken::Sign(b'.') =>
             {
                 &before[..at - 1]
             }
@@ -50,21 +50,21 @@ fn is_publish(name: &[u8]) -> bool {
 }
 
 /// Whether a statement begins with the name at the end of the tokens, such as `redis.call`.
-fn is_statement(tokens: &[Token<'_>]) -> bool {
+fn is_statement(tokens: &[LuaToken<'_>]) -> bool {
     match tokens {
-        [.., Token::Sign(b'.'), Token::Sign(b'.'), Token::Word(_)] => false,
-        [table @ .., Token::Sign(b'.'), Token::Word(_)] => is_statement(table),
-        [.., Token::Word(word), Token::Word(_)] => {
+        [.., LuaToken::Sign(b'.'), LuaToken::Sign(b'.'), LuaToken::Word(_)] => false,
+        [table @ .., LuaToken::Sign(b'.'), LuaToken::Word(_)] => is_statement(table),
+        [.., LuaToken::Word(word), LuaToken::Word(_)] => {
             !BEFORE_EXPRESSIONS.iter().any(|it| it.as_bytes() == *word)
         }
-        [.., Token::Sign(sign), Token::Word(_)] => b")]};".contains(sign),
-        [.., Token::Word(_)] => true,
+        [.., LuaToken::Sign(sign), LuaToken::Word(_)] => b")]};".contains(sign),
+        [.., LuaToken::Word(_)] => true,
         _ => false,
     }
 }
 
 /// The tokens of code that Lua has compiled. A number is one or more words.
-fn tokens(mut code: &[u8]) -> Vec<Token<'_>> {
+fn tokens(mut code: &[u8]) -> Vec<LuaToken<'_>> {
     let is_letter = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
     let mut tokens = Vec::new();
     while let Some((first, rest)) = code.split_first() {
@@ -72,14 +72,14 @@ fn tokens(mut code: &[u8]) -> Vec<Token<'_>> {
             let line = || comment.iter().take_while(|byte| **byte != b'\n').count();
             long_text(comment).map_or_else(|| &comment[line()..], |(_, rest)| rest)
         } else if let Some((text, rest)) = long_text(code).or_else(|| quoted_text(code)) {
-            tokens.push(Token::Text(text));
+            tokens.push(LuaToken::Text(text));
             rest
         } else if is_letter(first) {
             let (word, rest) = code.split_at(code.iter().take_while(|b| is_letter(b)).count());
-            tokens.push(Token::Word(word));
+            tokens.push(LuaToken::Word(word));
             rest
         } else {
-            tokens.extend((!first.is_ascii_whitespace()).then_some(Token::Sign(*first)));
+            tokens.extend((!first.is_ascii_whitespace()).then_some(LuaToken::Sign(*first)));
             rest
         };
     }

@@ -2,7 +2,7 @@
 
 use super::coroutines::on_own_stack;
 use super::interpreter::{self, RegisteredFunction, ScriptCode};
-use super::words;
+use super::quoted_words;
 use crate::acl::script_rights;
 use crate::error::CommandError;
 use crate::number::parse_int;
@@ -29,7 +29,7 @@ pub struct ScriptSource {
 /// The words of a line that begins with `#!`; `None` if it has unbalanced quotes or a zero byte.
 fn shebang_words(line: Bytes) -> Option<Vec<String>> {
     let mut words = Vec::new();
-    words::split(&line, &mut words)
+    quoted_words::split(&line, &mut words)
         .ok()
         .filter(|()| !line.contains(&0))?;
     let text = |word: &Bytes| String::from_utf8_lossy(word).into_owned();
@@ -169,7 +169,7 @@ pub fn called(function: &[u8], library: &[u8]) -> Bytes {
 }
 
 /// The text, keys and other arguments of an `EVAL` or `FCALL`.
-pub(super) struct Invocation<'a> {
+pub(super) struct ScriptInvocation<'a> {
     pub(super) source: ScriptSource,
     /// What an `FCALL` calls.
     function: Option<String>,
@@ -179,7 +179,7 @@ pub(super) struct Invocation<'a> {
     pub(super) args: &'a [Bytes],
 }
 
-impl Invocation<'_> {
+impl ScriptInvocation<'_> {
     pub(super) fn code(&self) -> ScriptCode<'_> {
         ScriptCode {
             source: &self.source,
@@ -195,7 +195,7 @@ pub fn calls_function(name: &[u8]) -> bool {
 }
 
 /// Reads the arguments of an `EVAL` or `FCALL`. The error is the reply to the client.
-pub(super) fn asked(args: &[Bytes]) -> Result<Invocation<'_>, Bytes> {
+pub(super) fn asked(args: &[Bytes]) -> Result<ScriptInvocation<'_>, Bytes> {
     let args = script_rights::typed(args);
     let calls_function = calls_function(&args[0]);
     // A script's text may be long, so only a function's name is searched.
@@ -227,7 +227,7 @@ pub(super) fn asked(args: &[Bytes]) -> Result<Invocation<'_>, Bytes> {
         Some((name, library)) => (ScriptSource::of_library(library)?, Some(name)),
         None => (ScriptSource::new(args[1].clone())?, None),
     };
-    Ok(Invocation {
+    Ok(ScriptInvocation {
         source,
         function,
         is_read_only: args[0]

@@ -1,6 +1,6 @@
 mod hostile;
 
-use super::super::codec::decode_command;
+use super::super::command_codec::decode_command;
 use super::super::harness::Keyspace;
 use super::*;
 use crate::layout::keys::Database;
@@ -210,10 +210,10 @@ fn collections_of_one_script_have_versions_of_their_own() {
 
 #[test]
 fn a_script_that_takes_too_long_is_given_up_and_begins_anew() {
-    use crate::codec::encode_command;
+    use crate::command_codec::encode_command;
     use rangekv_model::eval::{attempt, Evaluator};
     let view = std::collections::BTreeMap::new();
-    let context = Context {
+    let context = EvalContext {
         now_ms: 0,
         uncertainty_ms: 0,
         latest_ms: 0,
@@ -225,7 +225,7 @@ fn a_script_that_takes_too_long_is_given_up_and_begins_anew() {
     };
     let command = |script: &str| {
         let args = ["EVAL".to_owned(), script.to_owned(), "0".into()].map(Bytes::from);
-        encode_command(Protocol::Resp2, Database::new(0), &args)
+        encode_command(RespVersion::Resp2, Database::new(0), &args)
     };
     for script in [
         "while true do end",
@@ -293,7 +293,7 @@ fn the_router_can_run_a_script_step_by_step() {
     let script = "local n = redis.call('incr', KEYS[1]) redis.call('select', 3) \
                   redis.call('publish', 'c', n) return {n, redis.call('get', ARGV[1])}";
     let rerun = CrossRangeScript::new(
-        Protocol::Resp2,
+        RespVersion::Resp2,
         Database::new(0),
         args(script).to_vec(),
         5,
@@ -301,7 +301,7 @@ fn the_router_can_run_a_script_step_by_step() {
     );
     let mut replies = RecordedReplies::default();
     let calls = |db, line: &str| ScriptProgress::Calls {
-        protocol: Protocol::Resp2,
+        protocol: RespVersion::Resp2,
         db: Database::new(db),
         args: line.split(' ').map(|word| word.to_owned().into()).collect(),
     };
@@ -318,7 +318,7 @@ fn the_router_can_run_a_script_step_by_step() {
         (1, &b"*2\r\n:7\r\n$1\r\nx\r\n"[..])
     );
     let endless = CrossRangeScript::new(
-        Protocol::Resp2,
+        RespVersion::Resp2,
         Database::new(0),
         args("while true do end").to_vec(),
         5,
@@ -337,7 +337,7 @@ fn the_router_can_run_a_script_step_by_step() {
 fn over_ranges(script: &str, seed: u64) -> CrossRangeScript {
     let args = ["EVAL", script, "0"].map(|arg| Bytes::from(arg.to_owned()));
     CrossRangeScript::new(
-        Protocol::Resp2,
+        RespVersion::Resp2,
         Database::new(0),
         args.to_vec(),
         5,

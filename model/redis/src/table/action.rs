@@ -13,7 +13,7 @@ pub enum RouterAction {
     /// As `Forward`, for `GET`. A short string takes the fast path, and a large one is fetched in chunks.
     Get,
     /// The session answers at once.
-    Local(LocalCommand),
+    Local(ConnectionCommand),
     /// The session answers at once, as a Redis would that keeps its files and replicas by itself.
     Server(ServerCommand),
     /// The command builds or ends the connection's transaction.
@@ -23,7 +23,7 @@ pub enum RouterAction {
     /// The session asks all nodes.
     Broadcast(BroadcastCommand),
     /// The process carries the command out, with the help of other stores.
-    Node(NodeCommand),
+    Node(CrossNodeCommand),
     /// The router scans the keyspace, range by range.
     Keyspace(KeyspaceCommand),
 }
@@ -31,7 +31,7 @@ pub enum RouterAction {
 /// Commands about the connection or its frontend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // A variant has the name of its command.
-pub enum LocalCommand {
+pub enum ConnectionCommand {
     Acl,
     Auth,
     Client,
@@ -115,7 +115,7 @@ pub enum BroadcastCommand {
     /// `CLIENT KILL`, `PAUSE`, `UNBLOCK` and `UNPAUSE`.
     Clients,
     /// `CLIENT TRACKING` and `MONITOR`. The session answers, and then tells all nodes what this one wants to hear.
-    Listen(LocalCommand),
+    Listen(ConnectionCommand),
     /// `FUNCTION KILL`.
     KillFunction,
     /// `PUBLISH` and `SPUBLISH`.
@@ -129,7 +129,7 @@ pub enum BroadcastCommand {
 /// Commands that need other stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // A variant has the name of its command.
-pub enum NodeCommand {
+pub enum CrossNodeCommand {
     /// `ACL SETUSER` and `ACL DELUSER`.
     ChangeUsers,
     Cluster,

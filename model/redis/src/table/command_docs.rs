@@ -5,9 +5,9 @@
 
 use super::key_specs::{self, BeginSearch, FindKeys, KeySpec, MovableKeys};
 use super::spec::{self, CommandFlags, CommandGroup, CommandSpec};
-use super::subcommands::{self, Subcommand};
+use super::subcommands::{self, SubcommandSpec};
 use crate::call::CommandResult;
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::error::CommandError;
 use crate::glob;
 use crate::number::parse_int;
@@ -37,7 +37,7 @@ const HELP: &[&str] = &[
 ];
 
 /// The reply to `COMMAND …`; `args` begins with `COMMAND`, and has passed [`subcommands::check`].
-pub fn command(args: &[Bytes], protocol: Protocol) -> Bytes {
+pub fn command(args: &[Bytes], protocol: RespVersion) -> Bytes {
     let outcome = match args {
         [] | [_] => Ok(describe_all(protocol)),
         [_, subcommand, rest @ ..] => dispatch(subcommand, rest, protocol),
@@ -45,7 +45,7 @@ pub fn command(args: &[Bytes], protocol: Protocol) -> Bytes {
     outcome.unwrap_or_else(|error| error.to_reply())
 }
 
-fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> CommandResult {
+fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: RespVersion) -> CommandResult {
     let lower = subcommand.to_ascii_lowercase();
     match &lower[..] {
         b"count" => Ok(reply::int(spec::all().len() as i64)),
@@ -53,7 +53,7 @@ fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> CommandRe
         b"getkeys" | b"getkeysandflags" => getkeys(rest, protocol, lower.ends_with(b"flags")),
         b"info" if rest.is_empty() => Ok(describe_all(protocol)),
         b"info" => {
-            let found = rest.iter().map(|name| DocsEntry::find(name));
+            let found = rest.iter().map(|name| CommandDocsEntry::find(name));
             Ok(reply::array_of(protocol, found, |reply, it| match it {
                 Some(entry) => describe(reply, entry),
                 None => reply.nil(),
@@ -67,32 +67,34 @@ fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> CommandRe
 
 /// A command, or one of its subcommands.
 #[derive(Clone, Copy)]
-struct DocsEntry {
+struct CommandDocsEntry {
     spec: &'static CommandSpec,
-    sub: Option<&'static Subcommand>,
+    sub: Option<&'static SubcommandSpec>,
 }
 
-impl DocsEntry {
-    fn find(name: &[u8]) -> Option<DocsEntry> {
+impl CommandDocsEntry {
+    fn find(name: &[u8]) -> Option<CommandDocsEntry> {
         let spec = spec::lookup(name.split(|b| *b == b'|').next()?)?;
         let sub = subcommands::lookup(name);
-        (sub.is_some() || !name.contains(&b'|')).then_some(DocsEntry { spec, sub })
+        (sub.is_some() || !name.contains(&b'|')).then_some(CommandDocsEntry { spec, sub })
     }
 
-    fn commands() -> impl Iterator<Item = DocsEntry> {
-        spec::all().iter().map(|spec| DocsEntry { spec, sub: None })
+    fn commands() -> impl Iterator<Item = CommandDocsEntry> {
+        spec::all()
+            .iter()
+            .map(|spec| CommandDocsEntry { spec, sub: None })
     }
 
     /// All commands, each followed by its subcommands.
-    fn all() -> impl Iterator<Item = DocsEntry> {
-        DocsEntry::commands().flat_map(|it| std::iter::once(it).chain(it.subcommands()))
+    fn all() -> impl Iterator<Item = CommandDocsEntry> {
+        CommandDocsEntry::commands().flat_map(|it| std::iter::once(it).chain(it.subcommands()))
     }
 
-    fn subcommands(self) -> impl ExactSizeIterator<Item = DocsEntry> {
+    fn subcommands(self) -> impl ExactSizeIterator<Item = CommandDocsEntry> {
         let all = self.sub.map_or(subcommands::all_of(self.spec), |_| &[]);
         all.iter()
             .map(Some)
-            .map(move |sub| DocsEntry { sub, ..self })
+            .map(move |sub| CommandDocsEntry { sub, ..self })
     }
 
     fn name(self) -> &'static str {
@@ -142,8 +144,9 @@ pub const CATEGORIES: &[&str] = &[
 /// The names of the commands and subcommands in a category.
 pub fn in_category(category: &[u8]) -> Vec<&'static str> {
     let is_it = |name: &&str| category.eq_ignore_ascii_case(name.as_bytes());
-    let found = DocsEntry::all().filter(|it| categories(it.spec, it.flags()).iter().any(is_it));
-    found.map(DocsEntry::name).collect()
+    let found =
+        CommandDocsEntry::all().filter(|it| categories(it.spec, it.flags()).iter().any(is_it));
+    found.map(CommandDocsEntry::name).collect()
 }
 
 /// Whether a command or subcommand is in the category with this index in [`CATEGORIES`].
@@ -155,16 +158,16 @@ pub(crate) fn is_in_category(name: &str, index: usize) -> bool {
     MEMBERS[index].contains(name)
 }
 
-fn describe_all(protocol: Protocol) -> Bytes {
+fn describe_all(protocol: RespVersion) -> Bytes {
     let mut reply = ReplyWriter::with_capacity(protocol, 64 * 1024);
     reply.array(spec::all().len());
-    for entry in DocsEntry::commands() {
+    for entry in CommandDocsEntry::commands() {
         describe(&mut reply, entry);
     }
     reply.finish()
 }
 
-fn describe(reply: &mut ReplyWriter, entry: DocsEntry) -> &mut ReplyWriter {
+fn describe(reply: &mut ReplyWriter, entry: CommandDocsEntry) -> &mut ReplyWriter {
     let (spec, flags) = (entry.spec, entry.flags());
     let arity = entry.sub.map_or(spec.arity, |sub| sub.arity);
     reply.array(10).bulk(entry.name().as_bytes());
@@ -299,10 +302,13 @@ fn categories(spec: &CommandSpec, flags: CommandFlags) -> Vec<&'static str> {
     categories
 }
 
-fn docs(names: &[Bytes], protocol: Protocol) -> Bytes {
-    let found: Vec<DocsEntry> = match names {
-        [] => DocsEntry::commands().collect(),
-        _ => names.iter().filter_map(|it| DocsEntry::find(it)).collect(),
+fn docs(names: &[Bytes], protocol: RespVersion) -> Bytes {
+    let found: Vec<CommandDocsEntry> = match names {
+        [] => CommandDocsEntry::commands().collect(),
+        _ => names
+            .iter()
+            .filter_map(|it| CommandDocsEntry::find(it))
+            .collect(),
     };
     let mut reply = ReplyWriter::with_capacity(protocol, found.len() * 160 + 16);
     reply.map(found.len());
@@ -311,7 +317,7 @@ fn docs(names: &[Bytes], protocol: Protocol) -> Bytes {
 }
 
 /// Writes a name and its documentation, which includes that of its subcommands.
-fn document(reply: &mut ReplyWriter, entry: DocsEntry) -> &mut ReplyWriter {
+fn document(reply: &mut ReplyWriter, entry: CommandDocsEntry) -> &mut ReplyWriter {
     let (spec, subs) = (entry.spec, entry.subcommands());
     let has_subs = subs.len() > 0;
     let summary = entry.sub.map_or(spec.summary, |sub| sub.summary);
@@ -333,7 +339,7 @@ const GET_KEYS_INVALID: CommandError =
     CommandError::Of("ERR Invalid arguments specified for command");
 
 /// `COMMAND GETKEYS command …`, `COMMAND GETKEYSANDFLAGS command …`.
-fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> CommandResult {
+fn getkeys(args: &[Bytes], protocol: RespVersion, with_flags: bool) -> CommandResult {
     let spec = spec::lookup(&args[0]).ok_or(GET_KEYS_UNKNOWN)?;
     let sub = subcommands::named(spec, args);
     let has_subcommands = !subcommands::all_of(spec).is_empty();
@@ -386,8 +392,8 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> CommandResul
     Ok(reply.finish())
 }
 
-fn list(options: &[Bytes], protocol: Protocol) -> CommandResult {
-    let all = DocsEntry::all().map(DocsEntry::name);
+fn list(options: &[Bytes], protocol: RespVersion) -> CommandResult {
+    let all = CommandDocsEntry::all().map(CommandDocsEntry::name);
     let names: Vec<&str> = match options {
         [] => all.collect(),
         [filterby, filter, argument] if filterby.eq_ignore_ascii_case(b"filterby") => {
@@ -417,7 +423,7 @@ mod tests {
 
     fn ask(line: &str) -> String {
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-        String::from_utf8(command(&args, Protocol::Resp3).to_vec()).unwrap()
+        String::from_utf8(command(&args, RespVersion::Resp3).to_vec()).unwrap()
     }
 
     #[test]

@@ -9,10 +9,13 @@
 //! Invariant: the rows are sorted by name, lower case.
 
 use super::action::{
-    BroadcastCommand, ChannelKind, KeyspaceCommand, LocalCommand, NodeCommand, RouterAction,
-    SearchCommand as Ft, ServerCommand, SubscriptionCommand, TransactionCommand,
+    BroadcastCommand, ChannelKind, ConnectionCommand, CrossNodeCommand, KeyspaceCommand,
+    RouterAction, SearchCommand as Ft, ServerCommand, SubscriptionCommand, TransactionCommand,
 };
-use super::key_specs::KeyUses::{All, FirstThen};
+use super::cross_range_plan::DestinationKey::{First, FirstAndSource, Last};
+use super::cross_range_plan::ValueTransferKind::{Copy, Move, Rename, RenameIfAbsent};
+use super::cross_range_plan::{store, CrossRangePlan};
+use super::key_specs::KeyAccessModes::{All, FirstThen};
 use super::key_specs::MovableKeys::{
     AfterStreams, Counted, CountedPairs, DatabaseOption, KeysOption, SameInDatabase, SortOptions,
     StoreOption,
@@ -21,31 +24,28 @@ use super::key_specs::{
     self, CACHES, CHANGES, CREATES, DELETES, INSERTS, MAY_CHANGE, MAY_DELETE, MERGES, NOT_KEY,
     READS, READS_METADATA, REMOVES, STORES, TAKES, UPDATES, UPDATES_AND_DELETES,
 };
-use super::plan::DestinationKey::{First, FirstAndSource, Last};
-use super::plan::KeyTransfer::{Copy, Move, Rename, RenameIfAbsent};
-use super::plan::{store, CrossRangePlan};
-use super::row::{
+use super::row_builders::{
     after_subcommand, in_range, in_router, movable, one, one_by_options, several, ALL_BUT_LAST,
     FIRST, MANY, NONE, NOWHERE, PAIRS, TRIPLES, TWO,
 };
-use super::spec::{ChannelArguments, CommandFlags, CommandGroup, CommandSpec, ScriptBehavior};
+use super::spec::{ChannelArguments, CommandFlags, CommandGroup, CommandSpec, InScriptPolicy};
 use super::subcommands::checked;
 use crate::events::EventClasses;
 use crate::layout::position::ListEnd::{Left, Right};
 use crate::layout::value::ValueKind;
-use crate::types::generic::expire::{ExpiryUnit, TimeOrigin};
+use crate::types::generic::expire::{ExpiryOrigin, ExpiryUnit};
 use crate::types::generic::{dump, expire, keyspace, memory, object, scan, sort};
 use crate::types::geo::GeoSearchKind::{self, AroundMember, AroundPlace};
 use crate::types::hash::{self, hash_expiry};
-use crate::types::json::scalars::Arithmetic::{Add, Multiply, Raise};
+use crate::types::json::scalars::JsonArithmeticOp::{Add, Multiply, Raise};
 use crate::types::json::{self, arrays, inspect, scalars};
 use crate::types::set::set_algebra::SetOperation::{Difference, Intersection, Union};
 use crate::types::set::{self, set_algebra};
 use crate::types::string::{
-    self, bitfield, bitmap, compare, counter, increx, lcs, msetex, string_edit,
+    self, bitfield, bitmap, conditional, counter, increx, lcs, msetex, string_edit,
 };
-use crate::types::zset::zset_algebra::CombinationOutput::{Count, Members, Stored};
-use crate::types::zset::zset_range::RangeKind;
+use crate::types::zset::zset_algebra::ZsetAlgebraOutput::{Count, Members, Stored};
+use crate::types::zset::zset_range::ZrangeKind;
 use crate::types::zset::{self, zset_algebra, zset_pop, zset_range};
 use crate::types::{collection_type, geo, hyperloglog, list, stream, suggestions};
 use crate::{blocking, exec, script};
@@ -53,12 +53,12 @@ use CommandGroup::{
     Bitmap, Cluster, Connection, Generic, Geo, Hash, HyperLogLog, Json, List, PubSub, Scripting,
     Server, Set, SortedSet as Zset, Stream, String as Str, Transactions,
 };
+use ExpiryOrigin::{Epoch, Now};
 use ExpiryUnit::{Milliseconds, Seconds};
 use SubscriptionCommand::{End, Start};
-use TimeOrigin::{Epoch, Now};
 
 const fn search(command: Ft) -> RouterAction {
-    RouterAction::Node(NodeCommand::Search(command))
+    RouterAction::Node(CrossNodeCommand::Search(command))
 }
 
 const READ: CommandFlags = CommandFlags::READONLY;
@@ -96,13 +96,13 @@ const SCRIPT: CommandFlags = CommandFlags::NOSCRIPT.and(CommandFlags::STALE);
 
 #[rustfmt::skip]
 pub(crate) static TABLE: &[CommandSpec] = &[
-    in_router("acl", -2, PARENT, NONE, RouterAction::Local(LocalCommand::Acl),
+    in_router("acl", -2, PARENT, NONE, RouterAction::Local(ConnectionCommand::Acl),
         (Server, "6.0.0", "A container for commands about users and their rights.")),
     in_range("append", 3, GROW_FAST, one(INSERTS), string_edit::append,
         (Str, "2.0.0", "Adds to the end of a string, creating it if there is none.")),
-    in_router("asking", 1, FAST.and(CommandFlags::OF_CONNECTION), NONE, RouterAction::Local(LocalCommand::ClusterOption),
+    in_router("asking", 1, FAST.and(CommandFlags::OF_CONNECTION), NONE, RouterAction::Local(ConnectionCommand::ClusterOption),
         (Cluster, "3.0.0", "Changes nothing: slots do not migrate between nodes.")),
-    in_router("auth", -2, HANDSHAKE, NONE, RouterAction::Local(LocalCommand::Auth),
+    in_router("auth", -2, HANDSHAKE, NONE, RouterAction::Local(ConnectionCommand::Auth),
         (Connection, "1.0.0", "Authenticates the connection.")),
     in_router("bgrewriteaof", 1, ADMIN, NONE, RouterAction::Server(ServerCommand::BgRewriteAof),
         (Server, "1.0.0", "Changes nothing: logs are cut in the background.")),
@@ -144,15 +144,15 @@ pub(crate) static TABLE: &[CommandSpec] = &[
     in_range("bzpopmin", -3, BLOCK.and(FAST),
         several(ALL_BUT_LAST, All(TAKES), CrossRangePlan::FirstSortedSet), |c| blocking::zpop(c, false),
         (Zset, "5.0.0", "Removes the member with the lowest score; waits if there is none.")),
-    in_router("client", -2, PARENT, NONE, RouterAction::Local(LocalCommand::Client),
+    in_router("client", -2, PARENT, NONE, RouterAction::Local(ConnectionCommand::Client),
         (Connection, "2.4.0", "A container for commands about client connections.")),
-    in_router("cluster", -2, PARENT, NONE, RouterAction::Node(NodeCommand::Cluster),
+    in_router("cluster", -2, PARENT, NONE, RouterAction::Node(CrossNodeCommand::Cluster),
         (Cluster, "3.0.0", "A container for commands about the cluster.")),
-    in_router("command", -1, ANYTIME.and(PARENT).and(CommandFlags::OF_CONNECTION).and(CommandFlags::OWN_FLAGS), NONE, RouterAction::Local(LocalCommand::Command),
+    in_router("command", -1, ANYTIME.and(PARENT).and(CommandFlags::OF_CONNECTION).and(CommandFlags::OWN_FLAGS), NONE, RouterAction::Local(ConnectionCommand::Command),
         (Server, "2.8.13", "Describes the commands.")),
-    in_router("commandlog", -2, PARENT, NONE, RouterAction::Local(LocalCommand::CommandLog),
+    in_router("commandlog", -2, PARENT, NONE, RouterAction::Local(ConnectionCommand::CommandLog),
         (Server, "8.1.0", "A container for Valkey's commands about the slow log.")),
-    in_router("config", -2, PARENT, NONE, RouterAction::Local(LocalCommand::Config),
+    in_router("config", -2, PARENT, NONE, RouterAction::Local(ConnectionCommand::Config),
         (Server, "2.0.0", "A container for commands about this node's settings.")),
     in_range("copy", -3, GROW,
         movable(TWO, DatabaseOption, FirstThen(READS, STORES), CrossRangePlan::Transfer(Copy)), keyspace::copy,
@@ -168,19 +168,19 @@ pub(crate) static TABLE: &[CommandSpec] = &[
     in_range("del", -2, WRITE.and(CommandFlags::DELETES),
         several(MANY, All(REMOVES), CrossRangePlan::AddIntegers), keyspace::del,
         (Generic, "1.0.0", "Deletes keys and answers how many there were.")),
-    in_range("delex", -2, WRITE_FAST.and(CommandFlags::DELETES), one_by_options(MAY_DELETE, key_specs::of_delex), compare::delex,
+    in_range("delex", -2, WRITE_FAST.and(CommandFlags::DELETES), one_by_options(MAY_DELETE, key_specs::of_delex), conditional::delex,
         (Str, "8.4.0", "Deletes a key, if wanted only if its string or digest is or is not a given one.")),
-    in_range("delifeq", 3, WRITE_FAST.and(CommandFlags::DELETES), one(REMOVES), compare::delifeq,
+    in_range("delifeq", 3, WRITE_FAST.and(CommandFlags::DELETES), one(REMOVES), conditional::delifeq,
         (Str, "9.0.0", "Deletes a key if its string is a given one.")),
-    in_range("digest", 2, READ_FAST, one(READS), compare::digest,
+    in_range("digest", 2, READ_FAST, one(READS), conditional::digest,
         (Str, "8.4.0", "Answers the XXH3 hash of a string.")),
     in_router("discard", 1, BRACKET, NONE, RouterAction::Multi(TransactionCommand::Discard),
         (Transactions, "2.0.0", "Forgets the commands since MULTI.")),
     in_range("dump", 2, READ, one(READS), dump::dump,
         (Generic, "2.6.0", "Answers a value in the format that RESTORE takes.")),
-    in_router("echo", 2, ANYTIME_FAST, NONE, RouterAction::Local(LocalCommand::Echo),
+    in_router("echo", 2, ANYTIME_FAST, NONE, RouterAction::Local(ConnectionCommand::Echo),
         (Connection, "1.0.0", "Answers its argument."))
-        .in_scripts(ScriptBehavior::Echo),
+        .in_scripts(InScriptPolicy::Echo),
     in_range("eval", -3, SCRIPT,
         movable(NOWHERE, Counted(2), All(CHANGES), CrossRangePlan::Script), script::eval,
         (Scripting, "2.6.0", "Runs a script in Lua.")),
@@ -250,7 +250,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (CommandGroup::Suggestion, "1.0.0", "Answers how many texts a suggestion dictionary has.")),
     in_router("ft.tagvals", 3, READ, NONE, search(Ft::TagVals),
         (CommandGroup::Search, "1.0.0", "Answers the distinct tags of a field.")),
-    in_router("function", -2, PARENT.and(CommandFlags::NOSCRIPT), NONE, RouterAction::Node(NodeCommand::Function),
+    in_router("function", -2, PARENT.and(CommandFlags::NOSCRIPT), NONE, RouterAction::Node(CrossNodeCommand::Function),
         (Scripting, "7.0.0", "A container for commands about libraries of functions.")),
     in_range("geoadd", -5, GROW, one(UPDATES), geo::geoadd,
         (Geo, "3.2.0", "Adds members with their places, or moves them.")),
@@ -295,7 +295,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Str, "1.0.0", "Sets a string and answers what it was before.")),
     in_range("hdel", -3, WRITE_FAST, one(DELETES), |c| collection_type::remove(c, ValueKind::Hash),
         (Hash, "2.0.0", "Removes fields of a hash.")),
-    in_router("hello", -1, HANDSHAKE, NONE, RouterAction::Local(LocalCommand::Hello),
+    in_router("hello", -1, HANDSHAKE, NONE, RouterAction::Local(ConnectionCommand::Hello),
         (Connection, "6.0.0", "Chooses the protocol version and describes the server.")),
     in_range("hexists", 3, READ_FAST, one(READS_METADATA), hash::hexists,
         (Hash, "2.0.0", "Answers whether a hash has a field.")),
@@ -359,9 +359,9 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Str, "2.6.0", "Adds a floating-point number to a number; a missing key counts as 0.")),
     in_range("increx", -2, GROW_FAST, one(CHANGES), increx::increx,
         (Str, "8.8.0", "Adds to a number, with bounds and an expiry if wanted; a missing key counts as 0.")),
-    in_router("info", -1, ANYTIME.and(CommandFlags::DANGEROUS), NONE, RouterAction::Local(LocalCommand::Info),
+    in_router("info", -1, ANYTIME.and(CommandFlags::DANGEROUS), NONE, RouterAction::Local(ConnectionCommand::Info),
         (Server, "1.0.0", "Describes the server."))
-        .in_scripts(ScriptBehavior::AsksNodes),
+        .in_scripts(InScriptPolicy::AsksNodes),
     in_range("json.arrappend", -4, GROW, one(CHANGES), arrays::append,
         (Json, "1.0.0", "Adds values at the end of arrays.")),
     in_range("json.arrindex", -4, READ, one(READS), inspect::arrindex,
@@ -418,7 +418,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Generic, "1.0.0", "Answers all keys that match a pattern.")),
     in_router("lastsave", 1, ANYTIME_FAST.and(CommandFlags::DANGEROUS).and(CommandFlags::OF_ADMIN), NONE, RouterAction::Server(ServerCommand::LastSave),
         (Server, "1.0.0", "Answers the time of the newest restore point that is stored, or 0.")),
-    in_router("latency", -2, PARENT, NONE, RouterAction::Local(LocalCommand::Latency),
+    in_router("latency", -2, PARENT, NONE, RouterAction::Local(ConnectionCommand::Latency),
         (Server, "2.8.13", "A container for commands about commands that took long.")),
     in_range("lcs", -3, READ,
         several(TWO, All(READS), CrossRangePlan::Lcs), lcs::evaluate,
@@ -459,11 +459,11 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         several(MANY, All(READS), CrossRangePlan::JoinArrays), string::mget,
         (Str, "1.0.0", "Answers several strings.")),
     in_router("migrate", -6, WRITE.and(CommandFlags::DANGEROUS).and(CommandFlags::ALL_DATABASES),
-        movable((3, 3, 1), KeysOption, All(TAKES), CrossRangePlan::BySession), RouterAction::Node(NodeCommand::Migrate),
+        movable((3, 3, 1), KeysOption, All(TAKES), CrossRangePlan::BySession), RouterAction::Node(CrossNodeCommand::Migrate),
         (Generic, "2.6.0", "Moves keys to another server.")),
     in_router("module", -2, PARENT, NONE, RouterAction::Server(ServerCommand::Module),
         (Server, "4.0.0", "A container for commands about modules.")),
-    in_router("monitor", 1, CommandFlags::ADMIN.and(ANYTIME).and(CommandFlags::NOSCRIPT).and(CommandFlags::NO_MULTI).and(CommandFlags::ANY_DATABASE), NONE, RouterAction::Broadcast(BroadcastCommand::Listen(LocalCommand::Monitor)),
+    in_router("monitor", 1, CommandFlags::ADMIN.and(ANYTIME).and(CommandFlags::NOSCRIPT).and(CommandFlags::NO_MULTI).and(CommandFlags::ANY_DATABASE), NONE, RouterAction::Broadcast(BroadcastCommand::Listen(ConnectionCommand::Monitor)),
         (Server, "1.0.0", "Shows the commands of all clients as they are executed.")),
     in_range("move", 3, WRITE_FAST,
         movable(FIRST, SameInDatabase, All(CHANGES), CrossRangePlan::Transfer(Move)), keyspace::move_key,
@@ -498,9 +498,9 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         several(MANY, FirstThen(MERGES, READS), store(FirstAndSource, EventClasses::STRING, "pfadd")),
         hyperloglog::pfmerge,
         (HyperLogLog, "2.8.9", "Merges HyperLogLogs into one.")),
-    in_router("ping", -1, FAST, NONE, RouterAction::Local(LocalCommand::Ping),
+    in_router("ping", -1, FAST, NONE, RouterAction::Local(ConnectionCommand::Ping),
         (Connection, "1.0.0", "Answers PONG, or its argument."))
-        .in_scripts(ScriptBehavior::Echo),
+        .in_scripts(InScriptPolicy::Echo),
     in_range("psetex", 4, GROW, one(STORES), |c| string::setex(c, Milliseconds),
         (Str, "2.6.0", "Sets a string that expires after so many milliseconds.")),
     in_router("psubscribe", -2, SUBSCRIBE, NONE, RouterAction::Subscription(Start(ChannelKind::Pattern)),
@@ -512,19 +512,19 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Generic, "2.6.0", "Answers in how many milliseconds a key expires.")),
     in_router("publish", 3, TELL.and(CommandFlags::MAY_REPLICATE), NONE, RouterAction::Broadcast(BroadcastCommand::Publish(ChannelKind::Channel)),
         (PubSub, "2.0.0", "Sends a message to a channel's subscribers and answers how many got it."))
-        .on_channels(ChannelArguments::First).in_scripts(ScriptBehavior::Publish { is_shard: false }),
+        .on_channels(ChannelArguments::First).in_scripts(InScriptPolicy::Publish { is_shard: false }),
     in_router("pubsub", -2, PARENT, NONE, RouterAction::Broadcast(BroadcastCommand::Subscribers),
         (PubSub, "2.8.0", "A container for commands about channels and their subscribers."))
-        .in_scripts(ScriptBehavior::AsksNodes),
+        .in_scripts(InScriptPolicy::AsksNodes),
     in_router("punsubscribe", -1, SUBSCRIBE, NONE, RouterAction::Subscription(End(ChannelKind::Pattern)),
         (PubSub, "2.0.0", "Ends subscriptions to patterns, or to all of them.")),
-    in_router("quit", -1, HANDSHAKE, NONE, RouterAction::Local(LocalCommand::Quit),
+    in_router("quit", -1, HANDSHAKE, NONE, RouterAction::Local(ConnectionCommand::Quit),
         (Connection, "1.0.0", "Closes the connection.")),
     in_router("randomkey", 1, READ, NONE, RouterAction::Keyspace(KeyspaceCommand::RandomKey),
         (Generic, "1.0.0", "Answers some key of the database.")),
-    in_router("readonly", 1, ANYTIME_FAST.and(CommandFlags::OF_CONNECTION), NONE, RouterAction::Local(LocalCommand::ClusterOption),
+    in_router("readonly", 1, ANYTIME_FAST.and(CommandFlags::OF_CONNECTION), NONE, RouterAction::Local(ConnectionCommand::ClusterOption),
         (Cluster, "3.0.0", "Changes nothing: every node answers reads, and all of them linearizably.")),
-    in_router("readwrite", 1, ANYTIME_FAST.and(CommandFlags::OF_CONNECTION), NONE, RouterAction::Local(LocalCommand::ClusterOption),
+    in_router("readwrite", 1, ANYTIME_FAST.and(CommandFlags::OF_CONNECTION), NONE, RouterAction::Local(ConnectionCommand::ClusterOption),
         (Cluster, "3.0.0", "Changes nothing: the opposite of READONLY.")),
     in_range("rename", 3, WRITE,
         several(TWO, FirstThen(TAKES, STORES), CrossRangePlan::Transfer(Rename)), |c| keyspace::rename(c, false),
@@ -536,7 +536,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Server, "3.0.0", "Prepares SYNC for redis-cli --rdb. Replicas of Redis can't follow a cluster.")),
     in_router("replicaof", 3, ADMIN.and(CommandFlags::STALE), NONE, RouterAction::Server(ServerCommand::ReplicaOf),
         (Server, "5.0.0", "Refused, except NO ONE: a store does not follow a Redis.")),
-    in_router("reset", 1, HANDSHAKE, NONE, RouterAction::Local(LocalCommand::Reset),
+    in_router("reset", 1, HANDSHAKE, NONE, RouterAction::Local(ConnectionCommand::Reset),
         (Connection, "6.2.0", "Returns the connection to its first state.")),
     in_range("restore", -4, GROW.and(CommandFlags::DANGEROUS), one(STORES), dump::restore,
         (Generic, "2.6.0", "Makes a key from a value that DUMP answered.")),
@@ -555,7 +555,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (List, "2.2.0", "Adds elements to the end of a list that exists.")),
     in_range("sadd", -3, GROW_FAST, one(INSERTS), set::sadd,
         (Set, "1.0.0", "Adds members to a set.")),
-    in_router("save", 1, ADMIN.and(CommandFlags::NO_MULTI), NONE, RouterAction::Node(NodeCommand::Save),
+    in_router("save", 1, ADMIN.and(CommandFlags::NO_MULTI), NONE, RouterAction::Node(CrossNodeCommand::Save),
         (Server, "1.0.0", "Waits until the continuous backup, if there is one, has stored a restore point.")),
     in_router("scan", -2, READ, NONE, RouterAction::Keyspace(KeyspaceCommand::Scan),
         (Generic, "2.8.0", "Iterates over the keys of the database.")),
@@ -570,10 +570,10 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         several(MANY, FirstThen(STORES, READS), store(First, EventClasses::SET, "sdiffstore")),
         |c| set_algebra::store(c, Difference),
         (Set, "1.0.0", "Stores the members of a set that others do not have.")),
-    in_router("select", 2, ANYTIME_FAST, NONE, RouterAction::Local(LocalCommand::Select),
+    in_router("select", 2, ANYTIME_FAST, NONE, RouterAction::Local(ConnectionCommand::Select),
         (Connection, "1.0.0", "Changes the connection's database."))
-        .in_scripts(ScriptBehavior::Select),
-    in_router("sentinel", -2, PARENT, NONE, RouterAction::Local(LocalCommand::Sentinel),
+        .in_scripts(InScriptPolicy::Select),
+    in_router("sentinel", -2, PARENT, NONE, RouterAction::Local(ConnectionCommand::Sentinel),
         (Connection, "2.8.4", "A container for commands by which clients find a healthy node.")),
     in_range("set", -3, GROW, one_by_options(MAY_CHANGE, key_specs::of_set), string::set,
         (Str, "1.0.0", "Sets a string, with conditions and an expiry if wanted.")),
@@ -585,7 +585,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Str, "1.0.0", "Sets a string if the key does not exist.")),
     in_range("setrange", 4, GROW, one(UPDATES), string_edit::setrange,
         (Str, "2.2.0", "Overwrites a part of a string, creating it if there is none.")),
-    in_router("shutdown", -1, ADMIN_ANYTIME.and(CommandFlags::NO_MULTI).and(CommandFlags::ALLOW_BUSY), NONE, RouterAction::Node(NodeCommand::Shutdown),
+    in_router("shutdown", -1, ADMIN_ANYTIME.and(CommandFlags::NO_MULTI).and(CommandFlags::ALLOW_BUSY), NONE, RouterAction::Node(CrossNodeCommand::Shutdown),
         (Server, "1.0.0", "Ends this node. Other stores take over its ranges.")),
     in_range("sinter", -2, READ,
         several(MANY, All(READS), CrossRangePlan::OverRecords), |c| set_algebra::evaluate(c, Intersection),
@@ -601,7 +601,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Set, "1.0.0", "Answers whether a set has a member.")),
     in_router("slaveof", 3, ADMIN.and(CommandFlags::STALE), NONE, RouterAction::Server(ServerCommand::ReplicaOf),
         (Server, "1.0.0", "As REPLICAOF.")),
-    in_router("slowlog", -2, PARENT, NONE, RouterAction::Local(LocalCommand::Slowlog),
+    in_router("slowlog", -2, PARENT, NONE, RouterAction::Local(ConnectionCommand::Slowlog),
         (Server, "2.2.12", "A container for commands about the slow log.")),
     in_range("smembers", 2, READ, one(READS), set::smembers,
         (Set, "1.0.0", "Answers all members of a set.")),
@@ -621,7 +621,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Set, "1.0.0", "Removes and answers random members.")),
     in_router("spublish", 3, TELL.and(CommandFlags::MAY_REPLICATE), one(NOT_KEY), RouterAction::Broadcast(BroadcastCommand::Publish(ChannelKind::Shard)),
         (PubSub, "7.0.0", "Sends a message to a shard channel's subscribers and answers how many got it."))
-        .on_channels(ChannelArguments::First).in_scripts(ScriptBehavior::Publish { is_shard: true }),
+        .on_channels(ChannelArguments::First).in_scripts(InScriptPolicy::Publish { is_shard: true }),
     in_range("srandmember", -2, READ, one(READS), set::srandmember,
         (Set, "1.0.0", "Answers random members.")),
     in_range("srem", -3, WRITE_FAST, one(DELETES), |c| collection_type::remove(c, ValueKind::Set),
@@ -651,11 +651,11 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (PubSub, "7.0.0", "Ends subscriptions to shard channels, or to all of them.")),
     in_router("swapdb", 3, WRITE_FAST.and(CommandFlags::DANGEROUS).and(CommandFlags::OF_KEYSPACE).and(CommandFlags::ALL_DATABASES), NONE, RouterAction::Server(ServerCommand::SwapDb),
         (Server, "4.0.0", "Refused: the keys of two databases can't change places at once.")),
-    in_router("sync", 1, ADMIN.and(CommandFlags::NO_MULTI), NONE, RouterAction::Node(NodeCommand::Sync),
+    in_router("sync", 1, ADMIN.and(CommandFlags::NO_MULTI), NONE, RouterAction::Node(CrossNodeCommand::Sync),
         (Server, "1.0.0", "Sends an RDB file of one moment, for redis-cli --rdb.")),
-    in_router("time", 1, ANYTIME_FAST, NONE, RouterAction::Local(LocalCommand::Time),
+    in_router("time", 1, ANYTIME_FAST, NONE, RouterAction::Local(ConnectionCommand::Time),
         (Server, "2.6.0", "Answers the server's time."))
-        .in_scripts(ScriptBehavior::Time),
+        .in_scripts(InScriptPolicy::Time),
     in_range("touch", -2, READ_FAST,
         several(MANY, All(READS_METADATA), CrossRangePlan::AddIntegers), |c| keyspace::exists(c, true),
         (Generic, "3.2.1", "Counts which of the given keys exist.")),
@@ -670,19 +670,19 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (PubSub, "2.0.0", "Ends subscriptions to channels, or to all of them.")),
     in_router("unwatch", 1, BRACKET, NONE, RouterAction::Multi(TransactionCommand::Unwatch),
         (Transactions, "2.2.0", "Forgets the watched keys.")),
-    in_router("wait", 3, CommandFlags::BLOCKING.and(CommandFlags::OF_CONNECTION), NONE, RouterAction::Node(NodeCommand::Wait),
+    in_router("wait", 3, CommandFlags::BLOCKING.and(CommandFlags::OF_CONNECTION), NONE, RouterAction::Node(CrossNodeCommand::Wait),
         (Generic, "3.0.0", "Waits until so many replicas hold this connection's last write."))
-        .in_scripts(ScriptBehavior::Wait),
-    in_router("waitaof", 4, CommandFlags::BLOCKING.and(CommandFlags::OF_CONNECTION), NONE, RouterAction::Node(NodeCommand::Wait),
+        .in_scripts(InScriptPolicy::Wait),
+    in_router("waitaof", 4, CommandFlags::BLOCKING.and(CommandFlags::OF_CONNECTION), NONE, RouterAction::Node(CrossNodeCommand::Wait),
         (Generic, "7.2.0", "Waits until the leader's disk and so many replicas hold this connection's last write."))
-        .in_scripts(ScriptBehavior::Wait),
+        .in_scripts(InScriptPolicy::Wait),
     in_range("watch", -2, BRACKET.and(CommandFlags::ONLY_READS),
         several(MANY, All(READS_METADATA), CrossRangePlan::BySession), exec::watch,
         (Transactions, "2.2.0", "Lets the next EXEC do nothing if one of the keys is changed before it."))
         .with_action(RouterAction::Multi(TransactionCommand::Watch)),
-    in_range("xack", -4, WRITE_FAST, one(UPDATES), stream::deliver::xack,
+    in_range("xack", -4, WRITE_FAST, one(UPDATES), stream::read_group::xack,
         (Stream, "5.0.0", "Acknowledges entries that a consumer group has got.")),
-    in_range("xackdel", -6, WRITE_FAST, one(UPDATES_AND_DELETES), stream::refs::xackdel,
+    in_range("xackdel", -6, WRITE_FAST, one(UPDATES_AND_DELETES), stream::delete_refs::xackdel,
         (Stream, "8.2.0", "Acknowledges entries and deletes them.")),
     in_range("xadd", -5, GROW_FAST, one(UPDATES), stream::write::xadd,
         (Stream, "5.0.0", "Adds an entry to the end of a stream.")),
@@ -694,7 +694,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Stream, "5.0.0", "Gives pending entries to another consumer.")),
     in_range("xdel", -3, WRITE_FAST, one(DELETES), stream::write::xdel,
         (Stream, "5.0.0", "Removes entries of a stream.")),
-    in_range("xdelex", -5, WRITE_FAST, one(DELETES), stream::refs::xdelex,
+    in_range("xdelex", -5, WRITE_FAST, one(DELETES), stream::delete_refs::xdelex,
         (Stream, "8.2.0", "Deletes entries, and says what becomes of those that are pending.")),
     in_range("xgroup", -2, WRITE.and(PARENT), after_subcommand(UPDATES), |c| checked(c, stream::group::xgroup),
         (Stream, "5.0.0", "A container for commands about consumer groups.")),
@@ -704,7 +704,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Stream, "5.0.0", "A container for commands that describe streams.")),
     in_range("xlen", 2, READ_FAST, one(READS_METADATA), stream::read::xlen,
         (Stream, "5.0.0", "Answers how many entries a stream has.")),
-    in_range("xnack", -7, WRITE_FAST, one(UPDATES), stream::release::xnack,
+    in_range("xnack", -7, WRITE_FAST, one(UPDATES), stream::nack::xnack,
         (Stream, "8.8.0", "Takes pending entries from their consumers, so that others can claim them at once.")),
     in_range("xpending", -3, READ, one(READS), stream::pending::xpending,
         (Stream, "5.0.0", "Lists the entries that a consumer group has got and not acknowledged.")),
@@ -714,7 +714,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         movable(NOWHERE, AfterStreams(1), All(READS), CrossRangePlan::ReadStreams), stream::read::xread,
         (Stream, "5.0.0", "Answers the entries of several streams after given ids; waits if there are none.")),
     in_range("xreadgroup", -7, BLOCK,
-        movable(NOWHERE, AfterStreams(4), All(READS), CrossRangePlan::ReadStreamsInGroup), stream::deliver::xreadgroup,
+        movable(NOWHERE, AfterStreams(4), All(READS), CrossRangePlan::ReadStreamsInGroup), stream::read_group::xreadgroup,
         (Stream, "5.0.0", "Delivers entries of several streams to a consumer of a group; waits if there are none.")),
     in_range("xrevrange", -4, READ, one(READS), |c| stream::read::xrange(c, true),
         (Stream, "5.0.0", "Answers entries in a range of ids, backwards.")),
@@ -726,7 +726,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Zset, "1.2.0", "Adds members to a sorted set, or changes their scores.")),
     in_range("zcard", 2, READ_FAST, one(READS_METADATA), |c| collection_type::len(c, ValueKind::SortedSet),
         (Zset, "1.2.0", "Answers how many members a sorted set has.")),
-    in_range("zcount", 4, READ_FAST, one(READS), |c| zset_range::zcount(c, RangeKind::Score),
+    in_range("zcount", 4, READ_FAST, one(READS), |c| zset_range::zcount(c, ZrangeKind::Score),
         (Zset, "2.0.0", "Counts the members in a range of scores.")),
     in_range("zdiff", -3, READ,
         movable(NOWHERE, Counted(1), All(READS), CrossRangePlan::OverRecords),
@@ -750,7 +750,7 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         movable(FIRST, Counted(2), FirstThen(STORES, READS), store(First, EventClasses::SORTED_SET, "zinterstore")),
         |c| zset_algebra::evaluate(c, Intersection, Stored),
         (Zset, "2.0.0", "Stores the members that all sorted sets have.")),
-    in_range("zlexcount", 4, READ_FAST, one(READS), |c| zset_range::zcount(c, RangeKind::Member),
+    in_range("zlexcount", 4, READ_FAST, one(READS), |c| zset_range::zcount(c, ZrangeKind::Member),
         (Zset, "2.8.9", "Counts the members in a lexicographical range.")),
     in_range("zmpop", -4, WRITE,
         movable(NOWHERE, Counted(1), All(TAKES), CrossRangePlan::FirstSortedSet), |c| zset_pop::pop_first(c, 0),
@@ -765,9 +765,9 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Zset, "6.2.0", "Answers random members of a sorted set.")),
     in_range("zrange", -4, READ, one(READS), |c| zset_range::zrange(c, None, None),
         (Zset, "1.2.0", "Answers members in a range of ranks, scores or members.")),
-    in_range("zrangebylex", -4, READ, one(READS), |c| zset_range::zrange(c, Some(RangeKind::Member), Some(false)),
+    in_range("zrangebylex", -4, READ, one(READS), |c| zset_range::zrange(c, Some(ZrangeKind::Member), Some(false)),
         (Zset, "2.8.9", "Answers members in a lexicographical range.")),
-    in_range("zrangebyscore", -4, READ, one(READS), |c| zset_range::zrange(c, Some(RangeKind::Score), Some(false)),
+    in_range("zrangebyscore", -4, READ, one(READS), |c| zset_range::zrange(c, Some(ZrangeKind::Score), Some(false)),
         (Zset, "1.0.5", "Answers members in a range of scores.")),
     in_range("zrangestore", -5, GROW,
         several(TWO, FirstThen(STORES, READS), store(First, EventClasses::SORTED_SET, "zrangestore")),
@@ -777,17 +777,17 @@ pub(crate) static TABLE: &[CommandSpec] = &[
         (Zset, "2.0.0", "Answers the rank of a member, from the lowest score.")),
     in_range("zrem", -3, WRITE_FAST, one(DELETES), zset::zrem,
         (Zset, "1.2.0", "Removes members of a sorted set.")),
-    in_range("zremrangebylex", 4, WRITE, one(DELETES), |c| zset_range::zremrange(c, RangeKind::Member),
+    in_range("zremrangebylex", 4, WRITE, one(DELETES), |c| zset_range::zremrange(c, ZrangeKind::Member),
         (Zset, "2.8.9", "Removes members in a lexicographical range.")),
-    in_range("zremrangebyrank", 4, WRITE, one(DELETES), |c| zset_range::zremrange(c, RangeKind::Rank),
+    in_range("zremrangebyrank", 4, WRITE, one(DELETES), |c| zset_range::zremrange(c, ZrangeKind::Rank),
         (Zset, "2.0.0", "Removes members in a range of ranks.")),
-    in_range("zremrangebyscore", 4, WRITE, one(DELETES), |c| zset_range::zremrange(c, RangeKind::Score),
+    in_range("zremrangebyscore", 4, WRITE, one(DELETES), |c| zset_range::zremrange(c, ZrangeKind::Score),
         (Zset, "1.2.0", "Removes members in a range of scores.")),
-    in_range("zrevrange", -4, READ, one(READS), |c| zset_range::zrange(c, Some(RangeKind::Rank), Some(true)),
+    in_range("zrevrange", -4, READ, one(READS), |c| zset_range::zrange(c, Some(ZrangeKind::Rank), Some(true)),
         (Zset, "1.2.0", "Answers members in a range of ranks, from the highest score.")),
-    in_range("zrevrangebylex", -4, READ, one(READS), |c| zset_range::zrange(c, Some(RangeKind::Member), Some(true)),
+    in_range("zrevrangebylex", -4, READ, one(READS), |c| zset_range::zrange(c, Some(ZrangeKind::Member), Some(true)),
         (Zset, "2.8.9", "Answers members in a lexicographical range, backwards.")),
-    in_range("zrevrangebyscore", -4, READ, one(READS), |c| zset_range::zrange(c, Some(RangeKind::Score), Some(true)),
+    in_range("zrevrangebyscore", -4, READ, one(READS), |c| zset_range::zrange(c, Some(ZrangeKind::Score), Some(true)),
         (Zset, "2.2.0", "Answers members in a range of scores, backwards.")),
     in_range("zrevrank", -3, READ_FAST, one(READS), |c| zset::zrank(c, true),
         (Zset, "2.0.0", "Answers the rank of a member, from the highest score.")),

@@ -5,7 +5,7 @@
 
 use super::spec::{self, CommandFlags, CommandSpec};
 use crate::layout::keys::Database;
-use crate::types::string::compare::Comparison;
+use crate::types::string::conditional::ValueCondition;
 use bytes::Bytes;
 
 /// The flags that describe a command's use of a key, as words. The rights that a user needs follow from them.
@@ -47,7 +47,7 @@ pub(crate) const MAY_DELETE: KeyUseFlags = "RW delete variable_flags";
 
 /// The use that a command makes of each of its keys.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum KeyUses {
+pub(crate) enum KeyAccessModes {
     /// All keys in the same way.
     All(KeyUseFlags),
     /// The first key in one way, and the others in another.
@@ -149,9 +149,9 @@ pub(crate) const ONE: FindKeys = FindKeys::range(0, 1, 0);
 /// The groups of a command's keys.
 pub(crate) fn of(spec: &CommandSpec) -> Vec<KeySpec> {
     let (first, others) = match spec.uses {
-        KeyUses::All(all) => (all, None),
-        KeyUses::FirstThen(first, others) => (first, Some(others)),
-        KeyUses::ByOptions(shown, _) => (shown, None),
+        KeyAccessModes::All(all) => (all, None),
+        KeyAccessModes::FirstThen(first, others) => (first, Some(others)),
+        KeyAccessModes::ByOptions(shown, _) => (shown, None),
     };
     let mut specs = Vec::new();
     let mut add = |uses, begin, find| specs.push(KeySpec { uses, begin, find });
@@ -207,9 +207,9 @@ pub(crate) fn of(spec: &CommandSpec) -> Vec<KeySpec> {
 /// How a command with these arguments uses its key number `n`, from 0.
 pub(crate) fn use_of(spec: &CommandSpec, args: &[Bytes], n: usize) -> KeyUseFlags {
     match spec.uses {
-        KeyUses::FirstThen(_, others) if n > 0 => others,
-        KeyUses::All(first) | KeyUses::FirstThen(first, _) => first,
-        KeyUses::ByOptions(_, of) => of(args),
+        KeyAccessModes::FirstThen(_, others) if n > 0 => others,
+        KeyAccessModes::All(first) | KeyAccessModes::FirstThen(first, _) => first,
+        KeyAccessModes::ByOptions(_, of) => of(args),
     }
 }
 
@@ -255,7 +255,7 @@ pub(super) fn of_delex(args: &[Bytes]) -> KeyUseFlags {
 /// Whether `IFEQ` or one of its kin is among the arguments from this index on.
 fn compares(args: &[Bytes], from: usize) -> bool {
     let mut options = args.iter().skip(from);
-    options.any(|option| Comparison::parse(option).is_some())
+    options.any(|option| ValueCondition::parse(option).is_some())
 }
 
 /// How a `BITFIELD` uses its key.

@@ -5,9 +5,9 @@
 pub mod action;
 pub mod command_docs;
 pub(crate) mod commands;
+pub mod cross_range_plan;
 pub mod key_specs;
 pub mod modules;
-pub mod plan;
-pub(crate) mod row;
+pub(crate) mod row_builders;
 pub mod spec;
 pub mod subcommands;

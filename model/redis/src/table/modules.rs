@@ -3,7 +3,7 @@
 use crate::reply::ReplyWriter;
 
 /// A module, as Redis 8 describes it.
-pub struct Module {
+pub struct BuiltinModule {
     /// Its name in Redis.
     pub name: &'static str,
     /// How the names of its commands begin, in lower case.
@@ -11,12 +11,12 @@ pub struct Module {
 }
 
 /// All modules.
-pub const MODULES: [Module; 2] = [
-    Module {
+pub const MODULES: [BuiltinModule; 2] = [
+    BuiltinModule {
         name: "search",
         prefix: "ft.",
     },
-    Module {
+    BuiltinModule {
         name: "ReJSON",
         prefix: "json.",
     },
@@ -26,7 +26,7 @@ pub const MODULES: [Module; 2] = [
 pub const VERSION: i64 = 80_000;
 
 /// The module with this name, in any mixture of cases.
-pub(crate) fn named(name: &[u8]) -> Option<&'static Module> {
+pub(crate) fn named(name: &[u8]) -> Option<&'static BuiltinModule> {
     MODULES
         .iter()
         .find(|module| name.eq_ignore_ascii_case(module.name.as_bytes()))

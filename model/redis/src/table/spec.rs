@@ -4,9 +4,9 @@
 
 use super::action::{KeyspaceCommand, RouterAction};
 use super::commands::TABLE;
-use super::key_specs::{KeyUses, MovableKeys, NOT_KEY};
-use super::plan::CrossRangePlan;
-use super::row::Handler;
+use super::cross_range_plan::CrossRangePlan;
+use super::key_specs::{KeyAccessModes, MovableKeys, NOT_KEY};
+use super::row_builders::Handler;
 use crate::layout::keys::{self, Database};
 use crate::number;
 use crate::types::generic::{keyspace, sort};
@@ -39,7 +39,7 @@ pub(crate) enum ChannelArguments {
 
 /// The handling of a command that a script calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ScriptBehavior {
+pub(crate) enum InScriptPolicy {
     /// A command on data is evaluated. A command of the router is refused.
     ByScope,
     /// With the time of the evaluation.
@@ -224,7 +224,7 @@ pub struct CommandSpec {
     /// How it finds further keys.
     pub(crate) movable: MovableKeys,
     /// How it uses its keys.
-    pub(crate) uses: KeyUses,
+    pub(crate) uses: KeyAccessModes,
     /// How it is carried out if its keys lie in several ranges.
     pub plan: CrossRangePlan,
     /// Chapter of the documentation.
@@ -242,7 +242,7 @@ pub struct CommandSpec {
     /// Whether these arguments, which include a key, let a write command only read.
     pub(super) only_reads: fn(&[Bytes]) -> bool,
     pub(crate) channels: ChannelArguments,
-    pub(crate) in_script: ScriptBehavior,
+    pub(crate) in_script: InScriptPolicy,
 }
 
 impl CommandSpec {
@@ -277,7 +277,7 @@ impl CommandSpec {
 
     /// Whether it names keys that a user needs the right to.
     pub(crate) fn has_keys(&self) -> bool {
-        !matches!(self.uses, KeyUses::All(NOT_KEY))
+        !matches!(self.uses, KeyAccessModes::All(NOT_KEY))
     }
 
     /// Whether the request may be sent as read-only. This includes `WATCH`, which Redis does not flag.
@@ -404,7 +404,7 @@ pub(crate) fn only_reads(args: &[Bytes]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::{encode_command, Protocol};
+    use crate::command_codec::{encode_command, RespVersion};
     use crate::RedisModel;
     use rangekv_model::eval::Evaluator;
 
@@ -500,7 +500,7 @@ mod tests {
         ] {
             let args: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
             assert_eq!(only_reads(&args), reads, "{command}");
-            let encoded = encode_command(Protocol::Resp2, Database::new(0), &args);
+            let encoded = encode_command(RespVersion::Resp2, Database::new(0), &args);
             assert_eq!(RedisModel.may_grow(&encoded), !reads, "{command}");
         }
     }

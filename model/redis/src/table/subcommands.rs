@@ -5,9 +5,9 @@
 //!
 //! Invariant: the rows are sorted by name, lower case.
 
-use super::action::{BroadcastCommand, LocalCommand, NodeCommand, RouterAction};
+use super::action::{BroadcastCommand, ConnectionCommand, CrossNodeCommand, RouterAction};
 use super::key_specs::{KeyUseFlags, DELETES, INSERTS, READS, READS_METADATA, UPDATES};
-use super::row::{in_router, Handler, NONE};
+use super::row_builders::{in_router, Handler, NONE};
 use super::spec::{self, CommandFlags, CommandGroup, CommandSpec};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 /// A row of the table.
 #[derive(Debug)]
-pub struct Subcommand {
+pub struct SubcommandSpec {
     /// The command's name, a bar, and the subcommand's name, as in `client|list`.
     pub name: &'static str,
     /// Number of arguments, including both names. Negative: at least so many.
@@ -37,8 +37,8 @@ const fn of(
     flags: CommandFlags,
     since: &'static str,
     summary: &'static str,
-) -> Subcommand {
-    Subcommand {
+) -> SubcommandSpec {
+    SubcommandSpec {
         name,
         arity,
         flags,
@@ -56,8 +56,8 @@ const fn on_key(
     uses: KeyUseFlags,
     since: &'static str,
     summary: &'static str,
-) -> Subcommand {
-    Subcommand {
+) -> SubcommandSpec {
+    SubcommandSpec {
         key: Some(uses),
         ..of(name, arity, flags, since, summary)
     }
@@ -73,7 +73,7 @@ const LOG: CommandFlags = HELP.and(CommandFlags::ADMIN);
 const MESSAGES: CommandFlags = HELP.and(CommandFlags::PUBSUB);
 
 #[rustfmt::skip]
-static TABLE: &[Subcommand] = &[
+static TABLE: &[SubcommandSpec] = &[
     of("acl|cat", -2, OWN, "6.0.0",
         "Answers the categories of commands, or the commands of one."),
     of("acl|deluser", -3, ADMIN, "6.0.0",
@@ -381,7 +381,7 @@ static TABLE: &[Subcommand] = &[
 /// The longest name in the table, in bytes.
 const NAME_BYTES_MAX: usize = 33;
 
-impl Subcommand {
+impl SubcommandSpec {
     /// Whether its first argument is a key.
     pub fn has_key(&self) -> bool {
         self.key.is_some()
@@ -389,16 +389,16 @@ impl Subcommand {
 }
 
 /// The subcommands of a command, sorted by name.
-pub fn all_of(spec: &CommandSpec) -> &'static [Subcommand] {
+pub fn all_of(spec: &CommandSpec) -> &'static [SubcommandSpec] {
     // The bar counts: `commandlog|` stands before `command|`.
-    let is_before = |s: &Subcommand| s.name.bytes().lt(spec.name.bytes().chain([b'|']));
+    let is_before = |s: &SubcommandSpec| s.name.bytes().lt(spec.name.bytes().chain([b'|']));
     let start = TABLE.partition_point(is_before);
     let count = TABLE[start..].partition_point(|s| s.name.split('|').next() == Some(spec.name));
     &TABLE[start..start + count]
 }
 
 /// The subcommand with this name, in any mixture of cases, such as `client|list`.
-pub fn lookup(name: &[u8]) -> Option<&'static Subcommand> {
+pub fn lookup(name: &[u8]) -> Option<&'static SubcommandSpec> {
     let mut buffer = [0u8; NAME_BYTES_MAX];
     let lower = buffer.get_mut(..name.len())?;
     lower.copy_from_slice(name);
@@ -409,7 +409,7 @@ pub fn lookup(name: &[u8]) -> Option<&'static Subcommand> {
 }
 
 /// The subcommand that a command with these arguments names; `None` if the command has no subcommands, or not this one.
-pub fn named(spec: &CommandSpec, args: &[Bytes]) -> Option<&'static Subcommand> {
+pub fn named(spec: &CommandSpec, args: &[Bytes]) -> Option<&'static SubcommandSpec> {
     let sub = args.get(1).filter(|sub| sub.len() < NAME_BYTES_MAX)?;
     lookup(&[spec.name.as_bytes(), b"|", sub].concat())
 }
@@ -449,13 +449,13 @@ enum SubcommandFilter {
 
 #[rustfmt::skip]
 static OTHER_ACTIONS: [(CommandSpec, SubcommandFilter); 7] = [
-    (instead("acl", CommandGroup::Server, RouterAction::Node(NodeCommand::ChangeUsers)), SubcommandFilter::These(&["setuser", "deluser"])),
+    (instead("acl", CommandGroup::Server, RouterAction::Node(CrossNodeCommand::ChangeUsers)), SubcommandFilter::These(&["setuser", "deluser"])),
     (instead("client", CommandGroup::Connection, RouterAction::Broadcast(BroadcastCommand::Clients)), SubcommandFilter::These(&["kill", "pause", "unblock", "unpause"])),
-    (instead("client", CommandGroup::Connection, RouterAction::Broadcast(BroadcastCommand::Listen(LocalCommand::Client))), SubcommandFilter::These(&["tracking"])),
-    (instead("config", CommandGroup::Server, RouterAction::Node(NodeCommand::ConfigSet)), SubcommandFilter::These(&["set"])),
-    (instead("debug", CommandGroup::Server, RouterAction::Node(NodeCommand::Debug)), SubcommandFilter::AllButOnKey("object")),
+    (instead("client", CommandGroup::Connection, RouterAction::Broadcast(BroadcastCommand::Listen(ConnectionCommand::Client))), SubcommandFilter::These(&["tracking"])),
+    (instead("config", CommandGroup::Server, RouterAction::Node(CrossNodeCommand::ConfigSet)), SubcommandFilter::These(&["set"])),
+    (instead("debug", CommandGroup::Server, RouterAction::Node(CrossNodeCommand::Debug)), SubcommandFilter::AllButOnKey("object")),
     (instead("function", CommandGroup::Scripting, RouterAction::Broadcast(BroadcastCommand::KillFunction)), SubcommandFilter::These(&["kill"])),
-    (instead("memory", CommandGroup::Server, RouterAction::Local(LocalCommand::Memory)), SubcommandFilter::AllBut(&["usage", "help"])),
+    (instead("memory", CommandGroup::Server, RouterAction::Local(ConnectionCommand::Memory)), SubcommandFilter::AllBut(&["usage", "help"])),
 ];
 
 /// The row by which a command with these arguments is carried out. It is the command's own, except for some subcommands.

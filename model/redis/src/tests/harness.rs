@@ -1,12 +1,12 @@
 //! A range for tests: a map in memory, and a clock that the test sets.
 
 use crate::call::CommandCall;
-use crate::codec::{encode_command, Protocol};
+use crate::command_codec::{encode_command, RespVersion};
 use crate::layout::collection::Collection;
 use crate::layout::{keys, value};
 use bytes::Bytes;
-use rangekv_model::eval::{ClearPolicy, Context, Txn, View, Visitor};
-use rangekv_model::footprint::Footprint;
+use rangekv_model::eval::{ClearSpanPolicy, EvalContext, Txn, View, Visitor};
+use rangekv_model::footprint::KeyFootprint;
 use rangekv_proto::ClusterVersion;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ pub(crate) struct Keyspace {
     /// How many records the last command wrote or removed.
     pub writes: usize,
     /// The keys that the last command used.
-    pub footprint: Footprint,
+    pub footprint: KeyFootprint,
 }
 
 impl Keyspace {
@@ -75,7 +75,7 @@ impl Keyspace {
                 .find(|lock_key| &lock_key[..] >= from)
                 .cloned()
         };
-        let clearing = self.clears_from.map(|records_min| ClearPolicy {
+        let clearing = self.clears_from.map(|records_min| ClearSpanPolicy {
             records_min,
             held: &held,
         });
@@ -85,7 +85,7 @@ impl Keyspace {
             .with_steps(self.steps)
             .with_subscriptions(self.subscriptions);
         let context = self.context();
-        let command = encode_command(Protocol::Resp2, self.database(), args);
+        let command = encode_command(RespVersion::Resp2, self.database(), args);
         let reply = crate::closed_databases::evaluate(self.closed, &context, &command, &mut txn);
         self.footprint = txn.footprint();
         let notes = txn.take_notes();
@@ -137,7 +137,7 @@ impl Keyspace {
         let context = self.context();
         edit(&mut CommandCall {
             writes: true,
-            ..CommandCall::new(&context, Protocol::Resp2, self.database(), &[], &mut txn)
+            ..CommandCall::new(&context, RespVersion::Resp2, self.database(), &[], &mut txn)
         });
         let writes = txn.into_writes();
         self.seed = self.seed.wrapping_add(1);
@@ -150,8 +150,8 @@ impl Keyspace {
         db
     }
 
-    fn context(&self) -> Context<'_> {
-        Context {
+    fn context(&self) -> EvalContext<'_> {
+        EvalContext {
             now_ms: self.now_ms,
             uncertainty_ms: 0,
             latest_ms: self.now_ms,

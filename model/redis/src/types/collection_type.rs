@@ -7,12 +7,12 @@ use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
-use crate::layout::meta::{CollectionMeta, Encoding};
+use crate::layout::meta::{CollectionMeta, ObjectEncoding};
 use crate::layout::position::ListEnd;
 use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::integer_within;
 use crate::random::{self, Random};
-use crate::rdb::{ValueContent, Writer};
+use crate::rdb::{RdbValue, RdbWriter};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -21,9 +21,9 @@ use rangekv_model::eval::View;
 pub(super) fn encoding(meta: &CollectionMeta) -> &'static str {
     match (meta.kind, meta.encoding) {
         (ValueKind::Suggestions, _) => "raw",
-        (ValueKind::Hash, Encoding::Small) if meta.next_expiry_ms.is_some() => "listpackex",
-        (_, Encoding::Small) => "listpack",
-        (ValueKind::Set, Encoding::Integers) => "intset",
+        (ValueKind::Hash, ObjectEncoding::Small) if meta.next_expiry_ms.is_some() => "listpackex",
+        (_, ObjectEncoding::Small) => "listpack",
+        (ValueKind::Set, ObjectEncoding::Integers) => "intset",
         (ValueKind::List, _) => "quicklist",
         (ValueKind::SortedSet, _) => "skiplist",
         _ => "hashtable",
@@ -36,7 +36,7 @@ pub(super) fn count_records(meta: &CollectionMeta) -> u64 {
     meta.size.saturating_mul(each)
 }
 
-pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut RdbWriter) {
     match from.meta.kind {
         ValueKind::Hash => hash::dump(view, from, out),
         ValueKind::List => list::dump(view, from, out),
@@ -51,25 +51,23 @@ pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
 pub(super) fn fill(
     call: &mut CommandCall<'_, '_>,
     mut to: Collection,
-    content: ValueContent,
+    content: RdbValue,
 ) -> TypeResult {
     match content {
-        ValueContent::Hash(fields) => hash::fill(call, &mut to, &fields)?,
-        ValueContent::List(elements) => {
+        RdbValue::Hash(fields) => hash::fill(call, &mut to, &fields)?,
+        RdbValue::List(elements) => {
             for element in &elements {
                 list::add(call, &mut to, ListEnd::Right, element);
             }
         }
-        ValueContent::Set(members) => {
+        RdbValue::Set(members) => {
             if !members.iter().all(|member| set::add(call, &mut to, member)) {
                 return Err(BAD_CONTENT);
             }
         }
-        ValueContent::SortedSet(members) => zset::fill(call, &mut to, &members)?,
-        ValueContent::Suggestions(all) => suggestions::fill(call, &mut to, &all)?,
-        ValueContent::String(_) | ValueContent::Stream(_) | ValueContent::Json(_) => {
-            return Err(BAD_CONTENT)
-        }
+        RdbValue::SortedSet(members) => zset::fill(call, &mut to, &members)?,
+        RdbValue::Suggestions(all) => suggestions::fill(call, &mut to, &all)?,
+        RdbValue::String(_) | RdbValue::Stream(_) | RdbValue::Json(_) => return Err(BAD_CONTENT),
     }
     call.save(&to);
     Ok(())

@@ -14,9 +14,9 @@ use crate::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::meta::{CollectionMeta, NO_VERSION};
-use crate::layout::text::{self, LargeStringMeta, StoredString};
+use crate::layout::strings::{self, LargeStringMeta, StoredString};
 use crate::layout::value::{ValueKind, ValueRecord};
-use crate::rdb::{module, ValueContent, Writer};
+use crate::rdb::{module, RdbValue, RdbWriter};
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 use std::ops::ControlFlow;
@@ -73,8 +73,8 @@ impl<'k> StoredValue<'k> {
         sampled_size(view, key, version, records, samples)
     }
 
-    /// Writes the value as `DUMP` and snapshot files have it. It stops when `out` does not [go on](Writer::goes_on).
-    pub fn dump(&self, view: &dyn View, out: &mut Writer) {
+    /// Writes the value as `DUMP` and snapshot files have it. It stops when `out` does not [go on](RdbWriter::goes_on).
+    pub fn dump(&self, view: &dyn View, out: &mut RdbWriter) {
         match self {
             Self::String(text) => string_type::dump(view, text, out),
             Self::Collection(from) => collection_type::dump(view, from, out),
@@ -110,7 +110,7 @@ impl<'k> StoredValue<'k> {
             Self::String(it) => {
                 let large = it.large.ok_or(CommandError::WrongType)?;
                 let large = LargeStringMeta { version, ..large };
-                text::put_chunks(call, it.key.clone(), it.expires_at_ms(), large)?;
+                strings::put_chunks(call, it.key.clone(), it.expires_at_ms(), large)?;
             }
             Self::Collection(it) => {
                 call.put(it.key, CollectionMeta { version, ..it.meta }.record())
@@ -155,21 +155,21 @@ pub(crate) fn restore(
     call: &mut CommandCall<'_, '_>,
     key: &Bytes,
     expires_at_ms: Option<u64>,
-    content: ValueContent,
+    content: RdbValue,
 ) -> TypeResult {
     match content {
-        ValueContent::String(text) => call.put_string(key.clone(), expires_at_ms, &text),
-        ValueContent::Json(text) => json::restore(call, key, expires_at_ms, &text),
-        ValueContent::Stream(saved) => {
+        RdbValue::String(text) => call.put_string(key.clone(), expires_at_ms, &text),
+        RdbValue::Json(text) => json::restore(call, key, expires_at_ms, &text),
+        RdbValue::Stream(saved) => {
             let mut stream = call.new_stream(key);
             stream.expires_at_ms = expires_at_ms;
             saved.store(call, stream)
         }
-        ValueContent::Hash(_)
-        | ValueContent::List(_)
-        | ValueContent::Set(_)
-        | ValueContent::SortedSet(_)
-        | ValueContent::Suggestions(_) => {
+        RdbValue::Hash(_)
+        | RdbValue::List(_)
+        | RdbValue::Set(_)
+        | RdbValue::SortedSet(_)
+        | RdbValue::Suggestions(_) => {
             let mut to = call.create(key, content.kind());
             to.meta.expires_at_ms = expires_at_ms;
             collection_type::fill(call, to, content)
@@ -178,26 +178,22 @@ pub(crate) fn restore(
 }
 
 /// Adds a later chunk of a value whose first chunk was [restored](restore).
-pub(crate) fn extend(
-    call: &mut CommandCall<'_, '_>,
-    key: &Bytes,
-    chunk: ValueContent,
-) -> TypeResult {
+pub(crate) fn extend(call: &mut CommandCall<'_, '_>, key: &Bytes, chunk: RdbValue) -> TypeResult {
     match chunk {
-        ValueContent::String(addition) => {
+        RdbValue::String(addition) => {
             let text = call.read_string(key)?.ok_or(BAD_CONTENT)?;
             string_edit::add(call, key, text, &addition).map(drop)
         }
-        ValueContent::Json(_) => Err(BAD_CONTENT),
-        ValueContent::Stream(saved) => {
+        RdbValue::Json(_) => Err(BAD_CONTENT),
+        RdbValue::Stream(saved) => {
             let stream = call.stream(key)?.ok_or(BAD_CONTENT)?;
             saved.store(call, stream)
         }
-        ValueContent::Hash(_)
-        | ValueContent::List(_)
-        | ValueContent::Set(_)
-        | ValueContent::SortedSet(_)
-        | ValueContent::Suggestions(_) => {
+        RdbValue::Hash(_)
+        | RdbValue::List(_)
+        | RdbValue::Set(_)
+        | RdbValue::SortedSet(_)
+        | RdbValue::Suggestions(_) => {
             let to = call.open(key, chunk.kind())?;
             collection_type::fill(call, to.ok_or(CommandError::WrongType)?, chunk)
         }

@@ -12,11 +12,11 @@ use crate::continue_if;
 use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::collection::Collection;
-use crate::layout::meta::Encoding;
+use crate::layout::meta::ObjectEncoding;
 use crate::layout::position::{self, ListEnd};
 use crate::layout::value::ValueKind;
 use crate::number::{integer, integer_within, positive, range_within};
-use crate::rdb::{kind, Writer};
+use crate::rdb::{kind, RdbWriter};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -163,7 +163,7 @@ pub(crate) fn lset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (position, _) =
         at_index(call, &list, index).ok_or(CommandError::Of("ERR index out of range"))?;
     let value = Bytes::copy_from_slice(&call.args[3]);
-    if value.len() > SMALL_BYTES_MAX && list.meta.encoding == Encoding::Small {
+    if value.len() > SMALL_BYTES_MAX && list.meta.encoding == ObjectEncoding::Small {
         list.grow_if(true);
         call.save(&list);
     }
@@ -350,7 +350,7 @@ pub(crate) fn move_element(
 }
 
 /// Writes the value as `DUMP` has it.
-pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut RdbWriter) {
     out.begin(kind::LIST).length(from.len());
     position::visit(from, view, false, &mut |_, element| {
         out.text(element);

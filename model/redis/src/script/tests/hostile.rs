@@ -131,7 +131,7 @@ fn a_script_that_catches_its_end_is_void_all_the_same() {
         let script = format!("local function f() redis.call('get', 'first') end {catcher} redis.call('get', 'second')");
         let args = ["EVAL".into(), script, "0".into()].map(Bytes::from);
         let progress =
-            CrossRangeScript::new(Protocol::Resp2, Database::new(0), args.to_vec(), 0, 0)
+            CrossRangeScript::new(RespVersion::Resp2, Database::new(0), args.to_vec(), 0, 0)
                 .go_on(&RecordedReplies::default(), true);
         assert!(
             format!("{progress:?}").contains("first"),
@@ -199,7 +199,7 @@ fn nesting_needs_no_more_stack_than_there_is() {
         let mut replies = RecordedReplies::default();
         (0..count).for_each(|_| replies.push(reply::ok()));
         let progress =
-            CrossRangeScript::new(Protocol::Resp2, Database::new(0), args.to_vec(), 0, 0)
+            CrossRangeScript::new(RespVersion::Resp2, Database::new(0), args.to_vec(), 0, 0)
                 .go_on(&replies, true);
         assert!(format!("{progress:?}").contains("(2001)"), "{progress:?}");
     }

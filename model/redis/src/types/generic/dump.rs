@@ -8,7 +8,7 @@ use crate::error::CommandError;
 use crate::events::EventClasses;
 use crate::layout::value::ValueRecord;
 use crate::number::integer;
-use crate::rdb::{self, expiries, Dialect, ValueContent, Writer};
+use crate::rdb::{self, field_ttls, RdbDialect, RdbValue, RdbWriter};
 use crate::reply;
 use crate::types::arguments::unsigned;
 use crate::types::data_type::{self, StoredValue, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
@@ -33,8 +33,8 @@ pub(super) fn payload(
     call: &CommandCall<'_, '_>,
     key: &Bytes,
     value: &ValueRecord<Bytes>,
-) -> Result<Writer, CommandError> {
-    let mut payload = Writer::default();
+) -> Result<RdbWriter, CommandError> {
+    let mut payload = RdbWriter::default();
     payload.now_ms = call.context.now_ms;
     StoredValue::open(key, value)?.dump(&*call.txn, &mut payload);
     if payload.len() > DUMP_BYTES_MAX {
@@ -63,7 +63,7 @@ pub(crate) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut content = rdb::value(payload, &spend)?;
     let now_ms = call.expired_until_ms();
     let mut has_expired = expires_at_ms.is_some_and(|at| at <= now_ms);
-    if let ValueContent::Hash(fields) = &mut content {
+    if let RdbValue::Hash(fields) = &mut content {
         fields.retain(|field| field.is_live(now_ms));
         has_expired |= fields.is_empty();
     }
@@ -122,18 +122,18 @@ pub fn is_same_value(one: &Bytes, other: &Bytes, now_ms: u64) -> bool {
 /// What `DUMP` has answered, in the form that Valkey takes. Only hashes with expiry times differ. One that is too large to be
 /// read stays as it is, and Valkey refuses it.
 pub fn for_valkey(payload: Bytes) -> Bytes {
-    if payload.first() != Some(&expiries::KIND) {
+    if payload.first() != Some(&field_ttls::KIND) {
         return payload;
     }
-    let Ok(ValueContent::Hash(fields)) = rdb::value(&payload, &|_| {}) else {
+    let Ok(RdbValue::Hash(fields)) = rdb::value(&payload, &|_| {}) else {
         return payload;
     };
-    let mut out = Writer::default();
-    out.dialect = Dialect::Valkey9;
-    expiries::begin(&mut out, fields.len(), 0);
+    let mut out = RdbWriter::default();
+    out.dialect = RdbDialect::Valkey9;
+    field_ttls::begin(&mut out, fields.len(), 0);
     fields
         .iter()
-        .for_each(|field| expiries::write(&mut out, field, 0));
+        .for_each(|field| field_ttls::write(&mut out, field, 0));
     out.finish().into()
 }
 
@@ -332,7 +332,7 @@ mod tests {
                         _ => damaged[at] = random.below(256) as u8,
                     }
                 }
-                let mut writer = Writer::default();
+                let mut writer = RdbWriter::default();
                 writer.begin(damaged[0]);
                 writer.raw(&damaged[1..]);
                 let mut keyspace = Keyspace::new();

@@ -10,7 +10,7 @@ use crate::events::EventClasses;
 use crate::layout::value::ValueRecord;
 use crate::number::integer;
 use crate::reply;
-use crate::types::string::set_options::Expiry;
+use crate::types::string::set_options::ExpiryOption;
 use bytes::Bytes;
 
 /// The unit in which a command counts time.
@@ -22,7 +22,7 @@ pub(crate) enum ExpiryUnit {
 
 /// The moment from which a command counts time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum TimeOrigin {
+pub(crate) enum ExpiryOrigin {
     Now,
     /// The Unix epoch.
     Epoch,
@@ -32,7 +32,7 @@ pub(crate) enum TimeOrigin {
 /// number no greater than `i64::MAX`.
 pub(crate) fn expiry_ms(
     call: &CommandCall<'_, '_>,
-    expiry: &Expiry<'_>,
+    expiry: &ExpiryOption<'_>,
 ) -> Result<u64, CommandError> {
     let number = integer(expiry.number)?;
     let moment = moment_ms(call, number, expiry.unit, expiry.origin).filter(|_| number > 0);
@@ -45,15 +45,15 @@ pub(crate) fn moment_ms(
     call: &CommandCall<'_, '_>,
     number: i64,
     unit: ExpiryUnit,
-    origin: TimeOrigin,
+    origin: ExpiryOrigin,
 ) -> Option<i64> {
     let number = match unit {
         ExpiryUnit::Seconds => number.checked_mul(1000)?,
         ExpiryUnit::Milliseconds => number,
     };
     match origin {
-        TimeOrigin::Now => number.checked_add(i64::try_from(call.context.ttl_start_ms()).ok()?),
-        TimeOrigin::Epoch => Some(number),
+        ExpiryOrigin::Now => number.checked_add(i64::try_from(call.context.ttl_start_ms()).ok()?),
+        ExpiryOrigin::Epoch => Some(number),
     }
 }
 
@@ -123,7 +123,7 @@ impl ExpireConditions {
 pub(crate) fn expire(
     call: &mut CommandCall<'_, '_>,
     unit: ExpiryUnit,
-    origin: TimeOrigin,
+    origin: ExpiryOrigin,
 ) -> CommandResult {
     let conditions = ExpireConditions::parse(&call.args[3..])?;
     let number = integer(&call.args[2])?;
@@ -146,7 +146,7 @@ pub(crate) fn expire(
 pub(crate) fn ttl(
     call: &mut CommandCall<'_, '_>,
     unit: ExpiryUnit,
-    origin: TimeOrigin,
+    origin: ExpiryOrigin,
 ) -> CommandResult {
     let key = call.key(1);
     let Some(value) = call.inspect(&key) else {
@@ -156,8 +156,8 @@ pub(crate) fn ttl(
         return Ok(reply::int(-1));
     };
     let time = match origin {
-        TimeOrigin::Now => at - call.context.now_ms,
-        TimeOrigin::Epoch => at,
+        ExpiryOrigin::Now => at - call.context.now_ms,
+        ExpiryOrigin::Epoch => at,
     };
     Ok(reply::int(match unit {
         ExpiryUnit::Seconds => (time + 500) / 1000,

@@ -1,7 +1,7 @@
 //! `OBJECT`, and `DEBUG OBJECT`: how a value is stored.
 //!
 //! Redis answers from its memory. Here the answers follow from the value alone, and say how Redis would have
-//! stored it. The node has the [access statistics](rangekv_model::cache) of keys.
+//! stored it. The node has the [access statistics](rangekv_model::eviction) of keys.
 
 use super::dump;
 use crate::call::{CommandCall, CommandResult};

@@ -9,8 +9,8 @@
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::float;
-use crate::glob::Pattern;
-use crate::layout::meta::Encoding;
+use crate::glob::GlobPattern;
+use crate::layout::meta::ObjectEncoding;
 use crate::layout::value::ValueKind;
 use crate::number::integer;
 use crate::reply::ReplyWriter;
@@ -29,7 +29,7 @@ const COUNT_DEFAULT: usize = 10;
 
 /// The options of these commands, and of `SCAN`.
 #[derive(Debug)]
-pub struct Options<'a> {
+pub struct ScanOptions<'a> {
     /// `MATCH`; `None` if everything matches.
     pub pattern: Option<&'a Bytes>,
     /// `COUNT`, at least 1.
@@ -46,10 +46,10 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> Comma
     let Some(collection) = call.open_at(1, kind)? else {
         return Ok(page(call, 0, None, &[]));
     };
-    let options = Options::parse(&call.args[3..], Some(kind))?;
-    let pattern = options.pattern.map(|pattern| Pattern::new(pattern));
+    let options = ScanOptions::parse(&call.args[3..], Some(kind))?;
+    let pattern = options.pattern.map(|pattern| GlobPattern::new(pattern));
     let limit = match collection.meta.encoding {
-        Encoding::Large if collection.packed().is_none() => options.count,
+        ObjectEncoding::Large if collection.packed().is_none() => options.count,
         _ => usize::MAX,
     };
     let mut visited = 0;
@@ -65,7 +65,7 @@ pub(crate) fn evaluate(call: &mut CommandCall<'_, '_>, kind: ValueKind) -> Comma
         }
         visited += 1;
         last = hash;
-        let is_match = |p: &Pattern<'_>| p.matches(member, &|steps| txn.spend(steps));
+        let is_match = |p: &GlobPattern<'_>| p.matches(member, &|steps| txn.spend(steps));
         if pattern.as_ref().is_none_or(is_match) {
             found.push((
                 Bytes::copy_from_slice(member),
@@ -112,10 +112,10 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
         .ok_or(INVALID_CURSOR)
 }
 
-impl<'a> Options<'a> {
+impl<'a> ScanOptions<'a> {
     /// Reads the arguments behind the cursor. `kind` is that of the collection, and `None` for `SCAN`.
     fn parse(args: &'a [Bytes], kind: Option<ValueKind>) -> Result<Self, CommandError> {
-        let mut options = Options {
+        let mut options = ScanOptions {
             pattern: None,
             count: COUNT_DEFAULT,
             type_name: None,
@@ -142,7 +142,7 @@ impl<'a> Options<'a> {
 
     /// Reads the arguments behind the cursor of a `SCAN`.
     pub fn of_keys(args: &'a [Bytes]) -> Result<Self, CommandError> {
-        Options::parse(args, None)
+        ScanOptions::parse(args, None)
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! `BY` and `GET` name these other keys by a pattern, so they are known only when the command is
 //! evaluated. If one lies in another range, the range refuses the command. Unless the result is to
-//! be stored, the router then fetches the [records](crate::internal::records) of the collection and of the
+//! be stored, the router then fetches the [records](crate::internal::raw_reads) of the collection and of the
 //! keys that the patterns name for its elements ([`named`]), and evaluates the command itself.
 //! `ALPHA` compares bytes, as Redis does with `LC_COLLATE=C`.
 

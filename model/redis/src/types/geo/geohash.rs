@@ -29,14 +29,14 @@ pub(crate) struct GeoPoint {
 
 /// The area that is searched around a place, in meters.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum Shape {
+pub(crate) enum GeoShape {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
 }
 
 /// A rectangle of the map: column and row, counted from the south-west, after so many halvings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Cell {
+struct GeohashCell {
     steps: u32,
     column: u32,
     row: u32,
@@ -54,7 +54,7 @@ impl GeoPoint {
 
     /// The score of a member at this place.
     pub fn score(self) -> f64 {
-        Cell::at(self, STEPS, LATITUDE_MAX).scores().start
+        GeohashCell::at(self, STEPS, LATITUDE_MAX).scores().start
     }
 
     /// The middle of the smallest cell with this score. Any number gives some place, as in Redis.
@@ -64,7 +64,7 @@ impl GeoPoint {
             0.0.. => score as u64,
             _ => score as i64 as u64,
         };
-        let cell = Cell {
+        let cell = GeohashCell {
             steps: STEPS,
             column: gather(bits >> 1),
             row: gather(bits),
@@ -80,7 +80,7 @@ impl GeoPoint {
     /// The standard geohash of 11 characters. As in Redis the last one is always 0, since the score has no more bits.
     pub fn geohash(self) -> String {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
-        let bits = Cell::at(self, STEPS, POLE).bits();
+        let bits = GeohashCell::at(self, STEPS, POLE).bits();
         let letter = |index: u32| char::from(LETTERS[(bits >> (47 - 5 * index)) as usize & 31]);
         (0..10).map(letter).chain(['0']).collect()
     }
@@ -110,14 +110,14 @@ fn north_south(one: GeoPoint, other: GeoPoint) -> f64 {
     EARTH_RADIUS_METERS * angle.abs()
 }
 
-impl Shape {
+impl GeoShape {
     /// The distance of a place from the middle of the shape, if the shape covers it.
     pub fn distance_within(self, middle: GeoPoint, place: GeoPoint) -> Option<f64> {
         match self {
-            Shape::Circle { radius } => {
+            GeoShape::Circle { radius } => {
                 Some(middle.distance(place)).filter(|distance| *distance <= radius)
             }
-            Shape::Box { width, height } => {
+            GeoShape::Box { width, height } => {
                 // Width is measured at the latitude of the place.
                 let beside = GeoPoint {
                     longitude: middle.longitude,
@@ -142,13 +142,13 @@ impl Shape {
         middle: GeoPoint,
         (longitudes, latitudes): (Range<f64>, Range<f64>),
     ) -> Vec<Range<f64>> {
-        let mut cell = Cell::at(middle, self.steps(middle.latitude), LATITUDE_MAX);
+        let mut cell = GeohashCell::at(middle, self.steps(middle.latitude), LATITUDE_MAX);
         let too_small = cell.beside(0, 1).latitudes().end < latitudes.end
             || cell.beside(0, -1).latitudes().start > latitudes.start
             || cell.beside(1, 0).longitudes().end < longitudes.end
             || cell.beside(-1, 0).longitudes().start > longitudes.start;
         if too_small && cell.steps > 1 {
-            cell = Cell::at(middle, cell.steps - 1, LATITUDE_MAX);
+            cell = GeohashCell::at(middle, cell.steps - 1, LATITUDE_MAX);
         }
         // Of four cells or fewer, none is left out: the shape may reach around the world.
         let all = cell.steps < 2;
@@ -172,19 +172,19 @@ impl Shape {
             (-1, -1),
         ];
         let around = AROUND.iter().filter(|place| reached(place));
-        let mut cells: Vec<Cell> = around
+        let mut cells: Vec<GeohashCell> = around
             .map(|(east, north)| cell.beside(*east, *north))
             .collect();
         // In a world of two columns, the eastern neighbour is the western one, too.
         cells.dedup();
-        cells.into_iter().map(Cell::scores).collect()
+        cells.into_iter().map(GeohashCell::scores).collect()
     }
 
     /// Degrees of longitude and latitude that the shape reaches.
     fn bounds(self, middle: GeoPoint) -> (Range<f64>, Range<f64>) {
         let (east, north) = match self {
-            Shape::Circle { radius } => (radius, radius),
-            Shape::Box { width, height } => (width / 2.0, height / 2.0),
+            GeoShape::Circle { radius } => (radius, radius),
+            GeoShape::Box { width, height } => (width / 2.0, height / 2.0),
         };
         let latitude = degrees(north / EARTH_RADIUS_METERS);
         // Degrees of longitude are shortest on the side of the nearer pole, so the shape covers most of them there.
@@ -203,8 +203,8 @@ impl Shape {
     /// Halvings after which a cell and its neighbours cover the shape.
     fn steps(self, latitude: f64) -> u32 {
         let mut reach = match self {
-            Shape::Circle { radius } => radius,
-            Shape::Box { width, height } => (width / 2.0).hypot(height / 2.0),
+            GeoShape::Circle { radius } => radius,
+            GeoShape::Box { width, height } => (width / 2.0).hypot(height / 2.0),
         };
         if reach == 0.0 {
             return STEPS;
@@ -220,14 +220,14 @@ impl Shape {
     }
 }
 
-impl Cell {
+impl GeohashCell {
     /// The cell around a place, if latitudes go from `-latitude_max` to `latitude_max`.
     fn at(place: GeoPoint, steps: u32, latitude_max: f64) -> Self {
         let index = |degrees: f64, max: f64| {
             let offset = (degrees + max) / (max + max);
             (offset * f64::from(1u32 << steps)) as u32
         };
-        Cell {
+        GeohashCell {
             steps,
             column: index(place.longitude, LONGITUDE_MAX),
             row: index(place.latitude, latitude_max),
@@ -240,7 +240,7 @@ impl Cell {
             0 => index,
             by => index.wrapping_add_signed(by) & ((1 << self.steps) - 1),
         };
-        Cell {
+        GeohashCell {
             steps: self.steps,
             column: moved(self.column, east),
             row: moved(self.row, north),
@@ -320,7 +320,7 @@ mod tests {
     fn a_search_visits_little_more_than_its_shape() {
         // In the middle of Europe, cells of one step less than 10 km / 20037 km.
         let middle = place(15.0, 47.0);
-        let scores = Shape::Circle { radius: 10_000.0 }.scores(middle);
+        let scores = GeoShape::Circle { radius: 10_000.0 }.scores(middle);
         let share: f64 = scores.iter().map(|range| range.end - range.start).sum();
         assert!(share / 2f64.powi(52) < 1e-4, "{scores:?}");
         assert!(scores.len() <= 4, "{scores:?}");
@@ -345,9 +345,9 @@ mod tests {
             let degrees = size / 111_000.0;
             let other = place(longitude + east * degrees, latitude + north * degrees);
             let shape = if is_circle {
-                Shape::Circle { radius: size }
+                GeoShape::Circle { radius: size }
             } else {
-                Shape::Box { width: size, height: 2.0 * size }
+                GeoShape::Box { width: size, height: 2.0 * size }
             };
             let found = GeoPoint::of_score(other.score());
             if shape.distance_within(middle, found).is_some() {

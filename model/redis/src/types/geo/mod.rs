@@ -8,7 +8,7 @@ pub(crate) mod geohash;
 mod polygon;
 
 use super::zset::zset_range;
-use super::zset::{self, AddOptions};
+use super::zset::{self, ZaddOptions};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
@@ -19,7 +19,7 @@ use crate::layout::value::ValueKind;
 use crate::number::{integer, parse_int};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
-use geohash::{GeoPoint, Shape};
+use geohash::{GeoPoint, GeoShape};
 use polygon::Polygon;
 use rangekv_model::eval::{Txn, View};
 use std::ops::Range;
@@ -50,7 +50,7 @@ fn place(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, CommandError> {
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member …`.
 pub(crate) fn geoadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let mut options = AddOptions::default();
+    let mut options = ZaddOptions::default();
     let mut at = 2;
     while let Some(option) = call.args.get(at) {
         match &option.to_ascii_lowercase()[..] {
@@ -188,7 +188,7 @@ pub(crate) fn destination_at(args: &[Bytes]) -> Option<usize> {
 
 /// The center of a search.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum SearchCenter {
+enum GeoSearchCenter {
     Place(GeoPoint),
     /// A member. Its place is not known if there is no index.
     Member(Option<GeoPoint>),
@@ -196,9 +196,9 @@ enum SearchCenter {
 
 /// The area of a search, and the options of its reply.
 #[derive(Default)]
-struct Query {
-    middle: Option<SearchCenter>,
-    shape: Option<Shape>,
+struct GeoQuery {
+    middle: Option<GeoSearchCenter>,
+    shape: Option<GeoShape>,
     /// In the place of the middle and the shape.
     polygon: Option<Polygon>,
     /// The unit of all distances, in meters.
@@ -224,7 +224,7 @@ struct GeoMatch {
     distance: f64,
 }
 
-impl Query {
+impl GeoQuery {
     /// Parses the arguments of a command on `set`.
     fn parse(
         call: &CommandCall<'_, '_>,
@@ -232,10 +232,10 @@ impl Query {
         set: Option<&Collection>,
     ) -> Result<Self, CommandError> {
         let args = call.args;
-        let mut query = Query::default();
+        let mut query = GeoQuery::default();
         match form {
             GeoSearchKind::AroundPlace(_) => {
-                query.middle = Some(SearchCenter::Place(place(&args[2], &args[3])?));
+                query.middle = Some(GeoSearchCenter::Place(place(&args[2], &args[3])?));
                 query.set_radius(&args[4], &args[5])?;
             }
             // Without an index, Redis does not look at the radius.
@@ -272,25 +272,25 @@ impl Query {
                 }
                 (b"storedist", _) if form == GeoSearchKind::Stored => query.stores_distance = true,
                 (b"frommember", [name, ..])
-                    if takes_shape && !matches!(query.middle, Some(SearchCenter::Place(_))) =>
+                    if takes_shape && !matches!(query.middle, Some(GeoSearchCenter::Place(_))) =>
                 {
                     query.middle = Some(member(call, set, name)?);
                     rest = &after[1..];
                 }
                 (b"fromlonlat", [longitude, latitude, ..])
-                    if takes_shape && !matches!(query.middle, Some(SearchCenter::Member(_))) =>
+                    if takes_shape && !matches!(query.middle, Some(GeoSearchCenter::Member(_))) =>
                 {
-                    query.middle = Some(SearchCenter::Place(place(longitude, latitude)?));
+                    query.middle = Some(GeoSearchCenter::Place(place(longitude, latitude)?));
                     rest = &after[2..];
                 }
                 (b"byradius", [radius, unit, ..])
-                    if takes_shape && !matches!(query.shape, Some(Shape::Box { .. })) =>
+                    if takes_shape && !matches!(query.shape, Some(GeoShape::Box { .. })) =>
                 {
                     query.set_radius(radius, unit)?;
                     rest = &after[2..];
                 }
                 (b"bybox", [width, height, unit, ..])
-                    if takes_shape && !matches!(query.shape, Some(Shape::Circle { .. })) =>
+                    if takes_shape && !matches!(query.shape, Some(GeoShape::Circle { .. })) =>
                 {
                     query.set_box(width, height, unit)?;
                     rest = &after[3..];
@@ -314,7 +314,7 @@ impl Query {
         }
         self.unit = unit(of)?;
         let radius = radius * self.unit;
-        self.shape = Some(Shape::Circle { radius });
+        self.shape = Some(GeoShape::Circle { radius });
         Ok(())
     }
 
@@ -326,7 +326,7 @@ impl Query {
         }
         self.unit = unit(of)?;
         let (width, height) = (width * self.unit, height * self.unit);
-        self.shape = Some(Shape::Box { width, height });
+        self.shape = Some(GeoShape::Box { width, height });
         Ok(())
     }
 
@@ -390,7 +390,7 @@ impl Query {
             (
                 _,
                 Some(shape),
-                Some(SearchCenter::Place(middle) | SearchCenter::Member(Some(middle))),
+                Some(GeoSearchCenter::Place(middle) | GeoSearchCenter::Member(Some(middle))),
             ) => {
                 let within = |place| shape.distance_within(middle, place);
                 self.find_in(set, txn, shape.scores(middle), &within)
@@ -470,21 +470,21 @@ fn member(
     call: &CommandCall<'_, '_>,
     set: Option<&Collection>,
     name: &[u8],
-) -> Result<SearchCenter, CommandError> {
+) -> Result<GeoSearchCenter, CommandError> {
     let Some(set) = set else {
-        return Ok(SearchCenter::Member(None));
+        return Ok(GeoSearchCenter::Member(None));
     };
     let place = place_of(set, &*call.txn, name).ok_or(CommandError::Of(
         "ERR could not decode requested zset member",
     ))?;
-    Ok(SearchCenter::Member(Some(place)))
+    Ok(GeoSearchCenter::Member(Some(place)))
 }
 
 /// Evaluates a command that searches.
 pub(crate) fn search(call: &mut CommandCall<'_, '_>, form: GeoSearchKind) -> CommandResult {
     let source_at = if form == GeoSearchKind::Stored { 2 } else { 1 };
     let set = call.open_at(source_at, ValueKind::SortedSet)?;
-    let query = Query::parse(call, form, set.as_ref())?;
+    let query = GeoQuery::parse(call, form, set.as_ref())?;
     let found = set.map_or(Vec::new(), |set| query.find(&set, call.txn));
     let Some(at) = query.destination_at else {
         return Ok(query.reply(call, &found));

@@ -2,7 +2,7 @@
 //!
 //! Edges are straight lines on a map of longitudes and latitudes. So no polygon crosses the 180th meridian.
 
-use super::geohash::{GeoPoint, Shape};
+use super::geohash::{GeoPoint, GeoShape};
 use std::ops::Range;
 
 /// At least three vertices. An edge leads from the last one to the first.
@@ -53,7 +53,7 @@ impl Polygon {
                 radius = middle.distance(corner).max(radius);
             }
         }
-        Shape::Circle { radius }.scores_within(middle, (longitudes, latitudes))
+        GeoShape::Circle { radius }.scores_within(middle, (longitudes, latitudes))
     }
 }
 

@@ -23,7 +23,7 @@ use crate::layout::value::{ValueKind, ValueRecord};
 use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
 use crate::types::arguments::{bounded, unsigned};
-use crate::types::generic::expire::{moment_ms, ExpireConditions, ExpiryUnit, TimeOrigin};
+use crate::types::generic::expire::{moment_ms, ExpireConditions, ExpiryOrigin, ExpiryUnit};
 use crate::types::hash::{self, open};
 use crate::types::string::set_options::expiry_option;
 use bytes::Bytes;
@@ -144,7 +144,7 @@ fn moment(
     call: &CommandCall<'_, '_>,
     text: &[u8],
     unit: ExpiryUnit,
-    origin: TimeOrigin,
+    origin: ExpiryOrigin,
 ) -> Result<u64, CommandError> {
     let number = unsigned(text, "ERR invalid expire time, must be >= 0")?;
     moment_ms(call, number as i64, unit, origin)
@@ -205,7 +205,7 @@ fn no_fields(call: &CommandCall<'_, '_>, count: usize) -> Bytes {
 pub(crate) fn expire(
     call: &mut CommandCall<'_, '_>,
     unit: ExpiryUnit,
-    origin: TimeOrigin,
+    origin: ExpiryOrigin,
 ) -> CommandResult {
     let hash = open(call)?;
     let at = moment(call, &call.args[2], unit, origin)?;
@@ -248,13 +248,13 @@ pub(crate) fn expire(
 pub(crate) fn ttl(
     call: &mut CommandCall<'_, '_>,
     unit: ExpiryUnit,
-    origin: TimeOrigin,
+    origin: ExpiryOrigin,
 ) -> CommandResult {
     let hash = open(call)?;
     let fields = fields(&call.args[2..], NOT_POSITIVE)?;
     let since_ms = match origin {
-        TimeOrigin::Now => call.context.now_ms,
-        TimeOrigin::Epoch => 0,
+        ExpiryOrigin::Now => call.context.now_ms,
+        ExpiryOrigin::Epoch => 0,
     };
     let left = |field: &Bytes| {
         let hash = hash.as_ref()?;
@@ -363,7 +363,7 @@ pub(crate) fn hgetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// The options of `HSETEX`.
 #[derive(Default)]
-struct SetOptions {
+struct HsetexOptions {
     /// Valkey's `NX` (false): the key does not exist. `XX` (true): it does.
     key_exists: Option<bool>,
     /// `FNX` (false): none of the fields exists. `FXX` (true): all exist.
@@ -374,9 +374,9 @@ struct SetOptions {
     pairs: Vec<Bytes>,
 }
 
-impl SetOptions {
+impl HsetexOptions {
     fn parse(call: &CommandCall<'_, '_>) -> Result<Self, CommandError> {
-        let mut options = SetOptions::default();
+        let mut options = HsetexOptions::default();
         let mut rest = &call.args[2..];
         while let [option, after @ ..] = rest {
             let lower = option.to_ascii_lowercase();
@@ -442,7 +442,7 @@ impl SetOptions {
 
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …`: 1 if they were set.
 pub(crate) fn hsetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let options = SetOptions::parse(call)?;
+    let options = HsetexOptions::parse(call)?;
     let key = call.key(1);
     let mut hash = call.open_or_create(&key, ValueKind::Hash)?;
     if options.key_exists == Some(hash.len() == 0) {
@@ -550,7 +550,7 @@ mod tests {
         let collect_garbage = |keyspace: &mut Keyspace| {
             let request = [InternalCommand::Gc.name(), b"", b"1000"];
             let reply = keyspace.run_args(&request.map(bytes::Bytes::copy_from_slice));
-            crate::internal::gc::GcPage::parse(&reply).unwrap()
+            crate::internal::gc::GcPageResult::parse(&reply).unwrap()
         };
         assert_eq!(collect_garbage(&mut keyspace).removed, 0);
         keyspace.now_ms += 10;

@@ -13,7 +13,7 @@ use crate::layout::collection::Collection;
 use crate::layout::value::ValueKind;
 use crate::long_double::LongDouble;
 use crate::number::{integer, parse_int};
-use crate::rdb::{expiries, kind, Field, Writer};
+use crate::rdb::{field_ttls, kind, HashField, RdbWriter};
 use crate::reply::{self, push_int, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -182,7 +182,7 @@ pub(crate) fn hincrbyfloat(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Writes the value as `DUMP` has it.
-pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut RdbWriter) {
     // The metadata may name a time even if no expiry time is left.
     let has_expiries = from.meta.next_expiry_ms;
     if let Some(earliest_ms) = has_expiries.and_then(|_| hash_expiry::next_expiry(from, view)) {
@@ -199,7 +199,7 @@ pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
 pub(super) fn fill(
     call: &mut CommandCall<'_, '_>,
     to: &mut Collection,
-    fields: &[Field],
+    fields: &[HashField],
 ) -> TypeResult {
     for field in fields {
         if !put(call, to, &field.name, &field.value) {
@@ -213,9 +213,9 @@ pub(super) fn fill(
 }
 
 /// Writes a hash that has a record per field. It reads the expiry times between two scans: an engine may hold a lock during a scan.
-fn dump_with_expiries(view: &dyn View, hash: &Collection, earliest_ms: u64, out: &mut Writer) {
+fn dump_with_expiries(view: &dyn View, hash: &Collection, earliest_ms: u64, out: &mut RdbWriter) {
     const PAGE_BYTES: usize = 64 << 10;
-    expiries::begin(out, hash.len(), earliest_ms);
+    field_ttls::begin(out, hash.len(), earliest_ms);
     let mut next = Some(0);
     while let Some(from) = next.take().filter(|_| out.goes_on()) {
         let (mut fields, mut bytes, mut last) = (Vec::new(), 0, from);
@@ -229,12 +229,12 @@ fn dump_with_expiries(view: &dyn View, hash: &Collection, earliest_ms: u64, out:
         });
         for (name, value) in fields {
             let expiry_ms = hash_expiry::expiry_of(hash, view, &name);
-            let field = Field {
+            let field = HashField {
                 name,
                 value,
                 expiry_ms,
             };
-            expiries::write(out, &field, earliest_ms);
+            field_ttls::write(out, &field, earliest_ms);
         }
     }
 }

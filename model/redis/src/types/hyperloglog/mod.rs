@@ -12,23 +12,28 @@ use crate::events::EventClasses;
 use crate::layout::value::{self, RAW};
 use crate::reply;
 use bytes::Bytes;
-use registers::Sketch;
+use registers::HllSketch;
 
 /// The sketch at a key, with its expiry.
 fn open(
     call: &mut CommandCall<'_, '_>,
     key: &Bytes,
-) -> Result<Option<(Sketch, Option<u64>)>, CommandError> {
+) -> Result<Option<(HllSketch, Option<u64>)>, CommandError> {
     let Some(text) = call.read_string(key)? else {
         return Ok(None);
     };
-    let sketch = Sketch::parse(text.all(&*call.txn)).ok_or(CommandError::Of(
+    let sketch = HllSketch::parse(text.all(&*call.txn)).ok_or(CommandError::Of(
         "WRONGTYPE Key is not a valid HyperLogLog string value.",
     ))?;
     Ok(Some((sketch, text.expires_at_ms())))
 }
 
-fn save(call: &mut CommandCall<'_, '_>, key: Bytes, sketch: &Sketch, expires_at_ms: Option<u64>) {
+fn save(
+    call: &mut CommandCall<'_, '_>,
+    key: Bytes,
+    sketch: &HllSketch,
+    expires_at_ms: Option<u64>,
+) {
     call.put(key, value::string(RAW, expires_at_ms, &[sketch.bytes()]));
 }
 
@@ -39,7 +44,7 @@ pub(crate) fn pfadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.key(1);
     let found = open(call, &key)?;
     let mut changed = found.is_none();
-    let (mut sketch, expires_at_ms) = found.unwrap_or_else(|| (Sketch::new(), None));
+    let (mut sketch, expires_at_ms) = found.unwrap_or_else(|| (HllSketch::new(), None));
     for element in &call.args[2..] {
         let (index, count) = registers::place_of(element);
         changed |= sketch.raise(index, count).ok_or(CORRUPTED)?;
@@ -95,7 +100,7 @@ pub(crate) fn pfmerge(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (max, dense) = union(call)?;
     let key = call.key(1);
     let found = open(call, &key)?;
-    let (mut sketch, expires_at_ms) = found.unwrap_or_else(|| (Sketch::new(), None));
+    let (mut sketch, expires_at_ms) = found.unwrap_or_else(|| (HllSketch::new(), None));
     if dense {
         sketch.make_dense().ok_or(CORRUPTED)?;
     }

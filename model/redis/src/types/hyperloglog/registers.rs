@@ -110,19 +110,19 @@ fn tau(mut x: f64) -> f64 {
 
 /// A HyperLogLog as it is stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Sketch(Vec<u8>);
+pub(crate) struct HllSketch(Vec<u8>);
 
 /// A run of the sparse encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct SparseRun {
+struct HllSparseRun {
     value: u8,
     length: usize,
     /// Bytes that its encoding takes.
     size: usize,
 }
 
-impl SparseRun {
-    fn read(bytes: &[u8]) -> Option<SparseRun> {
+impl HllSparseRun {
+    fn read(bytes: &[u8]) -> Option<HllSparseRun> {
         let (first, rest) = bytes.split_first()?;
         let low = usize::from(first & 0x3F);
         let (value, less_one, size) = match first >> 6 {
@@ -130,7 +130,7 @@ impl SparseRun {
             1 => (0, low << 8 | usize::from(*rest.first()?), 2),
             _ => ((first >> 2 & 0x1F) + 1, usize::from(first & 3), 1),
         };
-        Some(SparseRun {
+        Some(HllSparseRun {
             value,
             length: less_one + 1,
             size,
@@ -150,13 +150,13 @@ fn push_run(out: &mut Vec<u8>, value: u8, length: usize) {
     }
 }
 
-impl Sketch {
+impl HllSketch {
     /// A sketch without elements.
     pub fn new() -> Self {
         let mut bytes = b"HYLL\x01".to_vec();
         bytes.resize(HEADER, 0);
         push_run(&mut bytes, 0, COUNT);
-        Sketch(bytes)
+        HllSketch(bytes)
     }
 
     /// `None` if the bytes are not a HyperLogLog. Its registers are checked when they are used.
@@ -167,7 +167,7 @@ impl Sketch {
                 0 => bytes.len() == DENSE_BYTES,
                 encoding => encoding == 1,
             };
-        valid.then_some(Sketch(bytes))
+        valid.then_some(HllSketch(bytes))
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -201,7 +201,7 @@ impl Sketch {
         let mut registers = Vec::with_capacity(COUNT);
         let mut rest = &self.0[HEADER..];
         while !rest.is_empty() {
-            let run = SparseRun::read(rest)?;
+            let run = HllSparseRun::read(rest)?;
             if registers.len() + run.length > COUNT {
                 return None;
             }
@@ -264,7 +264,7 @@ impl Sketch {
         }
         let (mut at, mut before, mut first) = (HEADER, None, 0);
         let run = loop {
-            let run = SparseRun::read(self.0.get(at..)?)?;
+            let run = HllSparseRun::read(self.0.get(at..)?)?;
             if index < first + run.length {
                 break run;
             }
@@ -292,10 +292,10 @@ impl Sketch {
     /// Joins equal neighbours among a few runs from `at` on.
     fn join(&mut self, mut at: usize) {
         for _ in 0..5 {
-            let Some(run) = self.0.get(at..).and_then(SparseRun::read) else {
+            let Some(run) = self.0.get(at..).and_then(HllSparseRun::read) else {
                 return;
             };
-            let next = self.0.get(at + run.size..).and_then(SparseRun::read);
+            let next = self.0.get(at + run.size..).and_then(HllSparseRun::read);
             match next {
                 Some(next)
                     if run.value > 0
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn estimates_are_close() {
-        let mut sketch = Sketch::new();
+        let mut sketch = HllSketch::new();
         for n in 0..100_000 {
             let (index, value) = place_of(format!("element:{n}").as_bytes());
             sketch.raise(index, value).unwrap();
@@ -332,8 +332,12 @@ mod tests {
     #[test]
     fn damaged_runs_are_found() {
         for runs in [&b""[..], b"\x40", b"\x7F\xFF\x00", b"\x00"] {
-            let bytes = [&Sketch::new().0[..HEADER], runs].concat();
-            assert_eq!(Sketch::parse(bytes).unwrap().registers(), None, "{runs:?}");
+            let bytes = [&HllSketch::new().0[..HEADER], runs].concat();
+            assert_eq!(
+                HllSketch::parse(bytes).unwrap().registers(),
+                None,
+                "{runs:?}"
+            );
         }
     }
 
@@ -342,7 +346,7 @@ mod tests {
         fn sparse_and_dense_hold_the_same(
             raises in proptest::collection::vec((0..COUNT, 1u8..=51), 0..400)
         ) {
-            let (mut sparse, mut dense) = (Sketch::new(), Sketch::new());
+            let (mut sparse, mut dense) = (HllSketch::new(), HllSketch::new());
             dense.make_dense().unwrap();
             for (index, value) in raises {
                 prop_assert_eq!(sparse.raise(index, value), dense.raise(index, value));

@@ -1,9 +1,9 @@
 //! Changing arrays: `JSON.ARRAPPEND`, `ARRINSERT`, `ARRPOP`, `ARRTRIM`. Negative indexes count from the end.
 
-use super::input::JsonInput;
 use super::output::JsonWriter;
+use super::parse_text::ParsedJson;
 use super::update::{update, update_if};
-use super::work_limit::WorkBudget;
+use super::work_limit::JsonWorkBudget;
 use super::{path_at, Json};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
@@ -68,12 +68,12 @@ pub(super) fn nearest(index: i64, length: usize) -> usize {
 /// Adds the arguments from `values_at` on, before `index` or else at the end.
 fn add(call: &mut CommandCall<'_, '_>, values_at: usize, index: Option<i64>) -> CommandResult {
     // As one array, the values count together towards the limits.
-    let work = WorkBudget::of(call.txn);
+    let work = JsonWorkBudget::of(call.txn);
     for typed in &call.args[values_at..] {
-        JsonInput::read(&work, typed)?;
+        ParsedJson::read(&work, typed)?;
     }
     let joined = [b"[", &call.args[values_at..].join(&b',')[..], b"]"].concat();
-    let values = JsonInput::read(&work, &joined)?;
+    let values = ParsedJson::read(&work, &joined)?;
     resize(call, |work, elements| {
         let length = elements.len() as i64;
         let at = index.map_or(length, |it| if it < 0 { length + it } else { it });
@@ -90,7 +90,7 @@ fn add(call: &mut CommandCall<'_, '_>, values_at: usize, index: Option<i64>) -> 
 /// Changes each array at the path, and answers the new lengths.
 fn resize(
     call: &mut CommandCall<'_, '_>,
-    change: impl Fn(&WorkBudget<'_>, &mut Vec<Json>) -> TypeResult,
+    change: impl Fn(&JsonWorkBudget<'_>, &mut Vec<Json>) -> TypeResult,
 ) -> CommandResult {
     let updated = update(call, |work, value| {
         let Some(elements) = value.as_array_mut() else {

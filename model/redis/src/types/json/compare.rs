@@ -1,6 +1,6 @@
 //! Compares values, for filters and for `JSON.ARRINDEX`.
 
-use super::work_limit::WorkBudget;
+use super::work_limit::JsonWorkBudget;
 use super::Json;
 use crate::types::data_type::TypeResult;
 use std::cmp::Ordering;
@@ -14,7 +14,7 @@ pub(super) enum NumberEquality {
 
 /// Numbers and strings have an order. Other values are equal, or else the answer is `None`.
 pub(super) fn order(
-    work: &WorkBudget<'_>,
+    work: &JsonWorkBudget<'_>,
     left: &Json,
     right: &Json,
     numbers: NumberEquality,

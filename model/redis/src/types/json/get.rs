@@ -1,9 +1,9 @@
 //! Reading values as text: `JSON.GET`, `JSON.MGET`.
 
-use super::input::JsonInput;
-use super::output::{Format, JsonWriter, REPLY_TOO_LARGE};
-use super::work_limit::WorkBudget;
-use super::{Json, Path};
+use super::output::{JsonWhitespace, JsonWriter, REPLY_TOO_LARGE};
+use super::parse_text::ParsedJson;
+use super::work_limit::JsonWorkBudget;
+use super::{Json, JsonPath};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::reply::{self, ReplyWriter};
@@ -18,15 +18,15 @@ pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(stored) = call.document(1)? else {
         return Ok(reply::nil(call.protocol));
     };
-    let work = WorkBudget::of(call.txn);
-    let paths = typed.iter().map(|it| Path::read(&work, it));
+    let work = JsonWorkBudget::of(call.txn);
+    let paths = typed.iter().map(|it| JsonPath::read(&work, it));
     let paths = paths.collect::<TypeResult<Vec<_>>>()?;
     if let [path] = &paths[..] {
         let text = text_at(&work, stored.payload(), path, format)?;
         return Ok(reply::bulk(&text.ok_or_else(|| path.missing(""))?));
     }
-    let document = JsonInput::read(&work, stored.payload())?.json;
-    let is_legacy = paths.iter().all(Path::is_legacy);
+    let document = ParsedJson::read(&work, stored.payload())?.json;
+    let is_legacy = paths.iter().all(JsonPath::is_legacy);
     let mut seen = BTreeSet::new();
     let distinct = paths.iter().filter(|path| seen.insert(path.text()));
     let mut output = JsonWriter::reply(&work, format);
@@ -41,13 +41,13 @@ pub(crate) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(crate) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let path_at = call.args.len() - 1;
     let all = Vec::from_iter((1..path_at).map(|at| call.document(at).ok().flatten()));
-    let work = WorkBudget::of(call.txn);
-    let path = Path::read(&work, &call.args[path_at])?;
+    let work = JsonWorkBudget::of(call.txn);
+    let path = JsonPath::read(&work, &call.args[path_at])?;
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(all.len());
     for stored in &all {
         let text = match stored {
-            Some(stored) => text_at(&work, stored.payload(), &path, Format::default())?,
+            Some(stored) => text_at(&work, stored.payload(), &path, JsonWhitespace::default())?,
             None => None,
         };
         match text {
@@ -62,8 +62,8 @@ pub(crate) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// The format, and at least one path.
-fn options(args: &[bytes::Bytes]) -> TypeResult<(Format<'_>, Vec<&[u8]>)> {
-    let (mut format, mut paths) = (Format::default(), Vec::new());
+fn options(args: &[bytes::Bytes]) -> TypeResult<(JsonWhitespace<'_>, Vec<&[u8]>)> {
+    let (mut format, mut paths) = (JsonWhitespace::default(), Vec::new());
     let mut rest = args[2..].iter();
     while let Some(arg) = rest.next() {
         let is = |word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
@@ -90,12 +90,12 @@ fn options(args: &[bytes::Bytes]) -> TypeResult<(Format<'_>, Vec<&[u8]>)> {
 
 /// The text of a path's matches in a stored document; `None` if a legacy path has none.
 fn text_at<'s>(
-    work: &WorkBudget<'_>,
+    work: &JsonWorkBudget<'_>,
     stored: &'s [u8],
-    path: &Path,
-    format: Format<'_>,
+    path: &JsonPath,
+    format: JsonWhitespace<'_>,
 ) -> TypeResult<Option<Cow<'s, [u8]>>> {
-    if path.is_root() && format == Format::default() {
+    if path.is_root() && format == JsonWhitespace::default() {
         make(stored.len());
         return Ok(Some(if path.is_legacy() {
             stored.into()
@@ -103,7 +103,7 @@ fn text_at<'s>(
             [b"[", stored, b"]"].concat().into()
         }));
     }
-    let document = JsonInput::read(work, stored)?.json;
+    let document = ParsedJson::read(work, stored)?.json;
     let mut output = JsonWriter::reply(work, format);
     let matches = path.select(work, &document)?;
     let is_found = write(&mut output, &matches, path.is_legacy())?;

@@ -4,12 +4,12 @@
 //! the answer for its first match. What is missing gives a null in some commands and an error in others, as in Redis.
 
 use super::compare::{self, NumberEquality};
-use super::input::JsonInput;
 use super::output::{JsonWriter, REPLY_TOO_LARGE};
-use super::work_limit::WorkBudget;
-use super::{path_at, type_name, wrong_type, Json, Path, NO_KEY};
+use super::parse_text::ParsedJson;
+use super::work_limit::JsonWorkBudget;
+use super::{path_at, type_name, wrong_type, Json, JsonPath, NO_KEY};
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::number::integer;
 use crate::reply::{self, ReplyWriter};
 use crate::types::data_type::TypeResult;
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 
 /// Why a command has no answer. All but the first arise only with a legacy path.
-enum NoAnswerReason<'a> {
+enum JsonInspectError<'a> {
     Key,
     Match,
     /// The first match has another type.
@@ -29,19 +29,22 @@ enum NoAnswerReason<'a> {
 fn inspect(
     call: &mut CommandCall<'_, '_>,
     key_at: usize,
-    mut answer: impl FnMut(&WorkBudget<'_>, &Json, &mut ReplyWriter) -> TypeResult<bool>,
-    instead: impl FnOnce(NoAnswerReason<'_>, &Path) -> TypeResult<Option<Bytes>>,
+    mut answer: impl FnMut(&JsonWorkBudget<'_>, &Json, &mut ReplyWriter) -> TypeResult<bool>,
+    instead: impl FnOnce(JsonInspectError<'_>, &JsonPath) -> TypeResult<Option<Bytes>>,
 ) -> CommandResult {
     let stored = call.document(key_at)?;
-    let (work, mut reply) = (WorkBudget::of(call.txn), ReplyWriter::new(call.protocol));
-    let path = Path::read(&work, path_at(call.args, key_at + 1))?;
-    let instead = |lack: NoAnswerReason<'_>| -> CommandResult {
+    let (work, mut reply) = (
+        JsonWorkBudget::of(call.txn),
+        ReplyWriter::new(call.protocol),
+    );
+    let path = JsonPath::read(&work, path_at(call.args, key_at + 1))?;
+    let instead = |lack: JsonInspectError<'_>| -> CommandResult {
         Ok(instead(lack, &path)?.unwrap_or_else(|| reply::nil(call.protocol)))
     };
     let Some(stored) = stored else {
-        return instead(NoAnswerReason::Key);
+        return instead(JsonInspectError::Key);
     };
-    let document = JsonInput::read(&work, stored.payload())?.json;
+    let document = ParsedJson::read(&work, stored.payload())?.json;
     let matches = path.select(&work, &document)?;
     if !path.is_legacy() {
         reply.array(matches.len());
@@ -55,10 +58,10 @@ fn inspect(
         }
     } else if let Some(first) = matches.first() {
         if !answer(&work, first, &mut reply)? {
-            return instead(NoAnswerReason::Type(first));
+            return instead(JsonInspectError::Type(first));
         }
     } else {
-        return instead(NoAnswerReason::Match);
+        return instead(JsonInspectError::Match);
     }
     Ok(reply.finish())
 }
@@ -66,20 +69,20 @@ fn inspect(
 /// An `answer` for [`inspect`]: the length of a match, if it has the right type.
 fn length(
     of: fn(&Json) -> Option<usize>,
-) -> impl Fn(&WorkBudget<'_>, &Json, &mut ReplyWriter) -> TypeResult<bool> {
+) -> impl Fn(&JsonWorkBudget<'_>, &Json, &mut ReplyWriter) -> TypeResult<bool> {
     move |_, value, reply| Ok(of(value).map(|it| reply.int(it as i64)).is_some())
 }
 
 /// `JSON.TYPE key [path]`. In RESP3, an array of one element encloses the reply.
 pub(crate) fn type_of(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let answer = |_: &WorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+    let answer = |_: &JsonWorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
         reply.bulk(type_name(value).as_bytes());
         Ok(true)
     };
     let types = inspect(call, 1, answer, |_, _| Ok(None))?;
     Ok(match call.protocol {
-        Protocol::Resp2 => types,
-        Protocol::Resp3 => [b"*1\r\n", &types[..]].concat().into(),
+        RespVersion::Resp2 => types,
+        RespVersion::Resp3 => [b"*1\r\n", &types[..]].concat().into(),
     })
 }
 
@@ -87,10 +90,10 @@ pub(crate) fn type_of(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let length = length(|value| value.as_str().map(str::len));
     inspect(call, 1, length, |lack, path| match lack {
-        NoAnswerReason::Key if path.is_legacy() => Ok(None),
-        NoAnswerReason::Key => Err(NO_KEY),
-        NoAnswerReason::Match => Err(path.missing("")),
-        NoAnswerReason::Type(found) => Err(wrong_type("string", found)),
+        JsonInspectError::Key if path.is_legacy() => Ok(None),
+        JsonInspectError::Key => Err(NO_KEY),
+        JsonInspectError::Match => Err(path.missing("")),
+        JsonInspectError::Type(found) => Err(wrong_type("string", found)),
     })
 }
 
@@ -98,10 +101,10 @@ pub(crate) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(crate) fn arrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let length = length(|value| value.as_array().map(Vec::len));
     inspect(call, 1, length, |lack, path| match lack {
-        NoAnswerReason::Key if path.is_legacy() => Ok(None),
-        NoAnswerReason::Key => Err(NO_KEY),
-        NoAnswerReason::Match => Err(path.missing("")),
-        NoAnswerReason::Type(_) => Err(path.missing(" or not an array")),
+        JsonInspectError::Key if path.is_legacy() => Ok(None),
+        JsonInspectError::Key => Err(NO_KEY),
+        JsonInspectError::Match => Err(path.missing("")),
+        JsonInspectError::Type(_) => Err(path.missing(" or not an array")),
     })
 }
 
@@ -110,8 +113,8 @@ pub(crate) fn arrindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.at_most(6)?;
     let [start, stop] = [4, 5].map(|at| call.args.get(at).map_or(Ok(0), |it| integer(it)));
     let (start, stop) = (start?, stop?);
-    let wanted = JsonInput::read(&WorkBudget::of(call.txn), &call.args[3])?.json;
-    let answer = |work: &WorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+    let wanted = ParsedJson::read(&JsonWorkBudget::of(call.txn), &call.args[3])?.json;
+    let answer = |work: &JsonWorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
         let Some(elements) = value.as_array() else {
             return Ok(false);
         };
@@ -130,8 +133,8 @@ pub(crate) fn arrindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
         Ok(true)
     };
     inspect(call, 1, answer, |lack, path| match lack {
-        NoAnswerReason::Key | NoAnswerReason::Match => Err(path.missing("")),
-        NoAnswerReason::Type(found) => Err(wrong_type("array", found)),
+        JsonInspectError::Key | JsonInspectError::Match => Err(path.missing("")),
+        JsonInspectError::Type(found) => Err(wrong_type("array", found)),
     })
 }
 
@@ -139,15 +142,15 @@ pub(crate) fn arrindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(crate) fn objlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let length = length(|value| value.as_object().map(|it| it.len()));
     inspect(call, 1, length, |lack, path| match lack {
-        NoAnswerReason::Key if !path.is_legacy() => Err(path.missing(" or not an object")),
-        NoAnswerReason::Key | NoAnswerReason::Match => Ok(None),
-        NoAnswerReason::Type(found) => Err(wrong_type("object", found)),
+        JsonInspectError::Key if !path.is_legacy() => Err(path.missing(" or not an object")),
+        JsonInspectError::Key | JsonInspectError::Match => Ok(None),
+        JsonInspectError::Type(found) => Err(wrong_type("object", found)),
     })
 }
 
 /// `JSON.OBJKEYS key [path]`.
 pub(crate) fn objkeys(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let answer = |work: &WorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+    let answer = |work: &JsonWorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
         let Some(members) = value.as_object() else {
             return Ok(false);
         };
@@ -159,26 +162,26 @@ pub(crate) fn objkeys(call: &mut CommandCall<'_, '_>) -> CommandResult {
         Ok(true)
     };
     inspect(call, 1, answer, |lack, path| match lack {
-        NoAnswerReason::Key if !path.is_legacy() => Err(NO_KEY),
-        NoAnswerReason::Key | NoAnswerReason::Match => Ok(None),
-        NoAnswerReason::Type(_) => Err(path.missing(" or not an object")),
+        JsonInspectError::Key if !path.is_legacy() => Err(NO_KEY),
+        JsonInspectError::Key | JsonInspectError::Match => Ok(None),
+        JsonInspectError::Type(_) => Err(path.missing(" or not an object")),
     })
 }
 
 /// `JSON.RESP key [path]`. An array begins with `[`, and an object with `{`.
 pub(crate) fn resp(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let answer = |work: &WorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+    let answer = |work: &JsonWorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
         write_resp(work, value, reply).map(|()| true)
     };
     inspect(call, 1, answer, |lack, path| match lack {
-        NoAnswerReason::Key => Ok(None),
-        NoAnswerReason::Match | NoAnswerReason::Type(_) => Err(path.missing("")),
+        JsonInspectError::Key => Ok(None),
+        JsonInspectError::Match | JsonInspectError::Type(_) => Err(path.missing("")),
     })
 }
 
 /// Writes a value in the types of RESP.
 pub(super) fn write_resp(
-    work: &WorkBudget<'_>,
+    work: &JsonWorkBudget<'_>,
     value: &Json,
     reply: &mut ReplyWriter,
 ) -> TypeResult {
@@ -218,13 +221,13 @@ pub(crate) fn debug(call: &mut CommandCall<'_, '_>) -> CommandResult {
         ];
         return Ok(reply::lines(call.protocol, &lines));
     }
-    let bytes = |work: &WorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
+    let bytes = |work: &JsonWorkBudget<'_>, value: &Json, reply: &mut ReplyWriter| {
         reply.int(JsonWriter::compact(work, value)?.len() as i64);
         Ok(true)
     };
     inspect(call, 2, bytes, |lack, path| match lack {
-        NoAnswerReason::Key if path.is_legacy() => Ok(Some(reply::int(0))),
-        NoAnswerReason::Key => Ok(Some(reply::empty_array())),
-        NoAnswerReason::Match | NoAnswerReason::Type(_) => Err(path.missing("")),
+        JsonInspectError::Key if path.is_legacy() => Ok(Some(reply::int(0))),
+        JsonInspectError::Key => Ok(Some(reply::empty_array())),
+        JsonInspectError::Match | JsonInspectError::Type(_) => Err(path.missing("")),
     })
 }

@@ -1,6 +1,6 @@
 //! JSON documents, as in Redis 8.
 //!
-//! A document is one record, whose payload is compact text. A command parses it, selects values by a [`Path`], and writes the
+//! A document is one record, whose payload is compact text. A command parses it, selects values by a [`JsonPath`], and writes the
 //! whole text again if it has changed something. Only a read of the whole document needs no parsing.
 //!
 //! Invariants:
@@ -11,21 +11,21 @@
 
 pub(crate) mod arrays;
 mod compare;
+mod edit_matches;
 pub(crate) mod get;
-mod input;
 pub(crate) mod inspect;
 mod output;
+mod parse_text;
 mod path;
 mod precision;
 pub(crate) mod scalars;
 pub(crate) mod set;
-mod targets;
 #[cfg(test)]
 mod tests;
 mod update;
 mod work_limit;
 
-pub use path::Path;
+pub use path::JsonPath;
 pub use serde_json::Value as Json;
 
 use crate::call::CommandCall;
@@ -34,8 +34,8 @@ use crate::events::EventClasses;
 use crate::layout::value::{self, ValueKind, ValueRecord};
 use crate::types::data_type::TypeResult;
 use bytes::Bytes;
-use input::JsonInput;
-use work_limit::WorkBudget;
+use parse_text::ParsedJson;
+use work_limit::JsonWorkBudget;
 
 /// The most bytes of a document's compact text.
 pub const DOCUMENT_BYTES_MAX: usize = 32 << 20;
@@ -54,7 +54,11 @@ const NO_KEY: CommandError =
 
 /// Parses a document, and [announces](rangekv_model::memory::make) its memory. `None` if it is malformed or beyond the limits.
 pub fn parse(text: &[u8]) -> Option<Json> {
-    Some(JsonInput::read(&WorkBudget::default(), text).ok()?.json)
+    Some(
+        ParsedJson::read(&JsonWorkBudget::default(), text)
+            .ok()?
+            .json,
+    )
 }
 
 /// Sets `key` to the document of a `RESTORE`.
@@ -64,8 +68,8 @@ pub(super) fn restore(
     expires_at_ms: Option<u64>,
     text: &[u8],
 ) -> TypeResult {
-    let work = WorkBudget::of(call.txn);
-    let text = output::JsonWriter::document(&work, &JsonInput::read(&work, text)?.json)?;
+    let work = JsonWorkBudget::of(call.txn);
+    let text = output::JsonWriter::document(&work, &ParsedJson::read(&work, text)?.json)?;
     call.put_document(key.clone(), expires_at_ms, &text);
     Ok(())
 }

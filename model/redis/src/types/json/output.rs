@@ -1,6 +1,6 @@
 //! Writes JSON text, compact or with the white space that `JSON.GET` asks for. serde_json writes the scalars.
 
-use super::work_limit::WorkBudget;
+use super::work_limit::JsonWorkBudget;
 use super::{Json, DEPTH_MAX, DOCUMENT_BYTES_MAX, TOO_DEEP, TOO_LARGE, VALUES_MAX};
 use crate::error::CommandError;
 use crate::reply;
@@ -12,7 +12,7 @@ pub(super) const REPLY_TOO_LARGE: CommandError =
 
 /// The white space of a text. The default is none.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Format<'a> {
+pub(super) struct JsonWhitespace<'a> {
     /// Once for each level, at the beginning of a line.
     pub indent: &'a [u8],
     pub newline: &'a [u8],
@@ -22,8 +22,8 @@ pub(super) struct Format<'a> {
 
 /// A text that is being written.
 pub(super) struct JsonWriter<'a> {
-    work: &'a WorkBudget<'a>,
-    format: Format<'a>,
+    work: &'a JsonWorkBudget<'a>,
+    format: JsonWhitespace<'a>,
     /// A document has tighter limits than a reply.
     is_document: bool,
     text: Vec<u8>,
@@ -33,21 +33,21 @@ pub(super) struct JsonWriter<'a> {
 
 impl<'a> JsonWriter<'a> {
     /// The text that is stored. Fails if the document exceeds a limit.
-    pub fn document(work: &'a WorkBudget<'a>, document: &Json) -> TypeResult<Vec<u8>> {
-        let mut output = JsonWriter::reply(work, Format::default());
+    pub fn document(work: &'a JsonWorkBudget<'a>, document: &Json) -> TypeResult<Vec<u8>> {
+        let mut output = JsonWriter::reply(work, JsonWhitespace::default());
         output.is_document = true;
         output.value(document)?;
         Ok(output.text)
     }
 
     /// The compact text of a value.
-    pub fn compact(work: &'a WorkBudget<'a>, value: &Json) -> TypeResult<Vec<u8>> {
-        let mut output = JsonWriter::reply(work, Format::default());
+    pub fn compact(work: &'a JsonWorkBudget<'a>, value: &Json) -> TypeResult<Vec<u8>> {
+        let mut output = JsonWriter::reply(work, JsonWhitespace::default());
         output.value(value)?;
         Ok(output.text)
     }
 
-    pub fn reply(work: &'a WorkBudget<'a>, format: Format<'a>) -> Self {
+    pub fn reply(work: &'a JsonWorkBudget<'a>, format: JsonWhitespace<'a>) -> Self {
         JsonWriter {
             work,
             format,

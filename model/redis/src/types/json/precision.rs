@@ -2,25 +2,25 @@
 //!
 //! Redis stores such arrays in that type. Here they stay text, with the fewest digits that name each rounded number.
 
-use super::work_limit::WorkBudget;
+use super::work_limit::JsonWorkBudget;
 use super::Json;
 use crate::error::CommandError;
 use crate::types::data_type::TypeResult;
 
-/// The [work](WorkBudget) of finding the digits of one number.
+/// The [work](JsonWorkBudget) of finding the digits of one number.
 const NUMBER_UNITS: usize = 48;
 
 /// A binary type of float, as in IEEE 754.
 #[derive(Clone, Copy)]
-pub(super) struct Precision {
+pub(super) struct FloatPrecision {
     /// As errors show it.
     name: &'static str,
     fraction_bits: i32,
     exponent_max: i32,
 }
 
-impl Precision {
-    pub fn parse(typed: &[u8]) -> TypeResult<Precision> {
+impl FloatPrecision {
+    pub fn parse(typed: &[u8]) -> TypeResult<FloatPrecision> {
         let (name, fraction_bits, exponent_max) = match &typed.to_ascii_lowercase()[..] {
             b"fp16" => ("F16", 10, 15),
             b"bf16" => ("BF16", 7, 127),
@@ -28,7 +28,7 @@ impl Precision {
             b"fp64" => ("F64", 52, 1023),
             _ => return Err(CommandError::Of("ERR invalid FPHA type")),
         };
-        Ok(Precision {
+        Ok(FloatPrecision {
             name,
             fraction_bits,
             exponent_max,
@@ -36,7 +36,7 @@ impl Precision {
     }
 
     /// Rounds the elements of an array, if all are numbers. The error has no code.
-    pub fn round_all(self, work: &WorkBudget<'_>, elements: &mut [Json]) -> Result<(), String> {
+    pub fn round_all(self, work: &JsonWorkBudget<'_>, elements: &mut [Json]) -> Result<(), String> {
         if !elements.iter().all(Json::is_number) {
             return Ok(());
         }

@@ -1,32 +1,34 @@
 //! Changing numbers, booleans and strings: `JSON.NUMINCRBY`, `NUMMULTBY`, `NUMPOWBY`, `TOGGLE`, `STRAPPEND`.
 
-use super::input::JsonInput;
 use super::inspect::write_resp;
+use super::parse_text::ParsedJson;
 use super::update::{update, update_if};
-use super::work_limit::WorkBudget;
+use super::work_limit::JsonWorkBudget;
 use super::{path_at, wrong_type, Json};
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::error::CommandError;
 use crate::reply::{self, ReplyWriter};
 use crate::types::data_type::TypeResult;
 
 /// The operation that a command applies to a number and its argument.
 #[derive(Clone, Copy)]
-pub(crate) enum Arithmetic {
+pub(crate) enum JsonArithmeticOp {
     Add,
     Multiply,
     Raise,
 }
 
-impl Arithmetic {
+impl JsonArithmeticOp {
     /// Two integers of 64 bits give such an integer. Other numbers give a float.
     fn apply(self, left: &Json, right: &Json) -> TypeResult<Json> {
         if let (Some(left), Some(right)) = (left.as_i64(), right.as_i64()) {
             let result = match self {
-                Arithmetic::Add => left.checked_add(right),
-                Arithmetic::Multiply => left.checked_mul(right),
-                Arithmetic::Raise => right.try_into().ok().and_then(|it| left.checked_pow(it)),
+                JsonArithmeticOp::Add => left.checked_add(right),
+                JsonArithmeticOp::Multiply => left.checked_mul(right),
+                JsonArithmeticOp::Raise => {
+                    right.try_into().ok().and_then(|it| left.checked_pow(it))
+                }
             };
             return Ok(result
                 .ok_or(CommandError::Of("ERR numeric overflow"))?
@@ -34,9 +36,9 @@ impl Arithmetic {
         }
         let [left, right] = [left, right].map(|it| it.as_f64().unwrap_or(f64::NAN));
         let result = match self {
-            Arithmetic::Add => left + right,
-            Arithmetic::Multiply => left * right,
-            Arithmetic::Raise => left.powf(right),
+            JsonArithmeticOp::Add => left + right,
+            JsonArithmeticOp::Multiply => left * right,
+            JsonArithmeticOp::Raise => left.powf(right),
         };
         let result = result.is_finite().then(|| result.into());
         result.ok_or(CommandError::Of("ERR result is not a number"))
@@ -44,8 +46,11 @@ impl Arithmetic {
 }
 
 /// `JSON.NUMINCRBY key path number` and its kin. RESP2 gets JSON text. RESP3 gets an array of numbers, whatever the path is.
-pub(crate) fn calculate(call: &mut CommandCall<'_, '_>, arithmetic: Arithmetic) -> CommandResult {
-    let operand = JsonInput::read(&WorkBudget::of(call.txn), &call.args[3])?.json;
+pub(crate) fn calculate(
+    call: &mut CommandCall<'_, '_>,
+    arithmetic: JsonArithmeticOp,
+) -> CommandResult {
+    let operand = ParsedJson::read(&JsonWorkBudget::of(call.txn), &call.args[3])?.json;
     let updated = update(call, |work, value| {
         if !value.is_number() {
             return Ok(None);
@@ -58,18 +63,18 @@ pub(crate) fn calculate(call: &mut CommandCall<'_, '_>, arithmetic: Arithmetic) 
         *value = arithmetic.apply(value, &operand)?;
         Ok(Some(value.clone()))
     })?;
-    if call.protocol == Protocol::Resp2 && updated.path.is_legacy() {
+    if call.protocol == RespVersion::Resp2 && updated.path.is_legacy() {
         let last = updated.last(" or does not contains a number")?;
         return Ok(reply::bulk(last.to_string().as_bytes()));
     }
     let numbers = updated.answers.into_iter().map(Option::unwrap_or_default);
-    if call.protocol == Protocol::Resp2 {
+    if call.protocol == RespVersion::Resp2 {
         return Ok(reply::bulk(Json::from_iter(numbers).to_string().as_bytes()));
     }
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(numbers.len());
     for number in numbers {
-        write_resp(&WorkBudget::default(), &number, &mut reply)?;
+        write_resp(&JsonWorkBudget::default(), &number, &mut reply)?;
     }
     Ok(reply.finish())
 }
@@ -96,8 +101,8 @@ pub(crate) fn toggle(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(crate) fn strappend(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.at_most(4)?;
     let (typed, before) = call.args.split_last().ok_or(CommandError::Syntax)?;
-    let addition = JsonInput::read(&WorkBudget::of(call.txn), typed)?;
-    let append = |work: &WorkBudget<'_>, value: &mut Json| {
+    let addition = ParsedJson::read(&JsonWorkBudget::of(call.txn), typed)?;
+    let append = |work: &JsonWorkBudget<'_>, value: &mut Json| {
         let Json::String(text) = value else {
             return Ok(None);
         };

@@ -3,12 +3,12 @@
 //! A key keeps its expiry time, even if its whole document is replaced. Of matches within each other, the outermost counts, since
 //! the others vanish with it. A merge keeps inner values, so it patches all matches, the innermost first.
 
-use super::input::JsonInput;
+use super::edit_matches::JsonMatchAddresses;
 use super::output::JsonWriter;
-use super::precision::Precision;
-use super::targets::MatchAddresses;
-use super::work_limit::WorkBudget;
-use super::{path_at, Json, Path, NO_KEY};
+use super::parse_text::ParsedJson;
+use super::precision::FloatPrecision;
+use super::work_limit::JsonWorkBudget;
+use super::{path_at, Json, JsonPath, NO_KEY};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
@@ -38,7 +38,7 @@ pub(crate) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
             b"xx" if mode == JsonSetMode::Always => mode = JsonSetMode::IfPresent,
             b"fpha" => {
                 let name = options.next().ok_or(call.wrong_arity())?;
-                precision = Some(Precision::parse(name)?);
+                precision = Some(FloatPrecision::parse(name)?);
             }
             b"format" => return Err(CommandError::UnsupportedOption("FORMAT".into())),
             _ => return Err(CommandError::Syntax),
@@ -68,11 +68,11 @@ pub(crate) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
             stored.insert(&args[at], call.document(at)?);
         }
     }
-    let work = WorkBudget::of(call.txn);
+    let work = JsonWorkBudget::of(call.txn);
     let (mut texts, mut changes) = (BTreeMap::<&Bytes, Vec<u8>>::new(), Vec::new());
     for at in positions {
-        let (key, path) = (&args[at], Path::read(&work, &args[at + 1])?);
-        let value = JsonInput::read(&work, &args[at + 2])?;
+        let (key, path) = (&args[at], JsonPath::read(&work, &args[at + 1])?);
+        let value = ParsedJson::read(&work, &args[at + 2])?;
         let old = texts.get(key).map(Vec::as_slice);
         let old = old.or(stored[key].as_ref().map(ValueRecord::payload));
         if let Some(text) = written(&work, old, &path, value, JsonSetMode::Always)? {
@@ -96,13 +96,13 @@ pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(stored) = call.document(1)? else {
         return Ok(reply::int(0));
     };
-    let work = WorkBudget::of(call.txn);
-    let path = Path::read(&work, path_at(call.args, 2))?;
+    let work = JsonWorkBudget::of(call.txn);
+    let path = JsonPath::read(&work, path_at(call.args, 2))?;
     let (removed, rest) = if path.is_root() {
         (1, None)
     } else {
-        let mut document = JsonInput::read(&work, stored.payload())?.json;
-        let targets = MatchAddresses::new(&work, &path.select(&work, &document)?)?;
+        let mut document = ParsedJson::read(&work, stored.payload())?.json;
+        let targets = JsonMatchAddresses::new(&work, &path.select(&work, &document)?)?;
         if targets.len() == 0 {
             return Ok(reply::int(0));
         }
@@ -120,10 +120,10 @@ pub(crate) fn del(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `JSON.CLEAR key [path]`: empties arrays and objects, and sets numbers to 0. Answers how many have changed.
 pub(crate) fn clear(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let stored = call.document(1)?.ok_or(NO_KEY)?;
-    let work = WorkBudget::of(call.txn);
-    let path = Path::read(&work, path_at(call.args, 2))?;
-    let mut document = JsonInput::read(&work, stored.payload())?.json;
-    let targets = MatchAddresses::new(&work, &path.select(&work, &document)?)?;
+    let work = JsonWorkBudget::of(call.txn);
+    let path = JsonPath::read(&work, path_at(call.args, 2))?;
+    let mut document = ParsedJson::read(&work, stored.payload())?.json;
+    let targets = JsonMatchAddresses::new(&work, &path.select(&work, &document)?)?;
     let mut cleared = 0;
     targets.outermost(&mut document, &mut |value| {
         match value {
@@ -145,12 +145,12 @@ pub(crate) fn clear(call: &mut CommandCall<'_, '_>) -> CommandResult {
 fn write_one(
     call: &mut CommandCall<'_, '_>,
     mode: JsonSetMode,
-    precision: Option<Precision>,
+    precision: Option<FloatPrecision>,
 ) -> CommandResult {
     let stored = call.document(1)?;
-    let work = WorkBudget::of(call.txn);
-    let path = Path::read(&work, &call.args[2])?;
-    let value = JsonInput::rounded(&work, &call.args[3], precision)?;
+    let work = JsonWorkBudget::of(call.txn);
+    let path = JsonPath::read(&work, &call.args[2])?;
+    let value = ParsedJson::rounded(&work, &call.args[3], precision)?;
     let old = stored.as_ref().map(ValueRecord::payload);
     let Some(text) = written(&work, old, &path, value, mode)? else {
         return Ok(reply::nil(call.protocol));
@@ -161,10 +161,10 @@ fn write_one(
 
 /// The text of the document `old` with a value written at a path; `None` if nothing is written.
 fn written(
-    work: &WorkBudget<'_>,
+    work: &JsonWorkBudget<'_>,
     old: Option<&[u8]>,
-    path: &Path,
-    value: JsonInput,
+    path: &JsonPath,
+    value: ParsedJson,
     mode: JsonSetMode,
 ) -> TypeResult<Option<Vec<u8>>> {
     let mut document = match (old, path.is_root(), mode) {
@@ -179,16 +179,16 @@ fn written(
         (None, true, _) | (Some(_), true, JsonSetMode::Always | JsonSetMode::IfPresent) => {
             return JsonWriter::document(work, &value.json).map(Some)
         }
-        (Some(old), ..) => JsonInput::read(work, old)?.json,
+        (Some(old), ..) => ParsedJson::read(work, old)?.json,
     };
-    let targets = MatchAddresses::new(work, &path.select(work, &document)?)?;
+    let targets = JsonMatchAddresses::new(work, &path.select(work, &document)?)?;
     match (targets.len(), mode) {
         (0, JsonSetMode::IfPresent) | (1.., JsonSetMode::IfAbsent) => return Ok(None),
         (0, _) => {
             let (Some(parent), name) = path.vacancy(work, &document)? else {
                 return Ok(None);
             };
-            MatchAddresses::new(work, &[parent])?.outermost(&mut document, &mut |parent| {
+            JsonMatchAddresses::new(work, &[parent])?.outermost(&mut document, &mut |parent| {
                 parent[name] = value.copy(work)?;
                 Ok(())
             })?;
@@ -205,7 +205,7 @@ fn written(
 }
 
 /// JSON Merge Patch (RFC 7396): a member of the patch that is null removes the target's member.
-fn apply_patch(work: &WorkBudget<'_>, target: &mut Json, patch: Json) -> TypeResult {
+fn apply_patch(work: &JsonWorkBudget<'_>, target: &mut Json, patch: Json) -> TypeResult {
     let Json::Object(patch) = patch else {
         *target = patch;
         return Ok(());

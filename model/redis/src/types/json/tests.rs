@@ -1,15 +1,15 @@
 //! The replies of the commands. Expected values follow Redis's documentation, and what its clients' tests expect.
 
 use super::*;
-use crate::codec::{encode_command, Protocol};
+use crate::command_codec::{encode_command, RespVersion};
 use crate::harness::Keyspace;
 use crate::internal::InternalCommand;
 use crate::layout::keys::Database;
-use crate::rdb::digest::Digest;
-use crate::rdb::file::{self, Entry, ExportSelection, RdbFileError};
-use crate::rdb::{Dialect, Writer};
+use crate::rdb::digest::ValueDigest;
+use crate::rdb::file::{self, ExportSelection, RdbEntry, RdbFileError};
+use crate::rdb::{RdbDialect, RdbWriter};
 use crate::RedisModel;
-use rangekv_model::eval::{attempt, Context, Evaluator, Txn};
+use rangekv_model::eval::{attempt, EvalContext, Evaluator, Txn};
 
 fn run(keyspace: &mut Keyspace, args: &[&str]) -> String {
     let args: Vec<Bytes> = args.iter().map(|it| it.to_string().into()).collect();
@@ -53,7 +53,7 @@ fn commands_answer_as_in_redis() {
 #[test]
 fn resp3_differs_in_types_and_numbers() {
     let keyspace = with(r#"{"a":1,"b":1.5,"c":"x"}"#);
-    let context = Context {
+    let context = EvalContext {
         now_ms: 1,
         uncertainty_ms: 0,
         latest_ms: 1,
@@ -74,7 +74,7 @@ fn resp3_differs_in_types_and_numbers() {
         ("JSON.GET k $.a", "[1]"),
     ] {
         let args = Vec::from_iter(line.split(' ').map(Bytes::from));
-        let command = encode_command(Protocol::Resp3, Database::new(0), &args);
+        let command = encode_command(RespVersion::Resp3, Database::new(0), &args);
         let reply = RedisModel.evaluate(&context, &command, &mut Txn::new(&keyspace.records));
         assert_eq!(shown(&reply), expected, "{line}");
     }
@@ -194,7 +194,7 @@ fn dumps_have_the_form_of_the_module() {
     .concat();
     let malformed = [b"\x07", ID, b"\x05\x01[\0"].concat();
     for (value, expected) in [(value, r#"{"a":1}"#), (second, "[1]"), (malformed, "$-1")] {
-        let mut payload = Writer::default();
+        let mut payload = RdbWriter::default();
         payload.raw(&value);
         keyspace.run("DEL l");
         keyspace.run_args(&[
@@ -214,12 +214,12 @@ fn files_have_documents_and_data_of_modules() {
         let mut found = Vec::new();
         let mut take = |entry| {
             found.push(match entry {
-                Entry::Chunk(chunk) => {
-                    let mut digest = Digest::default();
+                RdbEntry::Chunk(chunk) => {
+                    let mut digest = ValueDigest::default();
                     digest.add(&chunk, 0);
                     format!("{} {:?}", chunk.type_name(), digest.finish())
                 }
-                Entry::Unsupported { what, .. } => what,
+                RdbEntry::Unsupported { what, .. } => what,
                 _ => unreachable!(),
             });
             Ok::<_, RdbFileError>(())
@@ -250,8 +250,8 @@ fn files_have_documents_and_data_of_modules() {
         };
         file::write(&selection, Box::new(std::io::sink())).map_err(|it| it.to_string())
     };
-    assert_eq!(write(Dialect::Redis8_8).unwrap().keys, 1);
-    assert!(write(Dialect::Redis7_4)
+    assert_eq!(write(RdbDialect::Redis8_8).unwrap().keys, 1);
+    assert!(write(RdbDialect::Redis7_4)
         .unwrap_err()
         .contains("needs Redis 8"));
 }

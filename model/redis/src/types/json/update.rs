@@ -3,20 +3,20 @@
 //! JSONPath gives an array with an answer for each match, which is a null if the match has another type. A legacy path
 //! changes all matches, too, and gives the answer for the last one.
 
-use super::input::JsonInput;
+use super::edit_matches::JsonMatchAddresses;
 use super::output::JsonWriter;
-use super::targets::MatchAddresses;
-use super::work_limit::WorkBudget;
-use super::{Json, Path, NO_KEY};
+use super::parse_text::ParsedJson;
+use super::work_limit::JsonWorkBudget;
+use super::{Json, JsonPath, NO_KEY};
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::reply::ReplyWriter;
 use crate::types::data_type::TypeResult;
 use rangekv_model::memory::make;
 
 /// The result of [`update`].
 pub(super) struct JsonUpdateResult<T> {
-    pub path: Path,
+    pub path: JsonPath,
     /// For each match; `None` = it has another type.
     pub answers: Vec<Option<T>>,
 }
@@ -24,7 +24,7 @@ pub(super) struct JsonUpdateResult<T> {
 /// As [`update_if`], with the path in the second argument, if each answer is a change.
 pub(super) fn update<T>(
     call: &mut CommandCall<'_, '_>,
-    change: impl FnMut(&WorkBudget<'_>, &mut Json) -> TypeResult<Option<T>>,
+    change: impl FnMut(&JsonWorkBudget<'_>, &mut Json) -> TypeResult<Option<T>>,
 ) -> TypeResult<JsonUpdateResult<T>> {
     update_if(call, super::path_at(call.args, 2), |_| true, change)
 }
@@ -34,13 +34,13 @@ pub(super) fn update_if<T>(
     call: &mut CommandCall<'_, '_>,
     path: &[u8],
     is_change: fn(&T) -> bool,
-    mut change: impl FnMut(&WorkBudget<'_>, &mut Json) -> TypeResult<Option<T>>,
+    mut change: impl FnMut(&JsonWorkBudget<'_>, &mut Json) -> TypeResult<Option<T>>,
 ) -> TypeResult<JsonUpdateResult<T>> {
     let stored = call.document(1)?.ok_or(NO_KEY)?;
-    let work = WorkBudget::of(call.txn);
-    let path = Path::read(&work, path)?;
-    let mut document = JsonInput::read(&work, stored.payload())?.json;
-    let targets = MatchAddresses::new(&work, &path.select(&work, &document)?)?;
+    let work = JsonWorkBudget::of(call.txn);
+    let path = JsonPath::read(&work, path)?;
+    let mut document = ParsedJson::read(&work, stored.payload())?.json;
+    let targets = JsonMatchAddresses::new(&work, &path.select(&work, &document)?)?;
     make(targets.len() * size_of::<Option<T>>());
     let mut answers = Vec::from_iter((0..targets.len()).map(|_| None));
     targets.each(&mut document, &mut |position, value| {
@@ -63,7 +63,7 @@ impl<T> JsonUpdateResult<T> {
 
     pub fn reply(
         &self,
-        protocol: Protocol,
+        protocol: RespVersion,
         or: &str,
         write: impl for<'r> Fn(&'r mut ReplyWriter, &T) -> &'r mut ReplyWriter,
     ) -> CommandResult {

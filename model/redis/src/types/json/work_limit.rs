@@ -1,6 +1,6 @@
 //! The bound on what one command may compute.
 //!
-//! A short path can ask for any amount of work. So each loop here is [charged](WorkBudget::charge) before it runs. The charges are
+//! A short path can ask for any amount of work. So each loop here is [charged](JsonWorkBudget::charge) before it runs. The charges are
 //! steps of the evaluation, so a slow command leaves the worker. Their sum has a limit, so it ends elsewhere, too.
 
 use crate::error::CommandError;
@@ -18,11 +18,11 @@ pub(super) const TOO_MUCH: CommandError =
     CommandError::Of("ERR the command would visit too many JSON values");
 
 /// Hides the lifetime of a [`Txn`].
-trait StepAccount {
+trait StepCounter {
     fn take(&self, steps: u64);
 }
 
-impl StepAccount for Txn<'_> {
+impl StepCounter for Txn<'_> {
     fn take(&self, steps: u64) {
         self.spend(steps);
     }
@@ -30,14 +30,14 @@ impl StepAccount for Txn<'_> {
 
 /// The budget for the computation of one JSON command. The default has no evaluation at hand, and charges the thread's [`meter`] instead.
 #[derive(Default)]
-pub(super) struct WorkBudget<'a> {
-    steps: Option<&'a dyn StepAccount>,
+pub(super) struct JsonWorkBudget<'a> {
+    steps: Option<&'a dyn StepCounter>,
     units: Cell<usize>,
 }
 
-impl<'a> WorkBudget<'a> {
+impl<'a> JsonWorkBudget<'a> {
     pub fn of(txn: &'a Txn<'_>) -> Self {
-        WorkBudget {
+        JsonWorkBudget {
             steps: Some(txn),
             units: Cell::new(0),
         }

@@ -10,11 +10,11 @@ use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
-use crate::layout::meta::Encoding;
+use crate::layout::meta::ObjectEncoding;
 use crate::layout::value::ValueKind;
 use crate::number::{integer_within, parse_int, positive};
 use crate::random::{self, Random};
-use crate::rdb::{kind, Writer};
+use crate::rdb::{kind, RdbWriter};
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -35,15 +35,15 @@ pub(crate) fn add(call: &mut CommandCall<'_, '_>, set: &mut Collection, member: 
     if new {
         let size = set.len();
         set.meta.encoding = match set.meta.encoding {
-            Encoding::Integers if parse_int(member).is_some() && size <= INTEGERS_MAX => {
-                Encoding::Integers
+            ObjectEncoding::Integers if parse_int(member).is_some() && size <= INTEGERS_MAX => {
+                ObjectEncoding::Integers
             }
-            Encoding::Integers | Encoding::Small
+            ObjectEncoding::Integers | ObjectEncoding::Small
                 if size <= SMALL_ENTRIES_MAX && member.len() <= SMALL_BYTES_MAX =>
             {
-                Encoding::Small
+                ObjectEncoding::Small
             }
-            _ => Encoding::Large,
+            _ => ObjectEncoding::Large,
         };
     }
     new
@@ -187,7 +187,7 @@ pub(crate) fn srandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Writes the value as `DUMP` has it.
-pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+pub(super) fn dump(view: &dyn View, from: &Collection, out: &mut RdbWriter) {
     out.begin(kind::SET).length(from.len());
     from.members(view, 0, &mut |_, member, _| {
         out.text(member);

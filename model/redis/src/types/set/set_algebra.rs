@@ -1,14 +1,14 @@
 //! Several sets at once: `SINTER SUNION SDIFF`, the same with `STORE`, and `SINTERCARD`.
 //!
 //! With `STORE`, all keys lie in one range: the router refuses the command otherwise. Without it,
-//! the router evaluates the command over [`records`](crate::internal::records) if the keys lie in several
+//! the router evaluates the command over [`records`](crate::internal::raw_reads) if the keys lie in several
 //! ranges. Intersections read the smallest set and look its members up in the others.
 
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
-use crate::layout::meta::Encoding;
+use crate::layout::meta::ObjectEncoding;
 use crate::layout::value::ValueKind;
 use crate::number::parse_int;
 use crate::reply::{self, ReplyWriter};
@@ -164,7 +164,7 @@ fn combine(
         }
     }
     let mut sets = sets.iter().flatten();
-    if sets.all(|set| set.meta.encoding == Encoding::Integers) {
+    if sets.all(|set| set.meta.encoding == ObjectEncoding::Integers) {
         found.sort_by_key(|member| parse_int(member));
     }
     found

@@ -13,17 +13,17 @@
 //! The group is empty for an `XREAD`, else it is `+` and the name, and the ids don't matter. Of the consumers that wait in
 //! one group, each write wakes one. Readers without a group are all woken.
 
-use super::deliver::{no_group_to_read, DeliveryStart};
 use super::read::XreadArgs;
+use super::read_group::{no_group_to_read, XreadgroupStart};
 use super::{RedisStream, StreamId};
-use crate::answer::ReplyCategory;
 use crate::blocking;
 use crate::call::{CommandCall, CommandResult};
 use crate::internal::InternalCommand;
 use crate::layout::keys::{self, Database};
+use crate::range_answer::ReplyCategory;
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
-use rangekv_model::eval::WakeGroup;
+use rangekv_model::eval::WaitersToWake;
 
 /// The command that waits for entries of streams: their record keys, and the ids after which entries are wanted. `name`
 /// and `waited_ms` are those of a [wait](rangekv_model::eval::Parking::Wait).
@@ -119,7 +119,7 @@ pub fn delivery_error(args: &[Bytes], key: usize, count: usize, found: &[u8]) ->
             return Some(Bytes::copy_from_slice(found))
         }
         ReplyCategory::Nothing | ReplyCategory::Value => {
-            DeliveryStart::parse(&args[key + count]).err()?
+            XreadgroupStart::parse(&args[key + count]).err()?
         }
     };
     Some(error.to_reply())
@@ -165,8 +165,8 @@ pub(crate) fn follow(call: &mut CommandCall<'_, '_>) -> CommandResult {
             return Ok(reply::int(1));
         }
     }
-    let line = name.map_or(WakeGroup::All, |name| {
-        WakeGroup::One(keys::member_hash(&name))
+    let line = name.map_or(WaitersToWake::All, |name| {
+        WaitersToWake::One(keys::member_hash(&name))
     });
     blocking::park(call, line, Vec::new())
 }

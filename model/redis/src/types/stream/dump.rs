@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Redis 5.0 has no first id, greatest deleted id, entries added and entries read. Redis 7.0 has no time `active`. Later
-//! versions add [producers](super::producers) and [released entries](super::release):
+//! versions add [producers](super::producers) and [released entries](super::nack):
 //!
 //! ```text
 //! 8.6, after the groups    IDMP-DURATION | IDMP-MAXSIZE | number of producers | producer × number | two counters
@@ -28,15 +28,17 @@
 
 use super::group::{ConsumerGroup, PendingEntry, PendingOwner};
 use super::id::ID_BYTES;
-use super::producers::SavedProducers;
-use super::release::released;
+use super::nack::released;
+use super::producers::RdbProducers;
 use super::write::NODE_ENTRIES;
 use super::{entry_record, fields, RedisStream, StreamId};
 use crate::call::CommandCall;
 use crate::continue_if;
 use crate::number::parse_int;
-use crate::rdb::digest::Digest;
-use crate::rdb::{ContentSink, Dialect, Listpack, RdbResult, Reader, ValueContent, Writer, BAD};
+use crate::rdb::digest::ValueDigest;
+use crate::rdb::{
+    ContentSink, Listpack, RdbDialect, RdbReader, RdbResult, RdbValue, RdbWriter, BAD,
+};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,12 +58,12 @@ const UNKNOWN: u64 = u64::MAX;
 // ---- Writing
 
 /// Writes a stream.
-pub(crate) fn dump(stream: &RedisStream, view: &dyn View, payload: &mut Writer) {
+pub(crate) fn dump(stream: &RedisStream, view: &dyn View, payload: &mut RdbWriter) {
     let groups = stream.all_groups(view);
     let kind = match (oldest_kind(stream, view, &groups), payload.dialect) {
         // Only statistics are lost.
-        (..=KIND_7_2, Dialect::Redis6_2) => KIND_5_0,
-        (KIND_7_2, Dialect::Redis7_0) => KIND_7_0,
+        (..=KIND_7_2, RdbDialect::Redis6_2) => KIND_5_0,
+        (KIND_7_2, RdbDialect::Redis7_0) => KIND_7_0,
         (kind, _) => kind,
     };
     payload.begin(kind);
@@ -92,7 +94,7 @@ pub(crate) fn dump(stream: &RedisStream, view: &dyn View, payload: &mut Writer) 
         dump_group(payload, kind, view, &group);
     }
     if kind >= KIND_8_6 {
-        SavedProducers::of(stream, view, payload.now_ms).write(payload);
+        RdbProducers::of(stream, view, payload.now_ms).write(payload);
     }
 }
 
@@ -113,18 +115,18 @@ fn oldest_kind(stream: &RedisStream, view: &dyn View, groups: &[ConsumerGroup]) 
     }
 }
 
-fn write_id(payload: &mut Writer, id: StreamId) {
+fn write_id(payload: &mut RdbWriter, id: StreamId) {
     payload.number(id.ms).number(id.seq);
 }
 
-fn write_ids(payload: &mut Writer, ids: Vec<StreamId>) {
+fn write_ids(payload: &mut RdbWriter, ids: Vec<StreamId>) {
     payload.length(ids.len());
     for id in ids {
         payload.raw(&id.to_bytes());
     }
 }
 
-fn dump_group(payload: &mut Writer, kind: u8, view: &dyn View, group: &ConsumerGroup) {
+fn dump_group(payload: &mut RdbWriter, kind: u8, view: &dyn View, group: &ConsumerGroup) {
     payload.text(&group.name);
     write_id(payload, group.last);
     if kind >= KIND_7_0 {
@@ -190,7 +192,7 @@ impl ListpackNode {
         self.entries += 1;
     }
 
-    fn finish(self, payload: &mut Writer) {
+    fn finish(self, payload: &mut RdbWriter) {
         let mut all = Listpack::default();
         all.number(self.entries as i64);
         all.number(0);
@@ -207,24 +209,24 @@ impl ListpackNode {
 /// A stream that was read, or a chunk of one. The ids of its entries ascend. Groups follow the entries, and
 /// one with many pending entries is in several chunks.
 #[derive(Clone, Default, PartialEq, Debug)]
-pub(crate) struct SavedStream {
+pub(crate) struct RdbStream {
     /// Each with its fields and values.
     entries: Vec<(StreamId, Vec<Bytes>)>,
     last: StreamId,
     max_deleted: StreamId,
     added: u64,
-    groups: Vec<SavedGroup>,
-    producers: SavedProducers,
+    groups: Vec<RdbConsumerGroup>,
+    producers: RdbProducers,
     /// More chunks follow.
     is_partial: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-struct SavedGroup {
+struct RdbConsumerGroup {
     name: Bytes,
     last: StreamId,
     read: Option<u64>,
-    consumers: Vec<SavedConsumer>,
+    consumers: Vec<RdbConsumer>,
     /// In the order of their release, each with its number of deliveries.
     released: Vec<(StreamId, u64)>,
     /// An earlier chunk has begun the group.
@@ -232,7 +234,7 @@ struct SavedGroup {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-struct SavedConsumer {
+struct RdbConsumer {
     name: Bytes,
     seen_ms: u64,
     active_ms: Option<u64>,
@@ -241,8 +243,8 @@ struct SavedConsumer {
 }
 
 /// Reads the stream after the type byte `kind`.
-pub(crate) fn read(kind: u8, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
-    let (mut saved, mut length) = (SavedStream::default(), 0);
+pub(crate) fn read(kind: u8, reader: &mut RdbReader<'_>, emit: ContentSink<'_>) -> RdbResult<()> {
+    let (mut saved, mut length) = (RdbStream::default(), 0);
     for _ in 0..reader.length()? {
         let first = id_of(&reader.text()?)?;
         let elements = reader.listpack()?;
@@ -282,16 +284,16 @@ pub(crate) fn read(kind: u8, reader: &mut Reader<'_>, emit: ContentSink<'_>) -> 
         saved.groups.push(group);
     }
     if kind >= KIND_8_6 {
-        saved.producers = SavedProducers::read(reader)?;
+        saved.producers = RdbProducers::read(reader)?;
     }
-    emit(ValueContent::Stream(saved))
+    emit(RdbValue::Stream(saved))
 }
 
 fn id_of(bytes: &[u8]) -> RdbResult<StreamId> {
     bytes.try_into().map(StreamId::of_bytes).map_err(|_| BAD)
 }
 
-fn read_id(reader: &mut Reader<'_>) -> RdbResult<StreamId> {
+fn read_id(reader: &mut RdbReader<'_>) -> RdbResult<StreamId> {
     Ok(StreamId {
         ms: reader.number()?,
         seq: reader.number()?,
@@ -299,9 +301,9 @@ fn read_id(reader: &mut Reader<'_>) -> RdbResult<StreamId> {
 }
 
 /// Elements of a node that are still to be read.
-struct NodeElements<'a>(std::slice::Iter<'a, Bytes>);
+struct ListpackElements<'a>(std::slice::Iter<'a, Bytes>);
 
-impl NodeElements<'_> {
+impl ListpackElements<'_> {
     fn text(&mut self) -> RdbResult<Bytes> {
         self.0.next().cloned().ok_or(BAD)
     }
@@ -317,13 +319,13 @@ impl NodeElements<'_> {
     }
 }
 
-impl SavedStream {
+impl RdbStream {
     /// Takes the entries and groups so far, as a chunk that others follow.
-    fn take_chunk(&mut self) -> ValueContent {
-        ValueContent::Stream(SavedStream {
+    fn take_chunk(&mut self) -> RdbValue {
+        RdbValue::Stream(RdbStream {
             entries: std::mem::take(&mut self.entries),
             groups: std::mem::take(&mut self.groups),
-            producers: SavedProducers::default(),
+            producers: RdbProducers::default(),
             is_partial: true,
             ..*self
         })
@@ -331,7 +333,7 @@ impl SavedStream {
 
     /// Adds the entries of a node.
     fn add_node(&mut self, first: StreamId, elements: &[Bytes]) -> RdbResult<()> {
-        let mut items = NodeElements(elements.iter());
+        let mut items = ListpackElements(elements.iter());
         let (live, deleted, width) = (items.number()?, items.number()?, items.number()?);
         let names = items.texts(width)?;
         // The end of the fields.
@@ -364,7 +366,7 @@ impl SavedStream {
     }
 
     /// Adds it to the digest of its stream.
-    pub fn add_to(&self, digest: &mut Digest) {
+    pub fn add_to(&self, digest: &mut ValueDigest) {
         for (id, pairs) in &self.entries {
             let head = [&id.to_bytes()[..], &(pairs.len() as u32).to_le_bytes()].concat();
             let pairs = pairs.iter().map(|it| &it[..]);
@@ -412,9 +414,9 @@ impl SavedStream {
 /// consumers, so it is held whole: 40 bytes for each.
 fn read_group(
     kind: u8,
-    reader: &mut Reader<'_>,
-    emit: &mut dyn FnMut(SavedGroup) -> RdbResult<()>,
-) -> RdbResult<SavedGroup> {
+    reader: &mut RdbReader<'_>,
+    emit: &mut dyn FnMut(RdbConsumerGroup) -> RdbResult<()>,
+) -> RdbResult<RdbConsumerGroup> {
     let (name, last) = (reader.text()?, read_id(reader)?);
     let read = match kind {
         KIND_5_0 => None,
@@ -428,14 +430,14 @@ fn read_group(
         pending.push((id, Some((reader.time()?, reader.number()?))));
     }
     pending.sort_unstable_by_key(|(id, _)| *id);
-    let mut take_pending = |reader: &mut Reader<'_>| -> RdbResult<_> {
+    let mut take_pending = |reader: &mut RdbReader<'_>| -> RdbResult<_> {
         let id = id_of(&reader.take(ID_BYTES)?)?;
         let at = pending.binary_search_by_key(&id, |(id, _)| *id);
         let state = at.ok().and_then(|at| pending[at].1.take());
         let (delivered_ms, deliveries) = state.ok_or(BAD)?;
         Ok((id, delivered_ms, deliveries))
     };
-    let part = |is_continued| SavedGroup {
+    let part = |is_continued| RdbConsumerGroup {
         name: name.clone(),
         last,
         read,
@@ -454,7 +456,7 @@ fn read_group(
         if !names.insert(name.clone()) {
             return Err(BAD);
         }
-        let consumer = |pending| SavedConsumer {
+        let consumer = |pending| RdbConsumer {
             name: name.clone(),
             seen_ms,
             active_ms,
@@ -483,7 +485,7 @@ fn read_group(
     Ok(group)
 }
 
-impl SavedGroup {
+impl RdbConsumerGroup {
     /// A new group gets the number of the stream's groups.
     fn store(self, call: &mut CommandCall<'_, '_>, stream: &RedisStream) -> RdbResult<()> {
         let mut group = if self.is_continued {

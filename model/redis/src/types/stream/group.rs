@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Times are in milliseconds since the Unix epoch. A pending entry has a record by its id and one by its consumer.
-//! A [released](super::release) one has no consumer; the length of its record says so.
+//! A [released](super::nack) one has no consumer; the length of its record says so.
 //!
 //! Invariants:
 //! - The number was never used before in this stream. So to destroy a group is to remove its record and its mark, whatever
@@ -126,9 +126,9 @@ pub(super) enum PendingOwner {
 type PendingVisitor<'a> = &'a mut dyn FnMut(StreamId, PendingEntry) -> ControlFlow<()>;
 
 /// Reads numbers and ids one after another.
-pub(super) struct FieldReader<'r>(pub &'r [u8]);
+pub(super) struct GroupRecordReader<'r>(pub &'r [u8]);
 
-impl FieldReader<'_> {
+impl GroupRecordReader<'_> {
     pub fn number(&mut self) -> Option<u64> {
         let (number, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
@@ -144,7 +144,7 @@ impl FieldReader<'_> {
 
 impl Consumer {
     fn parse(record: &[u8]) -> Option<Consumer> {
-        let mut fields = FieldReader(record);
+        let mut fields = GroupRecordReader(record);
         Some(Consumer {
             seen_ms: fields.number()?,
             active_ms: fields.number().filter(|ms| *ms > 0),
@@ -188,7 +188,7 @@ impl PendingEntry {
     }
 
     fn parse(record: &[u8]) -> Option<PendingEntry> {
-        let mut fields = FieldReader(record);
+        let mut fields = GroupRecordReader(record);
         if record.len() == RELEASED_BYTES {
             let deliveries = fields.number()?;
             let place = fields.0.iter().fold(0, |sum, b| sum << 8 | u64::from(*b));
@@ -217,7 +217,7 @@ impl PendingEntry {
 
 impl ConsumerGroup {
     fn parse(of: &RedisStream, name: Bytes, record: &[u8]) -> Option<ConsumerGroup> {
-        let mut fields = FieldReader(record);
+        let mut fields = GroupRecordReader(record);
         Some(ConsumerGroup {
             name,
             stream_key: of.key.clone(),

@@ -122,7 +122,7 @@ impl ReplyWriter {
 
 /// The id that an `XADD` asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum RequestedId {
+pub(super) enum XaddId {
     /// `*`: the server chooses.
     Any,
     /// `ms-*`: the server chooses the sequence number.
@@ -130,15 +130,15 @@ pub(super) enum RequestedId {
     Exactly(StreamId),
 }
 
-impl RequestedId {
-    pub fn parse(text: &[u8]) -> Result<RequestedId, CommandError> {
+impl XaddId {
+    pub fn parse(text: &[u8]) -> Result<XaddId, CommandError> {
         if text == b"*" {
-            return Ok(RequestedId::Any);
+            return Ok(XaddId::Any);
         }
         if let Some(ms) = text.strip_suffix(b"-*") {
-            return number(ms).map(RequestedId::At).ok_or(INVALID);
+            return number(ms).map(XaddId::At).ok_or(INVALID);
         }
-        StreamId::parse(text, 0).map(RequestedId::Exactly)
+        StreamId::parse(text, 0).map(XaddId::Exactly)
     }
 }
 
@@ -190,8 +190,8 @@ mod tests {
                 "{text:?}"
             );
         }
-        assert_eq!(RequestedId::parse(b"5-*").ok(), Some(RequestedId::At(5)));
-        assert!(RequestedId::parse(b"5-1-*").is_err() && RequestedId::parse(b"*-5").is_err());
+        assert_eq!(XaddId::parse(b"5-*").ok(), Some(XaddId::At(5)));
+        assert!(XaddId::parse(b"5-1-*").is_err() && XaddId::parse(b"*-5").is_err());
     }
 
     #[test]

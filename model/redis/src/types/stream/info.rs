@@ -3,7 +3,7 @@
 //! The numbers of keys and nodes of a radix tree are those that Redis would have for small entries.
 
 use super::group::{no_such_group, Consumer, ConsumerGroup};
-use super::read::FoundEntries;
+use super::read::StreamReplyEntries;
 use super::write::NODE_ENTRIES;
 use super::{limit_of, reply_entry, RedisStream, StreamId};
 use crate::call::{CommandCall, CommandResult};
@@ -137,7 +137,7 @@ fn everything(call: &CommandCall<'_, '_>, stream: &RedisStream, limit: u64) -> C
     let view = &*call.txn;
     let mut reply = ReplyWriter::new(call.protocol);
     begin(&mut reply, call, stream, 9);
-    let mut entries = FoundEntries::new(call);
+    let mut entries = StreamReplyEntries::new(call);
     entries.take(stream, view, StreamId::ALL, false, limit);
     reply.bulk(b"entries").raw(&entries.finish());
     let groups = stream.all_groups(view);

@@ -18,11 +18,11 @@
 //! | [`mod@write`] | `XADD XDEL XTRIM XSETID` |
 //! | [`read`] | `XLEN XRANGE XREVRANGE XREAD` |
 //! | [`group`] | `XGROUP`, and how groups are stored |
-//! | [`deliver`] | `XREADGROUP XACK` |
+//! | [`read_group`] | `XREADGROUP XACK` |
 //! | [`pending`] | `XPENDING XCLAIM XAUTOCLAIM` |
-//! | [`release`] | `XNACK`, and `CLAIM` of `XREADGROUP` |
+//! | [`nack`] | `XNACK`, and `CLAIM` of `XREADGROUP` |
 //! | [`producers`] | `XCFGSET XIDMPRECORD`, and `IDMP` of `XADD` |
-//! | [`refs`] | `XDELEX XACKDEL` |
+//! | [`delete_refs`] | `XDELEX XACKDEL` |
 //! | [`info`] | `XINFO` |
 //! | [`dump`] | `DUMP` and `RESTORE` of streams |
 //! | [`blocking_read`] | how `BLOCK` waits |
@@ -35,16 +35,16 @@
 //! - A stream may be empty. Then its first id is 0-0, and all records of entries are garbage.
 
 pub mod blocking_read;
-pub(crate) mod deliver;
+pub(crate) mod delete_refs;
 pub(crate) mod dump;
 pub(crate) mod group;
 mod id;
 pub(crate) mod info;
+pub(crate) mod nack;
 pub(crate) mod pending;
 pub(crate) mod producers;
 pub(crate) mod read;
-pub(crate) mod refs;
-pub(crate) mod release;
+pub(crate) mod read_group;
 pub mod replication_forms;
 #[cfg(test)]
 mod tests;
@@ -129,7 +129,7 @@ impl RedisStream {
         if value.kind != ValueKind::Stream {
             return None;
         }
-        let mut fields = group::FieldReader(value.payload());
+        let mut fields = group::GroupRecordReader(value.payload());
         Some(RedisStream {
             key: key.clone(),
             expires_at_ms: value.expires_at_ms,

@@ -1,8 +1,8 @@
 //! `XPENDING XCLAIM XAUTOCLAIM`: entries that were delivered and not acknowledged.
 
-use super::deliver::see;
 use super::group::{no_group, ConsumerGroup, PendingEntry, PendingOwner, DELIVERIES_MAX};
-use super::read::FoundEntries;
+use super::read::StreamReplyEntries;
+use super::read_group::see;
 use super::{RedisStream, StreamId};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
@@ -161,7 +161,7 @@ impl ClaimOptions {
         stream: &RedisStream,
         group: &mut ConsumerGroup,
         id: StreamId,
-        found: &mut FoundEntries,
+        found: &mut StreamReplyEntries,
     ) -> ClaimOutcome {
         let before = group.pending_at(&*call.txn, id);
         if before.is_none() && !self.force {
@@ -241,7 +241,7 @@ pub(crate) fn xclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut is_changed = last > group.last;
     group.last = group.last.max(last);
     is_changed |= see(call, &mut group, &call.args[3]);
-    let mut found = FoundEntries::new(call);
+    let mut found = StreamReplyEntries::new(call);
     for id in ids {
         let claimed = claim.take(call, &stream, &mut group, id, &mut found);
         is_changed |= !matches!(claimed, ClaimOutcome::No);
@@ -272,7 +272,7 @@ pub(crate) fn xautoclaim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     let (stream, mut group) = open(call)?;
     let mut is_changed = see(call, &mut group, &call.args[3]);
-    let (mut found, mut deleted) = (FoundEntries::new(call), Vec::new());
+    let (mut found, mut deleted) = (StreamReplyEntries::new(call), Vec::new());
     let mut attempts = count.saturating_mul(ATTEMPTS);
     let mut next = Some(from);
     while let Some(from) = next.take_if(|_| count > 0 && attempts > 0) {

@@ -2,7 +2,7 @@
 
 use super::{fields, limit_of, reply_entry, RedisStream, StreamId};
 use crate::call::{CommandCall, CommandResult};
-use crate::codec::Protocol;
+use crate::command_codec::RespVersion;
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::number::{integer, parse_int};
@@ -37,21 +37,21 @@ pub(crate) fn xrange(call: &mut CommandCall<'_, '_>, reverse: bool) -> CommandRe
     if limit == 0 {
         return Ok(reply::nil_array(call.protocol));
     }
-    let mut found = FoundEntries::new(call);
+    let mut found = StreamReplyEntries::new(call);
     found.take(&stream, &*call.txn, from..=to, reverse, limit);
     Ok(found.finish())
 }
 
 /// Entries for a reply.
-pub(super) struct FoundEntries {
+pub(super) struct StreamReplyEntries {
     entries: ReplyWriter,
     count: usize,
     whole: ReplyWriter,
 }
 
-impl FoundEntries {
-    pub fn new(call: &CommandCall<'_, '_>) -> FoundEntries {
-        FoundEntries {
+impl StreamReplyEntries {
+    pub fn new(call: &CommandCall<'_, '_>) -> StreamReplyEntries {
+        StreamReplyEntries {
             entries: ReplyWriter::new(call.protocol),
             count: 0,
             whole: ReplyWriter::new(call.protocol),
@@ -251,7 +251,7 @@ pub(crate) fn xread(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     let mut replies = Vec::new();
     for (index, stream, after) in streams {
-        let mut found = FoundEntries::new(call);
+        let mut found = StreamReplyEntries::new(call);
         if let Some(from) = after.next() {
             let ids = from..=StreamId::MAX;
             found.take(&stream, &*call.txn, ids, false, reading.limit);
@@ -264,7 +264,7 @@ pub(crate) fn xread(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// Streams with their entries, which are replies already. In RESP3 a map; a null if there are no streams.
-pub fn reply_streams(protocol: Protocol, streams: &[(Bytes, Bytes)]) -> Bytes {
+pub fn reply_streams(protocol: RespVersion, streams: &[(Bytes, Bytes)]) -> Bytes {
     if streams.is_empty() {
         return reply::nil_array(protocol);
     }
@@ -272,7 +272,7 @@ pub fn reply_streams(protocol: Protocol, streams: &[(Bytes, Bytes)]) -> Bytes {
         .iter()
         .map(|(key, entries)| key.len() + entries.len() + 32);
     let mut reply = ReplyWriter::with_capacity(protocol, bytes.sum());
-    let is_map = protocol == Protocol::Resp3;
+    let is_map = protocol == RespVersion::Resp3;
     if is_map {
         reply.map(streams.len());
     } else {

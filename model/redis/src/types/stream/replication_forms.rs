@@ -6,8 +6,8 @@
 //! | `IDMP` or `IDMPAUTO` with an id | it has replaced `*` | `XADD`, `XIDMPRECORD`, and then the trim |
 //! | `IDMP` or `IDMPAUTO` with `*` | the entry was a duplicate | nothing. Otherwise the entry would be added if its id has expired here |
 
+use super::delete_refs::PendingRefPolicy;
 use super::producers::IdempotentId;
-use super::refs::ReferencePolicy;
 use bytes::Bytes;
 
 /// Lets a command of Redis 6.2 have the effect that it had there. Its `XCLAIM` of a deleted entry keeps that entry pending. From 7.0 on, the
@@ -52,7 +52,7 @@ pub fn for_clients(args: &[Bytes]) -> Option<Vec<Vec<Bytes>>> {
                 if_exists = Some(option.clone());
                 1
             }
-            (word, _) if ReferencePolicy::parse(word).is_some() => {
+            (word, _) if PendingRefPolicy::parse(word).is_some() => {
                 refs = Some(option.clone());
                 1
             }

@@ -16,7 +16,7 @@ fn collect_garbage(keyspace: &mut Keyspace) -> u64 {
     let (mut start, mut removed) = (Bytes::new(), 0);
     loop {
         let args = [InternalCommand::Gc.arg(), start, Bytes::from_static(b"7")];
-        let page = gc::GcPage::parse(&keyspace.run_args(&args)).expect("a page");
+        let page = gc::GcPageResult::parse(&keyspace.run_args(&args)).expect("a page");
         removed += page.removed;
         if page.next.is_empty() {
             return removed;

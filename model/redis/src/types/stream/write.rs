@@ -6,9 +6,9 @@
 //! With `~`, Redis removes only whole nodes of its tree, which have up to 100 entries. Applications see that, so `~`
 //! removes entries by the hundred here, too.
 
-use super::id::{RequestedId, StreamId};
-use super::producers::{IdempotentId, Producer};
-use super::refs::{ReferencePolicy, ReferencingGroups};
+use super::delete_refs::{PendingRefPolicy, ReferencingGroups};
+use super::id::{StreamId, XaddId};
+use super::producers::{IdempotentId, StreamProducer};
 use super::{entry_record, RedisStream};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
@@ -44,23 +44,23 @@ struct TrimOptions {
     by_nodes: bool,
     /// The most entries to remove.
     limit: u64,
-    refs: ReferencePolicy,
+    refs: PendingRefPolicy,
 }
 
 /// The options of `XADD` and `XTRIM`.
-struct StreamOptions<'a> {
+struct XaddOptions<'a> {
     trim: Option<TrimOptions>,
     if_exists: bool,
     idempotent: Option<IdempotentId<'a>>,
     /// `XADD`: the id, and the arguments behind it.
-    id: Option<(RequestedId, &'a [Bytes])>,
+    id: Option<(XaddId, &'a [Bytes])>,
 }
 
 const NOT_BOTH: CommandError = CommandError::Of(
     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
 );
 
-impl<'a> StreamOptions<'a> {
+impl<'a> XaddOptions<'a> {
     fn parse(args: &'a [Bytes], adds: bool) -> Result<Self, CommandError> {
         let (mut keep, mut by_nodes, mut limit) = (None, false, None);
         let (mut if_exists, mut id) = (false, None);
@@ -94,12 +94,12 @@ impl<'a> StreamOptions<'a> {
                     idempotent = Some(parse_idempotent(idempotent, &args[at + 1], id)?);
                     at += 1 + usize::from(has_id);
                 }
-                name if refs.is_none() && ReferencePolicy::parse(name).is_some() => {
-                    refs = ReferencePolicy::parse(name)
+                name if refs.is_none() && PendingRefPolicy::parse(name).is_some() => {
+                    refs = PendingRefPolicy::parse(name)
                 }
                 _ if adds => {
-                    let wanted = RequestedId::parse(option)?;
-                    if idempotent.is_some() && wanted != RequestedId::Any {
+                    let wanted = XaddId::parse(option)?;
+                    if idempotent.is_some() && wanted != XaddId::Any {
                         return Err(CommandError::Of(
                             "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
                         ));
@@ -127,7 +127,7 @@ impl<'a> StreamOptions<'a> {
             None | Some(0) => u64::MAX,
             Some(limit) => limit,
         };
-        Ok(StreamOptions {
+        Ok(XaddOptions {
             trim: keep.map(|keep| TrimOptions {
                 keep,
                 by_nodes,
@@ -161,12 +161,12 @@ fn parse_idempotent<'a>(
 /// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMP producer id | IDMPAUTO producer]
 /// [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value …`: the entry's id.
 pub(crate) fn xadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let options = StreamOptions::parse(call.args, true)?;
+    let options = XaddOptions::parse(call.args, true)?;
     let are_pairs = |fields: &[Bytes]| !fields.is_empty() && fields.len().is_multiple_of(2);
     let Some((wanted, fields)) = options.id.filter(|(_, fields)| are_pairs(fields)) else {
         return Err(call.wrong_arity());
     };
-    if wanted == RequestedId::Exactly(StreamId::ZERO) {
+    if wanted == XaddId::Exactly(StreamId::ZERO) {
         let error = "ERR The ID specified in XADD must be greater than 0-0";
         return Err(CommandError::Of(error));
     }
@@ -179,7 +179,7 @@ pub(crate) fn xadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let id = new_id(&stream, wanted, call.context.latest_ms)?;
     if let Some(idempotent) = options.idempotent {
         let name = idempotent.id_for(fields);
-        let mut producer = Producer::open(call, &stream, idempotent.producer);
+        let mut producer = StreamProducer::open(call, &stream, idempotent.producer);
         let known = producer.entry_of(&*call.txn, &stream, &name);
         if known.is_none() {
             producer.add(call, &mut stream, &name, id);
@@ -208,11 +208,7 @@ pub(crate) fn xadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// The id of a new entry, which is greater than all before. `now_ms` never runs backwards within a range, so the ids
 /// of a stream that is deleted and made again don't repeat either.
-fn new_id(
-    stream: &RedisStream,
-    wanted: RequestedId,
-    now_ms: u64,
-) -> Result<StreamId, CommandError> {
+fn new_id(stream: &RedisStream, wanted: XaddId, now_ms: u64) -> Result<StreamId, CommandError> {
     let last = stream.last;
     let id = match wanted {
         _ if last == StreamId::MAX => {
@@ -220,11 +216,11 @@ fn new_id(
                 "ERR The stream has exhausted the last possible ID, unable to add more items";
             return Err(CommandError::Of(error));
         }
-        RequestedId::Exactly(id) => Some(id),
-        RequestedId::At(ms) if ms == last.ms => last.next().filter(|next| next.ms == ms),
-        RequestedId::At(ms) => Some(StreamId { ms, seq: 0 }),
-        RequestedId::Any if now_ms > last.ms => Some(StreamId { ms: now_ms, seq: 0 }),
-        RequestedId::Any => last.next(),
+        XaddId::Exactly(id) => Some(id),
+        XaddId::At(ms) if ms == last.ms => last.next().filter(|next| next.ms == ms),
+        XaddId::At(ms) => Some(StreamId { ms, seq: 0 }),
+        XaddId::Any if now_ms > last.ms => Some(StreamId { ms: now_ms, seq: 0 }),
+        XaddId::Any => last.next(),
     };
     id.filter(|id| *id > last).ok_or(CommandError::Of(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
@@ -233,7 +229,7 @@ fn new_id(
 
 /// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`: how many entries were removed.
 pub(crate) fn xtrim(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let options = StreamOptions::parse(call.args, false)?;
+    let options = XaddOptions::parse(call.args, false)?;
     let trim = options.trim.ok_or(CommandError::Of(
         "ERR syntax error, XTRIM must be called with a trimming strategy",
     ))?;
@@ -262,7 +258,7 @@ fn remove_old(call: &mut CommandCall<'_, '_>, stream: &mut RedisStream, trim: Tr
     if most == 0 {
         return 0;
     }
-    if trim.refs != ReferencePolicy::Keep {
+    if trim.refs != PendingRefPolicy::Keep {
         return remove_each(call, stream, trim, below, most);
     }
     let kept = stream.length - most;
@@ -291,18 +287,18 @@ fn remove_each(
         if below.is_some_and(|below| id >= below) {
             return ControlFlow::Break(());
         }
-        if trim.refs == ReferencePolicy::Delete || !groups.need(view, id) {
+        if trim.refs == PendingRefPolicy::Delete || !groups.need(view, id) {
             doomed.push(id);
         }
         continue_if((doomed.len() as u64) < most)
     });
     let removed = doomed.len() as u64;
-    if trim.by_nodes && removed < stream.length && trim.refs == ReferencePolicy::Delete {
+    if trim.by_nodes && removed < stream.length && trim.refs == PendingRefPolicy::Delete {
         doomed.truncate((removed - removed % NODE_ENTRIES) as usize);
     }
     for id in &doomed {
         call.txn.delete(stream.entry_key(*id));
-        if trim.refs == ReferencePolicy::Delete {
+        if trim.refs == PendingRefPolicy::Delete {
             groups.forget(call, *id);
         }
     }

@@ -6,14 +6,14 @@ use super::bitmap::parse_offset;
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
 use crate::events::EventClasses;
-use crate::layout::text::StringEdit;
+use crate::layout::strings::StringEdit;
 use crate::number::{integer, parse_int};
 use crate::reply::ReplyWriter;
 use bytes::Bytes;
 
 /// The treatment of a number that does not fit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Overflow {
+enum BitfieldOverflow {
     Wrap,
     Saturate,
     Fail,
@@ -34,11 +34,11 @@ enum BitfieldAction {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Subcommand {
+struct BitfieldSubcommand {
     width: BitfieldType,
     offset: u64,
     action: BitfieldAction,
-    overflow: Overflow,
+    overflow: BitfieldOverflow,
 }
 
 impl BitfieldType {
@@ -79,15 +79,15 @@ impl BitfieldType {
     }
 
     /// Makes a number fit into the field. `None` if it does not fit and the overflow is to fail.
-    fn fit(self, number: i128, overflow: Overflow) -> Option<i128> {
+    fn fit(self, number: i128, overflow: BitfieldOverflow) -> Option<i128> {
         let (min, max) = self.bounds();
         if (min..=max).contains(&number) {
             return Some(number);
         }
         match overflow {
-            Overflow::Fail => None,
-            Overflow::Saturate => Some(number.clamp(min, max)),
-            Overflow::Wrap => {
+            BitfieldOverflow::Fail => None,
+            BitfieldOverflow::Saturate => Some(number.clamp(min, max)),
+            BitfieldOverflow::Wrap => {
                 let mask = (1i128 << self.bits) - 1;
                 Some(self.read((number & mask) as u64))
             }
@@ -95,17 +95,17 @@ impl BitfieldType {
     }
 }
 
-fn parse(call: &CommandCall<'_, '_>) -> Result<Vec<Subcommand>, CommandError> {
+fn parse(call: &CommandCall<'_, '_>) -> Result<Vec<BitfieldSubcommand>, CommandError> {
     let mut subcommands = Vec::new();
-    let mut overflow = Overflow::Wrap;
+    let mut overflow = BitfieldOverflow::Wrap;
     let mut rest = &call.args[2..];
     while let [name, arguments @ ..] = rest {
         let taken = match &name.to_ascii_lowercase()[..] {
             b"overflow" if !arguments.is_empty() => {
                 overflow = match &arguments[0].to_ascii_lowercase()[..] {
-                    b"wrap" => Overflow::Wrap,
-                    b"sat" => Overflow::Saturate,
-                    b"fail" => Overflow::Fail,
+                    b"wrap" => BitfieldOverflow::Wrap,
+                    b"sat" => BitfieldOverflow::Saturate,
+                    b"fail" => BitfieldOverflow::Fail,
                     _ => return Err(CommandError::Of("ERR Invalid OVERFLOW type specified")),
                 };
                 rest = &arguments[1..];
@@ -125,7 +125,7 @@ fn parse(call: &CommandCall<'_, '_>) -> Result<Vec<Subcommand>, CommandError> {
             b's' => BitfieldAction::Set(integer(&arguments[2])?),
             _ => BitfieldAction::Increase(integer(&arguments[2])?),
         };
-        subcommands.push(Subcommand {
+        subcommands.push(BitfieldSubcommand {
             width,
             offset,
             action,
@@ -165,8 +165,8 @@ pub(crate) fn only_gets(args: &[Bytes]) -> bool {
 /// `BITFIELD key [GET type offset | [OVERFLOW …] SET type offset value | INCRBY …] …`, `BITFIELD_RO key [GET type offset] …`.
 pub(crate) fn bitfield(call: &mut CommandCall<'_, '_>, readonly: bool) -> CommandResult {
     let subcommands = parse(call)?;
-    let writes = |it: &&Subcommand| it.action != BitfieldAction::Get;
-    let last_bit = |it: &Subcommand| it.offset + u64::from(it.width.bits) - 1;
+    let writes = |it: &&BitfieldSubcommand| it.action != BitfieldAction::Get;
+    let last_bit = |it: &BitfieldSubcommand| it.offset + u64::from(it.width.bits) - 1;
     let last = subcommands.iter().filter(writes).map(last_bit).max();
     if readonly && last.is_some() {
         let error = "ERR BITFIELD_RO only supports the GET subcommand";
@@ -180,7 +180,7 @@ pub(crate) fn bitfield(call: &mut CommandCall<'_, '_>, readonly: bool) -> Comman
     let mut reply = ReplyWriter::new(call.protocol);
     reply.array(subcommands.len());
     for subcommand in subcommands {
-        let Subcommand { width, action, .. } = subcommand;
+        let BitfieldSubcommand { width, action, .. } = subcommand;
         let (at, offset) = (subcommand.offset >> 3, subcommand.offset & 7);
         let touched = (offset + u64::from(width.bits)).div_ceil(8) as usize;
         let bytes = &mut [0; WINDOW][..touched];
@@ -239,7 +239,7 @@ mod tests {
         fn what_is_fitted_fits(signed: bool, bits in 1u32..=63, number: i64) {
             let width = BitfieldType { signed, bits };
             let (min, max) = width.bounds();
-            for overflow in [Overflow::Wrap, Overflow::Saturate] {
+            for overflow in [BitfieldOverflow::Wrap, BitfieldOverflow::Saturate] {
                 let fitted = width.fit(i128::from(number), overflow).unwrap();
                 prop_assert!((min..=max).contains(&fitted));
             }

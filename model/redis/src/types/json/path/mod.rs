@@ -8,7 +8,7 @@ mod patterns;
 mod select;
 mod translate;
 
-use super::work_limit::{WorkBudget, TOO_MUCH};
+use super::work_limit::{JsonWorkBudget, TOO_MUCH};
 use super::Json;
 use crate::error::{printable, CommandError};
 use crate::types::data_type::TypeResult;
@@ -19,7 +19,7 @@ use select::PathEvaluation;
 use std::sync::Arc;
 
 const BYTES_MAX: usize = 16 << 10;
-/// The [work](WorkBudget) and the memory of parsing one byte.
+/// The [work](JsonWorkBudget) and the memory of parsing one byte.
 const PARSE_UNITS: usize = 64;
 const PARSE_BYTES: usize = 512;
 /// The parser backtracks, so each level of functions is charged so many times the work.
@@ -27,19 +27,19 @@ const CALL_FACTOR: usize = 4;
 
 /// A parsed path. Its clones share their memory.
 #[derive(Clone, Debug)]
-pub struct Path {
+pub struct JsonPath {
     text: Arc<str>,
     is_legacy: bool,
     segments: Arc<[Segment]>,
 }
 
-impl Path {
+impl JsonPath {
     /// Parses JSONPath or a legacy path. The error quotes it. The thread's [meter](rangekv_model::meter) is charged first.
-    pub fn parse(text: &str) -> Result<Path, String> {
-        Path::read(&WorkBudget::default(), text.as_bytes()).map_err(reason)
+    pub fn parse(text: &str) -> Result<JsonPath, String> {
+        JsonPath::read(&JsonWorkBudget::default(), text.as_bytes()).map_err(reason)
     }
 
-    fn of(text: &str) -> Result<Path, String> {
+    fn of(text: &str) -> Result<JsonPath, String> {
         let is_legacy = !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..]);
         let parsed = match text {
             "$" | "." => Ok(Vec::new()),
@@ -49,7 +49,7 @@ impl Path {
             _ => segments(&format!("$.{text}")),
         };
         let quoted = |why| format!("invalid JSON path '{}': {why}", printable(text.as_bytes()));
-        Ok(Path {
+        Ok(JsonPath {
             segments: parsed.map_err(quoted)?.into(),
             text: text.into(),
             is_legacy,
@@ -58,12 +58,12 @@ impl Path {
 
     /// The values that it selects, in the order of RFC 9535. Fails if that is too much work.
     pub fn find<'a>(&self, document: &'a Json) -> Result<Vec<&'a Json>, String> {
-        self.select(&WorkBudget::default(), document)
+        self.select(&JsonWorkBudget::default(), document)
             .map_err(reason)
     }
 
     /// Parses an argument of a command.
-    pub(super) fn read(work: &WorkBudget<'_>, typed: &[u8]) -> TypeResult<Path> {
+    pub(super) fn read(work: &JsonWorkBudget<'_>, typed: &[u8]) -> TypeResult<JsonPath> {
         let bytes = typed.len().min(BYTES_MAX);
         let pairs = typed[..bytes].windows(2);
         let calls = pairs.filter(|it| matches!(it, [b'a'..=b'z' | 0..=b' ', b'('] | [b'=', b'~']));
@@ -71,7 +71,7 @@ impl Path {
         work.charge(bytes * PARSE_UNITS * CALL_FACTOR.pow(levels as u32))?;
         make(bytes * PARSE_BYTES);
         let parsed = match std::str::from_utf8(typed) {
-            Ok(text) => Path::of(text),
+            Ok(text) => JsonPath::of(text),
             Err(_) => Err(format!(
                 "invalid JSON path '{}': it is not UTF-8",
                 printable(typed)
@@ -97,7 +97,7 @@ impl Path {
     /// As [`find`](Self::find), as a part of a command.
     pub(super) fn select<'a>(
         &self,
-        work: &WorkBudget<'_>,
+        work: &JsonWorkBudget<'_>,
         root: &'a Json,
     ) -> TypeResult<Vec<&'a Json>> {
         self.select_by(&self.segments, work, root)
@@ -106,7 +106,7 @@ impl Path {
     /// For a path that selects nothing: the object that would hold it, if there is one, and the name of the member.
     pub(super) fn vacancy<'a>(
         &self,
-        work: &WorkBudget<'_>,
+        work: &JsonWorkBudget<'_>,
         root: &'a Json,
     ) -> TypeResult<(Option<&'a Json>, &str)> {
         let names_one = |it: &Segment| {
@@ -135,7 +135,7 @@ impl Path {
     fn select_by<'a>(
         &self,
         segments: &[Segment],
-        work: &WorkBudget<'_>,
+        work: &JsonWorkBudget<'_>,
         root: &'a Json,
     ) -> TypeResult<Vec<&'a Json>> {
         let mut selection = PathEvaluation {

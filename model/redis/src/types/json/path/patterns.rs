@@ -4,43 +4,43 @@
 
 use crate::error::{printable, CommandError};
 use crate::types::data_type::TypeResult;
-use crate::types::json::work_limit::WorkBudget;
+use crate::types::json::work_limit::JsonWorkBudget;
 use rangekv_model::memory::make;
 use regex::{Regex, RegexBuilder};
 
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 /// The classes of compiled sizes, in bytes. A pattern gets the first one that it fits into.
 const SIZES: [usize; 3] = [4 << 10, 64 << 10, 1 << 20];
-/// The [work](WorkBudget) of parsing one byte of a pattern. A class of Unicode letters makes that slow.
+/// The [work](JsonWorkBudget) of parsing one byte of a pattern. A class of Unicode letters makes that slow.
 const PARSE_UNITS: usize = 1 << 10;
 const KEPT_MAX: usize = 16;
 
 /// The patterns that one evaluation of a path has compiled.
 #[derive(Default)]
-pub(super) struct PatternCache(Vec<CompiledPattern>);
+pub(super) struct RegexCache(Vec<CompiledRegex>);
 
-struct CompiledPattern {
+struct CompiledRegex {
     pattern: String,
     is_whole: bool,
     /// With its class of size; `None` = the pattern is malformed.
     regex: Option<(Regex, usize)>,
 }
 
-impl PatternCache {
+impl RegexCache {
     /// Whether the pattern matches a part of the text, or the whole. As in Redis, a malformed one matches nothing.
     pub fn is_match(
         &mut self,
-        work: &WorkBudget<'_>,
+        work: &JsonWorkBudget<'_>,
         (pattern, is_whole): (&str, bool),
         text: &str,
     ) -> TypeResult<bool> {
         work.charge_text(pattern.len())?;
-        let is_it = |it: &CompiledPattern| it.pattern == pattern && it.is_whole == is_whole;
+        let is_it = |it: &CompiledRegex| it.pattern == pattern && it.is_whole == is_whole;
         let at = match self.0.iter().position(is_it) {
             Some(at) => at,
             None => {
                 self.0.truncate(KEPT_MAX - 1);
-                self.0.push(CompiledPattern {
+                self.0.push(CompiledRegex {
                     regex: compile(work, pattern, is_whole)?,
                     pattern: pattern.to_owned(),
                     is_whole,
@@ -57,7 +57,7 @@ impl PatternCache {
 }
 
 fn compile(
-    work: &WorkBudget<'_>,
+    work: &JsonWorkBudget<'_>,
     pattern: &str,
     is_whole: bool,
 ) -> TypeResult<Option<(Regex, usize)>> {

@@ -1,17 +1,17 @@
 //! Finds the values that the segments of a path select (RFC 9535, sections 2.3 and 2.5).
 
-use super::patterns::PatternCache;
+use super::patterns::RegexCache;
 use crate::types::data_type::TypeResult;
-use crate::types::json::work_limit::{WorkBudget, TOO_MUCH};
+use crate::types::json::work_limit::{JsonWorkBudget, TOO_MUCH};
 use crate::types::json::{Json, VALUES_MAX};
 use jsonpath_rust::parser::model::{Segment, Selector};
 use rangekv_model::memory::make;
 
 /// One evaluation of a path.
 pub(super) struct PathEvaluation<'w, 'j> {
-    pub work: &'w WorkBudget<'w>,
+    pub work: &'w JsonWorkBudget<'w>,
     pub root: &'j Json,
-    pub patterns: PatternCache,
+    pub patterns: RegexCache,
 }
 
 /// The elements of an array, or the values of an object's members.

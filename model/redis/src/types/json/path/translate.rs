@@ -22,7 +22,7 @@ type TranslateResult<T> = Result<T, &'static str>;
 
 /// The state of the translation within one pair of brackets or parentheses.
 #[derive(Default)]
-struct NestingLevel {
+struct PathNestingLevel {
     /// Where the current comparison begins in the output.
     comparison_at: usize,
     /// The current comparison has `=~`.
@@ -35,21 +35,21 @@ struct NestingLevel {
     calls: usize,
 }
 
-struct Translator<'a> {
+struct JsonPathTranslator<'a> {
     rest: Peekable<Chars<'a>>,
     out: String,
     /// The levels around `level`.
-    outer: Vec<NestingLevel>,
-    level: NestingLevel,
+    outer: Vec<PathNestingLevel>,
+    level: PathNestingLevel,
 }
 
 /// `path` begins with `$`. The error says what is wrong.
 pub(super) fn to_standard(path: &str) -> TranslateResult<String> {
-    let mut translator = Translator {
+    let mut translator = JsonPathTranslator {
         rest: path.chars().peekable(),
         out: String::new(),
         outer: Vec::new(),
-        level: NestingLevel::default(),
+        level: PathNestingLevel::default(),
     };
     while let Some(next) = translator.rest.next() {
         translator.take(next)?;
@@ -64,7 +64,7 @@ fn is_of_name(letter: &char) -> bool {
     letter.is_ascii_alphanumeric() || !letter.is_ascii() || "-_`~+#%$^/:".contains(*letter)
 }
 
-impl Translator<'_> {
+impl JsonPathTranslator<'_> {
     fn take(&mut self, next: char) -> TranslateResult<()> {
         match next {
             '.' => self.dot(),
@@ -142,10 +142,10 @@ impl Translator<'_> {
             return Err("the functions are count, length, match, search and value");
         }
         self.out.push(bracket);
-        let inner = NestingLevel {
+        let inner = PathNestingLevel {
             comparison_at: self.out.len(),
             is_call,
-            ..NestingLevel::default()
+            ..PathNestingLevel::default()
         };
         self.outer.push(std::mem::replace(&mut self.level, inner));
         Ok(())

@@ -32,7 +32,7 @@ use crate::number::integer;
 use crate::reply::{self, ReplyWriter};
 use bytes::Bytes;
 use rangekv_model::eval::View;
-pub(super) use rdb_format::SavedProducers;
+pub(super) use rdb_format::RdbProducers;
 use std::ops::{Range, RangeInclusive};
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -146,30 +146,34 @@ fn content_id(fields: &[Bytes]) -> Bytes {
 }
 
 /// An opened producer. Changes take effect with [`save`](Self::save).
-pub(super) struct Producer {
+pub(super) struct StreamProducer {
     name: Bytes,
     /// The places of its ids in its queue.
     numbers: Range<u64>,
 }
 
-impl Producer {
+impl StreamProducer {
     /// A producer without its expired ids. It need not exist.
-    pub fn open(call: &mut CommandCall<'_, '_>, stream: &RedisStream, name: &Bytes) -> Producer {
+    pub fn open(
+        call: &mut CommandCall<'_, '_>,
+        stream: &RedisStream,
+        name: &Bytes,
+    ) -> StreamProducer {
         let record = call.txn.get(&name_key(stream, name));
         if record.is_none() {
             expire_others(call, stream);
         }
-        let mut producer = Producer::parse(name.clone(), &record.unwrap_or_default());
+        let mut producer = StreamProducer::parse(name.clone(), &record.unwrap_or_default());
         producer.expire(call, stream, call.context.now_ms);
         producer
     }
 
-    fn parse(name: Bytes, record: &[u8]) -> Producer {
+    fn parse(name: Bytes, record: &[u8]) -> StreamProducer {
         let numbers = match record.as_chunks::<8>() {
             ([first, next], _) => u64::from_be_bytes(*first)..u64::from_be_bytes(*next),
             _ => 0..0,
         };
-        Producer { name, numbers }
+        StreamProducer { name, numbers }
     }
 
     /// The entry that an idempotent id has made.
@@ -278,7 +282,7 @@ fn expire_others(call: &mut CommandCall<'_, '_>, stream: &RedisStream) {
 
 impl RedisStream {
     /// At most so many producers, from a hash on.
-    fn producers(&self, view: &dyn View, from: &[u8], most: usize) -> Vec<Producer> {
+    fn producers(&self, view: &dyn View, from: &[u8], most: usize) -> Vec<StreamProducer> {
         let mut found = Vec::new();
         if !self.idempotence.is_used() {
             return found;
@@ -287,13 +291,13 @@ impl RedisStream {
         let end = self.sub_key(keys::PRODUCERS, &[&[QUEUES]]);
         view.scan(&start, &end, &mut |key, record| {
             let name = key.get(end.len() + HASH_BYTES..).unwrap_or_default();
-            found.push(Producer::parse(Bytes::copy_from_slice(name), record));
+            found.push(StreamProducer::parse(Bytes::copy_from_slice(name), record));
             continue_if(found.len() < most)
         });
         found
     }
 
-    fn all_producers(&self, view: &dyn View) -> Vec<Producer> {
+    fn all_producers(&self, view: &dyn View) -> Vec<StreamProducer> {
         self.producers(view, &[], usize::MAX)
     }
 
@@ -389,7 +393,7 @@ pub(crate) fn xidmprecord(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let now_ms = call.context.now_ms;
     let later_ms = now_ms.max(entry.ms);
     let record = call.txn.get(&name_key(&stream, name));
-    let stored = Producer::parse(name.clone(), &record.unwrap_or_default());
+    let stored = StreamProducer::parse(name.clone(), &record.unwrap_or_default());
     let known = stored.entry_of(&*call.txn, &stream, id);
     if let Some(known) = known {
         let live = stored.live(&*call.txn, &stream, later_ms);
@@ -400,7 +404,7 @@ pub(crate) fn xidmprecord(call: &mut CommandCall<'_, '_>) -> CommandResult {
             return is_same.then(reply::ok).ok_or(CommandError::Of(error));
         }
     }
-    let mut producer = Producer::open(call, &stream, name);
+    let mut producer = StreamProducer::open(call, &stream, name);
     if known.is_some() {
         producer.expire(call, &stream, later_ms);
     }

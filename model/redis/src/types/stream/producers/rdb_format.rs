@@ -1,9 +1,9 @@
 //! A stream's producers in Redis's format, for `DUMP` and `RESTORE`. The format is in [`dump`](crate::types::stream::dump).
 
-use super::{IdempotenceState, Producer, DURATIONS_S, SIZES};
+use super::{IdempotenceState, StreamProducer, DURATIONS_S, SIZES};
 use crate::call::CommandCall;
 use crate::error::CommandError;
-use crate::rdb::{Reader, Writer, BAD};
+use crate::rdb::{RdbReader, RdbWriter, BAD};
 use crate::types::stream::{RedisStream, StreamId};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -11,28 +11,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// All that a stream knows about idempotent ids.
 #[derive(Clone, Default, PartialEq, Debug)]
-pub(crate) struct SavedProducers {
+pub(crate) struct RdbProducers {
     idempotence: IdempotenceState,
     /// The queue of each producer, which is not empty: idempotent ids, and their entries.
     queues: BTreeMap<Bytes, Vec<(Bytes, StreamId)>>,
 }
 
-impl SavedProducers {
+impl RdbProducers {
     /// Those of a stored stream, without the ids that have expired.
-    pub fn of(stream: &RedisStream, view: &dyn View, now_ms: u64) -> SavedProducers {
-        let queue = |producer: Producer| {
+    pub fn of(stream: &RedisStream, view: &dyn View, now_ms: u64) -> RdbProducers {
+        let queue = |producer: StreamProducer| {
             let live = producer.live(view, stream, now_ms);
             let ids: Vec<_> = live.filter_map(|n| producer.at(view, stream, n)).collect();
             (!ids.is_empty()).then_some((producer.name, ids))
         };
         let producers = stream.all_producers(view).into_iter();
-        SavedProducers {
+        RdbProducers {
             idempotence: stream.idempotence,
             queues: producers.filter_map(queue).collect(),
         }
     }
 
-    pub fn write(&self, payload: &mut Writer) {
+    pub fn write(&self, payload: &mut RdbWriter) {
         let settings = self.idempotence;
         payload
             .number(settings.duration_s)
@@ -47,7 +47,7 @@ impl SavedProducers {
         payload.number(settings.added).number(settings.duplicates);
     }
 
-    pub fn read(reader: &mut Reader<'_>) -> Result<SavedProducers, CommandError> {
+    pub fn read(reader: &mut RdbReader<'_>) -> Result<RdbProducers, CommandError> {
         let (duration_s, size_max) = (reader.number()?, reader.number()?);
         if !DURATIONS_S.contains(&duration_s) || !SIZES.contains(&size_max) {
             return Err(BAD);
@@ -67,7 +67,7 @@ impl SavedProducers {
             added: reader.number()?.max(count),
             duplicates: reader.number()?,
         };
-        Ok(SavedProducers {
+        Ok(RdbProducers {
             idempotence,
             queues,
         })
@@ -81,7 +81,7 @@ impl SavedProducers {
             |(_, entry): &(Bytes, StreamId)| self.idempotence.has_expired(*entry, now_ms);
         for (name, queue) in self.queues {
             let numbers = 0..0;
-            let mut producer = Producer { name, numbers };
+            let mut producer = StreamProducer { name, numbers };
             for (id, entry) in queue.into_iter().skip_while(has_expired) {
                 producer.add(call, stream, &id, entry);
             }
@@ -92,7 +92,7 @@ impl SavedProducers {
     }
 }
 
-fn read_queue(reader: &mut Reader<'_>) -> Result<Vec<(Bytes, StreamId)>, CommandError> {
+fn read_queue(reader: &mut RdbReader<'_>) -> Result<Vec<(Bytes, StreamId)>, CommandError> {
     let (mut queue, mut seen) = (Vec::new(), BTreeSet::new());
     for _ in 0..reader.length()? {
         reader.note_element()?;

@@ -1,18 +1,18 @@
 //! Changes the values that a path has selected.
 //!
-//! A selection borrows the document, so it can't change it. [`MatchAddresses`] remembers the addresses of the values instead, and
+//! A selection borrows the document, so it can't change it. [`JsonMatchAddresses`] remembers the addresses of the values instead, and
 //! a walk through the document recognizes them. Addresses are only compared.
 //!
 //! Invariant: a walk looks at the children of an array or object before it changes that container. So no value has moved when
 //! its address is looked up. The caller must not move the document between the selection and the walk.
 
-use super::work_limit::WorkBudget;
+use super::work_limit::JsonWorkBudget;
 use super::Json;
 use crate::types::data_type::TypeResult;
 use rangekv_model::memory::make;
 
 /// The address of each match, and its position among the matches. Sorted.
-pub(super) struct MatchAddresses(Vec<(usize, usize)>);
+pub(super) struct JsonMatchAddresses(Vec<(usize, usize)>);
 
 fn address(value: &Json) -> usize {
     std::ptr::from_ref(value).addr()
@@ -26,13 +26,13 @@ fn for_children(value: &mut Json, visit: impl FnMut(&mut Json) -> TypeResult) ->
     }
 }
 
-impl MatchAddresses {
-    pub fn new(work: &WorkBudget<'_>, matches: &[&Json]) -> TypeResult<MatchAddresses> {
+impl JsonMatchAddresses {
+    pub fn new(work: &JsonWorkBudget<'_>, matches: &[&Json]) -> TypeResult<JsonMatchAddresses> {
         work.charge(4 * matches.len())?;
         make(2 * size_of_val(matches));
         let mut all: Vec<_> = matches.iter().map(|it| address(it)).zip(0..).collect();
         all.sort_unstable();
-        Ok(MatchAddresses(all))
+        Ok(JsonMatchAddresses(all))
     }
 
     pub fn len(&self) -> usize {

@@ -3,8 +3,8 @@
 //! serde_json's own builder can't count values or announce their memory. It also takes a member named
 //! `$serde_json::private::RawValue` for nested text, to which its limit of depth does not apply.
 
-use super::precision::Precision;
-use super::work_limit::WorkBudget;
+use super::precision::FloatPrecision;
+use super::work_limit::JsonWorkBudget;
 use super::{Json, DOCUMENT_BYTES_MAX, TOO_LARGE, VALUES_MAX};
 use crate::error::{printable, CommandError};
 use crate::types::data_type::TypeResult;
@@ -15,11 +15,11 @@ use std::cell::Cell;
 
 /// The memory of a value in a tree, with its share of the spare capacity of its array or object.
 const VALUE_BYTES: usize = 200;
-/// The [work](WorkBudget) of building a value.
+/// The [work](JsonWorkBudget) of building a value.
 const VALUE_UNITS: usize = 4;
 
 /// A value that was read.
-pub(super) struct JsonInput {
+pub(super) struct ParsedJson {
     pub json: Json,
     /// Of its text.
     bytes: usize,
@@ -28,22 +28,22 @@ pub(super) struct JsonInput {
     copies: Cell<usize>,
 }
 
-impl JsonInput {
+impl ParsedJson {
     /// The error quotes the text.
-    pub fn read(work: &WorkBudget<'_>, text: &[u8]) -> TypeResult<JsonInput> {
-        JsonInput::rounded(work, text, None)
+    pub fn read(work: &JsonWorkBudget<'_>, text: &[u8]) -> TypeResult<ParsedJson> {
+        ParsedJson::rounded(work, text, None)
     }
 
     /// As [`read`](Self::read). Arrays of numbers get the precision, if there is one.
     pub fn rounded(
-        work: &WorkBudget<'_>,
+        work: &JsonWorkBudget<'_>,
         text: &[u8],
-        precision: Option<Precision>,
-    ) -> TypeResult<JsonInput> {
+        precision: Option<FloatPrecision>,
+    ) -> TypeResult<ParsedJson> {
         work.charge_text(text.len())?;
         make(text.len());
         let values = Cell::new(0);
-        let builder = Builder {
+        let builder = JsonTreeBuilder {
             work,
             values: &values,
             precision,
@@ -51,7 +51,7 @@ impl JsonInput {
         let mut parser = serde_json::Deserializer::from_slice(text);
         let parsed = builder.deserialize(&mut parser);
         match parsed.and_then(|json| parser.end().map(|()| json)) {
-            Ok(json) => Ok(JsonInput {
+            Ok(json) => Ok(ParsedJson {
                 json,
                 bytes: text.len(),
                 values: values.get(),
@@ -66,7 +66,7 @@ impl JsonInput {
     }
 
     /// A copy for a document. Fails when the copies together can't fit into one.
-    pub fn copy(&self, work: &WorkBudget<'_>) -> TypeResult<Json> {
+    pub fn copy(&self, work: &JsonWorkBudget<'_>) -> TypeResult<Json> {
         let earlier = self.copies.replace(self.copies.get() + 1);
         if earlier * self.bytes > DOCUMENT_BYTES_MAX || earlier * self.values > VALUES_MAX {
             return Err(TOO_LARGE);
@@ -79,13 +79,13 @@ impl JsonInput {
 }
 
 #[derive(Clone, Copy)]
-struct Builder<'a> {
-    work: &'a WorkBudget<'a>,
+struct JsonTreeBuilder<'a> {
+    work: &'a JsonWorkBudget<'a>,
     values: &'a Cell<usize>,
-    precision: Option<Precision>,
+    precision: Option<FloatPrecision>,
 }
 
-impl<'de> DeserializeSeed<'de> for Builder<'_> {
+impl<'de> DeserializeSeed<'de> for JsonTreeBuilder<'_> {
     type Value = Json;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, parser: D) -> Result<Json, D::Error> {
@@ -99,7 +99,7 @@ impl<'de> DeserializeSeed<'de> for Builder<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Builder<'_> {
+impl<'de> Visitor<'de> for JsonTreeBuilder<'_> {
     type Value = Json;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -4,8 +4,8 @@
 //! own pending entries after it.
 
 use super::group::{ConsumerGroup, PendingEntry, PendingOwner};
-use super::read::{reply_streams, FoundEntries, XreadArgs};
-use super::{release, RedisStream, StreamId};
+use super::read::{reply_streams, StreamReplyEntries, XreadArgs};
+use super::{nack, RedisStream, StreamId};
 use crate::call::{CommandCall, CommandResult};
 use crate::continue_if;
 use crate::error::{printable, CommandError};
@@ -18,16 +18,16 @@ const SEEN_AGAIN_MS: u64 = 1000;
 
 /// The point from which a stream's entries are delivered.
 #[derive(Clone, Copy)]
-pub(super) enum DeliveryStart {
+pub(super) enum XreadgroupStart {
     New,
     /// The consumer's pending entries after this one.
     Own(StreamId),
 }
 
-impl DeliveryStart {
-    pub fn parse(text: &[u8]) -> Result<DeliveryStart, CommandError> {
+impl XreadgroupStart {
+    pub fn parse(text: &[u8]) -> Result<XreadgroupStart, CommandError> {
         match text {
-            b">" => Ok(DeliveryStart::New),
+            b">" => Ok(XreadgroupStart::New),
             [sign @ (b'$' | b'+')] => Err(CommandError::Text(format!(
                 "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer \
                  by specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty \
@@ -36,8 +36,8 @@ impl DeliveryStart {
             ))),
             text => StreamId::parse(text, 0).map(|id| match id {
                 // Redis knows `>` by this id.
-                StreamId::MAX => DeliveryStart::New,
-                id => DeliveryStart::Own(id),
+                StreamId::MAX => XreadgroupStart::New,
+                id => XreadgroupStart::Own(id),
             }),
         }
     }
@@ -61,7 +61,7 @@ pub(crate) fn xreadgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let stream = call.stream_at(index)?;
         let group = stream.and_then(|stream| stream.group(&*call.txn, name));
         group.ok_or_else(|| no_group_to_read(&call.args[index], name))?;
-        asked.push((index, DeliveryStart::parse(&call.args[index + count])?));
+        asked.push((index, XreadgroupStart::parse(&call.args[index + count])?));
     }
     let mut replies = Vec::new();
     for (index, from) in asked {
@@ -73,12 +73,12 @@ pub(crate) fn xreadgroup(call: &mut CommandCall<'_, '_>) -> CommandResult {
             continue;
         };
         let found = match from {
-            DeliveryStart::New => deliver(call, &stream, &mut group, consumer, &reading),
-            DeliveryStart::Own(after) => {
+            XreadgroupStart::New => deliver(call, &stream, &mut group, consumer, &reading),
+            XreadgroupStart::Own(after) => {
                 repeat(call, &stream, &mut group, consumer, after, reading.limit)
             }
         };
-        if found.count() > 0 || matches!(from, DeliveryStart::Own(_)) {
+        if found.count() > 0 || matches!(from, XreadgroupStart::Own(_)) {
             replies.push((call.args[index].clone(), found.finish()));
         }
     }
@@ -108,12 +108,12 @@ fn deliver(
     group: &mut ConsumerGroup,
     name: &Bytes,
     reading: &XreadArgs<'_>,
-) -> FoundEntries {
-    let mut found = FoundEntries::new(call);
+) -> StreamReplyEntries {
+    let mut found = StreamReplyEntries::new(call);
     let is_old = see(call, group, name);
     if let Some(idle_ms) = reading.claim_idle_ms {
         let bounds = (idle_ms, reading.limit);
-        release::claim_idle(call, stream, group, name, bounds, &mut found);
+        nack::claim_idle(call, stream, group, name, bounds, &mut found);
     }
     let claimed = found.count() as u64;
     let mut ids = Vec::new();
@@ -169,8 +169,8 @@ fn repeat(
     name: &Bytes,
     after: StreamId,
     limit: u64,
-) -> FoundEntries {
-    let mut found = FoundEntries::new(call);
+) -> StreamReplyEntries {
+    let mut found = StreamReplyEntries::new(call);
     let is_old = see(call, group, name);
     let ids = match after.next() {
         Some(from) => group.owned_from(&*call.txn, name, from..=StreamId::MAX, limit),

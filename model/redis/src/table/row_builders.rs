@@ -4,10 +4,10 @@
 //! [`CrossRangePlan`]. Neither has a default, so a row without them does not compile.
 
 use super::action::RouterAction;
-use super::key_specs::{KeyUseFlags, KeyUses, MovableKeys, NOT_KEY};
-use super::plan::CrossRangePlan;
+use super::cross_range_plan::CrossRangePlan;
+use super::key_specs::{KeyAccessModes, KeyUseFlags, MovableKeys, NOT_KEY};
 use super::spec::{
-    ChannelArguments, CommandFlags, CommandGroup, CommandScope, CommandSpec, ScriptBehavior,
+    ChannelArguments, CommandFlags, CommandGroup, CommandScope, CommandSpec, InScriptPolicy,
 };
 use crate::call::{CommandCall, CommandResult};
 use crate::error::CommandError;
@@ -35,17 +35,20 @@ pub(crate) const ALL_BUT_LAST: KeyPositions = (1, -2, 1);
 pub(crate) struct KeyDeclaration {
     positions: KeyPositions,
     movable: MovableKeys,
-    uses: KeyUses,
+    uses: KeyAccessModes,
     plan: CrossRangePlan,
 }
 
 /// No keys.
-pub(crate) const NONE: KeyDeclaration =
-    several(NOWHERE, KeyUses::All(NOT_KEY), CrossRangePlan::OneKey);
+pub(crate) const NONE: KeyDeclaration = several(
+    NOWHERE,
+    KeyAccessModes::All(NOT_KEY),
+    CrossRangePlan::OneKey,
+);
 
 /// One key, in the first argument.
 pub(crate) const fn one(uses: KeyUseFlags) -> KeyDeclaration {
-    several(FIRST, KeyUses::All(uses), CrossRangePlan::OneKey)
+    several(FIRST, KeyAccessModes::All(uses), CrossRangePlan::OneKey)
 }
 
 /// As [`one`], if the options decide how the key is used.
@@ -53,19 +56,19 @@ pub(crate) const fn one_by_options(
     shown: KeyUseFlags,
     uses: fn(&[Bytes]) -> KeyUseFlags,
 ) -> KeyDeclaration {
-    let uses = KeyUses::ByOptions(shown, uses);
+    let uses = KeyAccessModes::ByOptions(shown, uses);
     several(FIRST, uses, CrossRangePlan::OneKey)
 }
 
 /// One key, behind the name of a subcommand. The subcommand's own row may name another use.
 pub(crate) const fn after_subcommand(uses: KeyUseFlags) -> KeyDeclaration {
-    several((2, 2, 1), KeyUses::All(uses), CrossRangePlan::OneKey)
+    several((2, 2, 1), KeyAccessModes::All(uses), CrossRangePlan::OneKey)
 }
 
 /// Keys at fixed positions.
 pub(crate) const fn several(
     positions: KeyPositions,
-    uses: KeyUses,
+    uses: KeyAccessModes,
     plan: CrossRangePlan,
 ) -> KeyDeclaration {
     movable(positions, MovableKeys::No, uses, plan)
@@ -75,7 +78,7 @@ pub(crate) const fn several(
 pub(crate) const fn movable(
     positions: KeyPositions,
     movable: MovableKeys,
-    uses: KeyUses,
+    uses: KeyAccessModes,
     plan: CrossRangePlan,
 ) -> KeyDeclaration {
     let is_one = positions.0 as i8 == positions.1 && matches!(movable, MovableKeys::No);
@@ -122,7 +125,7 @@ pub(crate) const fn in_range(
         evaluate,
         only_reads: |_| false,
         channels: ChannelArguments::None,
-        in_script: ScriptBehavior::ByScope,
+        in_script: InScriptPolicy::ByScope,
     }
 }
 
@@ -171,7 +174,7 @@ impl CommandSpec {
     }
 
     /// For a command of the router that a script may call.
-    pub(super) const fn in_scripts(mut self, in_script: ScriptBehavior) -> Self {
+    pub(super) const fn in_scripts(mut self, in_script: InScriptPolicy) -> Self {
         self.in_script = in_script;
         self
     }

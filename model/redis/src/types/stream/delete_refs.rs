@@ -17,7 +17,7 @@ use rangekv_model::eval::View;
 
 /// The policy for the groups' references to an entry that is removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum ReferencePolicy {
+pub(super) enum PendingRefPolicy {
     #[default]
     Keep,
     Delete,
@@ -31,13 +31,13 @@ const REMOVED: i64 = 1;
 /// The entry stays, because a group needs it.
 const NEEDED: i64 = 2;
 
-impl ReferencePolicy {
+impl PendingRefPolicy {
     /// The option with this name.
-    pub fn parse(name: &[u8]) -> Option<ReferencePolicy> {
+    pub fn parse(name: &[u8]) -> Option<PendingRefPolicy> {
         match &name.to_ascii_lowercase()[..] {
-            b"keepref" => Some(ReferencePolicy::Keep),
-            b"delref" => Some(ReferencePolicy::Delete),
-            b"acked" => Some(ReferencePolicy::Acked),
+            b"keepref" => Some(PendingRefPolicy::Keep),
+            b"delref" => Some(PendingRefPolicy::Delete),
+            b"acked" => Some(PendingRefPolicy::Acked),
             _ => None,
         }
     }
@@ -91,12 +91,12 @@ impl ReferencingGroups {
 }
 
 /// Finds `[KEEPREF | DELREF | ACKED] IDS count id …`, in any order.
-fn options(args: &[Bytes]) -> Result<(ReferencePolicy, &[Bytes]), CommandError> {
+fn options(args: &[Bytes]) -> Result<(PendingRefPolicy, &[Bytes]), CommandError> {
     let (mut refs, mut ids) = (None, None);
     let mut rest = args;
     while let [option, behind @ ..] = rest {
         rest = behind;
-        if let Some(named) = ReferencePolicy::parse(option) {
+        if let Some(named) = PendingRefPolicy::parse(option) {
             if refs.replace(named).is_some() {
                 return Err(CommandError::Syntax);
             }
@@ -149,7 +149,7 @@ fn all_missing(call: &CommandCall<'_, '_>, count: usize) -> Bytes {
 fn remove(
     call: &mut CommandCall<'_, '_>,
     mut stream: RedisStream,
-    refs: ReferencePolicy,
+    refs: PendingRefPolicy,
     ids: &[Bytes],
     group: Option<Bytes>,
 ) -> CommandResult {
@@ -163,10 +163,10 @@ fn remove(
         let was_pending = index.map(|index| groups.acknowledge(call, index, *id));
         reply.int(if was_pending == Some(false) {
             MISSING
-        } else if refs == ReferencePolicy::Acked && groups.need(&*call.txn, *id) {
+        } else if refs == PendingRefPolicy::Acked && groups.need(&*call.txn, *id) {
             NEEDED
         } else {
-            if refs == ReferencePolicy::Delete {
+            if refs == PendingRefPolicy::Delete {
                 groups.forget(call, *id);
             }
             let existed = delete(call, &mut stream, *id);

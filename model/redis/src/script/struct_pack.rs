@@ -1,7 +1,9 @@
 //! The library `struct`: values as C structures, as in Roberto Ierusalimschy's library of that name, version 0.2.
 
 use super::allowlist::work_on;
-use super::fault::{native, push_result, reserve, Arguments, LuaFunctionError, NativeResult};
+use super::lua_function::{
+    native, push_result, reserve, LuaArguments, LuaFunctionError, NativeResult,
+};
 use bytes::Buf;
 use mlua::{Lua, MultiValue, Table, Value};
 
@@ -20,7 +22,7 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
 }
 
 /// A format, read option by option.
-struct StructFormat<'a> {
+struct StructPackFormat<'a> {
     text: &'a [u8],
     at: usize,
     is_little: bool,
@@ -29,18 +31,18 @@ struct StructFormat<'a> {
 
 /// One element of a structure.
 #[derive(Clone, Copy)]
-struct StructField {
+struct StructPackField {
     option: u8,
     size: usize,
     /// Bytes before it, so that it is aligned.
     padding: usize,
 }
 
-impl<'a> StructFormat<'a> {
+impl<'a> StructPackFormat<'a> {
     fn new(text: &'a [u8]) -> Self {
         // One option takes as long as so many bytes of a string.
         work_on(text.len() * 32);
-        StructFormat {
+        StructPackFormat {
             text,
             at: 0,
             is_little: cfg!(target_endian = "little"),
@@ -71,7 +73,11 @@ impl<'a> StructFormat<'a> {
     }
 
     /// The next element, which would begin at `offset`.
-    fn next(&mut self, args: &Arguments<'_>, offset: usize) -> NativeResult<Option<StructField>> {
+    fn next(
+        &mut self,
+        args: &LuaArguments<'_>,
+        offset: usize,
+    ) -> NativeResult<Option<StructPackField>> {
         while let Some(option) = self.text.get(self.at).copied() {
             self.at += 1;
             let size = match option {
@@ -105,7 +111,7 @@ impl<'a> StructFormat<'a> {
                 _ => size.min(self.align).max(1),
             };
             let padding = (align - offset % align) % align;
-            return Ok(Some(StructField {
+            return Ok(Some(StructPackField {
                 option,
                 size,
                 padding,
@@ -115,10 +121,10 @@ impl<'a> StructFormat<'a> {
     }
 }
 
-fn pack(lua: &Lua, args: Arguments<'_>) -> NativeResult<mlua::LuaString> {
+fn pack(lua: &Lua, args: LuaArguments<'_>) -> NativeResult<mlua::LuaString> {
     let text = args.string(lua, 0)?;
     let text = text.as_bytes();
-    let mut format = StructFormat::new(&text);
+    let mut format = StructPackFormat::new(&text);
     let (mut out, mut index) = (Vec::new(), 1);
     while let Some(field) = format.next(&args, out.len())? {
         out.resize(out.len() + field.padding, 0);
@@ -185,7 +191,7 @@ fn put(out: &mut Vec<u8>, bytes: &[u8], is_little: bool) {
     }
 }
 
-fn unpack(lua: &Lua, args: Arguments<'_>) -> NativeResult<MultiValue> {
+fn unpack(lua: &Lua, args: LuaArguments<'_>) -> NativeResult<MultiValue> {
     let text = args.string(lua, 0)?;
     let data = args.string(lua, 1)?;
     let (text, data) = (text.as_bytes(), data.as_bytes());
@@ -195,7 +201,7 @@ fn unpack(lua: &Lua, args: Arguments<'_>) -> NativeResult<MultiValue> {
         return Err(args.bad(2, "offset must be 1 or greater"));
     }
     let mut at = from as usize - 1;
-    let mut format = StructFormat::new(&text);
+    let mut format = StructPackFormat::new(&text);
     let mut values = Vec::new();
     while let Some(field) = format.next(&args, at)? {
         at = at.checked_add(field.padding).ok_or_else(too_short)?;
@@ -252,10 +258,10 @@ fn integer(bytes: &[u8], is_signed: bool) -> Value {
     Value::Integer((bits << unused) as i64 >> unused)
 }
 
-fn size(lua: &Lua, args: Arguments<'_>) -> NativeResult<i64> {
+fn size(lua: &Lua, args: LuaArguments<'_>) -> NativeResult<i64> {
     let text = args.string(lua, 0)?;
     let text = text.as_bytes();
-    let mut format = StructFormat::new(&text);
+    let mut format = StructPackFormat::new(&text);
     let mut at = 0usize;
     while let Some(field) = format.next(&args, at)? {
         if field.option == b's' || field.option == b'c' && field.size == 0 {

@@ -18,15 +18,15 @@ pub enum CrossRangePlan {
     AddIntegers,
     /// The router fetches both strings with `GET`, and calls [`lcs`](crate::lcs).
     Lcs,
-    /// The router fetches the [records](crate::internal::records) of all keys, and runs the handler over them. The command
+    /// The router fetches the [records](crate::internal::raw_reads) of all keys, and runs the handler over them. The command
     /// only reads.
     OverRecords,
     /// The handler runs where the sources are, or over their records. Its result then replaces one key.
-    Store(ResultStorage),
+    Store(ResultDestination),
     /// `SORT`: as [`Store`](Self::Store) or [`OverRecords`](Self::OverRecords), but its patterns name further keys.
     Sort,
     /// A whole value goes from the first key to the second one.
-    Transfer(KeyTransfer),
+    Transfer(ValueTransferKind),
     /// Each range sets its own pairs of keys and values.
     SetPairs,
     /// As [`SetPairs`](Self::SetPairs), if none of the keys exists.
@@ -57,7 +57,7 @@ pub enum CrossRangePlan {
 
 /// The key at which a command stores its result, and the keyspace event of the range that stores it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ResultStorage {
+pub struct ResultDestination {
     /// The key that gets the result.
     pub destination: DestinationKey,
     pub(crate) class: EventClasses,
@@ -77,7 +77,7 @@ pub enum DestinationKey {
 
 /// The ways in which a whole value goes to another key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum KeyTransfer {
+pub enum ValueTransferKind {
     /// `RENAME`.
     Rename,
     /// `RENAMENX`.
@@ -90,10 +90,10 @@ pub enum KeyTransfer {
 
 impl CrossRangePlan {
     /// Where the command stores a result that it has computed, if it may do so.
-    pub fn store(self) -> Option<ResultStorage> {
+    pub fn store(self) -> Option<ResultDestination> {
         match self {
             CrossRangePlan::Store(store) => Some(store),
-            CrossRangePlan::Sort => Some(ResultStorage {
+            CrossRangePlan::Sort => Some(ResultDestination {
                 destination: DestinationKey::Last,
                 class: EventClasses::LIST,
                 event: "sortstore",
@@ -109,7 +109,7 @@ pub(crate) const fn store(
     class: EventClasses,
     event: &'static str,
 ) -> CrossRangePlan {
-    CrossRangePlan::Store(ResultStorage {
+    CrossRangePlan::Store(ResultDestination {
         destination,
         class,
         event,

@@ -7,7 +7,7 @@
 
 use super::group::{ConsumerGroup, PendingEntry, DELIVERIES_MAX};
 use super::pending::open;
-use super::read::FoundEntries;
+use super::read::StreamReplyEntries;
 use super::{RedisStream, StreamId};
 use crate::call::{CommandCall, CommandResult};
 use crate::error::{printable, CommandError};
@@ -28,7 +28,7 @@ pub(crate) fn xnack(call: &mut CommandCall<'_, '_>) -> CommandResult {
         b"fatal" => |_| DELIVERIES_MAX,
         _ => return Err(CommandError::Of("ERR mode must be SILENT, FAIL, or FATAL")),
     };
-    let options = Options::parse(&call.args[4..])?;
+    let options = XnackOptions::parse(&call.args[4..])?;
     let mut count = 0;
     let error = CommandError::Of("ERR syntax error, expected IDS keyword");
     for id in StreamId::parse_all(options.ids.ok_or(error)?)? {
@@ -47,7 +47,7 @@ pub(crate) fn xnack(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 #[derive(Default)]
-struct Options<'a> {
+struct XnackOptions<'a> {
     ids: Option<&'a [Bytes]>,
     /// The number of deliveries from now on, if it was given.
     deliveries: Option<u64>,
@@ -55,9 +55,9 @@ struct Options<'a> {
     force: bool,
 }
 
-impl<'a> Options<'a> {
+impl<'a> XnackOptions<'a> {
     fn parse(mut rest: &'a [Bytes]) -> Result<Self, CommandError> {
-        let mut options = Options::default();
+        let mut options = XnackOptions::default();
         while let Some(option) = rest.split_off_first() {
             match (&option.to_ascii_lowercase()[..], rest) {
                 (b"ids", [count, after @ ..]) => {
@@ -86,7 +86,7 @@ pub(super) fn claim_idle(
     group: &mut ConsumerGroup,
     name: &Bytes,
     (idle_ms, limit): (u64, u64),
-    found: &mut FoundEntries,
+    found: &mut StreamReplyEntries,
 ) {
     let now_ms = call.context.now_ms;
     let idle_of = |pending: &PendingEntry| now_ms.saturating_sub(pending.delivered_ms);
